@@ -9,9 +9,8 @@
 //	value, err := c.Get(ctx, []byte("greeting"))
 //
 // One endpoint that answers is enough: a Client learns all nodes of the cluster from it, and follows
-// later changes. It sends each request straight to a replica of the key, preferably a fast one with
-// little to do, and to another node when that one does not answer. Make one Client for the whole
-// program.
+// later changes. It sends each request straight to a replica of the key, the same one while that is fast, and
+// to another node when that one does not answer. Make one Client for the whole program.
 //
 // # Quorums
 //
