@@ -39,7 +39,7 @@ func (c *Conn) Do(args ...string) (string, error) {
 	return c.Receive()
 }
 
-// Send sends bytes. The reply has to follow within 20 s.
+// Send sends bytes, within 20 s.
 func (c *Conn) Send(b []byte) error {
 	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
 		return err
@@ -49,7 +49,9 @@ func (c *Conn) Send(b []byte) error {
 }
 
 // Receive returns the next reply, of version 2 or 3 of the protocol. With an error, it returns what there was of it.
+// Each reply has 20 s, so that a long pipeline may take as long as a busy machine needs.
 func (c *Conn) Receive() (string, error) {
+	_ = c.SetDeadline(time.Now().Add(patience)) // if the connection is closed, what has come is still read
 	line, err := c.r.ReadString('\n')
 	if err != nil || len(line) < 3 {
 		return line, err
