@@ -201,38 +201,34 @@ func (k *keeper) last() {
 	k.vault.mu.Lock()
 	k.vault.mu.whole = true
 	k.vault.mu.Unlock()
-	ctx := context.Background()
-	fail := func(err error) {
+	if err := k.restore(context.Background()); err != nil {
 		k.r.history.violate(invariant.OnlyWrittenIsRead, "the last backup cannot be restored: %v", err)
 	}
+}
+
+func (k *keeper) restore(ctx context.Context) error {
 	if !k.make() {
-		fail(errors.New("it cannot be made"))
-		return
+		return errors.New("it cannot be made")
 	}
 	t := k.r.topologies.latest()
 	repository, err := backup.Open(ctx, k.vault, nil)
 	if err != nil {
-		fail(err)
-		return
+		return err
 	}
 	m, err := repository.Backup(ctx, "")
 	if err != nil {
-		fail(err)
-		return
+		return err
 	}
 	n := uint32(min(3, t.DataNodes()))
 	if _, err := k.r.control().CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: restored, Settings: &adminv1.NamespaceSettings{N: &n}}); err != nil {
-		fail(err)
-		return
+		return err
 	}
 	if err := backup.Restore(ctx, k.client, repository.Records(ctx, m.Namespace(backedUp), nil), restored, &backup.Progress{}); err != nil {
-		fail(err)
-		return
+		return err
 	}
 	want, err := k.records(repository, m)
 	if err != nil {
-		fail(err)
-		return
+		return err
 	}
 	now := time.Now()
 	want = slices.DeleteFunc(want, func(r client.Record) bool {
@@ -241,16 +237,16 @@ func (k *keeper) last() {
 	got := map[string]string{}
 	for rec, err := range k.client.Scan(ctx, client.Range{}, client.Namespace(restored)) {
 		if err != nil {
-			fail(err)
-			return
+			return err
 		}
 		got[string(rec.Key)] = fmt.Sprint(string(rec.Value), rec.Version, rec.ExpiresAt.UnixMilli())
 	}
 	for _, r := range want {
 		if g := got[string(r.Key)]; g != fmt.Sprint(string(r.Value), r.Version, r.ExpiresAt.UnixMilli()) {
 			k.r.history.violate(invariant.OnlyWrittenIsRead, "the restored key %s is %q, want %s of version %s", r.Key, g, tail(string(r.Value)), r.Version)
-			return
+			return nil
 		}
 	}
 	k.r.history.Note("restored %d records of a backup", len(want))
+	return nil
 }

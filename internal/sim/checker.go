@@ -2,6 +2,7 @@ package sim
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -63,6 +64,11 @@ type own struct {
 	read  floor
 }
 
+type ownKey struct {
+	client string
+	place  Place
+}
+
 // Checker judges operations when they return. It is safe for concurrent use.
 //
 // For every operation it checks the invariants StrongReads, MonotonicReads, DeletedStaysDeleted, NoReuse,
@@ -74,7 +80,7 @@ type Checker struct {
 	mu    struct {
 		sync.Mutex
 		registers map[Place]*register
-		own       map[string]map[Place]*own
+		own       map[ownKey]*own
 		byValue   map[string]*Op
 		byVersion map[client.Version]*Op // puts and deletes; see written
 		issued    map[uint64][]issued
@@ -100,7 +106,7 @@ type issued struct {
 func NewChecker(h *History, slack time.Duration) *Checker {
 	c := &Checker{h: h, Slack: slack}
 	c.mu.registers = map[Place]*register{}
-	c.mu.own = map[string]map[Place]*own{}
+	c.mu.own = map[ownKey]*own{}
 	c.mu.byValue = map[string]*Op{}
 	c.mu.byVersion = map[client.Version]*Op{}
 	c.mu.issued = map[uint64][]issued{}
@@ -121,10 +127,8 @@ func (c *Checker) DiskLost() {
 	for _, r := range c.mu.registers {
 		r.acked[1] = r.acked[2]
 	}
-	for _, places := range c.mu.own {
-		for _, o := range places {
-			o.acked[1] = o.acked[2]
-		}
+	for _, o := range c.mu.own {
+		o.acked[1] = o.acked[2]
 	}
 }
 
@@ -158,15 +162,11 @@ func (c *Checker) register(p Place) *register {
 
 // REQUIRES: c.mu is held.
 func (c *Checker) ownOf(client string, p Place) *own {
-	m := c.mu.own[client]
-	if m == nil {
-		m = map[Place]*own{}
-		c.mu.own[client] = m
+	k := ownKey{client, p}
+	if c.mu.own[k] == nil {
+		c.mu.own[k] = &own{}
 	}
-	if m[p] == nil {
-		m[p] = &own{}
-	}
-	return m[p]
+	return c.mu.own[k]
 }
 
 // Invoke notes the beginning of an operation.
@@ -656,12 +656,7 @@ func (c *Checker) mayBeMissing(op *Op, p Place, f floor) bool {
 func (c *Checker) Places() []Place {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var out []Place
-	for p := range c.mu.registers {
-		out = append(out, p)
-	}
-	slices.SortFunc(out, func(a, b Place) int {
+	return slices.SortedFunc(maps.Keys(c.mu.registers), func(a, b Place) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Key, b.Key))
 	})
-	return out
 }

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -32,10 +33,7 @@ func readDisk(fs vfs.FS, t *topology.Topology) (disk, error) {
 	if err == nil && len(lacking) > 0 {
 		err = fmt.Errorf("bit rot in %d vnodes", len(lacking))
 	}
-	if cerr := s.Close(); err == nil {
-		err = cerr
-	}
-	return d, err
+	return d, cmp.Or(err, s.Close())
 }
 
 // records reads all records of the namespaces of a topology. It also returns the places that cannot be read in full

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -63,10 +64,7 @@ func readRemains(d *vfs.MemFS, t *topology.Topology) (*remains, error) {
 	if err == nil {
 		r.topology, err = topologyOn(s)
 	}
-	if cerr := s.Close(); err == nil {
-		err = cerr
-	}
-	return r, err
+	return r, cmp.Or(err, s.Close())
 }
 
 // topologyOn reads a node's topology, or nil if it has none yet.

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -44,11 +45,7 @@ func newTopologies(c *Checker) *topologies {
 
 // watch asks random processes until ctx ends.
 func (ts *topologies) watch(ctx context.Context, controls map[string]adminv1.ControlServiceClient, rng *rand.Rand) {
-	names := make([]string, 0, len(controls))
-	for n := range controls {
-		names = append(names, n)
-	}
-	slices.Sort(names)
+	names := slices.Sorted(maps.Keys(controls))
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
@@ -166,13 +163,11 @@ func (ts *topologies) slots(t *topology.Topology) {
 		used := map[uint64]bool{}
 		moving := 0
 		for _, s := range slots {
-			if s.Phase != topology.Stable {
-				moving++
-			}
 			if s.Phase == topology.WriteNewReadNone {
 				ts.checker.Replaced()
 			}
 			if s.Phase != topology.Stable { // the control loops may begin and abort moves, too
+				moving++
 				ts.checker.Moves(s.Node, uint32(v))
 				ts.checker.Moves(s.Incoming, uint32(v))
 			}

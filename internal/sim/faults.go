@@ -27,14 +27,12 @@ func (w *World) Partition(names []string) { w.acrossBorder(names, w.Net.Cut) }
 func (w *World) Join(names []string) { w.acrossBorder(names, w.Net.Heal) }
 
 func (w *World) acrossBorder(names []string, f func(from, to string)) {
-	inside := map[string]bool{}
-	for _, n := range names {
-		inside[n] = true
-	}
-	for _, a := range w.processes {
-		for _, b := range w.processes {
-			if inside[a.name] != inside[b.name] {
-				f(a.host, b.host)
+	for _, name := range names {
+		inside := w.process(name)
+		for _, o := range w.processes {
+			if !slices.Contains(names, o.name) {
+				f(inside.host, o.host)
+				f(o.host, inside.host)
 			}
 		}
 	}

@@ -105,15 +105,13 @@ func newFleet(r *run) *fleet {
 // addMachines adds a machine for each node that there may ever be. Those of the founding nodes run.
 func (fl *fleet) addMachines(founding int) {
 	w := fl.r.w
-	for i := range fleetNodes {
-		name := fmt.Sprint("node", i+1)
+	for i, name := range numbered("node", fleetNodes) {
 		if i >= founding {
 			w.AddNode(name, "")
 		}
 		fl.machines[name] = &machine{name: name, turn: make(chan struct{}, 1), processes: []*process{w.process(name)}, exists: i < founding}
 	}
-	for i := range fleetTwins {
-		name := fmt.Sprint("twin", i+1)
+	for _, name := range numbered("twin", fleetTwins) {
 		w.AddNode(name, "")
 		fl.mu.twins = append(fl.mu.twins, w.process(name))
 	}
@@ -335,9 +333,6 @@ func (fl *fleet) down(name string, how Crash, lost bool) bool {
 		return false
 	}
 	for _, p := range m.processes {
-		if p.live == nil && !lost {
-			continue
-		}
 		if p.live != nil {
 			fl.r.w.Crash(p.name, how)
 		}
@@ -437,17 +432,4 @@ func (fl *fleet) cpu(host string) float64 {
 		return 0.95 * loopsTarget
 	}
 	return min(1, fl.mu.load/float64(len(members)))
-}
-
-func (fl *fleet) endpoints() (out []string) {
-	if t := fl.r.topologies.latest(); t != nil {
-		for i := range t.Nodes {
-			out = append(out, t.Nodes[i].Address)
-		}
-		return out
-	}
-	for i := range fl.r.report.Nodes {
-		out = append(out, fl.r.w.Host(fmt.Sprint("node", i+1))+":7400")
-	}
-	return out
 }

@@ -130,12 +130,7 @@ func (l *linear) write(rng *rand.Rand, client string) {
 	}
 }
 
-func (r *run) linearNodes() (names []string) {
-	for i := range r.report.Nodes {
-		names = append(names, fmt.Sprint("node", i+1))
-	}
-	return names
-}
+func (r *run) linearNodes() []string { return numbered("node", r.report.Nodes) }
 
 // do makes an operation and records it. While the outcome is unknown, it repeats the request at other nodes.
 func (l *linear) do(rng *rand.Rand, nodes []string, key string, w linearWrite) linearAnswer {

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"time"
@@ -27,12 +26,10 @@ func (l *linear) echo(rng *rand.Rand, client string) {
 		if rng.IntN(2) == 0 {
 			l.do(rng, nodes, key, linearWrite{verb: "append", name: "again,"})
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
 		c := kvv1.NewKVServiceClient(l.r.conns[nodes[rng.IntN(len(nodes))]])
-		_, err := c.Append(ctx, &kvv1.AppendRequest{Namespace: linearSpace, Key: []byte(key), Suffix: []byte(w.name), Attempt: &kvv1.Attempt{
+		_, err := within(opTimeout, c.Append, &kvv1.AppendRequest{Namespace: linearSpace, Key: []byte(key), Suffix: []byte(w.name), Attempt: &kvv1.Attempt{
 			RequestId: at.GetRequestId(), Since: at.GetSince(), Again: true,
 		}})
-		cancel()
 		l.r.history.Note("%s %s: %s once more: %v", linearSpace, key, w.name, err)
 		l.do(rng, nodes, key, linearWrite{verb: "get"})
 	}

@@ -80,9 +80,7 @@ func (l *linear) look(rng *rand.Rand, key string, token uint64, expires time.Tim
 	time.Sleep(time.Until(expires.Add(-l.r.checker.Slack)))
 	for gone := ""; time.Now().Before(expires.Add(l.r.checker.Slack)); time.Sleep(time.Duration(rng.IntN(40)) * time.Millisecond) {
 		node := nodes[rng.IntN(len(nodes))]
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		r, err := kvv1.NewKVServiceClient(l.r.conns[node]).Get(ctx, &kvv1.GetRequest{Namespace: linearSpace, Key: []byte(key)})
-		cancel()
+		r, err := within(time.Second, kvv1.NewKVServiceClient(l.r.conns[node]).Get, &kvv1.GetRequest{Namespace: linearSpace, Key: []byte(key)})
 		switch shown := r.GetFound() && r.GetReceipt().GetVersion().GetTimestamp() == token; {
 		case err != nil:
 		case !shown:

@@ -22,43 +22,43 @@ type track struct {
 }
 
 var tracks = []track{
-	{name: "crashes", every: 12 * time.Second, fault: (*faults).crash},
-	{name: "more-crashes", every: 15 * time.Second, fault: (*faults).crash},
+	{name: "crashes", every: 12 * time.Second, fault: onNode((*faults).crash)},
+	{name: "more-crashes", every: 15 * time.Second, fault: onNode((*faults).crash)},
 	{name: "correlated-crashes", every: 50 * time.Second, fault: (*faults).correlated},
-	{name: "restarts", every: 40 * time.Second, fault: (*faults).restart},
-	{name: "cuts", every: 10 * time.Second, fault: (*faults).cut},
-	{name: "more-cuts", every: 20 * time.Second, fault: (*faults).cut},
+	{name: "restarts", every: 40 * time.Second, fault: onNode((*faults).restart)},
+	{name: "cuts", every: 10 * time.Second, fault: onNode((*faults).cut)},
+	{name: "more-cuts", every: 20 * time.Second, fault: onNode((*faults).cut)},
 	{name: "partitions", every: 40 * time.Second, fault: (*faults).partition},
-	{name: "pauses", every: 25 * time.Second, fault: (*faults).pauseNode},
+	{name: "pauses", every: 25 * time.Second, fault: onNode((*faults).pauseNode)},
 	{name: "loss", every: 60 * time.Second, fault: (*faults).loss},
 	{name: "resets", every: 20 * time.Second, fault: (*faults).resets},
-	{name: "latencies", every: 25 * time.Second, fault: (*faults).slow},
+	{name: "latencies", every: 25 * time.Second, fault: onNode((*faults).slow)},
 	{name: "links", every: 30 * time.Second, fault: (*faults).slowLinks},
-	{name: "slow-disks", every: 25 * time.Second, fault: (*faults).slowDisk},
-	{name: "held-disks", every: 25 * time.Second, fault: (*faults).heldDisk},
-	{name: "late-hints", every: 50 * time.Second, fault: (*faults).lateHints},
+	{name: "slow-disks", every: 25 * time.Second, fault: onNode((*faults).slowDisk)},
+	{name: "held-disks", every: 25 * time.Second, fault: soonOnNode((*faults).heldDisk)},
+	{name: "late-hints", every: 50 * time.Second, fault: soonOnNode((*faults).lateHints)},
 	{name: "absences", every: 20 * time.Second, fault: (*faults).absence},
 	{name: "lonely-writes", every: 40 * time.Second, fault: (*faults).lonely},
-	{name: "broken-logs", every: 40 * time.Second, fault: (*faults).brokenLog},
-	{name: "full-disks", every: 50 * time.Second, fault: (*faults).fullDisk},
-	{name: "clocks", every: 25 * time.Second, fault: (*faults).clock},
+	{name: "broken-logs", every: 40 * time.Second, fault: onNode((*faults).brokenLog)},
+	{name: "full-disks", every: 50 * time.Second, fault: onNode((*faults).fullDisk)},
+	{name: "clocks", every: 25 * time.Second, fault: onNode((*faults).clock)},
 	{name: "orchestrators", every: 30 * time.Second, fault: (*faults).orchestrator},
 	{name: "leaders", every: 60 * time.Second, fault: (*faults).leader},
 	{name: "no-orchestrators", every: 90 * time.Second, fault: (*faults).noOrchestrators},
 	{name: "emptied-orchestrators", every: 40 * time.Second, fault: (*faults).emptiedOrchestrator},
 	{name: "namespaces", every: 20 * time.Second, fault: (*faults).changeNamespace},
-	{name: "unheard-changes", every: 30 * time.Second, fault: (*faults).changeUnheard},
+	{name: "unheard-changes", every: 30 * time.Second, fault: soonOnNode((*faults).changeUnheard)},
 	{name: ringChanges, every: 4 * time.Second, fault: (*faults).changeRing},
 	{name: "hit-moves", every: 15 * time.Second, fault: (*faults).hitMove},
 	{name: "split-moves", every: 10 * time.Second, fault: (*faults).splitMove},
-	{name: "lost-disks", every: 60 * time.Second, fault: (*faults).lostDisk},
-	{name: "old-copies", every: 60 * time.Second, fault: (*faults).oldCopy},
+	{name: "lost-disks", every: 60 * time.Second, fault: onNode((*faults).lostDisk)},
+	{name: "old-copies", every: 60 * time.Second, fault: onNode((*faults).oldCopy)},
 	{name: revocations, every: 10 * time.Second, fault: (*faults).revoke},
-	{name: "flipped-bits", every: 60 * time.Second, fault: (*faults).flipBit},
+	{name: "flipped-bits", every: 60 * time.Second, fault: onNode((*faults).flipBit)},
 	{name: "loads", every: 45 * time.Second, fault: (*faults).changeLoad, loops: true},
-	{name: "dead-nodes", every: 50 * time.Second, fault: (*faults).deadNode, loops: true},
-	{name: "flapping-nodes", every: 30 * time.Second, fault: (*faults).flap, loops: true},
-	{name: "gossip-lies", every: 30 * time.Second, fault: (*faults).lie, loops: true},
+	{name: "dead-nodes", every: 50 * time.Second, fault: onNode((*faults).deadNode), loops: true},
+	{name: "flapping-nodes", every: 30 * time.Second, fault: onNode((*faults).flap), loops: true},
+	{name: "gossip-lies", every: 30 * time.Second, fault: onNode((*faults).lie), loops: true},
 	{name: "lost-leaders", every: 8 * time.Second, fault: (*faults).loseLeader, loops: true},
 	{name: provisionerTrack, every: 30 * time.Second, fault: (*faults).killWrong, loops: true},
 	{name: "uneven-rings", every: 60 * time.Second, fault: (*faults).unbalance, loops: true},
@@ -66,6 +66,26 @@ var tracks = []track{
 	{name: "reporting-nodes", every: 8 * time.Second, fault: (*faults).reportingNode, reports: true},
 	{name: "lease-clocks", every: 15 * time.Second, fault: (*faults).leaseClock, reports: true},
 	{name: "reporting-rules", every: 30 * time.Second, fault: (*faults).reportingRules, reports: true},
+}
+
+// onNode returns the fault of a track that claims a node, breaks it, and releases it. If no node is free, nothing happens.
+func onNode(fault func(f *faults, rng *rand.Rand, name string)) func(*faults, *rand.Rand) {
+	return func(f *faults, rng *rand.Rand) {
+		if name := f.claim(rng); name != "" {
+			defer f.release(name)
+			fault(f, rng, name)
+		}
+	}
+}
+
+// soonOnNode is onNode, but waits a while for a node.
+func soonOnNode(fault func(f *faults, rng *rand.Rand, name string)) func(*faults, *rand.Rand) {
+	return func(f *faults, rng *rand.Rand) {
+		if name := f.claimSoon(rng); name != "" {
+			defer f.release(name)
+			fault(f, rng, name)
+		}
+	}
 }
 
 // Tracks returns the tracks that run by default.

@@ -57,8 +57,7 @@ func (r *run) startReports() *reports {
 			r.t.Fatal(err)
 		}
 	}
-	for i := range 3 {
-		name := fmt.Sprint("reader", i+1)
+	for _, name := range numbered("reader", 3) {
 		rng := r.w.stream(name)
 		c := r.w.Client(client.WithTimeout(reportTimeout), client.WithPatience(0))
 		p.clients.Go(func() {
@@ -155,10 +154,8 @@ func (r *run) readHotVnodes(node string, rng *rand.Rand) {
 }
 
 func (r *run) setReporting(namespace string, policy topologyv1.ReportingPolicy, copies uint32, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
-	defer cancel()
 	ms := uint64(timeout.Milliseconds())
-	_, err := r.control().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: namespace, Settings: &adminv1.NamespaceSettings{
+	_, err := within(opTimeout, r.control().UpdateNamespace, &adminv1.UpdateNamespaceRequest{Name: namespace, Settings: &adminv1.NamespaceSettings{
 		ReportingPolicy: &policy, ReportingCopies: &copies, ReportingTimeoutMs: &ms,
 	}})
 	return err
@@ -171,9 +168,7 @@ func (r *run) drain(name string, held bool) error {
 	if n == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
-	defer cancel()
-	_, err := r.control().HoldBack(ctx, &adminv1.HoldBackRequest{ClusterId: t.ClusterID, Incarnation: n.Incarnation, Held: held})
+	_, err := within(opTimeout, r.control().HoldBack, &adminv1.HoldBackRequest{ClusterId: t.ClusterID, Incarnation: n.Incarnation, Held: held})
 	return err
 }
 
@@ -268,13 +263,9 @@ func (f *faults) reportingNode(rng *rand.Rand) {
 		f.bothWays([]string{name}, f.r.nodeNames(), w.Net.Heal)
 	case 7:
 		f.note("reporting node slow", "%s", name)
-		f.mu.Lock()
-		f.mu.slow[name] = time.Duration(200+rng.IntN(1500)) * time.Millisecond
-		f.mu.Unlock()
+		f.setSlow(name, time.Duration(200+rng.IntN(1500))*time.Millisecond)
 		pause(rng, 8)
-		f.mu.Lock()
-		delete(f.mu.slow, name)
-		f.mu.Unlock()
+		f.setSlow(name, 0)
 	case 8:
 		f.note("reporting node drained", "%s", name)
 		for _, held := range []bool{true, false} {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -108,7 +107,7 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 	r.topologies = newTopologies(r.checker)
 	wc := Config{
 		Seed: cfg.Seed, Nodes: r.report.Nodes, Orchestrators: r.report.Orchestrators,
-		SyncDelay: f.syncDelay, Starting: r.starting, Logger: slog.New(errorLog{h: r.history}),
+		SyncDelay: f.syncDelay, Starting: r.starting, Logger: newErrorLog(r.history),
 	}
 	if cfg.reports() {
 		wc.Reporting = reportingNodes
@@ -129,20 +128,12 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 	if r.loops != nil {
 		watching.Go(func() { r.loops.watch(ctx) })
 	}
-	load := &Workload{
-		World: r.w, Checker: r.checker, Spaces: r.spaces(), Seed: cfg.Seed, Clients: r.clients(), Think: 250 * time.Millisecond,
-		Incarnations: r.topologies.incarnations, Conns: r.conns,
-		Watched: f.watched, Shown: f.shown, Through: f.through, Clearing: f.clearing, Reading: f.reading, Parted: f.nowParted,
-	}
-	if r.fleet != nil { // what changes is what matters
-		load.Think = 400 * time.Millisecond
-	}
-	load.Start()
+	load := r.startWorkload()
 	linear := r.startLinear()
 	reports := r.startReports()
 	keeper := r.startBackups()
 	f.run(time.Now().Add(time.Duration(cfg.Minutes * float64(time.Minute))))
-	load.Stop()
+	load.end()
 	linear.end()
 	reports.stop()
 	keeper.stop()
@@ -173,10 +164,10 @@ func (r *run) starting(name string) {
 	if r.fleet != nil && hostOf(t.Resolve(name).Address) != p.host {
 		return // another process has the name
 	}
+	r.mu.Lock()
+	delete(r.mu.left, name)
+	r.mu.Unlock()
 	if r.damage.isOldCopy(name) {
-		r.mu.Lock()
-		delete(r.mu.left, name)
-		r.mu.Unlock()
 		return
 	}
 	left, err := readRemains(p.disk, t)
@@ -188,9 +179,6 @@ func (r *run) starting(name string) {
 		if !damaged {
 			r.history.violate(invariant.NoRegression, "the disk of %s, which no fault has damaged: %s", name, describeRemains(left, err))
 		}
-		r.mu.Lock()
-		delete(r.mu.left, name)
-		r.mu.Unlock()
 		r.checker.DiskLost()
 		return
 	}
@@ -221,11 +209,9 @@ func (r *run) prepare() {
 		}
 		n, ttl, hints := uint32(s.N), uint64(s.TTL.Milliseconds()), s.Hints
 		w, rq := fmt.Sprint(s.W), fmt.Sprint(s.R)
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-		_, err := r.controls["node1"].CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: s.Name, Settings: &adminv1.NamespaceSettings{
+		_, err := within(5*time.Second, r.controls["node1"].CreateNamespace, &adminv1.CreateNamespaceRequest{Name: s.Name, Settings: &adminv1.NamespaceSettings{
 			N: &n, WriteQuorum: &w, ReadQuorum: &rq, TtlMs: &ttl, Hints: &hints,
 		}})
-		cancel()
 		if err != nil {
 			r.t.Fatalf("create namespace %s: %v", s.Name, err)
 		}
@@ -274,14 +260,17 @@ func (r *run) watched() map[string]adminv1.ControlServiceClient {
 		return r.controls
 	}
 	out := map[string]adminv1.ControlServiceClient{} // most nodes do not run
-	for _, name := range r.orchestrators() {
-		out[name] = r.controls[name]
-	}
-	for i := range loopsMax {
-		name := fmt.Sprint("node", i+1)
+	for _, name := range append(r.orchestrators(), numbered("node", loopsMax)...) {
 		out[name] = r.controls[name]
 	}
 	return out
+}
+
+// within makes one call of gRPC that may take so long.
+func within[Request, Response any](timeout time.Duration, call func(context.Context, Request, ...grpc.CallOption) (Response, error), request Request) (Response, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	return call(ctx, request)
 }
 
 func (r *run) count(m map[string]int, what string) {

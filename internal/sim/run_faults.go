@@ -1,10 +1,10 @@
 package sim
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -65,6 +65,20 @@ func (f *faults) syncDelay(name string) time.Duration {
 	return f.mu.slow[name] + time.Duration(f.mu.syncs.IntN(3000))*time.Microsecond
 }
 
+// setSlow delays the network of a host, or the disk of a process.
+func (f *faults) setSlow(hostOrName string, late time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.slow[hostOrName] = late
+}
+
+// hold makes the disk of a process wait.
+func (f *faults) hold(name string, d time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.held[name] = time.Now().Add(d)
+}
+
 // clockError returns by how much clocks may be off in this run.
 func (f *faults) clockError() time.Duration {
 	if f.jumps() {
@@ -122,21 +136,45 @@ func (f *faults) claim(rng *rand.Rand) string {
 		return ""
 	}
 	names := f.r.nodeNames()
-	name := names[rng.IntN(len(names))]
-	if f.mu.busy[name] {
-		return ""
+	if name := names[rng.IntN(len(names))]; f.reserve(name) {
+		return name
 	}
-	f.mu.busy[name] = true
-	f.mu.down++
-	return name
+	return ""
 }
 
-func (f *faults) release(name string) {
+// claimAll reserves processes for one fault, all of them or none, without a limit.
+func (f *faults) claimAll(names ...string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	delete(f.mu.busy, name)
-	f.mu.down--
+	return f.reserve(names...)
 }
+
+// REQUIRES: f.mu is held.
+func (f *faults) reserve(names ...string) bool {
+	if slices.ContainsFunc(names, func(n string) bool { return f.mu.busy[n] }) {
+		return false
+	}
+	for _, n := range names {
+		f.mu.busy[n] = true
+		if !isOrchestrator(n) {
+			f.mu.down++
+		}
+	}
+	return true
+}
+
+func (f *faults) release(names ...string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, n := range names {
+		delete(f.mu.busy, n)
+		if !isOrchestrator(n) {
+			f.mu.down--
+		}
+	}
+}
+
+func isOrchestrator(name string) bool { return strings.HasPrefix(name, "orch") }
 
 func (f *faults) start(name string) {
 	f.r.history.Note("start %s", name)
@@ -208,12 +246,10 @@ func (f *faults) hits(name string) {
 
 // leads reports whether a process is the orchestrators' leader.
 func (r *run) leads(name string) bool {
-	if !strings.HasPrefix(name, "orch") {
+	if !isOrchestrator(name) {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
-	defer cancel()
-	resp, err := adminv1.NewStatusServiceClient(r.conns[name]).GetOrchestratorStatus(ctx, &adminv1.GetOrchestratorStatusRequest{})
+	resp, err := within(20*time.Millisecond, adminv1.NewStatusServiceClient(r.conns[name]).GetOrchestratorStatus, &adminv1.GetOrchestratorStatusRequest{})
 	return err == nil && resp.GetStatus().GetRaftState() == "leader"
 }
 
@@ -243,12 +279,7 @@ func pause(rng *rand.Rand, seconds float64) {
 	time.Sleep(time.Duration(rng.Float64() * seconds * float64(time.Second)))
 }
 
-func (f *faults) crash(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) crash(rng *rand.Rand, name string) {
 	how := Crash(rng.IntN(2))
 	f.note([]string{"kill -9", "power cut"}[how], "%s", name)
 	f.end(name, how)
@@ -264,29 +295,19 @@ func (f *faults) crash(rng *rand.Rand) {
 }
 
 // slowDisk delays a node's syncs, and then cuts its power.
-func (f *faults) slowDisk(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) slowDisk(rng *rand.Rand, name string) {
 	late := time.Duration(50+rng.IntN(600)) * time.Millisecond
 	f.note("slow disk", "%s by %s", name, late)
-	set := func(d time.Duration) {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		f.mu.slow[name] = d
-	}
-	set(late)
+	f.setSlow(name, late)
 	pause(rng, 6)
 	if rng.IntN(2) == 0 {
 		f.note("power cut", "%s, while its disk is slow", name)
 		f.end(name, PowerCut)
-		set(0)
+		f.setSlow(name, 0)
 		pause(rng, 5)
 		f.start(name)
 	}
-	set(0)
+	f.setSlow(name, 0)
 }
 
 // correlated crashes several nodes at once.
@@ -296,8 +317,7 @@ func (f *faults) correlated(rng *rand.Rand) {
 	for _, i := range rng.Perm(f.r.nodes()) {
 		name := fmt.Sprint("node", i+1)
 		if !f.mu.busy[name] && (len(names) < 2 || rng.IntN(2) == 0) {
-			f.mu.busy[name] = true
-			f.mu.down++
+			f.reserve(name)
 			names = append(names, name)
 		}
 	}
@@ -313,38 +333,24 @@ func (f *faults) correlated(rng *rand.Rand) {
 	}
 }
 
-func (f *faults) restart(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) restart(_ *rand.Rand, name string) {
 	f.note("restart", "%s", name)
 	f.r.w.Stop(name)
 	f.start(name)
 }
 
 // cut cuts a node off from some or all others, in one or both directions.
-func (f *faults) cut(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) cut(rng *rand.Rand, name string) {
 	w := f.r.w
 	var others []string
 	kind := ""
 	switch rng.IntN(4) {
 	case 0:
 		kind = "cut from all"
-		for o := range w.processes {
-			others = append(others, o)
-		}
+		others = slices.Collect(maps.Keys(w.processes))
 	case 1:
 		kind = "cut from the orchestrators"
-		for i := range f.r.report.Orchestrators {
-			others = append(others, fmt.Sprint("orch", i+1))
-		}
+		others = f.r.orchestrators()
 	default:
 		kind = "cut from some nodes"
 		for _, o := range f.r.nodeNames() {
@@ -378,12 +384,7 @@ func (f *faults) cut(rng *rand.Rand) {
 }
 
 // clock sets a node's clock ahead or back, and may restart the node before the clock is right again.
-func (f *faults) clock(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) clock(rng *rand.Rand, name string) {
 	ahead := time.Duration(rng.IntN(480)-240) * time.Millisecond
 	kind := "clock step"
 	if f.jumps() && rng.IntN(3) == 0 {
@@ -408,13 +409,10 @@ func (f *faults) clock(rng *rand.Rand) {
 
 func (f *faults) orchestrator(rng *rand.Rand) {
 	name := fmt.Sprint("orch", 1+rng.IntN(f.r.report.Orchestrators))
-	f.mu.Lock()
-	taken := f.mu.busy[name]
-	f.mu.busy[name] = true
-	f.mu.Unlock()
-	if taken {
+	if !f.claimAll(name) {
 		return
 	}
+	defer f.release(name)
 	switch rng.IntN(3) {
 	case 0:
 		f.note("orchestrator cut off", "%s", name)
@@ -428,28 +426,15 @@ func (f *faults) orchestrator(rng *rand.Rand) {
 		pause(rng, 20)
 		f.start(name)
 	}
-	f.mu.Lock()
-	delete(f.mu.busy, name)
-	f.mu.Unlock()
 }
 
 // slow delays everything that a node sends and receives.
-func (f *faults) slow(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) slow(rng *rand.Rand, name string) {
 	late := time.Duration(1+rng.IntN(100)) * time.Millisecond
 	f.note("slow node", "%s by %s", name, late)
-	set := func(d time.Duration) {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		f.mu.slow[f.r.w.Host(name)] = d
-	}
-	set(late)
+	f.setSlow(f.r.w.Host(name), late)
 	pause(rng, 15)
-	set(0)
+	f.setSlow(f.r.w.Host(name), 0)
 }
 
 // changeNamespace changes a setting that affects no answer. The epoch rises, so that requests of older epochs are
@@ -460,8 +445,6 @@ func (f *faults) changeNamespace(rng *rand.Rand) {
 
 func (f *faults) change(rng *rand.Rand, namespace, by string) {
 	chance := rng.Float64()
-	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
-	defer cancel()
-	_, err := f.r.controls[by].UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: namespace, Settings: &adminv1.NamespaceSettings{RepairChance: &chance}})
+	_, err := within(3*time.Second, f.r.controls[by].UpdateNamespace, &adminv1.UpdateNamespaceRequest{Name: namespace, Settings: &adminv1.NamespaceSettings{RepairChance: &chance}})
 	f.note("namespace change", "repair chance of %s set to %.2f by %s: %v", namespace, chance, by, err)
 }

@@ -117,12 +117,9 @@ func (f *faults) revoke(rng *rand.Rand) {
 // tryAll has a user without the right to read ask each node for its own copy of a key, which a node can return without
 // the others.
 func (f *faults) tryAll(lost *revocation) {
-	for i := range f.r.report.Nodes {
-		name := fmt.Sprint("node", i+1)
+	for _, name := range numbered("node", f.r.report.Nodes) {
 		cc := f.r.w.connAs(lost.user, name)
-		ctx, cancel := context.WithTimeout(context.Background(), throughTimeout)
-		_, err := kvv1.NewKVServiceClient(cc).Get(ctx, &kvv1.GetRequest{Key: []byte(hot(f.r.spaces()[0], 0).Key), Replica: name})
-		cancel()
+		_, err := within(throughTimeout, kvv1.NewKVServiceClient(cc).Get, &kvv1.GetRequest{Key: []byte(hot(f.r.spaces()[0], 0).Key), Replica: name})
 		cc.Close()
 		if err == nil && lost.holds(name) {
 			f.r.history.violate(invariant.RevokedIsRefused, "%s shows %s its own copy of a key", name, lost.user)

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"context"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -12,12 +11,7 @@ import (
 )
 
 // brokenLog breaks a node's write-ahead log, so that the node ends, and starts it again on a repaired disk.
-func (f *faults) brokenLog(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) brokenLog(rng *rand.Rand, name string) {
 	f.note("broken log", "%s", name)
 	f.r.w.Break(name, LogBroken)
 	select {
@@ -33,12 +27,7 @@ func (f *faults) brokenLog(rng *rand.Rand) {
 }
 
 // fullDisk takes a node's disk space away for a while. The node refuses writes, or ends.
-func (f *faults) fullDisk(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) fullDisk(rng *rand.Rand, name string) {
 	f.note("full disk", "%s", name)
 	f.r.w.Break(name, DiskFull)
 	select {
@@ -96,12 +85,7 @@ func (d *damage) isOldCopy(name string) bool {
 }
 
 // lostDisk takes a node's disk or the end of its log away, and waits until the successor votes.
-func (f *faults) lostDisk(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) lostDisk(rng *rand.Rand, name string) {
 	t := f.r.topologies.latest()
 	if t == nil || t.Resolve(name) == nil || !f.r.damage.begin(name) {
 		return
@@ -128,18 +112,11 @@ func (f *faults) lostDisk(rng *rand.Rand) {
 	}
 	f.start(name)
 	heal()
-	if f.replaced(name, old) {
-		f.r.damage.end()
-	}
+	f.awaitSuccessor(name, old)
 }
 
 // oldCopy restarts a node with an older copy of its disk, and waits until the successor votes.
-func (f *faults) oldCopy(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) oldCopy(rng *rand.Rand, name string) {
 	t := f.r.topologies.latest()
 	if t == nil || t.Resolve(name) == nil || !f.r.damage.begin(name) {
 		return
@@ -153,39 +130,31 @@ func (f *faults) oldCopy(rng *rand.Rand) {
 	f.r.w.SetDisk(name, image)
 	f.r.damage.exchange()
 	f.start(name)
-	if f.replaced(name, old) {
-		f.r.damage.end()
-	}
+	f.awaitSuccessor(name, old)
 }
 
-// replaced waits until the successor of a data directory votes. It returns false if the faults end first. The old
-// incarnation must not serve meanwhile.
-func (f *faults) replaced(name string, old uint64) bool {
+// awaitSuccessor waits until the successor of a data directory votes, and then ends the damage. The damage remains if the
+// faults end first. The old incarnation must not serve meanwhile.
+func (f *faults) awaitSuccessor(name string, old uint64) {
 	for time.Now().Before(f.until) {
 		time.Sleep(time.Second)
-		if f.serves(name, old) {
+		if f.servesIn(name, old, 0) {
 			f.r.history.violate(invariant.NoRegression, "%s serves as incarnation %d, whose disk is lost or damaged", name, old)
-			return false
+			return
 		}
 		t := f.r.topologies.latest()
 		if n := t.Resolve(name); t.Node(old) == nil && n != nil && !incoming(t, n.Incarnation) {
 			f.r.history.Note("the successor of %s votes", name)
-			return true
+			f.r.damage.end()
+			return
 		}
 	}
-	return false
-}
-
-func (f *faults) serves(name string, incarnation uint64) bool {
-	return f.servesIn(name, incarnation, 0)
 }
 
 // servesIn reports whether a node says that it serves as an incarnation and has applied an epoch. Before that it may not
 // know that it was replaced, because nodes start without orchestrators.
 func (f *faults) servesIn(name string, incarnation, epoch uint64) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	resp, err := adminv1.NewStatusServiceClient(f.r.conns[name]).GetNodeStatus(ctx, &adminv1.GetNodeStatusRequest{})
+	resp, err := within(time.Second, adminv1.NewStatusServiceClient(f.r.conns[name]).GetNodeStatus, &adminv1.GetNodeStatusRequest{})
 	s := resp.GetStatus()
 	return err == nil && s.GetState() == adminv1.NodeStatus_STATE_SERVING && s.GetIncarnation() == incarnation && s.GetEpoch() >= epoch
 }
@@ -204,12 +173,7 @@ func incoming(t *topology.Topology, incarnation uint64) bool {
 
 // flipBit flips a bit on a node's disk and may restart the node. It waits until a scrub has found the damage and the
 // records are back, or until a new data directory has replaced a badly damaged one.
-func (f *faults) flipBit(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) flipBit(rng *rand.Rand, name string) {
 	t := f.r.topologies.latest()
 	if t == nil || t.Resolve(name) == nil || !f.r.damage.begin(name) {
 		return
@@ -241,9 +205,7 @@ func (f *faults) flipBit(rng *rand.Rand) {
 			f.end(name, Kill)
 			pause(rng, 5)
 			f.start(name)
-			if f.replaced(name, old) {
-				f.r.damage.end()
-			}
+			f.awaitSuccessor(name, old)
 			return
 		case <-time.After(10 * time.Second):
 		}
@@ -251,9 +213,7 @@ func (f *faults) flipBit(rng *rand.Rand) {
 		switch {
 		case err != nil || !left.whole():
 		case left.incarnation > old: // it started with an empty directory
-			if f.replaced(name, old) {
-				f.r.damage.end()
-			}
+			f.awaitSuccessor(name, old)
 			return
 		case left.incarnation == old:
 			f.r.history.Note("the disk of %s is whole again", name)
@@ -270,9 +230,7 @@ func (f *faults) flipBit(rng *rand.Rand) {
 
 // scrub makes a node read everything on its disk.
 func (f *faults) scrub(name string) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	_, err := adminv1.NewRepairServiceClient(f.r.conns[name]).StartRepair(ctx, &adminv1.StartRepairRequest{Scrub: true})
+	_, err := within(time.Second, adminv1.NewRepairServiceClient(f.r.conns[name]).StartRepair, &adminv1.StartRepairRequest{Scrub: true})
 	if err != nil {
 		f.r.history.Note("%s does not scrub: %v", name, err)
 	}

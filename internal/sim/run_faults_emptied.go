@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -16,10 +15,10 @@ import (
 // time, and the only one that has them all returns later. Acknowledged changes must not be undone (MajorityDecides).
 func (f *faults) emptiedOrchestrator(rng *rand.Rand) {
 	names := f.r.orchestrators()
-	if len(names) < 3 || !f.claimOrchestrators(names...) {
+	if len(names) < 3 || !f.claimAll(names...) {
 		return
 	}
-	defer f.releaseOrchestrators(names...)
+	defer f.release(names...)
 	rng.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
 	emptied, behind, away := names[0], names[1], names[2]
 	worst := rng.IntN(4) > 0
@@ -47,11 +46,9 @@ func (f *faults) emptiedOrchestrator(rng *rand.Rand) {
 func (f *faults) acknowledged(rng *rand.Rand) uint64 {
 	chance := rng.Float64()
 	for range 10 {
-		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
-		resp, err := f.r.controls[fmt.Sprint("node", 1+rng.IntN(f.r.report.Nodes))].UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{
+		resp, err := within(3*time.Second, f.r.controls[fmt.Sprint("node", 1+rng.IntN(f.r.report.Nodes))].UpdateNamespace, &adminv1.UpdateNamespaceRequest{
 			Name: "default", Settings: &adminv1.NamespaceSettings{RepairChance: &chance},
 		})
-		cancel()
 		if err == nil {
 			return resp.GetEpoch()
 		}
@@ -66,9 +63,7 @@ func (f *faults) keeps(epoch uint64) {
 		time.Sleep(time.Second)
 		var leaders []string
 		for _, name := range f.r.orchestrators() {
-			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-			resp, err := adminv1.NewStatusServiceClient(f.r.conns[name]).GetOrchestratorStatus(ctx, &adminv1.GetOrchestratorStatusRequest{})
-			cancel()
+			resp, err := within(time.Second, adminv1.NewStatusServiceClient(f.r.conns[name]).GetOrchestratorStatus, &adminv1.GetOrchestratorStatusRequest{})
 			if s := resp.GetStatus(); err == nil && s.GetLeader() != "" && s.GetEpoch() >= epoch {
 				leaders = append(leaders, s.GetLeader())
 			}

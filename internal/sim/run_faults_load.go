@@ -63,12 +63,7 @@ func (f *faults) shown(incarnation uint64) {
 
 // heldDisk delays a node's syncs, and cuts its power as soon as it has returned what was just written. A node must not
 // return records that are not on disk.
-func (f *faults) heldDisk(rng *rand.Rand) {
-	name := f.claimSoon(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) heldDisk(rng *rand.Rand, name string) {
 	saw, ok := f.startWatching(name)
 	if !ok {
 		return
@@ -76,9 +71,7 @@ func (f *faults) heldDisk(rng *rand.Rand) {
 	defer f.stopWatching()
 	d := time.Duration(200+rng.IntN(1000)) * time.Millisecond
 	f.note("held disk", "%s for %s", name, d)
-	f.mu.Lock()
-	f.mu.held[name] = time.Now().Add(d)
-	f.mu.Unlock()
+	f.hold(name, d)
 	select {
 	case <-saw:
 	case <-time.After(d + 200*time.Millisecond):
@@ -91,28 +84,20 @@ func (f *faults) heldDisk(rng *rand.Rand) {
 
 // lateHints sends a node many hints for one key at once, after newer writes and a restart, and checks its disk a little
 // later.
-func (f *faults) lateHints(rng *rand.Rand) {
-	name := f.claimSoon(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) lateHints(rng *rand.Rand, name string) {
 	if _, ok := f.startWatching(name); !ok {
 		return
 	}
 	defer f.stopWatching()
 	from := f.other(rng, name)
 	f.note("late hints", "%s, of %s", name, from)
-	a, b := f.r.w.Host(name), f.r.w.Host(from)
-	f.r.w.Net.Cut(a, b)
-	f.r.w.Net.Cut(b, a)
+	f.bothWays([]string{name}, []string{from}, f.r.w.Net.Cut)
 	f.writeThrough(from, Spaces(f.r.report.Nodes)[0], "quorum")
 	time.Sleep(time.Duration(6+rng.IntN(6)) * time.Second) // a write gives a replica up after 5 s
 	f.stopThrough(from)
 	time.Sleep(time.Duration(2000+rng.IntN(4000)) * time.Millisecond)
 	f.end(name, Kill)
-	f.r.w.Net.Heal(a, b)
-	f.r.w.Net.Heal(b, a)
+	f.bothWays([]string{name}, []string{from}, f.r.w.Net.Heal)
 	f.start(name)
 	time.Sleep(time.Duration(1000+rng.IntN(2000)) * time.Millisecond)
 	f.note("kill -9", "%s, as hints come in", name)
@@ -180,6 +165,7 @@ func (f *faults) setReads(s Space) {
 	f.mu.reads = s
 }
 
+// reading returns a namespace whose hot keys clients read again and again, if there is one.
 func (f *faults) reading() (s Space, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -196,20 +182,13 @@ func (f *faults) clearing() (namespace string) {
 
 // changeUnheard changes a namespace while a node cannot store the new topology, and so continues with the old epoch.
 // Clients write through this node, and do not know the change either.
-func (f *faults) changeUnheard(rng *rand.Rand) {
-	name := f.claimSoon(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) changeUnheard(rng *rand.Rand, name string) {
 	spaces := Spaces(f.r.report.Nodes)
 	space := spaces[rng.IntN(len(spaces))]
 	by := f.other(rng, name)
 	d := time.Duration(500+rng.IntN(1500)) * time.Millisecond
 	f.note("held disk", "%s for %s, while a namespace changes", name, d)
-	f.mu.Lock()
-	f.mu.held[name] = time.Now().Add(d)
-	f.mu.Unlock()
+	f.hold(name, d)
 	f.change(rng, space.Name, by)
 	f.writeThrough(name, space, "quorum")
 	defer f.stopThrough(name)
@@ -242,6 +221,8 @@ func (f *faults) stopThrough(node string) {
 	}
 }
 
+// through returns a node, or "", and a namespace whose hot keys clients write through it. They use single calls without an
+// epoch, as clients in other languages may.
 func (f *faults) through() (node string, s Space, quorum string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -250,11 +231,8 @@ func (f *faults) through() (node string, s Space, quorum string) {
 
 // served notes the epochs by which the nodes say that they serve.
 func (r *run) served() {
-	for i := range r.nodes() {
-		name := fmt.Sprint("node", i+1)
-		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
-		resp, err := adminv1.NewStatusServiceClient(r.conns[name]).GetNodeStatus(ctx, &adminv1.GetNodeStatusRequest{})
-		cancel()
+	for _, name := range numbered("node", r.nodes()) {
+		resp, err := within(20*time.Millisecond, adminv1.NewStatusServiceClient(r.conns[name]).GetNodeStatus, &adminv1.GetNodeStatusRequest{})
 		if err == nil {
 			r.checker.Serves(resp.GetStatus().GetIncarnation(), resp.GetStatus().GetEpoch(), r.topologies.latest())
 		}

@@ -62,12 +62,7 @@ func (f *faults) unbalance(rng *rand.Rand) {
 
 // deadNode ends a node for good, and waits until other nodes have its slots. There is only one at a time, because records
 // that two replicas lose are lost.
-func (f *faults) deadNode(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) deadNode(rng *rand.Rand, name string) {
 	t := f.r.present()
 	n := t.Resolve(name)
 	if n == nil || !t.HasDataOn(n.Incarnation) || !f.r.damage.begin(name) {
@@ -92,12 +87,7 @@ func (f *faults) deadNode(rng *rand.Rand) {
 }
 
 // flap stops and starts a node again and again, each time for about as long as it takes to be found unhealthy or dead.
-func (f *faults) flap(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) flap(rng *rand.Rand, name string) {
 	away := 3 * time.Second
 	if rng.IntN(3) == 0 {
 		away = replaceAfter + 3*time.Second
@@ -126,12 +116,7 @@ func (f *faults) flap(rng *rand.Rand) {
 
 // lie drops a node's gossip with all others or with the orchestrators. Everything else works, so the control loops must
 // not replace the node.
-func (f *faults) lie(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) lie(rng *rand.Rand, name string) {
 	n := f.r.present().Resolve(name)
 	if n == nil {
 		return
@@ -172,10 +157,10 @@ func (f *faults) loseLeader(rng *rand.Rand) {
 				name = o
 			}
 		}
-		if name == "" || !f.claimOrchestrators(name) {
+		if name == "" || !f.claimAll(name) {
 			continue
 		}
-		defer f.releaseOrchestrators(name)
+		defer f.release(name)
 		f.note("leader lost in the middle of "+moment, "%s", name)
 		if how == 2 {
 			f.r.w.Isolate(name)
@@ -237,16 +222,12 @@ func (f *faults) noMajority(rng *rand.Rand) {
 	if !f.claimAll(nodes...) {
 		return
 	}
-	defer func() {
-		for _, n := range nodes {
-			f.release(n)
-		}
-	}()
+	defer f.release(nodes...)
 	names := f.r.orchestrators()
-	if !f.claimOrchestrators(names...) {
+	if !f.claimAll(names...) {
 		return
 	}
-	defer f.releaseOrchestrators(names...)
+	defer f.release(names...)
 	down := names[rng.IntN(2):]
 	how := Crash(rng.IntN(2))
 	f.note("no majority of orchestrators", "without %v", down)
@@ -287,19 +268,11 @@ func (r *run) control() adminv1.ControlServiceClient {
 	return r.controls["orch1"] // nodes come and go
 }
 
-func (r *run) orchestrators() (out []string) {
-	for i := range r.report.Orchestrators {
-		out = append(out, fmt.Sprint("orch", i+1))
-	}
-	return out
-}
+func (r *run) orchestrators() []string { return numbered("orch", r.report.Orchestrators) }
 
 func (r *run) nodeNames() (out []string) {
 	if r.fleet == nil {
-		for i := range r.nodes() {
-			out = append(out, fmt.Sprint("node", i+1))
-		}
-		return out
+		return numbered("node", r.nodes())
 	}
 	t := r.topologies.latest()
 	for i := range t.Nodes {

@@ -7,15 +7,9 @@ import (
 	"time"
 )
 
+// names returns the nodes, spares included, and then the orchestrators.
 func (f *faults) names() []string {
-	var out []string
-	for i := range f.r.nodes() {
-		out = append(out, fmt.Sprint("node", i+1))
-	}
-	for i := range f.r.report.Orchestrators {
-		out = append(out, fmt.Sprint("orch", i+1))
-	}
-	return out
+	return append(numbered("node", f.r.nodes()), f.r.orchestrators()...)
 }
 
 // partition cuts some processes off from all others: mostly a minority of the nodes, and any of the orchestrators.
@@ -43,20 +37,13 @@ func (f *faults) partition(rng *rand.Rand) {
 	f.r.history.Note("%v are connected again", side)
 }
 
-func (f *faults) pauseNode(rng *rand.Rand) {
-	name := f.claim(rng)
-	if name == "" {
-		return
-	}
-	defer f.release(name)
+func (f *faults) pauseNode(rng *rand.Rand, name string) {
 	kind, d := "pause", time.Duration(1+rng.IntN(12_000))*time.Millisecond
 	if rng.IntN(2) == 0 { // as long as nobody gives it up for
 		kind, d = "stall", time.Duration(1+rng.IntN(900))*time.Millisecond
 	}
 	f.note(kind, "%s for %s", name, d)
-	f.mu.Lock()
-	f.mu.held[name] = time.Now().Add(d)
-	f.mu.Unlock()
+	f.hold(name, d)
 	f.r.w.Pause(name)
 	time.Sleep(d)
 	f.r.w.Resume(name)
@@ -92,50 +79,20 @@ func (f *faults) slowLinks(rng *rand.Rand) {
 		a, b := names[rng.IntN(len(names))], names[rng.IntN(len(names))]
 		late[[2]string{f.r.w.Host(a), f.r.w.Host(b)}] = time.Duration(1+rng.IntN(250)) * time.Millisecond
 	}
-	set := func(on bool) {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		for link, d := range late {
-			if f.mu.links[link] = 0; on {
-				f.mu.links[link] = d
-			}
-		}
-	}
 	f.note("slow links", "%v", late)
-	set(true)
+	for link, d := range late {
+		f.setLink(link, d)
+	}
 	pause(rng, 12)
-	set(false)
-}
-
-// claimOrchestrators reserves working orchestrators for one fault, all of them or none.
-func (f *faults) claimOrchestrators(names ...string) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, n := range names {
-		if f.mu.busy[n] {
-			return false
-		}
-	}
-	for _, n := range names {
-		f.mu.busy[n] = true
-	}
-	return true
-}
-
-func (f *faults) releaseOrchestrators(names ...string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, n := range names {
-		delete(f.mu.busy, n)
+	for link := range late {
+		f.setLink(link, 0)
 	}
 }
 
 // leader crashes the orchestrators' leader, or cuts it off from the others.
 func (f *faults) leader(rng *rand.Rand) {
 	name := ""
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	s, err := clusterStatus(ctx, f.r.controls[fmt.Sprint("node", 1+rng.IntN(f.r.report.Nodes))])
+	s, err := clusterStatus(context.Background(), f.r.controls[fmt.Sprint("node", 1+rng.IntN(f.r.report.Nodes))])
 	if err != nil {
 		return
 	}
@@ -144,10 +101,10 @@ func (f *faults) leader(rng *rand.Rand) {
 			name = o.GetName()
 		}
 	}
-	if name == "" || !f.claimOrchestrators(name) {
+	if name == "" || !f.claimAll(name) {
 		return
 	}
-	defer f.releaseOrchestrators(name)
+	defer f.release(name)
 	if rng.IntN(2) == 0 {
 		f.note("leader kill -9", "%s", name)
 		f.end(name, Kill)
@@ -163,11 +120,11 @@ func (f *faults) leader(rng *rand.Rand) {
 }
 
 func (f *faults) noOrchestrators(rng *rand.Rand) {
-	names := f.names()[f.r.nodes():]
-	if !f.claimOrchestrators(names...) {
+	names := f.r.orchestrators()
+	if !f.claimAll(names...) {
 		return
 	}
-	defer f.releaseOrchestrators(names...)
+	defer f.release(names...)
 	how := Crash(rng.IntN(2))
 	f.note("no orchestrators", "%v", names)
 	for _, n := range names {

@@ -36,8 +36,7 @@ func (r *run) addSpares() {
 	if r.fleet != nil {
 		r.fleet.addMachines(r.report.Nodes)
 	}
-	for i := r.report.Nodes; i < r.nodes(); i++ {
-		name := fmt.Sprint("node", i+1)
+	for _, name := range numbered("node", r.nodes())[r.report.Nodes:] {
 		r.w.AddNode(name, "z1")
 		r.w.Start(name)
 	}
@@ -100,18 +99,10 @@ func (f *faults) cutNewcomer(rng *rand.Rand, name, old string) {
 	}
 	defer f.release(name)
 	f.note("newcomer cut off", "%s, from all but %s", name, old)
-	w := f.r.w
-	each := func(do func(from, to string)) {
-		for _, o := range f.names()[:f.r.nodes()] {
-			if o != name && o != old {
-				do(w.Host(o), w.Host(name))
-				do(w.Host(name), w.Host(o))
-			}
-		}
-	}
-	each(w.Net.Cut)
+	others := slices.DeleteFunc(numbered("node", f.r.nodes()), func(o string) bool { return o == name || o == old })
+	f.bothWays(others, []string{name}, f.r.w.Net.Cut)
 	pause(rng, 4)
-	each(w.Net.Heal)
+	f.bothWays(others, []string{name}, f.r.w.Net.Heal)
 	f.r.history.Note("%s is connected again", name)
 }
 
@@ -357,22 +348,20 @@ func (f *faults) hitMove(rng *rand.Rand) {
 	phase := []topology.Phase{topology.WriteBothReadOld, topology.WriteBothReadNew, topology.WriteNewReadNone}[rng.IntN(3)]
 	what := []string{HitLeader, HitOld, HitNewcomer, HitOther}[rng.IntN(4)]
 	how := Crash(rng.IntN(2))
+	claim := f.claimNode
+	if what == HitLeader {
+		claim = func(name string) bool { return f.claimAll(name) }
+	}
 	for range 200 {
 		time.Sleep(100 * time.Millisecond)
 		if time.Now().After(f.until) {
 			return
 		}
 		name := f.r.inPhase(rng, phase, what)
-		switch {
-		case name == "" || f.ended(name):
-			continue
-		case what == HitLeader && f.claimOrchestrators(name):
-			defer f.releaseOrchestrators(name)
-		case what != HitLeader && f.claimNode(name):
-			defer f.release(name)
-		default:
+		if name == "" || f.ended(name) || !claim(name) {
 			continue
 		}
+		defer f.release(name)
 		f.note("move hit", "%s, %s: %s", name, what, phase)
 		f.end(name, how)
 		pause(rng, 8)
@@ -412,12 +401,7 @@ func (r *run) inPhase(rng *rand.Rand, phase topology.Phase, what string) string 
 func (f *faults) claimNode(name string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.mu.busy[name] || f.mu.down >= (f.r.report.Nodes-1)/2 {
-		return false
-	}
-	f.mu.busy[name] = true
-	f.mu.down++
-	return true
+	return f.mu.down < (f.r.report.Nodes-1)/2 && f.reserve(name)
 }
 
 // finishOperation resumes a paused operation, and waits until none is under way.

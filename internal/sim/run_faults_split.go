@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -29,9 +28,7 @@ func (f *faults) splitMove(rng *rand.Rand) {
 	how := []func(*faults, *rand.Rand, split){(*faults).splitEvenly, (*faults).splitOff, (*faults).splitOff, (*faults).deafen}[rng.IntN(4)]
 	if s, ok := f.claimMove(rng); ok {
 		how(f, rng, s)
-		for _, n := range s.nodes() {
-			f.release(n)
-		}
+		f.release(s.nodes()...)
 	}
 }
 
@@ -55,9 +52,7 @@ func (f *faults) splitEvenly(rng *rand.Rand, s split) {
 func (f *faults) splitOff(rng *rand.Rand, s split) {
 	const held = 2500 * time.Millisecond
 	until := time.Now().Add(held)
-	f.mu.Lock()
-	f.mu.held[s.remote] = until
-	f.mu.Unlock()
+	f.hold(s.remote, held)
 	for !f.filled(s) {
 		if time.Sleep(50 * time.Millisecond); time.Now().After(until) {
 			f.r.history.Note("the move of vnode %d is not ready to be split off", s.vnode)
@@ -96,9 +91,7 @@ func (f *faults) deafen(_ *rand.Rand, s split) {
 // filled reports whether the new node has been filled, and it, the old node and one other slot have applied the epoch.
 func (f *faults) filled(s split) bool {
 	for _, name := range []string{s.old, s.one, s.newcomer} {
-		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
-		resp, err := adminv1.NewStatusServiceClient(f.r.conns[name]).GetNodeStatus(ctx, &adminv1.GetNodeStatusRequest{})
-		cancel()
+		resp, err := within(20*time.Millisecond, adminv1.NewStatusServiceClient(f.r.conns[name]).GetNodeStatus, &adminv1.GetNodeStatusRequest{})
 		if err != nil || resp.GetStatus().GetEpoch() < s.epoch {
 			return false
 		}
@@ -210,12 +203,7 @@ func (f *faults) splitSources(name string, old uint64) func() {
 	if len(places) == 0 || !f.claimAll(from[:]...) {
 		return func() {}
 	}
-	var others []string
-	for _, n := range f.names()[:f.r.nodes()] {
-		if n != name && n != from[0] && n != from[1] {
-			others = append(others, n)
-		}
-	}
+	others := slices.DeleteFunc(numbered("node", f.r.nodes()), func(n string) bool { return n == name || n == from[0] || n == from[1] })
 	f.note("sources split", "of %s: %s, which is late, and %s, for %d keys", name, from[0], from[1], len(places))
 	away := append([]string{from[0]}, others...)
 	f.bothWays(away, from[1:], f.r.w.Net.Cut)
@@ -235,8 +223,7 @@ func (f *faults) splitSources(name string, old uint64) func() {
 		f.setLink(late, 0)
 		f.part(&parted{places: places, reads: from[1:]}, 3*time.Second)
 		f.bothWays(away, from[1:], f.r.w.Net.Heal)
-		f.release(from[0])
-		f.release(from[1])
+		f.release(from[:]...)
 		f.r.history.Note("the sources of %s are whole again", name)
 	}
 }
@@ -314,27 +301,11 @@ func (f *faults) moveOf(rng *rand.Rand, t *topology.Topology, p Place) (s split,
 	return s, false
 }
 
-// claimAll reserves nodes for one fault, all of them or none, without a limit.
-func (f *faults) claimAll(names ...string) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if slices.ContainsFunc(names, func(n string) bool { return f.mu.busy[n] }) {
-		return false
-	}
-	for _, n := range names {
-		f.mu.busy[n] = true
-	}
-	f.mu.down += len(names)
-	return true
-}
-
 // present returns the newest topology, from an orchestrator if one answers at once.
 func (r *run) present() *topology.Topology {
 	newest := r.topologies.latest()
 	for i := range r.report.Orchestrators {
-		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
-		resp, err := topologyv1.NewTopologyServiceClient(r.conns[fmt.Sprint("orch", i+1)]).GetTopology(ctx, &topologyv1.GetTopologyRequest{})
-		cancel()
+		resp, err := within(20*time.Millisecond, topologyv1.NewTopologyServiceClient(r.conns[fmt.Sprint("orch", i+1)]).GetTopology, &topologyv1.GetTopologyRequest{})
 		if err != nil {
 			continue
 		}

@@ -3,7 +3,6 @@ package sim
 import (
 	"context"
 	"net"
-	"strconv"
 	"sync"
 	"time"
 
@@ -25,16 +24,12 @@ type gossipTransport struct {
 }
 
 func newGossipTransport(in *instance, bind string) (memberlist.Transport, error) {
-	host, port, err := net.SplitHostPort(bind)
-	if err != nil {
-		return nil, err
-	}
-	number, err := strconv.Atoi(port)
+	address, err := net.ResolveUDPAddr("udp", bind)
 	if err != nil {
 		return nil, err
 	}
 	t := &gossipTransport{
-		instance: in, bind: &net.UDPAddr{IP: net.ParseIP(host), Port: number},
+		instance: in, bind: address,
 		in: make(chan *memberlist.Packet, 256), streams: make(chan net.Conn, 16),
 	}
 	if t.packets, err = in.p.w.Net.ListenPacket(bind); err != nil {
@@ -116,8 +111,7 @@ func (t *gossipTransport) DialTimeout(addr string, timeout time.Duration) (net.C
 // deafTo reports whether gossip with an address is lost.
 func (t *gossipTransport) deafTo(address string) bool {
 	deaf := t.instance.p.deafTo.Load()
-	host, _, _ := net.SplitHostPort(address)
-	return deaf != nil && (*deaf)(host)
+	return deaf != nil && (*deaf)(hostOf(address))
 }
 
 func (t *gossipTransport) Shutdown() error {

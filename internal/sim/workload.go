@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/fnv"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -12,8 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"google.golang.org/grpc"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/invariant"
@@ -48,32 +45,14 @@ func Spaces(nodes int) []Space {
 	return s
 }
 
-// Workload is a number of clients that each make one operation after the other.
-type Workload struct {
-	World   *World
-	Checker *Checker
-	Spaces  []Space
-	Seed    uint64
-	Clients int
-	// Think is the mean pause of a client between two operations.
-	Think time.Duration
-	// Incarnations returns the incarnations of the nodes that have data.
-	Incarnations func() []uint64
-	// Conns has a connection to each node, by name.
-	Conns map[string]*grpc.ClientConn
-	// Watched returns the incarnation of the node from which clients read what they have just written, or 0. Shown is
-	// called when the node has returned it.
-	Watched func() uint64
-	Shown   func(incarnation uint64)
-	// Through returns a node, or "", and a namespace whose hot keys clients write through it. They use single calls
-	// without an epoch, as clients in other languages may.
-	Through func() (node string, s Space, quorum string)
-	// Reading returns a namespace whose hot keys clients read again and again, if there is one.
-	Reading func() (s Space, ok bool)
-	// Parted returns keys that clients write and read through certain nodes only, or nil.
-	Parted func() *parted
-	// Clearing returns a namespace whose keys a client is to delete, or "".
-	Clearing func() (namespace string)
+// workload is a number of clients that each make one operation after the other. The faults steer them to what they have
+// just broken.
+type workload struct {
+	checker *Checker
+	faults  *faults
+	r       *run
+	// think is the mean pause of a client between two operations.
+	think time.Duration
 
 	stop    atomic.Bool
 	running sync.WaitGroup
@@ -91,22 +70,25 @@ const finalClient = "final"
 
 func clientName(i int) string { return fmt.Sprint("c", i+1) }
 
-func (l *Workload) Start() {
-	for i := range l.Clients {
+func (r *run) startWorkload() *workload {
+	l := &workload{checker: r.checker, faults: r.faults, r: r, think: 250 * time.Millisecond}
+	if r.fleet != nil { // what changes is what matters
+		l.think = 400 * time.Millisecond
+	}
+	for i := range r.clients() {
 		name := clientName(i)
-		h := fnv.New64a()
-		h.Write([]byte(name))
 		u := &user{
-			Workload: l, name: name, c: l.World.ClientAs(name, client.WithTimeout(opTimeout)),
-			rng: rand.New(rand.NewPCG(l.Seed, h.Sum64())), last: map[Place]client.Version{}, tokens: map[string]uint64{},
+			workload: l, name: name, c: r.w.ClientAs(name, client.WithTimeout(opTimeout)),
+			rng: r.w.stream(name), last: map[Place]client.Version{}, tokens: map[string]uint64{},
 		}
 		l.clients = append(l.clients, u.c)
 		l.running.Go(u.run)
 	}
+	return l
 }
 
-// Stop stops the clients, and waits for their operations.
-func (l *Workload) Stop() {
+// end stops the clients, and waits for their operations.
+func (l *workload) end() {
 	l.stop.Store(true)
 	l.running.Wait()
 	for _, c := range l.clients {
@@ -121,7 +103,7 @@ const throughTimeout = time.Second
 
 // user is a client of the workload.
 type user struct {
-	*Workload
+	*workload
 	name   string
 	c      *client.Client
 	rng    *rand.Rand
@@ -131,18 +113,19 @@ type user struct {
 }
 
 func (u *user) run() {
+	spaces := u.r.spaces()
 	for !u.stop.Load() {
-		time.Sleep(time.Duration(u.rng.ExpFloat64() * float64(u.Think)))
-		if namespace := u.Clearing(); namespace != "" {
+		time.Sleep(time.Duration(u.rng.ExpFloat64() * float64(u.think)))
+		if namespace := u.faults.clearing(); namespace != "" {
 			u.clear(namespace)
 		}
-		if s, ok := u.Reading(); ok {
-			for p := u.hot(s); ok; _, ok = u.Reading() {
+		if s, ok := u.faults.reading(); ok {
+			for p := u.hot(s); ok; _, ok = u.faults.reading() {
 				u.get(s, p)
 				time.Sleep(5 * time.Millisecond)
 			}
 		}
-		for p := u.Parted(); p != nil; p = u.Parted() {
+		for p := u.faults.nowParted(); p != nil; p = u.faults.nowParted() {
 			switch place, write, node := p.next(u.rng); {
 			case node == "":
 			case write:
@@ -152,7 +135,7 @@ func (u *user) run() {
 			}
 			time.Sleep(15 * time.Millisecond)
 		}
-		s := u.Spaces[u.rng.IntN(len(u.Spaces))]
+		s := spaces[u.rng.IntN(len(spaces))]
 		switch n := u.rng.IntN(100); {
 		case n < 38:
 			p := u.place(s)
@@ -166,7 +149,7 @@ func (u *user) run() {
 			p := u.place(s)
 			u.look(s, u.expire(s, p))
 		case n < 78:
-			if node, s, quorum := u.Through(); node != "" && u.rng.IntN(2) == 0 {
+			if node, s, quorum := u.faults.through(); node != "" && u.rng.IntN(2) == 0 {
 				u.putThrough(node, s, u.hot(s), quorum)
 				continue
 			}
@@ -180,9 +163,9 @@ func (u *user) run() {
 		case n < 95:
 			u.scan(s)
 		case n < 97:
-			u.duel(u.Spaces[0])
+			u.duel(spaces[0])
 		case n < 98:
-			u.takeTurns(u.Spaces[0])
+			u.takeTurns(spaces[0])
 		default:
 			u.refused(s)
 		}
@@ -247,9 +230,9 @@ func (u *user) write(op *Op) []client.CallOption {
 // look reads what was just written from the watched node, and from other replicas.
 func (u *user) look(s Space, wrote *Op) {
 	p := wrote.Place
-	if n := u.Watched(); n != 0 && wrote.Outcome == OK {
+	if n := u.faults.watched(); n != 0 && wrote.Outcome == OK {
 		if op := u.copyAt(p, n); (op.Outcome == OK || op.Outcome == NotFound) && op.Receipt.Version.Compare(u.last[p]) >= 0 {
-			u.Shown(n)
+			u.faults.shown(n)
 		}
 	}
 	if u.rng.IntN(5) == 0 {
@@ -270,7 +253,7 @@ func (u *user) put(s Space, p Place) *Op {
 		op.TTL, ttl = u.ttl(s)
 		opts = append(opts, client.TTL(ttl))
 	}
-	u.Checker.Invoke(op)
+	u.checker.Invoke(op)
 	ctx, cancel := u.context()
 	defer cancel()
 	r, err := u.c.Put(ctx, []byte(p.Key), []byte(op.Value), opts...)
@@ -295,12 +278,12 @@ func (u *user) expire(s Space, p Place) *Op {
 	opts := u.write(op)
 	var ttl time.Duration
 	op.TTL, ttl = u.ttl(s)
-	u.Checker.Invoke(op)
+	u.checker.Invoke(op)
 	ctx, cancel := u.context()
 	defer cancel()
 	r, err := u.c.SetTTL(ctx, []byte(p.Key), ttl, opts...)
 	if errors.Is(err, client.ErrNotFound) {
-		u.Checker.Return(op, func() { op.Outcome = NotFound })
+		u.checker.Return(op, func() { op.Outcome = NotFound })
 		return op
 	}
 	u.wrote(op, r, err)
@@ -310,13 +293,11 @@ func (u *user) expire(s Space, p Place) *Op {
 // putThrough writes a key as a client that uses only this node. Every failure counts as an unknown outcome.
 func (u *user) putThrough(node string, s Space, p Place, quorum string) {
 	op := &Op{Client: u.name + "-" + node, Kind: OpPut, Place: p, Value: u.value(), TTL: s.TTL, Quorum: "W=" + quorum, Note: "through " + node}
-	u.Checker.Invoke(op)
-	ctx, cancel := context.WithTimeout(context.Background(), throughTimeout)
-	defer cancel()
-	resp, err := kvv1.NewKVServiceClient(u.Conns[node]).Put(ctx, &kvv1.PutRequest{
+	u.checker.Invoke(op)
+	resp, err := within(throughTimeout, kvv1.NewKVServiceClient(u.r.conns[node]).Put, &kvv1.PutRequest{
 		Namespace: p.Namespace, Key: []byte(p.Key), Value: []byte(op.Value), WriteQuorum: quorum, Token: u.tokens[node],
 	})
-	u.Checker.Return(op, func() {
+	u.checker.Return(op, func() {
 		if op.Outcome = OK; err != nil {
 			op.Outcome, op.Error = Unknown, err.Error()
 			return
@@ -328,7 +309,7 @@ func (u *user) putThrough(node string, s Space, p Place, quorum string) {
 // takeTurns writes a key several times, one after the other, each time through any node and as a client that knows
 // nothing of the other writes.
 func (u *user) takeTurns(s Space) {
-	nodes := slices.DeleteFunc(slices.Sorted(maps.Keys(u.Conns)), func(name string) bool { return !strings.HasPrefix(name, "node") })
+	nodes := slices.DeleteFunc(slices.Sorted(maps.Keys(u.r.conns)), func(name string) bool { return !strings.HasPrefix(name, "node") })
 	p := u.place(s)
 	for range 8 {
 		u.putThrough(nodes[u.rng.IntN(len(nodes))], s, p, "quorum")
@@ -343,11 +324,9 @@ func (u *user) getThrough(node string, p Place) {
 		req.ReadRepair, op.Unmended = kvv1.ReadRepair_READ_REPAIR_OFF, true
 		op.Note += ", no repair"
 	}
-	u.Checker.Invoke(op)
-	ctx, cancel := context.WithTimeout(context.Background(), throughTimeout)
-	defer cancel()
-	resp, err := kvv1.NewKVServiceClient(u.Conns[node]).Get(ctx, req)
-	u.Checker.Return(op, func() {
+	u.checker.Invoke(op)
+	resp, err := within(throughTimeout, kvv1.NewKVServiceClient(u.r.conns[node]).Get, req)
+	u.checker.Return(op, func() {
 		if op.Outcome = Failed; err != nil {
 			op.Error = err.Error()
 			return
@@ -387,7 +366,7 @@ func (u *user) duel(s Space) {
 func (u *user) delete(p Place) *Op {
 	op := &Op{Client: u.name, Kind: OpDelete, Place: p}
 	opts := u.write(op)
-	u.Checker.Invoke(op)
+	u.checker.Invoke(op)
 	ctx, cancel := u.context()
 	defer cancel()
 	r, err := u.c.Delete(ctx, []byte(p.Key), opts...)
@@ -403,7 +382,7 @@ func (u *user) clear(namespace string) {
 }
 
 func (u *user) wrote(op *Op, r client.Receipt, err error) {
-	u.Checker.Return(op, func() {
+	u.checker.Return(op, func() {
 		op.Receipt = r
 		op.Outcome, op.Error = writeOutcome(err)
 	})
@@ -443,23 +422,21 @@ func (u *user) get(s Space, p Place) {
 		op.Unmended, op.Note = true, "no repair"
 		opts = append(opts, client.Repair([]client.ReadRepair{client.RepairAsync, client.RepairOff}[u.rng.IntN(2)]))
 	}
-	u.read(op, opts)
+	read(u.checker, u.c, op, opts)
 }
 
 // copy reads the copy of one replica.
 func (u *user) copy(p Place) {
-	if all := u.Incarnations(); len(all) > 0 {
+	if all := u.r.topologies.incarnations(); len(all) > 0 {
 		u.copyAt(p, all[u.rng.IntN(len(all))])
 	}
 }
 
 func (u *user) copyAt(p Place, replica uint64) *Op {
 	op := &Op{Client: u.name, Kind: OpCopy, Place: p, Replica: replica}
-	u.read(op, []client.CallOption{client.Namespace(p.Namespace), client.FromReplica(fmt.Sprint("#", replica))})
+	read(u.checker, u.c, op, []client.CallOption{client.Namespace(p.Namespace), client.FromReplica(fmt.Sprint("#", replica))})
 	return op
 }
-
-func (u *user) read(op *Op, opts []client.CallOption) { read(u.Checker, u.c, op, opts) }
 
 func read(checker *Checker, c *client.Client, op *Op, opts []client.CallOption) {
 	checker.Invoke(op)
@@ -496,7 +473,7 @@ func (u *user) batch(s Space) {
 		ops, batch = append(ops, op), append(batch, b)
 	}
 	for _, op := range ops {
-		u.Checker.Invoke(op)
+		u.checker.Invoke(op)
 	}
 	ctx, cancel := u.context()
 	defer cancel()
@@ -525,7 +502,7 @@ func (u *user) need(q string, s Space) int {
 	case q == "all":
 		return s.N
 	}
-	if s.Name == changingN(u.Seed) {
+	if s.Name == changingN(u.r.cfg.Seed) {
 		return 1 // of however many
 	}
 	fmt.Sscanf(q, "%d%%", &percent)
@@ -535,18 +512,18 @@ func (u *user) need(q string, s Space) int {
 func (u *user) scan(s Space) {
 	prefix := []string{"hot/", "wide/0", "wide/1", "wide/3", "wide/"}[u.rng.IntN(5)]
 	op := &Op{Client: u.name, Kind: OpScan, Place: Place{s.Name, prefix}}
-	u.Checker.Invoke(op)
+	u.checker.Invoke(op)
 	ctx, cancel := u.context()
 	defer cancel()
 	var records []client.Record
 	for rec, err := range u.c.Scan(ctx, client.Range{Prefix: []byte(prefix)}, client.Namespace(s.Name)) {
 		if err != nil {
-			u.Checker.Return(op, func() { op.Outcome, op.Error = Failed, err.Error() })
+			u.checker.Return(op, func() { op.Outcome, op.Error = Failed, err.Error() })
 			return
 		}
 		records = append(records, rec)
 	}
-	u.Checker.Scanned(op, records, u.scanStrength(s), func(key string) bool { return strings.HasPrefix(key, prefix) })
+	u.checker.Scanned(op, records, u.scanStrength(s), func(key string) bool { return strings.HasPrefix(key, prefix) })
 }
 
 // scanStrength returns the least strength of a scan with default quorums.
@@ -554,7 +531,7 @@ func (u *user) scanStrength(s Space) client.Strength {
 	switch {
 	case s.R+s.W <= s.N:
 		return client.Eventual
-	case s.R > s.N/2 && s.W > s.N/2 && s.Name != changingQuorums(u.Seed):
+	case s.R > s.N/2 && s.W > s.N/2 && s.Name != changingQuorums(u.r.cfg.Seed):
 		return client.Strong
 	}
 	return client.StrongWhileNotReplaced
@@ -567,7 +544,7 @@ func (u *user) refused(s Space) {
 	opts := []client.CallOption{client.Namespace(s.Name)}
 	ctx, cancel := u.context()
 	defer cancel()
-	u.Checker.Invoke(op)
+	u.checker.Invoke(op)
 	var err error
 	switch u.rng.IntN(3) {
 	case 0:
@@ -579,8 +556,8 @@ func (u *user) refused(s Space) {
 	default:
 		_, err = u.c.Put(ctx, []byte(p.Key), []byte(op.Value), append(opts, client.TTL(200*365*24*time.Hour))...)
 	}
-	u.Checker.Return(op, func() { op.Outcome, op.Error = writeOutcome(err) })
+	u.checker.Return(op, func() { op.Outcome, op.Error = writeOutcome(err) })
 	if err == nil {
-		u.Checker.h.violate(invariant.RefusalChangesNothing, "an impossible request was taken: %s", op)
+		u.checker.h.violate(invariant.RefusalChangesNothing, "an impossible request was taken: %s", op)
 	}
 }

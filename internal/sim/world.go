@@ -3,6 +3,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -116,25 +117,16 @@ type instance struct {
 // New starts a cluster, and returns when every process serves.
 func New(t testing.TB, cfg Config) *World {
 	t.Helper()
-	if cfg.Zones == 0 {
-		cfg.Zones = 1
-	}
-	if cfg.Vnodes == 0 {
-		cfg.Vnodes = 16
-	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Zones = cmp.Or(cfg.Zones, 1)
+	cfg.Vnodes = cmp.Or(cfg.Vnodes, 16)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	w := &World{
 		t: t, cfg: cfg, Net: simnet.New(cfg.Seed), processes: map[string]*process{},
 		rng: rand.New(rand.NewPCG(cfg.Seed, 0xd15c)),
 	}
 	var peers []orchestrator.Peer
-	for i := range cfg.Orchestrators {
-		h := fmt.Sprintf("10.0.1.%d", i+1)
-		peers = append(peers, orchestrator.Peer{
-			Name: fmt.Sprintf("orch%d", i+1), Address: h + ":7390", AdminAddress: h + ":7391", GossipAddress: h + ":7392", RaftAddress: h + ":7393",
-		})
+	for i, name := range numbered("orch", cfg.Orchestrators) {
+		peers = append(peers, peerAt(name, fmt.Sprintf("10.0.1.%d", i+1)))
 	}
 	for i, p := range peers {
 		w.addOrchestrator(p.Name, fmt.Sprintf("10.0.1.%d", i+1), peers)
@@ -149,16 +141,30 @@ func New(t testing.TB, cfg Config) *World {
 	for i := range cfg.Nodes {
 		w.Start(fmt.Sprintf("node%d", i+1))
 	}
-	for i := range cfg.Orchestrators {
-		w.await(w.processes[fmt.Sprintf("orch%d", i+1)])
+	for _, p := range peers {
+		if err := w.await(w.processes[p.Name]); err != nil {
+			t.Fatalf("%s does not start: %v", p.Name, err)
+		}
 	}
-	for i := range cfg.Reporting {
-		name := fmt.Sprintf("report%d", i+1)
+	for i, name := range numbered("report", cfg.Reporting) {
 		w.AddNode(name, fmt.Sprintf("z%d", i%cfg.Zones+1))
 		w.process(name).role = topology.Reporting.String()
 		w.Start(name)
 	}
 	return w
+}
+
+// numbered returns the names of n processes or clients, such as node1 to node3.
+func numbered(prefix string, n int) (names []string) {
+	for i := range n {
+		names = append(names, fmt.Sprint(prefix, i+1))
+	}
+	return names
+}
+
+// peerAt returns an orchestrator with its addresses on a host.
+func peerAt(name, host string) orchestrator.Peer {
+	return orchestrator.Peer{Name: name, Address: host + ":7390", AdminAddress: host + ":7391", GossipAddress: host + ":7392", RaftAddress: host + ":7393"}
 }
 
 func (w *World) addOrchestrator(name, host string, peers []orchestrator.Peer) {
@@ -195,9 +201,7 @@ func (w *World) addOrchestrator(name, host string, peers []orchestrator.Peer) {
 func (w *World) AddOrchestrator(name string) {
 	h := fmt.Sprintf("10.0.1.%d", len(w.processes)+1)
 	w.orchestrators = append(w.orchestrators, h+":7390")
-	w.addOrchestrator(name, h, []orchestrator.Peer{{
-		Name: name, Address: h + ":7390", AdminAddress: h + ":7391", GossipAddress: h + ":7392", RaftAddress: h + ":7393",
-	}})
+	w.addOrchestrator(name, h, []orchestrator.Peer{peerAt(name, h)})
 }
 
 // Recover makes an orchestrator start with a recovery.
@@ -317,16 +321,18 @@ func (w *World) begin(p *process) {
 	}()
 }
 
-func (w *World) await(p *process) {
-	w.t.Helper()
+// await returns when a process that has begun to start serves, or why it does not.
+func (w *World) await(p *process) error {
 	select {
 	case <-p.live.ready:
 	case <-time.After(time.Minute):
-		w.t.Fatalf("%s does not start within a minute", p.name)
+		return errors.New("does not start within a minute")
 	}
-	if p.live.err != nil {
-		w.t.Fatalf("%s does not start: %v", p.name, p.live.err)
+	if err := p.live.err; err != nil {
+		p.live = nil
+		return err
 	}
+	return nil
 }
 
 func (w *World) process(name string) *process {
@@ -341,9 +347,9 @@ func (w *World) process(name string) *process {
 // Start starts a process, and returns when it serves.
 func (w *World) Start(name string) {
 	w.t.Helper()
-	p := w.process(name)
-	w.begin(p)
-	w.await(p)
+	if err := w.TryStart(name); err != nil {
+		w.t.Fatalf("%s does not start: %v", name, err)
+	}
 }
 
 // Crash is a way in which a process can crash.
@@ -444,29 +450,21 @@ func (c *bootClock) setRate(rate float64) {
 func (w *World) Host(name string) string { return w.process(name).host }
 
 // Isolate cuts a process off from all others, in both directions.
-func (w *World) Isolate(name string) { w.eachOther(name, w.Net.Cut) }
+func (w *World) Isolate(name string) { w.Partition([]string{name}) }
 
 // Reconnect undoes Isolate.
-func (w *World) Reconnect(name string) { w.eachOther(name, w.Net.Heal) }
-
-func (w *World) eachOther(name string, f func(from, to string)) {
-	p := w.process(name)
-	for _, o := range w.processes {
-		if o != p {
-			f(p.host, o.host)
-			f(o.host, p.host)
-		}
-	}
-}
+func (w *World) Reconnect(name string) { w.Join([]string{name}) }
 
 // Endpoints returns the addresses of all nodes.
-func (w *World) Endpoints() []string {
-	if w.cfg.fleet != nil {
-		return w.cfg.fleet.endpoints()
+func (w *World) Endpoints() (out []string) {
+	if fl := w.cfg.fleet; fl != nil && fl.r.topologies.latest() != nil { // the control loops launch and end nodes
+		for _, n := range fl.r.topologies.latest().Nodes {
+			out = append(out, n.Address)
+		}
+		return out
 	}
-	var out []string
-	for i := range w.cfg.Nodes {
-		out = append(out, w.process(fmt.Sprintf("node%d", i+1)).host+":7400")
+	for _, name := range numbered("node", w.cfg.Nodes) {
+		out = append(out, w.Host(name)+":7400")
 	}
 	return out
 }
@@ -484,7 +482,7 @@ func (w *World) hostOf(user string) string {
 
 // identify returns the name at the other end of a connection, which is a process or a client's user.
 func (w *World) identify(conn net.Conn) (name string, process bool) {
-	host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
+	host := hostOf(conn.RemoteAddr().String())
 	if user, ok := w.users.Load(host); ok {
 		return user.(string), false
 	}
@@ -574,16 +572,7 @@ func (w *World) connAs(user, name string) *grpc.ClientConn {
 func (w *World) TryStart(name string) error {
 	p := w.process(name)
 	w.begin(p)
-	select {
-	case <-p.live.ready:
-	case <-time.After(time.Minute):
-		return errors.New("does not start within a minute")
-	}
-	if err := p.live.err; err != nil {
-		p.live = nil
-		return err
-	}
-	return nil
+	return w.await(p)
 }
 
 // CopyDisk returns a copy of a process's disk.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -21,8 +22,7 @@ type PacketConn struct {
 	in      chan Packet
 	once    sync.Once
 	done    chan struct{}
-	mu      sync.Mutex
-	sent    uint64
+	sent    atomic.Uint64
 }
 
 // ListenPacket binds host:port for datagrams.
@@ -48,10 +48,7 @@ func (p *PacketConn) Send(to string, data []byte) error {
 	if p.net.isCut(from, hostOf(to)) {
 		return nil
 	}
-	p.mu.Lock()
-	p.sent++
-	sent := p.sent
-	p.mu.Unlock()
+	sent := p.sent.Add(1)
 	if p.net.lost(from, hostOf(to), sent) {
 		return nil
 	}

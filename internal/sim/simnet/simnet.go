@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"sync"
@@ -147,15 +148,12 @@ func (n *Network) lost(from, to string, i uint64) bool {
 // Reset breaks the connections between two hosts, as a middlebox that forgets them.
 func (n *Network) Reset(a, b string) {
 	n.mu.Lock()
-	var conns []*conn
-	for c := range n.mu.conns {
-		if o := hostOf(string(c.remote)); c.host == a && o == b || c.host == b && o == a {
-			conns = append(conns, c)
-		}
-	}
+	conns := maps.Clone(n.mu.conns)
 	n.mu.Unlock()
-	for _, c := range conns {
-		c.reset()
+	for c := range conns {
+		if o := hostOf(string(c.remote)); c.host == a && o == b || c.host == b && o == a {
+			c.reset()
+		}
 	}
 }
 
@@ -163,33 +161,22 @@ func (n *Network) Reset(a, b string) {
 // its process would.
 func (n *Network) Crash(host string) {
 	n.mu.Lock()
-	var conns []*conn
-	for c := range n.mu.conns {
-		if c.host == host {
-			conns = append(conns, c)
-		}
-	}
-	var ls []*listener
-	for addr, l := range n.mu.listeners {
-		if hostOf(addr) == host {
-			ls = append(ls, l)
-		}
-	}
-	var ps []*PacketConn
-	for addr, p := range n.mu.packets {
-		if hostOf(addr) == host {
-			ps = append(ps, p)
-		}
-	}
+	listeners, packets, conns := maps.Clone(n.mu.listeners), maps.Clone(n.mu.packets), maps.Clone(n.mu.conns)
 	n.mu.Unlock()
-	for _, l := range ls {
-		l.Close()
+	for address, l := range listeners {
+		if hostOf(address) == host {
+			l.Close()
+		}
 	}
-	for _, p := range ps {
-		p.Close()
+	for address, p := range packets {
+		if hostOf(address) == host {
+			p.Close()
+		}
 	}
-	for _, c := range conns {
-		c.reset()
+	for c := range conns {
+		if c.host == host {
+			c.reset()
+		}
 	}
 }
 
