@@ -182,31 +182,29 @@ func LoadAssignments(store *storage.Store) (*Assignments, error) {
 	a.writing <- struct{}{}
 	a.mu.taking, a.mu.ended = map[uint32]int{}, sync.NewCond(&a.mu)
 	a.mu.byPlace, a.mu.open, a.mu.progress = map[storage.Place]assignment{}, map[storage.Place]bool{}, map[storage.Place]progress{}
-	b, err := store.Meta(metaAssignments)
-	if errors.Is(err, storage.ErrNotFound) {
-		return a, nil
-	}
-	if err != nil {
-		return nil, err
-	}
 	var list []assignment
-	if err := json.Unmarshal(b, &list); err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", storage.ErrCorrupt, metaAssignments, err)
+	if err := cmp.Or(load(store, metaAssignments, &list), load(store, metaPulled, &a.mu.pulled)); err != nil {
+		return nil, err
 	}
 	for _, as := range list {
 		a.mu.byPlace[as.place()] = as
 	}
-	b, err = store.Meta(metaPulled)
+	return a, nil
+}
+
+// load decodes what a store keeps under a key, if anything.
+func load(store *storage.Store, key string, into any) error {
+	b, err := store.Meta(key)
 	if errors.Is(err, storage.ErrNotFound) {
-		return a, nil
+		return nil
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if err := json.Unmarshal(b, &a.mu.pulled); err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", storage.ErrCorrupt, metaPulled, err)
+	if err := json.Unmarshal(b, into); err != nil {
+		return fmt.Errorf("%w: %s: %w", storage.ErrCorrupt, key, err)
 	}
-	return a, nil
+	return nil
 }
 
 // Prepare wipes the places that a topology newly assigns to a node, once for every assignment, and returns when that is

@@ -1,7 +1,6 @@
 package handoff
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -199,8 +198,6 @@ func (cc *CopyCompleter) Progress() []CopyProgress {
 	for place, p := range cc.mu.copies {
 		out = append(out, CopyProgress{place, p.since, p.joined, now - p.completeAt, p.complete, p.waitsFor})
 	}
-	slices.SortFunc(out, func(a, b CopyProgress) int {
-		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Vnode, b.Vnode))
-	})
+	slices.SortFunc(out, func(a, b CopyProgress) int { return a.Compare(b.Place) })
 	return out
 }

@@ -1,6 +1,7 @@
 package handoff
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/mutant"
@@ -49,8 +51,6 @@ type FillerConfig struct {
 	Join func(hlc.Timestamp) error
 	// Verify compares a place with a peer's, and returns when both hold the same.
 	Verify func(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) error
-	// Timeout bounds one call. Default 5 s.
-	Timeout time.Duration
 }
 
 const (
@@ -75,20 +75,11 @@ type Filler struct {
 
 // NewFiller returns a filler. Run does the work.
 func NewFiller(cfg FillerConfig) *Filler {
-	if cfg.Interval == 0 {
-		cfg.Interval = 300 * time.Millisecond
-	}
-	if cfg.BytesPerSecond == 0 {
-		cfg.BytesPerSecond = 64 << 20
-	}
-	if cfg.Timeout == 0 {
-		cfg.Timeout = 5 * time.Second
-	}
-	if cfg.BatchBytes == 0 {
-		// Clients write to the vnode, too, so the store has to flush its memory for each file. Small files would cost
-		// many times what they save.
-		cfg.BatchBytes = 8 << 20
-	}
+	cfg.Interval = cmp.Or(cfg.Interval, 300*time.Millisecond)
+	cfg.BytesPerSecond = cmp.Or(cfg.BytesPerSecond, 64<<20)
+	// Clients write to the vnode, too, so the store has to flush its memory for each file. Small files would cost
+	// many times what they save.
+	cfg.BatchBytes = cmp.Or(cfg.BatchBytes, 8<<20)
 	if cfg.Load == nil {
 		cfg.Load = func() float64 { return 0 }
 	}
@@ -193,20 +184,12 @@ func (f *Filler) each(jobs []job, do func(job) error) {
 
 // each calls do for every job, a few at a time.
 func each(jobs []job, do func(job)) {
-	todo := make(chan job)
-	var workers sync.WaitGroup
-	for range fillWorkers {
-		workers.Go(func() {
-			for j := range todo {
-				do(j)
-			}
-		})
-	}
+	var workers errgroup.Group
+	workers.SetLimit(fillWorkers)
 	for _, j := range jobs {
-		todo <- j
+		workers.Go(func() error { do(j); return nil })
 	}
-	close(todo)
-	workers.Wait()
+	_ = workers.Wait() // none fails
 }
 
 // namespaces returns the namespaces that use a job's slot.
@@ -386,5 +369,5 @@ func (f *Filler) call(ctx context.Context, node uint64, call *replicav1.Call) (*
 }
 
 func (f *Filler) send(node uint64, call *replicav1.Call) (wait func(context.Context) (*replicav1.Reply, error)) {
-	return replica.Send(f.cfg.Peers, node, call, time.Now().Add(f.cfg.Timeout))
+	return replica.Send(f.cfg.Peers, node, call, time.Now().Add(callTimeout))
 }

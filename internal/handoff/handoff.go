@@ -18,19 +18,22 @@ import (
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
-// Config is the configuration of a replayer. Fields without a default are required.
+// Config is the configuration of a replayer. All fields are required.
 type Config struct {
 	Fence  *replica.Fence
 	Hints  *replica.Hints
 	Peers  replica.Peers
 	Logger *slog.Logger
-	// Interval is how often the replayer checks which targets are back. Default 1 s.
-	Interval time.Duration
-	// BytesPerSecond bounds the replay to all targets together. Default 16 MiB.
-	BytesPerSecond int
-	// Timeout bounds one round of calls to a target. Default 5 s.
-	Timeout time.Duration
 }
+
+const (
+	// replayInterval is how often the replayer checks which targets are back.
+	replayInterval = time.Second
+	// replayBytesPerSecond bounds the replay to all targets together.
+	replayBytesPerSecond = 16 << 20
+	// callTimeout bounds one call of the filler, and one round of calls to a target.
+	callTimeout = 5 * time.Second
+)
 
 // Limits of one round to one target.
 const (
@@ -55,19 +58,10 @@ type Replayer struct {
 
 // New returns a replayer. Run does the work.
 func New(cfg Config) *Replayer {
-	if cfg.Interval == 0 {
-		cfg.Interval = time.Second
-	}
-	if cfg.BytesPerSecond == 0 {
-		cfg.BytesPerSecond = 16 << 20
-	}
-	if cfg.Timeout == 0 {
-		cfg.Timeout = 5 * time.Second
-	}
 	r := &Replayer{
 		cfg: cfg,
 		// A burst of one round, so that any round can be waited for.
-		limiter: rate.NewLimiter(rate.Limit(cfg.BytesPerSecond), max(cfg.BytesPerSecond, 2*roundBytes+topology.HardMaxValue)),
+		limiter: rate.NewLimiter(replayBytesPerSecond, max(replayBytesPerSecond, 2*roundBytes+topology.HardMaxValue)),
 	}
 	r.mu.credits = map[uint64]int64{}
 	return r
@@ -87,7 +81,7 @@ func (r *Replayer) Credits() (sum int64) {
 func (r *Replayer) Run(ctx context.Context) error {
 	var targets sync.WaitGroup
 	defer targets.Wait()
-	tick := time.NewTicker(r.cfg.Interval)
+	tick := time.NewTicker(replayInterval)
 	defer tick.Stop()
 	for {
 		for _, b := range r.cfg.Hints.Backlog() {
@@ -199,11 +193,9 @@ func (d *delivery) choose(hints []storage.Hint) (out []storage.Hint) {
 }
 
 func pause(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
 	case <-ctx.Done():
-	case <-timer.C:
+	case <-time.After(d):
 	}
 }
 

@@ -79,7 +79,7 @@ func (r *Replayer) round(ctx context.Context, t *topology.Topology, d *delivery,
 
 // send sends all lots at once and returns when each has its reply.
 func (r *Replayer) send(ctx context.Context, t *topology.Topology, target uint64, all []*lot) {
-	deadline := time.Now().Add(r.cfg.Timeout)
+	deadline := time.Now().Add(callTimeout)
 	for _, l := range all {
 		l.wait = replica.Send(r.cfg.Peers, target, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Apply{Apply: l.apply}}, deadline)
 	}
@@ -104,13 +104,6 @@ func refused(err error) (replica.HintLoss, bool) {
 
 // ofVnode reports whether an error concerns only the vnode of its call, so that calls for others may succeed.
 func ofVnode(err error) bool {
-	var e *fault.Error
-	if !errors.As(err, &e) {
-		return false
-	}
-	switch e.Reason {
-	case fault.ReasonStaleEpoch, fault.ReasonNotOwner, fault.ReasonCorrupt:
-		return true
-	}
-	return false
+	e, ok := errors.AsType[*fault.Error](err)
+	return ok && (e.Reason == fault.ReasonStaleEpoch || e.Reason == fault.ReasonNotOwner || e.Reason == fault.ReasonCorrupt)
 }

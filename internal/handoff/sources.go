@@ -101,7 +101,7 @@ func (f *Filler) askApplied(ctx context.Context, t *topology.Topology, jobs []jo
 	var asked sync.WaitGroup
 	for n := range ask {
 		asked.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, f.cfg.Timeout)
+			ctx, cancel := context.WithTimeout(ctx, callTimeout)
 			defer cancel()
 			if epoch, err := f.cfg.Applied(ctx, n); err == nil {
 				f.mu.Lock()
@@ -233,7 +233,7 @@ func (s finder) vacant(ctx context.Context, promised bool) map[uint32]bool {
 
 // holdings returns what a node has of the vnode, or nil if it does not reply.
 func (s finder) holdings(ctx context.Context, node uint64, promised bool) *replica.Holdings {
-	ctx, cancel := context.WithTimeout(ctx, s.f.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	question := &replicav1.Held{Vnode: s.job.Vnode, OneVnode: true, Promised: promised}
 	h, err := replica.AskHoldings(ctx, question, func(ctx context.Context, c *replicav1.Call) (*replicav1.Reply, error) {
