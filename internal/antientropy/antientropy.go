@@ -76,12 +76,8 @@ type Repairer struct {
 
 // New returns a repairer. Run does the work.
 func New(cfg Config) *Repairer {
-	if cfg.Cycle == 0 {
-		cfg.Cycle = time.Minute
-	}
-	if cfg.BytesPerSecond == 0 {
-		cfg.BytesPerSecond = 32 << 20
-	}
+	cfg.Cycle = cmp.Or(cfg.Cycle, time.Minute)
+	cfg.BytesPerSecond = cmp.Or(cfg.BytesPerSecond, 32<<20)
 	r := &Repairer{
 		cfg:     cfg,
 		inquiry: inquiry{cfg.Self, cfg.Store, cfg.Peers, cfg.Logger},
@@ -306,18 +302,11 @@ func (r *Repairer) begin(places []storage.Place) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.began = time.Now()
-	led := make(map[storage.Place]bool, len(places))
+	led := make(map[storage.Place]*PlaceStatus, len(places))
 	for _, p := range places {
-		led[p] = true
-		if r.mu.places[p] == nil {
-			r.mu.places[p] = &PlaceStatus{Place: p, State: Waiting}
-		}
+		led[p] = cmp.Or(r.mu.places[p], &PlaceStatus{Place: p, State: Waiting})
 	}
-	for p := range r.mu.places {
-		if !led[p] {
-			delete(r.mu.places, p)
-		}
-	}
+	r.mu.places = led
 }
 
 // repaired counts records that were sent and received.
@@ -394,8 +383,6 @@ func (r *Repairer) Status() Status {
 	for _, p := range r.mu.places {
 		s.Places = append(s.Places, *p)
 	}
-	slices.SortFunc(s.Places, func(a, b PlaceStatus) int {
-		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Vnode, b.Vnode))
-	})
+	slices.SortFunc(s.Places, func(a, b PlaceStatus) int { return a.Compare(b.Place) })
 	return s
 }

@@ -27,6 +27,8 @@ const (
 	// collectGrace is how long a replica waits before it removes records under a new certificate: longer
 	// than a read and its repair take.
 	collectGrace = 15 * time.Second
+	// collectTick is how often the collector checks whether there is anything to do.
+	collectTick = time.Second
 	// collectInterval is how often the leader checks a vnode.
 	collectInterval = 30 * time.Second
 	// recheckInterval is how often the leader asks the other replicas although it has no dead records.
@@ -56,8 +58,6 @@ type CollectorConfig struct {
 	Sync func(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) (Outcome, error)
 	// Paused reports whether repair is paused on this node. Then it certifies nothing.
 	Paused func() bool
-	// Interval is how often the collector checks whether there is anything to do. Default 1 s.
-	Interval time.Duration
 	// RemovalsPerSecond bounds the removal. Default 20,000.
 	RemovalsPerSecond int
 }
@@ -100,12 +100,7 @@ type placeState struct {
 
 // NewCollector returns a collector. Run does the work.
 func NewCollector(cfg CollectorConfig) *Collector {
-	if cfg.Interval == 0 {
-		cfg.Interval = time.Second
-	}
-	if cfg.RemovalsPerSecond == 0 {
-		cfg.RemovalsPerSecond = 20_000
-	}
+	cfg.RemovalsPerSecond = cmp.Or(cfg.RemovalsPerSecond, 20_000)
 	c := &Collector{
 		cfg: cfg, inquiry: inquiry{cfg.Self, cfg.Store, cfg.Peers, cfg.Logger}, passed: time.Now(),
 		limiter: rate.NewLimiter(rate.Limit(cfg.RemovalsPerSecond), max(cfg.RemovalsPerSecond, storage.RemoveBatch)),
@@ -122,14 +117,14 @@ func NewCollector(cfg CollectorConfig) *Collector {
 // Run certifies and removes dead records, in two goroutines, until ctx ends.
 func (c *Collector) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
-	wg.Go(func() { c.every(ctx, c.removeAll) })
-	c.every(ctx, c.lead)
+	wg.Go(func() { everyTick(ctx, c.removeAll) })
+	everyTick(ctx, c.lead)
 	wg.Wait()
 	return nil
 }
 
-func (c *Collector) every(ctx context.Context, work func(context.Context)) {
-	tick := time.NewTicker(c.cfg.Interval)
+func everyTick(ctx context.Context, work func(context.Context)) {
+	tick := time.NewTicker(collectTick)
 	defer tick.Stop()
 	for {
 		work(ctx)

@@ -15,14 +15,12 @@ type span struct{ start, end []byte }
 // start, end and hash. The shape of a tree depends only on its keys, so equal records have equal nodes.
 func differing(mine, theirs []*replicav1.DigestNode, within span) []span {
 	var out []span
-	open := false
 	extend := func(start, end []byte) {
-		if open && bytes.Equal(out[len(out)-1].end, start) && len(start) > 0 {
+		if len(out) > 0 && bytes.Equal(out[len(out)-1].end, start) && len(start) > 0 {
 			out[len(out)-1].end = end
 			return
 		}
 		out = append(out, span{start, end})
-		open = true
 	}
 	i, j := 0, 0
 	at := within.start

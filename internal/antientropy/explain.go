@@ -1,6 +1,7 @@
 package antientropy
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -24,10 +25,7 @@ const explainTimeout = 3 * time.Second
 // node keeps for others.
 func (c *Collector) Explain(ctx context.Context, r *adminv1.ExplainCollectionRequest, hints []replica.HintGroup) (*adminv1.ExplainCollectionResponse, error) {
 	t := c.cfg.Fence.Topology()
-	name := r.GetNamespace()
-	if name == "" {
-		name = topology.DefaultNamespace
-	}
+	name := cmp.Or(r.GetNamespace(), topology.DefaultNamespace)
 	ns := t.Namespace(name)
 	vnode := r.GetVnode()
 	switch {

@@ -72,10 +72,7 @@ func (r *Repairer) Sync(ctx context.Context, t *topology.Topology, place storage
 	if err != nil {
 		return c.out, err
 	}
-	if len(spans) == 0 {
-		c.out.Equal = true
-		return c.out, nil
-	}
+	c.out.Equal = len(spans) == 0
 	for _, s := range spans {
 		if err := c.repair(ctx, s); err != nil {
 			return c.out, err
@@ -96,9 +93,7 @@ func (c *comparison) narrow(ctx context.Context) ([]span, error) {
 			}
 			next = append(next, differ...)
 		}
-		if spans = next; len(spans) == 0 {
-			return nil, nil
-		}
+		spans = next
 	}
 	return spans, nil
 }
@@ -123,7 +118,7 @@ func (c *comparison) differ(ctx context.Context, level int, s span) ([]span, err
 // nodes returns a replica's nodes of a level in a span.
 func (c *comparison) nodes(ctx context.Context, node uint64, level int, s span) (nodes []*replicav1.DigestNode, err error) {
 	for start := s.start; ; {
-		reply, err := c.r.call(ctx, c.topology, node, &replicav1.Call{Operation: &replicav1.Call_Digest{Digest: &replicav1.Digest{
+		reply, err := call(ctx, c.r.cfg.Peers, c.topology, node, &replicav1.Call{Operation: &replicav1.Call_Digest{Digest: &replicav1.Digest{
 			Namespace: c.place.Namespace, Vnode: c.place.Vnode, Certificate: uint64(c.certificate), Level: uint32(level), Start: start, End: s.end,
 		}}})
 		if err != nil {
@@ -235,7 +230,7 @@ func (c *comparison) headers(ctx context.Context, node uint64, start, end []byte
 // list asks a replica for records. next is where the rest of the span begins, nil if there is none.
 func (c *comparison) list(ctx context.Context, node uint64, op *replicav1.List) (entries []*replicav1.Entry, next []byte, err error) {
 	op.Namespace, op.Vnode = c.place.Namespace, c.place.Vnode
-	reply, err := c.r.call(ctx, c.topology, node, &replicav1.Call{Operation: &replicav1.Call_List{List: op}})
+	reply, err := call(ctx, c.r.cfg.Peers, c.topology, node, &replicav1.Call{Operation: &replicav1.Call_List{List: op}})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -313,7 +308,7 @@ func (c *comparison) join(ctx context.Context, node uint64, entries []*replicav1
 	if len(entries) == 0 {
 		return nil
 	}
-	_, err := c.r.call(ctx, c.topology, node, &replicav1.Call{Operation: &replicav1.Call_Apply{Apply: &replicav1.Apply{
+	_, err := call(ctx, c.r.cfg.Peers, c.topology, node, &replicav1.Call{Operation: &replicav1.Call_Apply{Apply: &replicav1.Apply{
 		Namespace: c.place.Namespace, Vnode: c.place.Vnode, Source: replicav1.Source_SOURCE_REPAIR, Entries: entries,
 		ReadAt: uint64(c.readAt), Certificate: uint64(c.certificate),
 	}}})
@@ -321,10 +316,6 @@ func (c *comparison) join(ctx context.Context, node uint64, entries []*replicav1
 }
 
 // call makes a call to a replica, this node's own included, and waits for the reply.
-func (r *Repairer) call(ctx context.Context, t *topology.Topology, node uint64, c *replicav1.Call) (*replicav1.Reply, error) {
-	return call(ctx, r.cfg.Peers, t, node, c)
-}
-
 func call(ctx context.Context, peers replica.Peers, t *topology.Topology, node uint64, c *replicav1.Call) (*replicav1.Reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
