@@ -42,9 +42,9 @@ type creation struct {
 	progress *Progress
 	jobs     *errgroup.Group
 	ctx      context.Context
-	// present has the sizes of the files that earlier backups wrote, by name. It is nil if they are not used, because they
+	// present has the files that earlier backups wrote, by name. It is nil if they are not used, because they
 	// may be damaged.
-	present map[string]int64
+	present map[string]File
 }
 
 // Create makes a backup of namespaces, of which the names and settings are given, and of the state of the cluster, which may be nil.
@@ -120,8 +120,8 @@ func newID(began time.Time) string {
 }
 
 // before returns the newest backup that can be read, and if that has some namespaces only, the newest one of the cluster, too. It
-// also returns the sizes of all objects.
-func (r *Repository) before(ctx context.Context) (earlier []*Manifest, present map[string]int64, _ error) {
+// also returns the files of all objects.
+func (r *Repository) before(ctx context.Context) (earlier []*Manifest, present map[string]File, _ error) {
 	last, err := r.NewestReadable(ctx, func(*Manifest) bool { return true })
 	if last != nil {
 		earlier = append(earlier, last)
@@ -134,33 +134,17 @@ func (r *Repository) before(ctx context.Context) (earlier []*Manifest, present m
 	if err != nil || r.Full {
 		return earlier, nil, err
 	}
-	objects, err := r.files(ctx, objectsDir)
-	if err != nil {
-		return nil, nil, fmt.Errorf("cannot list the objects in %s: %w", r.target, err)
-	}
-	present = make(map[string]int64, len(objects))
-	for _, f := range objects {
-		if !f.Archived {
-			present[f.Name] = f.Size
-		}
-	}
-	return earlier, present, nil
+	present, err = r.storedObjects(ctx)
+	return earlier, present, err
 }
 
 // usable reports whether all files of some layers are there, and not cut short.
 func (c *creation) usable(layers []Layer) bool {
-	for _, l := range layers {
-		if size, ok := c.present[l.Keys.path()]; !ok || size != l.Keys.Size {
-			return false
-		}
-		if l.Values == nil {
-			continue
-		}
-		if size, ok := c.present[l.Values.path()]; !ok || size != l.Values.Size {
-			return false
-		}
+	whole := func(o Object) bool {
+		f, ok := c.present[o.path()]
+		return ok && !f.Archived && f.Size == o.Size
 	}
-	return true
+	return !slices.ContainsFunc(layers, func(l Layer) bool { return !whole(l.Keys) || l.Values != nil && !whole(*l.Values) })
 }
 
 // putManifest writes the manifest, with which a backup begins to exist.
@@ -190,12 +174,6 @@ func cause(ctx context.Context, err error) error {
 // markRunning notes in the target that a backup is under way, until end is called.
 func (r *Repository) markRunning(ctx context.Context, id string, cancel context.CancelCauseFunc) (end func(), _ error) {
 	note := []byte("a backup is being made\n")
-	mark := func() error {
-		if err := r.target.Put(ctx, runningDir+id, note); err != nil {
-			return fmt.Errorf("cannot write to %s: %w", r.target, err)
-		}
-		return nil
-	}
 	if err := r.compareClocks(ctx, runningDir+id, note); err != nil {
 		return nil, err
 	}
@@ -215,10 +193,10 @@ func (r *Repository) markRunning(ctx context.Context, id string, cancel context.
 				cancel(err)
 				return
 			}
-			if err := mark(); err == nil {
+			if err := r.target.Put(ctx, runningDir+id, note); err == nil {
 				last = time.Now()
 			} else if time.Since(last) > deadAfter/2 {
-				cancel(err) // others will take this backup for dead, and may delete what it refers to
+				cancel(fmt.Errorf("cannot write to %s: %w", r.target, err)) // others will take this backup for dead, and may delete what it refers to
 				return
 			}
 		}
@@ -253,7 +231,7 @@ func (c *creation) namespace(name string, before *Namespace, read Source) (parts
 	// written as if they were new.
 	var old bounded
 	advance := func() (err error) {
-		if old, err, _ = next(); errors.Is(err, ErrDamaged) || errors.Is(err, ErrNoFile) {
+		if old, err, _ = next(); isDamage(err) {
 			return nil
 		}
 		return err
@@ -336,7 +314,7 @@ func (c *creation) part(p, old *Part, records []Record, to []byte) error {
 		return nil
 	}
 	known, err := c.entries(c.ctx, old.Layers, p.From, to, false)
-	if errors.Is(err, ErrDamaged) || errors.Is(err, ErrNoFile) {
+	if isDamage(err) {
 		return c.afresh(p, entries)
 	}
 	if err != nil {

@@ -40,14 +40,11 @@ type inspection struct {
 }
 
 func (r *Repository) inspect(ctx context.Context) (*inspection, error) {
-	i := &inspection{Repository: r, seed: maphash.MakeSeed(), objects: map[string]File{}, damaged: map[string]bool{}, results: map[string]error{}}
-	objects, err := r.files(ctx, objectsDir)
+	objects, err := r.storedObjects(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("cannot list the objects in %s: %w", r.target, err)
+		return nil, err
 	}
-	for _, f := range objects {
-		i.objects[f.Name] = f
-	}
+	i := &inspection{Repository: r, seed: maphash.MakeSeed(), objects: objects, damaged: map[string]bool{}, results: map[string]error{}}
 	notes, err := r.target.List(ctx, damagedDir)
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the damaged backups in %s: %w", r.target, err)

@@ -240,6 +240,19 @@ func (r *Repository) files(ctx context.Context, prefix string) ([]File, error) {
 	return files, nil
 }
 
+// storedObjects returns the files of all objects, by path.
+func (r *Repository) storedObjects(ctx context.Context) (map[string]File, error) {
+	files, err := r.files(ctx, objectsDir)
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the objects in %s: %w", r.target, err)
+	}
+	byPath := make(map[string]File, len(files))
+	for _, f := range files {
+		byPath[f.Name] = f
+	}
+	return byPath, nil
+}
+
 // clockFile, with a random text after it, is a file that is written only to compare clocks.
 const clockFile = "clock-"
 
