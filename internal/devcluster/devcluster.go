@@ -6,6 +6,7 @@
 package devcluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -127,12 +128,8 @@ func newCluster(dir string, settings Settings, opts Options) *Cluster {
 	if opts.Environ == nil {
 		opts.Environ = os.Environ()
 	}
-	if opts.ReadyTimeout == 0 {
-		opts.ReadyTimeout = 30 * time.Second
-	}
-	if opts.StopTimeout == 0 {
-		opts.StopTimeout = 15 * time.Second
-	}
+	opts.ReadyTimeout = cmp.Or(opts.ReadyTimeout, 30*time.Second)
+	opts.StopTimeout = cmp.Or(opts.StopTimeout, 15*time.Second)
 	c := &Cluster{dir: dir, settings: settings, opts: opts, exited: make(chan struct{}, 1)}
 	c.mu.children = map[int]*child{}
 	return c
@@ -147,10 +144,8 @@ func checkEmpty(dir string) error {
 	if err != nil {
 		return fmt.Errorf("cannot read directory %s: %w", dir, err)
 	}
-	for _, e := range entries {
-		if e.Name() == stateFile {
-			return fmt.Errorf("there is already a cluster in %s", dir)
-		}
+	if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == stateFile }) {
+		return fmt.Errorf("there is already a cluster in %s", dir)
 	}
 	if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != lockFile }) {
 		return fmt.Errorf("%s is not empty and contains no cluster (there is no %s): choose another directory with --data", dir, stateFile)
@@ -251,7 +246,7 @@ func (c *Cluster) AddReportingNode(ctx context.Context, zone string) (string, er
 
 // planNode adds the data node that choose returns, unless it exists, and returns its name.
 func (c *Cluster) planNode(ctx context.Context, choose func(*state) (member, error)) (string, error) {
-	st, unlock, err := c.locked(ctx)
+	st, _, unlock, err := c.locked(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -265,26 +260,6 @@ func (c *Cluster) planNode(ctx context.Context, choose func(*state) (member, err
 	}
 	st.Processes = append(st.Processes, process{member: m})
 	return m.Name, st.save(c.dir)
-}
-
-// each calls f for the named processes, in the order in which they start, and joins the errors. If a name does not
-// exist, it returns an UnknownNameError and calls f for none.
-func (c *Cluster) each(names []string, f func(*process) error) error {
-	st, err := loadState(c.dir)
-	if err != nil {
-		return err
-	}
-	picked, err := st.pick(names)
-	if err != nil {
-		return err
-	}
-	var errs []error
-	for _, p := range picked {
-		if err := f(p); err != nil {
-			errs = append(errs, fmt.Errorf("%s %w", p.Name, err))
-		}
-	}
-	return errors.Join(errs...)
 }
 
 func (c *Cluster) noticef(format string, args ...any) {

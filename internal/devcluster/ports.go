@@ -2,6 +2,7 @@ package devcluster
 
 import (
 	"bufio"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -90,12 +91,8 @@ func holderOf(network string, port int) string {
 		if err != nil {
 			continue
 		}
-		found := findSocket(f, port)
+		inode = cmp.Or(inode, findSocket(f, port))
 		f.Close()
-		if found != "" {
-			inode = found
-			break
-		}
 	}
 	if inode == "" {
 		return "a process outside this container or namespace"

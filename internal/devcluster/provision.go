@@ -48,7 +48,7 @@ func (s Settings) namedNode(name, zone string) (member, error) {
 // End kills a node, if it is running, and removes it with its data.
 func (p *Provisioner) End(ctx context.Context, name string) error {
 	c := p.cluster
-	st, unlock, err := c.locked(ctx)
+	st, _, unlock, err := c.locked(ctx)
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (p *Provisioner) End(ctx context.Context, name string) error {
 		return fmt.Errorf("%s %w", name, err)
 	}
 	// The log remains, because it shows what happened.
-	if err := errors.Join(os.RemoveAll(dataDir(c.dir, name)), removeIfThere(configPath(c.dir, name))); err != nil {
+	if err := errors.Join(os.RemoveAll(dataDir(c.dir, name)), os.RemoveAll(configPath(c.dir, name))); err != nil {
 		return fmt.Errorf("cannot remove the data of %s: %w", name, err)
 	}
 	st.Processes = slices.Delete(st.Processes, i, i+1)
@@ -81,24 +81,13 @@ func (p *Provisioner) List() ([]Status, error) {
 	return slices.DeleteFunc(all, func(s Status) bool { return s.Role != RoleData }), err
 }
 
-func removeIfThere(path string) error {
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
 // Wipe stops data nodes and removes their data, so that they start as new nodes.
 func (c *Cluster) Wipe(ctx context.Context, names ...string) error {
-	st, unlock, err := c.locked(ctx)
+	st, picked, unlock, err := c.locked(ctx, names...)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	picked, err := st.pick(names)
-	if err != nil {
-		return err
-	}
 	if i := slices.IndexFunc(picked, func(p *process) bool { return p.Role != RoleData }); i >= 0 {
 		return fmt.Errorf("%s is not a data node: only data nodes can be wiped", picked[i].Name)
 	}

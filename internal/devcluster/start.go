@@ -27,15 +27,11 @@ type child struct {
 // those it started, also with an error, and does not wait until they are ready. Nodes that the cluster has removed only
 // start if they are named. If an executable is missing, a port is used or a process is paused, nothing is started.
 func (c *Cluster) Start(ctx context.Context, names ...string) (started []string, err error) {
-	st, unlock, err := c.locked(ctx)
+	st, picked, unlock, err := c.locked(ctx, names...)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	picked, err := st.pick(names)
-	if err != nil {
-		return nil, err
-	}
 	if len(names) == 0 {
 		picked = slices.DeleteFunc(picked, (*process).gone)
 	}
@@ -64,7 +60,7 @@ func (c *Cluster) Start(ctx context.Context, names ...string) (started []string,
 		if err := st.writeConfig(c.dir, binDir, p.member); err != nil {
 			return started, err
 		}
-		if err := c.spawn(p); err != nil {
+		if err := c.spawn(p, filepath.Join(binDir, p.binary())); err != nil {
 			return started, err
 		}
 		started = append(started, p.Name)
@@ -104,11 +100,7 @@ func (c *Cluster) stopped(picked []*process) ([]*process, error) {
 
 // spawn starts a process and records it in p. The process has a session of its own. So Ctrl-C in a terminal does
 // not reach it, because processes have to stop in order, and it can run longer than this process.
-func (c *Cluster) spawn(p *process) error {
-	binary, err := filepath.Abs(filepath.Join(c.opts.BinDir, p.binary()))
-	if err != nil {
-		return fmt.Errorf("cannot find %s: %w", p.binary(), err)
-	}
+func (c *Cluster) spawn(p *process, binary string) error {
 	log, offset, err := openLog(logPath(c.dir, p.Name))
 	if err != nil {
 		return err

@@ -136,15 +136,18 @@ const (
 	lockPatience = time.Minute
 )
 
-// locked returns the state of the cluster under the lock, until unlock is called.
-func (c *Cluster) locked(ctx context.Context) (st *state, unlock func(), err error) {
+// locked returns the state of the cluster under the lock, until unlock is called. picked are the named processes: see pick.
+func (c *Cluster) locked(ctx context.Context, names ...string) (st *state, picked []*process, unlock func(), err error) {
 	if unlock, err = lock(ctx, c.dir); err != nil {
-		return nil, nil, err
+		return nil, nil, nil, err
 	}
-	if st, err = loadState(c.dir); err != nil {
+	if st, err = loadState(c.dir); err == nil {
+		picked, err = st.pick(names)
+	}
+	if err != nil {
 		unlock()
 	}
-	return st, unlock, err
+	return st, picked, unlock, err
 }
 
 // lock makes this process the only one that changes the cluster, until unlock is called. The kernel releases the

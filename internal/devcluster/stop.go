@@ -18,15 +18,11 @@ const signalPatience = 10 * time.Second
 // paused. Nodes stop first, because they still need the orchestrators. Every process gets SIGTERM. If it does not
 // end in time, or if ctx is done, it is killed, with a message.
 func (c *Cluster) Stop(ctx context.Context, names ...string) (stopped []string, err error) {
-	st, unlock, err := c.locked(ctx)
+	st, picked, unlock, err := c.locked(ctx, names...)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	picked, err := st.pick(names)
-	if err != nil {
-		return nil, err
-	}
 	for _, p := range picked {
 		p.Stopping = true
 	}
@@ -106,14 +102,21 @@ func (c *Cluster) Resume(ctx context.Context, names ...string) error {
 	return c.change(ctx, names, func(p *process) error { return c.signalAndAwait(p, syscall.SIGCONT, Running) })
 }
 
-// change calls f for processes under the lock, so that none is started at the same time.
+// change calls f for the named processes, in the order in which they start, and joins the errors. It holds the lock, so
+// that none is started at the same time. If a name does not exist, it returns an UnknownNameError and calls f for none.
 func (c *Cluster) change(ctx context.Context, names []string, f func(*process) error) error {
-	unlock, err := lock(ctx, c.dir)
+	_, picked, unlock, err := c.locked(ctx, names...)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	return c.each(names, f)
+	var errs []error
+	for _, p := range picked {
+		if err := f(p); err != nil {
+			errs = append(errs, fmt.Errorf("%s %w", p.Name, err))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // signalAndAwait sends a signal, and waits until the process is in the wanted state.
