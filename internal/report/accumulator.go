@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/record"
@@ -131,14 +132,9 @@ func (a *Accumulator) grow(n int) error {
 
 // sorted returns the groups in the order of their values.
 func (a *Accumulator) sorted() []*group {
-	all := make([]*group, 0, len(a.groups))
-	for _, g := range a.groups {
-		all = append(all, g)
-	}
-	slices.SortFunc(all, func(x, y *group) int {
+	return slices.SortedFunc(maps.Values(a.groups), func(x, y *group) int {
 		return slices.CompareFunc(x.keys, y.keys, func(p, q value) int { return p.compare(&q) })
 	})
-	return all
 }
 
 // Partial returns what was gathered, for Merge, in the order of the groups' values.

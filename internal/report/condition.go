@@ -34,13 +34,13 @@ type condition struct {
 	number     number
 }
 
-func compileCondition(in *kvv1.ReportCondition) (condition, error) {
-	c := condition{comparison: in.GetComparison(), text: string(in.GetLiteral()), kind: Text}
-	f, err := parseField(in.GetField())
+func (q *Query) compileCondition(in *kvv1.ReportCondition) (condition, error) {
+	at, err := q.fieldNamed(in.GetField())
 	if err != nil {
-		return c, err
+		return condition{}, err
 	}
-	if err := c.compile(f.source, in.GetQuoted()); err != nil {
+	c := condition{field: at, comparison: in.GetComparison(), text: string(in.GetLiteral()), kind: Text}
+	if err := c.compile(q.fields[at].source, in.GetQuoted()); err != nil {
 		return c, fmt.Errorf("on field %s: %w", in.GetField(), err)
 	}
 	return c, nil

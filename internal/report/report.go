@@ -79,10 +79,7 @@ func (q *Query) compileWhere(where []*kvv1.ReportCondition) error {
 		return fmt.Errorf("where: %d conditions: the limit is %d", len(where), MaxConditions)
 	}
 	for i, in := range where {
-		c, err := compileCondition(in)
-		if err == nil {
-			c.field, err = q.fieldNamed(in.GetField())
-		}
+		c, err := q.compileCondition(in)
 		if err != nil {
 			return fmt.Errorf("condition %d: %w", i+1, err)
 		}
