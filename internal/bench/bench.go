@@ -4,6 +4,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -88,15 +89,9 @@ func (c *Config) Validate() error {
 }
 
 func (c *Config) setDefaults() {
-	if c.Threads == 0 {
-		c.Threads = 64
-	}
-	if c.Records == 0 {
-		c.Records = 100_000
-	}
-	if c.Timeout == 0 {
-		c.Timeout = 2 * time.Second
-	}
+	c.Threads = cmp.Or(c.Threads, 64)
+	c.Records = cmp.Or(c.Records, 100_000)
+	c.Timeout = cmp.Or(c.Timeout, 2*time.Second)
 }
 
 // fillBytes is about the size of a batch of Fill, far below the limit.
@@ -130,12 +125,7 @@ func Fill(ctx context.Context, cfg Config) error {
 		})
 	}
 	wg.Wait()
-	for _, err := range errs {
-		if err != nil {
-			return err // those of other threads are mostly the same
-		}
-	}
-	return ctx.Err()
+	return cmp.Or(cmp.Or(errs...), ctx.Err()) // the errors of other threads are mostly the same
 }
 
 // key returns the key of a record. Consecutive records are far apart in key order.
@@ -308,10 +298,8 @@ func sleepUntil(ctx context.Context, at time.Time) bool {
 	if wait <= 0 {
 		return true
 	}
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(wait):
 		return true
 	case <-ctx.Done():
 		return false
