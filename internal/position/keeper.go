@@ -106,10 +106,10 @@ func (k *Keeper) objection(node uint64, found Position, bootID string) string {
 // that the notes may be missing after the next start.
 func (k *Keeper) Run(ctx context.Context) {
 	defer k.file.close()
+	defer k.writeLast()
 	for failing := false; ; {
 		select {
 		case <-ctx.Done():
-			k.writeLast()
 			return
 		case <-k.changed:
 		}
@@ -119,15 +119,12 @@ func (k *Keeper) Run(ctx context.Context) {
 			pause = retryAfter
 			k.change()
 		}
-		if (err != nil) != failing {
-			failing = !failing
-			if failing {
-				k.cfg.Logger.Warn("cannot write down how far other nodes have written: after a restart this process may not recognise old copies of their data directories", "err", err)
-			}
+		if err != nil && !failing {
+			k.cfg.Logger.Warn("cannot write down how far other nodes have written: after a restart this process may not recognise old copies of their data directories", "err", err)
 		}
+		failing = err != nil
 		select {
 		case <-ctx.Done():
-			k.writeLast()
 			return
 		case <-time.After(pause):
 		}
