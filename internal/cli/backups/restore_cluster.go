@@ -138,8 +138,13 @@ func dropReplaced(ctx context.Context, term *console.Terminal, cluster *reach.Co
 	unless := "if it has no records, run kvctl namespace drop " + name
 	// A node that has not applied the change of names may still write to this namespace for a client that means the other one,
 	// and would look for records in the other one here.
-	if late, err := view.AwaitEpoch(ctx, cluster, ns.ChangedEpoch); err != nil || late != "" {
-		return keep("%s does not answer: %s", cmp.Or(late, "the cluster"), unless)
+	behind := func(n *view.Node) bool { return n.Status.GetEpoch() < ns.ChangedEpoch }
+	v, err := view.Await(ctx, cluster, behind)
+	if err != nil {
+		return keep("the cluster does not answer: %s", unless)
+	}
+	if late := v.NamesOf(behind); len(late) > 0 {
+		return keep("%s does not answer: %s", late[0], unless)
 	}
 	c, err := cluster.OpenClient(ctx, timeout)
 	if err != nil {

@@ -73,9 +73,9 @@ the mean. A node takes --launch-time to register, and --move-time to join or lea
 				return console.UsageError{Err: err}
 			}
 			return term.Print(struct {
-				Rules rulesDoc `json:"auto_scaling_group"`
+				Rules console.Object `json:"auto_scaling_group"`
 				*capacity.Run
-			}{rulesDocOf(rules), run}, func(w io.Writer) { fmt.Fprint(w, run.Draw(rules, f.width)) })
+			}{rulesDoc(rules), run}, func(w io.Writer) { fmt.Fprint(w, run.Draw(rules, f.width)) })
 		},
 	}
 	f.Options = capacity.DefaultOptions(10000)

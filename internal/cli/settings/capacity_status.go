@@ -32,20 +32,11 @@ func CapacityStatus(term *console.Terminal, cluster *reach.Connection) *cobra.Co
 }
 
 // rulesDoc is an auto-scaling group. Utilizations are 0 to 1; a target of 0 does not count.
-type rulesDoc struct {
-	MinCapacity         int     `json:"min_capacity"`
-	MaxCapacity         int     `json:"max_capacity"`
-	TargetCPU           float64 `json:"target_cpu_utilization"`
-	TargetDisk          float64 `json:"target_disk_utilization"`
-	TargetOperations    float64 `json:"target_operations"`
-	ScaleUpCooldownMs   int64   `json:"scale_up_cooldown_ms"`
-	ScaleDownCooldownMs int64   `json:"scale_down_cooldown_ms"`
-}
-
-func rulesDocOf(r capacity.Rules) rulesDoc {
-	return rulesDoc{
-		r.MinCapacity, r.MaxCapacity, r.TargetCPU, r.TargetDisk, r.TargetOperations,
-		r.ScaleUpCooldown.Milliseconds(), r.ScaleDownCooldown.Milliseconds(),
+func rulesDoc(r capacity.Rules) console.Object {
+	return console.Object{
+		"min_capacity", r.MinCapacity, "max_capacity", r.MaxCapacity,
+		"target_cpu_utilization", r.TargetCPU, "target_disk_utilization", r.TargetDisk, "target_operations", r.TargetOperations,
+		"scale_up_cooldown_ms", r.ScaleUpCooldown.Milliseconds(), "scale_down_cooldown_ms", r.ScaleDownCooldown.Milliseconds(),
 	}
 }
 
@@ -68,9 +59,9 @@ func viewCapacity(ctx context.Context, cluster *reach.Connection) (*capacityView
 	}
 	v := &capacityView{GetCapacityResponse: resp}
 	v.rules = agreed.SettingsVersionFromProto(&topologyv1.SettingsVersion{Settings: resp.GetSettings()}).Settings.AutoScalingGroup
-	var rules *rulesDoc // null if only people change the number of nodes
+	var rules any // null if only people change the number of nodes
 	if v.rules.On() {
-		rules = new(rulesDocOf(capacity.Rules(v.rules)))
+		rules = rulesDoc(capacity.Rules(v.rules))
 	}
 	v.doc = console.Object{
 		"provisioner", resp.GetProvisioner(), "auto_scaling_group", rules,

@@ -26,15 +26,6 @@ func settingsVersions(ctx context.Context, cluster *reach.Connection) ([]agreed.
 	return console.Convert(resp.GetVersions(), agreed.SettingsVersionFromProto), err
 }
 
-// VersionDoc is a version of the settings as a document.
-type VersionDoc struct {
-	Version  uint64         `json:"version"`
-	Epoch    uint64         `json:"epoch"`
-	At       string         `json:"at"`
-	What     string         `json:"what"`
-	Settings console.Object `json:"settings"`
-}
-
 func ConfigHistory(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "history",
@@ -47,16 +38,14 @@ also shows when the orchestrators corrected the settings of a node.`,
 			if err != nil {
 				return err
 			}
-			docs := console.Convert(versions, func(v agreed.SettingsVersion) VersionDoc {
-				return VersionDoc{v.Settings.Version, v.Epoch, console.TimeDoc(v.AtMillis), v.What, settingsDocOf(v.Settings)}
-			})
-			return term.Print(docs, func(w io.Writer) {
-				tab := console.NewTable(">VERSION", ">EPOCH", "WHEN", "WHAT")
-				for _, v := range versions {
-					tab.Add(v.Settings.Version, topology.EpochString(v.Epoch), time.UnixMilli(v.AtMillis).UTC().Format(time.RFC3339), v.What)
-				}
-				tab.Write(w)
-			})
+			docs, tab := []console.Object{}, console.NewTable(">VERSION", ">EPOCH", "WHEN", "WHAT")
+			for _, v := range versions {
+				docs = append(docs, console.Object{
+					"version", v.Settings.Version, "epoch", v.Epoch, "at", console.TimeDoc(v.AtMillis), "what", v.What, "settings", settingsDocOf(v.Settings),
+				})
+				tab.Add(v.Settings.Version, topology.EpochString(v.Epoch), time.UnixMilli(v.AtMillis).UTC().Format(time.RFC3339), v.What)
+			}
+			return term.Print(docs, tab.Write)
 		},
 	}
 }
@@ -116,17 +105,10 @@ func diffVersions(ctx context.Context, term *console.Terminal, cluster *reach.Co
 	return printDiff(term, from, to, to.Version)
 }
 
-// settingsDiffDoc is the difference between two versions. The settings of a file have version 0.
-type settingsDiffDoc struct {
-	From    uint64             `json:"from"`
-	To      uint64             `json:"to"`
-	Changes []settingChangeDoc `json:"changes"`
-}
-
 // printDiff prints the difference between settings. toVersion is 0 for those of a file.
 func printDiff(term *console.Terminal, from, to topology.Settings, toVersion uint64) error {
 	changes := topology.DiffSettings(from, to)
-	return term.Print(settingsDiffDoc{from.Version, toVersion, settingChangeDocs(changes)}, func(w io.Writer) {
+	return term.Print(console.Object{"from", from.Version, "to", toVersion, "changes", console.Convert(changes, settingChangeDoc)}, func(w io.Writer) {
 		name := fmt.Sprintf("version %d", toVersion)
 		if toVersion == 0 {
 			name = "the file"
@@ -141,17 +123,8 @@ func printDiff(term *console.Terminal, from, to topology.Settings, toVersion uin
 }
 
 // settingChangeDoc is a setting before and after a change, as people write it.
-type settingChangeDoc struct {
-	Key    string `json:"key"`
-	From   string `json:"from"`
-	To     string `json:"to"`
-	Effect string `json:"takes_effect"`
-}
-
-func settingChangeDocs(changes []topology.SettingChange) []settingChangeDoc {
-	return console.Convert(changes, func(c topology.SettingChange) settingChangeDoc {
-		return settingChangeDoc{c.Name, c.From, c.To, c.Effect}
-	})
+func settingChangeDoc(c topology.SettingChange) console.Object {
+	return console.Object{"key", c.Name, "from", c.From, "to", c.To, "takes_effect", c.Effect}
 }
 
 func writeSettingChanges(w io.Writer, changes []topology.SettingChange) {

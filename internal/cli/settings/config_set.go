@@ -3,7 +3,6 @@
 package settings
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +10,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -153,25 +151,6 @@ func updateSettings(ctx context.Context, cluster *reach.Connection, r *adminv1.U
 	return settingsUpdate{agreed.SettingsVersionFromProto(resp.GetBefore()), agreed.SettingsVersionFromProto(resp.GetAfter()), resp.GetWarnings()}, err
 }
 
-// settingsUpdateDoc is the result of a change of the settings.
-type settingsUpdateDoc struct {
-	Version uint64 `json:"version"`
-	// Epoch is 0 with dry_run.
-	Epoch    uint64             `json:"epoch"`
-	DryRun   bool               `json:"dry_run"`
-	Changes  []settingChangeDoc `json:"changes"`
-	Warnings []string           `json:"warnings"`
-	// Acknowledged are the nodes that use the settings, WaitingFor the live ones that do not yet. Both are
-	// empty if the command did not wait.
-	Acknowledged []string     `json:"acknowledged"`
-	WaitingFor   []waitingDoc `json:"waiting_for"`
-}
-
-type waitingDoc struct {
-	Name   string `json:"name"`
-	Reason string `json:"reason"`
-}
-
 func changeSettings(ctx context.Context, term *console.Terminal, cluster *reach.Connection, r *adminv1.UpdateSettingsRequest, f settingsFlags) error {
 	r.DryRun, r.IfVersion = f.dryRun, f.ifVersion
 	u, err := updateSettings(ctx, cluster, r)
@@ -182,66 +161,44 @@ func changeSettings(ctx context.Context, term *console.Terminal, cluster *reach.
 		term.Warn("%s", w)
 	}
 	changes := topology.DiffSettings(u.before.Settings, u.after.Settings)
-	doc := settingsUpdateDoc{
-		Version: u.after.Settings.Version, Epoch: u.after.Epoch, DryRun: f.dryRun, Changes: settingChangeDocs(changes),
-		Warnings: append([]string{}, u.warnings...), Acknowledged: []string{}, WaitingFor: []waitingDoc{},
-	}
+	follows := func(n *view.Node) bool { return settingsState(n, u.after) == followsSettings }
+	late := func(n *view.Node) bool { return !follows(n) && n.Down() == "" }
+	v := &view.Cluster{} // without nodes if the command does not wait
 	if f.wait && !f.dryRun && len(changes) > 0 {
-		if err = doc.await(ctx, cluster, u.after); err != nil {
+		if v, err = view.Await(ctx, cluster, late); err != nil {
 			term.Warn("the settings were changed, but it is not known which nodes use them: %s", err)
 		}
 	}
-	if err := term.Print(doc, func(w io.Writer) { doc.write(w, changes) }); err != nil {
+	version, acknowledged, waiting := u.after.Settings.Version, v.NamesOf(follows), v.Pick(late)
+	reason := func(n *view.Node) string { return settingsReason(n, settingsState(n, u.after)) }
+	doc := console.Object{
+		"version", version, "epoch", u.after.Epoch, "dry_run", f.dryRun, // the epoch is 0 with dry_run
+		"changes", console.Convert(changes, settingChangeDoc), "warnings", u.warnings, "acknowledged", acknowledged,
+		"waiting_for", console.Convert(waiting, func(n *view.Node) console.Object { return console.Object{"name", n.Name, "reason", reason(n)} }),
+	}
+	write := func(w io.Writer) {
+		if len(changes) == 0 {
+			fmt.Fprintf(w, "nothing changes: the settings are the same as those of version %d\n", version)
+			return
+		}
+		writeSettingChanges(w, changes)
+		if f.dryRun {
+			fmt.Fprintf(w, "\nnothing was changed: this would be version %d\n", version)
+			return
+		}
+		fmt.Fprintf(w, "\nversion %d in epoch %s; no restart is needed\n", version, topology.EpochString(u.after.Epoch))
+		if len(acknowledged) > 0 {
+			fmt.Fprintf(w, "in use at %s\n", strings.Join(acknowledged, ", "))
+		}
+		for _, n := range waiting {
+			fmt.Fprintf(w, "not yet at %s: %s\n", n.Name, reason(n))
+		}
+	}
+	if err := term.Print(doc, write); err != nil {
 		return err
 	}
-	if len(doc.WaitingFor) > 0 || err != nil {
+	if len(waiting) > 0 || err != nil {
 		return console.ExitCodeError(console.ExitUnavailable)
 	}
 	return nil
-}
-
-func (d *settingsUpdateDoc) write(w io.Writer, changes []topology.SettingChange) {
-	if len(changes) == 0 {
-		fmt.Fprintf(w, "nothing changes: the settings are the same as those of version %d\n", d.Version)
-		return
-	}
-	writeSettingChanges(w, changes)
-	if d.DryRun {
-		fmt.Fprintf(w, "\nnothing was changed: this would be version %d\n", d.Version)
-		return
-	}
-	fmt.Fprintf(w, "\nversion %d in epoch %s; no restart is needed\n", d.Version, topology.EpochString(d.Epoch))
-	if len(d.Acknowledged) > 0 {
-		fmt.Fprintf(w, "in use at %s\n", strings.Join(d.Acknowledged, ", "))
-	}
-	for _, n := range d.WaitingFor {
-		fmt.Fprintf(w, "not yet at %s: %s\n", n.Name, n.Reason)
-	}
-}
-
-// await waits until all live nodes use a version of the settings, and notes which do and which do not.
-func (d *settingsUpdateDoc) await(ctx context.Context, cluster *reach.Connection, version agreed.SettingsVersion) error {
-	deadline := time.Now().Add(cmp.Or(cluster.Settle, view.SettleTimeout))
-	for {
-		v, err := view.Fetch(ctx, cluster)
-		if err != nil {
-			return err
-		}
-		late := v.Pick(func(n *view.Node) bool { return settingsState(n, version) != followsSettings && n.Down() == "" })
-		if err := view.AskNodes(ctx, cluster, late); err != nil {
-			return err
-		}
-		d.Acknowledged, d.WaitingFor = []string{}, []waitingDoc{}
-		for _, n := range v.All() {
-			switch state := settingsState(n, version); {
-			case state == followsSettings:
-				d.Acknowledged = append(d.Acknowledged, n.Name)
-			case slices.Contains(late, n) && n.Down() == "":
-				d.WaitingFor = append(d.WaitingFor, waitingDoc{n.Name, settingsReason(n, state)})
-			}
-		}
-		if len(d.WaitingFor) == 0 || !time.Now().Before(deadline) || !console.Sleep(ctx, view.SettlePause) {
-			return nil
-		}
-	}
 }

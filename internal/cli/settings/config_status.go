@@ -55,38 +55,6 @@ func settingsReason(n *view.Node, state string) string {
 	return ""
 }
 
-// settingsStatusDoc says which process uses which settings. Hashes are 16 hexadecimal digits.
-type settingsStatusDoc struct {
-	Version       uint64                    `json:"version"`
-	Epoch         uint64                    `json:"epoch"`
-	Hash          string                    `json:"hash"`
-	Nodes         []nodeSettingsDoc         `json:"nodes"`
-	Orchestrators []orchestratorSettingsDoc `json:"orchestrators"`
-}
-
-type nodeSettingsDoc struct {
-	Name        string `json:"name"`
-	Incarnation uint64 `json:"incarnation"`
-	State       string `json:"state"`
-	Reason      string `json:"reason"`
-	// Version is 0 if no stored version has the hash.
-	Version uint64 `json:"version"`
-	Epoch   uint64 `json:"epoch"`
-	Hash    string `json:"hash"`
-	// ProcessHash is the same for processes with the same configuration. ProcessDiffers is set if most
-	// processes are configured in another way.
-	ProcessHash    string `json:"process_settings_hash"`
-	ProcessDiffers bool   `json:"process_settings_differ"`
-}
-
-type orchestratorSettingsDoc struct {
-	Name    string `json:"name"`
-	State   string `json:"state"`
-	Version uint64 `json:"version"`
-	Epoch   uint64 `json:"epoch"`
-	Hash    string `json:"hash"`
-}
-
 func ConfigStatus(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
@@ -101,65 +69,82 @@ func ConfigStatus(term *console.Terminal, cluster *reach.Connection) *cobra.Comm
 PROCESS is a hash of the configuration of a node's own process. Nodes with the same configuration
 have the same hash.`,
 		Example: "  kvctl config status",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			doc, err := settingsStatus(cmd.Context(), cluster)
-			if err != nil {
-				return err
-			}
-			return term.Print(doc, doc.write)
-		},
+		RunE:    func(cmd *cobra.Command, _ []string) error { return showSettingsStatus(cmd.Context(), term, cluster) },
 	}
 }
 
-func settingsStatus(ctx context.Context, cluster *reach.Connection) (*settingsStatusDoc, error) {
+// showSettingsStatus says which process uses which settings.
+func showSettingsStatus(ctx context.Context, term *console.Terminal, cluster *reach.Connection) error {
 	v, err := view.Fetch(ctx, cluster)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	versions := []agreed.SettingsVersion{{Settings: v.Topology.Settings}}
 	if v.Controlled {
 		if versions, err = settingsVersions(ctx, cluster); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	nodes := v.All()
 	if err := view.AskNodes(ctx, cluster, nodes); err != nil { // what the orchestrators know may be old
-		return nil, err
+		return err
 	}
-	current := versions[len(versions)-1]
-	usual := usualProcess(nodes)
-	return &settingsStatusDoc{
-		Version: current.Settings.Version, Epoch: current.Epoch, Hash: hashText(current.Settings.Hash()),
-		Nodes: console.Convert(nodes, func(n *view.Node) nodeSettingsDoc {
-			state, process := settingsState(n, current), n.Status.GetProcessSettingsHash()
-			d := nodeSettingsDoc{
-				Name: n.Name, Incarnation: n.Incarnation, State: state, Reason: settingsReason(n, state), Epoch: n.Status.GetEpoch(),
-				Hash: hashText(n.Status.GetSettingsHash()), ProcessHash: hashText(process), ProcessDiffers: process != 0 && process != usual,
-			}
-			for _, v := range versions {
-				if v.Settings.Hash() == n.Status.GetSettingsHash() {
-					d.Version = v.Settings.Version
-				}
-			}
-			return d
+	current, usual := versions[len(versions)-1], usualProcess(nodes)
+	hash, tab := hashText(current.Settings.Hash()), console.NewTable("NAME", ">VERSION", "HASH", "STATE", "PROCESS", "NOTE")
+	doc := console.Object{
+		"version", current.Settings.Version, "epoch", current.Epoch, "hash", hash,
+		"nodes", console.Convert(nodes, func(n *view.Node) console.Object { return describeNodeSettings(n, versions, usual, tab) }),
+		"orchestrators", console.Convert(v.Orchestrators, func(o *adminv1.ObservedOrchestrator) console.Object {
+			return describeOrchestratorSettings(o, versions, tab)
 		}),
-		Orchestrators: console.Convert(v.Orchestrators, func(o *adminv1.ObservedOrchestrator) orchestratorSettingsDoc {
-			d := orchestratorSettingsDoc{Name: o.GetName(), State: unknownSettings, Epoch: o.GetStatus().GetEpoch()}
-			if !o.GetReachable() {
-				return d
+	}
+	return term.Print(doc, func(w io.Writer) {
+		fmt.Fprintf(w, "the settings are at version %d, hash %s\n\n", current.Settings.Version, hash)
+		tab.Write(w)
+	})
+}
+
+// describeNodeSettings returns which settings a node uses as a document, and adds it to a table.
+func describeNodeSettings(n *view.Node, versions []agreed.SettingsVersion, usual uint64, tab *console.Table) console.Object {
+	version := uint64(0) // if no stored version has the hash
+	for _, v := range versions {
+		if v.Settings.Hash() == n.Status.GetSettingsHash() {
+			version = v.Settings.Version
+		}
+	}
+	state, hash := settingsState(n, versions[len(versions)-1]), hashText(n.Status.GetSettingsHash())
+	process := n.Status.GetProcessSettingsHash() // the same for processes with the same configuration
+	reason, differs := settingsReason(n, state), process != 0 && process != usual
+	var notes []string
+	if reason != "" {
+		notes = append(notes, reason)
+	}
+	if differs {
+		notes = append(notes, "its process is configured in another way than most")
+	}
+	tab.Add(n.Name, versionText(version), cmp.Or(hash, "-"), state, cmp.Or(hashText(process), "-"), strings.Join(notes, "; "))
+	return console.Object{
+		"name", n.Name, "incarnation", n.Incarnation, "state", state, "reason", reason, "version", version, "epoch", n.Status.GetEpoch(),
+		"hash", hash, "process_settings_hash", hashText(process), "process_settings_differ", differs,
+	}
+}
+
+// describeOrchestratorSettings is describeNodeSettings for an orchestrator.
+func describeOrchestratorSettings(o *adminv1.ObservedOrchestrator, versions []agreed.SettingsVersion, tab *console.Table) console.Object {
+	state, epoch, version, hash := unknownSettings, o.GetStatus().GetEpoch(), uint64(0), ""
+	if o.GetReachable() {
+		for _, v := range versions { // the last one that it has applied
+			if v.Epoch <= epoch {
+				version, hash = v.Settings.Version, hashText(v.Settings.Hash())
 			}
-			for _, v := range versions { // the last one that it has applied
-				if v.Epoch <= d.Epoch {
-					d.Version, d.Hash = v.Settings.Version, hashText(v.Settings.Hash())
-				}
-			}
-			d.State = lagsSettings
-			if d.Version == current.Settings.Version {
-				d.State = followsSettings
-			}
-			return d
-		}),
-	}, nil
+		}
+		state = lagsSettings
+		if version == versions[len(versions)-1].Settings.Version {
+			state = followsSettings
+		}
+	}
+	tab.Add(o.GetName(), versionText(version), cmp.Or(hash, "-"), state, "-", "")
+	return console.Object{"name", o.GetName(), "state", state, "version", version, "epoch", epoch, "hash", hash}
 }
 
 // usualProcess returns the hash of the process configuration that most nodes have, in a tie that of the first
@@ -179,7 +164,7 @@ func usualProcess(nodes []*view.Node) (usual uint64) {
 	return usual
 }
 
-// hashText writes a hash; "" is one that is not known.
+// hashText writes a hash as 16 hexadecimal digits; "" is one that is not known.
 func hashText(h uint64) string {
 	if h == 0 {
 		return ""
@@ -187,28 +172,9 @@ func hashText(h uint64) string {
 	return fmt.Sprintf("%016x", h)
 }
 
-func (d *settingsStatusDoc) write(w io.Writer) {
-	fmt.Fprintf(w, "the settings are at version %d, hash %s\n\n", d.Version, d.Hash)
-	tab := console.NewTable("NAME", ">VERSION", "HASH", "STATE", "PROCESS", "NOTE")
-	add := func(name string, version uint64, hash, state, process string, notes ...string) {
-		shown := "-"
-		if version > 0 {
-			shown = fmt.Sprint(version)
-		}
-		tab.Add(name, shown, cmp.Or(hash, "-"), state, cmp.Or(process, "-"), strings.Join(notes, "; "))
+func versionText(version uint64) string {
+	if version == 0 {
+		return "-"
 	}
-	for _, n := range d.Nodes {
-		var notes []string
-		if n.Reason != "" {
-			notes = append(notes, n.Reason)
-		}
-		if n.ProcessDiffers {
-			notes = append(notes, "its process is configured in another way than most")
-		}
-		add(n.Name, n.Version, n.Hash, n.State, n.ProcessHash, notes...)
-	}
-	for _, o := range d.Orchestrators {
-		add(o.Name, o.Version, o.Hash, o.State, "")
-	}
-	tab.Write(w)
+	return fmt.Sprint(version)
 }

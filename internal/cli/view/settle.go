@@ -9,31 +9,28 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 )
 
-// AwaitEpoch waits until all nodes have applied an epoch. It returns the name of one that does not do so in time, or "".
-func AwaitEpoch(ctx context.Context, c *reach.Connection, epoch uint64) (late string, _ error) {
-	deadline := time.Now().Add(cmp.Or(c.Settle, SettleTimeout))
+// Await waits until no node is late, or until the time is over. It returns the last state that it saw, also with an error:
+// the caller finds the nodes that are still late in it.
+func Await(ctx context.Context, c *reach.Connection, late func(*Node) bool) (*Cluster, error) {
+	last, deadline := &Cluster{}, time.Now().Add(cmp.Or(c.Settle, SettleTimeout))
 	for {
 		v, err := Fetch(ctx, c)
+		if err == nil {
+			err = AskNodes(ctx, c, v.Pick(late))
+		}
 		if err != nil {
-			return "", err
+			return last, err
 		}
-		behind := func(n *Node) bool { return n.Status.GetEpoch() < epoch }
-		if err := AskNodes(ctx, c, v.Pick(behind)); err != nil {
-			return "", err
+		if len(v.Pick(late)) == 0 || !time.Now().Before(deadline) || !console.Sleep(ctx, settlePause) {
+			return v, nil
 		}
-		waiting := v.Pick(behind)
-		if len(waiting) == 0 {
-			return "", nil
-		}
-		if !time.Now().Before(deadline) || !console.Sleep(ctx, SettlePause) {
-			return waiting[0].Name, nil
-		}
+		last = v
 	}
 }
 
 const (
-	// SettleTimeout bounds how long a change of settings waits for the nodes, SettlePause is the time
+	// SettleTimeout bounds how long a change of settings waits for the nodes, settlePause is the time
 	// between two checks.
 	SettleTimeout = 15 * time.Second
-	SettlePause   = 100 * time.Millisecond
+	settlePause   = 100 * time.Millisecond
 )
