@@ -30,14 +30,13 @@ func RoleAdd(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 
 func RoleRm(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 	c := accessChange{term: term, cluster: cluster}
-	var yes bool
-	cmd := &cobra.Command{
+	return c.addFlags(term.AddYes(&cobra.Command{
 		Use: "rm ROLE", Short: "Remove a role, and take it from all users",
 		Long: `Removes a role, and takes it from all users who have it. On a terminal the command asks first;
 elsewhere --yes is required.`,
 		Example: "  kvctl role rm readers --yes",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !yes && !c.dryRun {
+			if !term.Yes && !c.dryRun {
 				v, err := viewAccess(cmd.Context(), cluster)
 				if err == nil {
 					_, err = named(v.GetRoles(), "role", args[0])
@@ -54,10 +53,7 @@ elsewhere --yes is required.`,
 			edit.Edit = &adminv1.AccessEdit_Remove{Remove: &adminv1.RemoveEdit{}}
 			return c.apply(cmd.Context(), edit)
 		},
-	}
-	c.addFlags(cmd)
-	cmd.Flags().BoolVar(&yes, "yes", false, console.YesWords)
-	return cmd
+	}))
 }
 
 func haveIt(users int) string {

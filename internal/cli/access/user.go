@@ -48,15 +48,14 @@ and no certificate, token or password, unless you have issued one before:
 
 func UserRm(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 	c := accessChange{term: term, cluster: cluster}
-	var yes bool
-	cmd := &cobra.Command{
+	return c.addFlags(term.AddYes(&cobra.Command{
 		Use: "rm USER", Short: "Remove a user, with all tokens",
 		Long: `Removes a user with all rights, tokens and the password. Connections of the user end at once. kvctl
 user rollback restores the rights, but neither tokens nor the password. On a terminal the command
 asks first; elsewhere --yes is required.`,
 		Example: "  kvctl user rm alice --yes",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !yes && !c.dryRun {
+			if !c.dryRun {
 				if err := term.Confirm(fmt.Sprintf("Do you want to remove user %s, with all tokens and the password?", args[0])); err != nil {
 					return err
 				}
@@ -65,10 +64,7 @@ asks first; elsewhere --yes is required.`,
 			edit.Edit = &adminv1.AccessEdit_Remove{Remove: &adminv1.RemoveEdit{}}
 			return c.apply(cmd.Context(), edit)
 		},
-	}
-	c.addFlags(cmd)
-	cmd.Flags().BoolVar(&yes, "yes", false, console.YesWords)
-	return cmd
+	}))
 }
 
 func UserGrant(term *console.Terminal, cluster *reach.Connection) *cobra.Command {

@@ -29,9 +29,9 @@ import (
 // recoverFlags are the flags of recover.
 type recoverFlags struct {
 	recovery.Options
-	vnodes      []uint
-	file        string
-	yes, dryRun bool
+	vnodes []uint
+	file   string
+	dryRun bool
 }
 
 func Recover(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
@@ -77,8 +77,7 @@ with running orchestrators, and together with the recovery of lost ones.`,
 		"start over in place of a recovery that was started before, whose file can then no longer be used")
 	l.StringVar(&f.file, "file", "", "recovery file to write (default: kvasir-recovery-gN.json in this directory, for generation N)")
 	l.BoolVar(&f.dryRun, "dry-run", false, "only show what was found and what would be done")
-	l.BoolVar(&f.yes, "yes", false, console.YesWords)
-	return cmd
+	return term.AddYes(cmd)
 }
 
 // recoverDoc is a recovery as a document.
@@ -141,10 +140,8 @@ func recoverCluster(ctx context.Context, term *console.Terminal, cluster *reach.
 	if err != nil || f.dryRun {
 		return err
 	}
-	if !f.yes {
-		if err := term.Confirm(fmt.Sprintf("Do you want to seal the nodes and begin generation %d?", d.Generation)); err != nil {
-			return err
-		}
+	if err := term.Confirm(fmt.Sprintf("Do you want to seal the nodes and begin generation %d?", d.Generation)); err != nil {
+		return err
 	}
 	s, err := v.Recover(ctx)
 	if err != nil {
@@ -261,11 +258,9 @@ func acceptLoss(ctx context.Context, term *console.Terminal, cluster *reach.Conn
 	if term.Format == console.OutputTable {
 		d.Write(term.Stderr)
 	}
-	if !f.yes {
-		if err := term.Confirm(fmt.Sprintf("Do you want to give up %s and what is on their disks? This cannot be undone.",
-			strings.Join(d.Nodes, ", "))); err != nil {
-			return err
-		}
+	if err := term.Confirm(fmt.Sprintf("Do you want to give up %s and what is on their disks? This cannot be undone.",
+		strings.Join(d.Nodes, ", "))); err != nil {
+		return err
 	}
 	r.DryRun, r.Epoch = false, found.GetEpoch()
 	done, err := cluster.Leader().AcceptLoss(ctx, r)

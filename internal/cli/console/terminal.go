@@ -12,6 +12,8 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
+
+	"github.com/spf13/cobra"
 )
 
 // Terminal is where a command reads and writes, and the format that it writes.
@@ -28,6 +30,8 @@ type Terminal struct {
 	Raw func() (restore func(), _ error)
 	// Format is the value of --output.
 	Format string
+	// Yes is the value of --yes, for the commands that got the flag from AddYes.
+	Yes bool
 }
 
 // The values of --output.
@@ -89,11 +93,17 @@ func (t *Terminal) Warn(format string, args ...any) { t.Say("kvctl: " + fmt.Spri
 // CanAsk reports whether a person sits at the terminal who can answer a question.
 func (t *Terminal) CanAsk() bool { return t.StdinIsTerminal && t.StderrIsTerminal }
 
-// YesWords describe the flag of commands that otherwise ask first.
-const YesWords = "do not ask"
+// AddYes adds the flag that answers the questions of Confirm to a command, and returns the command.
+func (t *Terminal) AddYes(cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().BoolVar(&t.Yes, "yes", false, "do not ask")
+	return cmd
+}
 
 // Confirm asks a question, and returns an error unless the answer is yes.
 func (t *Terminal) Confirm(question string) error {
+	if t.Yes {
+		return nil
+	}
 	if !t.CanAsk() {
 		return Usagef("--yes is missing: without a terminal nobody can be asked, and nothing was changed. The question is: %s",
 			question)

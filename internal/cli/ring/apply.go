@@ -108,17 +108,14 @@ func (d *planDoc) operation() (*topologyv1.Operation, error) {
 	return op, nil
 }
 
-// applyFlags are those of every command that starts an operation.
-type applyFlags struct{ yes, wait bool }
-
-func (f *applyFlags) add(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.yes, "yes", false, console.YesWords)
-	cmd.Flags().BoolVar(&f.wait, "wait", false, operation.WaitWords)
+// addApplyFlags adds the flags of every command that starts an operation.
+func addApplyFlags(term *console.Terminal, cmd *cobra.Command, wait *bool) {
+	term.AddYes(cmd).Flags().BoolVar(wait, "wait", false, operation.WaitWords)
 }
 
 func Apply(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 	r := planRequest{kind: "apply"}
-	var f applyFlags
+	var wait bool
 	cmd := &cobra.Command{
 		Use:   "apply [PLAN]",
 		Short: "Move slots as planned, while the cluster serves",
@@ -133,7 +130,7 @@ One operation runs at a time: see kvctl operation.`,
   kvctl ring apply --remove node1 --yes -o json`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return planAndStart(cmd.Context(), term, cluster, r, f)
+				return planAndStart(cmd.Context(), term, cluster, r, wait)
 			}
 			if slices.ContainsFunc([]string{"add", "remove", "replace", "strategy", "zone"}, cmd.Flags().Changed) {
 				return console.Usagef("a plan file cannot be combined with --add, --remove, --replace, --strategy or --zone")
@@ -154,11 +151,11 @@ One operation runs at a time: see kvctl operation.`,
 			if err != nil {
 				return err
 			}
-			return operation.Print(cmd.Context(), term, cluster, op, f.wait)
+			return operation.Print(cmd.Context(), term, cluster, op, wait)
 		},
 	}
 	r.addFlags(cmd)
-	f.add(cmd)
+	addApplyFlags(term, cmd, &wait)
 	return cmd
 }
 
@@ -178,7 +175,7 @@ const maxReplans = 5
 
 // planAndStart plans a change, shows the plan, asks whether to carry it out, and starts it. If the
 // topology changes in between, it makes a new plan for the same request without asking again.
-func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Connection, r planRequest, f applyFlags) error {
+func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Connection, r planRequest, wait bool) error {
 	var uses ringUse
 	for try := 0; ; try++ {
 		t, err := cluster.FormedTopology(ctx)
@@ -205,10 +202,8 @@ func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Co
 			if term.Format == console.OutputTable {
 				d.write(term.Stderr)
 			}
-			if !f.yes {
-				if err := term.Confirm(r.question(d)); err != nil {
-					return err
-				}
+			if err := term.Confirm(r.question(d)); err != nil {
+				return err
 			}
 		}
 		op, err := startOperation(ctx, cluster, d)
@@ -219,21 +214,21 @@ func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Co
 		if err != nil {
 			return err
 		}
-		return operation.Print(ctx, term, cluster, op, f.wait)
+		return operation.Print(ctx, term, cluster, op, wait)
 	}
 }
 
 // moveCommand completes a command that moves all slots of a node away from it.
 func moveCommand(term *console.Terminal, cluster *reach.Connection, cmd *cobra.Command, request func(args []string) (planRequest, error)) *cobra.Command {
-	var f applyFlags
-	f.add(cmd)
+	var wait bool
+	addApplyFlags(term, cmd, &wait)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		r, err := request(args)
 		if err != nil {
 			return err
 		}
 		r.strategy = "even"
-		return planAndStart(cmd.Context(), term, cluster, r, f)
+		return planAndStart(cmd.Context(), term, cluster, r, wait)
 	}
 	return cmd
 }

@@ -19,8 +19,7 @@ import (
 )
 
 func NodeDrain(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	var f applyFlags
-	var undo bool
+	var wait, undo bool
 	cmd := &cobra.Command{
 		Use: "drain NODE", Short: "Move the data of a node to the other nodes",
 		Long: `Moves all slots of a node to the other nodes, evenly. The node stays in the cluster as a spare: it
@@ -44,17 +43,17 @@ A drained node is given no data by itself. --undo ends that.`,
 			switch {
 			case err != nil:
 				return err
-			case undo && (f.wait || f.yes):
+			case undo && (wait || term.Yes):
 				return console.Usagef("--undo cannot be combined with --wait or --yes: it takes effect at once")
 			case undo:
 				return undrain(ctx, term, cluster, n)
 			case n.Role == topology.Reporting:
-				return drainCopies(ctx, term, cluster, n, f)
+				return drainCopies(ctx, term, cluster, n, wait)
 			}
-			return planAndStart(ctx, term, cluster, planRequest{kind: "drain", remove: args, strategy: "even"}, f)
+			return planAndStart(ctx, term, cluster, planRequest{kind: "drain", remove: args, strategy: "even"}, wait)
 		},
 	}
-	f.add(cmd)
+	addApplyFlags(term, cmd, &wait)
 	cmd.Flags().BoolVar(&undo, "undo", false, "allow that a drained node is given slots or copies again")
 	return cmd
 }
@@ -99,7 +98,7 @@ func copiesText(n int) string {
 }
 
 // drainCopies has a reporting node give its copies to others.
-func drainCopies(ctx context.Context, term *console.Terminal, cluster *reach.Connection, n *topology.Node, f applyFlags) error {
+func drainCopies(ctx context.Context, term *console.Terminal, cluster *reach.Connection, n *topology.Node, wait bool) error {
 	v, err := view.Fetch(ctx, cluster)
 	if err != nil {
 		return err
@@ -116,15 +115,13 @@ func drainCopies(ctx context.Context, term *console.Terminal, cluster *reach.Con
 		question = fmt.Sprintf("No other reporting node is up, so reports will be refused. Do you want to delete the %s on %s?",
 			copiesText(copies), n.Name)
 	}
-	if !f.yes {
-		if err := term.Confirm(question); err != nil {
-			return err
-		}
+	if err := term.Confirm(question); err != nil {
+		return err
 	}
 	if err := holdBack(ctx, cluster, n, true); err != nil {
 		return err
 	}
-	if f.wait {
+	if wait {
 		if copies, err = followDrain(ctx, term, cluster, n, copies); err != nil {
 			return err
 		}

@@ -11,15 +11,14 @@ import (
 )
 
 func NamespaceDrop(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	var yes bool
-	cmd := &cobra.Command{
+	return term.AddYes(&cobra.Command{
 		Use:   "drop NAME",
 		Short: "Delete a namespace with all its records",
 		Long: `Deletes a namespace with all its records. This cannot be undone. On a terminal the command asks
 first; elsewhere --yes is required. The namespace default cannot be dropped.`,
 		Example: `  kvctl namespace drop orders --yes`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !yes {
+			if !term.Yes {
 				if err := confirmDrop(term, args[0]); err != nil {
 					return err
 				}
@@ -30,9 +29,7 @@ first; elsewhere --yes is required. The namespace default cannot be dropped.`,
 			}
 			return term.PrintLine(console.Object{"name", args[0], "epoch", epoch}, "dropped namespace %s in epoch %s", args[0], topology.EpochString(epoch))
 		},
-	}
-	cmd.Flags().BoolVar(&yes, "yes", false, console.YesWords)
-	return cmd
+	})
 }
 
 // confirmDrop has a person type the name of a namespace before it is dropped.
