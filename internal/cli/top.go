@@ -228,9 +228,7 @@ func (s *topSample) addHotKeys(tab *console.Table, limit int) []console.Object {
 func (v *topView) write(w io.Writer) {
 	fmt.Fprintf(w, "%s, %s operations/s\n\n", console.Plural(len(v.nodes.Rows), "node"), console.RateText(v.perSecond))
 	v.nodes.Write(w)
-	for _, text := range v.problems {
-		fmt.Fprintln(w, text)
-	}
+	console.Lines(w, v.problems)
 	if len(v.hotKeys.Rows) == 0 {
 		fmt.Fprintf(w, "\nno hot keys\n")
 	}

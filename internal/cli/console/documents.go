@@ -88,19 +88,12 @@ func (n Number) MarshalJSON() ([]byte, error) {
 	return json.Marshal(float64(n))
 }
 
-// text returns bytes as text, and base64 returns them in base64 if they are not UTF-8: one of the two is nil.
-func text(b []byte) *string {
-	if !utf8.Valid(b) {
-		return nil
-	}
-	return new(string(b))
-}
-
-func base64Text(b []byte) *string {
+// bytesField returns the name and the text of a field with bytes. Bytes that are not UTF-8 are in base64, and the name says so.
+func bytesField(name string, b []byte) (field, text string) {
 	if utf8.Valid(b) {
-		return nil
+		return name, string(b)
 	}
-	return new(base64.StdEncoding.EncodeToString(b))
+	return name + "_base64", base64.StdEncoding.EncodeToString(b)
 }
 
 // ChangeDoc is a change that the orchestrators made, in the history of one thing.

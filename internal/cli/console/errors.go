@@ -173,13 +173,10 @@ func Describe(err error) Failure {
 
 // presentDetails describes the record by which a write was refused, with the names that kvctl get uses.
 func presentDetails(r *client.Record) map[string]string {
-	out := map[string]string{"version": r.Version.String()}
-	for name, text := range map[string]*string{
-		"value": text(r.Value), "value_base64": base64Text(r.Value), "expires_at": ExpiryDoc(r.ExpiresAt),
-	} {
-		if text != nil {
-			out[name] = *text
-		}
+	field, value := bytesField("value", r.Value)
+	out := map[string]string{"version": r.Version.String(), field: value}
+	if at := ExpiryDoc(r.ExpiresAt); at != nil {
+		out["expires_at"] = *at
 	}
 	return out
 }

@@ -69,15 +69,11 @@ func (p *Progress) run() {
 		case <-tick:
 			fmt.Fprint(p.out, ClearLine, p.status(time.Since(p.Start)))
 		case <-p.stop:
-			for {
-				select {
-				case line := <-p.lines:
-					p.write(line)
-				default:
-					p.write("")
-					return
-				}
+			for len(p.lines) > 0 {
+				p.write(<-p.lines)
 			}
+			p.write("")
+			return
 		}
 	}
 }

@@ -16,7 +16,8 @@ func ReceiptDoc(r client.Receipt) Object {
 
 // BytesDoc is a key or a value: as text, or in base64 if it is not UTF-8.
 func BytesDoc(name string, b []byte) Object {
-	return Object{name + ",omitempty", text(b), name + "_base64,omitempty", base64Text(b)}
+	field, text := bytesField(name, b)
+	return Object{field, text}
 }
 
 // ExpiryDoc is when a record expires, or null if it never does.

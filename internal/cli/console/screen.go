@@ -1,7 +1,6 @@
 package console
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"strings"
@@ -76,14 +75,7 @@ func (s *Screen) Show(page []byte) error {
 	if rows > 1 && len(lines) > rows {
 		lines = append(lines[:rows-1], fmt.Sprintf("... %d more lines", len(lines)-rows+1))
 	}
-	var out bytes.Buffer
-	out.WriteString(Home)
-	for i, line := range lines {
-		if i > 0 {
-			out.WriteString("\r\n") // the terminal itself does not return to the first column now
-		}
-		out.WriteString(Fitted(line, columns))
-	}
-	_, err := s.term.Stdout.Write(out.Bytes())
+	lines = Convert(lines, func(line string) string { return Fitted(line, columns) })
+	_, err := fmt.Fprint(s.term.Stdout, Home+strings.Join(lines, "\r\n")) // the terminal itself does not return to the first column now
 	return WriteError(err)
 }

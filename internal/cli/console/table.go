@@ -47,14 +47,11 @@ func (t *Table) Write(w io.Writer) {
 		}
 	}
 	for _, row := range all {
-		var line strings.Builder
+		cells := make([]string, len(row))
 		for i, cell := range row {
-			if i > 0 {
-				line.WriteString("  ")
-			}
-			line.WriteString(padded(cell, widths[i], t.right[i]))
+			cells[i] = padded(cell, widths[i], t.right[i])
 		}
-		if s := strings.TrimRight(line.String(), " "); s != "" {
+		if s := strings.TrimRight(strings.Join(cells, "  "), " "); s != "" {
 			fmt.Fprintln(w, s)
 		}
 	}
@@ -65,6 +62,13 @@ func (t *Table) WriteBelow(w io.Writer) {
 	if len(t.Rows) > 0 {
 		fmt.Fprintln(w)
 		t.Write(w)
+	}
+}
+
+// Lines writes each text on a line.
+func Lines(w io.Writer, texts []string) {
+	for _, text := range texts {
+		fmt.Fprintln(w, text)
 	}
 }
 

@@ -174,18 +174,15 @@ func CompareNames(a, b string) int {
 }
 
 // Alternatives writes names as "a", "b" or "c".
-func Alternatives(names []string) string {
-	var out strings.Builder
-	for i, name := range names {
-		switch {
-		case i > 0 && i == len(names)-1:
-			out.WriteString(" or ")
-		case i > 0:
-			out.WriteString(", ")
-		}
-		out.WriteString(strconv.Quote(name))
+func Alternatives(names []string) string { return Enumeration(Convert(names, strconv.Quote), "or") }
+
+// Enumeration writes words with commas between them, and a conjunction before the last one.
+func Enumeration(words []string, conjunction string) string {
+	last := len(words) - 1
+	if last < 1 {
+		return strings.Join(words, "")
 	}
-	return out.String()
+	return strings.Join(words[:last], ", ") + " " + conjunction + " " + words[last]
 }
 
 // QuorumText writes a quorum with the number of replicas that it stands for: 2 (quorum), 2 (40%), 3.

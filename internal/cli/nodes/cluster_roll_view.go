@@ -171,7 +171,7 @@ func (v *rollView) withoutOne(all []*rolled) (out []string) {
 		without := maps.Clone(standings)
 		delete(without, p.Incarnation)
 		docs := view.NamespaceHealth(v.Topology, v.Topology.Judge(without))
-		for _, a := range view.Alike(docs, func(d *view.NamespaceHealthDoc) []string {
+		out = append(out, view.Alike(docs, func(d *view.NamespaceHealthDoc) []string {
 			if d.Served() || said[d.Name] {
 				return nil
 			}
@@ -179,9 +179,7 @@ func (v *rollView) withoutOne(all []*rolled) (out []string) {
 			return []string{
 				fmt.Sprintf("some requests will fail while %s restarts, because W=%d and R=%d of N=%d need it", p.Name, d.W, d.R, d.N),
 			}
-		}) {
-			out = append(out, a.String())
-		}
+		})...)
 	}
 	return out
 }

@@ -131,9 +131,7 @@ func writeCluster(w io.Writer, v *view.Cluster) {
 		nodeTable(v).Write(w)
 		v.WriteReasons(w)
 	}
-	for _, text := range health.Failures() {
-		fmt.Fprintln(w, text)
-	}
+	console.Lines(w, health.Failures())
 	console.Paragraph(w, console.Convert(v.Conditions, (*topologyv1.Condition).GetText))
 	orchestratorTable(v).WriteBelow(w)
 	if len(t.Namespaces) > 0 {

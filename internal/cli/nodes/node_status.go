@@ -2,6 +2,7 @@
 package nodes
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -151,7 +152,7 @@ func writeNode(w io.Writer, v *view.Cluster, n *view.Node) {
 	if n.Gossip != "" {
 		pairs = append(pairs, "gossip", n.Gossip)
 	}
-	pairs = append(pairs, "unreachable from", v.Names(v.UnreachableBy(n.Incarnation)))
+	pairs = append(pairs, "unreachable from", namesText(v.UnreachableBy(n.Incarnation)))
 	pairs = append(pairs, heldBy(v, n)...)
 	st := n.Status
 	if st == nil {
@@ -177,13 +178,15 @@ func writeNode(w io.Writer, v *view.Cluster, n *view.Node) {
 		"clock", clockLine(st),
 		"requests in flight", fmt.Sprint(st.GetRequestsInFlight()),
 		"write backlog", console.Plural(int(st.GetWriteBacklog()), "record"),
-		"cannot reach", v.Names(st.GetUnreachable()),
+		"cannot reach", namesText(console.Convert(st.GetUnreachable(), v.Topology.NodeName)),
 		"age of figures", console.DurationText(n.Age),
 	)...)
 	console.Paragraph(w, console.Convert(n.Remarks(), func(text string) string { return n.Name + " " + text }))
 	writeChecks(w, n.Checks)
 	writeNodeTables(w, v.Topology, st)
 }
+
+func namesText(names []string) string { return cmp.Or(strings.Join(names, ", "), "none") }
 
 // heldBy says how much of the ring a node has.
 func heldBy(v *view.Cluster, n *view.Node) []string {

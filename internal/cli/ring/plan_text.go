@@ -101,7 +101,7 @@ func zonesText(zones []string) string {
 	if len(zones) == 1 {
 		return "zone " + zones[0]
 	}
-	return "zones " + strings.Join(zones[:len(zones)-1], ", ") + " and " + zones[len(zones)-1]
+	return "zones " + console.Enumeration(zones, "and")
 }
 
 // tooFewNodes says which namespace needs more nodes than would be left.

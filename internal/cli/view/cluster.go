@@ -48,6 +48,10 @@ func (v *Cluster) Drained(incarnation uint64) bool {
 	return slices.Contains(v.heldBack, incarnation)
 }
 
+func (v *Cluster) IsDrainedReporting(n *Node) bool {
+	return n.Role == topology.Reporting && v.Drained(n.Incarnation)
+}
+
 // Node is what is known about a node.
 type Node struct {
 	*topology.Node
@@ -224,11 +228,6 @@ func FillingText(st *adminv1.NodeStatus) string {
 	return fmt.Sprintf("%d/%d vnodes%s", complete, len(all), waits)
 }
 
-// Names returns the names of nodes, or "none".
-func (v *Cluster) Names(incarnations []uint64) string {
-	return cmp.Or(strings.Join(console.Convert(incarnations, v.Topology.NodeName), ", "), "none")
-}
-
 // FetchFresh is Fetch, but asks nodes directly that were starting when the orchestrators last checked them: they may be
 // serving by now.
 func FetchFresh(ctx context.Context, c *reach.Connection) (*Cluster, error) {
@@ -301,12 +300,7 @@ func (n *Node) HealthLine() string {
 	return text
 }
 
-// UnreachableBy returns the healthy nodes that report that they cannot reach a node.
-func (v *Cluster) UnreachableBy(incarnation uint64) (out []uint64) {
-	for _, n := range v.Pick(func(n *Node) bool {
-		return n.Healthy() && slices.Contains(n.Status.GetUnreachable(), incarnation)
-	}) {
-		out = append(out, n.Incarnation)
-	}
-	return out
+// UnreachableBy returns the names of the healthy nodes that report that they cannot reach a node.
+func (v *Cluster) UnreachableBy(incarnation uint64) []string {
+	return v.NamesOf(func(n *Node) bool { return n.Healthy() && slices.Contains(n.Status.GetUnreachable(), incarnation) })
 }

@@ -114,44 +114,34 @@ func (v *Cluster) plainText() []string {
 
 // Failures says what cannot be served.
 func (d *HealthDoc) Failures() []string {
-	return console.Convert(Alike(d.Namespaces, (*NamespaceHealthDoc).failures), (*AlikeNamespaces).String)
+	return Alike(d.Namespaces, (*NamespaceHealthDoc).failures)
 }
 
 func (d *HealthDoc) Write(w io.Writer) {
 	fmt.Fprintln(w, d.Status)
-	for _, text := range slices.Concat(d.down, d.remarks) {
-		fmt.Fprintln(w, text)
-	}
-	for _, a := range Alike(d.Namespaces, func(ns *NamespaceHealthDoc) []string {
+	console.Lines(w, slices.Concat(d.down, d.remarks))
+	console.Lines(w, Alike(d.Namespaces, func(ns *NamespaceHealthDoc) []string {
 		if !ns.Served() {
 			return nil
 		}
 		return []string{fmt.Sprintf("all %s meet W=%d and R=%d of N=%d, with %d live slots at least",
 			console.Plural(ns.Vnodes, "vnode"), ns.W, ns.R, ns.N, ns.fewestWriting)}
-	}) {
-		fmt.Fprintln(w, a)
-	}
-	for _, a := range Alike(d.Namespaces, func(ns *NamespaceHealthDoc) []string {
+	}))
+	console.Lines(w, Alike(d.Namespaces, func(ns *NamespaceHealthDoc) []string {
 		if ns.SharingZones == 0 {
 			return nil
 		}
 		return []string{fmt.Sprintf("%d of %s have their replicas in fewer zones than possible: "+
 			"kvctl ring plan shows the moves that correct this",
 			ns.SharingZones, console.Plural(ns.Vnodes, "vnode"))}
-	}) {
-		fmt.Fprintln(w, a)
-	}
+	}))
 	d.writeSpares(w)
 	if len(d.PlainText) > 0 {
 		fmt.Fprintf(w, "other machines can connect without TLS to %s: "+
 			"set tls.cert, tls.key and tls.ca there, or let only trusted machines reach them\n", strings.Join(d.PlainText, ", "))
 	}
-	for _, e := range d.ExpiringLogins {
-		fmt.Fprintln(w, e)
-	}
-	for _, text := range append(d.BackupProblems, d.ControlProblems...) {
-		fmt.Fprintln(w, text)
-	}
+	console.Lines(w, console.Convert(d.ExpiringLogins, expiringDoc.String))
+	console.Lines(w, append(d.BackupProblems, d.ControlProblems...))
 }
 
 // writeSpares names the nodes that hold no data, and says how they get some.

@@ -71,49 +71,30 @@ func (d *NamespaceHealthDoc) failures() (out []string) {
 	return out
 }
 
-// AlikeNamespaces are namespaces with the same result.
-type AlikeNamespaces struct {
-	names []string
-	text  string
-}
-
-// Alike groups namespaces by the texts that say returns, in the order of their first namespace. A cluster may have
-// thousands of namespaces, most of them with the same result.
-func Alike(docs []NamespaceHealthDoc, say func(*NamespaceHealthDoc) []string) (out []*AlikeNamespaces) {
-	byText := map[string]*AlikeNamespaces{}
-	for i := range docs {
-		for _, text := range say(&docs[i]) {
-			a := byText[text]
-			if a == nil {
-				a = &AlikeNamespaces{text: text}
-				byText[text] = a
-				out = append(out, a)
-			}
-			a.names = append(a.names, docs[i].Name)
-		}
-	}
-	return out
-}
-
 // maxNamed is how many namespaces of a group are named.
 const maxNamed = 3
 
-// subject names the namespaces, or says how many there are.
-func (a *AlikeNamespaces) subject() string {
-	switch n := len(a.names); {
-	case n == 1:
-		return "namespace " + a.names[0]
-	case n <= maxNamed:
-		return "namespaces " + strings.Join(a.names, ", ")
-	default:
-		return fmt.Sprintf("%s (%s, ...)", console.Plural(n, "namespace"), strings.Join(a.names[:maxNamed], ", "))
+// Alike returns a line for each text that say returns, with the namespaces that it is about, in the order of their first
+// namespace. A cluster may have thousands of namespaces, most of them with the same result.
+func Alike(docs []NamespaceHealthDoc, say func(*NamespaceHealthDoc) []string) []string {
+	var texts []string
+	byText := map[string][]string{}
+	for i := range docs {
+		for _, text := range say(&docs[i]) {
+			if byText[text] == nil {
+				texts = append(texts, text)
+			}
+			byText[text] = append(byText[text], docs[i].Name)
+		}
 	}
-}
-
-func (a *AlikeNamespaces) String() string {
-	text := a.text
-	if len(a.names) == 1 {
-		text = strings.ReplaceAll(text, "NAMESPACE", a.names[0])
-	}
-	return a.subject() + ": " + text
+	return console.Convert(texts, func(text string) string {
+		names := byText[text]
+		switch {
+		case len(names) == 1:
+			return fmt.Sprintf("namespace %s: %s", names[0], strings.ReplaceAll(text, "NAMESPACE", names[0]))
+		case len(names) <= maxNamed:
+			return fmt.Sprintf("namespaces %s: %s", strings.Join(names, ", "), text)
+		}
+		return fmt.Sprintf("%s (%s, ...): %s", console.Plural(len(names), "namespace"), strings.Join(names[:maxNamed], ", "), text)
+	})
 }

@@ -20,7 +20,7 @@ func (v *Cluster) NodeDoc(n *Node) console.Object {
 		"state", topology.StateText(n.Status.GetState()), "state_reason", n.Status.GetReason(),
 		"health", n.HealthText(), "health_reason", n.reason,
 		"health_since", since, "gossip", n.Gossip, // "" where they are not known
-		"unreachable_by", console.Convert(v.UnreachableBy(n.Incarnation), v.Topology.NodeName),
+		"unreachable_by", v.UnreachableBy(n.Incarnation),
 		"checks", console.Convert(n.Checks, func(c *adminv1.HealthCheck) console.Object {
 			return console.Object{"age_ms", c.GetAgeMs(), "took_ms", c.GetTookMs(), "passed", c.GetPassed(), "what", c.GetWhat()}
 		}),
