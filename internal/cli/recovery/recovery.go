@@ -18,6 +18,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
@@ -100,9 +101,8 @@ func Look(ctx context.Context, o Options) (*View, error) {
 	asked := map[string]bool{}
 	var last error
 	for todo := o.Endpoints; len(todo) > 0; {
-		found, err := askAll(ctx, o, todo, func(ctx context.Context, cc *grpc.ClientConn, address string) (Answer, error) {
-			resp, err := adminv1.NewRecoveryServiceClient(cc).GetRecoveryState(ctx, &adminv1.GetRecoveryStateRequest{})
-			return answerOf(resp.GetState(), address, err)
+		found, err := askAll(ctx, o, todo, func(ctx context.Context, node adminv1.RecoveryServiceClient) (stateResponse, error) {
+			return node.GetRecoveryState(ctx, &adminv1.GetRecoveryStateRequest{})
 		})
 		last = cmp.Or(last, err)
 		for _, a := range todo {
@@ -127,20 +127,10 @@ func Look(ctx context.Context, o Options) (*View, error) {
 	if err := v.weigh(); err != nil {
 		return nil, err
 	}
+	v.chooseSeal()
 	v.askOrchestrators(ctx)
 	v.refusal = cmp.Or(v.judge(), v.refusal)
 	return v, nil
-}
-
-func answerOf(s *adminv1.RecoveryState, address string, err error) (Answer, error) {
-	if err != nil {
-		return Answer{}, err
-	}
-	if s.GetTopology() == nil {
-		return Answer{}, fmt.Errorf("node %s has no topology", s.GetName())
-	}
-	t, err := topology.FromProto(s.GetTopology())
-	return Answer{s, t, address}, err
 }
 
 // add adds the answer of a node.
@@ -170,7 +160,6 @@ func (v *View) weigh() error {
 	}
 	here := func(inc uint64) bool { _, ok := v.Answers[inc]; return ok && !v.Newest.Lost(inc) }
 	v.Unsealed = v.Newest.Unsealed(here)
-	v.Lost = nil
 	if len(v.Newest.Short(here)) > 0 {
 		for _, n := range v.Without {
 			if n.Role == topology.Data && n.LostEpoch == 0 {
@@ -178,7 +167,6 @@ func (v *View) weigh() error {
 			}
 		}
 	}
-	v.chooseSeal()
 	return nil
 }
 
@@ -227,14 +215,12 @@ func conflict(begun []*adminv1.Seal) *fault.Error {
 
 // askOrchestrators finds out which orchestrators still answer.
 func (v *View) askOrchestrators(ctx context.Context) {
-	for _, o := range v.Newest.Orchestrators {
-		v.Orchestrators = append(v.Orchestrators, Orchestrator{Orchestrator: o})
-	}
+	v.Orchestrators = make([]Orchestrator, len(v.Newest.Orchestrators))
 	var wg sync.WaitGroup
-	for i := range v.Orchestrators {
+	for i, o := range v.Newest.Orchestrators {
 		wg.Go(func() {
-			o := &v.Orchestrators[i]
-			o.There, o.What = v.askOrchestrator(ctx, o.Address)
+			there, what := v.askOrchestrator(ctx, o.Address)
+			v.Orchestrators[i] = Orchestrator{o, there, what}
 		})
 	}
 	wg.Wait()
@@ -259,20 +245,20 @@ func (v *View) askOrchestrator(ctx context.Context, address string) (there bool,
 }
 
 func (v *View) askOnce(ctx context.Context, address string) (there, older bool, what string) {
-	_, err := ask(ctx, v.opts, address, func(ctx context.Context, cc *grpc.ClientConn, _ string) (struct{}, error) {
+	err := ask(ctx, v.opts, address, func(ctx context.Context, cc *grpc.ClientConn) error {
 		resp, err := adminv1.NewStatusServiceClient(cc).GetOrchestratorStatus(ctx, &adminv1.GetOrchestratorStatusRequest{})
 		if err != nil {
-			return struct{}{}, err
+			return err
 		}
 		s := resp.GetStatus()
 		if now := topology.Generation(v.Newest.Epoch); s.GetEpoch() != 0 && topology.Generation(s.GetEpoch()) < now {
 			what = fmt.Sprintf("answers, but belongs to generation %d, which has ended", topology.Generation(s.GetEpoch()))
-			return struct{}{}, nil
+			return nil
 		}
 		_, err = topologyv1.NewTopologyServiceClient(cc).GetTopology(ctx, &topologyv1.GetTopologyRequest{ClusterId: v.Newest.ClusterID})
 		if e := fault.AsError(err); e != nil && e.Reason == fault.ReasonWrongPeer {
 			what = "answers, but belongs to another cluster, because it was started with an empty directory and no recovery file: stop it"
-			return struct{}{}, nil
+			return nil
 		}
 		switch {
 		case s.GetRaftState() == "absent":
@@ -282,7 +268,7 @@ func (v *View) askOnce(ctx context.Context, address string) (there, older bool, 
 		default:
 			there, what = true, "answers, "+s.GetRaftState()
 		}
-		return struct{}{}, nil
+		return nil
 	})
 	if err != nil {
 		return false, false, "does not answer: " + fault.AsError(err).Message
@@ -345,9 +331,8 @@ func (v *View) Recover(ctx context.Context) (*agreed.State, error) {
 		}
 	}
 	req := &adminv1.SealRequest{ClusterId: v.Newest.ClusterID, Seal: v.Seal}
-	sealed, err := askAll(ctx, v.opts, nodes, func(ctx context.Context, cc *grpc.ClientConn, address string) (Answer, error) {
-		resp, err := adminv1.NewRecoveryServiceClient(cc).Seal(ctx, req)
-		return answerOf(resp.GetState(), address, err)
+	sealed, err := askAll(ctx, v.opts, nodes, func(ctx context.Context, node adminv1.RecoveryServiceClient) (stateResponse, error) {
+		return node.Seal(ctx, req)
 	})
 	if err != nil {
 		e := fault.AsError(err)
@@ -361,13 +346,11 @@ func (v *View) Recover(ctx context.Context) (*agreed.State, error) {
 	for _, a := range sealed {
 		now.add(a)
 	}
-	seal := v.Seal
 	if err := now.weigh(); err != nil {
 		return nil, err
 	}
-	now.Seal, now.refusal = seal, nil
-	if now.refusal = now.judge(); now.refusal != nil {
-		return nil, now.refusal
+	if refusal := now.judge(); refusal != nil {
+		return nil, refusal
 	}
 	return now.state()
 }
@@ -395,56 +378,64 @@ func nodeNames(nodes []*topology.Node, sep string) string {
 	return strings.Join(names, sep)
 }
 
-// askAll asks several addresses in parallel, and returns the answers and the first error. The error of another recovery
+// stateResponse is the response to a request that a node answers with its state.
+type stateResponse interface{ GetState() *adminv1.RecoveryState }
+
+// askAll asks several nodes in parallel, and returns the answers and the first error. The error of another recovery
 // takes precedence.
-func askAll[T any](ctx context.Context, o Options, addresses []string, call func(context.Context, *grpc.ClientConn, string) (T, error)) (out []T, _ error) {
-	type outcome struct {
-		answer T
-		err    error
-	}
-	all := make([]outcome, len(addresses))
-	tokens := make(chan struct{}, maxAsked)
-	var wg sync.WaitGroup
-	for i, a := range addresses {
-		tokens <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-tokens }()
-			all[i].answer, all[i].err = ask(ctx, o, a, call)
+func askAll(
+	ctx context.Context, o Options, addresses []string, call func(context.Context, adminv1.RecoveryServiceClient) (stateResponse, error),
+) (out []Answer, first error) {
+	answers, errs := make([]Answer, len(addresses)), make([]error, len(addresses))
+	var calls errgroup.Group
+	calls.SetLimit(maxAsked)
+	for i, address := range addresses {
+		calls.Go(func() error {
+			errs[i] = ask(ctx, o, address, func(ctx context.Context, cc *grpc.ClientConn) error {
+				resp, err := call(ctx, adminv1.NewRecoveryServiceClient(cc))
+				if err == nil {
+					answers[i], err = answerOf(resp.GetState(), address)
+				}
+				return err
+			})
+			return nil
 		})
 	}
-	wg.Wait()
-	var errs []error
-	for i, got := range all {
-		if got.err == nil {
-			out = append(out, got.answer)
+	_ = calls.Wait() // the errors are in errs
+	for i, err := range errs {
+		if err == nil {
+			out = append(out, answers[i])
 			continue
 		}
-		e := fault.AsError(got.err)
+		e := fault.AsError(err)
 		e = fault.Errorf(e.Code, e.Reason, "%s: %s", addresses[i], e.Message)
 		if e.Code == codes.Aborted {
 			return out, e
 		}
-		errs = append(errs, e)
+		first = cmp.Or[error](first, e)
 	}
-	if len(errs) > 0 {
-		return out, errs[0]
+	return out, first
+}
+
+func answerOf(s *adminv1.RecoveryState, address string) (Answer, error) {
+	if s.GetTopology() == nil {
+		return Answer{}, fmt.Errorf("node %s has no topology", s.GetName())
 	}
-	return out, nil
+	t, err := topology.FromProto(s.GetTopology())
+	return Answer{s, t, address}, err
 }
 
 // ask asks a single address.
-func ask[T any](ctx context.Context, o Options, address string, call func(context.Context, *grpc.ClientConn, string) (T, error)) (T, error) {
-	var zero T
+func ask(ctx context.Context, o Options, address string, call func(context.Context, *grpc.ClientConn) error) error {
 	cc, err := o.Transport.NewConn(address)
 	if err != nil {
-		return zero, err
+		return err
 	}
 	defer cc.Close()
 	ctx, cancel := context.WithTimeout(ctx, o.Timeout)
 	defer cancel()
-	answer, err := call(ctx, cc, address)
-	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return zero, fault.Errorf(codes.DeadlineExceeded, fault.ReasonDeadline, "no answer within %s", o.Timeout)
+	if err = call(ctx, cc); err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return fault.Errorf(codes.DeadlineExceeded, fault.ReasonDeadline, "no answer within %s", o.Timeout)
 	}
-	return answer, err
+	return err
 }
