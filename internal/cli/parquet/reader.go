@@ -1,6 +1,7 @@
 package parquet
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/parquet-go/parquet-go"
 	"github.com/parquet-go/parquet-go/format"
+	"github.com/shopspring/decimal"
 
 	"github.com/kvasirdb/kvasir/internal/cli/rows"
 )
@@ -76,10 +78,7 @@ func NewReader(in io.ReaderAt, size int64, c Columns) (_ *Reader, err error) {
 		if wanted == "" && !slices.Contains(names, initial) {
 			return -1, nil
 		}
-		if wanted == "" {
-			wanted = initial
-		}
-		n, err := names.Column(wanted)
+		n, err := names.Column(cmp.Or(wanted, initial))
 		return n - 1, err
 	}
 	if r.key, err = find(c.Key, "key"); err != nil {
@@ -191,7 +190,7 @@ func (c column) text(v parquet.Value) []byte {
 	case *format.DateType:
 		return []byte(time.Unix(int64(v.Int32())*86400, 0).UTC().Format(time.DateOnly))
 	case *format.DecimalType:
-		return []byte(decimal(v, int(l.Scale)))
+		return []byte(decimalText(v, max(0, l.Scale)))
 	case *format.UUIDType:
 		b := v.ByteArray()
 		return fmt.Appendf(nil, "%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
@@ -259,26 +258,15 @@ func wholeNumber(v parquet.Value) int64 {
 	return v.Int64()
 }
 
-// decimal writes a whole number with a point before its last digits.
-func decimal(v parquet.Value, scale int) string {
-	var digits string
-	switch v.Kind() {
-	case parquet.Int32, parquet.Int64:
-		digits = strconv.FormatInt(wholeNumber(v), 10)
-	default: // two's complement, big-endian
-		n := new(big.Int).SetBytes(v.ByteArray())
-		if b := v.ByteArray(); len(b) > 0 && b[0] > 0x7f {
-			n.Sub(n, new(big.Int).Lsh(big.NewInt(1), uint(8*len(b))))
-		}
-		digits = n.String()
+// decimalText writes a whole number with a point before its last digits.
+func decimalText(v parquet.Value, scale int32) string {
+	if v.Kind() == parquet.Int32 || v.Kind() == parquet.Int64 {
+		return decimal.New(wholeNumber(v), -scale).StringFixed(scale)
 	}
-	sign, digits := "", digits
-	if rest, negative := strings.CutPrefix(digits, "-"); negative {
-		sign, digits = "-", rest
+	b := v.ByteArray() // two's complement, big-endian
+	n := new(big.Int).SetBytes(b)
+	if len(b) > 0 && b[0] > 0x7f {
+		n.Sub(n, new(big.Int).Lsh(big.NewInt(1), uint(8*len(b))))
 	}
-	if scale <= 0 {
-		return sign + digits
-	}
-	digits = strings.Repeat("0", max(0, scale+1-len(digits))) + digits
-	return sign + digits[:len(digits)-scale] + "." + digits[len(digits)-scale:]
+	return decimal.NewFromBigInt(n, -scale).StringFixed(scale)
 }

@@ -5,6 +5,7 @@ import (
 	"iter"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/rows"
 )
 
@@ -53,11 +54,7 @@ func (r *rowsFile) shaped(records iter.Seq2[client.Record, error]) iter.Seq2[cli
 }
 
 func (r *rowsFile) decide(first []client.Record) {
-	var values [][]byte
-	for i := range first {
-		values = append(values, first[i].Value)
-	}
-	shape := rows.ShapeOf(values)
+	shape := rows.ShapeOf(console.Convert(first, func(rec client.Record) []byte { return rec.Value }))
 	shape.Expires = r.table.Expires
 	r.table = shape
 	if len(shape.Names) == 0 {

@@ -12,6 +12,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -24,16 +25,16 @@ import (
 )
 
 // fileKind is the format of a file.
-type fileKind uint8
+type fileKind string
 
 const (
-	kindGuessed fileKind = iota
-	kindTSV
-	kindCSV
-	kindJSON
-	kindParquet
-	kindRedis
-	kindExcel
+	kindGuessed fileKind = ""
+	kindTSV     fileKind = "tsv"
+	kindCSV     fileKind = "csv"
+	kindJSON    fileKind = "json"
+	kindParquet fileKind = "parquet"
+	kindRedis   fileKind = "redis"
+	kindExcel   fileKind = "xlsx"
 )
 
 var fileKinds = map[string]fileKind{
@@ -41,15 +42,11 @@ var fileKinds = map[string]fileKind{
 	"redis": kindRedis, "xlsx": kindExcel, "xlsm": kindExcel,
 }
 
-func (k fileKind) String() string {
-	return [...]string{"", "tsv", "csv", "json", "parquet", "redis", "xlsx"}[k]
-}
-
 func parseFileKind(s string) (fileKind, error) {
 	if k, ok := fileKinds[strings.ToLower(s)]; ok {
 		return k, nil
 	}
-	return 0, errors.New("want tsv, csv, xlsx, jsonl, json, parquet or redis")
+	return kindGuessed, errors.New("want tsv, csv, xlsx, jsonl, json, parquet or redis")
 }
 
 // rowsInput is the file of an import.
@@ -64,8 +61,8 @@ type rowsInput struct {
 }
 
 func (in *rowsInput) close() {
-	for i := len(in.closers) - 1; i >= 0; i-- {
-		in.closers[i].Close()
+	for _, c := range slices.Backward(in.closers) {
+		c.Close()
 	}
 }
 
@@ -283,7 +280,7 @@ func isJSON(head []byte) bool {
 
 // styleText says how a file is read, for people.
 func styleText(name string, kind fileKind, encoding, packed string) string {
-	out := name + " as " + kind.String()
+	out := name + " as " + string(kind)
 	switch encoding {
 	case "":
 	case input.Bytes:

@@ -54,12 +54,9 @@ type importer struct {
 
 // item is a row between the reader and the client.
 type item struct {
-	key, value []byte
-	expires    time.Time // zero for the namespace's default
-	never      bool
-	hash       uint64
-	line       int
-	cost       int64
+	rows.Row
+	hash uint64
+	cost int64
 }
 
 // run stores all rows, until the first error that is not the fault of a single row.
@@ -125,7 +122,7 @@ func (im *importer) read(ctx context.Context, in *rowsInput, lanes []chan item) 
 			im.refuse(row.Line, err)
 			continue
 		}
-		if !it.expires.IsZero() && !it.expires.After(time.Now()) {
+		if !it.ExpiresAt.IsZero() && !it.ExpiresAt.After(time.Now()) {
 			im.expired.Add(1)
 			continue
 		}
@@ -143,20 +140,15 @@ func (im *importer) read(ctx context.Context, in *rowsInput, lanes []chan item) 
 
 // itemOf checks a row, and returns an error if it cannot be stored.
 func (im *importer) itemOf(row rows.Row) (item, error) {
-	if row.Err != nil {
-		return item{}, row.Err
-	}
-	key, value := row.Key, row.Value
 	switch {
-	case len(key) > topology.MaxKeyBytes:
-		return item{}, fmt.Errorf("the key has %d bytes: the limit is %d", len(key), topology.MaxKeyBytes)
-	case len(value) > im.maxValue:
-		return item{}, fmt.Errorf("the value has %d bytes: the limit is %d", len(value), im.maxValue)
+	case row.Err != nil:
+		return item{}, row.Err
+	case len(row.Key) > topology.MaxKeyBytes:
+		return item{}, fmt.Errorf("the key has %d bytes: the limit is %d", len(row.Key), topology.MaxKeyBytes)
+	case len(row.Value) > im.maxValue:
+		return item{}, fmt.Errorf("the value has %d bytes: the limit is %d", len(row.Value), im.maxValue)
 	}
-	return item{
-		key: key, value: value, expires: row.ExpiresAt, never: row.Never, line: row.Line, hash: maphash.Bytes(im.seed, key),
-		cost: min(int64(len(key)+len(value)+rowOverhead), importBytes),
-	}, nil
+	return item{row, maphash.Bytes(im.seed, row.Key), min(int64(len(row.Key)+len(row.Value)+rowOverhead), importBytes)}, nil
 }
 
 func (im *importer) refuse(line int, why error) {
@@ -208,20 +200,20 @@ func (l *lane) collect(ctx context.Context) (batch []item, cost int64) {
 		if !ok {
 			break
 		}
-		bytes := len(it.key) + len(it.value)
+		bytes := len(it.Key) + len(it.Value)
 		if len(batch) > 0 && size+bytes > l.im.maxBatch {
 			l.next = &it
 			break
 		}
 		size += bytes
 		cost += it.cost
-		if i, twice := places[string(it.key)]; twice {
-			size -= len(batch[i].key) + len(batch[i].value)
+		if i, twice := places[string(it.Key)]; twice {
+			size -= len(batch[i].Key) + len(batch[i].Value)
 			batch[i] = it
 			l.im.duplicates.Add(1)
 			continue
 		}
-		places[string(it.key)] = len(batch)
+		places[string(it.Key)] = len(batch)
 		batch = append(batch, it)
 	}
 	return batch, cost
@@ -254,12 +246,12 @@ func (l *lane) store(ctx context.Context, batch []item) error {
 	for len(batch) > 0 {
 		ops := make([]client.Operation, len(batch))
 		for i, it := range batch {
-			ops[i] = client.Operation{Key: it.key, Value: it.value}
+			ops[i] = client.Operation{Key: it.Key, Value: it.Value}
 			switch {
-			case it.never:
+			case it.Never:
 				ops[i].TTL = client.Never
-			case !it.expires.IsZero():
-				ops[i].TTL = max(time.Millisecond, time.Until(it.expires))
+			case !it.ExpiresAt.IsZero():
+				ops[i].TTL = max(time.Millisecond, time.Until(it.ExpiresAt))
 			}
 		}
 		sending, cancel := context.WithTimeout(ctx, l.im.timeout)
@@ -272,7 +264,7 @@ func (l *lane) store(ctx context.Context, batch []item) error {
 		if !ok {
 			return err
 		}
-		l.im.refuse(batch[culprit].line, err)
+		l.im.refuse(batch[culprit].Line, err)
 		batch = append(batch[:culprit], batch[culprit+1:]...)
 	}
 	return nil
@@ -295,10 +287,10 @@ func (l *lane) note(batch []item, results []client.Result) error {
 	for i, r := range results {
 		switch {
 		case errors.Is(r.Err, client.ErrInvalidArgument):
-			l.im.refuse(batch[i].line, r.Err)
+			l.im.refuse(batch[i].Line, r.Err)
 			continue
 		case r.Err != nil:
-			return fmt.Errorf("line %d: %w", batch[i].line, r.Err)
+			return fmt.Errorf("line %d: %w", batch[i].Line, r.Err)
 		}
 		if _, twice := l.keys[batch[i].hash]; twice {
 			l.im.duplicates.Add(1)

@@ -2,6 +2,7 @@ package rows
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -52,14 +53,7 @@ func (c *cells) filled() int {
 	return n
 }
 
-func isBlank(text []byte) bool {
-	for _, b := range text {
-		if b != ' ' {
-			return false
-		}
-	}
-	return true
-}
+func isBlank(text []byte) bool { return len(bytes.TrimLeft(text, " ")) == 0 }
 
 // cellState is what comes before a byte of a row.
 type cellState uint8

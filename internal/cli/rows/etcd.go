@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -65,9 +66,7 @@ func isConsul(object json.RawMessage) bool {
 		return false
 	}
 	for name := range fields {
-		switch name {
-		case "key", "flags", "value", "namespace", "partition":
-		default:
+		if !slices.Contains([]string{"key", "flags", "value", "namespace", "partition"}, name) {
 			return false
 		}
 	}

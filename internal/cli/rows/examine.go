@@ -3,6 +3,7 @@ package rows
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -112,9 +113,7 @@ func Examine(in *bufio.Reader, a Asked) (Style, Header, error) {
 		return s, nil, Ambiguous("line %d only draws a line, so the table was written for people to read: export it as csv, for example with psql --csv or mysql --batch (--skip-lines 0 reads the line as a row)", s.LinesBefore+line)
 	}
 	if sep, ok := sepLine(head); ok && a.Format == CSV {
-		if a.Separator == 0 {
-			a.Separator = sep
-		}
+		a.Separator = cmp.Or(a.Separator, sep)
 		s.LinesBefore++
 		line, _ := readLine(in)
 		head = head[min(len(line), len(head)):]
@@ -180,18 +179,27 @@ func Examine(in *bufio.Reader, a Asked) (Style, Header, error) {
 	return s, names, nil
 }
 
-// readAgain opens the input once more, and skips some lines.
-func (a Asked) readAgain(lines int) (*bufio.Reader, error) {
+// readAgain opens the input once more, skips some lines, and calls add for each row that is not refused.
+func (a Asked) readAgain(lines int, d Dialect, maxRowBytes int, add func(*cells)) error {
 	in, err := a.Again()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	for range lines {
 		if _, err := readLine(in); err != nil {
 			break // the end, or what the next read returns, too
 		}
 	}
-	return in, nil
+	for r := newCellReader(in, d, maxRowBytes); ; {
+		switch row, err := r.next(); {
+		case errors.Is(err, io.EOF):
+			return nil
+		case err != nil:
+			return err
+		case row.err == nil:
+			add(row)
+		}
+	}
 }
 
 // peek returns the beginning of the input, and whether that is the whole input.

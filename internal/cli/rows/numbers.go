@@ -1,9 +1,7 @@
 package rows
 
 import (
-	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 )
@@ -27,7 +25,7 @@ func isFigure(text []byte, decimal byte) bool {
 	if len(text) > 0 && text[0] == '-' {
 		text = text[1:]
 	}
-	digits, whole, sinceGroup, grouped := 0, 0, 0, false
+	digits, sinceGroup, grouped := 0, 0, false
 	for i, b := range text {
 		switch {
 		case b >= '0' && b <= '9':
@@ -39,7 +37,6 @@ func isFigure(text []byte, decimal byte) bool {
 			}
 			grouped, sinceGroup = true, 0
 		case b == decimal:
-			whole = i
 			if sinceGroup == 0 || grouped && sinceGroup != 3 {
 				return false
 			}
@@ -48,7 +45,7 @@ func isFigure(text []byte, decimal byte) bool {
 					return false
 				}
 			}
-			return i+1 < len(text) && digits <= maxDigits && (text[0] != '0' || whole == 1)
+			return i+1 < len(text) && digits <= maxDigits && (text[0] != '0' || i == 1)
 		default:
 			return false
 		}
@@ -106,23 +103,13 @@ func (s Style) FindNumbers(a Asked, c Columns, maxRowBytes int) (*Numbers, error
 	for i := range columns {
 		columns[i].isPoint, columns[i].isComma = c.Uses(i), c.Uses(i)
 	}
-	in, err := a.readAgain(s.LinesBefore)
+	err := a.readAgain(s.LinesBefore, s.Dialect, maxRowBytes, func(row *cells) {
+		for i := range min(row.len(), len(columns)) {
+			columns[i].add(row.at(i))
+		}
+	})
 	if err != nil {
 		return nil, err
-	}
-	for r := newCellReader(in, s.Dialect, maxRowBytes); ; {
-		row, err := r.next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			return nil, err
-		}
-		for i := range min(row.len(), len(columns)) {
-			if row.err == nil {
-				columns[i].add(row.at(i))
-			}
-		}
 	}
 	decimal := a.Decimal
 	if decimal == 0 {

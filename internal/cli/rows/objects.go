@@ -117,14 +117,13 @@ type values struct {
 	dec     *json.Decoder
 	in      *lineCounter
 	fields  Fields
-	max     int
 	inArray bool
 	begun   bool
 }
 
 func newValues(in io.Reader, f Fields, maxBytes int, inArray bool) *values {
 	c := &lineCounter{in: in, line: 1, most: int64(maxBytes)}
-	return &values{dec: json.NewDecoder(c), in: c, fields: f, max: maxBytes, inArray: inArray}
+	return &values{dec: json.NewDecoder(c), in: c, fields: f, inArray: inArray}
 }
 
 // Next implements Source. Malformed JSON ends the input, because it is unknown where the next object begins.
@@ -198,10 +197,7 @@ func (c *lineCounter) Read(p []byte) (int, error) {
 
 // lineAt returns the line of a position, which must not be before the previous one.
 func (c *lineCounter) lineAt(position int64) int {
-	n := 0
-	for n < len(c.breaks) && c.breaks[n] < position {
-		n++
-	}
+	n, _ := slices.BinarySearch(c.breaks, position)
 	c.line += n
 	c.breaks = c.breaks[n:]
 	return c.line

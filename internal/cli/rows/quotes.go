@@ -2,8 +2,7 @@ package rows
 
 import (
 	"bytes"
-	"errors"
-	"io"
+	"cmp"
 )
 
 // In a table with tabs, a quote may be part of a text, or enclose a cell that contains a line break or a tab. The second shows
@@ -29,11 +28,11 @@ func (e *enclosing) add(c *cells) {
 		case n == 1 && !oddQuotes(c.at(0)):
 			return // a line in the middle of the cell
 		case oddQuotes(c.at(0)) && e.open+n-1 == e.width:
-			e.note(&e.found, e.openLine)
+			e.found = cmp.Or(e.found, e.openLine)
 			e.open = 0
 			return
 		}
-		e.note(&e.stray, e.openLine)
+		e.stray = cmp.Or(e.stray, e.openLine)
 		e.open = 0
 	}
 	for i := 0; i < n; i++ {
@@ -49,24 +48,18 @@ func (e *enclosing) add(c *cells) {
 			end++
 		}
 		if !oddQuotes(c.at(end)) || n-(end-i) != e.width {
-			e.note(&e.stray, c.line)
+			e.stray = cmp.Or(e.stray, c.line)
 			return
 		}
-		e.note(&e.found, c.line)
+		e.found = cmp.Or(e.found, c.line)
 		i = end
-	}
-}
-
-func (e *enclosing) note(what *int, line int) {
-	if *what == 0 {
-		*what = line
 	}
 }
 
 // decide reports whether the cells of the table are in quotes.
 func (e *enclosing) decide(linesBefore int) (bool, error) {
 	if e.open > 0 {
-		e.note(&e.stray, e.openLine)
+		e.stray = cmp.Or(e.stray, e.openLine)
 	}
 	if e.found > 0 && e.stray > 0 {
 		return false, Ambiguous("the quote in line %d seems to begin a cell with a line break or a tab, and the one in line %d to be part of the text: use --quotes on or --quotes off",
@@ -89,20 +82,8 @@ func (a Asked) encloses(head []byte, whole bool, width, linesBefore int) (bool, 
 		}
 		return e.decide(linesBefore)
 	}
-	in, err := a.readAgain(linesBefore)
-	if err != nil {
+	if err := a.readAgain(linesBefore, Dialect{Separator: '\t'}, len(head)+1<<20, e.add); err != nil {
 		return false, err
 	}
-	for r := newCellReader(in, Dialect{Separator: '\t'}, len(head)+1<<20); ; {
-		c, err := r.next()
-		if errors.Is(err, io.EOF) {
-			return e.decide(linesBefore)
-		}
-		if err != nil {
-			return false, err
-		}
-		if c.err == nil {
-			e.add(c)
-		}
-	}
+	return e.decide(linesBefore)
 }
