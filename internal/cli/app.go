@@ -184,17 +184,17 @@ func (a *App) wire(cmd *cobra.Command, term *console.Terminal, cluster *reach.Co
 // badFlag explains the error of a flag. If the command itself does not exist, it says that instead.
 func badFlag(cmd *cobra.Command, args []string, err error) error {
 	words := cmd.Flags().Args()
-	var unknown *pflag.NotExistError
-	if cmd.Name() == "put" && len(words) == 1 && errors.As(err, &unknown) {
+	unknown, isUnknown := errors.AsType[*pflag.NotExistError](err)
+	if cmd.Name() == "put" && len(words) == 1 && isUnknown {
 		return fmt.Errorf("%w: a VALUE that begins with - needs -- before it, as in kvctl put KEY -- -5", err)
 	}
 	if cmd.HasSubCommands() && len(words) > 0 && cmd.ValidateArgs(words) == nil {
 		return habits.UnknownCommand(cmd, words[0], args[slices.Index(args, words[0])+1:])
 	}
-	if errors.As(err, &unknown) {
+	if isUnknown {
 		return habits.UnknownFlag(cmd, err, unknown)
 	}
-	if bad := (*pflag.InvalidValueError)(nil); errors.As(err, &bad) {
+	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
 		return badValueError{bad}
 	}
 	return err
@@ -205,7 +205,7 @@ type badValueError struct{ *pflag.InvalidValueError }
 
 func (e badValueError) Error() string {
 	why := e.Unwrap()
-	if number := (*strconv.NumError)(nil); errors.As(why, &number) {
+	if _, ok := errors.AsType[*strconv.NumError](why); ok {
 		switch kind := e.GetFlag().Value.Type(); {
 		case kind == "bool":
 			why = errors.New("want true or false")

@@ -78,7 +78,6 @@ also later ones; and operate for the cluster as a whole. Write several with comm
 include the others.`
 
 // grantCommand returns a command that grants rights to a user or role, or revokes them.
-// grantCommand returns a command that grants rights to a user or role, or revokes them.
 func grantCommand(
 	term *console.Terminal, cluster *reach.Connection, cmd *cobra.Command,
 	of func(name string) *adminv1.AccessEdit, set func(*adminv1.AccessEdit, *adminv1.NamedGrant),

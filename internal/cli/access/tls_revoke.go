@@ -85,7 +85,7 @@ func revokedFingerprint(cmd *cobra.Command, cluster *reach.Connection, arg strin
 	}
 	switch len(found) {
 	case 0:
-		return nil, console.MissingError{What: "file or revoked certificate", Name: arg, Details: nil}
+		return nil, console.MissingError{What: "file or revoked certificate", Name: arg}
 	case 1:
 		return found[0], nil
 	}

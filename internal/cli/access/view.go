@@ -17,7 +17,6 @@ import (
 // accessView is who may do what, with the names of the namespaces.
 type accessView struct {
 	*topologyv1.Access
-	versions []*topologyv1.AccessVersion
 	topology *topology.Topology
 }
 
@@ -27,7 +26,7 @@ func viewAccess(ctx context.Context, cluster *reach.Connection) (*accessView, er
 		return nil, err
 	}
 	t, err := cluster.Topology(ctx)
-	return &accessView{resp.GetAccess(), resp.GetVersions(), t}, err
+	return &accessView{resp.GetAccess(), t}, err
 }
 
 // named finds a user or a role by its name.
@@ -37,7 +36,7 @@ func named[T interface{ GetName() string }](all []T, kind, name string) (found T
 			return x, nil
 		}
 	}
-	return found, console.MissingError{What: kind, Name: name, Details: nil}
+	return found, console.MissingError{What: kind, Name: name}
 }
 
 // usersWith returns the names of the users who have a role.

@@ -137,8 +137,7 @@ func Describe(err error) Failure {
 	switch {
 	case errors.As(err, &ue):
 		f.Code = codes.InvalidArgument.String()
-		var bad *pflag.InvalidValueError
-		if errors.As(err, &bad) {
+		if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
 			f.Details["flag"] = "--" + bad.GetFlag().Name
 			f.Details["value"] = bad.GetValue()
 		}

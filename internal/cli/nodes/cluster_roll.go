@@ -364,7 +364,7 @@ func (r *roll) pick(v *rollView) ([]*rolled, error) {
 	}
 	for _, name := range r.names {
 		if !slices.ContainsFunc(out, func(p *rolled) bool { return p.named(name) }) {
-			return nil, console.MissingError{What: "process", Name: name, Details: nil}
+			return nil, console.MissingError{What: "process", Name: name}
 		}
 	}
 	return slices.DeleteFunc(out, func(p *rolled) bool { return !slices.ContainsFunc(r.names, p.named) }), nil

@@ -60,8 +60,7 @@ func watchStatus(ctx context.Context, term *console.Terminal, cluster *reach.Con
 		if ctx.Err() != nil {
 			return nil
 		}
-		var wrong console.UsageError
-		if errors.As(err, &wrong) {
+		if _, ok := errors.AsType[console.UsageError](err); ok {
 			return err // it will not go away
 		}
 		var page bytes.Buffer

@@ -374,7 +374,7 @@ func ResolveNode(t *topology.Topology, name string) (*topology.Node, error) {
 	if n := t.Resolve(name); n != nil {
 		return n, nil
 	}
-	return nil, console.MissingError{What: "node", Name: name, Details: nil}
+	return nil, console.MissingError{What: "node", Name: name}
 }
 
 // bulkTimeout bounds one request of an import or export. It is long, because waiting for a node to come back costs

@@ -38,10 +38,18 @@ really has. A node is named by its name, or by its incarnation as #17.`,
 					return console.Usagef("--replica cannot be combined with --%s: a node's own copy is read without a quorum", other)
 				}
 			}
-			if len(args) > 1 {
-				return printValues(cmd, term, cluster, f, args)
+			if f.Trace && len(args) > 1 {
+				return console.Usagef("--trace shows the timeline of one KEY, and there are %d", len(args))
 			}
-			return printValue(cmd.Context(), term, cluster, f, []byte(args[0]))
+			c, err := cluster.OpenClient(cmd.Context(), cluster.Timeout)
+			if err != nil {
+				return err
+			}
+			defer c.Close()
+			if len(args) > 1 {
+				return printValues(cmd, term, c, f, args)
+			}
+			return printValue(cmd.Context(), term, c, f, []byte(args[0]))
 		},
 	}
 	f.AddNamespace(cmd)
@@ -51,12 +59,7 @@ really has. A node is named by its name, or by its incarnation as #17.`,
 	return cmd
 }
 
-func printValue(ctx context.Context, term *console.Terminal, cluster *reach.Connection, f *console.RecordFlags, key []byte) error {
-	c, err := cluster.OpenClient(ctx, cluster.Timeout)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
+func printValue(ctx context.Context, term *console.Terminal, c *client.Client, f *console.RecordFlags, key []byte) error {
 	v, err := c.Get(ctx, key, f.Options()...)
 	missing := errors.Is(err, client.ErrNotFound)
 	if err != nil && !missing {

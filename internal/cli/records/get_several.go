@@ -11,19 +11,10 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
 )
 
 // printValues writes the records of several keys, as kvctl scan does. The error names the keys that have no value.
-func printValues(cmd *cobra.Command, term *console.Terminal, cluster *reach.Connection, f *console.RecordFlags, keys []string) error {
-	if f.Trace {
-		return console.Usagef("--trace shows the timeline of one KEY, and there are %d", len(keys))
-	}
-	c, err := cluster.OpenClient(cmd.Context(), cluster.Timeout)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
+func printValues(cmd *cobra.Command, term *console.Terminal, c *client.Client, f *console.RecordFlags, keys []string) error {
 	var missing []string
 	n, err := printRecords(term, valuesOf(cmd.Context(), c, f, keys, &missing), false)
 	if err != nil || len(missing) == 0 {

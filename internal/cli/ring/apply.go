@@ -207,8 +207,7 @@ func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Co
 			}
 		}
 		op, err := startOperation(ctx, cluster, d)
-		var e *fault.Error
-		if errors.As(err, &e) && e.Reason == topology.ReasonEpochChanged && try < maxReplans {
+		if e, ok := errors.AsType[*fault.Error](err); ok && e.Reason == topology.ReasonEpochChanged && try < maxReplans {
 			continue
 		}
 		if err != nil {

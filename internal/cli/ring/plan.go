@@ -280,8 +280,7 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 		return nil, err
 	}
 	p, err := c.Plan(t, holds.holdings(t))
-	var few *placement.TooFewNodesError
-	if errors.As(err, &few) {
+	if few, ok := errors.AsType[*placement.TooFewNodesError](err); ok {
 		return nil, tooFewNodes(t, few.Nodes)
 	}
 	if err != nil {

@@ -42,8 +42,7 @@ func planReplicas(t *topology.Topology, asked string, holds ringUse) (*replicasD
 		return nil, console.Usagef("--replicas %s: namespace %s has N=%d already", asked, name, n)
 	}
 	p, err := placement.PlanReplicas(t, ns, n, holds.holdings(t))
-	var few *placement.TooFewNodesError
-	if errors.As(err, &few) {
+	if few, ok := errors.AsType[*placement.TooFewNodesError](err); ok {
 		return nil, console.Usagef("N=%d needs %d nodes with slots, there are %d: start some, and give them slots with kvctl ring apply --add",
 			n, n, few.Nodes)
 	}

@@ -106,12 +106,7 @@ func zonesText(zones []string) string {
 
 // tooFewNodes says which namespace needs more nodes than would be left.
 func tooFewNodes(t *topology.Topology, left int) error {
-	most := &t.Namespaces[0]
-	for i := range t.Namespaces {
-		if ns := &t.Namespaces[i]; ns.Wide() > most.Wide() {
-			most = ns
-		}
-	}
+	most := slices.MaxFunc(t.Namespaces, func(a, b topology.Namespace) int { return a.Wide() - b.Wide() })
 	if most.Wide() <= left { // the ring still has slots that no namespace uses any longer
 		return console.Usagef("%s would be left with slots, and vnodes have %d: try again in a moment", console.Plural(left, "node"), len(t.Ring[0].Slots))
 	}

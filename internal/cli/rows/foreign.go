@@ -226,7 +226,7 @@ func (r *Foreign) record() (Row, error) {
 	if out.Err == nil && len(out.Key) == 0 {
 		out.Err = errEmptyKey
 	}
-	if doubt := (AmbiguousError{}); errors.As(out.Err, &doubt) {
+	if doubt, ok := errors.AsType[AmbiguousError](out.Err); ok {
 		return Row{}, doubt
 	}
 	if out.Err != nil {

@@ -164,8 +164,7 @@ func malformedAt(dec *json.Decoder, in *lineCounter, err error) error {
 		err = io.ErrUnexpectedEOF
 	}
 	at := dec.InputOffset()
-	var syntax *json.SyntaxError
-	if errors.As(err, &syntax) {
+	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 		at = max(at, syntax.Offset)
 	}
 	return fmt.Errorf("malformed JSON at line %d: %w", in.lineAt(at), err)

@@ -98,7 +98,7 @@ func diffVersions(ctx context.Context, term *console.Terminal, cluster *reach.Co
 		}
 		at := slices.IndexFunc(versions, func(v agreed.SettingsVersion) bool { return v.Settings.Version == asked })
 		if at < 0 {
-			return console.MissingError{What: "settings version", Name: strconv.FormatUint(asked, 10), Details: nil}
+			return console.MissingError{What: "settings version", Name: strconv.FormatUint(asked, 10)}
 		}
 		*side = versions[at].Settings
 	}
