@@ -157,7 +157,7 @@ func dropReplaced(ctx context.Context, term *console.Terminal, cluster *reach.Co
 		}
 		return keep("clients wrote to it in the meantime, for example %q", rec.Key)
 	}
-	_, err = reach.DropNamespace(ctx, cluster, name)
+	_, err = cluster.Leader().DropNamespace(ctx, &adminv1.DropNamespaceRequest{Name: name})
 	return err
 }
 

@@ -82,12 +82,6 @@ func (c Completions) Complete(cmd *cobra.Command, _ []string, typed string) ([]s
 	return fits, cobra.ShellCompDirectiveNoFileComp
 }
 
-// DropNamespace returns the epoch since which the namespace is gone.
-func DropNamespace(ctx context.Context, cluster *Connection, name string) (epoch uint64, _ error) {
-	resp, err := cluster.Leader().DropNamespace(ctx, &adminv1.DropNamespaceRequest{Name: name})
-	return resp.GetEpoch(), err
-}
-
 // NamespaceOf finds a namespace.
 func NamespaceOf(t *topology.Topology, name string) (*topology.Namespace, error) {
 	if ns := t.Namespace(name); ns != nil {

@@ -57,7 +57,7 @@ func dropBenchNamespace(cluster *reach.Connection, name string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), dropPatience)
 	defer cancel()
 	for {
-		_, err := reach.DropNamespace(ctx, cluster, name)
+		_, err := cluster.Leader().DropNamespace(ctx, &adminv1.DropNamespaceRequest{Name: name})
 		e := fault.AsError(err)
 		if err == nil || e.Code == codes.NotFound { // an earlier attempt, whose answer was lost, has dropped it
 			return nil

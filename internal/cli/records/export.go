@@ -22,7 +22,7 @@ import (
 // exportFlags are the flags of an export.
 type exportFlags struct {
 	reportFlags
-	// format is 0 for parquet.
+	// format is empty for parquet.
 	format rows.Format
 	// columns is set if the records themselves decide how they are written.
 	columns   bool
@@ -130,8 +130,7 @@ func (f *exportFlags) complete(cmd *cobra.Command, format, from, valueAs string)
 	case format == "":
 		format, f.columns = "csv", !changed("header") && !changed("key-column") && valueAs == ""
 	}
-	var err error
-	if f.format, err = rows.ParseFormat(format); err != nil {
+	if f.format = rows.Format(format); f.format != rows.TSV && f.format != rows.CSV && f.format != rows.JSONL {
 		return console.Usagef("--format %q: want tsv, csv, jsonl or parquet", format)
 	}
 	f.spread = valueAs == "row"
@@ -163,7 +162,7 @@ func exportTo(term *console.Terminal, cmd *cobra.Command, f *exportFlags) (desti
 	case f.format == rows.JSONL && changed("key-column"):
 		term.Warn("--key-column has no effect with jsonl, whose rows name their key")
 	}
-	out := &rowsFile{format: f.format, flags: f, w: w, table: rows.Spreadsheet{Format: f.format, Spread: f.spread, Expires: f.expires}}
+	out := &rowsFile{flags: f, w: w, table: rows.Spreadsheet{Format: f.format, Spread: f.spread, Expires: f.expires}}
 	if f.format == rows.JSONL {
 		return out, nil
 	}
@@ -197,11 +196,10 @@ func exportTo(term *console.Terminal, cmd *cobra.Command, f *exportFlags) (desti
 
 // rowsFile writes records as rows of text.
 type rowsFile struct {
-	format rows.Format
-	table  rows.Spreadsheet
-	w      *bufio.Writer
-	row    []byte
-	flags  *exportFlags
+	table rows.Spreadsheet
+	w     *bufio.Writer
+	row   []byte
+	flags *exportFlags
 	// expiring counts records that expire although the rows do not say so, notText those that are not UTF-8, which
 	// kvctl import only accepts with a flag.
 	expiring, notText int64
@@ -211,7 +209,7 @@ func (r *rowsFile) add(rec client.Record) (err error) {
 	record := rows.Record{
 		Key: rec.Key, Value: rec.Value, ExpiresAt: rec.ExpiresAt, Never: r.flags.usuallyExpire && rec.ExpiresAt.IsZero(),
 	}
-	if r.format == rows.JSONL {
+	if r.table.Format == rows.JSONL {
 		r.row, err = rows.AppendJSON(r.row[:0], record)
 	} else {
 		r.row, err = r.table.Append(r.row[:0], record)
@@ -219,10 +217,10 @@ func (r *rowsFile) add(rec client.Record) (err error) {
 	if err != nil {
 		return refusal{err}
 	}
-	if r.format != rows.JSONL && !r.table.Expires && !rec.ExpiresAt.IsZero() {
+	if r.table.Format != rows.JSONL && !r.table.Expires && !rec.ExpiresAt.IsZero() {
 		r.expiring++
 	}
-	if r.format != rows.JSONL && !utf8.Valid(r.row) {
+	if r.table.Format != rows.JSONL && !utf8.Valid(r.row) {
 		r.notText++
 	}
 	r.w.Write(r.row)

@@ -27,7 +27,7 @@ func (in *rowsInput) openJSON(text input.Text, file string, regular *os.File, f 
 		in.Source, err = rows.OpenObjects(text.Reader, fields, maxRowBytes(rows.JSONL), regular == nil)
 		return err
 	}
-	in.style = nameOf(file) + " as data of " + origin.String()
+	in.style = nameOf(file) + " as data of " + string(origin)
 	return in.openForeign(text, origin, regular, f)
 }
 

@@ -108,9 +108,10 @@ func (d *planDoc) operation() (*topologyv1.Operation, error) {
 	return op, nil
 }
 
-// addApplyFlags adds the flags of every command that starts an operation.
-func addApplyFlags(term *console.Terminal, cmd *cobra.Command, wait *bool) {
+// addApplyFlags adds the flags of every command that starts an operation, and returns the command.
+func addApplyFlags(term *console.Terminal, cmd *cobra.Command, wait *bool) *cobra.Command {
 	term.AddYes(cmd).Flags().BoolVar(wait, "wait", false, operation.WaitWords)
+	return cmd
 }
 
 func Apply(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
@@ -155,8 +156,7 @@ One operation runs at a time: see kvctl operation.`,
 		},
 	}
 	r.addFlags(cmd)
-	addApplyFlags(term, cmd, &wait)
-	return cmd
+	return addApplyFlags(term, cmd, &wait)
 }
 
 // startOperation asks the orchestrators to begin a plan.
@@ -217,45 +217,36 @@ func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Co
 	}
 }
 
-// moveCommand completes a command that moves all slots of a node away from it.
-func moveCommand(term *console.Terminal, cluster *reach.Connection, cmd *cobra.Command, request func(args []string) (planRequest, error)) *cobra.Command {
-	var wait bool
-	addApplyFlags(term, cmd, &wait)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		r, err := request(args)
-		if err != nil {
-			return err
-		}
-		r.strategy = "even"
-		return planAndStart(cmd.Context(), term, cluster, r, wait)
-	}
-	return cmd
-}
-
 func NodeDecommission(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	return moveCommand(term, cluster, &cobra.Command{
+	var wait bool
+	cmd := &cobra.Command{
 		Use: "decommission NODE", Short: "Move a node's slots to the others, and let it leave",
 		Long: `Moves all slots of a node to the others, evenly, and then removes the node from the cluster. If the
 node is dead, its replicas are rebuilt from the others. Its data directory can join again only
 after you have emptied it. A reporting node leaves once other reporting nodes have its copies in
 sync; with the last reporting node, the copies are gone.`,
 		Example: "  kvctl node decommission node3 --wait",
-	}, func(args []string) (planRequest, error) {
-		return planRequest{kind: "decommission", remove: args, leave: true}, nil
-	})
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return planAndStart(cmd.Context(), term, cluster, planRequest{kind: "decommission", remove: args, strategy: "even", leave: true}, wait)
+		},
+	}
+	return addApplyFlags(term, cmd, &wait)
 }
 
 func NodeReplace(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	return moveCommand(term, cluster, &cobra.Command{
+	var wait bool
+	cmd := &cobra.Command{
 		Use: "replace OLD [NEW]", Short: "Replace a node by a spare",
 		Long: `Gives all slots of a node to a spare, and then removes the node from the cluster. Name the two as
 OLD NEW or as OLD=NEW. If the old node is dead, its replicas are rebuilt from the others.`,
 		Example: "  kvctl dev add\n  kvctl node replace node2 node4 --wait\n  kvctl node replace node2=node4",
-	}, func(args []string) (planRequest, error) {
-		pair := strings.Join(args, "=")
-		if strings.Count(pair, "=") != 1 {
-			return planRequest{}, console.Usagef("%q: want OLD NEW, or OLD=NEW", strings.Join(args, " "))
-		}
-		return planRequest{kind: "replace", replace: pair, leave: true}, nil
-	})
+		RunE: func(cmd *cobra.Command, args []string) error {
+			pair := strings.Join(args, "=")
+			if strings.Count(pair, "=") != 1 {
+				return console.Usagef("%q: want OLD NEW, or OLD=NEW", strings.Join(args, " "))
+			}
+			return planAndStart(cmd.Context(), term, cluster, planRequest{kind: "replace", replace: pair, strategy: "even", leave: true}, wait)
+		},
+	}
+	return addApplyFlags(term, cmd, &wait)
 }

@@ -20,7 +20,7 @@ func BenchmarkRead(b *testing.B) {
 		{rows.CSV, "package-name,\"" + text + "\"\n"},
 		{rows.JSONL, `{"key":"package-name","value":"` + text + "\"}\n"},
 	} {
-		b.Run(c.format.String(), func(b *testing.B) {
+		b.Run(string(c.format), func(b *testing.B) {
 			in := bytes.Repeat([]byte(c.row), 1000)
 			b.SetBytes(int64(len(in)))
 			b.ReportAllocs()
@@ -58,7 +58,7 @@ func BenchmarkWrite(b *testing.B) {
 	rec := rows.Record{Key: []byte("package-name"), Value: []byte(strings.Repeat("some words of text ", 10))}
 	for _, format := range []rows.Format{rows.TSV, rows.CSV, rows.JSONL} {
 		sheet := rows.Spreadsheet{Format: format, KeyColumn: 1}
-		b.Run(format.String(), func(b *testing.B) {
+		b.Run(string(format), func(b *testing.B) {
 			b.SetBytes(int64(len(rec.Key) + len(rec.Value)))
 			b.ReportAllocs()
 			var dst []byte

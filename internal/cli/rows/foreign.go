@@ -14,21 +14,18 @@ import (
 )
 
 // Origin is another database that wrote a file of JSON.
-type Origin uint8
+type Origin string
 
-// The origins. Unknown stands for any other file.
+// The origins, by the names of the databases. Unknown stands for any other file.
 const (
-	Unknown Origin = iota
+	Unknown Origin = ""
 	// DynamoDB stands for the output of aws dynamodb scan, and for exports to S3 in DynamoDB JSON.
-	DynamoDB
+	DynamoDB Origin = "DynamoDB"
 	// Etcd stands for the output of etcdctl get -w json.
-	Etcd
+	Etcd Origin = "etcd"
 	// Consul stands for the output of consul kv export.
-	Consul
+	Consul Origin = "Consul"
 )
-
-// String returns the name of the database.
-func (o Origin) String() string { return [...]string{"", "DynamoDB", "etcd", "Consul"}[o] }
 
 // OriginOf recognises the file of another database by its beginning. f are the fields that the user has named.
 func OriginOf(in *bufio.Reader, f Fields) (Origin, error) {

@@ -14,37 +14,14 @@ import (
 )
 
 // Format is a format of rows.
-type Format uint8
+type Format string
 
-// The formats.
+// The formats, by the names that users give them.
 const (
-	TSV Format = iota + 1
-	CSV
-	JSONL
+	TSV   Format = "tsv"
+	CSV   Format = "csv"
+	JSONL Format = "jsonl"
 )
-
-// ParseFormat reads tsv, csv or jsonl.
-func ParseFormat(s string) (Format, error) {
-	for _, f := range []Format{TSV, CSV, JSONL} {
-		if s == f.String() {
-			return f, nil
-		}
-	}
-	return 0, fmt.Errorf("bad format %q: want tsv, csv or jsonl", s)
-}
-
-// String returns the name that ParseFormat reads.
-func (f Format) String() string {
-	switch f {
-	case TSV:
-		return "tsv"
-	case CSV:
-		return "csv"
-	case JSONL:
-		return "jsonl"
-	}
-	return fmt.Sprintf("format(%d)", uint8(f))
-}
 
 // MaxRowBytes returns the largest size of a row with a key and a value of the given sizes. JSON needs up to six bytes
 // to write one.

@@ -8,6 +8,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/topology"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 func NamespaceDrop(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
@@ -23,10 +24,11 @@ first; elsewhere --yes is required. The namespace default cannot be dropped.`,
 					return err
 				}
 			}
-			epoch, err := reach.DropNamespace(cmd.Context(), cluster, args[0])
+			resp, err := cluster.Leader().DropNamespace(cmd.Context(), &adminv1.DropNamespaceRequest{Name: args[0]})
 			if err != nil {
 				return err
 			}
+			epoch := resp.GetEpoch()
 			return term.PrintLine(console.Object{"name", args[0], "epoch", epoch}, "dropped namespace %s in epoch %s", args[0], topology.EpochString(epoch))
 		},
 	})
