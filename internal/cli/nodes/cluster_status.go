@@ -60,8 +60,7 @@ func watchStatus(ctx context.Context, term *console.Terminal, cluster *reach.Con
 		if ctx.Err() != nil {
 			return nil
 		}
-		var wrong console.UsageError
-		if errors.As(err, &wrong) {
+		if _, ok := errors.AsType[console.UsageError](err); ok {
 			return err // it will not go away
 		}
 		var page bytes.Buffer
@@ -131,9 +130,7 @@ func writeCluster(w io.Writer, v *view.Cluster) {
 		nodeTable(v).Write(w)
 		v.WriteReasons(w)
 	}
-	for _, text := range health.Failures() {
-		fmt.Fprintln(w, text)
-	}
+	console.Lines(w, health.Failures())
 	console.Paragraph(w, console.Convert(v.Conditions, (*topologyv1.Condition).GetText))
 	orchestratorTable(v).WriteBelow(w)
 	if len(t.Namespaces) > 0 {

@@ -108,17 +108,15 @@ func (d *planDoc) operation() (*topologyv1.Operation, error) {
 	return op, nil
 }
 
-// applyFlags are those of every command that starts an operation.
-type applyFlags struct{ yes, wait bool }
-
-func (f *applyFlags) add(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.yes, "yes", false, console.YesWords)
-	cmd.Flags().BoolVar(&f.wait, "wait", false, operation.WaitWords)
+// addApplyFlags adds the flags of every command that starts an operation, and returns the command.
+func addApplyFlags(term *console.Terminal, cmd *cobra.Command, wait *bool) *cobra.Command {
+	term.AddYes(cmd).Flags().BoolVar(wait, "wait", false, operation.WaitWords)
+	return cmd
 }
 
 func Apply(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 	r := planRequest{kind: "apply"}
-	var f applyFlags
+	var wait bool
 	cmd := &cobra.Command{
 		Use:   "apply [PLAN]",
 		Short: "Move slots as planned, while the cluster serves",
@@ -133,7 +131,7 @@ One operation runs at a time: see kvctl operation.`,
   kvctl ring apply --remove node1 --yes -o json`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return planAndStart(cmd.Context(), term, cluster, r, f)
+				return planAndStart(cmd.Context(), term, cluster, r, wait)
 			}
 			if slices.ContainsFunc([]string{"add", "remove", "replace", "strategy", "zone"}, cmd.Flags().Changed) {
 				return console.Usagef("a plan file cannot be combined with --add, --remove, --replace, --strategy or --zone")
@@ -154,12 +152,11 @@ One operation runs at a time: see kvctl operation.`,
 			if err != nil {
 				return err
 			}
-			return operation.Print(cmd.Context(), term, cluster, op, f.wait)
+			return operation.Print(cmd.Context(), term, cluster, op, wait)
 		},
 	}
 	r.addFlags(cmd)
-	f.add(cmd)
-	return cmd
+	return addApplyFlags(term, cmd, &wait)
 }
 
 // startOperation asks the orchestrators to begin a plan.
@@ -178,7 +175,7 @@ const maxReplans = 5
 
 // planAndStart plans a change, shows the plan, asks whether to carry it out, and starts it. If the
 // topology changes in between, it makes a new plan for the same request without asking again.
-func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Connection, r planRequest, f applyFlags) error {
+func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Connection, r planRequest, wait bool) error {
 	var uses ringUse
 	for try := 0; ; try++ {
 		t, err := cluster.FormedTopology(ctx)
@@ -205,63 +202,51 @@ func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Co
 			if term.Format == console.OutputTable {
 				d.write(term.Stderr)
 			}
-			if !f.yes {
-				if err := term.Confirm(r.question(d)); err != nil {
-					return err
-				}
+			if err := term.Confirm(r.question(d)); err != nil {
+				return err
 			}
 		}
 		op, err := startOperation(ctx, cluster, d)
-		var e *fault.Error
-		if errors.As(err, &e) && e.Reason == topology.ReasonEpochChanged && try < maxReplans {
+		if e, ok := errors.AsType[*fault.Error](err); ok && e.Reason == topology.ReasonEpochChanged && try < maxReplans {
 			continue
 		}
 		if err != nil {
 			return err
 		}
-		return operation.Print(ctx, term, cluster, op, f.wait)
+		return operation.Print(ctx, term, cluster, op, wait)
 	}
-}
-
-// moveCommand completes a command that moves all slots of a node away from it.
-func moveCommand(term *console.Terminal, cluster *reach.Connection, cmd *cobra.Command, request func(args []string) (planRequest, error)) *cobra.Command {
-	var f applyFlags
-	f.add(cmd)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		r, err := request(args)
-		if err != nil {
-			return err
-		}
-		r.strategy = "even"
-		return planAndStart(cmd.Context(), term, cluster, r, f)
-	}
-	return cmd
 }
 
 func NodeDecommission(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	return moveCommand(term, cluster, &cobra.Command{
+	var wait bool
+	cmd := &cobra.Command{
 		Use: "decommission NODE", Short: "Move a node's slots to the others, and let it leave",
 		Long: `Moves all slots of a node to the others, evenly, and then removes the node from the cluster. If the
 node is dead, its replicas are rebuilt from the others. Its data directory can join again only
 after you have emptied it. A reporting node leaves once other reporting nodes have its copies in
 sync; with the last reporting node, the copies are gone.`,
 		Example: "  kvctl node decommission node3 --wait",
-	}, func(args []string) (planRequest, error) {
-		return planRequest{kind: "decommission", remove: args, leave: true}, nil
-	})
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return planAndStart(cmd.Context(), term, cluster, planRequest{kind: "decommission", remove: args, strategy: "even", leave: true}, wait)
+		},
+	}
+	return addApplyFlags(term, cmd, &wait)
 }
 
 func NodeReplace(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	return moveCommand(term, cluster, &cobra.Command{
+	var wait bool
+	cmd := &cobra.Command{
 		Use: "replace OLD [NEW]", Short: "Replace a node by a spare",
 		Long: `Gives all slots of a node to a spare, and then removes the node from the cluster. Name the two as
 OLD NEW or as OLD=NEW. If the old node is dead, its replicas are rebuilt from the others.`,
 		Example: "  kvctl dev add\n  kvctl node replace node2 node4 --wait\n  kvctl node replace node2=node4",
-	}, func(args []string) (planRequest, error) {
-		pair := strings.Join(args, "=")
-		if strings.Count(pair, "=") != 1 {
-			return planRequest{}, console.Usagef("%q: want OLD NEW, or OLD=NEW", strings.Join(args, " "))
-		}
-		return planRequest{kind: "replace", replace: pair, leave: true}, nil
-	})
+		RunE: func(cmd *cobra.Command, args []string) error {
+			pair := strings.Join(args, "=")
+			if strings.Count(pair, "=") != 1 {
+				return console.Usagef("%q: want OLD NEW, or OLD=NEW", strings.Join(args, " "))
+			}
+			return planAndStart(cmd.Context(), term, cluster, planRequest{kind: "replace", replace: pair, strategy: "even", leave: true}, wait)
+		},
+	}
+	return addApplyFlags(term, cmd, &wait)
 }

@@ -101,17 +101,12 @@ func zonesText(zones []string) string {
 	if len(zones) == 1 {
 		return "zone " + zones[0]
 	}
-	return "zones " + strings.Join(zones[:len(zones)-1], ", ") + " and " + zones[len(zones)-1]
+	return "zones " + console.Enumeration(zones, "and")
 }
 
 // tooFewNodes says which namespace needs more nodes than would be left.
 func tooFewNodes(t *topology.Topology, left int) error {
-	most := &t.Namespaces[0]
-	for i := range t.Namespaces {
-		if ns := &t.Namespaces[i]; ns.Wide() > most.Wide() {
-			most = ns
-		}
-	}
+	most := slices.MaxFunc(t.Namespaces, func(a, b topology.Namespace) int { return a.Wide() - b.Wide() })
 	if most.Wide() <= left { // the ring still has slots that no namespace uses any longer
 		return console.Usagef("%s would be left with slots, and vnodes have %d: try again in a moment", console.Plural(left, "node"), len(t.Ring[0].Slots))
 	}
