@@ -286,7 +286,7 @@ func TestTokensAndCertificatesAreFound(t *testing.T) {
 		t.Error("the wrong certificate is revoked")
 	}
 	var missing *topology.Access
-	if u, _ := missing.ByToken([32]byte{}); u != nil || missing.User("bob") != nil || missing.Revoked([32]byte{}) || missing.RightsOf("bob").Any() {
+	if u, _ := missing.ByToken([32]byte{}); u != nil || missing.User("bob") != nil || missing.Revoked([32]byte{}) || missing.RightsOf("bob").In(topology.FoundingNamespaceID) != 0 {
 		t.Error("without users, somebody is known")
 	}
 	shown := a.Shown()

@@ -81,12 +81,20 @@ type entry struct {
 }
 
 func entryOf(field protowire.Number, m proto.Message) entry {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	text, err := encodeField(field, m)
 	if err != nil {
 		panic(err) // names are checked before they become part of the state, so they are UTF-8
 	}
-	text := string(protowire.AppendBytes(protowire.AppendTag(nil, field, protowire.BytesType), b))
 	return entry{text, xxhash.Sum64String(text)}
+}
+
+// encodeField encodes a message as a field of another one. Equal messages have equal encodings.
+func encodeField(field protowire.Number, m proto.Message) (string, error) {
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	if err != nil {
+		return "", err
+	}
+	return string(protowire.AppendBytes(protowire.AppendTag(nil, field, protowire.BytesType), b)), nil
 }
 
 // Access says who may do what. It is immutable, and a nil *Access knows nobody. Versions that follow
@@ -258,28 +266,17 @@ func diffNamed[E named](old, next []E) (changed []E, removed []string) {
 	return changed, removed
 }
 
-// patchNamed returns users or roles with some changed, new or removed. It may sort changed.
+// patchNamed returns users or roles with some changed, new or removed.
 func patchNamed[E named](old, changed []E, removed []string) []E {
 	if len(changed)+len(removed) == 0 {
 		return old
 	}
-	changed, removed = inOrder(changed), slices.Sorted(slices.Values(removed))
-	out := make([]E, 0, len(old)+len(changed))
-	for i, j := 0, 0; i < len(old) || j < len(changed); {
-		if j < len(changed) && (i == len(old) || changed[j].key() <= old[i].key()) {
-			if i < len(old) && sameName(old[i], changed[j]) {
-				i++
-			}
-			out = append(out, changed[j])
-			j++
-			continue
-		}
-		if _, gone := slices.BinarySearch(removed, old[i].key()); !gone {
-			out = append(out, old[i])
-		}
-		i++
-	}
-	return out
+	removed = slices.Sorted(slices.Values(removed))
+	kept := slices.DeleteFunc(slices.Clone(old), func(e E) bool {
+		_, gone := slices.BinarySearch(removed, e.key())
+		return gone
+	})
+	return inOrder(slices.Concat(changed, kept)) // of two with the same name, the first one stays
 }
 
 // ChangeTo returns what makes next of a. next is not nil.
@@ -287,12 +284,12 @@ func (a *Access) ChangeTo(next *Access) *topologyv1.AccessChange {
 	c := &topologyv1.AccessChange{Version: next.Version}
 	var users []*User
 	users, c.RemovedUsers = diffNamed(a.Users(), next.users)
-	c.Users = convert(users, (*User).Proto)
+	c.Users = Convert(users, (*User).Proto)
 	var roles []*AccessRole
 	roles, c.RemovedRoles = diffNamed(a.Roles(), next.roles)
-	c.Roles = convert(roles, (*AccessRole).Proto)
+	c.Roles = Convert(roles, (*AccessRole).Proto)
 	if !slices.Equal(a.RevokedCertificates(), next.revoked) {
-		c.Revoked = &topologyv1.RevokedCertificates{Certificates: convert(next.revoked, RevokedCertificate.Proto)}
+		c.Revoked = &topologyv1.RevokedCertificates{Certificates: Convert(next.revoked, RevokedCertificate.Proto)}
 	}
 	return c
 }
@@ -302,16 +299,16 @@ func (a *Access) ChangeTo(next *Access) *topologyv1.AccessChange {
 func (a *Access) Whole() *topologyv1.AccessChange {
 	a = cmp.Or(a, Nobody)
 	c := Nobody.ChangeTo(a)
-	c.Whole, c.Revoked = true, &topologyv1.RevokedCertificates{Certificates: convert(a.revoked, RevokedCertificate.Proto)}
+	c.Whole, c.Revoked = true, &topologyv1.RevokedCertificates{Certificates: Convert(a.revoked, RevokedCertificate.Proto)}
 	return c
 }
 
 // Patched returns what a change makes of a, which may be nil. It shares no memory with the change.
 func (a *Access) Patched(c *topologyv1.AccessChange) *Access {
-	users, roles := convert(c.GetUsers(), UserFromProto), convert(c.GetRoles(), AccessRoleFromProto)
+	users, roles := Convert(c.GetUsers(), UserFromProto), Convert(c.GetRoles(), AccessRoleFromProto)
 	revoked := a.RevokedCertificates()
 	if c.GetRevoked() != nil {
-		revoked = convert(c.GetRevoked().GetCertificates(), RevokedCertificateFromProto)
+		revoked = Convert(c.GetRevoked().GetCertificates(), RevokedCertificateFromProto)
 	}
 	if c.GetWhole() {
 		return newAccess(c.GetVersion(), inOrder(users), inOrder(roles), revoked)
@@ -384,7 +381,7 @@ func accessFromProto(pb *topologyv1.Access) *Access {
 	if pb == nil {
 		return nil
 	}
-	return newAccess(pb.GetVersion(), inOrder(convert(pb.GetUsers(), UserFromProto)), inOrder(convert(pb.GetRoles(), AccessRoleFromProto)), convert(pb.GetRevoked(), RevokedCertificateFromProto))
+	return newAccess(pb.GetVersion(), inOrder(Convert(pb.GetUsers(), UserFromProto)), inOrder(Convert(pb.GetRoles(), AccessRoleFromProto)), Convert(pb.GetRevoked(), RevokedCertificateFromProto))
 }
 
 // Proto converts to the wire form, with all hashes.
@@ -393,7 +390,7 @@ func (a *Access) Proto() *topologyv1.Access {
 		return nil
 	}
 	return &topologyv1.Access{
-		Version: a.Version, Users: convert(a.users, (*User).Proto), Roles: convert(a.roles, (*AccessRole).Proto), Revoked: convert(a.revoked, RevokedCertificate.Proto),
+		Version: a.Version, Users: Convert(a.users, (*User).Proto), Roles: Convert(a.roles, (*AccessRole).Proto), Revoked: Convert(a.revoked, RevokedCertificate.Proto),
 	}
 }
 
@@ -418,7 +415,7 @@ func (a *Access) Shown() *topologyv1.Access {
 func (a *Access) Logins() (out []*topologyv1.User) {
 	for _, u := range a.Users() {
 		if len(u.Tokens) > 0 || u.PasswordHash != "" {
-			out = append(out, &topologyv1.User{Name: u.Name, Tokens: convert(u.Tokens, Token.Proto), PasswordHash: u.PasswordHash})
+			out = append(out, &topologyv1.User{Name: u.Name, Tokens: Convert(u.Tokens, Token.Proto), PasswordHash: u.PasswordHash})
 		}
 	}
 	return out
@@ -436,7 +433,7 @@ func (g Grant) Proto() *topologyv1.Grant {
 // UserFromProto converts a user.
 func UserFromProto(pb *topologyv1.User) *User {
 	return newUser(User{
-		Name: pb.GetName(), Roles: pb.GetRoles(), Grants: convert(pb.GetGrants(), grantFromProto), Tokens: convert(pb.GetTokens(), TokenFromProto),
+		Name: pb.GetName(), Roles: pb.GetRoles(), Grants: Convert(pb.GetGrants(), grantFromProto), Tokens: Convert(pb.GetTokens(), TokenFromProto),
 		PasswordHash: pb.GetPasswordHash(), Home: pb.GetHome(),
 	})
 }
@@ -444,19 +441,19 @@ func UserFromProto(pb *topologyv1.User) *User {
 // Proto converts a user to its wire form, with all hashes.
 func (u *User) Proto() *topologyv1.User {
 	return &topologyv1.User{
-		Name: u.Name, Roles: u.Roles, Grants: convert(u.Grants, Grant.Proto), Tokens: convert(u.Tokens, Token.Proto), PasswordHash: u.PasswordHash,
+		Name: u.Name, Roles: u.Roles, Grants: Convert(u.Grants, Grant.Proto), Tokens: Convert(u.Tokens, Token.Proto), PasswordHash: u.PasswordHash,
 		Home: u.Home,
 	}
 }
 
 // AccessRoleFromProto converts a role.
 func AccessRoleFromProto(pb *topologyv1.AccessRole) *AccessRole {
-	return newRole(AccessRole{Name: pb.GetName(), Grants: convert(pb.GetGrants(), grantFromProto)})
+	return newRole(AccessRole{Name: pb.GetName(), Grants: Convert(pb.GetGrants(), grantFromProto)})
 }
 
 // Proto converts a role to its wire form.
 func (r *AccessRole) Proto() *topologyv1.AccessRole {
-	return &topologyv1.AccessRole{Name: r.Name, Grants: convert(r.Grants, Grant.Proto)}
+	return &topologyv1.AccessRole{Name: r.Name, Grants: Convert(r.Grants, Grant.Proto)}
 }
 
 // TokenFromProto converts a token.

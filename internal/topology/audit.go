@@ -29,9 +29,4 @@ func ParseAuditMode(s string) (AuditMode, error) {
 }
 
 // String writes a mode as ParseAuditMode reads it.
-func (m AuditMode) String() string {
-	if int(m) < len(auditModes) {
-		return auditModes[m]
-	}
-	return fmt.Sprintf("audit-mode(%d)", uint8(m))
-}
+func (m AuditMode) String() string { return Word("audit-mode", m, auditModes) }

@@ -4,19 +4,12 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/kvasirdb/kvasir/internal/capacity"
 )
 
 // AutoScalingGroup sets the bounds and targets for the number of data nodes.
-type AutoScalingGroup struct {
-	MinCapacity, MaxCapacity int
-	// TargetCPU and TargetDisk are 0 to 1. TargetOperations is the operations a second of one node.
-	// A target of 0 is ignored.
-	TargetCPU, TargetDisk, TargetOperations float64
-	ScaleUpCooldown, ScaleDownCooldown      time.Duration
-}
+type AutoScalingGroup capacity.Rules
 
 // On reports whether there is such a group.
 func (g AutoScalingGroup) On() bool { return g != AutoScalingGroup{} }

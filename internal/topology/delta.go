@@ -50,7 +50,7 @@ func Diff(old, next *Topology) *topologyv1.TopologyDelta {
 		d.Settings = next.Settings.Proto()
 	}
 	if !slices.Equal(old.Orchestrators, next.Orchestrators) {
-		d.Orchestrators = convert(next.Orchestrators, Orchestrator.Proto)
+		d.Orchestrators = Convert(next.Orchestrators, Orchestrator.Proto)
 	}
 	if old.Access.checksum() != next.Access.checksum() {
 		d.Access = old.Access.ChangeTo(next.Access)
@@ -121,7 +121,7 @@ func (t *Topology) patchRest(old *Topology, d *topologyv1.TopologyDelta) error {
 		t.Settings = SettingsFromProto(d.GetSettings())
 	}
 	if len(d.GetOrchestrators()) > 0 {
-		t.Orchestrators = convert(d.GetOrchestrators(), OrchestratorFromProto)
+		t.Orchestrators = Convert(d.GetOrchestrators(), OrchestratorFromProto)
 	}
 	t.indexRest()
 	return nil

@@ -65,25 +65,26 @@ func (t *Topology) shortages(need func(n int) int, counts func(quorum.Slot) bool
 // eachShort calls found for every vnode that has fewer slots than needed, with the N for which they
 // are too few and how many there are.
 func (t *Topology) eachShort(need func(n int) int, counts func(quorum.Slot) bool, found func(vnode, n, have int)) {
-	var ns []int
-	for _, w := range t.Widths() {
-		ns = append(ns, w.N)
-	}
+	ns := Convert(t.Widths(), func(w *Namespace) int { return w.N })
 	slices.Sort(ns)
 	ns = slices.Compact(ns)
 	for i := range t.Ring {
 		for _, n := range ns {
-			have := 0
-			for _, s := range t.Slots(uint32(i), n) {
-				if counts(s) {
-					have++
-				}
-			}
-			if have < need(n) {
+			if have := countSlots(t.Slots(uint32(i), n), counts); have < need(n) {
 				found(i, n, have)
 			}
 		}
 	}
+}
+
+// countSlots counts the slots that meet a condition.
+func countSlots(slots []quorum.Slot, counts func(quorum.Slot) bool) (n int) {
+	for _, s := range slots {
+		if counts(s) {
+			n++
+		}
+	}
+	return n
 }
 
 // SortedVnodes returns the vnodes and namespaces of some shortages, sorted and without duplicates.

@@ -3,6 +3,7 @@ package topology
 import (
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/quorum"
@@ -18,28 +19,18 @@ const (
 	RepairOff
 )
 
+var readRepairs = []string{RepairBlocking: "blocking", RepairAsync: "async", RepairOff: "off"}
+
 // ParseReadRepair reads blocking, async or off.
 func ParseReadRepair(s string) (ReadRepair, error) {
-	for _, r := range []ReadRepair{RepairBlocking, RepairAsync, RepairOff} {
-		if s == r.String() {
-			return r, nil
-		}
+	if i := slices.Index(readRepairs, s); i > 0 {
+		return ReadRepair(i), nil
 	}
 	return 0, fmt.Errorf("bad read repair %q: want blocking, async or off", s)
 }
 
 // String writes a setting as ParseReadRepair reads it.
-func (r ReadRepair) String() string {
-	switch r {
-	case RepairBlocking:
-		return "blocking"
-	case RepairAsync:
-		return "async"
-	case RepairOff:
-		return "off"
-	}
-	return fmt.Sprintf("read-repair(%d)", uint8(r))
-}
+func (r ReadRepair) String() string { return Word("read-repair", r, readRepairs) }
 
 // Namespace is a set of keys with its own replication.
 type Namespace struct {
@@ -391,9 +382,7 @@ func errIsDatabase0(name string) *Refusal {
 }
 
 func (set NamespaceSettings) applyTo(ns *Namespace) error {
-	if set.N != nil {
-		ns.N = *set.N
-	}
+	assign(&ns.N, set.N)
 	for _, q := range []struct {
 		field, flag string
 		value       *string
@@ -411,22 +400,19 @@ func (set NamespaceSettings) applyTo(ns *Namespace) error {
 		}
 		*q.spec = spec
 	}
-	if set.ReadRepair != nil {
-		ns.ReadRepair = *set.ReadRepair
-	}
-	if set.RepairChance != nil {
-		ns.RepairChance = *set.RepairChance
-	}
-	if set.Hints != nil {
-		ns.Hints = *set.Hints
-	}
-	if set.TTL != nil {
-		ns.TTL = *set.TTL
-	}
-	if set.Audit != nil {
-		ns.Audit = *set.Audit
-	}
+	assign(&ns.ReadRepair, set.ReadRepair)
+	assign(&ns.RepairChance, set.RepairChance)
+	assign(&ns.Hints, set.Hints)
+	assign(&ns.TTL, set.TTL)
+	assign(&ns.Audit, set.Audit)
 	return set.applyToReporting(&ns.Reporting)
+}
+
+// assign changes a field if a value was given for it.
+func assign[T any](field, given *T) {
+	if given != nil {
+		*field = *given
+	}
 }
 
 // checkNamespace returns a refusal if a setting is out of range or there are too few nodes.

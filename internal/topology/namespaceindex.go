@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -83,7 +82,7 @@ func (x *namespaceIndex) next(all []Namespace) *namespaceIndex {
 			i++
 		default:
 			fresh = append(fresh, int32(j))
-			encoded, err := all[j].encode()
+			encoded, err := encodeField(fieldNamespaces, all[j].Proto())
 			if n.encoded[j] = encoded; n.err == nil {
 				n.err = cmp.Or(all[j].validate(), err)
 			}
@@ -159,15 +158,6 @@ func widths(found []*Namespace, all []Namespace) []*Namespace {
 
 // fieldNamespaces is the number of the field Topology.namespaces.
 const fieldNamespaces = 7
-
-// encode returns a namespace as a field of an encoded topologyv1.Topology.
-func (ns *Namespace) encode() (string, error) {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(ns.Proto())
-	if err != nil {
-		return "", err
-	}
-	return string(protowire.AppendBytes(protowire.AppendTag(nil, fieldNamespaces, protowire.BytesType), b)), nil
-}
 
 // Marshal encodes the result of Proto, at less cost if there are many namespaces or users.
 func (t *Topology) Marshal() ([]byte, error) {

@@ -8,8 +8,8 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// convert returns what f makes of every element, or nil where there are none.
-func convert[A, B any](all []A, f func(A) B) []B {
+// Convert returns what f makes of every element, or nil where there are none.
+func Convert[A, B any](all []A, f func(A) B) []B {
 	if len(all) == 0 {
 		return nil
 	}
@@ -30,9 +30,9 @@ func FromProto(pb *topologyv1.Topology) (*Topology, error) {
 		Level:         Level(pb.GetLevel()),
 		Settings:      SettingsFromProto(pb.GetSettings()),
 		Recovery:      pb.GetRecovery(),
-		Nodes:         convert(pb.GetNodes(), NodeFromProto),
-		Ring:          convert(pb.GetRing(), VnodeFromProto),
-		Orchestrators: convert(pb.GetOrchestrators(), OrchestratorFromProto),
+		Nodes:         Convert(pb.GetNodes(), NodeFromProto),
+		Ring:          Convert(pb.GetRing(), VnodeFromProto),
+		Orchestrators: Convert(pb.GetOrchestrators(), OrchestratorFromProto),
 		Access:        accessFromProto(pb.GetAccess()),
 		Partial:       pb.GetPartial(),
 	}
@@ -58,7 +58,7 @@ func FromProto(pb *topologyv1.Topology) (*Topology, error) {
 // Proto converts a topology to its wire form.
 func (t *Topology) Proto() *topologyv1.Topology {
 	pb := t.restProto()
-	pb.Ring, pb.Namespaces, pb.Access, pb.Partial = RingProto(t.Ring), convert(t.Namespaces, Namespace.Proto), t.Access.Proto(), t.Partial
+	pb.Ring, pb.Namespaces, pb.Access, pb.Partial = RingProto(t.Ring), Convert(t.Namespaces, Namespace.Proto), t.Access.Proto(), t.Partial
 	return pb
 }
 
@@ -72,8 +72,8 @@ func (t *Topology) restProto() *topologyv1.Topology {
 		Level:         uint32(t.Level),
 		Settings:      t.Settings.Proto(),
 		Recovery:      t.Recovery,
-		Nodes:         convert(t.Nodes, Node.Proto),
-		Orchestrators: convert(t.Orchestrators, Orchestrator.Proto),
+		Nodes:         Convert(t.Nodes, Node.Proto),
+		Orchestrators: Convert(t.Orchestrators, Orchestrator.Proto),
 	}
 }
 
@@ -109,16 +109,16 @@ func (n Node) Proto() *topologyv1.Node {
 
 // VnodeFromProto converts a vnode.
 func VnodeFromProto(v *topologyv1.Vnode) Vnode {
-	return Vnode{ChangedEpoch: v.GetChangedEpoch(), Copies: convert(v.GetCopies(), CopyFromProto), Slots: convert(v.GetSlots(), func(s *topologyv1.Slot) Slot {
+	return Vnode{ChangedEpoch: v.GetChangedEpoch(), Copies: Convert(v.GetCopies(), CopyFromProto), Slots: Convert(v.GetSlots(), func(s *topologyv1.Slot) Slot {
 		return Slot{Node: s.GetNode(), Incoming: s.GetIncoming(), Phase: Phase(s.GetPhase()), Since: s.GetSince()}
 	})}
 }
 
 // RingProto converts a ring to its wire form.
-func RingProto(ring []Vnode) []*topologyv1.Vnode { return convert(ring, Vnode.proto) }
+func RingProto(ring []Vnode) []*topologyv1.Vnode { return Convert(ring, Vnode.proto) }
 
 func (v Vnode) proto() *topologyv1.Vnode {
-	return &topologyv1.Vnode{ChangedEpoch: v.ChangedEpoch, Copies: convert(v.Copies, Copy.Proto), Slots: convert(v.Slots, func(s Slot) *topologyv1.Slot {
+	return &topologyv1.Vnode{ChangedEpoch: v.ChangedEpoch, Copies: Convert(v.Copies, Copy.Proto), Slots: Convert(v.Slots, func(s Slot) *topologyv1.Slot {
 		return &topologyv1.Slot{Node: s.Node, Incoming: s.Incoming, Phase: topologyv1.Phase(s.Phase), Since: s.Since}
 	})}
 }

@@ -71,7 +71,6 @@ func (a *Access) exchanged(x, y uint32) *topologyv1.AccessChange {
 			out[i].Namespace = other(g.Namespace)
 			changed = changed || out[i] != g
 		}
-		slices.SortFunc(out, func(a, b Grant) int { return int(int64(a.Namespace) - int64(b.Namespace)) })
 		return out, changed
 	}
 	var users []*User

@@ -37,12 +37,7 @@ func ParseReportingPolicy(s string) (ReportingPolicy, error) {
 }
 
 // String writes a policy as ParseReportingPolicy reads it.
-func (p ReportingPolicy) String() string {
-	if int(p) < len(reportingPolicies) {
-		return reportingPolicies[p]
-	}
-	return fmt.Sprintf("reporting-policy(%d)", uint8(p))
-}
+func (p ReportingPolicy) String() string { return Word("reporting-policy", p, reportingPolicies) }
 
 // ReportingRules say which copies of a namespace reporting nodes hold. The zero value means none.
 type ReportingRules struct {
@@ -89,9 +84,7 @@ func (set NamespaceSettings) applyToReporting(r *ReportingRules) error {
 	if r.Policy == ReportingOff {
 		return Refuse(Invalid, "REPORTING_OFF", "reporting is off, so copies and timeout cannot be set: set a policy, too (block, degrade or best_effort)", "field", "reporting")
 	}
-	if set.ReportingCopies != nil {
-		r.Copies = *set.ReportingCopies
-	}
+	assign(&r.Copies, set.ReportingCopies)
 	if set.ReportingTimeout != nil {
 		if r.Timeout = *set.ReportingTimeout; r.Timeout > MaxReportingTimeout {
 			return Refuse(Invalid, "BAD_NAMESPACE", fmt.Sprintf("a reporting timeout of %s: want %s to %s", r.Timeout, MinReportingTimeout, MaxReportingTimeout), "field", "reporting_timeout_ms")
@@ -148,19 +141,7 @@ const (
 
 // String names a state.
 func (s CopyState) String() string {
-	switch s {
-	case Filling:
-		return "filling"
-	case Behind:
-		return "behind"
-	case Joining:
-		return "joining"
-	case InSync:
-		return "in sync"
-	case Evicting:
-		return "evicting"
-	}
-	return fmt.Sprintf("copy-state(%d)", uint8(s))
+	return Word("copy-state", s, []string{Filling: "filling", Behind: "behind", Joining: "joining", InSync: "in sync", Evicting: "evicting"})
 }
 
 // Awaited reports whether writes wait for the copy.

@@ -2,6 +2,7 @@ package topology
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -20,7 +21,7 @@ const (
 )
 
 // String names a mode.
-func (m AccessMode) String() string { return word("access", uint8(m), "off", "warn", "on") }
+func (m AccessMode) String() string { return Word("access", m, []string{"off", "warn", "on"}) }
 
 // Rights is a set of things that a user may do.
 type Rights uint8
@@ -46,17 +47,12 @@ var rightNames = []string{"read", "write", "report", "manage", "operate"}
 // ParseRights reads rights that are separated by commas.
 func ParseRights(s string) (Rights, error) {
 	var out Rights
-	for _, name := range strings.Split(s, ",") {
-		right := Rights(0)
-		for i, known := range rightNames {
-			if strings.TrimSpace(name) == known {
-				right = 1 << i
-			}
-		}
-		if right == 0 {
+	for name := range strings.SplitSeq(s, ",") {
+		bit := slices.Index(rightNames, strings.TrimSpace(name))
+		if bit < 0 {
 			return 0, fmt.Errorf("there is no right %q: write read, write, report, manage or operate, or several with commas", strings.TrimSpace(name))
 		}
-		out |= right
+		out |= 1 << bit
 	}
 	return out, nil
 }

@@ -254,11 +254,6 @@ func (t *Topology) LiveReplicas(n int, up func(node uint64) bool) []int {
 }
 
 // reading counts the slots that can answer a read.
-func reading(slots []quorum.Slot, up func(node uint64) bool) (n int) {
-	for _, s := range slots {
-		if s.Read != 0 && up(s.Read) {
-			n++
-		}
-	}
-	return n
+func reading(slots []quorum.Slot, up func(node uint64) bool) int {
+	return countSlots(slots, votingOn(up))
 }

@@ -72,7 +72,7 @@ const (
 )
 
 // String names the state of a switch.
-func (s Switch) String() string { return word("switch", uint8(s), "off", "on") }
+func (s Switch) String() string { return Word("switch", s, []string{"off", "on"}) }
 
 // JoinPolicy says whether people or the orchestrators give slots to spares.
 type JoinPolicy uint8
@@ -85,14 +85,15 @@ const (
 )
 
 // String names a policy. The zero policy is default.
-func (p JoinPolicy) String() string { return word("join", uint8(p), "default", "manual", "auto") }
+func (p JoinPolicy) String() string { return Word("join", p, []string{"default", "manual", "auto"}) }
 
-// word returns the name of a value, or the number if there is none.
-func word(kind string, value uint8, names ...string) string {
+// Word returns the name of a constant, given the names by value. For a value without a name, such as one of a later
+// release, it returns kind(value).
+func Word[T ~uint8](kind string, value T, names []string) string {
 	if int(value) < len(names) && names[value] != "" {
 		return names[value]
 	}
-	return fmt.Sprintf("%s(%d)", kind, value)
+	return fmt.Sprintf("%s(%d)", kind, uint8(value))
 }
 
 // RebalancePolicy says whether the orchestrators move slots to spread load better.
@@ -106,7 +107,7 @@ const (
 )
 
 // String names a policy.
-func (p RebalancePolicy) String() string { return word("rebalance", uint8(p), "", "accept", "auto") }
+func (p RebalancePolicy) String() string { return Word("rebalance", p, []string{"", "accept", "auto"}) }
 
 // Rebalance says when the orchestrators move slots to spread load better.
 type Rebalance struct {

@@ -251,9 +251,5 @@ func DiffSettings(from, to Settings) (out []SettingChange) {
 
 // DescribeChanges writes changes in a line.
 func DescribeChanges(changes []SettingChange) string {
-	var out []string
-	for _, c := range changes {
-		out = append(out, fmt.Sprintf("%s %s → %s", c.Name, c.From, c.To))
-	}
-	return strings.Join(out, ", ")
+	return strings.Join(Convert(changes, func(c SettingChange) string { return fmt.Sprintf("%s %s → %s", c.Name, c.From, c.To) }), ", ")
 }

@@ -87,7 +87,7 @@ func (t *Topology) seen(r *UserRights) *Topology {
 // REQUIRES: s.mu is held, and s belongs to t.
 func (s *sights) ringOf(t *Topology, r *UserRights) ([]Vnode, uint64) {
 	if s.mu.copied == nil {
-		s.mu.copied = t.copiedNamespaces()
+		s.mu.copied = t.CopiedNamespaces()
 	}
 	var key []byte
 	hidden := false
@@ -112,8 +112,8 @@ func (s *sights) ringOf(t *Topology, r *UserRights) ([]Vnode, uint64) {
 	return ring.vnodes, ring.sum
 }
 
-// copiedNamespaces returns the namespaces that have copies for reports, never nil.
-func (t *Topology) copiedNamespaces() []uint32 {
+// CopiedNamespaces returns the namespaces that have copies for reports, in ascending order. The result is never nil.
+func (t *Topology) CopiedNamespaces() []uint32 {
 	out := []uint32{}
 	for i := range t.Ring {
 		for _, c := range t.Ring[i].Copies {

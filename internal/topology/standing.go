@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -91,23 +92,15 @@ func (p vnodePlace) before(q vnodePlace) bool {
 	return p.namespace < q.namespace || p.namespace == q.namespace && p.vnode < q.vnode
 }
 
-// StateText names a node's state. The state of a node that has never answered is unknown.
-func StateText(s adminv1.NodeStatus_State) string {
-	switch s {
-	case adminv1.NodeStatus_STATE_STARTING:
-		return "starting"
-	case adminv1.NodeStatus_STATE_SERVING:
-		return "serving"
-	case adminv1.NodeStatus_STATE_LOST_TAIL:
-		return "lost tail"
-	case adminv1.NodeStatus_STATE_STOPPING:
-		return "stopping"
-	case adminv1.NodeStatus_STATE_REMOVED:
-		return "removed"
-	case adminv1.NodeStatus_STATE_STALLED:
-		return "stalled"
-	case adminv1.NodeStatus_STATE_OLD_COPY:
-		return "old copy"
-	}
-	return "unknown"
+var stateTexts = map[adminv1.NodeStatus_State]string{
+	adminv1.NodeStatus_STATE_STARTING:  "starting",
+	adminv1.NodeStatus_STATE_SERVING:   "serving",
+	adminv1.NodeStatus_STATE_LOST_TAIL: "lost tail",
+	adminv1.NodeStatus_STATE_STOPPING:  "stopping",
+	adminv1.NodeStatus_STATE_REMOVED:   "removed",
+	adminv1.NodeStatus_STATE_STALLED:   "stalled",
+	adminv1.NodeStatus_STATE_OLD_COPY:  "old copy",
 }
+
+// StateText names a node's state. The state of a node that has never answered is unknown.
+func StateText(s adminv1.NodeStatus_State) string { return cmp.Or(stateTexts[s], "unknown") }

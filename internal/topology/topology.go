@@ -28,15 +28,7 @@ const (
 )
 
 // String names a role.
-func (r Role) String() string {
-	switch r {
-	case Data:
-		return "data"
-	case Reporting:
-		return "reporting"
-	}
-	return fmt.Sprintf("role(%d)", uint8(r))
-}
+func (r Role) String() string { return Word("role", r, []string{Data: "data", Reporting: "reporting"}) }
 
 // Node is a registered data directory with the process that serves it.
 type Node struct {
@@ -73,17 +65,9 @@ const (
 
 // String names a phase.
 func (p Phase) String() string {
-	switch p {
-	case Stable:
-		return "stable"
-	case WriteBothReadOld:
-		return "write both, read old"
-	case WriteBothReadNew:
-		return "write both, read new"
-	case WriteNewReadNone:
-		return "write new, read none"
-	}
-	return fmt.Sprintf("phase(%d)", uint8(p))
+	return Word("phase", p, []string{
+		Stable: "stable", WriteBothReadOld: "write both, read old", WriteBothReadNew: "write both, read new", WriteNewReadNone: "write new, read none",
+	})
 }
 
 // Slot is one replica position of a vnode. Node and Incoming are incarnations. Incoming and Since
@@ -316,28 +300,26 @@ func (t *Topology) Owns(incarnation uint64, vnode uint32, n int) bool {
 	return false
 }
 
-// DataNodes returns how many data nodes are registered.
-func (t *Topology) DataNodes() int {
-	n := 0
+// NodesWhere returns the nodes that meet a condition, in order of incarnation.
+func (t *Topology) NodesWhere(meets func(*Node) bool) (out []*Node) {
 	for i := range t.Nodes {
-		if t.Nodes[i].Role == Data {
-			n++
+		if n := &t.Nodes[i]; meets(n) {
+			out = append(out, n)
 		}
 	}
-	return n
+	return out
+}
+
+// DataNodes returns how many data nodes are registered.
+func (t *Topology) DataNodes() int {
+	return len(t.NodesWhere(func(n *Node) bool { return n.Role == Data }))
 }
 
 // Members returns the data nodes that have a slot, in order of incarnation. The other data nodes
 // are spares.
 func (t *Topology) Members() []*Node {
 	h := t.findHolders()
-	var out []*Node
-	for i := range t.Nodes {
-		if h.has[t.Nodes[i].Incarnation] {
-			out = append(out, &t.Nodes[i])
-		}
-	}
-	return out
+	return t.NodesWhere(func(n *Node) bool { return h.has[n.Incarnation] })
 }
 
 // HasDataOn reports whether a node has a slot, is being given one, or has a copy for reports.

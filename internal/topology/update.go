@@ -124,9 +124,7 @@ func HealthAfter(known map[uint64]*topologyv1.NodeHealth, news []*topologyv1.Nod
 		return known
 	}
 	next := make(map[uint64]*topologyv1.NodeHealth, len(t.Nodes))
-	for _, h := range known {
-		next[h.GetIncarnation()] = h
-	}
+	maps.Copy(next, known)
 	for _, h := range news {
 		next[h.GetIncarnation()] = h
 	}

@@ -65,9 +65,6 @@ func (a *Access) eachGrant(u *User, f func(Grant)) {
 // In returns the rights for a namespace, with those for all namespaces, and Operate.
 func (r *UserRights) In(namespace uint32) Rights { return r.all | r.named[namespace] }
 
-// Any reports whether the user has any right.
-func (r *UserRights) Any() bool { return r.all != 0 || len(r.named) > 0 }
-
 // namespaces returns the identifiers of the namespaces for which there are rights by name, in
 // ascending order.
 func (r *UserRights) namespaces() []uint32 { return slices.Sorted(maps.Keys(r.named)) }

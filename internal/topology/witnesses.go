@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/quorum"
@@ -48,12 +49,7 @@ func (t *Topology) Witnesses(incarnation uint64) []uint64 {
 			}
 		}
 	}
-	out := make([]uint64, 0, len(found))
-	for h := range found {
-		out = append(out, h)
-	}
-	slices.Sort(out)
-	return out
+	return slices.Sorted(maps.Keys(found))
 }
 
 // Witnessed reports whether every write that a node has helped to acknowledge is known to some other node for which
