@@ -78,22 +78,15 @@ func describeAccess(t *topology.Topology, old, next *topology.Access, c *topolog
 }
 
 // missing returns the elements of all that others lacks.
-func missing[E comparable](all, others []E) (out []E) {
-	for _, e := range all {
-		if !slices.Contains(others, e) {
-			out = append(out, e)
-		}
-	}
-	return out
+func missing[E comparable](all, others []E) []E {
+	return slices.DeleteFunc(slices.Clone(all), func(e E) bool { return slices.Contains(others, e) })
 }
 
 // grantsChanged describes how the rights of a user or role have changed.
 func grantsChanged(t *topology.Topology, who string, was, is []topology.Grant) (said []string) {
 	in := func(grants []topology.Grant, namespace uint32) topology.Rights {
-		for _, g := range grants {
-			if g.Namespace == namespace {
-				return g.Rights
-			}
+		if g := find(grants, func(g topology.Grant) bool { return g.Namespace == namespace }); g != nil {
+			return g.Rights
 		}
 		return 0
 	}

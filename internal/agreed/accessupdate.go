@@ -129,7 +129,7 @@ func (e *accessEditor) apply(edits []*adminv1.AccessEdit) (*topology.Access, err
 			return nil, err
 		}
 	}
-	c := &topologyv1.AccessChange{Version: e.old.Version + 1, Revoked: &topologyv1.RevokedCertificates{Certificates: convert(e.revoked, topology.RevokedCertificate.Proto)}}
+	c := &topologyv1.AccessChange{Version: e.old.Version + 1, Revoked: &topologyv1.RevokedCertificates{Certificates: topology.Convert(e.revoked, topology.RevokedCertificate.Proto)}}
 	c.Users, c.RemovedUsers = edited(e.users, (*topology.User).Proto)
 	c.Roles, c.RemovedRoles = edited(e.roles, (*topology.AccessRole).Proto)
 	next := e.old.Patched(c)

@@ -30,21 +30,19 @@ type Condition struct {
 
 // Condition returns the text of the condition of a kind, or "" if there is none.
 func (s *State) Condition(kind string) string {
-	i := slices.IndexFunc(s.Conditions, func(c Condition) bool { return c.Kind == kind })
-	if i < 0 {
-		return ""
+	if c := find(s.Conditions, func(c Condition) bool { return c.Kind == kind }); c != nil {
+		return c.Text
 	}
-	return s.Conditions[i].Text
+	return ""
 }
 
 // ConditionSince returns since when there is a condition of a kind, in milliseconds since 1970. ok
 // is false if there is none.
 func (s *State) ConditionSince(kind string) (millis int64, ok bool) {
-	i := slices.IndexFunc(s.Conditions, func(c Condition) bool { return c.Kind == kind })
-	if i < 0 {
-		return 0, false
+	if c := find(s.Conditions, func(c Condition) bool { return c.Kind == kind }); c != nil {
+		return c.SinceMillis, true
 	}
-	return s.Conditions[i].SinceMillis, true
+	return 0, false
 }
 
 // setCondition sets the text of a condition, or ends the condition if the text is empty. A new text

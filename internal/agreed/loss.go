@@ -43,11 +43,8 @@ func (l Loss) Describe() string {
 // It has no vnodes if enough replicas of each are left.
 func LossOf(t *topology.Topology, incarnations []uint64) Loss {
 	short := t.Short(func(inc uint64) bool { return !slices.Contains(incarnations, inc) && !t.Lost(inc) })
-	l := Loss{}
+	l := Loss{Nodes: topology.Convert(incarnations, t.NodeName)}
 	l.Vnodes, l.Namespaces = topology.SortedVnodes(short)
-	for _, inc := range incarnations {
-		l.Nodes = append(l.Nodes, t.NodeName(inc))
-	}
 	return l
 }
 

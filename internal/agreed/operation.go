@@ -1,6 +1,7 @@
 package agreed
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -26,19 +27,7 @@ const (
 
 // String names a state.
 func (s OperationState) String() string {
-	switch s {
-	case Running:
-		return "running"
-	case Paused:
-		return "paused"
-	case Aborting:
-		return "aborting"
-	case Done:
-		return "done"
-	case Aborted:
-		return "aborted"
-	}
-	return fmt.Sprintf("operation-state(%d)", uint8(s))
+	return topology.Word("operation-state", s, []string{Running: "running", Paused: "paused", Aborting: "aborting", Done: "done", Aborted: "aborted"})
 }
 
 // Ended reports whether the state is final.
@@ -195,32 +184,17 @@ func (d *draft) holdDrained(op *Operation) {
 
 // Left returns how many moves are not done.
 func (o *Operation) Left() int {
-	n := 0
-	for _, m := range o.Moves {
-		if !m.Done {
-			n++
-		}
-	}
-	return n
+	return count(o.Moves, func(m Move) bool { return !m.Done })
 }
 
 // Operation returns the operation of an identifier, or nil.
 func (s *State) Operation(id uint64) *Operation {
-	for i := range s.Operations {
-		if s.Operations[i].ID == id {
-			return &s.Operations[i]
-		}
-	}
-	return nil
+	return find(s.Operations, func(o Operation) bool { return o.ID == id })
 }
 
 // Active returns the operation that has not ended, or nil. There is one at most.
 func (s *State) Active() *Operation {
-	i := slices.IndexFunc(s.Operations, func(o Operation) bool { return !o.State.Ended() })
-	if i < 0 {
-		return nil
-	}
-	return &s.Operations[i]
+	return find(s.Operations, func(o Operation) bool { return !o.State.Ended() })
 }
 
 // startOperation checks and adds an operation.
@@ -274,15 +248,7 @@ func (d *draft) startOperation(pb *topologyv1.StartOperation, atMillis int64) er
 // made in this order.
 func checkMoves(t *topology.Topology, moves []Move) (after [][]uint64, _ error) {
 	for i := range t.Ring {
-		var nodes []uint64
-		for _, s := range t.Ring[i].Slots {
-			if s.Phase == topology.Stable {
-				nodes = append(nodes, s.Node)
-			} else {
-				nodes = append(nodes, s.Incoming)
-			}
-		}
-		after = append(after, nodes)
+		after = append(after, topology.Convert(t.Ring[i].Slots, func(s topology.Slot) uint64 { return cmp.Or(s.Incoming, s.Node) }))
 	}
 	for _, m := range moves {
 		bad := func(format string, args ...any) error {
@@ -352,12 +318,7 @@ func (d *draft) mayBecome(op *Operation, next OperationState) bool {
 
 // forgetEnded forgets the oldest operations that have ended where there are too many.
 func (d *draft) forgetEnded() {
-	ended := 0
-	for _, o := range d.Operations {
-		if o.State.Ended() {
-			ended++
-		}
-	}
+	ended := count(d.Operations, func(o Operation) bool { return o.State.Ended() })
 	keep := d.result.Operation.ID
 	d.Operations = slices.DeleteFunc(d.Operations, func(o Operation) bool {
 		if ended <= maxEnded || !o.State.Ended() {
@@ -402,11 +363,10 @@ func (d *draft) noteStep(vnode uint32, old, next *topology.Vnode, pb *topologyv1
 // sameName reports whether two data directories belong to nodes of the same name.
 func (d *draft) sameName(a, b uint64) bool {
 	name := func(inc uint64) string {
-		i := slices.IndexFunc(d.Topology.Nodes, func(n topology.Node) bool { return n.Incarnation == inc })
-		if i < 0 {
-			return ""
+		if n := find(d.Topology.Nodes, func(n topology.Node) bool { return n.Incarnation == inc }); n != nil {
+			return n.Name
 		}
-		return d.Topology.Nodes[i].Name
+		return ""
 	}
 	return name(a) == name(b)
 }
@@ -427,7 +387,7 @@ func (o Operation) Proto() *topologyv1.Operation {
 		StartedMs: uint64(o.StartedMillis), EndedMs: uint64(o.EndedMillis), MovedRecords: o.MovedRecords, MovedBytes: o.MovedBytes,
 		NamespaceId: o.Namespace, TargetN: uint32(o.TargetN), FromN: uint32(o.FromN),
 		TargetWriteQuorum: o.TargetW.String(), TargetReadQuorum: o.TargetR.String(), FromWriteQuorum: o.FromW.String(), FromReadQuorum: o.FromR.String(),
-		Moves: convert(o.Moves, Move.Proto),
+		Moves: topology.Convert(o.Moves, Move.Proto),
 	}
 }
 
@@ -441,7 +401,7 @@ func operationFromProto(pb *topologyv1.Operation) (Operation, error) {
 		ID: pb.GetId(), Kind: pb.GetKind(), Title: pb.GetTitle(), State: OperationState(pb.GetState()), Remove: slices.Clone(pb.GetRemove()),
 		StartedMillis: int64(pb.GetStartedMs()), EndedMillis: int64(pb.GetEndedMs()), MovedRecords: pb.GetMovedRecords(), MovedBytes: pb.GetMovedBytes(),
 		Namespace: pb.GetNamespaceId(), TargetN: int(pb.GetTargetN()), FromN: int(pb.GetFromN()),
-		Moves: convert(pb.GetMoves(), func(m *topologyv1.Move) Move {
+		Moves: topology.Convert(pb.GetMoves(), func(m *topologyv1.Move) Move {
 			return Move{Vnode: m.GetVnode(), Slot: int(m.GetSlot()), From: m.GetFrom(), To: m.GetTo(), Done: m.GetDone()}
 		}),
 	}

@@ -7,18 +7,6 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// convert returns what f makes of every element, or nil where there are none.
-func convert[A, B any](all []A, f func(A) B) []B {
-	if len(all) == 0 {
-		return nil
-	}
-	out := make([]B, len(all))
-	for i, a := range all {
-		out[i] = f(a)
-	}
-	return out
-}
-
 // Proto converts a state to the content of a snapshot.
 func (s *State) Proto() *topologyv1.ControlState {
 	pb := &topologyv1.ControlState{
@@ -32,14 +20,14 @@ func (s *State) Proto() *topologyv1.ControlState {
 		HeldBack:         s.heldBack,
 		ScaledUpMs:       uint64(s.ScaledUpMillis),
 		ScaledDownMs:     uint64(s.ScaledDownMillis),
-		History:          convert(s.History, Change.Proto),
-		Operations:       convert(s.Operations, Operation.Proto),
-		Health:           convert(s.Health, FoundHealth.Proto),
-		Provisions:       convert(s.Provisions, Provision.Proto),
-		SettingsVersions: convert(s.SettingsVersions, SettingsVersion.Proto),
-		AccessVersions:   convert(s.AccessVersions, AccessVersion.Proto),
-		Conditions:       convert(s.Conditions, Condition.Proto),
-		Losses:           convert(s.Losses, Loss.Proto),
+		History:          topology.Convert(s.History, Change.Proto),
+		Operations:       topology.Convert(s.Operations, Operation.Proto),
+		Health:           topology.Convert(s.Health, FoundHealth.Proto),
+		Provisions:       topology.Convert(s.Provisions, Provision.Proto),
+		SettingsVersions: topology.Convert(s.SettingsVersions, SettingsVersion.Proto),
+		AccessVersions:   topology.Convert(s.AccessVersions, AccessVersion.Proto),
+		Conditions:       topology.Convert(s.Conditions, Condition.Proto),
+		Losses:           topology.Convert(s.Losses, Loss.Proto),
 	}
 	for _, n := range s.Topology.Nodes {
 		b := s.boots[n.Incarnation]
@@ -65,13 +53,13 @@ func StateFromProto(pb *topologyv1.ControlState) (*State, error) {
 		heldBack:         pb.GetHeldBack(),
 		ScaledUpMillis:   int64(pb.GetScaledUpMs()),
 		ScaledDownMillis: int64(pb.GetScaledDownMs()),
-		History:          convert(pb.GetHistory(), changeFromProto),
-		Health:           convert(pb.GetHealth(), foundHealthFromProto),
-		Provisions:       convert(pb.GetProvisions(), provisionFromProto),
-		SettingsVersions: convert(pb.GetSettingsVersions(), SettingsVersionFromProto),
-		AccessVersions:   convert(pb.GetAccessVersions(), accessVersionFromProto),
-		Conditions:       convert(pb.GetConditions(), conditionFromProto),
-		Losses:           convert(pb.GetLosses(), LossFromProto),
+		History:          topology.Convert(pb.GetHistory(), changeFromProto),
+		Health:           topology.Convert(pb.GetHealth(), foundHealthFromProto),
+		Provisions:       topology.Convert(pb.GetProvisions(), provisionFromProto),
+		SettingsVersions: topology.Convert(pb.GetSettingsVersions(), SettingsVersionFromProto),
+		AccessVersions:   topology.Convert(pb.GetAccessVersions(), accessVersionFromProto),
+		Conditions:       topology.Convert(pb.GetConditions(), conditionFromProto),
+		Losses:           topology.Convert(pb.GetLosses(), LossFromProto),
 		boots:            map[uint64]boot{},
 	}
 	for _, n := range t.Nodes {

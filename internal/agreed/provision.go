@@ -24,13 +24,7 @@ const (
 
 // String names a kind.
 func (k ProvisionKind) String() string {
-	switch k {
-	case Launch:
-		return "launch"
-	case End:
-		return "end"
-	}
-	return fmt.Sprintf("provision(%d)", uint8(k))
+	return topology.Word("provision", k, []string{Launch: "launch", End: "end"})
 }
 
 // ProvisionState is the progress of a provision.
@@ -50,17 +44,7 @@ const (
 
 // String names a state.
 func (s ProvisionState) String() string {
-	switch s {
-	case Wanted:
-		return "wanted"
-	case Launched:
-		return "launched"
-	case Provided:
-		return "done"
-	case Failed:
-		return "failed"
-	}
-	return fmt.Sprintf("provision-state(%d)", uint8(s))
+	return topology.Word("provision-state", s, []string{Wanted: "wanted", Launched: "launched", Provided: "done", Failed: "failed"})
 }
 
 // Ended reports whether the state is final.
@@ -97,11 +81,7 @@ const (
 
 // Provision returns the provision of an identifier, or nil.
 func (s *State) Provision(id uint64) *Provision {
-	i := slices.IndexFunc(s.Provisions, func(p Provision) bool { return p.ID == id })
-	if i < 0 {
-		return nil
-	}
-	return &s.Provisions[i]
+	return find(s.Provisions, func(p Provision) bool { return p.ID == id })
 }
 
 // askProvision adds a provision. It names the node to launch, so that no two get the same name.
@@ -127,9 +107,8 @@ func (d *draft) askProvision(pb *topologyv1.AskProvision, atMillis int64) error 
 	d.nextProvision++
 	p.ID, p.State, p.AtMillis, p.ChangedMillis, p.Failures, p.Problem = d.nextProvision, Wanted, atMillis, atMillis, 0, ""
 	d.Provisions = append(d.Provisions, p)
-	d.result.Provision = &d.Provisions[len(d.Provisions)-1]
 	d.noted = true
-	d.forgetProvided()
+	d.forgetProvided(p.ID)
 	return nil
 }
 
@@ -154,7 +133,6 @@ func (d *draft) steerProvision(pb *topologyv1.SteerProvision, atMillis int64) er
 	if p == nil {
 		return topology.Refuse(topology.NotFound, "PROVISION_NOT_FOUND", fmt.Sprintf("there is no provision %d", pb.GetId()), "provision", pb.GetId())
 	}
-	d.result.Provision = p
 	next := ProvisionState(pb.GetState())
 	if p.State.Ended() || next < p.State || next == Launched && p.Kind != Launch || next > Failed {
 		return topology.Refuse(topology.Conflict, "PROVISION_STATE", fmt.Sprintf("provision %d is %s and cannot become %s", p.ID, p.State, next), "provision", p.ID)
@@ -167,19 +145,13 @@ func (d *draft) steerProvision(pb *topologyv1.SteerProvision, atMillis int64) er
 	}
 	p.Failures, p.Problem = int(pb.GetFailures()), pb.GetProblem()[:min(len(pb.GetProblem()), maxProblemBytes)]
 	d.noted = true
-	d.forgetProvided()
+	d.forgetProvided(p.ID)
 	return nil
 }
 
-// forgetProvided forgets the oldest provisions that have ended if there are too many.
-func (d *draft) forgetProvided() {
-	ended := 0
-	for _, p := range d.Provisions {
-		if p.State.Ended() {
-			ended++
-		}
-	}
-	keep := d.result.Provision.ID
+// forgetProvided forgets the oldest provisions that have ended if there are too many, except for the one with the identifier keep.
+func (d *draft) forgetProvided(keep uint64) {
+	ended := count(d.Provisions, func(p Provision) bool { return p.State.Ended() })
 	d.Provisions = slices.DeleteFunc(d.Provisions, func(p Provision) bool {
 		if ended <= maxProvided || !p.State.Ended() || p.ID == keep {
 			return false
@@ -187,7 +159,6 @@ func (d *draft) forgetProvided() {
 		ended--
 		return true
 	})
-	d.result.Provision = d.Provision(keep)
 }
 
 // noteScaling records a decision to have more nodes, or fewer.

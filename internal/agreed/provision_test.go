@@ -23,6 +23,13 @@ func steer(id uint64, state agreed.ProvisionState, incarnation uint64, failures 
 	}}}
 }
 
+// added applies a mutation that asks for a provision, and returns the newest one.
+func (c *cluster) added(m *topologyv1.Mutation) agreed.Provision {
+	c.t.Helper()
+	c.must(m)
+	return c.state.Provisions[len(c.state.Provisions)-1]
+}
+
 func found3(t *testing.T) *cluster {
 	c := &cluster{t: t}
 	c.must(found(4))
@@ -40,7 +47,7 @@ func TestLaunchedNodesAreNamedOnce(t *testing.T) {
 	launch := agreed.Provision{Kind: agreed.Launch, Zone: "z1", Why: "a fourth is wanted"}
 	names := map[string]bool{}
 	for range 3 {
-		p := c.must(ask(launch)).Provision
+		p := c.added(ask(launch))
 		if names[p.Node] || c.state.Topology.Resolve(p.Node) != nil {
 			t.Errorf("%s is given twice", p.Node)
 		}
@@ -61,7 +68,7 @@ func TestLaunchedNodesAreNamedOnce(t *testing.T) {
 
 func TestProvisionsOnlyGoForward(t *testing.T) {
 	c := found3(t)
-	id := c.must(ask(agreed.Provision{Kind: agreed.Launch, Zone: "z1"})).Provision.ID
+	id := c.added(ask(agreed.Provision{Kind: agreed.Launch, Zone: "z1"})).ID
 	c.must(steer(id, agreed.Wanted, 0, 1, strings.Repeat("no ", 1000)))
 	if p := c.state.Provision(id); p.Failures != 1 || len(p.Problem) > 500 {
 		t.Errorf("after a failure: %+v", p)
@@ -84,7 +91,7 @@ func TestProvisionsOnlyGoForward(t *testing.T) {
 
 	// An end is asked for once.
 	end := ask(agreed.Provision{Kind: agreed.End, Node: "node9", Incarnation: 9})
-	first := c.must(end).Provision
+	first := c.added(end)
 	if c.must(end); len(c.state.Provisions) != 2 {
 		t.Errorf("the end of a node was asked for twice: %+v", c.state.Provisions)
 	}
@@ -93,9 +100,9 @@ func TestProvisionsOnlyGoForward(t *testing.T) {
 
 func TestEndedProvisionsAreForgotten(t *testing.T) {
 	c := found3(t)
-	open := c.must(ask(agreed.Provision{Kind: agreed.Launch, Zone: "z1"})).Provision.ID
+	open := c.added(ask(agreed.Provision{Kind: agreed.Launch, Zone: "z1"})).ID
 	for range 300 {
-		id := c.must(ask(agreed.Provision{Kind: agreed.Launch, Zone: "z1"})).Provision.ID
+		id := c.added(ask(agreed.Provision{Kind: agreed.Launch, Zone: "z1"})).ID
 		c.must(steer(id, agreed.Failed, 0, 1, "no"))
 	}
 	if n := len(c.state.Provisions); n != 201 || c.state.Provision(open) == nil {

@@ -104,11 +104,10 @@ func (r Recovery) State() (*State, error) {
 
 // resumeNamespace adds an operation that continues the change of a namespace, if there was one.
 func (s *State) resumeNamespace(atMillis int64) {
-	i := slices.IndexFunc(s.Topology.Namespaces, func(ns topology.Namespace) bool { return ns.AlsoN != 0 })
-	if i < 0 {
+	ns := find(s.Topology.Namespaces, func(ns topology.Namespace) bool { return ns.AlsoN != 0 })
+	if ns == nil {
 		return
 	}
-	ns := &s.Topology.Namespaces[i]
 	s.nextOperation++
 	op := Operation{ID: s.nextOperation, Kind: KindReplicas, State: Running, Namespace: ns.ID, StartedMillis: atMillis, TargetN: ns.AlsoN, FromN: ns.N}
 	op.Title = fmt.Sprintf("continue to N=%d of namespace %s", ns.AlsoN, ns.Name)

@@ -7,6 +7,7 @@ package agreed
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/mutant"
@@ -77,8 +78,6 @@ type Result struct {
 	Namespace *topology.Namespace
 	// Operation is set by a command that starts an operation or changes its state.
 	Operation *Operation
-	// Provision is set by a command that requests a provision or changes its state.
-	Provision *Provision
 }
 
 // Apply returns the state after a command. A refused command changes nothing, and returns a
@@ -176,10 +175,26 @@ func (s *State) draft() *State {
 	next.Losses = slices.Clone(s.Losses)
 	next.heldBack = slices.Clone(s.heldBack)
 	next.boots = make(map[uint64]boot, len(s.boots)+1)
-	for k, v := range s.boots {
-		next.boots[k] = v
-	}
+	maps.Copy(next.boots, s.boots)
 	return &next
+}
+
+// find returns the first element that meets a condition, or nil.
+func find[E any](all []E, meets func(E) bool) *E {
+	if i := slices.IndexFunc(all, meets); i >= 0 {
+		return &all[i]
+	}
+	return nil
+}
+
+// count returns how many elements meet a condition.
+func count[E any](all []E, meets func(E) bool) (n int) {
+	for _, e := range all {
+		if meets(e) {
+			n++
+		}
+	}
+	return n
 }
 
 // SubjectMove is the subject of the history's entries on moves, of which a change of the ring has
@@ -199,24 +214,11 @@ func (s *State) note(c *topologyv1.Change) {
 		return
 	}
 	s.lastChange++
-	s.History = append(s.History, Change{
-		Number:   s.lastChange,
-		Epoch:    s.Topology.Epoch,
-		AtMillis: int64(c.GetAtMs()),
-		Subject:  c.GetSubject(),
-		Name:     c.GetName(),
-		What:     c.GetWhat(),
-		By:       c.GetBy(),
-	})
-	moves, others := 0, 0
-	for i := range s.History {
-		if s.History[i].Subject == SubjectMove {
-			moves++
-		} else {
-			others++
-		}
-	}
-	if moves > maxMoveChanges || others > maxChanges {
+	entry := changeFromProto(c)
+	entry.Number, entry.Epoch = s.lastChange, s.Topology.Epoch
+	s.History = append(s.History, entry)
+	moves := count(s.History, func(c Change) bool { return c.Subject == SubjectMove })
+	if moves > maxMoveChanges || len(s.History)-moves > maxChanges {
 		oldest := slices.IndexFunc(s.History, func(c Change) bool { return (c.Subject == SubjectMove) == (moves > maxMoveChanges) })
 		s.History = slices.Delete(s.History, oldest, oldest+1)
 	}
@@ -378,7 +380,7 @@ func (d *draft) setRing(r *topologyv1.SetRing) {
 }
 
 func (d *draft) setOrchestrators(s *topologyv1.SetOrchestrators) {
-	next := convert(s.GetOrchestrators(), topology.OrchestratorFromProto)
+	next := topology.Convert(s.GetOrchestrators(), topology.OrchestratorFromProto)
 	if !slices.Equal(next, d.Topology.Orchestrators) {
 		d.Topology.Orchestrators = next
 		d.changed = true
