@@ -30,15 +30,12 @@ func (s controlService) GetAccess(context.Context, *adminv1.GetAccessRequest) (*
 	if state == nil {
 		return nil, noLeader()
 	}
-	resp := &adminv1.GetAccessResponse{Access: &topologyv1.Access{}}
+	resp := &adminv1.GetAccessResponse{Access: &topologyv1.Access{}, Versions: topology.Convert(state.AccessVersions, agreed.AccessVersion.Shown)}
 	if a := state.Topology.Access; a != nil {
 		resp.Access = a.Shown()
 		for _, u := range resp.Access.Users {
 			u.Home = state.Topology.HomeID(u.Name) // users from before there were homes have none of their own
 		}
-	}
-	for _, v := range state.AccessVersions {
-		resp.Versions = append(resp.Versions, v.Shown())
 	}
 	return resp, nil
 }
@@ -149,14 +146,11 @@ func (o *Orchestrator) awaitEpoch(ctx context.Context, t *topology.Topology) (be
 
 // running returns the nodes that may be running: they were not given up as lost, and no newer data
 // directory of the same name is at the same address.
-func running(t *topology.Topology) (out []*topology.Node) {
-	for i := range t.Nodes {
-		n := &t.Nodes[i]
-		if newest := t.Resolve(n.Name); n.LostEpoch == 0 && (newest == n || newest.Address != n.Address) {
-			out = append(out, n)
-		}
-	}
-	return out
+func running(t *topology.Topology) []*topology.Node {
+	return t.NodesWhere(func(n *topology.Node) bool {
+		newest := t.Resolve(n.Name)
+		return n.LostEpoch == 0 && (newest == n || newest.Address != n.Address)
+	})
 }
 
 // poll has the nodes probed until each has answered as wanted, cannot be reached, or takes too long. It

@@ -51,7 +51,7 @@ func TestChangesAreAwaited(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				network := simnet.New(1)
-				o := &Orchestrator{cfg: *cfg, machine: newMachine(), transport: rpc.Transport{Dial: network.Dialer("orch")}}
+				o := &Orchestrator{cfg: *cfg, machine: new(machine), transport: rpc.Transport{Dial: network.Dialer("orch")}}
 				o.cfg.Logger, o.cfg.Seams.WallClock = slog.New(slog.DiscardHandler), func() int64 { return time.Now().UnixMilli() }
 				o.health = newProbes(o)
 				o.machine.set(s)

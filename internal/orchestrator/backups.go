@@ -298,12 +298,7 @@ func (b *backups) update(change func(*adminv1.BackupStatus)) {
 
 // node chooses who makes the backup: a reporting node if there is one, and another node after each failure.
 func (b *backups) node(t *topology.Topology) *topology.Node {
-	var nodes []*topology.Node
-	for i := range t.Nodes {
-		if n := &t.Nodes[i]; b.o.health.healthy(n.Incarnation) {
-			nodes = append(nodes, n)
-		}
-	}
+	nodes := t.NodesWhere(func(n *topology.Node) bool { return b.o.health.healthy(n.Incarnation) })
 	if len(nodes) == 0 {
 		return nil
 	}
@@ -356,11 +351,7 @@ func (b *backups) ask(ctx context.Context, t *topology.Topology, n *topology.Nod
 func (b *backups) status() *adminv1.BackupStatus {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	s := b.mu.status
-	if s == nil {
-		return nil
-	}
-	return proto.CloneOf(s)
+	return proto.CloneOf(b.mu.status)
 }
 
 // operation returns the backup under way as an operation, or nil.
@@ -381,12 +372,12 @@ func (b *backups) operation() *adminv1.ObservedOperation {
 // describe registers the metrics. Those of the leader count.
 func (b *backups) describe(reg prometheus.Registerer) {
 	gauge := func(name, help string, f func(*adminv1.BackupStatus) float64) {
-		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "kvasir", Subsystem: "backup", Name: name, Help: help}, func() float64 {
+		registerGauge(reg, "backup", name, help, func() float64 {
 			if s := b.status(); s != nil {
 				return f(s)
 			}
 			return 0
-		}))
+		})
 	}
 	gauge("age_ratio", "Age of the newest backup that another node has read back over the interval of the schedule, as the leader knows it; 0 without a schedule.", func(s *adminv1.BackupStatus) float64 {
 		t := b.o.machine.topology()
@@ -399,9 +390,6 @@ func (b *backups) describe(reg prometheus.Registerer) {
 		return time.Since(newest).Seconds() / t.Settings.Backup.Every.Seconds()
 	})
 	gauge("failing", "1 if the last backup of the schedule failed, or if no other node can read it back; 0 during a pause.", func(s *adminv1.BackupStatus) float64 {
-		if s.GetFailure() != "" && b.o.machine.topology().Settings.Backup.Paused == topology.Off {
-			return 1
-		}
-		return 0
+		return oneIf(s.GetFailure() != "" && b.o.machine.topology().Settings.Backup.Paused == topology.Off)
 	})
 }

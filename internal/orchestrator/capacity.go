@@ -122,12 +122,7 @@ func noteScaling(up bool) *topologyv1.Mutation {
 // others cannot take their slots.
 func shrink(s *agreed.State, d *capacity.Decision, v view) *topologyv1.Command {
 	t := s.Topology
-	var stay []placement.Node
-	for _, n := range placement.Members(t) {
-		if !slices.Contains(d.Leave, n.ID) {
-			stay = append(stay, n)
-		}
-	}
+	stay := slices.DeleteFunc(placement.Members(t), func(n placement.Node) bool { return slices.Contains(d.Leave, n.ID) })
 	held, known := v.holdings(t)
 	if !known {
 		d.Waits = append(d.Waits, "nodes are being asked what their vnodes hold")
@@ -138,10 +133,7 @@ func shrink(s *agreed.State, d *capacity.Decision, v view) *topologyv1.Command {
 		d.Waits = append(d.Waits, err.Error())
 		return nil
 	}
-	var names []string
-	for _, inc := range d.Leave {
-		names = append(names, t.NodeName(inc))
-	}
+	names := topology.Convert(d.Leave, t.NodeName)
 	leave := "leave"
 	if len(names) == 1 {
 		leave = "leaves"

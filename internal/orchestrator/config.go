@@ -140,11 +140,8 @@ func (b Bootstrap) settings() (topology.Settings, error) {
 }
 
 // Addresses are the addresses at which nodes reach the orchestrators.
-func (c *Config) Addresses() (out []string) {
-	for _, p := range c.Peers {
-		out = append(out, p.Address)
-	}
-	return out
+func (c *Config) Addresses() []string {
+	return topology.Convert(c.Peers, func(p Peer) string { return p.Address })
 }
 
 // ReachedAt are the addresses at which TLS connections reach this orchestrator.

@@ -84,8 +84,7 @@ func (o *Orchestrator) change(ctx context.Context, decide func(*agreed.State) (*
 			return applied{}, err
 		}
 		a, err := o.propose(ctx, cmd)
-		var r *topology.Refusal
-		if tries < maxConflicts && errors.As(err, &r) && r.Reason == topology.ReasonEpochChanged {
+		if r, ok := errors.AsType[*topology.Refusal](err); ok && r.Reason == topology.ReasonEpochChanged && tries < maxConflicts {
 			continue
 		}
 		return a, err
@@ -215,9 +214,5 @@ func (s controlService) ListProvisions(context.Context, *adminv1.ListProvisionsR
 	if state == nil {
 		return nil, noLeader()
 	}
-	resp := &adminv1.ListProvisionsResponse{}
-	for _, p := range state.Provisions {
-		resp.Provisions = append(resp.Provisions, p.Proto())
-	}
-	return resp, nil
+	return &adminv1.ListProvisionsResponse{Provisions: topology.Convert(state.Provisions, agreed.Provision.Proto)}, nil
 }

@@ -87,8 +87,8 @@ func leadingAlone(t *testing.T) *Orchestrator {
 		t.Fatal(err)
 	}
 	servers := []consensus.Server{{Name: "a", Address: streams.Addr().String()}}
-	o := &Orchestrator{machine: newMachine()}
-	if o.raft, err = consensus.Open(consensus.Config{Name: "a", Servers: servers, FS: vfs.NewMem(), Dir: "raft", Streams: streams}, newMachine()); err != nil {
+	o := &Orchestrator{machine: new(machine)}
+	if o.raft, err = consensus.Open(consensus.Config{Name: "a", Servers: servers, FS: vfs.NewMem(), Dir: "raft", Streams: streams}, new(machine)); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { o.raft.Close() })

@@ -67,18 +67,13 @@ func found(cfg *Config, id string) (*topologyv1.Command, error) {
 
 // orchestrators returns the configured orchestrators as the topology lists them.
 func orchestrators(cfg *Config) []topology.Orchestrator {
-	var out []topology.Orchestrator
-	for _, p := range cfg.Peers {
-		out = append(out, topology.Orchestrator{Name: p.Name, Address: p.Address, AdminAddress: p.AdminAddress, GossipAddress: p.GossipAddress})
-	}
-	return out
+	return topology.Convert(cfg.Peers, func(p Peer) topology.Orchestrator {
+		return topology.Orchestrator{Name: p.Name, Address: p.Address, AdminAddress: p.AdminAddress, GossipAddress: p.GossipAddress}
+	})
 }
 
 func setOrchestrators(t *topology.Topology, cfg *Config) *topologyv1.Command {
-	m := &topologyv1.SetOrchestrators{}
-	for _, o := range orchestrators(cfg) {
-		m.Orchestrators = append(m.Orchestrators, o.Proto())
-	}
+	m := &topologyv1.SetOrchestrators{Orchestrators: topology.Convert(orchestrators(cfg), topology.Orchestrator.Proto)}
 	return command(t, "cluster", t.ClusterID, fmt.Sprintf("%d orchestrators", len(m.Orchestrators)),
 		&topologyv1.Mutation{Kind: &topologyv1.Mutation_SetOrchestrators{SetOrchestrators: m}})
 }
@@ -86,25 +81,16 @@ func setOrchestrators(t *topology.Topology, cfg *Config) *topologyv1.Command {
 // founders returns the data nodes for a new ring: those that are healthy. A node that was wiped and
 // has registered again exists twice, and one of the two is dead.
 func founders(t *topology.Topology, healthy func(incarnation uint64) bool) []*topology.Node {
-	var out []*topology.Node
-	for i := range t.Nodes {
-		n := &t.Nodes[i]
-		if n.Role == topology.Data && healthy(n.Incarnation) && t.Resolve(n.Name) == n {
-			out = append(out, n)
-		}
-	}
-	return out
+	return t.NodesWhere(func(n *topology.Node) bool {
+		return n.Role == topology.Data && healthy(n.Incarnation) && t.Resolve(n.Name) == n
+	})
 }
 
 // formRing returns the command that assigns slots to the founding nodes and creates the first
 // namespaces.
 func formRing(t *topology.Topology, nodes []*topology.Node) (*topologyv1.Command, error) {
 	n := min(topology.DefaultN, t.FoundingNodes, len(nodes))
-	var places []placement.Node
-	for _, n := range nodes {
-		places = append(places, placement.NodeOf(n))
-	}
-	ring, err := widen(t, places, n)
+	ring, err := widen(t, topology.Convert(nodes, placement.NodeOf), n)
 	if err != nil {
 		return nil, err
 	}

@@ -305,7 +305,7 @@ func TestValidate(t *testing.T) {
 }
 
 func TestMachineRestores(t *testing.T) {
-	m := newMachine()
+	m := new(machine)
 	if b, err := m.Snapshot(); err != nil || len(b) != 0 {
 		t.Fatalf("snapshot of nothing: %d bytes, %v", len(b), err)
 	}
@@ -316,7 +316,7 @@ func TestMachineRestores(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	other := newMachine()
+	other := new(machine)
 	changed := other.changed()
 	if err := other.Restore(b); err != nil {
 		t.Fatal(err)
@@ -336,7 +336,7 @@ func TestMachineRestores(t *testing.T) {
 		t.Error("a command that does not decode applies")
 	}
 	var r *topology.Refusal
-	if a := newMachine().Apply(1, nil).(applied); !errors.As(a.err, &r) {
+	if a := new(machine).Apply(1, nil).(applied); !errors.As(a.err, &r) {
 		t.Errorf("error = %v", a.err)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/gossip"
 	"github.com/kvasirdb/kvasir/internal/placement"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -22,6 +21,7 @@ type observation struct {
 	status      *adminv1.NodeStatus // nil if it has never answered
 	at          time.Time           // of status
 	looks       []look              // the newest, oldest first; replaced, never changed
+	hurry       chan struct{}       // requests a probe at once
 }
 
 // look is one check of a node.
@@ -42,21 +42,18 @@ func (obs *observation) passedLastChecks() bool {
 // probes probes every node of the topology. It runs on every orchestrator, because nodes can watch
 // any of them.
 type probes struct {
-	o  *Orchestrator
+	o *Orchestrator
+	// changes announces that the state of a node has changed.
+	changes
 	mu struct {
 		sync.Mutex
-		nodes   map[uint64]*observation
-		changed chan struct{} // closed and replaced when a state changes
-		// hurry holds a channel for each node, which requests a probe at once.
-		hurry map[uint64]chan struct{}
+		nodes map[uint64]*observation
 	}
 }
 
 func newProbes(o *Orchestrator) *probes {
 	h := &probes{o: o}
 	h.mu.nodes = map[uint64]*observation{}
-	h.mu.hurry = map[uint64]chan struct{}{}
-	h.mu.changed = make(chan struct{})
 	return h
 }
 
@@ -107,15 +104,13 @@ func (h *probes) start(ctx context.Context, probers *sync.WaitGroup, incarnation
 	ctx, cancel := context.WithCancel(ctx)
 	hurry := make(chan struct{}, 1)
 	h.mu.Lock()
-	h.mu.nodes[incarnation] = &observation{}
-	h.mu.hurry[incarnation] = hurry
+	h.mu.nodes[incarnation] = &observation{hurry: hurry}
 	h.mu.Unlock()
 	probers.Go(func() {
 		h.watch(ctx, incarnation, hurry)
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		delete(h.mu.nodes, incarnation)
-		delete(h.mu.hurry, incarnation)
 	})
 	return cancel
 }
@@ -127,7 +122,7 @@ func (h *probes) hurry() {
 	for inc, obs := range h.mu.nodes {
 		healthy := obs.verdict.state == topologyv1.NodeHealth_STATE_HEALTHY
 		if alive, known := h.o.gossip.Alive(gossipName(inc)); known && alive != healthy {
-			h.probeNow(inc)
+			obs.probeNow()
 		}
 	}
 }
@@ -136,34 +131,23 @@ func (h *probes) hurry() {
 func (h *probes) hurryAll() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for inc := range h.mu.hurry {
-		h.probeNow(inc)
+	for _, obs := range h.mu.nodes {
+		obs.probeNow()
 	}
 }
 
 // hurryOne requests a probe of one node.
-func (h *probes) hurryOne(incarnation uint64) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.probeNow(incarnation)
-}
+func (h *probes) hurryOne(incarnation uint64) { h.of(incarnation).probeNow() }
 
 // probeNow requests a probe of a node, unless one is requested already.
-// REQUIRES: h.mu is held.
-func (h *probes) probeNow(incarnation uint64) {
+func (obs observation) probeNow() {
 	select {
-	case h.mu.hurry[incarnation] <- struct{}{}:
+	case obs.hurry <- struct{}{}:
 	default:
 	}
 }
 
 func gossipName(incarnation uint64) string { return fmt.Sprintf("n%d", incarnation) }
-
-func (h *probes) changed() <-chan struct{} {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.mu.changed
-}
 
 // of returns the last observation of a node.
 func (h *probes) of(incarnation uint64) observation {
@@ -254,12 +238,4 @@ func (h *probes) observed(incarnation uint64) *adminv1.ObservedNode {
 		})
 	}
 	return on
-}
-
-// gossipMeta is what an orchestrator gossips about itself.
-func gossipMeta(t *topology.Topology) gossip.Meta {
-	if t == nil {
-		return gossip.Meta{}
-	}
-	return gossip.Meta{Epoch: t.Epoch}
 }

@@ -17,16 +17,35 @@ import (
 type machine struct {
 	state  atomic.Pointer[agreed.State] // nil until the cluster is founded
 	recent topology.Recent
-	mu     struct {
+	changes
+}
+
+// changes tells any number of goroutines that something has changed. The zero value is ready for use.
+type changes struct {
+	mu struct {
 		sync.Mutex
-		changed chan struct{} // closed and replaced whenever the state changes
+		next chan struct{} // nil while no goroutine waits
 	}
 }
 
-func newMachine() *machine {
-	m := &machine{}
-	m.mu.changed = make(chan struct{})
-	return m
+// changed returns a channel that is closed at the next change.
+func (c *changes) changed() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.next == nil {
+		c.mu.next = make(chan struct{})
+	}
+	return c.mu.next
+}
+
+// announce wakes the goroutines that wait for a change.
+func (c *changes) announce() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.next != nil {
+		close(c.mu.next)
+		c.mu.next = nil
+	}
 }
 
 // applied is the result of Apply, which the proposer gets.
@@ -81,16 +100,7 @@ func (m *machine) set(s *agreed.State) {
 	if s != nil {
 		m.recent.Add(s.Topology)
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	close(m.mu.changed)
-	m.mu.changed = make(chan struct{})
-}
-
-func (m *machine) changed() <-chan struct{} {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.mu.changed
+	m.announce()
 }
 
 // topology returns the agreed topology, or nil before the cluster is founded.

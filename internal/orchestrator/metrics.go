@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvasirdb/kvasir/internal/agreed"
+	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // clusterCollector exports how well the cluster can be served by the nodes that this orchestrator
@@ -44,11 +45,8 @@ func (c clusterCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	healthy := make(map[uint64]bool, len(t.Nodes))
 	for _, n := range t.Nodes {
-		value := 0
-		if healthy[n.Incarnation] = c.health.healthy(n.Incarnation); healthy[n.Incarnation] {
-			value = 1
-		}
-		gauge(nodeHealthyDesc, value, n.Name, strconv.FormatUint(n.Incarnation, 10))
+		healthy[n.Incarnation] = c.health.healthy(n.Incarnation)
+		gauge(nodeHealthyDesc, int(oneIf(healthy[n.Incarnation])), n.Name, strconv.FormatUint(n.Incarnation, 10))
 	}
 	up := func(incarnation uint64) bool { return healthy[incarnation] }
 	gauge(degradedDesc, t.Degraded(up))
@@ -73,53 +71,46 @@ func (c clusterCollector) Collect(out chan<- prometheus.Metric) {
 	gauge(unreadablesDesc, unreadables)
 }
 
+// registerGauge registers a gauge that is computed for every scrape.
+func registerGauge(reg prometheus.Registerer, subsystem, name, help string, value func() float64) {
+	reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "kvasir", Subsystem: subsystem, Name: name, Help: help}, value))
+}
+
+// oneIf returns the value of a gauge that says yes or no.
+func oneIf(yes bool) float64 {
+	if yes {
+		return 1
+	}
+	return 0
+}
+
+// ofState makes a gauge of the agreed state. It is 0 before the cluster is founded.
+func (o *Orchestrator) ofState(value func(*agreed.State) float64) func() float64 {
+	return func() float64 {
+		if s := o.machine.state.Load(); s != nil {
+			return value(s)
+		}
+		return 0
+	}
+}
+
 // describe registers the gauges of an orchestrator.
 func (o *Orchestrator) describe(reg prometheus.Registerer) {
-	gauge := func(name, help string, f func() float64) {
-		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "kvasir", Subsystem: "orchestrator", Name: name, Help: help}, f))
-	}
-	gauge("leader", "1 while this orchestrator leads.", func() float64 {
-		if o.leads() {
-			return 1
-		}
-		return 0
-	})
+	gauge := func(name, help string, f func() float64) { registerGauge(reg, "orchestrator", name, help, f) }
+	gauge("leader", "1 while this orchestrator leads.", func() float64 { return oneIf(o.leads()) })
 	gauge("term", "Raft term.", func() float64 { return float64(o.raft.Status().Term) })
 	gauge("applied_index", "Last entry of the Raft log that was applied.", func() float64 { return float64(o.raft.Status().Applied) })
-	gauge("epoch", "Epoch of the agreed topology.", func() float64 {
-		if t := o.machine.topology(); t != nil {
-			return float64(t.Epoch)
-		}
-		return 0
-	})
-	gauge("nodes", "Registered nodes.", func() float64 {
-		if t := o.machine.topology(); t != nil {
-			return float64(len(t.Nodes))
-		}
-		return 0
-	})
-	gauge("unhealthy_nodes", "Nodes that this orchestrator considers unhealthy.", func() float64 {
-		n := 0
-		if t := o.machine.topology(); t != nil {
-			for _, node := range t.Nodes {
-				if !o.health.healthy(node.Incarnation) {
-					n++
-				}
-			}
-		}
-		return float64(n)
-	})
+	gauge("epoch", "Epoch of the agreed topology.", o.ofState(func(s *agreed.State) float64 { return float64(s.Topology.Epoch) }))
+	gauge("nodes", "Registered nodes.", o.ofState(func(s *agreed.State) float64 { return float64(len(s.Topology.Nodes)) }))
+	gauge("unhealthy_nodes", "Nodes that this orchestrator considers unhealthy.", o.ofState(func(s *agreed.State) float64 {
+		return float64(len(s.Topology.NodesWhere(func(n *topology.Node) bool { return !o.health.healthy(n.Incarnation) })))
+	}))
 }
 
 // describeRing registers the gauges of the agreed ring.
 func (o *Orchestrator) describeRing(reg prometheus.Registerer) {
 	gauge := func(name, help string, f func(*agreed.State) float64) {
-		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "kvasir", Subsystem: "ring", Name: name, Help: help}, func() float64 {
-			if s := o.machine.state.Load(); s != nil {
-				return f(s)
-			}
-			return 0
-		}))
+		registerGauge(reg, "ring", name, help, o.ofState(f))
 	}
 	gauge("imbalance_ratio", "Slots of the node that has most over the mean of the nodes that have some; 1 is even, 0 no ring.", func(s *agreed.State) float64 {
 		return s.Topology.Imbalance()

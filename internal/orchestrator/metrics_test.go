@@ -19,7 +19,7 @@ import (
 
 // knowing returns an orchestrator that knows a state, and of which nodes are healthy.
 func knowing(s *agreed.State, healthy ...uint64) *Orchestrator {
-	o := &Orchestrator{machine: newMachine()}
+	o := &Orchestrator{machine: new(machine)}
 	o.machine.set(s)
 	o.health = newProbes(o)
 	for _, n := range healthy {

@@ -65,8 +65,11 @@ func advance(s *agreed.State, v view) *topologyv1.Command {
 func nextPhase(s *agreed.State, vnode uint32, slot int, v view) (_ topology.Slot, waitsFor string) {
 	t := s.Topology
 	cur := t.Ring[vnode].Slots[slot]
-	back := cur
-	back.Phase = topology.WriteBothReadOld
+	in := func(phase topology.Phase) topology.Slot {
+		next := cur
+		next.Phase = phase
+		return next
+	}
 	stay := topology.Slot{Node: cur.Node, Phase: topology.Stable}
 	done := topology.Slot{Node: cur.Incoming, Phase: topology.Stable}
 	undo := aborted(s, vnode, slot) || successor(t, cur.Incoming, v) != nil
@@ -86,9 +89,7 @@ func nextPhase(s *agreed.State, vnode uint32, slot int, v view) (_ topology.Slot
 		}
 		complete := filling(t, vnode, slot, v).GetComplete() && !lost
 		if !complete && v.gone(t, cur.Node) {
-			next := cur
-			next.Phase = topology.WriteNewReadNone
-			return next, ""
+			return in(topology.WriteNewReadNone), ""
 		}
 		if !complete && !mutant.On("advance-unfilled") {
 			return cur, fillingWaits(t, vnode, slot, v)
@@ -96,12 +97,10 @@ func nextPhase(s *agreed.State, vnode uint32, slot int, v view) (_ topology.Slot
 		if why := barrier(t, vnode, slot, cur.Incoming, v); why != "" {
 			return cur, why
 		}
-		next := cur
-		next.Phase = topology.WriteBothReadNew
-		return next, ""
+		return in(topology.WriteBothReadNew), ""
 	case topology.WriteBothReadNew:
 		if undo && !v.gone(t, cur.Node) || lost {
-			return back, ""
+			return in(topology.WriteBothReadOld), ""
 		}
 		if why := barrier(t, vnode, slot, cur.Incoming, v); why != "" {
 			return cur, why
@@ -206,8 +205,14 @@ func hasApplied(t *topology.Topology, incarnation, epoch uint64, v view) bool {
 // filling returns how far the incoming node of a slot is filled, or nil.
 func filling(t *topology.Topology, vnode uint32, slot int, v view) *adminv1.Filling {
 	s := t.Ring[vnode].Slots[slot]
-	for _, f := range v.status(s.Incoming).GetFillings() {
-		if f.GetVnode() == vnode && f.GetNamespaceId() == 0 && f.GetAssignedEpoch() == s.Since {
+	return v.filling(s.Incoming, vnode, 0, s.Since)
+}
+
+// filling returns what a node reports about a vnode that it was assigned in an epoch, or nil. namespace is 0 for a slot,
+// which holds all namespaces.
+func (v view) filling(node uint64, vnode, namespace uint32, since uint64) *adminv1.Filling {
+	for _, f := range v.status(node).GetFillings() {
+		if f.GetVnode() == vnode && f.GetNamespaceId() == namespace && f.GetAssignedEpoch() == since {
 			return f
 		}
 	}

@@ -195,33 +195,26 @@ func settings(pb *adminv1.NamespaceSettings) topology.NamespaceSettings {
 		return out
 	}
 	if pb.N != nil {
-		n := int(pb.GetN())
-		out.N = &n
+		out.N = new(int(pb.GetN()))
 	}
 	out.W, out.R, out.RepairChance, out.Hints = pb.WriteQuorum, pb.ReadQuorum, pb.RepairChance, pb.Hints
 	if pb.ReadRepair != nil {
-		r := topology.ReadRepair(pb.GetReadRepair())
-		out.ReadRepair = &r
+		out.ReadRepair = new(topology.ReadRepair(pb.GetReadRepair()))
 	}
 	if pb.TtlMs != nil {
-		ttl := time.Duration(pb.GetTtlMs()) * time.Millisecond
-		out.TTL = &ttl
+		out.TTL = new(time.Duration(pb.GetTtlMs()) * time.Millisecond)
 	}
 	if pb.ReportingPolicy != nil {
-		policy := topology.ReportingPolicy(pb.GetReportingPolicy())
-		out.Reporting = &policy
+		out.Reporting = new(topology.ReportingPolicy(pb.GetReportingPolicy()))
 	}
 	if pb.ReportingCopies != nil {
-		copies := int(pb.GetReportingCopies())
-		out.ReportingCopies = &copies
+		out.ReportingCopies = new(int(pb.GetReportingCopies()))
 	}
 	if pb.ReportingTimeoutMs != nil {
-		timeout := time.Duration(pb.GetReportingTimeoutMs()) * time.Millisecond
-		out.ReportingTimeout = &timeout
+		out.ReportingTimeout = new(time.Duration(pb.GetReportingTimeoutMs()) * time.Millisecond)
 	}
 	if pb.Audit != nil {
-		mode := topology.AuditMode(pb.GetAudit())
-		out.Audit = &mode
+		out.Audit = new(topology.AuditMode(pb.GetAudit()))
 	}
 	out.Conditional = pb.Conditional
 	return out

@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -88,11 +89,7 @@ func condition(s *agreed.State, kind, subject, text, over string) *topologyv1.Co
 	if s.Condition(kind) == text {
 		return nil
 	}
-	what := text
-	if text == "" {
-		what = over
-	}
-	return command(s.Topology, subject, "", what, &topologyv1.Mutation{Kind: &topologyv1.Mutation_SetCondition{
+	return command(s.Topology, subject, "", cmp.Or(text, over), &topologyv1.Mutation{Kind: &topologyv1.Mutation_SetCondition{
 		SetCondition: &topologyv1.SetCondition{Kind: kind, Text: text},
 	}})
 }

@@ -88,7 +88,7 @@ func Start(cfg Config) (*Orchestrator, error) {
 	cfg.Seams.setDefaults(security)
 	o := &Orchestrator{
 		cfg: cfg, transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger}, started: time.Now(),
-		machine: newMachine(), stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
+		machine: new(machine), stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
 	}
 	o.health = newProbes(o)
 	o.measuring.o, o.backups.o = o, o
@@ -186,10 +186,7 @@ func (o *Orchestrator) openRaft() error {
 	if err != nil {
 		return err
 	}
-	var servers []consensus.Server
-	for _, p := range o.cfg.Peers {
-		servers = append(servers, consensus.Server{Name: p.Name, Address: p.RaftAddress})
-	}
+	servers := topology.Convert(o.cfg.Peers, func(p Peer) consensus.Server { return consensus.Server{Name: p.Name, Address: p.RaftAddress} })
 	group := ""
 	if r := o.cfg.Recovery; r != nil {
 		group = r.Topology.Recovery
@@ -207,11 +204,7 @@ func (o *Orchestrator) openRaft() error {
 
 // startGossipAndProbes starts gossip and health checks once the cluster has been founded.
 func (o *Orchestrator) startGossipAndProbes(run context.Context) {
-	for o.machine.topology() == nil {
-		changed := o.machine.changed()
-		if o.machine.topology() != nil {
-			break
-		}
+	for changed := o.machine.changed(); o.machine.topology() == nil; changed = o.machine.changed() {
 		select {
 		case <-run.Done():
 			return
@@ -245,7 +238,7 @@ func (o *Orchestrator) startGossip() error {
 	}
 	o.gossip, err = gossip.Start(gossip.Config{
 		Name: name, Cluster: o.machine.topology().ClusterID, Bind: o.cfg.GossipListen, Advertise: self.GossipAddress,
-		Transport: transport, Logger: o.cfg.Logger, Meta: gossipMeta(o.machine.topology()), SecretKey: o.cfg.gossipKey(),
+		Transport: transport, Logger: o.cfg.Logger, Meta: gossip.Meta{Epoch: o.machine.topology().Epoch}, SecretKey: o.cfg.gossipKey(),
 		Seeds: func() []string {
 			var out []string
 			for _, p := range o.cfg.Peers {

@@ -314,6 +314,5 @@ func (h *probes) note(n *topology.Node, l look, checks topology.HealthChecks) {
 	}
 	h.o.cfg.Logger.Info("node health changed", "node", n.Name, "incarnation", n.Incarnation,
 		"healthy", obs.verdict.state == topologyv1.NodeHealth_STATE_HEALTHY, "reason", obs.verdict.reason())
-	close(h.mu.changed)
-	h.mu.changed = make(chan struct{})
+	h.announce()
 }

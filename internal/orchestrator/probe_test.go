@@ -39,7 +39,7 @@ func TestProbesKeepTheirLine(t *testing.T) {
 		network := simnet.New(1)
 		dials := 0
 		dial := network.Dialer("orch")
-		o := &Orchestrator{machine: newMachine(), transport: rpc.Transport{Dial: func(ctx context.Context, address string) (net.Conn, error) {
+		o := &Orchestrator{machine: new(machine), transport: rpc.Transport{Dial: func(ctx context.Context, address string) (net.Conn, error) {
 			dials++
 			return dial(ctx, address)
 		}}}

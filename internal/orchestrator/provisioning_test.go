@@ -17,7 +17,7 @@ import (
 // A leader asks the provisioner for nothing before there is a ring, not twice at once for
 // the same, not more at once than allowed, and to end no node that it is launching.
 func TestWhatIsDueOfTheProvisioner(t *testing.T) {
-	p := newProvisioning(&Orchestrator{machine: newMachine()})
+	p := newProvisioning(&Orchestrator{machine: new(machine)})
 	check := func(when string, want ...string) {
 		t.Helper()
 		var got []string

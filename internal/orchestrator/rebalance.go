@@ -3,6 +3,7 @@ package orchestrator
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -152,10 +153,8 @@ func quiet(s *agreed.State, v view) bool {
 	if changing(s) || !v.knows(t) || degraded(t, v) != "" {
 		return false
 	}
-	for i := range s.Provisions {
-		if !s.Provisions[i].State.Ended() {
-			return false
-		}
+	if slices.ContainsFunc(s.Provisions, func(p agreed.Provision) bool { return !p.State.Ended() }) {
+		return false
 	}
 	for _, n := range t.Members() {
 		if !v.healthy(n.Incarnation) || !v.fresh(n.Incarnation) || v.status(n.Incarnation).GetCpuUtilization() > t.Settings.Rebalance.QuietCPU {

@@ -64,15 +64,12 @@ func (v view) dead(t *topology.Topology, incarnation uint64) bool {
 
 // deadNodes returns the dead nodes that have slots, those that have been dead for longest first. A
 // moving slot belongs to its new node.
-func deadNodes(t *topology.Topology, v view) (dead []*topology.Node) {
-	for i := range t.Nodes {
-		n := &t.Nodes[i]
-		if n.Role == topology.Data && t.HasDataOn(n.Incarnation) && v.dead(t, n.Incarnation) && slices.ContainsFunc(t.Ring, func(vnode topology.Vnode) bool {
+func deadNodes(t *topology.Topology, v view) []*topology.Node {
+	dead := t.NodesWhere(func(n *topology.Node) bool {
+		return n.Role == topology.Data && t.HasDataOn(n.Incarnation) && v.dead(t, n.Incarnation) && slices.ContainsFunc(t.Ring, func(vnode topology.Vnode) bool {
 			return slices.ContainsFunc(vnode.Slots, func(s topology.Slot) bool { return cmp.Or(s.Incoming, s.Node) == n.Incarnation })
-		}) {
-			dead = append(dead, n)
-		}
-	}
+		})
+	})
 	slices.SortStableFunc(dead, func(a, b *topology.Node) int { return -cmp.Compare(v.down(a.Incarnation), v.down(b.Incarnation)) })
 	return dead
 }
@@ -134,14 +131,10 @@ func unblock(s *agreed.State, v view) *topologyv1.Command {
 }
 
 // spares returns the healthy data nodes without slots, the newest of each name.
-func spares(t *topology.Topology, v view) (out []*topology.Node) {
-	for i := range t.Nodes {
-		n := &t.Nodes[i]
-		if n.Role == topology.Data && v.healthy(n.Incarnation) && !t.HasDataOn(n.Incarnation) && t.Resolve(n.Name) == n {
-			out = append(out, n)
-		}
-	}
-	return out
+func spares(t *topology.Topology, v view) []*topology.Node {
+	return t.NodesWhere(func(n *topology.Node) bool {
+		return n.Role == topology.Data && v.healthy(n.Incarnation) && !t.HasDataOn(n.Incarnation) && t.Resolve(n.Name) == n
+	})
 }
 
 // spareFor returns the best spare to replace a dead node, or nil. It prefers the one that was
@@ -189,14 +182,11 @@ func crowds(t *topology.Topology, d, spare *topology.Node, v view) bool {
 }
 
 // survivors returns the nodes that can get the slots of dead ones: healthy members and spares.
-func survivors(t *topology.Topology, v view) (out []placement.Node) {
-	for i := range t.Nodes {
-		n := &t.Nodes[i]
-		if n.Role == topology.Data && n.LostEpoch == 0 && t.Resolve(n.Name) == n && (v.healthy(n.Incarnation) || t.HasDataOn(n.Incarnation) && v.down(n.Incarnation) <= t.Settings.ReplaceAfter) {
-			out = append(out, placement.NodeOf(n))
-		}
-	}
-	return out
+func survivors(t *topology.Topology, v view) []placement.Node {
+	alive := t.NodesWhere(func(n *topology.Node) bool {
+		return n.Role == topology.Data && n.LostEpoch == 0 && t.Resolve(n.Name) == n && (v.healthy(n.Incarnation) || t.HasDataOn(n.Incarnation) && v.down(n.Incarnation) <= t.Settings.ReplaceAfter)
+	})
+	return topology.Convert(alive, placement.NodeOf)
 }
 
 // startRecovery returns the command that begins the moves to another assignment. Vnodes with the
@@ -225,11 +215,7 @@ func startRecovery(s *agreed.State, dead []*topology.Node, title string, next pl
 }
 
 func nodeNames(nodes []*topology.Node) string {
-	var names []string
-	for _, n := range nodes {
-		names = append(names, n.Name)
-	}
-	return strings.Join(names, ", ")
+	return strings.Join(topology.Convert(nodes, func(n *topology.Node) string { return n.Name }), ", ")
 }
 
 // startOperation returns the command that begins one of the leader's own operations.

@@ -19,7 +19,7 @@ func TestNewLeaderIsNotReadyYet(t *testing.T) {
 	cfg.Fatal = func(err error) { t.Error(err) }
 	cfg.Seams.FS = vfs.NewMem()
 	cfg.Seams.setDefaults(nil)
-	o := &Orchestrator{cfg: cfg, machine: newMachine()}
+	o := &Orchestrator{cfg: cfg, machine: new(machine)}
 	s, _ := settle(t, nil, &cfg)
 	o.machine.set(s)
 	if err := o.openRaft(); err != nil {

@@ -3,6 +3,7 @@ package orchestrator
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -106,11 +107,7 @@ func (r *reported) list(now time.Time) (out []*adminv1.ObservedOperation) {
 
 // forget removes what has ended, or whose client has died. REQUIRES: r.mu is held.
 func (r *reported) forget(now time.Time) {
-	for id, o := range r.mu.operations {
-		if now.After(o.until) {
-			delete(r.mu.operations, id)
-		}
-	}
+	maps.DeleteFunc(r.mu.operations, func(_ uint64, o reportedOperation) bool { return now.After(o.until) })
 }
 
 func withState(o *adminv1.ObservedOperation, state topologyv1.Operation_State) *adminv1.ObservedOperation {

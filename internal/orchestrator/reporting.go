@@ -42,10 +42,10 @@ func changeCopies(s *agreed.State, v view) *topologyv1.Command {
 	t := s.Topology
 	nodes := reportingNodes(s, v)
 	steps := copySteps{t: t}
-	copied := copiedNamespaces(t)
+	copied := t.CopiedNamespaces()
 	for i := range t.Namespaces {
 		ns := &t.Namespaces[i]
-		if ns.Reporting.Copies == 0 && !copied[ns.ID] {
+		if _, has := slices.BinarySearch(copied, ns.ID); !has && ns.Reporting.Copies == 0 {
 			continue
 		}
 		want := v.placed(t, ns, nodes)
@@ -83,17 +83,6 @@ func (v view) placed(t *topology.Topology, ns *topology.Namespace, nodes []place
 		w.placed[ns.ID] = want
 	}
 	return want
-}
-
-// copiedNamespaces returns the identifiers of the namespaces that have copies.
-func copiedNamespaces(t *topology.Topology) map[uint32]bool {
-	out := map[uint32]bool{}
-	for i := range t.Ring {
-		for _, c := range t.Ring[i].Copies {
-			out[c.Namespace] = true
-		}
-	}
-	return out
 }
 
 // reportingNodes returns the reporting nodes that may have copies: those that are not dead, drained
@@ -173,14 +162,14 @@ func nextCopy(ns *topology.Namespace, vnode uint32, c topology.Copy, in, goes bo
 		switch {
 		case goes:
 			return 0
-		case copyFilling(vnode, c, v).GetComplete():
+		case v.filling(c.Node, vnode, c.Namespace, c.Since).GetComplete():
 			return topology.Behind
 		}
 	case topology.Behind:
 		switch {
 		case goes:
 			return 0
-		case in && ns.Reporting.Waits() && v.healthy(c.Node) && v.pause(c) == 0:
+		case in && ns.Reporting.Waits() && v.healthy(c.Node) && v.copies.pause(c) == 0:
 			return topology.Joining
 		}
 	case topology.Joining:
@@ -195,21 +184,11 @@ func nextCopy(ns *topology.Namespace, vnode uint32, c topology.Copy, in, goes bo
 			return topology.Evicting
 		}
 	case topology.Evicting:
-		if v.epoch(c.Node) >= c.Since || v.copyAge(vnode, c) >= leaseEnds || mutant.On("lease-not-awaited") {
+		if v.epoch(c.Node) >= c.Since || v.copies.age(vnode, c) >= leaseEnds || mutant.On("lease-not-awaited") {
 			return topology.Behind
 		}
 	}
 	return c.State
-}
-
-// copyFilling returns how far a copy is filled, or nil.
-func copyFilling(vnode uint32, c topology.Copy, v view) *adminv1.Filling {
-	for _, f := range v.status(c.Node).GetFillings() {
-		if f.GetVnode() == vnode && f.GetNamespaceId() == c.Namespace && f.GetAssignedEpoch() == c.Since {
-			return f
-		}
-	}
-	return nil
 }
 
 // copyProgress returns the status that a reporting node has reported for the present state of a
@@ -297,7 +276,7 @@ type strike struct {
 
 // copyWatch is what a leader remembers about copies: since when it has seen each in its state, and
 // which were evicted. Another leader starts without that, and so considers leases expired later,
-// never earlier.
+// never earlier. A nil copyWatch has seen nothing.
 type copyWatch struct {
 	clock func() time.Duration
 	// placed is the result of view.placed by namespace, for this topology and these nodes. Only the
@@ -354,6 +333,9 @@ func (w *copyWatch) look(term uint64, t *topology.Topology) {
 
 // age returns how long this leader has seen a copy in its state.
 func (w *copyWatch) age(vnode uint32, c topology.Copy) time.Duration {
+	if w == nil {
+		return 0
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if s := w.mu.seen[ofNode{c.Namespace, vnode, c.Node}]; s.Copy == c {
@@ -362,24 +344,11 @@ func (w *copyWatch) age(vnode uint32, c topology.Copy) time.Duration {
 	return 0
 }
 
-// copyAge returns how long this leader has seen a copy in its state.
-func (v view) copyAge(vnode uint32, c topology.Copy) time.Duration {
-	if v.copies == nil {
-		return 0
-	}
-	return v.copies.age(vnode, c)
-}
-
-// pause returns how much longer an evicted copy must not join again.
-func (v view) pause(c topology.Copy) time.Duration {
-	if v.copies == nil {
-		return 0
-	}
-	return v.copies.pause(c)
-}
-
 // pause returns how much longer an evicted copy must not join again.
 func (w *copyWatch) pause(c topology.Copy) time.Duration {
+	if w == nil {
+		return 0
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := w.mu.strikes[ofNode{c.Namespace, 0, c.Node}]

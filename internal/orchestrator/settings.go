@@ -3,6 +3,7 @@ package orchestrator
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -129,10 +130,7 @@ func (s controlService) ListSettings(context.Context, *adminv1.ListSettingsReque
 	if state == nil {
 		return nil, noLeader()
 	}
-	resp := &adminv1.ListSettingsResponse{}
-	for _, v := range state.SettingsVersions {
-		resp.Versions = append(resp.Versions, v.Proto())
-	}
+	resp := &adminv1.ListSettingsResponse{Versions: topology.Convert(state.SettingsVersions, agreed.SettingsVersion.Proto)}
 	if len(resp.Versions) == 0 {
 		resp.Versions = append(resp.Versions, state.SettingsInUse().Proto())
 	}
@@ -153,13 +151,9 @@ func settling(s *agreed.State, v view) bool {
 	if v.nowMillis-use.AtMillis > settleTime.Milliseconds() {
 		return false
 	}
-	for i := range s.Topology.Nodes {
-		n := s.Topology.Nodes[i].Incarnation
-		if v.healthy(n) && v.status(n).GetEpoch() < use.Epoch {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(s.Topology.Nodes, func(n topology.Node) bool {
+		return v.healthy(n.Incarnation) && v.epoch(n.Incarnation) < use.Epoch
+	})
 }
 
 // driftPause is the least time between two equal corrections of a node. A difference stays if the

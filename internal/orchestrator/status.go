@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -19,15 +20,11 @@ func (s controlService) GetClusterStatus(ctx context.Context, _ *adminv1.GetClus
 		return nil, noLeader()
 	}
 	t := state.Topology
-	resp := &adminv1.GetClusterStatusResponse{Topology: t.WithoutAccess().Proto(), AnsweredBy: s.o.cfg.Name, ControlPlaneAvailable: true, HeldBack: state.DrainedNodes()}
-	for _, c := range state.Conditions {
-		resp.Conditions = append(resp.Conditions, c.Proto())
-	}
-	for _, l := range state.Losses {
-		resp.Losses = append(resp.Losses, l.Proto())
-	}
-	for _, h := range state.Health {
-		resp.Found = append(resp.Found, h.Proto())
+	resp := &adminv1.GetClusterStatusResponse{
+		Topology: t.WithoutAccess().Proto(), AnsweredBy: s.o.cfg.Name, ControlPlaneAvailable: true, HeldBack: state.DrainedNodes(),
+		Conditions: topology.Convert(state.Conditions, agreed.Condition.Proto),
+		Losses:     topology.Convert(state.Losses, agreed.Loss.Proto),
+		Found:      topology.Convert(state.Health, agreed.FoundHealth.Proto),
 	}
 	for _, n := range t.Nodes {
 		resp.Nodes = append(resp.Nodes, s.o.health.observed(n.Incarnation))

@@ -62,7 +62,7 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 	led := time.Now() // when there last was a leader
 	told := map[uint64]*topologyv1.NodeHealth{}
 	for {
-		if _, ok := s.o.raft.Leader(); ok {
+		if s.o.led() {
 			led = time.Now()
 		} else if time.Since(led) > watchWithoutLeader {
 			return noLeader()
@@ -72,11 +72,7 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 		if err != nil {
 			return err
 		}
-		all := make([]*topologyv1.NodeHealth, len(t.Nodes))
-		for i := range t.Nodes {
-			inc := t.Nodes[i].Incarnation
-			all[i] = s.o.health.of(inc).proto(inc)
-		}
+		all := topology.Convert(t.Nodes, func(n topology.Node) *topologyv1.NodeHealth { return s.o.health.of(n.Incarnation).proto(n.Incarnation) })
 		resp := &topologyv1.WatchTopologyResponse{Health: topology.HealthNews(told, all), WallMs: uint64(s.o.cfg.Seams.WallClock())}
 		if resp.Topology, resp.Delta, err = access.Update(stream.Context(), &s.o.machine.recent, known, t); err != nil {
 			return err
