@@ -41,8 +41,7 @@ type evening struct {
 const none = -1
 
 func newEvening(current Assignment, nodes []Node, uses []int) (*evening, error) {
-	sorted := slices.Clone(nodes)
-	slices.SortFunc(sorted, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
+	sorted := slices.SortedFunc(slices.Values(nodes), func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
 	e := &evening{zones: newZones(sorted), nodes: sorted, slots: make([][]int, len(current)), holds: make([][]place, len(nodes))}
 	index := make(map[uint64]int, len(nodes))
 	for i, n := range sorted {

@@ -22,12 +22,7 @@ type Node struct {
 func NodeOf(n *topology.Node) Node { return Node{n.Incarnation, n.Zone} }
 
 // Members returns the nodes that have slots.
-func Members(t *topology.Topology) (out []Node) {
-	for _, n := range t.Members() {
-		out = append(out, NodeOf(n))
-	}
-	return out
-}
+func Members(t *topology.Topology) []Node { return topology.Convert(t.Members(), NodeOf) }
 
 // Assignment holds the ordered nodes of every vnode's slots.
 type Assignment [][]uint64
@@ -36,19 +31,14 @@ type Assignment [][]uint64
 func Of(t *topology.Topology) Assignment {
 	out := make(Assignment, len(t.Ring))
 	for i := range t.Ring {
-		for _, s := range t.Ring[i].Slots {
-			out[i] = append(out[i], cmp.Or(s.Incoming, s.Node))
-		}
+		out[i] = topology.Convert(t.Ring[i].Slots, func(s topology.Slot) uint64 { return cmp.Or(s.Incoming, s.Node) })
 	}
 	return out
 }
 
 // Uses returns the N of each namespace.
-func Uses(t *topology.Topology) (uses []int) {
-	for i := range t.Namespaces {
-		uses = append(uses, t.Namespaces[i].N)
-	}
-	return uses
+func Uses(t *topology.Topology) []int {
+	return topology.Convert(t.Namespaces, func(ns topology.Namespace) int { return ns.N })
 }
 
 // TooFewNodesError is returned when a vnode would need one node twice.
