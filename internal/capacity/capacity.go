@@ -44,7 +44,6 @@
 package capacity
 
 import (
-	"fmt"
 	"math"
 	"time"
 )
@@ -129,15 +128,7 @@ const (
 
 // String writes an action for people.
 func (a Action) String() string {
-	switch a {
-	case None:
-		return "none"
-	case Up:
-		return "scale up"
-	case Down:
-		return "scale down"
-	}
-	return fmt.Sprintf("action(%d)", uint8(a))
+	return [...]string{None: "none", Up: "scale up", Down: "scale down"}[a]
 }
 
 // MarshalText writes an action as String does.

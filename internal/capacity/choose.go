@@ -1,6 +1,10 @@
 package capacity
 
-import "slices"
+import (
+	"cmp"
+	"maps"
+	"slices"
+)
 
 // launchZones returns the zones in which to launch nodes. Each is the one with the fewest nodes at
 // that point, and of several the first by name. A zone whose last nodes leave still counts. Without
@@ -16,11 +20,7 @@ func launchZones(o *Observation, n int) []string {
 	for _, zone := range o.Launching {
 		have[zone]++
 	}
-	names := []string{}
-	for zone := range have {
-		names = append(names, zone)
-	}
-	slices.Sort(names)
+	names := slices.Sorted(maps.Keys(have))
 	out := make([]string, n)
 	if len(names) == 0 {
 		return out
@@ -36,18 +36,12 @@ func launchZones(o *Observation, n int) []string {
 // that the zones stay as even as possible. Nodes without slots come first, then the newest.
 func leavers(o *Observation, n int) []uint64 {
 	zones := map[string][]*Node{}
-	names := []string{}
 	for i := range o.Nodes {
-		node := &o.Nodes[i]
-		if node.Leaving {
-			continue
+		if node := &o.Nodes[i]; !node.Leaving {
+			zones[node.Zone] = append(zones[node.Zone], node)
 		}
-		if zones[node.Zone] == nil {
-			names = append(names, node.Zone)
-		}
-		zones[node.Zone] = append(zones[node.Zone], node)
 	}
-	slices.Sort(names)
+	names := slices.Sorted(maps.Keys(zones))
 	for _, of := range zones {
 		slices.SortFunc(of, func(a, b *Node) int {
 			if a.Member != b.Member {
@@ -56,10 +50,7 @@ func leavers(o *Observation, n int) []uint64 {
 				}
 				return 1
 			}
-			if a.Incarnation > b.Incarnation {
-				return -1
-			}
-			return 1
+			return cmp.Compare(b.Incarnation, a.Incarnation)
 		})
 	}
 	var out []uint64
