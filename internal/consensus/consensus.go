@@ -72,9 +72,6 @@ type Config struct {
 	// LeaderLease is how long a leader leads without hearing from a majority; at most
 	// HeartbeatTimeout. Default 500 ms.
 	LeaderLease time.Duration
-	// RPCTimeout bounds a dial, and the wait for an answer of another server; sending
-	// a snapshot takes this for each 256 KiB. Default 2 s.
-	RPCTimeout time.Duration
 
 	// SnapshotInterval is how often the need for a snapshot is considered, stretched
 	// by a random factor of up to two. Default 1 min.
@@ -110,27 +107,17 @@ type StateMachine interface {
 
 // withDefaults returns the configuration with defaults for empty fields.
 func (c Config) withDefaults() Config {
-	setDefault(&c.HeartbeatTimeout, 500*time.Millisecond)
-	setDefault(&c.ElectionTimeout, max(500*time.Millisecond, c.HeartbeatTimeout))
-	setDefault(&c.LeaderLease, min(500*time.Millisecond, c.HeartbeatTimeout))
-	setDefault(&c.RPCTimeout, 2*time.Second)
-	setDefault(&c.SnapshotInterval, time.Minute)
-	setDefault(&c.SnapshotThreshold, 1024)
-	setDefault(&c.TrailingLogs, 4096)
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.HeartbeatTimeout = cmp.Or(c.HeartbeatTimeout, 500*time.Millisecond)
+	c.ElectionTimeout = cmp.Or(c.ElectionTimeout, max(500*time.Millisecond, c.HeartbeatTimeout))
+	c.LeaderLease = cmp.Or(c.LeaderLease, min(500*time.Millisecond, c.HeartbeatTimeout))
+	c.SnapshotInterval = cmp.Or(c.SnapshotInterval, time.Minute)
+	c.SnapshotThreshold = cmp.Or(c.SnapshotThreshold, 1024)
+	c.TrailingLogs = cmp.Or(c.TrailingLogs, 4096)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Fatal == nil {
 		c.Fatal = func(err error) { panic(err) }
 	}
 	return c
-}
-
-func setDefault[T comparable](field *T, value T) {
-	var zero T
-	if *field == zero {
-		*field = value
-	}
 }
 
 // Validate returns what is wrong with a configuration. Open checks the ranges of the timeouts.

@@ -221,18 +221,12 @@ func (d *decoder) uint32() uint32 {
 	return 0
 }
 
-func (d *decoder) uvarint() uint64 {
-	v, n := binary.Uvarint(d.rest)
-	if n <= 0 {
-		d.fail(errMalformed)
-		return 0
-	}
-	d.rest = d.rest[n:]
-	return v
-}
+func (d *decoder) uvarint() uint64 { return readNumber(d, binary.Uvarint) }
+func (d *decoder) varint() int64   { return readNumber(d, binary.Varint) }
 
-func (d *decoder) varint() int64 {
-	v, n := binary.Varint(d.rest)
+// readNumber reads a number of variable length.
+func readNumber[T int64 | uint64](d *decoder, read func([]byte) (T, int)) T {
+	v, n := read(d.rest)
 	if n <= 0 {
 		d.fail(errMalformed)
 		return 0

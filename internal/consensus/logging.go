@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -41,10 +42,8 @@ func level(l hclog.Level, msg string) slog.Level {
 	case hclog.Warn:
 		return slog.LevelWarn
 	case hclog.Error:
-		for _, prefix := range unreachable {
-			if strings.HasPrefix(msg, prefix) {
-				return slog.LevelDebug
-			}
+		if slices.ContainsFunc(unreachable, func(prefix string) bool { return strings.HasPrefix(msg, prefix) }) {
+			return slog.LevelDebug
 		}
 		return slog.LevelWarn
 	}

@@ -19,6 +19,9 @@ const maxCalls = 64
 // maxConns is how many idle connections to each server are kept.
 const maxConns = 3
 
+// rpcTimeout bounds a dial, and the wait for an answer of another server. Sending a snapshot takes this for each 256 KiB.
+const rpcTimeout = 2 * time.Second
+
 // Raft is the server of this process. Its methods are safe for concurrent use.
 type Raft struct {
 	// raft is the library's server; nil while this server does not take part. absence says why.
@@ -48,9 +51,8 @@ type Status struct {
 	// Leader is the name of the server that leads; empty when it is not known.
 	Leader string
 	Term   uint64
-	// Committed is the index of the last entry known to be agreed on, Applied that of
-	// the last one handed to the state machine.
-	Committed, Applied uint64
+	// Applied is the index of the last entry that was handed to the state machine.
+	Applied uint64
 	// LastContact is when the leader was last heard of: now on the leader itself, the
 	// zero time on a server that never heard of one.
 	LastContact time.Time
@@ -139,8 +141,8 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 		Logger:  logger,
 		Stream:  r.streams,
 		MaxPool: maxConns,
-		Timeout: cfg.RPCTimeout,
-	}), 3 * cfg.RPCTimeout}
+		Timeout: rpcTimeout,
+	}), 3 * rpcTimeout}
 	admission := newAdmission(r, cfg)
 	if found.empty && admission.founds() { // there is no other server
 		found.empty, err = false, admission.found()
@@ -332,9 +334,8 @@ func (r *Raft) Status() Status {
 		return Status{State: "absent"}
 	}
 	s := Status{
-		State:       state(server.State()),
+		State:       stateNames[server.State()],
 		Term:        server.CurrentTerm(),
-		Committed:   server.CommitIndex(),
 		Applied:     server.AppliedIndex(),
 		LastContact: server.LastContact(),
 	}
@@ -345,17 +346,7 @@ func (r *Raft) Status() Status {
 	return s
 }
 
-func state(s raft.RaftState) string {
-	switch s {
-	case raft.Follower:
-		return "follower"
-	case raft.Candidate:
-		return "candidate"
-	case raft.Leader:
-		return "leader"
-	}
-	return "closed"
-}
+var stateNames = map[raft.RaftState]string{raft.Follower: "follower", raft.Candidate: "candidate", raft.Leader: "leader", raft.Shutdown: "closed"}
 
 // Close stops the server and waits for its goroutines. It does not hand leadership
 // over, as HandOver does. The others find out as they would after a crash.

@@ -111,11 +111,9 @@ func (s *store) save(id snapshotID, meta snapshotMeta, data []byte) error {
 	if len(ids) == 0 || ids[0] != id {
 		ids = slices.Insert(ids, 0, id)
 	}
-	if len(ids) > keptSnapshots {
-		for _, old := range ids[keptSnapshots:] {
-			if err := dropSnapshot(b, old); err != nil {
-				return err
-			}
+	for _, old := range ids[min(len(ids), keptSnapshots):] {
+		if err := dropSnapshot(b, old); err != nil {
+			return err
 		}
 	}
 	replaced, err := s.replaceLog(b, id)

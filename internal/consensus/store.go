@@ -145,9 +145,7 @@ func (s *store) load(fsys vfs.FS) error {
 		return err
 	}
 	if fresh {
-		b := s.db.NewBatch()
-		defer b.Close()
-		if err := errors.Join(b.Set([]byte{prefixFormat}, []byte{storeFormat}, nil), s.commit(b)); err != nil {
+		if err := s.put([]byte{prefixFormat}, []byte{storeFormat}); err != nil {
 			return err
 		}
 	}
@@ -273,6 +271,16 @@ func (s *store) get(key []byte) ([]byte, error) {
 	}
 	value = append([]byte(nil), value...)
 	return value, closer.Close()
+}
+
+// put commits one value.
+func (s *store) put(key, value []byte) error {
+	b := s.db.NewBatch()
+	defer b.Close()
+	if err := b.Set(key, value, nil); err != nil {
+		return err
+	}
+	return s.commit(b)
 }
 
 // diskError says what to do about a write that failed.
@@ -435,12 +443,7 @@ func (s *store) DeleteRange(first, last uint64) error {
 
 // Set implements raft.StableStore.
 func (s *store) Set(name, value []byte) error {
-	b := s.db.NewBatch()
-	defer b.Close()
-	if err := b.Set(stableKey(name), value, nil); err != nil {
-		return fmt.Errorf("consensus: storing %s: %w", name, err)
-	}
-	if err := s.commit(b); err != nil {
+	if err := s.put(stableKey(name), value); err != nil {
 		return fmt.Errorf("consensus: storing %s: %w", name, err)
 	}
 	return nil
@@ -477,14 +480,7 @@ func (s *store) GetUint64(name []byte) (uint64, error) {
 }
 
 // setGroup keeps the group of the servers.
-func (s *store) setGroup(group string) error {
-	b := s.db.NewBatch()
-	defer b.Close()
-	if err := b.Set([]byte{prefixGroup}, []byte(group), nil); err != nil {
-		return err
-	}
-	return s.commit(b)
-}
+func (s *store) setGroup(group string) error { return s.put([]byte{prefixGroup}, []byte(group)) }
 
 // group returns the group of the servers, empty where they have none.
 func (s *store) group() (string, error) {

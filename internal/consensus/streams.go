@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -250,10 +252,7 @@ func (s *streams) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, 
 func (s *streams) cut() {
 	s.mu.Lock()
 	s.mu.cut = true
-	open := make([]*stream, 0, len(s.mu.open))
-	for c := range s.mu.open {
-		open = append(open, c)
-	}
+	open := slices.Collect(maps.Keys(s.mu.open))
 	s.mu.Unlock()
 	for _, c := range open {
 		c.Conn.Close()
