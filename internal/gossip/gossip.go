@@ -35,8 +35,22 @@ const ownNameTimeout = 10 * time.Second
 // spreadTimeout is how long new metadata may spread before newer metadata replaces it.
 const spreadTimeout = time.Second
 
-// Config says who this process is and how it finds the others. Durations and
-// factors left at zero take their defaults, which suit a local network.
+// The timing suits a local network.
+const (
+	// probeInterval is how often a member, chosen at random, is probed.
+	probeInterval = time.Second
+	// probeTimeout is how long the reply may take before others are asked to probe the member, too.
+	probeTimeout = probeInterval / 2
+	// suspicionMult is how many probe intervals, in a cluster of up to 10, a suspected member has
+	// to prove that it is alive before it counts as dead.
+	suspicionMult = 4
+	// gossipInterval is how often news is passed on.
+	gossipInterval = 200 * time.Millisecond
+	// rejoinInterval is how often Config.Seeds is called.
+	rejoinInterval = 5 * time.Second
+)
+
+// Config says who this process is and how it finds the others.
 type Config struct {
 	// Name is unique among the processes that the cluster knows, for as long as they are remembered
 	// after their death: "n17" for the node of incarnation 17, "o.orch1" for an orchestrator. At most
@@ -66,27 +80,9 @@ type Config struct {
 	Meta Meta
 	// Logger is nil for none.
 	Logger *slog.Logger
-
-	// ProbeInterval is how often a member, chosen at random, is probed. Default 1 s.
-	ProbeInterval time.Duration
-	// ProbeTimeout is how long the reply may take before others are asked to probe the member, too.
-	// It is less than ProbeInterval. Default 500 ms.
-	ProbeTimeout time.Duration
-	// SuspicionMult is how many probe intervals, in a cluster of up to 10, a suspected member has
-	// to prove that it is alive before it counts as dead. Default 4.
-	SuspicionMult int
-	// GossipInterval is how often news is passed on. Default 200 ms.
-	GossipInterval time.Duration
-	// RejoinInterval is how often Seeds is called. Default 5 s.
-	RejoinInterval time.Duration
 }
 
 func (c Config) withDefaults() Config {
-	c.ProbeInterval = cmp.Or(c.ProbeInterval, time.Second)
-	c.ProbeTimeout = cmp.Or(c.ProbeTimeout, c.ProbeInterval/2)
-	c.SuspicionMult = cmp.Or(c.SuspicionMult, 4)
-	c.GossipInterval = cmp.Or(c.GossipInterval, 200*time.Millisecond)
-	c.RejoinInterval = cmp.Or(c.RejoinInterval, 5*time.Second)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Lookup == nil {
 		c.Lookup = names.Lookup
@@ -109,13 +105,6 @@ func (c Config) Validate() error {
 	case 0, 16, 24, 32:
 	default:
 		return fmt.Errorf("gossip: the secret key has %d bytes, want 16, 24 or 32", len(c.SecretKey))
-	}
-	c = c.withDefaults()
-	if c.ProbeInterval < 0 || c.ProbeTimeout < 0 || c.GossipInterval < 0 || c.RejoinInterval < 0 || c.SuspicionMult < 0 {
-		return errors.New("gossip: negative interval, timeout or factor")
-	}
-	if c.ProbeTimeout >= c.ProbeInterval {
-		return fmt.Errorf("gossip: probe timeout %v must be less than the probe interval %v", c.ProbeTimeout, c.ProbeInterval)
 	}
 	return nil
 }
@@ -185,13 +174,13 @@ func (c Config) memberlist(t *table) *memberlist.Config {
 	conf.Name = c.Name
 	conf.Label = c.Cluster
 	conf.BindPort, conf.AdvertisePort = 0, 0
-	conf.ProbeInterval = c.ProbeInterval
-	conf.ProbeTimeout = c.ProbeTimeout
-	conf.SuspicionMult = c.SuspicionMult
-	conf.GossipInterval = c.GossipInterval
+	conf.ProbeInterval = probeInterval
+	conf.ProbeTimeout = probeTimeout
+	conf.SuspicionMult = suspicionMult
+	conf.GossipInterval = gossipInterval
 	// In a small cluster, news is passed on only a few times and may miss a member. Comparing
 	// everything with another member now and then repairs that.
-	conf.PushPullInterval = 10 * c.ProbeInterval
+	conf.PushPullInterval = 10 * probeInterval
 	conf.TCPTimeout = streamTimeout
 	conf.SecretKey = c.SecretKey
 	conf.EnableCompression = false

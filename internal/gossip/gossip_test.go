@@ -434,8 +434,6 @@ func TestConfigIsChecked(t *testing.T) {
 		{"no cluster", func(c *Config) { c.Cluster = "" }, []string{"cluster"}},
 		{"long cluster", func(c *Config) { c.Cluster = strings.Repeat("x", 256) }, []string{"256 bytes"}},
 		{"short key", func(c *Config) { c.SecretKey = []byte("x") }, []string{"secret key has 1 bytes"}},
-		{"slow probe", func(c *Config) { c.ProbeTimeout = time.Second }, []string{"probe timeout 1s must be less"}},
-		{"negative", func(c *Config) { c.GossipInterval = -1 }, []string{"negative"}},
 		{"no port", func(c *Config) { c.Bind = "127.0.0.1" }, []string{"bad address to listen on", "missing port"}},
 		{"everywhere", func(c *Config) { c.Bind = ":0" }, []string{"give an address to advertise"}},
 		{"bad advertise", func(c *Config) { c.Advertise = "x" }, []string{"bad address to advertise"}},

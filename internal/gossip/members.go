@@ -3,6 +3,7 @@ package gossip
 import (
 	"bytes"
 	"cmp"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -121,10 +122,7 @@ func (t *table) forget(now time.Time) {
 func (t *table) list() []Member {
 	t.mu.Lock()
 	t.forget(time.Now())
-	out := make([]Member, 0, len(t.mu.members))
-	for _, m := range t.mu.members {
-		out = append(out, m)
-	}
+	out := slices.Collect(maps.Values(t.mu.members))
 	t.mu.Unlock()
 	slices.SortFunc(out, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 	return out

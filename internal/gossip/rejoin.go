@@ -44,7 +44,7 @@ func (g *Gossip) rejoin() {
 			}
 		}
 		// The pause is random, so that processes that were started together do not stay in step.
-		pause := g.cfg.RejoinInterval/2 + rand.N(g.cfg.RejoinInterval)
+		pause := rejoinInterval/2 + rand.N(rejoinInterval)
 		select {
 		case <-g.stopping.Done():
 			return
