@@ -52,10 +52,7 @@ func (s *TLS) Client(ctx context.Context, conn net.Conn, address string) (net.Co
 // client makes the handshake with address, whose certificate must be for the host of name.
 func (s *TLS) client(ctx context.Context, conn net.Conn, address, name string, config *tls.Config) (*tls.Conn, error) {
 	config = config.Clone()
-	config.ServerName = name
-	if host, _, err := net.SplitHostPort(name); err == nil {
-		config.ServerName = host
-	}
+	config.ServerName = HostIn(name)
 	secure := tls.Client(conn, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		return secure, s.tlsError(address, err)
@@ -160,8 +157,7 @@ func (s *TLS) accept(ctx context.Context, secure *tls.Conn, raw net.Conn) error 
 	if err == nil {
 		return nil
 	}
-	var plain tls.RecordHeaderError
-	if errors.As(err, &plain) && plain.Conn != nil {
+	if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil {
 		_ = raw.SetWriteDeadline(time.Now().Add(time.Second)) // best effort: the connection is over
 		_, _ = raw.Write(wantsTLS)
 	}

@@ -10,7 +10,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"maps"
-	"net"
 	"strings"
 	"sync"
 	"time"
@@ -147,14 +146,12 @@ func NewPasswords() *Passwords {
 	return p
 }
 
-// errBadLogin is the answer to every wrong login, so that it does not tell which part is wrong.
-func errBadLogin() *fault.Error {
+// ErrBadLogin is the error for a token or password that is wrong, has expired or was removed. It is the same for all of
+// these, so that it does not tell which part is wrong.
+func ErrBadLogin() error {
 	return fault.Errorf(codes.Unauthenticated, fault.ReasonBadCredentials,
 		"the token or password is not valid: it may be mistyped, expired, removed, or of another cluster; an operator can issue a new one with kvctl user token or kvctl user password")
 }
-
-// ErrBadLogin is the error for a token or password that is wrong, has expired or was removed.
-func ErrBadLogin() error { return errBadLogin() }
 
 // noPassword is the hash that is compared when there is none, so that it takes as long to find out.
 var noPassword = sync.OnceValue(func() string { return HashPassword(rand.Text()) })
@@ -162,12 +159,9 @@ var noPassword = sync.OnceValue(func() string { return HashPassword(rand.Text())
 // Check returns an error unless a password is that of a user, given the hash of the user's password, or "" if the user has
 // none or does not exist. address is where the client connects from.
 func (p *Passwords) Check(ctx context.Context, address, user, password, hash string) error {
-	host, _, err := net.SplitHostPort(address)
-	if err != nil {
-		host = address
-	}
+	host := HostIn(address)
 	if len(user)+len(password) > maxLoginBytes {
-		return errBadLogin()
+		return ErrBadLogin()
 	}
 	quick := p.quick(user, password)
 	if p.isKnown(quick, hash) {
@@ -188,7 +182,7 @@ func (p *Passwords) Check(ctx context.Context, address, user, password, hash str
 	right := matches(password, cmp.Or(hash, noPassword())) && hash != ""
 	p.note(at, quick, hash, right)
 	if !right {
-		return errBadLogin()
+		return ErrBadLogin()
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package secure
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
@@ -94,10 +95,7 @@ func (s *TLS) InUse() *Identity {
 
 // nameOf returns the name in the certificate that a peer has shown, and whose it is.
 func (s *TLS) nameOf(state tls.ConnectionState) (string, certificateKind) {
-	if id := s.InUse(); id != nil {
-		return id.nameOf(state)
-	}
-	return (&Identity{}).nameOf(state)
+	return cmp.Or(s.InUse(), &Identity{}).nameOf(state)
 }
 
 // nameOf is TLS.nameOf for one content of the files. If there is an authority for processes alone, it decides

@@ -2,6 +2,7 @@ package secure
 
 import (
 	"log/slog"
+	"maps"
 	"net"
 	"sync"
 	"time"
@@ -50,11 +51,7 @@ func (r *Repeats) Due(text string, now time.Time) (repeated int, ok bool) {
 	switch {
 	case known == nil:
 		if len(r.last) >= maxRepeats {
-			for s, old := range r.last {
-				if now.Sub(old.logged) >= repeatInterval {
-					delete(r.last, s)
-				}
-			}
+			maps.DeleteFunc(r.last, func(_ string, old *repeat) bool { return now.Sub(old.logged) >= repeatInterval })
 		}
 		if len(r.last) >= maxRepeats {
 			return 0, false
@@ -74,9 +71,12 @@ func (r *Repeats) Due(text string, now time.Time) (repeated int, ok bool) {
 }
 
 // hostOf returns the host of a peer. Its port differs for each connection.
-func hostOf(peer net.Addr) string {
-	if host, _, err := net.SplitHostPort(peer.String()); err == nil {
+func hostOf(peer net.Addr) string { return HostIn(peer.String()) }
+
+// HostIn returns the host of a host:port, and any other address as it is.
+func HostIn(address string) string {
+	if host, _, err := net.SplitHostPort(address); err == nil {
 		return host
 	}
-	return peer.String()
+	return address
 }

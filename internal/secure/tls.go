@@ -115,12 +115,9 @@ type Identity struct {
 
 func (content pemFiles) parse(f TLSFiles) (*Identity, error) {
 	id := &Identity{files: f, content: content}
-	roots := x509.NewCertPool()
 	id.authorities = certificatesIn(content.ca)
 	id.processAuthorities = certificatesIn(content.peerCA)
-	for _, c := range slices.Concat(id.authorities, id.processAuthorities) {
-		roots.AddCert(c)
-	}
+	roots := poolOf(slices.Concat(id.authorities, id.processAuthorities))
 	for _, file := range []struct {
 		path  string
 		found []*x509.Certificate
@@ -157,6 +154,14 @@ func (content pemFiles) parse(f TLSFiles) (*Identity, error) {
 	// report a missing certificate, not the real problem.
 	id.config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return id, nil
+}
+
+func poolOf(certificates []*x509.Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
+	for _, c := range certificates {
+		pool.AddCert(c)
+	}
+	return pool
 }
 
 // certificatesIn returns the certificates in the content of a PEM file.
@@ -209,11 +214,7 @@ func (id *Identity) check(now time.Time, addresses []string) error {
 
 // verify returns an error unless some authorities have signed the certificate for a usage.
 func (id *Identity) verify(now time.Time, authorities *x509.CertPool, usage x509.ExtKeyUsage) error {
-	between := x509.NewCertPool()
-	for _, c := range id.chain[1:] {
-		between.AddCert(c)
-	}
-	_, err := id.chain[0].Verify(x509.VerifyOptions{Roots: authorities, Intermediates: between, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{usage}})
+	_, err := id.chain[0].Verify(x509.VerifyOptions{Roots: authorities, Intermediates: poolOf(id.chain[1:]), CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{usage}})
 	return err
 }
 
@@ -225,11 +226,7 @@ func (id *Identity) notAProcess(now time.Time) string {
 		}
 		return ""
 	}
-	authorities := x509.NewCertPool()
-	for _, c := range id.processAuthorities {
-		authorities.AddCert(c)
-	}
-	if id.verify(now, authorities, x509.ExtKeyUsageAny) != nil {
+	if id.verify(now, poolOf(id.processAuthorities), x509.ExtKeyUsageAny) != nil {
 		return fmt.Sprintf("its certificate %s is not signed by the authority of processes, %s: issue one that is", id.files.Cert, id.files.PeerCA)
 	}
 	return ""
