@@ -5,7 +5,6 @@ package access
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/secure"
@@ -74,17 +73,7 @@ const (
 
 // String names a kind.
 func (k EventKind) String() string {
-	switch k {
-	case Login:
-		return "login"
-	case Refusal:
-		return "refusal"
-	case Change:
-		return "change"
-	case Use:
-		return "use"
-	}
-	return fmt.Sprintf("event(%d)", uint8(k))
+	return [...]string{Login: "login", Refusal: "refusal", Change: "change", Use: "use"}[k]
 }
 
 // Event is something that an audit log notes.
@@ -98,15 +87,15 @@ type Event struct {
 	// Right is what the call needs: "read", "write", "report", "manage" or "operate". It is empty if only processes may
 	// make the call.
 	Right string
-	// Request and Response are the messages, or nil. They contain values, keys, and hashes of secrets.
-	Request, Response any
+	// Request is the message, or nil. It contains values, keys, and hashes of secrets.
+	Request any
 	// Err is why the call was refused or has failed, or nil.
 	Err error
 }
 
 // Auditor gets events.
 type Auditor interface {
-	// Note is called by the goroutine that serves the call, so it must not block. It must not change or keep the messages of
+	// Note is called by the goroutine that serves the call, so it must not block. It must not change or keep the message of
 	// the event.
 	Note(Event)
 }

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/json"
-	"net"
+	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
@@ -91,13 +91,6 @@ func resultOf(err error) string {
 	return fault.AsError(err).Reason
 }
 
-func hostIn(address string) string {
-	if host, _, err := net.SplitHostPort(address); err == nil {
-		return host
-	}
-	return address
-}
-
 // encode returns the line with its end. JSON escapes line breaks. Other characters that a terminal would not show, or would
 // obey, are escaped as well, so that a name cannot hide or fake a part of a line.
 func (line *auditLine) encode() []byte {
@@ -113,25 +106,18 @@ func (line *auditLine) encode() []byte {
 	}
 	escaped := make([]byte, 0, 2*len(b))
 	for _, r := range string(b[:len(b)-1]) {
-		switch {
-		case !isHidden(r):
+		if !isHidden(r) {
 			escaped = utf8.AppendRune(escaped, r)
-		case r > 0xffff:
-			first, second := utf16.EncodeRune(r)
-			escaped = appendEscaped(appendEscaped(escaped, first), second)
-		default:
-			escaped = appendEscaped(escaped, r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			escaped = fmt.Appendf(escaped, `\u%04x`, unit)
 		}
 	}
 	return append(escaped, '\n')
 }
 
 func isHidden(r rune) bool { return r != ' ' && !unicode.IsPrint(r) }
-
-func appendEscaped(b []byte, r rune) []byte {
-	const digits = "0123456789abcdef"
-	return append(b, '\\', 'u', digits[r>>12&15], digits[r>>8&15], digits[r>>4&15], digits[r&15])
-}
 
 // maxRequestBytes bounds the names and texts of a request in a line. The last text may exceed it.
 const maxRequestBytes = 8 << 10

@@ -1,8 +1,11 @@
 package access
 
 import (
+	"slices"
 	"sync"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/secure"
 )
 
 // countInterval is how often the counts of a tally are written.
@@ -35,7 +38,7 @@ type series struct {
 
 func seriesOf(e Event) series {
 	return series{
-		kind: e.Kind, user: shorten(e.Who.User), process: e.Who.Process, by: e.Who.By, host: shorten(hostIn(e.Who.Address)),
+		kind: e.Kind, user: shorten(e.Who.User), process: e.Who.Process, by: e.Who.By, host: shorten(secure.HostIn(e.Who.Address)),
 		method: e.Method, right: e.Right, namespace: shorten(e.Namespace), result: resultOf(e.Err),
 	}
 }
@@ -105,10 +108,5 @@ func (t *tally) counts() (out []count) {
 func (t *tally) empty() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, all := range t.byKind {
-		if len(all) > 0 {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(t.byKind[:], func(all map[series]*counted) bool { return len(all) > 0 })
 }

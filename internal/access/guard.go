@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -103,12 +104,7 @@ func (g *Guard) Follow(t *topology.Topology) {
 
 // audits reports whether any namespace wants requests for its records noted.
 func audits(t *topology.Topology) bool {
-	for i := range t.Namespaces {
-		if t.Namespaces[i].Audit != topology.AuditOff {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(t.Namespaces, func(ns topology.Namespace) bool { return ns.Audit != topology.AuditOff })
 }
 
 // use is a use of a right.
@@ -256,7 +252,7 @@ func (g *Guard) Unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 	}
 	switch {
 	case n.changes && !c.passedOn && !isDryRun(request):
-		g.note(Event{Kind: Change, Who: c.Who(), Method: u.method, Namespace: u.namespace, Right: rightName(n), Request: request, Response: response, Err: err})
+		g.note(Event{Kind: Change, Who: c.Who(), Method: u.method, Namespace: u.namespace, Right: rightName(n), Request: request, Err: err})
 	case notedRights(t, u.namespace)&n.right != 0:
 		g.noteUse(c, u, n.right, err)
 	}

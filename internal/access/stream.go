@@ -41,11 +41,10 @@ func (g *Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 	t := g.track(s)
 	defer g.untrack(s)
 	s.recheck(t)
-	if s.ctx.Err() == nil {
-		g.welcome(s.ctx, s.caller, t)
-	} else {
+	if s.ctx.Err() != nil {
 		return context.Cause(s.ctx)
 	}
+	g.welcome(s.ctx, s.caller, t)
 	err := next(srv, s)
 	if s.need.callers == withRight && s.request() != nil {
 		if u := s.use(); notedRights(t, u.namespace)&s.need.right != 0 {
