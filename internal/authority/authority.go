@@ -15,7 +15,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/big"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -78,7 +77,7 @@ func Create(dir, cluster string) (*Authority, error) {
 	}
 	now := time.Now()
 	template := &x509.Certificate{
-		SerialNumber: serial(), Subject: pkix.Name{CommonName: "Kvasir authority of " + cluster}, URIs: []*url.URL{{Scheme: "spiffe", Host: cluster}},
+		Subject: pkix.Name{CommonName: "Kvasir authority of " + cluster}, URIs: []*url.URL{{Scheme: "spiffe", Host: cluster}},
 		NotBefore: now.Add(-clockSkew), NotAfter: now.Add(lifetime),
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
@@ -158,14 +157,6 @@ func writeNew(path string, content []byte, mode fs.FileMode) error {
 	}
 	_, err = f.Write(content)
 	return errors.Join(err, f.Sync(), f.Close())
-}
-
-// serial returns a random serial number, which is unique.
-func serial() *big.Int {
-	b := make([]byte, 16)
-	_, _ = rand.Read(b) // it never fails
-	b[0] &= 0x7f
-	return new(big.Int).SetBytes(b)
 }
 
 func encode(kind string, der []byte) []byte {

@@ -75,7 +75,7 @@ func (a *Authority) Issue(kind Kind, name string, hosts []string, valid time.Dur
 		return nil, fmt.Errorf("the authority expired on %s: create another one in a new directory", a.Expires.UTC().Format(time.DateOnly))
 	}
 	template := &x509.Certificate{
-		SerialNumber: serial(), Subject: pkix.Name{CommonName: name}, URIs: []*url.URL{{Scheme: "spiffe", Host: a.Cluster, Path: "/" + string(kind) + "/" + name}},
+		Subject: pkix.Name{CommonName: name}, URIs: []*url.URL{{Scheme: "spiffe", Host: a.Cluster, Path: "/" + string(kind) + "/" + name}},
 		NotBefore: now.Add(-clockSkew), NotAfter: now.Add(valid),
 		BasicConstraintsValid: true, KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
