@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/containerd/errdefs"
+	"github.com/kvasirdb/kvasir/internal/topology"
 	"github.com/moby/moby/api/types/container"
 	"github.com/moby/moby/api/types/mount"
 	"github.com/moby/moby/client"
@@ -82,11 +83,5 @@ func (d *Docker) environment(n Node) []string {
 // fill returns a function that replaces {name}, {zone} and {container} in templates by those of a node.
 func (d *Docker) fill(n Node) func([]string) []string {
 	r := strings.NewReplacer("{name}", n.Name, "{zone}", n.Zone, "{container}", d.containerName(n.Name))
-	return func(templates []string) []string {
-		var out []string
-		for _, t := range templates {
-			out = append(out, r.Replace(t))
-		}
-		return out
-	}
+	return func(templates []string) []string { return topology.Convert(templates, r.Replace) }
 }

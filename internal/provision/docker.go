@@ -48,9 +48,6 @@ func NewDocker(cfg Config, orchestrators []string, logger *slog.Logger) (*Docker
 	return &Docker{cfg.Docker, cfg.Cluster, cfg.Timeout, orchestrators, engine, logger}, nil
 }
 
-// Kind returns KindDocker.
-func (d *Docker) Kind() string { return KindDocker }
-
 // Launch runs a node in a new container with a new volume, unless there is a container with
 // its name.
 func (d *Docker) Launch(ctx context.Context, n Node) error {
@@ -66,23 +63,15 @@ func (d *Docker) Launch(ctx context.Context, n Node) error {
 		}
 		if c != nil {
 			// The engine lists a container that another call is creating before it can be started.
-			err := d.start(ctx, n.Name, c.ID, c.State)
-			if !noContainer(err) {
+			if err := d.start(ctx, n.Name, c.ID, c.State); !noContainer(err) {
 				return err
 			}
-			if err := pause(ctx); err != nil {
-				return fmt.Errorf("launch %s: %w", n.Name, err)
-			}
-			continue
-		}
-		id, err := d.create(ctx, n)
-		if err == nil {
+		} else if id, err := d.create(ctx, n); err == nil {
 			return d.start(ctx, n.Name, id, container.StateCreated)
-		}
-		if !errdefs.IsConflict(err) {
+		} else if !errdefs.IsConflict(err) {
 			return err
 		}
-		// Another call got the name. Its container will be listed in a moment.
+		// Another call got the name. Its container will be listed, and can be started, in a moment.
 		if err := pause(ctx); err != nil {
 			return fmt.Errorf("launch %s: %w", n.Name, err)
 		}

@@ -44,9 +44,6 @@ func NewExec(cfg Config, orchestrators []string) *Exec {
 	return &Exec{command: cfg.Exec.Command, timeout: cfg.Timeout, cluster: cfg.Cluster, orchestrators: orchestrators}
 }
 
-// Kind returns KindExec.
-func (e *Exec) Kind() string { return KindExec }
-
 // Launch launches a node unless an instance of its name exists.
 func (e *Exec) Launch(ctx context.Context, n Node) error { return e.change(ctx, "launch", n) }
 

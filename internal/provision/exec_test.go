@@ -20,7 +20,6 @@ import (
 
 // provisioner is what the orchestrators ask for.
 type provisioner interface {
-	Kind() string
 	Launch(context.Context, Node) error
 	End(context.Context, Node) error
 	List(context.Context) ([]Instance, error)
@@ -122,7 +121,7 @@ func TestBadNamesAreRefused(t *testing.T) {
 	for _, name := range []string{"", "..", "../x", "a/b", "-rf"} {
 		for _, p := range []provisioner{e, d} {
 			if p.Launch(t.Context(), Node{Name: name}) == nil || p.End(t.Context(), Node{Name: name}) == nil {
-				t.Errorf("%s takes %q", p.Kind(), name)
+				t.Errorf("%T takes %q", p, name)
 			}
 		}
 	}
