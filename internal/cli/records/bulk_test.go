@@ -495,6 +495,25 @@ func TestPlainExport(t *testing.T) {
 	}
 }
 
+// The columns of a table with tabs are those of csv, too: under a header row, and where a cell needs quotes.
+func TestTabsAsCSV(t *testing.T) {
+	f := clitest.New(t, 1)
+	const header = "id\tname\tcity\r\n"
+	for _, tc := range []struct{ imported, flags, exported string }{
+		{"1\tLampe, rot\tRome\n", "--format csv --header id,name,city", "id,name,city\n1,\"Lampe, rot\",Rome\n"},
+		{"1\t\"Zoe\nsecond\"\tRome\r\n2\tBob\tParis\r\n", "", "1,\"Zoe\nsecond\",Rome\n2,Bob,Paris\n"},
+		{"1\t\"Zoe\nsecond\tmore\"\tRome\r\n2\tBob\tParis\r\n", "", "1,\"Zoe\nsecond\tmore\",Rome\n2,Bob,Paris\n"},
+		{"1\t\"Zoe\tmore\nsecond\"\tRome\r\n2\tBob\tParis\r\n", "", "1,\"Zoe\tmore\nsecond\",Rome\n2,Bob,Paris\n"},
+		{"1\t\"Zoe\tRome\n2\tBob\"\tParis\n", "--header id,name,city", "id,name,city\n1,\"\"\"Zoe\",Rome\n2,\"Bob\"\"\",Paris\n"},
+	} {
+		f.Clear()
+		f.Run("import", clitest.File(t, header+tc.imported), "--format", "tsv", "--header").Want(t, 0)
+		if out := f.Run(append([]string{"export"}, strings.Fields(tc.flags)...)...).Want(t, 0).Stdout; out != tc.exported {
+			t.Errorf("%q is exported with %q as %q, want %q", tc.imported, tc.flags, out, tc.exported)
+		}
+	}
+}
+
 // The first records decide which columns there are. What does not have them is not written as something else.
 func TestLateRecords(t *testing.T) {
 	f := clitest.New(t, 1)

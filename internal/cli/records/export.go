@@ -309,7 +309,7 @@ func exportRecords(ctx context.Context, term *console.Terminal, cluster *reach.C
 	} else {
 		records = c.Scan(ctx, client.Range{Prefix: []byte(f.prefix)}, f.Options()...)
 	}
-	if file, ok := out.(*rowsFile); ok && f.columns {
+	if file, ok := out.(*rowsFile); ok && (f.columns || len(file.table.Names) > 2) {
 		records = file.shaped(records)
 	}
 	p := console.StartProgress(term.Stderr, term.StderrIsTerminal && !term.StdoutIsTerminal, "exporting", 0)

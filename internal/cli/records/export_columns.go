@@ -54,7 +54,12 @@ func (r *rowsFile) shaped(records iter.Seq2[client.Record, error]) iter.Seq2[cli
 }
 
 func (r *rowsFile) decide(first []client.Record) {
-	shape := rows.ShapeOf(console.Convert(first, func(rec client.Record) []byte { return rec.Value }))
+	values := console.Convert(first, func(rec client.Record) []byte { return rec.Value })
+	if !r.flags.columns {
+		r.table.Tabs = rows.FromTabs(values) // the header row says the rest
+		return
+	}
+	shape := rows.ShapeOf(values)
 	shape.Expires = r.table.Expires
 	r.table = shape
 	if len(shape.Names) == 0 {

@@ -12,22 +12,31 @@ import (
 // enclosing finds cells in quotes among the rows of a table with tabs, which were read without regard to quotes.
 type enclosing struct {
 	width int // of the table
-	// open is the number of columns of the row whose last cell begins with a quote that has not ended yet, or 0, and openLine its line.
-	open, openLine int
+	// open is the column of the cell that begins with a quote that has not ended yet, or 0. openLine is its line, and openWidth how
+	// many columns that seems to have.
+	open, openLine, openWidth int
 	// found is the line of the first cell with a line break or a tab, stray that of the first quote that encloses nothing. Both may be 0.
 	found, stray int
 }
 
 func oddQuotes(text []byte) bool { return bytes.Count(text, []byte{'"'})%2 == 1 }
 
+// closing returns the first cell from some on that could end a cell in quotes, or the number of cells.
+func closing(c *cells, from int) int {
+	for from < c.len() && !oddQuotes(c.at(from)) {
+		from++
+	}
+	return from
+}
+
 // add looks at the next row.
 func (e *enclosing) add(c *cells) {
 	n := c.len()
 	if e.open > 0 {
-		switch {
-		case n == 1 && !oddQuotes(c.at(0)):
+		switch end := closing(c, 0); {
+		case n == 1 && end == n:
 			return // a line in the middle of the cell
-		case oddQuotes(c.at(0)) && e.open+n-1 == e.width:
+		case end < n && e.open+n-1-end == e.width && (e.openWidth != e.width || n != e.width): // else they are two rows
 			e.found = cmp.Or(e.found, e.openLine)
 			e.open = 0
 			return
@@ -39,15 +48,12 @@ func (e *enclosing) add(c *cells) {
 		if text := c.at(i); len(text) == 0 || text[0] != '"' || !oddQuotes(text) {
 			continue
 		}
-		if i == n-1 {
-			e.open, e.openLine = n, c.line
+		end := closing(c, i+1)
+		if end == n {
+			e.open, e.openLine, e.openWidth = i+1, c.line, n
 			return
 		}
-		end := i + 1
-		for end < n-1 && !oddQuotes(c.at(end)) {
-			end++
-		}
-		if !oddQuotes(c.at(end)) || n-(end-i) != e.width {
+		if n-(end-i) != e.width {
 			e.stray = cmp.Or(e.stray, c.line)
 			return
 		}

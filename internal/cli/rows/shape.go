@@ -10,7 +10,8 @@ import (
 )
 
 // ShapeOf returns how to write records as the columns that they were imported from, given the first values. A JSON object has a column
-// for each field, and the names are to be written first. The columns of a row are separated by commas, or by tabs if they were.
+// for each field, and the names are to be written first. The columns of a row are separated by commas, or by tabs if they were
+// and no cell needs quotes.
 func ShapeOf(values [][]byte) Spreadsheet {
 	s := Spreadsheet{Format: CSV, KeyColumn: 1}
 	if len(values) == 0 {
@@ -20,16 +21,29 @@ func ShapeOf(values [][]byte) Spreadsheet {
 		s.Spread, s.Columns, s.Names = true, len(names), slices.Insert(names, 0, "key")
 		return s
 	}
-	for _, format := range []Format{TSV, CSV} {
-		s.Format = format
+	for _, s.Tabs = range []bool{true, false} {
 		s.Columns = s.columnsOf(values[0])
 		if s.Columns > 1 && !slices.ContainsFunc(values, func(v []byte) bool { return s.columnsOf(v) != s.Columns }) {
 			s.Spread = true
+			if s.Tabs && !slices.ContainsFunc(values, func(v []byte) bool { return quotedCells(v) != nil }) {
+				s.Format = TSV
+			}
 			return s
 		}
 	}
 	s.Columns = 0
 	return s
+}
+
+// FromTabs reports whether values were imported from a table with tabs: most of them have one.
+func FromTabs(values [][]byte) bool {
+	with := 0
+	for _, v := range values {
+		if bytes.IndexByte(v, '\t') >= 0 && !isObject(v) {
+			with++
+		}
+	}
+	return 2*with > len(values)
 }
 
 // columnsOf returns how many columns a value has, or 0 if it is not written as the others are.
@@ -41,8 +55,10 @@ func (s *Spreadsheet) columnsOf(value []byte) int {
 		return 0
 	case s.Format == TSV:
 		return 1 + bytes.Count(value, []byte{'\t'})
+	case s.Tabs:
+		return len(tabCells(value))
 	}
-	return commaColumns(value)
+	return max(1, len(importedCells(value, ',')))
 }
 
 // fieldsOf returns the names of all fields in the order in which they appear, or nil if a value is no JSON object.
@@ -65,23 +81,36 @@ func fieldsOf(values [][]byte) (names Header) {
 
 func isObject(v []byte) bool { return bytes.HasPrefix(v, []byte{'{'}) && gjson.ValidBytes(v) }
 
-// commaColumns returns how many columns a value has, or 1 if it is no row that an import has written.
-func commaColumns(v []byte) int {
-	c, err := oneRow(v)
-	if err != nil {
-		return 1
-	}
-	d, again := Dialect{Separator: ',', Quotes: true}, make([]byte, 0, len(v))
-	for i := range c.len() {
+// importedCells returns the cells of a value, or nil if it is no row that an import has written with that separator.
+func importedCells(value []byte, separator byte) (all [][]byte) {
+	d, again := Dialect{Separator: separator, Quotes: true}, make([]byte, 0, len(value))
+	all, err := oneRow(value, d)
+	for i, cell := range all {
 		if i > 0 {
-			again = append(again, d.Separator)
+			again = append(again, separator)
 		}
-		again = d.appendCell(again, c.at(i), false)
+		again = d.appendCell(again, cell, false)
 	}
-	if !bytes.Equal(again, v) {
-		return 1
+	if err != nil || !bytes.Equal(again, value) {
+		return nil
 	}
-	return c.len()
+	return all
+}
+
+// quotedCells returns the cells of a row with tabs if an import has put any of them in quotes, or nil.
+func quotedCells(value []byte) [][]byte {
+	if bytes.IndexByte(value, '"') < 0 {
+		return nil
+	}
+	return importedCells(value, '\t')
+}
+
+// tabCells returns the cells of a row with tabs.
+func tabCells(value []byte) [][]byte {
+	if all := quotedCells(value); all != nil {
+		return all
+	}
+	return bytes.Split(value, []byte{'\t'})
 }
 
 // objectCells returns the fields of a JSON object in the order of the columns, without that of the key.

@@ -15,8 +15,9 @@ type Spreadsheet struct {
 	KeyColumn int    // from 1
 	// Separator separates the cells of CSV. Default ','.
 	Separator byte
-	// Spread writes a value that is itself a row as its columns. TSV always does.
-	Spread bool
+	// Spread writes a value that is itself a row as its columns. TSV always does. Tabs says that tabs separate them in
+	// the value, and not commas.
+	Spread, Tabs bool
 	// Columns is how many columns each value has. Others are refused. 0: any number.
 	Columns int
 	// Names are those of all columns. With them, Spread also writes the fields of JSON objects as columns.
@@ -50,13 +51,12 @@ func (s *Spreadsheet) Append(dst []byte, rec Record) ([]byte, error) {
 		if values, err = s.objectCells(rec.Value); err != nil {
 			return dst, err
 		}
+	case s.Spread && s.Tabs:
+		values = tabCells(rec.Value)
 	case s.Spread:
-		c, err := oneRow(rec.Value)
-		if err != nil {
+		var err error
+		if values, err = oneRow(rec.Value, Dialect{Separator: ',', Quotes: true}); err != nil {
 			return dst, err
-		}
-		for i := range c.len() {
-			values = append(values, c.at(i))
 		}
 	default:
 		values = [][]byte{rec.Value}
@@ -131,15 +131,18 @@ func notTSV(rec Record) error {
 	return nil
 }
 
-// oneRow reads a value that is a row of cells separated by commas. It ignores line breaks at the end, because earlier
+// oneRow returns the cells of a value that is a row. It ignores line breaks at the end, because earlier
 // versions of kvctl import kept the carriage return of a row there.
-func oneRow(value []byte) (*cells, error) {
-	r := newCellReader(bufio.NewReader(bytes.NewReader(value)), Dialect{Separator: ',', Quotes: true}, len(value)+1)
+func oneRow(value []byte, d Dialect) (all [][]byte, _ error) {
+	r := newCellReader(bufio.NewReader(bytes.NewReader(value)), d, len(value)+1)
 	if err := r.read(); err != nil {
-		return &cells{ends: []int{0}, inQuotes: []bool{false}}, nil // an empty value is one empty cell
+		return [][]byte{nil}, nil // an empty value is one empty cell
 	}
 	first := r.row
-	first.text, first.ends = bytes.Clone(first.text), slices.Clone(first.ends)
+	first.text = bytes.Clone(first.text)
+	for i := range first.len() {
+		all = append(all, first.at(i))
+	}
 	if first.err == nil {
 		if _, err := r.next(); err == nil {
 			first.err = errors.New("the value has several lines, so it is not a row of columns: export it without --value-as row")
@@ -148,5 +151,5 @@ func oneRow(value []byte) (*cells, error) {
 	if first.err != nil && bytes.HasPrefix(value, []byte{'{'}) { // kvctl import --value-as json makes them
 		first.err = errors.New("the value is a JSON object and not a row of columns: export it as one column, with --value-as text")
 	}
-	return &first, first.err
+	return all, first.err
 }
