@@ -90,7 +90,7 @@ var Known = func() map[string]Habit {
 		{"to start a cluster on this machine", "dev", []string{"start", "up", "run", "demo", "quickstart", "dev up"}},
 		{"to stop the cluster on this machine", "dev stop", []string{"stop", "down", "dev down"}},
 		{"each process has a log in the directory of the cluster; to see that", "dev status", []string{"dev logs", "dev log"}},
-		{"to add a node, or N replicas of each key", "ring apply --add 1", []string{"scale"}},
+		{"`kvctl namespace set NAME --n 5` changes the number of replicas; to add a node", "ring apply --add 1", []string{"scale"}},
 	} {
 		for _, typed := range h.typed {
 			out[typed] = Habit{h.purpose, h.instead}

@@ -42,7 +42,7 @@ func VerbFirst(root *cobra.Command, verb, word string, names []string) (kind, co
 
 // CheckKeys returns an error if the arguments of del are no keys, but a thing to remove, as in "delete namespace
 // orders". On a terminal it asks. Scripts delete keys with such names, and nobody can be asked there: the arguments
-// are only refused if the cluster has a thing of that name. After -- they are always keys.
+// are only refused if the cluster has a thing of that name, and otherwise deleted with a warning. After -- they are always keys.
 func CheckKeys(cmd *cobra.Command, term *console.Terminal, cluster *reach.Connection, args []string) error {
 	if len(args) < 2 || cmd.ArgsLenAtDash() >= 0 {
 		return nil
@@ -62,6 +62,7 @@ func CheckKeys(cmd *cobra.Command, term *console.Terminal, cluster *reach.Connec
 				"to remove the %s, type `%s`; to delete the keys, put -- before them", quotedList(args), kind, spelling.Quote(name), kind, command)
 		}
 	}
+	term.Warn("%s are taken for keys, and deleted: to remove a %s instead, type `%s`", quotedList(args), kind, command)
 	return nil
 }
 

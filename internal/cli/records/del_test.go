@@ -77,6 +77,7 @@ func testDelThings(t *testing.T, f *clitest.Cluster) {
 
 		{"delete namespace orders", answer("y\n"), 0, "2 of 2 keys now have no value"},
 		{"delete -- namespace orders", answer(""), 0, "2 of 2 keys now have no value"},
+		{"delete namespace ordrs", script, 0, "are taken for keys, and deleted: to remove a namespace instead"},
 		{"delete -- namespace orders", script, 0, "2 of 2 keys now have no value"},
 		{"del namespace nosuch", script, 0, "2 of 2 keys now have no value"},
 		{"del user session", script, 0, "2 of 2 keys now have no value"},
