@@ -127,6 +127,11 @@ func recoverCluster(ctx context.Context, term *console.Terminal, cluster *reach.
 		}
 		return acceptLoss(ctx, term, cluster, f)
 	}
+	lost := v.Loss().Vnodes
+	if len(f.vnodes) > 0 && slices.ContainsFunc(lost, func(vnode uint32) bool { return !slices.Contains(f.vnodes, uint(vnode)) }) {
+		return console.Usagef("--vnode leaves out some of the %d vnodes that a recovery of the orchestrators must give up: "+
+			"start more nodes, or give up all of them without --vnode", len(lost))
+	}
 	d := newRecoverDoc(v, f)
 	switch {
 	case f.dryRun:
