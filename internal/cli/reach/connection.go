@@ -128,7 +128,8 @@ func (c *Connection) Invoke(ctx context.Context, method string, request, respons
 	repeated := false
 	for began := time.Now(); ; repeated = true {
 		err := c.invoke(ctx, method, request, response, opts)
-		if e := fault.AsError(err); repeated && e != nil && e.Code == codes.DeadlineExceeded && ctx.Err() != nil {
+		// The server has the same deadline, and may notice it before ctx does.
+		if e := fault.AsError(err); repeated && e != nil && e.Code == codes.DeadlineExceeded {
 			e.Message = lateLeader
 			return e
 		}
