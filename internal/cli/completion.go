@@ -47,7 +47,7 @@ func flagCompletions(cluster *reach.Connection) map[string]reach.Completions {
 		"--from": reach.Words("nodes", "reporting"), "--subject": reach.Words(subjects...),
 		"--replica": nodes, "--replace": nodes, "--remove": nodes, "--strategy": reach.Words("even", "weighted", "split"),
 		"--workload": reach.Words("a", "b", "c", "d", "e", "f"), "--distribution": reach.Words("uniform", "zipfian", "latest"),
-		"--curve": reach.Words(capacity.Names()...),
+		"--curve": reach.Words(capacity.Names()...), "--audit": reach.Words("off", "writes", "all"),
 	}
 }
 
@@ -69,9 +69,9 @@ func argCompletions(cluster *reach.Connection) map[string]reach.Completions {
 func complete(cmd *cobra.Command, cluster *reach.Connection) {
 	ofFlags := flagCompletions(cluster)
 	register := func(flag *pflag.Flag) {
-		values := ofFlags[flag.Value.Type()]
+		values := ofFlags["--"+flag.Name]
 		if values == nil {
-			values = ofFlags["--"+flag.Name]
+			values = ofFlags[flag.Value.Type()]
 		}
 		if values != nil && flag.NoOptDefVal == "" { // otherwise the flag takes no value
 			_ = cmd.RegisterFlagCompletionFunc(flag.Name, values.Complete) // it only fails for unknown flags

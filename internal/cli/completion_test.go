@@ -23,7 +23,8 @@ func testCompletion(t *testing.T, f *clitest.Cluster) {
 		"get k -n |": "default orders", "get k --namespace=o|": "--namespace=orders", "scan -n or|": "orders", "namespace drop |": "default orders", "ns show o|": "orders",
 		"node status |": "node1 node2", "node drain node2|": "node2", "cluster roll node1 |": "node1 node2 orch1", "get k --replica |": "node1 node2", "node status node1 |": "",
 		"put k v -w |": "one quorum all 1 2 3 40%", "get k --read-repair a|": "async", "namespace set x --reporting b|": "block best_effort", "get k -o |": "table json yaml",
-		"export --format |": "tsv csv jsonl parquet", "namespace create |": "", "get |": "", "config set replace|": "replace_after", "config set replace_after |": "",
+		"namespace set x --audit |": "off writes all",
+		"export --format |":         "tsv csv jsonl parquet", "namespace create |": "", "get |": "", "config set replace|": "replace_after", "config set replace_after |": "",
 		"dev --reporting |": "", "sca|": "scan", "user show a|": "alice", "user grant alice o|": "operate", "user role give alice |": "readers", "tls issue n|": "node",
 	} {
 		words := strings.Split(strings.TrimSuffix(line, "|"), " ")

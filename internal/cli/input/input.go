@@ -210,7 +210,7 @@ func find(name string) (encoding.Encoding, error) {
 	}
 	e, err := htmlindex.Get(name)
 	if err != nil {
-		return nil, fmt.Errorf("unknown encoding %q: want utf-8, utf-16, windows-1252, windows-1251, gbk, shift_jis, euc-kr another name that browsers know, or bytes", name)
+		return nil, fmt.Errorf("unknown encoding %q: want utf-8, utf-16, windows-1252, windows-1251, gbk, shift_jis, euc-kr, another name that browsers know, or bytes", name)
 	}
 	return e, nil
 }

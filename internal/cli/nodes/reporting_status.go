@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"time"
 
@@ -120,7 +121,7 @@ func describeCopies(t *topology.Topology, ns *topology.Namespace, n *view.Node, 
 	if n.Status.GetLeaseMs() > 0 {
 		lease = console.MillisText(n.Status.GetLeaseMs())
 	}
-	for s := range count { // the one that most copies have
+	for _, s := range slices.Sorted(maps.Keys(count)) { // the one that most copies have
 		if count[s] > count[state] {
 			state = s
 		}

@@ -164,7 +164,7 @@ func (f *simulateFlags) load() (capacity.Curve, error) {
 		return nil, console.Usagef("--curve %s: %v", f.curve, err)
 	}
 	if f.peak > 0 {
-		most := slices.MaxFunc(curve, func(a, b capacity.Point) int { return int(min(max(a.Load-b.Load, -1), 1)) }).Load
+		most := slices.MaxFunc(curve, func(a, b capacity.Point) int { return cmp.Compare(a.Load, b.Load) }).Load
 		if most > 0 {
 			curve = curve.Scale(f.peak / most)
 		}

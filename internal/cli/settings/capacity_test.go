@@ -1,6 +1,7 @@
 package settings_test
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -72,6 +73,10 @@ func TestCapacitySimulate(t *testing.T) {
 		t.Errorf("summary %v", s)
 	}
 	run("--curve "+file).Want(t, 0, "nodes", "▲ 3 → 4", "rules: 3 to 12 nodes at cpu 70%")
+	write("seconds,load\n0,0.125\n3600,0.75\n7200,0.125\n")
+	if scaled := clitest.Decode(t, run("-o json --peak 60000 --curve "+file).Want(t, 0).Stdout); fmt.Sprint(scaled["summary"]) != fmt.Sprint(d["summary"]) {
+		t.Errorf("the same curve in fractions gives %v, want %v", scaled["summary"], d["summary"])
+	}
 	// Rules of 10 to 1,000 nodes, on a ring that has room for them.
 	run("--curve day --min 10 --max 1000 --vnodes 2048 --load-per-node 1 --peak 500").Want(t, 0, "10 to 1000 nodes at cpu 70%; cooldowns 300 s up, 300 s down")
 	run("--min 10 --max 1000").Want(t, 2, "a cluster with 2048 vnodes")
