@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -19,6 +18,8 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/kvasirdb/kvasir/internal/sim/loopback"
 )
 
 // Behaviour is the environment variable that makes processes misbehave, such as
@@ -166,39 +167,5 @@ func Install(t testing.TB) (binDir string) {
 	return binDir
 }
 
-// FreeBase returns a port such that the ports from 50 below it to 58 above it are free. The next one remains in
-// use, so that no other test chooses the same ports.
-func FreeBase(t testing.TB) int {
-	t.Helper()
-	for range 100 {
-		base := 12000 + rand.IntN(160)*110 // below the ports that connections use
-		reservation, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+59))
-		if err != nil {
-			continue
-		}
-		if allFree(base-50, base+58) {
-			t.Cleanup(func() { reservation.Close() })
-			return base
-		}
-		reservation.Close()
-	}
-	t.Fatal("no range of free ports was found between 12000 and 30000")
-	return 0
-}
-
-func allFree(first, last int) bool {
-	for port := first; port <= last; port++ {
-		address := fmt.Sprintf("127.0.0.1:%d", port)
-		l, err := net.Listen("tcp", address)
-		if err != nil {
-			return false
-		}
-		l.Close()
-		p, err := net.ListenPacket("udp", address)
-		if err != nil {
-			return false
-		}
-		p.Close()
-	}
-	return true
-}
+// FreeBase returns a port such that the ports from 50 below it to 59 above it are free.
+func FreeBase(t testing.TB) int { return loopback.Base(t, 110) + 50 }
