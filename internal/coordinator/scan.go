@@ -106,7 +106,7 @@ func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namesp
 	if bytes.Compare(r.GetStart(), s.start) > 0 {
 		s.start = r.GetStart()
 	}
-	s.end = prefixEnd(r.GetPrefix())
+	s.end = record.PrefixEnd(r.GetPrefix())
 	if end := r.GetEnd(); len(end) > 0 && (len(s.end) == 0 || bytes.Compare(end, s.end) < 0) {
 		s.end = end
 	}
@@ -126,19 +126,6 @@ func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namesp
 	s.nowMilli = max(c.cfg.Clock.Now(), hlc.Timestamp(r.GetToken()).Millis())
 	s.done = len(s.end) > 0 && bytes.Compare(s.start, s.end) >= 0
 	return s, nil
-}
-
-// prefixEnd returns the first key after all keys with a prefix; nil when there is
-// none.
-func prefixEnd(prefix []byte) []byte {
-	out := slices.Clone(prefix)
-	for i := len(out) - 1; i >= 0; i-- {
-		if out[i] < 0xff {
-			out[i]++
-			return out[:i+1]
-		}
-	}
-	return nil
 }
 
 // A resume token, format 1: format(1) records returned(uvarint) last key.

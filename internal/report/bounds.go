@@ -3,6 +3,8 @@ package report
 import (
 	"bytes"
 	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/record"
 )
 
 // narrow moves the bounds as far as a condition on the key allows.
@@ -43,19 +45,7 @@ func (q *Query) below(key []byte) {
 
 func (q *Query) within(prefix []byte) {
 	q.atLeast(prefix)
-	if end := prefixEnd(prefix); end != nil {
+	if end := record.PrefixEnd(prefix); end != nil {
 		q.below(end)
 	}
-}
-
-// prefixEnd returns the first key after all keys with a prefix, or nil if there is none.
-func prefixEnd(prefix []byte) []byte {
-	end := slices.Clone(prefix)
-	for i := len(end) - 1; i >= 0; i-- {
-		if end[i] < 0xff {
-			end[i]++
-			return end[:i+1]
-		}
-	}
-	return nil
 }
