@@ -68,6 +68,13 @@ func (e *Error) With(name string, value any) *Error {
 	return &c
 }
 
+// RetryIn returns a copy of the error which says that a retry after d may succeed.
+func (e *Error) RetryIn(d time.Duration) *Error {
+	c := *e
+	c.RetryAfter = d
+	return &c
+}
+
 // Error implements error.
 func (e *Error) Error() string { return e.Message }
 
@@ -235,8 +242,7 @@ func refusalCode(k topology.RefusalKind) codes.Code {
 
 // NewerEpoch returns the epoch of the newer topology because of which a node refused a call, or 0.
 func NewerEpoch(err error) uint64 {
-	var e *Error
-	if errors.As(err, &e) && (e.Reason == ReasonStaleEpoch || e.Reason == ReasonNotOwner) {
+	if e, ok := errors.AsType[*Error](err); ok && (e.Reason == ReasonStaleEpoch || e.Reason == ReasonNotOwner) {
 		return e.Epoch
 	}
 	return 0
