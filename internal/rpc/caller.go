@@ -288,9 +288,7 @@ func (r *ReadAhead) Done() {
 }
 
 func errNoRoom(bytes int) *fault.Error {
-	err := fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "too many replies wait for clients to read them: there is no room for one of %d KiB", bytes>>10)
-	err.RetryAfter = 50 * time.Millisecond
-	return err
+	return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "too many replies wait for clients to read them: there is no room for one of %d KiB", bytes>>10).RetryIn(50 * time.Millisecond)
 }
 
 // check ends the caller's streams when it has read nothing for too long, and closes the connection if it is

@@ -96,7 +96,5 @@ func (g *gate) count(n int64) {
 }
 
 func (g *gate) full(limit int64, format string, args ...any) *fault.Error {
-	e := fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "the node is overloaded: "+format, args...).With("limit", limit)
-	e.RetryAfter = 250 * time.Millisecond
-	return e
+	return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "the node is overloaded: "+format, args...).With("limit", limit).RetryIn(250 * time.Millisecond)
 }

@@ -1,9 +1,9 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -49,18 +49,10 @@ type LinkConfig struct {
 }
 
 func (c *LinkConfig) setDefaults() {
-	if c.MaxPending == 0 {
-		c.MaxPending = 16384
-	}
-	if c.OpenTimeout == 0 {
-		c.OpenTimeout = defaultPatience
-	}
-	if c.PingInterval == 0 {
-		c.PingInterval = time.Second
-	}
-	if c.StallAfter == 0 {
-		c.StallAfter = 1500 * time.Millisecond
-	}
+	c.MaxPending = cmp.Or(c.MaxPending, 16384)
+	c.OpenTimeout = cmp.Or(c.OpenTimeout, defaultPatience)
+	c.PingInterval = cmp.Or(c.PingInterval, time.Second)
+	c.StallAfter = cmp.Or(c.StallAfter, 1500*time.Millisecond)
 }
 
 // Link carries calls to one peer over one stream. It opens the stream, watches it, and opens a new one
@@ -198,11 +190,8 @@ func (l *Link[C, R]) Start(call C, deadline time.Time, done func(R, error)) (uin
 		return 0, l.notSent(err)
 	case len(l.mu.pending) >= l.cfg.MaxPending:
 		l.mu.Unlock()
-		return 0, &fault.Error{
-			Code: codes.ResourceExhausted, Reason: fault.ReasonOverloaded, RetryAfter: 50 * time.Millisecond,
-			Message: fmt.Sprintf("%d calls to %s already wait for replies, and no more are allowed", l.cfg.MaxPending, l.cfg.Peer),
-			Details: map[string]string{"limit": fmt.Sprint(l.cfg.MaxPending), "peer": l.cfg.Peer},
-		}
+		return 0, fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "%d calls to %s already wait for replies, and no more are allowed", l.cfg.MaxPending, l.cfg.Peer).
+			With("limit", l.cfg.MaxPending).With("peer", l.cfg.Peer).RetryIn(50 * time.Millisecond)
 	}
 	l.mu.nextID++
 	p.id = l.mu.nextID

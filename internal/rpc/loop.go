@@ -31,9 +31,6 @@ func NewLoop[C, R any](proto Protocol[C, R], pool *Pool, handle FrameHandler[C, 
 	return l
 }
 
-// Up reports true: a process always reaches itself.
-func (l *Loop[C, R]) Up() bool { return true }
-
 // Go sends a call, like Link.Go.
 func (l *Loop[C, R]) Go(call C, deadline time.Time, done func(R, error)) error {
 	p := &pending[C, R]{call: call, size: l.proto.Size(call), deadline: deadline, done: done}

@@ -41,17 +41,13 @@ type MixedConn struct {
 // Read implements net.Conn.
 func (c *MixedConn) Read(p []byte) (int, error) {
 	if c.begun.Load() == nil {
-		begun, err := c.begin()
+		begun, err := c.security.Begin(c.Conn, "http/1.1")
 		if err != nil {
 			return 0, err
 		}
 		c.begun.Store(&begun)
 	}
 	return (*c.begun.Load()).Read(p)
-}
-
-func (c *MixedConn) begin() (net.Conn, error) {
-	return c.security.Begin(c.Conn, "http/1.1")
 }
 
 // Write implements net.Conn.

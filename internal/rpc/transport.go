@@ -199,11 +199,8 @@ func (t Transport) NewServer(more ...grpc.ServerOption) *grpc.Server {
 			return nil
 		}),
 	}
-	known := &callers{logger: t.Logger, server: t}
+	known := &callers{logger: cmp.Or(t.Logger, slog.New(slog.DiscardHandler)), server: t}
 	known.ofClients.inside, known.ofNodes.inside = t.LargeCalls, t.LargeCalls
-	if known.logger == nil {
-		known.logger = slog.New(slog.DiscardHandler)
-	}
 	opts = append(opts, known.options(t.credentials(""))...)
 	return grpc.NewServer(append(opts, more...)...)
 }

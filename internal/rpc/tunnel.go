@@ -116,9 +116,7 @@ func (s *Tunnel) enter(ctx context.Context) (leave func(), _ error) {
 	if s.waiting.Add(1) <= tunnelQueue && s.room.Acquire(ctx, 1) == nil {
 		return leave, nil
 	}
-	e := fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "this node leads as many clients to other processes as it can (%d)", maxTunnels).With("limit", maxTunnels)
-	e.RetryAfter = time.Second
-	return nil, e
+	return nil, fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "this node leads as many clients to other processes as it can (%d)", maxTunnels).With("limit", maxTunnels).RetryIn(time.Second)
 }
 
 func (s *Tunnel) connect(ctx context.Context, address string) (net.Conn, error) {
@@ -240,7 +238,7 @@ func (t Transport) tunnel(ctx context.Context, endpoint, address string) (net.Co
 		return nil, err
 	}
 	near, far := net.Pipe()
-	c := &tunnelled{Conn: near, end: end}
+	c := &tunnelled{Conn: near, stop: sync.OnceFunc(end)}
 	c.copying.Go(func() {
 		defer c.stop()
 		chunk := make([]byte, tunnelChunk)
@@ -269,12 +267,9 @@ func (t Transport) tunnel(ctx context.Context, endpoint, address string) (net.Co
 // tunnelled is the client's end of a connection through an endpoint.
 type tunnelled struct {
 	net.Conn
-	end     func()
-	once    sync.Once
+	stop    func()
 	copying sync.WaitGroup
 }
-
-func (c *tunnelled) stop() { c.once.Do(c.end) }
 
 // Close implements net.Conn.
 func (c *tunnelled) Close() error {
