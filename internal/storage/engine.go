@@ -148,20 +148,13 @@ func (e *engine) commitSync(b *pebble.Batch) error {
 	return err
 }
 
-// set stores a value and returns when it is on disk.
-func (e *engine) set(key, value []byte) error {
-	err := e.commit(func() error { return e.db.Set(key, value, pebble.Sync) })
-	if err == nil {
-		e.unmark()
-	}
-	return err
-}
-
-// setMeta stores a value under a name, without the delay of simulations: callers may hold a lock.
+// setMeta stores a value under a name and returns when it is on disk, without the delay of simulations: callers may
+// hold a lock.
 func (e *engine) setMeta(name string, value []byte) error {
-	if err := e.set(metaKey(name), value); err != nil {
+	if err := e.commit(func() error { return e.db.Set(metaKey(name), value, pebble.Sync) }); err != nil {
 		return fmt.Errorf("write %s: %w", name, err)
 	}
+	e.unmark()
 	return nil
 }
 
@@ -245,11 +238,9 @@ func (e *engine) pause() {
 	if at == nil {
 		return
 	}
-	rest := time.NewTimer(time.Until(at.Add(e.cfg.RetryDelay)))
-	defer rest.Stop()
 	select {
 	case <-e.closing.Done():
-	case <-rest.C:
+	case <-time.After(time.Until(at.Add(e.cfg.RetryDelay))):
 	}
 }
 

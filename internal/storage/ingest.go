@@ -91,9 +91,6 @@ func (i *Ingest) Add(key, rec []byte) error {
 // SizeBytes returns how many bytes of keys and records the file has.
 func (i *Ingest) SizeBytes() int64 { return i.size }
 
-// Len returns how many records the file has.
-func (i *Ingest) Len() int { return len(i.keys) }
-
 // Finish ingests the file. On return its records are visible, and on disk.
 func (i *Ingest) Finish(ctx context.Context) error {
 	err := i.w.Close()

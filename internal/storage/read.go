@@ -212,7 +212,7 @@ func (m *vnodeMerger) visit(f func(vnode uint32, key, rec []byte) bool) error {
 		if !f(c.vnode, c.key, value) {
 			return nil
 		}
-		if c.next() {
+		if c.at(c.iter.Next()) {
 			heap.Fix(m, 0)
 			continue
 		}
@@ -237,8 +237,6 @@ func (c *cursor) at(valid bool) bool {
 	}
 	return valid
 }
-
-func (c *cursor) next() bool { return c.at(c.iter.Next()) }
 
 // vnodeMerger visits the records of several vnodes in key order. It is a heap of cursors, the smallest
 // key first.
