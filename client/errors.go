@@ -2,6 +2,7 @@ package client
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -66,14 +67,7 @@ type Error struct {
 func (e *Error) Error() string { return e.Message }
 
 // Is makes errors.Is match the package's variables.
-func (e *Error) Is(target error) bool {
-	for _, err := range e.is {
-		if err == target {
-			return true
-		}
-	}
-	return false
-}
+func (e *Error) Is(target error) bool { return slices.Contains(e.is, target) }
 
 // publicError converts an error that came from an address. sent says whether a write may have reached a
 // replica. The error also matches the variables in too.

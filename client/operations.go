@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,9 +23,7 @@ func (c *Client) config(opts []CallOption) (*callConfig, error) {
 	for _, o := range opts {
 		o(cc)
 	}
-	if cc.namespace == "" {
-		cc.namespace = topology.DefaultNamespace
-	}
+	cc.namespace = cmp.Or(cc.namespace, topology.DefaultNamespace)
 	if !cc.expiresAt.IsZero() {
 		// Nodes of older versions use the time to live. It must be the same for all repetitions of a write.
 		from := cc.first
@@ -96,23 +95,11 @@ func (c *Client) Put(ctx context.Context, key, value []byte, opts ...CallOption)
 // Delete deletes a key. Deleting a key that does not exist succeeds, unless there is a condition. It uses the options
 // W, Namespace, Traced and WithoutRetries, and in conditional namespaces those of Put.
 func (c *Client) Delete(ctx context.Context, key []byte, opts ...CallOption) (Receipt, error) {
-	cc, err := c.config(opts)
-	if err != nil {
-		return Receipt{}, err
-	}
-	key = bytes.Clone(key) // as in Put
-	at, err := c.newAttempt(ctx, cc)
-	if err != nil {
-		return Receipt{}, err
-	}
-	a, err := c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, attempt: at,
-		make: func(epoch, token uint64) *kvv1.SessionCall {
-			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Delete{Delete: &kvv1.DeleteRequest{
-				Namespace: cc.namespace, Key: key, WriteQuorum: cc.w, Token: token, Epoch: epoch, Trace: cc.trace,
-				Condition: cc.condition, Attempt: at.proto(token),
-			}}}
-		},
+	a, err := c.change(ctx, key, 0, false, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
+		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Delete{Delete: &kvv1.DeleteRequest{
+			Namespace: cc.namespace, Key: key, WriteQuorum: cc.w, Token: token, Epoch: epoch, Trace: cc.trace,
+			Condition: cc.condition, Attempt: at.proto(token),
+		}}}
 	})
 	return receiptFromProto(a.reply.GetDelete().GetReceipt(), a.address), err
 }
@@ -124,27 +111,15 @@ func (c *Client) Delete(ctx context.Context, key []byte, opts ...CallOption) (Re
 // its own time to live. SetTTL uses the options W, R, MinVersion, Namespace, Traced and WithoutRetries, and in
 // conditional namespaces those of Put. There, the value keeps its version.
 func (c *Client) SetTTL(ctx context.Context, key []byte, ttl time.Duration, opts ...CallOption) (Receipt, error) {
-	cc, err := c.config(append(slices.Clone(opts), TTL(ttl)))
-	if err != nil {
-		return Receipt{}, err
-	}
-	key = bytes.Clone(key) // as in Put
-	at, err := c.newAttempt(ctx, cc)
-	if err != nil {
-		return Receipt{}, err
-	}
-	a, err := c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, attempt: at,
-		make: func(epoch, token uint64) *kvv1.SessionCall {
-			return &kvv1.SessionCall{Request: &kvv1.SessionCall_SetTtl{SetTtl: &kvv1.SetTTLRequest{
-				Namespace: cc.namespace, Key: key, TtlMs: ttlMillis(cc.ttl), WriteQuorum: cc.w, ReadQuorum: cc.r,
-				MinVersion: cc.minVersion.proto(), Token: token, Epoch: epoch, Trace: cc.trace, Condition: cc.condition, Attempt: at.proto(token),
-				ExpiresAtMs: expiresAtMillis(cc.expiresAt),
-			}}}
-		},
+	opts = append(slices.Clone(opts), TTL(ttl))
+	a, err := c.change(ctx, key, 0, false, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
+		return &kvv1.SessionCall{Request: &kvv1.SessionCall_SetTtl{SetTtl: &kvv1.SetTTLRequest{
+			Namespace: cc.namespace, Key: key, TtlMs: ttlMillis(cc.ttl), WriteQuorum: cc.w, ReadQuorum: cc.r,
+			MinVersion: cc.minVersion.proto(), Token: token, Epoch: epoch, Trace: cc.trace, Condition: cc.condition, Attempt: at.proto(token),
+			ExpiresAtMs: expiresAtMillis(cc.expiresAt),
+		}}}
 	})
-	var e *Error
-	if errors.As(err, &e) && e.Reason == fault.ReasonKeyNotFound {
+	if e, ok := errors.AsType[*Error](err); ok && e.Reason == fault.ReasonKeyNotFound {
 		return e.Receipt, ErrNotFound // even if an earlier attempt changed something
 	}
 	return receiptFromProto(a.reply.GetSetTtl().GetReceipt(), a.address), err

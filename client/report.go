@@ -145,9 +145,7 @@ func groups(in []report.Group) []Group {
 	of := func(v report.Value) FieldValue { return FieldValue{ValueKind(v.Type), v.Text} }
 	out := make([]Group, len(in))
 	for i, g := range in {
-		for _, k := range g.Keys {
-			out[i].Keys = append(out[i].Keys, of(k))
-		}
+		out[i].Keys = topology.Convert(g.Keys, of)
 		for _, m := range g.Measures {
 			out[i].Measures = append(out[i].Measures, Measure{of(m.Value), m.Count, m.Skipped})
 		}
@@ -315,13 +313,11 @@ func (c *Client) tryReport(ctx context.Context, r Report, q *kvv1.ReportQuery, n
 		cancel()
 	}
 	for _, p := range parts {
-		if p.conn, err = c.ways.Transport().NewConn(p.node.Address); err != nil {
-			run.close()
-			return nil, p.node.Address, err
+		if p.conn, err = c.ways.Transport().NewConn(p.node.Address); err == nil {
+			p.stream, err = kvv1.NewReportServiceClient(p.conn).Report(run.ctx, &kvv1.ReportRequest{
+				Namespace: namespace, Query: q, Vnodes: p.vnodes, Epoch: epoch, MaxStalenessMs: uint64(r.MaxStaleness.Milliseconds()),
+			})
 		}
-		p.stream, err = kvv1.NewReportServiceClient(p.conn).Report(run.ctx, &kvv1.ReportRequest{
-			Namespace: namespace, Query: q, Vnodes: p.vnodes, Epoch: epoch, MaxStalenessMs: uint64(r.MaxStaleness.Milliseconds()),
-		})
 		if err != nil {
 			run.close()
 			return nil, p.node.Address, err
