@@ -29,12 +29,7 @@ func incr(c *call) {
 	if !c.conditional() {
 		return
 	}
-	n, err := c.add(c.args[1], by)
-	if err != nil {
-		c.fail(err)
-		return
-	}
-	c.number(n)
+	c.numberOr(c.add(c.args[1], by))
 }
 
 // floatBits is the precision of Redis' numbers: that of a long double on its most common machines.

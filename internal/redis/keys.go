@@ -12,17 +12,14 @@ import (
 )
 
 func exists(c *call) {
-	found := c.count(c.args[1:], func(c *call, key []byte) (bool, error) {
+	c.count(c.args[1:], func(c *call, key []byte) (bool, error) {
 		rec, err := c.read(key)
 		return rec != nil, err
 	})
-	if found >= 0 {
-		c.number(found)
-	}
 }
 
-// count answers with the first error of is, or returns for how many keys it is true.
-func (c *call) count(keys [][]byte, is func(c *call, key []byte) (bool, error)) int64 {
+// count answers with the first error of is, or for how many keys it is true.
+func (c *call) count(keys [][]byte, is func(c *call, key []byte) (bool, error)) {
 	var n atomic.Int64
 	errs := make([]error, len(keys))
 	c.each(keys, func(c *call, i int, key []byte) {
@@ -31,11 +28,7 @@ func (c *call) count(keys [][]byte, is func(c *call, key []byte) (bool, error)) 
 			n.Add(1)
 		}
 	})
-	if err := first(errs); err != nil {
-		c.fail(err)
-		return -1
-	}
-	return n.Load()
+	c.numberOr(n.Load(), first(errs))
 }
 
 func del(c *call) {
@@ -49,7 +42,7 @@ func del(c *call) {
 			}
 		}
 	}
-	deleted := c.count(keys, func(c *call, key []byte) (bool, error) {
+	c.count(keys, func(c *call, key []byte) (bool, error) {
 		if ns == nil || ns.Conditional {
 			err := c.remove(key, client.IfPresent())
 			if errors.Is(err, client.ErrConflict) {
@@ -63,9 +56,6 @@ func del(c *call) {
 		}
 		return true, c.remove(key)
 	})
-	if deleted >= 0 {
-		c.number(deleted)
-	}
 }
 
 // delifeq deletes a key if it has a value. So a lock is released by its holder alone.
@@ -73,18 +63,29 @@ func delifeq(c *call) {
 	if !c.conditional() {
 		return
 	}
-	deleted := false
-	err := c.edit(c.args[1], func(old *client.Record) (edit, error) {
-		if deleted = old != nil && string(old.Value) == string(c.args[2]); deleted {
-			return edit{verb: deletes}, nil
+	c.editValue(func(old *client.Record) edit {
+		if string(old.Value) == string(c.args[2]) {
+			return edit{verb: deletes}
 		}
-		return edit{}, nil
+		return edit{}
+	})
+}
+
+// editValue edits the command's key if it has a value, and answers whether it has changed anything.
+// REQUIRES: the namespace is conditional.
+func (c *call) editValue(decide func(old *client.Record) edit) {
+	var last edit
+	err := c.edit(c.args[1], func(old *client.Record) (edit, error) {
+		if last = (edit{}); old != nil {
+			last = decide(old)
+		}
+		return last, nil
 	})
 	if err != nil {
 		c.fail(err)
 		return
 	}
-	c.yes(deleted)
+	c.yes(last.verb != leaves)
 }
 
 func typeOf(c *call) {
@@ -158,22 +159,16 @@ func expire(c *call) {
 		c.yes(err == nil)
 		return
 	}
-	done := false
-	err := c.edit(c.args[1], func(old *client.Record) (edit, error) {
-		if done = old != nil && permits(only, old.ExpiresAt, at); !done {
-			return edit{}, nil
+	c.editValue(func(old *client.Record) edit {
+		if !permits(only, old.ExpiresAt, at) {
+			return edit{}
 		}
 		left := at - time.Now().UnixMilli()
 		if left <= 0 {
-			return edit{verb: deletes}, nil
+			return edit{verb: deletes}
 		}
-		return edit{verb: expires, ttl: duration(left)}, nil
+		return edit{verb: expires, ttl: duration(left)}
 	})
-	if err != nil {
-		c.fail(err)
-		return
-	}
-	c.yes(done)
 }
 
 // permits reports whether the options of EXPIRE let a value expire at a time, given when it expires now.
@@ -187,18 +182,12 @@ func persist(c *call) {
 	if !c.conditional() {
 		return
 	}
-	done := false
-	err := c.edit(c.args[1], func(old *client.Record) (edit, error) {
-		if done = old != nil && !old.ExpiresAt.IsZero(); done {
-			return edit{verb: expires, ttl: client.Never}, nil
+	c.editValue(func(old *client.Record) edit {
+		if old.ExpiresAt.IsZero() {
+			return edit{}
 		}
-		return edit{}, nil
+		return edit{verb: expires, ttl: client.Never}
 	})
-	if err != nil {
-		c.fail(err)
-		return
-	}
-	c.yes(done)
 }
 
 func keys(c *call) {
@@ -225,11 +214,8 @@ func keys(c *call) {
 
 func dbsize(c *call) {
 	n := int64(0)
-	if _, err := c.scanKeys(nil, nil, 0, func([]byte) bool { n++; return true }); err != nil {
-		c.fail(err)
-		return
-	}
-	c.number(n)
+	_, err := c.scanKeys(nil, nil, 0, func([]byte) bool { n++; return true })
+	c.numberOr(n, err)
 }
 
 // sampled is how many keys RANDOMKEY chooses from.
@@ -259,9 +245,5 @@ func flushdb(c *call) {
 		c.refuse(errSyntax)
 		return
 	}
-	if err := c.clear(); err != nil {
-		c.fail(err)
-		return
-	}
-	c.ok()
+	c.okOr(c.clear())
 }

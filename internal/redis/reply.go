@@ -97,10 +97,27 @@ const (
 // by which nothing was done. After UNCERTAIN a counter may have been increased.
 func (r *reply) fail(err error) { r.refuse(errorText(err)) }
 
+// numberOr answers with a number, or with err unless it is nil.
+func (r *reply) numberOr(n int64, err error) {
+	if err != nil {
+		r.fail(err)
+	} else {
+		r.number(n)
+	}
+}
+
+// okOr answers with OK, or with err unless it is nil.
+func (r *reply) okOr(err error) {
+	if err != nil {
+		r.fail(err)
+	} else {
+		r.ok()
+	}
+}
+
 func errorText(err error) string {
 	reason, message := "", ""
-	var e *client.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*client.Error](err); ok {
 		reason, message = e.Reason, e.Message
 	} else {
 		known := fault.AsError(err)

@@ -1,8 +1,10 @@
 package redis
 
 import (
+	"bytes"
 	"fmt"
-	"sort"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -32,11 +34,7 @@ func auth(c *call) {
 		c.refuse(errSyntax)
 		return
 	}
-	if err := c.logIn(login); err != nil {
-		c.fail(err)
-		return
-	}
-	c.ok()
+	c.okOr(c.logIn(login))
 }
 
 func hello(c *call) {
@@ -100,11 +98,9 @@ func hello(c *call) {
 
 // mayBeName refuses names that would break the lines of CLIENT LIST.
 func (c *call) mayBeName(name []byte) bool {
-	for _, b := range name {
-		if b < '!' || b > '~' {
-			c.refuse("ERR Client names cannot contain spaces, newlines or special characters.")
-			return false
-		}
+	if slices.ContainsFunc(name, func(b byte) bool { return b < '!' || b > '~' }) {
+		c.refuse("ERR Client names cannot contain spaces, newlines or special characters.")
+		return false
 	}
 	return true
 }
@@ -200,16 +196,10 @@ func config(c *call) {
 		"appendonly": "yes", "save": "", "maxmemory": "0", "maxmemory-policy": "noeviction", "timeout": "0",
 		"maxclients": strconv.Itoa(c.most), "proto-max-bulk-len": strconv.Itoa(maxArgumentBytes),
 	}
-	var names []string
-	for name := range values {
-		for _, like := range c.args[2:] {
-			if matches([]byte(strings.ToLower(string(like))), []byte(name)) {
-				names = append(names, name)
-				break
-			}
-		}
-	}
-	sort.Strings(names)
+	maps.DeleteFunc(values, func(name, _ string) bool {
+		return !slices.ContainsFunc(c.args[2:], func(like []byte) bool { return matches(bytes.ToLower(like), []byte(name)) })
+	})
+	names := slices.Sorted(maps.Keys(values))
 	c.pairs(len(names))
 	for _, name := range names {
 		c.text(name)

@@ -20,8 +20,10 @@ func integer(text []byte) (int64, bool) {
 	return n, err == nil && string(strconv.AppendInt(nil, n, 10)) == string(text)
 }
 
-func get(c *call) {
-	rec, err := c.read(c.args[1])
+func get(c *call) { c.valueOr(c.read(c.args[1])) }
+
+// valueOr answers with the value of a record, with null if there is none, or with err unless it is nil.
+func (c *call) valueOr(rec *client.Record, err error) {
 	switch {
 	case err != nil:
 		c.fail(err)
@@ -128,15 +130,11 @@ func getrange(c *call) {
 		c.fail(err)
 		return
 	}
-	if rec == nil {
+	if rec == nil || start < 0 && end < 0 && start > end {
 		c.bytes(nil)
 		return
 	}
 	size := int64(len(rec.Value))
-	if start < 0 && end < 0 && start > end {
-		c.bytes(nil)
-		return
-	}
 	if start < 0 {
 		start = max(start+size, 0)
 	}
@@ -366,14 +364,7 @@ func getdel(c *call) {
 		}
 		return edit{verb: deletes}, nil
 	})
-	switch {
-	case err != nil:
-		c.fail(err)
-	case before == nil:
-		c.null()
-	default:
-		c.show(before.Value)
-	}
+	c.valueOr(before, err)
 }
 
 // errAnswered: the client has its answer already.
@@ -413,14 +404,8 @@ func getex(c *call) {
 		}
 		return edit{verb: expires, ttl: s.ttl}, nil
 	})
-	switch {
-	case err == errAnswered:
-	case err != nil:
-		c.fail(err)
-	case before == nil:
-		c.null()
-	default:
-		c.show(before.Value)
+	if err != errAnswered {
+		c.valueOr(before, err)
 	}
 }
 
@@ -440,11 +425,7 @@ func mset(c *call) {
 		last[string(op.Key)] = len(ops)
 		ops = append(ops, op)
 	}
-	if err := c.batch(ops); err != nil {
-		c.fail(err)
-		return
-	}
-	c.ok()
+	c.okOr(c.batch(ops))
 }
 
 func msetnx(c *call) {
@@ -462,10 +443,5 @@ func appendTo(c *call) {
 	if !c.conditional() {
 		return
 	}
-	n, err := c.extend(c.args[1], c.args[2])
-	if err != nil {
-		c.fail(err)
-		return
-	}
-	c.number(n)
+	c.numberOr(c.extend(c.args[1], c.args[2]))
 }
