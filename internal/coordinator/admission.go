@@ -171,9 +171,7 @@ func (c *Coordinator) inTime(deadline time.Time, op operation, now time.Time) er
 
 // overloaded is the error of a request that is refused because limit is reached.
 func overloaded(limit int64, format string, args ...any) error {
-	e := fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "the node is overloaded: "+format, args...).With("limit", limit)
-	e.RetryAfter = 50 * time.Millisecond
-	return e
+	return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "the node is overloaded: "+format, args...).With("limit", limit).RetryIn(50 * time.Millisecond)
 }
 
 // describeLimits registers the limiters' metrics.

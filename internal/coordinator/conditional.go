@@ -274,8 +274,7 @@ func (c *Coordinator) refusal(d decision, name string) error {
 		}
 		return refuse(fault.ReasonConditionFailed, "%s refused: the key %s", name, has)
 	case caspaxos.NoValue:
-		e := fault.Errorf(codes.NotFound, fault.ReasonKeyNotFound, "the key has no value, so there is no TTL to change")
-		return e
+		return fault.Errorf(codes.NotFound, fault.ReasonKeyNotFound, "the key has no value, so there is no TTL to change")
 	case caspaxos.NotANumber:
 		return refuse(fault.ReasonNotANumber, "%s refused: the value is not a whole number: %s", name, strconv.Quote(string(clipped(d.Present.Payload))))
 	case caspaxos.Overflow:

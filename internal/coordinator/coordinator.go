@@ -117,8 +117,10 @@ func (c *Coordinator) Close() {
 	c.coroutines.close()
 }
 
-// Stats returns the rates and latencies of requests.
-func (c *Coordinator) Stats() *Stats { return c.stats }
+// Stats returns the rates and latencies of requests. Deletes and batches count as puts.
+func (c *Coordinator) Stats() (gets, puts, scans Snapshot) {
+	return c.stats.snapshot(opGet), c.stats.snapshot(opPut), c.stats.snapshot(opScan)
+}
 
 // Drain waits until no request is being served, or ctx ends.
 func (c *Coordinator) Drain(ctx context.Context) error {

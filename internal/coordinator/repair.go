@@ -136,8 +136,8 @@ func (k *keyRead) repairTargets(holders, stale []uint64, blocking bool) []uint64
 	if !blocking || mutant.On("repair-only-stale") {
 		return targets
 	}
-	add := func(slot int) {
-		for _, n := range k.slots[slot].Write {
+	add := func(nodes []uint64) {
+		for _, n := range nodes {
 			if n != 0 && !slices.Contains(holders, n) && !slices.Contains(targets, n) {
 				targets = append(targets, n)
 			}
@@ -146,25 +146,21 @@ func (k *keyRead) repairTargets(holders, stale []uint64, blocking bool) []uint64
 	counted := make([]bool, len(k.slots))
 	for _, a := range k.found {
 		counted[a.slot] = true
-		add(a.slot)
+		add(k.slots[a.slot].Write[:])
 	}
 	if len(targets) == 0 {
 		return nil // all that were asked agree
 	}
 	if k.namespace.AlsoN > 0 {
 		// Reads of the other number of slots must find it as well.
-		for _, n := range endpoints(k.topology.Slots(k.vnode, k.namespace.Wide())) {
-			if !slices.Contains(holders, n) && !slices.Contains(targets, n) {
-				targets = append(targets, n)
-			}
-		}
+		add(endpoints(k.topology.Slots(k.vnode, k.namespace.Wide())))
 		return targets
 	}
 	have := len(k.found)
 	for _, live := range []bool{true, false} {
 		for slot := range k.slots {
 			if have < k.slotsToHold() && !counted[slot] && k.slots[slot].Live(k.c.cfg.Peers.Alive) == live {
-				add(slot)
+				add(k.slots[slot].Write[:])
 				have++
 			}
 		}

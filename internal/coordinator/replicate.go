@@ -123,10 +123,8 @@ func (w *replicatedWrite) check() error {
 				message += "; down: " + strings.Join(down, ", ")
 			}
 			nearlyFull := strings.Join(names(slots, w.topology, func(n uint64) bool { return full[n] }), ", ")
-			e := fault.Errorf(codes.ResourceExhausted, fault.ReasonDiskFull, "%s; disk is nearly full: %s (delete data, free space, or add nodes)", message, nearlyFull).
-				With("live", live).With("needed", goal.Need).With("full", nearlyFull)
-			e.RetryAfter = time.Second // a disk that has space again is known by then
-			return e
+			return fault.Errorf(codes.ResourceExhausted, fault.ReasonDiskFull, "%s; disk is nearly full: %s (delete data, free space, or add nodes)", message, nearlyFull).
+				With("live", live).With("needed", goal.Need).With("full", nearlyFull).RetryIn(time.Second) // a disk that has space again is known by then
 		}
 	}
 	return w.checkCopies()

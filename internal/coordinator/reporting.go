@@ -100,10 +100,7 @@ const (
 // withoutCopies is the error of such a write. sentence is one of the above.
 // REQUIRES: w.mu is held.
 func (w *replicatedWrite) withoutCopies(lacking []uint64, sentence string) error {
-	names := make([]string, len(lacking))
-	for i, n := range lacking {
-		names[i] = w.name(n)
-	}
+	names := topology.Convert(lacking, w.name)
 	acked := w.mu.AckedSlots()
 	return fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, sentence, acked, w.need(), strings.Join(names, ", ")).
 		With("acknowledged", acked).With("needed", w.need()).With("n", w.goals[0].N).With("reporting", strings.Join(names, ","))

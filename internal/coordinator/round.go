@@ -147,9 +147,7 @@ func (c *keyChange) fail(err error) {
 const maxRefused = 64
 
 func errContended(refused int) error {
-	e := fault.Errorf(codes.Aborted, fault.ReasonContended, "other writes of the key were ahead in %d rounds: nothing was written, try again", refused)
-	e.RetryAfter = 20 * time.Millisecond
-	return e
+	return fault.Errorf(codes.Aborted, fault.ReasonContended, "other writes of the key were ahead in %d rounds: nothing was written, try again", refused).RetryIn(20 * time.Millisecond)
 }
 
 // recover decides what to do after a round without a result: another one follows, unless the changes are answered.
@@ -389,10 +387,7 @@ func (o *keyRound) teach() error {
 	if len(copies) == 0 || !slices.ContainsFunc(o.outcomes, func(out caspaxos.Outcome) bool { return out.Verdict == caspaxos.Done }) {
 		return nil
 	}
-	targets := make([]uint64, len(copies))
-	for i, c := range copies {
-		targets[i] = c.Node
-	}
+	targets := topology.Convert(copies, func(c topology.Copy) uint64 { return c.Node })
 	w, err := p.spread(o.decided(), targets, p.namespace.Writes(quorum.Spec{}))
 	if err != nil {
 		return err

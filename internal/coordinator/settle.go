@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/caspaxos"
@@ -121,31 +122,17 @@ const settleLimit = 32
 // if that is the greatest, and writes the key again otherwise. It returns once all nodes have the result, or a newer
 // record. greatest has the greatest version that is known of each key.
 func (c *Coordinator) Settle(ctx context.Context, namespace uint32, keys [][]byte, greatest []record.Version, nodes ...uint64) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	errs := make(chan error, len(keys))
-	running := make(chan struct{}, settleLimit)
+	settling, ctx := errgroup.WithContext(ctx)
+	settling.SetLimit(settleLimit)
 	for i, key := range keys {
-		running <- struct{}{}
-		c.cfg.Pool.Go(func() {
-			defer func() { <-running }()
-			err := ctx.Err()
-			if err == nil {
-				err = c.settleOn(ctx, namespace, key, greatest[i], nodes)
+		settling.Go(func() error {
+			if err := ctx.Err(); err != nil {
+				return err
 			}
-			if err != nil {
-				cancel()
-			}
-			errs <- err
+			return c.settleOn(ctx, namespace, key, greatest[i], nodes)
 		})
 	}
-	var first error
-	for range keys {
-		if err := <-errs; first == nil {
-			first = err
-		}
-	}
-	return first
+	return settling.Wait()
 }
 
 func (c *Coordinator) settleOn(ctx context.Context, namespace uint32, key []byte, greatest record.Version, nodes []uint64) error {

@@ -113,12 +113,6 @@ func (s *Stats) snapshot(op operation) Snapshot {
 	return c.latest
 }
 
-// Gets, Puts and Scans return the figures of one class. Deletes and batches count
-// as puts.
-func (s *Stats) Gets() Snapshot  { return s.snapshot(opGet) }
-func (s *Stats) Puts() Snapshot  { return s.snapshot(opPut) }
-func (s *Stats) Scans() Snapshot { return s.snapshot(opScan) }
-
 // refusalWindow is how long a refusal counts as recent, at least; at most twice as long.
 const refusalWindow = 10 * time.Second
 

@@ -61,14 +61,8 @@ const renewalInterval = 2 * time.Second
 // showProcess renews the connections to other nodes once the certificate has become that of a process. Connections keep the
 // certificate that they were made with, and other nodes would end them when access is turned on.
 func (n *Node) showProcess(run context.Context) {
-	tick := time.NewTicker(renewalInterval)
-	defer tick.Stop()
-	for n.seenAsUser.Load() {
-		select {
-		case <-run.Done():
-			return
-		case <-tick.C:
-		}
+	tick := time.Tick(renewalInterval)
+	for n.seenAsUser.Load() && await(run, tick) {
 		if n.transport.NotAProcess() == "" && n.peers.renew(run) {
 			n.seenAsUser.Store(false)
 		}

@@ -56,8 +56,7 @@ func (s *backupService) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingSe
 		began, err := b.make(ctx)
 		made <- result{began, err}
 	}()
-	tick := time.NewTicker(progressEvery)
-	defer tick.Stop()
+	tick := time.Tick(progressEvery)
 	for {
 		select {
 		case r := <-made:
@@ -68,7 +67,7 @@ func (s *backupService) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingSe
 			last := b.response()
 			last.CleanupFailure = b.unpruned
 			return stream.Send(last)
-		case <-tick.C:
+		case <-tick:
 			if err := stream.Send(b.response()); err != nil {
 				<-made // ctx has ended
 				return err
@@ -145,10 +144,8 @@ const metaBackups = "backups in "
 // open opens the target of the schedule, and returns the newest backup of the cluster, or nil. If known is set, or if this node has
 // seen backups there before, an empty target is an error: a directory looks empty if a file system is not mounted on it.
 func (s *backupService) open(ctx context.Context, epoch uint64, known bool) (*scheduledBackup, *backup.Manifest, error) {
-	if t := s.node.fence.Topology(); t.Epoch < epoch {
-		if err := s.node.topologies.refresh(ctx, epoch); err != nil {
-			return nil, nil, err
-		}
+	if err := s.node.topologies.refresh(ctx, epoch); err != nil {
+		return nil, nil, err
 	}
 	t := s.node.fence.Topology()
 	b := &scheduledBackup{node: s.node, topology: t, schedule: t.Settings.Backup}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -146,14 +147,9 @@ func Defaults() Config {
 
 // Complete fills in empty fields whose defaults depend on other fields.
 func (c *Config) Complete() {
-	for _, a := range []struct {
-		advertise *string
-		listen    string
-	}{{&c.Advertise, c.Listen}, {&c.AdminAdvertise, c.AdminListen}, {&c.GossipAdvertise, c.GossipListen}} {
-		if *a.advertise == "" {
-			*a.advertise = a.listen
-		}
-	}
+	c.Advertise = cmp.Or(c.Advertise, c.Listen)
+	c.AdminAdvertise = cmp.Or(c.AdminAdvertise, c.AdminListen)
+	c.GossipAdvertise = cmp.Or(c.GossipAdvertise, c.GossipListen)
 }
 
 // Validate returns an error that names every key with an impossible value.
@@ -163,6 +159,11 @@ func (c *Config) Validate() error {
 	bad := func(key string, err error) {
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", key, err))
+		}
+	}
+	want := func(key string, value any, allowed string, ok bool) {
+		if !ok {
+			bad(key, fmt.Errorf("%v: want %s", value, allowed))
 		}
 	}
 	bad("name", topology.CheckName("node", c.Name))
@@ -188,40 +189,18 @@ func (c *Config) Validate() error {
 	bad("advertise", rpc.CheckAddress(c.Advertise, true))
 	bad("admin_advertise", rpc.CheckAddress(c.AdminAdvertise, true))
 	bad("gossip_advertise", rpc.CheckAddress(c.GossipAdvertise, true))
-	if c.RecordCacheBytes < 0 {
-		bad("record_cache_bytes", fmt.Errorf("%d: want 0 or more", c.RecordCacheBytes))
-	}
-	if c.CacheBytes < 1<<20 {
-		bad("cache_bytes", fmt.Errorf("%d: want at least 1048576", c.CacheBytes))
-	}
-	if c.MemTableBytes < 1<<20 || c.MemTableBytes > 1<<30 {
-		bad("memtable_bytes", fmt.Errorf("%d: want 1048576 to 1073741824", c.MemTableBytes))
-	}
+	want("record_cache_bytes", c.RecordCacheBytes, "0 or more", c.RecordCacheBytes >= 0)
+	want("cache_bytes", c.CacheBytes, "at least 1048576", c.CacheBytes >= 1<<20)
+	want("memtable_bytes", c.MemTableBytes, "1048576 to 1073741824", c.MemTableBytes >= 1<<20 && c.MemTableBytes <= 1<<30)
 	bad("cache_bytes", c.checkCaches())
-	if !(c.CPULimit >= 0) || math.IsInf(c.CPULimit, 1) { // NaN is not at least 0
-		bad("cpu_limit", fmt.Errorf("%v: want 0 (automatic) or more", c.CPULimit))
-	}
-	if c.MinFreeDiskBytes < 0 {
-		bad("min_free_disk_bytes", fmt.Errorf("%d: want 0 (automatic) or more", c.MinFreeDiskBytes))
-	}
-	if c.ScrubCycle < time.Minute || c.ScrubCycle > 365*24*time.Hour {
-		bad("scrub_cycle", fmt.Errorf("%s: want 1m to 8760h", c.ScrubCycle))
-	}
-	if c.ScrubBytesPerSecond < 1<<10 {
-		bad("scrub_bytes_per_second", fmt.Errorf("%d: want at least 1024", c.ScrubBytesPerSecond))
-	}
-	if c.MoveBytesPerSecond < 64<<10 || c.MoveBytesPerSecond > 64<<30 {
-		bad("move_bytes_per_second", fmt.Errorf("%d: want 65536 to 68719476736", c.MoveBytesPerSecond))
-	}
-	if c.MoveCommitDelay < 0 || c.MoveCommitDelay > time.Minute {
-		bad("move_commit_delay", fmt.Errorf("%s: want 0s to 1m", c.MoveCommitDelay))
-	}
-	if c.DiskStallAfter < time.Second || c.DiskStallAfter > 10*time.Minute {
-		bad("disk_stall_after", fmt.Errorf("%s: want 1s to 10m", c.DiskStallAfter))
-	}
-	if c.DrainTimeout < 0 || c.DrainTimeout > 10*time.Minute {
-		bad("drain_timeout", fmt.Errorf("%s: want 0s to 10m", c.DrainTimeout))
-	}
+	want("cpu_limit", c.CPULimit, "0 (automatic) or more", c.CPULimit >= 0 && !math.IsInf(c.CPULimit, 1)) // NaN is not at least 0
+	want("min_free_disk_bytes", c.MinFreeDiskBytes, "0 (automatic) or more", c.MinFreeDiskBytes >= 0)
+	want("scrub_cycle", c.ScrubCycle, "1m to 8760h", c.ScrubCycle >= time.Minute && c.ScrubCycle <= 365*24*time.Hour)
+	want("scrub_bytes_per_second", c.ScrubBytesPerSecond, "at least 1024", c.ScrubBytesPerSecond >= 1<<10)
+	want("move_bytes_per_second", c.MoveBytesPerSecond, "65536 to 68719476736", c.MoveBytesPerSecond >= 64<<10 && c.MoveBytesPerSecond <= 64<<30)
+	want("move_commit_delay", c.MoveCommitDelay, "0s to 1m", c.MoveCommitDelay >= 0 && c.MoveCommitDelay <= time.Minute)
+	want("disk_stall_after", c.DiskStallAfter, "1s to 10m", c.DiskStallAfter >= time.Second && c.DiskStallAfter <= 10*time.Minute)
+	want("drain_timeout", c.DrainTimeout, "0s to 10m", c.DrainTimeout >= 0 && c.DrainTimeout <= 10*time.Minute)
 	bad("tls", c.TLS.Check())
 	bad("admin_tls", admin.CheckTLS(c.AdminTLS, c.TLS))
 	_, err := rpc.DecodeKey(c.GossipKey)

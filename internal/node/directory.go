@@ -108,7 +108,8 @@ func (n *Node) settle(t *topology.Topology) error {
 	if err := n.assignments.Settle(n.id.Incarnation, t); err != nil {
 		return err
 	}
-	if ids := namespaceIDs(t); !slices.Equal(ids, n.namespaces) && n.dropNamespaces(t) {
+	ids := topology.Convert(t.Namespaces, func(ns topology.Namespace) uint32 { return ns.ID })
+	if !slices.Equal(ids, n.namespaces) && n.dropNamespaces(t) {
 		n.namespaces = ids
 	}
 	n.forgetAside(t)
@@ -123,13 +124,6 @@ func (n *Node) forgetAside(t *topology.Topology) {
 	if err := storage.ForgetAside(n.cfg.Seams.FS, n.cfg.DataDir); err != nil {
 		n.cfg.Logger.Error("cannot delete the data directory that was set aside", "err", err)
 	}
-}
-
-func namespaceIDs(t *topology.Topology) (ids []uint32) {
-	for i := range t.Namespaces {
-		ids = append(ids, t.Namespaces[i].ID)
-	}
-	return ids
 }
 
 // dropNamespaces deletes the records of dropped namespaces, whose identifiers are never used again. It

@@ -12,15 +12,12 @@ type diskUse struct{ used, available uint64 }
 
 // watchDisk checks and measures the disk every second until ctx ends.
 func (n *Node) watchDisk(ctx context.Context) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
+	tick := time.Tick(time.Second)
 	for {
 		n.store.Disk.Check()
 		n.measureDisk()
-		select {
-		case <-ctx.Done():
+		if !await(ctx, tick) {
 			return
-		case <-tick.C:
 		}
 	}
 }

@@ -38,35 +38,25 @@ func (n *Node) listHints(target uint64) *adminv1.ListHintsResponse {
 
 // describeHints registers metrics of hints: those that the node keeps for others, and those that it has
 // received.
-func (n *Node) describeHints(reg prometheus.Registerer) {
-	opts := func(name, help string) prometheus.Opts {
-		return prometheus.Opts{Namespace: "kvasir", Subsystem: "hints", Name: name, Help: help}
+func (n *Node) describeHints() {
+	n.gauge("hints", "pending", "Hints kept for replicas that could not be reached.", func() float64 { return float64(n.hints.Totals().Count) })
+	n.gauge("hints", "pending_bytes", "Bytes of the hints kept.", func() float64 { return float64(n.hints.Totals().Bytes) })
+	n.gauge("hints", "limit_bytes", "Bytes of hints that are kept at most.", func() float64 { return float64(n.hints.Bounds().Bytes) })
+	n.gauge("hints", "queued", "Lots of hints that wait to be written.", func() float64 { return float64(n.hints.Queued()) })
+	n.counter("hints", "kept_total", "Hints that were written to disk.", nil, func() float64 { return float64(n.hints.Totals().Kept) })
+	n.counter("hints", "delivered_total", "Hints that their target has taken.", nil, func() float64 { return float64(n.hints.Totals().Delivered) })
+	for why := range replica.HintLosses {
+		n.counter("hints", "lost_total", "Hints that were not kept or given up, by reason.", prometheus.Labels{"reason": why.String()},
+			func() float64 { return float64(n.hints.Totals().Lost[why]) })
 	}
-	gauge := func(name, help string, f func() float64) {
-		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts(opts(name, help)), f))
-	}
-	counter := func(name, help string, f func() float64) {
-		reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts(opts(name, help)), f))
-	}
-	gauge("pending", "Hints kept for replicas that could not be reached.", func() float64 { return float64(n.hints.Totals().Count) })
-	gauge("pending_bytes", "Bytes of the hints kept.", func() float64 { return float64(n.hints.Totals().Bytes) })
-	gauge("limit_bytes", "Bytes of hints that are kept at most.", func() float64 { return float64(n.hints.Bounds().Bytes) })
-	gauge("queued", "Lots of hints that wait to be written.", func() float64 { return float64(n.hints.Queued()) })
-	counter("kept_total", "Hints that were written to disk.", func() float64 { return float64(n.hints.Totals().Kept) })
-	counter("delivered_total", "Hints that their target has taken.", func() float64 { return float64(n.hints.Totals().Delivered) })
-	for _, why := range replica.HintLosses() {
-		o := prometheus.CounterOpts(opts("lost_total", "Hints that were not kept or given up, by reason."))
-		o.ConstLabels = prometheus.Labels{"reason": why.String()}
-		reg.MustRegister(prometheus.NewCounterFunc(o, func() float64 { return float64(n.hints.Totals().Lost[why]) }))
-	}
-	gauge("credit_bytes", "What the targets that get hints now would take in a second.", func() float64 { return float64(n.replayer.Credits()) })
-	gauge("granted_bytes", "The credit that this node gave last to one that brought it hints.", func() float64 {
+	n.gauge("hints", "credit_bytes", "What the targets that get hints now would take in a second.", func() float64 { return float64(n.replayer.Credits()) })
+	n.gauge("hints", "granted_bytes", "The credit that this node gave last to one that brought it hints.", func() float64 {
 		_, granted := n.replica.HintIntake()
 		return float64(granted)
 	})
-	counter("taken_bytes_total", "Bytes of hints that others have brought.", func() float64 {
+	n.counter("hints", "taken_bytes_total", "Bytes of hints that others have brought.", nil, func() float64 {
 		taken, _ := n.replica.HintIntake()
 		return float64(taken)
 	})
-	gauge("dirty_vnodes", "Vnodes that repair has to compare because hints for them were lost.", func() float64 { return float64(len(n.store.Dirty.List())) })
+	n.gauge("hints", "dirty_vnodes", "Vnodes that repair has to compare because hints for them were lost.", func() float64 { return float64(len(n.store.Dirty.List())) })
 }

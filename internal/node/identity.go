@@ -50,12 +50,14 @@ func loadIdentity(s *storage.Store) (identity, error) {
 	return id, nil
 }
 
-func (id identity) save(s *storage.Store) error {
-	b, err := json.Marshal(id)
+func (id identity) save(s *storage.Store) error { return saveJSON(s, metaIdentity, id) }
+
+func saveJSON(s *storage.Store, name string, v any) error {
+	b, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
-	return s.SetMeta(metaIdentity, b)
+	return s.SetMeta(name, b)
 }
 
 // registrar registers the node with the orchestrators.
@@ -122,27 +124,18 @@ func refused(err error) bool {
 
 // expelled reports whether the cluster no longer accepts this data directory. Other refusals do not mean
 // that: they may come from an orchestrator of another cluster.
-func expelled(err error) bool {
-	r := fault.AsError(err).Reason
-	return r == "NODE_REMOVED"
-}
+func expelled(err error) bool { return fault.AsError(err).Reason == "NODE_REMOVED" }
 
 // isOldCopy reports whether the cluster has rejected this data directory as an old copy.
 func isOldCopy(err error) bool { return fault.AsError(err).Reason == "BOOT_REGRESSION" }
 
 // orchestrators returns the addresses of all known orchestrators, each once.
-func orchestrators(seeds []string, t *topology.Topology) []string {
-	var out []string
-	add := func(address string) {
+func orchestrators(seeds []string, t *topology.Topology) (out []string) {
+	known := topology.Convert(t.Orchestrators, func(o topology.Orchestrator) string { return o.Address })
+	for _, address := range slices.Concat(seeds, known) {
 		if !slices.Contains(out, address) {
 			out = append(out, address)
 		}
-	}
-	for _, a := range seeds {
-		add(a)
-	}
-	for _, o := range t.Orchestrators {
-		add(o.Address)
 	}
 	return out
 }
@@ -172,10 +165,8 @@ func (n *Node) introduce(ctx context.Context) (registered bool, objection string
 			n.cfg.Logger.Info("waiting for an orchestrator", "reason", text)
 			said = text
 		}
-		select {
-		case <-ctx.Done():
+		if !await(ctx, time.After(300*time.Millisecond)) {
 			return false, "", ctx.Err()
-		case <-time.After(300 * time.Millisecond):
 		}
 	}
 }
@@ -246,9 +237,6 @@ func (n *Node) keepRegistered(run context.Context) {
 			n.cfg.Logger.Error("an orchestrator refuses the registration: the node continues with the topology on disk", "reason", reason)
 			said = reason
 		}
-		select {
-		case <-run.Done():
-		case <-time.After(2 * time.Second):
-		}
+		await(run, time.After(2*time.Second))
 	}
 }

@@ -278,7 +278,7 @@ func (n *Node) serve(run context.Context) error {
 	}
 	n.workers.Go(func() { n.positions.Run(run) })
 	n.measureDisk()
-	n.describe(n.registry)
+	n.describe()
 	n.adopted(n.fence.Topology())
 	if err := n.startGossip(); err != nil {
 		return err
@@ -299,11 +299,8 @@ func (n *Node) startGossip() error {
 		Name: gossipName(n.id.Incarnation), Cluster: n.id.ClusterID, Bind: n.cfg.GossipListen, Advertise: n.cfg.GossipAdvertise,
 		Transport: transport, Logger: n.cfg.Logger, Meta: n.meta(), SecretKey: n.cfg.gossipKey(),
 		Seeds: func() []string {
-			var out []string
 			t := n.fence.Topology()
-			for _, o := range t.Orchestrators {
-				out = append(out, o.GossipAddress)
-			}
+			out := topology.Convert(t.Orchestrators, func(o topology.Orchestrator) string { return o.GossipAddress })
 			for _, p := range t.Nodes {
 				if p.Incarnation != n.id.Incarnation {
 					out = append(out, p.GossipAddress)
@@ -376,10 +373,8 @@ func (n *Node) startWorkers(run context.Context) {
 	n.copyGuard.endVoting = end
 	voter := func(work func(context.Context) error) {
 		n.workers.Go(func() {
-			select {
-			case <-n.copyGuard.voting:
+			if await(run, n.copyGuard.voting) {
 				must(voting, work)()
-			case <-run.Done():
 			}
 		})
 	}
@@ -422,10 +417,8 @@ func (n *Node) everySecond() {
 
 // ready returns why the node does not serve, or nil.
 func (n *Node) ready() error {
-	select {
-	case <-n.stopping:
+	if isClosed(n.stopping) {
 		return errors.New("stopping")
-	default:
 	}
 	if !n.built.Load() {
 		return errors.New("waits for an orchestrator")
@@ -436,10 +429,7 @@ func (n *Node) ready() error {
 	if !n.peers.settled() {
 		return errors.New("connects to its peers")
 	}
-	if err := n.clock.MayJudge(); err != nil {
-		return err // clients have to go to other nodes
-	}
-	return nil
+	return n.clock.MayJudge() // if it may not, clients have to go to other nodes
 }
 
 func (n *Node) updateHealth() {

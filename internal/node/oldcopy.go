@@ -58,13 +58,7 @@ func loadDirectoryState(s *storage.Store) (d directoryState, _ error) {
 	return d, d.save(s)
 }
 
-func (d directoryState) save(s *storage.Store) error {
-	b, err := json.Marshal(d)
-	if err != nil {
-		return err
-	}
-	return s.SetMeta(metaDirectory, b)
-}
+func (d directoryState) save(s *storage.Store) error { return saveJSON(s, metaDirectory, d) }
 
 const (
 	// compareTimeout bounds one question to one process, with the first attempt to connect to it.
@@ -175,13 +169,12 @@ func (g *copyGuard) run(ctx context.Context) error {
 		if g.state.OldCopy == "" {
 			g.ask(ctx, t)
 		}
-		next := time.NewTimer(max(compareInterval, comparePerNode*time.Duration(len(t.Nodes))))
+		next := time.After(max(compareInterval, comparePerNode*time.Duration(len(t.Nodes))))
 		for paused := false; !paused; {
 			select {
 			case <-ctx.Done():
-				next.Stop()
 				return nil
-			case <-next.C:
+			case <-next:
 				paused = true
 			case <-g.wake:
 				if err := g.decide(); err != nil {
@@ -192,14 +185,12 @@ func (g *copyGuard) run(ctx context.Context) error {
 		if g.refusal.Load() != nil && g.state.OldCopy == "" {
 			continue
 		}
-		again := time.NewTimer(recheckInterval)
 		select {
 		case <-ctx.Done():
-		case <-again.C:
+		case <-time.After(recheckInterval):
 		case <-g.wake:
 		case <-g.node.store.Risen():
 		}
-		again.Stop()
 	}
 }
 
@@ -262,15 +253,12 @@ func (g *copyGuard) connect(w witness) func(context.Context) (*grpc.ClientConn, 
 	l := g.node.peers.link(w.node)
 	return func(ctx context.Context) (*grpc.ClientConn, error) {
 		if l != nil {
-			select {
-			case <-l.Ready():
-			case <-ctx.Done():
-			}
+			await(ctx, l.Ready())
 			if cc := l.Conn(); cc != nil {
 				return cc, nil
 			}
 		}
-		return nil, fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "this node has no connection to #%d", w.node)
+		return nil, errNoLink(w.node)
 	}
 }
 
@@ -377,8 +365,8 @@ func (g *copyGuard) decide() error {
 			g.refuse(adminv1.NodeStatus_STATE_STARTING, why)
 		}
 	}
-	if asked || objection != "" {
-		closeOnce(g.asked)
+	if (asked || objection != "") && !isClosed(g.asked) {
+		close(g.asked)
 	}
 	return nil
 }
@@ -442,13 +430,5 @@ func (g *copyGuard) untilAsked(ctx context.Context) error {
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
-	}
-}
-
-func closeOnce(c chan struct{}) {
-	select {
-	case <-c:
-	default:
-		close(c)
 	}
 }

@@ -57,9 +57,9 @@ type peers struct {
 	links atomic.Pointer[map[uint64]*replicaLink]
 	// reports are replaced as a whole, like links.
 	reports atomic.Pointer[selfReports]
-	// olderNodes are the nodes of older versions, which do not support changed expiries, or nil. A node is
+	// olderNodes are the nodes of older versions, which do not support changed expiries, as keys. A node is
 	// checked when a link to it opens.
-	olderNodes atomic.Pointer[map[uint64]bool]
+	olderNodes sync.Map
 	mu         struct {
 		sync.Mutex
 		closed   bool
@@ -148,10 +148,7 @@ func (p *peers) renew(ctx context.Context) bool {
 			continue // it connects with the present certificate when the node is back
 		}
 		next := p.connect(n, old.Address())
-		select {
-		case <-next.Ready():
-		case <-ctx.Done():
-		}
+		await(ctx, next.Ready())
 		if !next.Up() || !p.replace(inc, old, next) {
 			next.Close()
 			all = false
@@ -198,7 +195,11 @@ func (p *peers) connect(n *topology.Node, address string) *replicaLink {
 		if who := first(md, mdIncarnation); who != strconv.FormatUint(target, 10) {
 			return fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "#%s answers in place of #%d", who, target)
 		}
-		p.noteOlder(target, first(md, mdKnowsChanges) == "")
+		if first(md, mdKnowsChanges) == "" {
+			p.olderNodes.Store(target, true)
+		} else {
+			p.olderNodes.Delete(target)
+		}
 		return nil
 	}
 	cfg.Offset = func(ahead, trip time.Duration) {
@@ -259,9 +260,7 @@ func (p *peers) settled() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for inc, l := range *p.links.Load() {
-		select {
-		case <-l.Ready():
-		default:
+		if !isClosed(l.Ready()) {
 			return false
 		}
 		if l.Up() && !p.mu.callers[inc] && time.Since(p.mu.began) < callersWithin {
@@ -282,9 +281,13 @@ func (p *peers) Go(node uint64, call *replicav1.Call, deadline time.Time, done f
 	}
 	l := (*p.links.Load())[node]
 	if l == nil {
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "this node has no connection to #%d", node)
+		return errNoLink(node)
 	}
 	return l.Go(call, deadline, done)
+}
+
+func errNoLink(node uint64) error {
+	return fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "this node has no connection to #%d", node)
 }
 
 // Alive reports whether a node is expected to answer.
@@ -321,7 +324,7 @@ func (p *peers) whyDead(node uint64) string {
 func (p *peers) applied(ctx context.Context, node uint64) (uint64, error) {
 	l := p.link(node)
 	if l == nil || l.Conn() == nil {
-		return 0, fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "this node has no connection to #%d", node)
+		return 0, errNoLink(node)
 	}
 	resp, err := adminv1.NewStatusServiceClient(l.Conn()).GetNodeStatus(ctx, &adminv1.GetNodeStatusRequest{})
 	if err != nil {
@@ -355,10 +358,8 @@ func (p *peers) full() map[uint64]bool {
 func (p *peers) listen(ctx context.Context) {
 	for g := p.gossip.Load(); ; {
 		p.reports.Store(reportsOf(g.Members()))
-		select {
-		case <-ctx.Done():
+		if !await(ctx, g.Changed()) {
 			return
-		case <-g.Changed():
 		}
 	}
 }
@@ -382,36 +383,13 @@ func reportsOf(members []gossip.Member) *selfReports {
 	return r
 }
 
-// noteOlder notes whether a node that has answered is of an older version, which does not support changed
-// expiries.
-func (p *peers) noteOlder(node uint64, older bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	next := map[uint64]bool{}
-	if old := p.olderNodes.Load(); old != nil {
-		next = maps.Clone(*old)
-	}
-	if delete(next, node); older {
-		next[node] = true
-	}
-	if len(next) == 0 {
-		p.olderNodes.Store(nil)
-	} else {
-		p.olderNodes.Store(&next)
-	}
-}
-
 // older returns the nodes that answer and do not support changed expiries. A node that is down is left out
 // until it is back. If its version is older, it then ignores the expiries that were changed meanwhile, until
 // it is upgraded.
 func (p *peers) older() (nodes []uint64) {
-	older := p.olderNodes.Load()
-	if older == nil {
-		return nil
-	}
-	for n := range *older {
-		if l := p.link(n); l != nil && l.Up() {
-			nodes = append(nodes, n)
+	for n := range p.olderNodes.Range {
+		if l := p.link(n.(uint64)); l != nil && l.Up() {
+			nodes = append(nodes, n.(uint64))
 		}
 	}
 	slices.Sort(nodes)
@@ -426,32 +404,23 @@ func (p *peers) link(node uint64) *replicaLink { return (*p.links.Load())[node] 
 // StallAfter and PingInterval. The opinions of other processes are ignored, because orchestrators use the
 // result as independent evidence.
 func (p *peers) unreachable() []uint64 {
-	var out []uint64
-	for inc, l := range *p.links.Load() {
-		select {
-		case <-l.Ready():
-			if !l.Up() {
-				out = append(out, inc)
-			}
-		default:
-		}
-	}
-	slices.Sort(out)
-	return out
+	return p.linked(func(l *replicaLink) bool { return isClosed(l.Ready()) && !l.Up() })
 }
 
 // connecting returns the nodes whose links are new and have not been tried yet.
 func (p *peers) connecting() []uint64 {
-	var out []uint64
+	return p.linked(func(l *replicaLink) bool { return !isClosed(l.Ready()) })
+}
+
+// linked returns the nodes whose links meet a condition, in order.
+func (p *peers) linked(meets func(*replicaLink) bool) (nodes []uint64) {
 	for inc, l := range *p.links.Load() {
-		select {
-		case <-l.Ready():
-		default:
-			out = append(out, inc)
+		if meets(l) {
+			nodes = append(nodes, inc)
 		}
 	}
-	slices.Sort(out)
-	return out
+	slices.Sort(nodes)
+	return nodes
 }
 
 // gossipState returns what gossip says about a node: alive, dead or unknown.

@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"os"
 	"runtime"
@@ -58,27 +59,16 @@ func (p *process) readLimits() {
 }
 
 // allowance returns the cores that count as full use.
-func (p *process) allowance() float64 {
-	if p.cores > 0 {
-		return p.cores
-	}
-	return p.limits.Load().Cores
-}
+func (p *process) allowance() float64 { return cmp.Or(p.cores, p.limits.Load().Cores) }
 
 func (p *process) run(ctx context.Context, every func()) {
-	tick := time.NewTicker(sampleInterval)
-	defer tick.Stop()
-	for samples := 1; ; samples++ {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			p.sample()
-			if p.simulated == nil && samples%limitSamples == 0 {
-				p.readLimits()
-			}
-			every()
+	tick := time.Tick(sampleInterval)
+	for samples := 1; await(ctx, tick); samples++ {
+		p.sample()
+		if p.simulated == nil && samples%limitSamples == 0 {
+			p.readLimits()
 		}
+		every()
 	}
 }
 

@@ -82,19 +82,15 @@ func (s *reportService) report(r *kvv1.ReportRequest, stream grpc.ServerStreamin
 		return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "report: %s", err).With("field", "query")
 	}
 	if !s.admit.TryAcquire(1) {
-		e := fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "node %s is answering as many reports as it can (%d)", n.cfg.Name, maxReports).With("limit", maxReports)
-		e.RetryAfter = time.Second
-		return e
+		return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "node %s is answering as many reports as it can (%d)", n.cfg.Name, maxReports).With("limit", maxReports).RetryIn(time.Second)
 	}
 	defer s.admit.Release(1)
 	if reading := n.cfg.LongReads; reading != nil {
 		reading.Add(1)
 		defer reading.Add(-1)
 	}
-	if r.GetEpoch() > n.fence.Topology().Epoch {
-		if err := n.topologies.refresh(ctx, r.GetEpoch()); err != nil {
-			return err
-		}
+	if err := n.topologies.refresh(ctx, r.GetEpoch()); err != nil {
+		return err
 	}
 	if err := n.clock.MayJudge(); err != nil {
 		return err
@@ -152,9 +148,8 @@ func (s *reportService) choose(r *kvv1.ReportRequest) (*chosen, error) {
 	if ns == nil {
 		return nil, fault.AsError(topology.ErrNamespaceNotFound(r.GetNamespace()))
 	}
-	vnodes := slices.Clone(r.GetVnodes())
-	slices.Sort(vnodes)
-	if vnodes = slices.Compact(vnodes); len(vnodes) == 0 {
+	vnodes := slices.Compact(slices.Sorted(slices.Values(r.GetVnodes())))
+	if len(vnodes) == 0 {
 		for v := range t.Vnodes {
 			if _, ok := t.Copy(v, ns.ID, n.id.Incarnation); ok {
 				vnodes = append(vnodes, v)

@@ -67,10 +67,8 @@ func (r *reporting) keepLease(ctx context.Context) {
 		if t := n.fence.Topology(); t.Formed() && t.HasDataOn(n.id.Incarnation) {
 			r.renew(ctx)
 		}
-		select {
-		case <-ctx.Done():
+		if !await(ctx, time.After(leaseInterval)) {
 			return
-		case <-time.After(leaseInterval):
 		}
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 
 	"github.com/kvasirdb/kvasir/internal/storage"
@@ -43,14 +42,11 @@ func (s *scrubber) start() { signal(s.wake) }
 // run scrubs once in each cycle until ctx ends.
 func (s *scrubber) run(ctx context.Context) {
 	for wait := min(firstScrub, s.node.cfg.ScrubCycle); ; wait = s.node.cfg.ScrubCycle {
-		timer := time.NewTimer(wait)
 		select {
 		case <-ctx.Done():
-			timer.Stop()
 			return
-		case <-timer.C:
+		case <-time.After(wait):
 		case <-s.wake:
-			timer.Stop()
 		}
 		if err := s.scrub(ctx); err != nil && ctx.Err() == nil {
 			s.node.cfg.Logger.Error("a scrub has failed", "err", err)
@@ -184,24 +180,10 @@ func (s *scrubber) giveUp() {
 	s.node.cfg.Fatal(err)
 }
 
-func (s *scrubber) describe(reg prometheus.Registerer) {
-	counter := func(name, help string, f func() float64) {
-		reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{Namespace: "kvasir", Subsystem: "scrub", Name: name, Help: help}, f))
-	}
-	gauge := func(name, help string, f func() float64) {
-		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "kvasir", Subsystem: "scrub", Name: name, Help: help}, f))
-	}
-	counter("rounds_total", "Scrubs that have ended.", func() float64 { return float64(s.rounds.Load()) })
-	counter("read_bytes_total", "Bytes read from disk to find bit rot.", func() float64 { return float64(s.bytes.Load()) })
-	counter("corruptions_total", "Times that damaged bytes were met.", func() float64 { return float64(s.node.store.BitRot.Corruptions()) })
-	gauge("quarantines", "Stretches of keys that are refused to readers until they are filled again.", func() float64 { return float64(len(s.node.store.Quarantines.List())) })
-	gauge("progress_ratio", "How far the present scrub is, 0 when none is running.", s.fraction)
-}
-
-// signal puts a token into a channel that holds one, unless it has one already.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
+func (s *scrubber) describe() {
+	s.node.counter("scrub", "rounds_total", "Scrubs that have ended.", nil, func() float64 { return float64(s.rounds.Load()) })
+	s.node.counter("scrub", "read_bytes_total", "Bytes read from disk to find bit rot.", nil, func() float64 { return float64(s.bytes.Load()) })
+	s.node.counter("scrub", "corruptions_total", "Times that damaged bytes were met.", nil, func() float64 { return float64(s.node.store.BitRot.Corruptions()) })
+	s.node.gauge("scrub", "quarantines", "Stretches of keys that are refused to readers until they are filled again.", func() float64 { return float64(len(s.node.store.Quarantines.List())) })
+	s.node.gauge("scrub", "progress_ratio", "How far the present scrub is, 0 when none is running.", s.fraction)
 }

@@ -69,10 +69,8 @@ func (t *topologies) setSeal(ctx context.Context, s *adminv1.Seal) error {
 		return err
 	}
 	for t.kept.Load() < t.current().Epoch {
-		select {
-		case <-ctx.Done():
+		if !await(ctx, time.After(20*time.Millisecond)) {
 			return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "the node is sealed, but its topology is not on its disk yet")
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 	return nil

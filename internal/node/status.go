@@ -18,12 +18,10 @@ import (
 // state returns what the node is doing, and why when it does not serve or serves
 // reads only.
 func (n *Node) state() (adminv1.NodeStatus_State, string) {
-	select {
-	case <-n.stopping:
+	if isClosed(n.stopping) {
 		return adminv1.NodeStatus_STATE_STOPPING, "it was told to stop"
-	default:
-		return n.fitness()
 	}
+	return n.fitness()
 }
 
 // fitness is state for a node that is not stopping. While a node stops, it still serves other nodes, if it may.
@@ -103,12 +101,12 @@ func (n *Node) status() *adminv1.NodeStatus {
 	epoch := n.topologies.applied() // before the state, which must not be of an older one
 	state, reason := n.state()
 	offset, opinions := n.clock.Offset()
-	stats := n.coordinator.Stats()
+	gets, puts, scans := n.coordinator.Stats()
 	disk := n.disk.Load()
 	s := &adminv1.NodeStatus{
 		Incarnation: n.id.Incarnation, Name: n.cfg.Name, State: state, Reason: reason, Epoch: epoch,
 		CpuUtilization: n.process.cpu(), MemoryBytes: n.process.memoryBytes.Load(), DiskUsedBytes: disk.used, DiskAvailableBytes: disk.available,
-		Get: operationStats(stats.Gets()), Put: operationStats(stats.Puts()), Scan: operationStats(stats.Scans()),
+		Get: operationStats(gets), Put: operationStats(puts), Scan: operationStats(scans),
 		ClockOffsetMs: offset.Milliseconds(), ClockOpinions: uint32(opinions), ClockOk: n.clock.MayCoordinate() == nil,
 		ClockLeadMs: n.clock.LeadOfWall(), ClockProblem: n.clock.Problem(),
 		UptimeMs: uint64(n.uptime().Milliseconds()), Software: n.cfg.Software,

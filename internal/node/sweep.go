@@ -16,16 +16,13 @@ const sweepInterval = time.Second
 // sweep deletes the records of vnodes that have moved to other nodes, after each change of the topology,
 // until ctx ends.
 func (n *Node) sweep(ctx context.Context) {
-	tick := time.NewTicker(sweepInterval)
-	defer tick.Stop()
+	tick := time.Tick(sweepInterval)
 	for swept := (*topology.Topology)(nil); ; {
 		if t := n.fence.Topology(); t != swept && n.sweepUnder(t) {
 			swept = t
 		}
-		select {
-		case <-ctx.Done():
+		if !await(ctx, tick) {
 			return
-		case <-tick.C:
 		}
 	}
 }

@@ -353,10 +353,7 @@ func (t *topologies) askAround(ctx context.Context, epoch uint64, first []string
 				cancel()
 				return
 			}
-			select {
-			case <-ctx.Done():
-			case <-changed:
-			}
+			await(ctx, changed)
 		}
 	}()
 	last := errors.New("no peer or orchestrator has it")

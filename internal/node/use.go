@@ -16,10 +16,8 @@ func (n *Node) use(visit func(storage.Place, storage.Use)) error {
 	t := n.fence.Topology()
 	held, err := n.store.Held()
 	for _, p := range held {
-		select {
-		case <-n.stopping:
+		if isClosed(n.stopping) {
 			return nil
-		default:
 		}
 		if ns := t.NamespaceByID(p.Namespace); ns != nil && t.Holds(n.id.Incarnation, p.Vnode, ns) {
 			visit(p, n.store.Use(p))
@@ -44,10 +42,10 @@ type useCollector struct {
 }
 
 // describeUse registers metrics of what the node holds, and starts the goroutine that counts.
-func (n *Node) describeUse(reg prometheus.Registerer) {
+func (n *Node) describeUse() {
 	c := &useCollector{Node: n, ask: make(chan struct{}, 1)}
 	c.mu.counted = make(chan struct{})
-	reg.MustRegister(c)
+	n.registry.MustRegister(c)
 	n.workers.Go(c.run)
 }
 
@@ -85,11 +83,9 @@ func (c *useCollector) newest() storage.Use {
 	c.mu.Unlock()
 	if due {
 		signal(c.ask)
-		patience := time.NewTimer(countPatience)
-		defer patience.Stop()
 		select {
 		case <-counted:
-		case <-patience.C:
+		case <-time.After(countPatience):
 		case <-c.stopping:
 		}
 	}

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 
@@ -60,20 +61,14 @@ func (f *frame) list(c *replicav1.Call, op *replicav1.List) (*replicav1.Reply, e
 	if err := f.check(c, op.GetNamespace(), op.GetVnode(), toCompare); err != nil {
 		return nil, err
 	}
-	l := lister{op: op, limit: maxListRecords, limitBytes: maxListBytes}
-	if n := int(op.GetLimit()); n > 0 {
-		l.limit = min(n, l.limit)
-	}
-	if n := int(op.GetLimitBytes()); n > 0 {
-		l.limitBytes = min(n, l.limitBytes)
-	}
+	l := lister{limit: atMost(int(op.GetLimit()), maxListRecords), limitBytes: atMost(int(op.GetLimitBytes()), maxListBytes)}
 	var err error
 	quarantines := f.cfg.Store.Quarantines.Version()
 	if len(op.GetKeys()) > 0 {
-		err = l.named(f.cfg.Store)
+		err = l.named(f.cfg.Store, op)
 	} else {
 		err = f.cfg.Store.Scan(op.GetNamespace(), []uint32{op.GetVnode()}, op.GetStart(), op.GetEnd(), func(_ uint32, key, rec []byte) bool {
-			return l.add(key, rec)
+			return l.add(key, rec, op.GetHeaderOnly())
 		})
 	}
 	if err = errors.Join(err, l.err); err != nil {
@@ -82,25 +77,28 @@ func (f *frame) list(c *replicav1.Call, op *replicav1.List) (*replicav1.Reply, e
 	if err := f.checkCompared(quarantines, op.GetNamespace(), op.GetVnode()); err != nil {
 		return nil, err
 	}
-	return &replicav1.Reply{Result: &replicav1.Reply_List{List: &l.res}}, nil
+	return &replicav1.Reply{Result: &replicav1.Reply_List{List: &replicav1.ListResult{Entries: l.entries, Truncated: l.truncated}}}, nil
 }
 
-// lister collects the result of a List.
+// lister collects the records of a List or a Scan.
 type lister struct {
-	op                      *replicav1.List
-	res                     replicav1.ListResult
+	entries                 []*replicav1.Entry
+	truncated               bool
 	limit, limitBytes, size int
 	err                     error
 }
 
+// atMost returns the limit that a call asks for, within the replica's own. 0 asks for the replica's.
+func atMost(asked, most int) int { return min(cmp.Or(asked, most), most) }
+
 // named adds the records of the named keys until the result is full.
-func (l *lister) named(store *storage.Store) error {
-	for _, key := range l.op.GetKeys() {
-		rec, err := store.Get(l.op.GetNamespace(), l.op.GetVnode(), key)
+func (l *lister) named(store *storage.Store, op *replicav1.List) error {
+	for _, key := range op.GetKeys() {
+		rec, err := store.Get(op.GetNamespace(), op.GetVnode(), key)
 		if errors.Is(err, storage.ErrNotFound) {
 			continue
 		}
-		if err != nil || !l.add(key, rec) {
+		if err != nil || !l.add(key, rec, op.GetHeaderOnly()) {
 			return err
 		}
 	}
@@ -108,17 +106,17 @@ func (l *lister) named(store *storage.Store) error {
 }
 
 // add adds a record, and reports whether the result was not full.
-func (l *lister) add(key, rec []byte) bool {
-	if len(l.res.Entries) >= l.limit || l.size >= l.limitBytes {
-		l.res.Truncated = true
+func (l *lister) add(key, rec []byte, headerOnly bool) bool {
+	if len(l.entries) >= l.limit || l.size >= l.limitBytes {
+		l.truncated = true
 		return false
 	}
-	if l.op.GetHeaderOnly() {
+	if headerOnly {
 		if rec, l.err = header(rec); l.err != nil {
 			return false
 		}
 	}
-	l.res.Entries = append(l.res.Entries, &replicav1.Entry{Key: bytes.Clone(key), Record: bytes.Clone(rec)})
+	l.entries = append(l.entries, &replicav1.Entry{Key: bytes.Clone(key), Record: bytes.Clone(rec)})
 	l.size += len(key) + len(rec)
 	return true
 }

@@ -48,20 +48,12 @@ const (
 	LossRefused                      // its target cannot read it
 	LossNotOwner                     // its target no longer owns the vnode
 	LossNamespace                    // the namespace was dropped
-	hintLosses
+	HintLosses                       // how many reasons there are
 )
 
 // String returns the reason as metrics name it.
 func (l HintLoss) String() string {
-	return [hintLosses]string{"bytes", "count", "queue", "disk", "expired", "below_promise", "refused", "not_owner", "namespace_dropped"}[l]
-}
-
-// HintLosses returns all reasons.
-func HintLosses() (out []HintLoss) {
-	for l := range hintLosses {
-		out = append(out, l)
-	}
-	return out
+	return [HintLosses]string{"bytes", "count", "queue", "disk", "expired", "below_promise", "refused", "not_owner", "namespace_dropped"}[l]
 }
 
 // Hints keeps records for replicas that could not be reached, within bounds of bytes, count and age.
@@ -81,7 +73,7 @@ type Hints struct {
 		count     uint64
 		kept      uint64
 		delivered uint64
-		losses    [hintLosses]uint64
+		losses    [HintLosses]uint64
 		full      bool
 		queue     hintQueue
 	}
@@ -283,7 +275,7 @@ func (h *Hints) Groups() []HintGroup {
 	}
 	h.mu.Unlock()
 	slices.SortFunc(out, func(a, b HintGroup) int {
-		return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Vnode, b.Vnode))
+		return cmp.Or(cmp.Compare(a.Target, b.Target), a.Compare(b.Place))
 	})
 	return out
 }
@@ -308,7 +300,7 @@ type HintTotals struct {
 	Count           uint64
 	Bytes           int64
 	Kept, Delivered uint64
-	Lost            [hintLosses]uint64 // by HintLoss
+	Lost            [HintLosses]uint64 // by HintLoss
 }
 
 // Totals returns the sums.

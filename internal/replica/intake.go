@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"sync"
 	"time"
 )
@@ -32,10 +33,7 @@ type intake struct {
 }
 
 func newIntake(rate int) *intake {
-	if rate == 0 {
-		rate = defaultHintRate
-	}
-	i := &intake{rate: float64(rate)}
+	i := &intake{rate: float64(cmp.Or(rate, defaultHintRate))}
 	i.mu.senders = map[string]time.Time{}
 	return i
 }

@@ -111,35 +111,15 @@ func (f *frame) scan(c *replicav1.Call, op *replicav1.Scan) (*replicav1.Reply, e
 	for _, v := range op.GetFullVnodes() {
 		full[v] = !op.GetKeysOnly()
 	}
-	limit := min(int(op.GetLimit()), maxScanRecords)
-	if limit == 0 {
-		limit = maxScanRecords
-	}
-	limitBytes := min(int(op.GetLimitBytes()), maxScanBytes)
-	if limitBytes == 0 {
-		limitBytes = maxScanBytes
-	}
-	res := &replicav1.ScanResult{}
-	size := 0
-	var bad error
+	l := lister{limit: atMost(int(op.GetLimit()), maxScanRecords), limitBytes: atMost(int(op.GetLimitBytes()), maxScanBytes)}
 	quarantines := f.cfg.Store.Quarantines.Version()
 	err := f.cfg.Store.Scan(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), func(vnode uint32, key, rec []byte) bool {
-		if len(res.Entries) >= limit || size >= limitBytes {
-			res.Truncated = true
-			return false
-		}
-		if !full[vnode] {
-			if rec, bad = header(rec); bad != nil {
-				return false
-			}
-		}
-		res.Entries = append(res.Entries, &replicav1.Entry{Key: bytes.Clone(key), Record: bytes.Clone(rec)})
-		size += len(key) + len(rec)
-		return true
+		return l.add(key, rec, !full[vnode])
 	})
-	if err = errors.Join(err, bad, f.cfg.Store.Quarantines.Check(quarantines, op.GetNamespace(), vnodes...)); err != nil {
+	if err = errors.Join(err, l.err, f.cfg.Store.Quarantines.Check(quarantines, op.GetNamespace(), vnodes...)); err != nil {
 		return nil, err
 	}
+	res := &replicav1.ScanResult{Entries: l.entries, Truncated: l.truncated}
 	if op.GetChecksum() {
 		res.Checksum = Checksum(res.GetEntries())
 	}

@@ -92,8 +92,7 @@ func (f *frame) prepare(p storage.Place, key []byte, ballot record.Version) erro
 
 // refusedBy returns what an error of the store means for a round.
 func (f *frame) refusedBy(err error) error {
-	var below *storage.BallotError
-	if errors.As(err, &below) {
+	if below, ok := errors.AsType[*storage.BallotError](err); ok {
 		return f.refusedBallot(below.Ballot)
 	}
 	return err
