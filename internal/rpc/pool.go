@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// maxIdle is how many goroutines of a pool wait for work.
-const maxIdle = 64
+// maxIdle is how many goroutines of a pool wait for work: as many as the commands of some dozens of pipelines of Redis clients.
+const maxIdle = 1024
 
 // Pool runs functions in goroutines that it reuses. A new goroutine has a small stack, and each request
 // would make it grow again by copying it. A nil Pool starts a new goroutine each time. It is safe for
