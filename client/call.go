@@ -72,17 +72,12 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
 	c.budget.earn()
-	send := c.send
-	if req.hedge {
-		send = c.sendHedged
-	}
 	var past failures
 	pause, began := minPause, time.Now()
 	for now := began; ; now = time.Now() {
 		next, passing := askLater, false
 		for address := range c.inOrder(req, now) {
-			address = c.connected(ctx, req, address)
-			a, err := send(ctx, req, address)
+			a, err := c.try(ctx, req, &address)
 			if err == nil {
 				a.maybeDone = past.maybeDone
 				return a, nil
@@ -125,6 +120,21 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 			pause = min(2*pause, maxPause)
 		}
 	}
+}
+
+// try makes one attempt. If nothing is connected yet, another address may answer first.
+func (c *Client) try(ctx context.Context, req request, address *string) (answered, error) {
+	if c.direct(&req, *address) {
+		// A link lets calls wait for room instead of refusing them, as reads of large values need.
+		if a, err := c.sendDirect(ctx, req); err == nil || fault.AsError(err).Reason != fault.ReasonOverloaded {
+			return a, err
+		}
+	}
+	*address = c.connected(ctx, req, *address)
+	if req.hedge {
+		return c.sendHedged(ctx, req, *address)
+	}
+	return c.send(ctx, req, *address)
 }
 
 // step is what the client does after a failed attempt.

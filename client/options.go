@@ -28,6 +28,7 @@ type config struct {
 	login     secure.Login
 	dial      rpc.Dialer
 	wall      func() int64
+	own       rpc.OwnNode
 }
 
 // WithNamespace sets the namespace of calls without the option Namespace. Default "default".

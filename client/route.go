@@ -50,11 +50,14 @@ func (c *Client) inOrder(req request, now time.Time) iter.Seq[string] {
 	}
 }
 
-// nearest returns the best candidate if that is a replica of the key which is known to answer, or "".
+// nearest returns the best candidate if that is the own node, or a replica of the key which is known to answer, or "".
 func (c *Client) nearest(req request, now time.Time) (address string) {
 	v := c.view.Load()
 	if req.only != "" || req.key == nil || !v.topology.Formed() {
 		return req.only
+	}
+	if own := &c.cfg.own; req.attempt == nil && c.direct(&req, own.Address) && !v.unhealthy[own.Incarnation] && !c.avoids(own.Address) {
+		return own.Address // even if it is no replica of the key
 	}
 	var few [8]candidate
 	all := few[:0]

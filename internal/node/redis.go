@@ -9,6 +9,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/redis"
+	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/topology"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -38,8 +40,8 @@ func (d *redisDoor) stop() {
 	}
 }
 
-// startRedis serves clients of Redis. It is a client of the cluster itself, since that finds the best node for each key, and
-// finds out what became of a write when a node fails.
+// startRedis serves clients of Redis. It is a client of the cluster itself, since that finds out what became of a write
+// when a node fails. This node coordinates most of its requests.
 func (n *Node) startRedis() {
 	if n.redis.listener == nil {
 		return
@@ -47,7 +49,12 @@ func (n *Node) startRedis() {
 	server := redis.New(redis.Config{
 		Connect: func(ctx context.Context) (*client.Client, error) {
 			files := n.cfg.TLS
-			return client.New(ctx, []string{n.cfg.Advertise}, client.WithTLSFiles(files.Cert, files.Key, files.CA), client.WithDialer(n.cfg.Seams.Dial))
+			options := []client.Option{client.WithTLSFiles(files.Cert, files.Key, files.CA), client.WithDialer(n.cfg.Seams.Dial)}
+			if n.cfg.role() == topology.Data {
+				serve := kvService{Coordinator: n.coordinator, node: n}.serveOwn
+				options = append(options, client.WithinNode(rpc.OwnNode{Incarnation: n.id.Incarnation, Address: n.cfg.Advertise, Serve: serve}))
+			}
+			return client.New(ctx, []string{n.cfg.Advertise}, options...)
 		},
 		Topology: n.fence.Topology, Ask: n.askForCursor, Guard: n.guard, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry,
 		Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,

@@ -107,6 +107,15 @@ func (s kvService) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, 
 		})
 }
 
+// serveOwn serves a request for one key that a client in this process makes for its users, whose rights are checked already.
+func (s kvService) serveOwn(ctx context.Context, c *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
+	now := time.Now()
+	if deadline, ok := ctx.Deadline(); ok {
+		c.TimeoutMs = uint32(max(1, deadline.Sub(now).Milliseconds()))
+	}
+	s.serveKey(ctx, arrival{received: now}, c, reply)
+}
+
 // serveKey serves a request for one key, and returns false for other requests. It does not wait: the
 // goroutine that receives the last reply of a replica sends the response.
 func (s kvService) serveKey(ctx context.Context, a arrival, c *kvv1.SessionCall, reply func(*kvv1.SessionReply)) bool {

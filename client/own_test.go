@@ -1,0 +1,38 @@
+package client_test
+
+import (
+	"context"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/sim"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// A client within a node asks that node first, without a link, and others if it fails.
+func TestWithinNode(t *testing.T) {
+	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		asked := 0
+		own := rpc.OwnNode{Address: w.Endpoints()[0], Serve: func(_ context.Context, _ *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
+			asked++
+			reply(&kvv1.SessionReply{Error: fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "write outcome unknown").Proto()})
+		}}
+		c := w.Client(client.WithinNode(own))
+		defer c.Close()
+		for i, key := range []string{"a", "b", "c"} {
+			if _, err := c.Put(t.Context(), []byte(key), []byte("v")); err != nil || asked != i+1 {
+				t.Fatalf("put %d: %v, and the own node was asked %d times", i+1, err, asked)
+			}
+		}
+		if v, err := c.Get(t.Context(), []byte("a")); err != nil || string(v.Value) != "v" || asked != 4 {
+			t.Errorf("get: %q, %v, and the own node was asked %d times, want 4", v.Value, err, asked)
+		}
+		if _, err := c.Put(t.Context(), []byte("large"), make([]byte, rpc.LargeBytes+1)); err != nil || asked != 4 {
+			t.Errorf("a large put: %v, and the own node was asked %d times, want 4", err, asked)
+		}
+	})
+}
