@@ -66,7 +66,7 @@ func (f *frame) check(c *replicav1.Call, namespace uint32, vnode uint32, want ac
 		}
 		return nil
 	}
-	if mutant.On("not-owner-accepted") || c.GetApply().GetSource() == replicav1.Source_SOURCE_HINT && mutant.On("hint-to-ex-owner") {
+	if mutant.On("not-owner-accepted") {
 		return nil
 	}
 	return f.refuse(fault.ReasonNotOwner, "%s is no replica of vnode %d in epoch %s", t.NodeName(f.cfg.Self), vnode, topology.EpochString(t.Epoch))

@@ -47,7 +47,6 @@ var mutants = []struct{ name, what, faults string }{
 	{"not-owner-accepted", "a node serves requests of epochs before a move, and vnodes that it does not own", ""},
 	{"flat-pending-counts", "a write counts nodes, not slots with both of theirs", ""},
 	{"advance-on-live-nodes", "a phase ends when all live nodes have taken it in, however few slots they are", ""},
-	{"hint-to-ex-owner", "hints go to nodes that have handed the vnode over, and are taken", "ring-changes,cuts,more-cuts"},
 	{"no-wipe", "what is left of an earlier assignment is neither swept nor wiped", ""},
 	{"advance-unfilled", "a slot is read at the incoming node before that is filled", ""},
 	{"two-transitions", "two slots of a vnode are in transition at once", ""},
@@ -77,6 +76,8 @@ var mutants = []struct{ name, what, faults string }{
 // internal/caspaxos/DESIGN.md.
 var testedMutants = []struct{ name, what, pkg, test string }{
 	{"ingested-sets", "files that vnodes move in hold Sets, not Merges", "storage", "TestIngestedRecordsJoin"},
+	// In a run, the next change of the topology has the node delete them again.
+	{"hint-to-ex-owner", "hints go to nodes that have handed the vnode over", "handoff", "TestFormerOwnerGetsNothing"},
 	{"promises-forgotten", "a replica forgets its promises at a restart", "storage", "TestPromises"},
 	{"unfilled-votes", "a node that is being filled speaks for its slot", "caspaxos", "TestPoll"},
 	{"greatest-read", "a get answers what one replica has accepted", "caspaxos", "TestPoll"},
