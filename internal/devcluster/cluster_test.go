@@ -17,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/kvasirdb/kvasir/internal/devcluster/fakedaemon"
+	"github.com/kvasirdb/kvasir/internal/sim/loopback"
 )
 
 func TestMain(m *testing.M) {
@@ -75,7 +76,7 @@ func create(t *testing.T, nodes, orchestrators int) (*Cluster, *notices) {
 	t.Helper()
 	said := &notices{}
 	opts := Options{BinDir: fakedaemon.Install(t), ReadyTimeout: patience, StopTimeout: patience, Notice: said.add}
-	settings := Settings{Nodes: nodes, Orchestrators: orchestrators, Zones: DefaultZones(nodes), Port: fakedaemon.FreeBase(t)}
+	settings := Settings{Nodes: nodes, Orchestrators: orchestrators, Zones: DefaultZones(nodes), Port: loopback.Middle(t)}
 	c, err := Create(t.Context(), filepath.Join(t.TempDir(), "dev"), settings, opts)
 	if err != nil {
 		t.Fatal(err)
@@ -450,7 +451,7 @@ func TestFailedStarts(t *testing.T) {
 			t.Fatal(err)
 		}
 		dir := t.TempDir() + "/dev"
-		_, err := Create(t.Context(), dir, Settings{Nodes: 1, Orchestrators: 1, Zones: 1, Port: fakedaemon.FreeBase(t)}, Options{BinDir: binDir})
+		_, err := Create(t.Context(), dir, Settings{Nodes: 1, Orchestrators: 1, Zones: 1, Port: loopback.Middle(t)}, Options{BinDir: binDir})
 		if want := filepath.Join(binDir, "kvnode") + " is missing: build it with `make build`, or install it with `go install github.com/kvasirdb/kvasir/cmd/...@latest`"; err == nil || err.Error() != want {
 			t.Errorf("got error %v, want %q", err, want)
 		}

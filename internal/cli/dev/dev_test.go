@@ -23,6 +23,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/devcluster"
 	"github.com/kvasirdb/kvasir/internal/devcluster/fakedaemon"
+	"github.com/kvasirdb/kvasir/internal/sim/loopback"
 )
 
 // Called by another name, the test binary is that program.
@@ -59,7 +60,7 @@ type devBench struct {
 }
 
 func newDevBench(t *testing.T) *devBench {
-	b := &devBench{t: t, config: filepath.Join(t.TempDir(), "config"), bin: fakedaemon.Install(t), cache: t.TempDir(), base: fakedaemon.FreeBase(t)}
+	b := &devBench{t: t, config: filepath.Join(t.TempDir(), "config"), bin: fakedaemon.Install(t), cache: t.TempDir(), base: loopback.Middle(t)}
 	t.Cleanup(func() {
 		for _, dir := range []string{b.dir(), b.extra} {
 			if cluster, err := devcluster.Open(dir, devcluster.Options{}); err == nil {

@@ -18,8 +18,6 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
-
-	"github.com/kvasirdb/kvasir/internal/sim/loopback"
 )
 
 // Behaviour is the environment variable that makes processes misbehave, such as
@@ -166,6 +164,3 @@ func Install(t testing.TB) (binDir string) {
 	}
 	return binDir
 }
-
-// FreeBase returns a port such that the ports from 50 below it to 59 above it are free.
-func FreeBase(t testing.TB) int { return loopback.Base(t, 110) + 50 }

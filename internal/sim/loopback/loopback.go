@@ -43,6 +43,9 @@ func Base(t testing.TB, count int) int {
 	panic(fmt.Sprintf("no %d free ports in a row", count))
 }
 
+// Middle returns a port such that those from 50 below it to 59 above it are free, as a development cluster needs.
+func Middle(t testing.TB) int { return Base(t, 110) + 50 }
+
 // blockSize is how many ports are reserved together.
 const blockSize = 10
 
