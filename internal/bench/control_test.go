@@ -12,7 +12,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"text/tabwriter"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -35,17 +34,15 @@ func TestControlPlane(t *testing.T) {
 	if os.Getenv("KVASIR_SCALE") == "" {
 		t.Skip("KVASIR_SCALE=1 measures what grows with nodes; it asserts nothing")
 	}
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
+	w := &tables{}
 	fmt.Fprintf(w, "\nnodes\tall registered in\tring formed, known to all in\ta change, known to all in\ta dead node, known to all in\tleader's CPU at rest\tothers'\tleader's memory\tgossip and more, a node\t\n")
 	for _, nodes := range []int{30, 100, 200} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) { controlPlane(t, w, nodes) })
 	}
-	w.Flush()
-	t.Log(b.String())
+	t.Log(w)
 }
 
-func controlPlane(t *testing.T, w *tabwriter.Writer, nodes int) {
+func controlPlane(t *testing.T, w *tables, nodes int) {
 	t.Helper()
 	orchs, pids := startOrchestrators(t, nodes)
 	transport := rpc.Transport{Dial: rpc.NetDialer}

@@ -18,7 +18,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"text/tabwriter"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -183,8 +182,7 @@ func median(v []float64) float64 {
 
 func report(t *testing.T, floors []*floor, built []float64) {
 	t.Helper()
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
+	w := &tables{}
 	fmt.Fprintf(w, "\nwhat\tthreads\toperations/s\tp50, µs\tCPU, µs\tflushes an operation\t\n")
 	value := func(name string, threads int, of func(*floor) []float64) float64 {
 		i := slices.IndexFunc(floors, func(f *floor) bool { return f.name == name && f.threads == threads })
@@ -200,21 +198,20 @@ func report(t *testing.T, floors []*floor, built []float64) {
 		}
 		fmt.Fprintf(w, "%s\t%d\t%.0f\t%.0f\t%s\t%.2f\t\n", f.name, f.threads, median(f.perSecond), median(f.p50), used, median(f.flushes))
 	}
-	fmt.Fprintf(w, "\nratio\treached\ttarget\t\n")
-	row := func(name string, ratio float64, target string) {
-		fmt.Fprintf(w, "%s\t%.2f\t%s\t\n", name, ratio, target)
+	fmt.Fprintf(w, "\nratio\treached\t\n")
+	row := func(name string, ratio float64) {
+		fmt.Fprintf(w, "%s\t%.2f\t\n", name, ratio)
 	}
 	row("put, one thread, over unary echo + quorum floor",
-		value("Kvasir: put, W=2", 1, p50)/(value("unary echo of a put", 1, p50)+value("quorum floor: 2 of 3 synced", 1, p50)), "≤ 1.4")
-	row("get R=2, one thread, over unary echo", value("Kvasir: get, R=2", 1, p50)/value("unary echo of a get", 1, p50), "≤ 1.2")
-	row("cached get R=1, one thread, over unary echo", value("Kvasir: cached get, R=1", 1, p50)/value("unary echo of a get", 1, p50), "≤ 1.15")
-	row("link over the batched stream alone", value("Kvasir's link", 64, rate)/value("a batched stream alone", 64, rate), "≥ 0.8")
-	row("puts a second over the quorum floor, 64 threads", value("Kvasir: put, W=2", 64, rate)/value("quorum floor: 2 of 3 synced", 64, rate), "")
-	row("put, server CPU over the quorum floor, 64 threads", value("Kvasir: put, W=2", 64, cpu)/value("quorum floor: 2 of 3 synced", 64, cpu), "≤ 1.5")
-	fmt.Fprintf(w, "get R=2, server CPU\t%.0f µs\t≤ 35 µs\t\n", value("Kvasir: get, R=2", 64, cpu))
-	fmt.Fprintf(w, "building a sorted table\t%.0f MiB/s\t\t\n", median(built))
-	w.Flush()
-	t.Log(b.String())
+		value("Kvasir: put, W=2", 1, p50)/(value("unary echo of a put", 1, p50)+value("quorum floor: 2 of 3 synced", 1, p50)))
+	row("get R=2, one thread, over unary echo", value("Kvasir: get, R=2", 1, p50)/value("unary echo of a get", 1, p50))
+	row("cached get R=1, one thread, over unary echo", value("Kvasir: cached get, R=1", 1, p50)/value("unary echo of a get", 1, p50))
+	row("link over the batched stream alone", value("Kvasir's link", 64, rate)/value("a batched stream alone", 64, rate))
+	row("puts a second over the quorum floor, 64 threads", value("Kvasir: put, W=2", 64, rate)/value("quorum floor: 2 of 3 synced", 64, rate))
+	row("put, server CPU over the quorum floor, 64 threads", value("Kvasir: put, W=2", 64, cpu)/value("quorum floor: 2 of 3 synced", 64, cpu))
+	fmt.Fprintf(w, "get R=2, server CPU\t%.0f µs\t\n", value("Kvasir: get, R=2", 64, cpu))
+	fmt.Fprintf(w, "building a sorted table\t%.0f MiB/s\t\n", median(built))
+	t.Log(w)
 }
 
 // echoes answer calls with as many bytes as Kvasir would.

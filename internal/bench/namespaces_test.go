@@ -7,9 +7,7 @@ import (
 	"net/http"
 	"os"
 	"strconv"
-	"strings"
 	"testing"
-	"text/tabwriter"
 	"time"
 
 	"google.golang.org/grpc"
@@ -34,8 +32,7 @@ func TestNamespaces(t *testing.T) {
 		t.Skip("KVASIR_NAMESPACES says how many to create, as 10000; it asserts nothing")
 	}
 	c := startCluster(t, t.TempDir(), 3)
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
+	w := &tables{}
 	fmt.Fprintf(w, "\nnamespaces\ta node's memory\tits CPU at rest\tits /metrics\tan orchestrator's memory\tits CPU at rest\tits /metrics\t\n")
 	measure := func(namespaces int) {
 		time.Sleep(settling)
@@ -61,14 +58,13 @@ func TestNamespaces(t *testing.T) {
 		create()
 	}
 	measure(count + 1)
-	w.Flush()
 	// In turns, so that what else the machine does counts for both.
 	createFew := creating(t, startCluster(t, t.TempDir(), 3).orchestrator.ClientAddr)
 	var few, many []float64
 	for range timedCreations {
 		few, many = append(few, createFew()), append(many, create())
 	}
-	t.Logf("%s\none more takes %.1f ms, in a cluster with few %.1f ms: medians of %d", &b, median(many), median(few), timedCreations)
+	t.Logf("%s\none more takes %.1f ms, in a cluster with few %.1f ms: medians of %d", w, median(many), median(few), timedCreations)
 }
 
 // creating returns what creates another namespace and tells how long that took, in milliseconds.

@@ -16,7 +16,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"text/tabwriter"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/sim/loopback"
@@ -42,8 +41,8 @@ func TestRedis(t *testing.T) {
 		{"Redis", primary, "0", "get set incr", false},
 		{"Redis, WAIT 1", primary, "0", "set incr", true},
 	}
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	defer w.Flush()
+	w := &tables{}
+	defer t.Log(w)
 	fmt.Fprintln(w, "system\tmeasured by\tcommand\t-P 1\t-P 16\t")
 	for _, s := range systems {
 		for _, command := range strings.Fields(s.commands) {

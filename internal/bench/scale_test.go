@@ -8,9 +8,7 @@ import (
 	"os"
 	"runtime"
 	"slices"
-	"strings"
 	"testing"
-	"text/tabwriter"
 	"time"
 
 	"google.golang.org/grpc"
@@ -28,20 +26,18 @@ func TestScale(t *testing.T) {
 	if os.Getenv("KVASIR_SCALE") == "" {
 		t.Skip("KVASIR_SCALE=1 measures what grows with nodes; it asserts nothing")
 	}
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
+	w := &tables{}
 	fmt.Fprintf(w, "\nnodes\tvnodes\tplan the ring\tplan a tenth more\tslots moved, of the least\ttopology, bytes\ta move's delta, bytes\ttaken in\tin memory, bytes\t\n")
 	for _, size := range []struct{ nodes, vnodes int }{{10, 256}, {100, 4096}, {1000, 1 << 16}, {10_000, 1 << 16}} {
 		scaleRing(t, w, size.nodes, size.vnodes)
 	}
-	w.Flush()
-	t.Log(b.String())
+	t.Log(w)
 	const links = 500
 	t.Logf("a link takes %d bytes, both ends together", memoryOfLinks(t, links)/links)
 }
 
 // scaleRing plans a ring and the next tenth of its nodes, and weighs its topology.
-func scaleRing(t *testing.T, w *tabwriter.Writer, nodes, vnodes int) {
+func scaleRing(t *testing.T, w *tables, nodes, vnodes int) {
 	t.Helper()
 	const n = 3
 	all := make([]placement.Node, nodes+nodes/10)

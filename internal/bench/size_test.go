@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"text/tabwriter"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
@@ -40,22 +39,20 @@ func TestSize(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
+	w := &tables{}
 	t.Run("nodes", func(t *testing.T) { sizeOfNodes(t, w, dir, each) })
 	t.Run("keys", func(t *testing.T) { sizeOfKeys(t, w, dir, each) })
-	w.Flush()
-	t.Log(b.String())
+	t.Log(w)
 }
 
-func sizeOfNodes(t *testing.T, w *tabwriter.Writer, dir string, each time.Duration) {
+func sizeOfNodes(t *testing.T, w *tables, dir string, each time.Duration) {
 	three := startCluster(t, filepath.Join(dir, "three"), 3)
 	time.Sleep(30 * time.Second) // what a start brings with it
 	before := cpuOf(t, three.pids())
 	time.Sleep(3 * each)
 	used := (cpuOf(t, three.pids()) - before).Seconds() / (3 * each).Seconds() / 3
-	fmt.Fprintf(w, "\nidle, one of three nodes\t%.2f%% of a core\t≤ 0.4%%\t\n", 100*used)
-	fmt.Fprintf(w, "\t%.1f MiB\t≤ 40 MB\t\n", residentOf(t, three.nodes[0].PID))
+	fmt.Fprintf(w, "\nwhat\tmeasured\t\nidle, one of three nodes\t%.2f%% of a core\t\n", 100*used)
+	fmt.Fprintf(w, "its memory\t%.1f MiB\t\n", residentOf(t, three.nodes[0].PID))
 
 	nine := startCluster(t, filepath.Join(dir, "nine"), 9)
 	cpu := map[*processes][]float64{}
@@ -76,9 +73,9 @@ func sizeOfNodes(t *testing.T, w *tabwriter.Writer, dir string, each time.Durati
 		}
 	}
 	of3, of9 := median(cpu[three]), median(cpu[nine])
-	fmt.Fprintf(w, "CPU an operation at %d/s, half puts: three nodes\t%.0f µs\t\t\n", sizeRate, of3)
-	fmt.Fprintf(w, "nine nodes\t%.0f µs\t\t\n", of9)
-	fmt.Fprintf(w, "nine over three\t%.2f\t≤ 1.1\t\n", of9/of3)
+	fmt.Fprintf(w, "CPU an operation at %d/s, half puts: three nodes\t%.0f µs\t\n", sizeRate, of3)
+	fmt.Fprintf(w, "nine nodes\t%.0f µs\t\n", of9)
+	fmt.Fprintf(w, "nine over three\t%.2f\t\n", of9/of3)
 }
 
 // mixed reads and writes keys of what fill has stored.
@@ -94,7 +91,7 @@ func (m mixed) Write(ctx context.Context, _, _ []byte) error {
 func (mixed) Scan(context.Context, []byte, int) error        { panic("not used") }
 func (mixed) Load(context.Context, [][]byte, [][]byte) error { panic("not used") }
 
-func sizeOfKeys(t *testing.T, w *tabwriter.Writer, dir string, each time.Duration) {
+func sizeOfKeys(t *testing.T, w *tables, dir string, each time.Duration) {
 	var gets []*floor
 	for _, keys := range []int{fewKeys, manyKeys} {
 		c := startCluster(t, filepath.Join(dir, fmt.Sprint(keys)), 1)
@@ -113,9 +110,9 @@ func sizeOfKeys(t *testing.T, w *tabwriter.Writer, dir string, each time.Duratio
 		}
 	}
 	few, many := median(gets[0].p50), median(gets[1].p50)
-	fmt.Fprintf(w, "cached get, one thread, p50: of %d keys\t%.0f µs\t\t\n", fewKeys, few)
-	fmt.Fprintf(w, "of %d keys\t%.0f µs\t\t\n", manyKeys, many)
-	fmt.Fprintf(w, "many over few\t%.2f\t≤ 1.5\t\n", many/few)
+	fmt.Fprintf(w, "cached get, one thread, p50: of %d keys\t%.0f µs\t\n", fewKeys, few)
+	fmt.Fprintf(w, "of %d keys\t%.0f µs\t\n", manyKeys, many)
+	fmt.Fprintf(w, "many over few\t%.2f\t\n", many/few)
 }
 
 // residentOf returns how much memory a process has, in MiB.
