@@ -41,6 +41,12 @@ func hook(t *testing.T, script string) *Exec {
 }
 
 func TestExecPassesTheRequest(t *testing.T) {
+	for _, variable := range os.Environ() { // such as those by which make race chooses tests: the hook would inherit them
+		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "KVASIR_") {
+			t.Setenv(name, "") // restores it afterwards
+			os.Unsetenv(name)
+		}
+	}
 	dir := t.TempDir()
 	e := hook(t, fmt.Sprintf(`cat >%[1]s/stdin; echo "$@" >%[1]s/args; env | grep ^KVASIR_ | sort >%[1]s/env`, dir))
 	node := Node{Name: "node6", Zone: "z 1", Incarnation: 17}
