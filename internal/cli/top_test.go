@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,13 +25,12 @@ func TestTop(t *testing.T) {
 
 func testTop(t *testing.T, f *clitest.Cluster) {
 	// A key of all nodes has 10 reads a second at each, and one of each node's own has 5 writes.
-	asked := 0
+	var asked atomic.Int64 // the nodes are asked at the same time
 	clitest.Alter(f, func(r *adminv1.GetHotKeysResponse) error {
-		asked++
 		r.PerSecond, r.WindowMs = 100, 10_000
 		r.Keys = []*adminv1.HotKey{
 			{NamespaceId: 1, Key: []byte("front page"), KeyBytes: 10, ReadsPerSecond: 10},
-			{NamespaceId: 1, Key: fmt.Append(nil, "counter of #", (asked-1)%3+1), KeyBytes: 1000, WritesPerSecond: 5},
+			{NamespaceId: 1, Key: fmt.Append(nil, "counter of #", (asked.Add(1)-1)%3+1), KeyBytes: 1000, WritesPerSecond: 5},
 		}
 		return nil
 	})
