@@ -94,8 +94,12 @@ func (c *Config) setDefaults() {
 	c.Timeout = cmp.Or(c.Timeout, 2*time.Second)
 }
 
-// fillBytes is about the size of a batch of Fill, far below the limit.
-const fillBytes = 1 << 20
+const (
+	// fillBytes is about the size of a batch of Fill, far below the limit.
+	fillBytes = 1 << 20
+	// fillThreads is how many batches are under way at most. Hundreds would overload a small cluster until they time out.
+	fillThreads = 32
+)
 
 // Fill stores all records, so that reads find them.
 func Fill(ctx context.Context, cfg Config) error {
@@ -107,8 +111,8 @@ func Fill(ctx context.Context, cfg Config) error {
 	var next atomic.Int64
 	var wg sync.WaitGroup
 	v := newValues(cfg)
-	errs := make([]error, cfg.Threads)
-	for i := range cfg.Threads {
+	errs := make([]error, min(cfg.Threads, fillThreads))
+	for i := range errs {
 		wg.Go(func() {
 			rng := rand.New(rand.NewPCG(cfg.Seed, uint64(i)))
 			for ctx.Err() == nil && errs[i] == nil {

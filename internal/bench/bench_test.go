@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -88,6 +89,33 @@ func (f *fake) Write(_ context.Context, _, value []byte) error {
 		return errors.New("the value is all zeros")
 	}
 	return nil
+}
+
+// loader is a store that counts the batches that it loads at once.
+type loader struct {
+	bench.Store
+	loading, records atomic.Int64
+}
+
+func (l *loader) Load(_ context.Context, keys, _ [][]byte) error {
+	defer l.loading.Add(-1)
+	if l.loading.Add(1) > 64 {
+		return errors.New("overloaded")
+	}
+	time.Sleep(time.Millisecond)
+	l.records.Add(int64(len(keys)))
+	return nil
+}
+
+// Many threads do not make Fill overload a store.
+func TestFillWithManyThreads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &loader{}
+		cfg := bench.Config{Stores: []bench.Store{l}, Threads: 256, Operations: 1, Records: 100_000, ValueBytes: 8, Workload: bench.Mix(1, bench.Uniform)}
+		if err := bench.Fill(t.Context(), cfg); err != nil || l.records.Load() != 100_000 {
+			t.Errorf("%d records were loaded: %v", l.records.Load(), err)
+		}
+	})
 }
 
 // At a target rate, what waits for a slow operation is as slow as it looks to who asked:
