@@ -15,15 +15,6 @@ type codec struct{}
 
 var _ encoding.CodecV2 = codec{}
 
-// messageBuffers is the pool of the buffers that messages are encoded into. The buffer of a message is at most
-// about twice as large as the message. gRPC's own pool gives the buffer of a very large value to any message
-// above 1 MiB, which then occupies all of it until the message has been written.
-var messageBuffers = mem.NewTieredBufferPool(1<<8, 1<<12, 1<<14, 1<<15, 1<<16, 1<<17, 1<<18, 1<<19,
-	1<<20+headerBytes, 1<<21+headerBytes, 1<<22+headerBytes, 1<<23+headerBytes, 1<<24+headerBytes, 1<<25+headerBytes, maxMessageBytes)
-
-// headerBytes is room for what surrounds a value in a message, since the size of values is often a power of two.
-const headerBytes = 8 << 10
-
 // fast has the methods that are generated for the messages of the request path.
 type fast interface {
 	SizeVT() int

@@ -57,10 +57,12 @@ type frameConn struct {
 	in *bufio.Reader
 	// caller is the client at the other end. It is nil at the client.
 	caller *caller
+	// largest is the size of the largest frame that has arrived, up to that of a full one.
+	largest int
 }
 
 func newFrameConn(conn net.Conn, caller *caller) *frameConn {
-	return &frameConn{conn, bufio.NewReaderSize(conn, frameBuffer), caller}
+	return &frameConn{Conn: conn, in: bufio.NewReaderSize(conn, frameBuffer), caller: caller}
 }
 
 // send writes a message.
@@ -104,9 +106,9 @@ func (c *frameConn) receive(message any) error {
 		return errFrameSize(size)
 	}
 	_, _ = c.in.Discard(frameHeader) // it cannot fail after Peek
-	// The byte fields of the message refer to data, so the message must own it. It grows as bytes arrive, since a
-	// client could send nothing but lengths.
-	data := make([]byte, 0, min(size, pieceBytes))
+	// The byte fields of the message refer to data, so the message must own it. A client could send nothing but
+	// lengths. So data begins no larger than a frame that has really come, and grows as bytes arrive.
+	data := make([]byte, 0, min(size, max(pieceBytes, c.largest)))
 	for len(data) < size {
 		if len(data) == cap(data) {
 			data = slices.Grow(data, min(size-len(data), len(data)))
@@ -117,6 +119,7 @@ func (c *frameConn) receive(message any) error {
 		}
 		data = data[:len(data)+n]
 	}
+	c.largest = max(c.largest, min(size, maxFrameBytes+headerBytes))
 	if err := message.(fast).UnmarshalVTUnsafe(data); err != nil {
 		return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "a frame cannot be decoded: %s", err)
 	}
