@@ -26,7 +26,7 @@ func Read() Limits { return read("/", cores()) }
 // read returns the limits of the process that the file system below root describes, on a
 // machine with a number of cores.
 func read(root string, cores int) Limits {
-	l := Limits{Cores: float64(cores), MemoryBytes: machineMemory(root)}
+	l := Limits{Cores: float64(cores), MemoryBytes: machineMemory(root, "MemTotal:")}
 	groups, mounts := readFile(root, "/proc/self/cgroup"), readFile(root, "/proc/self/mountinfo")
 	h := findHierarchy(groups, mounts, "cpu")
 	for _, dir := range h.directories() {
@@ -162,10 +162,16 @@ func (h hierarchy) memory(root, dir string) []uint64 {
 	return out
 }
 
-// machineMemory returns how many bytes of memory the machine has, 0 if that is unknown.
-func machineMemory(root string) uint64 {
+// MachineMemory returns how many bytes of memory the machine has, and how many of them programs could still get. Both are 0 if that is
+// unknown.
+func MachineMemory() (total, available uint64) {
+	return machineMemory("/", "MemTotal:"), machineMemory("/", "MemAvailable:")
+}
+
+// machineMemory returns a figure of the machine's memory in bytes, 0 if it is unknown.
+func machineMemory(root, name string) uint64 {
 	for line := range strings.Lines(readFile(root, "/proc/meminfo")) {
-		if f := strings.Fields(line); len(f) == 3 && f[0] == "MemTotal:" && f[2] == "kB" {
+		if f := strings.Fields(line); len(f) == 3 && f[0] == name && f[2] == "kB" {
 			kib, err := strconv.ParseUint(f[1], 10, 53)
 			if err != nil {
 				return 0

@@ -129,7 +129,7 @@ func TestMachineMemory(t *testing.T) {
 		if err := os.CopyFS(root, fstest.MapFS{"proc/meminfo": &fstest.MapFile{Data: []byte(text)}}); err != nil {
 			t.Fatal(err)
 		}
-		if got := machineMemory(root); got != want {
+		if got := machineMemory(root, "MemTotal:"); got != want {
 			t.Errorf("%q: %d, want %d", text, got, want)
 		}
 	}

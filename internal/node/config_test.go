@@ -75,6 +75,33 @@ func TestCachesFollowMemory(t *testing.T) {
 	}
 }
 
+// The cache of records grows into memory that is available, unless somebody has chosen the size of a cache.
+func TestCacheExtension(t *testing.T) {
+	const mib, gib = 1 << 20, 1 << 30
+	chosen := DefaultsFor(24 * gib)
+	chosen.CacheBytes = 20 * gib
+	for _, tc := range []struct {
+		name             string
+		config           Config
+		used             int64
+		total, available uint64
+		want             int64
+	}{
+		{"an empty machine", DefaultsFor(24 * gib), 0, 24 * gib, 23 * gib, 3*gib - 128*mib},
+		{"a limit of 2 GiB", DefaultsFor(2 * gib), 0, 24 * gib, 23 * gib, 128 * mib},
+		{"a limit of 1 GiB", DefaultsFor(gib), 0, 24 * gib, 23 * gib, 0},
+		{"little to spare", DefaultsFor(24 * gib), gib, 24 * gib, 9 * gib, gib + 256*mib},
+		{"others need it", DefaultsFor(24 * gib), gib, 24 * gib, 6 * gib, 512 * mib},
+		{"none is left", DefaultsFor(24 * gib), gib, 24 * gib, gib, 0},
+		{"nothing is known", DefaultsFor(0), 0, 0, 0, 0},
+		{"a chosen size", chosen, 0, 24 * gib, 23 * gib, 0},
+	} {
+		if got := extension(tc.used, tc.config.mostExtension(), tc.total, tc.available); got != tc.want {
+			t.Errorf("%s: %d MiB, want %d", tc.name, got>>20, tc.want>>20)
+		}
+	}
+}
+
 // Only caches that cannot fit into memory are refused.
 func TestCachesThatDoNotFit(t *testing.T) {
 	const mib = 1 << 20

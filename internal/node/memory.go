@@ -1,6 +1,12 @@
 package node
 
-import "fmt"
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/cgroup"
+)
 
 // cacheShare is the part of the memory that each of three things takes by default: the two caches, and all
 // memtables together. With 1 GiB they have their full sizes, and more than half of the memory remains for
@@ -20,6 +26,40 @@ func DefaultsFor(memoryBytes uint64) Config {
 	c.RecordCacheBytes = min(c.RecordCacheBytes, max(mib, 1)<<20)
 	c.MemTableBytes = min(c.MemTableBytes, max(mib/4, 1)<<20)
 	return c
+}
+
+// extendInterval is how often the cache of records follows the memory that is free.
+const extendInterval = 5 * time.Second
+
+// mostExtension returns by how many bytes the cache of records may exceed its size. Sizes that somebody has chosen are kept.
+func (c *Config) mostExtension() int64 {
+	if d := Defaults(); c.CacheBytes != d.CacheBytes || c.RecordCacheBytes != d.RecordCacheBytes {
+		return 0
+	}
+	return max(int64(min(c.MemoryBytes/cacheShare, 1<<40))-c.RecordCacheBytes, 0)
+}
+
+// extension returns by how many bytes a cache may exceed its size now, if it does so by used. Other programs and nodes may run on the
+// machine, so a third of its memory has to stay available. The cache takes a quarter of the rest at a time: the garbage collector
+// needs as much again, and other nodes see the same memory. It shrinks at the same rate.
+func extension(used, most int64, total, available uint64) int64 {
+	return min(max(used+(int64(available)-int64(total/3))/4, 0), most)
+}
+
+// extendCache lets the cache of records grow into memory that nobody needs, until ctx ends.
+func (n *Node) extendCache(ctx context.Context) {
+	most := n.cfg.mostExtension()
+	if most == 0 {
+		return
+	}
+	for tick := time.Tick(extendInterval); ; {
+		total, available := cgroup.MachineMemory()
+		used := max(n.store.RecordCacheBytes()-n.cfg.RecordCacheBytes, 0)
+		n.store.ExtendRecordCache(extension(used, most, total, available))
+		if !await(ctx, tick) {
+			return
+		}
+	}
 }
 
 // Caches says how much memory a configuration gives to caches.

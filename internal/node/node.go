@@ -401,6 +401,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.topologies.keepOnDisk(run) })
 	n.workers.Go(func() { n.process.run(run, n.everySecond) })
 	n.workers.Go(func() { n.watchDisk(run) })
+	n.workers.Go(func() { n.extendCache(run) })
 	n.workers.Go(func() { n.keepRegistered(run) })
 }
 

@@ -18,7 +18,11 @@ func (f *frame) apply() {
 	if len(f.applies) == 0 {
 		return
 	}
-	writes := make([]storage.Write, 0, len(f.applies)) // mostly one record each
+	records := 0
+	for _, c := range f.applies {
+		records += len(c.GetApply().GetEntries())
+	}
+	writes := make([]storage.Write, 0, records)
 	var hints []storage.Hint
 	var lost []storage.Place
 	var newest hlc.Timestamp
@@ -93,6 +97,10 @@ func (f *frame) belowBallot(op *replicav1.Apply, refused []storage.Refusal, end 
 	return nil
 }
 
+// bulkRecords is how many records for one vnode show that a call is part of an import or a restore. The batches of applications have
+// one or two, and their records tend to be read soon.
+const bulkRecords = 4
+
 // accept checks the records of a call and adds them to writes. latest is the time of the latest operation
 // that they tell of.
 func (f *frame) accept(writes []storage.Write, c *replicav1.Call) (_ []storage.Write, latest hlc.Timestamp, _ error) {
@@ -116,7 +124,7 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call) (_ []storage.W
 		w := storage.Write{
 			Namespace: op.GetNamespace(), Vnode: op.GetVnode(), Key: e.GetKey(), Record: e.GetRecord(), Decoded: rec,
 			Repair: repair, FirstHand: op.GetSource() == replicav1.Source_SOURCE_FIRST_HAND && rec.Ledger == nil && rec.Version.Changed == 0,
-			ReadAt: hlc.Timestamp(op.GetReadAt()), Certificate: hlc.Timestamp(op.GetCertificate()),
+			ReadAt: hlc.Timestamp(op.GetReadAt()), Certificate: hlc.Timestamp(op.GetCertificate()), Bulk: len(op.GetEntries()) >= bulkRecords,
 		}
 		written := rec.Version.Time
 		if rec.Version.Changed != 0 && !repair {

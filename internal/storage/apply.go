@@ -27,6 +27,9 @@ type Write struct {
 	// FirstHand is set for a client's put or delete that its coordinator sends, and may send again with a later
 	// version: see Overtaken.
 	FirstHand bool
+	// Bulk is set for one of many records, as of an import or a restore. Its key does not enter the caches: that would
+	// take a third of the time, and replace keys that are in use.
+	Bulk bool
 	// ReadAt is when a repair's record was read, by the reader's clock; 0 is now. Certificate is the
 	// greatest certificate that the reader knew before it read.
 	ReadAt, Certificate hlc.Timestamp
@@ -125,16 +128,16 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 			c.refused = append(c.refused, Refusal{i, highest})
 			continue
 		}
-		if w.Repair && s.collected(c.batch, c.keys[i], w) {
+		if w.Repair && s.collected(c, c.keys[i], w) {
 			continue
 		}
 		if w.FirstHand {
-			if by := s.overtakenBy(c.batch, c.keys[i], w); by != 0 {
+			if by := s.overtakenBy(c, c.keys[i], w); by != 0 {
 				c.overtaken = append(c.overtaken, Overtaken{i, by})
 			}
 		}
 		before := c.batch.Count()
-		if err := s.decide(c, c.keys[i], w.Decoded, w.Record); err != nil {
+		if err := s.decide(c, c.keys[i], w); err != nil {
 			s.forget(c.keys[:i+1])
 			return errors.Join(err, c.batch.Close())
 		}
@@ -196,8 +199,8 @@ func (s *Store) forget(keys []storeKey) {
 // decide adds a record to the batch: as a Set if the stored version is known to be lower, not at all if it is known to be
 // higher, and else as a Merge.
 // REQUIRES: the latch of key is held.
-func (s *Store) decide(c *Commit, k storeKey, rec record.Record, encoded []byte) error {
-	st, key := s.latches.at(k), k.bytes
+func (s *Store) decide(c *Commit, k storeKey, w *Write) error {
+	st, key, rec, encoded := s.latches.at(k), k.bytes, w.Decoded, w.Record
 	latest := st.raise(k, rec.Version.Time)
 	if !s.latches.cacheable(key) {
 		st.drop(key)
@@ -208,7 +211,13 @@ func (s *Store) decide(c *Commit, k storeKey, rec record.Record, encoded []byte)
 			return c.batch.Set(key, encoded, nil)
 		}
 		// A key that is too long for the cache is read once in blindLimit writes, to end its chain of merges.
-		if stored, err := s.storedVersion(c.batch, key); err == nil && stored.Compare(rec.Version) < 0 {
+		if stored, err := s.storedVersion(c, k); err == nil && stored.Compare(rec.Version) < 0 {
+			return c.batch.Set(key, encoded, nil)
+		}
+		return c.batch.Merge(key, encoded, nil)
+	}
+	if w.Bulk && !st.knows(key) {
+		if latest {
 			return c.batch.Set(key, encoded, nil)
 		}
 		return c.batch.Merge(key, encoded, nil)
@@ -218,7 +227,7 @@ func (s *Store) decide(c *Commit, k storeKey, rec record.Record, encoded []byte)
 		e = st.known(key)
 	}
 	if !e.exact && e.blind >= blindLimit {
-		stored, err := s.storedVersion(c.batch, key)
+		stored, err := s.storedVersion(c, k)
 		if err != nil {
 			// A merge needs no read, and the other keys of the batch must not fail because of this one.
 			return c.batch.Merge(key, encoded, nil)
@@ -252,28 +261,12 @@ func (s *Store) decide(c *Commit, k storeKey, rec record.Record, encoded []byte)
 // storedVersion returns the version of a key's stored record, or zero.
 // The cache does not know the versions of merges in this batch, so those are searched first.
 // REQUIRES: the latch of key is held.
-func (s *Store) storedVersion(b *pebble.Batch, key []byte) (record.Version, error) {
-	greatest := record.Version{}
-	r := b.Reader()
-	for {
-		_, k, value, ok, err := r.Next()
-		if err != nil {
-			return greatest, err
-		}
-		if !ok {
-			break
-		}
-		if bytes.Equal(k, key) {
-			rec, err := record.Decode(value)
-			if err != nil {
-				return greatest, err
-			}
-			if greatest.Compare(rec.Version) < 0 {
-				greatest = rec.Version
-			}
-		}
+func (s *Store) storedVersion(c *Commit, key storeKey) (record.Version, error) {
+	greatest, err := c.addedVersion(key)
+	if err != nil {
+		return greatest, err
 	}
-	value, closer, err := s.db.Get(key)
+	value, closer, err := s.db.Get(key.bytes)
 	if err == pebble.ErrNotFound {
 		return greatest, nil
 	}
@@ -289,6 +282,34 @@ func (s *Store) storedVersion(b *pebble.Batch, key []byte) (record.Version, erro
 		greatest = rec.Version
 	}
 	return greatest, nil
+}
+
+// addedVersion returns the greatest version of a key among the records that were added to the batch so far, or zero.
+func (c *Commit) addedVersion(key storeKey) (greatest record.Version, _ error) {
+	writes := 0
+	for i := range c.keys {
+		if c.keys[i].hash == key.hash {
+			writes++
+		}
+	}
+	if writes < 2 { // decoding a large batch for each of its keys would take long
+		return greatest, nil
+	}
+	for r := c.batch.Reader(); ; {
+		_, k, value, ok, err := r.Next()
+		if err != nil || !ok {
+			return greatest, err
+		}
+		if bytes.Equal(k, key.bytes) {
+			rec, err := record.Decode(value)
+			if err != nil {
+				return greatest, err
+			}
+			if greatest.Compare(rec.Version) < 0 {
+				greatest = rec.Version
+			}
+		}
+	}
 }
 
 // begin registers a commit before it becomes visible, so that readers of its records find it.

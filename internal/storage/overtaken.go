@@ -3,8 +3,6 @@ package storage
 import (
 	"sync/atomic"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/kvasirdb/kvasir/internal/hlc"
 )
 
@@ -38,7 +36,7 @@ func (s *syncedTimes) raise(slot int, t hlc.Timestamp) {
 
 // overtakenBy returns the time of a key's record on disk if that is later than a write, and otherwise 0.
 // REQUIRES: the latch of the key is held, and the write was not added to the batch yet.
-func (s *Store) overtakenBy(b *pebble.Batch, k storeKey, w *Write) hlc.Timestamp {
+func (s *Store) overtakenBy(c *Commit, k storeKey, w *Write) hlc.Timestamp {
 	st := s.latches.at(k)
 	synced := max(hlc.Timestamp(st.synced[k.slot()].Load()), st.mu.floor)
 	if w.Decoded.Version.Time > synced {
@@ -53,7 +51,7 @@ func (s *Store) overtakenBy(b *pebble.Batch, k storeKey, w *Write) hlc.Timestamp
 	}
 	if !e.exact {
 		var err error
-		if e.version, err = s.storedVersion(b, k.bytes); err != nil {
+		if e.version, err = s.storedVersion(c, k); err != nil {
 			return synced
 		}
 	}

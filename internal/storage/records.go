@@ -15,6 +15,8 @@ import (
 type recordCache struct {
 	clock[cachedRecord]
 	bytes, limit int64 // a limit of 0: nothing is cached
+	// extra is how far records that are read may exceed the limit: see Store.ExtendRecordCache.
+	extra int64
 }
 
 type cachedRecord struct {
@@ -46,7 +48,13 @@ func (c *recordCache) set(key []byte, old *cachedRecord, r cachedRecord) {
 	} else {
 		c.add(key, r)
 	}
-	for c.bytes += cachedSize(key, r.encoded); c.bytes > c.limit; {
+	c.bytes += cachedSize(key, r.encoded)
+	c.trim()
+}
+
+// trim evicts records until the rest fits.
+func (c *recordCache) trim() {
+	for c.bytes > c.limit+c.extra {
 		k, evicted := c.evict()
 		c.bytes -= cachedSize(k, evicted.encoded)
 	}
@@ -59,5 +67,30 @@ func (c *recordCache) remove(key []byte) {
 	if r := c.get(key); r != nil {
 		c.bytes -= cachedSize(key, r.encoded)
 		c.clock.remove(key)
+	}
+}
+
+// ExtendRecordCache lets the cache of records exceed Config.RecordCacheBytes by some bytes, and evicts what no longer fits. Only reads
+// fill that space, so a node that is mostly written to does not take it.
+func (s *Store) ExtendRecordCache(bytes int64) {
+	s.latches.eachCache(func(c *recordCache) {
+		c.extra = bytes / stripes
+		c.trim()
+	})
+}
+
+// RecordCacheBytes returns how much memory the cached records take.
+func (s *Store) RecordCacheBytes() (bytes int64) {
+	s.latches.eachCache(func(c *recordCache) { bytes += c.bytes })
+	return bytes
+}
+
+// eachCache calls f for the cache of each stripe, with its latch held.
+func (l *latches) eachCache(f func(*recordCache)) {
+	for i := range l.stripes {
+		st := &l.stripes[i]
+		l.hold(st)
+		f(&st.mu.records)
+		st.mu.Unlock()
 	}
 }

@@ -172,6 +172,56 @@ func TestCachesAreBounded(t *testing.T) {
 	}
 }
 
+// Reads fill the space by which the cache is extended, writes do not, and the cache gives it back.
+func TestExtendedCache(t *testing.T) {
+	s := open(t, vfs.NewMem())
+	defer closeStore(t, s)
+	const limit, records = 2048 * stripes, 8000
+	s.latches.eachCache(func(c *recordCache) { c.limit = limit / stripes })
+	s.ExtendRecordCache(16 * limit)
+	var writes []Write
+	for i := range records {
+		writes = append(writes, write(fmt.Sprint(i), value(uint64(i+1), "v")))
+	}
+	put(t, s, writes...)
+	if got := s.RecordCacheBytes(); got > limit {
+		t.Errorf("writes have put %d bytes into the cache, want at most %d", got, limit)
+	}
+	for _, w := range writes {
+		wantRecord(t, s, string(w.Key), w.Record)
+	}
+	if i := slices.IndexFunc(writes, func(w Write) bool { return s.Cached(1, 7, w.Key) == nil }); i >= 0 {
+		t.Errorf("record %d was read, and is not cached", i)
+	}
+	s.ExtendRecordCache(0)
+	if got := s.RecordCacheBytes(); got > limit || got < limit/2 {
+		t.Errorf("the cache has kept %d bytes, want about %d", got, limit)
+	}
+}
+
+// A bulk write leaves nothing in the caches, and yet the greatest record stays, whatever is known of its key.
+func TestBulkWrites(t *testing.T) {
+	s := open(t, vfs.NewMem())
+	defer closeStore(t, s)
+	rng := rand.New(rand.NewPCG(1, 1))
+	for i := range 200 {
+		key, greatest := fmt.Sprint(i), uint64(0)
+		k := appendRecordKey(nil, 1, 7, []byte(key))
+		for range 6 {
+			st, v := s.latches.of(k), uint64(i*20)+1+rng.Uint64N(20)
+			if rng.IntN(2) == 0 {
+				st.drop(k)
+			}
+			w, known := write(key, value(v, "v")), st.knows(k)
+			w.Bulk, greatest = rng.IntN(3) > 0, max(greatest, v)
+			if put(t, s, w); w.Bulk && !known && st.knows(k) {
+				t.Fatalf("a bulk write has added key %s to a cache", key)
+			}
+			wantRecord(t, s, key, value(greatest, "v"))
+		}
+	}
+}
+
 // A key that was used since the hand last passed stays, and one that was not goes.
 func TestClock(t *testing.T) {
 	c := newClock[int]()

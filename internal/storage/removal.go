@@ -49,7 +49,7 @@ func (s *Store) Removals() Removals {
 // read the value, was paused for an hour, and sends it now. What was read after that is joined, since
 // this replica may have lost it to bit rot.
 // REQUIRES: the latch of key is held.
-func (s *Store) collected(b *pebble.Batch, key storeKey, w *Write) bool {
+func (s *Store) collected(c *Commit, key storeKey, w *Write) bool {
 	certificate := s.GC.State(w.Place()).Certificate
 	old := w.ReadAt != 0 && w.Decoded.Version.Time <= certificate && w.Certificate < certificate && w.ReadAt <= hlc.At(certificate.Millis()+RepairHorizon.Milliseconds())
 	if !old && !removable(w.Decoded, certificate) {
@@ -58,7 +58,7 @@ func (s *Store) collected(b *pebble.Batch, key storeKey, w *Write) bool {
 	if e := s.latches.at(key).known(key.bytes); e.exact || e.blind > 0 {
 		return false
 	}
-	stored, err := s.storedVersion(b, key.bytes)
+	stored, err := s.storedVersion(c, key)
 	if err != nil || !stored.IsZero() {
 		return false // a merge needs no read
 	}

@@ -115,6 +115,10 @@ func (s *stripe) known(key []byte) entry {
 	return entry{}
 }
 
+// knows reports whether one of the caches has a key.
+// REQUIRES: the latch is held.
+func (s *stripe) knows(key []byte) bool { return s.known(key) != entry{} }
+
 // know replaces what is known of a key by an entry.
 // REQUIRES: the latch is held.
 func (s *stripe) know(key []byte, e entry) {
