@@ -26,6 +26,9 @@ const pebbleFormat = pebble.FormatValueSeparation
 const (
 	// stopWritesMemTables is how many memtables may fill before writes wait for a flush.
 	stopWritesMemTables = 4
+	// compactSublevels is how many sublevels, or flushed memtables, level 0 gathers for a compaction. Each compaction writes all of
+	// the level below again, so with Pebble's default of 2, puts take a quarter longer.
+	compactSublevels = 4
 	// stopWritesSublevels is how many sublevels level 0 may have before writes wait for a compaction.
 	stopWritesSublevels = 20
 	// lastLevel is that of most records.
@@ -72,7 +75,7 @@ func (s *Store) pebbleOptions() *pebble.Options {
 		},
 		MaxOpenFiles:                openTables(openFileLimit()),
 		MemTableStopWritesThreshold: stopWritesMemTables,
-		L0CompactionThreshold:       4,
+		L0CompactionThreshold:       2 * compactSublevels, // Pebble counts each sublevel twice
 		L0StopWritesThreshold:       stopWritesSublevels,
 		LBaseMaxBytes:               64 << 20,
 	}
@@ -80,7 +83,9 @@ func (s *Store) pebbleOptions() *pebble.Options {
 	// A compaction deletes what it replaces only at its end. So on a small disk, where it must end with
 	// little free space, it writes less at a time.
 	if _, total, err := s.Disk.Usage(); err == nil && total > 0 {
-		o.LBaseMaxBytes = min(o.LBaseMaxBytes, max(1<<20, int64(min(total, 1<<40))/64))
+		if small := max(1<<20, int64(min(total, 1<<40))/64); small < o.LBaseMaxBytes {
+			o.LBaseMaxBytes, o.L0CompactionThreshold = small, compactSublevels
+		}
 		o.TargetFileSizes[0] = min(o.TargetFileSizes[0], max(128<<10, int64(min(total, 1<<40))/1024))
 	}
 	if s.cfg.SyncDelay == nil { // in simulations the flush would wait for a lock: see commit
