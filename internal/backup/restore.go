@@ -11,11 +11,11 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 )
 
-// Records are restored in lots, several at a time.
+// Records are restored in lots, several at a time. A lot of small records has several for each vnode, which share a write.
 const (
 	lotBytes   = 1 << 20
-	lotRecords = 1000
-	lotsAtOnce = 8
+	lotRecords = 4096
+	lotsAtOnce = 6
 	// partsAtOnce is how many parts may be incomplete behind the one whose records are sent. Reached relies on it.
 	partsAtOnce = 4
 )

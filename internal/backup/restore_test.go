@@ -75,7 +75,7 @@ type cluster struct {
 func (c *cluster) Restore(ctx context.Context, records []client.Record, _ ...client.CallOption) error {
 	c.mu.Lock()
 	takes := time.Duration(1+c.rng.IntN(10)) * time.Millisecond
-	if c.rng.IntN(20) == 0 {
+	if c.rng.IntN(20_000) < len(records) { // one record in 20,000 holds its lot up
 		takes *= 1000
 	}
 	c.mu.Unlock()

@@ -1,6 +1,7 @@
 package records
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 const keyColumnWords = "column of the key in tsv and csv: its number, from 1, or with --header its name"
@@ -94,9 +96,12 @@ func importFile(
 	defer c.Close()
 	im := &importer{
 		client: c, options: f.Options(), timeout: timeout,
-		maxValue: t.Settings.MaxValueBytes, maxBatch: min(batchBytes, t.Settings.MaxBatchBytes),
+		maxValue: t.Settings.MaxValueBytes, maxBatch: min(batchBytes, t.Settings.MaxBatchBytes), maxRows: batchRows,
 		progress: console.StartProgress(term.Stderr, term.StderrIsTerminal, "importing", in.size),
 		refusals: refusals{forPrograms: term.Format != console.OutputTable},
+	}
+	if ns := t.Namespace(cmp.Or(f.Namespace, topology.DefaultNamespace)); ns != nil && ns.Conditional {
+		im.maxRows = conditionalBatchRows
 	}
 	err = im.run(ctx, in)
 	im.refusals.end(im.progress)

@@ -25,8 +25,11 @@ import (
 const (
 	importLanes = 8
 	importBytes = 64 << 20
-	batchRows   = 500
 	batchBytes  = 1 << 20
+	// batchRows lets several rows of a batch share the write to their vnode. In a conditional namespace each row has rounds of its
+	// own, so that a large batch would only take longer.
+	batchRows            = 2000
+	conditionalBatchRows = 500
 	// rowOverhead is about how much memory a row needs in addition to its bytes.
 	rowOverhead = 128
 )
@@ -40,6 +43,7 @@ type importer struct {
 	timeout  time.Duration
 	maxValue int
 	maxBatch int
+	maxRows  int
 	progress *console.Progress
 	refusals refusals
 
@@ -68,7 +72,7 @@ func (im *importer) run(ctx context.Context, in *rowsInput) error {
 	lanes := make([]chan item, importLanes)
 	var storing sync.WaitGroup
 	for i := range lanes {
-		lanes[i] = make(chan item, batchRows)
+		lanes[i] = make(chan item, im.maxRows)
 		l := &lane{im: im, in: lanes[i], keys: map[uint64]struct{}{}}
 		storing.Go(func() {
 			if err := l.run(ctx); err != nil {
@@ -195,7 +199,7 @@ func (l *lane) run(ctx context.Context) error {
 func (l *lane) collect(ctx context.Context) (batch []item, cost int64) {
 	places := map[string]int{}
 	size := 0
-	for len(batch) < batchRows {
+	for len(batch) < l.im.maxRows {
 		it, ok := l.take(ctx, len(batch) == 0)
 		if !ok {
 			break
