@@ -84,6 +84,8 @@ type node struct {
 	offset atomic.Int64 // of its wall clock, in milliseconds
 	// stalled is for how long commits wait for flushes, as the store says.
 	stalled atomic.Int64
+	// scanned counts the records that replicas have sent for its scans, scans the replies.
+	scanned, scans atomic.Int64
 }
 
 // disk is a disk that can be full.
@@ -309,6 +311,13 @@ func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func
 		if reply := n.rep.ReadCached(call); reply != nil {
 			done(reply, nil)
 			return nil
+		}
+	}
+	if deliver := done; call.GetScan() != nil {
+		done = func(r *replicav1.Reply, err error) {
+			n.scans.Add(1)
+			n.scanned.Add(int64(len(r.GetScan().GetEntries())))
+			deliver(r, err)
 		}
 	}
 	target := n.c.nodes[id-1].loop

@@ -22,10 +22,12 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// Limits of one page of a scan.
+// Limits of one page of a scan. For each page, replicas search every vnode in every level of their stores, which costs as much as
+// reading a few thousand small records, and more in a larger store. So pages grow: each may have as many records as all before it.
 const (
-	scanPageRecords = 1000
-	scanPageBytes   = 1 << 20
+	firstPageRecords = 1000
+	mostPageRecords  = 10_000
+	scanPageBytes    = 1 << 20
 )
 
 // Scan returns one page of a namespace's records in key order. Each record is what a quorum read of its
@@ -80,6 +82,8 @@ type scan struct {
 	start, end []byte
 	// returned also counts the records of earlier pages.
 	returned uint64
+	// room is how many records the page may have, bytes the size of those that it has.
+	room     int
 	bytes    int
 	nowMilli int64
 	failed   []uint64 // nodes that did not answer this scan
@@ -120,6 +124,7 @@ func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namesp
 			s.start = next
 		}
 	}
+	s.room = int(min(max(s.returned, firstPageRecords), mostPageRecords))
 	if ns.Conditional {
 		s.decided, s.mode = spec.Or(ns.R).Need(ns.N) >= quorum.Majority.Need(ns.N), topology.RepairOff
 	}
@@ -155,14 +160,17 @@ type part struct {
 	err          error
 }
 
-// asked has the nodes that are asked for a vnode, and whether any of their slots moves.
+// asked has the parts that contain a vnode, and whether any of their slots moves.
 type asked struct {
-	nodes  []uint64
+	parts  []*part
 	moving bool
 }
 
-// minScanRecords is how many records a part is asked for at least. All of only a few may be deleted.
-const minScanRecords = 256
+// How much a part is asked for at least. All of only a few records may be deleted.
+const (
+	minScanRecords = 256
+	minScanBytes   = 128 << 10
+)
 
 // round asks the replicas of every vnode for the next range of keys and emits the records on which they
 // agree, up to the smallest last key of the truncated replies.
@@ -189,11 +197,11 @@ func (s *scan) round() error {
 	if retry {
 		return nil // the next round asks other replicas, or finds too few
 	}
-	return s.merge(t, ns, parts, asked)
+	return s.merge(t, parts, asked)
 }
 
 // assign chooses the nodes to ask for every vnode: one for whole records, the others for headers.
-func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) (map[uint64]*part, []asked, error) {
+func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) ([]*part, []asked, error) {
 	alive := func(n uint64) bool { return s.c.cfg.Peers.Alive(n) && !slices.Contains(s.failed, n) }
 	ask := (&keyRead{inquiry: inquiry{namespace: ns}, job: readJob{quorum: s.spec, repair: s.mode}, need: min(s.spec.Or(ns.R).Need(ns.N), ns.N)}).slotsToAsk()
 	parts := map[uint64]*part{}
@@ -216,48 +224,49 @@ func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) (map[uint64]
 			} else {
 				p.header = append(p.header, v)
 			}
-			vnodes[v].nodes = append(vnodes[v].nodes, n)
+			vnodes[v].parts = append(vnodes[v].parts, p)
 			vnodes[v].moving = vnodes[v].moving || slots[slot].Write[1] != 0
 		}
 	}
-	return parts, vnodes, nil
+	return slices.Collect(maps.Values(parts)), vnodes, nil
 }
 
 // wanted is how many records are still wanted on this page.
 func (s *scan) wanted() int {
-	n := scanPageRecords - len(s.page.Records)
+	n := s.room - len(s.page.Records)
 	if limit := s.req.GetLimit(); limit > 0 {
-		n = min(n, int(min(limit-min(limit, s.returned), scanPageRecords)))
+		n = min(n, int(min(limit-min(limit, s.returned), mostPageRecords)))
 	}
 	return n
 }
 
-// ask sends the parts to their nodes and collects the replies.
-func (s *scan) ask(t *topology.Topology, ns *topology.Namespace, parts map[uint64]*part) error {
-	all := slices.Collect(maps.Values(parts))
+// ask sends the parts to their nodes and collects the replies. Keys are spread evenly over the vnodes, so a part is asked for its
+// share of the page, and an eighth more for chance. The rest would be read in vain.
+func (s *scan) ask(t *topology.Topology, ns *topology.Namespace, parts []*part) error {
 	type reply struct {
 		*part
 		*replicav1.Reply
 		err error
 	}
-	replies := make(chan reply, len(all))
+	replies := make(chan reply, len(parts))
 	next := 0
 	ask := func(bool) {
-		p := all[next]
+		p := parts[next]
 		next++
+		share := func(all int) uint32 { return uint32(min(all, all*(len(p.full)+len(p.header))/int(t.Vnodes)*9/8)) }
 		done := func(r *replicav1.Reply, err error) {
 			replies <- reply{p, r, err}
 			s.run.wake()
 		}
 		if err := s.c.cfg.Peers.Go(p.node, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Scan{Scan: &replicav1.Scan{
 			Namespace: ns.ID, Start: s.start, End: s.end, FullVnodes: p.full, HeaderVnodes: p.header,
-			Limit: uint32(max(s.wanted()+1, minScanRecords)), LimitBytes: scanPageBytes, KeysOnly: s.req.GetKeysOnly(),
+			Limit: max(share(s.wanted())+1, minScanRecords), LimitBytes: max(share(scanPageBytes), minScanBytes), KeysOnly: s.req.GetKeysOnly(),
 		}}}, s.run.deadline, done); err != nil {
 			done(nil, err)
 		}
 	}
 	replied, failed := 0, 0
-	_, err := s.run.gather(&request.Gathering{Candidates: len(all), Want: len(all), All: true}, time.Now(), ask, func() (int, int, error) {
+	_, err := s.run.gather(&request.Gathering{Candidates: len(parts), Want: len(parts), All: true}, time.Now(), ask, func() (int, int, error) {
 		for len(replies) > 0 {
 			r := <-replies
 			if r.part.err = r.err; r.err != nil {
@@ -281,7 +290,7 @@ func (s *scan) ask(t *topology.Topology, ns *topology.Namespace, parts map[uint6
 }
 
 // merge emits the records of a round in key order.
-func (s *scan) merge(t *topology.Topology, ns *topology.Namespace, parts map[uint64]*part, vnodes []asked) error {
+func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error {
 	bound, cut := []byte(nil), false
 	for _, p := range parts {
 		if p.truncated {
@@ -300,7 +309,7 @@ func (s *scan) merge(t *topology.Topology, ns *topology.Namespace, parts map[uin
 			return nil
 		}
 		v := vnodes[t.VnodeOf(key)]
-		agreed, rec, err := take(parts, key, v.nodes)
+		agreed, rec, err := take(v.parts, key)
 		if err != nil {
 			return err
 		}
@@ -332,7 +341,9 @@ func (s *scan) merge(t *topology.Topology, ns *topology.Namespace, parts map[uin
 		return nil
 	}
 	s.advance(bound)
-	s.full()
+	if !s.full() && (len(s.page.Records) >= max(s.room/2, firstPageRecords) || s.bytes > scanPageBytes/2) {
+		s.cut() // another round would cost as much as the next page, and bring less
+	}
 	return nil
 }
 
@@ -351,7 +362,7 @@ func (s *scan) full() bool {
 		s.done = true
 		return true
 	}
-	if len(s.page.Records) >= scanPageRecords || s.bytes >= scanPageBytes || s.advanced && time.Now().After(s.late) {
+	if len(s.page.Records) >= s.room || s.bytes >= scanPageBytes || s.advanced && time.Now().After(s.late) {
 		s.cut()
 		return true
 	}
@@ -372,7 +383,7 @@ func (s *scan) advance(key []byte) {
 }
 
 // smallest returns the smallest key that a part has left, or nil.
-func smallest(parts map[uint64]*part) []byte {
+func smallest(parts []*part) []byte {
 	var key []byte
 	for _, p := range parts {
 		if len(p.entries) > 0 && (key == nil || bytes.Compare(p.entries[0].GetKey(), key) < 0) {
@@ -382,13 +393,12 @@ func smallest(parts map[uint64]*part) []byte {
 	return key
 }
 
-// take removes a key from the parts. It reports whether all endpoints asked about
-// it gave the same record, and returns that record, whole if one gave it whole.
-func take(parts map[uint64]*part, key []byte, endpoints []uint64) (agreed bool, rec record.Record, err error) {
+// take removes a key from the parts that contain its vnode. It reports whether all of them gave the same record, and returns that
+// record, whole if one gave it whole.
+func take(parts []*part, key []byte) (agreed bool, rec record.Record, err error) {
 	agreed = true
 	seen := 0
-	for _, n := range endpoints {
-		p := parts[n]
+	for _, p := range parts {
 		if len(p.entries) == 0 || !bytes.Equal(p.entries[0].GetKey(), key) {
 			agreed = false
 			continue

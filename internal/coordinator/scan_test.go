@@ -185,6 +185,29 @@ func TestScanPages(t *testing.T) {
 	})
 }
 
+// A long scan needs few replies, and replicas read little that it does not return, whatever the values and the number of nodes.
+func TestScansReadLittleInVain(t *testing.T) {
+	for _, tc := range []struct{ nodes, records, valueBytes, replies int }{{3, 20_000, 1, 21}, {3, 600, 16 << 10, 33}, {8, 20_000, 1, 64}} {
+		run(t, tc.nodes, func(s *topology.NamespaceSettings) { s.N = ptr(3) }, func(t *testing.T, c *cluster) {
+			n := c.nodes[0]
+			for from := 0; from < tc.records; from += 200 {
+				batch := &kvv1.BatchRequest{WriteQuorum: "all"}
+				for i := range 200 {
+					batch.Operations = append(batch.Operations, &kvv1.BatchOperation{Key: fmt.Appendf(nil, "%05d", from+i), Value: make([]byte, tc.valueBytes)})
+				}
+				if _, err := n.coord.Batch(t.Context(), batch); err != nil {
+					t.Fatal(err)
+				}
+			}
+			keys, _ := n.scanAll(&kvv1.ScanRequest{})
+			needed := 2 * tc.records // from two replicas
+			if read, replies := int(n.scanned.Load()), int(n.scans.Load()); len(keys) != tc.records || read > needed*5/4 || replies > tc.replies {
+				t.Errorf("%+v: %d keys, for which replicas sent %d records in %d replies", tc, len(keys), read, replies)
+			}
+		})
+	}
+}
+
 // A scan with a limit is no slower over deleted keys, and a page that takes long ends early.
 func TestScanOverTombstones(t *testing.T) {
 	run(t, 4, func(s *topology.NamespaceSettings) { s.N = ptr(3) }, func(t *testing.T, c *cluster) {

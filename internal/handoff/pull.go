@@ -183,7 +183,7 @@ func (f *Filler) pull(ctx context.Context, t *topology.Topology, j job, ns *topo
 	var start []byte
 	for {
 		reply, err := f.call(ctx, source, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Scan{Scan: &replicav1.Scan{
-			Namespace: ns.ID, HeaderVnodes: []uint32{j.Vnode}, Start: start, Limit: pageRecords, LimitBytes: pageBytes,
+			Namespace: ns.ID, HeaderVnodes: []uint32{j.Vnode}, KeysOnly: true, Start: start, Limit: pageRecords, LimitBytes: pageBytes,
 		}}})
 		if err != nil {
 			return err

@@ -1,10 +1,10 @@
 package replica
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 
 	"google.golang.org/grpc/codes"
 
@@ -85,7 +85,9 @@ type lister struct {
 	entries                 []*replicav1.Entry
 	truncated               bool
 	limit, limitBytes, size int
-	err                     error
+	// read is the size of the whole records, and limitRead its limit, unless that is 0.
+	read, limitRead int
+	err             error
 }
 
 // atMost returns the limit that a call asks for, within the replica's own. 0 asks for the replica's.
@@ -107,17 +109,19 @@ func (l *lister) named(store *storage.Store, op *replicav1.List) error {
 
 // add adds a record, and reports whether the result was not full.
 func (l *lister) add(key, rec []byte, headerOnly bool) bool {
-	if len(l.entries) >= l.limit || l.size >= l.limitBytes {
+	if len(l.entries) >= l.limit || l.size >= l.limitBytes || l.limitRead > 0 && l.read >= l.limitRead {
 		l.truncated = true
 		return false
 	}
+	l.read += len(key) + len(rec)
 	if headerOnly {
 		if rec, l.err = header(rec); l.err != nil {
 			return false
 		}
 	}
-	l.entries = append(l.entries, &replicav1.Entry{Key: bytes.Clone(key), Record: bytes.Clone(rec)})
-	l.size += len(key) + len(rec)
+	both := slices.Concat(key, rec)
+	l.entries = append(l.entries, &replicav1.Entry{Key: both[:len(key):len(key)], Record: both[len(key):]})
+	l.size += len(both)
 	return true
 }
 

@@ -16,6 +16,8 @@ import (
 const (
 	maxScanRecords = 10_000
 	maxScanBytes   = 4 << 20
+	// maxScanRead bounds how long a page of keys takes: their values have to be read, too.
+	maxScanRead = 64 << 20
 )
 
 // readCached serves a read whose record is cached, so that it has to wait for nothing. For other calls it
@@ -112,6 +114,10 @@ func (f *frame) scan(c *replicav1.Call, op *replicav1.Scan) (*replicav1.Reply, e
 		full[v] = !op.GetKeysOnly()
 	}
 	l := lister{limit: atMost(int(op.GetLimit()), maxScanRecords), limitBytes: atMost(int(op.GetLimitBytes()), maxScanBytes)}
+	// A page of headers ends where that of the replica ends which sends the values. More would be read in vain.
+	if l.limitRead = l.limitBytes; op.GetKeysOnly() {
+		l.limitRead = maxScanRead
+	}
 	quarantines := f.cfg.Store.Quarantines.Version()
 	err := f.cfg.Store.Scan(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), func(vnode uint32, key, rec []byte) bool {
 		return l.add(key, rec, !full[vnode])
