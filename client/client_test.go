@@ -481,6 +481,11 @@ func TestScanIterator(t *testing.T) {
 		for range c.Scan(ctx, client.Range{}) {
 			break
 		}
+		for rec := range c.Scan(ctx, client.Range{}) { // also while the next page is being read
+			if string(rec.Key) == "k01500" {
+				break
+			}
+		}
 		page, token, err := c.ScanPage(ctx, client.Range{Limit: 1800, KeysOnly: true}, nil)
 		if err != nil || len(token) == 0 || page[0].Value != nil {
 			t.Fatalf("page of %d, token %x, %v", len(page), token, err)

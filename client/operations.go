@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/fault"
@@ -134,22 +135,30 @@ func (c *Client) Get(ctx context.Context, key []byte, opts ...CallOption) (Value
 	}
 	a, err := c.do(ctx, request{
 		key: key, namespace: cc.namespace, retry: true, class: aGet, hedge: cc.replica == "" && !cc.trace, replica: cc.replica,
-		make: func(epoch, token uint64) *kvv1.SessionCall {
-			m := &struct { // one object instead of three
-				call kvv1.SessionCall
-				op   kvv1.SessionCall_Get
-				get  kvv1.GetRequest
-			}{get: kvv1.GetRequest{
-				Namespace: cc.namespace, Key: key, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair),
-				MinVersion: cc.minVersion.proto(), Token: token, Epoch: epoch, Trace: cc.trace, Replica: cc.replica,
-			}}
-			m.op.Get, m.call.Request = &m.get, &m.op
-			return &m.call
-		},
+		make: func(epoch, token uint64) *kvv1.SessionCall { return cc.get(key, epoch, token) },
 	})
 	if err != nil {
 		return Value{}, err
 	}
+	return a.value()
+}
+
+// get returns the message of a get.
+func (cc *callConfig) get(key []byte, epoch, token uint64) *kvv1.SessionCall {
+	m := &struct { // one object instead of three
+		call kvv1.SessionCall
+		op   kvv1.SessionCall_Get
+		get  kvv1.GetRequest
+	}{get: kvv1.GetRequest{
+		Namespace: cc.namespace, Key: key, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair),
+		MinVersion: cc.minVersion.proto(), Token: token, Epoch: epoch, Trace: cc.trace, Replica: cc.replica,
+	}}
+	m.op.Get, m.call.Request = &m.get, &m.op
+	return &m.call
+}
+
+// value returns what the reply to a get says.
+func (a answered) value() (Value, error) {
 	g := a.reply.GetGet()
 	v := Value{Value: g.GetValue(), ExpiresAt: expiry(g.GetExpiresAtMs()), Receipt: receiptFromProto(g.GetReceipt(), a.address)}
 	if !g.GetFound() {
@@ -255,23 +264,36 @@ func (c *Client) Restore(ctx context.Context, records []Record, opts ...CallOpti
 //	}
 func (c *Client) Scan(ctx context.Context, r Range, opts ...CallOption) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		var token []byte
-		for {
-			records, next, err := c.ScanPage(ctx, r, token, opts...)
-			if err != nil {
-				yield(Record{}, err)
-				return
+		var reading sync.WaitGroup
+		defer reading.Wait()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		var next struct {
+			records []Record
+			token   []byte
+			err     error
+		}
+		read := func() { next.records, next.token, next.err = c.ScanPage(ctx, r, next.token, opts...) }
+		read()
+		for first := true; next.err == nil; first = false {
+			records, last := next.records, len(next.token) == 0
+			// A caller that has used a whole page will probably use the next one, too. So that is read meanwhile.
+			if !first && !last {
+				reading.Go(read)
 			}
 			for _, rec := range records {
 				if !yield(rec, nil) {
 					return
 				}
 			}
-			if len(next) == 0 {
+			if last {
 				return
 			}
-			token = next
+			if reading.Wait(); first {
+				read()
+			}
 		}
+		yield(Record{}, next.err)
 	}
 }
 

@@ -1,7 +1,10 @@
 package client
 
 import (
+	"bytes"
 	"context"
+	"sync/atomic"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/rpc"
@@ -18,6 +21,12 @@ func (c *Client) direct(req *request, address string) bool {
 	return c.cfg.own.Serve != nil && address == c.cfg.own.Address && req.class != unmeasured && req.only == "" && req.bytes <= rpc.LargeBytes
 }
 
+// prefersOwn reports whether the own node is asked first, and without a link.
+func (c *Client) prefersOwn(v *view, req *request) bool {
+	own := &c.cfg.own
+	return c.direct(req, own.Address) && !v.unhealthy[own.Incarnation] && !c.avoids(own.Address)
+}
+
 // sendDirect has the own node serve a request.
 func (c *Client) sendDirect(ctx context.Context, req request) (answered, error) {
 	replies := make(chan *kvv1.SessionReply, 1)
@@ -30,5 +39,41 @@ func (c *Client) sendDirect(ctx context.Context, req request) (answered, error) 
 		return c.take(r, c.cfg.own.Address, nil)
 	case <-ctx.Done():
 		return answered{}, fault.AsError(ctx.Err())
+	}
+}
+
+// ownPatience is how long GetWithinNode waits. Other nodes may still be asked afterwards.
+const ownPatience = time.Second
+
+// GetWithinNode is for Kvasir's own ports: see WithinNode. It has the own node read several keys at once, without a goroutine for
+// each, and calls got with the results that Get would have. It leaves out keys whose read has failed or is late. The caller reads
+// those with Get, which knows what to do about that.
+func (c *Client) GetWithinNode(ctx context.Context, keys [][]byte, got func(i int, v Value, err error), opts ...CallOption) {
+	v := c.view.Load()
+	cc, err := c.config(opts)
+	if err != nil || len(keys) == 0 || !c.prefersOwn(v, &request{class: aGet}) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, ownPatience)
+	defer cancel()
+	replies, all := make([]atomic.Pointer[kvv1.SessionReply], len(keys)), make(chan struct{})
+	var answers atomic.Int64
+	for i, key := range keys {
+		c.cfg.own.Serve(ctx, cc.get(bytes.Clone(key), v.topology.Epoch, c.token.Load()), func(r *kvv1.SessionReply) {
+			if replies[i].Store(r); answers.Add(1) == int64(len(replies)) {
+				close(all)
+			}
+		})
+	}
+	select {
+	case <-all:
+	case <-ctx.Done():
+	}
+	for i := range replies {
+		if r := replies[i].Load(); r != nil && r.GetError() == nil {
+			a, _ := c.take(r, c.cfg.own.Address, nil) // it returns no error of its own
+			value, err := a.value()
+			got(i, value, err)
+		}
 	}
 }

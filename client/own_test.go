@@ -1,7 +1,11 @@
 package client_test
 
 import (
+	"bytes"
 	"context"
+	"errors"
+	"fmt"
+	"slices"
 	"testing"
 
 	"google.golang.org/grpc/codes"
@@ -33,6 +37,30 @@ func TestWithinNode(t *testing.T) {
 		}
 		if _, err := c.Put(t.Context(), []byte("large"), make([]byte, rpc.LargeBytes+1)); err != nil || asked != 4 {
 			t.Errorf("a large put: %v, and the own node was asked %d times, want 4", err, asked)
+		}
+	})
+}
+
+// Of several keys, the caller gets those that the own node has read in time.
+func TestGetWithinNode(t *testing.T) {
+	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		own := rpc.OwnNode{Address: w.Endpoints()[0], Serve: func(_ context.Context, call *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
+			switch key := call.GetGet().GetKey(); string(key) {
+			case "late":
+			case "failed":
+				reply(&kvv1.SessionReply{Error: fault.Errorf(codes.Unavailable, fault.ReasonReadFailed, "no").Proto()})
+			default:
+				reply(&kvv1.SessionReply{Response: &kvv1.SessionReply_Get{Get: &kvv1.GetResponse{Found: string(key) != "absent", Value: key}}})
+			}
+		}}
+		c := w.Client(client.WithinNode(own))
+		defer c.Close()
+		var got []string
+		c.GetWithinNode(t.Context(), bytes.Fields([]byte("late a failed absent b")), func(i int, v client.Value, err error) {
+			got = append(got, fmt.Sprint(i, " ", string(v.Value), " ", errors.Is(err, client.ErrNotFound)))
+		})
+		if want := []string{"1 a false", "3 absent true", "4 b false"}; !slices.Equal(got, want) {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	})
 }

@@ -14,14 +14,14 @@ import (
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
-// avoidFor is how long a node that does not serve is asked last. Since it refuses at once, it has the fewest calls under way,
-// and would otherwise be asked first.
+// avoidFor is how long a node that does not serve, or is far behind, is asked last. Since it refuses at once, it has the fewest calls
+// under way, and would otherwise be asked first, until the budget for retries is spent.
 const avoidFor = time.Second
 
 // avoid notes that an address is to be asked last for a while, if a failure says so.
 func (c *Client) avoid(address string, e *fault.Error) {
 	switch e.Reason {
-	case fault.ReasonStopping, fault.ReasonNotReady:
+	case fault.ReasonStopping, fault.ReasonNotReady, fault.ReasonTooShort:
 		c.avoided.Store(address, time.Now().Add(avoidFor))
 	case fault.ReasonOverloaded:
 		c.avoided.Store(address, time.Now().Add(e.RetryAfter))
@@ -56,8 +56,8 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 	if req.only != "" || req.key == nil || !v.topology.Formed() {
 		return req.only
 	}
-	if own := &c.cfg.own; req.attempt == nil && c.direct(&req, own.Address) && !v.unhealthy[own.Incarnation] && !c.avoids(own.Address) {
-		return own.Address // even if it is no replica of the key
+	if req.attempt == nil && c.prefersOwn(v, &req) {
+		return c.cfg.own.Address // even if it is no replica of the key
 	}
 	var few [8]candidate
 	all := few[:0]

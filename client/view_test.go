@@ -107,7 +107,7 @@ func TestWhatTellsMore(t *testing.T) {
 // once, so it has the fewest calls under way.
 func TestNodesThatDoNotServeAreAvoided(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for reason, want := range map[string]time.Duration{fault.ReasonStopping: avoidFor, fault.ReasonNotReady: avoidFor, fault.ReasonOverloaded: 50 * time.Millisecond, fault.ReasonNotEnoughReplicas: 0} {
+		for reason, want := range map[string]time.Duration{fault.ReasonStopping: avoidFor, fault.ReasonNotReady: avoidFor, fault.ReasonTooShort: avoidFor, fault.ReasonOverloaded: 50 * time.Millisecond, fault.ReasonNotEnoughReplicas: 0} {
 			c := &Client{}
 			e := fault.Errorf(codes.Unavailable, reason, "no")
 			e.RetryAfter = 50 * time.Millisecond

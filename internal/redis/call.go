@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
@@ -22,6 +23,9 @@ type call struct {
 	// late is set if there was no room for the reply, so that the command has to run again. patient makes it wait for room.
 	late, patient bool
 	wrote         []written
+	// ahead is what readAhead has found, if wasRead is set.
+	ahead   *client.Record
+	wasRead bool
 	// expiresAt is the moment at which the command lets a value expire, if it names one and no time to live.
 	expiresAt time.Time
 }

@@ -156,14 +156,27 @@ func (c *conn) run(commands [][][]byte) error {
 	c.locate()
 	calls := make([]call, len(commands))
 	var others sync.WaitGroup
+	var gets []*call
 	for i, args := range commands {
 		calls[i] = c.call(args)
-		calls[i].patient = len(commands) == 1
-		if i > 0 {
-			c.cfg.Pool.GoFor(&others, calls[i].run)
+		switch next := &calls[i]; {
+		case len(commands) == 1:
+			next.patient = true
+			next.run()
+		case next.def.name == "get":
+			gets = append(gets, next)
+		default:
+			c.cfg.Pool.GoFor(&others, next.run)
 		}
 	}
-	calls[0].run()
+	c.readAhead(gets)
+	for _, get := range gets {
+		if get.wasRead {
+			get.run()
+		} else {
+			c.cfg.Pool.GoFor(&others, get.run)
+		}
+	}
 	others.Wait()
 	if i := slices.IndexFunc(calls, func(c call) bool { return c.late }); i >= 0 {
 		return c.inTurn(calls, i)

@@ -39,16 +39,42 @@ func (c *call) read(key []byte) (*client.Record, error) {
 	if err != nil {
 		return nil, err
 	}
-	v, err := c.db().Get(c.ctx, bytes.Clone(key), c.ns()) // it may still be sent when Get has returned
-	if errors.Is(err, client.ErrNotFound) {
+	if c.wasRead {
 		done(nil)
-		return nil, nil
+		return c.ahead, nil
 	}
+	v, err := c.db().Get(c.ctx, bytes.Clone(key), c.ns()) // it may still be sent when Get has returned
+	rec, err := recordOf(key, v, err)
 	done(err)
-	if err != nil {
+	return rec, err
+}
+
+// recordOf returns the result of a get as read does.
+func recordOf(key []byte, v client.Value, err error) (*client.Record, error) {
+	switch {
+	case errors.Is(err, client.ErrNotFound):
+		return nil, nil
+	case err != nil:
 		return nil, err
 	}
 	return &client.Record{Key: key, Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt}, nil
+}
+
+// readAhead reads the keys of GET commands all at once, so that these need no goroutines. It shows nothing: each call still checks
+// whether it may run, and the rights of the user.
+func (c *conn) readAhead(gets []*call) {
+	db := c.client.Load()
+	if len(gets) < 2 || db == nil || c.caller == nil || !c.caller.Uses(c.located, c.namespace) {
+		return
+	}
+	keys := make([][]byte, len(gets))
+	for i, get := range gets {
+		keys[i] = get.args[1]
+	}
+	db.GetWithinNode(c.ctx, keys, func(i int, v client.Value, err error) {
+		gets[i].ahead, err = recordOf(keys[i], v, err)
+		gets[i].wasRead = err == nil
+	}, client.Namespace(c.namespace))
 }
 
 // lifetime returns the option that says when a value expires. A time to live begins when the write is served, so a moment

@@ -28,7 +28,9 @@ const (
 )
 
 // String names a role.
-func (r Role) String() string { return Word("role", r, []string{Data: "data", Reporting: "reporting"}) }
+func (r Role) String() string { return Word("role", r, roleNames) }
+
+var roleNames = []string{Data: "data", Reporting: "reporting"}
 
 // Node is a registered data directory with the process that serves it.
 type Node struct {
