@@ -109,7 +109,7 @@ test-redis: ## Compare the port for clients of Redis with a redis-server, by SEE
 test-prometheus: ## Test the alerts, and scrape a real cluster with Prometheus (from Debian's package where there is none)
 	@GO="$(GO)" TAGS="$(TAGS)" deploy/prometheus/test.sh
 
-bench-peers: build ## Measure Kvasir against etcd, NATS, Olric and Redis (SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file DIR=on-a-disk)
+bench-peers: build ## Measure Kvasir against etcd, NATS, Olric, Redis and a minimal system (SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file DIR=on-a-disk)
 	@echo "building the peers into $(BIN)/peers/ (the first time this takes a few minutes) ..."
 	@cd $(PEERS) && $(GO) vet ./... && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && \
 		$(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3 && \
@@ -124,7 +124,7 @@ bench-floors: build ## Measure what operations are made of, alone, and how far a
 bench-redis: build ## Measure the port for clients of Redis with redis-benchmark, beside a Redis with two replicas (DURATION=3s of each load)
 	KVASIR_REDIS_BENCH=$(or $(DURATION),3s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestRedis$$' ./internal/bench
 
-bench-size: build ## Measure idle nodes, three nodes against nine, and many keys against few (DURATION=10s for each)
+bench-size: build ## Measure idle nodes, three nodes against nine, many keys against few, and large data against small (DURATION=10s for each)
 	KVASIR_SIZE=$(or $(DURATION),10s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 60m -v -run '^TestSize$$' ./internal/bench
 
 bench-scale: build ## Measure what grows with nodes: plans, topologies, links, the control plane with hundreds of simulated nodes

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -24,6 +25,9 @@ import (
 )
 
 func main() {
+	if len(os.Args) > 2 && os.Args[1] == minimalNode {
+		log.Fatal(serveMinimal(os.Args[2], os.Args[3:]))
+	}
 	// Servers end with the thread that started them (see launch), so this thread has to remain.
 	runtime.LockOSThread()
 	ctx, release := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)

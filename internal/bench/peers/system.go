@@ -68,7 +68,7 @@ type kind struct {
 }
 
 // kinds are in the order of the tables.
-var kinds = []kind{kvasirKind, etcdKind, natsKind, olricKind, redisKind}
+var kinds = []kind{kvasirKind, etcdKind, natsKind, olricKind, redisKind, minimalKind}
 
 func names() []string {
 	out := make([]string, len(kinds))
