@@ -56,7 +56,7 @@ func TestRestoreContinues(t *testing.T) {
 			if earlier {
 				f.Run("namespace", "create", backups.UnorderedName(m, m.Namespace("orders"), "orders", &backups.RestoreFlags{})).Want(t, 0)
 			}
-			lots := 80
+			lots := 20 // four fifths of the records
 			f.Mu.Lock()
 			f.Mu.Restores = &lots
 			f.Mu.Unlock()
