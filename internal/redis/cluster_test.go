@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -75,6 +76,13 @@ func startCluster(t testing.TB, nodes int, change ...func(*orchestrator.Config))
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
+	for _, door := range c.doors { // each has a client of its own, which may connect later than ours
+		r := dial(t, door)
+		for strings.HasPrefix(r.do("dbsize"), "-LOADING") && ctx.Err() == nil {
+			time.Sleep(10 * time.Millisecond)
+		}
+		r.Close()
+	}
 	return c
 }
 
