@@ -68,10 +68,14 @@ type Link[C, R any] struct {
 	up atomic.Bool
 	// born is when the peer's process started, by this process's clock in nanoseconds since made; 0
 	// while that is not known.
-	born   atomic.Int64
-	uptime Least
-	// trips are the round trips to the peer. far is how much the shortest one exceeds nearTrip, in nanoseconds.
-	trips  Least
+	born atomic.Int64
+	// pings is what greetings and pings have measured: when the peer's process started, and the round trips. Two goroutines receive
+	// replies while the frames move to a connection of their own.
+	pings struct {
+		sync.Mutex
+		uptime, trips Least
+	}
+	// far is how much the shortest round trip exceeds nearTrip, in nanoseconds.
 	far    atomic.Int64
 	made   time.Time
 	ready  chan struct{} // closed when the first attempt to connect has ended

@@ -161,8 +161,10 @@ func (l *Link[C, R]) open(ctx context.Context, cancel context.CancelFunc, cc *gr
 		err = l.cfg.Greeted(md)
 	}
 	l.born.Store(0)
-	l.uptime = NewLeast(time.Since(l.made), uptimeWindow)
-	l.trips = NewLeast(time.Since(l.made), uptimeWindow)
+	l.pings.Lock()
+	l.pings.uptime = NewLeast(time.Since(l.made), uptimeWindow)
+	l.pings.trips = NewLeast(time.Since(l.made), uptimeWindow)
+	l.pings.Unlock()
 	l.noteTrip(time.Since(asked))
 	if v := md.Get(MDUptime); len(v) > 0 {
 		ms, _ := strconv.ParseUint(v[0], 10, 48)
@@ -180,14 +182,18 @@ func (l *Link[C, R]) noteUptime(ms uint64) {
 	if ms == 0 {
 		return
 	}
+	l.pings.Lock()
+	defer l.pings.Unlock()
 	now := time.Since(l.made)
-	l.born.Store(int64(l.uptime.Note(now, now-time.Duration(ms)*time.Millisecond)))
+	l.born.Store(int64(l.pings.uptime.Note(now, now-time.Duration(ms)*time.Millisecond)))
 }
 
 // noteTrip notes a round trip. Over one longer than defaultPatience nobody could connect, so a longer one is that of a peer that is
 // slow, and would get more and more time.
 func (l *Link[C, R]) noteTrip(trip time.Duration) {
-	l.far.Store(int64(max(0, min(l.trips.Note(time.Since(l.made), trip), defaultPatience)-nearTrip)))
+	l.pings.Lock()
+	defer l.pings.Unlock()
+	l.far.Store(int64(max(0, min(l.pings.trips.Note(time.Since(l.made), trip), defaultPatience)-nearTrip)))
 }
 
 // distance returns how much more time than usual the peer has to begin calls and to reply, since it is far away.
