@@ -22,7 +22,7 @@ const (
 	silentBound = 400 << 20
 	// restBound is what it may hold a minute later.
 	restBound = 150 << 20
-	// silentPatience is when they are ended at the latest, and their connections closed.
+	// silentPatience is when their connections have been closed, too, on a machine that is not busy.
 	silentPatience = 25 * time.Second
 )
 
@@ -83,13 +83,16 @@ func TestE2ESilentClients(t *testing.T) {
 			}
 		})
 	}
+}
+
+// endedClients returns how many clients the log of the first node names because they did not read.
+func (r *rig) endedClients() int {
+	r.t.Helper()
 	log, err := os.ReadFile(r.cluster.LogPath("node1"))
 	if err != nil {
-		t.Fatal(err)
+		r.t.Fatal(err)
 	}
-	if n := bytes.Count(log, []byte("does not read its replies")); n == 0 {
-		t.Error("no log names the clients that did not read")
-	}
+	return bytes.Count(log, []byte("does not read its replies"))
 }
 
 // dial connects to a node as a client in another language would.
@@ -129,13 +132,17 @@ func askUnary(ctx context.Context, cc *grpc.ClientConn, i int) {
 // that another client is served.
 func (r *rig) silent(what string, c *client.Client, nodes []int, ask func(context.Context)) {
 	r.t.Helper()
-	before := resident(nodes)
+	before, ended := resident(nodes), r.endedClients()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	ask(ctx)
 	most, served, failed := before, 0, 0
 	var slowest time.Duration
-	for end := time.Now().Add(scale(16*time.Second, silentPatience)); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+	// A client is silent only once its buffers are full, which takes longer on a busy machine.
+	for first := time.Now(); r.endedClients() == ended || time.Since(first) < scale(0, silentPatience); time.Sleep(50 * time.Millisecond) {
+		if time.Since(first) > 2*time.Minute {
+			r.t.Fatalf("no log names the clients of %s", what)
+		}
 		begun := time.Now()
 		key := fmt.Appendf(nil, "small%d", served)
 		_, err := c.Put(context.Background(), key, []byte("v"))
