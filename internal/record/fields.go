@@ -7,8 +7,8 @@ import (
 )
 
 // Fields are what a record says besides the above, as numbered fields in the order of their numbers. Software keeps those that it
-// does not know, and joins and copies them with the rest. So a new one needs no new format, only a name here:
-// a number that was used once has that meaning for ever.
+// does not know, and joins and copies them with the rest. So a new one needs no new format, only a number, as in lock.go:
+// one that was used once has that meaning for ever.
 //
 // A write makes a new record, without the fields of the one before, unless it copies them.
 //
@@ -89,11 +89,14 @@ func decodeFields(b []byte) (Fields, []byte, error) {
 	}
 	f, last := Fields(b[:size:size]), uint64(0)
 	for rest := []byte(f); len(rest) > 0; {
-		var number uint64
-		if number, _, rest, ok = nextField(rest); !ok || number <= last {
+		number, content, after, ok := nextField(rest)
+		if !ok || number <= last {
 			return nil, nil, bad
 		}
-		last = number
+		if err := checkField(number, content); err != nil {
+			return nil, nil, err
+		}
+		last, rest = number, after
 	}
 	return f, b[size:], nil
 }

@@ -92,9 +92,9 @@ type Record struct {
 }
 
 // IsLive reports whether a reader whose clock stands at nowMillis is served the
-// record: a value that has not expired.
+// record: a value that has not expired. It does not expire while a transaction has locked it.
 func (r Record) IsLive(nowMillis int64) bool {
-	return r.Kind == Value && (r.ExpiresAt == 0 || nowMillis < r.ExpiresAt || mutant.On("expired-served"))
+	return r.Kind == Value && (r.ExpiresAt == 0 || nowMillis < r.ExpiresAt || r.Locked() || mutant.On("expired-served"))
 }
 
 // Expiring returns the record with another expiry, as changed at a time, in milliseconds since
@@ -212,9 +212,12 @@ func (r *Record) unpack() bool {
 }
 
 // DeadAt returns from which certificate on a record may be removed: a tombstone's version, or for a
-// value that expires the later of version and expiry. It reports false for values that last.
+// value that expires the later of version and expiry. It reports false for values that last, and for records
+// that a transaction still needs.
 func (r Record) DeadAt() (hlc.Timestamp, bool) {
 	switch {
+	case len(r.Fields) > 0 && r.Unfinished() && !mutant.On("lock-collected"):
+		return 0, false
 	case r.Kind == Tombstone:
 		return r.Version.Time, true
 	case r.ExpiresAt != 0:

@@ -75,9 +75,16 @@ var golden = []struct {
 		"value with fields",
 		record.Record{
 			Version: record.Version{Time: 1, Incarnation: 1}, Kind: record.Value, Payload: []byte("hello"),
-			Fields: record.Fields(nil).With(300, []byte{}).With(2, []byte("ab")),
+			Fields: record.Fields(nil).With(300, []byte{}).With(99, []byte("ab")),
 		},
-		"0201" + "0000000000000001" + "01" + "07" + "02026162" + "ac0200" + "68656c6c6f",
+		"0201" + "0000000000000001" + "01" + "07" + "63026162" + "ac0200" + "68656c6c6f",
+	},
+	{
+		"tombstone with a lock and a mark",
+		record.Record{Version: record.Version{Time: 1, Incarnation: 1}, Kind: record.Tombstone}.WithLock(aLock).WithMarks([]record.Mark{aMark}),
+		"0202" + "0000000000000001" + "01" + "64" +
+			"0135" + "0000000000000001" + "00000002" + "0000000000000003" + "000000000000000506" + "fffffffffffffff9" + "00" + "0000000000000004" + "0166" + "01" + "08" + "6e6577" +
+			"022b" + "0000000000000001" + "00000002" + "0000000000000003" + "000000000000000506" + "0000000000000000" + "02" + "0161" + "026263",
 	},
 }
 
@@ -151,7 +158,7 @@ func drawRecord(t *rapid.T, label string) record.Record {
 		Kind: record.Tombstone,
 	}
 	if rapid.Bool().Draw(t, label+".hasField") {
-		r.Fields = r.Fields.With(rapid.Uint64Range(1, 2).Draw(t, label+".field"), []byte{})
+		r.Fields = r.Fields.With(rapid.Uint64Range(98, 99).Draw(t, label+".field"), []byte{})
 	}
 	if rapid.Bool().Draw(t, label+".isValue") {
 		r.Kind = record.Value
