@@ -25,10 +25,27 @@ func newBatch(ops []Operation, conditional bool, epoch uint64) *batch {
 		if conditional || op.If != nil {
 			b.attempts[i] = newAttempt(epoch)
 		}
-		b.wire = append(b.wire, &kvv1.BatchOperation{Key: bytes.Clone(op.Key), Value: bytes.Clone(op.Value), Delete: op.Delete, TtlMs: ttlMillis(op.TTL), Condition: op.condition()})
+		b.wire = append(b.wire, op.proto())
 		b.pending = append(b.pending, i)
 	}
 	return b
+}
+
+// proto returns an operation with copies of its key and value, as in Put.
+func (op Operation) proto() *kvv1.BatchOperation {
+	m := &kvv1.BatchOperation{
+		Key: bytes.Clone(op.Key), Value: bytes.Clone(op.Value), Delete: op.Delete, TtlMs: ttlMillis(op.TTL), Condition: op.condition(),
+		Check: op.Check, Append: op.Append, ExpiresAtMs: expiresAtMillis(op.ExpiresAt),
+	}
+	if op.Increment {
+		m.Increment = new(op.By)
+	}
+	return m
+}
+
+// onlyForCommit reports whether an operation has something that nodes of older versions would ignore in a batch.
+func (op Operation) onlyForCommit() bool {
+	return op.Check || op.Increment || op.Append || !op.ExpiresAt.IsZero()
 }
 
 // condition returns the condition of an operation.
@@ -45,6 +62,9 @@ func (op Operation) condition() *kvv1.Condition {
 func (op Operation) check() *Error {
 	if op.If != nil && op.condition() == nil {
 		return invalid("condition", "the option in If is no condition: want IfAbsent, IfPresent, IfVersion or IfUnchanged")
+	}
+	if op.By != 0 && !op.Increment {
+		return invalid("increment", "By is set, and Increment is not")
 	}
 	return checkTTL(op.TTL)
 }

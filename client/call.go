@@ -47,6 +47,8 @@ type request struct {
 	replica string
 	// attempt identifies a write of a conditional namespace, and is nil for all others.
 	attempt *attempt
+	// transaction says that keys refuse the identifier for ever after CONTENDED, so that the request has to begin again.
+	transaction bool
 	// unsure, unless it is nil, is called after each failure once an attempt may have written something.
 	unsure func()
 }
@@ -168,7 +170,7 @@ func (r *request) meaning(e *fault.Error) meaning {
 		again = askLater // asking another node now would only add load
 	}
 	switch {
-	case r.attempt != nil && (e.Decided() || e.Reason == fault.ReasonKeyNotFound):
+	case r.attempt != nil && (e.Decided() || e.Reason == fault.ReasonKeyNotFound), r.transaction && e.Reason == fault.ReasonContended:
 		return meaning{next: settled}
 	case e.Reason == fault.ReasonRequestForgotten:
 		// Only now does the client know the time of the cluster. Another node would compete with this one for the key.
@@ -420,6 +422,13 @@ func facts(r *kvv1.SessionReply) (epoch, timestamp uint64) {
 		receipt = m.Increment.GetReceipt()
 	case *kvv1.SessionReply_Append:
 		receipt = m.Append.GetReceipt()
+	case *kvv1.SessionReply_Commit:
+		receipt = m.Commit.GetReceipt()
+	case *kvv1.SessionReply_GetAll:
+		for _, g := range m.GetAll.GetValues() {
+			epoch, timestamp = max(epoch, g.GetReceipt().GetEpoch()), max(timestamp, latest(g.GetReceipt().GetVersion()))
+		}
+		return epoch, timestamp
 	case *kvv1.SessionReply_Batch:
 		for _, res := range m.Batch.GetResults() {
 			timestamp = max(timestamp, latest(res.GetVersion()))

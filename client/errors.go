@@ -56,6 +56,8 @@ type Error struct {
 	RetryAfter time.Duration
 	// Present is the record by which a write of a conditional namespace was refused. It is nil if the key had no value.
 	Present *Record
+	// Key is the key of a transaction that the error is about, or nil.
+	Key []byte
 	// Receipt leads to the timeline of a traced call that failed: see Client.Trace. Its TraceID is 0 if
 	// the call was not traced.
 	Receipt Receipt

@@ -26,6 +26,9 @@ func TestExamples(t *testing.T) {
 		"counter":  "50 visits\n",
 		"lock":     "printed: the report of the second program\nrefused: the report of the first program\nthe first program had lost the lock\n",
 		"shop":     "7 lamps sold, 13 buyers came too late\n",
+		"transfer": "zoe has 10, bob has 90\n",
+		"order":    "the second order has the same number: none of its lines was stored\nlamp\nbulb\n",
+		"signup":   "name/zoe is taken: it has 4711\nuser/4712 was not stored\n",
 		"outcome":  "the outcome is unknown: again\nthe balance is 50\n",
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -158,9 +158,10 @@ func (cc *callConfig) get(key []byte, epoch, token uint64) *kvv1.SessionCall {
 }
 
 // value returns what the reply to a get says.
-func (a answered) value() (Value, error) {
-	g := a.reply.GetGet()
-	v := Value{Value: g.GetValue(), ExpiresAt: expiry(g.GetExpiresAtMs()), Receipt: receiptFromProto(g.GetReceipt(), a.address)}
+func (a answered) value() (Value, error) { return valueFromProto(a.reply.GetGet(), a.address) }
+
+func valueFromProto(g *kvv1.GetResponse, address string) (Value, error) {
+	v := Value{Value: g.GetValue(), ExpiresAt: expiry(g.GetExpiresAtMs()), Receipt: receiptFromProto(g.GetReceipt(), address)}
 	if !g.GetFound() {
 		return v, ErrNotFound
 	}
@@ -170,7 +171,7 @@ func (a answered) value() (Value, error) {
 	return v, nil
 }
 
-// Batch puts and deletes several keys, which must all differ. It is no transaction: each operation has a result of
+// Batch puts and deletes several keys, which must all differ. Unlike with Commit, each operation has a result of
 // its own, in the same order, and readers may see some operations before others. The error is only for a batch
 // that was refused as a whole. Batch uses the options W, Namespace and WithoutRetries.
 func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption) ([]Result, error) {
@@ -182,7 +183,11 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 		return nil, invalid("condition", "a batch cannot have a condition or RequestID as an option: set If of each operation")
 	}
 	for i, op := range ops {
-		if e := op.check(); e != nil {
+		e := op.check()
+		if op.onlyForCommit() {
+			e = invalid("operations", "a batch has only puts and deletes, and no ExpiresAt: use Commit")
+		}
+		if e != nil {
 			e.Details["operation"] = strconv.Itoa(i)
 			return nil, e
 		}

@@ -160,7 +160,7 @@ type Record struct {
 	ExpiresAt time.Time
 }
 
-// Operation is one put or delete of a batch.
+// Operation is one put or delete of a batch, or one operation of Commit.
 type Operation struct {
 	Key, Value []byte
 	// Delete deletes the key. Value and TTL must then be empty.
@@ -170,6 +170,16 @@ type Operation struct {
 	TTL time.Duration
 	// If is a condition of conditional namespaces: IfAbsent(), IfPresent(), IfVersion(v) or IfUnchanged(v, t).
 	If CallOption
+
+	// The other fields are only for Commit.
+
+	// Check writes nothing: If has to be met.
+	Check bool
+	// Increment adds By to the value, and Append adds Value to its end, as the methods of these names do.
+	Increment, Append bool
+	By                int64
+	// ExpiresAt counts instead of TTL, unless it is zero.
+	ExpiresAt time.Time
 }
 
 // Result is the outcome of one operation of a batch.

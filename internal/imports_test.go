@@ -17,10 +17,10 @@ const module = "github.com/kvasirdb/kvasir"
 // levels are the packages below internal, from the bottom up. A package imports those of lower levels
 // only, and those of its own level only where siblings allows it.
 var levels = [][]string{
-	{"hlc", "record", "caspaxos", "ring", "topology", "agreed", "placement", "capacity", "quorum", "invariant", "report", "mutant", "spelling"},
+	{"hlc", "record", "caspaxos", "transaction", "ring", "topology", "agreed", "placement", "capacity", "quorum", "invariant", "report", "mutant", "spelling"},
 	{"fault"},
 	{"request"},
-	{"storage", "secure", "rpc", "access", "gossip", "consensus", "boottime", "cgroup", "follower", "atomicfile", "authority", "backup", "names", "position", "admin"},
+	{"storage", "secure", "rpc", "access", "gossip", "consensus", "boottime", "cgroup", "follower", "atomicfile", "authority", "backup", "names", "position", "admin", "script"},
 	{"replica", "coordinator", "handoff", "antientropy", "redis"},
 	{"node", "orchestrator", "provision"},
 	{"cli", "devcluster", "bench"},
@@ -33,6 +33,7 @@ var siblings = map[string][]string{
 	"placement":    {"topology", "agreed"},
 	"record":       {"hlc", "mutant"},
 	"caspaxos":     {"hlc", "quorum", "record", "mutant"},
+	"transaction":  {"caspaxos", "record", "mutant"},
 	"quorum":       {"mutant", "spelling"},
 	"report":       {"record", "hlc", "spelling"},
 	"access":       {"rpc", "secure"},

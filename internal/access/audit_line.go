@@ -143,7 +143,7 @@ type describer struct {
 var (
 	secretText = regexp.MustCompile(`password|secret|hash`)
 	// keyField matches keys of records, and the messages with keys inside a request.
-	keyField = regexp.MustCompile(`^(key|prefix|start|end|operations|query)$`)
+	keyField = regexp.MustCompile(`^(keys?|prefix|start|end|operations|query)$`)
 )
 
 // includes reports whether a field may be in the log.

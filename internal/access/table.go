@@ -47,6 +47,7 @@ var needs = map[string]need{
 	// The calls of a session are checked one by one: see Caller.Begin.
 	kvv1.KVService_Session_FullMethodName: {callers: knownUsers},
 	kvv1.KVService_Get_FullMethodName:     {callers: withRight, right: topology.Read},
+	kvv1.KVService_GetAll_FullMethodName:  {callers: withRight, right: topology.Read},
 	kvv1.KVService_Scan_FullMethodName:    {callers: withRight, right: topology.Read},
 	kvv1.KVService_Put_FullMethodName:     {callers: withRight, right: topology.Write},
 	kvv1.KVService_Delete_FullMethodName:  {callers: withRight, right: topology.Write},
@@ -55,6 +56,7 @@ var needs = map[string]need{
 	// Their results tell something of the value.
 	kvv1.KVService_Increment_FullMethodName: {callers: withRight, right: topology.Read | topology.Write},
 	kvv1.KVService_Append_FullMethodName:    {callers: withRight, right: topology.Read | topology.Write},
+	kvv1.KVService_Commit_FullMethodName:    {callers: withRight, right: topology.Read | topology.Write},
 	// It sets versions, with which a record could outlive all later writes.
 	kvv1.KVService_Restore_FullMethodName: {callers: withRight, right: topology.Operate},
 	// The coordinator shows users only the traces of their own requests: see MaySee.
@@ -113,6 +115,7 @@ var needs = map[string]need{
 	adminv1.ControlService_RegisterNode_FullMethodName: {callers: onlyProcesses},
 	adminv1.ControlService_GrantLease_FullMethodName:   {callers: onlyProcesses},
 	adminv1.ControlService_EvictCopies_FullMethodName:  {callers: onlyProcesses},
+	adminv1.ControlService_RaiseLevel_FullMethodName:   {callers: onlyProcesses},
 }
 
 // request is a request for records.
@@ -137,6 +140,10 @@ func operation(call *kvv1.SessionCall) (method string, _ request, _ topology.Rig
 		return "Increment", r.Increment, topology.Read | topology.Write
 	case *kvv1.SessionCall_Append:
 		return "Append", r.Append, topology.Read | topology.Write
+	case *kvv1.SessionCall_Commit:
+		return "Commit", r.Commit, topology.Read | topology.Write
+	case *kvv1.SessionCall_GetAll:
+		return "GetAll", r.GetAll, topology.Read
 	case *kvv1.SessionCall_Restore:
 		return "Restore", r.Restore, topology.Operate
 	case *kvv1.SessionCall_Batch:

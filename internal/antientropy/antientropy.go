@@ -15,6 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/mutant"
 	"github.com/kvasirdb/kvasir/internal/record"
 	"github.com/kvasirdb/kvasir/internal/replica"
 	"github.com/kvasirdb/kvasir/internal/storage"
@@ -33,6 +34,8 @@ type Config struct {
 	Clock func() hlc.Timestamp
 	// Settle is Coordinator.Settle, for the keys of conditional namespaces.
 	Settle func(ctx context.Context, namespace uint32, keys [][]byte, greatest []record.Version, nodes ...uint64) error
+	// Finish is Coordinator.Finish, for what transactions have left.
+	Finish func(ctx context.Context, ns *topology.Namespace, keys [][]byte) error
 	// Cycle is how long a round over all vnodes takes when nothing differs. Default 60 s, and at least 20 ms for each
 	// vnode.
 	Cycle time.Duration
@@ -289,12 +292,33 @@ func (r *Repairer) pass(ctx context.Context, p storage.Place) (complete bool) {
 			r.cfg.Logger.Info("replicas repaired", "namespace", ns.Name, "vnode", p.Vnode, "peer", t.NodeName(peer), "sent", out.Sent, "received", out.Received)
 		}
 	}
+	if ns.Conditional && t.Level >= topology.LevelTransactions {
+		r.finish(ctx, ns, p)
+	}
 	r.metrics.passes.Inc()
 	r.note(p, func(s *PlaceStatus) {
 		s.State, s.Reason, s.Records, s.At = state, reason, records, time.Now()
 		s.Differences += uint64(differences)
 	})
 	return state != Failed
+}
+
+const (
+	// leftAfter is when a lock or mark counts as left by its coordinator.
+	leftAfter = 5 * time.Second
+	// mostFinished bounds the keys that are finished in one pass, so that they do not hold up repair.
+	mostFinished = 1024
+)
+
+// finish ends what transactions have left in a place. What fails is tried again in the next pass.
+func (r *Repairer) finish(ctx context.Context, ns *topology.Namespace, p storage.Place) {
+	keys, err := r.cfg.Store.Unfinished(ctx, p, hlc.At(r.cfg.Clock().Millis()-leftAfter.Milliseconds()), mostFinished)
+	if err == nil && len(keys) > 0 && !mutant.On("leftovers-stay") {
+		err = r.cfg.Finish(ctx, ns, keys)
+	}
+	if err != nil {
+		r.cfg.Logger.Debug("finishing transactions failed", "namespace", ns.Name, "vnode", p.Vnode, "err", err)
+	}
 }
 
 // begin notes that a round begins, and deletes the states of places that this node no longer leads.

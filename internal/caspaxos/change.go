@@ -23,6 +23,10 @@ const (
 	Append
 	// SetExpiry changes when the value expires. The value keeps its version.
 	SetExpiry
+	// Check only judges the condition.
+	Check
+	// Restore stores a value with the version that it had, unless the key has a later one.
+	Restore
 )
 
 // When is the condition of a change.
@@ -38,7 +42,7 @@ const (
 	IfUnchanged
 )
 
-// Verdict is what became of a change. The numbers up to maxKept are part of the format of records.
+// Verdict is what became of a change. The numbers are part of the format of records.
 type Verdict uint8
 
 // The verdicts.
@@ -56,13 +60,21 @@ const (
 	RequestForgotten
 	// RequestReused: the identifier of the request belongs to another one.
 	RequestReused
+
+	// GivenUp: the transaction was refused for another reason than what it asks of this key.
+	GivenUp
+	// Locked: the transaction has locked the key.
+	Locked
+	// Blocked: another transaction has locked the key, so the change has to wait.
+	Blocked
 )
 
 // Change is what a client wants done to a key.
 type Change struct {
 	Verb Verb
 	When When
-	// Version is for IfVersion and IfUnchanged, ExpiresAt for the latter.
+	// Version is for IfVersion and IfUnchanged, ExpiresAt for the latter. For Restore and CarryOut, Version is the one that the
+	// value gets.
 	Version   record.Version
 	ExpiresAt int64
 	// Value is for Put and Append, By for Add.
@@ -76,13 +88,27 @@ type Change struct {
 	// MaxValue is how long a value may become.
 	MaxValue int
 
-	// ID and Contents are hashes of the request's identifier and of what it asks for.
-	ID       uint64
-	Contents uint32
-	// Since is below all ballots that the request can have, in any attempt.
-	Since hlc.Timestamp
+	// Transaction identifies the request, also if it has no other keys.
+	record.Transaction
 	// Sent is set if a replica may have accepted the change, or may still do so.
 	Sent bool
+
+	Step Step
+	// Age, First and Others are as in record.Lock.
+	Age    hlc.Timestamp
+	First  []byte
+	Others [][]byte
+}
+
+// Floor returns the time that the version of a change has to be above.
+func (c *Change) Floor() hlc.Timestamp {
+	switch {
+	case c.Verb == Restore, c.Step == CarryOut:
+		return c.Version.Time
+	case c.Step != Alone:
+		return c.Since // or the key would not refuse the transaction once it has dropped the refusal
+	}
+	return 0
 }
 
 // Outcome is the result of a change.
@@ -92,16 +118,42 @@ type Outcome struct {
 	Version record.Version
 	// Number is the result of Add, or the length of the value after Append.
 	Number int64
-	// Present is the record by which a change was judged. Its kind is 0 if the key had no value.
+	// Present is the record by which a change was judged. Its kind is not record.Value if the key had no value.
 	Present record.Record
 	// Before is set if an earlier attempt had this outcome. Present is then later than that.
 	Before bool
+	// Lock is the one by which the change is blocked.
+	Lock *record.Lock
+	// Others are the other keys of a transaction, if its first key has a lock or a mark.
+	Others [][]byte
 }
 
 // state is a key between two changes of one round.
 type state struct {
-	rec  record.Record
-	live bool
+	// rec has neither the lock nor the marks.
+	rec   record.Record
+	live  bool
+	lock  *record.Lock
+	marks []record.Mark
+}
+
+// note has the key remember what became of a request.
+func (s *state) note(t record.Transaction, v Verdict, version record.Version, number int64) {
+	l := s.rec.Ledger
+	l.Requests = l.Requests.With(record.Request{ID: t.ID, Contents: t.Contents, Verdict: uint8(v), Version: version, Number: number})
+}
+
+// restore stores a value of a backup, and reports whether it was later than what the key had.
+func (s *state) restore(c *Change, at int64) bool {
+	if s.rec.Written().Compare(c.Version) >= 0 {
+		return false
+	}
+	ledger := *s.rec.Ledger
+	// Requests from before the backup could have been carried out then.
+	ledger.Written, ledger.Forgotten = c.Version, max(ledger.Forgotten, c.Version.Time)
+	s.rec = record.Record{Kind: record.Value, Payload: c.Value, ExpiresAt: c.Expiry(at), Ledger: &ledger}
+	s.live = s.rec.IsLive(at)
+	return true
 }
 
 // present returns the value as clients see it.
@@ -134,6 +186,8 @@ func (s *state) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 	}
 	next := record.Record{Kind: record.Value}
 	switch c.Verb {
+	case Check:
+		return Done, 0
 	case Put:
 		next.Payload, next.ExpiresAt = c.Value, s.rec.ExpiresAt
 		if !s.live || !c.KeepExpiry {

@@ -83,7 +83,7 @@ func TestChanges(t *testing.T) {
 // TestJoinedChanges: changes of one round follow each other, each with a version of its own.
 func TestJoinedChanges(t *testing.T) {
 	put := func(id int, when caspaxos.When, text string) caspaxos.Change {
-		return caspaxos.Change{Verb: caspaxos.Put, When: when, Value: []byte(text), Expiry: never, ID: uint64(id), Since: 1}
+		return caspaxos.Change{Verb: caspaxos.Put, When: when, Value: []byte(text), Expiry: never, Transaction: record.Transaction{ID: uint64(id), Since: 1}}
 	}
 	next, out := caspaxos.Found{Whole: true, Held: true}.Propose([]record.Version{at(1), at(2), at(3)},
 		[]caspaxos.Change{put(1, caspaxos.IfAbsent, "a"), put(2, caspaxos.IfAbsent, "b"), put(3, caspaxos.IfPresent, "c")})
@@ -102,7 +102,7 @@ func TestJoinedChanges(t *testing.T) {
 func TestRequestsAreForgotten(t *testing.T) {
 	f := caspaxos.Found{Whole: true, Held: true}
 	for i := range caspaxos.MaxRequests + 5 {
-		next, _ := f.Propose([]record.Version{at(i + 1)}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Expiry: never, ID: uint64(i + 1), Since: at(i+1).Time - 1}})
+		next, _ := f.Propose([]record.Version{at(i + 1)}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Expiry: never, Transaction: record.Transaction{ID: uint64(i + 1), Since: at(i+1).Time - 1}}})
 		f = caspaxos.Found{Record: next, Whole: true, Held: true, Forgotten: next.Ledger.Forgotten}
 	}
 	if n := f.Record.Ledger.Requests.Len(); n != caspaxos.MaxRequests || f.Forgotten != at(5).Time {
@@ -116,7 +116,7 @@ func TestRequestsAreForgotten(t *testing.T) {
 		}
 	}
 	later := record.Version{Time: hlc.At(now + caspaxos.KeepRequests.Milliseconds() + 1), Incarnation: 1}
-	next, _ := f.Propose([]record.Version{later}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Expiry: never, ID: 1e6, Since: later.Time - 1}})
+	next, _ := f.Propose([]record.Version{later}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Expiry: never, Transaction: record.Transaction{ID: 1e6, Since: later.Time - 1}}})
 	if n := next.Ledger.Requests.Len(); n != 1 {
 		t.Errorf("after %s %d requests are left, want the last one", time.Duration(caspaxos.KeepRequests), n)
 	}
@@ -135,7 +135,7 @@ func TestSettle(t *testing.T) {
 // found later, the request is not carried out after all.
 func TestRefusalOfASentRequest(t *testing.T) {
 	f := caspaxos.Found{Record: value("a", at(5)), Whole: true, Held: true}
-	put := caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfAbsent, Value: []byte("b"), Expiry: never, ID: 1, Since: 1, Sent: true}
+	put := caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfAbsent, Value: []byte("b"), Expiry: never, Transaction: record.Transaction{ID: 1, Since: 1}, Sent: true}
 	next, out := f.Propose([]record.Version{at(9)}, []caspaxos.Change{put})
 	if out[0].Verdict != caspaxos.ConditionFailed || next.Version != at(9) || next.Ledger.Requests.Len() != 1 || next.Written() != at(5) {
 		t.Fatalf("outcome %+v, writes %v", out[0], next)

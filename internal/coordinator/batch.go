@@ -99,6 +99,9 @@ func checkBatch(r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespa
 	size, limit := 0, t.Settings.MaxBatchBytes
 	seen := make(map[string]int, len(ops))
 	for i, op := range ops {
+		if op.GetCheck() || op.Increment != nil || op.GetAppend() || op.GetExpiresAtMs() != 0 {
+			return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "a batch has only puts and deletes, and no expires_at_ms: use Commit").With("field", "operations").With("operation", i)
+		}
 		ttl := op.GetTtlMs()
 		if ns.Conditional && ttl == rpc.KeepsExpiry && !op.GetDelete() {
 			ttl = 0

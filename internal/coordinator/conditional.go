@@ -170,7 +170,7 @@ func (q *changeRequest) answer(d decision, err error) {
 // newChange checks a change, and returns it without deadline and answer.
 func (c *Coordinator) newChange(r *run, of changeOf, when *kvv1.Condition, attempt *kvv1.Attempt, t *topology.Topology, ns *topology.Namespace) (*keyChange, error) {
 	k := &keyChange{Change: caspaxos.Change{
-		Verb: of.verb, Value: of.value, By: of.by, MaxValue: t.Settings.MaxValueBytes, ID: rand.Uint64(),
+		Verb: of.verb, Value: of.value, By: of.by, MaxValue: t.Settings.MaxValueBytes, Transaction: record.Transaction{ID: rand.Uint64()},
 		Expiry: func(at int64) int64 { return expiresAt(at, of.ttlMillis, of.moment, ns) }, KeepExpiry: of.keepsExpiry,
 	}}
 	var err error

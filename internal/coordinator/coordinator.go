@@ -21,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/replica"
 	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -40,6 +41,8 @@ type Config struct {
 	// Evict asks the orchestrators to evict a copy that writes wait for. It does not block,
 	// and is called repeatedly.
 	Evict func(Laggard)
+	// RaiseLevel returns once the topology has a level, or why it cannot have that now.
+	RaiseLevel func(context.Context, topology.Level) error
 	// Refuse returns why the node must not serve now, or nil.
 	Refuse func() error
 	// Stalled returns for how long commits have been waiting for flushes or compactions, 0 if they are not.
@@ -78,13 +81,15 @@ type Coordinator struct {
 	coroutines coroutines
 	latency    latencies
 	// spare takes from the budget for asking another replica.
-	spare   func() bool
-	lines   keyLines
-	rounds  *roundMetrics
-	hot     hotKeys
-	traces  traces
-	stats   *Stats
-	metrics *metrics
+	spare    func() bool
+	lines    keyLines
+	finished finished
+	resting  resting
+	rounds   *roundMetrics
+	hot      hotKeys
+	traces   traces
+	stats    *Stats
+	metrics  *metrics
 }
 
 // New returns a coordinator. Close must be called.
@@ -100,7 +105,7 @@ func New(cfg Config) *Coordinator {
 	}
 	c.spare = c.latency.spend
 	c.traces.byID = map[uint64]*trace{}
-	c.lines.waiting = map[placeKey][]*keyChange{}
+	c.lines.waiting, c.lines.blocked, c.finished.keys = map[placeKey][]*keyChange{}, map[placeKey]*blocked{}, map[placeKey]bool{}
 	c.rounds = newRoundMetrics(cfg.Metrics)
 	cfg.Metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "kvasir", Subsystem: "coordinator", Name: "hottest_key_ratio", Help: "Share of the keys asked for that is one and the same key, over the last ten seconds or so.",

@@ -61,6 +61,12 @@ func (g *getRequest) carryOut(r *run) error {
 		}
 	}
 	res, err := g.c.read(r, job)
+	if err != nil && ns.Conditional && res != nil && res.winner.Locked() && g.readDecided(r, job) == nil { // the version may be that of the lock
+		if versionOf(g.resp.GetReceipt().GetVersion()).Compare(job.least) >= 0 {
+			return nil
+		}
+		g.resp = nil
+	}
 	if err != nil {
 		return err
 	}
@@ -82,7 +88,7 @@ func (g *getRequest) readDecided(r *run, job readJob) error {
 		g.respond(res.receipt(g.c.cfg.Self), res.winner, 0, true)
 		return g.c.see(r, res.winner.Version.Latest())
 	}
-	p, d, err := g.c.readDecided(r, job.namespace, g.GetKey(), hlc.Timestamp(g.GetToken()), g.trace)
+	p, d, err := g.c.readCurrent(r, job.namespace, g.GetKey(), hlc.Timestamp(g.GetToken()), g.trace)
 	if err == nil {
 		err = g.c.see(r, d.record.Version.Time)
 	}

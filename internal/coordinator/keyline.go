@@ -1,8 +1,11 @@
 package coordinator
 
 import (
+	"slices"
 	"sync"
 
+	"github.com/kvasirdb/kvasir/internal/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/mutant"
 	"github.com/kvasirdb/kvasir/internal/record"
 )
 
@@ -20,14 +23,20 @@ type placeKey struct {
 type keyLines struct {
 	mu      sync.Mutex
 	waiting map[placeKey][]*keyChange // a key is in the map while a run serves it
+	blocked map[placeKey]*blocked     // a key is in the map while lookAfter runs for it
 }
 
 // join adds a change to the line of its key, and reports whether no run serves that. The caller then has to start one.
+// What ends a lock goes ahead of all others.
 func (l *keyLines) join(k placeKey, c *keyChange) (serve bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	line, served := l.waiting[k]
-	l.waiting[k] = append(line, c)
+	if c.Step.Ends() {
+		l.waiting[k] = l.unblock(k, slices.Insert(line, 0, c))
+	} else {
+		l.waiting[k] = append(line, c)
+	}
 	return !served
 }
 
@@ -58,23 +67,38 @@ func (l *keyLines) take(k placeKey, has []*keyChange) []*keyChange {
 	return line[:n:n]
 }
 
-// decided tells the changes that wait for a key which record a round has decided. If the record shows that a change was
-// not carried out before, only later versions can be those of an earlier attempt, so Since rises to that of the record.
-// Otherwise the key would forget more requests than it remembers while a long line waits, and all changes in it would be
-// refused as forgotten.
+// decided tells the changes that wait for a key which record a round has decided. Those that are blocked try again if it has no
+// lock.
+//
+// If the record shows that a change was not carried out before, only later versions can be those of an earlier attempt, so Since
+// rises to that of the record. Otherwise the key would forget more requests than it remembers while a long line waits, and all
+// changes in it would be refused as forgotten. The Since of a transaction must be the same at all its keys.
 func (l *keyLines) decided(k placeKey, rec record.Record) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	line := l.waiting[k]
-	if len(line) <= maxJoined || rec.Ledger == nil { // the key remembers more requests than are ahead of each
+	waiting := l.waiting[k]
+	if b := l.blocked[k]; b != nil {
+		waiting = slices.Concat(waiting, b.changes)
+		if lock := rec.Lock(); lock != nil {
+			b.lock = lock
+		} else {
+			l.waiting[k] = l.unblock(k, l.waiting[k])
+		}
+	} else if len(waiting) <= maxJoined { // the key remembers more requests than are ahead of each
 		return
 	}
-	known := make(map[uint64]bool, rec.Ledger.Requests.Len())
-	for r := range rec.Ledger.Requests.All() {
-		known[r.ID] = true
-	}
-	for _, c := range line {
-		if c.Since > rec.Ledger.Forgotten && !known[c.ID] {
+	var known map[uint64]bool
+	for _, c := range waiting {
+		if rec.Ledger == nil || c.Since <= rec.Ledger.Forgotten || c.Step != caspaxos.Alone && !mutant.On("since-rises") {
+			continue
+		}
+		if known == nil {
+			known = make(map[uint64]bool, rec.Ledger.Requests.Len())
+			for r := range rec.Ledger.Requests.All() {
+				known[r.ID] = true
+			}
+		}
+		if !known[c.ID] {
 			c.Since = max(c.Since, rec.Version.Time)
 		}
 	}

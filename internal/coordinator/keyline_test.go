@@ -26,7 +26,7 @@ func TestWhatADecidedRecordShows(t *testing.T) {
 		"long since, perhaps forgotten": {1, 1, 1},
 	} {
 		l, k := keyLines{waiting: map[placeKey][]*keyChange{}}, placeKey{1, "k"}
-		c := &keyChange{Change: caspaxos.Change{ID: tc.id, Since: tc.since}}
+		c := &keyChange{Change: caspaxos.Change{Transaction: record.Transaction{ID: tc.id, Since: tc.since}}}
 		for range maxJoined {
 			l.join(k, &keyChange{})
 		}

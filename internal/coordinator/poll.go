@@ -37,6 +37,7 @@ func (c *Coordinator) newKeyPoll(r *run, t *topology.Topology, ns *topology.Name
 	v := t.VnodeOf(key)
 	p := &keyPoll{need: quorum.Majority.Need(ns.N), wantsValue: true, inquiry: inquiry{
 		c: c, run: r, topology: t, namespace: ns, vnode: v, key: key, slots: t.Slots(v, ns.N), trace: tr, ballot: ballot, now: max(now, ballot.Time),
+		payloads: r.payloads,
 	}}
 	p.Poll = caspaxos.NewPoll(p.slots, p.need)
 	order := c.readOrder(p.slots)

@@ -79,7 +79,7 @@ func (c *Coordinator) readOnce(r *run, job readJob) (*keyRead, error) {
 		return nil, nil
 	}
 	k.decide()
-	if k.winner.Kind == record.Value && k.raw == nil || k.winner.ExpiresAt != 0 || k.winner.Written().Compare(job.least) < 0 || !k.agreed() {
+	if k.winner.Kind == record.Value && k.raw == nil || k.winner.ExpiresAt != 0 || k.winner.Locked() || k.winner.Written().Compare(job.least) < 0 || !k.agreed() {
 		return nil, nil
 	}
 	return k, nil

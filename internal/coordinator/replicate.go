@@ -130,6 +130,19 @@ func (w *replicatedWrite) check() error {
 	return w.checkCopies()
 }
 
+// checkValue is check for a value that is yet to be written to a vnode with the quorum of its namespace.
+func (c *Coordinator) checkValue(t *topology.Topology, namespace, vnode uint32) error {
+	ns := t.NamespaceByID(namespace)
+	if ns == nil {
+		return nil // the write finds that out
+	}
+	job := writeJob{topology: t, namespace: ns, vnode: vnode, goals: ns.Writes(quorum.Spec{}), entries: anyValue}
+	w := replicatedWrite{writeJob: job, c: c, slots: t.Slots(vnode, ns.Wide()), copies: t.Copies(vnode, namespace)}
+	return w.check()
+}
+
+var anyValue = []*replicav1.Entry{{Record: record.Encode(record.Record{Kind: record.Value})}}
+
 // notEnough is the error of a request that too few live replicas can serve.
 func notEnough(live, need int, slots []quorum.Slot, t *topology.Topology, alive func(uint64) bool) error {
 	down := names(slots, t, func(n uint64) bool { return !alive(n) })

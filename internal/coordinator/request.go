@@ -53,6 +53,11 @@ func (c *Coordinator) begin(r *run, op operation, m message, now time.Time) (adm
 
 func (a admission) end(err error) {
 	a.c.leave(a.op)
+	a.count(err)
+}
+
+// count notes that the request has been answered.
+func (a admission) count(err error) {
 	now := time.Now()
 	took := now.Sub(a.began)
 	a.c.stats.record(a.op, now, took, err)

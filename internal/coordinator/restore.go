@@ -7,8 +7,10 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/mutant"
 	"github.com/kvasirdb/kvasir/internal/quorum"
 	"github.com/kvasirdb/kvasir/internal/record"
 	"github.com/kvasirdb/kvasir/internal/topology"
@@ -35,7 +37,9 @@ func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *k
 		if err != nil {
 			return err
 		}
-		resp.Epoch = t.Epoch
+		if resp.Epoch = t.Epoch; ns.Conditional && t.Level >= topology.LevelTransactions && !mutant.On("restored-over-locks") {
+			return c.restoreInRounds(own, ns, r.GetRecords())
+		}
 		return c.storeRestored(ctx, t, ns, entries)
 	})
 	return resp, err
@@ -74,6 +78,17 @@ func (c *Coordinator) restored(t *topology.Topology, ns *topology.Namespace, rec
 		return nil, badRequest("records", size, limit, "the records have %d bytes: the limit is %d", size, limit)
 	}
 	return out, nil
+}
+
+// restoreInRounds writes each record in a round, which waits for locks. A repair could replace a lock, or a mark that has to stay.
+func (c *Coordinator) restoreInRounds(r *run, ns *topology.Namespace, records []*kvv1.ScanRecord) error {
+	return firstFailure(c.changeAll(r, ns, topology.Convert(records, (*kvv1.ScanRecord).GetKey), func(i int) *keyChange {
+		v, expiresAt := versionOf(records[i].GetVersion()), c.cfg.Clock.FromClients(int64(records[i].GetExpiresAtMs()))
+		v.Changed = 0 // see restored
+		return &keyChange{named: true, Change: caspaxos.Change{
+			Verb: caspaxos.Restore, Version: v, Value: records[i].GetValue(), Expiry: func(int64) int64 { return expiresAt },
+		}}
+	}))
 }
 
 // storeRestored writes the records as repairs, which replicas accept whatever they have promised.

@@ -1,10 +1,12 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -29,8 +31,15 @@ type keyChange struct {
 	startBy, deadline time.Time
 	quorum            quorum.Spec
 	trace             *trace
+	// withdrawn, unless it is nil, is set once nobody needs the change any more.
+	withdrawn *atomic.Bool
 	// answer is called once, and must not block.
 	answer func(decision, error)
+}
+
+// isOver reports whether a change no longer has to be tried.
+func (c *keyChange) isOver(now time.Time) bool {
+	return now.After(c.deadline) || c.withdrawn != nil && c.withdrawn.Load()
 }
 
 // decision is the result of a change, with what it rests on.
@@ -41,6 +50,8 @@ type decision struct {
 	record  record.Record
 	whole   bool
 	holders []uint64
+	// forgotten is as in caspaxos.Found. Only reads set it.
+	forgotten hlc.Timestamp
 	// writing is the trace of a write that may still wait for replicas, and ends it.
 	writing *trace
 }
@@ -66,10 +77,15 @@ type keyRounds struct {
 func (c *Coordinator) submit(ns *topology.Namespace, key []byte, change *keyChange) {
 	at := placeKey{ns.ID, string(key)}
 	if c.lines.join(at, change) {
-		c.background.Add(1)
-		r := &keyRounds{namespace: ns.Name, at: at, wrote: true}
-		r.start(c, context.Background(), change.deadline, r)
+		c.serveLine(ns, at)
 	}
+}
+
+// serveLine starts the run that serves the line of a key.
+func (c *Coordinator) serveLine(ns *topology.Namespace, at placeKey) {
+	c.background.Add(1)
+	r := &keyRounds{namespace: ns.Name, at: at, wrote: true}
+	r.start(c, context.Background(), time.Time{}, r)
 }
 
 func (r *keyRounds) serve(*run) {
@@ -117,7 +133,7 @@ func (r *keyRounds) expire() {
 		switch {
 		case now.After(c.deadline) && r.refused > 0 && !c.Sent:
 			c.fail(errContended(r.refused))
-		case now.After(c.deadline):
+		case c.isOver(now):
 			c.fail(context.DeadlineExceeded)
 		case !c.Sent && !c.named && tooLate(c.startBy) != nil:
 			c.fail(tooLate(c.startBy))
@@ -131,7 +147,7 @@ func (r *keyRounds) expire() {
 // fail answers a change that has no outcome.
 func (c *keyChange) fail(err error) {
 	switch {
-	case c.Sent && c.Verb == caspaxos.Settle: // for a read, whose client wants to write nothing
+	case c.Sent && c.Verb == caspaxos.Settle && c.Step == caspaxos.Alone: // for a read, whose client wants to write nothing
 		err = fault.Errorf(codes.Unavailable, fault.ReasonReadFailed, "the replicas differ, and too few of them accepted the same record: %s", fault.AsError(err).Message)
 	case c.Sent:
 		e := fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "write outcome unknown: a majority has not confirmed it in time; the write may or may not have taken effect")
@@ -279,6 +295,7 @@ func (r *keyRounds) newRound() (*keyRound, error) {
 		if !change.named && !change.Sent {
 			change.Since = o.versions[i].Time - 1 // no replica has heard of it
 		}
+		change.Age = cmp.Or(change.Age, o.versions[i].Time)
 		o.asked[i] = change.Change
 		if tr == nil {
 			tr = change.trace
@@ -325,13 +342,24 @@ func (o *keyRound) judge() error {
 	if rec.Version.Time >= o.versions[0].Time { // timestamps alone order the writes of a key, too
 		return tooLow(rec.Version.Time)
 	}
-	if rec.ExpiresAt != 0 && !mutant.On("expiry-by-one-clock") && rec.IsLive(ballot.Millis()) != rec.IsLive(o.found.Clock.Millis()) {
+	for i := range o.asked {
+		if floor := o.asked[i].Floor(); o.versions[i].Time <= floor {
+			return tooLow(floor)
+		}
+	}
+	between := func(expiry int64) bool {
+		return expiry != 0 && ballot.Millis() < expiry != (o.found.Clock.Millis() < expiry)
+	}
+	if lock := rec.Lock(); (between(rec.ExpiresAt) || lock != nil && between(lock.ExpiresAt)) && !mutant.On("expiry-by-one-clock") {
 		return tooLow(o.found.Clock) // a reader may have been told that the value has expired
 	}
 	return nil
 }
 
 func (o *keyRound) propose() {
+	if o.found.Record.MarkBytes() > 0 {
+		o.found.Finished = o.c.finished.has
+	}
 	o.next, o.outcomes = o.found.Propose(o.versions, o.asked)
 	if o.next.Kind != 0 && !o.found.Held && o.found.Record.Kind != 0 {
 		o.poll.trace.add(kvv1.TraceEvent_KIND_SETTLED, "", "only some replicas had version %s", o.found.Record.Version)
@@ -356,7 +384,7 @@ func (o *keyRound) accept() error {
 		return err
 	}
 	for i, change := range o.changes {
-		if o.outcomes[i].Verdict != caspaxos.RequestForgotten { // the record has nothing of those
+		if v := o.outcomes[i].Verdict; v != caspaxos.RequestForgotten && v != caspaxos.Blocked { // the record has nothing of those
 			change.Sent = true
 		}
 	}
@@ -398,26 +426,38 @@ func (o *keyRound) teach() error {
 }
 
 // answer tells the clients. Requests of which nothing is known stay, and get another round, if no other node can have
-// seen them.
+// seen them. Those that are blocked wait for the end of the lock.
 func (o *keyRound) answer() {
+	c, ns, at := o.c, o.poll.namespace, o.at
 	d, receipt := o.decided(), o.poll.receipt
 	if o.write != nil {
 		receipt = o.write.receipt
-		o.c.lines.decided(o.at, o.next)
 	}
+	for i, change := range o.changes { // before anybody is answered, who may end the lock at once
+		if outcome := &o.outcomes[i]; outcome.Verdict == caspaxos.Blocked {
+			change.trace.waits(outcome.Lock)
+			c.resting.met(outcome.Lock.Transaction, true)
+			if moment := time.Since(o.began); c.lines.block(at, change, outcome.Lock) {
+				c.detach(func(r *run) { c.lookAfter(r, ns, at, moment) })
+			}
+		}
+	}
+	c.lines.decided(at, d.record)
 	rest := o.changes[:0]
 	for i, change := range o.changes {
-		outcome := o.outcomes[i]
-		if outcome.Verdict == caspaxos.RequestForgotten {
-			if !change.named && !change.Sent {
-				rest = append(rest, change)
-			} else {
-				change.answer(decision{}, o.c.forgotten(change.Sent))
-			}
-			continue
+		switch d.Outcome = o.outcomes[i]; {
+		case d.Verdict == caspaxos.Blocked:
+		case d.Verdict != caspaxos.RequestForgotten || change.Step != caspaxos.Alone:
+			change.trace.step(change.Step, d.Outcome)
+			d.receipt = receipt(d.Version)
+			change.answer(d, nil)
+		case !change.named && !change.Sent:
+			rest = append(rest, change)
+		default:
+			change.answer(decision{}, c.forgotten(change.Sent))
 		}
-		d.Outcome, d.receipt = outcome, receipt(outcome.Version)
-		change.answer(d, nil)
 	}
-	o.changes = rest
+	if o.changes = rest; o.write != nil && c.hasOldMarks(o.next) {
+		c.finishLater(ns, o.poll.key)
+	}
 }

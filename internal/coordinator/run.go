@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/request"
+	"github.com/kvasirdb/kvasir/internal/rpc"
 )
 
 // run is a request under way. Its code reads from top to bottom and waits where it has to, and yet it has no goroutine of
@@ -36,6 +37,8 @@ type run struct {
 	timerAt  time.Time
 	// told replaces all of that in a request that has a goroutine.
 	told chan struct{}
+	// payloads, unless it is nil, counts the values that its polls read.
+	payloads *rpc.ReadAhead
 }
 
 // task is what a run does.
@@ -71,6 +74,48 @@ func (c *Coordinator) ownGoroutine(ctx context.Context) *run {
 		deadline = time.Now().Add(requestTimeout)
 	}
 	return &run{c: c, ctx: ctx, deadline: deadline, told: make(chan struct{}, 1)}
+}
+
+// errand is a task that consists of two functions.
+type errand struct {
+	run
+	do    func(*run)
+	ended func()
+}
+
+func (e *errand) serve(r *run) { e.do(r) }
+func (e *errand) answered()    { e.ended() }
+
+// detach begins work that outlives the request of its caller. It does not block.
+func (c *Coordinator) detach(do func(*run)) {
+	c.background.Add(1)
+	e := &errand{do: do, ended: c.background.Done}
+	e.start(c, context.Background(), time.Now().Add(requestTimeout), e)
+}
+
+// mostAtOnce is how many parts of a request each works on at a time.
+const mostAtOnce = 32
+
+// each calls do for 0 to n-1, several at once and with runs of their own, and returns when all calls have. These must end with
+// their run.
+func (r *run) each(n int, do func(r *run, i int)) {
+	var taken, working atomic.Int64
+	working.Store(int64(min(n, mostAtOnce)))
+	for range min(n, mostAtOnce) {
+		e := &errand{do: func(r *run) {
+			for i := taken.Add(1); i <= int64(n); i = taken.Add(1) {
+				do(r, int(i-1))
+			}
+		}, ended: func() {
+			if working.Add(-1) == 0 {
+				r.wake()
+			}
+		}}
+		e.start(r.c, r.ctx, r.deadline, e)
+	}
+	for working.Load() > 0 {
+		r.wait(time.Now().Add(requestTimeout))
+	}
 }
 
 // wake tells the request that there is something new. It does not block, and does nothing once the request has ended.

@@ -313,8 +313,8 @@ func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error 
 		if err != nil {
 			return err
 		}
-		if s.decided && (!agreed || v.moving || s.expiresSoon(rec)) {
-			p, d, err := s.c.readDecided(s.run, s.req.GetNamespace(), key, hlc.At(s.nowMilli), nil)
+		if s.decided && (!agreed || v.moving || s.expiresSoon(rec) || rec.Locked()) {
+			p, d, err := s.c.readCurrent(s.run, s.req.GetNamespace(), key, hlc.At(s.nowMilli), nil)
 			if err != nil {
 				return err
 			}

@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -73,7 +72,7 @@ func (c *Coordinator) readAgreed(r *run, namespace string, key []byte, now hlc.T
 			return p, decision{}, nil
 		}
 	}
-	d := decision{record: f.Record, whole: f.Whole, holders: f.Holders}
+	d := decision{record: f.Record, whole: f.Whole, holders: f.Holders, forgotten: f.Forgotten}
 	if !f.Whole {
 		if d.record, err = p.fetch(f); err != nil {
 			if fault.AsError(err).Reason == fault.ReasonBelowPromise {
@@ -101,7 +100,7 @@ func (c *Coordinator) settle(r *run, t *topology.Topology, ns *topology.Namespac
 	}
 	answered := make(chan answer, 1)
 	c.submit(ns, key, &keyChange{
-		Change: caspaxos.Change{Verb: caspaxos.Settle, ID: rand.Uint64()}, deadline: r.deadline, trace: tr,
+		Change: caspaxos.Change{Verb: caspaxos.Settle}, deadline: r.deadline, trace: tr,
 		answer: func(d decision, err error) {
 			answered <- answer{d, err}
 			r.wake()

@@ -4,11 +4,14 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/access"
+	"github.com/kvasirdb/kvasir/internal/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/record"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -27,6 +30,9 @@ type trace struct {
 	user  string
 	start time.Time
 	done  chan struct{} // closed when no more events follow
+	// whole is set in the part of a timeline that is about one key. It has all events then.
+	whole *trace
+	key   string
 	mu    struct {
 		sync.Mutex
 		events   []*kvv1.TraceEvent
@@ -63,6 +69,34 @@ func (t *traces) get(id uint64) *trace {
 	return t.byID[id]
 }
 
+// about returns the part of a timeline that is about one of its keys.
+func (tr *trace) about(key []byte) *trace {
+	if tr == nil {
+		return nil
+	}
+	return &trace{whole: tr, key: shown(key)}
+}
+
+// step notes what came of a step of a transaction.
+func (tr *trace) step(s caspaxos.Step, o caspaxos.Outcome) {
+	switch {
+	case tr == nil || s == caspaxos.Alone:
+	case o.Verdict == caspaxos.Locked:
+		tr.add(kvv1.TraceEvent_KIND_LOCKED, "", "at version %s", o.Version)
+	case o.Verdict == caspaxos.Done:
+		tr.add(kvv1.TraceEvent_KIND_CARRIED_OUT, "", "with version %s", o.Version)
+	default:
+		tr.add(kvv1.TraceEvent_KIND_REFUSED, "", "")
+	}
+}
+
+// waits notes that a write has met a lock.
+func (tr *trace) waits(l *record.Lock) {
+	if tr != nil {
+		tr.add(kvv1.TraceEvent_KIND_WAITING, "", "a transaction has locked the key at version %s", l.Version)
+	}
+}
+
 func (tr *trace) identifier() uint64 {
 	if tr == nil {
 		return 0
@@ -86,19 +120,21 @@ func (tr *trace) add(kind kvv1.TraceEvent_Kind, node, format string, args ...any
 	if tr == nil {
 		return
 	}
+	detail, most := fmt.Sprintf(format, args...), maxTraceEvents
+	if tr.whole != nil { // it leaves room for the answer
+		tr, detail, most = tr.whole, strings.TrimSuffix("key "+tr.key+": "+detail, ": "), most-8
+	}
 	at := time.Since(tr.start)
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	if len(tr.mu.events) < maxTraceEvents {
-		tr.mu.events = append(tr.mu.events, &kvv1.TraceEvent{
-			AtUs: uint64(at.Microseconds()), Kind: kind, Node: node, Detail: fmt.Sprintf(format, args...),
-		})
+	if len(tr.mu.events) < most {
+		tr.mu.events = append(tr.mu.events, &kvv1.TraceEvent{AtUs: uint64(at.Microseconds()), Kind: kind, Node: node, Detail: detail})
 	}
 }
 
 // finish marks the timeline as complete: every replica has replied or was given up.
 func (tr *trace) finish() {
-	if tr == nil {
+	if tr == nil || tr.whole != nil {
 		return
 	}
 	tr.mu.Lock()

@@ -48,6 +48,7 @@ var whoMay = []struct {
 	}},
 	{"reader editor node", []string{
 		"KVService/Get", "session get", "kvctl get k -n shop",
+		"KVService/GetAll", "session get_all",
 		"KVService/Scan", "session scan", "kvctl scan -n shop",
 	}},
 	{"writer editor node", []string{
@@ -59,6 +60,7 @@ var whoMay = []struct {
 	{"editor node", []string{ // the answers tell what is stored
 		"KVService/Increment", "session increment", "kvctl incr n -n shop",
 		"KVService/Append", "session append", "kvctl append k2 v -n shop",
+		"KVService/Commit", "session commit",
 		"kvctl put n 1 -n shop --if-present",
 	}},
 	{"reporter node", []string{
@@ -88,7 +90,7 @@ var whoMay = []struct {
 	}},
 	{"node", []string{
 		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "PositionService/Compare",
-		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies",
+		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel",
 		"raft",
 	}},
 }

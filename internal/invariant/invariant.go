@@ -84,6 +84,10 @@ const (
 	// request and its answer, and at most once.
 	Linearizable Name = "Linearizable"
 
+	// Serializable: a transaction changes all its keys at one moment between its request and its answer, or
+	// none, and a get of several keys shows them as they were at one such moment.
+	Serializable Name = "Serializable"
+
 	// NoRegression: a replica never replaces a record by an older one, and never serves a corrupt one.
 	NoRegression Name = "NoRegression"
 )

@@ -107,7 +107,7 @@ var mayCall = map[string][]string{
 	"nothing reader writer reporter manager operator node": {
 		"KVService/Session", "KVService/Trace", "TopologyService/GetTopology", "TopologyService/WatchTopology", "TunnelService/Connect",
 	},
-	"reader node":   {"KVService/Get", "KVService/Scan"},
+	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Scan"},
 	"writer node":   {"KVService/Put", "KVService/Delete", "KVService/SetTTL", "KVService/Batch"},
 	"reporter node": {"ReportService/Report"},
 	"manager node":  {"ControlService/UpdateNamespace", "ControlService/DropNamespace"},
@@ -121,8 +121,8 @@ var mayCall = map[string][]string{
 		"RecoveryService/GetRecoveryState", "RecoveryService/Seal", "ProcessService/GetProcess", "ProcessService/Restart",
 	},
 	"node": {
-		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "BackupService/Run", "BackupService/ReadBack", "PositionService/Compare",
-		"KVService/Increment", "KVService/Append", // for users who may read and write
+		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "BackupService/Run", "BackupService/ReadBack", "PositionService/Compare",
+		"KVService/Increment", "KVService/Append", "KVService/Commit", // for users who may read and write
 	},
 }
 

@@ -116,7 +116,7 @@ func (c leaderConn) ask(ctx context.Context, address, method string, request any
 func (n *Node) passOn(ctx context.Context, request any, info *grpc.UnaryServerInfo, here grpc.UnaryHandler) (any, error) {
 	response := rpc.ControlResponse(info.FullMethod)
 	switch request.(type) {
-	case *adminv1.RegisterNodeRequest, *adminv1.GrantLeaseRequest, *adminv1.EvictCopiesRequest:
+	case *adminv1.RegisterNodeRequest, *adminv1.GrantLeaseRequest, *adminv1.EvictCopiesRequest, *adminv1.RaiseLevelRequest:
 		response = nil // only nodes send them, and nodes know the orchestrators
 	}
 	if response == nil {

@@ -73,6 +73,7 @@ type Node struct {
 	clock      *replica.Clock
 	topologies *topologies
 	leader     leaderConn
+	raising    raising
 	guard      *access.Guard
 	// wrongEpoch is the epoch for which the disk had another topology than the cluster agreed on, or 0.
 	wrongEpoch uint64
@@ -250,11 +251,12 @@ func (n *Node) serve(run context.Context) error {
 			return n.topologies.refresh(ctx, epoch)
 		},
 		Refuse: n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.reporting.evict, Pool: n.pool,
+		RaiseLevel: n.raiseLevel,
 	})
 	n.replayer = handoff.New(handoff.Config{Fence: n.fence, Hints: n.hints, Peers: n.peers, Logger: cfg.Logger})
 	n.repairer = antientropy.New(antientropy.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
-		Clock: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Settle: n.coordinator.Settle,
+		Clock: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Settle: n.coordinator.Settle, Finish: n.coordinator.Finish,
 	})
 	n.collector = antientropy.NewCollector(antientropy.CollectorConfig{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,

@@ -53,6 +53,14 @@ func (s kvService) Append(ctx context.Context, r *kvv1.AppendRequest) (*kvv1.App
 	return wait(ctx, r, s.Coordinator.Append)
 }
 
+func (s kvService) Commit(ctx context.Context, r *kvv1.CommitRequest) (*kvv1.CommitResponse, error) {
+	return wait(ctx, r, s.Coordinator.Commit)
+}
+
+func (s kvService) GetAll(ctx context.Context, r *kvv1.GetAllRequest) (*kvv1.GetAllResponse, error) {
+	return wait(ctx, r, s.Coordinator.GetAll)
+}
+
 // wait serves a request for one key and waits for the response.
 func wait[Q, R any](ctx context.Context, r Q, serve func(context.Context, coordinator.Limits, Q, func(R, error))) (resp R, err error) {
 	deadline, _ := ctx.Deadline()
@@ -69,7 +77,7 @@ func (s kvService) Batch(ctx context.Context, r *kvv1.BatchRequest) (*kvv1.Batch
 	return s.Coordinator.Batch(ctx, time.Time{}, r)
 }
 
-// Session serves a client's stream. Requests for more than one key get a goroutine each.
+// Session serves a client's stream. Batches, scans and restores get a goroutine each.
 func (s kvService) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, kvv1.SessionResponse]) error {
 	md := metadata.Pairs(rpc.MDCluster, s.node.id.ClusterID, mdIncarnation, strconv.FormatUint(s.node.id.Incarnation, 10),
 		rpc.MDUptime, strconv.FormatInt(s.node.uptime().Milliseconds(), 10))
@@ -116,7 +124,7 @@ func (s kvService) serveOwn(ctx context.Context, c *kvv1.SessionCall, reply func
 	s.serveKey(ctx, arrival{received: now}, c, reply)
 }
 
-// serveKey serves a request for one key, and returns false for other requests. It does not wait: the
+// serveKey serves a request for one key or a transaction, and returns false for other requests. It does not wait: the
 // goroutine that receives the last reply of a replica sends the response.
 func (s kvService) serveKey(ctx context.Context, a arrival, c *kvv1.SessionCall, reply func(*kvv1.SessionReply)) bool {
 	now := time.Now()
@@ -147,6 +155,14 @@ func (s kvService) serveKey(ctx context.Context, a arrival, c *kvv1.SessionCall,
 	case *kvv1.SessionCall_Append:
 		s.Coordinator.Append(ctx, limits, r.Append, func(m *kvv1.AppendResponse, err error) {
 			reply(replyTo(c, &kvv1.SessionReply{Response: &kvv1.SessionReply_Append{Append: m}}, err))
+		})
+	case *kvv1.SessionCall_Commit:
+		s.Coordinator.Commit(ctx, limits, r.Commit, func(m *kvv1.CommitResponse, err error) {
+			reply(replyTo(c, &kvv1.SessionReply{Response: &kvv1.SessionReply_Commit{Commit: m}}, err))
+		})
+	case *kvv1.SessionCall_GetAll:
+		s.Coordinator.GetAll(ctx, limits, r.GetAll, func(m *kvv1.GetAllResponse, err error) {
+			reply(replyTo(c, &kvv1.SessionReply{Response: &kvv1.SessionReply_GetAll{GetAll: m}}, err))
 		})
 	default:
 		return false

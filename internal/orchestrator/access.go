@@ -265,15 +265,6 @@ func (o *Orchestrator) allSupportConditional(ctx context.Context) error {
 	return o.takeCensus(ctx, t).allSupport("conditional namespaces need", processStatus.GetSupportsConditional)
 }
 
-// allHaveLevel returns an error if a command uses something for the first time that a process would misunderstand, or if one does
-// not answer.
-func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, cmd *topologyv1.Command) error {
-	if topology.Level(cmd.GetLevel()) <= t.Level {
-		return nil // all had it then, and RegisterNode has let no other node in since
-	}
-	return o.takeCensus(ctx, t).allSupport("this needs", func(s processStatus) bool { return s.GetLevel() >= cmd.GetLevel() })
-}
-
 // processStatus is the status of a node or an orchestrator.
 type processStatus interface {
 	GetSupportsConditional() bool

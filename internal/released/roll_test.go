@@ -107,13 +107,23 @@ func roll(t *testing.T, released string) {
 	}
 
 	replace(t, buildToday(t), bin)
+	transact := func() error {
+		_, err := today.Commit(t.Context(), []client.Operation{{Key: []byte("counter"), Increment: true, By: 1}, {Key: []byte("other")}}, client.Namespace("counters"))
+		return err
+	}
 	for _, part := range []string{"nodes", "orchestrators"} {
+		if e, _ := errors.AsType[*client.Error](transact()); notConditional == nil && (e == nil || e.Reason != "OLDER_SOFTWARE") {
+			t.Errorf("a transaction before the roll of the %s: %v", part, e)
+		}
 		c.kvctl("cluster", "roll", "--"+part)
 		for _, args := range [][]string{{"put", "key", part}, {"get", "key"}, {"health"}, {"cluster", "status"}, {"config", "set", "max_hints", strconv.Itoa(len(part))}} {
 			if out, err := c.run(released, "", args...); err != nil {
 				t.Errorf("after a roll of the %s the release's kvctl fails: %s: %v: %s", part, args, err, out)
 			}
 		}
+	}
+	if err := transact(); err != nil && notConditional == nil {
+		t.Errorf("a transaction after the roll: %v", err)
 	}
 	end()
 	if nodes, copies := c.export("default"), c.reported("default"); nodes != copies {

@@ -68,6 +68,8 @@ type leaf struct {
 	// when the first of them may.
 	dead       uint32
 	oldestDead hlc.Timestamp
+	// unfinished is set if a transaction has left something in one of the records.
+	unfinished bool
 }
 
 // tree is the hash tree of a place's records.
@@ -240,6 +242,7 @@ func (h *leafHasher) add(key, encoded []byte) error {
 		l.start = string(key)
 	}
 	l.records++
+	l.unfinished = l.unfinished || len(rec.Fields) > 0 && rec.Unfinished()
 	l.bytes += uint64(len(key) + len(encoded))
 	if dies {
 		if l.dead == 0 || at < l.oldestDead {

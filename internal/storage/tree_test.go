@@ -183,7 +183,7 @@ func TestTreeWithoutTheDead(t *testing.T) {
 	if err != nil || d.Records != 0 || d.Removable != uint64(starts) {
 		t.Errorf("dead: %+v, %v", d, err)
 	}
-	if ranges, err := with.Trees.removable(ctx, Place{1, 2}, 0); err != nil || len(ranges) != 1 {
+	if ranges, err := with.Trees.ranges(ctx, Place{1, 2}, 0, func(l *leaf) bool { return l.removable > 0 }); err != nil || len(ranges) != 1 {
 		t.Errorf("ranges with dead records: %q, %v", ranges, err)
 	}
 }

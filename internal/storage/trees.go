@@ -173,16 +173,15 @@ func (ts *HashTrees) Dead(ctx context.Context, p Place, certificate hlc.Timestam
 	return d, nil
 }
 
-// removable returns the ranges of keys in which a place has records that the certificate allows to
-// remove, as pairs of start and end; an empty end means no end.
-func (ts *HashTrees) removable(ctx context.Context, p Place, certificate hlc.Timestamp) (ranges [][2][]byte, err error) {
+// ranges returns the keys of some leaves of a place, as pairs of start and end; an empty end means no end.
+func (ts *HashTrees) ranges(ctx context.Context, p Place, certificate hlc.Timestamp, which func(*leaf) bool) (ranges [][2][]byte, err error) {
 	t, err := ts.acquire(ctx, p, certificate, nil, nil)
 	if err != nil {
 		return nil, err
 	}
 	defer t.release()
 	for i := range t.mu.leaves {
-		if t.mu.leaves[i].removable > 0 {
+		if which(&t.mu.leaves[i]) {
 			ranges = append(ranges, [2][]byte{[]byte(t.mu.leaves[i].start), []byte(t.endOf(i))})
 		}
 	}

@@ -13,7 +13,9 @@ const (
 	LevelFirst Level = iota
 	// LevelFields: records may have fields (see package record), and a namespace may be database 0 of Redis.
 	LevelFields
+	// LevelTransactions: records may have the locks and marks of transactions.
+	LevelTransactions
 )
 
 // Supported is the level of this version.
-const Supported = LevelFields
+const Supported = LevelTransactions

@@ -478,7 +478,7 @@ func ErrNamespaceNotFound(name string) *Refusal {
 // ErrNotConditional returns the refusal of a request that only conditional namespaces support.
 func ErrNotConditional(name string) *Refusal {
 	return Refuse(Precondition, "NOT_CONDITIONAL",
-		fmt.Sprintf("namespace %s is not conditional, so it supports no conditions, changes of stored values or request identifiers: create one that is with kvctl namespace create NAME --conditional", name),
+		fmt.Sprintf("namespace %s is not conditional, so it supports no conditions, transactions, changes of stored values or request identifiers: create one that is with kvctl namespace create NAME --conditional", name),
 		"namespace", name)
 }
 

@@ -37,6 +37,7 @@ const (
 	ControlService_AcceptLoss_FullMethodName       = "/kvasir.admin.v1.ControlService/AcceptLoss"
 	ControlService_GrantLease_FullMethodName       = "/kvasir.admin.v1.ControlService/GrantLease"
 	ControlService_EvictCopies_FullMethodName      = "/kvasir.admin.v1.ControlService/EvictCopies"
+	ControlService_RaiseLevel_FullMethodName       = "/kvasir.admin.v1.ControlService/RaiseLevel"
 	ControlService_HoldBack_FullMethodName         = "/kvasir.admin.v1.ControlService/HoldBack"
 	ControlService_GetAccess_FullMethodName        = "/kvasir.admin.v1.ControlService/GetAccess"
 	ControlService_ChangeAccess_FullMethodName     = "/kvasir.admin.v1.ControlService/ChangeAccess"
@@ -84,6 +85,9 @@ type ControlServiceClient interface {
 	// EvictCopies lets writes continue without the copies of a namespace that hold them up, if the
 	// policy of the namespace allows that. Only nodes call it.
 	EvictCopies(ctx context.Context, in *EvictCopiesRequest, opts ...grpc.CallOption) (*EvictCopiesResponse, error)
+	// RaiseLevel lets the cluster use something for the first time, if all processes support it. Only
+	// nodes call it.
+	RaiseLevel(ctx context.Context, in *RaiseLevelRequest, opts ...grpc.CallOption) (*RaiseLevelResponse, error)
 	// HoldBack drains a reporting node, or allows a drained node to be given slots and copies
 	// again.
 	HoldBack(ctx context.Context, in *HoldBackRequest, opts ...grpc.CallOption) (*HoldBackResponse, error)
@@ -285,6 +289,16 @@ func (c *controlServiceClient) EvictCopies(ctx context.Context, in *EvictCopiesR
 	return out, nil
 }
 
+func (c *controlServiceClient) RaiseLevel(ctx context.Context, in *RaiseLevelRequest, opts ...grpc.CallOption) (*RaiseLevelResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RaiseLevelResponse)
+	err := c.cc.Invoke(ctx, ControlService_RaiseLevel_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *controlServiceClient) HoldBack(ctx context.Context, in *HoldBackRequest, opts ...grpc.CallOption) (*HoldBackResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HoldBackResponse)
@@ -366,6 +380,9 @@ type ControlServiceServer interface {
 	// EvictCopies lets writes continue without the copies of a namespace that hold them up, if the
 	// policy of the namespace allows that. Only nodes call it.
 	EvictCopies(context.Context, *EvictCopiesRequest) (*EvictCopiesResponse, error)
+	// RaiseLevel lets the cluster use something for the first time, if all processes support it. Only
+	// nodes call it.
+	RaiseLevel(context.Context, *RaiseLevelRequest) (*RaiseLevelResponse, error)
 	// HoldBack drains a reporting node, or allows a drained node to be given slots and copies
 	// again.
 	HoldBack(context.Context, *HoldBackRequest) (*HoldBackResponse, error)
@@ -440,6 +457,9 @@ func (UnimplementedControlServiceServer) GrantLease(context.Context, *GrantLease
 }
 func (UnimplementedControlServiceServer) EvictCopies(context.Context, *EvictCopiesRequest) (*EvictCopiesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method EvictCopies not implemented")
+}
+func (UnimplementedControlServiceServer) RaiseLevel(context.Context, *RaiseLevelRequest) (*RaiseLevelResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RaiseLevel not implemented")
 }
 func (UnimplementedControlServiceServer) HoldBack(context.Context, *HoldBackRequest) (*HoldBackResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method HoldBack not implemented")
@@ -798,6 +818,24 @@ func _ControlService_EvictCopies_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ControlService_RaiseLevel_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RaiseLevelRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServiceServer).RaiseLevel(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ControlService_RaiseLevel_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServiceServer).RaiseLevel(ctx, req.(*RaiseLevelRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ControlService_HoldBack_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(HoldBackRequest)
 	if err := dec(in); err != nil {
@@ -948,6 +986,10 @@ var ControlService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "EvictCopies",
 			Handler:    _ControlService_EvictCopies_Handler,
+		},
+		{
+			MethodName: "RaiseLevel",
+			Handler:    _ControlService_RaiseLevel_Handler,
 		},
 		{
 			MethodName: "HoldBack",

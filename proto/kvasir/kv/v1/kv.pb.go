@@ -149,6 +149,14 @@ const (
 	TraceEvent_KIND_PROMISED TraceEvent_Kind = 13
 	// The coordinator wrote again what it found, since only some replicas had it.
 	TraceEvent_KIND_SETTLED TraceEvent_Kind = 14
+	// A transaction has locked a key; has been refused by one; has locked all its keys, and so is done;
+	// has replaced a lock by the new value.
+	TraceEvent_KIND_LOCKED      TraceEvent_Kind = 15
+	TraceEvent_KIND_REFUSED     TraceEvent_Kind = 16
+	TraceEvent_KIND_DONE        TraceEvent_Kind = 17
+	TraceEvent_KIND_CARRIED_OUT TraceEvent_Kind = 18
+	// The write waits for a transaction that has locked the key.
+	TraceEvent_KIND_WAITING TraceEvent_Kind = 19
 )
 
 // Enum value maps for TraceEvent_Kind.
@@ -169,6 +177,11 @@ var (
 		12: "KIND_HEDGE",
 		13: "KIND_PROMISED",
 		14: "KIND_SETTLED",
+		15: "KIND_LOCKED",
+		16: "KIND_REFUSED",
+		17: "KIND_DONE",
+		18: "KIND_CARRIED_OUT",
+		19: "KIND_WAITING",
 	}
 	TraceEvent_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED":    0,
@@ -186,6 +199,11 @@ var (
 		"KIND_HEDGE":          12,
 		"KIND_PROMISED":       13,
 		"KIND_SETTLED":        14,
+		"KIND_LOCKED":         15,
+		"KIND_REFUSED":        16,
+		"KIND_DONE":           17,
+		"KIND_CARRIED_OUT":    18,
+		"KIND_WAITING":        19,
 	}
 )
 
@@ -213,7 +231,7 @@ func (x TraceEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TraceEvent_Kind.Descriptor instead.
 func (TraceEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{26, 0}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{30, 0}
 }
 
 // Version orders the writes of one key. The greatest one wins.
@@ -1658,9 +1676,18 @@ type BatchOperation struct {
 	Value  []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Delete bool                   `protobuf:"varint,3,opt,name=delete,proto3" json:"delete,omitempty"`
 	// As in PutRequest.
-	TtlMs         uint64     `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	Condition     *Condition `protobuf:"bytes,5,opt,name=condition,proto3" json:"condition,omitempty"`
-	Attempt       *Attempt   `protobuf:"bytes,6,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	TtlMs     uint64     `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	Condition *Condition `protobuf:"bytes,5,opt,name=condition,proto3" json:"condition,omitempty"`
+	// Only for Batch.
+	Attempt *Attempt `protobuf:"bytes,6,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// Nothing is written: the condition has to be met.
+	Check bool `protobuf:"varint,7,opt,name=check,proto3" json:"check,omitempty"`
+	// The key is changed as by Increment.
+	Increment *int64 `protobuf:"zigzag64,8,opt,name=increment,proto3,oneof" json:"increment,omitempty"`
+	// The key is changed as by Append, with value as the suffix.
+	Append bool `protobuf:"varint,9,opt,name=append,proto3" json:"append,omitempty"`
+	// As in PutRequest.
+	ExpiresAtMs   uint64 `protobuf:"varint,10,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1735,6 +1762,34 @@ func (x *BatchOperation) GetAttempt() *Attempt {
 		return x.Attempt
 	}
 	return nil
+}
+
+func (x *BatchOperation) GetCheck() bool {
+	if x != nil {
+		return x.Check
+	}
+	return false
+}
+
+func (x *BatchOperation) GetIncrement() int64 {
+	if x != nil && x.Increment != nil {
+		return *x.Increment
+	}
+	return 0
+}
+
+func (x *BatchOperation) GetAppend() bool {
+	if x != nil {
+		return x.Append
+	}
+	return false
+}
+
+func (x *BatchOperation) GetExpiresAtMs() uint64 {
+	if x != nil {
+		return x.ExpiresAtMs
+	}
+	return 0
 }
 
 type BatchRequest struct {
@@ -1919,6 +1974,273 @@ func (x *BatchResponse) GetEpoch() uint64 {
 	return 0
 }
 
+// CommitRequest is a transaction of at most 100 keys, which have at most 16 KiB together, and 4 MiB
+// with their values. All conditions are judged before anything is written. Each key is named once,
+// except that a check may precede a write without a condition.
+type CommitRequest struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Namespace  string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Operations []*BatchOperation      `protobuf:"bytes,2,rep,name=operations,proto3" json:"operations,omitempty"`
+	Token      uint64                 `protobuf:"fixed64,3,opt,name=token,proto3" json:"token,omitempty"`
+	Epoch      uint64                 `protobuf:"fixed64,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Trace      bool                   `protobuf:"varint,5,opt,name=trace,proto3" json:"trace,omitempty"`
+	// After CONTENDED or REQUEST_FORGOTTEN nothing was written, or will be. The transaction then begins
+	// again with another request_id, and with the detail "now" as since.
+	Attempt *Attempt `protobuf:"bytes,6,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// The since of the first try of a transaction that begins again, or 0. Of two transactions that wait
+	// for each other, the older one continues.
+	Age           uint64 `protobuf:"fixed64,7,opt,name=age,proto3" json:"age,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommitRequest) Reset() {
+	*x = CommitRequest{}
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommitRequest) ProtoMessage() {}
+
+func (x *CommitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
+func (*CommitRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *CommitRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *CommitRequest) GetOperations() []*BatchOperation {
+	if x != nil {
+		return x.Operations
+	}
+	return nil
+}
+
+func (x *CommitRequest) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *CommitRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *CommitRequest) GetTrace() bool {
+	if x != nil {
+		return x.Trace
+	}
+	return false
+}
+
+func (x *CommitRequest) GetAttempt() *Attempt {
+	if x != nil {
+		return x.Attempt
+	}
+	return nil
+}
+
+func (x *CommitRequest) GetAge() uint64 {
+	if x != nil {
+		return x.Age
+	}
+	return 0
+}
+
+type CommitResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// That of the first key. Its version is that of all writes.
+	Receipt *Receipt `protobuf:"bytes,1,opt,name=receipt,proto3" json:"receipt,omitempty"`
+	// For each operation, the number after an increment, the length after an append, or 0.
+	Numbers       []int64 `protobuf:"zigzag64,2,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommitResponse) Reset() {
+	*x = CommitResponse{}
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommitResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommitResponse) ProtoMessage() {}
+
+func (x *CommitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommitResponse.ProtoReflect.Descriptor instead.
+func (*CommitResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *CommitResponse) GetReceipt() *Receipt {
+	if x != nil {
+		return x.Receipt
+	}
+	return nil
+}
+
+func (x *CommitResponse) GetNumbers() []int64 {
+	if x != nil {
+		return x.Numbers
+	}
+	return nil
+}
+
+// GetAllRequest has the limits of CommitRequest.
+type GetAllRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Keys          [][]byte               `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	Token         uint64                 `protobuf:"fixed64,3,opt,name=token,proto3" json:"token,omitempty"`
+	Epoch         uint64                 `protobuf:"fixed64,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetAllRequest) Reset() {
+	*x = GetAllRequest{}
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetAllRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetAllRequest) ProtoMessage() {}
+
+func (x *GetAllRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetAllRequest.ProtoReflect.Descriptor instead.
+func (*GetAllRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *GetAllRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *GetAllRequest) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *GetAllRequest) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *GetAllRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+type GetAllResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One for each key, in the order of the request.
+	Values        []*GetResponse `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetAllResponse) Reset() {
+	*x = GetAllResponse{}
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetAllResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetAllResponse) ProtoMessage() {}
+
+func (x *GetAllResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetAllResponse.ProtoReflect.Descriptor instead.
+func (*GetAllResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *GetAllResponse) GetValues() []*GetResponse {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
 type ScanRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -1942,7 +2264,7 @@ type ScanRequest struct {
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[21]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1954,7 +2276,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[21]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1967,7 +2289,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ScanRequest) GetNamespace() string {
@@ -2059,7 +2381,7 @@ type ScanRecord struct {
 
 func (x *ScanRecord) Reset() {
 	*x = ScanRecord{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[22]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2071,7 +2393,7 @@ func (x *ScanRecord) String() string {
 func (*ScanRecord) ProtoMessage() {}
 
 func (x *ScanRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[22]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2084,7 +2406,7 @@ func (x *ScanRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRecord.ProtoReflect.Descriptor instead.
 func (*ScanRecord) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ScanRecord) GetKey() []byte {
@@ -2128,7 +2450,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[23]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2140,7 +2462,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[23]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2153,7 +2475,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RestoreRequest) GetNamespace() string {
@@ -2193,7 +2515,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[24]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2205,7 +2527,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[24]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2218,7 +2540,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RestoreResponse) GetEpoch() uint64 {
@@ -2240,7 +2562,7 @@ type ScanResponse struct {
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2252,7 +2574,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2265,7 +2587,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ScanResponse) GetRecords() []*ScanRecord {
@@ -2303,7 +2625,7 @@ type TraceEvent struct {
 
 func (x *TraceEvent) Reset() {
 	*x = TraceEvent{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2315,7 +2637,7 @@ func (x *TraceEvent) String() string {
 func (*TraceEvent) ProtoMessage() {}
 
 func (x *TraceEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2328,7 +2650,7 @@ func (x *TraceEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceEvent.ProtoReflect.Descriptor instead.
 func (*TraceEvent) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TraceEvent) GetAtUs() uint64 {
@@ -2370,7 +2692,7 @@ type TraceRequest struct {
 
 func (x *TraceRequest) Reset() {
 	*x = TraceRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2382,7 +2704,7 @@ func (x *TraceRequest) String() string {
 func (*TraceRequest) ProtoMessage() {}
 
 func (x *TraceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2395,7 +2717,7 @@ func (x *TraceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceRequest.ProtoReflect.Descriptor instead.
 func (*TraceRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TraceRequest) GetTraceId() uint64 {
@@ -2423,7 +2745,7 @@ type TraceResponse struct {
 
 func (x *TraceResponse) Reset() {
 	*x = TraceResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2435,7 +2757,7 @@ func (x *TraceResponse) String() string {
 func (*TraceResponse) ProtoMessage() {}
 
 func (x *TraceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2448,7 +2770,7 @@ func (x *TraceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceResponse.ProtoReflect.Descriptor instead.
 func (*TraceResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TraceResponse) GetEvents() []*TraceEvent {
@@ -2483,6 +2805,8 @@ type SessionCall struct {
 	//	*SessionCall_Increment
 	//	*SessionCall_Append
 	//	*SessionCall_Restore
+	//	*SessionCall_Commit
+	//	*SessionCall_GetAll
 	Request isSessionCall_Request `protobuf_oneof:"request"`
 	// The uptime of the node, in milliseconds, by which a write must have begun. After that the node
 	// refuses the write. 0 means no limit.
@@ -2501,7 +2825,7 @@ type SessionCall struct {
 
 func (x *SessionCall) Reset() {
 	*x = SessionCall{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2513,7 +2837,7 @@ func (x *SessionCall) String() string {
 func (*SessionCall) ProtoMessage() {}
 
 func (x *SessionCall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2526,7 +2850,7 @@ func (x *SessionCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionCall.ProtoReflect.Descriptor instead.
 func (*SessionCall) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SessionCall) GetId() uint64 {
@@ -2649,6 +2973,24 @@ func (x *SessionCall) GetRestore() *RestoreRequest {
 	return nil
 }
 
+func (x *SessionCall) GetCommit() *CommitRequest {
+	if x != nil {
+		if x, ok := x.Request.(*SessionCall_Commit); ok {
+			return x.Commit
+		}
+	}
+	return nil
+}
+
+func (x *SessionCall) GetGetAll() *GetAllRequest {
+	if x != nil {
+		if x, ok := x.Request.(*SessionCall_GetAll); ok {
+			return x.GetAll
+		}
+	}
+	return nil
+}
+
 func (x *SessionCall) GetStartByMs() uint64 {
 	if x != nil {
 		return x.StartByMs
@@ -2705,6 +3047,14 @@ type SessionCall_Restore struct {
 	Restore *RestoreRequest `protobuf:"bytes,14,opt,name=restore,proto3,oneof"`
 }
 
+type SessionCall_Commit struct {
+	Commit *CommitRequest `protobuf:"bytes,15,opt,name=commit,proto3,oneof"`
+}
+
+type SessionCall_GetAll struct {
+	GetAll *GetAllRequest `protobuf:"bytes,16,opt,name=get_all,json=getAll,proto3,oneof"`
+}
+
 func (*SessionCall_Put) isSessionCall_Request() {}
 
 func (*SessionCall_Get) isSessionCall_Request() {}
@@ -2727,6 +3077,10 @@ func (*SessionCall_Append) isSessionCall_Request() {}
 
 func (*SessionCall_Restore) isSessionCall_Request() {}
 
+func (*SessionCall_Commit) isSessionCall_Request() {}
+
+func (*SessionCall_GetAll) isSessionCall_Request() {}
+
 type PingRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The sender's wall clock, in milliseconds since 1970.
@@ -2737,7 +3091,7 @@ type PingRequest struct {
 
 func (x *PingRequest) Reset() {
 	*x = PingRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2749,7 +3103,7 @@ func (x *PingRequest) String() string {
 func (*PingRequest) ProtoMessage() {}
 
 func (x *PingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2762,7 +3116,7 @@ func (x *PingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingRequest.ProtoReflect.Descriptor instead.
 func (*PingRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PingRequest) GetWallMs() uint64 {
@@ -2784,7 +3138,7 @@ type PingResponse struct {
 
 func (x *PingResponse) Reset() {
 	*x = PingResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2796,7 +3150,7 @@ func (x *PingResponse) String() string {
 func (*PingResponse) ProtoMessage() {}
 
 func (x *PingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2809,7 +3163,7 @@ func (x *PingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingResponse.ProtoReflect.Descriptor instead.
 func (*PingResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PingResponse) GetWallMs() uint64 {
@@ -2850,14 +3204,18 @@ type SessionReply struct {
 	//	*SessionReply_Increment
 	//	*SessionReply_Append
 	//	*SessionReply_Restore
-	Response      isSessionReply_Response `protobuf_oneof:"response"`
+	//	*SessionReply_Commit
+	//	*SessionReply_GetAll
+	Response isSessionReply_Response `protobuf_oneof:"response"`
+	// The node uses nearly all its CPU, so other replicas should coordinate a part of the requests.
+	Busy          bool `protobuf:"varint,16,opt,name=busy,proto3" json:"busy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SessionReply) Reset() {
 	*x = SessionReply{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2869,7 +3227,7 @@ func (x *SessionReply) String() string {
 func (*SessionReply) ProtoMessage() {}
 
 func (x *SessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2882,7 +3240,7 @@ func (x *SessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionReply.ProtoReflect.Descriptor instead.
 func (*SessionReply) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SessionReply) GetId() uint64 {
@@ -3005,6 +3363,31 @@ func (x *SessionReply) GetRestore() *RestoreResponse {
 	return nil
 }
 
+func (x *SessionReply) GetCommit() *CommitResponse {
+	if x != nil {
+		if x, ok := x.Response.(*SessionReply_Commit); ok {
+			return x.Commit
+		}
+	}
+	return nil
+}
+
+func (x *SessionReply) GetGetAll() *GetAllResponse {
+	if x != nil {
+		if x, ok := x.Response.(*SessionReply_GetAll); ok {
+			return x.GetAll
+		}
+	}
+	return nil
+}
+
+func (x *SessionReply) GetBusy() bool {
+	if x != nil {
+		return x.Busy
+	}
+	return false
+}
+
 type isSessionReply_Response interface {
 	isSessionReply_Response()
 }
@@ -3053,6 +3436,14 @@ type SessionReply_Restore struct {
 	Restore *RestoreResponse `protobuf:"bytes,13,opt,name=restore,proto3,oneof"`
 }
 
+type SessionReply_Commit struct {
+	Commit *CommitResponse `protobuf:"bytes,14,opt,name=commit,proto3,oneof"`
+}
+
+type SessionReply_GetAll struct {
+	GetAll *GetAllResponse `protobuf:"bytes,15,opt,name=get_all,json=getAll,proto3,oneof"`
+}
+
 func (*SessionReply_Put) isSessionReply_Response() {}
 
 func (*SessionReply_Get) isSessionReply_Response() {}
@@ -3075,6 +3466,10 @@ func (*SessionReply_Append) isSessionReply_Response() {}
 
 func (*SessionReply_Restore) isSessionReply_Response() {}
 
+func (*SessionReply_Commit) isSessionReply_Response() {}
+
+func (*SessionReply_GetAll) isSessionReply_Response() {}
+
 type SessionRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Calls         []*SessionCall         `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
@@ -3084,7 +3479,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3096,7 +3491,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3109,7 +3504,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SessionRequest) GetCalls() []*SessionCall {
@@ -3128,7 +3523,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3140,7 +3535,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3153,7 +3548,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{34}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SessionResponse) GetReplies() []*SessionReply {
@@ -3288,14 +3683,21 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\aattempt\x18\t \x01(\v2\x15.kvasir.kv.v1.AttemptR\aattempt\"U\n" +
 	"\x0eAppendResponse\x12/\n" +
 	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\x12\x12\n" +
-	"\x04size\x18\x02 \x01(\x04R\x04size\"\xcf\x01\n" +
+	"\x04size\x18\x02 \x01(\x04R\x04size\"\xd2\x02\n" +
 	"\x0eBatchOperation\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
 	"\x06delete\x18\x03 \x01(\bR\x06delete\x12\x15\n" +
 	"\x06ttl_ms\x18\x04 \x01(\x04R\x05ttlMs\x125\n" +
 	"\tcondition\x18\x05 \x01(\v2\x17.kvasir.kv.v1.ConditionR\tcondition\x12/\n" +
-	"\aattempt\x18\x06 \x01(\v2\x15.kvasir.kv.v1.AttemptR\aattempt\"\xb9\x01\n" +
+	"\aattempt\x18\x06 \x01(\v2\x15.kvasir.kv.v1.AttemptR\aattempt\x12\x14\n" +
+	"\x05check\x18\a \x01(\bR\x05check\x12!\n" +
+	"\tincrement\x18\b \x01(\x12H\x00R\tincrement\x88\x01\x01\x12\x16\n" +
+	"\x06append\x18\t \x01(\bR\x06append\x12\"\n" +
+	"\rexpires_at_ms\x18\n" +
+	" \x01(\x04R\vexpiresAtMsB\f\n" +
+	"\n" +
+	"_increment\"\xb9\x01\n" +
 	"\fBatchRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12<\n" +
 	"\n" +
@@ -3309,7 +3711,27 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\aversion\x18\x02 \x01(\v2\x15.kvasir.kv.v1.VersionR\aversion\"Z\n" +
 	"\rBatchResponse\x123\n" +
 	"\aresults\x18\x01 \x03(\v2\x19.kvasir.kv.v1.BatchResultR\aresults\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\"\xc9\x02\n" +
+	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\"\xf0\x01\n" +
+	"\rCommitRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12<\n" +
+	"\n" +
+	"operations\x18\x02 \x03(\v2\x1c.kvasir.kv.v1.BatchOperationR\n" +
+	"operations\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x14\n" +
+	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\x12\x14\n" +
+	"\x05trace\x18\x05 \x01(\bR\x05trace\x12/\n" +
+	"\aattempt\x18\x06 \x01(\v2\x15.kvasir.kv.v1.AttemptR\aattempt\x12\x10\n" +
+	"\x03age\x18\a \x01(\x06R\x03age\"[\n" +
+	"\x0eCommitResponse\x12/\n" +
+	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\x12\x18\n" +
+	"\anumbers\x18\x02 \x03(\x12R\anumbers\"m\n" +
+	"\rGetAllRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04keys\x18\x02 \x03(\fR\x04keys\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x14\n" +
+	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\"C\n" +
+	"\x0eGetAllResponse\x121\n" +
+	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\xc9\x02\n" +
 	"\vScanRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -3341,13 +3763,13 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\fScanResponse\x122\n" +
 	"\arecords\x18\x01 \x03(\v2\x18.kvasir.kv.v1.ScanRecordR\arecords\x12!\n" +
 	"\fresume_token\x18\x02 \x01(\fR\vresumeToken\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x06R\x05epoch\"\x9b\x03\n" +
+	"\x05epoch\x18\x03 \x01(\x06R\x05epoch\"\xf5\x03\n" +
 	"\n" +
 	"TraceEvent\x12\x13\n" +
 	"\x05at_us\x18\x01 \x01(\x04R\x04atUs\x121\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x1d.kvasir.kv.v1.TraceEvent.KindR\x04kind\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x16\n" +
-	"\x06detail\x18\x04 \x01(\tR\x06detail\"\x98\x02\n" +
+	"\x06detail\x18\x04 \x01(\tR\x06detail\"\xf2\x02\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rKIND_RECEIVED\x10\x01\x12\r\n" +
@@ -3366,13 +3788,18 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"KIND_HEDGE\x10\f\x12\x11\n" +
 	"\rKIND_PROMISED\x10\r\x12\x10\n" +
-	"\fKIND_SETTLED\x10\x0e\"B\n" +
+	"\fKIND_SETTLED\x10\x0e\x12\x0f\n" +
+	"\vKIND_LOCKED\x10\x0f\x12\x10\n" +
+	"\fKIND_REFUSED\x10\x10\x12\r\n" +
+	"\tKIND_DONE\x10\x11\x12\x14\n" +
+	"\x10KIND_CARRIED_OUT\x10\x12\x12\x10\n" +
+	"\fKIND_WAITING\x10\x13\"B\n" +
 	"\fTraceRequest\x12\x19\n" +
 	"\btrace_id\x18\x01 \x01(\x06R\atraceId\x12\x17\n" +
 	"\await_ms\x18\x02 \x01(\rR\x06waitMs\"]\n" +
 	"\rTraceResponse\x120\n" +
 	"\x06events\x18\x01 \x03(\v2\x18.kvasir.kv.v1.TraceEventR\x06events\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xad\x05\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\x9c\x06\n" +
 	"\vSessionCall\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -3387,7 +3814,9 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\aset_ttl\x18\v \x01(\v2\x1b.kvasir.kv.v1.SetTTLRequestH\x00R\x06setTtl\x12>\n" +
 	"\tincrement\x18\f \x01(\v2\x1e.kvasir.kv.v1.IncrementRequestH\x00R\tincrement\x125\n" +
 	"\x06append\x18\r \x01(\v2\x1b.kvasir.kv.v1.AppendRequestH\x00R\x06append\x128\n" +
-	"\arestore\x18\x0e \x01(\v2\x1c.kvasir.kv.v1.RestoreRequestH\x00R\arestore\x12\x1e\n" +
+	"\arestore\x18\x0e \x01(\v2\x1c.kvasir.kv.v1.RestoreRequestH\x00R\arestore\x125\n" +
+	"\x06commit\x18\x0f \x01(\v2\x1b.kvasir.kv.v1.CommitRequestH\x00R\x06commit\x126\n" +
+	"\aget_all\x18\x10 \x01(\v2\x1b.kvasir.kv.v1.GetAllRequestH\x00R\x06getAll\x12\x1e\n" +
 	"\vstart_by_ms\x18\n" +
 	" \x01(\x04R\tstartByMsB\t\n" +
 	"\arequest\"&\n" +
@@ -3396,7 +3825,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\fPingResponse\x12\x17\n" +
 	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\x12\x1b\n" +
-	"\tuptime_ms\x18\x03 \x01(\x04R\buptimeMs\"\xa6\x05\n" +
+	"\tuptime_ms\x18\x03 \x01(\x04R\buptimeMs\"\xab\x06\n" +
 	"\fSessionReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12)\n" +
 	"\x05error\x18\x02 \x01(\v2\x13.kvasir.kv.v1.ErrorR\x05error\x12-\n" +
@@ -3411,7 +3840,10 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	" \x01(\v2\x1c.kvasir.kv.v1.SetTTLResponseH\x00R\x06setTtl\x12?\n" +
 	"\tincrement\x18\v \x01(\v2\x1f.kvasir.kv.v1.IncrementResponseH\x00R\tincrement\x126\n" +
 	"\x06append\x18\f \x01(\v2\x1c.kvasir.kv.v1.AppendResponseH\x00R\x06append\x129\n" +
-	"\arestore\x18\r \x01(\v2\x1d.kvasir.kv.v1.RestoreResponseH\x00R\arestoreB\n" +
+	"\arestore\x18\r \x01(\v2\x1d.kvasir.kv.v1.RestoreResponseH\x00R\arestore\x126\n" +
+	"\x06commit\x18\x0e \x01(\v2\x1c.kvasir.kv.v1.CommitResponseH\x00R\x06commit\x127\n" +
+	"\aget_all\x18\x0f \x01(\v2\x1c.kvasir.kv.v1.GetAllResponseH\x00R\x06getAll\x12\x12\n" +
+	"\x04busy\x18\x10 \x01(\bR\x04busyB\n" +
 	"\n" +
 	"\bresponse\"A\n" +
 	"\x0eSessionRequest\x12/\n" +
@@ -3428,7 +3860,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x14STRENGTH_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11STRENGTH_EVENTUAL\x10\x01\x12&\n" +
 	"\"STRENGTH_STRONG_WHILE_NOT_REPLACED\x10\x02\x12\x13\n" +
-	"\x0fSTRENGTH_STRONG\x10\x032\xf7\x05\n" +
+	"\x0fSTRENGTH_STRONG\x10\x032\x81\a\n" +
 	"\tKVService\x12:\n" +
 	"\x03Put\x12\x18.kvasir.kv.v1.PutRequest\x1a\x19.kvasir.kv.v1.PutResponse\x12:\n" +
 	"\x03Get\x12\x18.kvasir.kv.v1.GetRequest\x1a\x19.kvasir.kv.v1.GetResponse\x12C\n" +
@@ -3436,7 +3868,9 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x06SetTTL\x12\x1b.kvasir.kv.v1.SetTTLRequest\x1a\x1c.kvasir.kv.v1.SetTTLResponse\x12L\n" +
 	"\tIncrement\x12\x1e.kvasir.kv.v1.IncrementRequest\x1a\x1f.kvasir.kv.v1.IncrementResponse\x12C\n" +
 	"\x06Append\x12\x1b.kvasir.kv.v1.AppendRequest\x1a\x1c.kvasir.kv.v1.AppendResponse\x12@\n" +
-	"\x05Batch\x12\x1a.kvasir.kv.v1.BatchRequest\x1a\x1b.kvasir.kv.v1.BatchResponse\x12=\n" +
+	"\x05Batch\x12\x1a.kvasir.kv.v1.BatchRequest\x1a\x1b.kvasir.kv.v1.BatchResponse\x12C\n" +
+	"\x06Commit\x12\x1b.kvasir.kv.v1.CommitRequest\x1a\x1c.kvasir.kv.v1.CommitResponse\x12C\n" +
+	"\x06GetAll\x12\x1b.kvasir.kv.v1.GetAllRequest\x1a\x1c.kvasir.kv.v1.GetAllResponse\x12=\n" +
 	"\x04Scan\x12\x19.kvasir.kv.v1.ScanRequest\x1a\x1a.kvasir.kv.v1.ScanResponse\x12F\n" +
 	"\aRestore\x12\x1c.kvasir.kv.v1.RestoreRequest\x1a\x1d.kvasir.kv.v1.RestoreResponse\x12@\n" +
 	"\x05Trace\x12\x1a.kvasir.kv.v1.TraceRequest\x1a\x1b.kvasir.kv.v1.TraceResponse\x12J\n" +
@@ -3455,7 +3889,7 @@ func file_kvasir_kv_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_kv_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvasir_kv_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_kvasir_kv_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_kvasir_kv_v1_kv_proto_goTypes = []any{
 	(ReadRepair)(0),           // 0: kvasir.kv.v1.ReadRepair
 	(Strength)(0),             // 1: kvasir.kv.v1.Strength
@@ -3481,21 +3915,25 @@ var file_kvasir_kv_v1_kv_proto_goTypes = []any{
 	(*BatchRequest)(nil),      // 21: kvasir.kv.v1.BatchRequest
 	(*BatchResult)(nil),       // 22: kvasir.kv.v1.BatchResult
 	(*BatchResponse)(nil),     // 23: kvasir.kv.v1.BatchResponse
-	(*ScanRequest)(nil),       // 24: kvasir.kv.v1.ScanRequest
-	(*ScanRecord)(nil),        // 25: kvasir.kv.v1.ScanRecord
-	(*RestoreRequest)(nil),    // 26: kvasir.kv.v1.RestoreRequest
-	(*RestoreResponse)(nil),   // 27: kvasir.kv.v1.RestoreResponse
-	(*ScanResponse)(nil),      // 28: kvasir.kv.v1.ScanResponse
-	(*TraceEvent)(nil),        // 29: kvasir.kv.v1.TraceEvent
-	(*TraceRequest)(nil),      // 30: kvasir.kv.v1.TraceRequest
-	(*TraceResponse)(nil),     // 31: kvasir.kv.v1.TraceResponse
-	(*SessionCall)(nil),       // 32: kvasir.kv.v1.SessionCall
-	(*PingRequest)(nil),       // 33: kvasir.kv.v1.PingRequest
-	(*PingResponse)(nil),      // 34: kvasir.kv.v1.PingResponse
-	(*SessionReply)(nil),      // 35: kvasir.kv.v1.SessionReply
-	(*SessionRequest)(nil),    // 36: kvasir.kv.v1.SessionRequest
-	(*SessionResponse)(nil),   // 37: kvasir.kv.v1.SessionResponse
-	(*Error)(nil),             // 38: kvasir.kv.v1.Error
+	(*CommitRequest)(nil),     // 24: kvasir.kv.v1.CommitRequest
+	(*CommitResponse)(nil),    // 25: kvasir.kv.v1.CommitResponse
+	(*GetAllRequest)(nil),     // 26: kvasir.kv.v1.GetAllRequest
+	(*GetAllResponse)(nil),    // 27: kvasir.kv.v1.GetAllResponse
+	(*ScanRequest)(nil),       // 28: kvasir.kv.v1.ScanRequest
+	(*ScanRecord)(nil),        // 29: kvasir.kv.v1.ScanRecord
+	(*RestoreRequest)(nil),    // 30: kvasir.kv.v1.RestoreRequest
+	(*RestoreResponse)(nil),   // 31: kvasir.kv.v1.RestoreResponse
+	(*ScanResponse)(nil),      // 32: kvasir.kv.v1.ScanResponse
+	(*TraceEvent)(nil),        // 33: kvasir.kv.v1.TraceEvent
+	(*TraceRequest)(nil),      // 34: kvasir.kv.v1.TraceRequest
+	(*TraceResponse)(nil),     // 35: kvasir.kv.v1.TraceResponse
+	(*SessionCall)(nil),       // 36: kvasir.kv.v1.SessionCall
+	(*PingRequest)(nil),       // 37: kvasir.kv.v1.PingRequest
+	(*PingResponse)(nil),      // 38: kvasir.kv.v1.PingResponse
+	(*SessionReply)(nil),      // 39: kvasir.kv.v1.SessionReply
+	(*SessionRequest)(nil),    // 40: kvasir.kv.v1.SessionRequest
+	(*SessionResponse)(nil),   // 41: kvasir.kv.v1.SessionResponse
+	(*Error)(nil),             // 42: kvasir.kv.v1.Error
 }
 var file_kvasir_kv_v1_kv_proto_depIdxs = []int32{
 	1,  // 0: kvasir.kv.v1.Receipt.strength:type_name -> kvasir.kv.v1.Strength
@@ -3525,67 +3963,79 @@ var file_kvasir_kv_v1_kv_proto_depIdxs = []int32{
 	5,  // 24: kvasir.kv.v1.BatchOperation.condition:type_name -> kvasir.kv.v1.Condition
 	7,  // 25: kvasir.kv.v1.BatchOperation.attempt:type_name -> kvasir.kv.v1.Attempt
 	20, // 26: kvasir.kv.v1.BatchRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
-	38, // 27: kvasir.kv.v1.BatchResult.error:type_name -> kvasir.kv.v1.Error
+	42, // 27: kvasir.kv.v1.BatchResult.error:type_name -> kvasir.kv.v1.Error
 	3,  // 28: kvasir.kv.v1.BatchResult.version:type_name -> kvasir.kv.v1.Version
 	22, // 29: kvasir.kv.v1.BatchResponse.results:type_name -> kvasir.kv.v1.BatchResult
-	0,  // 30: kvasir.kv.v1.ScanRequest.read_repair:type_name -> kvasir.kv.v1.ReadRepair
-	3,  // 31: kvasir.kv.v1.ScanRecord.version:type_name -> kvasir.kv.v1.Version
-	25, // 32: kvasir.kv.v1.RestoreRequest.records:type_name -> kvasir.kv.v1.ScanRecord
-	25, // 33: kvasir.kv.v1.ScanResponse.records:type_name -> kvasir.kv.v1.ScanRecord
-	2,  // 34: kvasir.kv.v1.TraceEvent.kind:type_name -> kvasir.kv.v1.TraceEvent.Kind
-	29, // 35: kvasir.kv.v1.TraceResponse.events:type_name -> kvasir.kv.v1.TraceEvent
-	8,  // 36: kvasir.kv.v1.SessionCall.put:type_name -> kvasir.kv.v1.PutRequest
-	10, // 37: kvasir.kv.v1.SessionCall.get:type_name -> kvasir.kv.v1.GetRequest
-	12, // 38: kvasir.kv.v1.SessionCall.delete:type_name -> kvasir.kv.v1.DeleteRequest
-	21, // 39: kvasir.kv.v1.SessionCall.batch:type_name -> kvasir.kv.v1.BatchRequest
-	24, // 40: kvasir.kv.v1.SessionCall.scan:type_name -> kvasir.kv.v1.ScanRequest
-	30, // 41: kvasir.kv.v1.SessionCall.trace:type_name -> kvasir.kv.v1.TraceRequest
-	33, // 42: kvasir.kv.v1.SessionCall.ping:type_name -> kvasir.kv.v1.PingRequest
-	14, // 43: kvasir.kv.v1.SessionCall.set_ttl:type_name -> kvasir.kv.v1.SetTTLRequest
-	16, // 44: kvasir.kv.v1.SessionCall.increment:type_name -> kvasir.kv.v1.IncrementRequest
-	18, // 45: kvasir.kv.v1.SessionCall.append:type_name -> kvasir.kv.v1.AppendRequest
-	26, // 46: kvasir.kv.v1.SessionCall.restore:type_name -> kvasir.kv.v1.RestoreRequest
-	38, // 47: kvasir.kv.v1.SessionReply.error:type_name -> kvasir.kv.v1.Error
-	9,  // 48: kvasir.kv.v1.SessionReply.put:type_name -> kvasir.kv.v1.PutResponse
-	11, // 49: kvasir.kv.v1.SessionReply.get:type_name -> kvasir.kv.v1.GetResponse
-	13, // 50: kvasir.kv.v1.SessionReply.delete:type_name -> kvasir.kv.v1.DeleteResponse
-	23, // 51: kvasir.kv.v1.SessionReply.batch:type_name -> kvasir.kv.v1.BatchResponse
-	28, // 52: kvasir.kv.v1.SessionReply.scan:type_name -> kvasir.kv.v1.ScanResponse
-	31, // 53: kvasir.kv.v1.SessionReply.trace:type_name -> kvasir.kv.v1.TraceResponse
-	34, // 54: kvasir.kv.v1.SessionReply.ping:type_name -> kvasir.kv.v1.PingResponse
-	15, // 55: kvasir.kv.v1.SessionReply.set_ttl:type_name -> kvasir.kv.v1.SetTTLResponse
-	17, // 56: kvasir.kv.v1.SessionReply.increment:type_name -> kvasir.kv.v1.IncrementResponse
-	19, // 57: kvasir.kv.v1.SessionReply.append:type_name -> kvasir.kv.v1.AppendResponse
-	27, // 58: kvasir.kv.v1.SessionReply.restore:type_name -> kvasir.kv.v1.RestoreResponse
-	32, // 59: kvasir.kv.v1.SessionRequest.calls:type_name -> kvasir.kv.v1.SessionCall
-	35, // 60: kvasir.kv.v1.SessionResponse.replies:type_name -> kvasir.kv.v1.SessionReply
-	8,  // 61: kvasir.kv.v1.KVService.Put:input_type -> kvasir.kv.v1.PutRequest
-	10, // 62: kvasir.kv.v1.KVService.Get:input_type -> kvasir.kv.v1.GetRequest
-	12, // 63: kvasir.kv.v1.KVService.Delete:input_type -> kvasir.kv.v1.DeleteRequest
-	14, // 64: kvasir.kv.v1.KVService.SetTTL:input_type -> kvasir.kv.v1.SetTTLRequest
-	16, // 65: kvasir.kv.v1.KVService.Increment:input_type -> kvasir.kv.v1.IncrementRequest
-	18, // 66: kvasir.kv.v1.KVService.Append:input_type -> kvasir.kv.v1.AppendRequest
-	21, // 67: kvasir.kv.v1.KVService.Batch:input_type -> kvasir.kv.v1.BatchRequest
-	24, // 68: kvasir.kv.v1.KVService.Scan:input_type -> kvasir.kv.v1.ScanRequest
-	26, // 69: kvasir.kv.v1.KVService.Restore:input_type -> kvasir.kv.v1.RestoreRequest
-	30, // 70: kvasir.kv.v1.KVService.Trace:input_type -> kvasir.kv.v1.TraceRequest
-	36, // 71: kvasir.kv.v1.KVService.Session:input_type -> kvasir.kv.v1.SessionRequest
-	9,  // 72: kvasir.kv.v1.KVService.Put:output_type -> kvasir.kv.v1.PutResponse
-	11, // 73: kvasir.kv.v1.KVService.Get:output_type -> kvasir.kv.v1.GetResponse
-	13, // 74: kvasir.kv.v1.KVService.Delete:output_type -> kvasir.kv.v1.DeleteResponse
-	15, // 75: kvasir.kv.v1.KVService.SetTTL:output_type -> kvasir.kv.v1.SetTTLResponse
-	17, // 76: kvasir.kv.v1.KVService.Increment:output_type -> kvasir.kv.v1.IncrementResponse
-	19, // 77: kvasir.kv.v1.KVService.Append:output_type -> kvasir.kv.v1.AppendResponse
-	23, // 78: kvasir.kv.v1.KVService.Batch:output_type -> kvasir.kv.v1.BatchResponse
-	28, // 79: kvasir.kv.v1.KVService.Scan:output_type -> kvasir.kv.v1.ScanResponse
-	27, // 80: kvasir.kv.v1.KVService.Restore:output_type -> kvasir.kv.v1.RestoreResponse
-	31, // 81: kvasir.kv.v1.KVService.Trace:output_type -> kvasir.kv.v1.TraceResponse
-	37, // 82: kvasir.kv.v1.KVService.Session:output_type -> kvasir.kv.v1.SessionResponse
-	72, // [72:83] is the sub-list for method output_type
-	61, // [61:72] is the sub-list for method input_type
-	61, // [61:61] is the sub-list for extension type_name
-	61, // [61:61] is the sub-list for extension extendee
-	0,  // [0:61] is the sub-list for field type_name
+	20, // 30: kvasir.kv.v1.CommitRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
+	7,  // 31: kvasir.kv.v1.CommitRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	4,  // 32: kvasir.kv.v1.CommitResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	11, // 33: kvasir.kv.v1.GetAllResponse.values:type_name -> kvasir.kv.v1.GetResponse
+	0,  // 34: kvasir.kv.v1.ScanRequest.read_repair:type_name -> kvasir.kv.v1.ReadRepair
+	3,  // 35: kvasir.kv.v1.ScanRecord.version:type_name -> kvasir.kv.v1.Version
+	29, // 36: kvasir.kv.v1.RestoreRequest.records:type_name -> kvasir.kv.v1.ScanRecord
+	29, // 37: kvasir.kv.v1.ScanResponse.records:type_name -> kvasir.kv.v1.ScanRecord
+	2,  // 38: kvasir.kv.v1.TraceEvent.kind:type_name -> kvasir.kv.v1.TraceEvent.Kind
+	33, // 39: kvasir.kv.v1.TraceResponse.events:type_name -> kvasir.kv.v1.TraceEvent
+	8,  // 40: kvasir.kv.v1.SessionCall.put:type_name -> kvasir.kv.v1.PutRequest
+	10, // 41: kvasir.kv.v1.SessionCall.get:type_name -> kvasir.kv.v1.GetRequest
+	12, // 42: kvasir.kv.v1.SessionCall.delete:type_name -> kvasir.kv.v1.DeleteRequest
+	21, // 43: kvasir.kv.v1.SessionCall.batch:type_name -> kvasir.kv.v1.BatchRequest
+	28, // 44: kvasir.kv.v1.SessionCall.scan:type_name -> kvasir.kv.v1.ScanRequest
+	34, // 45: kvasir.kv.v1.SessionCall.trace:type_name -> kvasir.kv.v1.TraceRequest
+	37, // 46: kvasir.kv.v1.SessionCall.ping:type_name -> kvasir.kv.v1.PingRequest
+	14, // 47: kvasir.kv.v1.SessionCall.set_ttl:type_name -> kvasir.kv.v1.SetTTLRequest
+	16, // 48: kvasir.kv.v1.SessionCall.increment:type_name -> kvasir.kv.v1.IncrementRequest
+	18, // 49: kvasir.kv.v1.SessionCall.append:type_name -> kvasir.kv.v1.AppendRequest
+	30, // 50: kvasir.kv.v1.SessionCall.restore:type_name -> kvasir.kv.v1.RestoreRequest
+	24, // 51: kvasir.kv.v1.SessionCall.commit:type_name -> kvasir.kv.v1.CommitRequest
+	26, // 52: kvasir.kv.v1.SessionCall.get_all:type_name -> kvasir.kv.v1.GetAllRequest
+	42, // 53: kvasir.kv.v1.SessionReply.error:type_name -> kvasir.kv.v1.Error
+	9,  // 54: kvasir.kv.v1.SessionReply.put:type_name -> kvasir.kv.v1.PutResponse
+	11, // 55: kvasir.kv.v1.SessionReply.get:type_name -> kvasir.kv.v1.GetResponse
+	13, // 56: kvasir.kv.v1.SessionReply.delete:type_name -> kvasir.kv.v1.DeleteResponse
+	23, // 57: kvasir.kv.v1.SessionReply.batch:type_name -> kvasir.kv.v1.BatchResponse
+	32, // 58: kvasir.kv.v1.SessionReply.scan:type_name -> kvasir.kv.v1.ScanResponse
+	35, // 59: kvasir.kv.v1.SessionReply.trace:type_name -> kvasir.kv.v1.TraceResponse
+	38, // 60: kvasir.kv.v1.SessionReply.ping:type_name -> kvasir.kv.v1.PingResponse
+	15, // 61: kvasir.kv.v1.SessionReply.set_ttl:type_name -> kvasir.kv.v1.SetTTLResponse
+	17, // 62: kvasir.kv.v1.SessionReply.increment:type_name -> kvasir.kv.v1.IncrementResponse
+	19, // 63: kvasir.kv.v1.SessionReply.append:type_name -> kvasir.kv.v1.AppendResponse
+	31, // 64: kvasir.kv.v1.SessionReply.restore:type_name -> kvasir.kv.v1.RestoreResponse
+	25, // 65: kvasir.kv.v1.SessionReply.commit:type_name -> kvasir.kv.v1.CommitResponse
+	27, // 66: kvasir.kv.v1.SessionReply.get_all:type_name -> kvasir.kv.v1.GetAllResponse
+	36, // 67: kvasir.kv.v1.SessionRequest.calls:type_name -> kvasir.kv.v1.SessionCall
+	39, // 68: kvasir.kv.v1.SessionResponse.replies:type_name -> kvasir.kv.v1.SessionReply
+	8,  // 69: kvasir.kv.v1.KVService.Put:input_type -> kvasir.kv.v1.PutRequest
+	10, // 70: kvasir.kv.v1.KVService.Get:input_type -> kvasir.kv.v1.GetRequest
+	12, // 71: kvasir.kv.v1.KVService.Delete:input_type -> kvasir.kv.v1.DeleteRequest
+	14, // 72: kvasir.kv.v1.KVService.SetTTL:input_type -> kvasir.kv.v1.SetTTLRequest
+	16, // 73: kvasir.kv.v1.KVService.Increment:input_type -> kvasir.kv.v1.IncrementRequest
+	18, // 74: kvasir.kv.v1.KVService.Append:input_type -> kvasir.kv.v1.AppendRequest
+	21, // 75: kvasir.kv.v1.KVService.Batch:input_type -> kvasir.kv.v1.BatchRequest
+	24, // 76: kvasir.kv.v1.KVService.Commit:input_type -> kvasir.kv.v1.CommitRequest
+	26, // 77: kvasir.kv.v1.KVService.GetAll:input_type -> kvasir.kv.v1.GetAllRequest
+	28, // 78: kvasir.kv.v1.KVService.Scan:input_type -> kvasir.kv.v1.ScanRequest
+	30, // 79: kvasir.kv.v1.KVService.Restore:input_type -> kvasir.kv.v1.RestoreRequest
+	34, // 80: kvasir.kv.v1.KVService.Trace:input_type -> kvasir.kv.v1.TraceRequest
+	40, // 81: kvasir.kv.v1.KVService.Session:input_type -> kvasir.kv.v1.SessionRequest
+	9,  // 82: kvasir.kv.v1.KVService.Put:output_type -> kvasir.kv.v1.PutResponse
+	11, // 83: kvasir.kv.v1.KVService.Get:output_type -> kvasir.kv.v1.GetResponse
+	13, // 84: kvasir.kv.v1.KVService.Delete:output_type -> kvasir.kv.v1.DeleteResponse
+	15, // 85: kvasir.kv.v1.KVService.SetTTL:output_type -> kvasir.kv.v1.SetTTLResponse
+	17, // 86: kvasir.kv.v1.KVService.Increment:output_type -> kvasir.kv.v1.IncrementResponse
+	19, // 87: kvasir.kv.v1.KVService.Append:output_type -> kvasir.kv.v1.AppendResponse
+	23, // 88: kvasir.kv.v1.KVService.Batch:output_type -> kvasir.kv.v1.BatchResponse
+	25, // 89: kvasir.kv.v1.KVService.Commit:output_type -> kvasir.kv.v1.CommitResponse
+	27, // 90: kvasir.kv.v1.KVService.GetAll:output_type -> kvasir.kv.v1.GetAllResponse
+	32, // 91: kvasir.kv.v1.KVService.Scan:output_type -> kvasir.kv.v1.ScanResponse
+	31, // 92: kvasir.kv.v1.KVService.Restore:output_type -> kvasir.kv.v1.RestoreResponse
+	35, // 93: kvasir.kv.v1.KVService.Trace:output_type -> kvasir.kv.v1.TraceResponse
+	41, // 94: kvasir.kv.v1.KVService.Session:output_type -> kvasir.kv.v1.SessionResponse
+	82, // [82:95] is the sub-list for method output_type
+	69, // [69:82] is the sub-list for method input_type
+	69, // [69:69] is the sub-list for extension type_name
+	69, // [69:69] is the sub-list for extension extendee
+	0,  // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_kv_v1_kv_proto_init() }
@@ -3600,7 +4050,8 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		(*Condition_Version)(nil),
 		(*Condition_Unchanged)(nil),
 	}
-	file_kvasir_kv_v1_kv_proto_msgTypes[29].OneofWrappers = []any{
+	file_kvasir_kv_v1_kv_proto_msgTypes[17].OneofWrappers = []any{}
+	file_kvasir_kv_v1_kv_proto_msgTypes[33].OneofWrappers = []any{
 		(*SessionCall_Put)(nil),
 		(*SessionCall_Get)(nil),
 		(*SessionCall_Delete)(nil),
@@ -3612,8 +4063,10 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		(*SessionCall_Increment)(nil),
 		(*SessionCall_Append)(nil),
 		(*SessionCall_Restore)(nil),
+		(*SessionCall_Commit)(nil),
+		(*SessionCall_GetAll)(nil),
 	}
-	file_kvasir_kv_v1_kv_proto_msgTypes[32].OneofWrappers = []any{
+	file_kvasir_kv_v1_kv_proto_msgTypes[36].OneofWrappers = []any{
 		(*SessionReply_Put)(nil),
 		(*SessionReply_Get)(nil),
 		(*SessionReply_Delete)(nil),
@@ -3625,6 +4078,8 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		(*SessionReply_Increment)(nil),
 		(*SessionReply_Append)(nil),
 		(*SessionReply_Restore)(nil),
+		(*SessionReply_Commit)(nil),
+		(*SessionReply_GetAll)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3632,7 +4087,7 @@ func file_kvasir_kv_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_kv_v1_kv_proto_rawDesc), len(file_kvasir_kv_v1_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   35,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -26,6 +26,8 @@ const (
 	KVService_Increment_FullMethodName = "/kvasir.kv.v1.KVService/Increment"
 	KVService_Append_FullMethodName    = "/kvasir.kv.v1.KVService/Append"
 	KVService_Batch_FullMethodName     = "/kvasir.kv.v1.KVService/Batch"
+	KVService_Commit_FullMethodName    = "/kvasir.kv.v1.KVService/Commit"
+	KVService_GetAll_FullMethodName    = "/kvasir.kv.v1.KVService/GetAll"
 	KVService_Scan_FullMethodName      = "/kvasir.kv.v1.KVService/Scan"
 	KVService_Restore_FullMethodName   = "/kvasir.kv.v1.KVService/Restore"
 	KVService_Trace_FullMethodName     = "/kvasir.kv.v1.KVService/Trace"
@@ -60,6 +62,11 @@ type KVServiceClient interface {
 	// Batch applies puts and deletes. It is no transaction: each operation has a result of its own,
 	// and readers may see some operations before others.
 	Batch(ctx context.Context, in *BatchRequest, opts ...grpc.CallOption) (*BatchResponse, error)
+	// Commit applies all of its operations at one moment, or none. Only conditional namespaces support
+	// it. An error that concerns one operation has its index as the detail "operation".
+	Commit(ctx context.Context, in *CommitRequest, opts ...grpc.CallOption) (*CommitResponse, error)
+	// GetAll reads several keys as they were at one moment. Only conditional namespaces support it.
+	GetAll(ctx context.Context, in *GetAllRequest, opts ...grpc.CallOption) (*GetAllResponse, error)
 	// Scan returns one page of a namespace's records in the order of their keys. Each record is as
 	// new as one that Get returns during the scan, but the records are no snapshot of one moment.
 	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (*ScanResponse, error)
@@ -152,6 +159,26 @@ func (c *kVServiceClient) Batch(ctx context.Context, in *BatchRequest, opts ...g
 	return out, nil
 }
 
+func (c *kVServiceClient) Commit(ctx context.Context, in *CommitRequest, opts ...grpc.CallOption) (*CommitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CommitResponse)
+	err := c.cc.Invoke(ctx, KVService_Commit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVServiceClient) GetAll(ctx context.Context, in *GetAllRequest, opts ...grpc.CallOption) (*GetAllResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetAllResponse)
+	err := c.cc.Invoke(ctx, KVService_GetAll_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *kVServiceClient) Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (*ScanResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ScanResponse)
@@ -223,6 +250,11 @@ type KVServiceServer interface {
 	// Batch applies puts and deletes. It is no transaction: each operation has a result of its own,
 	// and readers may see some operations before others.
 	Batch(context.Context, *BatchRequest) (*BatchResponse, error)
+	// Commit applies all of its operations at one moment, or none. Only conditional namespaces support
+	// it. An error that concerns one operation has its index as the detail "operation".
+	Commit(context.Context, *CommitRequest) (*CommitResponse, error)
+	// GetAll reads several keys as they were at one moment. Only conditional namespaces support it.
+	GetAll(context.Context, *GetAllRequest) (*GetAllResponse, error)
 	// Scan returns one page of a namespace's records in the order of their keys. Each record is as
 	// new as one that Get returns during the scan, but the records are no snapshot of one moment.
 	Scan(context.Context, *ScanRequest) (*ScanResponse, error)
@@ -265,6 +297,12 @@ func (UnimplementedKVServiceServer) Append(context.Context, *AppendRequest) (*Ap
 }
 func (UnimplementedKVServiceServer) Batch(context.Context, *BatchRequest) (*BatchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Batch not implemented")
+}
+func (UnimplementedKVServiceServer) Commit(context.Context, *CommitRequest) (*CommitResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Commit not implemented")
+}
+func (UnimplementedKVServiceServer) GetAll(context.Context, *GetAllRequest) (*GetAllResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetAll not implemented")
 }
 func (UnimplementedKVServiceServer) Scan(context.Context, *ScanRequest) (*ScanResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Scan not implemented")
@@ -425,6 +463,42 @@ func _KVService_Batch_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _KVService_Commit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CommitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServiceServer).Commit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KVService_Commit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServiceServer).Commit(ctx, req.(*CommitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KVService_GetAll_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetAllRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServiceServer).GetAll(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KVService_GetAll_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServiceServer).GetAll(ctx, req.(*GetAllRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _KVService_Scan_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ScanRequest)
 	if err := dec(in); err != nil {
@@ -520,6 +594,14 @@ var KVService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Batch",
 			Handler:    _KVService_Batch_Handler,
+		},
+		{
+			MethodName: "Commit",
+			Handler:    _KVService_Commit_Handler,
+		},
+		{
+			MethodName: "GetAll",
+			Handler:    _KVService_GetAll_Handler,
 		},
 		{
 			MethodName: "Scan",

@@ -1,0 +1,123 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/fault"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// Committed is the result of Commit.
+type Committed struct {
+	// Receipt is that of the first key. Its version is that of all writes.
+	Receipt Receipt
+	// Numbers has for each operation the number after an increment, the length after an append, or 0.
+	Numbers []int64
+}
+
+// Commit applies all operations at one moment, or none, whatever fails. There may be up to 100 keys, which have at most 16 KiB
+// together, and 4 MiB with their values. All conditions are judged before anything is written. Each key is named once, except that
+// a check may precede a write without a condition. If a condition is not met, the error is ErrConflict; Error.Key says of which key,
+// and Error.Present has its record.
+//
+// Commit uses the options Namespace, Traced, WithoutRetries and RequestID. If other transactions were ahead, it begins again by
+// itself. With a RequestID it cannot: the reason of the error is then CONTENDED, nothing was written, and the next try needs
+// another identifier. Only conditional namespaces support Commit.
+func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption) (Committed, error) {
+	cc, err := c.config(opts)
+	if err != nil {
+		return Committed{}, err
+	}
+	if cc.condition != nil { // ignored, it would let the transaction replace what it protects
+		return Committed{}, invalid("condition", "a transaction cannot have a condition as an option: set If of an operation")
+	}
+	wire, size := make([]*kvv1.BatchOperation, len(ops)), 0
+	for i, op := range ops {
+		if e := op.check(); e != nil {
+			e.Details["operation"], e.Key = strconv.Itoa(i), op.Key
+			return Committed{}, e
+		}
+		wire[i], size = op.proto(), size+len(op.Value)
+	}
+	if len(ops) == 0 {
+		return Committed{}, invalid("operations", "the transaction has no operations")
+	}
+	ctx, cancel := c.withDeadline(ctx)
+	defer cancel()
+	if err := c.needConditional(ctx, cc.namespace); err != nil {
+		return Committed{}, err
+	}
+	for age := uint64(0); ; {
+		at, err := c.newAttempt(ctx, cc)
+		if err != nil {
+			return Committed{}, err
+		}
+		at = cmp.Or(at, newAttempt(c.view.Load().topology.Epoch)) // as in change
+		a, err := c.do(ctx, request{
+			key: wire[0].Key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, bytes: size, attempt: at, transaction: true,
+			make: func(epoch, token uint64) *kvv1.SessionCall {
+				return &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: &kvv1.CommitRequest{
+					Namespace: cc.namespace, Operations: wire, Token: token, Epoch: epoch, Trace: cc.trace, Attempt: at.proto(token), Age: age,
+				}}}
+			},
+		})
+		e, failed := errors.AsType[*Error](err)
+		if !failed {
+			r := a.reply.GetCommit()
+			return Committed{receiptFromProto(r.GetReceipt(), a.address), r.GetNumbers()}, err
+		}
+		if i, err := strconv.Atoi(e.Details["operation"]); err == nil && i >= 0 && i < len(wire) {
+			if e.Key = wire[i].Key; e.Present != nil {
+				e.Present.Key = e.Key
+			}
+		}
+		if e.Reason != fault.ReasonContended || e.Is(ErrOutcomeUnknown) || at.own || !sleep(ctx, e.RetryAfter) {
+			return Committed{}, err
+		}
+		now, _ := strconv.ParseUint(e.Details["now"], 10, 64)
+		c.noteTime(now)
+		age = cmp.Or(age, at.since)
+	}
+}
+
+// sleep waits for a time, and reports whether ctx has lasted.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return ctx.Err() == nil
+	}
+}
+
+// GetAll returns the values of several keys as they were at one moment, in the order of the keys. Value.Value is nil for a key that
+// has none. The limits are those of Commit. GetAll uses the option Namespace. Only conditional namespaces support it.
+func (c *Client) GetAll(ctx context.Context, keys [][]byte, opts ...CallOption) ([]Value, error) {
+	cc, err := c.config(opts)
+	if err != nil || len(keys) == 0 {
+		return nil, err
+	}
+	wire := make([][]byte, len(keys))
+	for i, key := range keys {
+		wire[i] = bytes.Clone(key) // as in Put
+	}
+	a, err := c.do(ctx, request{
+		key: wire[0], namespace: cc.namespace, retry: true,
+		make: func(epoch, token uint64) *kvv1.SessionCall {
+			return &kvv1.SessionCall{Request: &kvv1.SessionCall_GetAll{GetAll: &kvv1.GetAllRequest{Namespace: cc.namespace, Keys: wire, Token: token, Epoch: epoch}}}
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	values := make([]Value, len(keys))
+	for i, g := range a.reply.GetGetAll().GetValues() {
+		values[i], _ = valueFromProto(g, a.address) // nil says that it was not found
+	}
+	return values, nil
+}

@@ -1,0 +1,198 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/fault"
+)
+
+// Transaction reads and writes several keys as if nobody else used them meanwhile: see Client.Transaction. It must not be used by
+// several goroutines at once, nor after its function has returned, except for Receipt.
+type Transaction struct {
+	c         *Client
+	namespace string
+	// keys has the keys in the order in which they were first named.
+	keys    []string
+	reads   map[string]Value
+	writes  map[string]Operation
+	receipt Receipt
+	// err is why nothing can be committed. errChanged lets the function begin again.
+	err error
+}
+
+var errChanged = &Error{
+	Code: "FailedPrecondition", Reason: fault.ReasonConditionFailed, is: []error{ErrConflict},
+	Message: "somebody else has changed a key that the transaction had read: nothing was written",
+}
+
+// Transaction calls run, and then applies all of its writes at one moment, if nobody has changed what it has read. Otherwise it calls
+// run again, until it succeeds or ctx ends; so run should have no other effects. Everything that one call of run reads is as it was
+// at one moment. If run returns an error, or one of its reads has failed, nothing is written and Transaction returns the error.
+//
+// Transaction has the limits and options of Commit, except for RequestID.
+func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) error, opts ...CallOption) error {
+	cc, err := c.config(opts)
+	if err != nil {
+		return err
+	}
+	if cc.requestID != "" {
+		return invalid("request_id", "Transaction cannot have a RequestID, because it may commit more than once: use GetAll, then Commit with conditions and RequestID")
+	}
+	ctx, cancel := c.withDeadline(ctx)
+	defer cancel()
+	for tries := 0; ; tries++ {
+		began := time.Now()
+		tx := &Transaction{c: c, namespace: cc.namespace, reads: map[string]Value{}, writes: map[string]Operation{}}
+		err := run(tx)
+		switch {
+		case tx.err != nil:
+			err = tx.err
+		case err != nil || len(tx.writes) == 0:
+			return err
+		default:
+			var done Committed
+			done, err = c.Commit(ctx, tx.operations(), opts...)
+			tx.receipt = done.Receipt
+		}
+		// Those that have met each other pause for different times.
+		if !errors.Is(err, ErrConflict) || !sleep(ctx, rand.N(1+min(time.Since(began)<<min(tries, 4), maxPause))) {
+			return err
+		}
+	}
+}
+
+// operations returns the writes, with what was read as conditions. The first key has most work, so it is one that is written.
+func (tx *Transaction) operations() (ops []Operation) {
+	var checks []Operation
+	for _, key := range tx.keys {
+		op, writes := tx.writes[key]
+		if v, read := tx.reads[key]; read && v.Value == nil {
+			op.If = IfAbsent()
+		} else if read {
+			op.If = IfUnchanged(v.Receipt.Version, v.ExpiresAt)
+		}
+		if op.Key = []byte(key); writes {
+			ops = append(ops, op)
+		} else {
+			op.Check = true
+			checks = append(checks, op)
+		}
+	}
+	return append(ops, checks...)
+}
+
+// Get returns the value of a key, after the writes of the transaction so far. The error is ErrNotFound if there is none. After any
+// other error, the function of the transaction should return.
+func (tx *Transaction) Get(ctx context.Context, key []byte) (Value, error) {
+	values, err := tx.GetAll(ctx, key)
+	if err != nil {
+		return Value{}, err
+	}
+	if values[0].Value == nil {
+		return values[0], ErrNotFound
+	}
+	return values[0], nil
+}
+
+// GetAll is Get for several keys, and faster than one Get after the other. Value.Value is nil for a key that has none.
+func (tx *Transaction) GetAll(ctx context.Context, keys ...[]byte) ([]Value, error) {
+	if tx.err == nil {
+		tx.err = tx.read(ctx, keys)
+	}
+	if tx.err != nil {
+		return nil, tx.err
+	}
+	values := make([]Value, len(keys))
+	for i, key := range keys {
+		values[i] = tx.reads[string(key)]
+		if op, written := tx.writes[string(key)]; written {
+			values[i] = tx.after(op, values[i])
+		}
+		values[i].Value = bytes.Clone(values[i].Value)
+	}
+	return values, nil
+}
+
+// read reads the keys whose values are not known yet, together with all that were read before.
+func (tx *Transaction) read(ctx context.Context, keys [][]byte) error {
+	var all [][]byte
+	for _, key := range keys {
+		op, written := tx.writes[string(key)]
+		_, read := tx.reads[string(key)]
+		if !read && (!written || op.TTL == KeepTTL) && !slices.ContainsFunc(all, func(k []byte) bool { return bytes.Equal(k, key) }) {
+			all = append(all, key)
+		}
+	}
+	if len(all) == 0 {
+		return nil
+	}
+	for key := range tx.reads {
+		all = append(all, []byte(key))
+	}
+	values, err := tx.c.GetAll(ctx, all, Namespace(tx.namespace))
+	for i, now := range values {
+		key := string(all[i])
+		before, read := tx.reads[key]
+		if (before.Value == nil) != (now.Value == nil) && read || before.Value != nil && (before.Receipt.Version != now.Receipt.Version || !before.ExpiresAt.Equal(now.ExpiresAt)) {
+			return errChanged
+		}
+		tx.name(key)
+		tx.reads[key] = now
+	}
+	return err
+}
+
+// after returns a value as a write of the transaction leaves it.
+func (tx *Transaction) after(op Operation, before Value) Value {
+	v, ttl := Value{Value: op.Value, ExpiresAt: op.ExpiresAt}, op.TTL
+	if ttl == KeepTTL && before.Value != nil {
+		v.ExpiresAt = before.ExpiresAt
+		return v
+	}
+	if ns := tx.c.view.Load().topology.Namespace(tx.namespace); ns != nil && (ttl == 0 || ttl == KeepTTL) {
+		ttl = ns.TTL
+	}
+	if !op.Delete && v.ExpiresAt.IsZero() && ttl > 0 && ttl < KeepTTL {
+		v.ExpiresAt = time.Now().Add(ttl).Truncate(time.Millisecond)
+	}
+	return v
+}
+
+// Put stores a value under a key when the transaction is committed. It uses the options TTL and ExpiresAt.
+func (tx *Transaction) Put(key, value []byte, opts ...CallOption) {
+	var cc callConfig
+	for _, o := range opts {
+		o(&cc)
+	}
+	if cc.condition != nil && tx.err == nil {
+		tx.err = invalid("condition", "a put of a transaction cannot have a condition: read the key, and decide by its value")
+	}
+	op := Operation{Value: append([]byte{}, value...), TTL: cc.ttl, ExpiresAt: cc.expiresAt}
+	if earlier, written := tx.writes[string(key)]; written && op.TTL == KeepTTL {
+		op.TTL, op.ExpiresAt = earlier.TTL, earlier.ExpiresAt
+	}
+	tx.write(key, op)
+}
+
+// Delete deletes a key when the transaction is committed.
+func (tx *Transaction) Delete(key []byte) { tx.write(key, Operation{Delete: true}) }
+
+func (tx *Transaction) write(key []byte, op Operation) {
+	tx.name(string(key))
+	tx.writes[string(key)] = op
+}
+
+func (tx *Transaction) name(key string) {
+	_, read := tx.reads[key]
+	if _, written := tx.writes[key]; !read && !written {
+		tx.keys = append(tx.keys, key)
+	}
+}
+
+// Receipt returns that of the commit, once Client.Transaction has succeeded. It is zero if the transaction has only read.
+func (tx *Transaction) Receipt() Receipt { return tx.receipt }

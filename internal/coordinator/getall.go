@@ -1,0 +1,185 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync/atomic"
+
+	"github.com/kvasirdb/kvasir/internal/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/transaction"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// GetAll reads several keys as they were at one moment. Like Get it does not block.
+func (c *Coordinator) GetAll(ctx context.Context, limits Limits, r *kvv1.GetAllRequest, done func(*kvv1.GetAllResponse, error)) {
+	c.serve(ctx, limits, opGet, &getAllRequest{GetAllRequest: r, c: c, done: done})
+}
+
+// getAllRequest is a client's get of several keys.
+type getAllRequest struct {
+	*kvv1.GetAllRequest
+	c    *Coordinator
+	ns   *topology.Namespace
+	resp *kvv1.GetAllResponse
+	done func(*kvv1.GetAllResponse, error)
+	// keys has each key once.
+	keys [][]byte
+}
+
+// sight is a key at one moment.
+type sight struct {
+	value record.Record // of kind 0 if there is none
+	// forgotten tells two moments without a record apart, between which a record may have been removed.
+	forgotten hlc.Timestamp
+	receipt   *kvv1.Receipt
+}
+
+func (s sight) equal(o sight) bool {
+	return versionOf(s.receipt.GetVersion()) == versionOf(o.receipt.GetVersion()) && s.value.Kind == o.value.Kind &&
+		s.value.ExpiresAt == o.value.ExpiresAt && s.forgotten == o.forgotten
+}
+
+// mostReads is how often the keys are read before they are locked.
+const mostReads = 4
+
+func (g *getAllRequest) carryOut(r *run) (err error) {
+	if _, g.ns, err = g.c.conditionalNamespace(r, g.GetNamespace()); err != nil {
+		return err
+	}
+	if err := cmp.Or(checkKeys("keys", g.GetKeys()), g.c.cfg.Clock.MayJudge()); err != nil {
+		return err
+	}
+	places := map[string]int{}
+	for i, key := range g.GetKeys() {
+		if err := checkKey(key); err != nil {
+			return aboutKey(err, key, i)
+		}
+		if _, named := places[string(key)]; !named {
+			places[string(key)], g.keys = len(g.keys), append(g.keys, key)
+			g.c.hot.note(g.ns.ID, key, false)
+		}
+	}
+	sights, err := g.atOneMoment(r)
+	if err != nil {
+		return err
+	}
+	resp, size := &kvv1.GetAllResponse{}, 0
+	for _, key := range g.GetKeys() {
+		s := sights[places[string(key)]]
+		size += len(s.value.Payload)
+		resp.Values = append(resp.Values, &kvv1.GetResponse{
+			Found: s.value.Kind == record.Value, Value: s.value.Payload, ExpiresAtMs: uint64(g.c.cfg.Clock.ForClients(s.value.ExpiresAt)), Receipt: s.receipt,
+		})
+	}
+	if err := g.checkSize(size); err != nil {
+		return err
+	}
+	g.resp = resp
+	return nil
+}
+
+func (g *getAllRequest) answer(err error) { g.done(g.resp, err) }
+
+func (g *getAllRequest) checkSize(size int) error {
+	if size <= transaction.MaxBytes || len(g.GetKeys()) == 1 {
+		return nil
+	}
+	return badRequest("keys", size, transaction.MaxBytes, "the values have more than %d MiB together: read fewer keys at once", transaction.MaxBytes>>20)
+}
+
+// atOneMoment reads the keys until two reads in a row find the same (rule 8). If they change all the time, it locks them.
+func (g *getAllRequest) atOneMoment(r *run) ([]sight, error) {
+	var before []sight
+	for range mostReads {
+		sights, err := g.read(r)
+		if err != nil || len(sights) == 1 || slices.EqualFunc(before, sights, sight.equal) || mutant.On("read-only-once") {
+			return sights, err
+		}
+		before = sights
+	}
+	for age := hlc.Timestamp(0); ; {
+		id, err := newTransaction(r)
+		if err != nil {
+			return nil, err
+		}
+		age = cmp.Or(age, id.Since)
+		if sights, err := g.lock(r, id, age); sights != nil || err != nil {
+			return sights, err
+		}
+	}
+}
+
+// read reads each key once.
+func (g *getAllRequest) read(r *run) ([]sight, error) {
+	sights, errs := make([]sight, len(g.keys)), make([]error, len(g.keys))
+	var size atomic.Int64
+	var held rpc.ReadAhead
+	defer held.Done()
+	r.each(len(g.keys), func(r *run, i int) {
+		if errs[i] = g.checkSize(int(size.Load())); errs[i] != nil {
+			return
+		}
+		r.payloads = &held
+		sights[i], errs[i] = g.readKey(r, g.keys[i])
+		size.Add(int64(len(sights[i].value.Payload)))
+	})
+	return sights, cmp.Or(g.checkSize(int(size.Load())), held.Err(), cmp.Or(errs...))
+}
+
+func (g *getAllRequest) readKey(r *run, key []byte) (s sight, _ error) {
+	p, d, err := g.c.readCurrent(r, g.ns.Name, key, hlc.Timestamp(g.GetToken()), nil)
+	if err != nil {
+		return s, err
+	}
+	if p.namespace.ID != g.ns.ID {
+		return s, fault.AsError(topology.ErrNamespaceNotFound(g.ns.Name))
+	}
+	if s.receipt = p.receipt(d.record.Written()); d.record.Kind == 0 {
+		s.forgotten = d.forgotten
+	}
+	if d.record.IsLive(max(p.now, d.record.Version.Time).Millis()) {
+		s.value = d.record
+	}
+	return s, g.c.see(r, d.record.Version.Time)
+}
+
+// lock reads the keys by a transaction that only checks them. It returns nothing if that was given up.
+func (g *getAllRequest) lock(r *run, id record.Transaction, age hlc.Timestamp) ([]sight, error) {
+	l := &locking{c: g.c, namespace: g.ns, keys: g.keys}
+	for range g.keys {
+		l.changes = append(l.changes, &keyChange{Change: caspaxos.Change{Verb: caspaxos.Check}})
+	}
+	deadline := r.deadline
+	err := cmp.Or(r.over(), l.prepare(r, id, age))
+	if err == nil {
+		err = l.decide(r)
+		r.deadline = deadline
+	}
+	switch reason := reasonOf(err); {
+	case err == errRefused, reason == fault.ReasonRequestForgotten:
+		return nil, nil
+	case reason == fault.ReasonOutcomeUnknown: // the client has asked for no write
+		return nil, readFailed(0, len(g.keys), g.ns.N, err)
+	case err != nil:
+		return nil, err
+	}
+	g.c.detach(func(r *run) { _ = l.carryOut(r) })
+	sights := make([]sight, len(g.keys))
+	for i, v := range l.votes {
+		if v.Verdict != caspaxos.Locked || l.receipts[i] == nil { // it was carried out before this node had seen the value
+			return nil, nil
+		}
+		if sights[i].receipt = l.receipts[i]; v.Present.Kind == record.Value {
+			sights[i].value = v.Present
+		}
+		sights[i].receipt.Version = versionProto(v.Present.Written())
+	}
+	return sights, nil
+}
