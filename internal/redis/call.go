@@ -28,6 +28,9 @@ type call struct {
 	wasRead bool
 	// expiresAt is the moment at which the command lets a value expire, if it names one and no time to live.
 	expiresAt time.Time
+	// step is set if the command is one of a transaction or script. abort is why nothing of that may be written.
+	step  *step
+	abort error
 }
 
 func (c *call) run() {
@@ -36,24 +39,28 @@ func (c *call) run() {
 		name = def.name
 	}
 	c.metrics.commands.WithLabelValues(name).Inc()
-	if name == "select" && def.fits(c.args) && !c.transaction {
+	if name == "select" && def.fits(c.args) && c.queue == nil {
 		c.astray = true // whatever refuses it
 	}
+	queued := c.queue != nil && (def == nil || !def.runsAtOnce() || !def.fits(c.args))
 	switch {
 	case c.caller == nil && (def == nil || !def.open):
 		c.fail(c.stranger)
-	case c.transaction && !def.endsTransaction():
-		c.refuse(errInTransaction)
 	case def == nil:
 		c.refuse(unknownCommand(c.args))
 	case !def.fits(c.args):
 		c.refuse(fmt.Sprintf("ERR wrong number of arguments for '%s' command", def.name))
 	case c.astray && def.reaches:
 		c.refuse(errAstray)
-	case c.client.Load() == nil && def.reaches:
+	case c.client.Load() == nil && (def.reaches || def.name == "exec" && c.queue != nil && !c.queue.broken):
 		c.refuse("LOADING the node connects to the cluster: try again in a moment")
+	case queued:
+		c.enqueue()
 	default:
 		def.run(c)
+	}
+	if queued && c.b[0] == '-' {
+		c.queue.broken = true
 	}
 }
 
@@ -126,7 +133,10 @@ const (
 // counts finds room for a reply of a size. If it returns false, the reply must not be made now: replies that are made before
 // may take up the room.
 func (c *call) counts(size int) bool {
-	for began := time.Now(); !c.guest.Reply(size, !c.def.writes); {
+	if c.step != nil { // its reply is counted as a whole
+		return true
+	}
+	for began := time.Now(); !c.guest.Reply(size, !c.def.writes && c.def.name != "exec"); {
 		if !c.patient {
 			c.late = true
 			return false

@@ -22,12 +22,12 @@ assert r.execute_command("DELIFEQ", "py:lock", "you") == 0 and r.execute_command
 p = r.pipeline(transaction=False)
 p.set("py:a", 1).incr("py:a").get("py:a").mget("py:a", "py:none")
 assert p.execute() == [True, 2, b"2", [b"2", None]]
-try:
-    r.pipeline().incr("py:a").execute()
-    raise SystemExit("a transaction was done")
-except redis.ResponseError as e:
-    assert "no transactions" in str(e)
-assert r.get("py:a") == b"2"
+assert r.pipeline().incr("py:a").set("other", 1).execute() == [3, True]
+def double(p):
+    n = int(p.get("py:a")); p.multi(); p.set("py:a", 2 * n)
+assert r.transaction(double, "py:a") == [True] and r.get("py:a") == b"6"
+with r.lock("py:lock", timeout=60) as held:
+    assert not r.lock("py:lock").acquire(blocking=False) and held.extend(60) and r.pttl("py:lock") > 60000
 assert r.client_info()["db"] == 1 and r.info("stats")["total_commands_processed"] > 0
 assert sorted(r.scan_iter("py:*", count=2)) == [b"py:a", b"py:bytes", b"py:visits"]
 try:
@@ -45,6 +45,8 @@ $r->set("perl:lock", "me", "NX", "PX", 60000) eq "OK" or die "lock";
 defined $r->set("perl:lock", "you", "NX", "PX", 60000) and die "two holders";
 my @got; $r->get("perl:a", sub { push @got, $_[0] }); $r->get("perl:n", sub { push @got, $_[0] }); $r->wait_all_responses;
 "@got" eq "x y 3" or die "pipeline: @got";
+$r->multi; $r->incr("perl:n"); $r->get("perl:a"); "@{[$r->exec]}" eq "4 x y" or die "transaction";
+$r->eval("return redis.call('incr', KEYS[1])", 1, "perl:n") == 5 or die "script";
 eval { $r->rpush("perl:list", 1) }; $@ =~ /no lists/ or die "list: $@";
 print "ok\n";`},
 	"ruby": {"-e", `require "redis"`, "-e", `
@@ -56,8 +58,8 @@ check r.incr("ruby:n") == 1
 check r.set("ruby:lock", "me", nx: true, px: 60000) && !r.set("ruby:lock", "you", nx: true, px: 60000)
 check r.pipelined { |p| p.set("ruby:b", "1"); p.incr("ruby:b"); p.get("ruby:b") } == ["OK", 2, "2"]
 check r.scan_each(match: "ruby:*", count: 2).to_a.sort == %w[ruby:a ruby:b ruby:lock ruby:n]
-begin; r.multi { |m| m.incr("ruby:b") }; check false; rescue Redis::CommandError => e; check e.message.include?("no transactions"); end
-check r.get("ruby:b") == "2"
+check r.watch("ruby:b") { r.multi { |m| m.incr("ruby:b"); m.incr("ruby:n") } } == [3, 2]
+check r.eval("return redis.call('get', KEYS[1])", keys: ["ruby:b"]) == "3"
 begin; r.lpush("ruby:list", 1); check false; rescue Redis::CommandError => e; check e.message.include?("no lists"); end
 puts "ok"`},
 	"php": {"-r", `exit(class_exists("Redis") ? 0 : 1);`, "-r", `
@@ -69,8 +71,46 @@ check($r->set("php:lock", "me", ["nx", "px" => 60000]) && !$r->set("php:lock", "
 check($r->multi(Redis::PIPELINE)->set("php:b", "1")->incr("php:b")->get("php:b")->exec() === [true, 2, "2"]);
 $it = null; $found = []; while (($keys = $r->scan($it, "php:*", 2)) !== false) { $found = array_merge($found, $keys); }
 sort($found); check($found === ["php:a", "php:b", "php:lock", "php:n"]);
+check($r->watch("php:b") && $r->multi()->incr("php:b")->incr("php:n")->exec() === [3, 4]);
+ini_set("session.save_handler", "redis"); ini_set("session.save_path", "tcp://127.0.0.1:$argv[1]?database=1"); ini_set("redis.session.locking_enabled", "1");
+session_id("s1"); session_start(); $_SESSION["n"] = 1; check($r->exists("PHPREDIS_SESSION:s1_LOCK") === 1);
+session_write_close(); check($r->exists("PHPREDIS_SESSION:s1_LOCK") === 0 && $r->get("PHPREDIS_SESSION:s1") === "n|i:1;");
 check($r->lPush("php:list", "x") === false && strpos($r->getLastError(), "no lists") !== false);
 echo "ok\n";`},
+	"/bin/python3": { // frameworks
+		"-c", "import django_redis, dogpile.cache, limits, flask_limiter", "-c", `
+import sys
+from django.conf import settings
+url = "redis://127.0.0.1:%s/1" % sys.argv[1]
+settings.configure(CACHES={"default": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": url}})
+from django.core.cache import cache
+cache.set_many({"a": 1, "b": 2})
+assert cache.incr("a", 4) == 5 and cache.get_many(["a", "b"]) == {"a": 5, "b": 2}
+with cache.lock("lock", timeout=60): assert cache.has_key("lock")
+assert not cache.has_key("lock")
+import dogpile.cache
+region = dogpile.cache.make_region().configure("dogpile.cache.redis", arguments={"url": url, "distributed_lock": True, "thread_local_lock": False, "redis_expiration_time": 60})
+region.set_multi({"dog:a": 1, "dog:b": 2})
+assert region.get_or_create("dog:c", lambda: 3) == 3 and region.get_multi(["dog:a", "dog:b", "dog:c"]) == [1, 2, 3]
+import limits
+storage = limits.storage.storage_from_string(url)
+window = limits.strategies.FixedWindowRateLimiter(storage)
+assert [window.hit(limits.parse("2/hour"), "ann") for _ in range(3)] == [True, True, False]
+import flask, flask_limiter
+app = flask.Flask("app")
+app.route("/")(lambda: "hello")
+limiter = flask_limiter.Limiter(key_func=lambda: "bob", app=app, default_limits=["2/hour"], storage_uri=url)
+assert [app.test_client().get("/").status_code for _ in range(3)] == [200, 200, 429]
+print("ok")`,
+	},
+	"node": {"-e", `require("redis")`, "-e", `
+const assert = require("assert"), r = require("redis").createClient({url: "redis://127.0.0.1:" + process.argv[1] + "/1"});
+(async () => {
+  await r.connect(); await r.watch("node:a");
+  assert.deepEqual(await r.multi().set("node:a", "1").incr("node:n").get("node:a").exec(), ["OK", 1, "1"]);
+  assert.equal(await r.eval("return redis.call('incr', KEYS[1])", {keys: ["node:n"]}), 2);
+  await r.quit(); console.log("ok");
+})();`},
 	"redis-cli": {"--version", "", "", ""},
 }
 

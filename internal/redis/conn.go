@@ -39,9 +39,10 @@ type conn struct {
 	// the namespace that they were in before.
 	astray bool
 	writes writes
-	// transaction is set between MULTI and EXEC.
-	transaction bool
-	done        bool // after QUIT
+	// queue is set between MULTI and EXEC.
+	queue   *queue
+	watches []watch
+	done    bool // after QUIT
 }
 
 func newConn(s *Server, guest *rpc.Guest) *conn {
@@ -70,7 +71,9 @@ func (c *conn) serve() {
 		r := reply{three: c.three}
 		switch {
 		case errors.As(err, &large):
-			r.fail(large.cause)
+			if r.fail(large.cause); c.queue != nil {
+				c.queue.broken = true
+			}
 		case errors.As(err, &broken):
 			r.refuse("ERR " + broken.Error())
 			c.done = true
@@ -125,7 +128,7 @@ func (c *conn) logIn(login secure.Login) error {
 // wave returns how many of the next commands run at once. Each of them behaves as if it ran after the others before it: no
 // two have a key in common that one of them writes.
 func (c *conn) wave(commands [][][]byte) int {
-	if len(commands) == 1 || c.commands.find(commands[0]).alone() {
+	if len(commands) == 1 || c.queue != nil || c.commands.find(commands[0]).alone() {
 		return c.guest.Begin(1)
 	}
 	touched := make(map[string]bool, len(commands)) // whether a key is written

@@ -12,6 +12,9 @@ import (
 )
 
 func exists(c *call) {
+	if c.inStepOfItsOwn(c.args[1:]) {
+		return
+	}
 	c.count(c.args[1:], func(c *call, key []byte) (bool, error) {
 		rec, err := c.read(key)
 		return rec != nil, err
@@ -33,18 +36,13 @@ func (c *call) count(keys [][]byte, is func(c *call, key []byte) (bool, error)) 
 
 func del(c *call) {
 	ns := c.cfg.Topology().Namespace(c.namespace)
-	keys, seen := c.args[1:], map[string]bool{}
-	if len(keys) > 1 { // a key that is named twice is deleted once
-		keys = nil
-		for _, key := range c.args[1:] {
-			if !seen[string(key)] {
-				keys, seen[string(key)] = append(keys, key), true
-			}
-		}
+	keys := distinct(c.args[1:]) // a key that is named twice is deleted once
+	if c.inStepOfItsOwn(keys) {
+		return
 	}
 	c.count(keys, func(c *call, key []byte) (bool, error) {
 		if ns == nil || ns.Conditional {
-			err := c.remove(key, client.IfPresent())
+			err := c.remove(key, condition{present: true})
 			if errors.Is(err, client.ErrConflict) {
 				return false, nil
 			}
@@ -54,7 +52,7 @@ func del(c *call) {
 		if err != nil || rec == nil {
 			return false, err
 		}
-		return true, c.remove(key)
+		return true, c.remove(key, condition{})
 	})
 }
 
@@ -151,7 +149,7 @@ func expire(c *call) {
 	}
 	at = max(at, 0) // all times before 1970 have passed
 	if left := at - time.Now().UnixMilli(); len(only) == 0 && left > 0 {
-		err := c.expire(c.args[1], duration(left))
+		err := c.expire(c.args[1], duration(left), condition{})
 		if err != nil && !errors.Is(err, client.ErrNotFound) {
 			c.fail(err)
 			return
@@ -241,9 +239,13 @@ func randomkey(c *call) {
 }
 
 func flushdb(c *call) {
-	if len(c.args) > 2 || len(c.args) == 2 && !strings.EqualFold(string(c.args[1]), "async") && !strings.EqualFold(string(c.args[1]), "sync") {
+	if len(c.args) > 2 || len(c.args) == 2 && !isFlushMode(c.args[1]) {
 		c.refuse(errSyntax)
 		return
 	}
 	c.okOr(c.clear())
+}
+
+func isFlushMode(word []byte) bool {
+	return strings.EqualFold(string(word), "async") || strings.EqualFold(string(word), "sync")
 }

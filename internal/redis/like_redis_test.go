@@ -2,6 +2,7 @@ package redis_test
 
 import (
 	"bufio"
+	"crypto/sha1"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -146,6 +147,77 @@ func (g grammar) command() []string {
 	return []string{g.one("ping PING"), v}
 }
 
+// pieces are parts of scripts. All keys are among KEYS, and no reply depends on a clock.
+var pieces = []string{
+	"r[#r+1] = redis.call('get', K)", "r[#r+1] = redis.pcall('incrby', K, ARGV[1])", "redis.call('set', K, ARGV[2], 'nx')", "r[#r+1] = redis.call('set', K, #r / 3)",
+	"if redis.call('get', K) == ARGV[1] then r[#r+1] = redis.call('del', K) end", "redis.call('incr', K)", "r[#r+1] = redis.call('pexpire', K, 5e6)",
+	"r[#r+1] = redis.call('mget', KEYS[1], KEYS[2])", "r[#r+1] = redis.call('exists', K, K)", "r[#r+1] = redis.call('ttl', K) > 0", "r[#r+1] = redis.call('append', K, 1 / 3 .. '')",
+	"r[#r+1] = redis.call('msetnx', KEYS[1], 1, KEYS[2], 2)", "r[#r+1] = select(2, pcall(redis.call, 'decr', K))", "r[#r+1] = redis.call('type', K).ok",
+	"r[#r+1] = redis.pcall('nosuch')", "r[#r+1] = redis.pcall('get')", "r[#r+1] = redis.pcall('multi')", "r[#r+1] = redis.pcall('set', K, {})", "r[#r+1] = redis.pcall()",
+	"r[#r+1] = {1.9, -2.5, 'x', true, false, {ok = 'FINE'}, {err = 'MY error'}, nil, 7}", "r[#r+1] = redis.error_reply(ARGV[3])", "r[#r+1] = redis.status_reply('two words')",
+	"r[#r+1] = tostring(1e15) .. 2^53 .. -0.5 .. 1e100 .. 7", "r[#r+1] = tonumber('1e3') + tonumber(' 0x10 ') + (tonumber('x') or 0)", "r[#r+1] = redis.sha1hex(ARGV[2])",
+	"r[#r+1] = string.format('%5.2f|%d|%s|%03x|%g|%%', 1 / 3, 7.9, 1.5, 255, 1e-7 / 3)", "r[#r+1] = ARGV[2]:upper():sub(2) .. ('a,b'):gsub('%w', function(s) return s .. s end)",
+	"for w in ('a=1, b=2'):gmatch('%w=%d') do table.insert(r, w) end", "r[#r+1] = table.concat({1, 2.5, 'x'}, '-') .. math.max(1, math.floor(2.7))",
+	"r[#r+1] = cjson.encode({1, 'a/\\n', {k = true}, {}, cjson.null})", "r[#r+1] = cjson.decode('{\"a\": [1, 2.5, \"x\"]}').a",
+	"local function f(n, ...) if n == 0 then return select('#', ...) end return f(n - 1, n, ...) end r[#r+1] = f(3)",
+	"local t = {x = 1, [3] = 2} t.x, t[3] = t[3], t.x r[#r+1] = {t.x, t[3], unpack({4, 5})}",
+	"if #r > 1 then error('too many') end", "if #r > 1 then error({err = 'OWN error'}) end", "if #r > 2 then r = nosuch end", "if #r > 2 then global = 1 end",
+}
+
+func (g grammar) script() []string {
+	text := "local r = {}"
+	for range 1 + g.IntN(4) {
+		text += "\n" + "do local K = " + g.one("KEYS[1] KEYS[2]") + " " + pieces[g.IntN(len(pieces))] + " end"
+	}
+	return []string{g.one("eval eval eval eval_ro"), text + "\nreturn " + g.one("r r r r[1] #r"), "2", g.key(), g.key(), g.number(), g.value(), g.one("oops WRONG,x")}
+}
+
+// commands returns a command, a script, or a transaction of both, with what may happen between WATCH and EXEC.
+func (g grammar) commands() (out [][]string) {
+	some := func(most int) {
+		for range g.IntN(most + 1) {
+			switch args := words(g.command()); {
+			case g.IntN(8) == 0:
+				out = append(out, g.script())
+			case !slices.Contains(strings.Fields("keys dbsize scan select client ttl pttl expiretime pexpiretime"), args[0]) && !strings.Contains(strings.Join(args, " "), "922337203685477"):
+				out = append(out, args)
+			}
+		}
+	}
+	switch g.IntN(20) {
+	case 0, 1:
+		return [][]string{g.script()}
+	case 2:
+		s := g.script()
+		hash := fmt.Sprintf("%x", sha1.Sum([]byte(s[1])))
+		byHash := append([]string{"evalsha", hash}, s[2:]...)
+		return [][]string{byHash, {"script", "load", s[1]}, {"script", "exists", hash, "x"}, byHash, {"script", "flush"}}
+	case 3:
+		return [][]string{strings.Split(g.one("exec discard unwatch watch eval,return,x eval,return,-1 eval,return,2,k1 eval,return,0 evalsha,x,0 script,load script,flush,x script,nosuch"), ",")}
+	case 4:
+		return [][]string{{"msetnx", g.key(), g.value(), g.key(), g.value()}}
+	case 5, 6:
+		out = append(out, []string{"watch", g.key(), g.key()})
+		some(2)
+		fallthrough
+	case 7, 8:
+		out = append(out, []string{"multi"})
+		if some(6); g.IntN(10) == 0 {
+			out = append(out, strings.Split(g.one("multi watch,k1 unwatch"), ","))
+		}
+		return append(out, []string{g.one("exec exec exec exec exec discard")})
+	}
+	return [][]string{words(g.command())}
+}
+
+// all returns about so many commands.
+func (g grammar) all(n int) (out [][]string) {
+	for len(out) < n {
+		out = append(out, g.commands()...)
+	}
+	return out
+}
+
 // words splits what the grammar joins with commas.
 func words(args []string) []string {
 	if len(args) == 1 {
@@ -261,8 +333,7 @@ func record(t *testing.T) {
 	theirs := dial(t, startRedis(t))
 	g := grammar{rand.New(rand.NewPCG(1, 1))}
 	out := fmt.Appendf(nil, "%q %q\n", "now", fmt.Sprint(time.Now().Unix()))
-	for range 1500 {
-		args := words(g.command())
+	for _, args := range g.all(2000) {
 		for _, a := range append(args, theirs.do(args...)) {
 			out = append(strconv.AppendQuote(out, a), ' ')
 		}
@@ -295,8 +366,7 @@ func TestBesideRedis(t *testing.T) {
 		}
 		g := grammar{rand.New(rand.NewPCG(seed, 1))}
 		var history []string
-		for range 1000 {
-			args := words(g.command())
+		for _, args := range g.all(1000) {
 			a, b := theirs.do(args...), ours.do(args...)
 			history = append(history, fmt.Sprintf("%q: %q", args, a))
 			if !same(args, a, b) && differs(args, b) == "" {

@@ -8,11 +8,32 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // The methods in this file reach records for the client, as far as its user may. The client library then acts for the node,
-// which may do everything.
+// which may do everything. The commands of a step reach its transaction instead.
+
+// condition says when a write takes effect. The zero value is always.
+type condition struct {
+	absent, present bool
+	// unchanged is the record that was read.
+	unchanged *client.Record
+}
+
+// options returns the options of a write.
+func (c *call) options(when condition, more ...client.CallOption) []client.CallOption {
+	switch {
+	case when.absent:
+		more = append(more, client.IfAbsent())
+	case when.present:
+		more = append(more, client.IfPresent())
+	case when.unchanged != nil:
+		more = append(more, client.IfUnchanged(when.unchanged.Version, when.unchanged.ExpiresAt))
+	}
+	return append(more, c.ns())
+}
 
 // allowed checks the right to a request, which message describes. done must be called with the outcome.
 func (c *call) allowed(message func() *kvv1.SessionCall) (done func(error), _ error) {
@@ -33,6 +54,9 @@ func (c *call) ns() client.CallOption { return client.Namespace(c.namespace) }
 
 // read returns the record of a key, or nil if the key has no value.
 func (c *call) read(key []byte) (*client.Record, error) {
+	if c.step != nil {
+		return c.step.read(key)
+	}
 	done, err := c.allowed(func() *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Get{Get: &kvv1.GetRequest{Namespace: c.namespace, Key: key}}}
 	})
@@ -47,6 +71,21 @@ func (c *call) read(key []byte) (*client.Record, error) {
 	rec, err := recordOf(key, v, err)
 	done(err)
 	return rec, err
+}
+
+// readAll returns the values of keys as they were at one moment.
+func (c *call) readAll(keys [][]byte) ([]client.Value, error) {
+	done, err := c.allowed(func() *kvv1.SessionCall { return getAllMessage(c.namespace, keys) })
+	if err != nil {
+		return nil, err
+	}
+	values, err := c.db().GetAll(c.ctx, keys, c.ns())
+	done(err)
+	return values, err
+}
+
+func getAllMessage(namespace string, keys [][]byte) *kvv1.SessionCall {
+	return &kvv1.SessionCall{Request: &kvv1.SessionCall_GetAll{GetAll: &kvv1.GetAllRequest{Namespace: namespace, Keys: keys}}}
 }
 
 // recordOf returns the result of a get as read does.
@@ -87,10 +126,13 @@ func (c *call) lifetime(ttl time.Duration) client.CallOption {
 }
 
 // put stores a value. With a condition it returns client.ErrConflict if that is not met.
-func (c *call) put(key, value []byte, ttl time.Duration, when ...client.CallOption) error {
+func (c *call) put(key, value []byte, ttl time.Duration, when condition) error {
+	if c.step != nil {
+		return c.step.put(key, value, c.lifetime(ttl), when)
+	}
 	done, err := c.allowed(func() *kvv1.SessionCall {
 		r := &kvv1.PutRequest{Namespace: c.namespace, Key: key, Value: value}
-		if len(when) > 0 {
+		if when != (condition{}) {
 			r.Condition = &kvv1.Condition{}
 		}
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Put{Put: r}}
@@ -98,17 +140,20 @@ func (c *call) put(key, value []byte, ttl time.Duration, when ...client.CallOpti
 	if err != nil {
 		return err
 	}
-	receipt, err := c.db().Put(c.ctx, key, value, append(when, c.ns(), c.lifetime(ttl))...)
+	receipt, err := c.db().Put(c.ctx, key, value, c.options(when, c.lifetime(ttl))...)
 	c.note(key, receipt, err)
 	done(err)
 	return err
 }
 
 // remove deletes a key.
-func (c *call) remove(key []byte, when ...client.CallOption) error {
+func (c *call) remove(key []byte, when condition) error {
+	if c.step != nil {
+		return c.step.remove(key, when)
+	}
 	done, err := c.allowed(func() *kvv1.SessionCall {
 		r := &kvv1.DeleteRequest{Namespace: c.namespace, Key: key}
-		if len(when) > 0 {
+		if when != (condition{}) {
 			r.Condition = &kvv1.Condition{}
 		}
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Delete{Delete: r}}
@@ -116,14 +161,17 @@ func (c *call) remove(key []byte, when ...client.CallOption) error {
 	if err != nil {
 		return err
 	}
-	receipt, err := c.db().Delete(c.ctx, key, append(when, c.ns())...)
+	receipt, err := c.db().Delete(c.ctx, key, c.options(when)...)
 	c.note(key, receipt, err)
 	done(err)
 	return err
 }
 
 // expire changes when a value expires. The error is client.ErrNotFound if there is none.
-func (c *call) expire(key []byte, ttl time.Duration, when ...client.CallOption) error {
+func (c *call) expire(key []byte, ttl time.Duration, when condition) error {
+	if c.step != nil {
+		return c.step.expire(key, c.lifetime(ttl))
+	}
 	done, err := c.allowed(func() *kvv1.SessionCall {
 		r := &kvv1.SetTTLRequest{Namespace: c.namespace, Key: key, Condition: &kvv1.Condition{}}
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_SetTtl{SetTtl: r}}
@@ -131,7 +179,7 @@ func (c *call) expire(key []byte, ttl time.Duration, when ...client.CallOption) 
 	if err != nil {
 		return err
 	}
-	receipt, err := c.db().SetTTL(c.ctx, key, ttl, append(when, c.ns(), c.lifetime(ttl))...)
+	receipt, err := c.db().SetTTL(c.ctx, key, ttl, c.options(when, c.lifetime(ttl))...)
 	c.note(key, receipt, err)
 	done(err)
 	return err
@@ -139,6 +187,9 @@ func (c *call) expire(key []byte, ttl time.Duration, when ...client.CallOption) 
 
 // add adds to a number.
 func (c *call) add(key []byte, by int64) (int64, error) {
+	if c.step != nil {
+		return c.step.add(key, by)
+	}
 	done, err := c.allowed(func() *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Increment{Increment: &kvv1.IncrementRequest{Namespace: c.namespace, Key: key, By: by}}}
 	})
@@ -153,6 +204,9 @@ func (c *call) add(key []byte, by int64) (int64, error) {
 
 // extend adds bytes to the end of a value, and returns its length.
 func (c *call) extend(key, suffix []byte) (int64, error) {
+	if c.step != nil {
+		return c.step.extend(key, suffix)
+	}
 	done, err := c.allowed(func() *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Append{Append: &kvv1.AppendRequest{Namespace: c.namespace, Key: key, Suffix: suffix}}}
 	})
@@ -165,12 +219,27 @@ func (c *call) extend(key, suffix []byte) (int64, error) {
 	return n.Value, err
 }
 
-// batch stores several values.
+// batch stores several values, in one step if it can.
 func (c *call) batch(ops []client.Operation) error {
+	if c.step != nil {
+		for _, op := range ops {
+			_ = c.step.put(op.Key, op.Value, client.TTL(0), condition{}) // only conditions fail
+		}
+		return nil
+	}
 	done, err := c.allowed(func() *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Batch{Batch: &kvv1.BatchRequest{Namespace: c.namespace}}}
 	})
 	if err != nil {
+		return err
+	}
+	if c.oneStep(topology.Convert(ops, func(op client.Operation) []byte { return op.Key })) {
+		all, err := c.db().Commit(c.ctx, ops, c.ns())
+		all.Receipt.Acknowledged = all.Receipt.Needed // that is known of all keys
+		for _, op := range ops {
+			c.note(op.Key, all.Receipt, err)
+		}
+		done(err)
 		return err
 	}
 	results, err := c.db().Batch(c.ctx, ops, c.ns())
@@ -252,10 +321,7 @@ func (c *call) edit(key []byte, decide func(old *client.Record) (edit, error)) e
 		if e, err = decide(old); err != nil || e.verb == leaves {
 			return err
 		}
-		when := client.IfAbsent()
-		if old != nil {
-			when = client.IfUnchanged(old.Version, old.ExpiresAt)
-		}
+		when := condition{absent: old == nil, unchanged: old}
 		switch e.verb {
 		case puts:
 			err = c.put(key, e.value, e.ttl, when)
@@ -269,8 +335,10 @@ func (c *call) edit(key []byte, decide func(old *client.Record) (edit, error)) e
 			return err
 		}
 		if old, err = conflict.Present, nil; ctx.Err() != nil {
-			return &fault.Error{Reason: fault.ReasonContended, Message: "other writes of the key were always ahead: nothing was written"}
+			return errAlwaysAhead
 		}
 	}
 	return err
 }
+
+var errAlwaysAhead = &fault.Error{Reason: fault.ReasonContended, Message: "other writes of the key were always ahead: nothing was written"}

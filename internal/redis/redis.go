@@ -1,6 +1,6 @@
-// Package redis lets clients of Redis use a cluster. It serves strings, counters and expiries by the protocol of Redis, RESP,
+// Package redis lets clients of Redis use a cluster. It serves strings, counters, expiries, transactions and scripts by the protocol of Redis, RESP,
 // and reaches records as every program does, with the client library. What Redis does in one step and a namespace cannot, it
-// refuses. It never imitates other types, transactions or scripts.
+// refuses. It never imitates other types.
 package redis
 
 import (
@@ -21,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/access"
 	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/script"
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
@@ -30,6 +31,8 @@ type Config struct {
 	Connect func(context.Context) (*client.Client, error)
 	// Topology returns the topology in use.
 	Topology func() *topology.Topology
+	// RaiseLevel returns once the topology has a level, or why it cannot have that now.
+	RaiseLevel func(context.Context, topology.Level) error
 	// Ask asks the other nodes for the key of a cursor: see Server.Cursor. May be nil.
 	Ask func(ctx context.Context, cursor uint64) []byte
 	// Guard checks who may do what.
@@ -59,6 +62,8 @@ type Server struct {
 	lastID   atomic.Int64
 	blocked  atomic.Int64 // clients that wait for replicas
 	cursors  cursors
+	scripts  *script.Engine
+	turns    turns
 	// stopping ends when the server is told to stop, and work when the commands under way have to end.
 	stopping, work context.Context
 	conns          sync.WaitGroup
@@ -71,7 +76,7 @@ type Server struct {
 // New returns a server.
 func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, door: cfg.Transport.NewDoor(), started: time.Now(), most: mostClients(), metrics: newMetrics(cfg.Metrics), commands: newTable()}
-	s.mu.open = map[net.Conn]struct{}{}
+	s.mu.open, s.turns.of, s.scripts = map[net.Conn]struct{}{}, map[string]*turn{}, script.NewEngine()
 	return s
 }
 

@@ -112,7 +112,7 @@ func quit(c *call) {
 
 func reset(c *call) {
 	c.conn.three, c.reply.three, c.name, c.library, c.chosen = false, false, "", "", ""
-	c.transaction, c.astray = false, false
+	c.queue, c.watches, c.astray = nil, nil, false
 	_ = c.logIn(secure.Login{}) // with the certificate, if there is one
 	c.status("RESET")
 }
@@ -147,6 +147,14 @@ func ping(c *call) {
 }
 
 func echo(c *call) { c.bytes(c.args[1]) }
+
+// now serves TIME.
+func now(c *call) {
+	t := time.Now()
+	c.array(2)
+	c.text(strconv.FormatInt(t.Unix(), 10))
+	c.text(strconv.Itoa(t.Nanosecond() / 1000))
+}
 
 func unknownSubcommand(args [][]byte) string {
 	return fmt.Sprintf("ERR unknown subcommand '%s'. Try %s HELP.", args[1][:min(len(args[1]), 128)], strings.ToUpper(string(args[0])))

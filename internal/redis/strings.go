@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -38,6 +39,9 @@ func (c *call) valueOr(rec *client.Record, err error) {
 const maxReplyBytes = 32 << 20
 
 func mget(c *call) {
+	if c.inStepOfItsOwn(c.args[1:]) {
+		return
+	}
 	found, errs := make([]*client.Record, len(c.args)-1), make([]error, len(c.args)-1)
 	var sum atomic.Int64 // of the values, which are no longer read once there are too many
 	c.each(c.args[1:], func(c *call, i int, key []byte) {
@@ -86,8 +90,10 @@ const keysAtOnce = 32
 
 // each calls do for each key, for several at once. The call that do gets is its own.
 func (c *call) each(keys [][]byte, do func(c *call, i int, key []byte)) {
-	if len(keys) == 1 {
-		do(c, 0, keys[0])
+	if len(keys) == 1 || c.step != nil {
+		for i, key := range keys {
+			do(c, i, key)
+		}
 		return
 	}
 	parts := make([]call, min(len(keys), keysAtOnce))
@@ -275,18 +281,12 @@ func (c *call) store(key, value []byte, s setting) {
 		c.replace(key, value, s)
 		return
 	}
-	var when []client.CallOption
-	switch {
-	case s.absent:
-		when = append(when, client.IfAbsent())
-	case s.present:
-		when = append(when, client.IfPresent())
-	}
+	when := condition{absent: s.absent, present: s.present}
 	var err error
 	if s.past {
-		err = c.remove(key, when...)
+		err = c.remove(key, when)
 	} else {
-		err = c.put(key, value, s.ttl, when...)
+		err = c.put(key, value, s.ttl, when)
 	}
 	switch {
 	case errors.Is(err, client.ErrConflict):
@@ -329,7 +329,7 @@ func setnx(c *call) {
 	if !c.conditional() {
 		return
 	}
-	err := c.put(c.args[1], c.args[2], 0, client.IfAbsent())
+	err := c.put(c.args[1], c.args[2], 0, condition{absent: true})
 	if err != nil && !errors.Is(err, client.ErrConflict) {
 		c.fail(err)
 		return
@@ -410,11 +410,17 @@ func getex(c *call) {
 }
 
 func mset(c *call) {
-	if len(c.args)%2 == 0 {
-		c.refuse("ERR wrong number of arguments for 'mset' command")
-		return
+	if ops := c.pairsToStore(); ops != nil {
+		c.okOr(c.batch(ops))
 	}
-	var ops []client.Operation
+}
+
+// pairsToStore returns the keys and values of MSET, or answers that they are no pairs.
+func (c *call) pairsToStore() (ops []client.Operation) {
+	if len(c.args)%2 == 0 {
+		c.refuse(fmt.Sprintf("ERR wrong number of arguments for '%s' command", c.def.name))
+		return nil
+	}
 	last := map[string]int{}
 	for i := 1; i < len(c.args); i += 2 {
 		op := client.Operation{Key: c.args[i], Value: c.args[i+1]}
@@ -425,17 +431,21 @@ func mset(c *call) {
 		last[string(op.Key)] = len(ops)
 		ops = append(ops, op)
 	}
-	c.okOr(c.batch(ops))
+	return ops
 }
 
 func msetnx(c *call) {
+	ops := c.pairsToStore()
 	switch {
-	case len(c.args)%2 == 0:
-		c.refuse("ERR wrong number of arguments for 'msetnx' command")
-	case len(c.args) > 3:
-		c.refuse("ERR MSETNX of several keys needs a transaction, and Kvasir has none: use one key")
-	default:
+	case ops == nil || !c.conditional():
+	case len(c.args) == 3:
 		setnx(c)
+	case c.step == nil:
+		c.atomically(needs{read: c.def.keys(c.args), writes: true}, "", func(s *step) error { return s.do(c.def, c.args, &s.reply) })
+	case slices.ContainsFunc(ops, func(op client.Operation) bool { return c.step.meets(op.Key, condition{absent: true}) != nil }):
+		c.yes(false)
+	default:
+		c.numberOr(1, c.batch(ops))
 	}
 }
 

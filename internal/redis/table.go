@@ -84,6 +84,11 @@ func newTable() table {
 		reads("dbsize", 1, 0, 0, 0, dbsize),
 		reads("randomkey", 1, 0, 0, 0, randomkey),
 		changes("flushdb", -1, 0, 0, 0, flushdb),
+		reads("watch", -2, 0, 0, 0, watchKeys),
+		changes("eval", -3, 0, 0, 0, eval),
+		changes("evalsha", -3, 0, 0, 0, eval),
+		reads("eval_ro", -3, 0, 0, 0, eval),
+		reads("evalsha_ro", -3, 0, 0, 0, eval),
 		reads("wait", 3, 0, 0, 0, wait),
 
 		greets("auth", -2, auth),
@@ -94,6 +99,9 @@ func newTable() table {
 		session("multi", 1, multi),
 		session("exec", 1, exec),
 		session("discard", 1, discard),
+		session("unwatch", 1, unwatch),
+		session("script", -2, scriptCommand),
+		session("time", 1, now),
 		session("ping", -1, ping),
 		session("echo", 2, echo),
 		session("client", -2, clientCommand),
@@ -113,16 +121,15 @@ var missing = missingCommands()
 func missingCommands() map[string]string {
 	out := map[string]string{}
 	for what, names := range map[string]string{
-		"transactions": "watch unwatch",
-		"scripts":      "eval eval_ro evalsha evalsha_ro script fcall fcall_ro function",
-		"lists":        "lpush rpush lpop rpop lrange llen lindex lset lrem ltrim linsert lmove rpoplpush brpoplpush blpop brpop blmove lpushx rpushx lpos lmpop blmpop",
-		"hashes":       "hset hget hmset hmget hgetall hdel hlen hexists hkeys hvals hincrby hincrbyfloat hsetnx hscan hstrlen hrandfield",
-		"sets":         "sadd srem smembers sismember smismember scard spop srandmember sinter sunion sdiff sinterstore sunionstore sdiffstore smove sscan sintercard",
-		"sorted sets":  "zadd zrem zscore zincrby zrange zrangebyscore zrevrange zrank zrevrank zcard zcount zpopmin zpopmax bzpopmin bzpopmax zscan zremrangebyscore zremrangebyrank zrangebylex zmscore",
-		"streams":      "xadd xread xrange xrevrange xlen xgroup xreadgroup xack xdel xtrim xpending xclaim xautoclaim xinfo",
-		"channels":     "subscribe unsubscribe psubscribe punsubscribe publish pubsub ssubscribe sunsubscribe spublish",
-		"bit fields":   "setbit getbit bitcount bitop bitpos bitfield bitfield_ro",
-		"positions":    "geoadd geodist geohash geopos georadius geosearch",
+		"functions":   "fcall fcall_ro function",
+		"lists":       "lpush rpush lpop rpop lrange llen lindex lset lrem ltrim linsert lmove rpoplpush brpoplpush blpop brpop blmove lpushx rpushx lpos lmpop blmpop",
+		"hashes":      "hset hget hmset hmget hgetall hdel hlen hexists hkeys hvals hincrby hincrbyfloat hsetnx hscan hstrlen hrandfield",
+		"sets":        "sadd srem smembers sismember smismember scard spop srandmember sinter sunion sdiff sinterstore sunionstore sdiffstore smove sscan sintercard",
+		"sorted sets": "zadd zrem zscore zincrby zrange zrangebyscore zrevrange zrank zrevrank zcard zcount zpopmin zpopmax bzpopmin bzpopmax zscan zremrangebyscore zremrangebyrank zrangebylex zmscore",
+		"streams":     "xadd xread xrange xrevrange xlen xgroup xreadgroup xack xdel xtrim xpending xclaim xautoclaim xinfo",
+		"channels":    "subscribe unsubscribe psubscribe punsubscribe publish pubsub ssubscribe sunsubscribe spublish",
+		"bit fields":  "setbit getbit bitcount bitop bitpos bitfield bitfield_ro",
+		"positions":   "geoadd geodist geohash geopos georadius geosearch",
 	} {
 		for _, name := range strings.Fields(names) {
 			out[name] = what
@@ -153,17 +160,34 @@ func (c *command) alone() bool { return c == nil || c.first == 0 }
 // blocks reports whether the command waits for long on purpose. Earlier replies must not wait for it.
 func (c *command) blocks() bool { return c != nil && (c.name == "wait" || c.name == "debug") }
 
-// endsTransaction reports whether the command is executed between MULTI and EXEC. Only those that end the transaction are, and
-// MULTI, which has an error of its own there.
-func (c *command) endsTransaction() bool {
-	if c == nil {
-		return false
+// runsAtOnce reports whether the command is executed between MULTI and EXEC, and not kept for the latter.
+func (c *command) runsAtOnce() bool {
+	return slices.Contains([]string{"multi", "exec", "discard", "watch", "quit", "reset"}, c.name)
+}
+
+func (c *command) isScript() bool { return strings.HasPrefix(c.name, "eval") }
+
+// outsideOnly says why the command cannot be part of a transaction, or returns "".
+func (c *command) outsideOnly() string {
+	switch {
+	case c.name == "select":
+		return "all its keys must be in one namespace, so send SELECT before MULTI"
+	case c.blocks(), c.open:
+		return "send it before MULTI or after EXEC"
+	case c.reaches && c.first == 0 && !c.isScript():
+		return "it does not name its keys"
 	}
-	switch c.name {
-	case "multi", "exec", "discard", "quit", "reset":
-		return true
-	}
-	return false
+	return ""
+}
+
+// forScripts reports whether scripts may use the command.
+func (c *command) forScripts() bool {
+	return c.first > 0 || c.name == "time" || c.name == "ping" || c.name == "echo"
+}
+
+// onlyWrites reports whether the command mostly needs nothing of what its keys hold.
+func (c *command) onlyWrites() bool {
+	return slices.Contains([]string{"set", "setex", "psetex", "mset"}, c.name)
 }
 
 // showsOld reports whether the command answers with a value and changes the record. It cannot run again if there is no room
@@ -186,6 +210,12 @@ func (c *command) fits(args [][]byte) bool {
 // keys returns the keys in a command.
 // REQUIRES: fits.
 func (c *command) keys(args [][]byte) (keys [][]byte) {
+	if c.first == 0 {
+		if c.isScript() {
+			keys, _ = scriptKeys(args) // if they are wrong, the script does not run
+		}
+		return keys
+	}
 	last := c.last
 	if last < 0 {
 		last += len(args)

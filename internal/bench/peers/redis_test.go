@@ -55,7 +55,14 @@ func TestGoRedis(t *testing.T) {
 		found++
 	}
 	check("scan", found, 5, nil)
-	if _, err := r.TxPipelined(ctx, func(p goredis.Pipeliner) error { return p.Set(ctx, "go:b", 1, 0).Err() }); err == nil {
-		t.Error("a transaction succeeded")
-	}
+	err = r.Watch(ctx, func(tx *goredis.Tx) error {
+		_, err := tx.TxPipelined(ctx, func(p goredis.Pipeliner) error {
+			p.Set(ctx, "go:from", 70, 0)
+			return p.IncrBy(ctx, "go:to", 30).Err()
+		})
+		return err
+	}, "go:from", "go:to")
+	check("transaction", r.Get(ctx, "go:to").Val(), "30", err)
+	both, err := goredis.NewScript("return redis.call('get', KEYS[1]) + redis.call('get', KEYS[2])").Run(ctx, r, []string{"go:from", "go:to"}).Int()
+	check("script", both, 100, err)
 }

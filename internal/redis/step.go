@@ -1,0 +1,310 @@
+package redis
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/transaction"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// step is one try to run several commands in one step. They run as they always do, but on a transaction of the client library
+// instead of the records. If somebody else was faster, they run again in another step.
+type step struct {
+	outer *call
+	tx    *client.Transaction
+	reply
+	written [][]byte
+}
+
+// needs says what the commands of a step do to keys.
+type needs struct {
+	// read are those that are read before the first command runs, others the rest.
+	read, others [][]byte
+	writes       bool
+}
+
+func (n *needs) add(def *command, args [][]byte) {
+	if n.writes = n.writes || def.writes; def.onlyWrites() {
+		n.others = append(n.others, def.keys(args)...)
+	} else {
+		n.read = append(n.read, def.keys(args)...)
+	}
+}
+
+// message describes the step to those who check rights.
+func (n *needs) message(namespace string) *kvv1.SessionCall {
+	keys := distinct(slices.Concat(n.read, n.others))
+	if !n.writes {
+		return getAllMessage(namespace, keys)
+	}
+	ops := topology.Convert(keys, func(key []byte) *kvv1.BatchOperation { return &kvv1.BatchOperation{Key: key} })
+	return &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: &kvv1.CommitRequest{Namespace: namespace, Operations: ops}}}
+}
+
+// distinct returns keys without repetitions, in the order in which they are first named.
+func distinct(keys [][]byte) (out [][]byte) {
+	seen := make(map[string]bool, len(keys))
+	for _, key := range keys {
+		if !seen[string(key)] {
+			out, seen[string(key)] = append(out, key), true
+		}
+	}
+	return out
+}
+
+// atomically answers with the reply of a step, or with why nothing was done. An error that Redis would not try again after begins
+// with prefix.
+func (c *call) atomically(n needs, prefix string, run func(*step) error) {
+	err := c.inOneStep(n, run)
+	if err == nil {
+		return
+	}
+	text := errorText(err)
+	if strings.HasPrefix(text, "ERR ") && prefix != "" {
+		text = prefix + text[len("ERR "):]
+	}
+	c.refuse(text)
+}
+
+// inOneStep answers with the reply of a step, unless it returns an error.
+func (c *call) inOneStep(n needs, run func(*step) error) (err error) {
+	if len(n.read)+len(n.others) > 0 {
+		done, refused := c.allowed(func() *kvv1.SessionCall { return n.message(c.namespace) })
+		if refused != nil {
+			return refused
+		}
+		defer func() { done(err) }()
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, editPatience)
+	defer cancel()
+	if n.writes {
+		leave, ok := c.turns.take(ctx, c.namespace, n.read)
+		if !ok {
+			return errAlwaysAhead
+		}
+		defer leave()
+	}
+	var s *step
+	err = c.db().Transaction(ctx, func(tx *client.Transaction) error {
+		s = &step{outer: c, tx: tx, reply: reply{three: c.reply.three}}
+		if _, err := tx.GetAll(ctx, distinct(n.read)...); err != nil {
+			return err
+		}
+		return run(s)
+	}, c.ns())
+	switch {
+	case errors.Is(err, client.ErrConflict):
+		return errAlwaysAhead
+	case err != nil:
+		return err
+	}
+	r := s.tx.Receipt()
+	r.Acknowledged = r.Needed // that is known of all keys
+	for _, key := range distinct(s.written) {
+		c.note(key, r, nil)
+	}
+	if c.counts(len(s.b)) {
+		c.b = append(c.b, s.b...)
+	}
+	return nil
+}
+
+// do runs a command, and appends its reply to another one.
+func (s *step) do(def *command, args [][]byte, to *reply) error {
+	inner := call{conn: s.outer.conn, reply: *to, def: def, args: args, step: s}
+	def.run(&inner)
+	if *to = inner.reply; len(to.b) > maxReplyBytes {
+		return refusal("the replies have more than %d MiB together: nothing was written", maxReplyBytes>>20)
+	}
+	return inner.abort
+}
+
+// refusal returns the error of a step that can never succeed.
+func refusal(format string, args ...any) error {
+	return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, format, args...)
+}
+
+// These are the methods of records.go for the commands of a step. A read that fails ends the transaction, whatever the command does.
+
+func (s *step) read(key []byte) (*client.Record, error) {
+	v, err := s.tx.Get(s.outer.ctx, key)
+	return recordOf(key, v, err)
+}
+
+// meets returns client.ErrConflict unless a condition is met. Nobody else can have changed what the step has read.
+func (s *step) meets(key []byte, when condition) error {
+	if !when.absent && !when.present {
+		return nil
+	}
+	rec, err := s.read(key)
+	if err == nil && (rec != nil) != when.present {
+		return client.ErrConflict
+	}
+	return err
+}
+
+func (s *step) put(key, value []byte, lifetime client.CallOption, when condition) error {
+	err := s.meets(key, when)
+	if err == nil {
+		s.tx.Put(key, value, lifetime)
+		s.written = append(s.written, key)
+	}
+	return err
+}
+
+func (s *step) remove(key []byte, when condition) error {
+	err := s.meets(key, when)
+	if err == nil {
+		s.tx.Delete(key)
+		s.written = append(s.written, key)
+	}
+	return err
+}
+
+func (s *step) expire(key []byte, lifetime client.CallOption) error {
+	v, err := s.tx.Get(s.outer.ctx, key)
+	if err != nil {
+		return err
+	}
+	return s.put(key, v.Value, lifetime, condition{})
+}
+
+func (s *step) add(key []byte, by int64) (int64, error) {
+	rec, err := s.read(key)
+	n, ok := int64(0), true
+	if rec != nil {
+		n, ok = integer(rec.Value)
+	}
+	switch {
+	case err != nil:
+		return 0, err
+	case !ok:
+		return 0, &fault.Error{Reason: fault.ReasonNotANumber}
+	case by > 0 && n+by < n, by < 0 && n+by > n:
+		return 0, &fault.Error{Reason: fault.ReasonNumberOverflow}
+	}
+	return n + by, s.put(key, strconv.AppendInt(nil, n+by, 10), client.TTL(client.KeepTTL), condition{})
+}
+
+func (s *step) extend(key, suffix []byte) (int64, error) {
+	rec, err := s.read(key)
+	if err != nil {
+		return 0, err
+	}
+	if rec != nil {
+		suffix = append(rec.Value, suffix...)
+	}
+	if limit := s.outer.cfg.Topology().Settings.MaxValueBytes; len(suffix) > limit {
+		return 0, refusal("append refused: the value would be longer than the limit of %d bytes (kvctl config show max_value_bytes)", limit)
+	}
+	return int64(len(suffix)), s.put(key, suffix, client.TTL(client.KeepTTL), condition{})
+}
+
+// oneStep reports whether a command for several keys can take effect at one moment. Otherwise it is served key by key, as in
+// namespaces that are not conditional: programs that work with the versions before transactions must go on working.
+func (c *call) oneStep(keys [][]byte) bool {
+	t, size, all := c.cfg.Topology(), 0, 0
+	if ns := t.Namespace(c.namespace); c.step != nil || ns == nil || !ns.Conditional || len(keys) < 2 || len(keys) > transaction.MaxKeys {
+		return false
+	}
+	for _, key := range keys {
+		size += len(key)
+	}
+	for _, a := range c.args[1:] {
+		all += len(a)
+	}
+	if size > transaction.MaxKeyBytes || all > transaction.MaxBytes {
+		return false
+	}
+	// Before the first transaction, nothing else is in one step either.
+	return t.Level >= topology.LevelTransactions || c.def.writes && c.cfg.RaiseLevel(c.ctx, topology.LevelTransactions) == nil
+}
+
+// inStepOfItsOwn serves a command for several keys in one step, and reports whether it has answered. It has not if the values are too
+// large for one, or the disks too full for locks: deletions must still free them.
+func (c *call) inStepOfItsOwn(keys [][]byte) bool {
+	if !c.oneStep(keys) {
+		return false
+	}
+	err := c.inOneStep(needs{read: keys, writes: c.def.writes}, func(s *step) error { return s.do(c.def, c.args, &s.reply) })
+	if e, ok := errors.AsType[*client.Error](err); ok && !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == fault.ReasonDiskFull) {
+		return false
+	}
+	if err != nil {
+		c.fail(err)
+	}
+	return true
+}
+
+// turns lets the steps of this node that read and write a key run one after the other. Side by side, all but one would be in vain.
+type turns struct {
+	mu sync.Mutex
+	of map[string]*turn
+}
+
+type turn struct {
+	taken chan struct{}
+	users int
+}
+
+// take waits for the turn of all keys. It takes them in their order, so no two steps wait for each other.
+func (t *turns) take(ctx context.Context, namespace string, keys [][]byte) (leave func(), ok bool) {
+	var held []string
+	leave = func() {
+		for _, name := range held {
+			<-t.use(name, -1)
+		}
+	}
+	keys = distinct(keys)
+	slices.SortFunc(keys, bytes.Compare)
+	// A step that waits for a key without replicas must not hold up those for its other keys any longer than their locks would.
+	patience := time.NewTimer(turnPatience)
+	defer patience.Stop()
+	for _, key := range keys {
+		name := fmt.Sprintf("%s/%s", namespace, key)
+		select {
+		case t.use(name, 1) <- struct{}{}:
+			held = append(held, name)
+			continue
+		case <-patience.C:
+		case <-ctx.Done():
+		}
+		t.use(name, -1)
+		break
+	}
+	if ctx.Err() != nil {
+		leave()
+		return nil, false
+	}
+	return leave, true
+}
+
+// turnPatience is how long a step waits for its turn before it runs beside the others.
+const turnPatience = time.Second
+
+// use counts those who have or want a turn, and returns its channel.
+func (t *turns) use(name string, users int) chan struct{} {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.of[name] == nil {
+		t.of[name] = &turn{taken: make(chan struct{}, 1)}
+	}
+	one := t.of[name]
+	if one.users += users; one.users == 0 {
+		delete(t.of, name)
+	}
+	return one.taken
+}
