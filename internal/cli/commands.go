@@ -32,7 +32,7 @@ func (a *App) commands() []commandGroup {
 	}
 	return []commandGroup{{"Records", []reach.NewCommand{
 		records.Put, records.Get, records.Del, records.TTL, records.Incr,
-		records.Append, records.Lock, records.Scan, records.Import, records.Export,
+		records.Append, records.Transaction, records.Lock, records.Scan, records.Import, records.Export,
 		reach.Parent("report", "Count, list and sum records on the reporting nodes", records.ReportHelp, `  kvctl report count -n orders
   kvctl report scan -n orders --prefix 2026/ --where 'total > 1000' --limit 20
   kvctl report aggregate -n orders --by country --measure count --measure 'sum(total)'`,

@@ -1,7 +1,10 @@
 package console
 
 import (
+	"cmp"
 	"errors"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -78,15 +81,43 @@ func (f *RecordFlags) Options() []client.CallOption {
 	if f.Trace {
 		opts = append(opts, client.Traced())
 	}
-	switch c := f.Condition; {
-	case c.absent:
-		opts = append(opts, client.IfAbsent())
-	case c.present:
-		opts = append(opts, client.IfPresent())
-	case !c.version.IsZero():
-		opts = append(opts, client.IfVersion(c.version))
+	if when := f.Condition.Option(); when != nil {
+		opts = append(opts, when)
 	}
 	return opts
+}
+
+// Option returns the condition, or nil.
+func (c ConditionFlags) Option() client.CallOption {
+	switch {
+	case c.absent:
+		return client.IfAbsent()
+	case c.present:
+		return client.IfPresent()
+	case !c.version.IsZero():
+		return client.IfVersion(c.version)
+	}
+	return nil
+}
+
+// ParseLine reads the condition and the time to live of an operation in a file, and returns its other words. Only words that begin
+// with two hyphens are flags, so that numbers may be negative.
+func (f *RecordFlags) ParseLine(words []string, withTTL bool) (args []string, _ error) {
+	cmd := &cobra.Command{}
+	if f.AddCondition(cmd); withTTL {
+		cmd.Flags().Var(TTLFlag(&f.TTL), "ttl", "")
+	}
+	const plain = "\x00" // no flag begins with it
+	words = slices.Clone(words)
+	for i, w := range words {
+		if !strings.HasPrefix(w, "--") && (strings.HasPrefix(w, "-") || strings.HasPrefix(w, plain)) && (i == 0 || words[i-1] != "--ttl") {
+			words[i] = plain + w
+		}
+	}
+	if err := cmp.Or(cmd.ParseFlags(words), cmd.ValidateFlagGroups()); err != nil {
+		return nil, err
+	}
+	return Convert(cmd.Flags().Args(), func(w string) string { return strings.TrimPrefix(w, plain) }), nil
 }
 
 // Missing names the key and its namespace in the error of a key that has no value.

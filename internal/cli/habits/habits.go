@@ -51,7 +51,7 @@ var Known = func() map[string]Habit {
 		{"to count the records of a namespace that has copies for reports", "report count", []string{"count", "dbsize"}},
 
 		{"Kvasir does not report changes of a key; to read its value again", "get ARGS", []string{"watch", "subscribe"}},
-		{"to write only if nobody else has written meanwhile", "put KEY VALUE --if-version VERSION", []string{"txn", "multi", "exec"}},
+		{"to change several keys at one moment", "transaction FILE", []string{"txn", "multi", "exec"}},
 		{"to store a value only if there is none", "put KEY VALUE --if-absent", []string{"setnx"}},
 		{"to add to a number", "incr KEY NUMBER", []string{"incrby", "decr", "decrby"}},
 		{"Kvasir has no hashes, lists and sets; to store a whole value", "put KEY VALUE",

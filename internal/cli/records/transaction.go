@@ -1,0 +1,191 @@
+package records
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strconv"
+	"strings"
+
+	"github.com/google/shlex"
+	"github.com/spf13/cobra"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/input"
+	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/transaction"
+)
+
+func Transaction(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+	f := &console.RecordFlags{}
+	cmd := &cobra.Command{
+		Use:   "transaction [FILE]",
+		Short: "Change several keys at one moment, or none",
+		Long: `Reads operations from FILE or from stdin, one on each line, and applies all of them at one
+moment, or none. It prints a result for each. This needs a namespace that was created with
+--conditional.
+
+  put KEY VALUE [--ttl TIME]
+  delete KEY
+  incr KEY [NUMBER]
+  append KEY TEXT
+  check KEY
+
+Each operation can have one of the conditions --if-absent, --if-present and --if-version VERSION,
+and a check must. All conditions are judged before anything is written. If one is not met, the exit
+code is 5.
+
+Words are quoted as in a shell, and # begins a comment. There may be 100 keys. Each is named once,
+except that a check may precede a write.`,
+		Example: `  kvctl transaction order.txt -n shop --trace
+  printf 'incr account/zoe -30\nincr account/bob 30\n' | kvctl transaction -n bank`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			lines, err := readOperations(term, append(args, "-")[0])
+			if err != nil {
+				return err
+			}
+			ctx := cmd.Context()
+			c, err := cluster.OpenClient(ctx, cluster.Timeout)
+			if err != nil {
+				return err
+			}
+			defer c.Close()
+			done, err := c.Commit(ctx, console.Convert(lines, func(l operationLine) client.Operation { return l.Operation }), f.Options()...)
+			if e, ok := errors.AsType[*client.Error](err); ok && e.Key != nil {
+				i, _ := strconv.Atoi(e.Details["operation"]) // it is a number if there is a key
+				err = fmt.Errorf("line %d: %w", lines[i].number, err)
+			}
+			if err != nil {
+				explainFailure(ctx, term, c, err)
+				return err
+			}
+			doc, text := describeResults(lines, done)
+			if f.Trace {
+				t := fetchTimeline(ctx, term, c, done.Receipt, ofWrite)
+				if doc = append(doc, t.doc()...); term.Format == console.OutputTable {
+					t.writeEvents(term.Stderr, done.Receipt.Coordinator)
+				}
+			}
+			return term.Print(doc, func(w io.Writer) { fmt.Fprint(w, text) })
+		},
+	}
+	f.AddNamespace(cmd)
+	f.AddTrace(cmd)
+	return cmd
+}
+
+// operationLine is a line of a transaction.
+type operationLine struct {
+	client.Operation
+	verb   string
+	number int
+}
+
+func describeResults(lines []operationLine, done client.Committed) (console.Object, string) {
+	var results []console.Object
+	var text strings.Builder
+	for i, l := range lines {
+		doc, result := append(console.Object{"operation", l.verb}, console.BytesDoc("key", l.Key)...), "version "+done.Receipt.Version.String()
+		switch {
+		case l.Check:
+			result = "the condition was met"
+		case l.Increment, l.Append:
+			doc, result = append(doc, "value", done.Numbers[i]), strconv.FormatInt(done.Numbers[i], 10)
+		}
+		results = append(results, doc)
+		fmt.Fprintf(&text, "%s %s: %s\n", l.verb, console.Shortened(l.Key, terminalValue), result)
+	}
+	return console.Object{"results", results, "receipt", console.ReceiptDoc(done.Receipt)}, text.String()
+}
+
+// maxOperationsBytes leaves room for quoting all bytes of a transaction.
+const maxOperationsBytes = 3 * transaction.MaxBytes
+
+// readOperations reads a whole transaction, so that nothing is sent of one that has a mistake.
+func readOperations(term *console.Terminal, file string) (lines []operationLine, _ error) {
+	in := term.Stdin
+	if file != "-" {
+		f, err := os.Open(file)
+		if err != nil {
+			return nil, console.Usagef("cannot read the operations: %w", err)
+		}
+		defer f.Close()
+		in = f
+	} else if term.StdinIsTerminal {
+		term.Say("type one operation on each line, and end with Ctrl-D")
+	}
+	text, err := input.Decode(bufio.NewReader(in), "")
+	if err != nil {
+		return nil, err
+	}
+	all, err := io.ReadAll(io.LimitReader(text, maxOperationsBytes+1))
+	if err != nil {
+		return nil, fmt.Errorf("cannot read the operations: %w", err)
+	}
+	if len(all) > maxOperationsBytes {
+		return nil, console.Usagef("the operations are too long: a transaction can have %d MiB", transaction.MaxBytes>>20)
+	}
+	for i, line := range bytes.Split(all, []byte("\n")) {
+		l, err := parseOperation(line)
+		if err != nil {
+			return nil, console.Usagef("line %d: %w; nothing was written", i+1, err)
+		}
+		if l.number = i + 1; l.verb != "" {
+			lines = append(lines, l)
+		}
+	}
+	if len(lines) == 0 {
+		return nil, console.Usagef("there are no operations: give lines such as put KEY VALUE in a file or on stdin")
+	}
+	return lines, nil
+}
+
+// operationUsage has the words of each operation.
+var operationUsage = map[string]string{"put": "KEY VALUE", "delete": "KEY", "incr": "KEY [NUMBER]", "append": "KEY TEXT", "check": "KEY"}
+
+// parseOperation returns no verb for a line without words.
+func parseOperation(line []byte) (l operationLine, _ error) {
+	if !bytes.Equal(bytes.ToValidUTF8(line, nil), line) { // the bytes would be replaced
+		return l, errors.New("it is no text in UTF-8")
+	}
+	words, err := shlex.Split(string(line))
+	if err != nil {
+		return l, errors.New("a quotation is not closed, or it ends with a backslash")
+	}
+	if len(words) == 0 {
+		return l, nil
+	}
+	l.verb = cmp.Or(map[string]string{"del": "delete"}[words[0]], words[0])
+	usage, known := operationUsage[l.verb]
+	if !known {
+		return l, fmt.Errorf("unknown operation %s: want put, delete, incr, append or check", console.Shortened([]byte(words[0]), terminalValue))
+	}
+	var f console.RecordFlags
+	args, err := f.ParseLine(words[1:], l.verb != "delete" && l.verb != "check")
+	if err != nil {
+		return l, err
+	}
+	if most := len(strings.Fields(usage)); len(args) > most || len(args) < most-strings.Count(usage, "[") {
+		return l, fmt.Errorf("want %s %s, with quotes around words that have spaces", l.verb, usage)
+	}
+	l.Operation = client.Operation{
+		Key: []byte(args[0]), TTL: f.TTL, If: f.Condition.Option(),
+		Delete: l.verb == "delete", Check: l.verb == "check", Increment: l.verb == "incr", Append: l.verb == "append",
+	}
+	switch {
+	case l.Check && l.If == nil:
+		return l, errors.New("a check needs --if-absent, --if-present or --if-version")
+	case l.Increment:
+		if l.By, err = strconv.ParseInt(append(args, "1")[1], 10, 64); err != nil {
+			return l, fmt.Errorf("NUMBER %q: want a whole number of at most 64 bits", args[1])
+		}
+	case len(args) == 2:
+		l.Value = []byte(args[1])
+	}
+	return l, nil
+}
