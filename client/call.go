@@ -388,6 +388,9 @@ func (c *Client) take(reply *kvv1.SessionReply, address string, err error) (answ
 		}
 		return answered{}, err
 	}
+	if reply.GetBusy() {
+		c.spread(address)
+	}
 	newer, seen := facts(reply)
 	if newer > c.view.Load().topology.Epoch {
 		c.refresh(address)

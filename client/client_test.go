@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"strings"
 	"sync"
@@ -552,4 +553,24 @@ func TestGetsAreHedged(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A client keeps to one coordinator, unless the CPU of that node is the limit.
+func TestBusyCoordinatorsShareTheWork(t *testing.T) {
+	for cpu, want := range map[float64]int{0.5: 1, 0.95: 3} {
+		world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1, CPU: func() float64 { return cpu }}, func(t *testing.T, w *sim.World) {
+			c := w.Client()
+			defer c.Close()
+			used := map[string]int{}
+			for i := range 300 {
+				if v, _ := c.Get(t.Context(), []byte("k")); i >= 100 { // by then all have been measured
+					used[v.Receipt.Coordinator]++
+				}
+			}
+			maps.DeleteFunc(used, func(_ string, n int) bool { return n < 20 })
+			if len(used) != want {
+				t.Errorf("with %.2f of their CPU, the coordinators are %v, want %d", cpu, used, want)
+			}
+		})
+	}
 }

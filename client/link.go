@@ -18,6 +18,8 @@ type link struct {
 	latencies [classes]latency
 	// valueBytes is the size of the last value that was read. The next one is expected to be similar.
 	valueBytes atomic.Int64
+	// busyAt is when the node last said that it is busy, in nanoseconds since 1970.
+	busyAt atomic.Int64
 }
 
 // tried reports whether the first attempt to connect has succeeded or failed.

@@ -70,6 +70,7 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 			return
 		}
 		all = append(all, candidate{address: n.Address, turn: l.turn, load: float64(l.Pending()), latency: l.latencies[req.class].now(now), tie: rand.Uint32()})
+		all[len(all)-1].busy = now.UnixNano()-l.busyAt.Load() < int64(spreadFor)
 	})
 	if len(all) == 0 {
 		return ""
@@ -78,7 +79,7 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 		return all[0].address // see attempt
 	}
 	weigh(all)
-	if usual := slices.MinFunc(all, candidate.compareTurn); !usual.slow && usual.load < crowd && !slices.ContainsFunc(all, candidate.unmeasured) {
+	if usual := slices.MinFunc(all, candidate.compareTurn); !usual.slow && !usual.busy && usual.load < crowd && !slices.ContainsFunc(all, candidate.unmeasured) {
 		return usual.address
 	}
 	return slices.MinFunc(all, candidate.compare).address
@@ -90,6 +91,16 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 // commits and syncs, which are most of the work of small requests. Each client has an order of its own, so that the nodes get equal
 // shares.
 const crowd = 64
+
+// spreadFor is for how long a client no longer keeps to a node that was busy. Once others have their share, the node may not be.
+const spreadFor = 10 * time.Second
+
+// spread notes that a node is busy. A node whose CPU is the limit gains less by larger frames than it loses by doing all the work.
+func (c *Client) spread(address string) {
+	if l := c.known(address); l != nil {
+		l.busyAt.Store(time.Now().UnixNano())
+	}
+}
 
 // replicas calls visit for each node that is read for a key.
 func (c *Client) replicas(v *view, req request, visit func(*topology.Node)) {
@@ -223,6 +234,7 @@ type candidate struct {
 	load    float64 // calls under way
 	latency float64
 	slow    bool   // more than twice as slow as the fastest one
+	busy    bool   // it has lately used nearly all its CPU
 	turn    uint32 // its place in the order of this client
 	tie     uint32 // random
 }

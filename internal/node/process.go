@@ -23,6 +23,9 @@ const (
 	limitSamples   = 10
 )
 
+// busyShare is the share of its CPU from which a node asks clients to use others, too.
+const busyShare = 0.85
+
 // process measures the process it runs in.
 type process struct {
 	// cores is how many cores count as full use. 0 means all that the process may use.
@@ -33,7 +36,9 @@ type process struct {
 	limits atomic.Pointer[cgroup.Limits]
 	// memoryBytes is the resident memory at the newest sample.
 	memoryBytes atomic.Uint64
-	mu          struct {
+	// busy is set if the process has used nearly all its CPU since the sample before.
+	busy atomic.Bool
+	mu   struct {
 		sync.Mutex
 		// used holds the CPU time at the newest samples, oldest first.
 		used []cpuSample
@@ -81,6 +86,12 @@ func (p *process) sample() {
 	s := cpuSample{time.Now(), time.Duration(u.Utime.Nano() + u.Stime.Nano())}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if n := len(p.mu.used); n > 0 && p.simulated != nil {
+		p.busy.Store(p.simulated() > busyShare)
+	} else if n > 0 {
+		last := p.mu.used[n-1]
+		p.busy.Store((s.used - last.used).Seconds() > busyShare*p.allowance()*s.at.Sub(last.at).Seconds())
+	}
 	p.mu.used = append(p.mu.used, s)
 	if extra := len(p.mu.used) - cpuWindow - 1; extra > 0 {
 		p.mu.used = p.mu.used[extra:]

@@ -51,6 +51,8 @@ type Config struct {
 	Redis bool
 	// SyncDelay draws how long the records of a commit are visible before their sync begins. Default 0.
 	SyncDelay func(name string) time.Duration
+	// CPU, when set, returns the share of its CPU that each node uses.
+	CPU func() float64
 	// Starting, when set, is called before a process starts again.
 	Starting func(name string)
 	Logger   *slog.Logger
@@ -284,7 +286,7 @@ func (w *World) syncDelay(name string) time.Duration {
 
 func (w *World) cpu(p *process) func() float64 {
 	if w.cfg.fleet == nil {
-		return nil
+		return w.cfg.CPU
 	}
 	return func() float64 { return w.cfg.fleet.cpu(p.host) }
 }
