@@ -105,6 +105,8 @@ type History struct {
 	began time.Time
 	// linear has the operations in the conditional namespace, by key.
 	linear map[string][]porcupine.Operation
+	// groups has the transactions there, by their group of keys.
+	groups map[string][]porcupine.Operation
 	// reported has the values that reports have returned from there, by key.
 	reported map[string][]string
 	mu       struct {

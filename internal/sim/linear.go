@@ -40,6 +40,7 @@ type linear struct {
 	mu     struct {
 		sync.Mutex
 		histories map[string][]porcupine.Operation // by key
+		groups    map[string][]porcupine.Operation
 		counts    map[string]int
 		// versions has the version of each value that a client was told.
 		versions map[Place]*kvv1.Version
@@ -83,6 +84,15 @@ func (r *run) startLinear() *linear {
 	for i := range linearEchoes {
 		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0xec40+uint64(i)))
 		l.running.Go(func() { l.echo(rng, fmt.Sprint(i)) })
+	}
+	l.mu.groups = map[string][]porcupine.Operation{}
+	for i := range groupClients {
+		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0x7a00+uint64(i)))
+		l.running.Go(func() { l.transact(rng, fmt.Sprint(i)) })
+	}
+	for i := range bankClients {
+		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0xba00+uint64(i)))
+		l.running.Go(func() { l.bank(rng) })
 	}
 	for i := range linearLocks {
 		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0x10c4+uint64(i)))
@@ -200,15 +210,7 @@ func tail(value string) string {
 func (l *linear) ask(ctx context.Context, c kvv1.KVServiceClient, key string, w linearWrite, at *kvv1.Attempt) (a linearAnswer, err error) {
 	a.verdict = "done"
 	var receipt *kvv1.Receipt
-	var when *kvv1.Condition
-	switch w.when {
-	case "absent":
-		when = &kvv1.Condition{When: &kvv1.Condition_Absent{Absent: true}}
-	case "value":
-		l.mu.Lock()
-		when = &kvv1.Condition{When: &kvv1.Condition_Version{Version: l.mu.versions[Place{key, w.seen}]}}
-		l.mu.Unlock()
-	}
+	when := l.condition(key, w)
 	switch w.verb {
 	case "get":
 		var r *kvv1.GetResponse
@@ -243,6 +245,18 @@ func (l *linear) ask(ctx context.Context, c kvv1.KVServiceClient, key string, w 
 		}
 	}
 	return a, err
+}
+
+func (l *linear) condition(key string, w linearWrite) *kvv1.Condition {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch w.when {
+	case "absent":
+		return &kvv1.Condition{When: &kvv1.Condition_Absent{Absent: true}}
+	case "value":
+		return &kvv1.Condition{When: &kvv1.Condition_Version{Version: l.mu.versions[Place{key, w.seen}]}}
+	}
+	return nil
 }
 
 // told notes the version of a value, and checks that it has only one.

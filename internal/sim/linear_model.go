@@ -111,6 +111,7 @@ func (r *Report) Judge(h *History) {
 			h.violate(invariant.Linearizable, "no order of the operations of %s/%s explains their answers up to %s", linearSpace, key, firstWrong(h.linear[key]))
 		}
 	}
+	r.judgeGroups(h)
 	r.Violations = h.Violations()
 }
 

@@ -70,6 +70,11 @@ var mutants = []struct{ name, what, faults string }{
 	{"expiry-by-one-clock", "each coordinator judges expiry by its own clock", "clocks"},
 	{"emptied-orchestrator-votes", "an orchestrator that lost its directory votes", ""},
 	{"backup-asks-one", "a backup reads one replica of each key", ""},
+
+	{"lock-ignored", "a write changes a key that a transaction has locked", ""},
+	{"lock-not-looked-at", "a get returns the old value of a locked key, whatever became of the transaction", ""},
+	{"given-up-unmarked", "a transaction is given up without a refusal at a key", ""},
+	{"leftovers-stay", "nobody ends locks and marks of keys that are not touched again", ""},
 }
 
 // testedMutants are planted bugs that a run rarely finds, with the tests that do. Most break rules of
@@ -96,6 +101,21 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"set-back-with-the-clocks", "the time of the cluster is set back with its clocks", "sim", "TestClocksSetBack"},
 	{"expiry-by-the-reader", "in ordinary namespaces each node judges by its own clock what has expired", "sim", "TestExpiredForAll"},
 	{"copies-accept", "copies for reports take part in rounds", "coordinator", "TestReportingReplicasLearnWhatIsDecided"},
+
+	// These break rules of internal/transaction/DESIGN.md.
+	{"condition-not-locked", "a key that only has a condition is not locked", "caspaxos", "TestSteps"},
+	{"refused-lock-unmarked", "a key refuses a transaction without a trace", "caspaxos", "TestSteps"},
+	{"mark-not-kept", "the first key forgets a transaction while other keys are locked", "caspaxos", "TestSteps"},
+	{"transaction-forgotten-without-trace", "a key that has dropped a refusal can be locked", "caspaxos", "TestSteps"},
+	{"forgotten-undecided", "a transaction counts as forgotten by the promise of one replica", "caspaxos", "TestForgottenWithoutARecord"},
+	{"lock-collected", "a dead record is removed with its lock or mark", "record", "TestLockedRecordsLast"},
+	{"forgotten-taken-for-refused", "a transaction that a key has forgotten counts as refused", "transaction", "TestFates"},
+	{"first-key-not-read-again", "the locked key is read again instead of the first one", "transaction", "TestFates"},
+	{"first-key-last", "other keys are carried out before the first one", "coordinator", "TestTraceOfATransaction"},
+	{"hasty-unlock", "a coordinator that is told 'forgotten' says that nothing was written", "coordinator", "TestForgottenMeanwhile"},
+	{"since-rises", "the Since of a transaction rises while it waits", "coordinator", "TestForgottenWhileItWaits"},
+	{"read-only-once", "a get of several keys reads them once", "coordinator", "TestGetAllSeesOneMoment"},
+	{"restored-over-locks", "a restore replaces a lock", "coordinator", "TestRestoreWaitsForLocks"},
 }
 
 const envMutant = "KVASIR_MUTANT"

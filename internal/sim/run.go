@@ -143,7 +143,7 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 	}
 	r.settle(linear, keeper)
 	keeper.close()
-	r.history.linear, r.history.reported = linear.mu.histories, linear.mu.reported
+	r.history.linear, r.history.groups, r.history.reported = linear.mu.histories, linear.mu.groups, linear.mu.reported
 	cancel()
 	watching.Wait()
 	r.endLoops()
@@ -293,6 +293,7 @@ func (r *run) settle(linear *linear, keeper *keeper) {
 	if r.loops != nil && !r.loops.rest() || !r.finishOperation() || !r.converge(c) || !r.reportInTheEnd() {
 		return
 	}
+	linear.lastAudit(c)
 	linear.last()
 	keeper.last()
 	for _, p := range r.checker.Places() {

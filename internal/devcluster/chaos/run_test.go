@@ -46,6 +46,7 @@ type run struct {
 	reports    *reports
 	memory     *memoryWatch
 	accounting *accounting
+	bank       *bank
 }
 
 // all does everything.
@@ -84,6 +85,8 @@ func (r *run) all(dir string) (err error) {
 	wg.Go(func() { r.accounting.run(loading, r.plan.seed) })
 	workers := &redisWorkers{world: r.world, accounting: r.accounting}
 	wg.Go(func() { workers.run(loading, r.plan.seed) })
+	r.bank = &bank{world: r.world, clients: r.accounting.clients}
+	wg.Go(func() { r.bank.run(loading, r.plan.seed) })
 	wg.Go(func() { r.reports.run(loading) })
 	wg.Go(func() { r.memory.run(loading) })
 	err = r.faults(ctx)
@@ -208,7 +211,7 @@ func (r *run) check(ctx context.Context) error {
 		r.log.say("these nodes do not repair by themselves: reads do it")
 		how = client.RepairBlocking
 	}
-	if err := errors.Join(r.readAll(ctx, how), r.accounting.check(ctx)); err != nil {
+	if err := errors.Join(r.readAll(ctx, how), errors.Join(r.accounting.check(ctx), r.bank.check(ctx))); err != nil {
 		return err
 	}
 	if why := until(ctx, syncPatience, r.world.inSync); why != "" {
