@@ -122,7 +122,7 @@ func Fill(ctx context.Context, cfg Config) error {
 				}
 				var keys, values [][]byte
 				for k := from; k < min(from+batch, int64(cfg.Records)); k++ {
-					keys, values = append(keys, key(k)), append(values, v.draw(rng))
+					keys, values = append(keys, Key(k)), append(values, v.draw(rng))
 				}
 				errs[i] = cfg.Stores[i%len(cfg.Stores)].Load(ctx, keys, values)
 			}
@@ -132,8 +132,8 @@ func Fill(ctx context.Context, cfg Config) error {
 	return cmp.Or(cmp.Or(errs...), ctx.Err()) // the errors of other threads are mostly the same
 }
 
-// key returns the key of a record. Consecutive records are far apart in key order.
-func key(i int64) []byte { return fmt.Appendf(nil, "user%016x", uint64(i)*0x9e3779b97f4a7c15) }
+// Key returns the key of a record. Consecutive records are far apart in key order.
+func Key(i int64) []byte { return fmt.Appendf(nil, "user%016x", uint64(i)*0x9e3779b97f4a7c15) }
 
 // maxValueBytes is the size of the largest value.
 const maxValueBytes = 16 << 20
@@ -313,7 +313,7 @@ func sleepUntil(ctx context.Context, at time.Time) bool {
 // step sends an operation, and waits for the answer.
 func (t *thread) step(ctx context.Context) (kind Kind, err error) {
 	kind, record, limit := t.chooser.draw()
-	k := key(record)
+	k := Key(record)
 	ctx, cancel := context.WithTimeout(ctx, t.cfg.Timeout)
 	defer cancel()
 	switch kind {

@@ -117,17 +117,6 @@ func (s etcdStore) Load(ctx context.Context, keys, values [][]byte) error {
 }
 
 // conditional returns a store whose writes are transactions.
-func (e *etcd) conditional(context.Context) (bench.Store, error) {
+func (e *etcd) conditional(context.Context) (transactions, error) {
 	return etcdTransactions{etcdStore{e.client}}, nil
-}
-
-type etcdTransactions struct{ etcdStore }
-
-func (s etcdTransactions) Write(ctx context.Context, key, value []byte) error {
-	k := string(key)
-	r, err := s.client.Txn(ctx).If(clientv3.Compare(clientv3.CreateRevision(k), ">", 0)).Then(clientv3.OpPut(k, string(value))).Commit()
-	if err == nil && !r.Succeeded {
-		return bench.ErrNotFound
-	}
-	return err
 }

@@ -16,6 +16,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -89,7 +90,7 @@ func parse(args []string) (settings, error) {
 	var systems, workloads, threads, sizes string
 	f := flag.NewFlagSet("bench-peers", flag.ContinueOnError)
 	f.StringVar(&systems, "systems", strings.Join(names(), ","), "systems to measure, separated by commas")
-	f.StringVar(&workloads, "workloads", "a,c", "workloads, separated by commas: a, b, c, d or f of YCSB (not e, because not all systems can scan), u for updates only, t for the same in transactions, t1 for transactions of one record (kvasir and etcd)")
+	f.StringVar(&workloads, "workloads", "a,c", "workloads, separated by commas: a, b, c, d or f of YCSB (not e, because not all systems can scan), u for updates only, t for the same in transactions, t1 for transactions of one record, t2 and t10 for those over 2 and 10 records, m for transfers between 10 accounts (kvasir and etcd)")
 	f.IntVar(&c.rounds, "rounds", 3, "how often each system is measured; the result is the median")
 	f.IntVar(&c.records, "records", 100_000, "number of records, at least 2")
 	f.StringVar(&sizes, "values", "1024,100,16384", "sizes of values, separated by commas; all but the first are measured with the first number of threads")
@@ -142,7 +143,7 @@ func (c *settings) validate(rest []string) error {
 	}
 	for _, letter := range c.workloads {
 		if w, err := workload(letter); err != nil || w.Shares[bench.Scan] > 0 {
-			return fmt.Errorf("workload %q: want a, b, c, d, f, u, t or t1", letter)
+			return fmt.Errorf("workload %q: want a, b, c, d, f, u, t, t1, t2, t10 or m", letter)
 		}
 	}
 	switch {
@@ -156,7 +157,8 @@ func (c *settings) validate(rest []string) error {
 	return nil
 }
 
-// workload returns a workload by its name. u is updates only; t and t1 are updates on the condition that there is a record.
+// workload returns a workload by its name. u is updates only; t and t1 are updates on the condition that there is a record;
+// the others with conditions are in storeFor.
 func workload(name string) (bench.Workload, error) {
 	if name == "u" || isConditional(name) {
 		return bench.Mix(0, bench.Uniform), nil
@@ -164,4 +166,6 @@ func workload(name string) (bench.Workload, error) {
 	return bench.Core(name)
 }
 
-func isConditional(workload string) bool { return workload == "t" || workload == "t1" }
+func isConditional(workload string) bool {
+	return slices.Contains([]string{"t", "t1", "t2", "t10", "m"}, workload)
+}

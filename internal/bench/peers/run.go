@@ -183,7 +183,7 @@ func (h *harness) measure(ctx context.Context, round int, k kind) error {
 		return err
 	}
 	stored := 0 // the size of the values that the system holds
-	var transactions bench.Store
+	var conditional transactions
 	for _, l := range h.loads {
 		cfg := bench.Config{
 			Stores: s.stores(), Threads: l.Threads, Duration: h.duration, Records: h.recordsOf(l.ValueBytes),
@@ -203,12 +203,12 @@ func (h *harness) measure(ctx context.Context, round int, k kind) error {
 				return err
 			}
 			if isConditional(letter) {
-				if transactions == nil {
-					if transactions, err = h.transactions(ctx, s, cfg); err != nil {
+				if conditional == nil {
+					if conditional, err = h.transactions(ctx, s, cfg); err != nil {
 						return errors.Join(s.check(), err)
 					}
 				}
-				if cfg.Stores = []bench.Store{transactions}; letter == "t1" {
+				if cfg.Stores = []bench.Store{storeFor(letter, conditional, int(cfg.Records))}; letter == "t1" {
 					cfg.Records = 1
 				}
 			}
@@ -227,10 +227,10 @@ func (h *harness) measure(ctx context.Context, round int, k kind) error {
 }
 
 // transactions returns a system's store for conditional writes, with all records.
-func (h *harness) transactions(ctx context.Context, s system, cfg bench.Config) (bench.Store, error) {
+func (h *harness) transactions(ctx context.Context, s system, cfg bench.Config) (transactions, error) {
 	t, ok := s.(transactional)
 	if !ok {
-		return nil, errors.New("the workloads t and t1 need a system with transactions: kvasir or etcd")
+		return nil, errors.New("the workloads t, t1, t2, t10 and m need a system with transactions: kvasir or etcd")
 	}
 	store, err := t.conditional(ctx)
 	if err == nil {

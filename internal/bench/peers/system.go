@@ -30,7 +30,7 @@ type system interface {
 type transactional interface {
 	// conditional returns a store whose writes only succeed if there is a record already. It may be empty at first.
 	// REQUIRES: start has succeeded.
-	conditional(context.Context) (bench.Store, error)
+	conditional(context.Context) (transactions, error)
 }
 
 // server is a process of a system.
