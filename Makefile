@@ -101,7 +101,7 @@ test-compose: ## Test the compose cluster; skipped where no Docker engine answer
 	@deploy/compose/test.sh
 
 test-redis: ## Compare the port for clients of Redis with a redis-server, by SEEDS sets of random commands from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
-	@for p in redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis nodejs node-redis python3-django-redis python3-dogpile.cache python3-flask-limiter; do \
+	@for p in redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis php-nrk-predis nodejs node-redis python3-django-redis python3-dogpile.cache python3-flask-limiter; do \
 		dpkg -s $$p >/dev/null 2>&1 || missing="$$missing $$p"; done; \
 		if [ -n "$$missing" ]; then apt-get update >/dev/null && RUNLEVEL=1 apt-get install -y --no-install-recommends $$missing >/dev/null; fi
 	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients|TestBesideRedis)$$' ./internal/redis

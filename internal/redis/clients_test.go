@@ -62,7 +62,7 @@ check r.watch("ruby:b") { r.multi { |m| m.incr("ruby:b"); m.incr("ruby:n") } } =
 check r.eval("return redis.call('get', KEYS[1])", keys: ["ruby:b"]) == "3"
 begin; r.lpush("ruby:list", 1); check false; rescue Redis::CommandError => e; check e.message.include?("no lists"); end
 puts "ok"`},
-	"php": {"-r", `exit(class_exists("Redis") ? 0 : 1);`, "-r", `
+	"php": {"-r", `exit(class_exists("Redis") && stream_resolve_include_path("Predis/autoload.php") ? 0 : 1);`, "-r", `
 $r = new Redis(); $r->connect("127.0.0.1", (int)$argv[1]); $r->select(1);
 function check($ok) { if (!$ok) { debug_print_backtrace(); exit(1); } }
 check($r->set("php:a", "x") && $r->get("php:a") === "x" && $r->get("php:none") === false);
@@ -75,6 +75,8 @@ check($r->watch("php:b") && $r->multi()->incr("php:b")->incr("php:n")->exec() ==
 ini_set("session.save_handler", "redis"); ini_set("session.save_path", "tcp://127.0.0.1:$argv[1]?database=1"); ini_set("redis.session.locking_enabled", "1");
 session_id("s1"); session_start(); $_SESSION["n"] = 1; check($r->exists("PHPREDIS_SESSION:s1_LOCK") === 1);
 session_write_close(); check($r->exists("PHPREDIS_SESSION:s1_LOCK") === 0 && $r->get("PHPREDIS_SESSION:s1") === "n|i:1;");
+require "Predis/autoload.php"; $p = new Predis\Client(["port" => (int)$argv[1], "database" => 1]);
+check($p->transaction(["cas" => true, "watch" => "php:n"], function ($tx) { $n = $tx->get("php:n"); $tx->multi(); $tx->incrby("php:b", $n); }) === [7]);
 check($r->lPush("php:list", "x") === false && strpos($r->getLastError(), "no lists") !== false);
 echo "ok\n";`},
 	"/bin/python3": { // frameworks
@@ -122,11 +124,13 @@ func TestClients(t *testing.T) {
 	_, port, _ := net.SplitHostPort(c.doors[0])
 	for program, args := range sessions {
 		t.Run(program, func(t *testing.T) {
-			if exec.Command(program, args[0], args[1]).Run() != nil && program != "redis-cli" {
+			env := append(os.Environ(), "NODE_PATH=/usr/share/nodejs") // for a node that is not Debian's
+			probe := exec.Command(program, args[0], args[1])
+			if probe.Env = env; probe.Run() != nil && program != "redis-cli" {
 				t.Skipf("%s or its library for Redis is missing", program)
 			}
 			run := exec.Command(program, args[2], args[3], port)
-			if program == "redis-cli" {
+			if run.Env = env; program == "redis-cli" {
 				if _, err := exec.LookPath(program); err != nil {
 					t.Skip("redis-cli is missing")
 				}
@@ -144,7 +148,7 @@ func TestClients(t *testing.T) {
 		if os.Getenv("KVASIR_REDIS") == "" {
 			t.Skip("make test-redis runs it")
 		}
-		run := exec.Command("go", "test", "-count=1", "-run", "^TestGoRedis$", ".")
+		run := exec.Command("go", "test", "-count=1", "-run", "^TestGoRedis", ".")
 		run.Dir, run.Env = "../bench/peers", append(os.Environ(), "KVASIR_REDIS_ADDRESS="+c.doors[0])
 		if out, err := run.CombinedOutput(); err != nil {
 			t.Errorf("%v: %s", err, out)
