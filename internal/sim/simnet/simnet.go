@@ -37,6 +37,7 @@ type Network struct {
 		conns     map[*conn]struct{}
 		cut       map[[2]string]bool // from, to
 		frozen    map[string]bool    // by host
+		crashes   map[string]int     // by host
 		// passable is closed and replaced whenever a cut is healed or a host thaws.
 		passable chan struct{}
 		latency  func(from, to string) (base, jitter time.Duration)
@@ -53,7 +54,7 @@ func New(seed uint64) *Network {
 	n.mu.packets = map[string]*PacketConn{}
 	n.mu.conns = map[*conn]struct{}{}
 	n.mu.cut = map[[2]string]bool{}
-	n.mu.frozen = map[string]bool{}
+	n.mu.frozen, n.mu.crashes = map[string]bool{}, map[string]int{}
 	n.mu.passable = make(chan struct{})
 	n.mu.latency = func(string, string) (time.Duration, time.Duration) {
 		return 50 * time.Microsecond, 100 * time.Microsecond
@@ -161,6 +162,7 @@ func (n *Network) Reset(a, b string) {
 // its process would.
 func (n *Network) Crash(host string) {
 	n.mu.Lock()
+	n.mu.crashes[host]++
 	listeners, packets, conns := maps.Clone(n.mu.listeners), maps.Clone(n.mu.packets), maps.Clone(n.mu.conns)
 	n.mu.Unlock()
 	for address, l := range listeners {
@@ -240,6 +242,9 @@ func (l *listener) Addr() net.Addr { return addr(l.address) }
 // Dial connects a host to an address.
 func (n *Network) Dial(ctx context.Context, from, address string) (net.Conn, error) {
 	to := hostOf(address)
+	n.mu.Lock()
+	crashes := n.mu.crashes[from]
+	n.mu.Unlock()
 	for {
 		passable := n.blocked(from, to)
 		if passable == nil {
@@ -264,6 +269,10 @@ func (n *Network) Dial(ctx context.Context, from, address string) (net.Conn, err
 	near := &conn{net: n, host: from, in: back, out: there, local: local, remote: addr(address)}
 	far := &conn{net: n, host: to, in: there, out: back, local: addr(address), remote: local}
 	n.mu.Lock()
+	if n.mu.crashes[from] != crashes { // the process that waited is dead, and must not tell anybody what it does afterwards
+		n.mu.Unlock()
+		return nil, fmt.Errorf("dial %s: %w", address, net.ErrClosed)
+	}
 	n.mu.conns[near] = struct{}{}
 	n.mu.conns[far] = struct{}{}
 	n.mu.Unlock()

@@ -137,3 +137,22 @@ func TestPackets(t *testing.T) {
 		}
 	})
 }
+
+func TestACrashEndsAttemptsToConnect(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := simnet.New(1)
+		l, err := n.Listen("b:1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Close()
+		n.Cut("a", "b")
+		time.AfterFunc(time.Second, func() {
+			n.Crash("a")
+			n.Heal("a", "b")
+		})
+		if _, err := n.Dial(t.Context(), "a", "b:1"); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("after the crash: %v", err)
+		}
+	})
+}
