@@ -101,6 +101,7 @@ func (q *commitRequest) prepare(r *run) (*locking, error) {
 		return nil, err
 	}
 	all := xxhash.New()
+	all.Write(binary.BigEndian.AppendUint32(nil, ns.ID)) // the same request in another namespace is another transaction
 	for i, key := range l.keys {
 		of, err := c.changeOfOperation(q.GetOperations()[q.operations[i]], t)
 		var change *keyChange

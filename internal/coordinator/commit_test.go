@@ -401,3 +401,55 @@ func TestDoneWhenItIsGivenUp(t *testing.T) {
 		}
 	})
 }
+
+// Before the first transaction, and while the disks are full, keys that change all the time are read until they rest.
+func TestGetAllWithoutLocks(t *testing.T) {
+	for _, full := range []bool{false, true} {
+		onSixNodes(t, func(t *testing.T, c *cluster, here, there string) {
+			if full {
+				c.nodes[0].mustCommit(putOf(here, "0"), putOf(there, "0"))
+				time.Sleep(time.Second)
+				c.full = map[uint64]bool{4: true, 5: true}
+			}
+			level := c.state.Topology.Level
+			c.set(slowly, 4, 5, 6)
+			var writer sync.WaitGroup
+			defer writer.Wait()
+			writer.Go(func() {
+				for i := range 20 {
+					c.nodes[1].mustCommit(putOf(here, fmt.Sprint(i)))
+					time.Sleep(50 * time.Millisecond)
+				}
+			})
+			if got, err := c.nodes[0].getAll(here, there); err != nil || got[0] != "19" || c.state.Topology.Level != level {
+				t.Errorf("%q, %v; the level is %d", got, err, c.state.Topology.Level)
+			}
+		})
+	}
+}
+
+// A coordinator drops the marks of transactions that it has finished, in whichever namespace it finds them.
+func TestTransactionsOfNamespacesDiffer(t *testing.T) {
+	run(t, 3, conditional, func(t *testing.T, c *cluster) {
+		other, _, err := c.state.Topology.NewNamespace("other", topology.NamespaceSettings{Conditional: ptr(true)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.apply(&topologyv1.Mutation{Kind: &topologyv1.Mutation_CreateNamespace{CreateNamespace: &topologyv1.CreateNamespace{Namespace: other.Proto()}}})
+		c.publish()
+		n, at, marked := c.nodes[0], &kvv1.Attempt{RequestId: []byte("id"), Since: uint64(ago(0))}, map[record.Transaction]bool{}
+		for _, ns := range c.state.Topology.Namespaces {
+			_, err := wait(context.Background(), coordinator.Limits{}, &kvv1.CommitRequest{Namespace: ns.Name, Attempt: at, Operations: []*operation{putOf("a", "1"), putOf("b", "1")}}, n.coord.Commit)
+			time.Sleep(time.Second)
+			raw, _ := n.store.Get(ns.ID, c.state.Topology.VnodeOf([]byte("a")), []byte("a"))
+			rec, _ := record.Decode(raw)
+			if err != nil || len(rec.Marks()) != 1 {
+				t.Fatalf("%+v, %v", rec, err)
+			}
+			marked[rec.Marks()[0].Transaction] = true
+		}
+		if len(marked) != 2 {
+			t.Errorf("the marks are of %v", marked)
+		}
+	})
+}

@@ -94,26 +94,43 @@ func (g *getAllRequest) checkSize(size int) error {
 	return badRequest("keys", size, transaction.MaxBytes, "the values have more than %d MiB together: read fewer keys at once", transaction.MaxBytes>>20)
 }
 
-// atOneMoment reads the keys until two reads in a row find the same (rule 8). If they change all the time, it locks them.
+// atOneMoment reads the keys until two reads in a row find the same (rule 8). If they change all the time, it locks them if it can.
 func (g *getAllRequest) atOneMoment(r *run) ([]sight, error) {
 	var before []sight
-	for range mostReads {
+	age := hlc.Timestamp(0)
+	for reads := 0; r.over() == nil; reads++ {
+		if reads >= mostReads {
+			if l := g.locking(r, &age); l != nil {
+				if sights, err := g.lock(r, l); sights != nil || err != nil {
+					return sights, err
+				}
+				continue
+			}
+		}
 		sights, err := g.read(r)
 		if err != nil || len(sights) == 1 || slices.EqualFunc(before, sights, sight.equal) || mutant.On("read-only-once") {
 			return sights, err
 		}
 		before = sights
 	}
-	for age := hlc.Timestamp(0); ; {
-		id, err := newTransaction(r)
-		if err != nil {
-			return nil, err
-		}
-		age = cmp.Or(age, id.Since)
-		if sights, err := g.lock(r, id, age); sights != nil || err != nil {
-			return sights, err
-		}
+	return nil, r.over()
+}
+
+// locking returns a transaction that only checks the keys, or nil if they cannot be locked now. A read must neither fail like a
+// write, nor raise the level of the cluster. age is set by the first one.
+func (g *getAllRequest) locking(r *run, age *hlc.Timestamp) *locking {
+	id, err := newTransaction(r)
+	if err != nil || g.c.cfg.Fence.Topology().Level < topology.LevelTransactions {
+		return nil
 	}
+	l := &locking{c: g.c, namespace: g.ns, keys: g.keys}
+	for range g.keys {
+		l.changes = append(l.changes, &keyChange{Change: caspaxos.Change{Verb: caspaxos.Check}})
+	}
+	if *age = cmp.Or(*age, id.Since); l.prepare(r, id, *age) != nil {
+		return nil
+	}
+	return l
 }
 
 // read reads each key once.
@@ -150,18 +167,11 @@ func (g *getAllRequest) readKey(r *run, key []byte) (s sight, _ error) {
 	return s, g.c.see(r, d.record.Version.Time)
 }
 
-// lock reads the keys by a transaction that only checks them. It returns nothing if that was given up.
-func (g *getAllRequest) lock(r *run, id record.Transaction, age hlc.Timestamp) ([]sight, error) {
-	l := &locking{c: g.c, namespace: g.ns, keys: g.keys}
-	for range g.keys {
-		l.changes = append(l.changes, &keyChange{Change: caspaxos.Change{Verb: caspaxos.Check}})
-	}
+// lock reads the keys by locking them. It returns nothing if that was given up.
+func (g *getAllRequest) lock(r *run, l *locking) ([]sight, error) {
 	deadline := r.deadline
-	err := cmp.Or(r.over(), l.prepare(r, id, age))
-	if err == nil {
-		err = l.decide(r)
-		r.deadline = deadline
-	}
+	err := l.decide(r)
+	r.deadline = deadline
 	switch reason := reasonOf(err); {
 	case err == errRefused, reason == fault.ReasonRequestForgotten:
 		return nil, nil

@@ -114,7 +114,11 @@ func (r *run) each(n int, do func(r *run, i int)) {
 		e.start(r.c, r.ctx, r.deadline, e)
 	}
 	for working.Load() > 0 {
-		r.wait(time.Now().Add(requestTimeout))
+		if r.told != nil {
+			<-r.told // wait would return at once if the context has ended
+		} else {
+			r.wait(time.Now().Add(requestTimeout))
+		}
 	}
 }
 
