@@ -161,6 +161,12 @@ var pieces = []string{
 	"r[#r+1] = cjson.encode({1, 'a/\\n', {k = true}, {}, cjson.null})", "r[#r+1] = cjson.decode('{\"a\": [1, 2.5, \"x\"]}').a",
 	"local function f(n, ...) if n == 0 then return select('#', ...) end return f(n - 1, n, ...) end r[#r+1] = f(3)",
 	"local t = {x = 1, [3] = 2} t.x, t[3] = t[3], t.x r[#r+1] = {t.x, t[3], unpack({4, 5})}",
+	"local function f(s) s = s .. 'x' return s end local function g(t) local n = 5 t = {} return n end r[#r+1] = f('a') .. g()",
+	"local a, b = 1, 2 a, b = b, a a, b = b, a + b r[#r+1] = {a, b}", "r[#r+1] = {xpcall(function() return 1, 2 end, error), xpcall(function() error({}) end, type)}",
+	"local n = 0 local function inc() n = n + 1 end pcall(function() pcall(error, 'x') error('y') end) inc() r[#r+1] = n",
+	"for i = '1', '2' do r[#r+1] = '010' + i * 010 - -'3' end", "r[#r+1] = ('abc'):sub('2', '2'):rep('2') .. math.floor('07.5') .. ('abc'):byte() .. type(('abc'):match('%d+'))",
+	"local t = {3, 1, 2, 9} t[#t] = nil table.sort(t) r[#r+1] = table.remove(t) table.sort(t, function(a, b) return a > b end) r[#r+1] = t",
+	"r[#r+1] = {('a.b'):find('.', 1, true, 0), (('a=1, b=2'):gsub('(%w)=(%d)', '%2%%%1%0', 1)), (('abc'):gsub('.', {a = 1.5, b = false})), ('ab'):gsub('', 7)}",
 	"if #r > 1 then error('too many') end", "if #r > 1 then error({err = 'OWN error'}) end", "if #r > 2 then r = nosuch end", "if #r > 2 then global = 1 end",
 }
 

@@ -1,6 +1,7 @@
 package script
 
 import (
+	"fmt"
 	"reflect"
 
 	lua "github.com/yuin/gopher-lua"
@@ -14,12 +15,18 @@ import (
 //	{[k] = v}        {[key(k)] = v}
 //	t[k] = v         slot(t, k)[true] = v
 //
+// Two more changes are for the interpreter's mistakes with numbers in texts, and with assignments to local variables:
+//
+//	a + b            number(a) + number(b), and so for the bounds of a loop
+//	a, b = x, y      do local _1, _2 = x, y; a, b = _1, _2 end
+//
 // The guards are local variables whose names no script can spell.
 const (
 	guardConcat = "(concat)"
 	guardMade   = "(made)"
 	guardKey    = "(key)"
 	guardSlot   = "(slot)"
+	guardNumber = "(number)"
 )
 
 // About how many bytes things take.
@@ -38,7 +45,7 @@ func guarded(body []ast.Stmt) []ast.Stmt {
 	main := &ast.FunctionExpr{ParList: &ast.ParList{HasVargs: true}, Stmts: body}
 	rewrite(reflect.ValueOf(main), 0)
 	return []ast.Stmt{
-		&ast.LocalAssignStmt{Names: []string{guardConcat, guardMade, guardKey, guardSlot}, Exprs: []ast.Expr{&ast.Comma3Expr{}}},
+		&ast.LocalAssignStmt{Names: []string{guardConcat, guardMade, guardKey, guardSlot, guardNumber}, Exprs: []ast.Expr{&ast.Comma3Expr{}}},
 		&ast.ReturnStmt{Exprs: []ast.Expr{main}},
 	}
 }
@@ -53,6 +60,8 @@ func rewrite(v reflect.Value, depth int) {
 		rewrite(v.Elem(), depth+1)
 		if e, ok := v.Interface().(ast.Expr); ok {
 			v.Set(reflect.ValueOf(guardExpression(e)))
+		} else if s, ok := v.Interface().(*ast.AssignStmt); ok {
+			v.Set(reflect.ValueOf(inTwoSteps(s)))
 		}
 	case reflect.Pointer:
 		if !v.IsNil() {
@@ -97,6 +106,28 @@ func splitFunctions(block []ast.Stmt) (out []ast.Stmt) {
 	return out
 }
 
+// inTwoSteps returns an assignment that computes all values before it changes a variable.
+func inTwoSteps(s *ast.AssignStmt) ast.Stmt {
+	values := &ast.LocalAssignStmt{StmtBase: s.StmtBase, Exprs: s.Rhs}
+	s.Rhs = nil
+	for i := range s.Lhs {
+		name := fmt.Sprintf("(%d)", i)
+		values.Names, s.Rhs = append(values.Names, name), append(s.Rhs, &ast.IdentExpr{Value: name})
+	}
+	return &ast.DoBlockStmt{StmtBase: s.StmtBase, Stmts: []ast.Stmt{values, s}}
+}
+
+// numbers guards expressions that have to be numbers.
+func numbers(all ...*ast.Expr) {
+	for _, e := range all {
+		switch (*e).(type) {
+		case nil, *ast.NumberExpr, *ast.ArithmeticOpExpr, *ast.UnaryMinusOpExpr, *ast.UnaryLenOpExpr:
+		default:
+			*e = callOf(guardNumber, *e, *e)
+		}
+	}
+}
+
 func guardExpression(e ast.Expr) ast.Expr {
 	switch e := e.(type) {
 	case *ast.StringConcatOpExpr:
@@ -109,6 +140,16 @@ func guardExpression(e ast.Expr) ast.Expr {
 
 func guardNode(node any) {
 	switch n := node.(type) {
+	case *ast.ArithmeticOpExpr:
+		numbers(&n.Lhs, &n.Rhs)
+	case *ast.UnaryMinusOpExpr:
+		numbers(&n.Expr)
+	case *ast.NumberForStmt:
+		numbers(&n.Init, &n.Limit, &n.Step)
+	case *ast.NumberExpr:
+		if decimal, ok := asNumber(lua.LString(n.Value)).(lua.LNumber); ok {
+			n.Value = numberText(float64(decimal), 17)
+		}
 	case *ast.Field:
 		if _, isName := n.Key.(*ast.StringExpr); n.Key != nil && !isName {
 			n.Key = callOf(guardKey, n.Key, n.Key)
@@ -160,6 +201,7 @@ func (r *run) pushGuards() int {
 			return r.Get(1)
 		},
 		func() lua.LValue { return &lua.LUserData{Value: [2]lua.LValue{r.Get(1), r.Get(2)}, Metatable: slots} },
+		func() lua.LValue { return asNumber(r.Get(1)) },
 	}
 	for _, guard := range guards {
 		r.Push(r.function(guard))

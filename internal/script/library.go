@@ -5,6 +5,7 @@ import (
 	"math"
 	"regexp"
 	"slices"
+	"sort"
 	"strconv"
 	"strings"
 
@@ -16,6 +17,14 @@ var allowed = map[string][]string{
 	"_G":     strings.Fields("assert error getmetatable ipairs next pairs pcall rawequal rawget rawset select setmetatable tonumber tostring type unpack xpcall"),
 	"string": strings.Fields("byte char find format gmatch gsub len lower match rep reverse sub upper"),
 	"table":  strings.Fields("concat getn insert maxn remove sort"),
+	"math":   strings.Fields("abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp ldexp log log10 max min mod modf pow rad random randomseed sin sinh sqrt tan tanh"),
+}
+
+// numeric says which arguments of functions are numbers, from one position to another. Lua also takes texts for them, as those of
+// ARGV are, and the interpreter does not. All arguments in math are numbers.
+var numeric = map[string][2]int{
+	"_G.select": {1, 1}, "_G.unpack": {2, 3}, "_G.tonumber": {2, 2}, "table.concat": {3, 4}, "table.remove": {2, 2},
+	"string.byte": {2, 3}, "string.char": {1, math.MaxInt}, "string.find": {3, 3}, "string.gsub": {4, 4}, "string.match": {3, 3}, "string.rep": {2, 2}, "string.sub": {2, 3},
 }
 
 // openLibrary gives the script its global variables.
@@ -24,14 +33,19 @@ func (r *run) openLibrary() {
 		r.Push(r.NewFunction(open))
 		r.LState.Call(0, 0)
 	}
-	own := r.replacements()
+	before := r.preparations()
+	own := map[string]lua.LGFunction{"_G.pcall": r.pcall, "_G.xpcall": r.xpcall, "string.gsub": r.gsub, "table.sort": r.sortTable}
 	for library, names := range allowed {
 		t := r.GetGlobal(library).(*lua.LTable)
 		t.ForEach(func(name, value lua.LValue) {
 			f, ok := value.(*lua.LFunction)
 			switch {
 			case ok && slices.Contains(names, name.String()):
-				r.wrap(f, own[library+"."+name.String()])
+				whole := library + "." + name.String()
+				if own[whole] != nil {
+					f.GFunction = own[whole]
+				}
+				r.wrap(f, whole, before[whole])
 			case ok:
 				t.RawSet(name, lua.LNil)
 			}
@@ -81,9 +95,15 @@ func (r *run) list(words [][]byte) *lua.LTable {
 
 // wrap has a function charge for the texts that it returns. before, unless it is nil, is called first: it charges for more than
 // that, or returns the result instead.
-func (r *run) wrap(f *lua.LFunction, before func() lua.LValue) {
-	inner := f.GFunction
+func (r *run) wrap(f *lua.LFunction, name string, before func() lua.LValue) {
+	inner, numbers := f.GFunction, numeric[name]
+	if strings.HasPrefix(name, "math.") {
+		numbers = [2]int{1, math.MaxInt}
+	}
 	f.GFunction = func(*lua.LState) int {
+		for i := max(numbers[0], 1); i <= min(numbers[1], r.GetTop()); i++ {
+			r.Replace(i, asNumber(r.Get(i)))
+		}
 		results := 0
 		if before != nil {
 			if v := before(); v != nil {
@@ -93,6 +113,10 @@ func (r *run) wrap(f *lua.LFunction, before func() lua.LValue) {
 		}
 		if results == 0 {
 			results = inner(r.LState)
+		}
+		if results == 0 && name == "string.match" { // the interpreter forgets to return nil
+			r.Push(lua.LNil)
+			return 1
 		}
 		for i := range results {
 			switch v := r.Get(-1 - i).(type) {
@@ -106,8 +130,8 @@ func (r *run) wrap(f *lua.LFunction, before func() lua.LValue) {
 	}
 }
 
-// replacements are for functions that can allocate far more than their arguments have, or that differ from those of Redis.
-func (r *run) replacements() map[string]func() lua.LValue {
+// preparations are for functions that can allocate far more than their arguments have, or that differ from those of Redis.
+func (r *run) preparations() map[string]func() lua.LValue {
 	only := func(check func()) func() lua.LValue { return func() lua.LValue { check(); return nil } }
 	return map[string]func() lua.LValue{
 		"_G.rawset":     only(func() { r.chargeEntry(r.Get(1), r.Get(2)) }),
@@ -116,7 +140,16 @@ func (r *run) replacements() map[string]func() lua.LValue {
 		"string.find":   only(r.checkFind),
 		"string.match":  only(r.checkPattern),
 		"string.gmatch": only(func() { r.checkPattern(); r.charge(float64(len(r.CheckString(1))) * entryBytes) }),
-		"string.gsub":   only(r.checkReplacement),
+		"string.byte": only(func() {
+			if r.GetTop() == 1 {
+				r.Push(lua.LNumber(1))
+			}
+		}),
+		"table.remove": only(func() {
+			if r.GetTop() == 1 { // the interpreter would take an element that was set to nil for the last one
+				r.Push(lua.LNumber(r.CheckTable(1).Len()))
+			}
+		}),
 		"string.rep":    only(func() { r.charge(float64(len(r.CheckString(1))) * float64(r.CheckNumber(2))) }),
 		"string.format": r.format,
 		"string.lower":  func() lua.LValue { return shiftCase(r.CheckString(1), 'A', 'a') },
@@ -124,6 +157,7 @@ func (r *run) replacements() map[string]func() lua.LValue {
 		"table.concat":  r.concatTable,
 		"table.insert": only(func() {
 			if r.charge(valueBytes); r.GetTop() > 2 {
+				r.Replace(2, asNumber(r.Get(2)))
 				r.chargeEntry(r.Get(1), lua.LNumber(r.CheckInt(2)))
 			}
 		}),
@@ -154,12 +188,21 @@ func (r *run) numberAsText() lua.LValue {
 }
 
 func (r *run) toNumber() lua.LValue {
-	if s, ok := r.Get(1).(lua.LString); ok && r.GetTop() == 1 && !strings.Contains(string(s), "_") {
+	if n, ok := asNumber(r.Get(1)).(lua.LNumber); ok && r.GetTop() == 1 {
+		return n
+	}
+	return nil
+}
+
+// asNumber returns the number that a text in decimal digits stands for, and anything else as it is. The interpreter would take
+// "010" for octal.
+func asNumber(v lua.LValue) lua.LValue {
+	if s, ok := v.(lua.LString); ok && len(s) < 1<<10 && !strings.Contains(string(s), "_") {
 		if n, err := strconv.ParseFloat(strings.TrimSpace(string(s)), 64); err == nil {
 			return lua.LNumber(n)
 		}
 	}
-	return nil
+	return v
 }
 
 // shiftCase changes the 26 letters from one on. Other bytes stay, whether they are UTF-8 or not.
@@ -222,58 +265,26 @@ func (r *run) concatTable() lua.LValue {
 	return lua.LString(out.String())
 }
 
-// A match cannot be interrupted. So patterns are refused for texts on which they could take longer than a script may run.
-const (
-	maxMatchedBytes = 64 << 10
-	maxMatchSteps   = 1e8
-)
-
-// repetition matches what a pattern escapes, sets, and the signs that repeat something.
-var repetition = regexp.MustCompile(`(?s)%b..|%.|\[\^?\]?(%.|[^\]%])*\]|[-*+?]`)
-
-func (r *run) checkFind() {
-	if !r.ToBool(4) { // else it is no pattern
-		r.checkPattern()
+// sortTable sorts up to the length of a table. It can be interrupted, which the interpreter's own cannot.
+func (r *run) sortTable(*lua.LState) int {
+	t, less := r.CheckTable(1), r.OptFunction(2, nil)
+	items := make([]lua.LValue, t.Len())
+	for i := range items {
+		items[i] = t.RawGetInt(i + 1)
 	}
-}
-
-func (r *run) checkPattern() {
-	text, pattern := r.CheckString(1), r.CheckString(2)
-	n, steps, free := float64(len(text)), float64(len(pattern)), 0.0
-	anywhere := func() { free++; steps *= (n + free) / free } // the ways to divide the text among so many parts
-	if !strings.HasPrefix(pattern, "^") {
-		anywhere()
-	}
-	for _, part := range repetition.FindAllString(pattern[:min(len(pattern), maxMatchedBytes)], -1) {
-		switch {
-		case part == "?":
-			steps *= 2
-		case len(part) == 1, strings.HasPrefix(part, "%b"):
-			anywhere()
+	sort.Slice(items, func(i, j int) bool {
+		if err := r.Context().Err(); err != nil {
+			r.RaiseError("%s", err)
 		}
+		if less == nil {
+			return r.LessThan(items[i], items[j])
+		}
+		_ = r.CallByParam(lua.P{Fn: less, NRet: 1}, items[i], items[j]) // it raises its errors
+		defer r.Pop(1)
+		return r.ToBool(-1)
+	})
+	for i, v := range items {
+		t.RawSetInt(i+1, v)
 	}
-	if max(len(text), len(pattern)) > maxMatchedBytes || steps > maxMatchSteps {
-		r.abort(fmt.Errorf("the pattern %.60q could take too long for a text of %d bytes: begin it with ^, or use fewer repetitions; nothing was written", pattern, len(text)))
-	}
-}
-
-// checkReplacement charges for the longest result that gsub can have.
-func (r *run) checkReplacement() {
-	r.checkPattern()
-	n := float64(len(r.CheckString(1)) + 1)
-	switch with := r.Get(3).(type) {
-	case lua.LString:
-		r.charge(n * float64(len(with)))
-	case *lua.LTable, *lua.LFunction:
-		r.Replace(3, r.function(func() lua.LValue {
-			if _, ok := with.(*lua.LFunction); ok {
-				r.Insert(with, 1)
-				r.LState.Call(r.GetTop()-1, 1)
-			} else {
-				r.Push(r.GetTable(with, r.Get(1)))
-			}
-			r.charge(float64(len(lua.LVAsString(r.Get(-1)))))
-			return r.Get(-1)
-		}))
-	}
+	return 0
 }

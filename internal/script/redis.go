@@ -39,16 +39,6 @@ func (r *run) redis() *lua.LTable {
 	for level, name := range []string{"LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"} {
 		t.RawSetString(name, lua.LNumber(level))
 	}
-	// As in Redis 7, pcall returns the text of a failed command and not its table.
-	pcall := r.GetGlobal("pcall").(*lua.LFunction)
-	inner := pcall.GFunction
-	pcall.GFunction = func(*lua.LState) int {
-		n := inner(r.LState)
-		if t, ok := r.Get(-1).(*lua.LTable); ok && n == 2 && r.Get(-2) == lua.LFalse && t.RawGetString("err") != lua.LNil {
-			r.Replace(-1, t.RawGetString("err"))
-		}
-		return n
-	}
 	return t
 }
 

@@ -2,7 +2,8 @@
 // system. It knows nothing of records: its caller executes the commands of a script.
 //
 // The interpreter, gopher-lua, has no limit of memory. So everything that allocates is charged to a budget first: guard.go rewrites
-// the script for that, and library.go wraps the functions that it may call.
+// the script for that, and library.go wraps the functions that it may call. The same places correct what the interpreter does
+// differently from Lua 5.1.
 package script
 
 import (
@@ -143,7 +144,7 @@ var (
 
 // Run runs a script, and returns its reply. That is an error of Redis if the script has failed; as in Redis, what it has done until
 // then counts. Run returns an error if the script had to be ended, so that nothing of it may count.
-func (e *Engine) Run(ctx context.Context, s *Script, call Call) ([]byte, error) {
+func (e *Engine) Run(ctx context.Context, s *Script, call Call) (reply []byte, err error) {
 	select {
 	case e.running <- struct{}{}:
 		defer func() { <-e.running }()
@@ -160,7 +161,11 @@ func (e *Engine) Run(ctx context.Context, s *Script, call Call) ([]byte, error) 
 	defer r.Close()
 	r.openLibrary()
 	r.SetContext(ctx)
-	var reply []byte
+	defer func() {
+		if p := recover(); p != nil { // the interpreter does not catch all, such as a second overflow of its stack
+			reply, err = nil, fmt.Errorf("the script was ended: %.200s: nothing was written", strings.Join(strings.Fields(fmt.Sprint(p)), " "))
+		}
+	}()
 	line := 0
 	r.Push(r.NewFunction(func(*lua.LState) int {
 		r.Push(r.NewFunctionFromProto(s.code))
@@ -169,7 +174,7 @@ func (e *Engine) Run(ctx context.Context, s *Script, call Call) ([]byte, error) 
 		reply = r.appendReply(nil, r.Get(-1), 0)
 		return 0
 	}))
-	err := r.PCall(0, 0, r.NewFunction(func(*lua.LState) int {
+	err = r.PCall(0, 0, r.NewFunction(func(*lua.LState) int {
 		line = r.line()
 		return 1
 	}))
@@ -189,6 +194,8 @@ type run struct {
 	end  context.CancelCauseFunc
 	// left is how many bytes it may still allocate.
 	left float64
+	// protected is how many calls of pcall are under way.
+	protected int
 }
 
 // abort ends the script. If it catches the error, its next instruction fails again.

@@ -65,9 +65,10 @@ func TestScriptsThatTakeAllMemory(t *testing.T) {
 
 func TestScriptsThatAreEnded(t *testing.T) {
 	for text, want := range map[string]string{
-		"while true do pcall(function() while true do end end) end": "has not ended within 2s",
-		"return string.find(string.rep('a', 1e4), '.-.-.-.-b')":     "could take too long",
-		"pcall(redis.call, 'get', 'k') return 1":                    "no commands",
+		"local s, t = string.rep('x', 1e6), {} for i = 1, 1e5 do t[i] = s end while true do pcall(table.sort, t) end": "has not ended within 2s",
+		"return string.find(string.rep('a', 1e4), '.-.-.-.-b')":                                                       "could take too long",
+		"return unpack({}, 1, 70000)":            "overflow",
+		"pcall(redis.call, 'get', 'k') return 1": "no commands",
 	} {
 		if reply, err := run(t, text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %q, %v", text, reply, err)
@@ -81,6 +82,8 @@ func TestScriptsThatFail(t *testing.T) {
 		"return string.format('%999999d', 1)":                                 "invalid option",
 		"return " + strings.Repeat("{", 50_000) + strings.Repeat("}", 50_000): "too many syntax levels",
 		strings.Repeat(" ", script.MaxBytes+1):                                "the limit is 128 KiB",
+		"local function f() local ok, e = pcall(f) return e end return f()":   "stack overflow",
+		"return #string.rep('x', 60000):gsub('x', string.rep('y', 100))":      ":6000000",
 		"return string.dump(pcall)":                                           "non-function",
 	}
 	for _, name := range strings.Fields("io os debug package require dofile loadfile load loadstring print collectgarbage setfenv module coroutine channel newproxy") {
