@@ -25,7 +25,7 @@ func TestRedisAccess(t *testing.T) {
 	defer cancel()
 	n := uint32(1)
 	eventually(ctx, t, "a namespace", func() error {
-		_, err := control.CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: "orders", Settings: &adminv1.NamespaceSettings{N: &n}})
+		_, err := control.CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: "orders", Settings: &adminv1.NamespaceSettings{N: &n, Conditional: new(true)}})
 		return err
 	})
 	const password = "correct horse"
@@ -114,4 +114,13 @@ func TestRedisAccess(t *testing.T) {
 	revoke.Edit = &adminv1.AccessEdit_Revoke{Revoke: revoke.GetGrant()}
 	change(revoke)
 	answers("-NOPERM", "set", "k", "v")
+	answers("-NOPERM", "del", "k", "other")
+	answers("-NOPERM", "eval", "return redis.call('del', 'k')", "1", "k")
+	answers("$1\r\nv", "eval_ro", "return redis.call('get', 'k')", "1", "k")
+	answers("+OK", "multi")
+	answers("+QUEUED", "del", "k")
+	answers("-NOPERM", "exec")
+	if s, err := control.GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{}); err != nil || s.GetTopology().GetLevel() != 0 {
+		t.Errorf("after commands that were refused, the level of the cluster is %d: %v", s.GetTopology().GetLevel(), err)
+	}
 }

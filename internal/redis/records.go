@@ -233,7 +233,7 @@ func (c *call) batch(ops []client.Operation) error {
 	if err != nil {
 		return err
 	}
-	if c.oneStep(topology.Convert(ops, func(op client.Operation) []byte { return op.Key })) {
+	if c.oneStep(topology.Convert(ops, func(op client.Operation) []byte { return op.Key })) && c.hasTransactions() {
 		all, err := c.db().Commit(c.ctx, ops, c.ns())
 		all.Receipt.Acknowledged = all.Receipt.Needed // that is known of all keys
 		for _, op := range ops {

@@ -34,6 +34,8 @@ type needs struct {
 	// read are those that are read before the first command runs, others the rest.
 	read, others [][]byte
 	writes       bool
+	// optional is set if the command can also be served key by key.
+	optional bool
 }
 
 func (n *needs) add(def *command, args [][]byte) {
@@ -87,6 +89,9 @@ func (c *call) inOneStep(n needs, run func(*step) error) (err error) {
 			return refused
 		}
 		defer func() { done(err) }()
+	}
+	if n.optional && !c.hasTransactions() {
+		return errKeyByKey
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, editPatience)
 	defer cancel()
@@ -226,12 +231,17 @@ func (c *call) oneStep(keys [][]byte) bool {
 	for _, a := range c.args[1:] {
 		all += len(a)
 	}
-	if size > transaction.MaxKeyBytes || all > transaction.MaxBytes {
-		return false
-	}
-	// Before the first transaction, nothing else is in one step either.
-	return t.Level >= topology.LevelTransactions || c.def.writes && c.cfg.RaiseLevel(c.ctx, topology.LevelTransactions) == nil
+	// A read needs no step before the first transaction, since nothing is written in one.
+	return size <= transaction.MaxKeyBytes && all <= transaction.MaxBytes && (c.def.writes || t.Level >= topology.LevelTransactions)
 }
+
+// hasTransactions reports whether the cluster has transactions, and lets it begin if it can.
+// REQUIRES: the user has the right to the command.
+func (c *call) hasTransactions() bool {
+	return c.cfg.RaiseLevel(c.ctx, topology.LevelTransactions) == nil
+}
+
+var errKeyByKey = &fault.Error{Reason: fault.ReasonOlderSoftware, Message: "the cluster has no transactions yet: the command is served key by key"}
 
 // inStepOfItsOwn serves a command for several keys in one step, and reports whether it has answered. It has not if the values are too
 // large for one, or the disks too full for locks: deletions must still free them.
@@ -239,8 +249,8 @@ func (c *call) inStepOfItsOwn(keys [][]byte) bool {
 	if !c.oneStep(keys) {
 		return false
 	}
-	err := c.inOneStep(needs{read: keys, writes: c.def.writes}, func(s *step) error { return s.do(c.def, c.args, &s.reply) })
-	if e, ok := errors.AsType[*client.Error](err); ok && !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == fault.ReasonDiskFull) {
+	err := c.inOneStep(needs{read: keys, writes: c.def.writes, optional: true}, func(s *step) error { return s.do(c.def, c.args, &s.reply) })
+	if e, ok := errors.AsType[*client.Error](err); err == errKeyByKey || ok && !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == fault.ReasonDiskFull) {
 		return false
 	}
 	if err != nil {
