@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -148,12 +149,33 @@ func readOperations(term *console.Terminal, file string) (lines []operationLine,
 // operationUsage has the words of each operation.
 var operationUsage = map[string]string{"put": "KEY VALUE", "delete": "KEY", "incr": "KEY [NUMBER]", "append": "KEY TEXT", "check": "KEY"}
 
+// quoted matches what a backslash escapes, and texts in single and double quotes. escape matches the former within the latter.
+var (
+	quoted = regexp.MustCompile(`\\.|'[^']*'|"(\\.|[^"\\])*"`)
+	escape = regexp.MustCompile(`\\.`)
+)
+
+// keepBackslashes doubles those that a shell keeps within double quotes, as in "C:\dir". Package shlex would drop them.
+func keepBackslashes(line string) string {
+	return quoted.ReplaceAllStringFunc(line, func(part string) string {
+		if part[0] != '"' {
+			return part
+		}
+		return escape.ReplaceAllStringFunc(part, func(e string) string {
+			if strings.ContainsAny(e[1:], "\"\\$`") {
+				return e
+			}
+			return `\` + e
+		})
+	})
+}
+
 // parseOperation returns no verb for a line without words.
 func parseOperation(line []byte) (l operationLine, _ error) {
 	if !bytes.Equal(bytes.ToValidUTF8(line, nil), line) { // the bytes would be replaced
 		return l, errors.New("it is no text in UTF-8")
 	}
-	words, err := shlex.Split(string(line))
+	words, err := shlex.Split(keepBackslashes(string(line)))
 	if err != nil {
 		return l, errors.New("a quotation is not closed, or it ends with a backslash")
 	}

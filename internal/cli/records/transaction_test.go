@@ -22,6 +22,8 @@ func testTransaction(t *testing.T, f *clitest.Cluster) {
 	f.Run("transaction", file, "-n", "bank").Want(t, 0, "check zoe: the condition was met", "put zoe: version ")
 	f.Run("get", "a note", "-n", "bank").Want(t, 0, "-two words")
 	f.Run("get", "-n", "bank", "--", "--flag").Want(t, 0, "x")
+	run(`put path "C:\dir \"x\" \\"'\n'`).Want(t, 0)
+	f.Run("get", "path", "-n", "bank").Want(t, 0, `C:\dir "x" \\n`)
 	if r := run("incr zoe -30\nincr bob 30", "--trace").Want(t, 0, `key "bob": at version`, "the transaction has taken effect", "carried out"); r.Stdout != "incr zoe: 70\nincr bob: 30\n" {
 		t.Errorf("the results are %q", r.Stdout)
 	}
