@@ -36,6 +36,10 @@ var (
 	// ErrNotInSync: copies for reports may lack acknowledged writes, and are staler than
 	// Report.MaxStaleness allows.
 	ErrNotInSync = errors.New("not in sync")
+	// ErrFeedOff: the namespace keeps no log of changes, so it cannot be watched.
+	ErrFeedOff = errors.New("feed is off")
+	// ErrTokenTooOld: the log no longer has all changes that a watch with NoList asks for.
+	ErrTokenTooOld = errors.New("token is too old")
 	// ErrNoCluster: no endpoint answered.
 	ErrNoCluster = errors.New("no cluster")
 	// ErrClosed: the client has been closed.
@@ -97,6 +101,10 @@ func publicError(e *fault.Error, address string, sent bool, too ...error) error 
 			out.is = append(out.is, ErrNotInSync)
 		case fault.ReasonConditionFailed:
 			out.is = append(out.is, ErrConflict)
+		case fault.ReasonFeedOff:
+			out.is = append(out.is, ErrFeedOff)
+		case fault.ReasonTokenTooOld:
+			out.is = append(out.is, ErrTokenTooOld)
 		}
 	case codes.InvalidArgument:
 		out.is = append(out.is, ErrInvalidArgument)

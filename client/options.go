@@ -98,6 +98,7 @@ type callConfig struct {
 	condition  *kvv1.Condition
 	requestID  string
 	first      time.Time
+	watch      watchConfig
 	err        error
 }
 

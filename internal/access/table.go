@@ -60,8 +60,10 @@ var needs = map[string]need{
 	// It sets versions, with which a record could outlive all later writes.
 	kvv1.KVService_Restore_FullMethodName: {callers: withRight, right: topology.Operate},
 	// The coordinator shows users only the traces of their own requests: see MaySee.
-	kvv1.KVService_Trace_FullMethodName:      {callers: knownUsers},
-	kvv1.ReportService_Report_FullMethodName: {callers: withRight, right: topology.Report},
+	kvv1.KVService_Trace_FullMethodName:         {callers: knownUsers},
+	kvv1.ReportService_Report_FullMethodName:    {callers: withRight, right: topology.Report},
+	kvv1.FeedService_Watch_FullMethodName:       {callers: withRight, right: topology.Read},
+	kvv1.FeedService_ListWatches_FullMethodName: {callers: withRight, right: topology.Operate},
 
 	// Users get only the namespaces that they have a right to.
 	topologyv1.TopologyService_GetTopology_FullMethodName:   {callers: knownUsers},

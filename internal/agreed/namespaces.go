@@ -51,6 +51,9 @@ func (d *draft) createNamespace(c *topologyv1.CreateNamespace) error {
 	ns.ID = d.nextNamespace
 	d.nextNamespace++
 	ns.ChangedEpoch = d.Topology.Epoch
+	if ns.Feed.On() {
+		ns.Feed.Since, ns.Feed.FromCreation = d.Topology.Epoch, true
+	}
 	d.Topology.AddNamespace(ns)
 	d.result.Namespace = &ns
 	d.changed = true
@@ -79,6 +82,12 @@ func (d *draft) updateNamespace(u *topologyv1.UpdateNamespace) error {
 		ns.Since = d.Topology.Epoch
 	default:
 		ns.Since = old.Since
+	}
+	switch {
+	case ns.Feed.On() && old.Feed.On():
+		ns.Feed.Since, ns.Feed.FromCreation = old.Feed.Since, old.Feed.FromCreation
+	case ns.Feed.On():
+		ns.Feed.Since, ns.Feed.FromCreation = d.Topology.Epoch, false
 	}
 	if ns == old {
 		return nil

@@ -41,6 +41,7 @@ var requests = map[string]proto.Message{
 	"KVService/Delete":               &kvv1.DeleteRequest{Namespace: "shop", Key: []byte("k")},
 	"KVService/Trace":                &kvv1.TraceRequest{TraceId: 1},
 	"KVService/Session":              &kvv1.SessionRequest{Calls: []*kvv1.SessionCall{{Request: &kvv1.SessionCall_Ping{Ping: &kvv1.PingRequest{}}}}},
+	"FeedService/Watch":              &kvv1.WatchRequest{Namespace: "shop"},
 	"ReportService/Report":           &kvv1.ReportRequest{Namespace: "shop", Query: &kvv1.ReportQuery{What: &kvv1.ReportQuery_Rows{Rows: &kvv1.ReportRows{}}}},
 	"ControlService/UpdateNamespace": &adminv1.UpdateNamespaceRequest{Name: "shop", IfChangedEpoch: 1},
 	"ControlService/DropNamespace":   &adminv1.DropNamespaceRequest{Name: "attic"},
@@ -55,7 +56,7 @@ var requests = map[string]proto.Message{
 var servers = map[string][]string{
 	"ControlService/DropNamespace": {"node1"}, // it works once
 	"KVService":                    {"node1"}, "BackupService": {"node1"}, "RepairService": {"node1"}, "RecoveryService": {"node1"}, "ReplicaService": {"node1"}, "TunnelService": {"node1"},
-	"ReportService": {"report1"},
+	"ReportService": {"report1"}, "FeedService": {"node1"},
 }
 
 func serversOf(method string) []string {

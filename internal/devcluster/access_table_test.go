@@ -50,6 +50,7 @@ var whoMay = []struct {
 		"KVService/Get", "session get", "kvctl get k -n shop",
 		"KVService/GetAll", "session get_all",
 		"KVService/Scan", "session scan", "kvctl scan -n shop",
+		"FeedService/Watch",
 	}},
 	{"writer editor node", []string{
 		"KVService/Put", "session put", "kvctl put k v -n shop",
@@ -73,6 +74,7 @@ var whoMay = []struct {
 	{"operator node", []string{
 		"ControlService/CreateNamespace", "ControlService/RenameNamespace",
 		"KVService/Restore", "session restore",
+		"FeedService/ListWatches",
 		"ControlService/UpdateSettings", "kvctl config set join manual",
 		"ControlService/ListSettings", "kvctl config history",
 		"ControlService/ListChanges", "kvctl events",

@@ -83,6 +83,12 @@ const (
 	ReasonRequestForgotten = "REQUEST_FORGOTTEN"
 	// ReasonRequestReused: another request has the same identifier. Nothing was written.
 	ReasonRequestReused = "REQUEST_ID_REUSED"
+	// ReasonFeedOff: the namespace keeps no log of changes.
+	ReasonFeedOff = "FEED_OFF"
+	// ReasonTokenTooOld: the log no longer has all changes since the time at which a watch is to begin.
+	ReasonTokenTooOld = "TOKEN_TOO_OLD"
+	// ReasonTokenForeign: the token of a watch belongs to another cluster or to other keys.
+	ReasonTokenForeign = "TOKEN_FOREIGN"
 	// ReasonBadRequest: a field has an invalid value. The details name the field.
 	ReasonBadRequest = "BAD_REQUEST"
 	// ReasonNotAllowed: the user has no right to what the request asks for.
@@ -145,6 +151,9 @@ var effects = map[string]effect{
 	ReasonContended:         nothingDone,
 	ReasonRequestForgotten:  perhaps,
 	ReasonRequestReused:     decided,
+	ReasonFeedOff:           nothingDone,
+	ReasonTokenTooOld:       nothingDone,
+	ReasonTokenForeign:      nothingDone,
 	ReasonBadRequest:        perhaps,
 	ReasonNotAllowed:        nothingDone,
 	ReasonNotKnown:          nothingDone,

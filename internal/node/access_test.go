@@ -107,11 +107,12 @@ var mayCall = map[string][]string{
 	"nothing reader writer reporter manager operator node": {
 		"KVService/Session", "KVService/Trace", "TopologyService/GetTopology", "TopologyService/WatchTopology", "TunnelService/Connect",
 	},
-	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Scan"},
+	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Scan", "FeedService/Watch"},
 	"writer node":   {"KVService/Put", "KVService/Delete", "KVService/SetTTL", "KVService/Batch"},
 	"reporter node": {"ReportService/Report"},
 	"manager node":  {"ControlService/UpdateNamespace", "ControlService/DropNamespace"},
 	"operator node": {
+		"FeedService/ListWatches",
 		"KVService/Restore", "ControlService/CreateNamespace", "ControlService/RenameNamespace", "ControlService/ListChanges", "ControlService/GetClusterStatus", "ControlService/StartOperation",
 		"ControlService/SteerOperation", "ControlService/ListOperations", "ControlService/ReportOperation", "ControlService/UpdateSettings", "ControlService/ListSettings",
 		"ControlService/GetCapacity", "ControlService/ListProvisions", "ControlService/AcceptLoss", "ControlService/HoldBack",

@@ -131,6 +131,7 @@ func createNamespace(s *agreed.State, name string, set topology.NamespaceSetting
 		return nil, nil, err
 	}
 	cmd := command(t, "namespace", name, "created: "+ns.Describe())
+	cmd.Level = levelOf(&ns)
 	if len(t.Ring[0].Slots) < ns.N {
 		if changing(s) {
 			return nil, nil, fault.Errorf(codes.FailedPrecondition, "RING_CHANGING", "N=%d needs more slots than the vnodes have, and the ring is changing: try again when that has ended (see kvctl operation ls)", ns.N)
@@ -147,6 +148,14 @@ func createNamespace(s *agreed.State, name string, set topology.NamespaceSetting
 	return cmd, warnings, nil
 }
 
+// levelOf returns the level that the settings of a namespace need.
+func levelOf(ns *topology.Namespace) uint32 {
+	if ns.Feed.On() {
+		return uint32(topology.LevelFeed)
+	}
+	return 0
+}
+
 // updateNamespace returns the command that changes a namespace. Another N, and most changes of
 // quorums, start an operation.
 func updateNamespace(t *topology.Topology, name string, set topology.NamespaceSettings, allowEventual bool) (*topologyv1.Command, []string, error) {
@@ -156,6 +165,7 @@ func updateNamespace(t *topology.Topology, name string, set topology.NamespaceSe
 	}
 	cmd := command(t, "namespace", name, "set: "+ns.Describe(),
 		&topologyv1.Mutation{Kind: &topologyv1.Mutation_UpdateNamespace{UpdateNamespace: &topologyv1.UpdateNamespace{Namespace: ns.Proto()}}})
+	cmd.Level = levelOf(&ns)
 	op := &topologyv1.Operation{NamespaceId: ns.ID}
 	switch {
 	case wanted.N != ns.N:

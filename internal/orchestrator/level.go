@@ -56,8 +56,11 @@ func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, c
 		}
 	}
 	what := "this needs"
-	if level == topology.LevelTransactions {
+	switch level {
+	case topology.LevelTransactions:
 		what = "transactions need"
+	case topology.LevelFeed:
+		what = "feeds need"
 	}
 	return c.allSupport(what, func(s processStatus) bool { return s.GetLevel() >= cmd.GetLevel() })
 }

@@ -216,7 +216,10 @@ func settings(pb *adminv1.NamespaceSettings) topology.NamespaceSettings {
 	if pb.Audit != nil {
 		out.Audit = new(topology.AuditMode(pb.GetAudit()))
 	}
-	out.Conditional = pb.Conditional
+	if pb.FeedMs != nil {
+		out.Feed = new(time.Duration(min(pb.GetFeedMs(), uint64(2*topology.MaxFeed.Milliseconds()))) * time.Millisecond)
+	}
+	out.Conditional, out.FeedValues = pb.Conditional, pb.FeedValues
 	return out
 }
 

@@ -15,7 +15,9 @@ const (
 	LevelFields
 	// LevelTransactions: records may have the locks and marks of transactions.
 	LevelTransactions
+	// LevelFeed: namespaces may keep a log of changes.
+	LevelFeed
 )
 
 // Supported is the level of this version.
-const Supported = LevelTransactions
+const Supported = LevelFeed

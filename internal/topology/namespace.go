@@ -63,6 +63,7 @@ type Namespace struct {
 	// Conditional: each write of a key is a round of consensus (package caspaxos). W and R are majorities. It
 	// never changes, since the records have another form.
 	Conditional bool
+	Feed        Feed
 }
 
 // NChange says whether N grows or shrinks, or that W and R change.
@@ -177,6 +178,9 @@ type NamespaceSettings struct {
 	Audit            *AuditMode
 	// Conditional is only for new namespaces.
 	Conditional *bool
+	// Feed is how long changes are kept, 0 for not at all.
+	Feed       *time.Duration
+	FeedValues *bool
 }
 
 // DefaultN is the default N, if there are enough nodes.
@@ -242,6 +246,9 @@ func (ns *Namespace) Describe() string {
 	text := fmt.Sprintf("N=%d W=%s R=%s read repair %s (chance %g) hints %s TTL %s reporting %s audit %s", ns.N, ns.W, ns.R, ns.ReadRepair, ns.RepairChance, hints, ttl, ns.Reporting, ns.Audit)
 	if ns.Conditional {
 		text += " conditional"
+	}
+	if ns.Feed.On() {
+		text += " feed " + ns.Feed.String()
 	}
 	return text
 }
@@ -405,6 +412,9 @@ func (set NamespaceSettings) applyTo(ns *Namespace) error {
 	assign(&ns.Hints, set.Hints)
 	assign(&ns.TTL, set.TTL)
 	assign(&ns.Audit, set.Audit)
+	if err := set.applyToFeed(&ns.Feed); err != nil {
+		return err
+	}
 	return set.applyToReporting(&ns.Reporting)
 }
 

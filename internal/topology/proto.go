@@ -163,6 +163,7 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 		Reporting:      reportingFromProto(pb.GetReporting()),
 		Audit:          AuditMode(pb.GetAudit()),
 		Conditional:    pb.GetConditional(),
+		Feed:           feedFromProto(pb.GetFeed()),
 	}, nil
 }
 
@@ -189,6 +190,7 @@ func (ns Namespace) Proto() *topologyv1.Namespace {
 		Reporting:       ns.Reporting.proto(),
 		Audit:           topologyv1.AuditMode(ns.Audit),
 		Conditional:     ns.Conditional,
+		Feed:            ns.Feed.proto(),
 	}
 }
 

@@ -1703,7 +1703,10 @@ type NamespaceSettings struct {
 	ReportingTimeoutMs *uint64             `protobuf:"varint,10,opt,name=reporting_timeout_ms,json=reportingTimeoutMs,proto3,oneof" json:"reporting_timeout_ms,omitempty"`
 	Audit              *v1.AuditMode       `protobuf:"varint,11,opt,name=audit,proto3,enum=kvasir.topology.v1.AuditMode,oneof" json:"audit,omitempty"`
 	// Only for a new namespace: see kvasir.topology.v1.Namespace.
-	Conditional   *bool `protobuf:"varint,12,opt,name=conditional,proto3,oneof" json:"conditional,omitempty"`
+	Conditional *bool `protobuf:"varint,12,opt,name=conditional,proto3,oneof" json:"conditional,omitempty"`
+	// How long changes are kept for watches. 0: none are.
+	FeedMs        *uint64 `protobuf:"varint,13,opt,name=feed_ms,json=feedMs,proto3,oneof" json:"feed_ms,omitempty"`
+	FeedValues    *bool   `protobuf:"varint,14,opt,name=feed_values,json=feedValues,proto3,oneof" json:"feed_values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1818,6 +1821,20 @@ func (x *NamespaceSettings) GetAudit() v1.AuditMode {
 func (x *NamespaceSettings) GetConditional() bool {
 	if x != nil && x.Conditional != nil {
 		return *x.Conditional
+	}
+	return false
+}
+
+func (x *NamespaceSettings) GetFeedMs() uint64 {
+	if x != nil && x.FeedMs != nil {
+		return *x.FeedMs
+	}
+	return 0
+}
+
+func (x *NamespaceSettings) GetFeedValues() bool {
+	if x != nil && x.FeedValues != nil {
+		return *x.FeedValues
 	}
 	return false
 }
@@ -6869,7 +6886,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x05level\x18\x0f \x01(\rR\x05level\"r\n" +
 	"\x14RegisterNodeResponse\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x128\n" +
-	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xf7\x05\n" +
+	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xd7\x06\n" +
 	"\x11NamespaceSettings\x12\x11\n" +
 	"\x01n\x18\x01 \x01(\rH\x00R\x01n\x88\x01\x01\x12&\n" +
 	"\fwrite_quorum\x18\x02 \x01(\tH\x01R\vwriteQuorum\x88\x01\x01\x12$\n" +
@@ -6886,7 +6903,10 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	" \x01(\x04H\tR\x12reportingTimeoutMs\x88\x01\x01\x128\n" +
 	"\x05audit\x18\v \x01(\x0e2\x1d.kvasir.topology.v1.AuditModeH\n" +
 	"R\x05audit\x88\x01\x01\x12%\n" +
-	"\vconditional\x18\f \x01(\bH\vR\vconditional\x88\x01\x01B\x04\n" +
+	"\vconditional\x18\f \x01(\bH\vR\vconditional\x88\x01\x01\x12\x1c\n" +
+	"\afeed_ms\x18\r \x01(\x04H\fR\x06feedMs\x88\x01\x01\x12$\n" +
+	"\vfeed_values\x18\x0e \x01(\bH\rR\n" +
+	"feedValues\x88\x01\x01B\x04\n" +
 	"\x02_nB\x0f\n" +
 	"\r_write_quorumB\x0e\n" +
 	"\f_read_quorumB\x0e\n" +
@@ -6898,7 +6918,10 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x11_reporting_copiesB\x17\n" +
 	"\x15_reporting_timeout_msB\b\n" +
 	"\x06_auditB\x0e\n" +
-	"\f_conditional\"l\n" +
+	"\f_conditionalB\n" +
+	"\n" +
+	"\b_feed_msB\x0e\n" +
+	"\f_feed_values\"l\n" +
 	"\x16CreateNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\bsettings\x18\x02 \x01(\v2\".kvasir.admin.v1.NamespaceSettingsR\bsettings\"\x88\x01\n" +

@@ -200,7 +200,13 @@ type Apply struct {
 	ReadAt uint64 `protobuf:"fixed64,6,opt,name=read_at,json=readAt,proto3" json:"read_at,omitempty"`
 	// For repairs: the greatest certificate of the vnode that the sender knew before it read the
 	// records, or 0.
-	Certificate   uint64 `protobuf:"fixed64,7,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	Certificate uint64 `protobuf:"fixed64,7,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	// For the round of a conditional namespace that has a feed: what it did, as a changelog.Note.
+	Note []byte `protobuf:"bytes,8,opt,name=note,proto3" json:"note,omitempty"`
+	// For repairs: the records come from a backup.
+	Restored bool `protobuf:"varint,9,opt,name=restored,proto3" json:"restored,omitempty"`
+	// For repairs: the records fill a newcomer, which gets their rows by Changes.
+	Filling       bool `protobuf:"varint,10,opt,name=filling,proto3" json:"filling,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -282,6 +288,27 @@ func (x *Apply) GetCertificate() uint64 {
 		return x.Certificate
 	}
 	return 0
+}
+
+func (x *Apply) GetNote() []byte {
+	if x != nil {
+		return x.Note
+	}
+	return nil
+}
+
+func (x *Apply) GetRestored() bool {
+	if x != nil {
+		return x.Restored
+	}
+	return false
+}
+
+func (x *Apply) GetFilling() bool {
+	if x != nil {
+		return x.Filling
+	}
+	return false
 }
 
 type ApplyResult struct {
@@ -1162,7 +1189,9 @@ type CollectResult struct {
 	OldestDead  uint64 `protobuf:"fixed64,5,opt,name=oldest_dead,json=oldestDead,proto3" json:"oldest_dead,omitempty"`
 	DeadRecords uint64 `protobuf:"varint,6,opt,name=dead_records,json=deadRecords,proto3" json:"dead_records,omitempty"`
 	// A random value that differs for each start of the process. late_joins counts from the start.
-	Run           uint64 `protobuf:"varint,7,opt,name=run,proto3" json:"run,omitempty"`
+	Run uint64 `protobuf:"varint,7,opt,name=run,proto3" json:"run,omitempty"`
+	// The time up to which the log of the namespace is closed: see Changes.
+	Closed        uint64 `protobuf:"fixed64,8,opt,name=closed,proto3" json:"closed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1246,6 +1275,371 @@ func (x *CollectResult) GetRun() uint64 {
 	return 0
 }
 
+func (x *CollectResult) GetClosed() uint64 {
+	if x != nil {
+		return x.Closed
+	}
+	return 0
+}
+
+// Changes asks for rows of the log of a namespace: see internal/feed/DESIGN.md.
+type Changes struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace uint32                 `protobuf:"varint,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// In ascending order. Without any, the call only closes.
+	Vnodes []uint32 `protobuf:"varint,2,rep,packed,name=vnodes,proto3" json:"vnodes,omitempty"`
+	// Only rows of keys in [start, end) are returned. An empty end means no end.
+	Start []byte `protobuf:"bytes,3,opt,name=start,proto3" json:"start,omitempty"`
+	End   []byte `protobuf:"bytes,4,opt,name=end,proto3" json:"end,omitempty"`
+	// Only rows with times in (after, until] are returned. 0 for until means no end.
+	After uint64 `protobuf:"fixed64,5,opt,name=after,proto3" json:"after,omitempty"`
+	Until uint64 `protobuf:"fixed64,6,opt,name=until,proto3" json:"until,omitempty"`
+	// The receiver first promises to accept no client's write up to this time, as far as its own
+	// clock allows.
+	Close      uint64 `protobuf:"fixed64,7,opt,name=close,proto3" json:"close,omitempty"`
+	KeysOnly   bool   `protobuf:"varint,8,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	LimitBytes uint32 `protobuf:"varint,9,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
+	// Return a cursor if all rows were read.
+	Follow bool `protobuf:"varint,10,opt,name=follow,proto3" json:"follow,omitempty"`
+	// With the cursor of an earlier result, only rows that have arrived since are returned. If there
+	// are none, the receiver waits for some, for at most wait_ms.
+	Cursor uint64 `protobuf:"fixed64,11,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	WaitMs uint32 `protobuf:"varint,12,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	// Instead of the above: for each probe, the row of a key at a time, without values.
+	Probes        []*Probe `protobuf:"bytes,13,rep,name=probes,proto3" json:"probes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Changes) Reset() {
+	*x = Changes{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Changes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Changes) ProtoMessage() {}
+
+func (x *Changes) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Changes.ProtoReflect.Descriptor instead.
+func (*Changes) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Changes) GetNamespace() uint32 {
+	if x != nil {
+		return x.Namespace
+	}
+	return 0
+}
+
+func (x *Changes) GetVnodes() []uint32 {
+	if x != nil {
+		return x.Vnodes
+	}
+	return nil
+}
+
+func (x *Changes) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *Changes) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *Changes) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *Changes) GetUntil() uint64 {
+	if x != nil {
+		return x.Until
+	}
+	return 0
+}
+
+func (x *Changes) GetClose() uint64 {
+	if x != nil {
+		return x.Close
+	}
+	return 0
+}
+
+func (x *Changes) GetKeysOnly() bool {
+	if x != nil {
+		return x.KeysOnly
+	}
+	return false
+}
+
+func (x *Changes) GetLimitBytes() uint32 {
+	if x != nil {
+		return x.LimitBytes
+	}
+	return 0
+}
+
+func (x *Changes) GetFollow() bool {
+	if x != nil {
+		return x.Follow
+	}
+	return false
+}
+
+func (x *Changes) GetCursor() uint64 {
+	if x != nil {
+		return x.Cursor
+	}
+	return 0
+}
+
+func (x *Changes) GetWaitMs() uint32 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
+func (x *Changes) GetProbes() []*Probe {
+	if x != nil {
+		return x.Probes
+	}
+	return nil
+}
+
+type Probe struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vnode         uint32                 `protobuf:"varint,1,opt,name=vnode,proto3" json:"vnode,omitempty"`
+	Time          uint64                 `protobuf:"fixed64,2,opt,name=time,proto3" json:"time,omitempty"`
+	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Probe) Reset() {
+	*x = Probe{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Probe) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Probe) ProtoMessage() {}
+
+func (x *Probe) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Probe.ProtoReflect.Descriptor instead.
+func (*Probe) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *Probe) GetVnode() uint32 {
+	if x != nil {
+		return x.Vnode
+	}
+	return 0
+}
+
+func (x *Probe) GetTime() uint64 {
+	if x != nil {
+		return x.Time
+	}
+	return 0
+}
+
+func (x *Probe) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+// Row is a row of a log. Its content is encoded as package changelog says.
+type Row struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vnode         uint32                 `protobuf:"varint,1,opt,name=vnode,proto3" json:"vnode,omitempty"`
+	Time          uint64                 `protobuf:"fixed64,2,opt,name=time,proto3" json:"time,omitempty"`
+	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Content       []byte                 `protobuf:"bytes,4,opt,name=content,proto3" json:"content,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Row) Reset() {
+	*x = Row{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Row) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Row) ProtoMessage() {}
+
+func (x *Row) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Row.ProtoReflect.Descriptor instead.
+func (*Row) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *Row) GetVnode() uint32 {
+	if x != nil {
+		return x.Vnode
+	}
+	return 0
+}
+
+func (x *Row) GetTime() uint64 {
+	if x != nil {
+		return x.Time
+	}
+	return 0
+}
+
+func (x *Row) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Row) GetContent() []byte {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+type ChangesResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Rows  []*Row                 `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
+	// If not 0, there may be more: the result has all rows up to this time.
+	Cut uint64 `protobuf:"fixed64,2,opt,name=cut,proto3" json:"cut,omitempty"`
+	// No row up to this time will be added any more.
+	Closed uint64 `protobuf:"fixed64,3,opt,name=closed,proto3" json:"closed,omitempty"`
+	// For each vnode that was asked for: the log has all rows after this time.
+	Begins        []uint64 `protobuf:"fixed64,4,rep,packed,name=begins,proto3" json:"begins,omitempty"`
+	Cursor        uint64   `protobuf:"fixed64,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangesResult) Reset() {
+	*x = ChangesResult{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangesResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangesResult) ProtoMessage() {}
+
+func (x *ChangesResult) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangesResult.ProtoReflect.Descriptor instead.
+func (*ChangesResult) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *ChangesResult) GetRows() []*Row {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *ChangesResult) GetCut() uint64 {
+	if x != nil {
+		return x.Cut
+	}
+	return 0
+}
+
+func (x *ChangesResult) GetClosed() uint64 {
+	if x != nil {
+		return x.Closed
+	}
+	return 0
+}
+
+func (x *ChangesResult) GetBegins() []uint64 {
+	if x != nil {
+		return x.Begins
+	}
+	return nil
+}
+
+func (x *ChangesResult) GetCursor() uint64 {
+	if x != nil {
+		return x.Cursor
+	}
+	return 0
+}
+
 // Held asks in which places, each a vnode of a namespace, the receiver has records, including dead
 // ones. The result begins at the given place. Repair skips places that are empty on all replicas.
 type Held struct {
@@ -1262,7 +1656,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1274,7 +1668,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1287,7 +1681,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{14}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Held) GetNamespace() uint32 {
@@ -1329,7 +1723,7 @@ type Cursor struct {
 
 func (x *Cursor) Reset() {
 	*x = Cursor{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1341,7 +1735,7 @@ func (x *Cursor) String() string {
 func (*Cursor) ProtoMessage() {}
 
 func (x *Cursor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1354,7 +1748,7 @@ func (x *Cursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
 func (*Cursor) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{15}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Cursor) GetCursor() uint64 {
@@ -1374,7 +1768,7 @@ type CursorResult struct {
 
 func (x *CursorResult) Reset() {
 	*x = CursorResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1386,7 +1780,7 @@ func (x *CursorResult) String() string {
 func (*CursorResult) ProtoMessage() {}
 
 func (x *CursorResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1399,7 +1793,7 @@ func (x *CursorResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CursorResult.ProtoReflect.Descriptor instead.
 func (*CursorResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{16}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CursorResult) GetKey() []byte {
@@ -1427,7 +1821,7 @@ type HeldResult struct {
 
 func (x *HeldResult) Reset() {
 	*x = HeldResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1439,7 +1833,7 @@ func (x *HeldResult) String() string {
 func (*HeldResult) ProtoMessage() {}
 
 func (x *HeldResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1452,7 +1846,7 @@ func (x *HeldResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldResult.ProtoReflect.Descriptor instead.
 func (*HeldResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{17}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *HeldResult) GetNamespaces() []uint32 {
@@ -1500,7 +1894,7 @@ type Ping struct {
 
 func (x *Ping) Reset() {
 	*x = Ping{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1512,7 +1906,7 @@ func (x *Ping) String() string {
 func (*Ping) ProtoMessage() {}
 
 func (x *Ping) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1525,7 +1919,7 @@ func (x *Ping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ping.ProtoReflect.Descriptor instead.
 func (*Ping) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{18}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Ping) GetWallMs() uint64 {
@@ -1544,7 +1938,7 @@ type PingResult struct {
 
 func (x *PingResult) Reset() {
 	*x = PingResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1556,7 +1950,7 @@ func (x *PingResult) String() string {
 func (*PingResult) ProtoMessage() {}
 
 func (x *PingResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1569,7 +1963,7 @@ func (x *PingResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingResult.ProtoReflect.Descriptor instead.
 func (*PingResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{19}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PingResult) GetWallMs() uint64 {
@@ -1597,6 +1991,7 @@ type Call struct {
 	//	*Call_Collect
 	//	*Call_Held
 	//	*Call_Cursor
+	//	*Call_Changes
 	Operation     isCall_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1604,7 +1999,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +2011,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +2024,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{20}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Call) GetId() uint64 {
@@ -1741,6 +2136,15 @@ func (x *Call) GetCursor() *Cursor {
 	return nil
 }
 
+func (x *Call) GetChanges() *Changes {
+	if x != nil {
+		if x, ok := x.Operation.(*Call_Changes); ok {
+			return x.Changes
+		}
+	}
+	return nil
+}
+
 type isCall_Operation interface {
 	isCall_Operation()
 }
@@ -1781,6 +2185,10 @@ type Call_Cursor struct {
 	Cursor *Cursor `protobuf:"bytes,12,opt,name=cursor,proto3,oneof"`
 }
 
+type Call_Changes struct {
+	Changes *Changes `protobuf:"bytes,13,opt,name=changes,proto3,oneof"`
+}
+
 func (*Call_Apply) isCall_Operation() {}
 
 func (*Call_Read) isCall_Operation() {}
@@ -1799,6 +2207,8 @@ func (*Call_Held) isCall_Operation() {}
 
 func (*Call_Cursor) isCall_Operation() {}
 
+func (*Call_Changes) isCall_Operation() {}
+
 type Reply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1814,6 +2224,7 @@ type Reply struct {
 	//	*Reply_Collect
 	//	*Reply_Held
 	//	*Reply_Cursor
+	//	*Reply_Changes
 	Result        isReply_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1821,7 +2232,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1833,7 +2244,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1846,7 +2257,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Reply) GetId() uint64 {
@@ -1951,6 +2362,15 @@ func (x *Reply) GetCursor() *CursorResult {
 	return nil
 }
 
+func (x *Reply) GetChanges() *ChangesResult {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_Changes); ok {
+			return x.Changes
+		}
+	}
+	return nil
+}
+
 type isReply_Result interface {
 	isReply_Result()
 }
@@ -1991,6 +2411,10 @@ type Reply_Cursor struct {
 	Cursor *CursorResult `protobuf:"bytes,11,opt,name=cursor,proto3,oneof"`
 }
 
+type Reply_Changes struct {
+	Changes *ChangesResult `protobuf:"bytes,12,opt,name=changes,proto3,oneof"`
+}
+
 func (*Reply_Apply) isReply_Result() {}
 
 func (*Reply_Read) isReply_Result() {}
@@ -2009,6 +2433,8 @@ func (*Reply_Held) isReply_Result() {}
 
 func (*Reply_Cursor) isReply_Result() {}
 
+func (*Reply_Changes) isReply_Result() {}
+
 type LinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Calls         []*Call                `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
@@ -2018,7 +2444,7 @@ type LinkRequest struct {
 
 func (x *LinkRequest) Reset() {
 	*x = LinkRequest{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2030,7 +2456,7 @@ func (x *LinkRequest) String() string {
 func (*LinkRequest) ProtoMessage() {}
 
 func (x *LinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2043,7 +2469,7 @@ func (x *LinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkRequest.ProtoReflect.Descriptor instead.
 func (*LinkRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LinkRequest) GetCalls() []*Call {
@@ -2062,7 +2488,7 @@ type LinkResponse struct {
 
 func (x *LinkResponse) Reset() {
 	*x = LinkResponse{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2500,7 @@ func (x *LinkResponse) String() string {
 func (*LinkResponse) ProtoMessage() {}
 
 func (x *LinkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2513,7 @@ func (x *LinkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkResponse.ProtoReflect.Descriptor instead.
 func (*LinkResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LinkResponse) GetReplies() []*Reply {
@@ -2104,7 +2530,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x1fkvasir/replica/v1/replica.proto\x12\x11kvasir.replica.v1\x1a\x18kvasir/kv/v1/error.proto\"1\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
-	"\x06record\x18\x02 \x01(\fR\x06record\"\x80\x02\n" +
+	"\x06record\x18\x02 \x01(\fR\x06record\"\xca\x02\n" +
 	"\x05Apply\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x121\n" +
@@ -2112,7 +2538,11 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\aentries\x18\x04 \x03(\v2\x18.kvasir.replica.v1.EntryR\aentries\x12!\n" +
 	"\fhint_targets\x18\x05 \x03(\x04R\vhintTargets\x12\x17\n" +
 	"\aread_at\x18\x06 \x01(\x06R\x06readAt\x12 \n" +
-	"\vcertificate\x18\a \x01(\x06R\vcertificate\"q\n" +
+	"\vcertificate\x18\a \x01(\x06R\vcertificate\x12\x12\n" +
+	"\x04note\x18\b \x01(\fR\x04note\x12\x1a\n" +
+	"\brestored\x18\t \x01(\bR\brestored\x12\x18\n" +
+	"\afilling\x18\n" +
+	" \x01(\bR\afilling\"q\n" +
 	"\vApplyResult\x12!\n" +
 	"\fcredit_bytes\x18\x01 \x01(\x04R\vcreditBytes\x12\x1c\n" +
 	"\tovertaken\x18\x02 \x03(\rR\tovertaken\x12!\n" +
@@ -2193,7 +2623,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\n" +
 	"STEP_STATE\x10\x01\x12\x10\n" +
 	"\fSTEP_PROMISE\x10\x02\x12\x10\n" +
-	"\fSTEP_CERTIFY\x10\x03\"\xd6\x01\n" +
+	"\fSTEP_CERTIFY\x10\x03\"\xee\x01\n" +
 	"\rCollectResult\x12\x14\n" +
 	"\x05clock\x18\x01 \x01(\x06R\x05clock\x12\x18\n" +
 	"\apromise\x18\x02 \x01(\x06R\apromise\x12 \n" +
@@ -2203,7 +2633,39 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\voldest_dead\x18\x05 \x01(\x06R\n" +
 	"oldestDead\x12!\n" +
 	"\fdead_records\x18\x06 \x01(\x04R\vdeadRecords\x12\x10\n" +
-	"\x03run\x18\a \x01(\x04R\x03run\"s\n" +
+	"\x03run\x18\a \x01(\x04R\x03run\x12\x16\n" +
+	"\x06closed\x18\b \x01(\x06R\x06closed\"\xe2\x02\n" +
+	"\aChanges\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x16\n" +
+	"\x06vnodes\x18\x02 \x03(\rR\x06vnodes\x12\x14\n" +
+	"\x05start\x18\x03 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x04 \x01(\fR\x03end\x12\x14\n" +
+	"\x05after\x18\x05 \x01(\x06R\x05after\x12\x14\n" +
+	"\x05until\x18\x06 \x01(\x06R\x05until\x12\x14\n" +
+	"\x05close\x18\a \x01(\x06R\x05close\x12\x1b\n" +
+	"\tkeys_only\x18\b \x01(\bR\bkeysOnly\x12\x1f\n" +
+	"\vlimit_bytes\x18\t \x01(\rR\n" +
+	"limitBytes\x12\x16\n" +
+	"\x06follow\x18\n" +
+	" \x01(\bR\x06follow\x12\x16\n" +
+	"\x06cursor\x18\v \x01(\x06R\x06cursor\x12\x17\n" +
+	"\await_ms\x18\f \x01(\rR\x06waitMs\x120\n" +
+	"\x06probes\x18\r \x03(\v2\x18.kvasir.replica.v1.ProbeR\x06probes\"C\n" +
+	"\x05Probe\x12\x14\n" +
+	"\x05vnode\x18\x01 \x01(\rR\x05vnode\x12\x12\n" +
+	"\x04time\x18\x02 \x01(\x06R\x04time\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\"[\n" +
+	"\x03Row\x12\x14\n" +
+	"\x05vnode\x18\x01 \x01(\rR\x05vnode\x12\x12\n" +
+	"\x04time\x18\x02 \x01(\x06R\x04time\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\x12\x18\n" +
+	"\acontent\x18\x04 \x01(\fR\acontent\"\x95\x01\n" +
+	"\rChangesResult\x12*\n" +
+	"\x04rows\x18\x01 \x03(\v2\x16.kvasir.replica.v1.RowR\x04rows\x12\x10\n" +
+	"\x03cut\x18\x02 \x01(\x06R\x03cut\x12\x16\n" +
+	"\x06closed\x18\x03 \x01(\x06R\x06closed\x12\x16\n" +
+	"\x06begins\x18\x04 \x03(\x06R\x06begins\x12\x16\n" +
+	"\x06cursor\x18\x05 \x01(\x06R\x06cursor\"s\n" +
 	"\x04Held\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12\x1a\n" +
@@ -2226,7 +2688,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"%\n" +
 	"\n" +
 	"PingResult\x12\x17\n" +
-	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"\x97\x04\n" +
+	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"\xcf\x04\n" +
 	"\x04Call\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -2241,8 +2703,9 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\acollect\x18\n" +
 	" \x01(\v2\x1a.kvasir.replica.v1.CollectH\x00R\acollect\x12-\n" +
 	"\x04held\x18\v \x01(\v2\x17.kvasir.replica.v1.HeldH\x00R\x04held\x123\n" +
-	"\x06cursor\x18\f \x01(\v2\x19.kvasir.replica.v1.CursorH\x00R\x06cursorB\v\n" +
-	"\toperation\"\xc1\x04\n" +
+	"\x06cursor\x18\f \x01(\v2\x19.kvasir.replica.v1.CursorH\x00R\x06cursor\x126\n" +
+	"\achanges\x18\r \x01(\v2\x1a.kvasir.replica.v1.ChangesH\x00R\achangesB\v\n" +
+	"\toperation\"\xff\x04\n" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12)\n" +
 	"\x05error\x18\x02 \x01(\v2\x13.kvasir.kv.v1.ErrorR\x05error\x126\n" +
@@ -2255,7 +2718,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\acollect\x18\t \x01(\v2 .kvasir.replica.v1.CollectResultH\x00R\acollect\x123\n" +
 	"\x04held\x18\n" +
 	" \x01(\v2\x1d.kvasir.replica.v1.HeldResultH\x00R\x04held\x129\n" +
-	"\x06cursor\x18\v \x01(\v2\x1f.kvasir.replica.v1.CursorResultH\x00R\x06cursorB\b\n" +
+	"\x06cursor\x18\v \x01(\v2\x1f.kvasir.replica.v1.CursorResultH\x00R\x06cursor\x12<\n" +
+	"\achanges\x18\f \x01(\v2 .kvasir.replica.v1.ChangesResultH\x00R\achangesB\b\n" +
 	"\x06result\"<\n" +
 	"\vLinkRequest\x12-\n" +
 	"\x05calls\x18\x01 \x03(\v2\x17.kvasir.replica.v1.CallR\x05calls\"B\n" +
@@ -2282,7 +2746,7 @@ func file_kvasir_replica_v1_replica_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_replica_v1_replica_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(Source)(0),           // 0: kvasir.replica.v1.Source
 	(Collect_Step)(0),     // 1: kvasir.replica.v1.Collect.Step
@@ -2300,17 +2764,21 @@ var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(*ListResult)(nil),    // 13: kvasir.replica.v1.ListResult
 	(*Collect)(nil),       // 14: kvasir.replica.v1.Collect
 	(*CollectResult)(nil), // 15: kvasir.replica.v1.CollectResult
-	(*Held)(nil),          // 16: kvasir.replica.v1.Held
-	(*Cursor)(nil),        // 17: kvasir.replica.v1.Cursor
-	(*CursorResult)(nil),  // 18: kvasir.replica.v1.CursorResult
-	(*HeldResult)(nil),    // 19: kvasir.replica.v1.HeldResult
-	(*Ping)(nil),          // 20: kvasir.replica.v1.Ping
-	(*PingResult)(nil),    // 21: kvasir.replica.v1.PingResult
-	(*Call)(nil),          // 22: kvasir.replica.v1.Call
-	(*Reply)(nil),         // 23: kvasir.replica.v1.Reply
-	(*LinkRequest)(nil),   // 24: kvasir.replica.v1.LinkRequest
-	(*LinkResponse)(nil),  // 25: kvasir.replica.v1.LinkResponse
-	(*v1.Error)(nil),      // 26: kvasir.kv.v1.Error
+	(*Changes)(nil),       // 16: kvasir.replica.v1.Changes
+	(*Probe)(nil),         // 17: kvasir.replica.v1.Probe
+	(*Row)(nil),           // 18: kvasir.replica.v1.Row
+	(*ChangesResult)(nil), // 19: kvasir.replica.v1.ChangesResult
+	(*Held)(nil),          // 20: kvasir.replica.v1.Held
+	(*Cursor)(nil),        // 21: kvasir.replica.v1.Cursor
+	(*CursorResult)(nil),  // 22: kvasir.replica.v1.CursorResult
+	(*HeldResult)(nil),    // 23: kvasir.replica.v1.HeldResult
+	(*Ping)(nil),          // 24: kvasir.replica.v1.Ping
+	(*PingResult)(nil),    // 25: kvasir.replica.v1.PingResult
+	(*Call)(nil),          // 26: kvasir.replica.v1.Call
+	(*Reply)(nil),         // 27: kvasir.replica.v1.Reply
+	(*LinkRequest)(nil),   // 28: kvasir.replica.v1.LinkRequest
+	(*LinkResponse)(nil),  // 29: kvasir.replica.v1.LinkResponse
+	(*v1.Error)(nil),      // 30: kvasir.kv.v1.Error
 }
 var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	0,  // 0: kvasir.replica.v1.Apply.source:type_name -> kvasir.replica.v1.Source
@@ -2319,34 +2787,38 @@ var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	10, // 3: kvasir.replica.v1.DigestResult.nodes:type_name -> kvasir.replica.v1.DigestNode
 	2,  // 4: kvasir.replica.v1.ListResult.entries:type_name -> kvasir.replica.v1.Entry
 	1,  // 5: kvasir.replica.v1.Collect.step:type_name -> kvasir.replica.v1.Collect.Step
-	3,  // 6: kvasir.replica.v1.Call.apply:type_name -> kvasir.replica.v1.Apply
-	5,  // 7: kvasir.replica.v1.Call.read:type_name -> kvasir.replica.v1.Read
-	7,  // 8: kvasir.replica.v1.Call.scan:type_name -> kvasir.replica.v1.Scan
-	20, // 9: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
-	9,  // 10: kvasir.replica.v1.Call.digest:type_name -> kvasir.replica.v1.Digest
-	12, // 11: kvasir.replica.v1.Call.list:type_name -> kvasir.replica.v1.List
-	14, // 12: kvasir.replica.v1.Call.collect:type_name -> kvasir.replica.v1.Collect
-	16, // 13: kvasir.replica.v1.Call.held:type_name -> kvasir.replica.v1.Held
-	17, // 14: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
-	26, // 15: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
-	4,  // 16: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
-	6,  // 17: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
-	8,  // 18: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
-	21, // 19: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
-	11, // 20: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
-	13, // 21: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
-	15, // 22: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
-	19, // 23: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
-	18, // 24: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
-	22, // 25: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
-	23, // 26: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
-	24, // 27: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
-	25, // 28: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
-	28, // [28:29] is the sub-list for method output_type
-	27, // [27:28] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	17, // 6: kvasir.replica.v1.Changes.probes:type_name -> kvasir.replica.v1.Probe
+	18, // 7: kvasir.replica.v1.ChangesResult.rows:type_name -> kvasir.replica.v1.Row
+	3,  // 8: kvasir.replica.v1.Call.apply:type_name -> kvasir.replica.v1.Apply
+	5,  // 9: kvasir.replica.v1.Call.read:type_name -> kvasir.replica.v1.Read
+	7,  // 10: kvasir.replica.v1.Call.scan:type_name -> kvasir.replica.v1.Scan
+	24, // 11: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
+	9,  // 12: kvasir.replica.v1.Call.digest:type_name -> kvasir.replica.v1.Digest
+	12, // 13: kvasir.replica.v1.Call.list:type_name -> kvasir.replica.v1.List
+	14, // 14: kvasir.replica.v1.Call.collect:type_name -> kvasir.replica.v1.Collect
+	20, // 15: kvasir.replica.v1.Call.held:type_name -> kvasir.replica.v1.Held
+	21, // 16: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
+	16, // 17: kvasir.replica.v1.Call.changes:type_name -> kvasir.replica.v1.Changes
+	30, // 18: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
+	4,  // 19: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
+	6,  // 20: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
+	8,  // 21: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
+	25, // 22: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
+	11, // 23: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
+	13, // 24: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
+	15, // 25: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
+	23, // 26: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
+	22, // 27: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
+	19, // 28: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
+	26, // 29: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
+	27, // 30: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
+	28, // 31: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
+	29, // 32: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
+	32, // [32:33] is the sub-list for method output_type
+	31, // [31:32] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_replica_v1_replica_proto_init() }
@@ -2354,7 +2826,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 	if File_kvasir_replica_v1_replica_proto != nil {
 		return
 	}
-	file_kvasir_replica_v1_replica_proto_msgTypes[20].OneofWrappers = []any{
+	file_kvasir_replica_v1_replica_proto_msgTypes[24].OneofWrappers = []any{
 		(*Call_Apply)(nil),
 		(*Call_Read)(nil),
 		(*Call_Scan)(nil),
@@ -2364,8 +2836,9 @@ func file_kvasir_replica_v1_replica_proto_init() {
 		(*Call_Collect)(nil),
 		(*Call_Held)(nil),
 		(*Call_Cursor)(nil),
+		(*Call_Changes)(nil),
 	}
-	file_kvasir_replica_v1_replica_proto_msgTypes[21].OneofWrappers = []any{
+	file_kvasir_replica_v1_replica_proto_msgTypes[25].OneofWrappers = []any{
 		(*Reply_Apply)(nil),
 		(*Reply_Read)(nil),
 		(*Reply_Scan)(nil),
@@ -2375,6 +2848,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 		(*Reply_Collect)(nil),
 		(*Reply_Held)(nil),
 		(*Reply_Cursor)(nil),
+		(*Reply_Changes)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2382,7 +2856,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_replica_v1_replica_proto_rawDesc), len(file_kvasir_replica_v1_replica_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   24,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -626,7 +626,7 @@ func (x Rebalance_Policy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Rebalance_Policy.Descriptor instead.
 func (Rebalance_Policy) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{18, 0}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{19, 0}
 }
 
 type NodeHealth_State int32
@@ -675,7 +675,7 @@ func (x NodeHealth_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeHealth_State.Descriptor instead.
 func (NodeHealth_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{23, 0}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{24, 0}
 }
 
 type Node struct {
@@ -1018,7 +1018,9 @@ type Namespace struct {
 	Reporting *Reporting `protobuf:"bytes,17,opt,name=reporting,proto3" json:"reporting,omitempty"`
 	Audit     AuditMode  `protobuf:"varint,18,opt,name=audit,proto3,enum=kvasir.topology.v1.AuditMode" json:"audit,omitempty"`
 	// Each write of a key is a round of consensus, so writes can have conditions. It never changes.
-	Conditional   bool `protobuf:"varint,19,opt,name=conditional,proto3" json:"conditional,omitempty"`
+	Conditional bool `protobuf:"varint,19,opt,name=conditional,proto3" json:"conditional,omitempty"`
+	// Absent if the namespace keeps no log of changes.
+	Feed          *Feed `protobuf:"bytes,20,opt,name=feed,proto3" json:"feed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1186,6 +1188,84 @@ func (x *Namespace) GetConditional() bool {
 	return false
 }
 
+func (x *Namespace) GetFeed() *Feed {
+	if x != nil {
+		return x.Feed
+	}
+	return nil
+}
+
+// Feed says which changes of a namespace its replicas keep, for watches.
+type Feed struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	KeepMs   uint64                 `protobuf:"varint,1,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	KeysOnly bool                   `protobuf:"varint,2,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	// The epoch in which the log was turned on.
+	Since uint64 `protobuf:"fixed64,3,opt,name=since,proto3" json:"since,omitempty"`
+	// The namespace has had the log since it was created.
+	FromCreation  bool `protobuf:"varint,4,opt,name=from_creation,json=fromCreation,proto3" json:"from_creation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Feed) Reset() {
+	*x = Feed{}
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Feed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Feed) ProtoMessage() {}
+
+func (x *Feed) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Feed.ProtoReflect.Descriptor instead.
+func (*Feed) Descriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Feed) GetKeepMs() uint64 {
+	if x != nil {
+		return x.KeepMs
+	}
+	return 0
+}
+
+func (x *Feed) GetKeysOnly() bool {
+	if x != nil {
+		return x.KeysOnly
+	}
+	return false
+}
+
+func (x *Feed) GetSince() uint64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *Feed) GetFromCreation() bool {
+	if x != nil {
+		return x.FromCreation
+	}
+	return false
+}
+
 // Reporting says which copies of a namespace the reporting nodes hold.
 type Reporting struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1200,7 +1280,7 @@ type Reporting struct {
 
 func (x *Reporting) Reset() {
 	*x = Reporting{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1212,7 +1292,7 @@ func (x *Reporting) String() string {
 func (*Reporting) ProtoMessage() {}
 
 func (x *Reporting) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1225,7 +1305,7 @@ func (x *Reporting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reporting.ProtoReflect.Descriptor instead.
 func (*Reporting) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{5}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Reporting) GetPolicy() ReportingPolicy {
@@ -1261,7 +1341,7 @@ type HealthChecks struct {
 
 func (x *HealthChecks) Reset() {
 	*x = HealthChecks{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1273,7 +1353,7 @@ func (x *HealthChecks) String() string {
 func (*HealthChecks) ProtoMessage() {}
 
 func (x *HealthChecks) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1286,7 +1366,7 @@ func (x *HealthChecks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthChecks.ProtoReflect.Descriptor instead.
 func (*HealthChecks) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{6}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *HealthChecks) GetIntervalMs() uint64 {
@@ -1356,7 +1436,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1368,7 +1448,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1381,7 +1461,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{7}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Settings) GetHealthChecks() *HealthChecks {
@@ -1537,7 +1617,7 @@ type Backups struct {
 
 func (x *Backups) Reset() {
 	*x = Backups{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1549,7 +1629,7 @@ func (x *Backups) String() string {
 func (*Backups) ProtoMessage() {}
 
 func (x *Backups) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1562,7 +1642,7 @@ func (x *Backups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backups.ProtoReflect.Descriptor instead.
 func (*Backups) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{8}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Backups) GetTarget() string {
@@ -1619,7 +1699,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1631,7 +1711,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1644,7 +1724,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{9}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Grant) GetNamespace() uint32 {
@@ -1680,7 +1760,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1692,7 +1772,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1705,7 +1785,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{10}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *User) GetName() string {
@@ -1761,7 +1841,7 @@ type AccessRole struct {
 
 func (x *AccessRole) Reset() {
 	*x = AccessRole{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +1853,7 @@ func (x *AccessRole) String() string {
 func (*AccessRole) ProtoMessage() {}
 
 func (x *AccessRole) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +1866,7 @@ func (x *AccessRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRole.ProtoReflect.Descriptor instead.
 func (*AccessRole) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{11}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AccessRole) GetName() string {
@@ -1819,7 +1899,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1831,7 +1911,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1844,7 +1924,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{12}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Token) GetId() string {
@@ -1889,7 +1969,7 @@ type RevokedCertificate struct {
 
 func (x *RevokedCertificate) Reset() {
 	*x = RevokedCertificate{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1901,7 +1981,7 @@ func (x *RevokedCertificate) String() string {
 func (*RevokedCertificate) ProtoMessage() {}
 
 func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1914,7 +1994,7 @@ func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokedCertificate.ProtoReflect.Descriptor instead.
 func (*RevokedCertificate) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{13}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RevokedCertificate) GetFingerprint() []byte {
@@ -1954,7 +2034,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1966,7 +2046,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1979,7 +2059,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{14}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Access) GetVersion() uint64 {
@@ -2030,7 +2110,7 @@ type AccessChange struct {
 
 func (x *AccessChange) Reset() {
 	*x = AccessChange{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2042,7 +2122,7 @@ func (x *AccessChange) String() string {
 func (*AccessChange) ProtoMessage() {}
 
 func (x *AccessChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2055,7 +2135,7 @@ func (x *AccessChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessChange.ProtoReflect.Descriptor instead.
 func (*AccessChange) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{15}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AccessChange) GetUsers() []*User {
@@ -2116,7 +2196,7 @@ type RevokedCertificates struct {
 
 func (x *RevokedCertificates) Reset() {
 	*x = RevokedCertificates{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2128,7 +2208,7 @@ func (x *RevokedCertificates) String() string {
 func (*RevokedCertificates) ProtoMessage() {}
 
 func (x *RevokedCertificates) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2141,7 +2221,7 @@ func (x *RevokedCertificates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokedCertificates.ProtoReflect.Descriptor instead.
 func (*RevokedCertificates) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{16}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RevokedCertificates) GetCertificates() []*RevokedCertificate {
@@ -2170,7 +2250,7 @@ type AutoScalingGroup struct {
 
 func (x *AutoScalingGroup) Reset() {
 	*x = AutoScalingGroup{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2182,7 +2262,7 @@ func (x *AutoScalingGroup) String() string {
 func (*AutoScalingGroup) ProtoMessage() {}
 
 func (x *AutoScalingGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2195,7 +2275,7 @@ func (x *AutoScalingGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AutoScalingGroup.ProtoReflect.Descriptor instead.
 func (*AutoScalingGroup) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{17}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AutoScalingGroup) GetMinCapacity() uint32 {
@@ -2263,7 +2343,7 @@ type Rebalance struct {
 
 func (x *Rebalance) Reset() {
 	*x = Rebalance{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2275,7 +2355,7 @@ func (x *Rebalance) String() string {
 func (*Rebalance) ProtoMessage() {}
 
 func (x *Rebalance) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2288,7 +2368,7 @@ func (x *Rebalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
 func (*Rebalance) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{18}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Rebalance) GetPolicy() Rebalance_Policy {
@@ -2331,7 +2411,7 @@ type Orchestrator struct {
 
 func (x *Orchestrator) Reset() {
 	*x = Orchestrator{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2343,7 +2423,7 @@ func (x *Orchestrator) String() string {
 func (*Orchestrator) ProtoMessage() {}
 
 func (x *Orchestrator) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2356,7 +2436,7 @@ func (x *Orchestrator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orchestrator.ProtoReflect.Descriptor instead.
 func (*Orchestrator) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{19}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Orchestrator) GetName() string {
@@ -2417,7 +2497,7 @@ type Topology struct {
 
 func (x *Topology) Reset() {
 	*x = Topology{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2429,7 +2509,7 @@ func (x *Topology) String() string {
 func (*Topology) ProtoMessage() {}
 
 func (x *Topology) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2442,7 +2522,7 @@ func (x *Topology) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Topology.ProtoReflect.Descriptor instead.
 func (*Topology) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{20}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Topology) GetClusterId() string {
@@ -2565,7 +2645,7 @@ type TopologyDelta struct {
 
 func (x *TopologyDelta) Reset() {
 	*x = TopologyDelta{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2577,7 +2657,7 @@ func (x *TopologyDelta) String() string {
 func (*TopologyDelta) ProtoMessage() {}
 
 func (x *TopologyDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2590,7 +2670,7 @@ func (x *TopologyDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopologyDelta.ProtoReflect.Descriptor instead.
 func (*TopologyDelta) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopologyDelta) GetClusterId() string {
@@ -2687,7 +2767,7 @@ type VnodeChange struct {
 
 func (x *VnodeChange) Reset() {
 	*x = VnodeChange{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2699,7 +2779,7 @@ func (x *VnodeChange) String() string {
 func (*VnodeChange) ProtoMessage() {}
 
 func (x *VnodeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2712,7 +2792,7 @@ func (x *VnodeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeChange.ProtoReflect.Descriptor instead.
 func (*VnodeChange) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *VnodeChange) GetIndex() uint32 {
@@ -2744,7 +2824,7 @@ type NodeHealth struct {
 
 func (x *NodeHealth) Reset() {
 	*x = NodeHealth{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2756,7 +2836,7 @@ func (x *NodeHealth) String() string {
 func (*NodeHealth) ProtoMessage() {}
 
 func (x *NodeHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2769,7 +2849,7 @@ func (x *NodeHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHealth.ProtoReflect.Descriptor instead.
 func (*NodeHealth) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *NodeHealth) GetIncarnation() uint64 {
@@ -2812,7 +2892,7 @@ type GetTopologyRequest struct {
 
 func (x *GetTopologyRequest) Reset() {
 	*x = GetTopologyRequest{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2824,7 +2904,7 @@ func (x *GetTopologyRequest) String() string {
 func (*GetTopologyRequest) ProtoMessage() {}
 
 func (x *GetTopologyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2837,7 +2917,7 @@ func (x *GetTopologyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTopologyRequest.ProtoReflect.Descriptor instead.
 func (*GetTopologyRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetTopologyRequest) GetClusterId() string {
@@ -2866,7 +2946,7 @@ type GetTopologyResponse struct {
 
 func (x *GetTopologyResponse) Reset() {
 	*x = GetTopologyResponse{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2878,7 +2958,7 @@ func (x *GetTopologyResponse) String() string {
 func (*GetTopologyResponse) ProtoMessage() {}
 
 func (x *GetTopologyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2891,7 +2971,7 @@ func (x *GetTopologyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTopologyResponse.ProtoReflect.Descriptor instead.
 func (*GetTopologyResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetTopologyResponse) GetTopology() *Topology {
@@ -2919,7 +2999,7 @@ type WatchTopologyRequest struct {
 
 func (x *WatchTopologyRequest) Reset() {
 	*x = WatchTopologyRequest{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2931,7 +3011,7 @@ func (x *WatchTopologyRequest) String() string {
 func (*WatchTopologyRequest) ProtoMessage() {}
 
 func (x *WatchTopologyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2944,7 +3024,7 @@ func (x *WatchTopologyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchTopologyRequest.ProtoReflect.Descriptor instead.
 func (*WatchTopologyRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WatchTopologyRequest) GetClusterId() string {
@@ -2979,7 +3059,7 @@ type WatchTopologyResponse struct {
 
 func (x *WatchTopologyResponse) Reset() {
 	*x = WatchTopologyResponse{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2991,7 +3071,7 @@ func (x *WatchTopologyResponse) String() string {
 func (*WatchTopologyResponse) ProtoMessage() {}
 
 func (x *WatchTopologyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3004,7 +3084,7 @@ func (x *WatchTopologyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchTopologyResponse.ProtoReflect.Descriptor instead.
 func (*WatchTopologyResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WatchTopologyResponse) GetTopology() *Topology {
@@ -3064,7 +3144,7 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x123\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x1d.kvasir.topology.v1.CopyStateR\x05state\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x06R\x05since\"\xb3\x05\n" +
+	"\x05since\x18\x04 \x01(\x06R\x05since\"\xe1\x05\n" +
 	"\tNamespace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\f\n" +
@@ -3087,7 +3167,13 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\x10also_read_quorum\x18\x10 \x01(\tR\x0ealsoReadQuorum\x12;\n" +
 	"\treporting\x18\x11 \x01(\v2\x1d.kvasir.topology.v1.ReportingR\treporting\x123\n" +
 	"\x05audit\x18\x12 \x01(\x0e2\x1d.kvasir.topology.v1.AuditModeR\x05audit\x12 \n" +
-	"\vconditional\x18\x13 \x01(\bR\vconditional\"\x7f\n" +
+	"\vconditional\x18\x13 \x01(\bR\vconditional\x12,\n" +
+	"\x04feed\x18\x14 \x01(\v2\x18.kvasir.topology.v1.FeedR\x04feed\"w\n" +
+	"\x04Feed\x12\x17\n" +
+	"\akeep_ms\x18\x01 \x01(\x04R\x06keepMs\x12\x1b\n" +
+	"\tkeys_only\x18\x02 \x01(\bR\bkeysOnly\x12\x14\n" +
+	"\x05since\x18\x03 \x01(\x06R\x05since\x12#\n" +
+	"\rfrom_creation\x18\x04 \x01(\bR\ffromCreation\"\x7f\n" +
 	"\tReporting\x12;\n" +
 	"\x06policy\x18\x01 \x01(\x0e2#.kvasir.topology.v1.ReportingPolicyR\x06policy\x12\x16\n" +
 	"\x06copies\x18\x02 \x01(\rR\x06copies\x12\x1d\n" +
@@ -3335,7 +3421,7 @@ func file_kvasir_topology_v1_topology_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_topology_v1_topology_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_kvasir_topology_v1_topology_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_kvasir_topology_v1_topology_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_kvasir_topology_v1_topology_proto_goTypes = []any{
 	(Role)(0),                     // 0: kvasir.topology.v1.Role
 	(Phase)(0),                    // 1: kvasir.topology.v1.Phase
@@ -3354,30 +3440,31 @@ var file_kvasir_topology_v1_topology_proto_goTypes = []any{
 	(*Vnode)(nil),                 // 14: kvasir.topology.v1.Vnode
 	(*Copy)(nil),                  // 15: kvasir.topology.v1.Copy
 	(*Namespace)(nil),             // 16: kvasir.topology.v1.Namespace
-	(*Reporting)(nil),             // 17: kvasir.topology.v1.Reporting
-	(*HealthChecks)(nil),          // 18: kvasir.topology.v1.HealthChecks
-	(*Settings)(nil),              // 19: kvasir.topology.v1.Settings
-	(*Backups)(nil),               // 20: kvasir.topology.v1.Backups
-	(*Grant)(nil),                 // 21: kvasir.topology.v1.Grant
-	(*User)(nil),                  // 22: kvasir.topology.v1.User
-	(*AccessRole)(nil),            // 23: kvasir.topology.v1.AccessRole
-	(*Token)(nil),                 // 24: kvasir.topology.v1.Token
-	(*RevokedCertificate)(nil),    // 25: kvasir.topology.v1.RevokedCertificate
-	(*Access)(nil),                // 26: kvasir.topology.v1.Access
-	(*AccessChange)(nil),          // 27: kvasir.topology.v1.AccessChange
-	(*RevokedCertificates)(nil),   // 28: kvasir.topology.v1.RevokedCertificates
-	(*AutoScalingGroup)(nil),      // 29: kvasir.topology.v1.AutoScalingGroup
-	(*Rebalance)(nil),             // 30: kvasir.topology.v1.Rebalance
-	(*Orchestrator)(nil),          // 31: kvasir.topology.v1.Orchestrator
-	(*Topology)(nil),              // 32: kvasir.topology.v1.Topology
-	(*TopologyDelta)(nil),         // 33: kvasir.topology.v1.TopologyDelta
-	(*VnodeChange)(nil),           // 34: kvasir.topology.v1.VnodeChange
-	(*NodeHealth)(nil),            // 35: kvasir.topology.v1.NodeHealth
-	(*GetTopologyRequest)(nil),    // 36: kvasir.topology.v1.GetTopologyRequest
-	(*GetTopologyResponse)(nil),   // 37: kvasir.topology.v1.GetTopologyResponse
-	(*WatchTopologyRequest)(nil),  // 38: kvasir.topology.v1.WatchTopologyRequest
-	(*WatchTopologyResponse)(nil), // 39: kvasir.topology.v1.WatchTopologyResponse
-	nil,                           // 40: kvasir.topology.v1.Settings.ValuesEntry
+	(*Feed)(nil),                  // 17: kvasir.topology.v1.Feed
+	(*Reporting)(nil),             // 18: kvasir.topology.v1.Reporting
+	(*HealthChecks)(nil),          // 19: kvasir.topology.v1.HealthChecks
+	(*Settings)(nil),              // 20: kvasir.topology.v1.Settings
+	(*Backups)(nil),               // 21: kvasir.topology.v1.Backups
+	(*Grant)(nil),                 // 22: kvasir.topology.v1.Grant
+	(*User)(nil),                  // 23: kvasir.topology.v1.User
+	(*AccessRole)(nil),            // 24: kvasir.topology.v1.AccessRole
+	(*Token)(nil),                 // 25: kvasir.topology.v1.Token
+	(*RevokedCertificate)(nil),    // 26: kvasir.topology.v1.RevokedCertificate
+	(*Access)(nil),                // 27: kvasir.topology.v1.Access
+	(*AccessChange)(nil),          // 28: kvasir.topology.v1.AccessChange
+	(*RevokedCertificates)(nil),   // 29: kvasir.topology.v1.RevokedCertificates
+	(*AutoScalingGroup)(nil),      // 30: kvasir.topology.v1.AutoScalingGroup
+	(*Rebalance)(nil),             // 31: kvasir.topology.v1.Rebalance
+	(*Orchestrator)(nil),          // 32: kvasir.topology.v1.Orchestrator
+	(*Topology)(nil),              // 33: kvasir.topology.v1.Topology
+	(*TopologyDelta)(nil),         // 34: kvasir.topology.v1.TopologyDelta
+	(*VnodeChange)(nil),           // 35: kvasir.topology.v1.VnodeChange
+	(*NodeHealth)(nil),            // 36: kvasir.topology.v1.NodeHealth
+	(*GetTopologyRequest)(nil),    // 37: kvasir.topology.v1.GetTopologyRequest
+	(*GetTopologyResponse)(nil),   // 38: kvasir.topology.v1.GetTopologyResponse
+	(*WatchTopologyRequest)(nil),  // 39: kvasir.topology.v1.WatchTopologyRequest
+	(*WatchTopologyResponse)(nil), // 40: kvasir.topology.v1.WatchTopologyResponse
+	nil,                           // 41: kvasir.topology.v1.Settings.ValuesEntry
 }
 var file_kvasir_topology_v1_topology_proto_depIdxs = []int32{
 	0,  // 0: kvasir.topology.v1.Node.role:type_name -> kvasir.topology.v1.Role
@@ -3387,56 +3474,57 @@ var file_kvasir_topology_v1_topology_proto_depIdxs = []int32{
 	2,  // 4: kvasir.topology.v1.Copy.state:type_name -> kvasir.topology.v1.CopyState
 	3,  // 5: kvasir.topology.v1.Namespace.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
 	6,  // 6: kvasir.topology.v1.Namespace.change:type_name -> kvasir.topology.v1.NChange
-	17, // 7: kvasir.topology.v1.Namespace.reporting:type_name -> kvasir.topology.v1.Reporting
+	18, // 7: kvasir.topology.v1.Namespace.reporting:type_name -> kvasir.topology.v1.Reporting
 	4,  // 8: kvasir.topology.v1.Namespace.audit:type_name -> kvasir.topology.v1.AuditMode
-	5,  // 9: kvasir.topology.v1.Reporting.policy:type_name -> kvasir.topology.v1.ReportingPolicy
-	18, // 10: kvasir.topology.v1.Settings.health_checks:type_name -> kvasir.topology.v1.HealthChecks
-	29, // 11: kvasir.topology.v1.Settings.auto_scaling_group:type_name -> kvasir.topology.v1.AutoScalingGroup
-	9,  // 12: kvasir.topology.v1.Settings.join:type_name -> kvasir.topology.v1.JoinPolicy
-	30, // 13: kvasir.topology.v1.Settings.rebalance:type_name -> kvasir.topology.v1.Rebalance
-	7,  // 14: kvasir.topology.v1.Settings.access:type_name -> kvasir.topology.v1.AccessMode
-	20, // 15: kvasir.topology.v1.Settings.backups:type_name -> kvasir.topology.v1.Backups
-	40, // 16: kvasir.topology.v1.Settings.values:type_name -> kvasir.topology.v1.Settings.ValuesEntry
-	8,  // 17: kvasir.topology.v1.Grant.rights:type_name -> kvasir.topology.v1.Right
-	21, // 18: kvasir.topology.v1.User.grants:type_name -> kvasir.topology.v1.Grant
-	24, // 19: kvasir.topology.v1.User.tokens:type_name -> kvasir.topology.v1.Token
-	21, // 20: kvasir.topology.v1.AccessRole.grants:type_name -> kvasir.topology.v1.Grant
-	22, // 21: kvasir.topology.v1.Access.users:type_name -> kvasir.topology.v1.User
-	23, // 22: kvasir.topology.v1.Access.roles:type_name -> kvasir.topology.v1.AccessRole
-	25, // 23: kvasir.topology.v1.Access.revoked:type_name -> kvasir.topology.v1.RevokedCertificate
-	22, // 24: kvasir.topology.v1.AccessChange.users:type_name -> kvasir.topology.v1.User
-	23, // 25: kvasir.topology.v1.AccessChange.roles:type_name -> kvasir.topology.v1.AccessRole
-	28, // 26: kvasir.topology.v1.AccessChange.revoked:type_name -> kvasir.topology.v1.RevokedCertificates
-	25, // 27: kvasir.topology.v1.RevokedCertificates.certificates:type_name -> kvasir.topology.v1.RevokedCertificate
-	10, // 28: kvasir.topology.v1.Rebalance.policy:type_name -> kvasir.topology.v1.Rebalance.Policy
-	12, // 29: kvasir.topology.v1.Topology.nodes:type_name -> kvasir.topology.v1.Node
-	14, // 30: kvasir.topology.v1.Topology.ring:type_name -> kvasir.topology.v1.Vnode
-	16, // 31: kvasir.topology.v1.Topology.namespaces:type_name -> kvasir.topology.v1.Namespace
-	19, // 32: kvasir.topology.v1.Topology.settings:type_name -> kvasir.topology.v1.Settings
-	31, // 33: kvasir.topology.v1.Topology.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	26, // 34: kvasir.topology.v1.Topology.access:type_name -> kvasir.topology.v1.Access
-	12, // 35: kvasir.topology.v1.TopologyDelta.nodes:type_name -> kvasir.topology.v1.Node
-	34, // 36: kvasir.topology.v1.TopologyDelta.vnodes:type_name -> kvasir.topology.v1.VnodeChange
-	16, // 37: kvasir.topology.v1.TopologyDelta.namespaces:type_name -> kvasir.topology.v1.Namespace
-	19, // 38: kvasir.topology.v1.TopologyDelta.settings:type_name -> kvasir.topology.v1.Settings
-	31, // 39: kvasir.topology.v1.TopologyDelta.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	27, // 40: kvasir.topology.v1.TopologyDelta.access:type_name -> kvasir.topology.v1.AccessChange
-	14, // 41: kvasir.topology.v1.VnodeChange.vnode:type_name -> kvasir.topology.v1.Vnode
-	11, // 42: kvasir.topology.v1.NodeHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
-	32, // 43: kvasir.topology.v1.GetTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
-	33, // 44: kvasir.topology.v1.GetTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
-	32, // 45: kvasir.topology.v1.WatchTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
-	35, // 46: kvasir.topology.v1.WatchTopologyResponse.health:type_name -> kvasir.topology.v1.NodeHealth
-	33, // 47: kvasir.topology.v1.WatchTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
-	36, // 48: kvasir.topology.v1.TopologyService.GetTopology:input_type -> kvasir.topology.v1.GetTopologyRequest
-	38, // 49: kvasir.topology.v1.TopologyService.WatchTopology:input_type -> kvasir.topology.v1.WatchTopologyRequest
-	37, // 50: kvasir.topology.v1.TopologyService.GetTopology:output_type -> kvasir.topology.v1.GetTopologyResponse
-	39, // 51: kvasir.topology.v1.TopologyService.WatchTopology:output_type -> kvasir.topology.v1.WatchTopologyResponse
-	50, // [50:52] is the sub-list for method output_type
-	48, // [48:50] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	17, // 9: kvasir.topology.v1.Namespace.feed:type_name -> kvasir.topology.v1.Feed
+	5,  // 10: kvasir.topology.v1.Reporting.policy:type_name -> kvasir.topology.v1.ReportingPolicy
+	19, // 11: kvasir.topology.v1.Settings.health_checks:type_name -> kvasir.topology.v1.HealthChecks
+	30, // 12: kvasir.topology.v1.Settings.auto_scaling_group:type_name -> kvasir.topology.v1.AutoScalingGroup
+	9,  // 13: kvasir.topology.v1.Settings.join:type_name -> kvasir.topology.v1.JoinPolicy
+	31, // 14: kvasir.topology.v1.Settings.rebalance:type_name -> kvasir.topology.v1.Rebalance
+	7,  // 15: kvasir.topology.v1.Settings.access:type_name -> kvasir.topology.v1.AccessMode
+	21, // 16: kvasir.topology.v1.Settings.backups:type_name -> kvasir.topology.v1.Backups
+	41, // 17: kvasir.topology.v1.Settings.values:type_name -> kvasir.topology.v1.Settings.ValuesEntry
+	8,  // 18: kvasir.topology.v1.Grant.rights:type_name -> kvasir.topology.v1.Right
+	22, // 19: kvasir.topology.v1.User.grants:type_name -> kvasir.topology.v1.Grant
+	25, // 20: kvasir.topology.v1.User.tokens:type_name -> kvasir.topology.v1.Token
+	22, // 21: kvasir.topology.v1.AccessRole.grants:type_name -> kvasir.topology.v1.Grant
+	23, // 22: kvasir.topology.v1.Access.users:type_name -> kvasir.topology.v1.User
+	24, // 23: kvasir.topology.v1.Access.roles:type_name -> kvasir.topology.v1.AccessRole
+	26, // 24: kvasir.topology.v1.Access.revoked:type_name -> kvasir.topology.v1.RevokedCertificate
+	23, // 25: kvasir.topology.v1.AccessChange.users:type_name -> kvasir.topology.v1.User
+	24, // 26: kvasir.topology.v1.AccessChange.roles:type_name -> kvasir.topology.v1.AccessRole
+	29, // 27: kvasir.topology.v1.AccessChange.revoked:type_name -> kvasir.topology.v1.RevokedCertificates
+	26, // 28: kvasir.topology.v1.RevokedCertificates.certificates:type_name -> kvasir.topology.v1.RevokedCertificate
+	10, // 29: kvasir.topology.v1.Rebalance.policy:type_name -> kvasir.topology.v1.Rebalance.Policy
+	12, // 30: kvasir.topology.v1.Topology.nodes:type_name -> kvasir.topology.v1.Node
+	14, // 31: kvasir.topology.v1.Topology.ring:type_name -> kvasir.topology.v1.Vnode
+	16, // 32: kvasir.topology.v1.Topology.namespaces:type_name -> kvasir.topology.v1.Namespace
+	20, // 33: kvasir.topology.v1.Topology.settings:type_name -> kvasir.topology.v1.Settings
+	32, // 34: kvasir.topology.v1.Topology.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	27, // 35: kvasir.topology.v1.Topology.access:type_name -> kvasir.topology.v1.Access
+	12, // 36: kvasir.topology.v1.TopologyDelta.nodes:type_name -> kvasir.topology.v1.Node
+	35, // 37: kvasir.topology.v1.TopologyDelta.vnodes:type_name -> kvasir.topology.v1.VnodeChange
+	16, // 38: kvasir.topology.v1.TopologyDelta.namespaces:type_name -> kvasir.topology.v1.Namespace
+	20, // 39: kvasir.topology.v1.TopologyDelta.settings:type_name -> kvasir.topology.v1.Settings
+	32, // 40: kvasir.topology.v1.TopologyDelta.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	28, // 41: kvasir.topology.v1.TopologyDelta.access:type_name -> kvasir.topology.v1.AccessChange
+	14, // 42: kvasir.topology.v1.VnodeChange.vnode:type_name -> kvasir.topology.v1.Vnode
+	11, // 43: kvasir.topology.v1.NodeHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
+	33, // 44: kvasir.topology.v1.GetTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
+	34, // 45: kvasir.topology.v1.GetTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
+	33, // 46: kvasir.topology.v1.WatchTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
+	36, // 47: kvasir.topology.v1.WatchTopologyResponse.health:type_name -> kvasir.topology.v1.NodeHealth
+	34, // 48: kvasir.topology.v1.WatchTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
+	37, // 49: kvasir.topology.v1.TopologyService.GetTopology:input_type -> kvasir.topology.v1.GetTopologyRequest
+	39, // 50: kvasir.topology.v1.TopologyService.WatchTopology:input_type -> kvasir.topology.v1.WatchTopologyRequest
+	38, // 51: kvasir.topology.v1.TopologyService.GetTopology:output_type -> kvasir.topology.v1.GetTopologyResponse
+	40, // 52: kvasir.topology.v1.TopologyService.WatchTopology:output_type -> kvasir.topology.v1.WatchTopologyResponse
+	51, // [51:53] is the sub-list for method output_type
+	49, // [49:51] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_topology_v1_topology_proto_init() }
@@ -3450,7 +3538,7 @@ func file_kvasir_topology_v1_topology_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_topology_v1_topology_proto_rawDesc), len(file_kvasir_topology_v1_topology_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,320 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"math/rand/v2"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/rpc"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// ChangeKind says what a Change tells.
+type ChangeKind uint8
+
+// The kinds of changes.
+const (
+	// Stored: the key has got a value, or its value another expiry.
+	Stored ChangeKind = iota + 1
+	// Deleted: the key was deleted. It may have had no value.
+	Deleted
+	// Listing: all present records follow, each as Stored. If the list breaks off, another Listing begins it again.
+	Listing
+	// Listed: the list is complete. Keys that it has not named do not exist.
+	Listed
+	// Watermark: every acknowledged write up to Time has been told, or a later one of its key.
+	Watermark
+)
+
+// String returns the name of a kind, in lower case.
+func (k ChangeKind) String() string {
+	if names := [...]string{"stored", "deleted", "listing", "listed", "watermark"}; k >= Stored && k <= Watermark {
+		return names[k-Stored]
+	}
+	return fmt.Sprintf("kind(%d)", uint8(k))
+}
+
+// Change is what a watch tells.
+type Change struct {
+	Kind       ChangeKind
+	Key, Value []byte
+	// WithoutValue says that the value was left out: by Range.KeysOnly, or because the feed of the namespace keeps no values.
+	WithoutValue bool
+	Version      Version
+	// ExpiresAt is zero if the value does not expire. No change tells when it does.
+	ExpiresAt time.Time
+	// Time is when the change was made, or how far a watermark reaches, to the millisecond. Timestamp is the same by the clock
+	// of Version.Timestamp. All writes of a transaction have the same.
+	Time      time.Time
+	Timestamp uint64
+	// Late says that a watermark has passed the time of the change. The record was restored from a backup, or its client was
+	// told that the outcome is unknown. It was the present record of its key when it was sent.
+	Late bool
+	// Token is where a watch continues after a watermark: see From. Store it once the changes before it are dealt with.
+	Token []byte
+	// Stalled says why a watermark does not advance, for people. It is mostly empty.
+	Stalled string
+}
+
+// watchConfig has the options that only watches use.
+type watchConfig struct {
+	token                      []byte
+	from, until                time.Time
+	fromStart, inOrder, noList bool
+	share, shares              int
+	interrupted                func(error)
+}
+
+// From makes a watch continue after the watermark that had a token. An empty token changes nothing. A token goes before
+// FromTime and FromStart, so these say where the first run of a program begins.
+func From(token []byte) CallOption { return func(c *callConfig) { c.watch.token = token } }
+
+// FromTime makes a watch begin with the changes that were made at a time.
+func FromTime(t time.Time) CallOption { return func(c *callConfig) { c.watch.from = t } }
+
+// FromStart makes a watch begin with a list of all present records.
+func FromStart() CallOption { return func(c *callConfig) { c.watch.fromStart = true } }
+
+// Until makes a watch end with the watermark of a time. Changes then come as with InOrder.
+func Until(t time.Time) CallOption { return func(c *callConfig) { c.watch.until = t } }
+
+// InOrder makes a watch tell every write, overwritten ones included, in the order of their times over all keys. Each comes
+// about 5 s after it was made.
+func InOrder() CallOption { return func(c *callConfig) { c.watch.inOrder = true } }
+
+// NoList makes a watch fail with ErrTokenTooOld where the log lacks changes. Otherwise it lists all present records then.
+func NoList() CallOption { return func(c *callConfig) { c.watch.noList = true } }
+
+// Share divides the keys into n shares, and makes a watch tell of number i only, 0 to n−1.
+func Share(i, n int) CallOption {
+	return func(c *callConfig) {
+		if c.watch.share, c.watch.shares = i, n; i < 0 || i >= n || n > 1<<16 {
+			c.err = fmt.Errorf("%w: there is no share %d of %d: the first has number 0, and there are at most 65536", ErrInvalidArgument, i, n)
+		}
+	}
+}
+
+// Interrupted has a function called whenever a watch loses its node or finds none, before it tries again.
+func Interrupted(tell func(cause error)) CallOption {
+	return func(c *callConfig) { c.watch.interrupted = tell }
+}
+
+// watchSilence is after how long without a response a node counts as lost. Nodes send one each second.
+const watchSilence = 10 * time.Second
+
+// Watch tells of the changes of some keys, in a namespace that has a feed. It tells every acknowledged write at least once, or
+// a later one of its key, within milliseconds. A watch from now has begun once it has told its first Watermark.
+//
+// It continues by itself when nodes fail or keys move. If the log no longer has the changes that it needs, it lists all
+// present records. Changes may come again after a list or a token, so skip a change if you have a greater version of its key.
+//
+// It uses the options Namespace, From, FromTime, FromStart, Until, InOrder, NoList, Share and Interrupted, and ignores
+// Range.Limit. It ends without an error only with Until. Errors match ErrFeedOff, ErrTokenTooOld, ErrNamespaceNotFound,
+// ErrInvalidArgument, ErrNotAllowed, ErrClosed or the error of ctx.
+func (c *Client) Watch(ctx context.Context, keys Range, opts ...CallOption) iter.Seq2[Change, error] {
+	return func(yield func(Change, error) bool) {
+		cc, err := c.config(opts)
+		if err == nil {
+			w := &watch{client: c, keys: keys, namespace: cc.namespace, watchConfig: cc.watch, yield: yield, told: map[string]toldChange{}}
+			err = w.run(ctx)
+		}
+		if err != nil && err != errWatchEnded {
+			yield(Change{}, err)
+		}
+	}
+}
+
+// errWatchEnded: the caller has left its loop, or the watch has reached its end.
+var errWatchEnded = errors.New("the watch has ended")
+
+// watch is a watch under way, over one stream after the other.
+type watch struct {
+	watchConfig
+	client    *Client
+	keys      Range
+	namespace string
+	yield     func(Change, error) bool
+	listing   bool
+	// told has the last change of each key that was told above the watermark. The next stream sends these again.
+	told map[string]toldChange
+}
+
+type toldChange struct {
+	timestamp uint64
+	version   Version
+	expiresAt time.Time
+}
+
+// maxTold bounds watch.told while the watermark stands. Beyond it, changes may be told twice.
+const maxTold = 1 << 20
+
+// run asks one node after the other.
+func (w *watch) run(ctx context.Context) error {
+	c, pause, unknown := w.client, minPause, 0
+	for turn := rand.IntN(1 << 16); ; turn++ {
+		addresses := c.watchable(turn)
+		address := addresses[0]
+		if pause == maxPause { // the nodes that count as healthy may be out of reach
+			address = addresses[turn%len(addresses)]
+		}
+		heard, err := w.stream(ctx, address)
+		switch {
+		case err == errWatchEnded:
+			return err
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case c.run.Err() != nil:
+			return ErrClosed
+		case heard:
+			pause, unknown = minPause, 0
+		}
+		e := fault.AsError(err)
+		if e.Code == codes.Unimplemented {
+			if unknown++; unknown > 2*len(addresses) {
+				return publicError(fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware, "the nodes run a version of Kvasir without watches: upgrade them"), address, false)
+			}
+		} else if endsWatch(e) {
+			return publicError(e, address, false)
+		} else if w.interrupted != nil {
+			w.interrupted(publicError(e, address, false))
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(pause/2 + rand.N(pause)):
+		}
+		pause = min(2*pause, maxPause)
+	}
+}
+
+// endsWatch reports whether another node would fail in the same way.
+func endsWatch(e *fault.Error) bool {
+	switch e.Code {
+	case codes.InvalidArgument, codes.NotFound, codes.PermissionDenied, codes.Unauthenticated:
+		return true
+	}
+	return e.Reason == fault.ReasonFeedOff || e.Reason == fault.ReasonTokenTooOld
+}
+
+func (w *watch) request() *kvv1.WatchRequest {
+	r := &kvv1.WatchRequest{
+		Namespace: w.namespace, Prefix: w.keys.Prefix, Start: w.keys.Start, End: w.keys.End, KeysOnly: w.keys.KeysOnly,
+		Share: uint32(w.share), Shares: uint32(w.shares), InOrder: w.inOrder, NoList: w.noList, Epoch: w.client.view.Load().topology.Epoch,
+	}
+	switch {
+	case w.listing: // the caller has a part of a list, and waits for its end
+		r.FromStart = true
+	case len(w.token) > 0:
+		r.Token = w.token
+	case !w.from.IsZero():
+		r.FromMs = uint64(max(1, w.from.UnixMilli()))
+	default:
+		r.FromStart = w.fromStart
+	}
+	if !w.until.IsZero() {
+		r.UntilMs = uint64(max(1, w.until.UnixMilli()))
+	}
+	return r
+}
+
+// stream tells what one node sends. It always returns an error.
+func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error) {
+	c := w.client
+	ctx, cancel := context.WithCancel(rpc.MeantFor(ctx, c.view.Load().topology.ClusterID))
+	defer cancel()
+	defer context.AfterFunc(c.run, cancel)()
+	conn, err := c.transport.NewConn(address)
+	if err != nil {
+		return false, err
+	}
+	defer conn.Close()
+	silent := time.AfterFunc(watchSilence, cancel)
+	defer silent.Stop()
+	stream, err := kvv1.NewFeedServiceClient(conn).Watch(ctx, w.request())
+	for err == nil {
+		var resp *kvv1.WatchResponse
+		if resp, err = stream.Recv(); err != nil {
+			break
+		}
+		silent.Stop() // the caller may take its time
+		if heard = true; !w.tell(resp) {
+			return true, errWatchEnded
+		}
+		silent.Reset(watchSilence)
+	}
+	switch {
+	case err == io.EOF && !w.until.IsZero():
+		return heard, errWatchEnded
+	case !silent.Stop():
+		return heard, fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "%s has sent nothing for %s", address, watchSilence)
+	}
+	return heard, err
+}
+
+// tell passes a response on, and reports whether the caller wants more.
+func (w *watch) tell(resp *kvv1.WatchResponse) bool {
+	if resp.GetListing() {
+		clear(w.told)
+		if w.listing = true; !w.yield(Change{Kind: Listing}, nil) {
+			return false
+		}
+	}
+	for _, pb := range resp.GetChanges() {
+		if change := changeFromProto(pb); (w.listing || w.isNews(change)) && !w.yield(change, nil) {
+			return false
+		}
+	}
+	if resp.GetListed() {
+		if w.listing = false; !w.yield(Change{Kind: Listed}, nil) {
+			return false
+		}
+	}
+	mark := resp.GetWatermark()
+	if mark == nil {
+		return true
+	}
+	w.token = bytes.Clone(mark.GetToken())
+	for key, t := range w.told {
+		if t.timestamp <= mark.GetTimestamp() {
+			delete(w.told, key)
+		}
+	}
+	return w.yield(Change{
+		Kind: Watermark, Token: bytes.Clone(w.token), Timestamp: mark.GetTimestamp(), Time: time.UnixMilli(int64(mark.GetTimeMs())), Stalled: mark.GetStalled(),
+	}, nil)
+}
+
+// isNews notes a change, and reports false if an earlier stream has told it or a later one of its key.
+func (w *watch) isNews(c Change) bool {
+	if c.Late {
+		return true
+	}
+	last, known := w.told[string(c.Key)]
+	if order := c.Version.Compare(last.version); known && c.Timestamp <= last.timestamp && (order < 0 || order == 0 && (c.Timestamp < last.timestamp || c.ExpiresAt.Equal(last.expiresAt))) {
+		return false
+	}
+	if len(w.told) >= maxTold {
+		clear(w.told)
+	}
+	w.told[string(c.Key)] = toldChange{c.Timestamp, c.Version, c.ExpiresAt}
+	return true
+}
+
+func changeFromProto(pb *kvv1.Change) Change {
+	c := Change{
+		Kind: Stored, Key: pb.GetKey(), Value: pb.GetValue(), WithoutValue: pb.GetWithoutValue(), Version: versionFromProto(pb.GetVersion()),
+		ExpiresAt: expiry(pb.GetExpiresAtMs()), Time: time.UnixMilli(int64(pb.GetTimeMs())), Timestamp: pb.GetTimestamp(), Late: pb.GetLate(),
+	}
+	if pb.GetDeleted() {
+		c.Kind = Deleted
+	}
+	return c
+}
