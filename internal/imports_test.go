@@ -17,11 +17,11 @@ const module = "github.com/kvasirdb/kvasir"
 // levels are the packages below internal, from the bottom up. A package imports those of lower levels
 // only, and those of its own level only where siblings allows it.
 var levels = [][]string{
-	{"hlc", "record", "caspaxos", "transaction", "ring", "topology", "agreed", "placement", "capacity", "quorum", "invariant", "report", "mutant", "spelling"},
+	{"hlc", "record", "changelog", "caspaxos", "transaction", "ring", "topology", "agreed", "placement", "capacity", "quorum", "invariant", "report", "mutant", "spelling"},
 	{"fault"},
 	{"request"},
 	{"storage", "secure", "rpc", "access", "gossip", "consensus", "boottime", "cgroup", "follower", "atomicfile", "authority", "backup", "names", "position", "admin", "script"},
-	{"replica", "coordinator", "handoff", "antientropy", "redis"},
+	{"replica", "coordinator", "handoff", "antientropy", "feed", "redis"},
 	{"node", "orchestrator", "provision"},
 	{"cli", "devcluster", "bench"},
 }
@@ -32,7 +32,8 @@ var siblings = map[string][]string{
 	"agreed":       {"topology", "quorum", "mutant"},
 	"placement":    {"topology", "agreed"},
 	"record":       {"hlc", "mutant"},
-	"caspaxos":     {"hlc", "quorum", "record", "mutant"},
+	"caspaxos":     {"hlc", "quorum", "record", "changelog", "mutant"},
+	"changelog":    {"hlc", "record", "mutant"},
 	"transaction":  {"caspaxos", "record", "mutant"},
 	"quorum":       {"mutant", "spelling"},
 	"report":       {"record", "hlc", "spelling"},
@@ -48,6 +49,7 @@ var siblings = map[string][]string{
 	"backup":       {"atomicfile"},
 	"coordinator":  {"replica"},
 	"orchestrator": {"provision"},
+	"feed":         {"replica"},
 	"handoff":      {"replica"},
 	"antientropy":  {"replica"},
 	"cli":          {"devcluster", "bench"},

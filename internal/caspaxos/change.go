@@ -4,6 +4,7 @@ import (
 	"math"
 	"strconv"
 
+	"github.com/kvasirdb/kvasir/internal/changelog"
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/record"
 )
@@ -67,6 +68,8 @@ const (
 	Locked
 	// Blocked: another transaction has locked the key, so the change has to wait.
 	Blocked
+	// Postponed: the round has written as much as a log of changes takes of one, so the change is left to the next.
+	Postponed
 )
 
 // Change is what a client wants done to a key.
@@ -126,6 +129,8 @@ type Outcome struct {
 	Lock *record.Lock
 	// Others are the other keys of a transaction, if its first key has a lock or a mark.
 	Others [][]byte
+	// Wrote is what the change has written, if anything. It is set only with Found.Logged.
+	Wrote *changelog.Write
 }
 
 // state is a key between two changes of one round.

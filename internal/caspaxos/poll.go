@@ -97,6 +97,8 @@ type Found struct {
 	Forgotten hlc.Timestamp
 	// Clock is the latest clock of the nodes.
 	Clock hlc.Timestamp
+	// Logged says that the namespace has a log of changes, for which Propose sets Outcome.Wrote.
+	Logged bool
 	// Finished, unless it is nil, reports whether a transaction is known to lock no key, so that Propose may drop its mark.
 	Finished func(record.Transaction) bool
 }

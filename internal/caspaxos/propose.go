@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/changelog"
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/mutant"
 	"github.com/kvasirdb/kvasir/internal/record"
@@ -45,15 +46,27 @@ func (f Found) Propose(versions []record.Version, changes []Change) (next record
 	at := ballot.Time.Millis()
 	s := f.state(at)
 	outcomes = make([]Outcome, len(changes))
-	changed := false
+	changed, logged := false, 0
 	for i := range changes {
+		if logged > maxLoggedBytes {
+			outcomes[i].Verdict = Postponed
+			continue
+		}
 		var wrote bool
+		before := changelog.WriteOf(s.rec)
 		if c := &changes[i]; c.Step == Alone {
 			outcomes[i], wrote = s.change(c, versions[i], at)
 		} else {
 			outcomes[i], wrote = s.step(c, versions[i], at)
 		}
 		changed = changed || wrote
+		if f.Logged && wrote && outcomes[i].Verdict == Done && !before.ShownBy(s.rec) {
+			w := changelog.WriteOf(s.rec)
+			if changes[i].Step != CarryOut {
+				w.At = versions[i].Time
+			}
+			outcomes[i].Wrote, logged = &w, logged+len(w.Value)
+		}
 	}
 	if !changed && (f.Held || mutant.On("refused-by-undecided")) {
 		return record.Record{}, outcomes
@@ -68,6 +81,9 @@ func (f Found) Propose(versions []record.Version, changes []Change) (next record
 	next.Ledger.Forgotten = max(next.Ledger.Forgotten, forgotten)
 	return next, outcomes
 }
+
+// maxLoggedBytes is after how many bytes of values a round makes no further change, if each of them goes into a log.
+const maxLoggedBytes = 1 << 20
 
 // state returns the key as it is at a time, with a ledger of its own.
 func (f Found) state(at int64) state {

@@ -178,14 +178,20 @@ func (c *Coordinator) endLock(r *run, ns *topology.Namespace, key []byte, lock *
 	return err == nil, err
 }
 
-// finish ends the lock of a key if that is old, and drops its marks (rule 5).
-func (c *Coordinator) finish(r *run, ns *topology.Namespace, key []byte) error {
+// withoutOldLock reads a key, after it has ended its lock if that is old.
+func (c *Coordinator) withoutOldLock(r *run, ns *topology.Namespace, key []byte) (decision, error) {
 	d, err := c.readIn(r, ns, key)
 	if lock := d.record.Lock(); err == nil && lock != nil && c.since(lock.Version.Time) > lockPatience {
 		if _, err = c.endLock(r, ns, key, lock, true); err == nil {
 			d, err = c.readIn(r, ns, key)
 		}
 	}
+	return d, err
+}
+
+// finish ends the lock of a key if that is old, and drops its marks (rule 5).
+func (c *Coordinator) finish(r *run, ns *topology.Namespace, key []byte) error {
+	d, err := c.withoutOldLock(r, ns, key)
 	marks := d.record.Marks()
 	if err != nil || len(marks) == 0 {
 		return err

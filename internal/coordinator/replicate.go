@@ -31,6 +31,9 @@ type writeJob struct {
 	source    replicav1.Source
 	// readAt is when a repair's records were read.
 	readAt hlc.Timestamp
+	// note and restored are those of replicav1.Apply.
+	note     []byte
+	restored bool
 	// goals are how many slots must have the records. holders are the nodes that are known to have
 	// them already. targets are the nodes to send them to; nil means every replica.
 	goals   quorum.Goals
@@ -248,7 +251,7 @@ type delivery struct {
 func (w *replicatedWrite) sendTo(n uint64, now, deadline time.Time, pause time.Duration) {
 	d := &delivery{
 		replicatedWrite: w, node: n, sent: now, deadline: deadline, pause: pause,
-		apply: replicav1.Apply{Namespace: w.namespace.ID, Vnode: w.vnode, Source: w.source, Entries: w.entries, ReadAt: uint64(w.readAt)},
+		apply: replicav1.Apply{Namespace: w.namespace.ID, Vnode: w.vnode, Source: w.source, Entries: w.entries, ReadAt: uint64(w.readAt), Note: w.note, Restored: w.restored},
 	}
 	if n == w.carrier {
 		d.apply.HintTargets = w.hinted

@@ -97,7 +97,7 @@ func (c *Coordinator) storeRestored(ctx context.Context, t *topology.Topology, n
 	for v, some := range entries {
 		w, err := c.newWrite(writeJob{
 			topology: t, namespace: ns, vnode: v, entries: some, goals: ns.Writes(quorum.Spec{}), hints: ns.Hints,
-			source: replicav1.Source_SOURCE_REPAIR, readAt: hlc.At(c.cfg.Clock.Now()), run: c.ownGoroutine(ctx),
+			source: replicav1.Source_SOURCE_REPAIR, restored: true, readAt: hlc.At(c.cfg.Clock.Now()), run: c.ownGoroutine(ctx),
 		})
 		if err != nil {
 			failure = err

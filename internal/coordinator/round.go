@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/changelog"
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/mutant"
@@ -301,6 +302,9 @@ func (r *keyRounds) newRound() (*keyRound, error) {
 			tr = change.trace
 		}
 	}
+	if ballot := o.versions[len(o.versions)-1].Time; ns.Feed.On() && o.versions[0].Time <= changelog.Before(ballot, changelog.MaxRound) {
+		return nil, tooLow(ballot) // this node has paused, or its clock has jumped
+	}
 	o.poll, err = c.newKeyPoll(&r.run, t, ns, []byte(r.at.key), o.versions[len(o.versions)-1], 0, tr)
 	return o, err
 }
@@ -311,7 +315,8 @@ func (o *keyRound) polled() error {
 	if err := o.judge(); err != nil {
 		return err
 	}
-	if !o.found.Whole && o.found.NeedsValue(o.asked) {
+	o.found.Logged = o.poll.namespace.Feed.On()
+	if !o.found.Whole && (o.found.NeedsValue(o.asked) || o.found.Logged && !o.found.Held) {
 		var err error
 		if o.found.Record, err = o.poll.fetch(o.found); err != nil {
 			return err
@@ -378,18 +383,32 @@ func (o *keyRound) accept() error {
 	var err error
 	o.write, err = o.c.newWrite(writeJob{
 		topology: p.topology, namespace: p.namespace, vnode: p.vnode, goals: goals, trace: p.trace, hints: p.namespace.Hints, run: p.run,
-		entries: []*replicav1.Entry{{Key: p.key, Record: record.Encode(o.next)}}, source: replicav1.Source_SOURCE_FIRST_HAND,
+		entries: []*replicav1.Entry{{Key: p.key, Record: record.Encode(o.next)}}, source: replicav1.Source_SOURCE_FIRST_HAND, note: o.note(),
 	})
 	if err != nil {
 		return err
 	}
 	for i, change := range o.changes {
-		if v := o.outcomes[i].Verdict; v != caspaxos.RequestForgotten && v != caspaxos.Blocked { // the record has nothing of those
+		if v := o.outcomes[i].Verdict; v != caspaxos.RequestForgotten && v != caspaxos.Blocked && v != caspaxos.Postponed { // the record has nothing of those
 			change.Sent = true
 		}
 	}
 	o.write.send()
 	return o.write.wait()
+}
+
+// note returns what the log of the namespace has to know besides the new record, or nil if there is no log.
+func (o *keyRound) note() []byte {
+	if !o.found.Logged {
+		return nil
+	}
+	var writes []changelog.Write
+	for _, outcome := range o.outcomes {
+		if outcome.Wrote != nil {
+			writes = append(writes, *outcome.Wrote)
+		}
+	}
+	return changelog.NewNote(o.found.Record, o.found.Held, writes, o.next).Encode()
 }
 
 // decided returns what the round has decided.
@@ -447,6 +466,8 @@ func (o *keyRound) answer() {
 	for i, change := range o.changes {
 		switch d.Outcome = o.outcomes[i]; {
 		case d.Verdict == caspaxos.Blocked:
+		case d.Verdict == caspaxos.Postponed:
+			rest = append(rest, change)
 		case d.Verdict != caspaxos.RequestForgotten || change.Step != caspaxos.Alone:
 			change.trace.step(change.Step, d.Outcome)
 			d.receipt = receipt(d.Version)

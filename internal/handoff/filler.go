@@ -49,6 +49,9 @@ type FillerConfig struct {
 	Load func() float64
 	// Join moves the node's clock past a version that is about to be stored.
 	Join func(hlc.Timestamp) error
+	// Now returns the node's clock, and Log the log of changes of a namespace. Only namespaces with a feed need them.
+	Now func() hlc.Timestamp
+	Log func(*topology.Namespace) (*storage.Log, error)
 	// Verify compares a place with a peer's, and returns when both hold the same.
 	Verify func(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) error
 }
@@ -265,14 +268,14 @@ func (f *Filler) opens(j job, namespace uint32) {
 	}
 }
 
-// adoptPromises makes the highest promise of some sources this node's own.
+// adoptPromises makes the highest promise of some sources this node's own, and closes its log of changes as far as they have.
 //
 // Replicas of conditional namespaces promise ballots for each key. All of these are below their clocks, which this node adopts
 // instead. In other namespaces it adopts the clocks if it replaces a node that is lost. That node may have been one of two
 // that acknowledged a write. Its successor does not have the write yet, so it could not tell the coordinator of a later one
 // with an earlier time that this one would be lost (see storage.Overtaken). With the promise it accepts later times only.
 func (f *Filler) adoptPromises(ctx context.Context, t *topology.Topology, j job, ns *topology.Namespace, sources []uint64) error {
-	var promise hlc.Timestamp
+	var promise, closed hlc.Timestamp
 	for _, n := range sources {
 		reply, err := f.call(ctx, n, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Collect{Collect: &replicav1.Collect{
 			Namespace: ns.ID, Vnode: j.Vnode, Step: replicav1.Collect_STEP_STATE,
@@ -281,9 +284,15 @@ func (f *Filler) adoptPromises(ctx context.Context, t *topology.Topology, j job,
 			return fmt.Errorf("cannot get the promises of %s: %w", t.NodeName(n), err)
 		}
 		promise = max(promise, hlc.Timestamp(reply.GetCollect().GetPromise()))
+		closed = max(closed, hlc.Timestamp(reply.GetCollect().GetClosed()))
 		if (ns.Conditional || j.Alone) && !mutant.On("clocks-not-adopted") {
 			// The clock comes without its counter.
 			promise = max(promise, hlc.At(hlc.Timestamp(reply.GetCollect().GetClock()).Millis()+1))
+		}
+	}
+	if closed != 0 && !mutant.On("feed-adopt") {
+		if err := f.cfg.Store.Logs.Open(ns.ID).Close(closed); err != nil {
+			return err
 		}
 	}
 	if promise == 0 {
@@ -324,6 +333,7 @@ func (e localError) Unwrap() error { return e.error }
 func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *topology.Namespace, j job) error {
 	done, tired := map[uint64]bool{}, map[uint64]bool{}
 	var last error
+	log := logCopy{Filler: f, topology: t, job: j, namespace: ns}
 	for len(done) < f.sourcesNeeded(t, j, ns) {
 		sources, err := f.sources(t, j, ns, tired)
 		if err != nil {
@@ -338,6 +348,9 @@ func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *to
 		} else {
 			err = f.pull(ctx, t, j, ns, next)
 		}
+		if err == nil {
+			err = log.copyFrom(ctx, next)
+		}
 		var local localError
 		switch {
 		case err == nil:
@@ -351,10 +364,14 @@ func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *to
 			j.old = j.old && !j.Alone // the others are enough without an old node that was given up
 		}
 	}
-	if !ns.Conditional || j.old || j.slot < 0 || mutant.On("newcomer-unchecked") {
+	if err := log.finish(len(done)); err != nil {
+		return err
+	}
+	// What one source has accepted may not be decided. This node must not vote for it before it is. And if watches have not heard of it,
+	// its row may be gone: the source that lacks it then gets a new one.
+	if unchecked := (!ns.Conditional || mutant.On("newcomer-unchecked")) && (!ns.Feed.On() || mutant.On("feed-anew") || mutant.On("newcomer-unchecked")); unchecked || j.old || j.slot < 0 {
 		return nil
 	}
-	// What one source has accepted may not be decided. This node must not vote for it before it is.
 	for n := range done {
 		if err := f.cfg.Verify(ctx, t, storage.Place{Namespace: ns.ID, Vnode: j.Vnode}, n); err != nil {
 			return fmt.Errorf("compare with %s: %w", t.NodeName(n), err)

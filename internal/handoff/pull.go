@@ -261,7 +261,7 @@ func batch(entries []*replicav1.Entry, limit int) (n, size int) {
 // apply sends records to this node's own replica.
 func (f *Filler) apply(ctx context.Context, t *topology.Topology, j job, ns *topology.Namespace, entries []*replicav1.Entry) error {
 	_, err := f.call(ctx, f.cfg.Self, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Apply{Apply: &replicav1.Apply{
-		Namespace: ns.ID, Vnode: j.Vnode, Source: replicav1.Source_SOURCE_REPAIR, Entries: entries,
+		Namespace: ns.ID, Vnode: j.Vnode, Source: replicav1.Source_SOURCE_REPAIR, Entries: entries, Filling: true,
 	}}})
 	if err != nil {
 		return localError{err}

@@ -216,7 +216,7 @@ func (s finder) vacant(ctx context.Context, promised bool) map[uint32]bool {
 	asked, out := map[uint64]*replica.Holdings{}, map[uint32]bool{}
 	for _, ns := range all {
 		sources, err := s.of(ns)
-		empty := err == nil
+		empty := err == nil && !ns.Feed.On() // there may be rows without records, and a closed time
 		for _, n := range sources {
 			if _, ok := asked[n]; !ok {
 				asked[n] = s.holdings(ctx, n, promised)

@@ -88,6 +88,10 @@ const (
 	// none, and a get of several keys shows them as they were at one such moment.
 	Serializable Name = "Serializable"
 
+	// WatchMissesNothing: when a watch tells a watermark, it has told every acknowledged write up to that
+	// time, or a later one of its key.
+	WatchMissesNothing Name = "WatchMissesNothing"
+
 	// NoRegression: a replica never replaces a record by an older one, and never serves a corrupt one.
 	NoRegression Name = "NoRegression"
 )

@@ -24,6 +24,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/antientropy"
 	"github.com/kvasirdb/kvasir/internal/boottime"
 	"github.com/kvasirdb/kvasir/internal/coordinator"
+	"github.com/kvasirdb/kvasir/internal/feed"
 	"github.com/kvasirdb/kvasir/internal/gossip"
 	"github.com/kvasirdb/kvasir/internal/handoff"
 	"github.com/kvasirdb/kvasir/internal/hlc"
@@ -94,6 +95,8 @@ type Node struct {
 	// What serves requests, and what keeps replicas equal and complete.
 	replica     *replica.Replica
 	coordinator *coordinator.Coordinator
+	feed        *feed.Service
+	logKeeper   *replica.LogKeeper
 	reporting   *reporting
 	replayer    *handoff.Replayer
 	repairer    *antientropy.Repairer
@@ -231,7 +234,7 @@ func (n *Node) serve(run context.Context) error {
 		CatchUp: func(ctx context.Context, epoch uint64, address string) error {
 			return n.topologies.refresh(ctx, epoch, address)
 		},
-		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.redis.cursor,
+		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.redis.cursor, Applied: n.topologies.applied,
 	})
 	n.loop = rpc.NewLoop(rpc.Replica, n.pool, func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 		return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
@@ -244,15 +247,11 @@ func (n *Node) serve(run context.Context) error {
 	n.reporting = newReporting(n)
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.full, Older: n.peers.older,
-		Refresh: func(ctx context.Context, epoch, peer uint64) error {
-			if p := n.fence.Topology().Node(peer); p != nil {
-				return n.topologies.refresh(ctx, epoch, p.Address)
-			}
-			return n.topologies.refresh(ctx, epoch)
-		},
-		Refuse: n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.reporting.evict, Pool: n.pool,
+		Refresh: n.refreshFrom,
+		Refuse:  n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.reporting.evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel,
 	})
+	n.newFeed()
 	n.replayer = handoff.New(handoff.Config{Fence: n.fence, Hints: n.hints, Peers: n.peers, Logger: cfg.Logger})
 	n.repairer = antientropy.New(antientropy.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
@@ -265,6 +264,7 @@ func (n *Node) serve(run context.Context) error {
 	n.filler = handoff.NewFiller(handoff.FillerConfig{
 		Self: n.id.Incarnation, Store: n.store, Assignments: n.assignments, Fence: n.fence, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
 		Applied: n.peers.applied, Changed: n.topologies.changed, BytesPerSecond: cfg.MoveBytesPerSecond, CommitDelay: cfg.MoveCommitDelay, BatchBytes: cfg.Seams.BatchBytes, Load: n.load, Join: n.clock.Join,
+		Now: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Log: n.replica.Log,
 		Verify: func(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) error {
 			_, err := n.repairer.Sync(ctx, t, place, peer)
 			return err
@@ -290,6 +290,14 @@ func (n *Node) serve(run context.Context) error {
 	n.startWorkers(run)
 	n.startRedis()
 	return nil
+}
+
+// refreshFrom fetches a topology of at least an epoch from a peer, or from any node if peer is 0.
+func (n *Node) refreshFrom(ctx context.Context, epoch, peer uint64) error {
+	if p := n.fence.Topology().Node(peer); p != nil {
+		return n.topologies.refresh(ctx, epoch, p.Address)
+	}
+	return n.topologies.refresh(ctx, epoch)
 }
 
 func (n *Node) startGossip() error {
@@ -337,6 +345,7 @@ func (n *Node) startServer() {
 	n.health = health.NewServer()
 	healthv1.RegisterHealthServer(n.server, n.health)
 	kvv1.RegisterKVServiceServer(n.server, kvService{Coordinator: n.coordinator, node: n})
+	kvv1.RegisterFeedServiceServer(n.server, n.feed)
 	replicav1.RegisterReplicaServiceServer(n.server, replicaService{node: n})
 	if n.cfg.role() == topology.Reporting {
 		kvv1.RegisterReportServiceServer(n.server, newReportService(n))
@@ -399,6 +408,7 @@ func (n *Node) startWorkers(run context.Context) {
 		n.workers.Go(func() { n.reporting.keepLease(run) })
 	}
 	n.workers.Go(func() { n.sweep(run) })
+	n.workers.Go(func() { n.logKeeper.Run(run) })
 	n.workers.Go(func() { n.topologies.run(run) })
 	n.workers.Go(func() { n.topologies.keepOnDisk(run) })
 	n.workers.Go(func() { n.process.run(run, n.everySecond) })
@@ -470,6 +480,7 @@ func (n *Node) Stop() {
 		n.workers.Wait()
 		// No requests come from here on. Links are closed first, then what they call, then the disk.
 		if n.coordinator != nil {
+			n.feed.Close()
 			n.coordinator.Close()
 			if n.endHints != nil {
 				n.endHints() // what the last writes left undone is kept by now

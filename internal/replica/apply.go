@@ -140,6 +140,9 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call) (_ []storage.W
 				return writes, 0, fault.Errorf(codes.InvalidArgument, fault.ReasonKeyNotFound, "the value expired before the change of its TTL arrived")
 			}
 		}
+		if err := f.addRow(&w, op); err != nil {
+			return writes, 0, err
+		}
 		oldest = min(oldest, written)
 		latest = max(latest, rec.Version.Latest())
 		writes = append(writes, w)

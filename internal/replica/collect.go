@@ -107,7 +107,7 @@ func (r *Replica) collectionState(ctx context.Context, t *topology.Topology, p s
 	}
 	return &replicav1.CollectResult{
 		Clock: uint64(hlc.At(r.cfg.Clock.Now())), Promise: uint64(state.Promise), Certificate: uint64(state.Certificate),
-		LateJoins: r.cfg.Store.GC.LateJoins(p), Run: r.run,
+		LateJoins: r.cfg.Store.GC.LateJoins(p), Run: r.run, Closed: uint64(r.cfg.Store.Logs.Of(p.Namespace).Closed()),
 		OldestDead: uint64(dead.Oldest), DeadRecords: dead.Records + dead.Removable,
 	}, nil
 }

@@ -50,6 +50,8 @@ type Config struct {
 	// Address is the sender of this node's calls to itself. They may compare the records that bit rot has
 	// left of a vnode, so that the vnode can be filled again.
 	Address string
+	// Applied returns the newest epoch that is on disk, and older than which no request runs. Default: Fence.Drained.
+	Applied func() uint64
 	// Cursor returns the key for a cursor of a client of Redis: see replicav1.Cursor. May be nil.
 	Cursor func(cursor uint64) []byte
 }
@@ -64,7 +66,9 @@ type Replica struct {
 	run uint64
 	// refused counts the calls that were refused for a promise.
 	refused atomic.Uint64
-	intake  *intake
+	// refusedClosed counts those that were refused because a log was closed.
+	refusedClosed atomic.Uint64
+	intake        *intake
 	// calls is how many are being served.
 	calls atomic.Int64
 }
@@ -76,6 +80,9 @@ func New(cfg Config) *Replica {
 	}
 	if cfg.Load == nil {
 		cfg.Load = func() float64 { return 0 }
+	}
+	if cfg.Applied == nil {
+		cfg.Applied = cfg.Fence.Drained
 	}
 	return &Replica{cfg: cfg, run: rand.Uint64(), intake: newIntake(cfg.HintBytesPerSecond)}
 }
@@ -97,7 +104,10 @@ type frame struct {
 // It answers pings and reads of cached records at once. All writes of the frame become one commit.
 func (r *Replica) Handle(ctx context.Context, address string, calls []*replicav1.Call, reply func(*replicav1.Reply)) (rest func()) {
 	f := frame{Replica: r, sender: address, arrived: time.Now(), reply: reply}
-	if left := f.quick(calls); len(left) > 0 {
+	switch left := f.quick(calls); {
+	case slices.ContainsFunc(left, awaitsRows):
+		return func() { f.serveAwaiting(ctx, left) }
+	case len(left) > 0:
 		return func() { f.serve(ctx, left) }
 	}
 	return nil
@@ -224,6 +234,8 @@ func (f *frame) serveOne(ctx context.Context, c *replicav1.Call) {
 		reply, err = f.digest(ctx, c, op.Digest)
 	case *replicav1.Call_List:
 		reply, err = f.list(c, op.List)
+	case *replicav1.Call_Changes:
+		reply, err = f.changes(c, op.Changes)
 	case *replicav1.Call_Held:
 		reply, err = f.held(op.Held)
 	case *replicav1.Call_Cursor:

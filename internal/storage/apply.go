@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/kvasirdb/kvasir/internal/changelog"
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/mutant"
 	"github.com/kvasirdb/kvasir/internal/record"
@@ -33,6 +34,10 @@ type Write struct {
 	// ReadAt is when a repair's record was read, by the reader's clock; 0 is now. Certificate is the
 	// greatest certificate that the reader knew before it read.
 	ReadAt, Certificate hlc.Timestamp
+	// Row is set if the namespace has a log of changes. It is stored in the commit of the record, even if that loses the join.
+	// With IfNew it is stored only if the record wins.
+	Row   *changelog.Row
+	IfNew bool
 }
 
 // Place returns where the record belongs.
@@ -52,9 +57,13 @@ type Commit struct {
 	newest hlc.Timestamp
 	// behind are the commits with newer records of some of the keys, so that this one left its own out.
 	behind []*Commit
-	done   chan struct{}
-	err    error
-	begun  time.Time
+	// followed are its rows that somebody waits for.
+	followed []followedRow
+	// rowsAfter are keys and values for a planted bug.
+	rowsAfter [][2][]byte
+	done      chan struct{}
+	err       error
+	begun     time.Time
 }
 
 // Apply joins records into the store and adds hints, as one commit. On return the records are visible, but a
@@ -136,8 +145,9 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 				c.overtaken = append(c.overtaken, Overtaken{i, by})
 			}
 		}
+		err := s.addRow(c, c.keys[i], w)
 		before := c.batch.Count()
-		if err := s.decide(c, c.keys[i], w); err != nil {
+		if err = errors.Join(err, s.decide(c, c.keys[i], w)); err != nil {
 			s.forget(c.keys[:i+1])
 			return errors.Join(err, c.batch.Close())
 		}
@@ -363,6 +373,10 @@ func (c *Commit) sync() error {
 	if err == nil {
 		for _, k := range c.keys { // before anybody is told of the records
 			s.latches.at(k).synced.raise(k.slot(), c.newest)
+		}
+		publish(c.followed)
+		for _, row := range c.rowsAfter {
+			err = s.commit(func() error { return s.db.Set(row[0], row[1], pebble.NoSync) })
 		}
 		s.unmark()
 		now := time.Now()

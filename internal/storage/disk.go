@@ -69,6 +69,9 @@ func (d *Disk) RefusesRecords() string {
 	return ""
 }
 
+// Short reports whether so little space is left that records will soon be refused.
+func (d *Disk) Short() bool { return d.deleted.noting.Load() }
+
 // Admits returns ErrDiskFull if there is no space for some records at present. While space is
 // short there is some for tombstones only.
 func (d *Disk) Admits(writes []Write, hints []Hint) error {

@@ -12,6 +12,8 @@ import (
 //	0x03 name                              what the node keeps about itself
 //	0x04 namespace(4) vnode(4)             how far the garbage collection has come
 //	0x05 namespace(4) vnode(4)             the mark of a dirty vnode
+//	0x06 namespace(4)                      where a log of changes begins, and how far it is closed
+//	0x07 namespace(4) ...                  a row of a log: see rows.go
 //
 // Numbers are big-endian, so that byte order is number order.
 const (
@@ -20,6 +22,8 @@ const (
 	kindMeta   byte = 0x03
 	kindGC     byte = 0x04
 	kindDirty  byte = 0x05
+	kindLog    byte = 0x06
+	kindRow    byte = 0x07
 )
 
 const (

@@ -102,6 +102,8 @@ type Store struct {
 	Trees HashTrees
 	// GC keeps the promises and certificates under which dead records are removed.
 	GC GC
+	// Logs are the logs of changes that watches read.
+	Logs Logs
 	// BitRot finds damaged bytes and cuts them out. Quarantines are the ranges of keys that are refused
 	// to readers meanwhile.
 	BitRot      BitRot
@@ -180,6 +182,7 @@ func newStore(cfg Config) *Store {
 	s.GC.engine, s.GC.trees, s.GC.writing = e, &s.Trees, newChanMutex()
 	s.GC.applies.waiting = newChanMutex()
 	s.GC.applies.current.Store(newCohort())
+	s.Logs.store, s.Logs.writing = s, newChanMutex()
 	s.Quarantines.engine = e
 	r := &s.BitRot
 	r.engine, r.latches, r.trees, r.gc, r.quarantines = e, s.latches, &s.Trees, &s.GC, &s.Quarantines
@@ -234,7 +237,7 @@ func (s *Store) load() error {
 	if !mutant.On("latest-after-restart") {
 		s.latches.raise(newest)
 	}
-	err = errors.Join(s.dropIngests(), s.Hints.load(), s.Dirty.load(), s.GC.load(), s.Quarantines.load())
+	err = errors.Join(s.dropIngests(), s.Hints.load(), s.Dirty.load(), s.GC.load(), s.Logs.load(), s.Quarantines.load())
 	if len(s.Quarantines.List()) > 0 {
 		signal(s.BitRot.attention)
 	}

@@ -1,0 +1,273 @@
+package feed
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/kvasirdb/kvasir/internal/changelog"
+	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/record"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// This file decides which of the writes that rows tell of are sent.
+
+// maxLookups is how many keys a reader looks up at a time.
+const maxLookups = 16
+
+// tellEarly tells the writes that a majority has, without waiting for their time to be closed.
+func (r *reader) tellEarly(b *batch) {
+	if !r.following() || r.fresh || len(r.rows.sure) == 0 || !r.live() {
+		return
+	}
+	slices.SortFunc(r.rows.sure, changelog.Compare)
+	for _, row := range r.rows.sure {
+		writes, _ := row.Told()
+		for _, w := range writes {
+			if !row.Late && w.At > r.mark {
+				r.tell(changelog.Effect{Write: w, Row: row}, b)
+			}
+		}
+	}
+	r.rows.sure = nil
+}
+
+// judgeUpTo judges the rows up to a time that enough logs have closed, and moves the watermark. partial says that not all have.
+// After an error nothing has changed.
+func (r *reader) judgeUpTo(ctx context.Context, to hlc.Timestamp, partial bool, b *batch) error {
+	if to <= r.read {
+		return nil
+	}
+	effects, late, err := r.effectsUpTo(ctx, to)
+	if err != nil {
+		return err
+	}
+	effects = slices.DeleteFunc(effects, func(e changelog.Effect) bool {
+		if e.At <= r.mark && e.Row.Time > r.began && e.At < changelog.Before(e.Row.Time, changelog.MaxRound) && r.told[idOf(e)] == nil {
+			late = append(late, e)
+		}
+		return e.At <= r.mark
+	})
+	if late, err = r.stillNews(ctx, late); err != nil {
+		return err
+	}
+	if !r.gap && partial && to > r.began {
+		r.gap, r.whole = true, r.mark
+	}
+	slices.SortStableFunc(effects, func(a, b changelog.Effect) int { return changelog.Compare(a.Row, b.Row) })
+	for _, e := range effects {
+		if c := r.tell(e, b); !c.due {
+			c.due, r.due = true, append(r.due, c)
+		}
+	}
+	r.rows.drop(to)
+	if r.read = to; r.namespace.Conditional {
+		to = changelog.Before(to, changelog.MaxRound)
+	}
+	if r.mark = max(r.mark, to); !r.gap {
+		r.whole = r.mark
+	}
+	r.pass(r.mark, r.read, b)
+	for _, e := range late {
+		r.tellLate(e, b)
+	}
+	return nil
+}
+
+// effectsUpTo returns the writes of the rows up to a time that have taken effect, and the writes of the late rows.
+func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp) (effects, late []changelog.Effect, _ error) {
+	var doubtful []*changelog.Evidence
+	for _, rows := range r.rows.byKey {
+		if rows[0].Time > to {
+			continue
+		}
+		for _, row := range rows {
+			if row.Late && row.Time <= to && row.Time > r.began {
+				late = append(late, effectsOf(row)...)
+			}
+		}
+		// Rows beyond to are of use only if no log has left earlier ones out.
+		e := changelog.Evidence{Rows: inTime(rows), UpTo: to, NowMillis: r.cfg.Clock.Now()}
+		found, enough := r.judge(&e)
+		if effects = append(effects, found...); !enough {
+			doubtful = append(doubtful, new(e))
+		}
+	}
+	var mu sync.Mutex
+	err := each(ctx, doubtful, func(ctx context.Context, e *changelog.Evidence) error {
+		found, err := r.investigate(ctx, e)
+		mu.Lock()
+		defer mu.Unlock()
+		effects = append(effects, found...)
+		return err
+	})
+	return effects, late, err
+}
+
+func effectsOf(row *changelog.Row) (out []changelog.Effect) {
+	writes, _ := row.Told()
+	for _, w := range writes {
+		out = append(out, changelog.Effect{Write: w, Row: row})
+	}
+	return out
+}
+
+func each[T any](ctx context.Context, all []T, do func(context.Context, T) error) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(maxLookups)
+	for _, one := range all {
+		group.Go(func() error {
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			return do(ctx, one)
+		})
+	}
+	return group.Wait()
+}
+
+func (r *reader) judge(e *changelog.Evidence) ([]changelog.Effect, bool) {
+	if r.namespace.Conditional {
+		return e.Decided()
+	}
+	return e.Joined()
+}
+
+// investigate judges the rows of a key after it has read the present record, and as many later rows as that takes.
+func (r *reader) investigate(ctx context.Context, e *changelog.Evidence) ([]changelog.Effect, error) {
+	first := e.Rows[0]
+	current, err := r.current(ctx, first.Key)
+	if err != nil {
+		return nil, err
+	}
+	e.Rows, e.Current = slices.DeleteFunc(slices.Clone(e.Rows), func(row *changelog.Row) bool { return row.Time > e.UpTo }), &current
+	until := current.Version.Latest()
+	if current.Kind == 0 {
+		until = r.now()
+	}
+	op := &replicav1.Changes{Start: first.Key, End: append(slices.Clip(first.Key), 0), After: uint64(e.UpTo), Until: uint64(until), KeysOnly: r.keysOnly}
+	for e.Whole = until <= e.UpTo; ; {
+		if effects, enough := r.judge(e); enough {
+			return effects, nil
+		} else if e.Whole {
+			return nil, fmt.Errorf("key %q is locked by a transaction that cannot be ended yet", first.Key)
+		}
+		page, to, err := r.page(ctx, newSources(r.topology, r.namespace, []uint32{first.Vnode}), op, r.quorum())
+		if err != nil {
+			return nil, err
+		}
+		rows := slices.DeleteFunc(page.byKey[string(first.Key)], func(row *changelog.Row) bool { return row.Late || row.Time > to })
+		e.Rows, e.Whole, op.After = append(e.Rows, rows...), to == until, uint64(to)
+	}
+}
+
+func (r *reader) current(ctx context.Context, key []byte) (record.Record, error) {
+	r.metrics.readFirst.Inc()
+	return r.cfg.Current(ctx, r.namespace, key)
+}
+
+// stillNews returns those of some writes, whose times a watermark has passed, that consumers may lack and need: they were not told
+// in time, and are the present records of their keys. A key that went back to an earlier one would stay wrong.
+func (r *reader) stillNews(ctx context.Context, late []changelog.Effect) ([]changelog.Effect, error) {
+	late, err := r.unheard(ctx, slices.DeleteFunc(late, func(e changelog.Effect) bool { return r.told[idOf(e)] != nil }))
+	if err != nil {
+		return nil, err
+	}
+	byKey := map[string]*record.Record{}
+	var keys [][]byte
+	for _, e := range late {
+		if byKey[string(e.Row.Key)] == nil {
+			byKey[string(e.Row.Key)], keys = &record.Record{}, append(keys, e.Row.Key)
+		}
+	}
+	err = each(ctx, keys, func(ctx context.Context, key []byte) (err error) {
+		*byKey[string(key)], err = r.current(ctx, key)
+		return err
+	})
+	news := late[:0]
+	for _, e := range late {
+		switch current := byKey[string(e.Row.Key)]; {
+		case e.ShownBy(*current):
+			if !r.namespace.Feed.KeysOnly && !r.keysOnly {
+				row := *e.Row
+				row.WithoutValue = false
+				e.Value, e.Row = current.Payload, &row
+			}
+		case current.Kind != 0 || e.Kind != record.Tombstone && (e.ExpiresAt == 0 || e.ExpiresAt > r.cfg.Clock.Now()):
+			continue
+		} // else it is dead and has been collected
+		news = append(news, e)
+	}
+	slices.SortStableFunc(news, func(a, b changelog.Effect) int { return a.Version.Compare(b.Version) })
+	return news, err
+}
+
+// heard reports whether so many logs have a row that every reader has met it.
+func (r *reader) heard(row *changelog.Row) bool {
+	return !row.Late && row.Holders() > r.namespace.N-r.namespace.FeedQuorum() && row.Sure()
+}
+
+// unheard returns the writes whose rows did not reach enough logs in time. Without this, a replica that gets an hour of hints
+// would have the whole hour told again.
+func (r *reader) unheard(ctx context.Context, late []changelog.Effect) (out []changelog.Effect, _ error) {
+	timeOf := func(e changelog.Effect) hlc.Timestamp {
+		if _, after := e.Row.Told(); e.Found {
+			return after[0]
+		}
+		return e.Row.Record.Version.Latest()
+	}
+	for some := range slices.Chunk(late, 1000) {
+		rows, err := r.probe(ctx, some, timeOf)
+		if err != nil {
+			return nil, err
+		}
+		for _, e := range some {
+			// The round that carries out a transaction is heard, but its write comes too late if the lock was not.
+			always := e.Row.Restored || !e.Row.Late && !e.Found && r.heard(e.Row)
+			if always || !slices.ContainsFunc(rows.byKey[string(e.Row.Key)], func(row *changelog.Row) bool {
+				return row.Time == timeOf(e) && r.heard(row) && (e.Found || row.ID() == e.Row.ID())
+			}) {
+				out = append(out, e)
+			}
+		}
+	}
+	return out, nil
+}
+
+// review reads a page of all logs from where some were skipped. A write that was not acknowledged may have reached each replica just
+// while the reader did without it, and then no later row tells of it (rule 4).
+func (r *reader) review(ctx context.Context, b *batch) error {
+	all := newSources(r.topology, r.namespace, r.keys.vnodes(r.topology))
+	op := &replicav1.Changes{Start: r.keys.start, End: r.keys.end, After: uint64(r.whole), Until: uint64(r.read), Close: uint64(r.read), KeysOnly: true}
+	page, to, err := r.page(ctx, all, op, r.namespace.N)
+	if err != nil {
+		return err
+	}
+	if begins := all.reach(1); begins > max(r.whole, r.known) {
+		return &gapError{begins, r.whole}
+	}
+	var late []changelog.Effect
+	for _, rows := range page.byKey {
+		for _, row := range rows {
+			if row.Time <= to && !r.heard(row) {
+				late = append(late, effectsOf(row)...)
+			}
+		}
+	}
+	if late, err = r.stillNews(ctx, late); err != nil {
+		return err
+	}
+	for _, e := range late {
+		if e.At <= r.mark {
+			r.tellLate(e, b)
+		} else if c := r.tell(e, b); !c.due {
+			c.due, r.due = true, append(r.due, c)
+		}
+	}
+	r.whole, r.gap = min(to, r.mark), to < r.read
+	return nil
+}

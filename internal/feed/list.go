@@ -1,0 +1,118 @@
+package feed
+
+import (
+	"context"
+	"strconv"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// list sends all present records, and gives the watch a position from which it misses nothing that they lack (rule 7).
+func (w *watch) list(ctx context.Context, why string) error {
+	w.dropTail()
+	t, ns, err := w.lookUp()
+	if err != nil {
+		return err
+	}
+	w.metrics.lists.WithLabelValues(why).Inc()
+	w.origin = originOf(t, ns)
+	w.note(func(s *kvv1.WatchStatus) { s.Listing = true })
+	defer w.note(func(s *kvv1.WatchStatus) { s.Listing = false })
+	// The logs close first. Otherwise a write could come after its key was read, with a time before the position.
+	if !mutant.On("feed-order") {
+		err = w.close(ctx, ns)
+	}
+	if err == nil {
+		err = w.stream.Send(&kvv1.WatchResponse{Listing: true})
+	}
+	if err == nil {
+		err = w.sendRecords(ctx, t, ns)
+	}
+	if err == nil && mutant.On("feed-order") {
+		err = w.close(ctx, ns)
+	}
+	if err != nil {
+		return err
+	}
+	w.due, w.moved = true, time.Now()
+	if err := w.stream.Send(&kvv1.WatchResponse{Listed: true}); err != nil {
+		return err
+	}
+	return w.flush("")
+}
+
+// close has enough logs close a recent time, which becomes the position.
+func (w *watch) close(ctx context.Context, ns *topology.Namespace) error {
+	r := w.freshReader(w.origin, ns, w.keys)
+	r.keysOnly, r.read, w.moved = true, r.mark, time.Now()
+	for start := r.position; ; {
+		if _, err := r.next(ctx, time.Now().Add(step)); err != nil {
+			return err
+		}
+		if !r.fresh {
+			w.position, w.known = start, r.known
+			return nil
+		}
+		if err := w.keepAlive(r.stalled()); err != nil {
+			return err
+		}
+	}
+}
+
+// sendRecords sends the records page by page.
+func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topology.Namespace) error {
+	req := &kvv1.ScanRequest{
+		Namespace: w.namespace, Prefix: w.req.GetPrefix(), Start: w.req.GetStart(), End: w.req.GetEnd(), KeysOnly: w.req.GetKeysOnly(),
+		ReadRepair: kvv1.ReadRepair_READ_REPAIR_BLOCKING,
+	}
+	if len(req.End) > topology.MaxKeyBytes { // that of a single key
+		req.End = nil
+		req.Limit = 1
+	}
+	if !ns.Conditional {
+		req.ReadQuorum = strconv.Itoa(ns.FeedQuorum())
+	}
+	for w.moved = time.Now(); ; {
+		short, cancel := context.WithTimeout(ctx, callTimeout)
+		page, err := w.cfg.Scan(short, req)
+		cancel()
+		if _, replaced := w.current(); replaced != nil {
+			return replaced
+		}
+		if err != nil { // a long list must not begin again for each node that restarts
+			e := fault.AsError(err)
+			if e.Code == codes.InvalidArgument {
+				return err
+			}
+			if err := w.wait(ctx, nil); err != nil {
+				return err
+			}
+			if err := w.keepAlive(e.Message); err != nil {
+				return err
+			}
+			continue
+		}
+		for _, rec := range page.GetRecords() {
+			if v := rec.GetVersion(); w.keys.has(t.VnodeOf(rec.GetKey()), rec.GetKey()) {
+				at := max(hlc.Timestamp(v.GetTimestamp()), hlc.At(int64(v.GetChangedMs())))
+				w.changes = append(w.changes, &kvv1.Change{
+					Key: rec.GetKey(), Value: rec.GetValue(), WithoutValue: req.KeysOnly, Version: v, ExpiresAtMs: rec.GetExpiresAtMs(),
+					Timestamp: uint64(at), TimeMs: uint64(w.cfg.Clock.ForClients(at.Millis())),
+				})
+			}
+		}
+		if err := w.send(&kvv1.WatchResponse{}); err != nil {
+			return err
+		}
+		if req.ResumeToken, w.moved = page.GetResumeToken(), time.Now(); len(req.ResumeToken) == 0 {
+			return nil
+		}
+	}
+}

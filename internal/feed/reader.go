@@ -1,0 +1,321 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/changelog"
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+const (
+	// step is by how much logs are closed at a time. All readers close the same times, so that many cost no more than one.
+	step = 500 * time.Millisecond
+	// lookBack is how much earlier a reader of a conditional namespace begins, to learn of the locks that were held at its position.
+	lookBack = 10 * time.Second
+	// pageBytes is what one node is asked for. A reader that holds aheadBytes asks only those nodes that it waits for.
+	pageBytes  = 512 << 10
+	aheadBytes = 4 << 20
+	// followBytes bounds the rows that are not closed yet. Beyond that, a reader reads only closed ones for calm.
+	followBytes = 64 << 20
+	calm        = 10 * time.Second
+	callTimeout = 5 * time.Second
+	retryPause  = 250 * time.Millisecond
+)
+
+// errReplaced: the namespace has another log by now, or none.
+var errReplaced = errors.New("the log of the namespace was replaced")
+
+// gapError says that the logs lack changes after a position.
+type gapError struct{ begins, needed hlc.Timestamp }
+
+func (e *gapError) Error() string {
+	return fmt.Sprintf("the log begins at %s, after %s", e.begins, e.needed)
+}
+
+// reader reads the logs of some keys from a position on. One goroutine uses it. It has one call under way for each node.
+//
+// Invariant WatchMissesNothing: when next returns a position, every acknowledged write up to its mark has been returned.
+type reader struct {
+	*Service
+	origin   origin
+	keys     selection
+	keysOnly bool
+	// follow says that rows are read as they arrive, and not only once they are closed. It does not hold before calmAt.
+	follow bool
+	calmAt time.Time
+
+	position
+	// fresh says that the position is yet to get its known from the logs, and to be closed.
+	fresh bool
+	// read is up to when the rows have been judged. Those up to began were judged for the consumer before, or do not concern it.
+	read, began hlc.Timestamp
+	// gap says that not all logs were read after position.whole.
+	gap bool
+
+	*sources
+	replies chan reply
+	rows    rowSet
+	teller
+	// failure is why rows could not be judged. It is tried again at retryAt.
+	failure error
+	retryAt time.Time
+}
+
+type reply struct {
+	source *source
+	call   *replicav1.Changes
+	result *replicav1.ChangesResult
+	err    error
+}
+
+// batch is what a reader has found out.
+type batch struct {
+	// prompt has the changes for watches that tell them as they happen, ordered those up to the new watermark.
+	prompt, ordered []*change
+	position
+}
+
+func (s *Service) newReader(o origin, ns *topology.Namespace, keys selection, from position) *reader {
+	r := &reader{Service: s, origin: o, keys: keys, position: from, read: from.mark, began: from.mark, gap: from.whole < from.mark}
+	if ns.Conditional {
+		r.read = changelog.Before(from.mark, lookBack)
+	}
+	r.teller = newTeller(s.cfg.Clock)
+	return r
+}
+
+// closing returns the time that logs may close now.
+func (s *Service) closing() hlc.Timestamp {
+	at := s.cfg.Clock.Now() - changelog.Lag.Milliseconds()
+	return hlc.At(at-at%step.Milliseconds()) - 1
+}
+
+// untilStep returns how long it is until closing returns a later time.
+func (s *Service) untilStep() time.Duration {
+	return step - time.Duration(s.cfg.Clock.Now()%step.Milliseconds())*time.Millisecond
+}
+
+// next returns once there are changes or the position has moved, or at a deadline. Errors are errReplaced, a gapError, or that of ctx.
+func (r *reader) next(ctx context.Context, deadline time.Time) (b batch, _ error) {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for before, fresh := r.position, r.fresh; ; {
+		if err := r.adopt(); err != nil {
+			return b, err
+		}
+		r.askAll()
+		r.tellEarly(&b)
+		again, err := r.advance(ctx, &b)
+		if b.position = r.position; err != nil || len(b.prompt)+len(b.ordered) > 0 || r.position != before || r.fresh != fresh || !time.Now().Before(deadline) {
+			return b, err
+		}
+		if again {
+			continue
+		}
+		timer.Reset(min(r.untilStep(), retryPause, time.Until(deadline)))
+		select {
+		case <-ctx.Done():
+			return b, ctx.Err()
+		case <-timer.C:
+		case a := <-r.replies:
+			for r.take(ctx, a); len(r.replies) > 0; {
+				r.take(ctx, <-r.replies)
+			}
+		}
+	}
+}
+
+// adopt begins again at all nodes if the topology has other sources.
+func (r *reader) adopt() error {
+	t := r.cfg.Fence.Topology()
+	if r.sources != nil && t == r.topology {
+		return nil
+	}
+	ns := t.NamespaceByID(uint32(r.origin.namespace))
+	if ns == nil || originOf(t, ns) != r.origin {
+		return errReplaced
+	}
+	if r.sources != nil && r.fit(t, ns) {
+		r.topology, r.namespace = t, ns
+		return nil
+	}
+	if mutant.On("feed-first") && r.sources != nil {
+		r.gap = false
+	}
+	r.restart(t, ns)
+	return nil
+}
+
+// restart forgets the rows that have not been judged. Replies to earlier calls go to a channel that nobody reads.
+func (r *reader) restart(t *topology.Topology, ns *topology.Namespace) {
+	r.sources = newSources(t, ns, r.keys.vnodes(t))
+	r.replies, r.rows = make(chan reply, len(r.byNode)), rowSet{}
+}
+
+// following reports whether rows are read before they are closed.
+func (r *reader) following() bool { return r.follow && !time.Now().Before(r.calmAt) }
+
+// askAll sends a call to each node that has none and may have something new.
+func (r *reader) askAll() {
+	if r.follow && r.rows.bytes > followBytes && r.following() {
+		r.calmAt = time.Now().Add(calm)
+		r.restart(r.topology, r.namespace)
+	}
+	now, closing := time.Now(), r.closing()
+	if r.follow && !r.following() && r.read < changelog.Before(closing, calm/2) {
+		r.calmAt = now.Add(step) // not before it has caught up
+	}
+	for _, s := range r.byNode {
+		if !s.asked.IsZero() || now.Before(s.next) {
+			continue
+		}
+		op := &replicav1.Changes{
+			Namespace: r.namespace.ID, Vnodes: s.vnodes, Start: r.keys.start, End: r.keys.end, KeysOnly: r.keysOnly,
+			After: uint64(max(s.through, r.read)), Close: uint64(closing), LimitBytes: pageBytes,
+		}
+		switch {
+		case r.following() && len(s.vnodes) > 0 && s.unread != 0:
+			op.After = uint64(s.unread)
+		case r.following() && len(s.vnodes) > 0:
+			if op.Follow, op.Cursor = true, s.cursor; s.cursor != 0 && s.through >= closing {
+				op.WaitMs = uint32(r.untilStep().Milliseconds())
+			}
+		case s.through >= closing || s.through > r.read && r.rows.bytes > aheadBytes && !r.follow:
+			continue
+		case s.through > r.read && r.rows.bytes > followBytes/2:
+			continue
+		default:
+			op.Until, s.cursor, s.unread = uint64(closing), 0, 0
+		}
+		r.send(s, op, now)
+	}
+}
+
+func (r *reader) send(s *source, op *replicav1.Changes, now time.Time) {
+	s.asked = now
+	replies := r.replies
+	done := func(answer *replicav1.Reply, err error) { replies <- reply{s, op, answer.GetChanges(), err} }
+	err := errDown
+	if r.cfg.Peers.Alive(s.node) {
+		err = r.cfg.Peers.Go(s.node, &replicav1.Call{Epoch: r.topology.Epoch, Operation: &replicav1.Call_Changes{Changes: op}}, now.Add(callTimeout), done)
+	}
+	if err != nil {
+		done(nil, err)
+	}
+}
+
+var (
+	errDown      = errors.New("the node is down")
+	errSlowClock = errors.New("the clock of the node is behind")
+)
+
+// take takes a reply in.
+func (r *reader) take(ctx context.Context, a reply) {
+	s, res, err := a.source, a.result, a.err
+	if err == nil && res.GetClosed() < a.call.GetClose() {
+		err = errSlowClock
+	}
+	if err == nil {
+		err = r.rows.add(res.GetRows(), r.read)
+	}
+	if s.asked, s.failure = (time.Time{}), err; err != nil {
+		s.cursor, s.unread, s.next = 0, 0, time.Now().Add(retryPause)
+		r.catchUp(ctx, err, s.node)
+		return
+	}
+	if len(res.GetBegins()) > 0 {
+		s.begins = res.GetBegins()
+	}
+	for _, begins := range res.GetBegins() {
+		if r.fresh {
+			r.known = max(r.known, hlc.Timestamp(begins))
+		}
+	}
+	if s.unread == 0 { // rows that arrive from here on may be missing in later pages, and come with this cursor
+		s.cursor, s.closed = res.GetCursor(), hlc.Timestamp(res.GetClosed())
+	}
+	switch cut := hlc.Timestamp(res.GetCut()); {
+	case cut == 0:
+		s.through, s.unread = s.closed, 0
+	case cut <= s.closed:
+		s.through, s.cursor = cut, 0
+	default:
+		s.through, s.unread = s.closed, cut
+	}
+}
+
+// catchUp fetches the topology if a node has failed because it has a newer one.
+func (r *reader) catchUp(ctx context.Context, err error, node uint64) {
+	if epoch := fault.NewerEpoch(err); epoch > r.cfg.Fence.Topology().Epoch {
+		ctx, cancel := context.WithTimeout(ctx, step)
+		defer cancel()
+		_ = r.cfg.Refresh(ctx, epoch, node) // the next call fails again
+	}
+}
+
+// live reports whether all nodes that answer send their rows as they arrive.
+func (r *reader) live() bool {
+	now := time.Now()
+	for _, s := range r.byNode {
+		if s.answers(now) && len(s.vnodes) > 0 && (s.cursor == 0 || s.unread != 0) {
+			return false
+		}
+	}
+	return true
+}
+
+// advance judges the rows that enough logs have closed, and then those that were skipped. again says that there is more to do at once.
+func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
+	from, now := max(r.mark, r.known), time.Now()
+	if begins := r.reach(r.quorum()); begins > from {
+		return false, &gapError{begins, r.mark}
+	}
+	to, all := r.through(from)
+	if r.fresh = r.fresh && to < r.mark; r.fresh || now.Before(r.retryAt) {
+		return false, nil
+	}
+	// A node that is a moment behind is waited for. Otherwise its rows would have to be read again.
+	for _, s := range r.byNode {
+		if s.answers(now) {
+			to = min(to, s.through)
+		}
+	}
+	var err error
+	switch {
+	case to > r.read:
+		err = r.judgeUpTo(ctx, min(to, r.closing()), all < to, b)
+	case r.gap && r.allAnswer(now) && r.read >= r.mark:
+		err = r.review(ctx, b)
+		again = err == nil
+	default:
+		return false, nil
+	}
+	if _, lacking := err.(*gapError); lacking {
+		return false, err
+	}
+	if r.failure = err; err != nil {
+		r.retryAt = time.Now().Add(retryPause)
+	}
+	return again, ctx.Err()
+}
+
+// stalled returns why the watermark does not advance, or "" if it does.
+func (r *reader) stalled() string {
+	if r.sources == nil || r.since(r.mark) < changelog.Lag+2*patience {
+		return ""
+	}
+	if why := r.obstacle(r.read, max(r.mark, r.known)); why != "" && !r.allAnswer(time.Now()) {
+		return why
+	}
+	if r.failure != nil {
+		return fault.AsError(r.failure).Message
+	}
+	return ""
+}

@@ -1,0 +1,73 @@
+package feed
+
+import (
+	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/changelog"
+	"github.com/kvasirdb/kvasir/internal/hlc"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// rowSet has the rows of several logs, each once. The zero value is empty.
+type rowSet struct {
+	// byKey has the rows of each key, in order.
+	byKey map[string][]*changelog.Row
+	bytes int
+	// sure are the rows that a majority has been found to have since it was last emptied.
+	sure []*changelog.Row
+}
+
+// add adds the rows after a time.
+func (s *rowSet) add(rows []*replicav1.Row, after hlc.Timestamp) error {
+	for _, pb := range rows {
+		if hlc.Timestamp(pb.GetTime()) <= after {
+			continue
+		}
+		row, err := changelog.Decode(pb.GetVnode(), hlc.Timestamp(pb.GetTime()), pb.GetKey(), pb.GetContent())
+		if err != nil {
+			return err
+		}
+		if s.byKey == nil {
+			s.byKey = map[string][]*changelog.Row{}
+		}
+		known := s.byKey[string(row.Key)]
+		i, found := slices.BinarySearchFunc(known, row, changelog.Compare)
+		wasSure := found && known[i].Sure()
+		if found {
+			s.bytes -= known[i].SizeBytes()
+			known[i].Merge(row)
+			row = known[i]
+		} else {
+			s.byKey[string(row.Key)] = slices.Insert(known, i, row)
+		}
+		if s.bytes += row.SizeBytes(); row.Sure() && !wasSure {
+			s.sure = append(s.sure, row)
+		}
+	}
+	return nil
+}
+
+// drop removes the rows up to a time.
+func (s *rowSet) drop(upTo hlc.Timestamp) {
+	for key, rows := range s.byKey {
+		n := 0
+		for ; n < len(rows) && rows[n].Time <= upTo; n++ {
+			s.bytes -= rows[n].SizeBytes()
+		}
+		if n == len(rows) {
+			delete(s.byKey, key)
+		} else if n > 0 {
+			s.byKey[key] = slices.Delete(rows, 0, n)
+		}
+	}
+	s.sure = slices.DeleteFunc(s.sure, func(r *changelog.Row) bool { return r.Time <= upTo })
+}
+
+// inTime returns the rows that are not late.
+func inTime(rows []*changelog.Row) []*changelog.Row {
+	late := func(r *changelog.Row) bool { return r.Late }
+	if !slices.ContainsFunc(rows, late) {
+		return rows
+	}
+	return slices.DeleteFunc(slices.Clone(rows), late)
+}

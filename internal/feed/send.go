@@ -1,0 +1,106 @@
+package feed
+
+import (
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/hlc"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+const (
+	// responseBytes bounds a response, but for its last change.
+	responseBytes = 256 << 10
+	// heartbeat is after how long a watch sends a watermark again. It looks at each step.
+	heartbeat = step * 3 / 2
+	// maxStall is after how long a stream ends whose watermark stands, so that the client tries another node: this one may be cut off.
+	maxStall = 15 * time.Second
+)
+
+// sender is what a watch has to send, and has sent.
+type sender struct {
+	stream  grpc.ServerStreamingServer[kvv1.WatchResponse]
+	changes []*kvv1.Change
+	// due says that the next response has a watermark. sent is when the last one went out, and moved when one was last later than
+	// the one before, which was last.
+	due         bool
+	sent, moved time.Time
+	last        hlc.Timestamp
+}
+
+// add adds a change to the next response.
+func (w *watch) add(c *change) {
+	switch pb := c.Change; {
+	case c.at > w.until:
+	case w.req.GetKeysOnly() && !pb.Deleted && !pb.WithoutValue:
+		w.changes = append(w.changes, &kvv1.Change{
+			Key: pb.Key, WithoutValue: true, Version: pb.Version, ExpiresAtMs: pb.ExpiresAtMs, Timestamp: pb.Timestamp, TimeMs: pb.TimeMs, Late: pb.Late,
+		})
+	default:
+		w.changes = append(w.changes, pb)
+	}
+}
+
+// flush sends the changes, and the position as a watermark if one is due. It waits for a consumer that does not read.
+func (w *watch) flush(stalled string) error {
+	resp := &kvv1.WatchResponse{}
+	if w.due || w.last == 0 || time.Since(w.sent) > heartbeat {
+		t := w.token
+		t.mark, t.whole = min(t.mark, w.until), min(t.whole, w.until)
+		resp.Watermark = &kvv1.Watermark{Token: t.encode(), Timestamp: uint64(t.mark), TimeMs: uint64(w.cfg.Clock.ForClients(max(0, (t.mark+1).Millis()-1))), Stalled: stalled}
+	}
+	if len(w.changes) == 0 && resp.Watermark == nil {
+		return nil
+	}
+	if err := w.send(resp); err != nil || resp.Watermark == nil {
+		return err
+	}
+	if w.due, w.sent = false, time.Now(); w.mark != w.last || stalled == "" {
+		w.last, w.moved = max(w.mark, 1), w.sent
+	}
+	w.note(func(s *kvv1.WatchStatus) {
+		s.WatermarkMs, s.Stalled, w.status.mark = resp.Watermark.TimeMs, stalled, w.mark
+	})
+	return w.giveUp(stalled)
+}
+
+// send sends the changes, the last of them in a response.
+func (w *watch) send(last *kvv1.WatchResponse) error {
+	changes := w.changes
+	w.changes = nil
+	w.note(func(s *kvv1.WatchStatus) { s.Changes += uint64(len(changes)) })
+	for n, size := 0, 0; n < len(changes); n++ {
+		if size > responseBytes {
+			if err := w.stream.Send(&kvv1.WatchResponse{Changes: changes[:n]}); err != nil {
+				return err
+			}
+			changes, n, size = changes[n:], 0, 0
+		}
+		size += 64 + len(changes[n].Key) + len(changes[n].Value)
+	}
+	last.Changes = changes
+	return w.stream.Send(last)
+}
+
+// keepAlive shows that the stream works while the watch has no watermark to send.
+func (w *watch) keepAlive(stalled string) error {
+	if time.Since(w.sent) <= heartbeat {
+		return nil
+	}
+	w.note(func(s *kvv1.WatchStatus) { s.Stalled = stalled })
+	if err := w.stream.Send(&kvv1.WatchResponse{}); err != nil {
+		return err
+	}
+	w.sent = time.Now()
+	return w.giveUp(stalled)
+}
+
+func (w *watch) giveUp(stalled string) error {
+	if stalled == "" || time.Since(w.moved) < maxStall {
+		return nil
+	}
+	return fault.Errorf(codes.Unavailable, fault.ReasonNotEnoughReplicas, "the watermark does not advance: %s", stalled)
+}

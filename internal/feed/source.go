@@ -1,0 +1,177 @@
+package feed
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/topology"
+)
+
+// source is a node whose log is read.
+type source struct {
+	node uint64
+	// vnodes are those of which it answers reads. A node that slots only move to has none, and only closes.
+	vnodes []uint32
+	// through is up to when its log is closed, and all rows have come. begins has for each vnode after when it has all rows.
+	through hlc.Timestamp
+	begins  []uint64
+	// cursor asks for what has arrived since. While unread is not 0, the rows after that time have to be read from the disk first, and
+	// closed is what through becomes then.
+	cursor         uint64
+	unread, closed hlc.Timestamp
+	// asked is when the call that is under way was sent, or zero. None is sent before next.
+	asked, next time.Time
+	// failure is that of the last call.
+	failure error
+}
+
+// sources are the nodes of some vnodes, by one topology.
+type sources struct {
+	topology  *topology.Topology
+	namespace *topology.Namespace
+	byNode    map[uint64]*source
+	// slots has those of each vnode.
+	slots [][]slotSource
+}
+
+// slotSource is a slot. It has no reader while it is being rebuilt.
+type slotSource struct {
+	reader, other *source
+	index         int // in reader.vnodes
+}
+
+func newSources(t *topology.Topology, ns *topology.Namespace, vnodes []uint32) *sources {
+	s := &sources{topology: t, namespace: ns, byNode: map[uint64]*source{}}
+	of := func(node uint64) *source {
+		if s.byNode[node] == nil {
+			s.byNode[node] = &source{node: node}
+		}
+		return s.byNode[node]
+	}
+	for _, v := range vnodes {
+		slots := make([]slotSource, ns.N)
+		for i, slot := range t.Slots(v, ns.N) {
+			if slot.Read == 0 {
+				continue
+			}
+			reader := of(slot.Read)
+			slots[i], reader.vnodes = slotSource{reader: reader, index: len(reader.vnodes)}, append(reader.vnodes, v)
+			for _, n := range slot.Write {
+				if n != 0 && n != slot.Read && !mutant.On("feed-both") {
+					slots[i].other = of(n)
+				}
+			}
+		}
+		s.slots = append(s.slots, slots)
+	}
+	return s
+}
+
+// fit reports whether a newer topology has the same sources.
+func (s *sources) fit(t *topology.Topology, ns *topology.Namespace) bool {
+	return ns.ChangedEpoch <= s.topology.Epoch && !slices.ContainsFunc(t.Ring, func(v topology.Vnode) bool { return v.ChangedEpoch > s.topology.Epoch })
+}
+
+// begins returns after when the log of a slot has all rows, or 0 if that is not known.
+func (s slotSource) begins() hlc.Timestamp {
+	if s.reader == nil || s.index >= len(s.reader.begins) || mutant.On("feed-begin") {
+		return 0
+	}
+	return hlc.Timestamp(s.reader.begins[s.index])
+}
+
+// through returns up to when a slot is closed and read, or 0 if its log begins after from. Both nodes of a slot that moves have to
+// close, or the newcomer could take over and accept what the old node had closed (rule 3).
+func (s slotSource) through(from hlc.Timestamp) hlc.Timestamp {
+	switch {
+	case s.reader == nil || s.begins() > from:
+		return 0
+	case s.other != nil:
+		return min(s.reader.through, s.other.through)
+	}
+	return s.reader.through
+}
+
+func (s *sources) quorum() int {
+	if mutant.On("feed-one") {
+		return 1
+	}
+	return s.namespace.FeedQuorum()
+}
+
+// through returns up to when enough slots of every vnode are closed and read, and up to when all are.
+func (s *sources) through(from hlc.Timestamp) (enough, all hlc.Timestamp) {
+	enough, all = hlc.Max, hlc.Max
+	times, need := make([]hlc.Timestamp, s.namespace.N), s.quorum()
+	for _, slots := range s.slots {
+		for i, slot := range slots {
+			times[i] = slot.through(from)
+		}
+		slices.Sort(times)
+		enough, all = min(enough, times[len(times)-need]), min(all, times[0])
+	}
+	return enough, all
+}
+
+// reach returns how far back so many logs of every vnode may reach (rule 7).
+func (s *sources) reach(logs int) (latest hlc.Timestamp) {
+	times := make([]hlc.Timestamp, s.namespace.N)
+	for _, slots := range s.slots {
+		for i, slot := range slots {
+			times[i] = slot.begins()
+		}
+		slices.Sort(times)
+		latest = max(latest, times[logs-1])
+	}
+	return latest
+}
+
+// patience is for how long the watermark waits for a node that is not needed.
+const patience = 2 * time.Second
+
+// answers reports whether a node is expected to answer soon.
+func (s *source) answers(now time.Time) bool {
+	return s.failure == nil && (s.asked.IsZero() || now.Sub(s.asked) < patience)
+}
+
+// allAnswer reports whether every slot has a log that can be read.
+func (s *sources) allAnswer(now time.Time) bool {
+	for _, slots := range s.slots {
+		if slices.ContainsFunc(slots, func(s slotSource) bool { return s.reader == nil || !s.reader.answers(now) }) {
+			return false
+		}
+	}
+	return true
+}
+
+// obstacle returns what keeps the watermark from passing a time, or "" if the logs do not.
+func (s *sources) obstacle(at, from hlc.Timestamp) string {
+	short, fewest, down := 0, s.namespace.N, map[string]bool{}
+	for _, slots := range s.slots {
+		lacking := slices.DeleteFunc(slices.Clone(slots), func(s slotSource) bool { return s.through(from) > at })
+		if len(slots)-len(lacking) >= s.quorum() {
+			continue
+		}
+		short, fewest = short+1, min(fewest, len(slots)-len(lacking))
+		for _, slot := range lacking {
+			for _, n := range []*source{slot.reader, slot.other} {
+				if n != nil && n.through <= at {
+					down[s.topology.NodeName(n.node)] = true
+				}
+			}
+		}
+	}
+	if short == 0 {
+		return ""
+	}
+	text := fmt.Sprintf("%d vnodes have too few live replicas with a log: some have %d, and %d are needed", short, fewest, s.quorum())
+	if len(down) > 0 {
+		text += "; down: " + strings.Join(slices.Sorted(maps.Keys(down)), ", ")
+	}
+	return text
+}

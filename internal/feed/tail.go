@@ -1,0 +1,233 @@
+package feed
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/changelog"
+	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/topology"
+)
+
+const (
+	// A tail keeps its batches for tailFor, and at most tailBytes of them. A watch that falls further behind reads for itself.
+	tailFor   = 15 * time.Second
+	tailBytes = 64 << 20
+)
+
+// tail reads the whole log of a namespace as it is written, once for all watches of this node that have caught up. It never waits
+// for them.
+type tail struct {
+	cancel context.CancelFunc
+	// users is guarded by the lock of the service.
+	users int
+	mu    struct {
+		sync.Mutex
+		// ready is set once rows come as they arrive, ended once the reader has failed.
+		ready, ended bool
+		// first is the number of batches[0], and before the position before it.
+		first   uint64
+		before  position
+		batches []tailBatch
+		bytes   int
+		// dropped is the latest time of a prompt change that is no longer here.
+		dropped hlc.Timestamp
+		tailState
+		// changed is closed and replaced when anything above has changed.
+		changed chan struct{}
+	}
+}
+
+type tailBatch struct {
+	batch
+	made  time.Time
+	bytes int
+}
+
+// tailState is how the reader of a tail is doing.
+type tailState struct {
+	stalled string
+	// allAnswer says that all logs can be read.
+	allAnswer bool
+}
+
+// useTail returns the tail of a log, which it starts if there is none. leaveTail must be called.
+func (s *Service) useTail(o origin, ns *topology.Namespace) *tail {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.mu.tails[o]
+	if t == nil {
+		ctx, cancel := context.WithCancel(context.Background())
+		t = &tail{cancel: cancel}
+		t.mu.first, t.mu.changed = 1, make(chan struct{})
+		r := s.freshReader(o, ns, selection{})
+		r.follow = true
+		s.mu.tails[o] = t
+		s.running.Go(func() {
+			t.run(ctx, r)
+			s.forgetTail(o, t)
+			t.change(func() { t.mu.ended = true })
+		})
+	}
+	t.users++
+	return t
+}
+
+func (s *Service) leaveTail(o origin, t *tail) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t.users--; t.users == 0 {
+		t.cancel()
+		if s.mu.tails[o] == t {
+			delete(s.mu.tails, o)
+		}
+	}
+}
+
+func (s *Service) forgetTail(o origin, t *tail) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.tails[o] == t {
+		delete(s.mu.tails, o)
+	}
+}
+
+// freshReader returns a reader that begins at the latest time that can be closed, wherever the logs begin.
+func (s *Service) freshReader(o origin, ns *topology.Namespace, keys selection) *reader {
+	at := changelog.Before(s.closing(), changelog.MaxRound)
+	r := s.newReader(o, ns, keys, position{mark: at, whole: at})
+	r.fresh = true
+	return r
+}
+
+func (t *tail) change(do func()) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	do()
+	close(t.mu.changed)
+	t.mu.changed = make(chan struct{})
+}
+
+// run reads until ctx ends or the log does. Its watches then find out the cause for themselves.
+func (t *tail) run(ctx context.Context, r *reader) {
+	start, ready := r.position, false
+	for began := time.Now(); ; {
+		wait := step
+		if !ready {
+			wait = 5 * time.Millisecond << min(time.Since(began)/(50*time.Millisecond), 6)
+		}
+		b, err := r.next(ctx, time.Now().Add(wait))
+		if err != nil {
+			return
+		}
+		// Watches from now must not be told what was there before them, so that comes first.
+		ready = ready || !r.fresh && r.live() && len(r.rows.sure) == 0
+		state := tailState{r.stalled(), r.allAnswer(time.Now())}
+		t.change(func() {
+			if t.mu.first == 1 {
+				start.known = r.known
+				t.mu.before = start
+			}
+			t.mu.ready, t.mu.tailState = ready, state
+			t.add(b)
+		})
+	}
+}
+
+// add adds a batch, and drops old ones.
+// REQUIRES: t.mu is held.
+func (t *tail) add(b batch) {
+	added, m := tailBatch{batch: b, made: time.Now()}, &t.mu
+	for _, c := range b.prompt {
+		c.batch = m.first + uint64(len(m.batches))
+		added.bytes += c.sizeBytes()
+	}
+	for _, c := range b.ordered {
+		added.bytes += c.sizeBytes()
+	}
+	m.batches, m.bytes = append(m.batches, added), m.bytes+added.bytes
+	for len(m.batches) > 1 && (m.bytes > tailBytes || added.made.Sub(m.batches[0].made) > tailFor) {
+		old := m.batches[0]
+		for _, c := range old.prompt {
+			m.dropped = max(m.dropped, c.at)
+		}
+		m.batches[0] = tailBatch{}
+		m.first, m.before, m.batches, m.bytes = m.first+1, old.position, m.batches[1:], m.bytes-old.bytes
+	}
+}
+
+// seat is the place of a watch at a tail.
+type seat struct {
+	// next is the number of the next batch. Late changes of batches before lateFrom are not wanted.
+	next, lateFrom uint64
+}
+
+// end returns the seat for a watch from now, and its position. The seat is zero if the tail is not ready.
+func (t *tail) end() (seat, position) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.mu.ready || t.mu.ended {
+		return seat{}, position{}
+	}
+	// The watch needs nothing of the logs that the tail has skipped before.
+	at := t.mu.batches[len(t.mu.batches)-1].position
+	at.whole = at.mark
+	return seat{t.mu.first, t.mu.first + uint64(len(t.mu.batches))}, at
+}
+
+// seatAt returns a seat from which a watch gets everything after a position, or the zero seat if there is none.
+func (t *tail) seatAt(p position, inOrder bool) seat {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := &t.mu
+	if !m.ready || m.ended || m.before.mark > p.mark || m.before.known > max(p.mark, p.known) || !inOrder && m.dropped > p.mark {
+		return seat{}
+	}
+	before, s := m.before, seat{m.first, m.first}
+	for _, b := range m.batches {
+		if b.mark > p.mark {
+			break
+		}
+		if b.mark > before.mark { // the watch may have left between two batches of one watermark
+			before, s.lateFrom = b.position, s.next+1
+		}
+		s.next++
+	}
+	if m.allAnswer && p.whole < min(before.whole, p.mark) {
+		return seat{} // it has to read the logs that it has skipped, and now it can
+	}
+	s.next = m.first
+	return s
+}
+
+// beyond is a number that no batch has. With it, from only says how the tail is doing.
+const beyond = 1 << 62
+
+// from returns the batches from a number on, the position before them, and a channel that is closed when there is news. ok is false
+// if these are gone.
+func (t *tail) from(next uint64) (batches []batch, before position, _ tailState, changed <-chan struct{}, ok bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	m := &t.mu
+	if m.ended || next < m.first {
+		return nil, position{}, m.tailState, m.changed, false
+	}
+	if before = m.before; next > m.first {
+		before = m.batches[min(int(next-m.first), len(m.batches))-1].position
+	}
+	// A watch that is slow to send holds on to what it gets.
+	for i, bytes := int(next-m.first), 0; i < len(m.batches); i++ {
+		if bytes > responseBytes {
+			return batches, before, m.tailState, closedChannel, true
+		}
+		batches, bytes = append(batches, m.batches[i].batch), bytes+m.batches[i].bytes
+	}
+	return batches, before, m.tailState, m.changed, true
+}
+
+var closedChannel = func() chan struct{} {
+	c := make(chan struct{})
+	close(c)
+	return c
+}()

@@ -1,0 +1,113 @@
+package feed
+
+import (
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+
+	"github.com/cespare/xxhash/v2"
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// position is how far a consumer has got. It names no node, so it holds after any number of moves.
+type position struct {
+	// mark is the watermark.
+	mark hlc.Timestamp
+	// whole is up to when the logs of all slots were read, and not only enough of them (rule 4). It is not above mark.
+	whole hlc.Timestamp
+	// known says that a log counts if it begins no later: the consumer does not need what it lacks, or has had it in a list.
+	known hlc.Timestamp
+}
+
+// origin identifies a log (rule 8). A position means nothing in another one.
+type origin struct {
+	generation, namespace, since uint64
+}
+
+func originOf(t *topology.Topology, ns *topology.Namespace) origin {
+	return origin{topology.Generation(t.Epoch), uint64(ns.ID), ns.Feed.Since}
+}
+
+// ownerOf returns a hash of the cluster and the keys that a token is for.
+func ownerOf(t *topology.Topology, namespace string, r *kvv1.WatchRequest) uint64 {
+	return xxhash.Sum64(fmt.Appendf(nil, "%q %q %q %q %q %d/%d", t.ClusterID, namespace, r.GetPrefix(), r.GetStart(), r.GetEnd(), r.GetShare(), max(1, r.GetShares())))
+}
+
+// token is a position for consumers to keep. Format 1:
+//
+//	format(1) owner(8) mark(8), as uvarints: mark−whole, known−whole or 0, generation, namespace, since; CRC-32 of all that(4)
+type token struct {
+	owner uint64
+	origin
+	position
+}
+
+const tokenFormat = 1
+
+func (t token) encode() []byte {
+	if mutant.On("feed-token") {
+		t.whole = t.mark
+	}
+	b := binary.BigEndian.AppendUint64(append(make([]byte, 0, 40), tokenFormat), t.owner)
+	b = binary.BigEndian.AppendUint64(b, uint64(t.mark))
+	for _, v := range [...]uint64{uint64(t.mark - t.whole), uint64(t.known - min(t.known, t.whole)), t.generation, t.namespace, t.since} {
+		b = binary.AppendUvarint(b, v)
+	}
+	return binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
+}
+
+func decodeToken(b []byte) (token, error) {
+	bad := fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the token is damaged, or is no token of a watch: begin again without it").With("field", "token")
+	end := len(b) - 4
+	if end < 17 || b[0] != tokenFormat || crc32.ChecksumIEEE(b[:end]) != binary.BigEndian.Uint32(b[end:]) {
+		return token{}, bad
+	}
+	t := token{owner: binary.BigEndian.Uint64(b[1:]), position: position{mark: hlc.Timestamp(binary.BigEndian.Uint64(b[9:]))}}
+	var behind, known uint64
+	rest := b[17:end]
+	for _, into := range [...]*uint64{&behind, &known, &t.generation, &t.namespace, &t.since} {
+		v, n := binary.Uvarint(rest)
+		if n <= 0 {
+			return token{}, bad
+		}
+		*into, rest = v, rest[n:]
+	}
+	if len(rest) > 0 || behind > uint64(t.mark) {
+		return token{}, bad
+	}
+	t.whole = t.mark - hlc.Timestamp(behind)
+	t.known = t.whole + hlc.Timestamp(known)
+	return t, nil
+}
+
+// selection is the keys that are watched.
+type selection struct {
+	// An empty end means no end.
+	start, end    []byte
+	share, shares uint32
+}
+
+func (s *selection) hasVnode(v uint32) bool { return s.shares == 0 || v%s.shares == s.share }
+
+func (s *selection) has(vnode uint32, key []byte) bool {
+	return string(key) >= string(s.start) && (len(s.end) == 0 || string(key) < string(s.end)) && s.hasVnode(vnode)
+}
+
+// vnodes returns those that may have selected keys.
+func (s *selection) vnodes(t *topology.Topology) (out []uint32) {
+	if string(s.end) == string(s.start)+"\x00" && len(s.start) > 0 {
+		return []uint32{t.VnodeOf(s.start)}
+	}
+	for v := range t.Vnodes {
+		if s.hasVnode(v) {
+			out = append(out, v)
+		}
+	}
+	return out
+}

@@ -1,0 +1,379 @@
+package feed
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/changelog"
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+const (
+	// near is how far behind a watch may be to look for a seat at the tail.
+	near = changelog.Lag + tailFor
+	// maxFuture is how far ahead of this node's clock a watch may begin.
+	maxFuture = 10 * time.Second
+	// pacePerWatch makes the watches of a busy tail wait for more changes, the longer the more they are. So a thousand cost little more
+	// than ten: what costs is the number of messages.
+	pacePerWatch = 100 * time.Microsecond
+	maxPace      = 250 * time.Millisecond
+)
+
+// watch is a stream that is being served.
+type watch struct {
+	*Service
+	req       *kvv1.WatchRequest
+	namespace string
+	keys      selection
+	inOrder   bool
+	// until is the last time to tell of.
+	until hlc.Timestamp
+	token
+	// tail is nil until the watch has come near it.
+	tail *tail
+	sender
+	status struct {
+		sync.Mutex
+		*kvv1.WatchStatus
+		mark hlc.Timestamp
+	}
+}
+
+// Watch implements kvv1.FeedServiceServer.
+func (s *Service) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[kvv1.WatchResponse]) error {
+	ctx := stream.Context()
+	w := &watch{Service: s, req: r, namespace: cmp.Or(r.GetNamespace(), topology.DefaultNamespace), until: hlc.Max}
+	w.stream, w.moved, w.sent = stream, time.Now(), time.Now()
+	if err := w.check(ctx); err != nil {
+		return err
+	}
+	leave, err := s.enter(ctx, w)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	defer w.dropTail()
+	for err = w.begin(ctx); ; {
+		if err == nil {
+			err = w.follow(ctx)
+		}
+		gap, lacking := errors.AsType[*gapError](err)
+		switch {
+		case lacking && r.GetNoList():
+			return w.tooOld(gap)
+		case lacking:
+			err = w.list(ctx, "log_too_short")
+		case err == errReplaced && r.GetNoList():
+			if _, _, err := w.lookUp(); err != nil {
+				return err
+			}
+			return fault.Errorf(codes.FailedPrecondition, fault.ReasonTokenTooOld,
+				"namespace %s has been replaced or recovered, or its feed was off meanwhile. Without --no-list, all present records are sent first", w.namespace)
+		case err == errReplaced:
+			err = w.list(ctx, "replaced")
+		default:
+			return err
+		}
+	}
+}
+
+func (w *watch) tooOld(gap *gapError) error {
+	text := func(t hlc.Timestamp) string {
+		return time.UnixMilli(w.cfg.Clock.ForClients(t.Millis())).UTC().Format("Jan 2 15:04:05 MST")
+	}
+	return fault.Errorf(codes.FailedPrecondition, fault.ReasonTokenTooOld,
+		"the log reaches back to %s, and the watch needs the changes since %s. Without --no-list, all present records are sent first", text(gap.begins), text(gap.needed)).
+		With("begins_ms", w.cfg.Clock.ForClients(gap.begins.Millis()))
+}
+
+func badField(field, format string, args ...any) error {
+	return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, format, args...).With("field", field)
+}
+
+// check checks the request, and notes what it asks for.
+func (w *watch) check(ctx context.Context) error {
+	r := w.req
+	if err := w.mayServe(); err != nil {
+		return err
+	}
+	for field, b := range map[string][]byte{"prefix": r.GetPrefix(), "start": r.GetStart(), "end": r.GetEnd()} {
+		if len(b) > topology.MaxKeyBytes+1 {
+			return badField(field, "%s has %d bytes: the limit is %d", field, len(b), topology.MaxKeyBytes)
+		}
+	}
+	switch token, timed := len(r.GetToken()) > 0, r.GetFromMs() != 0; {
+	case token && timed || r.GetFromStart() && (token || timed):
+		return badField("token", "a watch begins at a token, at a time or with all records, and not at several of these")
+	case r.GetShare() >= max(1, r.GetShares()):
+		return badField("share", "there is no share %d of %d: the first has number 0", r.GetShare(), r.GetShares())
+	case timed && r.GetUntilMs() != 0 && r.GetUntilMs() < r.GetFromMs():
+		return badField("until_ms", "the watch would end before it begins")
+	case timed && w.fromClients(r.GetFromMs()) > w.now()+hlc.At(maxFuture.Milliseconds()):
+		return badField("from_ms", "the watch would begin in the future: begin now, or at an earlier time")
+	}
+	w.keys = selection{start: r.GetPrefix(), end: record.PrefixEnd(r.GetPrefix()), share: r.GetShare(), shares: r.GetShares()}
+	if string(r.GetStart()) > string(w.keys.start) {
+		w.keys.start = r.GetStart()
+	}
+	if end := r.GetEnd(); len(end) > 0 && (len(w.keys.end) == 0 || string(end) < string(w.keys.end)) {
+		w.keys.end = end
+	}
+	if w.inOrder = r.GetInOrder() || r.GetUntilMs() != 0; r.GetUntilMs() != 0 {
+		w.until = hlc.At(w.fromClients(r.GetUntilMs()).Millis()+1) - 1
+	}
+	// The client may have created the namespace, or turned its feed on, a moment ago.
+	short, cancel := context.WithTimeout(ctx, step)
+	defer cancel()
+	if err := w.cfg.Refresh(short, r.GetEpoch(), 0); err != nil {
+		return fault.Errorf(codes.Unavailable, fault.ReasonEpochAhead, "this node cannot fetch the client's epoch %s: %s", topology.EpochString(r.GetEpoch()), err)
+	}
+	if _, _, err := w.lookUp(); err != nil {
+		_ = w.cfg.Refresh(short, w.cfg.Fence.Topology().Epoch+1, 0) // begin says what is missing
+	}
+	return nil
+}
+
+// fromClients converts a time of a request.
+func (w *watch) fromClients(millis uint64) hlc.Timestamp {
+	return hlc.At(w.cfg.Clock.FromClients(int64(min(millis, 1<<47))))
+}
+
+func (w *watch) mayServe() error { return cmp.Or(w.cfg.Refuse(), w.cfg.Clock.MayJudge()) }
+
+// lookUp returns the namespace that has the name now, if it has a feed.
+func (w *watch) lookUp() (*topology.Topology, *topology.Namespace, error) {
+	t := w.cfg.Fence.Topology()
+	switch ns := t.Namespace(w.namespace); {
+	case !t.Formed():
+		return nil, nil, fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "the ring has not formed yet")
+	case ns == nil:
+		return nil, nil, fault.AsError(topology.ErrNamespaceNotFound(w.namespace))
+	case !ns.Feed.On():
+		return nil, nil, fault.AsError(topology.ErrFeedOff(w.namespace))
+	default:
+		return t, ns, nil
+	}
+}
+
+// current returns the namespace, or errReplaced if the position is of another log.
+func (w *watch) current() (*topology.Namespace, error) {
+	t, ns, err := w.lookUp()
+	if err == nil && originOf(t, ns) != w.origin {
+		err = errReplaced
+	}
+	return ns, cmp.Or(err, w.mayServe())
+}
+
+// begin gives the watch its first position.
+func (w *watch) begin(ctx context.Context) error {
+	t, ns, err := w.lookUp()
+	if err != nil {
+		return err
+	}
+	w.owner, w.origin = ownerOf(t, w.namespace, w.req), originOf(t, ns)
+	switch {
+	case w.req.GetFromStart():
+		return w.list(ctx, "asked")
+	case w.req.GetFromMs() != 0:
+		at := max(w.fromClients(w.req.GetFromMs()), 1) - 1
+		w.position = position{mark: at, whole: at}
+		return nil
+	case len(w.req.GetToken()) == 0:
+		return w.beginNow(ctx, ns)
+	}
+	given, err := decodeToken(w.req.GetToken())
+	switch ahead := w.now() + hlc.At(maxFuture.Milliseconds()); {
+	case err != nil:
+		return err
+	case given.owner != w.owner:
+		return fault.Errorf(codes.InvalidArgument, fault.ReasonTokenForeign, "the token belongs to another cluster, or to other keys: watch the keys that it was made for, or begin again without it")
+	case given.since > t.Epoch || given.mark > ahead:
+		return fault.Errorf(codes.Unavailable, fault.ReasonEpochAhead, "the token is newer than the topology or the clock of this node")
+	}
+	w.token = given
+	return nil
+}
+
+// beginNow begins at the end of the tail, and stays there for as long as it can.
+func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
+	asked := w.now()
+	for {
+		if w.tail == nil {
+			w.tail = w.useTail(w.origin, ns)
+		}
+		_, _, state, changed, ok := w.tail.from(beyond)
+		if s, at := w.tail.end(); s != (seat{}) {
+			w.position, w.due = at, true
+			// A write that begins from now on may have an earlier time, by the clock of another node.
+			return w.sit(ctx, s, func(c *change) bool { return c.at > asked || c.batch == 0 && c.row > asked || c.batch >= s.lateFrom })
+		}
+		if !ok {
+			w.dropTail()
+			changed = nil
+		}
+		if _, err := w.current(); err != nil {
+			return err
+		}
+		if err := cmp.Or(w.wait(ctx, changed), w.keepAlive(state.stalled)); err != nil {
+			return err
+		}
+	}
+}
+
+func (w *watch) dropTail() {
+	if w.tail != nil {
+		w.leaveTail(w.origin, w.tail)
+		w.tail = nil
+	}
+}
+
+// wait returns when a channel is closed, or at the next step.
+func (w *watch) wait(ctx context.Context, changed <-chan struct{}) error {
+	timer := time.NewTimer(step)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+	case <-changed:
+	case <-timer.C:
+	}
+	return ctx.Err()
+}
+
+// follow tells the changes after the position: from the tail where that has them, and else from a reader of its own. It returns nil
+// at the end of the watch.
+func (w *watch) follow(ctx context.Context) error {
+	var own *reader
+	release := func() {
+		if own != nil {
+			own = nil
+			<-w.reading
+		}
+	}
+	defer release()
+	for w.mark < w.until {
+		ns, err := w.current()
+		if err != nil {
+			return err
+		}
+		if s := w.findSeat(ns); s != (seat{}) {
+			release()
+			if err := w.sit(ctx, s, func(*change) bool { return true }); err != nil {
+				return err
+			}
+			continue
+		}
+		if own == nil {
+			if own, err = w.ownReader(ctx, ns); own == nil {
+				if err = cmp.Or(err, w.keepAlive("")); err != nil {
+					return err
+				}
+				continue
+			}
+		}
+		b, err := own.next(ctx, time.Now().Add(step))
+		if err != nil {
+			return err
+		}
+		for _, c := range b.ordered {
+			w.add(c)
+		}
+		w.due = w.due || len(w.changes) > 0 && b.position != w.position
+		w.position = b.position
+		began := time.Now()
+		if err := w.flush(own.stalled()); err != nil {
+			return err
+		}
+		if time.Since(began) > patience {
+			release() // a slow consumer must not keep others waiting
+		}
+	}
+	w.due = true
+	return w.flush("")
+}
+
+// ownReader returns a reader from the position, or nil if too many others read for a while.
+func (w *watch) ownReader(ctx context.Context, ns *topology.Namespace) (*reader, error) {
+	timer := time.NewTimer(step)
+	defer timer.Stop()
+	select {
+	case w.reading <- struct{}{}:
+	case <-timer.C:
+		w.moved = time.Now()
+		return nil, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	r := w.newReader(w.origin, ns, w.keys, w.position)
+	r.keysOnly = w.req.GetKeysOnly()
+	return r, nil
+}
+
+// findSeat returns a seat at the tail, or the zero seat.
+func (w *watch) findSeat(ns *topology.Namespace) seat {
+	if w.tail != nil {
+		if _, _, _, _, running := w.tail.from(beyond); !running {
+			w.dropTail()
+		}
+	}
+	if w.since(w.mark) > near || w.until < w.now() {
+		w.dropTail()
+		return seat{}
+	}
+	if w.tail == nil {
+		w.tail = w.useTail(w.origin, ns)
+	}
+	return w.tail.seatAt(w.position, w.inOrder)
+}
+
+// sit tells the wanted changes of the tail. It returns nil when the watch has to read for itself, or has reached its end.
+func (w *watch) sit(ctx context.Context, s seat, wanted func(*change) bool) error {
+	// owes says that the watch has skipped logs that the tail has not.
+	from, owes := w.mark, false
+	for w.mark < w.until {
+		if _, err := w.current(); err != nil {
+			return err
+		}
+		batches, before, state, changed, ok := w.tail.from(s.next)
+		if !ok {
+			return nil
+		}
+		for _, b := range batches {
+			changes := b.prompt
+			if w.inOrder {
+				changes = b.ordered
+			}
+			for _, c := range changes {
+				if (c.Late && s.next >= s.lateFrom || !c.Late && c.at > from) && w.keys.has(c.vnode, c.Key) && (c.Late || wanted(c)) {
+					w.add(c)
+				}
+			}
+			if s.next >= s.lateFrom && b.mark >= w.mark {
+				owes = owes || w.whole < min(before.whole, w.mark)
+				if w.mark, w.known = b.mark, max(w.known, b.known); !owes {
+					w.whole = max(w.whole, b.whole)
+				}
+			}
+			before, s.next = b.position, s.next+1
+		}
+		if err := w.flush(state.stalled); err != nil || owes && state.allAnswer {
+			return err
+		}
+		if pace := min(time.Duration(w.watching())*pacePerWatch, maxPace); pace > 2*time.Millisecond && changed != closedChannel {
+			time.Sleep(pace)
+		}
+		if err := w.wait(ctx, changed); err != nil {
+			return err
+		}
+	}
+	return nil
+}

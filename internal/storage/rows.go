@@ -1,0 +1,303 @@
+package storage
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/kvasirdb/kvasir/internal/changelog"
+	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/record"
+)
+
+// The key of a row is
+//
+//	0x07 namespace(4) period(4) vnode(4) time(8) ID(8) user key
+//
+// A period has about 4 s. With it in front, new rows lie behind all old ones, so compactions leave those alone, one deletion trims
+// the whole log, and a quiet log is read with one seek. The vnode comes before the time, so that a move can skip the others.
+const (
+	periodBits = 16 + 12
+	rowKeyLen  = 1 + 4 + 4 + 4 + 8 + 8
+)
+
+func periodOf(t hlc.Timestamp) uint32 { return uint32(min(t>>periodBits, math.MaxUint32-1)) }
+
+func (l *Log) periodKey(period uint32) []byte {
+	return placeKey(kindRow, Place{l.namespace, period})
+}
+
+// appendRowStart appends the least key of the rows of a vnode that have a time or a later one, in a period.
+func (l *Log) appendRowStart(dst []byte, period, vnode uint32, at hlc.Timestamp) []byte {
+	dst = binary.BigEndian.AppendUint32(appendPlaceKey(dst, kindRow, Place{l.namespace, period}), vnode)
+	return binary.BigEndian.AppendUint64(dst, uint64(at))
+}
+
+func (l *Log) appendRowKey(dst []byte, r *changelog.Row) []byte {
+	return append(binary.BigEndian.AppendUint64(l.appendRowStart(dst, periodOf(r.Time), r.Vnode, r.Time), r.ID()), r.Key...)
+}
+
+// Row is a row with its content encoded: see changelog.Decode. It must not be changed.
+type Row struct {
+	Vnode        uint32
+	Time         hlc.Timestamp
+	Key, Content []byte
+}
+
+func (r *Row) sizeBytes() int { return 64 + len(r.Key) + len(r.Content) }
+
+// addRow adds the row of a write to its commit, if it has one. A record that changes nothing and does not come from a client leaves
+// none (rule 11).
+// REQUIRES: the latch of key is held, and the record is not in the batch yet.
+func (s *Store) addRow(c *Commit, key storeKey, w *Write) error {
+	if w.Row == nil {
+		return nil
+	}
+	if w.IfNew {
+		if stored, err := s.storedVersion(c, key); err == nil && stored.Compare(w.Decoded.Version) >= 0 {
+			return nil
+		}
+	}
+	l := s.Logs.Open(w.Namespace)
+	var scratch [256]byte
+	k := l.appendRowKey(scratch[:0], w.Row)
+	head := *w.Row
+	head.Record.Payload = nil // it is the end of the content, and is copied only once
+	start, payload := head.AppendContent(k[len(k):]), w.Row.Record.Payload
+	if mutant.On("feed-commit") {
+		c.rowsAfter = append(c.rowsAfter, [2][]byte{bytes.Clone(k), slices.Concat(start, payload)})
+		return nil
+	}
+	op := c.batch.SetDeferred(len(k), len(start)+len(payload))
+	copy(op.Key, k)
+	copy(op.Value[copy(op.Value, start):], payload)
+	if l.recent.wanted.Load() {
+		c.followed = append(c.followed, followedRow{l, Row{w.Vnode, w.Row.Time, bytes.Clone(w.Key), bytes.Clone(op.Value)}})
+	}
+	return op.Finish()
+}
+
+// Add stores rows of other nodes' logs. The next synced commit brings them to the disk.
+func (l *Log) Add(rows []*changelog.Row) error {
+	if l.store.Disk.RefusesRecords() != "" {
+		return ErrDiskFull
+	}
+	b := l.store.db.NewBatch()
+	defer b.Close()
+	for _, r := range rows {
+		key := l.appendRowKey(nil, r)
+		if content, err := l.store.get(key); err == nil {
+			if own, err := changelog.Decode(r.Vnode, r.Time, r.Key, content); err == nil {
+				r.Merge(own)
+			}
+		}
+		if err := b.Set(key, r.AppendContent(nil), nil); err != nil {
+			return err
+		}
+	}
+	return l.store.commit(func() error { return b.Commit(pebble.NoSync) })
+}
+
+// RowQuery selects rows.
+type RowQuery struct {
+	// Vnodes are in ascending order.
+	Vnodes []uint32
+	// Only keys in [Start, End) are selected. An empty End means no end.
+	Start, End []byte
+	// Only times in (After, Until] are selected.
+	After, Until hlc.Timestamp
+	KeysOnly     bool
+	// LimitBytes bounds the result, except that it has all rows of its last time.
+	LimitBytes int
+}
+
+func (q *RowQuery) selects(key []byte) bool {
+	return bytes.Compare(key, q.Start) >= 0 && (len(q.End) == 0 || bytes.Compare(key, q.End) < 0)
+}
+
+// shaped returns a row as the query wants it.
+func (q *RowQuery) shaped(r Row) (Row, error) {
+	if !q.KeysOnly {
+		return r, nil
+	}
+	row, err := changelog.Decode(r.Vnode, r.Time, r.Key, r.Content)
+	if err != nil {
+		return r, fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
+	row.DropValues()
+	r.Content = row.AppendContent(nil)
+	return r, nil
+}
+
+// maxRowSteps is after how many steps of its iterator Read ends with the period that it is in.
+const maxRowSteps = 200_000
+
+// Read returns rows that are on disk, in no order. If cut is not 0 there may be more, and it has returned all up to that time.
+func (l *Log) Read(q RowQuery) (rows []Row, cut hlc.Timestamp, err error) {
+	if len(q.Vnodes) == 0 || q.After >= q.Until {
+		return nil, 0, nil
+	}
+	it, err := l.store.db.NewIter(&pebble.IterOptions{LowerBound: l.periodKey(periodOf(q.After + 1)), UpperBound: l.periodKey(periodOf(q.Until) + 1)})
+	if err != nil {
+		return nil, 0, readError(err)
+	}
+	defer it.Close()
+	if err := l.store.waitInflight(); err != nil {
+		return nil, 0, err
+	}
+	page := rowPage{RowQuery: q}
+	var seek []byte
+	for valid, steps, last := it.First(), 0, uint32(0); valid; steps++ {
+		key := it.Key()
+		if len(key) < rowKeyLen {
+			return nil, 0, fmt.Errorf("%w: key %x", ErrCorrupt, key)
+		}
+		period, r := binary.BigEndian.Uint32(key[5:]), Row{Vnode: binary.BigEndian.Uint32(key[9:]), Time: hlc.Timestamp(binary.BigEndian.Uint64(key[13:]))}
+		if period > last && (steps > maxRowSteps || page.bytes >= q.LimitBytes && steps > 0) {
+			page.endAt(hlc.Timestamp(period)<<periodBits - 1)
+		}
+		if last = period; period > periodOf(page.Until) {
+			break
+		}
+		i, wanted := slices.BinarySearch(q.Vnodes, r.Vnode)
+		if wanted && r.Time > q.After && r.Time <= page.Until {
+			if r.Key = key[rowKeyLen:]; q.selects(r.Key) && !l.collectedRow(it, &r) {
+				if err := page.add(it, r); err != nil {
+					return nil, 0, err
+				}
+			}
+			valid = it.Next()
+			continue
+		}
+		if wanted && r.Time > page.Until {
+			i++
+		}
+		if i == len(q.Vnodes) {
+			period, i = period+1, 0
+		}
+		seek = l.appendRowStart(seek[:0], period, q.Vnodes[i], q.After+1)
+		valid = it.SeekGE(seek)
+	}
+	page.shorten()
+	return page.rows, page.cut, readError(it.Error())
+}
+
+// collectedRow is a planted bug: the rows of tombstones go with these.
+func (l *Log) collectedRow(it *pebble.Iterator, r *Row) bool {
+	if !mutant.On("feed-collect") {
+		return false
+	}
+	row, err := changelog.Decode(r.Vnode, r.Time, r.Key, it.Value())
+	_, gone := l.store.Peek(l.namespace, r.Vnode, r.Key)
+	return err == nil && row.Record.Kind == record.Tombstone && gone != nil
+}
+
+// rowPage collects the earliest rows, although it gets those of a period vnode by vnode. Its Until falls as it fills.
+type rowPage struct {
+	RowQuery
+	rows  []Row
+	bytes int
+	cut   hlc.Timestamp
+	// kept is how many bytes shorten has left.
+	kept int
+}
+
+func (p *rowPage) add(it *pebble.Iterator, r Row) (err error) {
+	if r.Content, err = it.ValueAndErr(); err != nil {
+		return readError(err)
+	}
+	if r, err = p.shaped(r); err != nil {
+		return err
+	}
+	both := slices.Concat(r.Key, r.Content)
+	r.Key, r.Content = both[:len(r.Key):len(r.Key)], both[len(r.Key):]
+	p.rows = append(p.rows, r)
+	if p.bytes += r.sizeBytes(); p.bytes > 2*max(p.LimitBytes, p.kept) {
+		p.shorten()
+	}
+	return nil
+}
+
+func (p *rowPage) endAt(t hlc.Timestamp) {
+	if t < p.Until {
+		p.Until, p.cut = t, t
+	}
+}
+
+// shorten drops the latest rows beyond the limit.
+func (p *rowPage) shorten() {
+	if p.bytes <= p.LimitBytes {
+		return
+	}
+	slices.SortFunc(p.rows, func(a, b Row) int { return cmp.Compare(a.Time, b.Time) })
+	p.bytes = 0
+	for i := range p.rows {
+		if i > 0 && p.bytes >= p.LimitBytes && p.rows[i].Time > p.rows[i-1].Time {
+			p.endAt(p.rows[i-1].Time)
+			p.rows = slices.Delete(p.rows, i, len(p.rows))
+			break
+		}
+		p.bytes += p.rows[i].sizeBytes()
+	}
+	p.kept = p.bytes
+}
+
+// Probe returns the rows of a key at a time, without values. They may not be on disk yet.
+func (l *Log) Probe(vnode uint32, at hlc.Timestamp, key []byte) (rows []Row, err error) {
+	q, lower := RowQuery{KeysOnly: true}, l.appendRowStart(nil, periodOf(at), vnode, at)
+	err = l.store.each(lower, successor(lower), func(k, content []byte) (bool, error) {
+		if len(k) < rowKeyLen || !bytes.Equal(k[rowKeyLen:], key) {
+			return true, nil
+		}
+		r, err := q.shaped(Row{vnode, at, key, content})
+		rows = append(rows, r)
+		return true, err
+	})
+	return rows, err
+}
+
+// Trim removes the rows up to about a time, and never a later one.
+func (l *Log) Trim(upTo hlc.Timestamp) error {
+	period := periodOf(upTo)
+	if oldest := l.Oldest(); oldest == 0 || periodOf(oldest) >= period {
+		return nil
+	}
+	// A reader looks where the log begins after it has read, so that must be told first.
+	if err := l.change(func(s *logState) { s.trimmed = max(s.trimmed, hlc.Timestamp(period)<<periodBits-1) }); err != nil {
+		return err
+	}
+	lower, upper := l.periodKey(0), l.periodKey(period)
+	if err := l.store.commit(func() error { return l.store.db.DeleteRange(lower, upper, pebble.NoSync) }); err != nil {
+		return fmt.Errorf("trim the log of namespace %d: %w", l.namespace, err)
+	}
+	l.store.Disk.deleted.note(keyRange{string(lower), string(upper)})
+	return nil
+}
+
+// Oldest returns the time of the oldest row, to a few seconds, or 0 if there is none.
+func (l *Log) Oldest() (oldest hlc.Timestamp) {
+	_, upper := namespaceRange(kindRow, l.namespace)
+	err := l.store.each(l.periodKey(0), upper, func(key, _ []byte) (bool, error) {
+		p, err := decodePlace(key)
+		oldest = max(1, hlc.Timestamp(p.Vnode)<<periodBits)
+		return false, err
+	})
+	if errors.Is(err, ErrCorrupt) {
+		return max(1, l.state.Load().trimmed)
+	}
+	return oldest
+}
+
+// SizeBytes returns about how much space the rows after a time take in tables.
+func (l *Log) SizeBytes(after hlc.Timestamp) uint64 {
+	_, upper := namespaceRange(kindRow, l.namespace)
+	size, _ := l.store.db.EstimateDiskUsage(l.periodKey(periodOf(max(after, l.state.Load().trimmed)+1)), upper) // 0 will do
+	return size
+}
