@@ -48,6 +48,9 @@ type linear struct {
 		// token is the latest timestamp that a client was told. acknowledged has that of the writes of each key.
 		token        uint64
 		acknowledged map[string]uint64
+		// firstTries are the writes that were acknowledged at their first attempt. A repetition may tell of one that a watermark has
+		// passed: see client.Change.Late.
+		firstTries []acknowledged
 		// reported has the values that reports have returned, by key.
 		reported map[string][]string
 	}
@@ -57,9 +60,13 @@ func (r *run) startLinear() *linear {
 	n, yes := uint32(3), true
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
+	settings := &adminv1.NamespaceSettings{N: &n, Conditional: &yes}
+	if r.cfg.feeds() {
+		settings.FeedMs = new(uint64(linearFeed.Milliseconds()))
+	}
 	var err error
 	for range 5 { // a process may be about to answer
-		if _, err = r.controls["node1"].CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: linearSpace, Settings: &adminv1.NamespaceSettings{N: &n, Conditional: &yes}}); err == nil {
+		if _, err = r.controls["node1"].CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: linearSpace, Settings: settings}); err == nil {
 			break
 		}
 		time.Sleep(time.Second)
@@ -106,6 +113,8 @@ func (l *linear) end() {
 	l.running.Wait()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.r.mu.Lock()
+	defer l.r.mu.Unlock()
 	for what, n := range l.mu.counts {
 		l.r.report.Linear[what] += n
 	}
@@ -241,6 +250,9 @@ func (l *linear) ask(ctx context.Context, c kvv1.KVServiceClient, key string, w 
 		if w.verb != "get" && a.verdict == "done" {
 			l.mu.Lock()
 			l.mu.acknowledged[key] = max(l.mu.acknowledged[key], version.GetTimestamp())
+			if !at.GetAgain() {
+				l.mu.firstTries = append(l.mu.firstTries, acknowledged{Place{linearSpace, key}, told(version)})
+			}
 			l.mu.Unlock()
 		}
 	}

@@ -82,6 +82,7 @@ type run struct {
 	report     *Report
 	damage     damage
 	faults     *faults
+	watchers   *watchers
 	// fleet and loops are nil unless the control loops are at work.
 	fleet *fleet
 	loops *loops
@@ -130,6 +131,7 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 	}
 	load := r.startWorkload()
 	linear := r.startLinear()
+	r.watchers = r.startWatchers()
 	reports := r.startReports()
 	keeper := r.startBackups()
 	f.run(time.Now().Add(time.Duration(cfg.Minutes * float64(time.Minute))))
@@ -142,6 +144,7 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 		watching.Wait()
 	}
 	r.settle(linear, keeper)
+	r.watchers.end()
 	keeper.close()
 	r.history.linear, r.history.groups, r.history.reported = linear.mu.histories, linear.mu.groups, linear.mu.reported
 	cancel()
@@ -295,6 +298,8 @@ func (r *run) settle(linear *linear, keeper *keeper) {
 	}
 	linear.lastAudit(c)
 	linear.last()
+	r.watchers.last(c, linear)
+	r.watchers.end()
 	keeper.last()
 	for _, p := range r.checker.Places() {
 		if r.final(c, p) {
