@@ -83,10 +83,8 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 		}
 		lot, size, lastPart = append(lot, rec.Client()), size+int(rec.size()), rec.part
 	}
-	if err := send(); err != nil {
-		_ = jobs.Wait() // the same error
-		return err
-	}
+	// If send fails, a lot has failed. That lot may only have been cancelled because of another one, whose error Wait returns.
+	_ = send()
 	return jobs.Wait()
 }
 

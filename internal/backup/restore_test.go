@@ -230,3 +230,48 @@ func TestRestoreOfFewRecordsContinues(t *testing.T) {
 		t.Errorf("%d of %d records are there: %v", len(c.records), want, err)
 	}
 }
+
+// failsBehind holds the first lot up until it is cancelled. The second lot fails once fail is closed.
+type failsBehind struct {
+	*cluster
+	fail chan struct{}
+}
+
+var errLost = errors.New("the connection is lost")
+
+func (f failsBehind) Restore(ctx context.Context, records []client.Record, _ ...client.CallOption) error {
+	switch string(records[0].Key) {
+	case "k000000":
+		<-ctx.Done()
+		return ctx.Err()
+	case "k004096":
+		<-f.fail
+		return errLost
+	}
+	return nil
+}
+
+// A lot fails while the last one waits for an earlier one, which is then cancelled. The error is that of the lot that failed.
+func TestRestoreReportsTheCause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, err := backup.OpenFor(t.Context(), &memory{files: map[string][]byte{}}, nil, "c1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := store{}
+		for i := range 5*8192 + 1 { // the last record is the only one of the sixth part
+			key := fmt.Sprintf("k%06d", i)
+			s[key] = backup.Record{Key: []byte(key), Version: record.Version{Time: hlc.Timestamp(i + 1), Incarnation: 3}}
+		}
+		m, _ := create(t, r, s)
+		c, failed := failsBehind{fail: make(chan struct{})}, make(chan error)
+		go func() {
+			failed <- backup.Restore(t.Context(), c, r.Records(t.Context(), m.Namespace("shop"), nil), "restored", &backup.Progress{})
+		}()
+		synctest.Wait()
+		close(c.fail)
+		if err := <-failed; !errors.Is(err, errLost) {
+			t.Errorf("the error is %q, want %q", err, errLost)
+		}
+	})
+}
