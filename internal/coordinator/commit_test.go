@@ -143,6 +143,20 @@ func TestAllOrNothing(t *testing.T) {
 	})
 }
 
+// A key that a transaction deletes also loses the marks of transactions that its coordinator has not finished itself.
+func TestDeletedKeyKeepsNoMarks(t *testing.T) {
+	run(t, 3, conditional, func(t *testing.T, c *cluster) {
+		n := c.nodes[0]
+		c.nodes[1].mustCommit(putOf("a", "1"), putOf("b", "1"))
+		time.Sleep(time.Second)
+		n.mustCommit(&operation{Key: []byte("a"), Delete: true}, putOf("c", "1"))
+		time.Sleep(time.Second)
+		if rec := n.own("a"); rec.Unfinished() {
+			t.Errorf("a is left with the marks %+v", rec.Marks())
+		}
+	})
+}
+
 func TestRefusedTransactions(t *testing.T) {
 	many := func(n, keyBytes, valueBytes int) (ops []*operation) {
 		for i := range n {

@@ -241,7 +241,12 @@ func (l *locking) carryOut(r *run) error {
 	l.c.finished.add(l.id)
 	if first := l.changes[0]; first.Verb == caspaxos.Delete || first.Verb != caspaxos.Check && first.Expiry(0) != 0 {
 		// The next write of the key drops the mark. None may come, and the record has to be removed once it is dead.
-		l.c.submit(l.namespace, l.keys[0], &keyChange{deadline: r.deadline, answer: func(decision, error) {}})
+		// This round drops only marks of transactions that this node has finished. Other marks need a round of each of their keys.
+		l.c.submit(l.namespace, l.keys[0], &keyChange{deadline: r.deadline, answer: func(d decision, err error) {
+			if err == nil && d.record.Unfinished() && !d.record.Locked() {
+				l.c.finishLater(l.namespace, l.keys[0])
+			}
+		}})
 	}
 	return nil
 }
