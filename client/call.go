@@ -75,8 +75,8 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 	defer cancel()
 	c.budget.earn()
 	var past failures
-	pause, began := minPause, time.Now()
-	for now := began; ; now = time.Now() {
+	pause, patience := minPause, patience{length: c.cfg.patience}
+	for now := time.Now(); ; now = time.Now() {
 		next, passing := askLater, false
 		for address := range c.inOrder(req, now) {
 			a, err := c.try(ctx, req, &address)
@@ -112,7 +112,7 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 		if next == askAgain {
 			continue
 		}
-		if passing && past.passing && time.Since(began) >= c.cfg.patience {
+		if passing && past.passing && !patience.lasts() {
 			return answered{}, past.error()
 		}
 		select {
@@ -122,6 +122,21 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 			pause = min(2*pause, maxPause)
 		}
 	}
+}
+
+// patience limits how long a request is repeated after failures that may be over in a moment. It begins when the request first has
+// to wait for that. If it began with the request, attempts at silent nodes would use it up, and the first refusal would be final.
+type patience struct {
+	length time.Duration
+	began  time.Time
+}
+
+// lasts reports whether the request may be repeated once more. The first call begins the patience.
+func (p *patience) lasts() bool {
+	if p.began.IsZero() {
+		p.began = time.Now()
+	}
+	return time.Since(p.began) < p.length
 }
 
 // try makes one attempt. If nothing is connected yet, another address may answer first.

@@ -325,6 +325,39 @@ func TestPatience(t *testing.T) {
 	})
 }
 
+// Two nodes are silent for a moment, as on an overloaded machine. The time that a request spends waiting for them does not count
+// against its patience, so it is still repeated after the third node has refused it.
+func TestPatienceBeginsWithTheFirstRefusal(t *testing.T) {
+	world(t, sim.Config{Seed: 3, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		for name, write := range map[string]func(*client.Client) error{
+			"put": func(c *client.Client) error {
+				_, err := c.Put(t.Context(), []byte("k"), nil)
+				return err
+			},
+			"batch": func(c *client.Client) error {
+				results, err := c.Batch(t.Context(), []client.Operation{{Key: []byte("k")}})
+				if err != nil {
+					return err
+				}
+				return results[0].Err
+			},
+		} {
+			for _, silent := range [][]string{{"node1", "node2"}, {"node1", "node3"}, {"node2", "node3"}} {
+				c := w.Client(client.WithPatience(2*time.Second), client.WithTimeout(time.Minute))
+				for _, node := range silent {
+					w.Pause(node)
+					time.AfterFunc(3*time.Second, func() { w.Resume(node) })
+				}
+				if err := write(c); err != nil {
+					t.Errorf("%s while %v are silent: %v", name, silent, err)
+				}
+				c.Close()
+				time.Sleep(30 * time.Second)
+			}
+		}
+	})
+}
+
 func TestWithoutRetriesAnUnknownOutcomeStaysOne(t *testing.T) {
 	world(t, sim.Config{Seed: 4, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		c := w.Client()

@@ -201,7 +201,7 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 	b := newBatch(ops, conditional, epoch)
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
-	began := time.Now()
+	patience := patience{length: c.cfg.patience}
 	// Operations that failed because too few replicas were alive are sent again until the deadline, like single
 	// puts.
 	for round := 1; ; round++ {
@@ -220,7 +220,7 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 			b.failed(err)
 			return b.results, nil
 		}
-		b.answered(a, !cc.noRetries, time.Since(began) < c.cfg.patience)
+		b.answered(a, !cc.noRetries, patience.lasts())
 		if len(b.pending) == 0 || !c.budget.spend(b.bytes()) {
 			return b.results, nil
 		}

@@ -37,8 +37,9 @@ func WithNamespace(name string) Option { return func(c *config) { c.namespace = 
 // WithTimeout limits the time of calls whose context has no deadline. Default 5 s.
 func WithTimeout(d time.Duration) Option { return func(c *config) { c.timeout = d } }
 
-// WithPatience sets how long a call is retried while all nodes answer that too few replicas are alive. A node
-// that restarts is back within a second or two. With 0 each node is asked once. Default 1 s.
+// WithPatience sets how long a call is retried while all nodes answer that too few replicas are alive, from when
+// each node has been asked once. A node that restarts is back within a second or two. With 0 no node is asked
+// again. Default 1 s.
 func WithPatience(d time.Duration) Option { return func(c *config) { c.patience = d } }
 
 // WithTLS encrypts connections with a configuration, which must contain a certificate of this client, unless
