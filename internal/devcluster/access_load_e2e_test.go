@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -61,10 +62,10 @@ func TestE2EAccessIsTurnedOnUnderLoad(t *testing.T) {
 // ends that. Any failure fails the test.
 func (g *guarded) load(c caller) (end func()) {
 	g.t.Helper()
-	steady := loadOn(g.t, g.library(c, client.WithNamespace(c.name)), 100)
+	opts := slices.Concat(steady, g.options(c, client.WithNamespace(c.name)))
+	lasting := loadOn(g.t, g.client(opts...), 100)
 	stop, ended := make(chan struct{}), make(chan struct{})
 	var connected atomic.Int64
-	opts := g.options(c, client.WithNamespace(c.name))
 	endpoints := g.endpoints()
 	go func() {
 		defer close(ended)
@@ -90,7 +91,7 @@ func (g *guarded) load(c caller) (end func()) {
 	return func() {
 		close(stop)
 		<-ended
-		steady.end()
+		lasting.end()
 		if connected.Load() == 0 {
 			g.t.Errorf("no new client of %s has connected", c.name)
 		}

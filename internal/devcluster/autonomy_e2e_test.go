@@ -22,7 +22,7 @@ import (
 func TestE2EAutonomy(t *testing.T) {
 	besideOthers(t)
 	r := startWith(t, devcluster.Settings{Nodes: 3, Orchestrators: 1, Zones: 3, Autonomy: true})
-	data := large{r: r, c: r.client(), keys: scale(2_000, 50_000), size: 1 << 10}
+	data := large{r: r, c: r.steadyClient(), keys: scale(2_000, 50_000), size: 1 << 10}
 	data.each(data.keys, data.put)
 	l := loadOn(t, data.c, 200)
 	breaches := []struct {

@@ -88,7 +88,7 @@ func (v *vaulted) rewrite(c *client.Client, stop <-chan struct{}) {
 func TestE2EBackup(t *testing.T) {
 	besideOthers(t)
 	r := start(t, 4, 1)
-	c := r.client()
+	c := r.steadyClient()
 	v := &vaulted{records: scale(20_000, 1_000_000)}
 	v.written = make([]atomic.Int64, v.records)
 	v.fill(t, c)
@@ -124,7 +124,7 @@ func TestE2EBackup(t *testing.T) {
 	}
 	other.kvctl("restore", target, "--as", "vault", "--n", "2")
 	found := 0
-	for rec, err := range other.client().Scan(context.Background(), client.Range{}, client.Namespace("vault")) {
+	for rec, err := range other.steadyClient().Scan(context.Background(), client.Range{}, client.Namespace("vault")) {
 		if err != nil {
 			t.Fatal(err)
 		}

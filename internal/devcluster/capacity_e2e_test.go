@@ -173,7 +173,7 @@ func (r *rig) within(after uint64) {
 func TestE2ENoOrchestratorForAWhile(t *testing.T) {
 	besideOthers(t)
 	r := startWith(t, devcluster.Settings{Nodes: 3, Orchestrators: 3, Zones: 3, Autonomy: true, CPULimit: 2})
-	l := loadOn(t, r.client(), scale(100.0, 1000.0))
+	l := loadOn(t, r.steadyClient(), scale(100.0, 1000.0))
 	before, since := r.topology(), r.lastChange()
 	orchestrators := r.named(devcluster.RoleOrchestrator)
 	for range scale(1, 3) {

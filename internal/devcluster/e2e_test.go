@@ -96,7 +96,7 @@ func TestE2EKillsInTurnFailNothing(t *testing.T) {
 func TestE2EWithoutOrchestrators(t *testing.T) {
 	besideOthers(t)
 	r := start(t, 3, 3)
-	c := r.client()
+	c := r.steadyClient()
 	ctx := context.Background()
 	put := func(c *client.Client, key, value string) {
 		t.Helper()
@@ -114,12 +114,12 @@ func TestE2EWithoutOrchestrators(t *testing.T) {
 	r.kill(r.named(devcluster.RoleOrchestrator)...)
 	put(c, "during", "2")
 	want(c, "before", "1")
-	fresh := r.client()
+	fresh := r.steadyClient()
 	want(fresh, "during", "2")
 	r.kill("node2")
 	put(fresh, "during", "3")
 	r.up("node2")
-	second, err := client.New(ctx, []string{r.endpoints()[1]})
+	second, err := client.New(ctx, []string{r.endpoints()[1]}, steady...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +127,7 @@ func TestE2EWithoutOrchestrators(t *testing.T) {
 	want(second, "during", "3")
 	r.kill(r.named(devcluster.RoleData)...)
 	r.up(r.named(devcluster.RoleData)...)
-	again := r.client()
+	again := r.steadyClient()
 	want(again, "before", "1")
 	want(again, "during", "3")
 	put(again, "after", "4")

@@ -39,7 +39,7 @@ func (r *rig) kvctlCode(args ...string) (string, int) {
 func TestE2ERecover(t *testing.T) {
 	besideOthers(t)
 	r := start(t, 3, 1)
-	c := r.client()
+	c := r.steadyClient()
 	put := func(key, value string) {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)

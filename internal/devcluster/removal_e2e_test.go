@@ -209,7 +209,7 @@ func (l large) restart() {
 func TestE2ERemovedRecordsFreeTheDisks(t *testing.T) {
 	besideOthers(t)
 	r := start(t, 3, 1)
-	l := large{r: r, c: r.client(), keys: scale(16_000, 140_000), size: scale(3<<10, 4<<10)}
+	l := large{r: r, c: r.steadyClient(), keys: scale(16_000, 140_000), size: scale(3<<10, 4<<10)}
 	began := time.Now()
 	l.fill()
 	l.restart()

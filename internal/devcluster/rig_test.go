@@ -235,6 +235,16 @@ func (r *rig) client(opts ...client.Option) *client.Client {
 	return c
 }
 
+// steadyClient returns a client for tests in which no request may fail. A short run shares its machine, where two nodes may stand
+// still for so long that the third one takes them for down and refuses requests. The client then asks again until its deadline.
+func (r *rig) steadyClient(opts ...client.Option) *client.Client {
+	r.t.Helper()
+	return r.client(slices.Concat(steady, opts)...)
+}
+
+// steady are the options of steadyClient.
+var steady = scale([]client.Option{client.WithPatience(time.Minute)}, nil)
+
 // control returns the control service at one process.
 func (r *rig) control(name string) adminv1.ControlServiceClient {
 	r.t.Helper()

@@ -313,7 +313,7 @@ func (l *load) end() {
 func TestE2ETheRingGrowsAndShrinks(t *testing.T) {
 	besideOthers(t)
 	r := startIn(t, 3, 1, 1)
-	data := large{r: r, c: r.client(), keys: scale(5_000, 130_000), size: 4 << 10}
+	data := large{r: r, c: r.steadyClient(), keys: scale(5_000, 130_000), size: 4 << 10}
 	began := time.Now()
 	data.each(data.keys, data.put)
 	stored := float64(data.keys * (data.size + 8)) // and what a record adds
@@ -396,7 +396,7 @@ func TestE2EKillsInTheMiddleOfMoves(t *testing.T) {
 		t.Skip("in make e2e; the simulation kills in the middle of moves in every run")
 	}
 	r := startIn(t, 3, 3, 1)
-	data := large{r: r, c: r.client(), keys: scale(5_000, 130_000), size: 4 << 10}
+	data := large{r: r, c: r.steadyClient(), keys: scale(5_000, 130_000), size: 4 << 10}
 	data.each(data.keys, data.put)
 	l := loadOn(t, data.c, 200)
 	names := append([]string{"node1", "node2", "node3"}, r.addNodes(1)...)
@@ -480,7 +480,7 @@ func (r *rig) equal(data large, n int, names []string) {
 func TestE2EADeadNodeIsReplaced(t *testing.T) {
 	besideOthers(t)
 	r := start(t, 4, 1)
-	data := large{r: r, c: r.client(), keys: scale(5_000, 50_000), size: 1 << 10}
+	data := large{r: r, c: r.steadyClient(), keys: scale(5_000, 50_000), size: 1 << 10}
 	data.each(data.keys, data.put)
 	l := loadOn(t, data.c, 200)
 	dead := "node" + strconv.Itoa(1+r.rng.IntN(4))
@@ -553,7 +553,7 @@ func (r *rig) replace(old, spare string) *topologyv1.Operation {
 func TestE2ENChangesUnderLoad(t *testing.T) {
 	besideOthers(t)
 	r := startIn(t, 5, 1, 1)
-	data := large{r: r, c: r.client(), keys: scale(3_000, 50_000), size: 1 << 10}
+	data := large{r: r, c: r.steadyClient(), keys: scale(3_000, 50_000), size: 1 << 10}
 	data.each(data.keys, data.put)
 	l := loadOn(t, data.c, 200)
 	for _, n := range []uint32{5, 3} {

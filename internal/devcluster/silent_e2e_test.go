@@ -3,6 +3,7 @@ package devcluster_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"testing"
@@ -49,7 +50,11 @@ func TestE2ESilentClients(t *testing.T) {
 	r := start(t, 3, 1)
 	c := r.client()
 	for i := range 16 {
-		if _, err := c.Put(context.Background(), largeKey(i), bytes.Repeat([]byte{byte(i)}, 1<<20)); err != nil {
+		err := serve(func(ctx context.Context) error {
+			_, err := c.Put(ctx, largeKey(i), bytes.Repeat([]byte{byte(i)}, 1<<20))
+			return err
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -83,6 +88,24 @@ func TestE2ESilentClients(t *testing.T) {
 			}
 		})
 	}
+}
+
+// serve makes requests of the client that reads its replies. In a full run they must succeed at once. A short run repeats them,
+// because the flood and the other tests together can stop nodes for seconds, and the others rightly take those for down.
+// TestSilentClientsHarmNobody in package sim demands success at once in virtual time, which no load disturbs.
+func serve(requests func(context.Context) error) error {
+	if full {
+		return requests(context.Background())
+	}
+	var err error
+	_ = insist(func(ctx context.Context) error { // it returns nil or err
+		err = requests(ctx)
+		if errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrTimeout) || errors.Is(err, client.ErrOverloaded) || errors.Is(err, client.ErrOutcomeUnknown) {
+			return err
+		}
+		return nil // no load explains other errors
+	})
+	return err
 }
 
 // endedClients returns how many clients the log of the first node names because they did not read.
@@ -145,13 +168,16 @@ func (r *rig) silent(what string, c *client.Client, nodes []int, ask func(contex
 		}
 		begun := time.Now()
 		key := fmt.Appendf(nil, "small%d", served)
-		_, err := c.Put(context.Background(), key, []byte("v"))
-		if err == nil {
-			_, err = c.Get(context.Background(), key)
-		}
-		if err == nil {
-			_, err = c.Get(context.Background(), largeKey(served))
-		}
+		err := serve(func(ctx context.Context) error {
+			_, err := c.Put(ctx, key, []byte("v"))
+			if err == nil {
+				_, err = c.Get(ctx, key)
+			}
+			if err == nil {
+				_, err = c.Get(ctx, largeKey(served))
+			}
+			return err
+		})
 		if served++; err != nil {
 			failed++
 			r.t.Logf("beside %s: %v", what, err)
