@@ -450,3 +450,23 @@ func randomFaults(t *testing.T, seed uint64) {
 	}
 	t.Logf("%d commands acknowledged, %d applied, %d disks lost", len(all), len(got), wipes)
 }
+
+// A follower that was away for long gets entries as soon as it is back, so the leader can do without the other one.
+func TestFollowerReturnsAfterLong(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 9, Config{})
+		defer c.stop()
+		leader := c.leader()
+		followers := slices.DeleteFunc([]string{"a", "b", "c"}, func(name string) bool { return name == leader })
+		// The library pauses for 10 s between attempts. Some of these returns are early in such a pause.
+		for i, away := range []time.Duration{22 * time.Second, 25 * time.Second, 28 * time.Second} {
+			c.crash(followers[0])
+			time.Sleep(away)
+			c.start(followers[0])
+			c.crash(followers[1])
+			c.mustPropose(i, i)
+			c.start(followers[1])
+			c.waitEqual()
+		}
+	})
+}

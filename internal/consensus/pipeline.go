@@ -6,14 +6,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// transport is the transport of the library, with pipelines that cannot hang.
-type transport struct {
-	*raft.NetworkTransport
-	// patience is how long a pipeline may take to accept a request. It is longer than the timeout of a
-	// request.
-	patience time.Duration
-}
-
 // AppendEntriesPipeline implements raft.Transport.
 func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
 	p, err := t.NetworkTransport.AppendEntriesPipeline(id, target)

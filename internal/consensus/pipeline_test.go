@@ -16,7 +16,7 @@ func TestAPipelineThatNobodyReads(t *testing.T) {
 	open := func(at string) *transport {
 		tr := &transport{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Logger: hclog.NewNullLogger(), Stream: net.listen(at), MaxPool: 1, Timeout: time.Second,
-		}), 50 * time.Millisecond}
+		}), 50 * time.Millisecond, nil}
 		t.Cleanup(func() {
 			tr.CloseStreams()
 			tr.Close()

@@ -142,7 +142,7 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 		Stream:  r.streams,
 		MaxPool: maxConns,
 		Timeout: rpcTimeout,
-	}), 3 * rpcTimeout}
+	}), 3 * rpcTimeout, r.leadsIn}
 	admission := newAdmission(r, cfg)
 	if found.empty && admission.founds() { // there is no other server
 		found.empty, err = false, admission.found()
@@ -309,6 +309,11 @@ func (r *Raft) Group() string {
 func (r *Raft) IsLeader() bool {
 	server := r.raft.Load()
 	return server != nil && server.State() == raft.Leader
+}
+
+// leadsIn reports whether this server believes that it leads in a term, and is not stopping.
+func (r *Raft) leadsIn(term uint64) bool {
+	return !r.closing.Load() && r.IsLeader() && r.raft.Load().CurrentTerm() == term
 }
 
 // Leader returns the name of the server that leads, as far as this one knows.
