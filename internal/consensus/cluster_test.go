@@ -192,6 +192,41 @@ func TestSnapshotReplacesLogOfCutOffLeader(t *testing.T) {
 	})
 }
 
+// The log of a leader that was cut off ends exactly where the snapshot ends that it gets, with an entry of an older term.
+func TestSnapshotReplacesLastEntry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 5, Config{TrailingLogs: 1})
+		defer c.stop()
+		c.mustPropose(1, 5)
+		c.waitEqual()
+		old := c.leader()
+		m := c.members[old]
+		c.net.setCut(c.address(old), true)
+		var lost sync.WaitGroup
+		for range 10 {
+			lost.Go(func() { _, _ = m.r.Propose(context.Background(), []byte("lost")) })
+		}
+		lost.Wait()
+		end, _ := m.r.store.LastIndex()
+		leader, n := c.members[c.leader()].r, 5
+		for last, _ := leader.store.LastIndex(); last < end; last, _ = leader.store.LastIndex() {
+			n++
+			c.mustPropose(n, n)
+		}
+		if err := leader.raft.Load().Snapshot().Error(); err != nil {
+			t.Fatal(err)
+		}
+		if ids, err := leader.store.snapshotIDs(); err != nil || ids[0].index != end {
+			t.Fatalf("the snapshots are %v, %v; want one that ends at %d", ids, err, end)
+		}
+		c.net.setCut(c.address(old), false)
+		c.mustPropose(n+1, n+1)
+		if got := c.waitEqual(); !slices.Equal(got, numbers(1, n+1)) || m.sm.restored != 1 {
+			t.Errorf("after %d snapshots the commands are %v", m.sm.restored, got)
+		}
+	})
+}
+
 func TestLeaderChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 6, Config{})

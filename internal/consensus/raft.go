@@ -173,10 +173,12 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 // takePart starts the library's server.
 func (r *Raft) takePart(conf *raft.Config, sm StateMachine) error {
 	r.streams.settle()
-	server, err := raft.NewRaft(conf, machine{to: sm}, r.store, r.store, r.store, r.transport)
+	in := &inbox{transport: r.transport, store: r.store, calls: make(chan raft.RPC)}
+	server, err := raft.NewRaft(conf, machine{to: sm}, r.store, r.store, r.store, in)
 	if err != nil {
 		return err
 	}
+	r.workers.Go(func() { in.run(r.stopping) })
 	r.absence.Store(nil)
 	r.raft.Store(server)
 	r.workers.Go(func() {

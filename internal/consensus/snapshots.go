@@ -160,6 +160,15 @@ func (s *store) replaceLog(b *pebble.Batch, id snapshotID) (bool, error) {
 	return true, b.Set(logKey(id.index), encodeEntry(&placeholder), nil)
 }
 
+// endsWithSnapshot reports whether a snapshot is the newest one, and no entry follows it.
+func (s *store) endsWithSnapshot(id snapshotID) bool {
+	s.mu.Lock()
+	ends := s.mu.base == id.index && s.mu.last == id.index
+	s.mu.Unlock()
+	var entry raft.Log
+	return ends && s.GetLog(id.index, &entry) == nil && entry.Term == id.term
+}
+
 func dropSnapshot(b *pebble.Batch, id snapshotID) error {
 	if err := b.Delete(id.key(prefixSnapshot), nil); err != nil {
 		return err
