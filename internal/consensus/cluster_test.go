@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/raft"
 )
 
 func TestLeaderCrash(t *testing.T) {
@@ -223,6 +225,42 @@ func TestSnapshotReplacesLastEntry(t *testing.T) {
 		c.mustPropose(n+1, n+1)
 		if got := c.waitEqual(); !slices.Equal(got, numbers(1, n+1)) || m.sm.restored != 1 {
 			t.Errorf("after %d snapshots the commands are %v", m.sm.restored, got)
+		}
+	})
+}
+
+// A request of a new leader ends before the entries that a follower has from an earlier term, and says that more is committed.
+// The follower does not take that for a statement about its own entries.
+func TestOnlyCheckedEntriesAreApplied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 5, Config{})
+		defer c.stop()
+		c.mustPropose(1, 5)
+		old := c.leader()
+		synctest.Wait()
+		m, was := c.members[old], c.members[old].r.Status()
+		next := clusterServers[slices.IndexFunc(clusterServers, func(s Server) bool { return s.Name != old })]
+		for name := range c.members {
+			if name != old {
+				c.crash(name)
+			}
+		}
+		if _, err := m.r.Propose(context.Background(), []byte("lost")); err != ErrLeadershipLost {
+			t.Fatalf("proposing without followers: %v", err)
+		}
+		leader := raft.NewNetworkTransport(c.net.listen("elsewhere:1"), 0, time.Second, io.Discard)
+		defer leader.Close()
+		req := raft.AppendEntriesRequest{
+			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(next.Name), Addr: []byte(next.Address)},
+			Term:      was.Term + 1, PrevLogEntry: was.Applied, PrevLogTerm: was.Term, LeaderCommitIndex: was.Applied + 1,
+		}
+		var resp raft.AppendEntriesResponse
+		if err := leader.AppendEntries(raft.ServerID(old), raft.ServerAddress(c.address(old)), &req, &resp); err != nil || !resp.Success {
+			t.Fatalf("%+v, %v", resp, err)
+		}
+		synctest.Wait()
+		if got := m.sm.all(); !slices.Equal(got, numbers(1, 5)) {
+			t.Errorf("commands %v", got)
 		}
 	})
 }
