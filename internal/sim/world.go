@@ -306,7 +306,14 @@ func (in *instance) dial(ctx context.Context, address string) (net.Conn, error) 
 	if in.ended.Load() {
 		return nil, net.ErrClosed
 	}
-	return in.p.w.Net.Dialer(in.p.host)(ctx, address)
+	conn, err := in.p.w.Net.Dialer(in.p.host)(ctx, address)
+	if err == nil && in.ended.Load() {
+		// The crash came before the network knew of this attempt. The instance would tell witnesses what it writes to a disk
+		// that was thrown away, and they would take its successor for an old copy.
+		conn.Close()
+		return nil, net.ErrClosed
+	}
+	return conn, err
 }
 
 func (w *World) begin(p *process) {

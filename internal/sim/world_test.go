@@ -1,0 +1,40 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/sim/simnet"
+)
+
+// interrupting is a context that calls a function when its deadline is read, which is the first thing that a dialer does.
+type interrupting struct {
+	context.Context
+	do func()
+}
+
+func (c interrupting) Deadline() (time.Time, bool) {
+	c.do()
+	return c.Context.Deadline()
+}
+
+// An instance crashes just as it begins to connect, before the network knows of the attempt.
+func TestCrashedInstanceConnectsToNobody(t *testing.T) {
+	w := &World{Net: simnet.New(1)}
+	l, err := w.Net.Listen("witness:1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	in := &instance{p: &process{w: w, host: "node"}}
+	crash := func() {
+		in.ended.Store(true)
+		w.Net.Crash("node")
+	}
+	if _, err := in.dial(interrupting{t.Context(), crash}, "witness:1"); !errors.Is(err, net.ErrClosed) {
+		t.Errorf("the attempt ends with %v", err)
+	}
+}
