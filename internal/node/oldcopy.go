@@ -210,7 +210,7 @@ func (g *copyGuard) witnesses(t *topology.Topology) (all []witness) {
 
 // ask sends a question to each witness that has not confirmed the position yet, or has not been told the present one.
 func (g *copyGuard) ask(ctx context.Context, t *topology.Topology) {
-	r := &adminv1.CompareRequest{ClusterId: g.node.id.ClusterID, Incarnation: g.node.id.Incarnation, Found: g.found.Proto()}
+	r := &adminv1.CompareRequest{ClusterId: g.node.id.ClusterID, Incarnation: g.node.id.Incarnation, Found: g.found.Proto(), BootId: g.node.registrar.bootID}
 	now := position.Position{}
 	if g.refusal.Load() == nil {
 		e := g.node.store.Extent()

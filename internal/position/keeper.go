@@ -1,6 +1,7 @@
 package position
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"maps"
@@ -67,7 +68,7 @@ func (k *Keeper) Compare(_ context.Context, r *adminv1.CompareRequest) (*adminv1
 	node, found, now := r.GetIncarnation(), FromProto(r.GetFound()), FromProto(r.GetNow())
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if why := k.objection(node, found, now.BootID); why != "" {
+	if why := k.objection(node, found, cmp.Or(r.GetBootId(), now.BootID)); why != "" {
 		return &adminv1.CompareResponse{Objection: why}, nil
 	}
 	noted, known := k.mu.notes[node]

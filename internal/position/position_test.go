@@ -111,6 +111,21 @@ func TestKeeper(t *testing.T) {
 	})
 }
 
+// A question that a node asked before it voted may arrive after its first report, for example at an orchestrator that the node
+// knows by two addresses. The report does not make the directory an old copy for the start that has sent it.
+func TestQuestionOvertakenByReport(t *testing.T) {
+	k := openKeeper(t, vfs.NewMem())
+	defer k.file.close()
+	found, now := at(1, "a", 1000, 5), at(2, "b", 2000, 6)
+	compare(t, k, found, &now)
+	for bootID, old := range map[string]bool{"b": false, "c": true, "": true} {
+		r, err := k.Compare(t.Context(), &adminv1.CompareRequest{ClusterId: "c", Incarnation: 1, Found: found.Proto(), BootId: bootID})
+		if err != nil || (r.GetObjection() != "") != old {
+			t.Errorf("start %q gets %v, %v", bootID, r, err)
+		}
+	}
+}
+
 // A crash while a file is written leaves the notes that were there before.
 func TestTornNotes(t *testing.T) {
 	fs := vfs.NewMem()

@@ -4,10 +4,12 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/sim"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -238,6 +240,51 @@ func TestOldCopyFromBeforeAMove(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		if s := nodeStatus(t, w, "node1"); s.GetState() != adminv1.NodeStatus_STATE_OLD_COPY {
 			t.Errorf("node1 is %s: %s", s.GetState(), s.GetReason())
+		}
+	})
+}
+
+// recordingWitness keeps the requests that it gets, and confirms nothing.
+type recordingWitness struct {
+	adminv1.UnimplementedPositionServiceServer
+	mu       sync.Mutex
+	requests []*adminv1.CompareRequest
+}
+
+func (w *recordingWitness) Compare(_ context.Context, r *adminv1.CompareRequest) (*adminv1.CompareResponse, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.requests = append(w.requests, r)
+	return &adminv1.CompareResponse{}, nil
+}
+
+// A node names its start already in the questions before it votes, so a witness can relate them to the reports that follow.
+func TestQuestionsNameTheStart(t *testing.T) {
+	world(t, sim.Config{Seed: 36, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		node2 := incarnation(t, w, "node2")
+		w.Crash("node2", sim.Kill)
+		w.Crash("orch1", sim.Kill)
+		l, err := w.Net.Listen(w.Host("orch1") + ":7390")
+		if err != nil {
+			t.Fatal(err)
+		}
+		server, witness := rpc.Transport{}.NewServer(), &recordingWitness{}
+		adminv1.RegisterPositionServiceServer(server, witness)
+		go server.Serve(l)
+		defer server.Stop()
+		w.Start("node2")
+		time.Sleep(5 * time.Second)
+
+		witness.mu.Lock()
+		defer witness.mu.Unlock()
+		got := slices.DeleteFunc(witness.requests, func(r *adminv1.CompareRequest) bool { return r.GetIncarnation() != node2 })
+		witness.requests = nil
+		if len(got) < 2 {
+			t.Fatalf("the witness got only %v", got)
+		}
+		question, report := got[0], got[len(got)-1]
+		if question.GetNow() != nil || report.GetNow() == nil || question.GetBootId() != report.GetNow().GetBootId() {
+			t.Errorf("the question is %v, and the report %v", question, report)
 		}
 	})
 }

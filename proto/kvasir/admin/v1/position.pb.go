@@ -101,7 +101,10 @@ type CompareRequest struct {
 	// The position of the directory when the node last voted, as it was found at the start.
 	Found *Position `protobuf:"bytes,3,opt,name=found,proto3" json:"found,omitempty"`
 	// The present position. Absent while the node does not vote.
-	Now           *Position `protobuf:"bytes,4,opt,name=now,proto3" json:"now,omitempty"`
+	Now *Position `protobuf:"bytes,4,opt,name=now,proto3" json:"now,omitempty"`
+	// The start that asks. A question may arrive after a later report of the same start, and must not be
+	// judged by that. Empty in versions that name their start only in now.
+	BootId        string `protobuf:"bytes,5,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -162,6 +165,13 @@ func (x *CompareRequest) GetNow() *Position {
 		return x.Now
 	}
 	return nil
+}
+
+func (x *CompareRequest) GetBootId() string {
+	if x != nil {
+		return x.BootId
+	}
+	return ""
 }
 
 type CompareResponse struct {
@@ -228,13 +238,14 @@ const file_kvasir_admin_v1_position_proto_rawDesc = "" +
 	"\x04boot\x18\x01 \x01(\x04R\x04boot\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x1a\n" +
 	"\breserved\x18\x03 \x01(\x06R\breserved\x12\x12\n" +
-	"\x04mark\x18\x04 \x01(\x04R\x04mark\"\xaf\x01\n" +
+	"\x04mark\x18\x04 \x01(\x04R\x04mark\"\xc8\x01\n" +
 	"\x0eCompareRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12/\n" +
 	"\x05found\x18\x03 \x01(\v2\x19.kvasir.admin.v1.PositionR\x05found\x12+\n" +
-	"\x03now\x18\x04 \x01(\v2\x19.kvasir.admin.v1.PositionR\x03now\"M\n" +
+	"\x03now\x18\x04 \x01(\v2\x19.kvasir.admin.v1.PositionR\x03now\x12\x17\n" +
+	"\aboot_id\x18\x05 \x01(\tR\x06bootId\"M\n" +
 	"\x0fCompareResponse\x12\x1c\n" +
 	"\tobjection\x18\x01 \x01(\tR\tobjection\x12\x1c\n" +
 	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed2d\n" +
