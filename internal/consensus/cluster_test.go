@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/raft"
 )
 
 func TestLeaderCrash(t *testing.T) {
@@ -188,6 +190,77 @@ func TestSnapshotReplacesLogOfCutOffLeader(t *testing.T) {
 		}
 		if m.sm.restored != 1 {
 			t.Errorf("the old leader restored %d snapshots, want 1", m.sm.restored)
+		}
+	})
+}
+
+// The log of a leader that was cut off ends exactly where the snapshot ends that it gets, with an entry of an older term.
+func TestSnapshotReplacesLastEntry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 5, Config{TrailingLogs: 1})
+		defer c.stop()
+		c.mustPropose(1, 5)
+		c.waitEqual()
+		old := c.leader()
+		m := c.members[old]
+		c.net.setCut(c.address(old), true)
+		var lost sync.WaitGroup
+		for range 10 {
+			lost.Go(func() { _, _ = m.r.Propose(context.Background(), []byte("lost")) })
+		}
+		lost.Wait()
+		end, _ := m.r.store.LastIndex()
+		leader, n := c.members[c.leader()].r, 5
+		for last, _ := leader.store.LastIndex(); last < end; last, _ = leader.store.LastIndex() {
+			n++
+			c.mustPropose(n, n)
+		}
+		if err := leader.raft.Load().Snapshot().Error(); err != nil {
+			t.Fatal(err)
+		}
+		if ids, err := leader.store.snapshotIDs(); err != nil || ids[0].index != end {
+			t.Fatalf("the snapshots are %v, %v; want one that ends at %d", ids, err, end)
+		}
+		c.net.setCut(c.address(old), false)
+		c.mustPropose(n+1, n+1)
+		if got := c.waitEqual(); !slices.Equal(got, numbers(1, n+1)) || m.sm.restored != 1 {
+			t.Errorf("after %d snapshots the commands are %v", m.sm.restored, got)
+		}
+	})
+}
+
+// A request of a new leader ends before the entries that a follower has from an earlier term, and says that more is committed.
+// The follower does not take that for a statement about its own entries.
+func TestOnlyCheckedEntriesAreApplied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 5, Config{})
+		defer c.stop()
+		c.mustPropose(1, 5)
+		old := c.leader()
+		synctest.Wait()
+		m, was := c.members[old], c.members[old].r.Status()
+		next := clusterServers[slices.IndexFunc(clusterServers, func(s Server) bool { return s.Name != old })]
+		for name := range c.members {
+			if name != old {
+				c.crash(name)
+			}
+		}
+		if _, err := m.r.Propose(context.Background(), []byte("lost")); err != ErrLeadershipLost {
+			t.Fatalf("proposing without followers: %v", err)
+		}
+		leader := raft.NewNetworkTransport(c.net.listen("elsewhere:1"), 0, time.Second, io.Discard)
+		defer leader.Close()
+		req := raft.AppendEntriesRequest{
+			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(next.Name), Addr: []byte(next.Address)},
+			Term:      was.Term + 1, PrevLogEntry: was.Applied, PrevLogTerm: was.Term, LeaderCommitIndex: was.Applied + 1,
+		}
+		var resp raft.AppendEntriesResponse
+		if err := leader.AppendEntries(raft.ServerID(old), raft.ServerAddress(c.address(old)), &req, &resp); err != nil || !resp.Success {
+			t.Fatalf("%+v, %v", resp, err)
+		}
+		synctest.Wait()
+		if got := m.sm.all(); !slices.Equal(got, numbers(1, 5)) {
+			t.Errorf("commands %v", got)
 		}
 	})
 }
@@ -449,4 +522,24 @@ func randomFaults(t *testing.T, seed uint64) {
 		}
 	}
 	t.Logf("%d commands acknowledged, %d applied, %d disks lost", len(all), len(got), wipes)
+}
+
+// A follower that was away for long gets entries as soon as it is back, so the leader can do without the other one.
+func TestFollowerReturnsAfterLong(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 9, Config{})
+		defer c.stop()
+		leader := c.leader()
+		followers := slices.DeleteFunc([]string{"a", "b", "c"}, func(name string) bool { return name == leader })
+		// The library pauses for 10 s between attempts. Some of these returns are early in such a pause.
+		for i, away := range []time.Duration{22 * time.Second, 25 * time.Second, 28 * time.Second} {
+			c.crash(followers[0])
+			time.Sleep(away)
+			c.start(followers[0])
+			c.crash(followers[1])
+			c.mustPropose(i, i)
+			c.start(followers[1])
+			c.waitEqual()
+		}
+	})
 }
