@@ -33,6 +33,9 @@ func createBenchNamespace(ctx context.Context, cluster *reach.Connection) (strin
 	}
 	name, settings := BenchPrefix+strings.ToLower(rand.Text()[:8]), view.SettingsLike(model.Proto())
 	settings.Conditional = nil
+	if feed := model.Feed; feed.On() {
+		settings.FeedMs, settings.FeedValues = new(uint64(feed.Keep.Milliseconds())), new(!feed.KeysOnly)
+	}
 	_, err = cluster.Leader().CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: name, Settings: settings})
 	if err == nil {
 		return name, nil

@@ -2,6 +2,7 @@ package settings
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -28,7 +29,8 @@ func NamespaceCreate(term *console.Terminal, cluster *reach.Connection) *cobra.C
 		Use:   "create NAME",
 		Short: "Create a namespace",
 		Long: `Creates a namespace. The defaults are N=3, or the number of data nodes if there are fewer; W and R
-quorum; read repair blocking, with chance 0; hints on; no TTL; reporting off; audit off.
+quorum; read repair blocking, with chance 0; hints on; no TTL; reporting off; audit off;
+feed off.
 
 With --conditional, a write can depend on what is stored: kvctl put --if-absent, kvctl incr, and
 locks in the client library. Each write then is a round of consensus among the key's replicas, which
@@ -41,6 +43,7 @@ namespace that was database 0 stays there. Users who have a home keep it (kvctl 
 		Example: `  kvctl namespace create orders
   kvctl namespace create events --n 5 --w 40% --r one --read-repair async --ttl 7d
   kvctl namespace create accounts --conditional
+  kvctl namespace create shop --feed 24h
   kvctl namespace create redis --database-0`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			settings := f.settings(cmd)
@@ -95,12 +98,17 @@ reports are refused until it has caught up. With best_effort no write waits, and
 With --audit, nodes that have an audit log (kvnode --audit.file) note in it who wrote which
 namespace's records (writes), or also who read them (all). Refused requests are always noted.
 
+With --feed, the replicas keep a log of changes for so long, which kvctl watch reads. The log begins
+when it is turned on, and --feed off deletes it. With --feed-values=false it has only keys and
+versions, and takes less space. The setting max_feed_bytes limits the logs of each node.
+
 --if-changed-epoch protects against changes by others: the change is refused, with exit code 5,
 unless the namespace was last changed in that epoch (see kvctl namespace show).`,
 		Example: `  kvctl namespace set orders --w all --r one
   kvctl namespace set orders --hints off --read-repair off
   kvctl namespace set orders --ttl 30d --if-changed-epoch 12
   kvctl namespace set orders --n 5 --wait
+  kvctl namespace set orders --feed 24h
   kvctl namespace set orders --reporting degrade --reporting-timeout 200ms`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r := &adminv1.UpdateNamespaceRequest{
@@ -108,7 +116,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 			}
 			if proto.Size(r.GetSettings()) == 0 {
 				return console.Usagef("no setting is given: want at least one of --n, --w, --r, --read-repair, --repair-chance, --hints, --ttl, " +
-					"--reporting, --reporting-copies, --reporting-timeout, --audit")
+					"--reporting, --reporting-copies, --reporting-timeout, --audit, --feed, --feed-values")
 			}
 			resp, err := cluster.Leader().UpdateNamespace(cmd.Context(), r)
 			if err != nil {
@@ -153,6 +161,9 @@ type namespaceFlags struct {
 	reportingTimeout time.Duration
 
 	audit topology.AuditMode
+
+	feed       time.Duration
+	feedValues bool
 }
 
 func (f *namespaceFlags) add(cmd *cobra.Command) {
@@ -174,6 +185,20 @@ func (f *namespaceFlags) add(cmd *cobra.Command) {
 			topology.MinReportingTimeout, topology.MaxReportingTimeout))
 	l.Var(console.Parsed(&f.audit, "mode", topology.ParseAuditMode), "audit",
 		"requests for records that the audit logs of the nodes contain: off, writes or all")
+	l.Var(console.Parsed(&f.feed, "duration|off", parseFeed), "feed", "how long changes are kept for kvctl watch: 30m, 24h, 7d, or off")
+	l.BoolVar(&f.feedValues, "feed-values", true, "keep the values of changes; with --feed-values=false only their keys")
+}
+
+// parseFeed reads how long changes are kept. The cluster checks the limits.
+func parseFeed(s string) (time.Duration, error) {
+	if s == "off" {
+		return 0, nil
+	}
+	d, err := console.ParseDuration(s)
+	if err != nil || d < 0 {
+		return 0, errors.New("want how long changes are kept, such as 24h or 7d, or off")
+	}
+	return d, nil
 }
 
 // settings returns the settings whose flags are given.
@@ -191,6 +216,8 @@ func (f *namespaceFlags) settings(cmd *cobra.Command) *adminv1.NamespaceSettings
 		"reporting-copies":  func() { s.ReportingCopies = new(uint32(f.reportingCopies)) },
 		"reporting-timeout": func() { s.ReportingTimeoutMs = new(uint64(f.reportingTimeout.Milliseconds())) },
 		"audit":             func() { s.Audit = new(topologyv1.AuditMode(f.audit)) },
+		"feed":              func() { s.FeedMs = new(uint64(f.feed.Milliseconds())) },
+		"feed-values":       func() { s.FeedValues = &f.feedValues },
 	} {
 		if cmd.Flags().Changed(name) {
 			set()

@@ -69,10 +69,21 @@ func namespaceFields(ns *topology.Namespace) []string {
 		"TTL", view.TTLText(ns.TTL),
 		"reporting", ns.Reporting.String(),
 		"audit", ns.Audit.String(),
+		"feed", feedText(ns.Feed),
 		"changed in epoch", topology.EpochString(ns.ChangedEpoch),
 	}
 	if ns.Conditional {
 		out = append(out, "conditional", "yes: a write can depend on what is stored (kvctl put --if-absent, kvctl incr)")
 	}
 	return out
+}
+
+func feedText(f topology.Feed) string {
+	switch {
+	case !f.On():
+		return "off"
+	case f.KeysOnly:
+		return "changes are kept for " + console.DurationText(f.Keep) + ", without their values"
+	}
+	return "changes are kept for " + console.DurationText(f.Keep) + ", with their values"
 }

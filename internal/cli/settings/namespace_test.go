@@ -75,3 +75,20 @@ func testNamespaceDrop(t *testing.T, f *clitest.Cluster) {
 	f.Run("namespace", "drop", "orders", "--yes").Want(t, 3)
 	f.Run("namespace", "drop", "default", "--yes").Want(t, 1, "cannot be dropped")
 }
+
+func TestNamespaceFeed(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 3}, testNamespaceFeed)
+}
+
+func testNamespaceFeed(t *testing.T, f *clitest.Cluster) {
+	f.Run("namespace", "create", "shop", "--feed", "1d").Want(t, 0, "changes are kept for 1 d, with their values")
+	f.Run("namespace", "set", "shop", "--feed-values=false").Want(t, 0, "changes are kept for 1 d, without their values")
+	f.Run("namespace", "set", "shop", "--feed", "2h", "-o", "json").Want(t, 0, `"feed_ms": 7200000`, `"feed_values": false`)
+	f.Run("namespace", "set", "shop", "--feed-values", "-o", "json").Want(t, 0, `"feed_ms": 7200000`, `"feed_values": true`)
+	f.Run("namespace", "set", "shop", "--feed", "off", "-o", "json").Want(t, 0, `"feed_ms": 0`, `"feed_values": false`)
+	f.Run("namespace", "set", "shop", "--feed-values").Want(t, 2, "--feed 24h")
+	f.Run("namespace", "set", "shop", "--feed", "10s").Want(t, 2, "want 1m to 366d")
+	for _, bad := range []string{"on", "-1h", "24"} {
+		f.Run("namespace", "set", "shop", "--feed", bad).Want(t, 2, "such as 24h or 7d, or off")
+	}
+}

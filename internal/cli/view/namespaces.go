@@ -43,6 +43,7 @@ func NamespaceDoc(ns *topology.Namespace) console.Object {
 		"reporting", ns.Reporting.Policy.String(), "reporting_copies", ns.Reporting.Copies,
 		"reporting_timeout_ms", ns.Reporting.Timeout.Milliseconds(),
 		"audit", ns.Audit.String(), "conditional", ns.Conditional,
+		"feed_ms", ns.Feed.Keep.Milliseconds(), "feed_values", ns.Feed.On() && !ns.Feed.KeysOnly,
 	}
 }
 
