@@ -101,6 +101,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"set-back-with-the-clocks", "the time of the cluster is set back with its clocks", "sim", "TestClocksSetBack"},
 	{"expiry-by-the-reader", "in ordinary namespaces each node judges by its own clock what has expired", "sim", "TestExpiredForAll"},
 	{"copies-accept", "copies for reports take part in rounds", "coordinator", "TestReportingReplicasLearnWhatIsDecided"},
+	{"feed-sweep", "a mirror keeps keys that a list does not name", "../client", "TestMirrorSwapsInAList"},
 
 	// These break rules of internal/transaction/DESIGN.md.
 	{"condition-not-locked", "a key that only has a condition is not locked", "caspaxos", "TestSteps"},
