@@ -75,6 +75,9 @@ func (c *Cluster) namespaces(wanted func(name string) bool) ([]Namespace, error)
 			return nil, err
 		}
 		out = append(out, Namespace{Name: ns.Name, Settings: settings})
+		if HasMoments(ns) {
+			out[len(out)-1].Feed = clusterFeed{c, ns}
+		}
 	}
 	return out, nil
 }
@@ -160,8 +163,12 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 			}
 			return nil, false
 		}
+		if ns.Feed.KeysOnly {
+			c.Say(fmt.Sprintf("the feed of namespace %s keeps no values, so the backup is not one moment of it", name))
+		}
 		var failed error
-		stopped, copies := false, ns.Reporting.Copies > 0
+		// A copy may get the writes of a transaction long after it was done, and so after the time from which the feed is read.
+		stopped, copies := false, ns.Reporting.Copies > 0 && !(ns.Conditional && HasMoments(ns))
 		if copies {
 			failed, stopped = pass(c.Client.ReportRows(ctx, client.Report{}, client.RowOptions{}, client.Namespace(name)))
 			if failed != nil {

@@ -72,30 +72,38 @@ func (r *Repository) Create(ctx context.Context, namespaces []Namespace, state *
 	if mutant.On("manifest-first") {
 		_ = r.putManifest(ctx, m)
 	}
-	for _, ns := range namespaces {
-		before := &Namespace{}
-		for _, last := range earlier {
-			if old := last.Namespace(ns.Name); old != nil {
-				before = old
-				break
+	namespaces = slices.Clone(namespaces)
+	dropped := make([]bool, len(namespaces))
+	var ending errgroup.Group
+	ending.SetLimit(capturesAtOnce)
+	for i := 0; i < len(namespaces) && ctx.Err() == nil; i++ {
+		ns := &namespaces[i]
+		ended := func(err error) {
+			if errors.Is(err, ErrDropped) && len(namespaces) > 1 {
+				dropped[i] = true // the backup of the others is whole
+			} else if err != nil {
+				cancel(fmt.Errorf("namespace %s: %w", ns.Name, cause(ctx, err)))
 			}
 		}
-		jobs, jobCtx := errgroup.WithContext(ctx)
-		jobs.SetLimit(uploads)
-		c := &creation{r, p, jobs, jobCtx, present}
-		parts, err := c.namespace(ns.Name, before, read)
-		if failed := jobs.Wait(); failed != nil {
-			err = failed // the reason why jobCtx has ended
+		c := &creation{Repository: r, progress: p, ctx: ctx, present: present}
+		if changes, err := c.scan(ns, lastOf(earlier, ns.Name), read); changes == nil {
+			ended(err)
+		} else {
+			ending.Go(func() error {
+				ended(c.makeMoment(ns, changes))
+				return nil
+			})
 		}
-		if errors.Is(err, ErrDropped) && len(namespaces) > 1 {
+	}
+	if _ = ending.Wait(); ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	for i, ns := range namespaces {
+		if dropped[i] {
 			m.Missed = append(m.Missed, ns.Name)
-			continue // the backup of the others is whole
+			continue
 		}
-		if err != nil {
-			return nil, fmt.Errorf("namespace %s: %w", ns.Name, cause(ctx, err))
-		}
-		for _, part := range parts {
-			ns.Parts = append(ns.Parts, *part)
+		for _, part := range ns.Parts {
 			ns.Records, ns.Bytes = ns.Records+part.Records, ns.Bytes+part.Bytes
 		}
 		m.Namespaces = append(m.Namespaces, ns)
@@ -109,6 +117,52 @@ func (r *Repository) Create(ctx context.Context, namespaces []Namespace, state *
 		return nil, fmt.Errorf("cannot write the manifest to %s: %w", r.target, cause(ctx, err))
 	}
 	return m, nil
+}
+
+// lastOf returns a namespace as the first of some backups has it, or an empty one.
+func lastOf(backups []*Manifest, name string) *Namespace {
+	for _, m := range backups {
+		if ns := m.Namespace(name); ns != nil {
+			return ns
+		}
+	}
+	return &Namespace{}
+}
+
+// scan reads a namespace and writes its parts. If it has a feed, the result is for makeMoment.
+func (c creation) scan(ns, before *Namespace, read Source) (changes *capture, err error) {
+	ctx, cancel := context.WithCancelCause(c.ctx)
+	defer cancel(nil)
+	if ns.Feed != nil {
+		if changes, err = c.capture(c.ctx, ns.Feed, cancel); err != nil {
+			return nil, err
+		}
+	}
+	c.jobs, c.ctx = errgroup.WithContext(ctx)
+	c.jobs.SetLimit(uploads)
+	parts, err := c.namespace(ns.Name, before, read)
+	if failed := c.jobs.Wait(); failed != nil {
+		err = failed // the reason why c.ctx has ended
+	}
+	if err != nil {
+		if err = cause(ctx, err); changes != nil {
+			changes.close()
+		}
+		return nil, err
+	}
+	for _, part := range parts {
+		ns.Parts = append(ns.Parts, *part)
+	}
+	return changes, nil
+}
+
+// makeMoment adds the changes that were made during its scan to a namespace.
+func (c *creation) makeMoment(ns *Namespace, changes *capture) (err error) {
+	defer changes.close()
+	if ns.Moment, err = changes.end(c.ctx); err == nil {
+		ns.Parts, err = c.amend(ns.Parts, changes.changes.sorted())
+	}
+	return err
 }
 
 // newID returns the identifier of a backup: the second in which it began, three characters for the fraction of the second, and

@@ -12,3 +12,6 @@ func (m *Manifest) Sizes() (expected, actual int, _ error) {
 	b, err := m.encode(nil)
 	return expected, len(b), err
 }
+
+// SortInMemory has a repository use temporary files for more than some bytes of changes.
+func (r *Repository) SortInMemory(bytes int) { r.sortBytes = bytes }

@@ -54,6 +54,10 @@ type Namespace struct {
 	Parts []Part `json:"parts"`
 	// Lists are objects with the parts, in their order. A divided manifest has them instead of Parts.
 	Lists []Object `json:"lists,omitempty"`
+	// Moment is nil if the records are those of a scan.
+	Moment *Moment `json:"moment,omitempty"`
+	// Feed has Create make a moment. It is nil for a namespace without a feed with values, and in manifests that were read.
+	Feed Feed `json:"-"`
 }
 
 // Namespace returns one of the backup's namespaces, or nil.

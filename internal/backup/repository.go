@@ -42,8 +42,11 @@ type Repository struct {
 	Full bool
 	// Partial says that Create gets only the namespaces that somebody chose.
 	Partial bool
-	pack    *zstd.Encoder
-	unpack  *zstd.Decoder
+	// TempDir is where changes are sorted that do not fit into memory. Empty: the system's directory for temporary files.
+	TempDir   string
+	sortBytes int
+	pack      *zstd.Encoder
+	unpack    *zstd.Decoder
 	// A manifest of more than maxManifest bytes is divided into lists of listParts parts.
 	maxManifest, listParts int
 }
@@ -145,7 +148,7 @@ func (r *Repository) String() string { return r.target.String() }
 func (r *Repository) Cluster() string { return r.label.Cluster }
 
 func (r *Repository) init() (err error) {
-	r.maxManifest, r.listParts = maxObject, listParts
+	r.maxManifest, r.listParts, r.sortBytes = maxObject, listParts, sortBytes
 	if r.pack, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1)); err == nil {
 		r.unpack, err = zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxObject))
 	}
@@ -355,7 +358,7 @@ const (
 	deadAfter = 15 * time.Minute
 )
 
-// Delete deletes backups, and the objects that no other one needs. If a backup is being made, the objects remain until the
+// Delete deletes backups, and the objects and changes that no other one needs. If a backup is being made, the objects remain until the
 // next Delete; freed is then 0.
 func (r *Repository) Delete(ctx context.Context, ids []string, now time.Time) (freed int64, _ error) {
 	for _, id := range ids {
@@ -421,5 +424,6 @@ func (r *Repository) Delete(ctx context.Context, ids []string, now time.Time) (f
 		}
 		freed += f.Size
 	}
-	return freed, nil
+	changes, err := r.deleteChanges(ctx, rest, now)
+	return freed + changes, err
 }

@@ -1,0 +1,184 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/hlc"
+)
+
+// Point is a moment to which a namespace can be restored: a backup, and the changes from there on.
+type Point struct {
+	Backup    *Manifest
+	Namespace *Namespace
+	// At is the last millisecond whose writes count.
+	At time.Time
+
+	until    hlc.Timestamp
+	segments []segment
+}
+
+// ErrNotCovered is the error for a moment to which a namespace cannot be restored.
+var ErrNotCovered = errors.New("cannot be restored to that moment")
+
+func timeText(t time.Time) string { return t.Local().Format("2006-01-02 15:04:05") }
+
+// PointAt finds the last of some backups that has a namespace as it was at a time or before, and the changes since. The zero time stands
+// for the latest moment that there is.
+func (r *Repository) PointAt(ctx context.Context, backups []*Manifest, name string, at time.Time) (*Point, error) {
+	refuse := func(format string, args ...any) (*Point, error) {
+		return nil, fmt.Errorf("namespace %s %w: %s", name, ErrNotCovered, fmt.Sprintf(format, args...))
+	}
+	p := &Point{At: at, until: hlc.Max}
+	if !at.IsZero() {
+		p.until = hlc.At(max(0, at.UnixMilli())+1) - 1
+	}
+	var next *Moment // the first one after the time
+	var scan *Manifest
+	for _, m := range backups {
+		switch ns := m.Namespace(name); {
+		case ns == nil:
+		case ns.Moment == nil:
+			scan = m
+		case ns.Moment.Time > p.until:
+			if next == nil || ns.Moment.Time < next.Time {
+				next = ns.Moment
+			}
+		case p.Namespace == nil || ns.Moment.Time > p.Namespace.Moment.Time:
+			p.Backup, p.Namespace = m, ns
+		}
+	}
+	switch {
+	case p.Backup == nil && next != nil:
+		return refuse("the earliest moment in a backup is %s", timeText(next.At().Add(time.Second-time.Millisecond)))
+	case p.Backup == nil && scan == nil:
+		return refuse("no backup has it")
+	case p.Backup == nil, at.IsZero() && scan != nil && scan.ID > p.Backup.ID:
+		return refuse("it had no feed with values when backup %s was made", scan.ID)
+	}
+	var err error
+	if p.segments, err = r.segments(ctx, name); err != nil {
+		return nil, err
+	}
+	moment := p.Namespace.Moment
+	to := reach(p.segments, moment)
+	if at.IsZero() {
+		p.until, p.At = to, lastMillisecond(to)
+	}
+	if to >= p.until || at.Equal(moment.At()) {
+		p.until = min(p.until, to)
+		return p, nil
+	}
+	gap, err := r.gapAfter(ctx, p.segments, moment.ID, to)
+	switch end := timeText(lastMillisecond(to)); {
+	case err != nil:
+		return nil, err
+	case gap != "" && next != nil:
+		return refuse("the changes between %s and %s are missing, because %s", end, timeText(next.At().Add(time.Second-time.Millisecond)), gap)
+	case gap != "":
+		return refuse("the changes after %s are missing, because %s", end, gap)
+	case to == moment.Time:
+		return refuse("backup %s has it as it was at %s, and no changes were archived after that", p.Backup.ID, end)
+	default:
+		return refuse("the archived changes end at %s", end)
+	}
+}
+
+// changesUpTo passes on the changes between the backup and the moment. It also passes on those that the first segment has from before the
+// backup: versions decide, and without them a late record could come back although a deletion followed it.
+func (r *Repository) changesUpTo(ctx context.Context, p *Point, use func(change) error) error {
+	reached := p.Namespace.Moment.Time
+	var damage error
+	for _, s := range p.segments {
+		if reached >= p.until || s.from > reached {
+			break
+		}
+		if s.id != p.Namespace.Moment.ID || s.to <= reached {
+			continue
+		}
+		_, changes, err := r.getSegment(ctx, s)
+		if isDamage(err) {
+			damage = cmp.Or(damage, err) // another segment may have the same changes
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		for _, c := range changes {
+			if c.time > p.until {
+				continue
+			}
+			if err := use(c); err != nil {
+				return err
+			}
+		}
+		reached, damage = s.to, nil
+	}
+	if reached < p.until {
+		return fmt.Errorf("the changes after %s cannot be read: %w", timeText(lastMillisecond(reached)), damage)
+	}
+	return nil
+}
+
+// VerifyChanges reads the changes between a backup and a moment, and returns how many there are.
+func (r *Repository) VerifyChanges(ctx context.Context, p *Point) (n int64, err error) {
+	err = r.changesUpTo(ctx, p, func(c change) error {
+		if c.time > p.Namespace.Moment.Time {
+			n++
+		}
+		return nil
+	})
+	return n, err
+}
+
+// RecordsAt returns the records with a prefix that a namespace had at a moment, in the order of their keys. Before the first one, it reads
+// and sorts all changes.
+func (r *Repository) RecordsAt(ctx context.Context, p *Point, prefix []byte) iter.Seq2[Record, error] {
+	return func(yield func(Record, error) bool) {
+		changes := sorter{repository: r}
+		defer changes.close()
+		err := r.changesUpTo(ctx, p, func(c change) error {
+			if !bytes.HasPrefix(c.key, prefix) {
+				return nil
+			}
+			return cmp.Or(ctx.Err(), changes.add(c))
+		})
+		next, part := changes.sorted(), 0
+		var head *change
+		if err == nil {
+			head, err = next()
+		}
+		// pass passes on the changes before a key, or all if that is nil, and reports whether more is wanted.
+		pass := func(key []byte) bool {
+			for ; err == nil && head != nil && (key == nil || bytes.Compare(head.key, key) < 0); head, err = next() {
+				if !head.deleted && !yield(Record{head.key, head.value, head.version, head.expiresAt, part}, nil) {
+					return false
+				}
+			}
+			if err != nil {
+				yield(Record{}, err)
+			}
+			return err == nil
+		}
+		for rec, failed := range r.Records(ctx, p.Namespace, prefix) {
+			if err = cmp.Or(err, failed); !pass(rec.Key) {
+				return
+			}
+			if part = rec.part; head != nil && bytes.Equal(head.key, rec.Key) {
+				if head.replaces(&entry{version: rec.Version}) {
+					continue // the change is passed on before the next record
+				}
+				head, err = next()
+			}
+			if !yield(rec, nil) {
+				return
+			}
+		}
+		pass(nil)
+	}
+}
