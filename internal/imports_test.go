@@ -17,7 +17,7 @@ const module = "github.com/kvasirdb/kvasir"
 // levels are the packages below internal, from the bottom up. A package imports those of lower levels
 // only, and those of its own level only where siblings allows it.
 var levels = [][]string{
-	{"hlc", "record", "caspaxos", "transaction", "ring", "topology", "agreed", "placement", "capacity", "quorum", "invariant", "report", "mutant", "spelling"},
+	{"hlc", "record", "caspaxos", "transaction", "ring", "topology", "agreed", "placement", "capacity", "quorum", "invariant", "report", "mutant", "spelling", "glob"},
 	{"fault"},
 	{"request"},
 	{"storage", "secure", "rpc", "access", "gossip", "consensus", "boottime", "cgroup", "follower", "atomicfile", "authority", "backup", "names", "position", "admin", "script"},

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/glob"
 )
 
 func exists(c *call) {
@@ -191,8 +192,8 @@ func persist(c *call) {
 func keys(c *call) {
 	like, size := c.args[1], 0
 	var found [][]byte
-	_, err := c.scanKeys(literal(like), nil, 0, func(key []byte) bool {
-		if matches(like, key) {
+	_, err := c.scanKeys(glob.Literal(like), nil, 0, func(key []byte) bool {
+		if glob.Matches(like, key) {
 			found, size = append(found, key), size+len(key)+16
 		}
 		return size <= maxReplyBytes

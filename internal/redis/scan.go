@@ -6,6 +6,8 @@ import (
 	"sync"
 
 	"github.com/cespare/xxhash/v2"
+
+	"github.com/kvasirdb/kvasir/internal/glob"
 )
 
 // scan returns some keys, and a cursor for the next ones. Kvasir scans in the order of keys, so a position is a key, and
@@ -53,8 +55,8 @@ func scan(c *call) {
 	}
 	var found [][]byte
 	var last []byte
-	more, err := c.scanKeys(literal(like), start, int(min(count, maxScanned)), func(key []byte) bool {
-		if last = key; !others && matches(like, key) {
+	more, err := c.scanKeys(glob.Literal(like), start, int(min(count, maxScanned)), func(key []byte) bool {
+		if last = key; !others && glob.Matches(like, key) {
 			found = append(found, key)
 		}
 		return true

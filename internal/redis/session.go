@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/glob"
 	"github.com/kvasirdb/kvasir/internal/secure"
 )
 
@@ -205,7 +206,7 @@ func config(c *call) {
 		"maxclients": strconv.Itoa(c.most), "proto-max-bulk-len": strconv.Itoa(maxArgumentBytes),
 	}
 	maps.DeleteFunc(values, func(name, _ string) bool {
-		return !slices.ContainsFunc(c.args[2:], func(like []byte) bool { return matches(bytes.ToLower(like), []byte(name)) })
+		return !slices.ContainsFunc(c.args[2:], func(like []byte) bool { return glob.Matches(bytes.ToLower(like), []byte(name)) })
 	})
 	names := slices.Sorted(maps.Keys(values))
 	c.pairs(len(names))

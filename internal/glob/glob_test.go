@@ -1,4 +1,4 @@
-package redis
+package glob
 
 import (
 	"bytes"
@@ -27,10 +27,10 @@ func TestMatches(t *testing.T) {
 		{"[abc", "b", "", true},
 		{`a\`, `a\`, `a\`, true},
 	} {
-		if got := matches([]byte(c.pattern), []byte(c.key)); got != c.want {
+		if got := Matches([]byte(c.pattern), []byte(c.key)); got != c.want {
 			t.Errorf("%q matches %q: %v, want %v", c.pattern, c.key, got, c.want)
 		}
-		if got := literal([]byte(c.pattern)); string(got) != c.literal {
+		if got := Literal([]byte(c.pattern)); string(got) != c.literal {
 			t.Errorf("keys like %q begin with %q, want %q", c.pattern, got, c.literal)
 		}
 	}
@@ -40,14 +40,14 @@ func TestMatches(t *testing.T) {
 func FuzzMatches(f *testing.F) {
 	f.Add([]byte("a*[b-c]?"), []byte("axxbz"))
 	f.Fuzz(func(t *testing.T, pattern, key []byte) {
-		if matches(pattern, key) && !bytes.HasPrefix(key, literal(pattern)) {
-			t.Errorf("%q matches %q and does not begin with %q", pattern, key, literal(pattern))
+		if Matches(pattern, key) && !bytes.HasPrefix(key, Literal(pattern)) {
+			t.Errorf("%q matches %q and does not begin with %q", pattern, key, Literal(pattern))
 		}
 		var escaped []byte
 		for _, b := range key {
 			escaped = append(escaped, '\\', b)
 		}
-		if !matches(escaped, key) || !matches(append(escaped, '*'), key) {
+		if !Matches(escaped, key) || !Matches(append(escaped, '*'), key) {
 			t.Errorf("%q does not match itself", key)
 		}
 	})

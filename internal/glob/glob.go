@@ -1,8 +1,9 @@
-package redis
+// Package glob matches keys and channels with the patterns of Redis. It knows nothing of paths or of characters beyond bytes.
+package glob
 
-// matches reports whether a key matches a pattern of Redis: * stands for any bytes, ? for one, [a-c] and [^a-c] for one of a
+// Matches reports whether a key matches a pattern of Redis: * stands for any bytes, ? for one, [a-c] and [^a-c] for one of a
 // class, and a backslash makes the next byte an ordinary one.
-func matches(pattern, key []byte) bool {
+func Matches(pattern, key []byte) bool {
 	// star is the pattern after the last *, and from the part of the key that it was last compared with.
 	var star, from []byte
 	stars := false
@@ -67,8 +68,8 @@ func class(p []byte, b byte) (ok bool, rest []byte) {
 	return ok != not, p
 }
 
-// literal returns the bytes with which every key begins that matches a pattern.
-func literal(pattern []byte) (prefix []byte) {
+// Literal returns the bytes with which every key begins that matches a pattern.
+func Literal(pattern []byte) (prefix []byte) {
 	for i := 0; i < len(pattern); i++ {
 		switch pattern[i] {
 		case '*', '?', '[':
