@@ -6,6 +6,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/secure"
 	"github.com/kvasirdb/kvasir/internal/topology"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // Enter returns the caller of a connection that has come through an rpc.Door, given what the client has shown besides its
@@ -47,4 +48,25 @@ func (c *Caller) Home(t *topology.Topology) (namespace string, own bool) {
 // Uses reports whether the caller may read or write any records of a namespace.
 func (c *Caller) Uses(t *topology.Topology, namespace string) bool {
 	return !c.enforced(t) || c.rights(t, namespace)&(topology.Read|topology.Write) != 0
+}
+
+// UseChannel returns why the caller may not use a channel of a namespace with a right, or nil. Audit logs note the channel
+// as they note a key.
+func (c *Caller) UseChannel(t *topology.Topology, method, namespace string, channel []byte, want topology.Rights) error {
+	if c.Free(t) {
+		return nil
+	}
+	done, err := c.begin(t, method, &kvv1.GetRequest{Namespace: namespace, Key: channel}, want)
+	if done != nil {
+		done(nil)
+	}
+	return err
+}
+
+// Keeps returns why the caller may no longer continue what it has begun with a right, or nil. It notes only a refusal.
+func (c *Caller) Keeps(t *topology.Topology, method, namespace string, want topology.Rights) error {
+	if !c.enforced(t) {
+		return nil
+	}
+	return c.guard.check(c, t, need{callers: withRight, right: want}, use{method: method, namespace: namespace})
 }

@@ -116,6 +116,10 @@ var needs = map[string]need{
 	adminv1.ControlService_GrantLease_FullMethodName:   {callers: onlyProcesses},
 	adminv1.ControlService_EvictCopies_FullMethodName:  {callers: onlyProcesses},
 	adminv1.ControlService_RaiseLevel_FullMethodName:   {callers: onlyProcesses},
+
+	// The node that a client of Redis is connected to has checked its rights.
+	adminv1.ChannelService_Deliver_FullMethodName:           {callers: onlyProcesses},
+	adminv1.ChannelService_ListSubscriptions_FullMethodName: {callers: onlyProcesses},
 }
 
 // request is a request for records.

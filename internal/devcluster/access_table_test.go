@@ -90,6 +90,7 @@ var whoMay = []struct {
 	}},
 	{"node", []string{
 		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "PositionService/Compare",
+		"ChannelService/Deliver", "ChannelService/ListSubscriptions",
 		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel",
 		"raft",
 	}},

@@ -122,6 +122,7 @@ var mayCall = map[string][]string{
 	},
 	"node": {
 		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "BackupService/Run", "BackupService/ReadBack", "PositionService/Compare",
+		"ChannelService/Deliver", "ChannelService/ListSubscriptions",
 		"KVService/Increment", "KVService/Append", "KVService/Commit", // for users who may read and write
 	},
 }

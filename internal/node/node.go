@@ -28,6 +28,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/handoff"
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/position"
+	"github.com/kvasirdb/kvasir/internal/pubsub"
 	"github.com/kvasirdb/kvasir/internal/replica"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/storage"
@@ -83,6 +84,7 @@ type Node struct {
 	peers  *peers
 	loop   *rpc.Loop[*replicav1.Call, *replicav1.Reply] // calls to this node itself
 	pool   *rpc.Pool
+	hub    *pubsub.Hub
 	// seenAsUser is set while there may be connections to other nodes that were made with the certificate of a user.
 	seenAsUser atomic.Bool
 	watched    struct {
@@ -241,6 +243,7 @@ func (n *Node) serve(run context.Context) error {
 		cfg: rpc.LinkConfig{Transport: n.transport, WallClock: cfg.Seams.WallClock},
 	}
 	n.peers.links.Store(&map[uint64]*replicaLink{})
+	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.answering, Metrics: n.registry})
 	n.reporting = newReporting(n)
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.full, Older: n.peers.older,
@@ -349,6 +352,7 @@ func (n *Node) startServer() {
 	adminv1.RegisterBackupServiceServer(n.server, &backupService{node: n})
 	adminv1.RegisterRecoveryServiceServer(n.server, recoveryService{node: n})
 	adminv1.RegisterPositionServiceServer(n.server, n.positions)
+	adminv1.RegisterChannelServiceServer(n.server, n.hub)
 	adminv1.RegisterTunnelServiceServer(n.server, rpc.NewTunnel(n.transport.Dial, n.wayTo))
 	adminv1.RegisterProcessServiceServer(n.server, rpc.Process{
 		Name: n.cfg.Name, Software: n.cfg.Software, RunID: n.registrar.bootID, Started: n.started, Ready: n.ready, BeginRestart: n.cfg.Restart,
@@ -475,6 +479,7 @@ func (n *Node) Stop() {
 				n.endHints() // what the last writes left undone is kept by now
 				n.hinting.Wait()
 			}
+			n.hub.Close()
 			n.peers.close()
 			n.loop.Close()
 			n.pool.Close()

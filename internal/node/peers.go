@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
@@ -398,6 +399,15 @@ func (p *peers) older() (nodes []uint64) {
 
 // link returns the link to a node, or nil.
 func (p *peers) link(node uint64) *replicaLink { return (*p.links.Load())[node] }
+
+// answering yields the nodes that answer on their links, with their connections.
+func (p *peers) answering(yield func(uint64, grpc.ClientConnInterface) bool) {
+	for inc, l := range *p.links.Load() {
+		if conn := l.Conn(); conn != nil && l.Up() && !yield(inc, conn) {
+			return
+		}
+	}
+}
 
 // unreachable returns the nodes that do not answer on their links, except for links that have not been tried
 // yet. A link needs both directions of the network, so both ends notice a cut in either direction within

@@ -56,7 +56,7 @@ func (n *Node) startRedis() {
 			}
 			return client.New(ctx, []string{n.cfg.Advertise}, options...)
 		},
-		Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Ask: n.askForCursor, Guard: n.guard, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry,
+		Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Ask: n.askForCursor, Hub: n.hub, Guard: n.guard, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry,
 		Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
 	})
 	n.redis.server.Store(server)

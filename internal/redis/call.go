@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/pubsub"
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
@@ -28,6 +29,8 @@ type call struct {
 	wasRead bool
 	// expiresAt is the moment at which the command lets a value expire, if it names one and no time to live.
 	expiresAt time.Time
+	// published counts the receivers of a PUBLISH, which has no reply until then.
+	published *pubsub.Receipt
 	// step is set if the command is one of a transaction or script. abort is why nothing of that may be written.
 	step  *step
 	abort error
@@ -50,7 +53,9 @@ func (c *call) run() {
 		c.refuse(unknownCommand(c.args))
 	case !def.fits(c.args):
 		c.refuse(fmt.Sprintf("ERR wrong number of arguments for '%s' command", def.name))
-	case c.astray && def.reaches:
+	case c.onlyListens() && !def.forListeners():
+		c.refuse(notWhileListening(def, c.args))
+	case c.astray && (def.reaches || def.channels):
 		c.refuse(errAstray)
 	case c.client.Load() == nil && (def.reaches || def.name == "exec" && c.queue != nil && !c.queue.broken):
 		c.refuse("LOADING the node connects to the cluster: try again in a moment")

@@ -42,7 +42,9 @@ type conn struct {
 	// queue is set between MULTI and EXEC.
 	queue   *queue
 	watches []watch
-	done    bool // after QUIT
+	// listener is set from the first subscription on.
+	listener *listener
+	done     bool // after QUIT
 }
 
 func newConn(s *Server, guest *rpc.Guest) *conn {
@@ -63,9 +65,12 @@ func (c *conn) serve() {
 	defer cancel()
 	c.ctx = ctx
 	defer c.in.release()
+	defer c.stopListening()
 	c.logIn(secure.Login{})
 	for !c.done && c.stopping.Err() == nil {
+		c.endTurn()
 		commands, err := c.in.next(ctx)
+		c.takeTurn()
 		var large errTooLarge
 		var broken protocolError
 		r := reply{three: c.three}
@@ -128,6 +133,9 @@ func (c *conn) logIn(login secure.Login) error {
 // wave returns how many of the next commands run at once. Each of them behaves as if it ran after the others before it: no
 // two have a key in common that one of them writes.
 func (c *conn) wave(commands [][][]byte) int {
+	if n := c.publishing(commands); n > 0 {
+		return c.guest.Begin(n)
+	}
 	if len(commands) == 1 || c.queue != nil || c.commands.find(commands[0]).alone() {
 		return c.guest.Begin(1)
 	}
@@ -154,16 +162,25 @@ func (c *conn) wave(commands [][][]byte) int {
 	return c.guest.Begin(max(n, 1))
 }
 
+// publishing returns how many of the next commands are PUBLISH. They are sent in order, and wait for the other nodes together.
+func (c *conn) publishing(commands [][][]byte) (n int) {
+	for n < len(commands) && c.commands.find(commands[n]).publishes() {
+		n++
+	}
+	return n
+}
+
 // run runs commands at once, and appends their replies in order.
 func (c *conn) run(commands [][][]byte) error {
 	c.locate()
+	c.push()
 	calls := make([]call, len(commands))
 	var others sync.WaitGroup
 	var gets []*call
 	for i, args := range commands {
 		calls[i] = c.call(args)
 		switch next := &calls[i]; {
-		case len(commands) == 1:
+		case len(commands) == 1, next.def.publishes():
 			next.patient = true
 			next.run()
 		case next.def.name == "get":
@@ -181,6 +198,12 @@ func (c *conn) run(commands [][][]byte) error {
 		}
 	}
 	others.Wait()
+	for i := range calls {
+		if r := calls[i].published; r != nil {
+			calls[i].number(int64(r.Receivers(c.ctx)))
+			c.push() // a client gets its own message before the reply
+		}
+	}
 	if i := slices.IndexFunc(calls, func(c call) bool { return c.late }); i >= 0 {
 		return c.inTurn(calls, i)
 	}

@@ -55,6 +55,10 @@ func (c *call) infoSections() []infoSection {
 	now, up := time.Now(), time.Since(c.started)
 	_, port, _ := net.SplitHostPort(c.guest.LocalAddr().String())
 	run := sha256.Sum256(fmt.Append(nil, os.Getpid(), c.started.UnixNano(), port))
+	channels, patterns := 0, 0
+	if ns := c.cfg.Topology().Namespace(c.namespace); ns != nil {
+		channels, patterns = c.cfg.Hub.Topics(ns.ID)
+	}
 	return []infoSection{
 		{"Server", []any{
 			"redis_version", version, "redis_mode", "standalone", "kvasir_version", c.cfg.Software, "os", runtime.GOOS, "arch_bits", strconv.IntSize,
@@ -69,7 +73,7 @@ func (c *call) infoSections() []infoSection {
 		}},
 		{"Persistence", []any{"loading", 0, "rdb_bgsave_in_progress", 0, "aof_enabled", 1, "aof_rewrite_in_progress", 0}},
 		{"Stats", []any{
-			"total_connections_received", c.lastID.Load(), "total_commands_processed", c.metrics.served(), "evicted_keys", 0, "pubsub_channels", 0, "pubsub_patterns", 0,
+			"total_connections_received", c.lastID.Load(), "total_commands_processed", c.metrics.served(), "evicted_keys", 0, "pubsub_channels", channels, "pubsub_patterns", patterns,
 		}},
 		{"Replication", []any{"role", "master", "connected_slaves", c.replicas() - 1}},
 		{"CPU", []any{"used_cpu_sys", seconds(cpu.Stime), "used_cpu_user", seconds(cpu.Utime)}},
@@ -131,7 +135,7 @@ func (c *call) describeClient() string {
 	var line strings.Builder
 	for i, field := range []any{
 		"id", c.id, "addr", c.guest.RemoteAddr(), "laddr", c.guest.LocalAddr(), "name", c.name, "age", int(time.Since(c.begun).Seconds()), "idle", 0, "flags", "N",
-		"db", db, "sub", 0, "psub", 0, "ssub", 0, "multi", -1, "qbuf", unread, "qbuf-free", len(c.in.buf) - unread, "argv-mem", arguments, "multi-mem", 0,
+		"db", db, "sub", len(c.listener.of(false)), "psub", len(c.listener.of(true)), "ssub", 0, "multi", -1, "qbuf", unread, "qbuf-free", len(c.in.buf) - unread, "argv-mem", arguments, "multi-mem", 0,
 		"obl", len(c.out), "oll", 0, "omem", 0, "tot-mem", len(c.in.buf) + cap(c.out), "cmd", "client|" + strings.ToLower(string(c.args[1])),
 		"user", user, "redir", -1, "resp", resp, "lib-name", c.library,
 	} {

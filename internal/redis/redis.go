@@ -1,5 +1,5 @@
-// Package redis lets clients of Redis use a cluster. It serves strings, counters, expiries, transactions and scripts by the protocol of Redis, RESP,
-// and reaches records as every program does, with the client library. What Redis does in one step and a namespace cannot, it
+// Package redis lets clients of Redis use a cluster. It serves strings, counters, expiries, transactions, scripts and channels by the protocol of Redis,
+// RESP, and reaches records as every program does, with the client library. What Redis does in one step and a namespace cannot, it
 // refuses. It never imitates other types.
 package redis
 
@@ -20,6 +20,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/access"
+	"github.com/kvasirdb/kvasir/internal/pubsub"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/script"
 	"github.com/kvasirdb/kvasir/internal/topology"
@@ -35,6 +36,8 @@ type Config struct {
 	RaiseLevel func(context.Context, topology.Level) error
 	// Ask asks the other nodes for the key of a cursor: see Server.Cursor. May be nil.
 	Ask func(ctx context.Context, cursor uint64) []byte
+	// Hub has the channels.
+	Hub *pubsub.Hub
 	// Guard checks who may do what.
 	Guard *access.Guard
 	// Transport secures connections.

@@ -64,6 +64,15 @@ func (r *reply) set(n int) {
 	}
 }
 
+// pushed begins what is no answer to one command, but news of a subscription, in n parts.
+func (r *reply) pushed(n int) {
+	if r.three {
+		r.prefix('>', n)
+	} else {
+		r.array(n)
+	}
+}
+
 // nullArray answers that there is no list.
 func (r *reply) nullArray() {
 	if r.three {

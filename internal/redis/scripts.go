@@ -56,6 +56,8 @@ func eval(c *call) {
 
 // runScript appends the reply of a script. After an error, nothing of the step may be written.
 func (c *call) runScript(st *step, s *script.Script, keys [][]byte, to *reply) error {
+	st.inScript = true
+	defer func() { st.inScript = false }()
 	result, err := c.scripts.Run(c.ctx, s, script.Call{Keys: keys, Args: c.args[3+len(keys):], Three: to.three, Do: func(args [][]byte) ([]byte, error) {
 		var r reply
 		switch def := c.commands.find(args); {
@@ -67,7 +69,7 @@ func (c *call) runScript(st *step, s *script.Script, keys [][]byte, to *reply) e
 			r.refuse("ERR Wrong number of args calling Redis command from script")
 		case !def.forScripts():
 			r.refuse("ERR This Redis command is not allowed from script")
-		case def.writes && !c.def.writes:
+		case (def.writes || def.publishes()) && !c.def.writes:
 			r.refuse("ERR Write commands are not allowed from read-only scripts.")
 		default:
 			for _, key := range def.keys(args) {

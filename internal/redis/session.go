@@ -112,6 +112,8 @@ func quit(c *call) {
 }
 
 func reset(c *call) {
+	c.unsubscribeAll()
+	c.push()
 	c.conn.three, c.reply.three, c.name, c.library, c.chosen = false, false, "", "", ""
 	c.queue, c.watches, c.astray = nil, nil, false
 	_ = c.logIn(secure.Login{}) // with the certificate, if there is one
@@ -137,13 +139,17 @@ func selectNamespace(c *call) {
 }
 
 func ping(c *call) {
-	switch len(c.args) {
-	case 1:
-		c.status("PONG")
-	case 2:
-		c.bytes(c.args[1])
-	default:
+	switch n := len(c.args); {
+	case n > 2:
 		c.refuse("ERR wrong number of arguments for 'ping' command")
+	case c.onlyListens():
+		c.array(2)
+		c.text("pong")
+		c.bytes(bytes.Join(c.args[1:], nil))
+	case n == 1:
+		c.status("PONG")
+	default:
+		c.bytes(c.args[1])
 	}
 }
 

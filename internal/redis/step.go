@@ -27,6 +27,10 @@ type step struct {
 	tx    *client.Transaction
 	reply
 	written [][]byte
+	// held are the messages of its commands, and inScript is set while a script runs these.
+	held      []heldMessage
+	heldBytes int
+	inScript  bool
 }
 
 // needs says what the commands of a step do to keys.
@@ -121,6 +125,7 @@ func (c *call) inOneStep(n needs, run func(*step) error) (err error) {
 	for _, key := range distinct(s.written) {
 		c.note(key, r, nil)
 	}
+	s.publishHeld()
 	if c.counts(len(s.b)) {
 		c.b = append(c.b, s.b...)
 	}

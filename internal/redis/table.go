@@ -16,7 +16,9 @@ type command struct {
 	first, last, step int
 	// writes says that it may change its keys, reaches that it needs the cluster, and open that it works before the login.
 	writes, reaches, open bool
-	run                   func(*call)
+	// channels says that it uses the channels of the namespace.
+	channels bool
+	run      func(*call)
 }
 
 // The table is made from these.
@@ -32,6 +34,10 @@ func changes(name string, arity, first, last, step int, run func(*call)) *comman
 
 func session(name string, arity int, run func(*call)) *command {
 	return &command{name: name, arity: arity, run: run}
+}
+
+func messages(name string, arity int, run func(*call)) *command {
+	return &command{name: name, arity: arity, channels: true, run: run}
 }
 
 func greets(name string, arity int, run func(*call)) *command {
@@ -91,6 +97,13 @@ func newTable() table {
 		reads("evalsha_ro", -3, 0, 0, 0, eval),
 		reads("wait", 3, 0, 0, 0, wait),
 
+		messages("publish", 3, publish),
+		messages("pubsub", -2, pubsubCommand),
+		messages("subscribe", -2, subscribe),
+		messages("psubscribe", -2, subscribe),
+		session("unsubscribe", -1, unsubscribe),
+		session("punsubscribe", -1, unsubscribe),
+
 		greets("auth", -2, auth),
 		greets("hello", -1, hello),
 		greets("quit", -1, quit),
@@ -121,15 +134,15 @@ var missing = missingCommands()
 func missingCommands() map[string]string {
 	out := map[string]string{}
 	for what, names := range map[string]string{
-		"functions":   "fcall fcall_ro function",
-		"lists":       "lpush rpush lpop rpop lrange llen lindex lset lrem ltrim linsert lmove rpoplpush brpoplpush blpop brpop blmove lpushx rpushx lpos lmpop blmpop",
-		"hashes":      "hset hget hmset hmget hgetall hdel hlen hexists hkeys hvals hincrby hincrbyfloat hsetnx hscan hstrlen hrandfield",
-		"sets":        "sadd srem smembers sismember smismember scard spop srandmember sinter sunion sdiff sinterstore sunionstore sdiffstore smove sscan sintercard",
-		"sorted sets": "zadd zrem zscore zincrby zrange zrangebyscore zrevrange zrank zrevrank zcard zcount zpopmin zpopmax bzpopmin bzpopmax zscan zremrangebyscore zremrangebyrank zrangebylex zmscore",
-		"streams":     "xadd xread xrange xrevrange xlen xgroup xreadgroup xack xdel xtrim xpending xclaim xautoclaim xinfo",
-		"channels":    "subscribe unsubscribe psubscribe punsubscribe publish pubsub ssubscribe sunsubscribe spublish",
-		"bit fields":  "setbit getbit bitcount bitop bitpos bitfield bitfield_ro",
-		"positions":   "geoadd geodist geohash geopos georadius geosearch",
+		"functions":      "fcall fcall_ro function",
+		"lists":          "lpush rpush lpop rpop lrange llen lindex lset lrem ltrim linsert lmove rpoplpush brpoplpush blpop brpop blmove lpushx rpushx lpos lmpop blmpop",
+		"hashes":         "hset hget hmset hmget hgetall hdel hlen hexists hkeys hvals hincrby hincrbyfloat hsetnx hscan hstrlen hrandfield",
+		"sets":           "sadd srem smembers sismember smismember scard spop srandmember sinter sunion sdiff sinterstore sunionstore sdiffstore smove sscan sintercard",
+		"sorted sets":    "zadd zrem zscore zincrby zrange zrangebyscore zrevrange zrank zrevrank zcard zcount zpopmin zpopmax bzpopmin bzpopmax zscan zremrangebyscore zremrangebyrank zrangebylex zmscore",
+		"streams":        "xadd xread xrange xrevrange xlen xgroup xreadgroup xack xdel xtrim xpending xclaim xautoclaim xinfo",
+		"shard channels": "ssubscribe sunsubscribe spublish",
+		"bit fields":     "setbit getbit bitcount bitop bitpos bitfield bitfield_ro",
+		"positions":      "geoadd geodist geohash geopos georadius geosearch",
 	} {
 		for _, name := range strings.Fields(names) {
 			out[name] = what
@@ -167,12 +180,22 @@ func (c *command) runsAtOnce() bool {
 
 func (c *command) isScript() bool { return strings.HasPrefix(c.name, "eval") }
 
+func (c *command) subscribes() bool { return strings.HasSuffix(c.name, "subscribe") }
+
+// publishes reports whether the command, which is nil if it is unknown, is PUBLISH.
+func (c *command) publishes() bool { return c != nil && c.name == "publish" }
+
+// forListeners reports whether the command works in RESP2 while there are subscriptions.
+func (c *command) forListeners() bool {
+	return c.subscribes() || c.name == "ping" || c.name == "quit" || c.name == "reset"
+}
+
 // outsideOnly says why the command cannot be part of a transaction, or returns "".
 func (c *command) outsideOnly() string {
 	switch {
 	case c.name == "select":
 		return "all its keys must be in one namespace, so send SELECT before MULTI"
-	case c.blocks(), c.open:
+	case c.blocks(), c.open, c.subscribes():
 		return "send it before MULTI or after EXEC"
 	case c.reaches && c.first == 0 && !c.isScript():
 		return "it does not name its keys"
@@ -182,7 +205,7 @@ func (c *command) outsideOnly() string {
 
 // forScripts reports whether scripts may use the command.
 func (c *command) forScripts() bool {
-	return c.first > 0 || c.name == "time" || c.name == "ping" || c.name == "echo"
+	return c.first > 0 || slices.Contains([]string{"time", "ping", "echo", "publish", "pubsub"}, c.name)
 }
 
 // onlyWrites reports whether the command mostly needs nothing of what its keys hold.
@@ -269,6 +292,9 @@ func (c *call) describe(def *command) {
 	flags := []string{"readonly"}
 	if def.writes {
 		flags = []string{"write"}
+	}
+	if def.channels || def.subscribes() {
+		flags = []string{"pubsub"}
 	}
 	if def.open {
 		flags = append(flags, "no_auth")

@@ -68,7 +68,7 @@ func (c *Conn) Receive() (string, error) {
 	case '%':
 		n *= 2
 		fallthrough
-	case '*', '~':
+	case '*', '~', '>':
 		for range n {
 			next, err := c.Receive()
 			if line += next; err != nil {
