@@ -21,7 +21,7 @@ var levels = [][]string{
 	{"fault"},
 	{"request"},
 	{"storage", "secure", "rpc", "access", "gossip", "consensus", "boottime", "cgroup", "follower", "atomicfile", "authority", "backup", "names", "position", "admin", "script", "pubsub"},
-	{"replica", "coordinator", "handoff", "antientropy", "redis"},
+	{"replica", "coordinator", "handoff", "antientropy", "keyspace", "redis"},
 	{"node", "orchestrator", "provision"},
 	{"cli", "devcluster", "bench"},
 }
@@ -49,6 +49,7 @@ var siblings = map[string][]string{
 	"backup":       {"atomicfile"},
 	"coordinator":  {"replica"},
 	"orchestrator": {"provision"},
+	"redis":        {"keyspace"},
 	"handoff":      {"replica"},
 	"antientropy":  {"replica"},
 	"cli":          {"devcluster", "bench"},

@@ -58,7 +58,7 @@ func (c *call) run() {
 	case c.astray && (def.reaches || def.channels):
 		c.refuse(errAstray)
 	case c.client.Load() == nil && (def.reaches || def.name == "exec" && c.queue != nil && !c.queue.broken):
-		c.refuse("LOADING the node connects to the cluster: try again in a moment")
+		c.refuse(errLoading)
 	case queued:
 		c.enqueue()
 	default:
@@ -68,6 +68,8 @@ func (c *call) run() {
 		c.queue.broken = true
 	}
 }
+
+const errLoading = "LOADING the node connects to the cluster: try again in a moment"
 
 // unknownCommand is the error of Redis. Of commands that people know it says why they are missing.
 func unknownCommand(args [][]byte) string {

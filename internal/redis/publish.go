@@ -80,6 +80,18 @@ func (s *step) publishHeld() {
 		}
 	}
 	s.b = append(whole.b, s.b[from:]...)
+	s.outer.push() // as after a PUBLISH of its own
+}
+
+// notPubsub returns why the words are no subcommand of PUBSUB, or "".
+func notPubsub(args [][]byte) string {
+	switch what := strings.ToLower(string(args[1])); {
+	case what == "numpat" && len(args) > 2:
+		return "ERR wrong number of arguments for 'pubsub|numpat' command"
+	case what != "numpat" && what != "numsub" && what != "channels":
+		return unknownSubcommand(args)
+	}
+	return ""
 }
 
 // pubsubCommand serves PUBSUB, for the channels of the connection's namespace on all nodes.
@@ -87,6 +99,9 @@ func pubsubCommand(c *call) {
 	request := &adminv1.ListSubscriptionsRequest{}
 	what, rest := strings.ToLower(string(c.args[1])), c.args[2:]
 	switch {
+	case notPubsub(c.args) != "":
+		c.refuse(notPubsub(c.args))
+		return
 	case what == "channels" && len(rest) == 1:
 		request.Like = append([]byte{}, rest[0]...)
 	case what == "channels" && len(rest) > 1:
@@ -94,14 +109,8 @@ func pubsubCommand(c *call) {
 		return
 	case what == "numsub":
 		request.Names = rest
-	case what == "numpat" && len(rest) > 0:
-		c.refuse("ERR wrong number of arguments for 'pubsub|numpat' command")
-		return
 	case what == "numpat":
 		request.Patterns = true
-	case what != "channels":
-		c.refuse(unknownSubcommand(c.args))
-		return
 	}
 	ns := c.channelsOf(c.namespace, "ListSubscriptions", request.Like, topology.Read)
 	if ns == nil {

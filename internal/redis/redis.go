@@ -67,6 +67,7 @@ type Server struct {
 	cursors  cursors
 	scripts  *script.Engine
 	turns    turns
+	feeds    feeds
 	// stopping ends when the server is told to stop, and work when the commands under way have to end.
 	stopping, work context.Context
 	conns          sync.WaitGroup
@@ -80,6 +81,7 @@ type Server struct {
 func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, door: cfg.Transport.NewDoor(), started: time.Now(), most: mostClients(), metrics: newMetrics(cfg.Metrics), commands: newTable()}
 	s.mu.open, s.turns.of, s.scripts = map[net.Conn]struct{}{}, map[string]*turn{}, script.NewEngine()
+	s.feeds.of = map[uint32]*feed{}
 	return s
 }
 

@@ -201,15 +201,19 @@ func clientCommand(c *call) {
 	}
 }
 
-// config answers CONFIG GET, which programs for monitoring and measuring ask.
+// config answers CONFIG GET, which programs for monitoring and measuring ask, and CONFIG SET of the setting for events.
 func config(c *call) {
+	if len(c.args) == 4 && strings.EqualFold(string(c.args[1]), "set") && strings.EqualFold(string(c.args[2]), eventsSetting) {
+		c.setEvents(string(c.args[3]))
+		return
+	}
 	if !strings.EqualFold(string(c.args[1]), "get") || len(c.args) < 3 {
 		c.refuse("ERR settings are changed with kvctl config set, not with CONFIG")
 		return
 	}
 	values := map[string]string{
 		"appendonly": "yes", "save": "", "maxmemory": "0", "maxmemory-policy": "noeviction", "timeout": "0",
-		"maxclients": strconv.Itoa(c.most), "proto-max-bulk-len": strconv.Itoa(maxArgumentBytes),
+		"maxclients": strconv.Itoa(c.most), "proto-max-bulk-len": strconv.Itoa(maxArgumentBytes), eventsSetting: c.eventsValue(),
 	}
 	maps.DeleteFunc(values, func(name, _ string) bool {
 		return !slices.ContainsFunc(c.args[2:], func(like []byte) bool { return glob.Matches(bytes.ToLower(like), []byte(name)) })

@@ -40,6 +40,9 @@ type subscription struct {
 // source is where the messages of a subscription come from.
 type source struct {
 	namespace uint32
+	// feed is set if the subscription is for events, and database is how their channels name the namespace.
+	database string
+	feed     *feed
 }
 
 // recheckInterval is how soon a subscriber that gets no messages learns that its subscriptions have ended.
@@ -137,6 +140,11 @@ func (c *conn) mayListen() error {
 		if err := c.caller.Keeps(t, "Subscribe", ns.Name, topology.Read); err != nil {
 			return err
 		}
+		if from.feed != nil {
+			if err := from.feed.ended(ns); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }
@@ -187,10 +195,17 @@ func (c *conn) onlyListens() bool { return !c.three && c.listener.count() > 0 }
 
 func notWhileListening(def *command, args [][]byte) string {
 	name := def.name
+	if name == "pubsub" && notPubsub(args) != "" {
+		return notPubsub(args)
+	}
 	if len(args) > 1 && slices.Contains([]string{"client", "command", "config", "pubsub", "script"}, name) {
 		name += "|" + strings.ToLower(string(args[1][:min(len(args[1]), 128)]))
 	}
-	return fmt.Sprintf("ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context", name)
+	prefix := "ERR"
+	if name == "exec" {
+		prefix = "EXECABORT Transaction discarded because of:"
+	}
+	return fmt.Sprintf("%s Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context", prefix, name)
 }
 
 // subscribe serves SUBSCRIBE and PSUBSCRIBE.
@@ -198,11 +213,12 @@ func subscribe(c *call) {
 	patterns, names := c.def.name == "psubscribe", c.args[1:]
 	sources := make([]source, len(names))
 	for i, name := range names { // if one is refused, so are all
-		ns := c.channelsOf(c.namespace, "Subscribe", name, topology.Read)
-		if ns == nil {
+		from, ok := c.sourceOf(name, patterns)
+		if !ok {
 			return
 		}
-		sources[i] = source{namespace: ns.ID}
+		defer from.feed.leave()
+		sources[i] = from
 	}
 	if c.listener == nil {
 		c.listen()
@@ -222,12 +238,13 @@ func (l *listener) add(name string, pattern bool, from source) error {
 		return nil
 	}
 	l.remove(name, pattern)
-	if err := l.Subscribe(pubsub.Topic{Namespace: from.namespace, Name: name, Pattern: pattern}, ""); err != nil {
+	if err := l.Subscribe(pubsub.Topic{Namespace: from.namespace, Name: name, Pattern: pattern}, from.database); err != nil {
 		return err
 	}
 	l.made++
 	l.of(pattern)[name] = subscription{from, l.made}
 	l.sources[from]++
+	from.feed.hold()
 	return nil
 }
 
@@ -238,6 +255,7 @@ func (l *listener) remove(name string, pattern bool) {
 	}
 	l.Unsubscribe(pubsub.Topic{Namespace: old.namespace, Name: name, Pattern: pattern})
 	delete(l.of(pattern), name)
+	old.feed.leave()
 	if l.sources[old.source]--; l.sources[old.source] == 0 {
 		delete(l.sources, old.source)
 	}

@@ -1,0 +1,226 @@
+// Package keyspace turns the feed of a namespace into the events that Redis has for keys: set, del, expire, persist and expired.
+// It is a client of the cluster. It knows nothing of channels, subscribers or rights, and it writes nothing.
+package keyspace
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/kvasirdb/kvasir/client"
+)
+
+// Cluster is what a follower needs of a client.Client.
+type Cluster interface {
+	Watch(context.Context, client.Range, ...client.CallOption) iter.Seq2[client.Change, error]
+	Scan(context.Context, client.Range, ...client.CallOption) iter.Seq2[client.Record, error]
+	Get(context.Context, []byte, ...client.CallOption) (client.Value, error)
+}
+
+// Config is the configuration of a follower. All fields are required.
+type Config struct {
+	Cluster   Cluster
+	Namespace string
+	// Tell gets the events, one at a time. It must neither wait nor call the follower, because a lock keeps them in order.
+	Tell func(event string, key []byte)
+	// RoomBytes returns how much memory the keys that will expire may take.
+	RoomBytes func() int
+	Logger    *slog.Logger
+}
+
+// Follower tells the events of a namespace.
+//
+// Expiry is no change in the feed. So the follower remembers the keys that expire soonest, from the feed and from a scan, and reads
+// each of them when its time has come. Without that read, a session that was prolonged at the last moment would be reported as
+// expired, because the feed tells of it a little later.
+type Follower struct {
+	cfg   Config
+	begun chan struct{}
+	// wanted is closed by TellExpired.
+	wanted chan struct{}
+	mu     struct {
+		sync.Mutex
+		expiries *expiries // nil until they are wanted
+	}
+}
+
+// New returns a follower.
+func New(cfg Config) *Follower {
+	return &Follower{cfg: cfg, begun: make(chan struct{}), wanted: make(chan struct{})}
+}
+
+// Begun returns a channel that is closed once all further writes will be told.
+func (f *Follower) Begun() <-chan struct{} { return f.begun }
+
+// TellExpired makes the follower tell the event expired, too. That costs a scan of the namespace, and a read for each event.
+func (f *Follower) TellExpired() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.mu.expiries == nil {
+		f.mu.expiries = newExpiries()
+		close(f.wanted)
+	}
+}
+
+// Run tells events until ctx ends, or until the watch fails: the error is that of client.Watch. It fails rather than skip changes.
+func (f *Follower) Run(ctx context.Context) error {
+	var helpers sync.WaitGroup
+	defer helpers.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	begin := sync.OnceFunc(func() {
+		close(f.begun)
+		helpers.Go(func() { f.repeat(ctx, scanInterval, f.scanner()) })
+		helpers.Go(func() { f.repeat(ctx, checkInterval, f.checkDue) })
+	})
+	for change, err := range f.cfg.Cluster.Watch(ctx, client.Range{KeysOnly: true}, client.Namespace(f.cfg.Namespace), client.NoList()) {
+		switch {
+		case err != nil:
+			return err
+		case change.Kind == client.Watermark:
+			begin()
+		case change.Kind == client.Stored, change.Kind == client.Deleted:
+			f.tellChange(change)
+		}
+	}
+	return errors.New("the watch has ended")
+}
+
+func (f *Follower) tellChange(c client.Change) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if x := f.mu.expiries; x != nil {
+		if old := x.of[string(c.Key)]; old != nil && old.version.Compare(c.Version) < 0 && old.at.Before(c.Time) {
+			f.cfg.Tell("expired", c.Key) // the key was written again before its turn to be read
+		}
+		x.note(c.Key, c.Version, c.ExpiresAt, f.cfg.RoomBytes())
+	}
+	switch {
+	case c.Kind == client.Deleted:
+		f.cfg.Tell("del", c.Key)
+		return
+	case c.Version.Changed == 0:
+		f.cfg.Tell("set", c.Key)
+	case c.ExpiresAt.IsZero():
+		f.cfg.Tell("persist", c.Key)
+	}
+	if !c.ExpiresAt.IsZero() {
+		f.cfg.Tell("expire", c.Key)
+	}
+}
+
+const (
+	// checkInterval is how often keys are read whose time has come, and checkKeys how many at once.
+	checkInterval = 100 * time.Millisecond
+	checkKeys     = 64
+	// retryAfter is when a read is repeated that has failed, or has found the value because clocks differ.
+	retryAfter = 500 * time.Millisecond
+	// feedPatience is how long the feed may take to tell of a write that a read has found.
+	feedPatience = 10 * time.Second
+	// scanInterval is the least pause between scans. A scan begins scanMargin, and twice the time of the last one, before it is
+	// needed.
+	scanInterval = time.Second
+	scanMargin   = 10 * time.Second
+)
+
+// repeat does something again and again, once expiries are wanted.
+func (f *Follower) repeat(ctx context.Context, pause time.Duration, do func(context.Context)) {
+	select {
+	case <-f.wanted:
+	case <-ctx.Done():
+	}
+	for ctx.Err() == nil {
+		do(ctx)
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// checkDue reads the keys whose time has come, and tells of those that have expired.
+func (f *Follower) checkDue(ctx context.Context) {
+	for ctx.Err() == nil {
+		f.mu.Lock()
+		x := f.mu.expiries
+		x.trim(f.cfg.RoomBytes())
+		due := x.takeDue(time.Now(), checkKeys)
+		f.mu.Unlock()
+		if len(due) == 0 {
+			return
+		}
+		values, errs := make([]client.Value, len(due)), make([]error, len(due))
+		var reads sync.WaitGroup
+		for i, e := range due {
+			reads.Go(func() { values[i], errs[i] = f.cfg.Cluster.Get(ctx, []byte(e.key), client.Namespace(f.cfg.Namespace)) })
+		}
+		reads.Wait()
+		for i, e := range due {
+			f.judge(e, values[i].Receipt.Version, errs[i])
+		}
+	}
+}
+
+// judge acts on the read of a key whose time has come.
+func (f *Follower) judge(e *expiry, found client.Version, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	x, missing := f.mu.expiries, errors.Is(err, client.ErrNotFound)
+	switch {
+	case x.of[e.key] != e: // the feed has told of a later write meanwhile
+	case err != nil && !missing, err == nil && found == e.version:
+		x.putBack(e, time.Now().Add(retryAfter))
+	case found == e.version:
+		x.remove(e)
+		f.cfg.Tell("expired", []byte(e.key))
+	case e.overwritten: // a scan has found it just before a write that the feed had told already
+		x.remove(e)
+	default: // the feed will show whether the write came before the expiry
+		e.overwritten = true
+		x.putBack(e, time.Now().Add(feedPatience))
+	}
+}
+
+// scanner returns a function that scans the namespace for keys that expire: at first, and then before those expire for which there
+// was no room. It must be before, since a scan does not return what has expired.
+func (f *Follower) scanner() func(context.Context) {
+	complete, took := false, time.Duration(0)
+	return func(ctx context.Context) {
+		began := time.Now()
+		f.mu.Lock()
+		x := f.mu.expiries
+		horizon := x.horizon
+		needed := !complete || !horizon.IsZero() && horizon.Sub(began) < scanMargin+2*took && x.bytes <= f.cfg.RoomBytes()/2
+		if needed {
+			x.horizon = time.Time{}
+		}
+		f.mu.Unlock()
+		if !needed {
+			return
+		}
+		complete, took = f.scan(ctx) == nil, time.Since(began) // why it fails, the watch or the health of the cluster tell
+		if !horizon.IsZero() && time.Now().After(horizon) {
+			f.cfg.Logger.Warn("some expired events may be missing: more keys expire at once than the node can remember", "namespace", f.cfg.Namespace)
+		}
+	}
+}
+
+func (f *Follower) scan(ctx context.Context) error {
+	for rec, err := range f.cfg.Cluster.Scan(ctx, client.Range{KeysOnly: true}, client.Namespace(f.cfg.Namespace)) {
+		if err != nil {
+			return err
+		}
+		if rec.ExpiresAt.IsZero() {
+			continue
+		}
+		f.mu.Lock()
+		if rec.ExpiresAt.After(time.Now()) { // otherwise its event may have been told since the page was read
+			f.mu.expiries.note(rec.Key, rec.Version, rec.ExpiresAt, f.cfg.RoomBytes())
+		}
+		f.mu.Unlock()
+	}
+	return nil
+}

@@ -1,0 +1,196 @@
+package keyspace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/kvasirdb/kvasir/client"
+)
+
+// namespace is a Cluster with a follower. Its feed tells only what the test passes on.
+type namespace struct {
+	feed     chan client.Change
+	follower *Follower
+
+	mu      sync.Mutex
+	records map[string]client.Change
+	writes  uint64
+	down    bool
+	events  []string
+}
+
+func newNamespace() *namespace {
+	return &namespace{feed: make(chan client.Change), records: map[string]client.Change{}}
+}
+
+func (n *namespace) follow(t *testing.T, keys int) {
+	n.follower = New(Config{
+		Cluster: n, Logger: slog.New(slog.DiscardHandler), RoomBytes: func() int { return keys * (expiryBytes + 4) },
+		Tell: func(event string, key []byte) {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			n.events = append(n.events, event+" "+string(key))
+		},
+	})
+	n.follower.TellExpired()
+	go n.follower.Run(t.Context())
+	n.feed <- client.Change{Kind: client.Watermark}
+	synctest.Wait()
+}
+
+func (n *namespace) write(kind client.ChangeKind, key string, ttl time.Duration) client.Change {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.writes++
+	c := client.Change{Kind: kind, Key: []byte(key), Version: client.Version{Timestamp: n.writes}, Time: time.Now()}
+	if ttl > 0 {
+		c.ExpiresAt = c.Time.Add(ttl)
+	}
+	n.records[key] = c
+	return c
+}
+
+func (n *namespace) setDown(down bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.down = down
+}
+
+// told fails unless these events are told within some time.
+func (n *namespace) told(t *testing.T, within time.Duration, want ...string) {
+	t.Helper()
+	time.Sleep(within)
+	synctest.Wait()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !slices.Equal(n.events, want) {
+		t.Errorf("the events are %q, want %q", n.events, want)
+	}
+	n.events = nil
+}
+
+func live(c client.Change) bool {
+	return c.Kind == client.Stored && (c.ExpiresAt.IsZero() || time.Now().Before(c.ExpiresAt))
+}
+
+func (n *namespace) Watch(ctx context.Context, _ client.Range, _ ...client.CallOption) iter.Seq2[client.Change, error] {
+	return func(yield func(client.Change, error) bool) {
+		for more := true; more; {
+			select {
+			case c := <-n.feed:
+				more = yield(c, nil)
+			case <-ctx.Done():
+				more = yield(client.Change{}, ctx.Err())
+			}
+		}
+	}
+}
+
+func (n *namespace) Scan(context.Context, client.Range, ...client.CallOption) iter.Seq2[client.Record, error] {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	records := maps.Clone(n.records)
+	return func(yield func(client.Record, error) bool) {
+		for _, c := range records {
+			if live(c) && !yield(client.Record{Key: c.Key, Version: c.Version, ExpiresAt: c.ExpiresAt}, nil) {
+				return
+			}
+		}
+	}
+}
+
+func (n *namespace) Get(_ context.Context, key []byte, _ ...client.CallOption) (client.Value, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	c := n.records[string(key)]
+	v := client.Value{Receipt: client.Receipt{Version: c.Version}}
+	switch {
+	case n.down:
+		return client.Value{}, errors.New("too few replicas")
+	case !live(c):
+		return v, client.ErrNotFound
+	}
+	return v, nil
+}
+
+func TestExpired(t *testing.T) {
+	// In each case the key k was stored before the follower began, and expires after a minute.
+	for name, run := range map[string]func(*testing.T, *namespace){
+		"once and not early": func(t *testing.T, n *namespace) {
+			n.told(t, time.Minute-time.Millisecond)
+			n.told(t, 2*checkInterval, "expired k")
+		},
+		"deleted": func(t *testing.T, n *namespace) {
+			n.feed <- n.write(client.Deleted, "k", 0)
+			n.told(t, 0, "del k")
+		},
+		"prolonged while the feed is late": func(t *testing.T, n *namespace) {
+			c := n.write(client.Stored, "k", 2*time.Minute)
+			n.told(t, time.Minute+time.Second)
+			n.feed <- c
+			n.told(t, time.Minute, "set k", "expire k", "expired k")
+		},
+		"deleted while the feed stands": func(t *testing.T, n *namespace) {
+			n.write(client.Deleted, "k", 0)
+		},
+		"written again before it is read": func(t *testing.T, n *namespace) {
+			time.Sleep(time.Minute + time.Millisecond)
+			c := n.write(client.Stored, "k", 0)
+			n.told(t, time.Second)
+			n.feed <- c
+			n.told(t, 0, "expired k", "set k")
+		},
+		"reads fail": func(t *testing.T, n *namespace) {
+			n.setDown(true)
+			n.told(t, 2*time.Minute)
+			n.setDown(false)
+			n.told(t, time.Second, "expired k")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n := newNamespace()
+				n.write(client.Stored, "k", time.Minute)
+				n.follow(t, 10)
+				run(t, n)
+				n.told(t, 5*time.Minute)
+				if n.follower.mu.Lock(); n.follower.mu.expiries.bytes != 0 {
+					t.Error("the key is still remembered")
+				}
+				n.follower.mu.Unlock()
+			})
+		})
+	}
+}
+
+// With room for a tenth of the keys, scans find the others in time.
+func TestMoreKeysThanRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const keys, room = 1000, 100
+		n := newNamespace()
+		var want []string
+		for i := range keys {
+			key := fmt.Sprintf("%04d", i)
+			n.write(client.Stored, key, time.Duration(i+1)*200*time.Millisecond)
+			want = append(want, "expired "+key)
+		}
+		n.follow(t, room)
+		for range keys {
+			time.Sleep(200 * time.Millisecond)
+			if n.follower.mu.Lock(); len(n.follower.mu.expiries.of) > room {
+				t.Errorf("%d keys are remembered", len(n.follower.mu.expiries.of))
+			}
+			n.follower.mu.Unlock()
+		}
+		n.told(t, time.Second, want...)
+	})
+}
