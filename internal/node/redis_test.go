@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"io"
 	"net"
 	"os"
 	"strings"
@@ -110,6 +111,15 @@ func TestRedisAccess(t *testing.T) {
 	answers("-ERR there is no namespace", "select", "default")
 	answers("-ERR the command was not executed", "get", "k") // it is meant for another namespace
 	answers("+OK\r\n", "select", "orders")
+	listener, _ := begin([]string{"alice", password}, true)
+	if reply, err := listener.Do("subscribe", "news"); err != nil || !strings.HasSuffix(reply, ":1\r\n") {
+		t.Errorf("subscribe is answered with %q, %v", reply, err)
+	}
+	answers("-NOPERM", "subscribe", "__keyevent@default__:set")
+	answers(":1\r\n", "publish", "news", "x")
+	if heard, err := listener.Receive(); err != nil || !strings.Contains(heard, "message") {
+		t.Errorf("the subscriber hears %q, %v", heard, err)
+	}
 	revoke := granted("alice", "orders", topologyv1.Right_RIGHT_WRITE)
 	revoke.Edit = &adminv1.AccessEdit_Revoke{Revoke: revoke.GetGrant()}
 	change(revoke)
@@ -120,6 +130,20 @@ func TestRedisAccess(t *testing.T) {
 	answers("+OK", "multi")
 	answers("+QUEUED", "del", "k")
 	answers("-NOPERM", "exec")
+	answers("-NOPERM", "publish", "news", "y")
+	answers("-NOPERM", "eval", "return redis.call('publish', 'news', 'y')", "0")
+	answers("*1\r\n$4\r\nnews", "pubsub", "channels")
+	revoke = granted("alice", "orders", topologyv1.Right_RIGHT_READ)
+	revoke.Edit = &adminv1.AccessEdit_Revoke{Revoke: revoke.GetGrant()}
+	change(revoke)
+	if heard, err := listener.Receive(); err != nil || !strings.HasPrefix(heard, "-NOPERM") {
+		t.Errorf("without the right to read, the subscriber hears %q, %v", heard, err)
+	}
+	if heard, err := listener.Receive(); err != io.EOF {
+		t.Errorf("after that it hears %q, %v; want the end of the connection", heard, err)
+	}
+	answers("-NOPERM", "subscribe", "news")
+	answers("-NOPERM", "pubsub", "channels")
 	if s, err := control.GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{}); err != nil || s.GetTopology().GetLevel() != 0 {
 		t.Errorf("after commands that were refused, the level of the cluster is %d: %v", s.GetTopology().GetLevel(), err)
 	}

@@ -43,7 +43,7 @@ type outbox struct {
 }
 
 func (o *outbox) late(now time.Time) bool {
-	return now.Before(o.lateUntil) || len(o.queue) > 0 && now.After(o.queue[0].deadline)
+	return now.Before(o.lateUntil) || len(o.queue) > 0 && !now.Before(o.queue[0].deadline)
 }
 
 // Receipt counts the receivers of a message.
@@ -130,7 +130,7 @@ func (h *Hub) send(o *outbox) (more bool) {
 
 	h.outboxes.Lock()
 	defer h.outboxes.Unlock()
-	if now := time.Now(); now.After(o.queue[0].deadline) {
+	if now := time.Now(); !now.Before(o.queue[0].deadline) {
 		o.lateUntil = now.Add(patience)
 	}
 	for i, r := range o.queue[:n] {

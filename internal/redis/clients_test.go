@@ -30,6 +30,15 @@ with r.lock("py:lock", timeout=60) as held:
     assert not r.lock("py:lock").acquire(blocking=False) and held.extend(60) and r.pttl("py:lock") > 60000
 assert r.client_info()["db"] == 1 and r.info("stats")["total_commands_processed"] > 0
 assert sorted(r.scan_iter("py:*", count=2)) == [b"py:a", b"py:bytes", b"py:visits"]
+listener = r.pubsub()
+listener.subscribe("py:news"); listener.psubscribe("py:n*")
+def heard(): m = listener.get_message(timeout=20); return m["type"], m["data"]
+assert [heard(), heard()] == [("subscribe", 1), ("psubscribe", 2)]
+assert r.publish("py:news", b"\x00\xff") == 2 and [heard(), heard()] == [("message", b"\x00\xff"), ("pmessage", b"\x00\xff")]
+assert r.pubsub_numsub("py:news") == [(b"py:news", 1)] and r.pubsub_channels("py:*") == [b"py:news"]
+assert r.pipeline().incr("py:a").publish("py:new", "7").execute() == [7, 1] and heard() == ("pmessage", b"7")
+listener.ping("there"); assert heard() == ("pong", b"there")
+listener.close()
 try:
     r.lpush("py:list", "x")
     raise SystemExit("a list was made")
@@ -60,6 +69,7 @@ check r.pipelined { |p| p.set("ruby:b", "1"); p.incr("ruby:b"); p.get("ruby:b") 
 check r.scan_each(match: "ruby:*", count: 2).to_a.sort == %w[ruby:a ruby:b ruby:lock ruby:n]
 check r.watch("ruby:b") { r.multi { |m| m.incr("ruby:b"); m.incr("ruby:n") } } == [3, 2]
 check r.eval("return redis.call('get', KEYS[1])", keys: ["ruby:b"]) == "3"
+Redis.new(port: ARGV[0].to_i, db: 1).then { |s| s.subscribe("ruby:news") { |on| on.subscribe { check r.publish("ruby:news", "x") == 1 }; on.message { |_, m| check m == "x"; s.unsubscribe } } }
 begin; r.lpush("ruby:list", 1); check false; rescue Redis::CommandError => e; check e.message.include?("no lists"); end
 puts "ok"`},
 	"php": {"-r", `exit(class_exists("Redis") && stream_resolve_include_path("Predis/autoload.php") ? 0 : 1);`, "-r", `
@@ -111,6 +121,10 @@ const assert = require("assert"), r = require("redis").createClient({url: "redis
   await r.connect(); await r.watch("node:a");
   assert.deepEqual(await r.multi().set("node:a", "1").incr("node:n").get("node:a").exec(), ["OK", 1, "1"]);
   assert.equal(await r.eval("return redis.call('incr', KEYS[1])", {keys: ["node:n"]}), 2);
+  const s = r.duplicate(); await s.connect();
+  let heard; const message = new Promise(resolve => heard = resolve); await s.pSubscribe("node:*", (...got) => heard(got));
+  assert.equal(await r.publish("node:news", "x"), 1); assert.deepEqual(await message, ["x", "node:news"]);
+  await s.pUnsubscribe(); await s.quit();
   await r.quit(); console.log("ok");
 })();`},
 	"redis-cli": {"--version", "", "", ""},

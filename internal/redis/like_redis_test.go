@@ -350,9 +350,10 @@ func record(t *testing.T) {
 	}
 }
 
-// KVASIR_REDIS is the number of seeds that TestBesideRedis compares, from KVASIR_SEED on.
-func TestBesideRedis(t *testing.T) {
-	seeds, _ := strconv.Atoi(os.Getenv("KVASIR_REDIS"))
+// KVASIR_REDIS is the number of seeds that are compared with a redis-server, from KVASIR_SEED on.
+func seedsBesideRedis(t *testing.T) (first, seeds uint64) {
+	t.Helper()
+	seeds, _ = strconv.ParseUint(os.Getenv("KVASIR_REDIS"), 10, 64)
 	if seeds == 0 {
 		t.Skip("make test-redis runs it")
 	}
@@ -360,10 +361,15 @@ func TestBesideRedis(t *testing.T) {
 	if err != nil {
 		first = uint64(time.Now().UnixNano())
 	}
+	return first, seeds
+}
+
+func TestBesideRedis(t *testing.T) {
+	first, seeds := seedsBesideRedis(t)
 	c := startCluster(t, 3)
 	ours, theirs := dial(t, c.doors[0]), dial(t, startRedis(t))
 	ours.want("+OK\r\n", "select", "1")
-	for seed := first; seed < first+uint64(seeds); seed++ {
+	for seed := first; seed < first+seeds; seed++ {
 		for _, both := range []*talk{ours, theirs} {
 			both.want("+OK\r\n", "flushdb")
 			if three := both.do("hello", fmt.Sprint(2+seed%2)); strings.HasPrefix(three, "-") {

@@ -65,4 +65,10 @@ func TestGoRedis(t *testing.T) {
 	check("transaction", r.Get(ctx, "go:to").Val(), "30", err)
 	both, err := goredis.NewScript("return redis.call('get', KEYS[1]) + redis.call('get', KEYS[2])").Run(ctx, r, []string{"go:from", "go:to"}).Int()
 	check("script", both, 100, err)
+	listener := r.Subscribe(ctx, "go:news")
+	defer listener.Close()
+	_, err = listener.Receive(ctx)
+	check("subscribe", r.Publish(ctx, "go:news", "x").Val(), int64(1), errors.Join(err, listener.Ping(ctx)))
+	message, err := listener.ReceiveMessage(ctx)
+	check("message", message != nil && message.Payload == "x", true, err)
 }
