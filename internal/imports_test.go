@@ -17,11 +17,11 @@ const module = "github.com/kvasirdb/kvasir"
 // levels are the packages below internal, from the bottom up. A package imports those of lower levels
 // only, and those of its own level only where siblings allows it.
 var levels = [][]string{
-	{"hlc", "record", "changelog", "caspaxos", "transaction", "ring", "topology", "agreed", "placement", "capacity", "quorum", "invariant", "report", "mutant", "spelling"},
+	{"hlc", "record", "changelog", "caspaxos", "transaction", "ring", "topology", "agreed", "placement", "capacity", "quorum", "invariant", "report", "mutant", "spelling", "glob"},
 	{"fault"},
 	{"request"},
-	{"storage", "secure", "rpc", "access", "gossip", "consensus", "boottime", "cgroup", "follower", "atomicfile", "authority", "backup", "names", "position", "admin", "script"},
-	{"replica", "coordinator", "handoff", "antientropy", "feed", "redis"},
+	{"storage", "secure", "rpc", "access", "gossip", "consensus", "boottime", "cgroup", "follower", "atomicfile", "authority", "backup", "names", "position", "admin", "script", "pubsub"},
+	{"replica", "coordinator", "handoff", "antientropy", "feed", "keyspace", "redis"},
 	{"node", "orchestrator", "provision"},
 	{"cli", "devcluster", "bench"},
 }
@@ -44,11 +44,13 @@ var siblings = map[string][]string{
 	"gossip":       {"names"},
 	"consensus":    {"names"},
 	"follower":     {"rpc"},
+	"pubsub":       {"rpc"},
 	"position":     {"rpc"},
 	"authority":    {"atomicfile", "secure"},
 	"backup":       {"atomicfile"},
 	"coordinator":  {"replica"},
 	"orchestrator": {"provision"},
+	"redis":        {"keyspace"},
 	"feed":         {"replica"},
 	"handoff":      {"replica"},
 	"antientropy":  {"replica"},
