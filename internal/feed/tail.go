@@ -213,7 +213,7 @@ func (t *tail) from(next uint64) (batches []batch, before position, _ tailState,
 	if m.ended || next < m.first {
 		return nil, position{}, m.tailState, m.changed, false
 	}
-	if before = m.before; next > m.first {
+	if before = m.before; next > m.first && len(m.batches) > 0 {
 		before = m.batches[min(int(next-m.first), len(m.batches))-1].position
 	}
 	// A watch that is slow to send holds on to what it gets.
