@@ -188,7 +188,8 @@ func badFlag(cmd *cobra.Command, args []string, err error) error {
 	if cmd.Name() == "put" && len(words) == 1 && isUnknown {
 		return fmt.Errorf("%w: a VALUE that begins with - needs -- before it, as in kvctl put KEY -- -5", err)
 	}
-	if cmd.HasSubCommands() && len(words) > 0 && cmd.ValidateArgs(words) == nil {
+	takesArgs := cmd.Use != cmd.Name() // as kvctl watch does, beside the command below it
+	if cmd.HasSubCommands() && !takesArgs && len(words) > 0 && cmd.ValidateArgs(words) == nil {
 		return habits.UnknownCommand(cmd, words[0], args[slices.Index(args, words[0])+1:])
 	}
 	if isUnknown {

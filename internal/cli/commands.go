@@ -32,7 +32,7 @@ func (a *App) commands() []commandGroup {
 	}
 	return []commandGroup{{"Records", []reach.NewCommand{
 		records.Put, records.Get, records.Del, records.TTL, records.Incr,
-		records.Append, records.Transaction, records.Lock, records.Scan, records.Import, records.Export,
+		records.Append, records.Transaction, records.Lock, records.Scan, records.Watch, records.Import, records.Export,
 		reach.Parent("report", "Count, list and sum records on the reporting nodes", records.ReportHelp, `  kvctl report count -n orders
   kvctl report scan -n orders --prefix 2026/ --where 'total > 1000' --limit 20
   kvctl report aggregate -n orders --by country --measure count --measure 'sum(total)'`,
@@ -62,7 +62,7 @@ an orchestrator crashed. Backups and restores under way are operations, too.`, `
 			ring.OperationLs, ring.OperationShow, ring.OperationPause, ring.OperationResume, ring.OperationAbort),
 		reach.Parent("namespace", "Create, show, change and drop namespaces",
 			`A namespace is a set of keys with its own number of replicas N, default quorums W and R, read
-repair, hints, time to live, and copies for reports.`, `  kvctl namespace ls
+repair, hints, time to live, copies for reports, and a feed of its changes.`, `  kvctl namespace ls
   kvctl namespace create orders --n 3 --w quorum --r quorum
   kvctl namespace set orders --w all --read-repair async`,
 			settings.NamespaceLs, settings.NamespaceCreate, settings.NamespaceShow, settings.NamespaceSet, settings.NamespaceSwap, settings.NamespaceDrop),

@@ -48,6 +48,7 @@ func flagCompletions(cluster *reach.Connection) map[string]reach.Completions {
 		"--replica": nodes, "--replace": nodes, "--remove": nodes, "--strategy": reach.Words("even", "weighted", "split"),
 		"--workload": reach.Words("a", "b", "c", "d", "e", "f"), "--distribution": reach.Words("uniform", "zipfian", "latest"),
 		"--curve": reach.Words(capacity.Names()...), "--audit": reach.Words("off", "writes", "all"),
+		"--feed": reach.Words("off", "1h", "24h", "7d"), "time|start": reach.Words("start", "now", "10m", "1h"),
 	}
 }
 
@@ -70,7 +71,7 @@ func complete(cmd *cobra.Command, cluster *reach.Connection) {
 	ofFlags := flagCompletions(cluster)
 	register := func(flag *pflag.Flag) {
 		values := ofFlags["--"+flag.Name]
-		if values == nil {
+		if values == nil || cmd.Name() == "watch" && flag.Name == "from" { // other commands have another --from
 			values = ofFlags[flag.Value.Type()]
 		}
 		if values != nil && flag.NoOptDefVal == "" { // otherwise the flag takes no value

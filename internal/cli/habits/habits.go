@@ -50,7 +50,8 @@ var Known = func() map[string]Habit {
 		{"kvctl has no prompt of its own; to complete its commands in your shell", "completion bash", []string{"shell", "repl", "console"}},
 		{"to count the records of a namespace that has copies for reports", "report count", []string{"count", "dbsize"}},
 
-		{"Kvasir does not report changes of a key; to read its value again", "get ARGS", []string{"watch", "subscribe"}},
+		{"to see the changes of keys as they happen", "watch ARGS", []string{"subscribe", "tail", "changes", "feed"}},
+		{"to see who watches which keys", "watch ls", []string{"watches"}},
 		{"to change several keys at one moment", "transaction FILE", []string{"txn", "multi", "exec"}},
 		{"to store a value only if there is none", "put KEY VALUE --if-absent", []string{"setnx"}},
 		{"to add to a number", "incr KEY NUMBER", []string{"incrby", "decr", "decrby"}},
@@ -139,6 +140,7 @@ var flagHabits = map[string]string{
 	"put --expire":    "to store a value that expires, use --ttl 60s",
 	"scan --count":    "to count records, type `kvctl report count`",
 	"scan -l":         "to limit the number of records, use --limit 3",
+	"watch --rev":     "to begin in the past, use --from 10m; to continue where the last run ended, use --save FILE",
 	"--json":          "to choose the format of the output, use -o json",
 	"--yaml":          "to choose the format of the output, use -o yaml",
 	"--verbose":       "to see what the replicas did, use --trace with put and get",

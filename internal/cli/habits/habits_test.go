@@ -31,7 +31,7 @@ func TestHabits(t *testing.T) {
 		"cluster nodes":            "type `kvctl node ls`",
 		"node describe node1":      "type `kvctl node status node1`",
 		"config get replace_after": "type `kvctl config show`",
-		"watch user/1":             "there is no command \"kvctl watch\": Kvasir does not report changes of a key; to read its value again, type `kvctl get user/1`",
+		"subscribe user/1":         "there is no command \"kvctl subscribe\": to see the changes of keys as they happen, type `kvctl watch user/1`",
 		"txn -i":                   "to change several keys at one moment, type `kvctl transaction FILE`",
 		"INCR visits":              "there is no command \"kvctl INCR\": write it in lower case, `kvctl incr`",
 		"incrby visits 5":          "to add to a number, type `kvctl incr KEY NUMBER`",
@@ -69,7 +69,7 @@ func TestHabits(t *testing.T) {
 	}
 	for typed, h := range habits.Known {
 		cmd, rest, err := (&cli.App{}).Root(&console.Terminal{}).Find(strings.Fields(strings.TrimSuffix(h.Instead, habits.TypedArgs)))
-		if err != nil || cmd.Name() == "kvctl" || cmd.HasSubCommands() && cmd.Name() != "dev" {
+		if err != nil || cmd.Name() == "kvctl" || cmd.HasSubCommands() && cmd.Name() != "dev" && cmd.Name() != "watch" {
 			t.Errorf("%s leads to %q, which is no command: %v", typed, h.Instead, err)
 		}
 		for _, word := range rest {

@@ -1,0 +1,263 @@
+package records
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/atomicfile"
+	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/spelling"
+)
+
+type watchFlags struct {
+	console.RecordFlags
+	listFlags
+	from, until                 moment
+	share                       [2]int
+	save                        string
+	inOrder, noList, watermarks bool
+}
+
+func Watch(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+	f := &watchFlags{}
+	cmd := &cobra.Command{
+		Use:   "watch [KEY]",
+		Short: "Show the changes of keys as they happen",
+		Long: `Shows the changes of a key, of the keys with a prefix, or of a whole namespace, until Ctrl-C. The
+namespace needs a feed: kvctl namespace set NAME --feed 24h. To watch the key ls, put -- before it.
+
+Every acknowledged write is shown at least once, unless a later write of its key is shown. With
+--in-order or --until, overwritten ones are shown too, in the order of their times, about 5 s late.
+The watch continues by itself when nodes fail. Nothing is shown at the moment that a value expires.
+
+A time is now, a duration before now (2h), a duration after now (+30s), a time of today (14:05), a
+local date and time (2026-11-20 14:05), or as in RFC 3339 (2026-11-20T13:05:00Z).
+
+--save keeps the position in a file, and continues from there if the file exists; --from then only
+applies to the first run. The changes of the last seconds before the stop may be shown again.
+
+If the log no longer has the changes that are needed, and with --from start, all present records are
+listed first, between two lines that say so. Keys that the list does not name do not exist.
+
+With -o json each change is one line. Its kind is put, del, listing, listed or watermark.`,
+		Example: `  kvctl watch user/7 -n shop
+  kvctl watch --prefix user/ -n shop --from start --save position
+  kvctl watch -n shop --from 2h --until now -o json
+  kvctl watch ls`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			keys, err := f.keys(cmd, args)
+			if err != nil {
+				return err
+			}
+			opts, err := f.options()
+			if err != nil {
+				return err
+			}
+			c, err := cluster.OpenClient(cmd.Context(), cluster.Timeout)
+			if err != nil {
+				return err
+			}
+			defer c.Close()
+			return f.watch(cmd.Context(), term, c, keys, opts)
+		},
+	}
+	f.AddNamespace(cmd)
+	f.addBounds(cmd)
+	l := cmd.Flags()
+	l.BoolVar(&f.keysOnly, "keys-only", false, "do not show the values")
+	l.Var(console.Parsed(&f.from, "time|start", parseFrom), "from", "begin with the changes of this time, or with all present records (default: now)")
+	l.Var(console.Parsed(&f.until, "time", parseUntil), "until", "end when all changes up to this time have been shown")
+	l.BoolVar(&f.inOrder, "in-order", false, "show every write in the order of times, about 5 s after it was made")
+	l.StringVar(&f.save, "save", "", "file that keeps the position, so that the next run continues there")
+	l.BoolVar(&f.noList, "no-list", false, "fail if the log lacks changes, instead of listing all present records")
+	l.Var(console.Parsed(&f.share, "i/n", parseShare), "share", "divide the keys into n shares, and watch one of them: 0/4 to 3/4")
+	l.BoolVar(&f.watermarks, "watermarks", false, "also show each second up to which time all changes have been shown")
+	cmd.AddCommand(watchLs(term, cluster))
+	return cmd
+}
+
+// keys returns the range that the arguments select.
+func (f *watchFlags) keys(cmd *cobra.Command, args []string) (client.Range, error) {
+	r := client.Range{Prefix: []byte(f.prefix), Start: []byte(f.start), End: []byte(f.end), KeysOnly: f.keysOnly}
+	switch changed := cmd.Flags().Changed; {
+	case f.end != "" && f.start >= f.end:
+		return r, console.Usagef("--end %s is not after --start %s, so there is no key between them", spelling.Quote(f.end), spelling.Quote(f.start))
+	case len(args) == 0:
+		return r, nil
+	case changed("prefix") || changed("start") || changed("end") || changed("share"):
+		return r, console.Usagef("KEY cannot be combined with --prefix, --start, --end or --share")
+	case args[0] == "":
+		return r, console.Usagef("KEY is empty: leave it out to watch all keys")
+	}
+	r.Start, r.End = []byte(args[0]), []byte(args[0]+"\x00")
+	return r, nil
+}
+
+// options returns the options of the watch, with the token of the file.
+func (f *watchFlags) options() ([]client.CallOption, error) {
+	token, err := readPosition(f.save)
+	if err != nil {
+		return nil, err
+	}
+	now := time.Now()
+	from, until := f.from.at(now), f.until.at(now)
+	switch {
+	case from.After(now):
+		return nil, console.Usagef("--from is in the future: %s", console.LocalTime(from.UnixMilli()))
+	case !until.IsZero() && until.Before(from):
+		return nil, console.Usagef("--until is before --from, so there is no change between them")
+	case !until.IsZero() && !until.After(now) && from.IsZero() && !f.from.start && f.save == "":
+		return nil, console.Usagef("the watch would end before it begins: say with --from where it begins, or end it later, as with --until +30s")
+	}
+	opts := append(f.Options(), client.From(token), client.FromTime(from), client.Until(until))
+	if f.from.start {
+		opts = append(opts, client.FromStart())
+	}
+	if f.inOrder {
+		opts = append(opts, client.InOrder())
+	}
+	if f.noList {
+		opts = append(opts, client.NoList())
+	}
+	if f.share[1] > 0 {
+		opts = append(opts, client.Share(f.share[0], f.share[1]))
+	}
+	return opts, nil
+}
+
+func (f *watchFlags) watch(ctx context.Context, term *console.Terminal, c *client.Client, keys client.Range, opts []client.CallOption) error {
+	out := &changePrinter{term: term, keysOnly: f.keysOnly, watermarks: f.watermarks}
+	if key := string(keys.Start) + f.prefix; strings.HasSuffix(key, "*") {
+		term.Warn("a * has no special meaning: to watch all keys that begin with something, use --prefix %s", spelling.Quote(strings.TrimSuffix(key, "*")))
+	}
+	saved := ""
+	for change, err := range c.Watch(ctx, keys, append(opts, client.Interrupted(out.interrupted))...) {
+		if err != nil {
+			return f.explain(ctx, err)
+		}
+		if err := out.print(change); err != nil {
+			return err
+		}
+		// The output is not buffered, so the changes before a token have been written.
+		if f.save != "" && len(change.Token) > 0 && string(change.Token) != saved {
+			if err := atomicfile.Write(f.save, []byte(tokenText(change.Token)+"\n"), 0o644); err != nil {
+				return err
+			}
+			saved = string(change.Token)
+		}
+	}
+	return nil
+}
+
+// explain returns what the error of a watch means for the command.
+func (f *watchFlags) explain(ctx context.Context, err error) error {
+	e, _ := errors.AsType[*client.Error](err)
+	switch {
+	case ctx.Err() != nil && f.until == moment{}:
+		return nil // it was told to stop
+	case ctx.Err() != nil:
+		return console.InterruptedError{Text: "interrupted before the time of --until: changes may be missing"}
+	case f.save != "" && e != nil && (e.Reason == fault.ReasonTokenForeign || e.Details["field"] == "token"):
+		return fmt.Errorf("cannot continue from %s: %w", f.save, err)
+	}
+	return err
+}
+
+func tokenText(token []byte) string { return base64.StdEncoding.EncodeToString(token) }
+
+// readPosition returns the token that a file has. There is none if the file is missing or empty.
+func readPosition(file string) ([]byte, error) {
+	if file == "" {
+		return nil, nil
+	}
+	info, err := os.Stat(file)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, nil
+	case err == nil && !info.Mode().IsRegular(): // a device would be replaced by a file
+		return nil, console.Usagef("--save %s is not a regular file", file)
+	}
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, fmt.Errorf("cannot read the position: %w", err)
+	}
+	token, err := base64.StdEncoding.DecodeString(strings.TrimSpace(string(text)))
+	if err != nil {
+		return nil, console.Usagef("--save %s does not contain the position of a watch, and is left as it is: name another file", file)
+	}
+	return token, nil
+}
+
+// moment is the value of --from or --until. The zero value means that the flag is not given.
+type moment struct {
+	start, relative bool
+	offset          time.Duration
+	fixed           time.Time
+}
+
+func (m moment) at(now time.Time) time.Time {
+	if m.relative {
+		return now.Add(m.offset)
+	}
+	return m.fixed
+}
+
+func parseFrom(s string) (moment, error) {
+	if s == "start" {
+		return moment{start: true}, nil
+	}
+	if m, ok := parseMoment(s, time.Now()); ok {
+		return m, nil
+	}
+	return moment{}, errors.New("want start, now, how long ago (2h), or a time (14:05, 2026-11-20 14:05, 2026-11-20T13:05:00Z)")
+}
+
+func parseUntil(s string) (moment, error) {
+	if m, ok := parseMoment(s, time.Now()); ok {
+		return m, nil
+	}
+	return moment{}, errors.New("want now, how long ago (2h), how long from now (+30s), or a time (14:05, 2026-11-20 14:05, 2026-11-20T13:05:00Z)")
+}
+
+// parseMoment reads a time. One without a date or a zone has those of now.
+func parseMoment(s string, now time.Time) (moment, bool) {
+	if s == "now" {
+		return moment{relative: true}, true
+	}
+	if d, err := console.ParseDuration(strings.TrimLeft(s, "+-")); err == nil {
+		if !strings.HasPrefix(s, "+") {
+			d = -d
+		}
+		return moment{relative: true, offset: d}, true
+	}
+	for _, text := range []string{strings.Replace(s, " ", "T", 1), now.Format(time.DateOnly) + "T" + s} {
+		for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly} {
+			if t, err := time.ParseInLocation(layout, text, now.Location()); err == nil && !t.IsZero() {
+				return moment{fixed: t}, true
+			}
+		}
+	}
+	return moment{}, false
+}
+
+func parseShare(s string) ([2]int, error) {
+	first, second, _ := strings.Cut(s, "/")
+	i, err1 := strconv.Atoi(first)
+	n, err2 := strconv.Atoi(second)
+	if err1 != nil || err2 != nil || i < 0 || i >= n || n > 1<<16 {
+		return [2]int{}, errors.New("want the number of a share and how many there are, at most 65536: those of four are 0/4, 1/4, 2/4 and 3/4")
+	}
+	return [2]int{i, n}, nil
+}

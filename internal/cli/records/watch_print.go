@@ -1,0 +1,156 @@
+package records
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"time"
+	"unicode"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/cli/console"
+)
+
+// remindEvery is how often a watch repeats on stderr that it is still held up.
+const remindEvery = 30 * time.Second
+
+// changePrinter writes the changes of a watch to stdout, and what holds it up to stderr.
+type changePrinter struct {
+	term                 *console.Terminal
+	keysOnly, watermarks bool
+	begun                bool
+	// listed counts the records since the last list began.
+	listed int
+	// lostAt and stalledAt are when the trouble was last reported, or zero if there is none.
+	lostAt, stalledAt time.Time
+	// stalledMark is the watermark that stands still. A new stream repeats it before it knows that.
+	stalledMark uint64
+}
+
+func (p *changePrinter) interrupted(cause error) {
+	if time.Since(p.lostAt) >= remindEvery {
+		p.lostAt = time.Now()
+		p.term.Warn("the watch is interrupted, and tries again: %v", cause)
+	}
+}
+
+// note says on stderr what a change tells about the state of the watch.
+func (p *changePrinter) note(c client.Change) {
+	if !p.lostAt.IsZero() {
+		p.lostAt = time.Time{}
+		p.term.Warn("the watch continues")
+	}
+	if !p.begun && c.Kind == client.Watermark && p.term.StderrIsTerminal {
+		p.term.Say("waiting for changes; Ctrl-C ends the watch")
+	}
+	switch p.begun = true; {
+	case c.Kind == client.Listing:
+		p.listed = 0
+	case c.Kind == client.Stored:
+		p.listed++
+	case c.Kind != client.Watermark:
+	case c.Stalled != "" && time.Since(p.stalledAt) >= remindEvery:
+		p.stalledAt, p.stalledMark = time.Now(), c.Timestamp
+		p.term.Warn("%s", c.Stalled)
+	case c.Stalled == "" && !p.stalledAt.IsZero() && c.Timestamp > p.stalledMark:
+		p.stalledAt = time.Time{}
+		p.term.Warn("the watermark advances again")
+	}
+}
+
+func (p *changePrinter) print(c client.Change) error {
+	if p.note(c); c.Kind == client.Watermark && !p.watermarks {
+		return nil
+	}
+	var line bytes.Buffer
+	var err error
+	switch p.term.Format {
+	case console.OutputJSON:
+		enc := json.NewEncoder(&line)
+		enc.SetEscapeHTML(false)
+		err = enc.Encode(p.doc(c))
+	case console.OutputYAML:
+		err = console.WriteYAML(&line, []console.Object{p.doc(c)})
+	default:
+		line.WriteString(p.text(c) + "\n")
+	}
+	out := line.Bytes()
+	if p.term.Format == console.OutputJSON {
+		out = escapeControls(out)
+	}
+	if err == nil {
+		_, err = p.term.Stdout.Write(out)
+	}
+	return console.WriteError(err)
+}
+
+// escapeControls escapes the characters that JSON allows in a string although a terminal acts on them.
+func escapeControls(doc []byte) []byte {
+	acts := func(r rune) bool { return r >= 0x7f && (unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r)) }
+	if !bytes.ContainsFunc(doc, acts) {
+		return doc
+	}
+	var out bytes.Buffer
+	for _, r := range string(doc) {
+		if acts(r) {
+			fmt.Fprintf(&out, `\u%04x`, r)
+		} else {
+			out.WriteRune(r)
+		}
+	}
+	return out.Bytes()
+}
+
+func (p *changePrinter) doc(c client.Change) console.Object {
+	at := console.TimeDoc(c.Time.UnixMilli())
+	switch c.Kind {
+	case client.Listing, client.Listed:
+		return console.Object{"kind", c.Kind.String()}
+	case client.Watermark:
+		return console.Object{"kind", "watermark", "at", at, "token", tokenText(c.Token), "stalled,omitempty", c.Stalled}
+	}
+	d := append(console.Object{"kind", "put", "at", at}, console.BytesDoc("key", c.Key)...)
+	if c.Kind == client.Deleted {
+		d[1] = "del"
+	} else if !c.WithoutValue {
+		d = append(d, console.BytesDoc("value", c.Value)...)
+	}
+	return append(d, "version", c.Version.String(), "expires_at,omitempty", console.ExpiryDoc(c.ExpiresAt), "late,omitempty", c.Late)
+}
+
+func (p *changePrinter) text(c client.Change) string {
+	switch c.Kind {
+	case client.Listing:
+		return "-- all present records follow"
+	case client.Listed:
+		return "-- the list is complete, with " + console.Plural(p.listed, "record") + "; other keys do not exist"
+	case client.Watermark:
+		return "-- all changes up to " + changeTime(c.Time) + " have been shown"
+	case client.Deleted:
+		return changeTime(c.Time) + "  del  " + console.Quoted(c.Key)
+	}
+	line := changeTime(c.Time) + "  put  " + console.Quoted(c.Key)
+	switch {
+	case p.keysOnly:
+	case c.WithoutValue:
+		line += "  (the feed keeps no values)"
+	case len(c.Value) == 0:
+		line += `  ""`
+	case p.term.StdoutIsTerminal:
+		line += "  " + console.Shortened(c.Value, terminalValue)
+	default:
+		line += "  " + console.Quoted(c.Value)
+	}
+	if !c.ExpiresAt.IsZero() {
+		line += "  (expires " + changeTime(c.ExpiresAt) + ")"
+	}
+	return line
+}
+
+// changeTime writes a local time, with its date unless that is today.
+func changeTime(t time.Time) string {
+	if t.Format(time.DateOnly) == time.Now().Format(time.DateOnly) {
+		return t.Format("15:04:05.000")
+	}
+	return t.Format("2006-01-02 15:04:05.000")
+}
