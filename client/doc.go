@@ -25,6 +25,11 @@
 // [IfPresent] or [IfVersion]. [Client.Increment] counts, [Client.Update] changes a value, and [Client.Lock] is a lock with
 // a fencing token. Reads are linearizable there.
 //
+// # Changes
+//
+// In a namespace with a feed (kvctl namespace set NAME --feed 24h), [Client.Mirror] keeps a copy of some keys in memory, and
+// [Client.Watch] tells of each change and continues where an earlier watch stopped.
+//
 // # Errors
 //
 // Compare errors with the variables of this package, such as [ErrNotFound], by errors.Is. Most errors

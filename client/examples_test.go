@@ -22,14 +22,16 @@ func TestExamples(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	for name, want := range map[string]string{
-		"sessions": "ann is logged in for 2s\nthe session has expired\n",
-		"counter":  "50 visits\n",
-		"lock":     "printed: the report of the second program\nrefused: the report of the first program\nthe first program had lost the lock\n",
-		"shop":     "7 lamps sold, 13 buyers came too late\n",
-		"transfer": "zoe has 10, bob has 90\n",
-		"order":    "the second order has the same number: none of its lines was stored\nlamp\nbulb\n",
-		"signup":   "name/zoe is taken: it has 4711\nuser/4712 was not stored\n",
-		"outcome":  "the outcome is unknown: again\nthe balance is 50\n",
+		"sessions":  "ann is logged in for 2s\nthe session has expired\n",
+		"cache":     "price/bulb is 2\nprice/lamp is 30\nthe lamp now costs 25, and the bulb is gone\n",
+		"replicate": "product/bulb: 40 W\nproduct/lamp: white\nstopped; meanwhile the products change\nproduct/lamp: green\n",
+		"counter":   "50 visits\n",
+		"lock":      "printed: the report of the second program\nrefused: the report of the first program\nthe first program had lost the lock\n",
+		"shop":      "7 lamps sold, 13 buyers came too late\n",
+		"transfer":  "zoe has 10, bob has 90\n",
+		"order":     "the second order has the same number: none of its lines was stored\nlamp\nbulb\n",
+		"signup":    "name/zoe is taken: it has 4711\nuser/4712 was not stored\n",
+		"outcome":   "the outcome is unknown: again\nthe balance is 50\n",
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -42,7 +44,7 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// conditionalCluster is cluster with the conditional namespace examples.
+// conditionalCluster is cluster with the conditional namespace examples, and the namespace catalog, which has a feed.
 func conditionalCluster() (stop func()) {
 	stop = cluster()
 	cc, err := grpc.NewClient(endpoints[0], grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -50,11 +52,11 @@ func conditionalCluster() (stop func()) {
 		log.Fatal(err)
 	}
 	defer cc.Close()
-	_, err = adminv1.NewControlServiceClient(cc).CreateNamespace(context.Background(), &adminv1.CreateNamespaceRequest{
-		Name: "examples", Settings: &adminv1.NamespaceSettings{Conditional: new(true)},
-	})
-	if err != nil {
-		log.Fatal(err)
+	for name, settings := range map[string]*adminv1.NamespaceSettings{"examples": {Conditional: new(true)}, "catalog": {FeedMs: new(uint64(3_600_000))}} {
+		_, err = adminv1.NewControlServiceClient(cc).CreateNamespace(context.Background(), &adminv1.CreateNamespaceRequest{Name: name, Settings: settings})
+		if err != nil {
+			log.Fatal(err)
+		}
 	}
 	return stop
 }

@@ -27,6 +27,7 @@ var pages = map[string]string{
 	"docs/redis.md":         "",
 	"docs/reporting.md":     "kvctl dev --nodes 1 --detach; kvctl namespace create bank; kvctl namespace create orders --reporting degrade; for n in bank orders; do kvctl put 2026/1 '{\"country\":\"Peru\",\"total\":1200,\"balance\":5}' -n $n; done",
 	"docs/tour.md":          "printf 'email,name\\na@x,Ann\\n' > people.csv",
+	"docs/watch.md":         "kvctl dev --nodes 1 --detach",
 	"docs/upgrades.md":      "kvctl dev --detach",
 }
 
