@@ -400,6 +400,27 @@ groups:
           summary: "The TLS {{ $labels.of }} of {{ $labels.name }} expires in {{ $value | humanizeDuration }}, or has expired if that is below 0."
           description: "After that, nobody can connect to the process. Put a renewed certificate and its key into the files that `tls.cert` and `tls.key` name; no restart is needed. If you have done that, the process's log says why it does not use them."
 
+  - name: kvasir-feeds
+    rules:
+      - alert: KvasirWatermarkOld
+        expr: max by (cluster) (kvasir_feed_watermark_age_seconds) > 60
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The watermark of a feed is {{ $value | humanizeDuration }} old."
+          description: "Watches in order get no changes, and no consumer can save its position. `kvctl watch ls` names the cause. Usually some vnodes have too few live replicas: start the nodes that are down."
+      - alert: KvasirWatchFallsBehind
+        # The margin only knows the age of changes. A log that has reached its size shows in that its oldest change gets no older.
+        expr: >-
+          (kvasir_feed_margin_seconds < 3600
+            or (kvasir_feed_log_oldest_seconds > 0) - kvasir_feed_lag_seconds < 3600 and deriv(kvasir_feed_log_oldest_seconds[10m]) < 0.5)
+          and kvasir_feed_lag_seconds > 60 and deriv(kvasir_feed_lag_seconds[10m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A watch at node {{ $labels.name }} is falling behind, and has less than an hour of the log of changes left."
+          description: "Once it falls out of the log, it gets all present records again instead of the changes, or fails if it has --no-list. `kvctl watch ls` shows which consumer is behind. Make it faster, or divide its keys among several with --share. To gain time, keep changes for longer (`kvctl namespace set NAME --feed 48h`) and check the setting max_feed_bytes."
+
   - name: kvasir-access
     rules:
       - alert: KvasirWithoutTLS

@@ -428,6 +428,32 @@ tests:
           - {labels: '{alertname="KvasirCertificateExpiresSoon", cluster="c", name="now"}', value: 1}
           - {labels: '{alertname="KvasirCertificateExpires", cluster="c", name="now"}', value: 1}
 
+  - name: feeds
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'kvasir_feed_watermark_age_seconds{cluster="bad", name="node1"}', values: '0x10 65+60x50'}
+      - {series: 'kvasir_feed_watermark_age_seconds{cluster="good", name="node1"}', values: '0x28 65 125 0x30'} # a restart
+      - {series: 'kvasir_feed_lag_seconds{cluster="c", name="stuck"}', values: '5+60x60'}
+      - {series: 'kvasir_feed_margin_seconds{cluster="c", name="stuck"}', values: '4800-60x60'}
+      - {series: 'kvasir_feed_lag_seconds{cluster="c", name="long log"}', values: '5+60x60'}
+      - {series: 'kvasir_feed_margin_seconds{cluster="c", name="long log"}', values: '86400-60x60'}
+      - {series: 'kvasir_feed_lag_seconds{cluster="c", name="catching up"}', values: '7000-100x60'}
+      - {series: 'kvasir_feed_margin_seconds{cluster="c", name="catching up"}', values: '100+100x60'}
+      - {series: 'kvasir_feed_lag_seconds{cluster="c", name="short log"}', values: '5x60'}
+      - {series: 'kvasir_feed_margin_seconds{cluster="c", name="short log"}', values: '300x60'}
+      - {series: 'kvasir_feed_lag_seconds{cluster="c", name="full log"}', values: '5+60x60'}
+      - {series: 'kvasir_feed_log_oldest_seconds{cluster="c", name="full log"}', values: '4800x60'}
+      - {series: 'kvasir_feed_log_oldest_seconds{cluster="c", name="long log"}', values: '60+60x60'} # and new
+    promql_expr_test:
+      - {<<: *firing, eval_time: 10m}
+      - <<: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="KvasirWatermarkOld", cluster="bad"}', value: 1}
+          - {labels: '{alertname="KvasirWatchFallsBehind", cluster="c", name="stuck"}', value: 1}
+          - {labels: '{alertname="KvasirWatchFallsBehind", cluster="c", name="full log"}', value: 1}
+
   - name: access
     interval: 1m
     input_series:
