@@ -298,7 +298,11 @@ func (w *watch) isNews(c Change) bool {
 		return true
 	}
 	last, known := w.told[string(c.Key)]
-	if order := c.Version.Compare(last.version); known && c.Timestamp <= last.timestamp && (order < 0 || order == 0 && (c.Timestamp < last.timestamp || c.ExpiresAt.Equal(last.expiresAt))) {
+	switch order := c.Version.Compare(last.version); {
+	case !known:
+	case order < 0 && (c.Timestamp <= last.timestamp || !w.inOrder): // a change of an expiry may be later, and yet have lost
+		return false
+	case order == 0 && (c.Timestamp < last.timestamp || c.Timestamp == last.timestamp && c.ExpiresAt.Equal(last.expiresAt)):
 		return false
 	}
 	if len(w.told) >= maxTold {

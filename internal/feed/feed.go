@@ -3,6 +3,7 @@
 package feed
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -16,7 +17,7 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// Config is what a service works with. All fields are required.
+// Config is what a service works with. Fields without a default are required.
 type Config struct {
 	Fence *replica.Fence
 	Clock *replica.Clock
@@ -29,6 +30,9 @@ type Config struct {
 	// Refuse returns why the node must not serve now, or nil.
 	Refuse  func() error
 	Metrics prometheus.Registerer
+	// TailBytes bounds, for each namespace that is watched, the rows that are not closed yet, and the changes that are kept for its
+	// watches. Default 32 MiB.
+	TailBytes int
 }
 
 // Service implements kvv1.FeedServiceServer. It is safe for concurrent use.
@@ -54,6 +58,7 @@ const (
 
 // New returns a service. Close must be called.
 func New(cfg Config) *Service {
+	cfg.TailBytes = cmp.Or(cfg.TailBytes, 32<<20)
 	s := &Service{cfg: cfg, reading: make(chan struct{}, maxReaders)}
 	s.mu.tails, s.mu.watches = map[origin]*tail{}, map[*watch]struct{}{}
 	s.register(cfg.Metrics)

@@ -22,8 +22,7 @@ const (
 	// pageBytes is what one node is asked for. A reader that holds aheadBytes asks only those nodes that it waits for.
 	pageBytes  = 512 << 10
 	aheadBytes = 4 << 20
-	// followBytes bounds the rows that are not closed yet. Beyond that, a reader reads only closed ones for calm.
-	followBytes = 64 << 20
+	// calm is for how long a reader reads only closed rows, after the others have taken more than Config.TailBytes.
 	calm        = 10 * time.Second
 	callTimeout = 5 * time.Second
 	retryPause  = 250 * time.Millisecond
@@ -164,7 +163,7 @@ func (r *reader) following() bool { return r.follow && !time.Now().Before(r.calm
 
 // askAll sends a call to each node that has none and may have something new.
 func (r *reader) askAll() {
-	if r.follow && r.rows.bytes > followBytes && r.following() {
+	if r.rows.bytes > r.cfg.TailBytes && r.following() {
 		r.calmAt = time.Now().Add(calm)
 		r.restart(r.topology, r.namespace)
 	}
@@ -187,9 +186,7 @@ func (r *reader) askAll() {
 			if op.Follow, op.Cursor = true, s.cursor; s.cursor != 0 && s.through >= closing {
 				op.WaitMs = uint32(r.untilStep().Milliseconds())
 			}
-		case s.through >= closing || s.through > r.read && r.rows.bytes > aheadBytes && !r.follow:
-			continue
-		case s.through > r.read && r.rows.bytes > followBytes/2:
+		case s.through >= closing || s.through > r.read && r.rows.bytes > aheadBytes:
 			continue
 		default:
 			op.Until, s.cursor, s.unread = uint64(closing), 0, 0

@@ -10,11 +10,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
-const (
-	// A tail keeps its batches for tailFor, and at most tailBytes of them. A watch that falls further behind reads for itself.
-	tailFor   = 15 * time.Second
-	tailBytes = 64 << 20
-)
+// tailFor is how long a tail keeps its batches, if it has room. A watch that falls further behind reads for itself.
+const tailFor = 15 * time.Second
 
 // tail reads the whole log of a namespace as it is written, once for all watches of this node that have caught up. It never waits
 // for them.
@@ -130,14 +127,14 @@ func (t *tail) run(ctx context.Context, r *reader) {
 				t.mu.before = start
 			}
 			t.mu.ready, t.mu.tailState = ready, state
-			t.add(b)
+			t.add(b, r.cfg.TailBytes)
 		})
 	}
 }
 
 // add adds a batch, and drops old ones.
 // REQUIRES: t.mu is held.
-func (t *tail) add(b batch) {
+func (t *tail) add(b batch, room int) {
 	added, m := tailBatch{batch: b, made: time.Now()}, &t.mu
 	for _, c := range b.prompt {
 		c.batch = m.first + uint64(len(m.batches))
@@ -147,7 +144,7 @@ func (t *tail) add(b batch) {
 		added.bytes += c.sizeBytes()
 	}
 	m.batches, m.bytes = append(m.batches, added), m.bytes+added.bytes
-	for len(m.batches) > 1 && (m.bytes > tailBytes || added.made.Sub(m.batches[0].made) > tailFor) {
+	for len(m.batches) > 1 && (m.bytes > room || added.made.Sub(m.batches[0].made) > tailFor) {
 		old := m.batches[0]
 		for _, c := range old.prompt {
 			m.dropped = max(m.dropped, c.at)
@@ -201,8 +198,12 @@ func (t *tail) seatAt(p position, inOrder bool) seat {
 	return s
 }
 
-// beyond is a number that no batch has. With it, from only says how the tail is doing.
-const beyond = 1 << 62
+// state returns how the tail is doing, and a channel that is closed when there is news.
+func (t *tail) state() (_ tailState, changed <-chan struct{}, running bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.mu.tailState, t.mu.changed, !t.mu.ended
+}
 
 // from returns the batches from a number on, the position before them, and a channel that is closed when there is news. ok is false
 // if these are gone.
@@ -214,7 +215,7 @@ func (t *tail) from(next uint64) (batches []batch, before position, _ tailState,
 		return nil, position{}, m.tailState, m.changed, false
 	}
 	if before = m.before; next > m.first {
-		before = m.batches[min(int(next-m.first), len(m.batches))-1].position
+		before = m.batches[next-m.first-1].position
 	}
 	// A watch that is slow to send holds on to what it gets.
 	for i, bytes := int(next-m.first), 0; i < len(m.batches); i++ {

@@ -211,7 +211,7 @@ func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
 		if w.tail == nil {
 			w.tail = w.useTail(w.origin, ns)
 		}
-		_, _, state, changed, ok := w.tail.from(beyond)
+		state, changed, ok := w.tail.state()
 		if s, at := w.tail.end(); s != (seat{}) {
 			w.position, w.due = at, true
 			// A write that begins from now on may have an earlier time, by the clock of another node.
@@ -321,7 +321,7 @@ func (w *watch) ownReader(ctx context.Context, ns *topology.Namespace) (*reader,
 // findSeat returns a seat at the tail, or the zero seat.
 func (w *watch) findSeat(ns *topology.Namespace) seat {
 	if w.tail != nil {
-		if _, _, _, _, running := w.tail.from(beyond); !running {
+		if _, _, running := w.tail.state(); !running {
 			w.dropTail()
 		}
 	}

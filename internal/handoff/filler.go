@@ -333,7 +333,6 @@ func (e localError) Unwrap() error { return e.error }
 func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *topology.Namespace, j job) error {
 	done, tired := map[uint64]bool{}, map[uint64]bool{}
 	var last error
-	log := logCopy{Filler: f, topology: t, job: j, namespace: ns}
 	for len(done) < f.sourcesNeeded(t, j, ns) {
 		sources, err := f.sources(t, j, ns, tired)
 		if err != nil {
@@ -348,9 +347,6 @@ func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *to
 		} else {
 			err = f.pull(ctx, t, j, ns, next)
 		}
-		if err == nil {
-			err = log.copyFrom(ctx, next)
-		}
 		var local localError
 		switch {
 		case err == nil:
@@ -364,20 +360,17 @@ func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *to
 			j.old = j.old && !j.Alone // the others are enough without an old node that was given up
 		}
 	}
-	if err := log.finish(len(done)); err != nil {
-		return err
-	}
-	// What one source has accepted may not be decided. This node must not vote for it before it is. And if watches have not heard of it,
-	// its row may be gone: the source that lacks it then gets a new one.
-	if unchecked := (!ns.Conditional || mutant.On("newcomer-unchecked")) && (!ns.Feed.On() || mutant.On("feed-anew") || mutant.On("newcomer-unchecked")); unchecked || j.old || j.slot < 0 {
-		return nil
-	}
-	for n := range done {
-		if err := f.cfg.Verify(ctx, t, storage.Place{Namespace: ns.ID, Vnode: j.Vnode}, n); err != nil {
-			return fmt.Errorf("compare with %s: %w", t.NodeName(n), err)
+	// What one source has accepted may not be decided. This node must not vote for it before it is. And watches may not have heard of
+	// it: the source that lacks it gets a row with it.
+	compare := (ns.Conditional || ns.Feed.On() && !mutant.On("feed-anew")) && !j.old && j.slot >= 0 && !mutant.On("newcomer-unchecked")
+	if compare {
+		for n := range done {
+			if err := f.cfg.Verify(ctx, t, storage.Place{Namespace: ns.ID, Vnode: j.Vnode}, n); err != nil {
+				return fmt.Errorf("compare with %s: %w", t.NodeName(n), err)
+			}
 		}
 	}
-	return nil
+	return f.copyLogs(ctx, t, j, ns, slices.Collect(maps.Keys(done)))
 }
 
 // call makes one call and waits for its reply.

@@ -120,6 +120,9 @@ func (n *Node) status() *adminv1.NodeStatus {
 		s.Expiring = append(s.Expiring, &adminv1.ExpiringLogin{User: e.User, By: e.By, ExpiresMs: uint64(e.At.UnixMilli())})
 	}
 	for _, q := range n.store.Quarantines.List() {
+		if q.OfLogs() {
+			continue
+		}
 		r := q.Vnodes()
 		s.Quarantines = append(s.Quarantines, &adminv1.VnodeRange{
 			FirstNamespaceId: r.First.Namespace, FirstVnode: r.First.Vnode, LastNamespaceId: r.Last.Namespace, LastVnode: r.Last.Vnode,

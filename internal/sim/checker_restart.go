@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/invariant"
 	"github.com/kvasirdb/kvasir/internal/record"
 	"github.com/kvasirdb/kvasir/internal/storage"
@@ -34,6 +35,8 @@ type remains struct {
 	lacking map[copyOf]bool
 	// topology is the last one that the process used, or nil.
 	topology *topologyv1.Topology
+	// rottenLog is set if a log of changes cannot be read.
+	rottenLog bool
 }
 
 type hintLeft struct {
@@ -42,7 +45,7 @@ type hintLeft struct {
 }
 
 // whole reports whether nothing is known to be lost.
-func (r *remains) whole() bool { return r.lostTail == "" && len(r.lacking) == 0 }
+func (r *remains) whole() bool { return r.lostTail == "" && len(r.lacking) == 0 && !r.rottenLog }
 
 func readRemains(d *vfs.MemFS, t *topology.Topology) (*remains, error) {
 	fs := d.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))})
@@ -63,6 +66,14 @@ func readRemains(d *vfs.MemFS, t *topology.Topology) (*remains, error) {
 	}
 	if err == nil {
 		r.topology, err = topologyOn(s)
+	}
+	every := storage.RowQuery{Until: hlc.Max, LimitBytes: 1 << 30}
+	for v := range t.Vnodes {
+		every.Vnodes = append(every.Vnodes, v)
+	}
+	for _, log := range s.Logs.All() {
+		_, _, damage := log.Read(every)
+		r.rottenLog = r.rottenLog || damage != nil
 	}
 	return r, cmp.Or(err, s.Close())
 }

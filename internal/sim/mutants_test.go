@@ -117,6 +117,25 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"since-rises", "the Since of a transaction rises while it waits", "coordinator", "TestForgottenWhileItWaits"},
 	{"read-only-once", "a get of several keys reads them once", "coordinator", "TestGetAllSeesOneMoment"},
 	{"restored-over-locks", "a restore replaces a lock", "coordinator", "TestRestoreWaitsForLocks"},
+
+	// These break rules of internal/feed/DESIGN.md.
+	{"feed-commit", "a row is written after the commit of its record", "feed", "TestRowsSurviveACrash"},
+	{"feed-collect", "rows are removed with their tombstones", "feed", "TestDeletionsOutliveTombstones"},
+	{"feed-refuse", "a write below the closed time is stored, with a late row", "feed", "TestClosedTimeIsRefused"},
+	{"feed-restart", "a restart forgets the closed time", "feed", "TestClosedTimeIsRefused"},
+	{"feed-gate", "a log is read while older writes are being applied", "feed", "TestClosingWaitsForApplies"},
+	{"feed-one", "the watermark follows the log of one slot", "feed", "TestWatermarkNeedsEnoughLogs"},
+	{"feed-both", "of a moving slot only the node that is read closes", "feed", "TestBothNodesOfASlotClose"},
+	{"feed-late", "hints and repairs leave no rows below the closed time", "feed", "TestLateRecordsAreTold"},
+	{"feed-token", "the token is the watermark alone", "feed", "TestSkippedLogsAreRead"},
+	{"feed-first", "after a change of the ring, all logs are read from the watermark on", "feed", "TestSkippedLogsAreRead"},
+	{"feed-agree", "what one log has is sent at once", "feed", "TestLonelyWritesAreNotTold"},
+	{"feed-adopt", "a newcomer knows of no closed time", "feed", "TestNewcomersGetLogs"},
+	{"feed-copy", "a newcomer gets records without their rows", "feed", "TestNewcomersGetLogs"},
+	{"feed-anew", "no new row is made where the sources of a newcomer differ", "feed", "TestSourcesThatDifferMakeARow"},
+	{"feed-begin", "a log that was trimmed is read like a whole one", "feed", "TestShortLogsAreListed"},
+	{"feed-order", "a list is read before the logs close its time", "feed", "TestWritesDuringAList"},
+	{"feed-passes-locks", "a watermark passes a transaction that has locked a key", "changelog", "TestDecided"},
 }
 
 const envMutant = "KVASIR_MUTANT"

@@ -23,6 +23,7 @@ type BitRot struct {
 	trees       *HashTrees
 	gc          *GC
 	quarantines *Quarantines
+	logs        *Logs
 
 	// damage is why the store must be given up; damaged is closed then.
 	damage      atomic.Pointer[string]

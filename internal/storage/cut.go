@@ -65,6 +65,9 @@ func union(l []Quarantine) (out []Quarantine) {
 }
 
 func (r *BitRot) excise(ctx context.Context, q *Quarantine) error {
+	if err := r.logs.lose(q); err != nil {
+		return err
+	}
 	off := r.latches.suspend(keyRange{string(q.lower), string(q.upper)})
 	err := r.restructure(func() error { return r.db.Excise(ctx, pebble.KeyRange{Start: q.lower, End: q.upper}) })
 	off.resume()
@@ -77,7 +80,7 @@ func (r *BitRot) excise(ctx context.Context, q *Quarantine) error {
 		}
 		return true
 	})
-	return err
+	return errors.Join(err, r.logs.lose(q)) // again, for the rows that have come meanwhile
 }
 
 // ends returns the keys that Excise seeks in a table which the range cuts in two or shortens: the last one

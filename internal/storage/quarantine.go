@@ -38,12 +38,16 @@ func (q *Quarantine) Covers(p Place) bool {
 	return bytes.Compare(q.lower, upper) < 0 && bytes.Compare(lower, q.upper) < 0
 }
 
+// OfLogs reports whether the range has rows of logs, and no records. These logs then begin after it.
+func (q *Quarantine) OfLogs() bool { return q.lower[0] == kindRow }
+
 func (q *Quarantine) String() string { return fmt.Sprintf("%x to %x", q.lower, q.upper) }
 
 // VnodeRange is a range of vnodes in order of namespace, then vnode. Both ends are part of it.
 type VnodeRange struct{ First, Last Place }
 
 // Vnodes returns the vnodes that have records in the range.
+// REQUIRES: not OfLogs.
 func (q *Quarantine) Vnodes() VnodeRange {
 	// The number of a place is its part of a storage key.
 	number := func(key []byte) uint64 {

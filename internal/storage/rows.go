@@ -281,6 +281,22 @@ func (l *Log) Trim(upTo hlc.Timestamp) error {
 	return nil
 }
 
+// lose makes the logs that have rows in a range begin after these, because bit rot has taken them.
+func (l *Logs) lose(q *Quarantine) (err error) {
+	for namespace, log := range l.All() {
+		lower, upper := namespaceRange(kindRow, namespace)
+		if bytes.Compare(q.lower, upper) >= 0 || bytes.Compare(q.upper, lower) <= 0 {
+			continue
+		}
+		last := l.store.Reserved() // no row is later
+		if p, short := decodePlace(q.upper); short == nil && bytes.HasPrefix(q.upper, lower) {
+			last = min(last, (hlc.Timestamp(p.Vnode)+1)<<periodBits-1)
+		}
+		err = errors.Join(err, log.change(func(s *logState) { s.trimmed = max(s.trimmed, last) }))
+	}
+	return err
+}
+
 // Oldest returns the time of the oldest row, to a few seconds, or 0 if there is none.
 func (l *Log) Oldest() (oldest hlc.Timestamp) {
 	_, upper := namespaceRange(kindRow, l.namespace)

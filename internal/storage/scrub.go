@@ -110,10 +110,10 @@ func (r *BitRot) replace(ctx context.Context, info *pebble.SSTableInfo, what str
 	return r.quarantine(info.Smallest.UserKey, append(bytes.Clone(info.Largest.UserKey), 0), fmt.Sprintf("%s (%s)", what, err))
 }
 
-// quarantine notes that records of a range are lost, and returns when that is on disk. If anything else is
+// quarantine notes that records or rows of a range are lost, and returns when that is on disk. If anything else is
 // lost, the store is damaged as a whole.
 func (r *BitRot) quarantine(lower, upper []byte, what string) error {
-	if len(lower) == 0 || lower[0] != kindRecord || bytes.Compare(upper, []byte{kindRecord + 1}) > 0 || len(r.quarantines.List()) >= maxQuarantines {
+	if len(lower) == 0 || lower[0] != kindRecord && lower[0] != kindRow || bytes.Compare(upper, []byte{lower[0] + 1}) > 0 || len(r.quarantines.List()) >= maxQuarantines {
 		r.setDamage(what)
 		return nil
 	}

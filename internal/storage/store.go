@@ -186,6 +186,7 @@ func newStore(cfg Config) *Store {
 	s.Quarantines.engine = e
 	r := &s.BitRot
 	r.engine, r.latches, r.trees, r.gc, r.quarantines = e, s.latches, &s.Trees, &s.GC, &s.Quarantines
+	r.logs = &s.Logs
 	r.damaged, r.attention = make(chan struct{}), make(chan struct{}, 1)
 	r.suspects.tables = map[string]string{}
 	return s
