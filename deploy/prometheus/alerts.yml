@@ -385,6 +385,13 @@ groups:
         annotations:
           summary: "The newest backup that another node has read back is {{ $value | humanize }} times as old as the schedule allows."
           description: "`kvctl backup schedule` shows the reason, and whether the schedule is paused."
+      - alert: KvasirArchiveBehind
+        expr: max by (cluster) (kvasir_backup_archive_lag_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A namespace cannot be restored to any moment of the last {{ $value | humanizeDuration }}."
+          description: "The archive of changes is behind. `kvctl backup schedule` shows the reason. If it falls further behind than the feed keeps changes, it gets a gap."
       - alert: KvasirCertificateExpiresSoon
         expr: kvasir_tls_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m

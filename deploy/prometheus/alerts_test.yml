@@ -104,10 +104,13 @@ tests:
       - {series: 'kvasir_backup_age_ratio{cluster="bad", name="orch1"}', values: '1x5 3x60'}
       - {series: 'kvasir_backup_age_ratio{cluster="good", name="orch1"}', values: '1.5x60'} # one is being made
       - {series: 'kvasir_backup_age_ratio{cluster="bad", name="orch2"}', values: '0x60'}
+      - {series: 'kvasir_backup_archive_lag_seconds{cluster="bad", name="orch1"}', values: '60+60x60'}
+      - {series: 'kvasir_backup_archive_lag_seconds{cluster="good", name="orch1"}', values: '65x60'}
     promql_expr_test:
       - <<: *firing
         eval_time: 25m
         exp_samples:
+          - {labels: '{alertname="KvasirArchiveBehind", cluster="bad"}', value: 1}
           - {labels: '{alertname="KvasirBackupFailed", cluster="bad"}', value: 1}
           - {labels: '{alertname="KvasirBackupOld", cluster="bad"}', value: 1}
 

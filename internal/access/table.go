@@ -113,6 +113,7 @@ var needs = map[string]need{
 	replicav1.ReplicaService_Link_FullMethodName:       {callers: onlyProcesses},
 	adminv1.PositionService_Compare_FullMethodName:     {callers: onlyProcesses},
 	adminv1.BackupService_Run_FullMethodName:           {callers: onlyProcesses},
+	adminv1.BackupService_Archive_FullMethodName:       {callers: onlyProcesses},
 	adminv1.BackupService_ReadBack_FullMethodName:      {callers: onlyProcesses},
 	adminv1.ControlService_RegisterNode_FullMethodName: {callers: onlyProcesses},
 	adminv1.ControlService_GrantLease_FullMethodName:   {callers: onlyProcesses},

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -56,6 +57,17 @@ func Unfinished(name string) bool { return unfinished.MatchString(name) }
 // has their records already.
 func (c *Cluster) Namespaces(except ...string) ([]Namespace, error) {
 	return c.namespaces(func(name string) bool { return !Unfinished(name) && !slices.Contains(except, name) })
+}
+
+// ToArchive returns the names of the namespaces whose changes a continuous schedule archives.
+func ToArchive(t *topology.Topology) (names []string) {
+	except := strings.Split(t.Settings.Backup.Except, ",")
+	for i := range t.Namespaces {
+		if ns := &t.Namespaces[i]; HasMoments(ns) && !Unfinished(ns.Name) && !slices.Contains(except, ns.Name) {
+			names = append(names, ns.Name)
+		}
+	}
+	return names
 }
 
 // Chosen returns the namespaces with some names.

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/mutant"
 )
 
@@ -22,6 +24,55 @@ type Moment struct {
 
 // At returns the moment to the millisecond.
 func (m *Moment) At() time.Time { return time.UnixMilli(m.Time.Millis()) }
+
+// Moments has the moments of some backups, by their identifiers and the names of the namespaces.
+type Moments map[string]map[string]*Moment
+
+// Moments returns those of all backups whose manifests are whole. It reads only the manifests that are not among those known.
+func (r *Repository) Moments(ctx context.Context, known Moments) (Moments, error) {
+	files, err := r.files(ctx, backupsDir)
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the backups in %s: %w", r.target, err)
+	}
+	out := Moments{}
+	for _, f := range files {
+		id := strings.TrimPrefix(f.Name, backupsDir)
+		if out[id] = known[id]; out[id] != nil {
+			continue
+		}
+		out[id] = map[string]*Moment{}
+		m, err := r.Backup(ctx, id)
+		if errors.Is(err, ErrDamaged) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		for i := range m.Namespaces {
+			if ns := &m.Namespaces[i]; ns.Moment != nil {
+				out[id][ns.Name] = ns.Moment
+			}
+		}
+	}
+	return out, nil
+}
+
+// Of returns the first and the last moment of a namespace from a time on, or nil.
+func (all Moments) Of(name string, id uint32, from hlc.Timestamp) (first, last *Moment) {
+	for _, some := range all {
+		m := some[name]
+		if m == nil || m.ID != id || m.Time < from {
+			continue
+		}
+		if first == nil || m.Time < first.Time {
+			first = m
+		}
+		if last == nil || m.Time > last.Time {
+			last = m
+		}
+	}
+	return first, last
+}
 
 // capturesAtOnce is how many namespaces may wait for their watermark while the next one is scanned. Each waits for several seconds.
 const capturesAtOnce = 8

@@ -91,7 +91,7 @@ var whoMay = []struct {
 		"ProcessService/GetProcess", "ProcessService/Restart",
 	}},
 	{"node", []string{
-		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "PositionService/Compare",
+		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare",
 		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel",
 		"raft",
 	}},

@@ -122,7 +122,7 @@ var mayCall = map[string][]string{
 		"RecoveryService/GetRecoveryState", "RecoveryService/Seal", "ProcessService/GetProcess", "ProcessService/Restart",
 	},
 	"node": {
-		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "BackupService/Run", "BackupService/ReadBack", "PositionService/Compare",
+		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare",
 		"KVService/Increment", "KVService/Append", "KVService/Commit", // for users who may read and write
 	},
 }

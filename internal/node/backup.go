@@ -171,6 +171,7 @@ func (s *backupService) open(ctx context.Context, epoch uint64, known bool) (*sc
 	if err != nil {
 		return nil, nil, err
 	}
+	b.repository.TempDir = s.node.cfg.DataDir // the system's may be in memory, or missing in a container
 	if notSeen != nil {
 		if err := s.node.store.SetMeta(seen, []byte(t.ClusterID)); err != nil {
 			return nil, nil, err
@@ -196,18 +197,27 @@ func (s *backupService) open(ctx context.Context, epoch uint64, known bool) (*sc
 	return b, last, nil
 }
 
+func (n *Node) backupClient(ctx context.Context) (*client.Client, error) {
+	cfg := &n.cfg
+	return client.New(ctx, []string{cfg.Advertise}, client.WithDialer(cfg.Seams.Dial), client.WithTLSFiles(cfg.TLS.Cert, cfg.TLS.Key, cfg.TLS.CA), client.WithTimeout(30*time.Second))
+}
+
+func (n *Node) backupSource(c *client.Client, t *topology.Topology) *backup.Cluster {
+	return &backup.Cluster{
+		Client: c, Topology: t, Latest: func(context.Context) (*topology.Topology, error) { return n.fence.Topology(), nil },
+		Rate: n.cfg.MoveBytesPerSecond, Say: func(text string) { n.cfg.Logger.Warn("backup: " + text) },
+	}
+}
+
 // make returns when the backup began.
 func (b *scheduledBackup) make(ctx context.Context) (began time.Time, _ error) {
 	cfg := &b.node.cfg
-	c, err := client.New(ctx, []string{cfg.Advertise}, client.WithDialer(cfg.Seams.Dial), client.WithTLSFiles(cfg.TLS.Cert, cfg.TLS.Key, cfg.TLS.CA), client.WithTimeout(30*time.Second))
+	c, err := b.node.backupClient(ctx)
 	if err != nil {
 		return began, err
 	}
 	defer c.Close()
-	cluster := &backup.Cluster{
-		Client: c, Topology: b.topology, Latest: func(context.Context) (*topology.Topology, error) { return b.node.fence.Topology(), nil },
-		Rate: cfg.MoveBytesPerSecond, Say: func(text string) { cfg.Logger.Warn("backup: " + text) },
-	}
+	cluster := b.node.backupSource(c, b.topology)
 	namespaces, err := cluster.Namespaces(strings.Split(b.schedule.Except, ",")...)
 	if err != nil {
 		return began, err

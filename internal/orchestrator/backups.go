@@ -298,14 +298,19 @@ func (b *backups) update(change func(*adminv1.BackupStatus)) {
 
 // node chooses who makes the backup: a reporting node if there is one, and another node after each failure.
 func (b *backups) node(t *topology.Topology) *topology.Node {
+	b.mu.Lock()
+	failures := b.mu.failures
+	b.mu.Unlock()
+	return b.nodeAfter(t, failures)
+}
+
+func (b *backups) nodeAfter(t *topology.Topology, failures int) *topology.Node {
 	nodes := t.NodesWhere(func(n *topology.Node) bool { return b.o.health.healthy(n.Incarnation) })
 	if len(nodes) == 0 {
 		return nil
 	}
 	slices.SortStableFunc(nodes, func(a, b *topology.Node) int { return int(b.Role) - int(a.Role) })
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return nodes[b.mu.failures%len(nodes)]
+	return nodes[failures%len(nodes)]
 }
 
 func (b *backups) ask(ctx context.Context, t *topology.Topology, n *topology.Node) error {

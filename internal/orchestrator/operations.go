@@ -71,6 +71,9 @@ func (s controlService) ListOperations(_ context.Context, r *adminv1.ListOperati
 		return nil, noLeader()
 	}
 	resp := &adminv1.ListOperationsResponse{Backup: s.o.backups.status()}
+	if resp.Backup != nil {
+		resp.Backup.Archive = s.o.archive.status()
+	}
 	for i := range state.Operations {
 		if op := &state.Operations[i]; r.GetId() == 0 || op.ID == r.GetId() {
 			resp.Operations = append(resp.Operations, observeOperation(state, op, s.o.health.view()))

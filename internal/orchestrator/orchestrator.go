@@ -46,6 +46,7 @@ type Orchestrator struct {
 	measuring measuring
 	copies    copyWatch
 	backups   backups
+	archive   archive
 	positions *position.Keeper
 	reported  reported
 	gossip    *gossip.Gossip
@@ -91,7 +92,7 @@ func Start(cfg Config) (*Orchestrator, error) {
 		machine: new(machine), stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
 	}
 	o.health = newProbes(o)
-	o.measuring.o, o.backups.o = o, o
+	o.measuring.o, o.backups.o, o.archive.o = o, o, o
 	o.copies.clock = cfg.Seams.BootClock
 	run, cancel := context.WithCancel(context.Background())
 	o.cancel = cancel
@@ -157,6 +158,7 @@ func (o *Orchestrator) open(run context.Context) error {
 	o.describe(o.registry)
 	o.describeRing(o.registry)
 	o.backups.describe(o.registry)
+	o.archive.describe(o.registry)
 	o.registry.MustRegister(clusterCollector{o})
 	guard := access.New(access.Config{Topology: o.machine.topology, Security: o.transport.Security, Logger: o.cfg.Logger, Metrics: o.registry, Audit: o.cfg.AuditLog})
 	server := admin.Server{Registry: o.registry, Ready: o.refusal, Routes: []admin.Route{{Pattern: "GET /targets", Handler: o.serveTargets}}}
@@ -173,6 +175,7 @@ func (o *Orchestrator) open(run context.Context) error {
 	o.workers.Go(func() { o.lead(run) })
 	o.workers.Go(func() { o.startGossipAndProbes(run) })
 	o.workers.Go(func() { o.backups.run(run) })
+	o.workers.Go(func() { o.archive.run(run) })
 	if o.cfg.Provisioner != nil {
 		o.workers.Go(func() { newProvisioning(o).run(run) })
 	}

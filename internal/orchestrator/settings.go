@@ -91,6 +91,9 @@ func updateSettings(s *agreed.State, r *adminv1.UpdateSettingsRequest) (settings
 	if next.Database0 != "" {
 		u.cmd.Level = uint32(topology.LevelFields)
 	}
+	if next.Backup.Continuous == topology.On {
+		u.cmd.Level = uint32(topology.LevelFeed)
+	}
 	if t.Settings.Access == topology.AccessOff && next.Access != topology.AccessOff {
 		u.cmd.Access = t.Access.Whole()
 	}

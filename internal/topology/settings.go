@@ -62,6 +62,8 @@ type BackupSchedule struct {
 	// Except has the namespaces that are left out, separated by commas.
 	Except string
 	Paused Switch
+	// Continuous has a node write the changes of namespaces with a feed to the target, too.
+	Continuous Switch
 }
 
 // Switch is Off or On.

@@ -81,6 +81,7 @@ var settingKeys = []Setting{
 	{"backup.keep_for", "0s", anySpan, func(s *Settings) any { return &s.Backup.KeepFor }, "younger backups are kept as well", effectBackup},
 	{"backup.except", empty, words, func(s *Settings) any { return &s.Backup.Except }, "namespaces that are left out, separated by commas", effectBackup},
 	{"backup.paused", "off", choice("off or on", Off, On), func(s *Settings) any { return &s.Backup.Paused }, "on: no backup is made until this is off again", effectLeader},
+	{"backup.continuous", "off", choice("off or on", Off, On), func(s *Settings) any { return &s.Backup.Continuous }, "on: the changes of namespaces with a feed are archived every minute", effectLeader},
 	{KeyDatabase0, empty, words, func(s *Settings) any { return &s.Database0 }, "conditional namespace that clients of Redis use as database 0; bootstrap creates it; -: namespace default", effectAtOnce},
 	{"access", "off", choice("off, warn or on", AccessOff, AccessWarn, AccessOn), func(s *Settings) any { return &s.Access }, "whether users need rights: off, on, or warn, which only logs what would be refused", effectAtOnce},
 	{"max_time_ahead", "24h", span(time.Second, "at least 1s"), func(s *Settings) any { return &s.MaxTimeAhead }, "how far the cluster's time may stay ahead of clocks that were set back", effectLeader},

@@ -76,12 +76,21 @@ type backupNamespaceDoc struct {
 	Name    string `json:"name"`
 	Records int64  `json:"records"`
 	Bytes   int64  `json:"bytes"`
+	// Moment is missing if the records are those of a scan.
+	Moment time.Time `json:"moment,omitzero"`
+	// ChangesUntil is up to when the archive has all changes after the moment. Gap says why the next ones are missing.
+	ChangesUntil time.Time `json:"changes_until,omitzero"`
+	Gap          string    `json:"gap,omitempty"`
 }
 
 func backupDocOf(m *backup.Manifest) backupDoc {
 	d := backupDoc{ID: m.ID, Began: m.Began, Ended: m.Ended, Sent: m.Sent}
 	for _, ns := range m.Namespaces {
-		d.Namespaces = append(d.Namespaces, backupNamespaceDoc{ns.Name, ns.Records, ns.Bytes})
+		doc := backupNamespaceDoc{Name: ns.Name, Records: ns.Records, Bytes: ns.Bytes}
+		if ns.Moment != nil {
+			doc.Moment = ns.Moment.At().UTC()
+		}
+		d.Namespaces = append(d.Namespaces, doc)
 		d.Records, d.Bytes = d.Records+ns.Records, d.Bytes+ns.Bytes
 	}
 	return d

@@ -25,8 +25,9 @@ func Create(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 		Use:   "create TARGET",
 		Short: "Back up namespaces",
 		Long: `Makes a backup of all namespaces, or of those that -n names. It has every write that was
-acknowledged before it began, and perhaps later ones; the records are no snapshot of one moment. If
-namespaces have copies for reports, these are read, so that the data nodes have no work.
+acknowledged before it began, and perhaps later ones. Of a namespace with a feed it has one moment,
+with all of a transaction or nothing. Of others it is no snapshot. If namespaces have copies for
+reports, these are read, so that the data nodes have no work.
 
 At the end, the command reads a sample of the backup back. If it is interrupted, run it again: it
 does not send again what is there.`,

@@ -2,6 +2,7 @@ package backups
 
 import (
 	"cmp"
+	"fmt"
 	"io"
 	"strings"
 
@@ -16,7 +17,8 @@ func Ls(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 	return f.add(&cobra.Command{
 		Use:   "ls TARGET",
 		Short: "List the backups of a target, the oldest first",
-		Long: `Lists the backups of a target, the oldest first. SENT is how much was written for each. The command
+		Long: `Lists the backups of a target, the oldest first. SENT is how much was written for each. If the target
+has archived changes, a second table shows to which moments namespaces can be restored. The command
 needs no cluster.`,
 		Example: `  kvctl backup ls /mnt/backups
   kvctl backup ls s3://company/kvasir -o json`,
@@ -30,12 +32,20 @@ needs no cluster.`,
 			if err != nil {
 				return err
 			}
+			windows, err := r.Windows(cmd.Context(), all)
+			if err != nil {
+				return err
+			}
+			addWindows(docs, windows)
 			t := console.NewTable("BACKUP", "BEGAN", ">RECORDS", ">SIZE", ">SENT", "NAMESPACES")
 			for _, d := range docs {
 				names := console.Convert(d.Namespaces, func(n backupNamespaceDoc) string { return n.Name })
 				t.Add(d.ID, console.LocalTime(d.Began.UnixMilli()), console.CountText(d.Records), console.SizeText(d.Bytes), console.SizeText(d.Sent), strings.Join(names, ", "))
 			}
-			if err := term.Print(docs, t.Write); err != nil {
+			if err := term.Print(docs, func(w io.Writer) {
+				t.Write(w)
+				writeWindows(w, windows)
+			}); err != nil {
 				return err
 			}
 			return damaged
@@ -69,6 +79,11 @@ func Show(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 					t.Add(ns.Name, console.CountText(ns.Records), console.SizeText(ns.Bytes))
 				}
 				t.Write(w)
+				for _, ns := range doc.Namespaces {
+					if !ns.Moment.IsZero() {
+						fmt.Fprintf(w, "the backup has namespace %s as it was at %s\n", ns.Name, momentText(ns.Moment))
+					}
+				}
 			})
 		},
 	})

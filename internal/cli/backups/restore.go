@@ -33,9 +33,9 @@ import (
 // restoreFlags are the flags of a restore.
 type restoreFlags struct {
 	backupFlags
-	namespace, as, prefix, file string
-	n                           int
-	everything                  bool
+	namespace, as, prefix, file, at string
+	n                               int
+	everything                      bool
 }
 
 // restore is a restore from a backup into a cluster.
@@ -45,7 +45,17 @@ type restore struct {
 	cluster *reach.Connection
 	from    *backup.Repository
 	backup  *backup.Manifest
+	// point is nil without --at.
+	point   *backup.Point
 	timeout time.Duration
+}
+
+// records returns what is to be restored. Without a point, parts that end before start are left out.
+func (r *restore) records(ctx context.Context, ns *backup.Namespace, start []byte) iter.Seq2[backup.Record, error] {
+	if r.point != nil {
+		return r.from.RecordsAt(ctx, r.point, []byte(r.prefix))
+	}
+	return r.from.RecordsFrom(ctx, ns, []byte(r.prefix), start)
 }
 
 func Restore(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
@@ -65,20 +75,22 @@ The new namespace has its name once it is complete. If the restore is interrupte
 any machine: it continues where it stopped. Rights for a namespace end when it is dropped. The
 command names those that are missing, and how to give them back.
 
+--at restores a namespace as it was at a moment: 14:05 (today, in this machine's time zone),
+'2026-12-22 14:05:30', 2026-12-22T13:05:30Z, or latest. That needs a feed, and kvctl backup schedule
+--continuous. kvctl backup ls shows the moments that can be restored.
+
 With --cluster, everything is restored after the loss of a whole cluster: see docs/recovery.md. With
 --file the records are written to a file as kvctl export writes them (jsonl), - for stdout.`,
 		Example: `  kvctl backup restore /mnt/backups -n orders --as orders-restored
   kvctl namespace swap orders orders-restored
+  kvctl backup restore /mnt/backups -n orders --at 14:05 --as orders-1405
   kvctl backup restore s3://company/kvasir 20261222-101500-k3v9qd -n orders --prefix 2026/ --file -`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			r, m, err := f.openBackup(cmd.Context(), cluster, args)
-			if err == nil && len(args) == 1 {
-				m, err = f.newestFor(cmd.Context(), term, r, m)
-			}
-			if err != nil {
+			to := &restore{restoreFlags: f, term: term, cluster: cluster, timeout: reach.BulkTimeoutOf(cluster, cmd)}
+			if err := to.find(cmd.Context(), args, cmd.Flags().Changed("at")); err != nil {
 				return err
 			}
-			to := &restore{f, term, cluster, r, m, reach.BulkTimeoutOf(cluster, cmd)}
+			m := to.backup
 			if f.everything {
 				return to.restoreCluster(cmd.Context())
 			}
@@ -87,7 +99,7 @@ With --cluster, everything is restored after the loss of a whole cluster: see do
 				return fmt.Errorf("backup %s has no namespace %s: kvctl backup ls shows those that it has", m.ID, f.namespace)
 			}
 			if f.file != "" {
-				return restoreToFile(cmd.Context(), term, r, ns, f)
+				return restoreToFile(term, to.records(cmd.Context(), ns, nil), f)
 			}
 			name := cmp.Or(f.as, ns.Name)
 			if err := to.restoreNamespace(cmd.Context(), ns, name); err != nil {
@@ -101,13 +113,30 @@ With --cluster, everything is restored after the loss of a whole cluster: see do
 	l := cmd.Flags()
 	l.VarP(console.NameFlag(&f.namespace, topology.DefaultNamespace), "namespace", "n", "namespace to restore")
 	l.Var(console.NameFlag(&f.as, ""), "as", "name of the new namespace (default: the one that it had)")
+	l.StringVar(&f.at, "at", "", "restore the namespace as it was at this time, such as 14:05, or latest")
 	l.StringVar(&f.prefix, "prefix", "", "only keys that begin with this")
 	l.StringVar(&f.file, "file", "", "write the records to a file, or to stdout (-), instead of a namespace")
 	l.Var(console.CountFlag(&f.n, 1, math.MaxInt), "n", "replicas of each key (default: as many as it had)")
 	l.BoolVar(&f.everything, "cluster", false, "restore everything into a new, empty cluster: settings, users, and all namespaces")
-	console.Excludes(cmd, "cluster", "namespace", "as", "prefix", "file")
+	console.Excludes(cmd, "cluster", "namespace", "as", "prefix", "file", "at")
 	console.Excludes(cmd, "file", "as", "n")
 	return cmd
+}
+
+// find opens the target, and chooses the backup.
+func (r *restore) find(ctx context.Context, args []string, toMoment bool) (err error) {
+	if toMoment {
+		if r.from, r.point, err = r.findPoint(ctx, r.term, r.cluster.Getenv, args); err == nil {
+			r.backup = r.point.Backup
+			r.term.Sayf("restoring namespace %s as it was at %s", r.namespace, momentText(r.point.At))
+		}
+		return err
+	}
+	r.from, r.backup, err = r.openBackup(ctx, r.cluster, args)
+	if err == nil && len(args) == 1 {
+		r.backup, err = r.newestFor(ctx, r.term, r.from, r.backup)
+	}
+	return err
 }
 
 // newestFor returns the newest backup that has what is to be restored, or else the newest one: somebody may have made later
@@ -138,9 +167,9 @@ func RestoreCommand(term *console.Terminal, cluster *reach.Connection) *cobra.Co
 	return cmd
 }
 
-func restoreToFile(ctx context.Context, term *console.Terminal, r *backup.Repository, ns *backup.Namespace, f *restoreFlags) error {
+func restoreToFile(term *console.Terminal, records iter.Seq2[backup.Record, error], f *restoreFlags) error {
 	if f.file == "-" {
-		n, err := writeRecords(ctx, term.Stdout, r, ns, f.prefix)
+		n, err := writeRecords(term.Stdout, records)
 		if err != nil {
 			return fmt.Errorf("the output is not complete: %w", err)
 		}
@@ -156,7 +185,7 @@ func restoreToFile(ctx context.Context, term *console.Terminal, r *backup.Reposi
 		return err
 	}
 	defer os.Remove(file.Name())
-	n, err := writeRecords(ctx, file, r, ns, f.prefix)
+	n, err := writeRecords(file, records)
 	if err = errors.Join(err, file.Close()); err == nil {
 		err = os.Rename(file.Name(), f.file)
 	}
@@ -168,9 +197,9 @@ func restoreToFile(ctx context.Context, term *console.Terminal, r *backup.Reposi
 }
 
 // writeRecords writes the records of a namespace as lines of JSON, without those that have expired.
-func writeRecords(ctx context.Context, out io.Writer, r *backup.Repository, ns *backup.Namespace, prefix string) (n int, err error) {
+func writeRecords(out io.Writer, records iter.Seq2[backup.Record, error]) (n int, err error) {
 	w, now := bufio.NewWriterSize(out, 256<<10), time.Now().UnixMilli()
-	for rec, failed := range r.Records(ctx, ns, []byte(prefix)) {
+	for rec, failed := range records {
 		if err = failed; err != nil {
 			break
 		}
@@ -190,13 +219,17 @@ func writeRecords(ctx context.Context, out io.Writer, r *backup.Repository, ns *
 	return n, errors.Join(err, w.Flush())
 }
 
-// restoredSettings returns the settings of a namespace in a backup.
-func restoredSettings(ns *backup.Namespace) (*adminv1.NamespaceSettings, error) {
+// restoredSettings returns the settings of a namespace in a backup. Those of its feed are apart, and nil if it had none: the feed
+// is turned on once the records are there, or each of them would be in its log.
+func restoredSettings(ns *backup.Namespace) (settings, feed *adminv1.NamespaceSettings, _ error) {
 	var was topologyv1.Namespace
 	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(ns.Settings, &was); err != nil {
-		return nil, fmt.Errorf("the settings of namespace %s cannot be read: %w", ns.Name, err)
+		return nil, nil, fmt.Errorf("the settings of namespace %s cannot be read: %w", ns.Name, err)
 	}
-	return view.SettingsLike(&was), nil
+	if f := was.GetFeed(); f != nil {
+		feed, was.Feed = &adminv1.NamespaceSettings{FeedMs: &f.KeepMs, FeedValues: new(!f.KeysOnly)}, nil
+	}
+	return view.SettingsLike(&was), feed, nil
 }
 
 // partialName returns the name that a namespace has until it is complete. Only the same restore continues with it: another
@@ -224,7 +257,7 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	if t.Namespace(name) != nil {
 		return fmt.Errorf("namespace %s exists: restore it under another name with --as, and use kvctl namespace swap", name)
 	}
-	settings, err := restoredSettings(ns)
+	settings, feed, err := restoredSettings(ns)
 	if err != nil {
 		return err
 	}
@@ -232,7 +265,10 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 		settings.N = new(uint32(r.n))
 	}
 	partial, continues := partialName(r.backup, ns, name, r.restoreFlags), true
-	if earlier := unorderedName(r.backup, ns, name, r.restoreFlags); t.Namespace(earlier) != nil {
+	if r.point != nil {
+		// Stored records do not tell how far such a restore has come, so it sends all of them again.
+		partial, continues = backup.UnfinishedName(name, fmt.Sprint(restoreText(r.backup, ns, name, r.restoreFlags), " at ", r.point.At.UnixMilli())), false
+	} else if earlier := unorderedName(r.backup, ns, name, r.restoreFlags); t.Namespace(earlier) != nil {
 		partial, continues = earlier, false
 	}
 	if t.Namespace(partial) == nil {
@@ -261,7 +297,7 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	var p backup.Progress
 	own := beginOperation(ctx, r.cluster, agreed.KindRestore, fmt.Sprintf("%s from %s", name, r.from), bar, &p.Sent)
 	records := own.records(func(ctx context.Context, _ string) iter.Seq2[backup.Record, error] {
-		return r.from.RecordsFrom(ctx, ns, []byte(r.prefix), at.Start)
+		return r.records(ctx, ns, at.Start)
 	})
 	err = own.end(backup.Restore(own.ctx, c, records(own.ctx, ns.Name), partial, &p))
 	bar.End()
@@ -275,6 +311,13 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 		}
 		return fmt.Errorf("%w: %s", err, advice)
 	}
+	if feed != nil {
+		_, err := r.cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: partial, Settings: feed})
+		if err != nil && !console.LacksNamespace(err, partial) { // the records matter more
+			r.term.Warn("the namespace had a feed, which cannot be turned on: %s\nTo try again, run kvctl namespace set %s --feed %s",
+				fault.AsError(err).Message, name, time.Duration(feed.GetFeedMs())*time.Millisecond)
+		}
+	}
 	resp, err := r.cluster.Leader().RenameNamespace(ctx, &adminv1.RenameNamespaceRequest{Name: partial, To: name})
 	if overtaken := restoreOvertaken(ctx, r.cluster, err, name, partial); overtaken != nil {
 		return overtaken
@@ -286,9 +329,13 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	if at.Start != nil { // an interrupted restore has stored the other records
 		format = "restored the rest of namespace %s from backup %s: %s (%s) in %s"
 	}
+	var moment *string
+	if r.point != nil {
+		format, moment = "restored namespace %s from backup %s and the changes after it: %s (%s) in %s", console.OptionalTime(r.point.At.UnixMilli())
+	}
 	return r.term.PrintLine(console.Object{
 		"namespace", name, "backup", r.backup.ID, "records", p.Records.Load(), "bytes", p.Bytes.Load(), "epoch", resp.GetEpoch(),
-		"continued,omitempty", at.Start != nil,
+		"continued,omitempty", at.Start != nil, "at,omitempty", moment,
 	}, format, name, r.backup.ID, console.Plural(p.Records.Load(), "record"), console.SizeText(p.Bytes.Load()), console.DurationText(time.Since(began)))
 }
 

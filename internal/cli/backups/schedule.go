@@ -22,7 +22,7 @@ func Schedule(term *console.Terminal, cluster *reach.Connection) *cobra.Command 
 	var every, keepFor time.Duration
 	var keep int
 	var except []string
-	var pause, resume, off bool
+	var pause, resume, off, continuous bool
 	cmd := &cobra.Command{
 		Use:   "schedule [TARGET]",
 		Short: "Have the nodes make backups regularly, or show when they do",
@@ -34,10 +34,14 @@ shows the schedule and the progress.
 A backup counts as made once another node has read it back: its manifest, and a sample of the
 records. Older backups are deleted only then.
 
+With --continuous, a node also writes the changes of all namespaces with a feed to the target, every
+minute. kvctl backup restore --at can then restore them to any moment since their oldest backup.
+
 The orchestrators' leader asks one node at a time. If that node or the leader fails, another one
 goes on. --pause interrupts a backup under way, and --resume continues it. The schedule is part of
 the cluster settings (kvctl config show).`,
 		Example: `  kvctl backup schedule s3://company/kvasir --every 24h --keep 14
+  kvctl backup schedule /mnt/backups --continuous
   kvctl backup schedule --except logs,sessions
   kvctl backup schedule --pause`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -48,6 +52,7 @@ the cluster settings (kvctl config show).`,
 			changed := cmd.Flags().Changed
 			for flag, v := range map[string]string{
 				"every": every.String(), "keep": strconv.Itoa(keep), "keep-for": keepFor.String(), "except": cmp.Or(strings.Join(except, ","), "-"),
+				"continuous": map[bool]string{false: "off", true: "on"}[continuous],
 			} {
 				if changed(flag) {
 					values["backup."+strings.ReplaceAll(flag, "-", "_")] = v
@@ -70,6 +75,9 @@ the cluster settings (kvctl config show).`,
 			if pause && t.Settings.Backup.Target == "" && len(args) == 0 {
 				return errors.New("no backups are scheduled, so there is nothing to pause")
 			}
+			if continuous && t.Settings.Backup.Target == "" && len(args) == 0 {
+				return errors.New("no backups are scheduled: name a target, as in kvctl backup schedule /mnt/backups --continuous")
+			}
 			for _, name := range except {
 				if t.Namespace(name) == nil {
 					term.Warn("there is no namespace %s to leave out", spelling.Quote(name))
@@ -87,6 +95,7 @@ the cluster settings (kvctl config show).`,
 			if err != nil {
 				return err
 			}
+			warnOfFeeds(term, t)
 			scheduled := ScheduleOf(t.Settings.Backup, resp.GetBackup())
 			return term.Print(scheduled.doc(), scheduled.write)
 		},
@@ -96,6 +105,7 @@ the cluster settings (kvctl config show).`,
 	l.Var(console.CountFlag(&keep, 0, 1<<20), "keep", "how many backups are kept, 0 for all (default 14)")
 	l.Var(console.DurationFlag(&keepFor, 0, 0), "keep-for", "also keep younger backups, for example 30d")
 	l.StringSliceVar(&except, "except", nil, "namespaces that are left out")
+	l.BoolVar(&continuous, "continuous", false, "also archive changes every minute; --continuous=false ends that")
 	l.BoolVar(&pause, "pause", false, "make no backup until --resume")
 	l.BoolVar(&resume, "resume", false, "end a pause")
 	l.BoolVar(&off, "off", false, "make no more backups; those that exist remain")
@@ -129,6 +139,9 @@ func (d *ScheduledBackups) doc() console.Object {
 		// When a newer backup began that no other node has read back yet, and the node that made it.
 		"unread,omitempty", console.OptionalTime(b.GetUnreadMs()), "unread_node,omitempty", b.GetUnreadNode(),
 		"alone,omitempty", b.GetAlone(), // the node that made the newest backup and read it back itself, because no other node can
+	}
+	if d.Continuous == topology.On {
+		doc = append(doc, "continuous", true, "archive", archiveDoc(b.GetArchive()))
 	}
 	if b.GetNode() == "" {
 		return doc
@@ -194,6 +207,7 @@ func (d *ScheduledBackups) write(w io.Writer) {
 	if b.GetFailure() != "" {
 		fmt.Fprintf(w, "the last attempt failed: %s\n", b.GetFailure())
 	}
+	d.writeArchive(w)
 }
 
 // aloneText says what it means that no other node has read the newest backup.
@@ -219,5 +233,5 @@ func (d *ScheduledBackups) Problems(now time.Time) (out []string) {
 	if d.status.GetAlone() != "" {
 		out = append(out, d.aloneText())
 	}
-	return out
+	return append(out, d.archiveProblems()...)
 }

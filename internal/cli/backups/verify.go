@@ -18,7 +18,7 @@ func Verify(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 		Use:   "verify TARGET [BACKUP]",
 		Short: "Read a backup, and check every record",
 		Long: `Reads a whole backup, by default the newest one, and checks that every record is what was written.
-The command needs no cluster.`,
+It also reads the archived changes that follow the backup. The command needs no cluster.`,
 		Example: `  kvctl backup verify /mnt/backups`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r, m, err := f.openBackup(cmd.Context(), cluster, args)
@@ -39,6 +39,13 @@ The command needs no cluster.`,
 			}
 			if err != nil {
 				return fmt.Errorf("%w%s", err, advice)
+			}
+			changes, err := verifyChanges(cmd.Context(), r, m)
+			if err != nil {
+				return fmt.Errorf("backup %s is whole, but not all moments after it can be restored: %w", m.ID, err)
+			}
+			if changes > 0 {
+				term.Sayf("read %s that followed the backup, and found no damage", console.Plural(changes, "archived change"))
 			}
 			return term.PrintLine(doc, "backup %s is whole: %s (%s), read in %s",
 				m.ID, console.Plural(doc.Records, "record"), console.SizeText(doc.Bytes), console.DurationText(time.Since(bar.Start)))

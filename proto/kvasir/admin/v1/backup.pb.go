@@ -282,6 +282,258 @@ func (x *ReadBackResponse) GetCleanupFailure() string {
 	return ""
 }
 
+type ArchiveRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node needs the settings of this epoch, or of a later one.
+	Epoch         uint64 `protobuf:"fixed64,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArchiveRequest) Reset() {
+	*x = ArchiveRequest{}
+	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArchiveRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArchiveRequest) ProtoMessage() {}
+
+func (x *ArchiveRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArchiveRequest.ProtoReflect.Descriptor instead.
+func (*ArchiveRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_backup_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ArchiveRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+type ArchiveResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Namespaces    []*ArchivedNamespace   `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArchiveResponse) Reset() {
+	*x = ArchiveResponse{}
+	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArchiveResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArchiveResponse) ProtoMessage() {}
+
+func (x *ArchiveResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArchiveResponse.ProtoReflect.Descriptor instead.
+func (*ArchiveResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ArchiveResponse) GetNamespaces() []*ArchivedNamespace {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+// ArchivedNamespace says what the target has of the changes of a namespace. Times are in milliseconds
+// since 1970.
+type ArchivedNamespace struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The namespace can be restored to any moment between these. 0: no backup precedes the changes that
+	// were written since the last gap, or none were written.
+	FromMs  uint64 `protobuf:"varint,2,opt,name=from_ms,json=fromMs,proto3" json:"from_ms,omitempty"`
+	UntilMs uint64 `protobuf:"varint,3,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	// Up to when changes were written.
+	WrittenMs uint64 `protobuf:"varint,4,opt,name=written_ms,json=writtenMs,proto3" json:"written_ms,omitempty"`
+	// Why changes before from_ms are missing. Empty: none are.
+	Gap string `protobuf:"bytes,5,opt,name=gap,proto3" json:"gap,omitempty"`
+	// Why the last attempt to write changes, or a backup for them, has failed. Empty: it has not.
+	Failure       string `protobuf:"bytes,6,opt,name=failure,proto3" json:"failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArchivedNamespace) Reset() {
+	*x = ArchivedNamespace{}
+	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArchivedNamespace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArchivedNamespace) ProtoMessage() {}
+
+func (x *ArchivedNamespace) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArchivedNamespace.ProtoReflect.Descriptor instead.
+func (*ArchivedNamespace) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_backup_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ArchivedNamespace) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ArchivedNamespace) GetFromMs() uint64 {
+	if x != nil {
+		return x.FromMs
+	}
+	return 0
+}
+
+func (x *ArchivedNamespace) GetUntilMs() uint64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
+func (x *ArchivedNamespace) GetWrittenMs() uint64 {
+	if x != nil {
+		return x.WrittenMs
+	}
+	return 0
+}
+
+func (x *ArchivedNamespace) GetGap() string {
+	if x != nil {
+		return x.Gap
+	}
+	return ""
+}
+
+func (x *ArchivedNamespace) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+// ArchiveStatus is what the leader knows of the archive of changes.
+type ArchiveStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node that writes it. Empty: none does.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Why the last node has stopped. Empty: it has not, or another one has taken over.
+	Failure    string               `protobuf:"bytes,2,opt,name=failure,proto3" json:"failure,omitempty"`
+	Namespaces []*ArchivedNamespace `protobuf:"bytes,3,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// How far the newest moment that can be restored is behind, for the namespace where that is most.
+	LagMs         uint64 `protobuf:"varint,4,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArchiveStatus) Reset() {
+	*x = ArchiveStatus{}
+	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArchiveStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArchiveStatus) ProtoMessage() {}
+
+func (x *ArchiveStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArchiveStatus.ProtoReflect.Descriptor instead.
+func (*ArchiveStatus) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_backup_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ArchiveStatus) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *ArchiveStatus) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *ArchiveStatus) GetNamespaces() []*ArchivedNamespace {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+func (x *ArchiveStatus) GetLagMs() uint64 {
+	if x != nil {
+		return x.LagMs
+	}
+	return 0
+}
+
 // BackupStatus is what the leader knows of the scheduled backups.
 type BackupStatus struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -303,14 +555,16 @@ type BackupStatus struct {
 	UnreadNode string `protobuf:"bytes,9,opt,name=unread_node,json=unreadNode,proto3" json:"unread_node,omitempty"`
 	// The node that has made the newest backup and read it back itself, because no other node can.
 	// Empty: another node has read it back.
-	Alone         string `protobuf:"bytes,10,opt,name=alone,proto3" json:"alone,omitempty"`
+	Alone string `protobuf:"bytes,10,opt,name=alone,proto3" json:"alone,omitempty"`
+	// Absent unless the schedule is continuous.
+	Archive       *ArchiveStatus `protobuf:"bytes,11,opt,name=archive,proto3" json:"archive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BackupStatus) Reset() {
 	*x = BackupStatus{}
-	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[4]
+	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -322,7 +576,7 @@ func (x *BackupStatus) String() string {
 func (*BackupStatus) ProtoMessage() {}
 
 func (x *BackupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[4]
+	mi := &file_kvasir_admin_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -335,7 +589,7 @@ func (x *BackupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
 func (*BackupStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_kvasir_admin_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *BackupStatus) GetTarget() string {
@@ -408,6 +662,13 @@ func (x *BackupStatus) GetAlone() string {
 	return ""
 }
 
+func (x *BackupStatus) GetArchive() *ArchiveStatus {
+	if x != nil {
+		return x.Archive
+	}
+	return nil
+}
+
 var File_kvasir_admin_v1_backup_proto protoreflect.FileDescriptor
 
 const file_kvasir_admin_v1_backup_proto_rawDesc = "" +
@@ -432,7 +693,28 @@ const file_kvasir_admin_v1_backup_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12\x19\n" +
 	"\bbegan_ms\x18\x02 \x01(\x04R\abeganMs\";\n" +
 	"\x10ReadBackResponse\x12'\n" +
-	"\x0fcleanup_failure\x18\x01 \x01(\tR\x0ecleanupFailure\"\xc3\x02\n" +
+	"\x0fcleanup_failure\x18\x01 \x01(\tR\x0ecleanupFailure\"&\n" +
+	"\x0eArchiveRequest\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\"U\n" +
+	"\x0fArchiveResponse\x12B\n" +
+	"\n" +
+	"namespaces\x18\x01 \x03(\v2\".kvasir.admin.v1.ArchivedNamespaceR\n" +
+	"namespaces\"\xa6\x01\n" +
+	"\x11ArchivedNamespace\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
+	"\afrom_ms\x18\x02 \x01(\x04R\x06fromMs\x12\x19\n" +
+	"\buntil_ms\x18\x03 \x01(\x04R\auntilMs\x12\x1d\n" +
+	"\n" +
+	"written_ms\x18\x04 \x01(\x04R\twrittenMs\x12\x10\n" +
+	"\x03gap\x18\x05 \x01(\tR\x03gap\x12\x18\n" +
+	"\afailure\x18\x06 \x01(\tR\afailure\"\x98\x01\n" +
+	"\rArchiveStatus\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
+	"\afailure\x18\x02 \x01(\tR\afailure\x12B\n" +
+	"\n" +
+	"namespaces\x18\x03 \x03(\v2\".kvasir.admin.v1.ArchivedNamespaceR\n" +
+	"namespaces\x12\x15\n" +
+	"\x06lag_ms\x18\x04 \x01(\x04R\x05lagMs\"\xfd\x02\n" +
 	"\fBackupStatus\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x1b\n" +
 	"\tnewest_ms\x18\x02 \x01(\x04R\bnewestMs\x12\x18\n" +
@@ -445,10 +727,12 @@ const file_kvasir_admin_v1_backup_proto_rawDesc = "" +
 	"\vunread_node\x18\t \x01(\tR\n" +
 	"unreadNode\x12\x14\n" +
 	"\x05alone\x18\n" +
-	" \x01(\tR\x05alone2\xa6\x01\n" +
+	" \x01(\tR\x05alone\x128\n" +
+	"\aarchive\x18\v \x01(\v2\x1e.kvasir.admin.v1.ArchiveStatusR\aarchive2\xf6\x01\n" +
 	"\rBackupService\x12B\n" +
 	"\x03Run\x12\x1b.kvasir.admin.v1.RunRequest\x1a\x1c.kvasir.admin.v1.RunResponse0\x01\x12Q\n" +
-	"\bReadBack\x12 .kvasir.admin.v1.ReadBackRequest\x1a!.kvasir.admin.v1.ReadBackResponse0\x01B:Z8github.com/kvasirdb/kvasir/proto/kvasir/admin/v1;adminv1b\x06proto3"
+	"\bReadBack\x12 .kvasir.admin.v1.ReadBackRequest\x1a!.kvasir.admin.v1.ReadBackResponse0\x01\x12N\n" +
+	"\aArchive\x12\x1f.kvasir.admin.v1.ArchiveRequest\x1a .kvasir.admin.v1.ArchiveResponse0\x01B:Z8github.com/kvasirdb/kvasir/proto/kvasir/admin/v1;adminv1b\x06proto3"
 
 var (
 	file_kvasir_admin_v1_backup_proto_rawDescOnce sync.Once
@@ -462,25 +746,34 @@ func file_kvasir_admin_v1_backup_proto_rawDescGZIP() []byte {
 	return file_kvasir_admin_v1_backup_proto_rawDescData
 }
 
-var file_kvasir_admin_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_kvasir_admin_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_kvasir_admin_v1_backup_proto_goTypes = []any{
-	(*RunRequest)(nil),       // 0: kvasir.admin.v1.RunRequest
-	(*RunResponse)(nil),      // 1: kvasir.admin.v1.RunResponse
-	(*ReadBackRequest)(nil),  // 2: kvasir.admin.v1.ReadBackRequest
-	(*ReadBackResponse)(nil), // 3: kvasir.admin.v1.ReadBackResponse
-	(*BackupStatus)(nil),     // 4: kvasir.admin.v1.BackupStatus
+	(*RunRequest)(nil),        // 0: kvasir.admin.v1.RunRequest
+	(*RunResponse)(nil),       // 1: kvasir.admin.v1.RunResponse
+	(*ReadBackRequest)(nil),   // 2: kvasir.admin.v1.ReadBackRequest
+	(*ReadBackResponse)(nil),  // 3: kvasir.admin.v1.ReadBackResponse
+	(*ArchiveRequest)(nil),    // 4: kvasir.admin.v1.ArchiveRequest
+	(*ArchiveResponse)(nil),   // 5: kvasir.admin.v1.ArchiveResponse
+	(*ArchivedNamespace)(nil), // 6: kvasir.admin.v1.ArchivedNamespace
+	(*ArchiveStatus)(nil),     // 7: kvasir.admin.v1.ArchiveStatus
+	(*BackupStatus)(nil),      // 8: kvasir.admin.v1.BackupStatus
 }
 var file_kvasir_admin_v1_backup_proto_depIdxs = []int32{
-	1, // 0: kvasir.admin.v1.BackupStatus.progress:type_name -> kvasir.admin.v1.RunResponse
-	0, // 1: kvasir.admin.v1.BackupService.Run:input_type -> kvasir.admin.v1.RunRequest
-	2, // 2: kvasir.admin.v1.BackupService.ReadBack:input_type -> kvasir.admin.v1.ReadBackRequest
-	1, // 3: kvasir.admin.v1.BackupService.Run:output_type -> kvasir.admin.v1.RunResponse
-	3, // 4: kvasir.admin.v1.BackupService.ReadBack:output_type -> kvasir.admin.v1.ReadBackResponse
-	3, // [3:5] is the sub-list for method output_type
-	1, // [1:3] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	6, // 0: kvasir.admin.v1.ArchiveResponse.namespaces:type_name -> kvasir.admin.v1.ArchivedNamespace
+	6, // 1: kvasir.admin.v1.ArchiveStatus.namespaces:type_name -> kvasir.admin.v1.ArchivedNamespace
+	1, // 2: kvasir.admin.v1.BackupStatus.progress:type_name -> kvasir.admin.v1.RunResponse
+	7, // 3: kvasir.admin.v1.BackupStatus.archive:type_name -> kvasir.admin.v1.ArchiveStatus
+	0, // 4: kvasir.admin.v1.BackupService.Run:input_type -> kvasir.admin.v1.RunRequest
+	2, // 5: kvasir.admin.v1.BackupService.ReadBack:input_type -> kvasir.admin.v1.ReadBackRequest
+	4, // 6: kvasir.admin.v1.BackupService.Archive:input_type -> kvasir.admin.v1.ArchiveRequest
+	1, // 7: kvasir.admin.v1.BackupService.Run:output_type -> kvasir.admin.v1.RunResponse
+	3, // 8: kvasir.admin.v1.BackupService.ReadBack:output_type -> kvasir.admin.v1.ReadBackResponse
+	5, // 9: kvasir.admin.v1.BackupService.Archive:output_type -> kvasir.admin.v1.ArchiveResponse
+	7, // [7:10] is the sub-list for method output_type
+	4, // [4:7] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_admin_v1_backup_proto_init() }
@@ -494,7 +787,7 @@ func file_kvasir_admin_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_admin_v1_backup_proto_rawDesc), len(file_kvasir_admin_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

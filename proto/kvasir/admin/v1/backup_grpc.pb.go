@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	BackupService_Run_FullMethodName      = "/kvasir.admin.v1.BackupService/Run"
 	BackupService_ReadBack_FullMethodName = "/kvasir.admin.v1.BackupService/ReadBack"
+	BackupService_Archive_FullMethodName  = "/kvasir.admin.v1.BackupService/Archive"
 )
 
 // BackupServiceClient is the client API for BackupService service.
@@ -37,6 +38,9 @@ type BackupServiceClient interface {
 	// first response means that they are whole. The last one follows once the node has deleted the backups
 	// that the schedule no longer keeps.
 	ReadBack(ctx context.Context, in *ReadBackRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadBackResponse], error)
+	// Archive writes the changes of all namespaces with a feed to the target, until the stream ends. It
+	// sends a response every few seconds, and fails if this node cannot use the target.
+	Archive(ctx context.Context, in *ArchiveRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ArchiveResponse], error)
 }
 
 type backupServiceClient struct {
@@ -85,6 +89,25 @@ func (c *backupServiceClient) ReadBack(ctx context.Context, in *ReadBackRequest,
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type BackupService_ReadBackClient = grpc.ServerStreamingClient[ReadBackResponse]
 
+func (c *backupServiceClient) Archive(ctx context.Context, in *ArchiveRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ArchiveResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &BackupService_ServiceDesc.Streams[2], BackupService_Archive_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ArchiveRequest, ArchiveResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupService_ArchiveClient = grpc.ServerStreamingClient[ArchiveResponse]
+
 // BackupServiceServer is the server API for BackupService service.
 // All implementations must embed UnimplementedBackupServiceServer
 // for forward compatibility.
@@ -99,6 +122,9 @@ type BackupServiceServer interface {
 	// first response means that they are whole. The last one follows once the node has deleted the backups
 	// that the schedule no longer keeps.
 	ReadBack(*ReadBackRequest, grpc.ServerStreamingServer[ReadBackResponse]) error
+	// Archive writes the changes of all namespaces with a feed to the target, until the stream ends. It
+	// sends a response every few seconds, and fails if this node cannot use the target.
+	Archive(*ArchiveRequest, grpc.ServerStreamingServer[ArchiveResponse]) error
 	mustEmbedUnimplementedBackupServiceServer()
 }
 
@@ -114,6 +140,9 @@ func (UnimplementedBackupServiceServer) Run(*RunRequest, grpc.ServerStreamingSer
 }
 func (UnimplementedBackupServiceServer) ReadBack(*ReadBackRequest, grpc.ServerStreamingServer[ReadBackResponse]) error {
 	return status.Error(codes.Unimplemented, "method ReadBack not implemented")
+}
+func (UnimplementedBackupServiceServer) Archive(*ArchiveRequest, grpc.ServerStreamingServer[ArchiveResponse]) error {
+	return status.Error(codes.Unimplemented, "method Archive not implemented")
 }
 func (UnimplementedBackupServiceServer) mustEmbedUnimplementedBackupServiceServer() {}
 func (UnimplementedBackupServiceServer) testEmbeddedByValue()                       {}
@@ -158,6 +187,17 @@ func _BackupService_ReadBack_Handler(srv interface{}, stream grpc.ServerStream) 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type BackupService_ReadBackServer = grpc.ServerStreamingServer[ReadBackResponse]
 
+func _BackupService_Archive_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ArchiveRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(BackupServiceServer).Archive(m, &grpc.GenericServerStream[ArchiveRequest, ArchiveResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupService_ArchiveServer = grpc.ServerStreamingServer[ArchiveResponse]
+
 // BackupService_ServiceDesc is the grpc.ServiceDesc for BackupService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -174,6 +214,11 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "ReadBack",
 			Handler:       _BackupService_ReadBack_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "Archive",
+			Handler:       _BackupService_Archive_Handler,
 			ServerStreams: true,
 		},
 	},

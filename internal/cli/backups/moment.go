@@ -1,0 +1,124 @@
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/cli/console"
+)
+
+// parseMoment reads the value of --at. The zero time stands for latest.
+func parseMoment(text string, now time.Time) (time.Time, error) {
+	if text == "latest" {
+		return time.Time{}, nil
+	}
+	dated := strings.Replace(text, "T", " ", 1)
+	if !strings.Contains(dated, " ") {
+		dated = now.Format(time.DateOnly) + " " + dated
+	}
+	for _, layout := range []string{"2006-01-02 15:04", "2006-01-02 15:04:05", "2006-01-02 15:04Z07:00", "2006-01-02 15:04:05Z07:00"} {
+		at, err := time.ParseInLocation(layout, dated, now.Location())
+		if err == nil && at.After(now) {
+			return at, console.Usagef("--at is %s, which is in the future: for an earlier day, name it, as in '%s'",
+				at.Format("2006-01-02 15:04:05 MST"), now.AddDate(0, 0, -1).Format("2006-01-02 15:04"))
+		}
+		if err == nil && at.UnixMilli() > 0 {
+			return at.Truncate(time.Millisecond), nil
+		}
+	}
+	return time.Time{}, console.Usagef("--at is %q: want a time such as 14:05, '2026-12-22 14:05:30' or 2026-12-22T13:05:30Z, or latest", text)
+}
+
+// findPoint finds the backup and the changes for --at. A command may name the backup, in case the last one before the moment is damaged.
+func (f *restoreFlags) findPoint(ctx context.Context, term *console.Terminal, getenv func(string) string, args []string) (*backup.Repository, *backup.Point, error) {
+	at, err := parseMoment(f.at, time.Now())
+	if err != nil {
+		return nil, nil, err
+	}
+	r, err := f.open(ctx, getenv, args[0], "")
+	if err != nil {
+		return nil, nil, err
+	}
+	var all []*backup.Manifest
+	if len(args) > 1 {
+		m, err := r.Backup(ctx, args[1])
+		if err != nil {
+			return nil, nil, err
+		}
+		all = append(all, m)
+	} else if all, err = r.Backups(ctx); len(all) > 0 && errors.Is(err, backup.ErrDamaged) {
+		term.Warn("%s", err)
+	} else if err != nil {
+		return nil, nil, err
+	}
+	p, err := r.PointAt(ctx, all, f.namespace, at)
+	if errors.Is(err, backup.ErrNotCovered) {
+		err = fmt.Errorf("%w\nkvctl backup ls shows the moments that can be restored. "+
+			"They need a namespace with a feed, and kvctl backup schedule --continuous, which writes changes every minute", err)
+	}
+	return r, p, err
+}
+
+// momentText writes a moment so that --at takes it.
+func momentText(t time.Time) string { return t.Local().Format("2006-01-02 15:04:05.999") }
+
+// fromText writes the beginning of a window as its first whole second. To cut the fraction off would name a moment before it.
+func fromText(ms int64) string { return console.LocalTime(ms + 999) }
+
+// addWindows notes in documents of backups up to when the archive continues them.
+func addWindows(docs []backupDoc, windows []backup.Window) {
+	for _, d := range docs {
+		for i := range d.Namespaces {
+			ns := &d.Namespaces[i]
+			if at := slices.IndexFunc(windows, func(w backup.Window) bool {
+				return w.Namespace == ns.Name && !ns.Moment.Before(w.From) && !ns.Moment.After(w.Until)
+			}); at >= 0 {
+				ns.ChangesUntil, ns.Gap = windows[at].Until.UTC(), windows[at].Gap
+			}
+		}
+	}
+}
+
+func writeWindows(w io.Writer, windows []backup.Window) {
+	if len(windows) == 0 {
+		return
+	}
+	fmt.Fprintln(w, "\nmoments for kvctl backup restore --at:")
+	t := console.NewTable("NAMESPACE", "FROM", "UNTIL", "GAP AFTER IT")
+	for _, window := range windows {
+		from, until, gap := fromText(window.From.UnixMilli()), console.LocalTime(window.Until.UnixMilli()), window.Gap
+		if from > until { // within one second
+			from, until = momentText(window.From), momentText(window.Until)
+		}
+		if gap == "" {
+			gap = "-"
+		}
+		t.Add(window.Namespace, from, until, gap)
+	}
+	t.Write(w)
+}
+
+// verifyChanges reads the archived changes that continue a backup, and returns how many there are.
+func verifyChanges(ctx context.Context, r *backup.Repository, m *backup.Manifest) (total int64, _ error) {
+	for i := range m.Namespaces {
+		ns := &m.Namespaces[i]
+		if ns.Moment == nil {
+			continue
+		}
+		p, err := r.PointAt(ctx, []*backup.Manifest{m}, ns.Name, time.Time{})
+		if err != nil {
+			return total, err
+		}
+		n, err := r.VerifyChanges(ctx, p)
+		if total += n; err != nil {
+			return total, fmt.Errorf("namespace %s: %w", ns.Name, err)
+		}
+	}
+	return total, nil
+}

@@ -1,0 +1,261 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/backup"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+const (
+	// archiveReportEvery is how often the leader hears of the archive, and how soon a new feed is archived.
+	archiveReportEvery = 2 * time.Second
+	// archiveRetry is the pause after the feed of a namespace has failed.
+	archiveRetry = 10 * time.Second
+	// A namespace gets a backup of its own at most once in baseRetry. A feed that loses changes all the time would fill the target.
+	baseRetry = 5 * time.Minute
+)
+
+// archiving is the work of one call of Archive. Each namespace has a goroutine that writes its changes, and one more goroutine makes the
+// backups without which changes are of no use.
+type archiving struct {
+	service    *backupService
+	repository *backup.Repository
+	client     *client.Client
+	// stop ends the call, so that the leader asks another node.
+	stop    context.CancelCauseFunc
+	workers sync.WaitGroup
+	mu      struct {
+		sync.Mutex
+		moments    backup.Moments
+		namespaces map[string]*archivedNamespace
+	}
+}
+
+// archivedNamespace is guarded by archiving.mu, but for the first two fields.
+type archivedNamespace struct {
+	id     uint32
+	cancel context.CancelFunc
+	// leaving is when the namespace was found to be no longer wanted.
+	leaving              time.Time
+	stretch              backup.Stretch
+	failure, baseFailure string
+	baseTried            time.Time
+}
+
+func (s *backupService) Archive(r *adminv1.ArchiveRequest, stream grpc.ServerStreamingServer[adminv1.ArchiveResponse]) error {
+	ctx, stop := context.WithCancelCause(stream.Context())
+	defer stop(nil)
+	b, _, err := s.open(ctx, r.GetEpoch(), true)
+	if err != nil {
+		return backupFailed(err)
+	}
+	a := &archiving{service: s, repository: b.repository, stop: stop}
+	a.mu.namespaces = map[string]*archivedNamespace{}
+	if a.mu.moments, err = a.repository.Moments(ctx, nil); err != nil {
+		return backupFailed(err)
+	}
+	if a.client, err = s.node.backupClient(ctx); err != nil {
+		return backupFailed(err)
+	}
+	defer a.client.Close()
+	defer a.workers.Wait()
+	a.workers.Go(func() { a.keepBases(ctx) })
+	for tick := time.Tick(archiveReportEvery); ; {
+		if err := a.adjust(ctx); err != nil {
+			stop(err)
+		}
+		select {
+		case <-ctx.Done():
+			return backupFailed(context.Cause(ctx))
+		case <-tick:
+		}
+		if err := stream.Send(a.response()); err != nil {
+			stop(err)
+		}
+	}
+}
+
+// adjust starts and stops goroutines, so that the namespaces of the present topology are archived.
+func (a *archiving) adjust(ctx context.Context) error {
+	t := a.service.node.fence.Topology()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	wanted := map[string]bool{}
+	var missing []string
+	for _, name := range backup.ToArchive(t) {
+		if ns := a.mu.namespaces[name]; ns == nil {
+			missing = append(missing, name)
+		} else {
+			wanted[name] = ns.id == t.Namespace(name).ID
+		}
+	}
+	for name, ns := range a.mu.namespaces {
+		switch {
+		case wanted[name]:
+			ns.leaving = time.Time{}
+		case ns.leaving.IsZero():
+			ns.leaving = time.Now()
+		case time.Since(ns.leaving) > archiveRetry: // after a drop or a swap, it has written its last changes by now
+			ns.cancel()
+			delete(a.mu.namespaces, name)
+		}
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	chosen, err := a.service.node.backupSource(a.client, t).Chosen(missing)
+	for _, ns := range chosen {
+		ctx, cancel := context.WithCancel(ctx)
+		state := &archivedNamespace{id: ns.Feed.ID(), cancel: cancel}
+		a.mu.namespaces[ns.Name] = state
+		a.workers.Go(func() { a.write(ctx, &ns, state) })
+	}
+	return err
+}
+
+// write archives the changes of a namespace until ctx ends.
+func (a *archiving) write(ctx context.Context, ns *backup.Namespace, state *archivedNamespace) {
+	log, gap := a.service.node.cfg.Logger.With("namespace", ns.Name), backup.Stretch{}
+	for {
+		a.mu.Lock()
+		_, newest := a.mu.moments.Of(ns.Name, state.id, 0)
+		a.mu.Unlock()
+		err := a.repository.Archive(ctx, ns, newest, backup.SegmentEvery, func(s backup.Stretch) {
+			if s.Gap != "" && s.From != gap.From {
+				log.Warn("the archive of changes has a gap", "before", s.From.Time(), "reason", s.Gap)
+				gap = s
+			}
+			a.mu.Lock()
+			defer a.mu.Unlock()
+			state.stretch, state.failure = s, ""
+		})
+		if errors.Is(err, backup.ErrNotWritten) && ctx.Err() == nil {
+			a.stop(err)
+		}
+		a.mu.Lock()
+		state.failure = err.Error()
+		a.mu.Unlock()
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(archiveRetry):
+		}
+	}
+}
+
+// keepBases follows which backups there are, and makes one of the namespaces that have none since their last gap, or at all. Until the next
+// one of the schedule, no moment of them could be restored. It is partial, so it does not push a backup of the cluster out.
+func (a *archiving) keepBases(ctx context.Context) {
+	var listed time.Time
+	for tick := time.Tick(archiveReportEvery); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick:
+		}
+		if time.Since(listed) < backup.SegmentEvery && len(a.withoutBase()) == 0 {
+			continue
+		}
+		if err := a.listBackups(ctx); err != nil {
+			a.stop(err)
+			return
+		}
+		listed = time.Now()
+		lacking := a.withoutBase()
+		if len(lacking) == 0 {
+			continue
+		}
+		failure := ""
+		if err := a.backUp(ctx, slices.Collect(maps.Keys(lacking))); err != nil {
+			failure = "the backup that the changes begin with has failed: " + err.Error()
+		}
+		a.mu.Lock()
+		for _, ns := range lacking {
+			ns.baseTried, ns.baseFailure = time.Now(), failure
+		}
+		a.mu.Unlock()
+		listed = time.Time{}
+	}
+}
+
+func (a *archiving) listBackups(ctx context.Context) error {
+	a.mu.Lock()
+	known := a.mu.moments
+	a.mu.Unlock()
+	moments, err := a.repository.Moments(ctx, known)
+	if err != nil { // a backup may have been deleted between the listing and the reading
+		moments, err = a.repository.Moments(ctx, known)
+	}
+	if err == nil {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		a.mu.moments = moments
+	}
+	return err
+}
+
+// withoutBase returns the namespaces that need a backup now.
+func (a *archiving) withoutBase() map[string]*archivedNamespace {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	out := map[string]*archivedNamespace{}
+	for name, ns := range a.mu.namespaces {
+		first, _ := a.mu.moments.Of(name, ns.id, ns.stretch.From)
+		if first == nil && ns.stretch.To != 0 && ns.leaving.IsZero() && time.Since(ns.baseTried) > baseRetry {
+			out[name] = ns
+		}
+	}
+	return out
+}
+
+func (a *archiving) backUp(ctx context.Context, names []string) error {
+	b, _, err := a.service.open(ctx, 0, true)
+	if err != nil {
+		return err
+	}
+	source := b.node.backupSource(a.client, b.topology)
+	namespaces, err := source.Chosen(names)
+	if err != nil || len(namespaces) == 0 {
+		return err
+	}
+	b.repository.Partial = true
+	m, err := b.repository.Create(ctx, namespaces, nil, source.Read, &b.progress)
+	if err != nil {
+		return err
+	}
+	b.node.cfg.Logger.Info("made a backup for the archive of changes", "backup", m.ID, "namespaces", names, "sent", m.Sent)
+	return b.repository.ReadBack(ctx, m)
+}
+
+func (a *archiving) response() *adminv1.ArchiveResponse {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	resp := &adminv1.ArchiveResponse{}
+	for _, name := range slices.Sorted(maps.Keys(a.mu.namespaces)) {
+		ns := a.mu.namespaces[name]
+		if !ns.leaving.IsZero() {
+			continue
+		}
+		pb := &adminv1.ArchivedNamespace{Name: name, Gap: ns.stretch.Gap, Failure: ns.failure}
+		if ns.stretch.To != 0 {
+			pb.WrittenMs = uint64(ns.stretch.Until().UnixMilli())
+		}
+		if first, _ := a.mu.moments.Of(name, ns.id, ns.stretch.From); first == nil {
+			pb.Failure = cmp.Or(ns.failure, ns.baseFailure)
+		} else if first.Time < ns.stretch.To {
+			pb.FromMs, pb.UntilMs = uint64(first.At().UnixMilli()), pb.WrittenMs
+		}
+		resp.Namespaces = append(resp.Namespaces, pb)
+	}
+	return resp
+}
