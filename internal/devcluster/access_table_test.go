@@ -92,6 +92,7 @@ var whoMay = []struct {
 	}},
 	{"node", []string{
 		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare",
+		"ChannelService/Deliver", "ChannelService/ListSubscriptions",
 		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel",
 		"raft",
 	}},

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/glob"
 	"github.com/kvasirdb/kvasir/internal/secure"
 )
 
@@ -111,6 +112,8 @@ func quit(c *call) {
 }
 
 func reset(c *call) {
+	c.unsubscribeAll()
+	c.push()
 	c.conn.three, c.reply.three, c.name, c.library, c.chosen = false, false, "", "", ""
 	c.queue, c.watches, c.astray = nil, nil, false
 	_ = c.logIn(secure.Login{}) // with the certificate, if there is one
@@ -136,13 +139,17 @@ func selectNamespace(c *call) {
 }
 
 func ping(c *call) {
-	switch len(c.args) {
-	case 1:
-		c.status("PONG")
-	case 2:
-		c.bytes(c.args[1])
-	default:
+	switch n := len(c.args); {
+	case n > 2:
 		c.refuse("ERR wrong number of arguments for 'ping' command")
+	case c.onlyListens():
+		c.array(2)
+		c.text("pong")
+		c.bytes(bytes.Join(c.args[1:], nil))
+	case n == 1:
+		c.status("PONG")
+	default:
+		c.bytes(c.args[1])
 	}
 }
 
@@ -194,18 +201,22 @@ func clientCommand(c *call) {
 	}
 }
 
-// config answers CONFIG GET, which programs for monitoring and measuring ask.
+// config answers CONFIG GET, which programs for monitoring and measuring ask, and CONFIG SET of the setting for events.
 func config(c *call) {
+	if len(c.args) == 4 && strings.EqualFold(string(c.args[1]), "set") && strings.EqualFold(string(c.args[2]), eventsSetting) {
+		c.setEvents(string(c.args[3]))
+		return
+	}
 	if !strings.EqualFold(string(c.args[1]), "get") || len(c.args) < 3 {
 		c.refuse("ERR settings are changed with kvctl config set, not with CONFIG")
 		return
 	}
 	values := map[string]string{
 		"appendonly": "yes", "save": "", "maxmemory": "0", "maxmemory-policy": "noeviction", "timeout": "0",
-		"maxclients": strconv.Itoa(c.most), "proto-max-bulk-len": strconv.Itoa(maxArgumentBytes),
+		"maxclients": strconv.Itoa(c.most), "proto-max-bulk-len": strconv.Itoa(maxArgumentBytes), eventsSetting: c.eventsValue(),
 	}
 	maps.DeleteFunc(values, func(name, _ string) bool {
-		return !slices.ContainsFunc(c.args[2:], func(like []byte) bool { return matches(bytes.ToLower(like), []byte(name)) })
+		return !slices.ContainsFunc(c.args[2:], func(like []byte) bool { return glob.Matches(bytes.ToLower(like), []byte(name)) })
 	})
 	names := slices.Sorted(maps.Keys(values))
 	c.pairs(len(names))
