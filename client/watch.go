@@ -62,6 +62,8 @@ type Change struct {
 	Token []byte
 	// Stalled says why a watermark does not advance, for people. It is mostly empty.
 	Stalled string
+	// Now is when the node sent a watermark, by the clock of Timestamp. A watermark may be any time behind that.
+	Now uint64
 }
 
 // watchConfig has the options that only watches use.
@@ -289,6 +291,7 @@ func (w *watch) tell(resp *kvv1.WatchResponse) bool {
 	}
 	return w.yield(Change{
 		Kind: Watermark, Token: bytes.Clone(w.token), Timestamp: mark.GetTimestamp(), Time: time.UnixMilli(int64(mark.GetTimeMs())), Stalled: mark.GetStalled(),
+		Now: mark.GetNow(),
 	}, nil)
 }
 

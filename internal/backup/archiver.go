@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -17,8 +16,6 @@ const (
 	SegmentEvery = time.Minute
 	// segmentBytes is how many changes are written at the next watermark, however little time has passed.
 	segmentBytes = 8 << 20
-	// maxUnwritten is how many may arrive without a watermark.
-	maxUnwritten = 256 << 20
 )
 
 // Stretch is the newest time of which the archive has all changes of a namespace.
@@ -140,9 +137,7 @@ func (a *archiver) write(ctx context.Context, from Mark) error {
 		return nil
 	}
 	err := follow(ctx, a.feed, from, func(c change) error {
-		if changes, size = append(changes, c), size+c.size(); size > maxUnwritten {
-			return fmt.Errorf("the feed has sent more than %d MiB without a watermark", maxUnwritten>>20)
-		}
+		changes, size = append(changes, c), size+c.size()
 		return nil
 	}, func(m Mark) (more bool, err error) {
 		if err := a.feed.Check(ctx); err != nil {

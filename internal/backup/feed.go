@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
@@ -16,7 +17,7 @@ import (
 type Feed interface {
 	// ID identifies the namespace, whose name may pass to another one.
 	ID() uint32
-	// Now returns a time that is later than all writes so far, by a few seconds at most.
+	// Now returns a time that is later than all writes so far, by a second or two.
 	Now(ctx context.Context) (hlc.Timestamp, error)
 	// Changes returns changes in the order of their times, and watermarks. It ends with an error only, which matches
 	// client.ErrTokenTooOld if the log lacks changes.
@@ -37,6 +38,8 @@ const (
 	leadTime = 15 * time.Second
 	// maxStall is how long a watermark may stand still.
 	maxStall = 2 * time.Minute
+	// maxPending is how many bytes of changes may wait for their watermark.
+	maxPending = 256 << 20
 )
 
 func shifted(t hlc.Timestamp, by time.Duration) hlc.Timestamp {
@@ -54,7 +57,8 @@ func begin(ctx context.Context, f Feed) (now hlc.Timestamp, from Mark, err error
 			return 0, Mark{}, err
 		}
 		from = Mark{Time: shifted(now, -leadTime)}
-		err = follow(ctx, f, from, func(change) error { return nil }, func(Mark) (bool, error) { return false, nil })
+		// Only a watermark that has advanced shows that the logs were read.
+		err = follow(ctx, f, from, func(change) error { return nil }, func(m Mark) (bool, error) { return m.Time <= from.Time, nil })
 		if !errors.Is(err, client.ErrTokenTooOld) || time.Since(began) > 2*leadTime {
 			return now, from, err
 		}
@@ -69,13 +73,16 @@ func begin(ctx context.Context, f Feed) (now hlc.Timestamp, from Mark, err error
 // errNoValues is the error for changes from a time when the feed kept no values. They are as good as missing.
 var errNoValues = fmt.Errorf("%w: the log has changes without their values", client.ErrTokenTooOld)
 
-// follow passes on the changes and watermarks of a feed, until reached wants no more.
+// follow passes on the changes and watermarks of a feed, until reached wants no more. It keeps each change back until a watermark has
+// reached it: after a stream broke in the middle of a transaction, the next one may send an earlier watermark first.
 func follow(ctx context.Context, f Feed, from Mark, add func(change) error, reached func(Mark) (more bool, _ error)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stall := time.AfterFunc(maxStall, cancel)
 	defer stall.Stop()
 	last, why := hlc.Timestamp(0), "no node sends one"
+	var pending []change
+	size := 0
 	for c, err := range f.Changes(ctx, from) {
 		switch {
 		case err != nil && !stall.Stop():
@@ -90,6 +97,15 @@ func follow(ctx context.Context, f Feed, from Mark, add func(change) error, reac
 				continue
 			}
 			stall.Stop() // the target may take its time
+			pending = slices.DeleteFunc(pending, func(c change) bool {
+				if c.time <= mark.Time && err == nil {
+					size, err = size-c.size(), add(c)
+				}
+				return c.time <= mark.Time
+			})
+			if err != nil {
+				return err
+			}
 			if more, err = reached(mark); !more {
 				return err
 			}
@@ -98,7 +114,10 @@ func follow(ctx context.Context, f Feed, from Mark, add func(change) error, reac
 		case c.Kind == client.Stored && c.WithoutValue:
 			err = errNoValues
 		default:
-			err = add(changeOf(c))
+			pending = append(pending, changeOf(c))
+			if size += pending[len(pending)-1].size(); size > maxPending {
+				err = fmt.Errorf("the feed has sent more than %d MiB without a watermark", maxPending>>20)
+			}
 		}
 		if err != nil {
 			return err
@@ -118,18 +137,23 @@ type clusterFeed struct {
 
 func (f clusterFeed) ID() uint32 { return f.namespace.ID }
 
-// aheadOfWatermark is by how much versions may be ahead of the first watermark of a watch from now.
-const aheadOfWatermark = 7 * time.Second
+// clockSkew is by how much versions may be ahead of the clock of a node that serves clients.
+const clockSkew = time.Second
+
+var errNoWatermark = fmt.Errorf("no node has sent a watermark of the feed for %s: kvctl health shows whether enough replicas are up", maxStall)
 
 func (f clusterFeed) Now(ctx context.Context) (hlc.Timestamp, error) {
-	ctx, cancel := context.WithTimeout(ctx, maxStall)
+	ctx, cancel := context.WithTimeoutCause(ctx, maxStall, errNoWatermark)
 	defer cancel()
 	for c, err := range f.cluster.Client.Watch(ctx, client.Range{KeysOnly: true}, client.Namespace(f.namespace.Name), client.NoList()) {
+		if err != nil && errors.Is(context.Cause(ctx), errNoWatermark) {
+			return 0, errNoWatermark
+		}
 		if err != nil {
 			return 0, f.explain(ctx, err)
 		}
 		if c.Kind == client.Watermark {
-			return shifted(hlc.Timestamp(c.Timestamp), aheadOfWatermark), nil
+			return shifted(hlc.Timestamp(c.Now), clockSkew), nil
 		}
 	}
 	return 0, errors.New("the feed has ended")

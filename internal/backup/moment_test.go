@@ -267,6 +267,28 @@ func TestABackupIsOneMoment(t *testing.T) {
 	}
 }
 
+// early is a feed that sends a change before all watermarks below it, as a watch does that continues at another node.
+type early struct{ *logged }
+
+func (e early) Changes(ctx context.Context, from backup.Mark) iter.Seq2[client.Change, error] {
+	return func(yield func(client.Change, error) bool) {
+		later := uint64(hlc.Max - 1)
+		if yield(client.Change{Kind: client.Stored, Key: []byte("half"), Version: client.Version{Timestamp: later}, Timestamp: later}, nil) {
+			e.logged.Changes(ctx, from)(yield)
+		}
+	}
+}
+
+func TestAMomentEndsAtItsWatermark(t *testing.T) {
+	l, r := newLogged(5), openEmpty(t, &memory{files: map[string][]byte{}}, nil)
+	l.ticking(func() {
+		m, err := r.Create(context.Background(), []backup.Namespace{{Name: "shop", Feed: early{l}}}, nil, store{}.read, &backup.Progress{})
+		if err != nil || m.Namespace("shop").Records != 0 {
+			t.Errorf("got %+v, %v; want a backup without records", m, err)
+		}
+	})
+}
+
 func TestNoMomentWithoutTheChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, r := newLogged(5), openEmpty(t, &memory{files: map[string][]byte{}}, nil)

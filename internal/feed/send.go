@@ -51,6 +51,7 @@ func (w *watch) flush(stalled string) error {
 		t := w.token
 		t.mark, t.whole = min(t.mark, w.until), min(t.whole, w.until)
 		resp.Watermark = &kvv1.Watermark{Token: t.encode(), Timestamp: uint64(t.mark), TimeMs: uint64(w.cfg.Clock.ForClients(max(0, (t.mark+1).Millis()-1))), Stalled: stalled}
+		resp.Watermark.Now = uint64(w.now())
 	}
 	if len(w.changes) == 0 && resp.Watermark == nil {
 		return nil

@@ -303,7 +303,9 @@ type Watermark struct {
 	// The last millisecond that is complete.
 	TimeMs uint64 `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// Why the watermark does not advance, for people. Mostly empty.
-	Stalled       string `protobuf:"bytes,4,opt,name=stalled,proto3" json:"stalled,omitempty"`
+	Stalled string `protobuf:"bytes,4,opt,name=stalled,proto3" json:"stalled,omitempty"`
+	// The hybrid clock of the node when it sent the watermark.
+	Now           uint64 `protobuf:"fixed64,5,opt,name=now,proto3" json:"now,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -364,6 +366,13 @@ func (x *Watermark) GetStalled() string {
 		return x.Stalled
 	}
 	return ""
+}
+
+func (x *Watermark) GetNow() uint64 {
+	if x != nil {
+		return x.Now
+	}
+	return 0
 }
 
 // WatchResponse has its parts in the order in which they count.
@@ -652,12 +661,13 @@ const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\rexpires_at_ms\x18\x06 \x01(\x04R\vexpiresAtMs\x12\x1c\n" +
 	"\ttimestamp\x18\a \x01(\x06R\ttimestamp\x12\x17\n" +
 	"\atime_ms\x18\b \x01(\x04R\x06timeMs\x12\x12\n" +
-	"\x04late\x18\t \x01(\bR\x04late\"r\n" +
+	"\x04late\x18\t \x01(\bR\x04late\"\x84\x01\n" +
 	"\tWatermark\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x1c\n" +
 	"\ttimestamp\x18\x02 \x01(\x06R\ttimestamp\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x04R\x06timeMs\x12\x18\n" +
-	"\astalled\x18\x04 \x01(\tR\astalled\"\xa8\x01\n" +
+	"\astalled\x18\x04 \x01(\tR\astalled\x12\x10\n" +
+	"\x03now\x18\x05 \x01(\x06R\x03now\"\xa8\x01\n" +
 	"\rWatchResponse\x12\x18\n" +
 	"\alisting\x18\x01 \x01(\bR\alisting\x12.\n" +
 	"\achanges\x18\x02 \x03(\v2\x14.kvasir.kv.v1.ChangeR\achanges\x12\x16\n" +

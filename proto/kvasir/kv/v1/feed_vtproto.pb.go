@@ -287,6 +287,12 @@ func (m *Watermark) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Now != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.Now))
+		i--
+		dAtA[i] = 0x29
+	}
 	if len(m.Stalled) > 0 {
 		i -= len(m.Stalled)
 		copy(dAtA[i:], m.Stalled)
@@ -673,6 +679,9 @@ func (m *Watermark) SizeVT() (n int) {
 	l = len(m.Stalled)
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.Now != 0 {
+		n += 9
 	}
 	n += len(m.unknownFields)
 	return n
@@ -1527,6 +1536,16 @@ func (m *Watermark) UnmarshalVTUnsafe(dAtA []byte) error {
 			}
 			m.Stalled = stringValue
 			iNdEx = postIndex
+		case 5:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Now", wireType)
+			}
+			m.Now = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Now = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -1568,7 +1568,8 @@ type ChangesResult struct {
 	Cut uint64 `protobuf:"fixed64,2,opt,name=cut,proto3" json:"cut,omitempty"`
 	// No row up to this time will be added any more.
 	Closed uint64 `protobuf:"fixed64,3,opt,name=closed,proto3" json:"closed,omitempty"`
-	// For each vnode that was asked for: the log has all rows after this time.
+	// For each vnode that was asked for: the log has all rows after this time. Empty if the rows are
+	// those since a cursor, or of probes.
 	Begins        []uint64 `protobuf:"fixed64,4,rep,packed,name=begins,proto3" json:"begins,omitempty"`
 	Cursor        uint64   `protobuf:"fixed64,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	unknownFields protoimpl.UnknownFields
