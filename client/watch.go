@@ -62,6 +62,8 @@ type Change struct {
 	Token []byte
 	// Stalled says why a watermark does not advance, for people. It is mostly empty.
 	Stalled string
+	// Now is when the node sent a watermark, by the clock of Timestamp. A watermark may be any time behind that.
+	Now uint64
 }
 
 // watchConfig has the options that only watches use.
@@ -289,6 +291,7 @@ func (w *watch) tell(resp *kvv1.WatchResponse) bool {
 	}
 	return w.yield(Change{
 		Kind: Watermark, Token: bytes.Clone(w.token), Timestamp: mark.GetTimestamp(), Time: time.UnixMilli(int64(mark.GetTimeMs())), Stalled: mark.GetStalled(),
+		Now: mark.GetNow(),
 	}, nil)
 }
 
@@ -298,7 +301,11 @@ func (w *watch) isNews(c Change) bool {
 		return true
 	}
 	last, known := w.told[string(c.Key)]
-	if order := c.Version.Compare(last.version); known && c.Timestamp <= last.timestamp && (order < 0 || order == 0 && (c.Timestamp < last.timestamp || c.ExpiresAt.Equal(last.expiresAt))) {
+	switch order := c.Version.Compare(last.version); {
+	case !known:
+	case order < 0 && (c.Timestamp <= last.timestamp || !w.inOrder): // a change of an expiry may be later, and yet have lost
+		return false
+	case order == 0 && (c.Timestamp < last.timestamp || c.Timestamp == last.timestamp && c.ExpiresAt.Equal(last.expiresAt)):
 		return false
 	}
 	if len(w.told) >= maxTold {
