@@ -47,6 +47,7 @@ type run struct {
 	memory     *memoryWatch
 	accounting *accounting
 	bank       *bank
+	watchers   *watchers
 }
 
 // all does everything.
@@ -75,6 +76,10 @@ func (r *run) all(dir string) (err error) {
 		return err
 	}
 	defer r.accounting.close()
+	if r.watchers, err = newWatchers(ctx, r.world); err != nil {
+		return err
+	}
+	defer r.watchers.close()
 	r.memory = &memoryWatch{log: r.log, nodes: append(slices.Clone(r.world.nodes), r.world.reporting)}
 	r.ledger = newLedger(callers, keyCount)
 	r.reports = &reports{client: r.client, ledger: r.ledger, log: r.log}
@@ -87,6 +92,7 @@ func (r *run) all(dir string) (err error) {
 	wg.Go(func() { workers.run(loading, r.plan.seed) })
 	r.bank = &bank{world: r.world, clients: r.accounting.clients}
 	wg.Go(func() { r.bank.run(loading, r.plan.seed) })
+	wg.Go(func() { r.watchers.run(loading, r.plan.seed) })
 	wg.Go(func() { r.reports.run(loading) })
 	wg.Go(func() { r.memory.run(loading) })
 	err = r.faults(ctx)
@@ -214,6 +220,7 @@ func (r *run) check(ctx context.Context) error {
 	if err := errors.Join(r.readAll(ctx, how), errors.Join(r.accounting.check(ctx), r.bank.check(ctx))); err != nil {
 		return err
 	}
+	r.watchers.check(ctx)
 	if why := until(ctx, syncPatience, r.world.inSync); why != "" {
 		return fmt.Errorf("not in sync at the end: %s", why)
 	}
