@@ -208,12 +208,19 @@ func (c *Client) follow(ctx context.Context) {
 // watchable returns the addresses to watch the topology at: first the healthy nodes, in a circle that begins at number
 // first, then the endpoints, then the other nodes.
 func (c *Client) watchable(first int) []string {
+	return c.addressesOf(first, func(*topology.Node) bool { return true })
+}
+
+// addressesOf is watchable for some of the nodes.
+func (c *Client) addressesOf(first int, wanted func(*topology.Node) bool) []string {
 	v := c.view.Load()
 	var healthy, other []string
 	for i := range v.topology.Nodes {
-		if n := &v.topology.Nodes[i]; v.unhealthy[n.Incarnation] {
+		switch n := &v.topology.Nodes[i]; {
+		case !wanted(n):
+		case v.unhealthy[n.Incarnation]:
 			other = append(other, n.Address)
-		} else {
+		default:
 			healthy = append(healthy, n.Address)
 		}
 	}

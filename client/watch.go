@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -162,7 +163,7 @@ const maxTold = 1 << 20
 func (w *watch) run(ctx context.Context) error {
 	c, pause, unknown := w.client, minPause, 0
 	for turn := rand.IntN(1 << 16); ; turn++ {
-		addresses := c.watchable(turn)
+		addresses := c.addressesOf(turn, func(n *topology.Node) bool { return n.Role != topology.Reporting })
 		address := addresses[0]
 		if pause == maxPause { // the nodes that count as healthy may be out of reach
 			address = addresses[turn%len(addresses)]

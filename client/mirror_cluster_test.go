@@ -1,0 +1,65 @@
+package client_test
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/sim"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+// A mirror follows a feed without values, also when another namespace takes the name. It asks no reporting node.
+func TestMirrorOfACluster(t *testing.T) {
+	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1, Reporting: 2, Vnodes: 8}, func(t *testing.T, w *sim.World) {
+		c, ctx, control := w.Client(), t.Context(), w.Control("node1")
+		defer c.Close()
+		must := func(_ any, err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		for range 10 {
+			if _, err := c.Mirror(ctx, client.Range{}, client.Interrupted(func(err error) { t.Error(err) })); !errors.Is(err, client.ErrFeedOff) {
+				t.Fatalf("without a feed: %v", err)
+			}
+		}
+		for _, name := range []string{"next", "shop"} {
+			must(control.CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{
+				Name: name, Settings: &adminv1.NamespaceSettings{FeedMs: new(uint64(3_600_000)), FeedValues: new(false)},
+			}))
+			must(c.Put(ctx, []byte("a"), []byte(name), client.Namespace(name)))
+		}
+		shop := client.Namespace("shop")
+		m, err := c.Mirror(ctx, client.Range{}, shop)
+		must(m, err)
+		defer m.Close()
+		want := func(records string) {
+			t.Helper()
+			time.Sleep(3 * time.Second)
+			got := ""
+			for r := range m.All() {
+				got += fmt.Sprintf("%s=%s ", r.Key, r.Value)
+			}
+			if got != records || m.Err() != nil {
+				t.Errorf("the mirror has %q, want %q: %v", got, records, m.Err())
+			}
+		}
+		must(c.Put(ctx, []byte("b"), []byte("1"), shop))
+		must(c.Put(ctx, []byte("c"), []byte("1"), shop))
+		want("a=shop b=1 c=1 ")
+		must(c.Delete(ctx, []byte("c"), shop))
+		want("a=shop b=1 ")
+		must(control.RenameNamespace(ctx, &adminv1.RenameNamespaceRequest{Name: "next", To: "shop", Swap: true}))
+		want("a=next ")
+		c.Close()
+		for range m.Changes(ctx) {
+		}
+		if !errors.Is(m.Err(), client.ErrClosed) {
+			t.Errorf("after the client was closed: %v", m.Err())
+		}
+	})
+}
