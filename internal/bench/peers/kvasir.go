@@ -112,9 +112,8 @@ func (k *kvasir) stores() []bench.Store { return []bench.Store{bench.Kvasir(k.cl
 // conditional makes a conditional namespace, in which writes are rounds of consensus.
 func (k *kvasir) conditional(ctx context.Context) (transactions, error) {
 	const name = "conditional"
-	cmd := exec.CommandContext(ctx, filepath.Join(k.bin, "kvctl"), "namespace", "create", name, "--conditional", "--endpoints", k.endpoint)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("kvctl namespace create: %w\n%s", err, lastLines(string(out)))
+	if err := k.command(ctx, "namespace", "create", name, "--conditional"); err != nil {
+		return nil, err
 	}
 	return kvasirTransactions{bench.Conditional(k.client, client.Namespace(name)), k.client, client.Namespace(name)}, nil
 }

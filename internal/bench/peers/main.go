@@ -1,6 +1,7 @@
 // Command bench-peers compares Kvasir to similar systems, with the same workloads, sizes of values and load
 // generator. Each system has three replicas on this machine, and is used through its own client library. The
-// command starts all servers itself, one system at a time, and leaves no process and no file behind.
+// command starts all servers itself, one system at a time, and leaves no process and no file behind. With the
+// argument feed it measures feeds and watches instead.
 //
 // It is a separate module, so that Kvasir does not depend on the other systems. The file of each system shows
 // which of its settings are not the defaults.
@@ -33,10 +34,7 @@ func main() {
 	runtime.LockOSThread()
 	ctx, release := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer release()
-	cfg, err := parse(os.Args[1:])
-	if err == nil {
-		err = benchmark(ctx, cfg)
-	}
+	err := run(ctx, os.Args[1:])
 	switch {
 	case errors.Is(err, flag.ErrHelp):
 		os.Exit(2)
@@ -47,6 +45,17 @@ func main() {
 		fmt.Fprintln(os.Stderr, "bench-peers:", err)
 		os.Exit(1)
 	}
+}
+
+func run(ctx context.Context, args []string) error {
+	if len(args) > 0 && args[0] == feedCommand {
+		return measureFeeds(ctx, args[1:])
+	}
+	cfg, err := parse(args)
+	if err != nil {
+		return err
+	}
+	return benchmark(ctx, cfg)
 }
 
 // settings are the values of the flags.
