@@ -309,16 +309,16 @@ func (f *Filler) fill(ctx context.Context, t *topology.Topology, j job) error {
 		if vacant[ns.ID] {
 			continue
 		}
-		if err := f.fillNamespace(ctx, t, ns, j); err != nil {
+		j := j
+		sources, err := f.fillNamespace(ctx, t, ns, &j)
+		if err == nil {
+			err = f.compare(ctx, t, ns, j, sources)
+		}
+		if err == nil {
+			err = f.copyLogs(ctx, t, j, ns, sources)
+		}
+		if err != nil {
 			return err
-		}
-		if !j.old {
-			continue
-		}
-		if slot := t.Ring[j.Vnode].Slots[j.slot]; slot.Phase == topology.WriteBothReadOld {
-			if err := f.cfg.Verify(ctx, t, storage.Place{Namespace: ns.ID, Vnode: j.Vnode}, slot.Node); err != nil {
-				return fmt.Errorf("compare with %s: %w", t.NodeName(slot.Node), err)
-			}
 		}
 	}
 	return f.cfg.Assignments.complete(j.assignment)
@@ -329,30 +329,31 @@ type localError struct{ error }
 
 func (e localError) Unwrap() error { return e.error }
 
-// fillNamespace joins what N−q+1 sources hold. It replaces a source that fails by another one.
-func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *topology.Namespace, j job) error {
+// fillNamespace joins what N−q+1 sources hold. It replaces a source that fails by another one, and returns those that it
+// has used. It clears j.old if the old node is no longer one.
+func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *topology.Namespace, j *job) ([]uint64, error) {
 	done, tired := map[uint64]bool{}, map[uint64]bool{}
 	var last error
-	for len(done) < f.sourcesNeeded(t, j, ns) {
-		sources, err := f.sources(t, j, ns, tired)
+	for len(done) < f.sourcesNeeded(t, *j, ns) {
+		sources, err := f.sources(t, *j, ns, tired)
 		if err != nil {
-			return errors.Join(last, err)
+			return nil, errors.Join(last, err)
 		}
 		next := sources[slices.IndexFunc(sources, func(n uint64) bool { return !done[n] })]
 		if ns.Conditional && j.Keep {
 			err = nil // this node votes, so it must get nothing undecided: Verify brings what it lacks
 		} else if len(done) == 0 && !j.Keep {
-			s := stream{Filler: f, topology: t, job: j, namespace: ns, source: next}
+			s := stream{Filler: f, topology: t, job: *j, namespace: ns, source: next}
 			err = s.run(ctx)
 		} else {
-			err = f.pull(ctx, t, j, ns, next)
+			err = f.pull(ctx, t, *j, ns, next)
 		}
 		var local localError
 		switch {
 		case err == nil:
 			done[next] = true
 		case ctx.Err() != nil || errors.As(err, &local):
-			return err
+			return nil, err
 		default:
 			f.cfg.Logger.Warn("a source failed: trying another one", "vnode", j.Vnode, "namespace", ns.Name, "source", t.NodeName(next), "err", err)
 			last = fmt.Errorf("%s: %w", t.NodeName(next), err)
@@ -360,17 +361,30 @@ func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *to
 			j.old = j.old && !j.Alone // the others are enough without an old node that was given up
 		}
 	}
-	// What one source has accepted may not be decided. This node must not vote for it before it is. And watches may not have heard of
-	// it: the source that lacks it gets a row with it.
-	compare := (ns.Conditional || ns.Feed.On() && !mutant.On("feed-anew")) && !j.old && j.slot >= 0 && !mutant.On("newcomer-unchecked")
-	if compare {
-		for n := range done {
-			if err := f.cfg.Verify(ctx, t, storage.Place{Namespace: ns.ID, Vnode: j.Vnode}, n); err != nil {
-				return fmt.Errorf("compare with %s: %w", t.NodeName(n), err)
-			}
+	return slices.Collect(maps.Keys(done)), nil
+}
+
+// compare compares a vnode that has been filled with its sources, where that is needed.
+func (f *Filler) compare(ctx context.Context, t *topology.Topology, ns *topology.Namespace, j job, sources []uint64) error {
+	switch {
+	case j.slot < 0:
+		return nil
+	case j.old && t.Ring[j.Vnode].Slots[j.slot].Phase != topology.WriteBothReadOld:
+		return nil
+	case j.old:
+	case ns.Conditional && !mutant.On("newcomer-unchecked"):
+		// What one source has accepted may not be decided. This node must not vote for it before it is.
+	case ns.Feed.On() && !mutant.On("feed-anew"):
+		// Watches may not have heard of what only one source has. The other one gets a row with it.
+	default:
+		return nil
+	}
+	for _, n := range sources {
+		if err := f.cfg.Verify(ctx, t, storage.Place{Namespace: ns.ID, Vnode: j.Vnode}, n); err != nil {
+			return fmt.Errorf("compare with %s: %w", t.NodeName(n), err)
 		}
 	}
-	return f.copyLogs(ctx, t, j, ns, slices.Collect(maps.Keys(done)))
+	return nil
 }
 
 // call makes one call and waits for its reply.

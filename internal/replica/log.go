@@ -24,14 +24,18 @@ import (
 // REQUIRES: between BeginApply and End.
 func (f *frame) addRow(w *storage.Write, op *replicav1.Apply) error {
 	ns := f.topology.NamespaceByID(w.Namespace)
-	// In a conditional namespace only decided records are repaired, of which a majority has rows.
-	if !ns.Feed.On() || op.GetFilling() || ns.Conditional && op.GetSource() == replicav1.Source_SOURCE_REPAIR {
+	if !ns.Feed.On() || op.GetFilling() {
 		return nil
 	}
 	slots := f.topology.Slots(w.Vnode, ns.Wide())
 	slot := slices.IndexFunc(slots, func(s quorum.Slot) bool { return s.Write[0] == f.cfg.Self || s.Write[1] == f.cfg.Self })
 	if slot < 0 {
 		return nil // a copy for reports
+	}
+	// In a conditional namespace only decided records are repaired, of which a majority has rows. But the two nodes of a slot copy
+	// everything from each other, and that may decide it.
+	if ns.Conditional && op.GetSource() == replicav1.Source_SOURCE_REPAIR && slots[slot].Write[1] == 0 {
+		return nil
 	}
 	row := changelog.NewRow(w.Vnode, w.Key, w.Decoded, op.GetNote())
 	row.Need, row.Restored = uint8(quorum.Majority.Need(ns.N)), op.GetRestored()

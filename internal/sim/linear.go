@@ -251,7 +251,7 @@ func (l *linear) ask(ctx context.Context, c kvv1.KVServiceClient, key string, w 
 			l.mu.Lock()
 			l.mu.acknowledged[key] = max(l.mu.acknowledged[key], version.GetTimestamp())
 			if !at.GetAgain() {
-				l.mu.firstTries = append(l.mu.firstTries, acknowledged{Place{linearSpace, key}, told(version)})
+				l.mu.firstTries = append(l.mu.firstTries, acknowledged{Place{linearSpace, key}, told(version), uint64(time.Now().UnixMilli()+1) << 16})
 			}
 			l.mu.Unlock()
 		}

@@ -180,6 +180,8 @@ func (c *consumer) audit(mark uint64) {
 type acknowledged struct {
 	Place
 	version client.Version
+	// by is when a conditional write was acknowledged, or 0.
+	by uint64
 }
 
 // last waits until the copies equal the store, and checks that no watermark has passed a write that was not told.
@@ -191,7 +193,7 @@ func (ws *watchers) last(c *client.Client, l *linear) {
 	ws.r.history.mu.Lock()
 	for _, op := range ws.r.history.mu.ops {
 		if (op.Kind == OpPut || op.Kind == OpDelete || op.Kind == OpExpire) && op.Outcome == OK && 2*op.Receipt.Needed > op.Receipt.N {
-			writes = append(writes, acknowledged{op.Place, op.Receipt.Version})
+			writes = append(writes, acknowledged{op.Place, op.Receipt.Version, 0})
 		}
 	}
 	ws.r.history.mu.Unlock()
@@ -233,7 +235,8 @@ func (c *consumer) difference(library *client.Client, since uint64) string {
 	return ""
 }
 
-// check checks that each write was told before a watermark passed it. As it happens, a later one of its key will do.
+// check checks that each write was told before a watermark passed it. As it happens, a later one of its key will do. So it
+// does for a conditional write that was overwritten before it was acknowledged: a majority may never have had it (rule 10 of the feed).
 func (c *consumer) check(writes []acknowledged) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -244,9 +247,10 @@ func (c *consumer) check(writes []acknowledged) {
 		}
 		c.r.count(c.r.report.Linear, "write watched")
 		if !slices.ContainsFunc(c.told[w.Key], func(t toldVersion) bool {
-			return t.after < at && (t.Version == w.version || !c.inOrder && t.Compare(w.version) > 0)
+			return t.after < at && (t.Version == w.version || t.Compare(w.version) > 0 && (!c.inOrder || t.Timestamp <= w.by))
 		}) {
-			c.r.history.violate(invariant.WatchMissesNothing, "%s was not told version %s of %s before a watermark passed it", c, w.version, w.Key)
+			c.r.history.violate(invariant.WatchMissesNothing, "%s was not told version %s of %s before a watermark passed it (told at all: %t)",
+				c, w.version, w.Key, c.wasTold(client.Change{Key: []byte(w.Key), Version: w.version}))
 			return
 		}
 	}
