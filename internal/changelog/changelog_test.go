@@ -30,6 +30,8 @@ func TestDecided(t *testing.T) {
 	a, b, c, d := written(1, 1, "a"), written(2, 2, "b"), written(3, 3, "c"), written(9, 9, "d")
 	locked := written(2, 1, "a").WithLock(&record.Lock{Version: b.Version, Kind: record.Value})
 	carried := written(9, 3, "moved")
+	deleted := written(3, 3, "")
+	deleted.Kind = record.Tombstone
 	remembering := c
 	remembering.Ledger = &record.Ledger{Written: c.Version, Requests: record.Requests{}.With(record.Request{Version: b.Version})}
 	for _, test := range []struct {
@@ -46,6 +48,9 @@ func TestDecided(t *testing.T) {
 		{"a minority, passed over", []*Row{round(1, a, true, b), round(2, a, true, d)}, nil, ""},
 		{"a chain of minorities", []*Row{round(1, a, true, b), round(1, b, true, c), round(1, c, true, d)}, &d, "b c"},
 		{"a row of the chain is missing", []*Row{round(1, a, true, b), round(2, remembering, false, d)}, nil, "b c"},
+		{"deleted and collected", []*Row{round(1, a, true, b), round(1, b, true, deleted)}, &record.Record{}, "b "},
+		{"collected, and written again", []*Row{round(1, a, true, b), round(1, b, true, deleted), round(2, record.Record{}, true, d)}, nil, "b "},
+		{"never written", []*Row{round(1, record.Record{}, true, b)}, &record.Record{}, ""},
 		{"locked", []*Row{round(2, a, true, locked)}, nil, "?"},
 		{"still locked", []*Row{round(2, a, true, locked)}, &locked, "?"},
 		{"carried out later", []*Row{round(1, a, true, locked), round(2, locked, true, carried)}, nil, "moved"},

@@ -82,6 +82,8 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 		}
 		doubts = doubts || !r.Sure()
 	}
+	// unwritten says that what took effect next has found the key unwritten. If it had a record, that was dead and was collected.
+	unwritten := false
 	if end == 0 {
 		if e.Current == nil || !e.Whole || !free(NewRow(0, nil, *e.Current, nil).Lock) {
 			return nil, false
@@ -89,11 +91,11 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 		for _, t := range timesOf(*e.Current) {
 			real[t] = true
 		}
-		end = len(e.Rows)
+		end, unwritten = len(e.Rows), e.Current.Written().IsZero()
 	}
 	for i, r := range slices.Backward(e.Rows[:end]) {
 		writes, after := r.Told()
-		took := r.Sure() || real[r.Record.Version.Time] || mutant.On("feed-agree")
+		took := r.Sure() || real[r.Record.Version.Time] || unwritten && !r.Record.IsLive(e.NowMillis) || mutant.On("feed-agree")
 		for _, w := range slices.Backward(writes) {
 			// A write that took effect proves those before it. The time of one that was found proves nothing of its expiry.
 			took = took || real[w.At] && !w.Found && r.Note != nil
@@ -101,7 +103,8 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 				effects = append(effects, Effect{w, r})
 			}
 		}
-		if took {
+		if took && r.Note != nil {
+			unwritten = after[1] == 0
 			for _, t := range after {
 				real[t] = true
 			}

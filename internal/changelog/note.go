@@ -33,8 +33,8 @@ func (w Write) ShownBy(rec record.Record) bool {
 
 // Note is what the record of a round of a conditional namespace does not tell: a round may make several writes, or none.
 type Note struct {
-	// After are the ballot of the record that the round has found, and then times of writes that led to it. If the round is
-	// decided, they have all taken effect.
+	// After are the ballot of the record that the round has found, the time of its write, and those of writes before. If the
+	// round is decided, they have all taken effect.
 	After  []hlc.Timestamp
 	Writes []Write
 	// inRecord says that the value of the last write is that of the record, and is not repeated.
@@ -124,7 +124,7 @@ func decodeNote(b []byte) (n Note, _ error) {
 		w.Kind, w.Found, w.ExpiresAt, w.Value = record.Kind(kind>>1), kind&1 != 0, int64(in.number()), in.bytes()
 		n.Writes = append(n.Writes, w)
 	}
-	if n.inRecord = b[0]&noteInRecord != 0; in.bad || len(n.After) == 0 || n.inRecord && len(n.Writes) == 0 {
+	if n.inRecord = b[0]&noteInRecord != 0; in.bad || len(n.After) < 2 || n.inRecord && len(n.Writes) == 0 {
 		return Note{}, errBadNote
 	}
 	return n, nil
