@@ -43,6 +43,13 @@ var errVault = errors.New("the vault does not answer")
 
 func (v *vault) String() string { return "the vault" }
 
+// mend ends the failures.
+func (v *vault) mend() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.mu.whole = true
+}
+
 func (v *vault) trouble() error {
 	v.mu.Lock()
 	pause, fails := time.Duration(v.rng.IntN(20))*time.Millisecond, v.rng.IntN(60) == 0 && !v.mu.whole
@@ -109,6 +116,7 @@ type keeper struct {
 	client  *client.Client
 	ended   chan struct{}
 	running sync.WaitGroup
+	moments *moments
 }
 
 // startBackups returns nil in runs without backups.
@@ -129,12 +137,15 @@ func (r *run) startBackups() *keeper {
 			k.make()
 		}
 	})
+	k.moments = k.startMoments()
 	return k
 }
 
 func (k *keeper) stop() {
 	if k != nil {
-		close(k.ended)
+		if close(k.ended); k.moments != nil {
+			k.moments.cancel()
+		}
 		k.running.Wait()
 	}
 }
@@ -145,17 +156,21 @@ func (k *keeper) close() {
 	}
 }
 
+func (k *keeper) cluster() *backup.Cluster {
+	r := k.r
+	return &backup.Cluster{
+		Client: k.client, Topology: r.topologies.latest(), Rate: 1 << 30, Say: func(text string) { r.history.Note("backup: %s", text) },
+		Latest: func(context.Context) (*topology.Topology, error) { return r.topologies.latest(), nil },
+	}
+}
+
 // make makes a backup, and checks that it has every write that was acknowledged before.
 func (k *keeper) make() bool {
 	r, ctx := k.r, context.Background()
-	t := r.topologies.latest()
-	cluster := &backup.Cluster{
-		Client: k.client, Topology: t, Rate: 1 << 30, Say: func(text string) { r.history.Note("backup: %s", text) },
-		Latest: func(context.Context) (*topology.Topology, error) { return r.topologies.latest(), nil },
-	}
+	cluster := k.cluster()
 	op := &Op{Client: "keeper", Kind: OpScan, Place: Place{backedUp, ""}, Note: "a backup"}
 	r.checker.Invoke(op)
-	repository, err := backup.OpenFor(ctx, k.vault, nil, t.ClusterID)
+	repository, err := backup.OpenFor(ctx, k.vault, nil, cluster.Topology.ClusterID)
 	var m *backup.Manifest
 	if err == nil {
 		m, err = repository.Create(ctx, []backup.Namespace{{Name: backedUp}}, nil, cluster.Read, &backup.Progress{})
@@ -198,11 +213,14 @@ func (k *keeper) last() {
 	if k == nil {
 		return
 	}
-	k.vault.mu.Lock()
-	k.vault.mu.whole = true
-	k.vault.mu.Unlock()
+	k.vault.mend()
 	if err := k.restore(context.Background()); err != nil {
 		k.r.history.violate(invariant.OnlyWrittenIsRead, "the last backup cannot be restored: %v", err)
+	}
+	if k.moments != nil {
+		if err := k.moments.last(context.Background()); err != nil {
+			k.r.history.violate(invariant.Serializable, "the accounts cannot be restored: %v", err)
+		}
 	}
 }
 

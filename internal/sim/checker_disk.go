@@ -109,7 +109,7 @@ func (c *Checker) copiesEqual(t *topology.Topology, p Place, at copyOf, nodes []
 		c.h.violate(invariant.NoRegression, "%s holds %s as %x: %v", t.NodeName(firstAt), p, first, err)
 		return
 	}
-	if p.Namespace != linearSpace && p.Namespace != restored { // whose values the checker does not know
+	if p.Namespace != linearSpace && p.Namespace != restored && p.Namespace != restoredMoment { // whose values the checker does not know
 		c.onDisk(t.NodeName(firstAt), p, rec)
 	}
 	f := floor{version: versionOf(rec), tombstone: rec.Kind == record.Tombstone, expires: rec.ExpiresAt}

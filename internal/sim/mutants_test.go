@@ -70,6 +70,7 @@ var mutants = []struct{ name, what, faults string }{
 	{"expiry-by-one-clock", "each coordinator judges expiry by its own clock", "clocks"},
 	{"emptied-orchestrator-votes", "an orchestrator that lost its directory votes", ""},
 	{"backup-asks-one", "a backup reads one replica of each key", ""},
+	{"backup-is-a-scan", "a backup of a namespace with a feed lacks the changes that were made during its scan", ""},
 
 	{"lock-ignored", "a write changes a key that a transaction has locked", ""},
 	{"lock-not-looked-at", "a get returns the old value of a locked key, whatever became of the transaction", ""},
