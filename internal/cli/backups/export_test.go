@@ -6,3 +6,4 @@ type RestoreFlags = restoreFlags
 var DropReplaced = dropReplaced
 var RestoreOvertaken = restoreOvertaken
 var UnorderedName = unorderedName
+var ParseMoment = parseMoment
