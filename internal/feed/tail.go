@@ -21,7 +21,7 @@ type tail struct {
 	users int
 	mu    struct {
 		sync.Mutex
-		// ready is set once rows come as they arrive, ended once the reader has failed.
+		// ready is set once watches may take seats, ended once the reader has failed.
 		ready, ended bool
 		// first is the number of batches[0], and before the position before it.
 		first   uint64
@@ -119,7 +119,8 @@ func (t *tail) run(ctx context.Context, r *reader) {
 			return
 		}
 		// Watches from now must not be told what was there before them, so that comes first.
-		ready = ready || !r.fresh && r.live() && len(r.rows.sure) == 0
+		// A reader that has fallen back to closed rows may not follow again for as long as the load lasts.
+		ready = ready || !r.fresh && (!r.following() || r.live() && len(r.rows.sure) == 0)
 		state := tailState{r.stalled(), r.allAnswer(time.Now())}
 		t.change(func() {
 			if t.mu.first == 1 {

@@ -1,0 +1,63 @@
+package feed_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/kvasirdb/kvasir/internal/feed"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// The tests here have consumers, replicas and loads that could keep a watch from its work.
+
+// reconfigure gives the serving node a feed with another configuration.
+// REQUIRES: no watch has begun.
+func (c *cluster) reconfigure(change func(*feed.Config)) {
+	n := c.nodes[serving]
+	cfg := feed.Config{
+		Fence: n.fence, Clock: n.clock, Peers: n, Current: n.coordinator.Current, Scan: n.coordinator.Scan, Metrics: prometheus.NewRegistry(),
+		Refresh: func(context.Context, uint64, uint64) error { return nil }, Refuse: func() error { return nil },
+	}
+	change(&cfg)
+	n.feed = feed.New(cfg)
+}
+
+// keepWriting writes a value of some size four times a second, until the test ends.
+func (c *cluster) keepWriting(size int) {
+	stop, stopped := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for {
+			select {
+			case <-stop:
+				return
+			case <-time.After(250 * time.Millisecond):
+			}
+			if _, err := serve(&kvv1.PutRequest{Key: []byte("load"), Value: make([]byte, size)}, c.nodes[serving].coordinator.Put); err != nil {
+				c.Error(err)
+			}
+		}
+	}()
+	c.Cleanup(func() {
+		close(stop)
+		<-stopped
+	})
+}
+
+// The rows that are not closed take more than the tail may hold, so it reads closed rows only.
+func TestWatchBeginsUnderLoad(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		c.reconfigure(func(cfg *feed.Config) { cfg.TailBytes = 10 << 10 })
+		c.keepWriting(1 << 10)
+		time.Sleep(settle)
+		s := c.watch(&kvv1.WatchRequest{Prefix: []byte("k")})
+		if s.want(time.Second, ""); s.watermark() == nil {
+			t.Error("the watch has not begun")
+		}
+		c.put("k", "1")
+		s.want(settle, "k=1")
+	})
+}
