@@ -30,7 +30,7 @@ func (w *watch) list(ctx context.Context, why string) error {
 		err = w.close(ctx, ns)
 	}
 	if err == nil {
-		err = w.stream.Send(&kvv1.WatchResponse{Listing: true})
+		err = w.transmit(&kvv1.WatchResponse{Listing: true})
 	}
 	if err == nil {
 		err = w.sendRecords(ctx, t, ns)
@@ -42,7 +42,7 @@ func (w *watch) list(ctx context.Context, why string) error {
 		return err
 	}
 	w.due, w.moved = true, time.Now()
-	if err := w.stream.Send(&kvv1.WatchResponse{Listed: true}); err != nil {
+	if err := w.transmit(&kvv1.WatchResponse{Listed: true}); err != nil {
 		return err
 	}
 	return w.flush("")

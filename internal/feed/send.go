@@ -75,7 +75,7 @@ func (w *watch) send(last *kvv1.WatchResponse) error {
 	w.note(func(s *kvv1.WatchStatus) { s.Changes += uint64(len(changes)) })
 	for n, size := 0, 0; n < len(changes); n++ {
 		if size > responseBytes {
-			if err := w.stream.Send(&kvv1.WatchResponse{Changes: changes[:n]}); err != nil {
+			if err := w.transmit(&kvv1.WatchResponse{Changes: changes[:n]}); err != nil {
 				return err
 			}
 			changes, n, size = changes[n:], 0, 0
@@ -83,7 +83,15 @@ func (w *watch) send(last *kvv1.WatchResponse) error {
 		size += 64 + len(changes[n].Key) + len(changes[n].Value)
 	}
 	last.Changes = changes
-	return w.stream.Send(last)
+	return w.transmit(last)
+}
+
+// transmit sends one response. That takes for ever if the consumer does not read, so the watch loses its reader meanwhile.
+func (w *watch) transmit(resp *kvv1.WatchResponse) error {
+	if w.own.Load() != nil {
+		defer time.AfterFunc(patience, w.dropReader).Stop()
+	}
+	return w.stream.Send(resp)
 }
 
 // keepAlive shows that the stream works while the watch has no watermark to send.
@@ -92,7 +100,7 @@ func (w *watch) keepAlive(stalled string) error {
 		return nil
 	}
 	w.note(func(s *kvv1.WatchStatus) { s.Stalled = stalled })
-	if err := w.stream.Send(&kvv1.WatchResponse{}); err != nil {
+	if err := w.transmit(&kvv1.WatchResponse{}); err != nil {
 		return err
 	}
 	w.sent = time.Now()

@@ -61,3 +61,16 @@ func TestWatchBeginsUnderLoad(t *testing.T) {
 		s.want(settle, "k=1")
 	})
 }
+
+func TestConsumersThatDoNotReadLetOthersCatchUp(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		c.put("k", "1")
+		time.Sleep(30 * time.Second)
+		never := make(chan struct{})
+		defer close(never)
+		for range 20 {
+			c.watch(c.all(), func(*kvv1.WatchResponse) { <-never })
+		}
+		c.watch(c.all()).want(settle, "k=1")
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -41,6 +42,8 @@ type watch struct {
 	token
 	// tail is nil until the watch has come near it.
 	tail *tail
+	// own is nil unless the watch reads for itself, and has a token in Service.reading. A timer may take it away: see transmit.
+	own atomic.Pointer[reader]
 	sender
 	status struct {
 		sync.Mutex
@@ -252,70 +255,24 @@ func (w *watch) wait(ctx context.Context, changed <-chan struct{}) error {
 // follow tells the changes after the position: from the tail where that has them, and else from a reader of its own. It returns nil
 // at the end of the watch.
 func (w *watch) follow(ctx context.Context) error {
-	var own *reader
-	release := func() {
-		if own != nil {
-			own = nil
-			<-w.reading
-		}
-	}
-	defer release()
+	defer w.dropReader()
 	for w.mark < w.until {
 		ns, err := w.current()
 		if err != nil {
 			return err
 		}
 		if s := w.findSeat(ns); s != (seat{}) {
-			release()
-			if err := w.sit(ctx, s, func(*change) bool { return true }); err != nil {
-				return err
-			}
-			continue
+			w.dropReader()
+			err = w.sit(ctx, s, func(*change) bool { return true })
+		} else {
+			err = w.readAlone(ctx, ns)
 		}
-		if own == nil {
-			if own, err = w.ownReader(ctx, ns); own == nil {
-				if err = cmp.Or(err, w.keepAlive("")); err != nil {
-					return err
-				}
-				continue
-			}
-		}
-		b, err := own.next(ctx, time.Now().Add(step))
 		if err != nil {
 			return err
-		}
-		for _, c := range b.ordered {
-			w.add(c)
-		}
-		w.due = w.due || len(w.changes) > 0 && b.position != w.position
-		w.position = b.position
-		began := time.Now()
-		if err := w.flush(own.stalled()); err != nil {
-			return err
-		}
-		if time.Since(began) > patience {
-			release() // a slow consumer must not keep others waiting
 		}
 	}
 	w.due = true
 	return w.flush("")
-}
-
-// ownReader returns a reader from the position, or nil if too many others read for a while.
-func (w *watch) ownReader(ctx context.Context, ns *topology.Namespace) (*reader, error) {
-	timer := time.NewTimer(step)
-	defer timer.Stop()
-	select {
-	case w.reading <- struct{}{}:
-	case <-timer.C:
-		w.moved = time.Now()
-		return nil, nil
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	r := w.newReader(w.origin, ns, w.keys, w.position)
-	r.keysOnly = w.req.GetKeysOnly()
-	return r, nil
 }
 
 // findSeat returns a seat at the tail, or the zero seat.

@@ -1,0 +1,55 @@
+package feed
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/topology"
+)
+
+// This file serves a watch that has no seat at the tail, and so needs one of the few readers of the node.
+
+// readAlone tells the next batch of the watch's own reader, or waits a moment for such a reader.
+func (w *watch) readAlone(ctx context.Context, ns *topology.Namespace) error {
+	r := w.ownReader(ctx, ns)
+	if r == nil {
+		return cmp.Or(ctx.Err(), w.keepAlive(""))
+	}
+	b, err := r.next(ctx, time.Now().Add(step))
+	if err != nil {
+		return err
+	}
+	for _, c := range b.ordered {
+		w.add(c)
+	}
+	w.due = w.due || len(w.changes) > 0 && b.position != w.position
+	w.position = b.position
+	return w.flush(r.stalled())
+}
+
+// ownReader returns the reader of the watch, or nil if it has none and too many others read for a while.
+func (w *watch) ownReader(ctx context.Context, ns *topology.Namespace) *reader {
+	if r := w.own.Load(); r != nil {
+		return r
+	}
+	select {
+	case w.reading <- struct{}{}:
+	case <-time.After(step):
+		w.moved = time.Now()
+		return nil
+	case <-ctx.Done():
+		return nil
+	}
+	r := w.newReader(w.origin, ns, w.keys, w.position)
+	r.keysOnly = w.req.GetKeysOnly()
+	w.own.Store(r)
+	return r
+}
+
+// dropReader lets another watch read. Any goroutine may call it.
+func (w *watch) dropReader() {
+	if w.own.Swap(nil) != nil {
+		<-w.reading
+	}
+}
