@@ -10,6 +10,9 @@ import (
 
 // This file serves a watch that has no seat at the tail, and so needs one of the few readers of the node.
 
+// turn is after how long a watch gives its reader back, if all are in use.
+const turn = 5 * time.Second
+
 // readAlone tells the next batch of the watch's own reader, or waits a moment for such a reader.
 func (w *watch) readAlone(ctx context.Context, ns *topology.Namespace) error {
 	r := w.ownReader(ctx, ns)
@@ -25,6 +28,10 @@ func (w *watch) readAlone(ctx context.Context, ns *topology.Namespace) error {
 	}
 	w.due = w.due || len(w.changes) > 0 && b.position != w.position
 	w.position = b.position
+	// Under a heavy load no watch may ever get from here to the tail. A turn that has brought nothing would only be repeated.
+	if len(w.reading) == maxReaders && time.Since(w.turnBegan) > turn && w.mark > r.began {
+		w.dropReader()
+	}
 	return w.flush(r.stalled())
 }
 
@@ -44,6 +51,7 @@ func (w *watch) ownReader(ctx context.Context, ns *topology.Namespace) *reader {
 	r := w.newReader(w.origin, ns, w.keys, w.position)
 	r.keysOnly = w.req.GetKeysOnly()
 	w.own.Store(r)
+	w.turnBegan = time.Now()
 	return r
 }
 

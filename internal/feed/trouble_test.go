@@ -74,3 +74,22 @@ func TestConsumersThatDoNotReadLetOthersCatchUp(t *testing.T) {
 		c.watch(c.all()).want(settle, "k=1")
 	})
 }
+
+// The tail holds the rows that are not closed, but not their changes as well. So watches that resume have to read for themselves.
+func TestReadersTakeTurns(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		c.reconfigure(func(cfg *feed.Config) { cfg.TailBytes = 36 << 10 })
+		c.keepWriting(1 << 10)
+		first := c.watch(&kvv1.WatchRequest{Prefix: []byte("k")})
+		time.Sleep(2 * settle)
+		var all []*stream
+		for range 20 {
+			all = append(all, c.watch(&kvv1.WatchRequest{Prefix: []byte("k"), Token: first.watermark().GetToken()}))
+		}
+		c.put("k", "1")
+		time.Sleep(2 * settle)
+		for _, s := range all {
+			s.want(0, "k=1")
+		}
+	})
+}

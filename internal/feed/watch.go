@@ -43,7 +43,8 @@ type watch struct {
 	// tail is nil until the watch has come near it.
 	tail *tail
 	// own is nil unless the watch reads for itself, and has a token in Service.reading. A timer may take it away: see transmit.
-	own atomic.Pointer[reader]
+	own       atomic.Pointer[reader]
+	turnBegan time.Time
 	sender
 	status struct {
 		sync.Mutex
