@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/topology"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // This file serves a watch that has no seat at the tail, and so needs one of the few readers of the node.
@@ -19,7 +20,7 @@ func (w *watch) readAlone(ctx context.Context, ns *topology.Namespace) error {
 	if r == nil {
 		return cmp.Or(ctx.Err(), w.keepAlive(""))
 	}
-	b, err := r.next(ctx, time.Now().Add(step))
+	b, err := w.nextOf(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -33,6 +34,30 @@ func (w *watch) readAlone(ctx context.Context, ns *topology.Namespace) error {
 		w.dropReader()
 	}
 	return w.flush(r.stalled())
+}
+
+// nextOf returns the next batch of a reader, and keeps the stream alive meanwhile. A reader may have to look up thousands of keys. A
+// client that hears nothing for that long would begin the same work at another node, again and again.
+func (w *watch) nextOf(ctx context.Context, r *reader) (b batch, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		b, err = r.next(ctx, time.Now().Add(step))
+	}()
+	for {
+		select {
+		case <-done:
+			return b, err
+		case <-time.After(heartbeat):
+		}
+		if broken := w.transmit(&kvv1.WatchResponse{}); broken != nil {
+			cancel()
+			<-done
+			return batch{}, broken
+		}
+	}
 }
 
 // ownReader returns the reader of the watch, or nil if it has none and too many others read for a while.

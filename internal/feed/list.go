@@ -53,7 +53,7 @@ func (w *watch) close(ctx context.Context, ns *topology.Namespace) error {
 	r := w.freshReader(w.origin, ns, w.keys)
 	r.keysOnly, r.read, w.moved = true, r.mark, time.Now()
 	for start := r.position; ; {
-		if _, err := r.next(ctx, time.Now().Add(step)); err != nil {
+		if _, err := w.nextOf(ctx, r); err != nil {
 			return err
 		}
 		if !r.fresh {

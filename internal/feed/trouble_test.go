@@ -2,12 +2,16 @@ package feed_test
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvasirdb/kvasir/internal/feed"
+	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -91,5 +95,37 @@ func TestReadersTakeTurns(t *testing.T) {
 		for _, s := range all {
 			s.want(0, "k=1")
 		}
+	})
+}
+
+// inOneLog writes some keys of which the feed finds rows in node 2 only, and returns what a watch tells of them.
+func (c *cluster) inOneLog(keys int) string {
+	var want []string
+	c.cut(3)
+	for i := range keys {
+		c.put(fmt.Sprint(i), "v")
+		want = append(want, fmt.Sprint(i, "=v"))
+	}
+	c.cut(1)
+	time.Sleep(30 * time.Second)
+	return strings.Join(want, " ")
+}
+
+func TestNoSilenceWhileKeysAreLookedUp(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		c.reconfigure(func(cfg *feed.Config) {
+			current := cfg.Current
+			cfg.Current = func(ctx context.Context, ns *topology.Namespace, key []byte) (record.Record, error) {
+				time.Sleep(2 * time.Second)
+				return current(ctx, ns, key)
+			}
+		})
+		want, last := c.inOneLog(100), time.Now()
+		c.watch(c.all(), func(*kvv1.WatchResponse) {
+			if silence := time.Since(last); silence > 2*time.Second {
+				t.Errorf("the stream was silent for %s", silence)
+			}
+			last = time.Now()
+		}).want(2*settle, want)
 	})
 }
