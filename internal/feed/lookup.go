@@ -18,12 +18,12 @@ import (
 // This file has the calls that a reader waits for.
 
 // ask sends calls to some nodes, and takes their rows into a set. It notes failures, and how far each log was read, in the sources.
-// Nodes that have just failed the reader are not asked: each key would wait for them.
+// Nodes that do not answer the reader are not asked: each key would wait for them.
 func (r *reader) ask(ctx context.Context, from *sources, call func(*source) *replicav1.Changes) (rows rowSet) {
 	now := time.Now()
 	waits := map[*source]func(context.Context) (*replicav1.Reply, error){}
 	for _, s := range from.byNode {
-		if own := r.byNode[s.node]; len(s.vnodes) == 0 || !r.cfg.Peers.Alive(s.node) || own != nil && own.failure != nil {
+		if own := r.byNode[s.node]; len(s.vnodes) == 0 || !r.cfg.Peers.Alive(s.node) || own != nil && !own.answers(r.listened) {
 			s.failure = errDown
 			continue
 		}

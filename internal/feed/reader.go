@@ -60,7 +60,9 @@ type reader struct {
 
 	*sources
 	replies chan reply
-	rows    rowSet
+	// listened is when the reader last took all replies. It judges by this time whether a node answers, since lookups may take long.
+	listened time.Time
+	rows     rowSet
 	teller
 	// failure is why rows could not be judged. It is tried again at retryAt.
 	failure error
@@ -106,6 +108,9 @@ func (r *reader) next(ctx context.Context, deadline time.Time) (b batch, _ error
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for before, fresh := r.position, r.fresh; ; {
+		for r.listened = time.Now(); len(r.replies) > 0; {
+			r.take(ctx, <-r.replies)
+		}
 		if err := r.adopt(); err != nil {
 			return b, err
 		}
@@ -124,9 +129,7 @@ func (r *reader) next(ctx context.Context, deadline time.Time) (b batch, _ error
 			return b, ctx.Err()
 		case <-timer.C:
 		case a := <-r.replies:
-			for r.take(ctx, a); len(r.replies) > 0; {
-				r.take(ctx, <-r.replies)
-			}
+			r.take(ctx, a)
 		}
 	}
 }
@@ -259,9 +262,8 @@ func (r *reader) catchUp(ctx context.Context, err error, node uint64) {
 
 // live reports whether all nodes that answer send their rows as they arrive.
 func (r *reader) live() bool {
-	now := time.Now()
 	for _, s := range r.byNode {
-		if s.answers(now) && len(s.vnodes) > 0 && (s.cursor == 0 || s.unread != 0) {
+		if s.answers(r.listened) && len(s.vnodes) > 0 && (s.cursor == 0 || s.unread != 0) {
 			return false
 		}
 	}
@@ -270,7 +272,7 @@ func (r *reader) live() bool {
 
 // advance judges the rows that enough logs have closed, and then those that were skipped. again says that there is more to do at once.
 func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
-	from, now := max(r.mark, r.known), time.Now()
+	from, now := max(r.mark, r.known), r.listened
 	if begins := r.reach(r.quorum()); begins > from {
 		return false, &gapError{begins, r.mark}
 	}
@@ -308,7 +310,7 @@ func (r *reader) stalled() string {
 	if r.sources == nil || r.since(r.mark) < changelog.Lag+2*patience {
 		return ""
 	}
-	if why := r.obstacle(r.read, max(r.mark, r.known)); why != "" && !r.allAnswer(time.Now()) {
+	if why := r.obstacle(r.read, max(r.mark, r.known)); why != "" && !r.allAnswer(r.listened) {
 		return why
 	}
 	if r.failure != nil {

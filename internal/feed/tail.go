@@ -121,7 +121,7 @@ func (t *tail) run(ctx context.Context, r *reader) {
 		// Watches from now must not be told what was there before them, so that comes first.
 		// A reader that has fallen back to closed rows may not follow again for as long as the load lasts.
 		ready = ready || !r.fresh && (!r.following() || r.live() && len(r.rows.sure) == 0)
-		state := tailState{r.stalled(), r.allAnswer(time.Now())}
+		state := tailState{r.stalled(), r.allAnswer(r.listened)}
 		t.change(func() {
 			if t.mu.first == 1 {
 				start.known = r.known

@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/record"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
 // The tests here have consumers, replicas and loads that could keep a watch from its work.
@@ -127,5 +128,29 @@ func TestNoSilenceWhileKeysAreLookedUp(t *testing.T) {
 			}
 			last = time.Now()
 		}).want(2*settle, want)
+	})
+}
+
+// hangingPeers has a node that counts as alive, and answers no call.
+type hangingPeers struct {
+	*node
+	hangs uint64
+}
+
+func (p hangingPeers) Alive(uint64) bool { return true }
+
+func (p hangingPeers) Go(id uint64, call *replicav1.Call, deadline time.Time, done func(*replicav1.Reply, error)) error {
+	if id != p.hangs {
+		return p.node.Go(id, call, deadline, done)
+	}
+	time.AfterFunc(time.Until(deadline), func() { done(nil, context.DeadlineExceeded) })
+	return nil
+}
+
+func TestLookupsDoNotWaitForANodeThatHangs(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		c.reconfigure(func(cfg *feed.Config) { cfg.Peers = hangingPeers{c.nodes[serving], 1} })
+		want := c.inOneLog(50)
+		c.watch(c.all()).want(4*time.Second, want)
 	})
 }
