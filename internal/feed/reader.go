@@ -310,7 +310,7 @@ func (r *reader) stalled() string {
 	if r.sources == nil || r.since(r.mark) < changelog.Lag+2*patience {
 		return ""
 	}
-	if why := r.obstacle(r.read, max(r.mark, r.known)); why != "" && !r.allAnswer(r.listened) {
+	if why := r.obstacle(max(r.mark, r.known), r.listened); why != "" {
 		return why
 	}
 	if r.failure != nil {

@@ -149,18 +149,24 @@ func (s *sources) allAnswer(now time.Time) bool {
 	return true
 }
 
-// obstacle returns what keeps the watermark from passing a time, or "" if the logs do not.
-func (s *sources) obstacle(at, from hlc.Timestamp) string {
+// obstacle returns why too few logs can be read from a time on, or "" if enough can.
+func (s *sources) obstacle(from hlc.Timestamp, now time.Time) string {
+	silent := func(n *source) bool { return n != nil && !n.answers(now) }
 	short, fewest, down := 0, s.namespace.N, map[string]bool{}
 	for _, slots := range s.slots {
-		lacking := slices.DeleteFunc(slices.Clone(slots), func(s slotSource) bool { return s.through(from) > at })
-		if len(slots)-len(lacking) >= s.quorum() {
+		usable := 0
+		for _, slot := range slots {
+			if slot.reader != nil && slot.begins() <= from && !silent(slot.reader) && !silent(slot.other) {
+				usable++
+			}
+		}
+		if usable >= s.quorum() {
 			continue
 		}
-		short, fewest = short+1, min(fewest, len(slots)-len(lacking))
-		for _, slot := range lacking {
+		short, fewest = short+1, min(fewest, usable)
+		for _, slot := range slots {
 			for _, n := range []*source{slot.reader, slot.other} {
-				if n != nil && n.through <= at {
+				if silent(n) {
 					down[s.topology.NodeName(n.node)] = true
 				}
 			}

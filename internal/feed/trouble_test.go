@@ -154,3 +154,18 @@ func TestLookupsDoNotWaitForANodeThatHangs(t *testing.T) {
 		c.watch(c.all()).want(4*time.Second, want)
 	})
 }
+
+func TestNoStallIsReportedWhileAWatchCatchesUp(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		for range 3 {
+			c.put("k", strings.Repeat("v", 600<<10)) // a page
+		}
+		time.Sleep(30 * time.Second)
+		c.cut(3)
+		c.watch(c.all(), func(r *kvv1.WatchResponse) {
+			if why := r.GetWatermark().GetStalled(); why != "" {
+				t.Errorf("two of three logs can be read, and the watermark says: %s", why)
+			}
+		})
+	})
+}
