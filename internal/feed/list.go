@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/record"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -69,12 +70,12 @@ func (w *watch) close(ctx context.Context, ns *topology.Namespace) error {
 // sendRecords sends the records page by page.
 func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topology.Namespace) error {
 	req := &kvv1.ScanRequest{
-		Namespace: w.namespace, Prefix: w.req.GetPrefix(), Start: w.req.GetStart(), End: w.req.GetEnd(), KeysOnly: w.req.GetKeysOnly(),
-		ReadRepair: kvv1.ReadRepair_READ_REPAIR_BLOCKING,
+		Namespace: w.namespace, Start: w.keys.start, End: w.keys.end, KeysOnly: w.req.GetKeysOnly(), ReadRepair: kvv1.ReadRepair_READ_REPAIR_BLOCKING,
 	}
-	if len(req.End) > topology.MaxKeyBytes { // that of a single key
-		req.End = nil
-		req.Limit = 1
+	// A watch may have the bound that follows a longest key, and a scan may not.
+	req.Start = req.Start[:min(len(req.Start), topology.MaxKeyBytes)]
+	if len(req.End) > topology.MaxKeyBytes {
+		req.End = record.PrefixEnd(req.End[:topology.MaxKeyBytes])
 	}
 	if !ns.Conditional {
 		req.ReadQuorum = strconv.Itoa(ns.FeedQuorum())

@@ -169,3 +169,15 @@ func TestNoStallIsReportedWhileAWatchCatchesUp(t *testing.T) {
 		})
 	})
 }
+
+func TestListsWithBoundsLongerThanAKey(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		longest := strings.Repeat("m", topology.MaxKeyBytes)
+		c.put("a", "1", "b", "1", longest, "1", "z", "1")
+		time.Sleep(settle)
+		after := []byte(longest + "\x00")
+		c.watch(&kvv1.WatchRequest{FromStart: true, End: after}).want(0, "[ a=1 b=1 "+longest+"=1 ]")
+		c.watch(&kvv1.WatchRequest{FromStart: true, Start: []byte(longest), End: after}).want(0, "[ "+longest+"=1 ]")
+		c.watch(&kvv1.WatchRequest{FromStart: true, Start: after}).want(0, "[ z=1 ]")
+	})
+}
