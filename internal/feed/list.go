@@ -5,8 +5,6 @@ import (
 	"strconv"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/mutant"
@@ -77,19 +75,20 @@ func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topol
 	if len(req.End) > topology.MaxKeyBytes {
 		req.End = record.PrefixEnd(req.End[:topology.MaxKeyBytes])
 	}
-	if !ns.Conditional {
-		req.ReadQuorum = strconv.Itoa(ns.FeedQuorum())
-	}
 	for w.moved = time.Now(); ; {
+		if !ns.Conditional {
+			req.ReadQuorum = strconv.Itoa(ns.FeedQuorum())
+		}
 		short, cancel := context.WithTimeout(ctx, callTimeout)
 		page, err := w.cfg.Scan(short, req)
 		cancel()
-		if _, replaced := w.current(); replaced != nil {
+		var replaced error
+		if ns, replaced = w.current(); replaced != nil { // N and W may have changed as well
 			return replaced
 		}
 		if err != nil { // a long list must not begin again for each node that restarts
 			e := fault.AsError(err)
-			if e.Code == codes.InvalidArgument {
+			if e.Reason == fault.ReasonBadRequest {
 				return err
 			}
 			if err := w.wait(ctx, nil); err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // The tests here have consumers, replicas and loads that could keep a watch from its work.
@@ -179,5 +180,22 @@ func TestListsWithBoundsLongerThanAKey(t *testing.T) {
 		c.watch(&kvv1.WatchRequest{FromStart: true, End: after}).want(0, "[ a=1 b=1 "+longest+"=1 ]")
 		c.watch(&kvv1.WatchRequest{FromStart: true, Start: []byte(longest), End: after}).want(0, "[ "+longest+"=1 ]")
 		c.watch(&kvv1.WatchRequest{FromStart: true, Start: after}).want(0, "[ z=1 ]")
+	})
+}
+
+func TestListWhileNIsLowered(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		c.put("k", "1")
+		time.Sleep(settle)
+		s := c.watch(&kvv1.WatchRequest{FromStart: true}, func(r *kvv1.WatchResponse) {
+			if r.GetListing() {
+				time.Sleep(time.Second)
+			}
+		})
+		for ns := *c.state.Topology.Namespace("default"); ns.N > 1 || ns.AlsoN != 0; {
+			ns = ns.StepN(1)
+			c.change(&topologyv1.Mutation{Kind: &topologyv1.Mutation_UpdateNamespace{UpdateNamespace: &topologyv1.UpdateNamespace{Namespace: ns.Proto()}}})
+		}
+		s.want(settle, "[ k=1 ]")
 	})
 }
