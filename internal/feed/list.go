@@ -41,10 +41,7 @@ func (w *watch) list(ctx context.Context, why string) error {
 		return err
 	}
 	w.due, w.moved = true, time.Now()
-	if err := w.transmit(&kvv1.WatchResponse{Listed: true}); err != nil {
-		return err
-	}
-	return w.flush("")
+	return w.flushWith(&kvv1.WatchResponse{Listed: true}, "") // a client must not have the list without its token
 }
 
 // close has enough logs close a recent time, which becomes the position.

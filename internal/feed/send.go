@@ -45,8 +45,10 @@ func (w *watch) add(c *change) {
 }
 
 // flush sends the changes, and the position as a watermark if one is due. It waits for a consumer that does not read.
-func (w *watch) flush(stalled string) error {
-	resp := &kvv1.WatchResponse{}
+func (w *watch) flush(stalled string) error { return w.flushWith(&kvv1.WatchResponse{}, stalled) }
+
+// flushWith is flush with a response to fill.
+func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
 	if w.due || w.last == 0 || time.Since(w.sent) > heartbeat {
 		t := w.token
 		t.mark, t.whole = min(t.mark, w.until), min(t.whole, w.until)

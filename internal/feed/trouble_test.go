@@ -199,3 +199,14 @@ func TestListWhileNIsLowered(t *testing.T) {
 		s.want(settle, "[ k=1 ]")
 	})
 }
+
+// A client that has the end of a list, and no token yet, would continue from where it was before the list.
+func TestListEndsWithItsWatermark(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		c.watch(&kvv1.WatchRequest{FromStart: true}, func(r *kvv1.WatchResponse) {
+			if r.GetListed() && r.GetWatermark() == nil {
+				t.Error("the end of the list has no watermark")
+			}
+		}).want(0, "[ ]")
+	})
+}
