@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"slices"
 
 	"github.com/cespare/xxhash/v2"
 	"google.golang.org/grpc/codes"
@@ -102,7 +103,7 @@ func (s *selection) has(vnode uint32, key []byte) bool {
 // vnodes returns those that may have selected keys.
 func (s *selection) vnodes(t *topology.Topology) (out []uint32) {
 	if string(s.end) == string(s.start)+"\x00" && len(s.start) > 0 {
-		return []uint32{t.VnodeOf(s.start)}
+		return slices.DeleteFunc([]uint32{t.VnodeOf(s.start)}, func(v uint32) bool { return !s.hasVnode(v) })
 	}
 	for v := range t.Vnodes {
 		if s.hasVnode(v) {

@@ -210,3 +210,16 @@ func TestListEndsWithItsWatermark(t *testing.T) {
 		}).want(0, "[ ]")
 	})
 }
+
+func TestOneKeyIsInOneShare(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		c.put("k", "1")
+		time.Sleep(30 * time.Second)
+		own := c.state.Topology.VnodeOf([]byte("k")) % 2
+		for share, want := range map[uint32]string{own: "k=1", 1 - own: ""} {
+			r := c.all()
+			r.Start, r.End, r.Share, r.Shares = []byte("k"), []byte("k\x00"), share, 2
+			c.watch(r).want(time.Second, want)
+		}
+	})
+}
