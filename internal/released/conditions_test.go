@@ -28,6 +28,7 @@ func TestConditionsOnTheRelease(t *testing.T) {
 		{"namespace create locks --conditional", "older version"},
 		{"namespace create audited --audit all", "older version"},
 		{"namespace set default --audit writes", "older version"},
+		{"namespace create watched --feed 1h", "older version"},
 	} {
 		if out, err := c.run(today, "", strings.Fields(tc.command)...); err == nil || !strings.Contains(err.Error(), tc.says) {
 			t.Errorf("kvctl %s: %q, %v", tc.command, out, err)
@@ -51,7 +52,7 @@ func TestConditionsOnTheRelease(t *testing.T) {
 	if got := strings.TrimSpace(c.kvctl("get", "k")); got != "first" {
 		t.Errorf("k is %q", got)
 	}
-	if got := c.kvctl("namespace", "ls", "-o", "json"); strings.Contains(got, "locks") || strings.Contains(got, "audited") {
+	if got := c.kvctl("namespace", "ls", "-o", "json"); strings.Contains(got, "locks") || strings.Contains(got, "audited") || strings.Contains(got, "watched") {
 		t.Errorf("a namespace was created without what was asked for: %s", got)
 	}
 }

@@ -85,6 +85,7 @@ func roll(t *testing.T, released string) {
 	c.start("--nodes", "3", "--orchestrators", "3", "--reporting", "1", "--port", strconv.Itoa(port))
 	c.kvctl("namespace", "set", "default", "--reporting", "degrade")
 	c.kvctl("namespace", "create", "bench")
+	c.kvctl("put", "mirrored/old", "v")
 	_, notConditional := c.run(bin, "", "namespace", "create", "counters", "--conditional")
 
 	stop := make(chan struct{})
@@ -107,6 +108,7 @@ func roll(t *testing.T, released string) {
 	}
 
 	replace(t, buildToday(t), bin)
+	turnFeedOn := []string{"namespace", "set", "default", "--feed", "1h"}
 	transact := func() error {
 		_, err := today.Commit(t.Context(), []client.Operation{{Key: []byte("counter"), Increment: true, By: 1}, {Key: []byte("other")}}, client.Namespace("counters"))
 		return err
@@ -114,6 +116,9 @@ func roll(t *testing.T, released string) {
 	for _, part := range []string{"nodes", "orchestrators"} {
 		if e, _ := errors.AsType[*client.Error](transact()); notConditional == nil && (e == nil || e.Reason != "OLDER_SOFTWARE") {
 			t.Errorf("a transaction before the roll of the %s: %v", part, e)
+		}
+		if out, err := c.run(bin, "", append(turnFeedOn, "-o", "json")...); err == nil || !strings.Contains(err.Error(), "OLDER_SOFTWARE") {
+			t.Errorf("a feed before the roll of the %s: %v: %s", part, err, out)
 		}
 		c.kvctl("cluster", "roll", "--"+part)
 		for _, args := range [][]string{{"put", "key", part}, {"get", "key"}, {"health"}, {"cluster", "status"}, {"config", "set", "max_hints", strconv.Itoa(len(part))}} {
@@ -125,10 +130,32 @@ func roll(t *testing.T, released string) {
 	if err := transact(); err != nil && notConditional == nil {
 		t.Errorf("a transaction after the roll: %v", err)
 	}
+	c.kvctl(turnFeedOn...)
+	mirrored(t, today)
 	end()
 	if nodes, copies := c.export("default"), c.reported("default"); nodes != copies {
 		t.Errorf("the copies for reports have %d bytes of records, and the nodes %d", len(copies), len(nodes))
 	}
+}
+
+// mirrored checks that a mirror has a record that the release stored, and hears of a new one.
+func mirrored(t *testing.T, c *client.Client) {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	m, err := c.Mirror(ctx, client.Range{Prefix: []byte("mirrored/")})
+	if err != nil {
+		t.Fatalf("a mirror after the roll: %v", err)
+	}
+	defer m.Close()
+	if _, err := c.Put(ctx, []byte("mirrored/new"), nil); err != nil {
+		t.Fatal(err)
+	}
+	for range m.Changes(ctx) {
+		if m.Len() == 2 {
+			return
+		}
+	}
+	t.Errorf("after the roll a mirror has %d of 2 records: %v", m.Len(), m.Err())
 }
 
 // count increments a counter that others increment, too. Each has to see more than before.
