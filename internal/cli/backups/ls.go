@@ -17,9 +17,9 @@ func Ls(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 	return f.add(&cobra.Command{
 		Use:   "ls TARGET",
 		Short: "List the backups of a target, the oldest first",
-		Long: `Lists the backups of a target, the oldest first. SENT is how much was written for each. If the target
-has archived changes, a second table shows to which moments namespaces can be restored. The command
-needs no cluster.`,
+		Long: `Lists the backups of a target, the oldest first. SENT is how much was written for each. If the
+target has archived changes, a second table shows to which moments namespaces can be restored. The
+command needs no cluster.`,
 		Example: `  kvctl backup ls /mnt/backups
   kvctl backup ls s3://company/kvasir -o json`,
 		RunE: func(cmd *cobra.Command, args []string) error {
