@@ -102,7 +102,7 @@ func (f *Follower) tellChange(c client.Change) {
 	case c.Kind == client.Deleted:
 		f.cfg.Tell("del", c.Key)
 		return
-	case c.Version.Changed == 0:
+	case c.Version.Changed == 0 && c.Timestamp <= c.Version.Timestamp: // a change of an expiry is later than its value
 		f.cfg.Tell("set", c.Key)
 	case c.ExpiresAt.IsZero():
 		f.cfg.Tell("persist", c.Key)
@@ -159,18 +159,20 @@ func (f *Follower) checkDue(ctx context.Context) {
 		}
 		reads.Wait()
 		for i, e := range due {
-			f.judge(e, values[i].Receipt.Version, errs[i])
+			f.judge(e, values[i], errs[i])
 		}
 	}
 }
 
 // judge acts on the read of a key whose time has come.
-func (f *Follower) judge(e *expiry, found client.Version, err error) {
+func (f *Follower) judge(e *expiry, v client.Value, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	x, missing := f.mu.expiries, errors.Is(err, client.ErrNotFound)
+	x, found, missing := f.mu.expiries, v.Receipt.Version, errors.Is(err, client.ErrNotFound)
 	switch {
 	case x.of[e.key] != e: // the feed has told of a later write meanwhile
+	case err == nil && found == e.version && !v.ExpiresAt.Equal(e.at): // in a conditional namespace, a new expiry keeps the version
+		x.note([]byte(e.key), found, v.ExpiresAt, f.cfg.RoomBytes())
 	case err != nil && !missing, err == nil && found == e.version:
 		x.putBack(e, time.Now().Add(retryAfter))
 	case found == e.version:
@@ -217,7 +219,8 @@ func (f *Follower) scan(ctx context.Context) error {
 			continue
 		}
 		f.mu.Lock()
-		if rec.ExpiresAt.After(time.Now()) { // otherwise its event may have been told since the page was read
+		// Since the page was read, the value may have expired and had its event, or the feed may have told of another expiry.
+		if known := f.mu.expiries.of[string(rec.Key)]; rec.ExpiresAt.After(time.Now()) && (known == nil || known.version != rec.Version) {
 			f.mu.expiries.note(rec.Key, rec.Version, rec.ExpiresAt, f.cfg.RoomBytes())
 		}
 		f.mu.Unlock()

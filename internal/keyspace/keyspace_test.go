@@ -112,7 +112,7 @@ func (n *namespace) Get(_ context.Context, key []byte, _ ...client.CallOption) (
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	c := n.records[string(key)]
-	v := client.Value{Receipt: client.Receipt{Version: c.Version}}
+	v := client.Value{ExpiresAt: c.ExpiresAt, Receipt: client.Receipt{Version: c.Version}}
 	switch {
 	case n.down:
 		return client.Value{}, errors.New("too few replicas")
@@ -138,6 +138,13 @@ func TestExpired(t *testing.T) {
 			n.told(t, time.Minute+time.Second)
 			n.feed <- c
 			n.told(t, time.Minute, "set k", "expire k", "expired k")
+		},
+		"kept with the same version while the feed stands": func(t *testing.T, n *namespace) {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			c := n.records["k"]
+			c.ExpiresAt = time.Time{}
+			n.records["k"] = c
 		},
 		"deleted while the feed stands": func(t *testing.T, n *namespace) {
 			n.write(client.Deleted, "k", 0)
