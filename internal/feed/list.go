@@ -5,11 +5,10 @@ import (
 	"strconv"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/record"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -30,7 +29,7 @@ func (w *watch) list(ctx context.Context, why string) error {
 		err = w.close(ctx, ns)
 	}
 	if err == nil {
-		err = w.stream.Send(&kvv1.WatchResponse{Listing: true})
+		err = w.transmit(&kvv1.WatchResponse{Listing: true})
 	}
 	if err == nil {
 		err = w.sendRecords(ctx, t, ns)
@@ -42,10 +41,7 @@ func (w *watch) list(ctx context.Context, why string) error {
 		return err
 	}
 	w.due, w.moved = true, time.Now()
-	if err := w.stream.Send(&kvv1.WatchResponse{Listed: true}); err != nil {
-		return err
-	}
-	return w.flush("")
+	return w.flushWith(&kvv1.WatchResponse{Listed: true}, "") // a client must not have the list without its token
 }
 
 // close has enough logs close a recent time, which becomes the position.
@@ -53,7 +49,7 @@ func (w *watch) close(ctx context.Context, ns *topology.Namespace) error {
 	r := w.freshReader(w.origin, ns, w.keys)
 	r.keysOnly, r.read, w.moved = true, r.mark, time.Now()
 	for start := r.position; ; {
-		if _, err := r.next(ctx, time.Now().Add(step)); err != nil {
+		if _, err := w.nextOf(ctx, r); err != nil {
 			return err
 		}
 		if !r.fresh {
@@ -69,26 +65,27 @@ func (w *watch) close(ctx context.Context, ns *topology.Namespace) error {
 // sendRecords sends the records page by page.
 func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topology.Namespace) error {
 	req := &kvv1.ScanRequest{
-		Namespace: w.namespace, Prefix: w.req.GetPrefix(), Start: w.req.GetStart(), End: w.req.GetEnd(), KeysOnly: w.req.GetKeysOnly(),
-		ReadRepair: kvv1.ReadRepair_READ_REPAIR_BLOCKING,
+		Namespace: w.namespace, Start: w.keys.start, End: w.keys.end, KeysOnly: w.req.GetKeysOnly(), ReadRepair: kvv1.ReadRepair_READ_REPAIR_BLOCKING,
 	}
-	if len(req.End) > topology.MaxKeyBytes { // that of a single key
-		req.End = nil
-		req.Limit = 1
-	}
-	if !ns.Conditional {
-		req.ReadQuorum = strconv.Itoa(ns.FeedQuorum())
+	// A watch may have the bound that follows a longest key, and a scan may not.
+	req.Start = req.Start[:min(len(req.Start), topology.MaxKeyBytes)]
+	if len(req.End) > topology.MaxKeyBytes {
+		req.End = record.PrefixEnd(req.End[:topology.MaxKeyBytes])
 	}
 	for w.moved = time.Now(); ; {
+		if !ns.Conditional {
+			req.ReadQuorum = strconv.Itoa(ns.FeedQuorum())
+		}
 		short, cancel := context.WithTimeout(ctx, callTimeout)
 		page, err := w.cfg.Scan(short, req)
 		cancel()
-		if _, replaced := w.current(); replaced != nil {
+		var replaced error
+		if ns, replaced = w.current(); replaced != nil { // N and W may have changed as well
 			return replaced
 		}
 		if err != nil { // a long list must not begin again for each node that restarts
 			e := fault.AsError(err)
-			if e.Code == codes.InvalidArgument {
+			if e.Reason == fault.ReasonBadRequest {
 				return err
 			}
 			if err := w.wait(ctx, nil); err != nil {
