@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/hlc"
 )
 
 // Cluster is what a follower needs of a client.Client.
@@ -71,17 +72,18 @@ func (f *Follower) Run(ctx context.Context) error {
 	defer helpers.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	begin := sync.OnceFunc(func() {
-		close(f.begun)
-		helpers.Go(func() { f.repeat(ctx, scanInterval, f.scanner()) })
-		helpers.Go(func() { f.repeat(ctx, checkInterval, f.checkDue) })
-	})
+	var since time.Time // zero until the watch has begun
 	for change, err := range f.cfg.Cluster.Watch(ctx, client.Range{KeysOnly: true}, client.Namespace(f.cfg.Namespace), client.NoList()) {
 		switch {
 		case err != nil:
 			return err
-		case change.Kind == client.Watermark:
-			begin()
+		case change.Kind == client.Watermark && since.IsZero():
+			since = hlc.Timestamp(change.Now).Time().Add(-clockDifference)
+			close(f.begun)
+			helpers.Go(func() { f.repeat(ctx, scanInterval, f.scanner()) })
+			helpers.Go(func() { f.repeat(ctx, checkInterval, f.checkDue) })
+		case !change.Late && hlc.Timestamp(change.Timestamp).Time().Before(since):
+			// A young watch that loses a node is told the changes of some seconds before it began.
 		case change.Kind == client.Stored, change.Kind == client.Deleted:
 			f.tellChange(change)
 		}
@@ -113,6 +115,8 @@ func (f *Follower) tellChange(c client.Change) {
 }
 
 const (
+	// clockDifference is how far the clocks of two nodes that accept writes may be apart.
+	clockDifference = 500 * time.Millisecond
 	// checkInterval is how often keys are read whose time has come, and checkKeys how many at once.
 	checkInterval = 100 * time.Millisecond
 	checkKeys     = 64

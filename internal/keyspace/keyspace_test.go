@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/hlc"
 )
 
 // namespace is a Cluster with a follower. Its feed tells only what the test passes on.
@@ -23,7 +24,7 @@ type namespace struct {
 
 	mu      sync.Mutex
 	records map[string]client.Change
-	writes  uint64
+	last    hlc.Timestamp
 	down    bool
 	events  []string
 }
@@ -43,15 +44,15 @@ func (n *namespace) follow(t *testing.T, keys int) {
 	})
 	n.follower.TellExpired()
 	go n.follower.Run(t.Context())
-	n.feed <- client.Change{Kind: client.Watermark}
+	n.feed <- client.Change{Kind: client.Watermark, Now: uint64(hlc.At(time.Now().UnixMilli()))}
 	synctest.Wait()
 }
 
 func (n *namespace) write(kind client.ChangeKind, key string, ttl time.Duration) client.Change {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.writes++
-	c := client.Change{Kind: kind, Key: []byte(key), Version: client.Version{Timestamp: n.writes}, Time: time.Now()}
+	n.last = max(n.last+1, hlc.At(time.Now().UnixMilli()))
+	c := client.Change{Kind: kind, Key: []byte(key), Version: client.Version{Timestamp: uint64(n.last)}, Timestamp: uint64(n.last), Time: time.Now()}
 	if ttl > 0 {
 		c.ExpiresAt = c.Time.Add(ttl)
 	}
@@ -177,6 +178,20 @@ func TestExpired(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestWritesBeforeTheBeginning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNamespace()
+		old := n.write(client.Stored, "old", 0)
+		time.Sleep(time.Second)
+		n.follow(t, 10)
+		n.feed <- old
+		n.told(t, 0)
+		old.Late = true
+		n.feed <- old
+		n.told(t, 0, "set old")
+	})
 }
 
 // With room for a tenth of the keys, scans find the others in time.
