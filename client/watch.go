@@ -153,6 +153,7 @@ type toldChange struct {
 	timestamp uint64
 	version   Version
 	expiresAt time.Time
+	deleted   bool
 }
 
 // maxTold bounds watch.told while the watermark stands. Beyond it, changes may be told twice.
@@ -297,11 +298,14 @@ func (w *watch) tell(resp *kvv1.WatchResponse) bool {
 
 // isNews notes a change, and reports false if an earlier stream has told it or a later one of its key.
 func (w *watch) isNews(c Change) bool {
-	if c.Late {
-		return true
-	}
 	last, known := w.told[string(c.Key)]
 	switch order := c.Version.Compare(last.version); {
+	case c.Late && order < 0 && !last.deleted && last.expiresAt.IsZero():
+		return false
+	case c.Late:
+		// A dead record may have been collected, and an older one restored. If not, the stream repeats the dead one, which is news again.
+		delete(w.told, string(c.Key))
+		return true
 	case !known:
 	case order < 0 && (c.Timestamp <= last.timestamp || !w.inOrder): // a change of an expiry may be later, and yet have lost
 		return false
@@ -311,7 +315,7 @@ func (w *watch) isNews(c Change) bool {
 	if len(w.told) >= maxTold {
 		clear(w.told)
 	}
-	w.told[string(c.Key)] = toldChange{c.Timestamp, c.Version, c.ExpiresAt}
+	w.told[string(c.Key)] = toldChange{c.Timestamp, c.Version, c.ExpiresAt, c.Kind == Deleted}
 	return true
 }
 

@@ -1,0 +1,33 @@
+package client
+
+import (
+	"strings"
+	"testing"
+
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+func TestLateChangesLeaveNoKeyBehind(t *testing.T) {
+	change := func(value string, at uint64, late bool) *kvv1.Change {
+		return &kvv1.Change{Key: []byte("k"), Value: []byte(value), Deleted: value == "deleted", Version: &kvv1.Version{Timestamp: at}, Timestamp: at, Late: late}
+	}
+	late, newer, deleted := change("late", 1, true), change("newer", 9, false), change("deleted", 9, false)
+	for name, test := range map[string]struct {
+		sent []*kvv1.Change
+		want string
+	}{
+		"the next stream repeats a write":    {[]*kvv1.Change{newer, late, newer}, "newer"},
+		"the next stream repeats a deletion": {[]*kvv1.Change{deleted, late, deleted}, "deleted late deleted"},
+		"restored after it was collected":    {[]*kvv1.Change{deleted, late}, "deleted late"},
+	} {
+		var told []string
+		w := &watch{told: map[string]toldChange{}, yield: func(c Change, _ error) bool {
+			told = append(told, string(c.Value))
+			return true
+		}}
+		w.tell(&kvv1.WatchResponse{Changes: test.sent})
+		if got := strings.Join(told, " "); got != test.want {
+			t.Errorf("%s: told %q, want %q", name, got, test.want)
+		}
+	}
+}
