@@ -289,7 +289,9 @@ func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
 	var err error
 	switch {
 	case to > r.read:
-		err = r.judgeUpTo(ctx, min(to, r.closing()), all < to, b)
+		// Consumers skip older versions of a deleted key until a watermark has passed the deletion, so one has to come in between.
+		to = min(to, r.closing(), r.rows.firstReturn(r.cfg.Clock.Now())-1)
+		err = r.judgeUpTo(ctx, to, all < to, b)
 	case r.gap && r.allAnswer(now) && r.read >= r.mark:
 		err = r.review(ctx, b)
 		again = err == nil

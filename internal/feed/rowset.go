@@ -63,6 +63,24 @@ func (s *rowSet) drop(upTo hlc.Timestamp) {
 	s.sure = slices.DeleteFunc(s.sure, func(r *changelog.Row) bool { return r.Time <= upTo })
 }
 
+// firstReturn returns the earliest time at which a key gets an older version than a dead one that it had long before, or hlc.Max.
+// That happens if the dead record was collected, and a backup is restored.
+func (s *rowSet) firstReturn(nowMillis int64) hlc.Timestamp {
+	first := hlc.Max
+	for _, rows := range s.byKey {
+		newest := rows[0]
+		for _, row := range rows[1:] {
+			switch order := row.Record.Written().Compare(newest.Record.Written()); {
+			case order > 0:
+				newest = row
+			case order < 0 && !newest.Record.IsLive(nowMillis) && newest.Time < changelog.Before(row.Time, changelog.Lag):
+				first = min(first, row.Time)
+			}
+		}
+	}
+	return first
+}
+
 // inTime returns the rows that are not late.
 func inTime(rows []*changelog.Row) []*changelog.Row {
 	late := func(r *changelog.Row) bool { return r.Late }

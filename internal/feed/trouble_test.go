@@ -3,6 +3,7 @@ package feed_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/feed"
 	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/storage"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -221,5 +223,27 @@ func TestOneKeyIsInOneShare(t *testing.T) {
 			r.Start, r.End, r.Share, r.Shares = []byte("k"), []byte("k\x00"), share, 2
 			c.watch(r).want(time.Second, want)
 		}
+	})
+}
+
+// Consumers remember a deletion until a watermark has passed it, and skip older versions of its key until then.
+func TestWatermarkBetweenADeletionAndARestore(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		old := value("restored", time.Second)
+		c.put("k", "")
+		deleted := time.Now()
+		time.Sleep(30 * time.Second)
+		for id := range uint64(3) {
+			c.must(c.nodes[id+1].store.Wipe([]storage.Place{{Namespace: 1, Vnode: c.state.Topology.VnodeOf([]byte("k"))}}))
+			c.must(c.send(id+1, hint, "k", old))
+		}
+		time.Sleep(settle)
+		var mark uint64
+		c.watch(c.all(), func(r *kvv1.WatchResponse) {
+			if slices.ContainsFunc(r.GetChanges(), (*kvv1.Change).GetLate) && int64(mark) < deleted.UnixMilli() {
+				t.Error("the older record comes before a watermark has passed the deletion")
+			}
+			mark = max(mark, r.GetWatermark().GetTimeMs())
+		}).want(time.Second, "k=deleted k=restored(late)")
 	})
 }
