@@ -40,19 +40,28 @@ func (e *Evidence) judged() int {
 // A write that only a minority has may be lost with a disk, and a cache would keep a value that never was (rule 5). It is told if a
 // quorum has it or a later one. That is true of every write that was acknowledged, until its key is dead and collected.
 func (e *Evidence) Joined() (effects []Effect, enough bool) {
-	for i, r := range e.Rows[:e.judged()] {
-		since := func(matters func(*Row) bool) bool {
-			return slices.ContainsFunc(e.Rows[i:], func(later *Row) bool { return matters(later) && later.Record.Version.Compare(r.Record.Version) >= 0 })
+	// Of the rows from r on, sure is the greatest version that a majority has, and dead the greatest that is dead. Searching forwards
+	// from each row would take quadratic time for a hot key.
+	var sure, dead record.Version
+	for _, r := range slices.Backward(e.Rows) {
+		covers := func(v record.Version) bool { return v.Compare(r.Record.Version) >= 0 }
+		if r.Sure() && !covers(sure) {
+			sure = r.Record.Version
+		}
+		if !r.Record.IsLive(e.NowMillis) && !covers(dead) {
+			dead = r.Record.Version
 		}
 		switch {
-		case since((*Row).Sure) || mutant.On("feed-agree"):
+		case r.Time > e.UpTo:
+			continue
+		case covers(sure) || mutant.On("feed-agree"):
 		case e.Current == nil:
 			return nil, false
 		case e.Current.Kind != 0:
-			if e.Current.Version.Compare(r.Record.Version) < 0 {
+			if !covers(e.Current.Version) {
 				continue
 			}
-		case since(func(later *Row) bool { return !later.Record.IsLive(e.NowMillis) }):
+		case covers(dead):
 		case !e.Whole:
 			return nil, false
 		default:
@@ -60,6 +69,7 @@ func (e *Evidence) Joined() (effects []Effect, enough bool) {
 		}
 		effects = append(effects, Effect{WriteOf(r.Record), r})
 	}
+	slices.Reverse(effects)
 	return effects, true
 }
 
