@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/hlc"
 )
 
 // Cluster is what a follower needs of a client.Client.
@@ -71,17 +72,18 @@ func (f *Follower) Run(ctx context.Context) error {
 	defer helpers.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	begin := sync.OnceFunc(func() {
-		close(f.begun)
-		helpers.Go(func() { f.repeat(ctx, scanInterval, f.scanner()) })
-		helpers.Go(func() { f.repeat(ctx, checkInterval, f.checkDue) })
-	})
+	var since time.Time // zero until the watch has begun
 	for change, err := range f.cfg.Cluster.Watch(ctx, client.Range{KeysOnly: true}, client.Namespace(f.cfg.Namespace), client.NoList()) {
 		switch {
 		case err != nil:
 			return err
-		case change.Kind == client.Watermark:
-			begin()
+		case change.Kind == client.Watermark && since.IsZero():
+			since = hlc.Timestamp(change.Now).Time().Add(-clockDifference)
+			close(f.begun)
+			helpers.Go(func() { f.repeat(ctx, scanInterval, f.scanner()) })
+			helpers.Go(func() { f.repeat(ctx, checkInterval, f.checkDue) })
+		case !change.Late && hlc.Timestamp(change.Timestamp).Time().Before(since):
+			// A young watch that loses a node is told the changes of some seconds before it began.
 		case change.Kind == client.Stored, change.Kind == client.Deleted:
 			f.tellChange(change)
 		}
@@ -102,7 +104,7 @@ func (f *Follower) tellChange(c client.Change) {
 	case c.Kind == client.Deleted:
 		f.cfg.Tell("del", c.Key)
 		return
-	case c.Version.Changed == 0:
+	case c.Version.Changed == 0 && c.Timestamp <= c.Version.Timestamp: // a change of an expiry is later than its value
 		f.cfg.Tell("set", c.Key)
 	case c.ExpiresAt.IsZero():
 		f.cfg.Tell("persist", c.Key)
@@ -113,6 +115,8 @@ func (f *Follower) tellChange(c client.Change) {
 }
 
 const (
+	// clockDifference is how far the clocks of two nodes that accept writes may be apart.
+	clockDifference = 500 * time.Millisecond
 	// checkInterval is how often keys are read whose time has come, and checkKeys how many at once.
 	checkInterval = 100 * time.Millisecond
 	checkKeys     = 64
@@ -159,18 +163,20 @@ func (f *Follower) checkDue(ctx context.Context) {
 		}
 		reads.Wait()
 		for i, e := range due {
-			f.judge(e, values[i].Receipt.Version, errs[i])
+			f.judge(e, values[i], errs[i])
 		}
 	}
 }
 
 // judge acts on the read of a key whose time has come.
-func (f *Follower) judge(e *expiry, found client.Version, err error) {
+func (f *Follower) judge(e *expiry, v client.Value, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	x, missing := f.mu.expiries, errors.Is(err, client.ErrNotFound)
+	x, found, missing := f.mu.expiries, v.Receipt.Version, errors.Is(err, client.ErrNotFound)
 	switch {
 	case x.of[e.key] != e: // the feed has told of a later write meanwhile
+	case err == nil && found == e.version && !v.ExpiresAt.Equal(e.at): // in a conditional namespace, a new expiry keeps the version
+		x.note([]byte(e.key), found, v.ExpiresAt, f.cfg.RoomBytes())
 	case err != nil && !missing, err == nil && found == e.version:
 		x.putBack(e, time.Now().Add(retryAfter))
 	case found == e.version:
@@ -217,7 +223,8 @@ func (f *Follower) scan(ctx context.Context) error {
 			continue
 		}
 		f.mu.Lock()
-		if rec.ExpiresAt.After(time.Now()) { // otherwise its event may have been told since the page was read
+		// Since the page was read, the value may have expired and had its event, or the feed may have told of another expiry.
+		if known := f.mu.expiries.of[string(rec.Key)]; rec.ExpiresAt.After(time.Now()) && (known == nil || known.version != rec.Version) {
 			f.mu.expiries.note(rec.Key, rec.Version, rec.ExpiresAt, f.cfg.RoomBytes())
 		}
 		f.mu.Unlock()
