@@ -146,6 +146,8 @@ type watch struct {
 	namespace string
 	yield     func(Change, error) bool
 	listing   bool
+	// newest is the latest time of a change that was told.
+	newest uint64
 	// told has the last change of each key that was told above the watermark. The next stream sends these again.
 	told map[string]toldChange
 }
@@ -267,13 +269,16 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 func (w *watch) tell(resp *kvv1.WatchResponse) bool {
 	if resp.GetListing() {
 		clear(w.told)
-		if w.listing = true; !w.yield(Change{Kind: Listing}, nil) {
+		if w.listing, w.newest = true, 0; !w.yield(Change{Kind: Listing}, nil) {
 			return false
 		}
 	}
 	for _, pb := range resp.GetChanges() {
 		if change := changeFromProto(pb); (w.listing || w.isNews(change)) && !w.yield(change, nil) {
 			return false
+		}
+		if !w.listing && !pb.GetLate() {
+			w.newest = max(w.newest, pb.GetTimestamp())
 		}
 	}
 	if resp.GetListed() {
@@ -290,6 +295,11 @@ func (w *watch) tell(resp *kvv1.WatchResponse) bool {
 		if t.timestamp <= mark.GetTimestamp() {
 			delete(w.told, key)
 		}
+	}
+	// The last stream may have broken within a transaction. A caller that takes its copy for one moment at each watermark must get
+	// the rest first.
+	if (w.inOrder || !w.until.IsZero()) && mark.GetTimestamp() < w.newest {
+		return true
 	}
 	return w.yield(Change{
 		Kind: Watermark, Token: bytes.Clone(w.token), Timestamp: mark.GetTimestamp(), Time: time.UnixMilli(int64(mark.GetTimeMs())), Stalled: mark.GetStalled(),

@@ -31,3 +31,20 @@ func TestLateChangesLeaveNoKeyBehind(t *testing.T) {
 		}
 	}
 }
+
+func TestNoWatermarkWithinATransaction(t *testing.T) {
+	write := func(key string) *kvv1.Change {
+		return &kvv1.Change{Key: []byte(key), Version: &kvv1.Version{Timestamp: 5}, Timestamp: 5}
+	}
+	var told []string
+	w := &watch{watchConfig: watchConfig{inOrder: true}, told: map[string]toldChange{}, yield: func(c Change, _ error) bool {
+		told = append(told, c.Kind.String()+string(c.Key))
+		return true
+	}}
+	w.tell(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("A")}})
+	w.tell(&kvv1.WatchResponse{Watermark: &kvv1.Watermark{Timestamp: 3}}) // the next stream begins
+	w.tell(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("A"), write("B")}, Watermark: &kvv1.Watermark{Timestamp: 5}})
+	if got := strings.Join(told, " "); got != "storedA storedB watermark" {
+		t.Errorf("told %q", got)
+	}
+}

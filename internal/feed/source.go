@@ -175,7 +175,7 @@ func (s *sources) obstacle(from hlc.Timestamp, now time.Time) string {
 	if short == 0 {
 		return ""
 	}
-	text := fmt.Sprintf("%d vnodes have too few live replicas with a log: some have %d, and %d are needed", short, fewest, s.quorum())
+	text := fmt.Sprintf("too few replicas are live in %d of %d vnodes: some have %d, and %d are needed", short, len(s.slots), fewest, s.quorum())
 	if len(down) > 0 {
 		text += "; down: " + strings.Join(slices.Sorted(maps.Keys(down)), ", ")
 	}

@@ -18,19 +18,12 @@ func parseMoment(text string, now time.Time) (time.Time, error) {
 	if text == "latest" {
 		return time.Time{}, nil
 	}
-	dated := strings.Replace(text, "T", " ", 1)
-	if !strings.Contains(dated, " ") {
-		dated = now.Format(time.DateOnly) + " " + dated
-	}
-	for _, layout := range []string{"2006-01-02 15:04", "2006-01-02 15:04:05", "2006-01-02 15:04Z07:00", "2006-01-02 15:04:05Z07:00"} {
-		at, err := time.ParseInLocation(layout, dated, now.Location())
-		if err == nil && at.After(now) {
-			return at, console.Usagef("--at is %s, which is in the future: for an earlier day, name it, as in '%s'",
-				at.Format("2006-01-02 15:04:05 MST"), now.AddDate(0, 0, -1).Format("2006-01-02 15:04"))
-		}
-		if err == nil && at.UnixMilli() > 0 {
-			return at.Truncate(time.Millisecond), nil
-		}
+	switch at, ok := console.ParseTime(text, now); {
+	case ok && at.After(now):
+		return at, console.Usagef("--at is %s, which is in the future: for an earlier day, name it, as in '%s'",
+			at.Format("2006-01-02 15:04:05 MST"), now.AddDate(0, 0, -1).Format("2006-01-02 15:04"))
+	case ok && at.UnixMilli() > 0 && strings.Contains(text, ":"): // a day alone could mean its beginning or its end
+		return at.Truncate(time.Millisecond), nil
 	}
 	return time.Time{}, console.Usagef("--at is %q: want a time such as 14:05, '2026-12-22 14:05:30' or 2026-12-22T13:05:30Z, or latest", text)
 }

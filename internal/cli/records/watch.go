@@ -231,7 +231,7 @@ func parseUntil(s string) (moment, error) {
 	return moment{}, errors.New("want now, how long ago (2h), how long from now (+30s), or a time (14:05, 2026-11-20 14:05, 2026-11-20T13:05:00Z)")
 }
 
-// parseMoment reads a time. One without a date or a zone has those of now.
+// parseMoment reads a time, or how far it is from now.
 func parseMoment(s string, now time.Time) (moment, bool) {
 	if s == "now" {
 		return moment{relative: true}, true
@@ -242,14 +242,8 @@ func parseMoment(s string, now time.Time) (moment, bool) {
 		}
 		return moment{relative: true, offset: d}, true
 	}
-	for _, text := range []string{strings.Replace(s, " ", "T", 1), now.Format(time.DateOnly) + "T" + s} {
-		for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly} {
-			if t, err := time.ParseInLocation(layout, text, now.Location()); err == nil && !t.IsZero() {
-				return moment{fixed: t}, true
-			}
-		}
-	}
-	return moment{}, false
+	t, ok := console.ParseTime(s, now)
+	return moment{fixed: t}, ok
 }
 
 func parseShare(s string) ([2]int, error) {

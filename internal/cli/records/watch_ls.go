@@ -45,7 +45,7 @@ that are not connected are not listed: the cluster keeps nothing about them.`,
 					docs = append(docs, describeWatch(n.Name, w, table))
 					if name := watchedNamespace(w); w.GetStalled() != "" && stalls[name] == "" {
 						stalls[name] = w.GetStalled()
-						term.Warn("namespace %s: %s", name, w.GetStalled())
+						term.Warn("the watermark of namespace %s stands still: %s", name, w.GetStalled())
 					}
 				}
 			}

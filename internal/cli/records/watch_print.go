@@ -51,7 +51,7 @@ func (p *changePrinter) note(c client.Change) {
 	case c.Kind != client.Watermark:
 	case c.Stalled != "" && time.Since(p.stalledAt) >= remindEvery:
 		p.stalledAt, p.stalledMark = time.Now(), c.Timestamp
-		p.term.Warn("%s", c.Stalled)
+		p.term.Warn("the watermark stands at %s: %s", c.Time.Format(time.TimeOnly), c.Stalled)
 	case c.Stalled == "" && !p.stalledAt.IsZero() && c.Timestamp > p.stalledMark:
 		p.stalledAt = time.Time{}
 		p.term.Warn("the watermark advances again")
