@@ -46,7 +46,7 @@ func measureFeeds(ctx context.Context, args []string) error {
 		return fmt.Errorf("want only flags, a duration of at least 1s, 1 round, 1 watch and %d changes", leastChanges)
 	}
 	parts := map[string]func(context.Context) error{
-		"puts": b.onKvasir(b.puts), "watches": b.onKvasir(b.manyWatches), "latency": b.latencies, "return": b.onKvasir(b.comeBack),
+		"puts": b.puts, "watches": b.onKvasir(b.manyWatches), "latency": b.latencies, "return": b.onKvasir(b.comeBack),
 	}
 	names := split(*list)
 	if i := slices.IndexFunc(names, func(name string) bool { return parts[name] == nil }); i >= 0 {
@@ -116,36 +116,24 @@ func printTable(t *table, format string, args ...any) {
 	fmt.Println()
 }
 
-// puts compares the CPU time of a put in namespaces with and without a feed. They take turns, in another order in each round.
-func (b *feedBench) puts(ctx context.Context, k *kvasir) error {
-	const threads = 64
+// puts compares the CPU time of a put in namespaces with and without a feed. They take turns, in another order in each round. Each run
+// has a new cluster, or it would pay for the compactions of the run before.
+func (b *feedBench) puts(ctx context.Context) error {
 	namespaces := [][]string{{"plain"}, {"values", "--feed", "1h"}, {"keys", "--feed", "1h", "--feed-values=false"}}
-	for _, ns := range namespaces {
-		if err := k.command(ctx, append([]string{"namespace", "create"}, ns...)...); err != nil {
-			return err
-		}
-	}
 	t := &table{rows: [][]string{{"values", "no feed, µs", "feed, µs", "ratio", "feed of keys only, µs", "ratio"}}}
 	for _, size := range []int{100, 1024} {
 		var micros, ratios [3][]float64
 		for round := range b.settings.rounds {
 			for turn := range namespaces {
 				i := (round + turn) % len(namespaces)
-				cfg := bench.Config{
-					Stores: []bench.Store{bench.Kvasir(k.client, client.Namespace(namespaces[i][0]))}, Workload: bench.Mix(0, bench.Uniform),
-					Threads: threads, Duration: b.duration, ValueBytes: size, Timeout: opTimeout, Seed: uint64(round),
-				}
-				var res bench.Result
-				cpu, err := cpuDuring(k.nodes(), func() (err error) {
-					if res, err = bench.Run(ctx, cfg, nil); err == nil && res.Errors > 0 {
-						err = fmt.Errorf("%d puts failed; the first: %s", res.Errors, res.FirstError)
-					}
-					return errors.Join(err, rest(ctx, time.Second)) // flushes and compactions that the puts have caused count, too
-				})
+				err := b.onKvasir(func(ctx context.Context, k *kvasir) error {
+					cpu, err := b.cpuOfAPut(ctx, k, namespaces[i], size)
+					micros[i] = append(micros[i], cpu)
+					return err
+				})(ctx)
 				if err != nil {
 					return err
 				}
-				micros[i] = append(micros[i], float64(cpu.Microseconds())/float64(max(1, res.Operations)))
 			}
 			for i := range ratios {
 				ratios[i] = append(ratios[i], micros[i][round]/micros[0][round])
@@ -156,6 +144,27 @@ func (b *feedBench) puts(ctx context.Context, k *kvasir) error {
 		}
 		t.rows = append(t.rows, []string{fmt.Sprintf("%d B", size), number(median(micros[0])), number(median(micros[1])), ratio(1), number(median(micros[2])), ratio(2)})
 	}
-	printTable(t, "CPU time of three nodes for a put, with %d threads and no watch; medians of %d rounds of %s", threads, b.settings.rounds, b.duration)
+	printTable(t, "CPU time of three nodes for a put, with %d threads and no watch; medians of %d rounds of %s", putThreads, b.settings.rounds, 2*b.duration)
 	return nil
+}
+
+const putThreads = 64
+
+// cpuOfAPut returns the microseconds that the nodes take for a put, in a namespace that is created with some arguments.
+func (b *feedBench) cpuOfAPut(ctx context.Context, k *kvasir, namespace []string, size int) (float64, error) {
+	if err := k.command(ctx, append([]string{"namespace", "create"}, namespace...)...); err != nil {
+		return 0, err
+	}
+	cfg := bench.Config{
+		Stores: []bench.Store{bench.Kvasir(k.client, client.Namespace(namespace[0]))}, Workload: bench.Mix(0, bench.Uniform),
+		Threads: putThreads, Duration: 2 * b.duration, ValueBytes: size, Timeout: opTimeout,
+	}
+	var res bench.Result
+	cpu, err := cpuDuring(k.nodes(), func() (err error) {
+		if res, err = bench.Run(ctx, cfg, nil); err == nil && res.Errors > 0 {
+			err = fmt.Errorf("%d puts failed; the first: %s", res.Errors, res.FirstError)
+		}
+		return errors.Join(err, rest(ctx, time.Second)) // flushes and compactions that the puts have caused count, too
+	})
+	return float64(cpu.Microseconds()) / float64(max(1, res.Operations)), err
 }
