@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,7 +20,8 @@ type scriptedMirror struct {
 	changes chan Change
 	fail    chan error
 	// told has the keys that a loop over Changes got since the last check.
-	told []string
+	told    []string
+	telling sync.Mutex
 }
 
 func storedAt(key, value string, at uint64) Change {
@@ -67,9 +69,11 @@ func withMirror(t *testing.T, get valueGetter, list []Change, test func(*testing
 		defer s.Close()
 		go func() {
 			for keys := range s.Changes(t.Context()) {
+				s.telling.Lock()
 				for _, key := range keys {
 					s.told = append(s.told, string(key))
 				}
+				s.telling.Unlock()
 			}
 		}()
 		synctest.Wait()
@@ -98,6 +102,8 @@ func (s *scriptedMirror) want(records, told string) {
 	if got := strings.Join(all, " "); got != records || s.Len() != len(all) {
 		s.t.Errorf("%d records: %q, want %q", s.Len(), got, records)
 	}
+	s.telling.Lock()
+	defer s.telling.Unlock()
 	slices.Sort(s.told)
 	if got := strings.Join(slices.Compact(s.told), " "); got != told {
 		s.t.Errorf("told of %q, want %q", got, told)
