@@ -70,7 +70,7 @@ func (f *frame) addRow(w *storage.Write, op *replicav1.Apply) error {
 // RefusedClosed returns how many calls were refused because a log was closed.
 func (r *Replica) RefusedClosed() uint64 { return r.refusedClosed.Load() }
 
-// Log returns the log of a namespace that has a feed. It begins once no write without a row can come any more, even after a crash.
+// Log returns the log of a namespace that has a feed. It begins once writes without a row can no longer come, even after a crash.
 func (r *Replica) Log(ns *topology.Namespace) (*storage.Log, error) {
 	log := r.cfg.Store.Logs.Open(ns.ID)
 	switch {

@@ -139,7 +139,7 @@ func (w *watchers) count(ctx context.Context) {
 	}
 }
 
-// check compares all copies with the store. REQUIRES: nothing is written any more, and the replicas are equal.
+// check compares all copies with the store. REQUIRES: all writes have ended, and the replicas are equal.
 func (w *watchers) check(ctx context.Context) {
 	log, end := w.world.log, time.Now()
 	catchingUp, cancel := context.WithTimeout(ctx, watchPatience)

@@ -1566,7 +1566,7 @@ type ChangesResult struct {
 	Rows  []*Row                 `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
 	// If not 0, there may be more: the result has all rows up to this time.
 	Cut uint64 `protobuf:"fixed64,2,opt,name=cut,proto3" json:"cut,omitempty"`
-	// No row up to this time will be added any more.
+	// Rows up to this time are no longer added.
 	Closed uint64 `protobuf:"fixed64,3,opt,name=closed,proto3" json:"closed,omitempty"`
 	// For each vnode that was asked for: the log has all rows after this time. Empty if the rows are
 	// those since a cursor, or of probes.
