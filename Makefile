@@ -117,10 +117,10 @@ bench-peers: build ## Measure Kvasir against etcd, NATS, Olric, Redis and a mini
 		$(GO) build -o $(CURDIR)/$(BIN)/peers/olricd github.com/buraksezer/olric/cmd/olricd
 	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers $(foreach o,SYSTEMS WORKLOADS ROUNDS RECORDS THREADS VALUES DURATION JSON DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
 
-bench-feed: build ## Measure what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back (PARTS=puts,watches,latency,return DURATION=4s ROUNDS=3 WATCHES=1000 CHANGES=1000000 DIR=on-a-disk)
+bench-feed: build ## Measure what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back (PARTS=puts,watches,latency,return DURATION=4s ROUNDS=3 WATCHES=1000 CHANGES=1000000 AWAY=1h DIR=on-a-disk)
 	@echo "building etcd into $(BIN)/peers/ (the first time this takes a few minutes) ..."
 	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && $(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3
-	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers feed $(foreach o,PARTS DURATION ROUNDS WATCHES CHANGES DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
+	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers feed $(foreach o,PARTS DURATION ROUNDS WATCHES CHANGES AWAY DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
 
 bench-floors: build ## Measure what operations are made of, alone, and how far above that Kvasir is (DURATION=2s for each, three times)
 	KVASIR_FLOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestFloors$$' ./internal/bench

@@ -22,6 +22,7 @@ const feedCommand = "feed"
 type feedBench struct {
 	harness
 	watches, changes int
+	away             time.Duration
 }
 
 // measureFeeds runs the parts that the arguments name, and prints a table for each.
@@ -38,6 +39,7 @@ func measureFeeds(ctx context.Context, args []string) error {
 	f.IntVar(&b.settings.rounds, "rounds", 3, "how often the puts are measured; the result is the median")
 	f.IntVar(&b.watches, "watches", 1000, "number of watches that is compared with ten")
 	f.IntVar(&b.changes, "changes", 1_000_000, "number of changes that a consumer misses")
+	f.DurationVar(&b.away, "away", 0, "least time for which that consumer is away")
 	f.StringVar(&b.dir, "dir", "/var/tmp", "directory for temporary data, on a disk")
 	if err := f.Parse(args); err != nil {
 		return flag.ErrHelp // Parse has printed the error

@@ -136,13 +136,15 @@ func (b *feedBench) comeBack(ctx context.Context, k *kvasir) error {
 	if err := away.catchUp(ctx, k.client, time.Now()); err != nil {
 		return err
 	}
+	left := time.Now()
 	if err := change(ctx, k.client, b.changes, keys); err != nil {
 		return err
 	}
 	end := time.Now()
-	if err := rest(ctx, 7*time.Second); err != nil { // a watermark can then pass the end at once
+	if err := rest(ctx, max(7*time.Second, b.away-end.Sub(left))); err != nil { // after 7 s, a watermark can pass the end at once
 		return err
 	}
+	absence := time.Since(left).Round(time.Second)
 	t := &table{rows: [][]string{{"the log", "told", "seconds", "largest node before, MiB", "at most", "consumer before, MiB", "at most", "records, equal to the store"}}}
 	for lists, name := range []string{"has all changes", "is too short: a list"} {
 		if lists > 0 {
@@ -168,8 +170,8 @@ func (b *feedBench) comeBack(ctx context.Context, k *kvasir) error {
 		}
 		t.rows = append(t.rows, append(row, number(float64(records))))
 	}
-	printTable(t, "A consumer comes back after %s changes of %s keys, with values of %d bytes; a tenth are deletions",
-		number(float64(b.changes)), number(float64(keys)), watchedValueBytes)
+	printTable(t, "A consumer comes back after %s and %s changes of %s keys, with values of %d bytes; a tenth are deletions",
+		absence, number(float64(b.changes)), number(float64(keys)), watchedValueBytes)
 	return nil
 }
 
