@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/cli/backups"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
@@ -73,7 +72,7 @@ func checkHealth(ctx context.Context, term *console.Terminal, cluster *reach.Con
 func backupProblems(ctx context.Context, c *reach.Connection, v *view.Cluster) []string {
 	if v.Topology.Settings.Backup.Target != "" && v.Controlled {
 		if resp, err := c.Leader().ListOperations(ctx, &adminv1.ListOperationsRequest{}); err == nil {
-			return append([]string{}, backups.ScheduleOf(v.Topology.Settings.Backup, resp.GetBackup()).Problems(time.Now())...)
+			return view.BackupProblems(v.Topology.Settings.Backup, resp.GetBackup(), time.Now())
 		}
 	}
 	return []string{}

@@ -2,13 +2,9 @@ package cli
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"io"
-	"maps"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -138,16 +134,16 @@ type topView struct {
 }
 
 func newTopView(now, before *topSample, keys int) *topView {
-	v := &topView{
-		nodes:   console.NewTable("NODE", "STATE", ">CPU", ">MEMORY", ">IN FLIGHT", ">GETS/S", ">P50", ">P99", ">PUTS/S", ">P50", ">P99", ">SCANS/S"),
-		hotKeys: console.NewTable("HOT KEY", "NAMESPACE", ">READS/S", ">WRITES/S", ">SHARE"),
-	}
+	v := &topView{nodes: console.NewTable("NODE", "STATE", ">CPU", ">MEMORY", ">IN FLIGHT", ">GETS/S", ">P50", ">P99", ">PUTS/S", ">P50", ">P99", ">SCANS/S")}
+	reports := console.Convert(now.nodes, func(n reach.Answered[topAnswer]) *adminv1.GetHotKeysResponse { return n.Answer.hot })
+	var hotKeys []console.Object
+	v.hotKeys, hotKeys = view.HotKeys(now.topology, reports, keys)
 	earlier := map[uint64]*adminv1.NodeStatus{}
 	for _, n := range before.nodes {
 		earlier[n.Incarnation] = n.Answer.status
 	}
 	nodes := console.Convert(now.nodes, func(n reach.Answered[topAnswer]) console.Object { return v.add(n, earlier[n.Incarnation]) })
-	v.doc = console.Object{"per_second", console.Number(v.perSecond), "nodes", nodes, "hot_keys", now.addHotKeys(v.hotKeys, keys)}
+	v.doc = console.Object{"per_second", console.Number(v.perSecond), "nodes", nodes, "hot_keys", hotKeys}
 	return v
 }
 
@@ -173,7 +169,7 @@ func (v *topView) add(n reach.Answered[topAnswer], was *adminv1.NodeStatus) cons
 		}
 		v.perSecond += perSecond
 		if n.Err == nil {
-			cells = append(cells, console.RateText(perSecond), nodes.MicroText(now.GetP50Us()), nodes.MicroText(now.GetP99Us()))
+			cells = append(cells, console.RateText(perSecond), console.MicroText(now.GetP50Us()), console.MicroText(now.GetP99Us()))
 		}
 		return console.Object{"per_second", console.Number(perSecond), "p50_ms", float64(now.GetP50Us()) / 1000, "p99_ms", float64(now.GetP99Us()) / 1000}
 	}
@@ -185,44 +181,6 @@ func (v *topView) add(n reach.Answered[topAnswer], was *adminv1.NodeStatus) cons
 	}
 	v.nodes.Add(cells...)
 	return doc
-}
-
-// topKeyWidth is how many bytes of a key are shown.
-const topKeyWidth = 40
-
-// addHotKeys adds up what the nodes report about each key, and returns the keys with the most requests as documents, and as
-// rows of a table.
-func (s *topSample) addHotKeys(tab *console.Table, limit int) []console.Object {
-	type hotKey struct {
-		namespace uint32
-		key       string
-		bytes     uint32 // of the whole key, of which a node may report only the beginning
-	}
-	type rates struct{ reads, writes float64 }
-	sum, total := map[hotKey]rates{}, 0.0
-	for _, n := range s.nodes {
-		total += n.Answer.hot.GetPerSecond()
-		for _, k := range n.Answer.hot.GetKeys() {
-			of := hotKey{k.GetNamespaceId(), string(k.GetKey()), k.GetKeyBytes()}
-			sum[of] = rates{sum[of].reads + k.GetReadsPerSecond(), sum[of].writes + k.GetWritesPerSecond()}
-		}
-	}
-	keys := slices.SortedFunc(maps.Keys(sum), func(a, b hotKey) int {
-		return cmp.Or(cmp.Compare(sum[b].reads+sum[b].writes, sum[a].reads+sum[a].writes), strings.Compare(a.key, b.key))
-	})
-	return console.Convert(keys[:min(limit, len(keys))], func(k hotKey) console.Object {
-		key, r, name := []byte(k.key), sum[k], fmt.Sprintf("#%d", k.namespace) // dropped
-		if ns := s.topology.NamespaceByID(k.namespace); ns != nil {
-			name = ns.Name
-		}
-		text, share := console.Shortened(key, topKeyWidth), (r.reads+r.writes)/max(total, 1)
-		if int(k.bytes) > len(key) {
-			text = fmt.Sprintf("%s… (%s)", console.Quoted(key[:console.WholeCharacters(key, topKeyWidth)]), console.SizeText(int(k.bytes)))
-		}
-		tab.Add(text, name, console.RateText(r.reads), console.RateText(r.writes), fmt.Sprintf("%.1f%%", share*100))
-		return append(append(console.Object{"namespace", name}, console.BytesDoc("key", key)...), "key_bytes", k.bytes,
-			"reads_per_second", console.Number(r.reads), "writes_per_second", console.Number(r.writes), "share", console.Number(share)) // of all requests
-	})
 }
 
 func (v *topView) write(w io.Writer) {

@@ -13,7 +13,7 @@ import (
 func TestScheduleShowsWhyOldBackupsRemain(t *testing.T) {
 	var out strings.Builder
 	status := &adminv1.BackupStatus{Target: "/mnt/backups", CleanupFailure: "backup x is damaged"}
-	ScheduleOf(topology.BackupSchedule{Target: "/mnt/backups", Every: time.Hour}, status).write(&out)
+	scheduleOf(topology.BackupSchedule{Target: "/mnt/backups", Every: time.Hour}, status).write(&out)
 	if !strings.Contains(out.String(), "the last backup could not delete all old ones and free their space: backup x is damaged") {
 		t.Errorf("the schedule is shown as\n%s", out.String())
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/spelling"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -96,7 +97,7 @@ the cluster settings (kvctl config show).`,
 				return err
 			}
 			warnOfFeeds(term, t)
-			scheduled := ScheduleOf(t.Settings.Backup, resp.GetBackup())
+			scheduled := scheduleOf(t.Settings.Backup, resp.GetBackup())
 			return term.Print(scheduled.doc(), scheduled.write)
 		},
 	}
@@ -113,20 +114,17 @@ the cluster settings (kvctl config show).`,
 	return cmd
 }
 
-// ScheduledBackups is the schedule of backups, with what the leader knows of them.
-type ScheduledBackups struct {
+// scheduledBackups is the schedule of backups, with what the leader knows of them.
+type scheduledBackups struct {
 	topology.BackupSchedule
 	status *adminv1.BackupStatus
 }
 
-func ScheduleOf(s topology.BackupSchedule, b *adminv1.BackupStatus) *ScheduledBackups {
-	if b.GetTarget() != s.Target { // the leader has not looked at the new one yet
-		b = nil
-	}
-	return &ScheduledBackups{s, b}
+func scheduleOf(s topology.BackupSchedule, b *adminv1.BackupStatus) *scheduledBackups {
+	return &scheduledBackups{s, view.BackupsOf(s, b)}
 }
 
-func (d *ScheduledBackups) doc() console.Object {
+func (d *scheduledBackups) doc() console.Object {
 	b, p := d.status, d.status.GetProgress()
 	var except any // null for none
 	if d.Except != "" {
@@ -161,7 +159,7 @@ func leftMs(b *adminv1.BackupStatus) uint64 {
 	return (uint64(time.Now().UnixMilli()) - b.GetSinceMs()) * (total - done) / done
 }
 
-func (d *ScheduledBackups) write(w io.Writer) {
+func (d *scheduledBackups) write(w io.Writer) {
 	if d.Target == "" {
 		fmt.Fprintln(w, "no backups are scheduled")
 		return
@@ -184,7 +182,7 @@ func (d *ScheduledBackups) write(w io.Writer) {
 		fmt.Fprintf(w, "the newest one began at %s\n", console.LocalTime(b.GetNewestMs()))
 	}
 	if b.GetAlone() != "" {
-		fmt.Fprintln(w, d.aloneText())
+		fmt.Fprintln(w, view.AloneText(b))
 	}
 	if b.GetUnreadMs() != 0 {
 		fmt.Fprintf(w, "%s began the newest backup at %s; it does not count until another node has read it back\n",
@@ -208,30 +206,4 @@ func (d *ScheduledBackups) write(w io.Writer) {
 		fmt.Fprintf(w, "the last attempt failed: %s\n", b.GetFailure())
 	}
 	d.writeArchive(w)
-}
-
-// aloneText says what it means that no other node has read the newest backup.
-func (d *ScheduledBackups) aloneText() string {
-	return fmt.Sprintf("no other node than %s, which has made the newest backup, has read it back: "+
-		"make sure that the backups outlive its machine", d.status.GetAlone())
-}
-
-// Problems says what is wrong with the backups. A pause is no failure, but people may forget it.
-func (d *ScheduledBackups) Problems(now time.Time) (out []string) {
-	newest := d.status.GetNewestMs()
-	switch age := now.Sub(time.UnixMilli(int64(newest))); {
-	case d.Target == "":
-		return nil
-	case d.Paused == topology.On:
-		out = append(out, "regular backups are paused: kvctl backup schedule --resume ends the pause")
-	case d.status.GetFailure() != "":
-		out = append(out, "the last regular backup failed: "+d.status.GetFailure())
-	case newest != 0 && age > 2*d.Every:
-		out = append(out, fmt.Sprintf("the newest backup began %s ago, and one is due every %s: kvctl backup schedule shows the progress",
-			console.DurationText(age), console.DurationText(d.Every)))
-	}
-	if d.status.GetAlone() != "" {
-		out = append(out, d.aloneText())
-	}
-	return append(out, d.archiveProblems()...)
 }

@@ -3,16 +3,12 @@ package backups
 import (
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
-
-// maxArchiveLag is how far the archive may be behind before kvctl health says so. The alert KvasirArchiveBehind has the same limit.
-const maxArchiveLag = 10 * time.Minute
 
 // warnOfFeeds names what a continuous schedule does not archive, although people may expect it.
 func warnOfFeeds(term *console.Terminal, t *topology.Topology) {
@@ -41,7 +37,7 @@ func archiveDoc(a *adminv1.ArchiveStatus) console.Object {
 	}
 }
 
-func (d *ScheduledBackups) writeArchive(w io.Writer) {
+func (d *scheduledBackups) writeArchive(w io.Writer) {
 	a := d.status.GetArchive()
 	switch {
 	case d.Continuous == topology.Off || d.Paused == topology.On:
@@ -70,12 +66,4 @@ func (d *ScheduledBackups) writeArchive(w io.Writer) {
 	if a.GetFailure() != "" {
 		fmt.Fprintf(w, "the last attempt to archive changes failed: %s\n", a.GetFailure())
 	}
-}
-
-func (d *ScheduledBackups) archiveProblems() []string {
-	lag := time.Duration(d.status.GetArchive().GetLagMs()) * time.Millisecond
-	if d.Paused == topology.On || lag <= maxArchiveLag {
-		return nil
-	}
-	return []string{fmt.Sprintf("the archive of changes is %s behind: kvctl backup schedule shows the reason", console.DurationText(lag))}
 }

@@ -71,6 +71,14 @@ func Millis[T int64 | uint64](ms T) time.Duration { return time.Duration(ms) * t
 
 func MillisText[T int64 | uint64](ms T) string { return DurationText(Millis(ms)) }
 
+// MicroText writes a latency in microseconds; 0 stands for none measured.
+func MicroText(us uint64) string {
+	if us == 0 {
+		return "-"
+	}
+	return DurationText(time.Duration(us) * time.Microsecond)
+}
+
 // PercentText writes a share, of which 1 is everything.
 func PercentText[T ~float64](share T) string { return fmt.Sprintf("%.0f%%", 100*share) }
 

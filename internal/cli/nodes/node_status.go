@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -77,14 +76,6 @@ node that is slow, or that only a few others cannot reach, stays healthy, and th
 
 func CpuText(st *adminv1.NodeStatus) string { return console.PercentText(st.GetCpuUtilization()) }
 
-// MicroText is a latency in microseconds; 0 stands for none measured.
-func MicroText(us uint64) string {
-	if us == 0 {
-		return "-"
-	}
-	return console.DurationText(time.Duration(us) * time.Microsecond)
-}
-
 // clockText compares a node's clock to those of its peers.
 func clockText(st *adminv1.NodeStatus) string {
 	if st.GetClockOpinions() == 0 {
@@ -132,7 +123,7 @@ func writeNodes(w io.Writer, v *view.Cluster) {
 			console.SizeText(st.GetDiskAvailableBytes()), clockText(st), hintsText(st), console.DurationText(n.Age))
 		cells := []any{n.Name}
 		for _, o := range []*adminv1.OperationStats{st.GetGet(), st.GetPut(), st.GetScan()} {
-			cells = append(cells, console.RateText(o.GetPerSecond()), MicroText(o.GetP50Us()), MicroText(o.GetP99Us()))
+			cells = append(cells, console.RateText(o.GetPerSecond()), console.MicroText(o.GetP50Us()), console.MicroText(o.GetP99Us()))
 		}
 		load.Add(append(cells, st.GetRequestsInFlight(), st.GetWriteBacklog(), console.DurationText(n.Age))...)
 	}
@@ -215,7 +206,7 @@ func writeNodeTables(w io.Writer, t *topology.Topology, st *adminv1.NodeStatus) 
 		name string
 		*adminv1.OperationStats
 	}{{"get", st.GetGet()}, {"put", st.GetPut()}, {"scan", st.GetScan()}} {
-		ops.Add(o.name, console.RateText(o.GetPerSecond()), MicroText(o.GetP50Us()), MicroText(o.GetP99Us()),
+		ops.Add(o.name, console.RateText(o.GetPerSecond()), console.MicroText(o.GetP50Us()), console.MicroText(o.GetP99Us()),
 			console.CountText(o.GetTotal()), console.CountText(o.GetErrors()))
 	}
 	ops.WriteBelow(w)

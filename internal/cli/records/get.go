@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/view"
 )
 
 func Get(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
@@ -74,7 +75,7 @@ func printValue(ctx context.Context, term *console.Terminal, c *client.Client, f
 	doc := append(console.BytesDoc("key", key), console.BytesDoc("value", v.Value)...)
 	doc = append(doc, "version", v.Receipt.Version.String(), "expires_at,omitempty", console.ExpiryDoc(v.ExpiresAt), "receipt", console.ReceiptDoc(v.Receipt))
 	if f.Trace {
-		doc = append(doc, showTrace(ctx, term, c, v.Receipt, ofRead)...)
+		doc = append(doc, showTrace(ctx, term, c, v.Receipt, view.OfRead)...)
 	}
 	if missing {
 		what := "key"

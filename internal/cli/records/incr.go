@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/view"
 )
 
 func Incr(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
@@ -56,7 +57,7 @@ func printNumber(
 	}
 	doc := console.Object{"value", n.Value, "receipt", console.ReceiptDoc(n.Receipt)}
 	if f.Trace {
-		doc = append(doc, showTrace(ctx, term, c, n.Receipt, ofWrite)...)
+		doc = append(doc, showTrace(ctx, term, c, n.Receipt, view.OfWrite)...)
 	}
 	return term.PrintLine(doc, "%d", n.Value)
 }

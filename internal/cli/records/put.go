@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/spelling"
 )
 
@@ -98,6 +99,6 @@ func printWrite(
 			return err
 		}
 	}
-	t := fetchTimeline(ctx, term, c, receipt, ofWrite)
-	return term.Print(append(console.ReceiptDoc(receipt), t.doc()...), t.write)
+	t := fetchTimeline(ctx, term, c, receipt, view.OfWrite)
+	return term.Print(append(console.ReceiptDoc(receipt), t.Doc()...), t.Write)
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/input"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/transaction"
 )
 
@@ -67,9 +68,9 @@ except that a check may precede a write.`,
 			}
 			doc, text := describeResults(lines, done)
 			if f.Trace {
-				t := fetchTimeline(ctx, term, c, done.Receipt, ofWrite)
-				if doc = append(doc, t.doc()...); term.Format == console.OutputTable {
-					t.writeEvents(term.Stderr, done.Receipt.Coordinator)
+				t := fetchTimeline(ctx, term, c, done.Receipt, view.OfWrite)
+				if doc = append(doc, t.Doc()...); term.Format == console.OutputTable {
+					t.WriteEvents(term.Stderr, done.Receipt.Coordinator)
 				}
 			}
 			return term.Print(doc, func(w io.Writer) { fmt.Fprint(w, text) })

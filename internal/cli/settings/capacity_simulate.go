@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/capacity"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/spelling"
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
@@ -75,7 +76,7 @@ the mean. A node takes --launch-time to register, and --move-time to join or lea
 			return term.Print(struct {
 				Rules console.Object `json:"auto_scaling_group"`
 				*capacity.Run
-			}{rulesDoc(rules), run}, func(w io.Writer) { fmt.Fprint(w, run.Draw(rules, f.width)) })
+			}{view.RulesDoc(rules), run}, func(w io.Writer) { fmt.Fprint(w, run.Draw(rules, f.width)) })
 		},
 	}
 	f.Options = capacity.DefaultOptions(10000)

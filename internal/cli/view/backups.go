@@ -1,0 +1,50 @@
+package view
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+// maxArchiveLag is how far the archive may be behind before kvctl health says so. The alert KvasirArchiveBehind has the same limit.
+const maxArchiveLag = 10 * time.Minute
+
+// BackupsOf returns what the leader says about the backups of a schedule. That is nil if it has not looked at a new target yet.
+func BackupsOf(s topology.BackupSchedule, b *adminv1.BackupStatus) *adminv1.BackupStatus {
+	if b.GetTarget() != s.Target {
+		return nil
+	}
+	return b
+}
+
+// AloneText says what it means that no other node has read the newest backup.
+func AloneText(b *adminv1.BackupStatus) string {
+	return fmt.Sprintf("no other node than %s, which has made the newest backup, has read it back: "+
+		"make sure that the backups outlive its machine", b.GetAlone())
+}
+
+// BackupProblems says what is wrong with the regular backups. A pause is no failure, but people may forget it.
+func BackupProblems(s topology.BackupSchedule, b *adminv1.BackupStatus, now time.Time) []string {
+	b, out := BackupsOf(s, b), []string{}
+	switch age := now.Sub(time.UnixMilli(int64(b.GetNewestMs()))); {
+	case s.Target == "":
+		return out
+	case s.Paused == topology.On:
+		out = append(out, "regular backups are paused: kvctl backup schedule --resume ends the pause")
+	case b.GetFailure() != "":
+		out = append(out, "the last regular backup failed: "+b.GetFailure())
+	case b.GetNewestMs() != 0 && age > 2*s.Every:
+		out = append(out, fmt.Sprintf("the newest backup began %s ago, and one is due every %s: kvctl backup schedule shows the progress",
+			console.DurationText(age), console.DurationText(s.Every)))
+	}
+	if b.GetAlone() != "" {
+		out = append(out, AloneText(b))
+	}
+	if lag := console.Millis(b.GetArchive().GetLagMs()); s.Paused != topology.On && lag > maxArchiveLag {
+		out = append(out, fmt.Sprintf("the archive of changes is %s behind: kvctl backup schedule shows the reason", console.DurationText(lag)))
+	}
+	return out
+}

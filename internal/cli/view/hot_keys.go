@@ -1,0 +1,51 @@
+package view
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+// hotKeyWidth is how many bytes of a key are shown.
+const hotKeyWidth = 40
+
+// HotKeys adds up what the nodes report about each key, and returns the keys with the most requests as a table, and as documents.
+func HotKeys(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit int) (*console.Table, []console.Object) {
+	tab := console.NewTable("HOT KEY", "NAMESPACE", ">READS/S", ">WRITES/S", ">SHARE")
+	type hotKey struct {
+		namespace uint32
+		key       string
+		bytes     uint32 // of the whole key, of which a node may report only the beginning
+	}
+	type rates struct{ reads, writes float64 }
+	sum, total := map[hotKey]rates{}, 0.0
+	for _, r := range reports {
+		total += r.GetPerSecond()
+		for _, k := range r.GetKeys() {
+			of := hotKey{k.GetNamespaceId(), string(k.GetKey()), k.GetKeyBytes()}
+			sum[of] = rates{sum[of].reads + k.GetReadsPerSecond(), sum[of].writes + k.GetWritesPerSecond()}
+		}
+	}
+	keys := slices.SortedFunc(maps.Keys(sum), func(a, b hotKey) int {
+		return cmp.Or(cmp.Compare(sum[b].reads+sum[b].writes, sum[a].reads+sum[a].writes), strings.Compare(a.key, b.key))
+	})
+	return tab, console.Convert(keys[:min(limit, len(keys))], func(k hotKey) console.Object {
+		key, r, name := []byte(k.key), sum[k], fmt.Sprintf("#%d", k.namespace) // dropped
+		if ns := t.NamespaceByID(k.namespace); ns != nil {
+			name = ns.Name
+		}
+		text, share := console.Shortened(key, hotKeyWidth), (r.reads+r.writes)/max(total, 1)
+		if int(k.bytes) > len(key) {
+			text = fmt.Sprintf("%s… (%s)", console.Quoted(key[:console.WholeCharacters(key, hotKeyWidth)]), console.SizeText(int(k.bytes)))
+		}
+		tab.Add(text, name, console.RateText(r.reads), console.RateText(r.writes), fmt.Sprintf("%.1f%%", share*100))
+		return append(append(console.Object{"namespace", name}, console.BytesDoc("key", key)...), "key_bytes", k.bytes,
+			"reads_per_second", console.Number(r.reads), "writes_per_second", console.Number(r.writes), "share", console.Number(share)) // of all requests
+	})
+}
