@@ -15,7 +15,7 @@ AUTONOMY ?=
 SECURE   ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test lint race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-redis test-prometheus bench-peers bench-feed bench-floors bench-redis bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test lint race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-feed bench-console bench-floors bench-redis bench-size bench-scale bench-namespaces bench-quorum clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -39,11 +39,12 @@ test: lint ## Run everything a change must pass
 # processor: a sixth less work than if several share one.
 lint: export GOGC = 400
 lint: export GOMEMLIMIT = 3GiB
-lint: ## Check formatting, and run the checks of go vet and staticcheck
+lint: ## Check formatting, and run the checks of go vet and staticcheck, and eslint and tsc for the console
 	@unformatted="$$(gofmt -l cmd client deploy internal)"; if [ -n "$$unformatted" ]; then echo "gofmt: $$unformatted"; exit 1; fi
 	@echo "compiling (the first time this takes a few minutes) ..."
 	@GOMAXPROCS=1 $(GO) list -p $$(getconf _NPROCESSORS_ONLN) -export -deps -test -tags $(TAGS) ./... >/dev/null
 	$(GO) run internal/lint/main.go -tags $(TAGS) ./...
+	@internal/lint/javascript.sh
 
 race: ## Run the tests under the race detector, the simulation with four seeds
 	KVASIR_SIM_SEEDS=4 $(GO) test -race -tags $(TAGS) -timeout 90m ./...
@@ -100,6 +101,10 @@ compose-down: ## Stop the compose cluster, with what it launched, and delete its
 test-compose: ## Test the compose cluster; skipped where no Docker engine answers
 	@deploy/compose/test.sh
 
+test-console: ## Test the console in Chromium (root fetches it from Debian), and draw docs/pictures/console-*.png (PICTURES=dir: all pages in all sizes)
+	@command -v chromium >/dev/null || { apt-get update >/dev/null && apt-get install -y --no-install-recommends chromium fonts-dejavu-core >/dev/null; }
+	KVASIR_CONSOLE_DOCS=$(CURDIR)/docs/pictures KVASIR_CONSOLE_PICTURES=$(abspath $(PICTURES)) $(GO) test -tags $(TAGS) -count=1 -parallel 3 -v -run '^TestBrowser' ./internal/cli/web
+
 test-redis: ## Compare the port for clients of Redis with a redis-server, by SEEDS sets of random commands from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
 	@for p in redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis php-nrk-predis nodejs node-redis python3-django-redis python3-dogpile.cache python3-flask-limiter; do \
 		dpkg -s $$p >/dev/null 2>&1 || missing="$$missing $$p"; done; \
@@ -121,6 +126,9 @@ bench-feed: build ## Measure what feeds and watches cost, the delay of a change 
 	@echo "building etcd into $(BIN)/peers/ (the first time this takes a few minutes) ..."
 	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && $(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3
 	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers feed $(foreach o,PARTS DURATION ROUNDS WATCHES CHANGES AWAY DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
+
+bench-console: ## Measure what the console costs idle processes, while nobody looks and with all pages open (DURATION=30s for each)
+	KVASIR_CONSOLE_COST=$(or $(DURATION),30s) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestCost$$' ./internal/cli/web
 
 bench-floors: build ## Measure what operations are made of, alone, and how far above that Kvasir is (DURATION=2s for each, three times)
 	KVASIR_FLOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestFloors$$' ./internal/bench

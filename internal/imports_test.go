@@ -64,7 +64,7 @@ var kvctl = [][]string{
 	{"reach"},
 	{"view", "habits"},
 	{"operation"},
-	{"records", "ring", "nodes", "access", "settings", "backups", "dev"},
+	{"records", "ring", "nodes", "access", "settings", "backups", "dev", "web"},
 }
 
 // forTests is a package that only tests import.
@@ -173,7 +173,7 @@ func TestRoomsOfKvctl(t *testing.T) {
 			if to < 0 || p.ImportPath == module+"/internal/cli" || p.ImportPath == forTests || p.ImportPath == module+"/cmd/kvctl" {
 				continue
 			}
-			if from <= to {
+			if mountsConsole := strings.HasPrefix(p.ImportPath, module+"/cmd/") && imp == module+"/internal/cli/web"; from <= to && !mountsConsole {
 				t.Errorf("%s imports %s: imports point downward", p.ImportPath, imp)
 			}
 		}

@@ -9,13 +9,15 @@ import (
 	"github.com/kvasirdb/kvasir/cmd/internal/process"
 	"github.com/kvasirdb/kvasir/internal/access"
 	"github.com/kvasirdb/kvasir/internal/cgroup"
+	"github.com/kvasirdb/kvasir/internal/cli/web"
 	"github.com/kvasirdb/kvasir/internal/node"
 )
 
 type config struct {
-	node.Config `yaml:",inline"`
-	Log         process.Log          `yaml:"log"`
-	Audit       access.AuditSettings `yaml:"audit"`
+	node.Config  `yaml:",inline"`
+	Log          process.Log          `yaml:"log"`
+	Audit        access.AuditSettings `yaml:"audit"`
+	web.Settings `yaml:",inline"`
 }
 
 func main() {
@@ -24,11 +26,11 @@ func main() {
 		Short:     "A node of a Kvasir cluster: it stores records and serves clients",
 		EnvPrefix: "KVNODE_",
 		Defaults: func() config {
-			return config{node.DefaultsFor(cgroup.Read().MemoryBytes), process.DefaultLog, access.DefaultAudit}
+			return config{node.DefaultsFor(cgroup.Read().MemoryBytes), process.DefaultLog, access.DefaultAudit, web.Defaults}
 		},
 		Validate: func(c *config) error {
 			c.Complete()
-			return errors.Join(c.Config.Validate(), c.Audit.Validate())
+			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate())
 		},
 		Files: func(c *config) error {
 			return c.TLS.Verify(c.ReachedAt()...)
@@ -39,6 +41,9 @@ func main() {
 		Run: func(ctx context.Context, c config, h process.Host) error {
 			c.Logger, c.Software, c.Fatal, c.Restart = h.Logger, h.Software, h.Fatal, h.Restart
 			c.LongReads, c.DiskWaits = h.LongReads, h.DiskWaits
+			c.Config.Console = c.Settings.For(web.Process{
+				Name: c.Name, Address: c.Advertise, AdminListen: c.AdminListen, AdminAddress: c.AdminAdvertise, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
+			})
 			c.AuditLog = access.OpenAuditLog(c.Audit, c.DataDir, c.Name, h.Logger)
 			defer c.AuditLog.Close()
 			return node.Run(ctx, c.Config)

@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/cmd/internal/process"
 	"github.com/kvasirdb/kvasir/internal/access"
 	"github.com/kvasirdb/kvasir/internal/agreed"
+	"github.com/kvasirdb/kvasir/internal/cli/web"
 	"github.com/kvasirdb/kvasir/internal/devcluster"
 	"github.com/kvasirdb/kvasir/internal/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/provision"
@@ -21,6 +22,7 @@ type config struct {
 	orchestrator.Config `yaml:",inline"`
 	Log                 process.Log          `yaml:"log"`
 	Audit               access.AuditSettings `yaml:"audit"`
+	web.Settings        `yaml:",inline"`
 }
 
 func main() {
@@ -28,8 +30,12 @@ func main() {
 		Name:      "kvorch",
 		Short:     "An orchestrator of a Kvasir cluster: it agrees on the topology and watches the nodes",
 		EnvPrefix: "KVORCH_",
-		Defaults:  func() config { return config{orchestrator.Defaults(), process.DefaultLog, access.DefaultAudit} },
-		Validate:  func(c *config) error { return errors.Join(c.Config.Validate(), c.Audit.Validate()) },
+		Defaults: func() config {
+			return config{orchestrator.Defaults(), process.DefaultLog, access.DefaultAudit, web.Defaults}
+		},
+		Validate: func(c *config) error {
+			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate())
+		},
 		Files: func(c *config) error {
 			return errors.Join(c.TLS.Verify(c.ReachedAt()...), c.Provision.Files(), readRecovery(&c.Config))
 		},
@@ -44,6 +50,10 @@ func main() {
 			if c.Provisioner, err = provisioner(&c.Config, h.Logger); err != nil {
 				return err
 			}
+			self, _ := c.Self()
+			c.Config.Console = c.Settings.For(web.Process{
+				Name: c.Name, Address: self.Address, AdminListen: c.AdminListen, AdminAddress: self.AdminAddress, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
+			})
 			c.AuditLog = access.OpenAuditLog(c.Audit, c.DataDir, c.Name, h.Logger)
 			defer c.AuditLog.Close()
 			return orchestrator.Run(ctx, c.Config)

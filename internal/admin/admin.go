@@ -29,6 +29,8 @@ type Server struct {
 	// Ready returns why the process does not serve, or nil.
 	Ready  func() error
 	Routes []Route
+	// Console gets all other paths, as a route does. May be nil.
+	Console http.Handler
 	// Admit makes the server ask for TLS, and for a certificate, a token or a password. Only health checks remain open
 	// for everybody, with or without TLS. Admit returns what a visitor may see, or why the visitor is refused. rpc.PeerOf and
 	// secure.LoginOf say who that is. With operate, visitors must be allowed to operate the cluster. If Admit is nil, everybody
@@ -52,7 +54,7 @@ func CheckTLS(setting string, files secure.TLSFiles) error {
 	return fmt.Errorf("%q: want on or off", setting)
 }
 
-// Route is a further path of an admin server.
+// Route is a further path of an admin server. With Admit, the context of a request says who makes it.
 type Route struct {
 	Pattern string // of http.ServeMux
 	Handler http.HandlerFunc
@@ -85,6 +87,9 @@ func (a Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 	for _, r := range a.Routes {
 		mux.HandleFunc(r.Pattern, a.admit(false, unseen(r.Handler)))
+	}
+	if a.Console != nil {
+		mux.HandleFunc("/", a.admit(false, unseen(a.Console.ServeHTTP)))
 	}
 	srv := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
 	if a.Admit != nil {
@@ -120,7 +125,7 @@ func (a Server) admit(operate bool, next func(http.ResponseWriter, *http.Request
 			refuseVisitor(w, fault.AsError(err))
 			return
 		}
-		next(w, r, see)
+		next(w, r.WithContext(ctx), see)
 	}
 }
 

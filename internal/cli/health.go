@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"io"
 	"strings"
 	"time"
 
@@ -51,7 +52,7 @@ func checkHealth(ctx context.Context, term *console.Terminal, cluster *reach.Con
 	}
 	d := v.Assess()
 	d.BackupProblems = backupProblems(ctx, cluster, v)
-	if err := term.Print(d, d.Write); err != nil {
+	if err := term.Print(d, func(w io.Writer) { d.Write(w, term.StdoutIsTerminal) }); err != nil {
 		return err
 	}
 	switch {

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math"
 	"net"
+	"net/http"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -43,7 +44,7 @@ type Config struct {
 	// clients and nodes, HTTP for health and metrics, and gossip (TCP and UDP).
 	// Defaults 0.0.0.0:7400, 0.0.0.0:7401, 0.0.0.0:7402.
 	Listen       string `yaml:"listen" help:"host:port for clients and nodes (gRPC)"`
-	AdminListen  string `yaml:"admin_listen" help:"host:port for health and metrics (HTTP)"`
+	AdminListen  string `yaml:"admin_listen" help:"host:port for health, metrics and the console (HTTP)"`
 	GossipListen string `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
 	// RedisListen is the host:port for clients of Redis, or "".
 	RedisListen string `yaml:"redis_listen,omitempty" help:"host:port for clients of Redis, such as 0.0.0.0:7404; empty: none"`
@@ -97,6 +98,8 @@ type Config struct {
 	DiskWaits *atomic.Int64 `yaml:"-"`
 	// AuditLog gets who changes the cluster, logs in or is refused something. May be nil.
 	AuditLog *access.AuditLog `yaml:"-"`
+	// Console returns the web pages of the admin port, or nil. May be nil.
+	Console func(*access.Guard, rpc.Transport) http.Handler `yaml:"-"`
 	// Logger is required. Software is the version of the program.
 	Logger   *slog.Logger `yaml:"-"`
 	Software string       `yaml:"-"`

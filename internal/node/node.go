@@ -198,6 +198,9 @@ func (n *Node) open(ctx, run context.Context) error {
 		Refresh: func(ctx context.Context, epoch uint64) error { return n.topologies.refresh(ctx, epoch) },
 	})
 	server := admin.Server{Registry: n.registry, Ready: n.ready}
+	if n.cfg.Console != nil {
+		server.Console = n.cfg.Console(n.guard, n.transport)
+	}
 	if n.cfg.AdminTLS == "on" {
 		server.Security, server.Admit = n.transport.Security, n.guard.Admit
 	}

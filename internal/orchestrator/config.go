@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"slices"
 	"time"
 
@@ -53,7 +54,7 @@ type Config struct {
 	// Listen, AdminListen, GossipListen and RaftListen are the host:port to listen on.
 	// Defaults 0.0.0.0:7390 to 0.0.0.0:7393.
 	Listen       string `yaml:"listen" help:"host:port for nodes, clients and kvctl (gRPC)"`
-	AdminListen  string `yaml:"admin_listen" help:"host:port for health and metrics (HTTP)"`
+	AdminListen  string `yaml:"admin_listen" help:"host:port for health, metrics and the console (HTTP)"`
 	GossipListen string `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
 	RaftListen   string `yaml:"raft_listen" help:"host:port for Raft"`
 	// Peers lists all orchestrators, including this one: 1, 3 or 5. The list is the same on each.
@@ -81,6 +82,8 @@ type Config struct {
 
 	// AuditLog gets who changes the cluster, logs in or is refused something. May be nil.
 	AuditLog *access.AuditLog `yaml:"-"`
+	// Console returns the web pages of the admin port, or nil. May be nil.
+	Console func(*access.Guard, rpc.Transport) http.Handler `yaml:"-"`
 	// Logger is required. Software names the version of the software.
 	Logger   *slog.Logger `yaml:"-"`
 	Software string       `yaml:"-"`
@@ -146,15 +149,15 @@ func (c *Config) Addresses() []string {
 
 // ReachedAt are the addresses at which TLS connections reach this orchestrator.
 func (c *Config) ReachedAt() []string {
-	self, _ := c.self()
+	self, _ := c.Self()
 	if c.AdminTLS == "on" {
 		return []string{self.Address, self.RaftAddress, self.AdminAddress}
 	}
 	return []string{self.Address, self.RaftAddress}
 }
 
-// self returns this orchestrator's entry in Peers.
-func (c *Config) self() (Peer, bool) {
+// Self returns this orchestrator's entry in Peers.
+func (c *Config) Self() (Peer, bool) {
 	i := slices.IndexFunc(c.Peers, func(p Peer) bool { return p.Name == c.Name })
 	if i < 0 {
 		return Peer{}, false
@@ -194,7 +197,7 @@ func (c *Config) Validate() error {
 		bad(at("gossip_address"), rpc.CheckAddress(p.GossipAddress, true))
 		bad(at("raft_address"), rpc.CheckAddress(p.RaftAddress, true))
 	}
-	if _, ok := c.self(); !ok && len(c.Peers) > 0 {
+	if _, ok := c.Self(); !ok && len(c.Peers) > 0 {
 		bad("name", fmt.Errorf("%q is not one of the peers", c.Name))
 	}
 	if n := c.Bootstrap.FoundingNodes; n < 1 || n > 1000 {

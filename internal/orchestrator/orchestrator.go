@@ -162,6 +162,9 @@ func (o *Orchestrator) open(run context.Context) error {
 	o.registry.MustRegister(clusterCollector{o})
 	guard := access.New(access.Config{Topology: o.machine.topology, Security: o.transport.Security, Logger: o.cfg.Logger, Metrics: o.registry, Audit: o.cfg.AuditLog})
 	server := admin.Server{Registry: o.registry, Ready: o.refusal, Routes: []admin.Route{{Pattern: "GET /targets", Handler: o.serveTargets}}}
+	if o.cfg.Console != nil {
+		server.Console = o.cfg.Console(guard, o.transport)
+	}
 	if o.cfg.AdminTLS == "on" {
 		server.Security, server.Admit = o.transport.Security, guard.Admit
 	}
@@ -170,7 +173,7 @@ func (o *Orchestrator) open(run context.Context) error {
 			o.cfg.Fatal(err)
 		}
 	})
-	self, _ := o.cfg.self()
+	self, _ := o.cfg.Self()
 	o.workers.Go(func() { o.transport.Security.FindExposure(run, o.listener, self.Address) })
 	o.workers.Go(func() { o.lead(run) })
 	o.workers.Go(func() { o.startGossipAndProbes(run) })
@@ -184,7 +187,7 @@ func (o *Orchestrator) open(run context.Context) error {
 }
 
 func (o *Orchestrator) openRaft() error {
-	self, _ := o.cfg.self()
+	self, _ := o.cfg.Self()
 	streams, err := o.cfg.Seams.Raft(o.cfg.RaftListen, self.RaftAddress)
 	if err != nil {
 		return err
@@ -229,7 +232,7 @@ func (o *Orchestrator) startGossipAndProbes(run context.Context) {
 }
 
 func (o *Orchestrator) startGossip() error {
-	self, _ := o.cfg.self()
+	self, _ := o.cfg.Self()
 	// An orchestrator of another generation with the same name is another member.
 	name := "o." + o.cfg.Name
 	if g := topology.Generation(o.machine.topology().Epoch); g > 0 {

@@ -167,26 +167,32 @@ func (j *ServiceJudge) alone(ns *Namespace) bool {
 func (j *ServiceJudge) service(ns *Namespace) Service {
 	s := Service{FewestWriting: ns.N}
 	for v := range j.t.Ring {
-		p := vnodePlace{ns.ID, uint32(v)}
-		most, writable, readable, free := 0, false, false, false
-		for i := range j.sights {
-			from := &j.sights[i]
-			readable = readable || from.reads && j.readable(ns, p, from)
-			if from.writes {
-				live, enough := j.writable(ns, p, from)
-				most, writable, free = max(most, live), writable || enough, free || !j.heldUp(ns, p, from)
-			}
+		one := j.Vnode(ns, uint32(v))
+		s = Service{s.NotWritable + one.NotWritable, s.NotReadable + one.NotReadable, s.HeldUp + one.HeldUp, min(s.FewestWriting, one.FewestWriting)}
+	}
+	return s
+}
+
+// Vnode judges one vnode of a namespace.
+func (j *ServiceJudge) Vnode(ns *Namespace, vnode uint32) (s Service) {
+	p := vnodePlace{ns.ID, vnode}
+	writable, readable, free := false, false, false
+	for i := range j.sights {
+		from := &j.sights[i]
+		readable = readable || from.reads && j.readable(ns, p, from)
+		if from.writes {
+			live, enough := j.writable(ns, p, from)
+			s.FewestWriting, writable, free = max(s.FewestWriting, live), writable || enough, free || !j.heldUp(ns, p, from)
 		}
-		s.FewestWriting = min(s.FewestWriting, most)
-		if !writable {
-			s.NotWritable++
-		}
-		if !readable {
-			s.NotReadable++
-		}
-		if !free && ns.Reporting.Policy == ReportingBlock {
-			s.HeldUp++
-		}
+	}
+	if !writable {
+		s.NotWritable = 1
+	}
+	if !readable {
+		s.NotReadable = 1
+	}
+	if !free && ns.Reporting.Policy == ReportingBlock {
+		s.HeldUp = 1
 	}
 	return s
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net"
 	"regexp"
 	"slices"
 	"strings"
@@ -156,4 +157,11 @@ func (c *Cluster) PutAll(keys ...string) {
 	for _, k := range keys {
 		c.Run("put", k, "v").Want(c.t, 0)
 	}
+}
+
+// Dial opens a connection as kvctl would now.
+func (c *Cluster) Dial(ctx context.Context, address string) (net.Conn, error) {
+	var a cli.App
+	c.dial(&a)
+	return a.Dial(ctx, address)
 }

@@ -38,6 +38,9 @@ func (t *Table) Add(cells ...any) {
 	t.Rows = append(t.Rows, row)
 }
 
+// Columns returns the titles, and which columns are aligned to the right.
+func (t *Table) Columns() (titles []string, right []bool) { return t.header, t.right }
+
 func (t *Table) Write(w io.Writer) {
 	widths := make([]int, len(t.header))
 	all := append([][]string{t.header}, t.Rows...)

@@ -159,6 +159,8 @@ From the host, if the port is published (docker run -p 127.0.0.1:7400:7400 ...):
   kvctl --endpoints 127.0.0.1:7400 put greeting hello
 Without kvctl on the host:
   docker exec %[1]s kvctl put greeting hello
+In a browser, with -p 127.0.0.1:7401:7401 as well:
+  http://127.0.0.1:7401/
 
 The data is in %[2]s; keep it in a volume (-v kvasir:%[2]s). There is one replica of each key and no
 TLS: anyone who can reach the port can read and write everything. To run a node of a larger cluster

@@ -89,16 +89,20 @@ func (d *Commands) welcome(cluster *devcluster.Cluster, context string, detached
 	if detached {
 		where, end = "", fmt.Sprintf("The cluster runs in the background. %[1]s dev status shows it, and %[1]s dev stop stops it.", kvctl)
 	}
-	secure := ""
+	secure, pages := "", kvctl+" console" // a browser has no certificate for a secure cluster
 	if cluster.Settings().Secure {
 		secure = fmt.Sprintf("\n  %s user whoami", kvctl)
+	} else if i := slices.IndexFunc(status, func(s devcluster.Status) bool {
+		return s.Role == devcluster.RoleData && s.State == devcluster.Running
+	}); i >= 0 {
+		pages = "http://" + status[i].AdminAddr + "/"
 	}
 	redis, err := redisCLI(cluster, status)
 	if err != nil {
 		return err
 	}
 	return d.Term.Print(status, func(w io.Writer) {
-		fmt.Fprintf(w, "Kvasir is ready: %s.\n\n", what)
+		fmt.Fprintf(w, "Kvasir is ready: %s.\nSee it in a browser: %s\n\n", what, pages)
 		writeDevStatus(w, status)
 		fmt.Fprintf(w, `
 Data and logs:  %[1]s (NAME.log and the directory NAME for each process)

@@ -106,17 +106,31 @@ func AskNodes(ctx context.Context, c *reach.Connection, nodes []*Node) error {
 }
 
 func (n *Node) ask(ctx context.Context, ways *rpc.Ways, clusterID string) {
-	conn, err := ways.Transport().Dial(ctx, n.Address)
-	if err != nil {
-		n.refuses = errors.Is(err, syscall.ECONNREFUSED)
-		return
+	if n.Knock(ctx, ways.Transport().Dial) {
+		s, _ := reach.AskAt(ctx, ways, clusterID, n.Address, AskStatus)
+		n.Told(s)
 	}
-	conn.Close()
-	s, err := reach.AskAt(ctx, ways, clusterID, n.Address, AskStatus)
-	// Another node may have the address by now.
-	if err == nil && s.GetIncarnation() == n.Incarnation {
+}
+
+// Knock reports whether the node's address accepts a connection. If it refuses one, the node counts as down.
+func (n *Node) Knock(ctx context.Context, dial rpc.Dialer) bool {
+	conn, err := dial(ctx, n.Address)
+	if n.refuses = errors.Is(err, syscall.ECONNREFUSED); err == nil {
+		conn.Close()
+	}
+	return err == nil
+}
+
+// Told takes the status that the node's address has answered with just now, or nil. Another node may have the address by now.
+func (n *Node) Told(s *adminv1.NodeStatus) {
+	if s.GetIncarnation() == n.Incarnation {
 		n.Status, n.Age = s, 0
 	}
+}
+
+// UnhealthySince returns since when the orchestrators have found the node unhealthy, if they have and the time is known.
+func (n *Node) UnhealthySince() (time.Time, bool) {
+	return time.UnixMilli(int64(n.sinceMs)), n.health == topologyv1.NodeHealth_STATE_UNHEALTHY && n.sinceMs > 0
 }
 
 func AskStatus(ctx context.Context, cc *grpc.ClientConn) (*adminv1.NodeStatus, error) {
@@ -244,11 +258,16 @@ func Fetch(ctx context.Context, c *reach.Connection) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.ClusterID = resp.GetTopology().GetClusterId()
+	return ClusterOf(resp)
+}
+
+// ClusterOf returns the state that a process has answered with.
+func ClusterOf(resp *adminv1.GetClusterStatusResponse) (*Cluster, error) {
 	t, err := topology.FromProto(resp.GetTopology())
 	if err != nil {
 		return nil, err
 	}
-	c.ClusterID = t.ClusterID
 	v := &Cluster{
 		Topology: t, Slots: t.SlotCounts(quorum.MaxN), Orchestrators: resp.GetOrchestrators(),
 		AnsweredBy: resp.GetAnsweredBy(), Controlled: resp.GetControlPlaneAvailable(),

@@ -19,7 +19,9 @@ const (
 
 // HealthDoc says whether every key can be read and written.
 type HealthDoc struct {
-	Status                string `json:"status"`
+	Status string `json:"status"`
+	// Summary is the result in one sentence.
+	Summary               string `json:"summary"`
 	ControlPlaneAvailable bool   `json:"control_plane_available"`
 	// ControlProblems say why the cluster cannot be changed, and what to do.
 	ControlProblems []string         `json:"control_problems"`
@@ -51,13 +53,10 @@ func (v *Cluster) Assess() HealthDoc {
 		Spares: v.spares(), PlainText: v.plainText(), ExpiringLogins: v.expiring(), BackupProblems: []string{},
 		joins: v.Topology.Settings.JoinsAuto(),
 	}
-	standings := make(map[uint64]topology.Standing, len(v.Nodes))
 	for _, n := range v.All() {
-		standing := n.Standing()
-		standings[n.Incarnation] = standing
-		d.addNode(n, standing)
+		d.addNode(n, n.Standing())
 	}
-	judge := v.Topology.Judge(standings)
+	judge := v.Judge(func(*Node) bool { return true })
 	for _, c := range judge.Cuts() {
 		node, from := v.Topology.NodeName(c.Node), console.Convert(c.From, v.Topology.NodeName)
 		slices.SortFunc(from, console.CompareNames)
@@ -71,7 +70,42 @@ func (v *Cluster) Assess() HealthDoc {
 	if !v.Topology.Formed() || len(d.Failures()) > 0 {
 		d.Status = HealthUnavailable
 	}
+	d.Summary = v.summary(&d)
 	return d
+}
+
+// Judge returns a judge for the nodes as they are now, except that those count as down that keep refuses.
+func (v *Cluster) Judge(keep func(*Node) bool) *topology.ServiceJudge {
+	standings := make(map[uint64]topology.Standing, len(v.Nodes))
+	for _, n := range v.Pick(keep) {
+		standings[n.Incarnation] = n.Standing()
+	}
+	return v.Topology.Judge(standings)
+}
+
+// summary names the gravest problem, and says what works.
+func (v *Cluster) summary(d *HealthDoc) string {
+	service := "every key can be read and written"
+	if d.Status == HealthUnavailable {
+		service = "some keys cannot be read or written"
+	}
+	switch down := v.NamesOf(func(n *Node) bool { return n.Down() != "" }); {
+	case !v.Topology.Formed():
+		return "the ring has not formed yet; no key can be read or written"
+	case len(down) == 1:
+		return down[0] + " is down; " + service
+	case len(down) > maxNamed:
+		return console.Plural(len(down), "node") + " are down; " + service
+	case len(down) > 1:
+		return console.Enumeration(down, "and") + " are down; " + service
+	case len(d.ControlProblems) > 0:
+		return "the cluster cannot be changed; " + service
+	case len(d.Disconnected) > 0:
+		return "some nodes cannot reach each other; " + service
+	case len(d.Limitations) > 0:
+		return "some nodes refuse a part of their work; " + service
+	}
+	return service
 }
 
 // addNode adds the problems of a node.
@@ -117,41 +151,49 @@ func (d *HealthDoc) Failures() []string {
 	return Alike(d.Namespaces, (*NamespaceHealthDoc).failures)
 }
 
-func (d *HealthDoc) Write(w io.Writer) {
-	fmt.Fprintln(w, d.Status)
-	console.Lines(w, slices.Concat(d.down, d.remarks))
-	console.Lines(w, Alike(d.Namespaces, func(ns *NamespaceHealthDoc) []string {
+// Write writes the result as text. Only people get the summary: a script may count the lines that say "is down".
+func (d *HealthDoc) Write(w io.Writer, forPeople bool) {
+	first := d.Status
+	if forPeople {
+		first += ": " + d.Summary
+	}
+	console.Lines(w, slices.Concat([]string{first}, d.Problems(), d.Served(), d.Advice()))
+}
+
+// Problems says what is wrong with nodes.
+func (d *HealthDoc) Problems() []string { return slices.Concat(d.down, d.remarks) }
+
+// Served says which namespaces meet their quorums.
+func (d *HealthDoc) Served() []string {
+	return Alike(d.Namespaces, func(ns *NamespaceHealthDoc) []string {
 		if !ns.Served() {
 			return nil
 		}
 		return []string{fmt.Sprintf("all %s meet W=%d and R=%d of N=%d, with %d live slots at least",
 			console.Plural(ns.Vnodes, "vnode"), ns.W, ns.R, ns.N, ns.fewestWriting)}
-	}))
-	console.Lines(w, Alike(d.Namespaces, func(ns *NamespaceHealthDoc) []string {
+	})
+}
+
+// Advice says what people should do.
+func (d *HealthDoc) Advice() []string {
+	out := Alike(d.Namespaces, func(ns *NamespaceHealthDoc) []string {
 		if ns.SharingZones == 0 {
 			return nil
 		}
 		return []string{fmt.Sprintf("%d of %s have their replicas in fewer zones than possible: "+
 			"kvctl ring plan shows the moves that correct this",
 			ns.SharingZones, console.Plural(ns.Vnodes, "vnode"))}
-	}))
-	d.writeSpares(w)
+	})
+	if len(d.Spares) > 0 {
+		how := "to change that: kvctl ring apply --add " + strings.Join(d.Spares, ",")
+		if d.joins {
+			how = "the orchestrators will change that when no other operation is in progress"
+		}
+		out = append(out, fmt.Sprintf("nodes without data: %s; %s", strings.Join(d.Spares, ", "), how))
+	}
 	if len(d.PlainText) > 0 {
-		fmt.Fprintf(w, "other machines can connect without TLS to %s: "+
-			"set tls.cert, tls.key and tls.ca there, or let only trusted machines reach them\n", strings.Join(d.PlainText, ", "))
+		out = append(out, fmt.Sprintf("other machines can connect without TLS to %s: "+
+			"set tls.cert, tls.key and tls.ca there, or let only trusted machines reach them", strings.Join(d.PlainText, ", ")))
 	}
-	console.Lines(w, console.Convert(d.ExpiringLogins, expiringDoc.String))
-	console.Lines(w, append(d.BackupProblems, d.ControlProblems...))
-}
-
-// writeSpares names the nodes that hold no data, and says how they get some.
-func (d *HealthDoc) writeSpares(w io.Writer) {
-	if len(d.Spares) == 0 {
-		return
-	}
-	how := "to change that: kvctl ring apply --add " + strings.Join(d.Spares, ",")
-	if d.joins {
-		how = "the orchestrators will change that when no other operation is in progress"
-	}
-	fmt.Fprintf(w, "nodes without data: %s; %s\n", strings.Join(d.Spares, ", "), how)
+	return slices.Concat(out, console.Convert(d.ExpiringLogins, expiringDoc.String), d.BackupProblems, d.ControlProblems)
 }

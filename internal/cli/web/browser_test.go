@@ -1,0 +1,113 @@
+package web_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/cdproto/network"
+	"github.com/chromedp/chromedp"
+)
+
+func TestBrowserPages(t *testing.T) {
+	b := openTab(t)
+	r, welcome := start(t, "--orchestrators", "3")
+	base := r.pages("node1")
+	if first := strings.Split(welcome, "\n")[1]; !strings.HasSuffix(first, base) {
+		t.Errorf("kvctl dev says %q, want the address %s", first, base)
+	}
+	r.kvctl("namespace", "create", "orders", "--conditional", "--feed", "24h")
+	r.kvctl("config", "set", "auto_scaling_group.max_capacity", "9")
+	r.background("bench", "-n", "default", "--target", "400", "--threads", "2", "--records", "4", "--reads", "0.9", "--duration", "2m")
+
+	b.visit(r.pages("orch2"), "every key can be read and written")
+	b.check("now", "")
+	b.visit(base+"request", "Follow a request")
+	b.check("request-empty", "")
+	b.do(chromedp.Click("button[value=put]"))
+	b.reads("The same put with another W")
+	b.check("request-put", "request")
+	b.do(chromedp.SetValue("[name=key]", markup), chromedp.SetValue("[name=value]", markup), chromedp.Click("button[value=put]"))
+	b.reads("the put of " + markup)
+	b.do(chromedp.Focus("[name=key]"), chromedp.KeyEvent("\r")) // Enter reads
+	b.reads("the get of " + markup)
+	b.until("!document.querySelector('main img') && !document.querySelector('.lanes').textContent.includes('onerror')") // no values without TLS
+	b.check("request-get", "")
+	b.visit(base+"capacity", "and wants 3")
+	b.do(chromedp.Click("#capacity-whatif button"))
+	b.reads("node hours")
+	b.check("capacity", "capacity")
+
+	// By keyboard: the field keeps its focus while the page changes around it.
+	b.visit(base+"ring", "every key has enough replicas")
+	b.do(chromedp.SendKeys("[name=key]", markup))
+	b.until(fmt.Sprintf("document.querySelector('#place').textContent.includes('onerror') && document.activeElement.value === %q", markup))
+	b.do(chromedp.SendKeys("[value=node2]", " "))
+	b.reads("without node2, every key could still be read and written")
+	b.do(chromedp.SendKeys("[value=z1]", " "))
+	b.reads("without node2 and zone z1, some keys could not be read or written")
+	b.has("circle.failing")
+	b.check("ring-off", "")
+	b.visit(base+"namespaces", "linearizable")
+	b.check("namespaces", "namespaces")
+
+	b.visit(base, "every key can be read and written")
+	r.kvctl("dev", "kill", "node3")
+	t.Logf("the open page said after %s that a node was killed", b.reads("node3 is down; every key can be read and written"))
+	b.reads("unless node3 returns within")
+	b.check("now-degraded", "now")
+	r.kvctl("dev", "kill", "orch1", "orch2")
+	b.reads("the orchestrators have no leader")
+	b.reads("node3 is down")
+	b.check("now-leaderless", "")
+
+	b.cutOff.Store(true)
+	r.kvctl("dev", "kill", "node1")
+	b.reads("node1 does not answer, or no longer lets you in")
+	b.has("body.old")
+	b.check("now-gone", "")
+}
+
+func TestBrowserRingChange(t *testing.T) {
+	b := openTab(t)
+	r, _ := start(t)
+	r.kvctl("dev", "add")
+	b.visit(r.console()+"ring?key=greeting", "node4")
+	r.kvctl("ring", "apply", "--add", "node4", "--yes")
+	r.kvctl("dev", "pause", "node4") // or a page that is slow could miss all moves
+	b.has("circle.moving")
+	b.has("#ring-moves progress")
+	b.check("ring-moving", "")
+	r.kvctl("dev", "resume", "node4")
+	b.reads("No slot is moving")
+	b.until("!document.querySelector('circle.moving') && document.querySelector('circle[data-node=node4]')")
+	b.check("ring", "ring")
+}
+
+func TestBrowserRights(t *testing.T) {
+	b := openTab(t)
+	r, token := startSecure(t)
+	r.kvctl("user", "grant", "alice", "operate")
+	if _, err := chromedp.Call(b.ctx, network.SetExtraHTTPHeaders, network.SetExtraHTTPHeadersParams{Headers: network.Headers{"Authorization": "Bearer " + token}}); err != nil {
+		t.Fatal(err)
+	}
+	b.visit(r.pages("node1")+"namespaces", "3 namespaces")
+	b.reads("alice at node1")
+	r.kvctl("user", "revoke", "alice", "operate")
+	b.reads("1 namespace")
+	b.reads("user alice may not operate the cluster")
+	hides(t, b.text(), "salaries", "default")
+	b.check("namespaces-of-a-user", "")
+	b.visit(r.pages("node1"), "This page cannot be shown now")
+	b.check("now-refused", "")
+}
+
+func TestBrowserManyNodes(t *testing.T) {
+	b := openTab(t)
+	for name, base := range map[string]string{"60": serveLarge(t, 60, 1024), "60-faults": serveLarge(t, 60, 1024, 7, 14, 45)} {
+		for page, text := range map[string]string{"": "12 of 60 nodes", "ring": "node60", "capacity": "wants 60", "namespaces": "41.0 GiB"} {
+			b.visit(base+page, text)
+			b.check(name+"-"+page, "")
+		}
+	}
+}

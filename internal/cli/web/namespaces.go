@@ -1,0 +1,130 @@
+package web
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/topology"
+)
+
+var namespacesPage = &page{name: "namespaces", Title: "Namespaces", Link: "namespaces", live: []string{"table", "keys"}, update: drawNamespaces}
+
+// maxRows bounds the namespaces of a table or a list.
+const maxRows = 100
+
+const unknown = "unknown"
+
+var errNoNamespace = errors.New("there is no namespace that you may use; an operator can create one with kvctl namespace create NAME")
+
+type namespacesData struct {
+	// Rows are the first of Matching namespaces with the Filter in their names, of Count.
+	Rows            []namespaceRow
+	Filter          string
+	Count, Matching int
+	// Remarks say what is not known.
+	Remarks []string
+	// HotKeys is nil if NoKeys says why.
+	HotKeys *console.Table
+	NoKeys  string
+}
+
+type namespaceRow struct {
+	Name, Status, W, R, Reads, Size, Records, Backup, Watches string
+	N                                                         int
+}
+
+func drawNamespaces(l *look) (any, error) {
+	t, seen, err := l.namespaces()
+	if err != nil {
+		return nil, err
+	}
+	d := &namespacesData{Filter: l.form.Get("name"), Count: len(seen), NoKeys: l.cfg.NoKeys}
+	seen = slices.DeleteFunc(seen, func(ns *topology.Namespace) bool { return !strings.Contains(ns.Name, d.Filter) })
+	slices.SortFunc(seen, func(a, b *topology.Namespace) int { return console.CompareNames(a.Name, b.Name) })
+	d.Matching, seen = len(seen), seen[:min(len(seen), maxRows)]
+	for _, ns := range seen {
+		row := namespaceRow{
+			Name: ns.Name, Status: unknown, N: ns.N, W: console.QuorumText(ns.W, ns.N), R: console.QuorumText(ns.R, ns.N), Reads: view.ReadsText(ns),
+			Size: unknown, Records: unknown, Backup: unknown, Watches: unknown,
+		}
+		if !ns.Feed.On() {
+			row.Watches = "no feed"
+		}
+		d.Rows = append(d.Rows, row)
+	}
+	s, err := l.state()
+	if err != nil {
+		d.Remarks, d.NoKeys = []string{"Sizes, backups and watches are not known: " + err.Error()}, err.Error()
+		return d, nil
+	}
+	backup := l.backupAges(t)
+	for i, ns := range seen {
+		d.Rows[i].Status, d.Rows[i].Backup = view.HealthUnavailable, backup(ns)
+		if slices.ContainsFunc(s.health.Namespaces, func(h view.NamespaceHealthDoc) bool { return h.Name == ns.Name && h.Served() }) {
+			d.Rows[i].Status = view.HealthOK
+		}
+	}
+	u, err := l.session.usage.get(l.ctx)
+	if err == nil && len(u.silent) == u.nodes {
+		err = errors.New("no node answers")
+	}
+	if err != nil {
+		d.Remarks, d.NoKeys = []string{"Sizes and watches are not known: " + err.Error()}, err.Error()
+		return d, nil
+	}
+	d.addUsage(t, seen, u)
+	return d, nil
+}
+
+func (d *namespacesData) addUsage(t *topology.Topology, seen []*topology.Namespace, u *usage) {
+	for i, ns := range seen {
+		d.Rows[i].Size, d.Rows[i].Records = console.SizeText(u.sizes[ns.ID].bytes), console.CountText(u.sizes[ns.ID].records)
+		if ns.Feed.On() {
+			d.Rows[i].Watches = console.CountText(u.watches[ns.Name])
+		}
+	}
+	if len(u.silent) > 0 {
+		d.Remarks = append(d.Remarks, fmt.Sprintf("The figures may be too small, because %d of %s did not answer: %s.",
+			len(u.silent), console.Plural(u.nodes, "node"), strings.Join(few(u.silent), ", ")))
+	}
+	if d.NoKeys == "" {
+		d.HotKeys, _ = view.HotKeys(t, u.hotKeys, 10)
+	}
+}
+
+// backupAges returns a function that says how old the last regular backup of a namespace is.
+func (l *look) backupAges(t *topology.Topology) func(*topology.Namespace) string {
+	schedule := t.Settings.Backup
+	if schedule.Target == "" {
+		return func(*topology.Namespace) string { return "not scheduled" }
+	}
+	operations, err := l.session.operations.get(l.ctx)
+	began := view.BackupsOf(schedule, operations.GetBackup()).GetNewestMs()
+	// The leader only knows when the backup began. A namespace that has not changed since the epoch of that time is in it.
+	changes, _ := l.session.changes.get(l.ctx)
+	epoch := uint64(0)
+	for _, c := range changes {
+		if c.GetAtMs() < began {
+			epoch = max(epoch, c.GetEpoch())
+		}
+	}
+	return func(ns *topology.Namespace) string {
+		age := console.DurationText(l.now.Sub(time.UnixMilli(int64(began))).Round(time.Second)) + " ago"
+		switch {
+		case slices.Contains(strings.Split(schedule.Except, ","), ns.Name):
+			return "left out"
+		case err != nil:
+			return unknown
+		case began == 0:
+			return "none known"
+		case ns.ChangedEpoch > epoch:
+			return age + ", if it existed then"
+		}
+		return age
+	}
+}

@@ -1,0 +1,270 @@
+package web
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/quorum"
+	"github.com/kvasirdb/kvasir/internal/spelling"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+var requestPage = &page{
+	name: "request", Title: "Request", Link: "request",
+	update: func(l *look) (any, error) { // only the notice changes
+		_, _, err := l.namespaces()
+		return nil, err
+	},
+	still: []string{"form", "result"}, once: drawRequest,
+}
+
+const (
+	// maxJobs bounds the traced requests and simulations under way, and traceTimeout all that one traced request asks the cluster.
+	maxJobs      = 4
+	traceTimeout = 20 * time.Second
+	// replicaTimeout is how long a single replica may take, and each read that is only made to compare quorums.
+	replicaTimeout = time.Second
+	// valueWidth is how many bytes of a key or a value are shown.
+	valueWidth = 60
+)
+
+// request is the form for a traced request, with its result.
+type request struct {
+	Namespace, Key, Value, Quorum string
+	Names                         []string
+	NoKeys, NoValues              string
+	// Done is set if a request was made, or refused for the Problem. Timeline is nil if there is none.
+	Done, Write bool
+	Problem     error
+	Headline    string
+	Timeline    *view.Timeline
+	Lanes       lanes
+	Choices     []choice
+	Command     string
+}
+
+// choice is what another quorum would have meant.
+type choice struct {
+	Quorum, Took, Reads string
+	Spare               int
+	Chosen              bool
+}
+
+func drawRequest(l *look) (any, error) {
+	t, seen, err := l.namespaces()
+	if err == nil && len(seen) == 0 {
+		err = errNoNamespace
+	}
+	if err != nil {
+		return nil, err
+	}
+	q := &request{
+		Namespace: l.form.Get("namespace"), Key: cmp.Or(l.form.Get("key"), "console-test"), Value: "hello", Quorum: l.form.Get("quorum"),
+		NoKeys: l.cfg.NoKeys, NoValues: l.cfg.NoValues,
+	}
+	if l.form.Has("value") {
+		q.Value = l.form.Get("value")
+	}
+	for i, ns := range seen {
+		if i < maxRows || ns.Name == q.Namespace {
+			q.Names = append(q.Names, ns.Name)
+		}
+	}
+	q.Namespace = cmp.Or(q.Namespace, q.Names[0])
+	// A link must not read or write, so the action only counts in the body of a POST.
+	action := l.request.PostForm.Get("action")
+	if q.Done, q.Write = l.request.Method == http.MethodPost && action != "", action == "put"; q.Done {
+		q.Problem = l.limited(func() error { return q.carryOut(l, t) })
+	}
+	return q, nil
+}
+
+// limited runs a job unless too many are under way.
+func (s *server) limited(job func() error) error {
+	defer s.jobs.Add(-1)
+	if s.jobs.Add(1) > maxJobs {
+		return errors.New("the console is busy with the requests of others, and has done nothing: try again in a moment")
+	}
+	return job()
+}
+
+// carryOut makes the request with the rights of the viewer, in whose name audit logs note it.
+func (q *request) carryOut(l *look, t *topology.Topology) (err error) {
+	if q.NoKeys != "" {
+		return errors.New(q.NoKeys)
+	}
+	key := []byte(q.Key)
+	call := &kvv1.SessionCall{Request: &kvv1.SessionCall_Get{Get: &kvv1.GetRequest{Namespace: q.Namespace, Key: key}}}
+	if q.Write {
+		call.Request = &kvv1.SessionCall_Put{Put: &kvv1.PutRequest{Namespace: q.Namespace, Key: key, Value: []byte(q.Value)}}
+	}
+	q.Command = q.command()
+	done, err := l.viewer.Begin(call)
+	if err != nil {
+		return err
+	}
+	if done != nil {
+		defer func() { done(err) }()
+	}
+	ns := t.Namespace(q.Namespace)
+	if ns == nil {
+		return console.MissingError{What: "namespace", Name: q.Namespace}
+	}
+	ctx, cancel := context.WithTimeout(l.request.Context(), traceTimeout)
+	defer cancel()
+	c, err := l.cfg.OpenClient(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	if q.Write {
+		return q.put(ctx, l, c, t, ns)
+	}
+	return q.get(ctx, l, c, t, ns)
+}
+
+func (q *request) command() string {
+	command, letter, operands := "kvctl get", "r", " "+spelling.ShellWord(q.Key)
+	if q.Write {
+		command, letter, operands = "kvctl put", "w", operands+" "+spelling.ShellWord(q.Value)
+	}
+	if q.Quorum != "" {
+		command += fmt.Sprintf(" --%s %s", letter, spelling.ShellWord(q.Quorum))
+	}
+	return command + " -n " + spelling.ShellWord(q.Namespace) + " --trace --" + operands
+}
+
+// options returns those of the request. An empty quorum is that of the namespace.
+func (q *request) options(option func(string) client.CallOption, quorum string, more ...client.CallOption) []client.CallOption {
+	if quorum != "" {
+		more = append(more, option(quorum))
+	}
+	return append(more, client.Namespace(q.Namespace), client.Traced())
+}
+
+// put writes once. Its timeline has the time of each acknowledgement, and so answers for every W.
+func (q *request) put(ctx context.Context, l *look, c *client.Client, t *topology.Topology, ns *topology.Namespace) error {
+	receipt, err := c.Put(ctx, []byte(q.Key), []byte(q.Value), q.options(client.W, q.Quorum, client.WithoutRetries())...)
+	err = q.trace(ctx, c, receipt, view.OfWrite, err)
+	if q.Timeline == nil {
+		return err
+	}
+	q.Lanes.addRecords(q.records(ctx, l, c, t, ns))
+	if ns.Conditional { // W cannot be chosen
+		return err
+	}
+	acknowledged := q.Lanes.acknowledged(t, ns, t.VnodeOf([]byte(q.Key)))
+	for w := 1; w <= ns.N; w++ {
+		took := "fails"
+		if w <= len(acknowledged) {
+			took = millisText(acknowledged[w-1])
+		}
+		q.Choices = append(q.Choices, choice{fmt.Sprint("W=", w), took, quorum.StrengthOf(ns.N, w, ns.R.Need(ns.N)).String(), ns.N - w, w == q.Timeline.Receipt.Needed})
+	}
+	return err
+}
+
+// get reads without repair, and then once more with each other R: a read asks only as many replicas as it needs.
+func (q *request) get(ctx context.Context, l *look, c *client.Client, t *topology.Topology, ns *topology.Namespace) error {
+	records := q.records(ctx, l, c, t, ns)
+	read := func(ctx context.Context, r string) (client.Receipt, error) {
+		v, err := c.Get(ctx, []byte(q.Key), q.options(client.R, r, client.Repair(client.RepairOff))...)
+		if errors.Is(err, client.ErrNotFound) {
+			err = nil
+		}
+		return v.Receipt, err
+	}
+	receipt, err := read(ctx, q.Quorum)
+	err = q.trace(ctx, c, receipt, view.OfRead, err)
+	if q.Timeline == nil {
+		return err
+	}
+	q.Lanes.addRecords(records)
+	for r := 1; r <= ns.N; r++ {
+		next := choice{fmt.Sprint("R=", r), "fails", quorum.StrengthOf(ns.N, ns.W.Need(ns.N), r).String(), ns.N - r, r == q.Timeline.Receipt.Needed}
+		if ns.Conditional && r > ns.N/2 {
+			next.Reads = view.ReadsText(ns)
+		}
+		if next.Chosen && err == nil {
+			next.Took = q.Lanes.Took
+		} else if !next.Chosen {
+			ctx, cancel := context.WithTimeout(ctx, replicaTimeout)
+			if receipt, err := read(ctx, strconv.Itoa(r)); err == nil {
+				timeline, _ := view.FetchTimeline(ctx, c, receipt, view.OfRead)
+				next.Took = newLanes(timeline.Events).Took
+			}
+			cancel()
+		}
+		q.Choices = append(q.Choices, next)
+	}
+	return err
+}
+
+// trace fetches the timeline of a request that has ended with an error or without. It returns what there is to say.
+func (q *request) trace(ctx context.Context, c *client.Client, receipt client.Receipt, kind view.TracedKind, failed error) error {
+	if e, ok := errors.AsType[*client.Error](failed); ok {
+		receipt = e.Receipt
+	}
+	if failed != nil && receipt.TraceID == 0 {
+		return failed
+	}
+	timeline, err := view.FetchTimeline(ctx, c, receipt, kind)
+	if err != nil {
+		return cmp.Or(failed, fmt.Errorf("the request succeeded, but %w", err))
+	}
+	q.Timeline, q.Lanes = &timeline, newLanes(timeline.Events)
+	if key := console.Shortened([]byte(q.Key), valueWidth); failed == nil && q.Write {
+		q.Headline = fmt.Sprintf("the put of %s was answered after %s, with W=%d of N=%d", key, q.Lanes.Took, receipt.Needed, receipt.N)
+	} else if failed == nil {
+		q.Headline = fmt.Sprintf("the get of %s was answered after %s, with R=%d of N=%d", key, q.Lanes.Took, receipt.Needed, receipt.N)
+	}
+	return failed
+}
+
+// record is what one replica holds of the key.
+type record struct {
+	node, text string
+	version    client.Version
+	known      bool
+}
+
+// records reads the key from each replica by itself. It returns nothing if the viewer may not read.
+func (q *request) records(ctx context.Context, l *look, c *client.Client, t *topology.Topology, ns *topology.Namespace) []record {
+	if l.viewer.May(q.Namespace, topology.Read) != nil || !t.Formed() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, replicaTimeout)
+	defer cancel()
+	nodes, _ := t.Endpoints(t.VnodeOf([]byte(q.Key)), ns)
+	out := make([]record, len(nodes))
+	var reads sync.WaitGroup
+	for i, node := range nodes {
+		reads.Go(func() {
+			v, err := c.Get(ctx, []byte(q.Key), client.Namespace(q.Namespace), client.FromReplica(fmt.Sprint("#", node)), client.WithoutRetries())
+			r := record{node: t.NodeName(node), version: v.Receipt.Version, known: true}
+			switch {
+			case errors.Is(err, client.ErrNotFound):
+				r.text = "no value"
+			case err != nil:
+				r.text, r.known = "its record is not known", false
+			case q.NoValues != "":
+				r.text = fmt.Sprintf("%s, version %s", console.SizeText(len(v.Value)), r.version)
+			default:
+				r.text = fmt.Sprintf("%s, version %s", console.Shortened(v.Value, valueWidth), r.version)
+			}
+			out[i] = r
+		})
+	}
+	reads.Wait()
+	return out
+}

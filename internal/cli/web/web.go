@@ -1,0 +1,107 @@
+// Package web is the console: what kvctl says about a cluster, as web pages. Every process serves it on its admin port, and
+// kvctl console on this machine. It changes nothing but the one key of a traced write, and asks nobody while nobody looks.
+// See DESIGN.md.
+package web
+
+import (
+	"context"
+	"embed"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync/atomic"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+//go:embed static templates
+var files embed.FS
+
+// Config says how a console reaches its cluster, and who may see what.
+type Config struct {
+	// Name is what serves the pages, for people.
+	Name string
+	// Endpoints are asked about the cluster, one after the other. Transport reaches them, and the nodes.
+	Endpoints []string
+	Transport rpc.Transport
+	// OpenClient connects the client library, for one traced request.
+	OpenClient func(context.Context) (*client.Client, error)
+	// Viewer returns who makes a request.
+	Viewer func(*http.Request) Viewer
+	// NoKeys is why the pages neither show keys nor read or write them, or "". NoValues is why they show no values.
+	NoKeys, NoValues string
+	// AnyHost is set if TLS protects the pages. Otherwise they have only addresses, localhost and Host as their names.
+	AnyHost bool
+	Host    string
+	// Grafana is the address of longer curves, or "".
+	Grafana string
+}
+
+// Viewer is somebody who looks at a page: see access.Visitor. A page asks it again for each update.
+type Viewer interface {
+	Name() string
+	May(namespace string, want topology.Rights) error
+	Sees(namespace string) bool
+	Begin(*kvv1.SessionCall) (done func(error), _ error)
+}
+
+type server struct {
+	cfg      Config
+	observer observer
+	// streams counts the pages that are kept up to date, and jobs the traced requests and simulations under way.
+	streams, jobs atomic.Int32
+}
+
+// New returns the handler of all paths of a console. Its links are relative, so it may be served below any path.
+func New(cfg Config) http.Handler {
+	s := &server{cfg: cfg}
+	s.observer.cfg = &s.cfg
+	mux := http.NewServeMux()
+	for _, p := range pages {
+		mux.HandleFunc("GET /"+strings.Replace(p.Link, "./", "{$}", 1), func(w http.ResponseWriter, r *http.Request) { s.servePage(w, r, p) })
+		mux.HandleFunc("GET /live/"+p.name, func(w http.ResponseWriter, r *http.Request) { s.serveUpdates(w, r, p) })
+	}
+	mux.HandleFunc("POST /request", func(w http.ResponseWriter, r *http.Request) { s.servePage(w, r, requestPage) })
+	mux.Handle("GET /static/{file}", http.FileServerFS(files))
+	// Browsers send passwords by themselves, also with a form of another site.
+	return s.guarded(http.NewCrossOriginProtection().Handler(mux))
+}
+
+const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+	"base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
+
+func (s *server) guarded(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if host := hostOf(r.Host); !s.hasName(host) {
+			http.Error(w, fmt.Sprintf("the console does not answer to the name %q without TLS: use the IP address, or set admin_tls to on", host),
+				http.StatusMisdirectedRequest)
+			return
+		}
+		h := w.Header()
+		h.Set("Content-Security-Policy", policy)
+		h.Set("X-Content-Type-Options", "nosniff")
+		h.Set("Referrer-Policy", "same-origin")
+		h.Set("Cache-Control", "no-store")
+		next.ServeHTTP(w, r)
+	})
+}
+
+// hasName reports whether the console answers to a name. Any web site can point its own name at this port, and its scripts
+// could then read the pages.
+func (s *server) hasName(host string) bool {
+	_, notAddress := netip.ParseAddr(host)
+	return s.cfg.AnyHost || notAddress == nil || strings.EqualFold(host, "localhost") || host != "" && strings.EqualFold(host, s.cfg.Host)
+}
+
+// hostOf returns an address without its port, if it has one.
+func hostOf(address string) string {
+	if host, _, err := net.SplitHostPort(address); err == nil {
+		return host
+	}
+	return strings.Trim(address, "[]")
+}
