@@ -57,7 +57,7 @@ type Change struct {
 	Time      time.Time
 	Timestamp uint64
 	// Late says that a watermark has passed the time of the change. The record was restored from a backup, or its client was
-	// told that the outcome is unknown. It was the present record of its key when it was sent.
+	// told that the outcome is unknown, or a conditional write took effect only at a later attempt. Later writes of its key follow.
 	Late bool
 	// Token is where a watch continues after a watermark: see From. Store it once the changes before it are dealt with.
 	Token []byte

@@ -75,7 +75,7 @@ func (r *Row) Holders() int { return bits.OnesCount16(r.Slots) }
 // ID tells apart the rows of one key and time.
 func (r *Row) ID() uint64 {
 	v := r.Record.Version
-	return v.Incarnation ^ bits.RotateLeft64(uint64(v.Time), 13) ^ bits.RotateLeft64(uint64(r.Record.ExpiresAt), 29)
+	return v.Incarnation ^ bits.RotateLeft64(uint64(v.Time), 13) ^ bits.RotateLeft64(uint64(r.Record.ExpiresAt), 29) ^ bits.RotateLeft64(uint64(v.Changed), 47)
 }
 
 // Merge adds what the same row says in another log.

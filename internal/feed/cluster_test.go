@@ -297,9 +297,13 @@ const (
 
 // send sends a record to one replica, even if that is down for all others.
 func (c *cluster) send(id uint64, source replicav1.Source, key string, rec record.Record) error {
+	return c.sendRound(id, source, key, rec, nil)
+}
+
+func (c *cluster) sendRound(id uint64, source replicav1.Source, key string, rec record.Record, note []byte) error {
 	t, done := c.state.Topology, make(chan error, 1)
 	c.must(c.nodes[id].loop.Go(&replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Apply{Apply: &replicav1.Apply{
-		Namespace: 1, Vnode: t.VnodeOf([]byte(key)), Source: source, Entries: []*replicav1.Entry{{Key: []byte(key), Record: record.Encode(rec)}},
+		Namespace: 1, Vnode: t.VnodeOf([]byte(key)), Source: source, Note: note, Entries: []*replicav1.Entry{{Key: []byte(key), Record: record.Encode(rec)}},
 	}}}, time.Now().Add(time.Second), func(_ *replicav1.Reply, err error) { done <- err }))
 	return <-done
 }

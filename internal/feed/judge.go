@@ -46,19 +46,27 @@ func (r *reader) judgeUpTo(ctx context.Context, to hlc.Timestamp, partial bool, 
 	if err != nil {
 		return err
 	}
+	slices.SortStableFunc(effects, func(a, b changelog.Effect) int { return changelog.Compare(a.Row, b.Row) })
+	// A round may decide a write that is older than the watermark, and of which the logs that were read had no row then.
+	var overdue []changelog.Effect
 	effects = slices.DeleteFunc(effects, func(e changelog.Effect) bool {
-		if e.At <= r.mark && e.Row.Time > r.began && e.At < changelog.Before(e.Row.Time, changelog.MaxRound) && r.told[idOf(e)] == nil {
-			late = append(late, e)
+		if e.At <= r.mark && e.Row.Time > r.began && e.At < changelog.Before(e.Row.Time, changelog.MaxRound) && !r.isDue(e) {
+			overdue = append(overdue, e)
 		}
 		return e.At <= r.mark
 	})
+	if overdue, err = r.unheard(ctx, overdue); err != nil {
+		return err
+	}
 	if late, err = r.stillNews(ctx, late); err != nil {
 		return err
 	}
 	if !r.gap && partial && to > r.began {
 		r.gap, r.whole = true, r.mark
 	}
-	slices.SortStableFunc(effects, func(a, b changelog.Effect) int { return changelog.Compare(a.Row, b.Row) })
+	for _, e := range overdue {
+		r.tellOverdue(e, b)
+	}
 	for _, e := range effects {
 		if c := r.tell(e, b); !c.due {
 			c.due, r.due = true, append(r.due, c)

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/changelog"
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/record"
@@ -164,6 +165,45 @@ func TestLonelyWritesAreNotTold(t *testing.T) {
 			})
 		})
 	}
+}
+
+// One replica accepts a conditional write. Two seconds later another round finds it there, and so decides it. That replica is gone when
+// the watermark passes the write.
+func TestWritesThatAreDecidedLaterAreTold(t *testing.T) {
+	for overwritten, want := range map[bool]string{false: "", true: " k=2"} {
+		run(t, conditional, func(c *cluster) {
+			prompt, ordered, rec := c.watch(&kvv1.WatchRequest{}), c.watch(c.all()), value("1", 0)
+			rec.Ledger = &record.Ledger{Written: rec.Version}
+			c.must(c.send(1, firstHand, "k", rec))
+			c.cut(1)
+			time.Sleep(2 * time.Second)
+			again := rec
+			again.Version = value("", 0).Version
+			for _, id := range []uint64{2, 3} {
+				c.must(c.sendRound(id, firstHand, "k", again, changelog.NewNote(rec, false, nil, again).Encode()))
+			}
+			if time.Sleep(time.Millisecond); overwritten {
+				c.put("k", "2")
+			}
+			ordered.want(settle, "k=1(late)"+want)
+			prompt.want(0, "k=1"+want)
+			c.watch(c.all()).want(time.Second, "k=1(late)"+want)
+		})
+	}
+}
+
+// A change of an expiry may have the time of its value, if the clock of that was ahead, and leave the expiry as it is.
+func TestTwoWritesOfOneTime(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		rec := value("1", 0)
+		changed := rec
+		changed.Version.Changed = rec.Version.Time.Millis()
+		for _, id := range []uint64{1, 2, 3} {
+			c.must(c.send(id, firstHand, "k", rec))
+			c.must(c.send(id, firstHand, "k", changed))
+		}
+		c.watch(c.all()).want(settle, "k=1 k=1")
+	})
 }
 
 func TestNewcomersGetLogs(t *testing.T) {

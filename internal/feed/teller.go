@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/kvasirdb/kvasir/internal/changelog"
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/record"
@@ -87,6 +89,26 @@ func (t *teller) tellLate(e changelog.Effect, b *batch) {
 	delete(t.latest, string(e.Row.Key)) // a restored record may be older than a tombstone that is collected
 	c := t.tell(e, b)
 	c.Late, c.due, b.ordered = true, true, append(b.ordered, c)
+}
+
+// isDue reports whether a write has its place in the ordered stream. One that was only told early has none.
+func (t *teller) isDue(e changelog.Effect) bool {
+	c := t.told[idOf(e)]
+	return c != nil && c.due
+}
+
+// tellOverdue tells a write whose time a watermark has passed, at the place of the round that has decided it. All later writes of its key
+// are still to come in the ordered stream, so it does not matter whether the key has it now.
+func (t *teller) tellOverdue(e changelog.Effect, b *batch) {
+	if t.isDue(e) {
+		return
+	}
+	shared := t.told[idOf(e)] != nil
+	c := t.tell(e, b)
+	if c.due = true; shared { // watches may be sending it
+		c = &change{Change: proto.CloneOf(c.Change), vnode: c.vnode, at: c.at, version: c.version, row: c.row}
+	}
+	c.Late, b.ordered = true, append(b.ordered, c)
 }
 
 // pass puts the changes up to a watermark in order, and forgets what no row after a time can repeat.

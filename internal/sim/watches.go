@@ -51,6 +51,7 @@ type consumer struct {
 type toldVersion struct {
 	client.Version
 	after uint64
+	late  bool
 }
 
 func (c *consumer) String() string {
@@ -149,7 +150,7 @@ func (c *consumer) apply(change client.Change) {
 			c.r.history.Note("%s is told version %s of %s late", c, change.Version, key)
 			c.r.count(c.r.report.Linear, "watch told late")
 		}
-		c.told[key], c.newest = append(c.told[key], toldVersion{change.Version, c.mark}), max(c.newest, change.Timestamp)
+		c.told[key], c.newest = append(c.told[key], toldVersion{change.Version, c.mark, change.Late}), max(c.newest, change.Timestamp)
 		if change.Version.Compare(c.copy[key].Version) >= 0 {
 			c.copy[key] = change
 		}
@@ -237,6 +238,7 @@ func (c *consumer) difference(library *client.Client, since uint64) string {
 
 // check checks that each write was told before a watermark passed it. As it happens, a later one of its key will do. So it
 // does for a conditional write that was overwritten before it was acknowledged: a majority may never have had it (rule 10 of the feed).
+// A conditional write keeps its version if only a later round decides it, and may then be told late.
 func (c *consumer) check(writes []acknowledged) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -247,7 +249,7 @@ func (c *consumer) check(writes []acknowledged) {
 		}
 		c.r.count(c.r.report.Linear, "write watched")
 		if !slices.ContainsFunc(c.told[w.Key], func(t toldVersion) bool {
-			return t.after < at && (t.Version == w.version || t.Compare(w.version) > 0 && (!c.inOrder || t.Timestamp <= w.by))
+			return t.late && w.by != 0 && t.Version == w.version || t.after < at && (t.Version == w.version || t.Compare(w.version) > 0 && (!c.inOrder || t.Timestamp <= w.by))
 		}) {
 			c.r.history.violate(invariant.WatchMissesNothing, "%s was not told version %s of %s before a watermark passed it (told at all: %t)",
 				c, w.version, w.Key, c.wasTold(client.Change{Key: []byte(w.Key), Version: w.version}))
