@@ -115,6 +115,13 @@ func TestRedisAccess(t *testing.T) {
 	if reply, err := listener.Do("subscribe", "news"); err != nil || !strings.HasSuffix(reply, ":1\r\n") {
 		t.Errorf("subscribe is answered with %q, %v", reply, err)
 	}
+	// A login that fails leaves a subscriber who it was.
+	mistaken, _ := begin([]string{"alice", password}, true)
+	for _, step := range [][]string{{"%", "hello", "3"}, {">", "subscribe", "other"}, {"-", "auth", ""}, {">", "unsubscribe"}, {"$1", "get", "k"}} {
+		if reply, err := mistaken.Do(step[1:]...); err != nil || !strings.HasPrefix(reply, step[0]) {
+			t.Errorf("%q is answered with %q, %v", step[1:], reply, err)
+		}
+	}
 	answers("-NOPERM", "subscribe", "__keyevent@default__:set")
 	answers(":1\r\n", "publish", "news", "x")
 	if heard, err := listener.Receive(); err != nil || !strings.Contains(heard, "message") {

@@ -110,6 +110,18 @@ func TestChannels(t *testing.T) {
 	plain.ends("its namespace was dropped")
 }
 
+// After a swap, publishers use the other namespace. Its subscribers must learn that they hear nothing more.
+func TestSwapEndsSubscriptions(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	subscriber := in(t, "1", c.doors[0])
+	subscriber.want(confirmation("subscribe", "news", 1), "subscribe", "news")
+	if _, err := c.control.RenameNamespace(t.Context(), &adminv1.RenameNamespaceRequest{Name: "1", To: "former"}); err != nil {
+		t.Fatal(err)
+	}
+	subscriber.ends("its namespace has another name")
+}
+
 // Each subscriber gets the messages of each publisher in order, also from pipelines.
 func TestOrderOfMessages(t *testing.T) {
 	t.Parallel()

@@ -66,7 +66,7 @@ func (c *conn) serve() {
 	c.ctx = ctx
 	defer c.in.release()
 	defer c.stopListening()
-	c.logIn(secure.Login{})
+	c.forget()
 	for !c.done && c.stopping.Err() == nil {
 		c.endTurn()
 		commands, err := c.in.next(ctx)
@@ -121,11 +121,17 @@ func (c *conn) flush() error {
 	return err
 }
 
-// logIn finds out who the client is.
+// forget makes the client who it is without a login: the user of its certificate, if it has one.
+func (c *conn) forget() {
+	c.caller, c.stranger = c.cfg.Guard.Enter(c.ctx, secure.Login{})
+	c.located = nil
+}
+
+// logIn finds out who the client is. After a failure it is who it was, since its subscriptions continue.
 func (c *conn) logIn(login secure.Login) error {
 	caller, err := c.cfg.Guard.Enter(c.ctx, login)
-	if err == nil || login == (secure.Login{}) {
-		c.caller, c.stranger, c.located = caller, err, nil
+	if err == nil {
+		c.caller, c.stranger, c.located = caller, nil, nil
 	}
 	return err
 }

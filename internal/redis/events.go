@@ -67,7 +67,7 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
 	case ns == nil:
 		return source{}, false
 	case database == "":
-		return source{namespace: ns.ID}, true
+		return source{namespace: ns.ID, name: ns.Name}, true
 	case !ns.Feed.On():
 		c.refuse("ERR " + noFeed(ns.Name))
 		return source{}, false
@@ -81,7 +81,7 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
 	}
 	select {
 	case <-f.Begun():
-		return source{ns.ID, database, f}, true
+		return source{ns.ID, ns.Name, database, f}, true
 	case <-f.ctx.Done():
 		c.fail(context.Cause(f.ctx))
 	case <-time.After(feedPatience):

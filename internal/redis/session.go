@@ -116,7 +116,7 @@ func reset(c *call) {
 	c.push()
 	c.conn.three, c.reply.three, c.name, c.library, c.chosen = false, false, "", "", ""
 	c.queue, c.watches, c.astray = nil, nil, false
-	_ = c.logIn(secure.Login{}) // with the certificate, if there is one
+	c.forget()
 	c.status("RESET")
 }
 

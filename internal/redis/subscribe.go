@@ -40,6 +40,8 @@ type subscription struct {
 // source is where the messages of a subscription come from.
 type source struct {
 	namespace uint32
+	// name is what the namespace was called when the subscription was made.
+	name string
 	// feed is set if the subscription is for events, and database is how their channels name the namespace.
 	database string
 	feed     *feed
@@ -144,6 +146,9 @@ func (c *conn) mayListen() error {
 			if err := from.feed.ended(ns); err != nil {
 				return err
 			}
+		}
+		if ns.Name != from.name { // publishers go by the name
+			return refusal("the subscription has ended, because its namespace has another name now")
 		}
 	}
 	return nil
