@@ -83,6 +83,10 @@ func (r *Repository) putSegment(ctx context.Context, s segment, head segmentHead
 	}
 	b = appendChanges(append(b, '\n'), changes)
 	file, err := r.seal(append([]byte(r.segmentSum(s, b)+"\n"), b...))
+	// A share that is no longer mounted looks like an empty directory, and accepts files.
+	if err == nil {
+		_, err = r.target.Get(ctx, labelFile)
+	}
 	if err == nil {
 		err = r.target.Put(ctx, s.path(), file)
 	}
@@ -143,7 +147,7 @@ func (r *Repository) gapAfter(ctx context.Context, segments []segment, id uint32
 	if isDamage(err) {
 		err = nil
 	}
-	return cmp.Or(head.Gap, "the target lacks the files with the changes of that time"), err
+	return cmp.Or(head.Gap, gapInTarget), err
 }
 
 // Window is a time to any moment of which a namespace can be restored.

@@ -81,8 +81,9 @@ func (r *Repository) Archive(ctx context.Context, ns *Namespace, newest *Moment,
 
 // The reasons for gaps.
 const (
-	gapInLog  = "the log of the namespace no longer had the changes when they were to be archived"
-	gapBySwap = "another namespace took the name"
+	gapInLog    = "the log of the namespace no longer had the changes when they were to be archived"
+	gapBySwap   = "another namespace took the name"
+	gapInTarget = "the target lacks the files with the changes of that time"
 )
 
 // resume returns the mark after the last segment that can be read. It has no token if there is no such segment of this namespace.

@@ -28,15 +28,22 @@ func (m *Moment) At() time.Time { return time.UnixMilli(m.Time.Millis()) }
 // Moments has the moments of some backups, by their identifiers and the names of the namespaces.
 type Moments map[string]map[string]*Moment
 
-// Moments returns those of all backups whose manifests are whole. It reads only the manifests that are not among those known.
+// Moments returns those of all backups in which no damage is known. It reads only the manifests that are not among those known.
 func (r *Repository) Moments(ctx context.Context, known Moments) (Moments, error) {
 	files, err := r.files(ctx, backupsDir)
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the backups in %s: %w", r.target, err)
 	}
+	notes, err := r.target.List(ctx, damagedDir)
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the damaged backups in %s: %w", r.target, err)
+	}
 	out := Moments{}
 	for _, f := range files {
 		id := strings.TrimPrefix(f.Name, backupsDir)
+		if slices.ContainsFunc(notes, func(note File) bool { return note.Name == damagedDir+id }) {
+			continue
+		}
 		if out[id] = known[id]; out[id] != nil {
 			continue
 		}

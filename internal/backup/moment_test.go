@@ -408,6 +408,47 @@ func TestDamagedSegments(t *testing.T) {
 	}
 	delete(target.files, earlier)
 	wantError(t, l.restoreAt(t, r, l.now.Time().Add(-time.Millisecond), ""), "the target lacks the files")
+	p, err := r.PointAt(t.Context(), []*backup.Manifest{first}, "shop", time.Time{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = r.VerifyChanges(t.Context(), p)
+	if wantError(t, err, "the target lacks the files"); !strings.Contains(p.Gap, "the target lacks the files") {
+		t.Errorf("the latest moment does not say that there are later changes: %q", p.Gap)
+	}
+}
+
+// A share that is not mounted looks like an empty directory. Segments that go there leave a hole in the archive.
+func TestArchiveNoticesAnotherTarget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		target := &memory{files: map[string][]byte{}}
+		l, r := newLogged(5), openEmpty(t, target, nil)
+		moment := l.mustBackUp(t, r).Namespace("shop").Moment
+		target.files = map[string][]byte{}
+		ctx, cancel := context.WithCancel(t.Context())
+		ended := make(chan error, 1)
+		go func() {
+			ended <- r.Archive(ctx, &backup.Namespace{Name: "shop", Feed: l}, moment, time.Second, func(backup.Stretch) {})
+		}()
+		l.second(100, 100)
+		synctest.Wait()
+		cancel()
+		if err := <-ended; !errors.Is(err, backup.ErrNotWritten) || len(target.files) > 0 {
+			t.Errorf("%d files were written: %v", len(target.files), err)
+		}
+	})
+}
+
+func TestDamagedBackupsAreNoBase(t *testing.T) {
+	r := openEmpty(t, &memory{files: map[string][]byte{}}, nil)
+	m := newLogged(5).mustBackUp(t, r)
+	known, err := r.Moments(t.Context(), nil)
+	if err != nil || len(known) != 1 || r.NoteDamage(t.Context(), m.ID, backup.ErrDamaged) != nil {
+		t.Fatal(known, err)
+	}
+	if known, err = r.Moments(t.Context(), known); err != nil || len(known) != 0 {
+		t.Errorf("the moments are %v, %v", known, err)
+	}
 }
 
 // The changes since the last segment are written when the namespace is dropped.

@@ -18,6 +18,8 @@ type Point struct {
 	Namespace *Namespace
 	// At is the last millisecond whose writes count.
 	At time.Time
+	// Gap is set for the latest moment if the target has later changes that cannot be reached. It says why.
+	Gap string
 
 	until    hlc.Timestamp
 	segments []segment
@@ -69,6 +71,9 @@ func (r *Repository) PointAt(ctx context.Context, backups []*Manifest, name stri
 	to := reach(p.segments, moment)
 	if at.IsZero() {
 		p.until, p.At = to, lastMillisecond(to)
+		if p.Gap, err = r.gapAfter(ctx, p.segments, moment.ID, to); err != nil {
+			return nil, err
+		}
 	}
 	if to >= p.until || at.Equal(moment.At()) {
 		p.until = min(p.until, to)
@@ -133,6 +138,10 @@ func (r *Repository) VerifyChanges(ctx context.Context, p *Point) (n int64, err 
 		}
 		return nil
 	})
+	// If no segment continues the backup, the archive may have begun later, or its old segments were deleted on purpose.
+	if err == nil && p.Gap == gapInTarget && p.until > p.Namespace.Moment.Time {
+		err = fmt.Errorf("the archive %w after %s: %s", ErrDamaged, timeText(p.At), p.Gap)
+	}
 	return n, err
 }
 

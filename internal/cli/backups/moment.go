@@ -54,6 +54,8 @@ func (f *restoreFlags) findPoint(ctx context.Context, term *console.Terminal, ge
 	if errors.Is(err, backup.ErrNotCovered) {
 		err = fmt.Errorf("%w\nkvctl backup ls shows the moments that can be restored. "+
 			"They need a namespace with a feed, and kvctl backup schedule --continuous, which writes changes every minute", err)
+	} else if err == nil && p.Gap != "" {
+		term.Warn("the target has later changes, but those right after %s are missing, because %s", momentText(p.At), p.Gap)
 	}
 	return r, p, err
 }

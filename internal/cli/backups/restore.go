@@ -306,6 +306,9 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	}
 	if err != nil {
 		advice := fmt.Sprintf("namespace %s is not complete: run the restore again to continue, or kvctl namespace drop %s", partial, partial)
+		if r.point != nil { // the latest moment is another one by then
+			advice = fmt.Sprintf("namespace %s is not complete: run the restore again with --at '%s', or kvctl namespace drop %[1]s", partial, momentText(r.point.At))
+		}
 		if errors.Is(err, context.Canceled) {
 			return console.InterruptedError{Text: "interrupted: " + advice}
 		}
