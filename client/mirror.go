@@ -56,7 +56,9 @@ func (c *Client) Mirror(ctx context.Context, keys Range, opts ...CallOption) (*M
 	}
 	var get valueGetter
 	if !keys.KeysOnly {
-		get = func(ctx context.Context, key []byte) (Value, error) { return c.Get(ctx, key, Namespace(cc.namespace)) }
+		get = func(ctx context.Context, key []byte) (Value, error) {
+			return c.Get(ctx, key, Namespace(cc.namespace), R("quorum"))
+		}
 	}
 	return startMirror(ctx, func(ctx context.Context) iter.Seq2[Change, error] { return c.Watch(ctx, keys, following) }, get)
 }
@@ -114,8 +116,8 @@ func readAhead(ctx context.Context, watch iter.Seq2[Change, error], get valueGet
 	return ctx.Err()
 }
 
-// complete replaces a change without a value by the present record of its key. A node only sends a change once every read
-// with the namespace's R finds it, or a later one. MinVersion would fail for ever if the key was deleted and collected since.
+// complete replaces a change without a value by the present record of its key. A node only sends a change once a majority
+// has it, so a read of a majority finds it, or a later one. MinVersion would fail for ever if the key was deleted and collected since.
 func complete(ctx context.Context, c Change, get valueGetter) completedChange {
 	for pause := minPause; ; pause = min(2*pause, maxPause) {
 		v, err := get(ctx, c.Key)
