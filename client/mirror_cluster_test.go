@@ -66,13 +66,13 @@ func TestMirrorOfACluster(t *testing.T) {
 
 // A change is told once a majority has it. A read of one replica may then find the value before.
 func TestMirrorReadsFromAMajority(t *testing.T) {
-	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1, Vnodes: 8}, func(t *testing.T, w *sim.World) {
+	world(t, sim.Config{Seed: 1, Nodes: 4, Orchestrators: 1, Vnodes: 8}, func(t *testing.T, w *sim.World) {
 		set := &adminv1.NamespaceSettings{FeedMs: new(uint64(3_600_000)), FeedValues: new(false), ReadQuorum: new("one")}
 		if _, err := w.Control("node1").CreateNamespace(t.Context(), &adminv1.CreateNamespaceRequest{Name: "shop", Settings: set}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)
-		reader, writer, shop := w.ClientOf("node3"), w.ClientOf("node1"), client.Namespace("shop")
+		reader, writer, shop := w.ClientOf("node3"), w.ClientOf("node4"), client.Namespace("shop")
 		defer reader.Close()
 		defer writer.Close()
 		m, err := reader.Mirror(t.Context(), client.Range{}, shop)
@@ -81,20 +81,20 @@ func TestMirrorReadsFromAMajority(t *testing.T) {
 		}
 		defer m.Close()
 		w.Net.SetLatency(func(from, to string) (base, jitter time.Duration) {
-			if from == w.Host("node1") && to == w.Host("node3") {
+			if from == w.Host("node4") && to == w.Host("node3") {
 				return 100 * time.Millisecond, 0
 			}
 			return 0, 0
 		})
 		time.Sleep(time.Second)
-		for i := range 5 {
+		for i := range 20 {
 			if _, err := writer.Put(t.Context(), []byte{byte(i)}, []byte("v"), shop); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Second)
 		}
-		if time.Sleep(10 * time.Second); m.Len() != 5 {
-			t.Errorf("the mirror has %d of 5 records", m.Len())
+		if time.Sleep(10 * time.Second); m.Len() != 20 {
+			t.Errorf("the mirror has %d of 20 records", m.Len())
 		}
 	})
 }
