@@ -47,14 +47,17 @@ func (v *Cluster) someOrchestrator() bool {
 	return slices.ContainsFunc(v.Orchestrators, (*adminv1.ObservedOrchestrator).GetReachable)
 }
 
-// electionTime is how long the orchestrators may take to elect a leader. Until then a lack of one is no problem.
-const electionTime = 5 * time.Second
+// ElectionTime is how long the orchestrators may take to elect a leader. Until then a lack of one is no problem.
+const ElectionTime = 5 * time.Second
+
+// Electing reports whether orchestrators answer, but have no leader.
+func (v *Cluster) Electing() bool { return !v.Controlled && v.someOrchestrator() }
 
 // FetchSettled is Fetch, but waits for the end of an election.
 func FetchSettled(ctx context.Context, c *reach.Connection) (*Cluster, error) {
-	for deadline := time.Now().Add(min(electionTime, c.Timeout)); ; {
+	for deadline := time.Now().Add(min(ElectionTime, c.Timeout)); ; {
 		v, err := Fetch(ctx, c)
-		if err != nil || v.Controlled || !v.someOrchestrator() || time.Now().After(deadline) || !console.Sleep(ctx, 500*time.Millisecond) {
+		if err != nil || !v.Electing() || time.Now().After(deadline) || !console.Sleep(ctx, 500*time.Millisecond) {
 			return v, err
 		}
 	}

@@ -105,7 +105,7 @@ func (t Timeline) Table() *console.Table {
 func (t Timeline) nodesWith(kind string) int {
 	nodes := map[string]bool{}
 	for _, e := range t.Events {
-		if e.Kind == kind {
+		if e.Kind == kind && !strings.HasPrefix(e.Detail, "no room for a hint") {
 			nodes[e.Node] = true
 		}
 	}

@@ -100,6 +100,14 @@ func TestBrowserRights(t *testing.T) {
 	b.check("namespaces-of-a-user", "")
 	b.visit(r.pages("node1"), "This page cannot be shown now")
 	b.check("now-refused", "")
+
+	// A form goes and comes with the right.
+	b.visit(r.pages("node1")+"request", "Follow a request")
+	r.kvctl("user", "revoke", "alice", "read", "-n", "shop")
+	b.reads("there is no namespace that you may use")
+	b.until("!document.querySelector('form')")
+	r.kvctl("user", "grant", "alice", "read", "-n", "salaries")
+	b.reads("salaries")
 }
 
 func TestBrowserManyNodes(t *testing.T) {

@@ -109,13 +109,15 @@ func drawWhatIf(l *look) (any, error) {
 		w.Command += fmt.Sprintf(" --%s %s", f.Name, spelling.ShellWord(f.Value))
 	}
 	w.Command += fmt.Sprintf(" --scale-up-cooldown %s --scale-down-cooldown %s", rule("scale_up_cooldown"), rule("scale_down_cooldown"))
+	vnodes, replicas := s.Topology.Vnodes, max(1, s.Topology.LargestN())
+	w.Command += fmt.Sprintf(" --vnodes %d --replicas %d", vnodes, replicas)
 	if l.form.Has("curve") {
-		w.Problem = l.limited(func() error { return w.simulate(settings, values) })
+		w.Problem = l.limited(func() error { return w.simulate(settings, values, vnodes, replicas) })
 	}
 	return w, nil
 }
 
-func (w *whatIf) simulate(settings topology.Settings, values map[string]string) error {
+func (w *whatIf) simulate(settings topology.Settings, values map[string]string, vnodes uint32, replicas int) error {
 	var loads [2]float64
 	for i, f := range w.Fields[:2] {
 		var err error
@@ -134,6 +136,9 @@ func (w *whatIf) simulate(settings topology.Settings, values map[string]string) 
 	rules := capacity.Rules(tried.AutoScalingGroup)
 	if rules.MaxCapacity > maxSimulated {
 		return fmt.Errorf("this page simulates up to %d nodes: use the command below for more", maxSimulated)
+	}
+	if err := rules.ValidateFor(vnodes, replicas); err != nil {
+		return err
 	}
 	curve, err := capacity.Named(w.Curve)
 	if err != nil {

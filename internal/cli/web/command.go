@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"os/exec"
 	"runtime"
 	"strconv"
@@ -56,7 +57,11 @@ in your name while the command runs.`,
 			}
 			term.Say("the console is served until Ctrl-C")
 			if !noBrowser && term.StdoutIsTerminal {
-				openBrowser(term, address)
+				if file, err := openBrowser(address); err != nil {
+					term.Say("no web browser could be started: open the address in one")
+				} else {
+					defer os.Remove(file)
+				}
 			}
 			srv := &http.Server{Handler: http.StripPrefix(secret, New(cfg)), ReadHeaderTimeout: 5 * time.Second}
 			defer context.AfterFunc(cmd.Context(), func() { srv.Close() })()
@@ -100,14 +105,23 @@ func (ownUser) May(string, topology.Rights) error            { return nil }
 func (ownUser) Sees(string) bool                             { return true }
 func (ownUser) Begin(*kvv1.SessionCall) (func(error), error) { return nil, nil }
 
-func openBrowser(term *console.Terminal, address string) {
-	opener := exec.Command("xdg-open", address)
-	if runtime.GOOS == "darwin" {
-		opener = exec.Command("open", address)
+// openBrowser opens a file that leads to the address, and returns its name. Other users could read the address in a command line.
+func openBrowser(address string) (name string, _ error) {
+	file, err := os.CreateTemp("", "kvasir-console-*.html")
+	if err != nil {
+		return "", err
 	}
-	if err := opener.Start(); err != nil {
-		term.Say("no web browser could be started: open the address in one")
-		return
+	_, err = fmt.Fprintf(file, `<!doctype html><meta http-equiv="refresh" content="0; url=%s"><a href="%[1]s">Kvasir</a>`, address)
+	opener := exec.Command("xdg-open", file.Name())
+	if runtime.GOOS == "darwin" {
+		opener = exec.Command("open", file.Name())
+	}
+	if err = errors.Join(err, file.Close()); err == nil {
+		err = opener.Start()
+	}
+	if err != nil {
+		return "", errors.Join(err, os.Remove(file.Name()))
 	}
 	go func() { _ = opener.Wait() }() // it may last as long as the browser
+	return file.Name(), nil
 }

@@ -3,6 +3,7 @@ package web
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 const (
@@ -58,6 +60,22 @@ func (c *connections) with(address string, call func(*grpc.ClientConn) error) (e
 		defer cc.Close()
 	}
 	return call(cc)
+}
+
+// keepOnly closes the connections to addresses that are neither an endpoint nor of a node of a topology.
+func (c *connections) keepOnly(t *topology.Topology) {
+	var gone []*grpc.ClientConn
+	c.mu.Lock()
+	for address, cc := range c.mu.kept {
+		if !slices.Contains(c.endpoints, address) && !slices.ContainsFunc(t.Nodes, func(n topology.Node) bool { return n.Address == address }) {
+			gone = append(gone, cc)
+			delete(c.mu.kept, address)
+		}
+	}
+	c.mu.Unlock()
+	for _, cc := range gone {
+		cc.Close()
+	}
 }
 
 func (c *connections) close() {

@@ -48,9 +48,11 @@ func newLanes(events []client.Event) lanes {
 		case e.Kind == "failed":
 			l.Kind, l.Text, l.ended = "failed", "failed: "+e.Detail, e.At
 		case e.Kind == "hint":
-			l.Kind, l.Text, l.ended = "failed", "gets the write later, from a hint", cmp.Or(max(l.ended, 0), l.sent)
+			l.Kind, l.Text, l.ended = "failed", e.Detail, cmp.Or(max(l.ended, 0), l.sent)
 		case e.Kind == "late" || e.Kind == "replied" && answered > 0:
 			l.Kind, l.Text, l.ended = "late", millisText(e.At)+", after the answer", e.At
+		case e.Kind == "promised" && l.ended < 0:
+			l.Kind, l.Text, l.ended = "late", millisText(e.At)+", only a promise", e.At
 		case e.Kind == "acknowledged" || e.Kind == "replied":
 			l.Kind, l.Text, l.ended = "in-time", millisText(e.At), e.At
 		}

@@ -70,14 +70,16 @@ func drawNamespaces(l *look) (any, error) {
 		}
 	}
 	u, err := l.session.usage.get(l.ctx)
-	if err == nil && len(u.silent) == u.nodes {
+	if err == nil && len(u.silent) >= u.nodes {
 		err = errors.New("no node answers")
 	}
 	if err != nil {
 		d.Remarks, d.NoKeys = []string{"Sizes and watches are not known: " + err.Error()}, err.Error()
 		return d, nil
 	}
-	d.addUsage(t, seen, u)
+	if d.addUsage(t, seen, u); l.now.Sub(u.at) > 2*l.session.usage.every {
+		d.Remarks = append(d.Remarks, fmt.Sprintf("Sizes, watches and hot keys are %s old, because the nodes are slow to count.", console.DurationText(l.now.Sub(u.at).Round(time.Second))))
+	}
 	return d, nil
 }
 
@@ -107,10 +109,12 @@ func (l *look) backupAges(t *topology.Topology) func(*topology.Namespace) string
 	began := view.BackupsOf(schedule, operations.GetBackup()).GetNewestMs()
 	// The leader only knows when the backup began. A namespace that has not changed since the epoch of that time is in it.
 	changes, _ := l.session.changes.get(l.ctx)
-	epoch := uint64(0)
+	epoch, otherExceptions := uint64(0), false
 	for _, c := range changes {
 		if c.GetAtMs() < began {
 			epoch = max(epoch, c.GetEpoch())
+		} else if strings.Contains(c.GetWhat(), "backup.except") {
+			otherExceptions = true
 		}
 	}
 	return func(ns *topology.Namespace) string {
@@ -124,6 +128,8 @@ func (l *look) backupAges(t *topology.Topology) func(*topology.Namespace) string
 			return "none known"
 		case ns.ChangedEpoch > epoch:
 			return age + ", if it existed then"
+		case otherExceptions:
+			return age + ", unless it was left out then"
 		}
 		return age
 	}

@@ -1,7 +1,9 @@
 package web
 
 import (
+	"cmp"
 	"context"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -10,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -46,6 +49,8 @@ type session struct {
 	operations  source[*adminv1.ListOperationsResponse]
 	capacity    source[*adminv1.GetCapacityResponse]
 	usage       source[*usage]
+	// electing is since when the orchestrators have been found without a leader, or zero. Only rounds of state use it.
+	electing time.Time
 }
 
 // state is the cluster with its health.
@@ -78,17 +83,11 @@ func (o *observer) newSession() *session {
 	s := &session{connections: newConnections(o.cfg.Transport, o.cfg.Endpoints)}
 	control := adminv1.NewControlServiceClient(s.connections)
 	s.state.every, s.state.ask = tick, func(ctx context.Context) (*state, error) {
-		resp, err := control.GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{})
-		if err != nil {
-			return nil, err
+		now, err := s.askState(ctx)
+		if err == nil {
+			o.samples.add(time.Now(), now.Cluster)
 		}
-		v, err := view.ClusterOf(resp)
-		if err != nil {
-			return nil, err
-		}
-		s.askNodes(ctx, v)
-		o.samples.add(time.Now(), v)
-		return &state{v, v.Assess()}, nil
+		return now, err
 	}
 	s.topology.every, s.topology.ask = tick, func(ctx context.Context) (*topology.Topology, error) {
 		resp, err := topologyv1.NewTopologyServiceClient(s.connections).GetTopology(ctx, &topologyv1.GetTopologyRequest{})
@@ -106,6 +105,50 @@ func (o *observer) newSession() *session {
 	}
 	s.usage.every, s.usage.restShare, s.usage.ask = 10*tick, 10, s.askUsage
 	return s
+}
+
+func (s *session) askState(ctx context.Context) (*state, error) {
+	resp, err := adminv1.NewControlServiceClient(s.connections).GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{})
+	if err != nil && fault.AsError(err).Reason == fault.ReasonNoLeader {
+		resp, err = s.askAnyNode(ctx, err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	v, err := view.ClusterOf(resp)
+	if err != nil {
+		return nil, err
+	}
+	s.connections.keepOnly(v.Topology)
+	s.askNodes(ctx, v)
+	now := &state{v, v.Assess()}
+	// kvctl health waits for the end of an election. Until then, it would be wrong to advise a recovery.
+	if !v.Electing() {
+		s.electing = time.Time{}
+	} else if s.electing = cmp.Or(s.electing, time.Now()); time.Since(s.electing) < view.ElectionTime {
+		now.health.ControlProblems = []string{"wait a few seconds: the orchestrators are electing a leader"}
+	}
+	return now, nil
+}
+
+// askAnyNode asks nodes for the state, because an orchestrator without a leader does not answer, and they do. If none does, the
+// error stays.
+func (s *session) askAnyNode(ctx context.Context, leaderless error) (resp *adminv1.GetClusterStatusResponse, _ error) {
+	t, err := s.topology.get(ctx)
+	if err != nil {
+		return nil, leaderless
+	}
+	for _, i := range rand.Perm(len(t.Nodes)) { // not the same dead one first each time
+		if s.connections.with(t.Nodes[i].Address, func(cc *grpc.ClientConn) (err error) {
+			ctx, cancel := context.WithTimeout(rpc.MeantFor(ctx, t.ClusterID), endpointTimeout)
+			defer cancel()
+			resp, err = adminv1.NewControlServiceClient(cc).GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{})
+			return err
+		}) == nil {
+			return resp, nil
+		}
+	}
+	return nil, leaderless
 }
 
 // changesAsker returns a function that returns the history, oldest first. It fetches all of it only if the newest change is new.

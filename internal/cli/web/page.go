@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"html/template"
 	"net/http"
@@ -82,7 +83,7 @@ type section struct {
 }
 
 // draw returns the sections of a page, beginning with the header and the notice. If the data is missing, the notice says why and
-// the other sections are empty.
+// the other sections are empty, also the still ones.
 func (s *server) draw(r *http.Request, viewer Viewer, p *page, whole bool, patience time.Duration) (out []section) {
 	ctx, cancel := context.WithTimeout(r.Context(), patience)
 	defer cancel()
@@ -109,7 +110,9 @@ func (s *server) draw(r *http.Request, viewer Viewer, p *page, whole bool, patie
 		}
 	}
 	add(p.live, p.update)
-	if whole {
+	if problem := header.Problem; problem != "" {
+		add(p.still, func(*look) (any, error) { return nil, errors.New(problem) })
+	} else if whole {
 		add(p.still, p.once)
 	}
 	return append([]section{drawSection("status", header), drawSection("notice", header)}, body...)

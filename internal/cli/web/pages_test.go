@@ -237,12 +237,30 @@ func TestWithoutOrchestrators(t *testing.T) {
 	})
 }
 
+func TestAnOrchestratorWithoutALeader(t *testing.T) {
+	simulate(t, sim.Config{Nodes: 3, Orchestrators: 3}, func(t *testing.T, s *site) {
+		s.handler = web.New(web.Config{
+			Endpoints: []string{s.Conn("orch3").CanonicalTarget()[len("passthrough:///"):]}, Transport: rpc.Transport{Dial: s.Dial},
+			Viewer: func(*http.Request) web.Viewer { return everybody{} },
+		})
+		s.Crash("orch1", sim.Kill)
+		s.Crash("orch2", sim.Kill)
+		time.Sleep(10 * time.Second)
+		page := s.get("")
+		shows(t, page, "the cluster cannot be changed; every key can be read and written", "electing a leader")
+		hides(t, page, "kvctl recover")
+		time.Sleep(5 * time.Second)
+		shows(t, s.get(""), "the orchestrators have no leader", "kvctl recover")
+	})
+}
+
 func TestAnOldAnswerIsNotShown(t *testing.T) {
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		shows(t, s.get(""), "every key can be read and written")
 		s.Pause("node1")
 		defer s.Resume("node1")
 		s.get("")
+		time.Sleep(2 * time.Second)
 		for range 10 {
 			time.Sleep(2 * time.Second)
 			page := s.get("")
@@ -283,7 +301,9 @@ func TestRequest(t *testing.T) {
 		s.Crash("node3", sim.Kill)
 		time.Sleep(10 * time.Second)
 		shows(t, s.post("action", "put", "namespace", "plain", "key", "k", "value", "second"), "W=3 fails", "its record is not known")
-		shows(t, s.post("action", "put", "namespace", "plain", "key", "k", "quorum", "all"), "That did not work")
+		refused := s.post("action", "put", "namespace", "plain", "key", "k", "quorum", "all")
+		shows(t, refused, "That did not work")
+		hides(t, refused, "W=1") // which would work
 		s.Start("node3")
 		s.Run("repair", "pause")
 		for range 2 { // the first get has repaired nothing
@@ -334,13 +354,13 @@ func TestCapacity(t *testing.T) {
 		time.Sleep(time.Minute)
 		shows(t, s.get("capacity"), append(strings.Split(strings.Split(s.Run("capacity", "explain").Stdout, "\n\n")[0], "\n"), "has 3 data nodes, and wants 4")...)
 
-		text := textOf(s.get("capacity?curve=spike&peak=90000&max=20"))
+		text := textOf(s.get("capacity?curve=spike&peak=30000&min=3"))
 		command := regexp.MustCompile(`kvctl (capacity simulate .*)`).FindStringSubmatch(text)[1]
 		summary := clitest.Decode(t, s.Run(append(strings.Fields(command), "-o", "json")...).Want(t, 0).Stdout)["summary"].(map[string]any)
 		if want := fmt.Sprintf("would have %v to %v nodes", summary["least_nodes"], summary["most_nodes"]); !strings.Contains(text, want) {
 			t.Errorf("the command of the page says %q:\n%s", want, text)
 		}
-		for query, want := range map[string]string{"peak=NaN": "want a number", "max=500": "up to 100 nodes", "min=9&max=4": "max_capacity", "target-cpu=much": `"much"`} {
+		for query, want := range map[string]string{"peak=NaN": "want a number", "max=500": "up to 100 nodes", "min=9&max=4": "max_capacity", "min=1": "N=3", "target-cpu=much": `"much"`} {
 			shows(t, s.get("capacity?curve=day&"+query), want)
 		}
 	})

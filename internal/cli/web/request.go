@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -22,7 +23,7 @@ import (
 var requestPage = &page{
 	name: "request", Title: "Request", Link: "request",
 	update: func(l *look) (any, error) { // only the notice changes
-		_, _, err := l.namespaces()
+		_, _, err := l.usableNamespaces()
 		return nil, err
 	},
 	still: []string{"form", "result"}, once: drawRequest,
@@ -51,6 +52,9 @@ type request struct {
 	Lanes       lanes
 	Choices     []choice
 	Command     string
+	// Caveat says what the choices leave out, or what a get may have changed.
+	Caveat    string
+	succeeded bool
 }
 
 // choice is what another quorum would have meant.
@@ -60,11 +64,16 @@ type choice struct {
 	Chosen              bool
 }
 
-func drawRequest(l *look) (any, error) {
+func (l *look) usableNamespaces() (*topology.Topology, []*topology.Namespace, error) {
 	t, seen, err := l.namespaces()
 	if err == nil && len(seen) == 0 {
 		err = errNoNamespace
 	}
+	return t, seen, err
+}
+
+func drawRequest(l *look) (any, error) {
+	t, seen, err := l.usableNamespaces()
 	if err != nil {
 		return nil, err
 	}
@@ -103,10 +112,9 @@ func (q *request) carryOut(l *look, t *topology.Topology) (err error) {
 	if q.NoKeys != "" {
 		return errors.New(q.NoKeys)
 	}
-	key := []byte(q.Key)
-	call := &kvv1.SessionCall{Request: &kvv1.SessionCall_Get{Get: &kvv1.GetRequest{Namespace: q.Namespace, Key: key}}}
+	call := q.getCall()
 	if q.Write {
-		call.Request = &kvv1.SessionCall_Put{Put: &kvv1.PutRequest{Namespace: q.Namespace, Key: key, Value: []byte(q.Value)}}
+		call.Request = &kvv1.SessionCall_Put{Put: &kvv1.PutRequest{Namespace: q.Namespace, Key: []byte(q.Key), Value: []byte(q.Value)}}
 	}
 	q.Command = q.command()
 	done, err := l.viewer.Begin(call)
@@ -114,7 +122,13 @@ func (q *request) carryOut(l *look, t *topology.Topology) (err error) {
 		return err
 	}
 	if done != nil {
-		defer func() { done(err) }()
+		defer func() {
+			if q.succeeded { // even if its timeline is missing
+				done(nil)
+			} else {
+				done(err)
+			}
+		}()
 	}
 	ns := t.Namespace(q.Namespace)
 	if ns == nil {
@@ -133,8 +147,12 @@ func (q *request) carryOut(l *look, t *topology.Topology) (err error) {
 	return q.get(ctx, l, c, t, ns)
 }
 
+func (q *request) getCall() *kvv1.SessionCall {
+	return &kvv1.SessionCall{Request: &kvv1.SessionCall_Get{Get: &kvv1.GetRequest{Namespace: q.Namespace, Key: []byte(q.Key)}}}
+}
+
 func (q *request) command() string {
-	command, letter, operands := "kvctl get", "r", " "+spelling.ShellWord(q.Key)
+	command, letter, operands := "kvctl get --read-repair off", "r", " "+spelling.ShellWord(q.Key)
 	if q.Write {
 		command, letter, operands = "kvctl put", "w", operands+" "+spelling.ShellWord(q.Value)
 	}
@@ -159,9 +177,19 @@ func (q *request) put(ctx context.Context, l *look, c *client.Client, t *topolog
 	if q.Timeline == nil {
 		return err
 	}
-	q.Lanes.addRecords(q.records(ctx, l, c, t, ns))
+	// To show the records is to read them. A viewer who may only write is not refused for that.
+	if l.viewer.May(q.Namespace, topology.Read) == nil {
+		if done, refused := l.viewer.Begin(q.getCall()); refused == nil {
+			if q.Lanes.addRecords(q.records(ctx, c, t, ns)); done != nil {
+				done(nil)
+			}
+		}
+	}
 	if ns.Conditional { // W cannot be chosen
 		return err
+	}
+	if ns.Reporting.Copies > 0 || ns.AlsoN != 0 {
+		q.Caveat = "A put may also wait for copies for reports, or for a change of N, W or R. These times leave that out."
 	}
 	acknowledged := q.Lanes.acknowledged(t, ns, t.VnodeOf([]byte(q.Key)))
 	for w := 1; w <= ns.N; w++ {
@@ -176,7 +204,10 @@ func (q *request) put(ctx context.Context, l *look, c *client.Client, t *topolog
 
 // get reads without repair, and then once more with each other R: a read asks only as many replicas as it needs.
 func (q *request) get(ctx context.Context, l *look, c *client.Client, t *topology.Topology, ns *topology.Namespace) error {
-	records := q.records(ctx, l, c, t, ns)
+	records := q.records(ctx, c, t, ns)
+	if q.Caveat = "These gets repair nothing."; ns.Conditional {
+		q.Caveat = "In a conditional namespace, a get of a majority makes replicas agree that differ."
+	}
 	read := func(ctx context.Context, r string) (client.Receipt, error) {
 		v, err := c.Get(ctx, []byte(q.Key), q.options(client.R, r, client.Repair(client.RepairOff))...)
 		if errors.Is(err, client.ErrNotFound) {
@@ -202,6 +233,8 @@ func (q *request) get(ctx context.Context, l *look, c *client.Client, t *topolog
 			if receipt, err := read(ctx, strconv.Itoa(r)); err == nil {
 				timeline, _ := view.FetchTimeline(ctx, c, receipt, view.OfRead)
 				next.Took = newLanes(timeline.Events).Took
+			} else if ctx.Err() != nil {
+				next.Took = "over " + console.DurationText(replicaTimeout)
 			}
 			cancel()
 		}
@@ -215,12 +248,15 @@ func (q *request) trace(ctx context.Context, c *client.Client, receipt client.Re
 	if e, ok := errors.AsType[*client.Error](failed); ok {
 		receipt = e.Receipt
 	}
-	if failed != nil && receipt.TraceID == 0 {
+	if q.succeeded = failed == nil; failed != nil && receipt.TraceID == 0 {
 		return failed
 	}
 	timeline, err := view.FetchTimeline(ctx, c, receipt, kind)
 	if err != nil {
 		return cmp.Or(failed, fmt.Errorf("the request succeeded, but %w", err))
+	}
+	if failed != nil && !slices.ContainsFunc(timeline.Events, func(e client.Event) bool { return e.Kind == "sent" }) {
+		return failed // it was refused, so it says nothing about the replicas
 	}
 	q.Timeline, q.Lanes = &timeline, newLanes(timeline.Events)
 	if key := console.Shortened([]byte(q.Key), valueWidth); failed == nil && q.Write {
@@ -238,9 +274,9 @@ type record struct {
 	known      bool
 }
 
-// records reads the key from each replica by itself. It returns nothing if the viewer may not read.
-func (q *request) records(ctx context.Context, l *look, c *client.Client, t *topology.Topology, ns *topology.Namespace) []record {
-	if l.viewer.May(q.Namespace, topology.Read) != nil || !t.Formed() {
+// records reads the key from each replica by itself.
+func (q *request) records(ctx context.Context, c *client.Client, t *topology.Topology, ns *topology.Namespace) []record {
+	if !t.Formed() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, replicaTimeout)

@@ -140,7 +140,7 @@ func (d *ringData) judge(judge *topology.ServiceJudge) {
 // lookUp finds the vnode and the replicas of the key.
 func (d *ringData) lookUp(judge *topology.ServiceJudge, nodes map[uint64]*ringNode) {
 	d.Vnode = d.VnodeOf([]byte(d.Key))
-	d.Command = "kvctl ring describe " + spelling.ShellWord(d.Key)
+	d.Command = fmt.Sprintf("kvctl ring describe -n %s -- %s", d.Namespace.Name, spelling.ShellWord(d.Key))
 	slots := d.Ring[d.Vnode].Slots
 	for _, slot := range slots[:min(len(slots), d.Namespace.N)] {
 		name := d.NodeName(slot.Node)

@@ -5,13 +5,17 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/fault"
 )
 
 const (
 	// askTimeout bounds one round of questions.
 	askTimeout = 8 * time.Second
-	// overdue is how long a round may be under way while pages show the answer before it.
-	overdue = 4 * time.Second
+	// overdue is how long a round may be under way while pages show the answer before it. While orchestrators drop packets, a round takes 4 s.
+	overdue = 6 * time.Second
+	// refusalRest is how long a refusal is kept. The cluster logs and counts each one.
+	refusalRest = 30 * time.Second
 )
 
 var errNoAnswer = errors.New("the cluster has not answered yet")
@@ -69,6 +73,9 @@ func (s *source[T]) round() {
 	s.mu.due = began.Add(max(s.every, s.restShare*time.Since(began))).Truncate(tick)
 	if now := time.Now(); s.mu.due.Before(now) {
 		s.mu.due = now
+	}
+	if err != nil && fault.AsError(err).Refused() {
+		s.mu.due = began.Add(refusalRest)
 	}
 	s.mu.value, s.mu.err = value, err
 	close(s.mu.asking)

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -22,6 +23,7 @@ const usageTimeout = 2 * time.Second
 
 // usage is what the data nodes hold and do.
 type usage struct {
+	at time.Time
 	// sizes are by the ID of the namespace, and watches by its name.
 	sizes   map[uint32]size
 	watches map[string]int
@@ -39,8 +41,9 @@ func (s *session) askUsage(ctx context.Context) (*usage, error) {
 	if err != nil {
 		return nil, err
 	}
-	nodes := now.Topology.NodesWhere(func(n *topology.Node) bool { return n.Role == topology.Data })
-	u := &usage{sizes: map[uint32]size{}, watches: map[string]int{}, nodes: len(nodes)}
+	u := &usage{at: time.Now(), sizes: map[uint32]size{}, watches: map[string]int{}, nodes: now.Topology.DataNodes()}
+	nodes := now.Pick(func(n *view.Node) bool { return n.Role == topology.Data && n.Down() == "" })
+	u.silent = now.NamesOf(func(n *view.Node) bool { return n.Role == topology.Data && n.Down() != "" })
 	largest := map[[2]uint32]size{} // the replica that counts, by namespace and vnode
 	var mu sync.Mutex
 	inParallel(ctx, now.Topology, len(nodes), usageTimeout, func(ctx context.Context, i int) {

@@ -90,6 +90,11 @@ function stop() {
 function update(event) {
   /** @type {{sections: Record<string, string>, pause_ms?: number}} */
   const { sections, pause_ms: pause } = JSON.parse(event.data);
+  // The stream does not draw forms and their results, so a page that could not be shown is loaded again. That repeats no put.
+  if (sections.notice === "" && document.querySelector("#notice h1")) {
+    location.replace(location.pathname + location.search);
+    return;
+  }
   for (const [id, html] of Object.entries(sections)) {
     const section = document.getElementById(id);
     const { body } = new DOMParser().parseFromString(html, "text/html");
