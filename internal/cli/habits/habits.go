@@ -47,7 +47,7 @@ var Known = func() map[string]Habit {
 		{"to restore a backup", "restore TARGET", []string{"snapshot restore"}},
 		{"to make a backup", "backup create TARGET", []string{"snapshot", "snapshot save"}},
 		{"to select, count and sum records", "report aggregate", []string{"sql", "query", "select"}},
-		{"kvctl has no prompt of its own; to complete its commands in your shell", "completion bash", []string{"shell", "repl", "console"}},
+		{"kvctl has no prompt of its own; to complete its commands in your shell", "completion bash", []string{"shell", "repl"}},
 		{"to count the records of a namespace that has copies for reports", "report count", []string{"count", "dbsize"}},
 
 		{"to see the changes of keys as they happen", "watch ARGS", []string{"subscribe", "tail", "changes", "feed"}},
@@ -65,7 +65,8 @@ var Known = func() map[string]Habit {
 		{"to find out whether every key can be read and written", "health",
 			[]string{"ping", "check", "endpoint", "cluster health", "doctor", "alarm", "alarm list"}},
 		{"the nodes tidy up by themselves; to see how much they hold", "node status", []string{"compact", "compaction", "defrag", "vacuum"}},
-		{"to watch the load and the hot keys", "top", []string{"monitor", "stats", "ui", "dashboard"}},
+		{"to watch the load and the hot keys", "top", []string{"monitor", "stats"}},
+		{"to see the cluster in a web browser", "console", []string{"ui", "dashboard"}},
 		{"to list the nodes", "node ls", []string{"nodes", "members", "member", "cluster nodes"}},
 		{"to see the state of a node", "node status ARGS", []string{"node describe", "node show", "node get", "describe node"}},
 		{"to give slots to a node", "ring apply --add ARGS", []string{"node add"}},

@@ -49,7 +49,7 @@ func TestHabits(t *testing.T) {
 		"put k v --tll 5s":         "unknown flag: --tll: did you mean --ttl?",
 		"doctor":                   "type `kvctl health`",
 		"demo":                     "type `kvctl dev`",
-		"ui":                       "type `kvctl top`",
+		"ui":                       "type `kvctl console`",
 		"mget a b":                 "type `kvctl get a b`",
 		"dev logs node1":           "type `kvctl dev status`",
 		"get a --json":             "unknown flag: --json: to choose the format of the output, use -o json",
