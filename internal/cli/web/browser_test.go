@@ -82,6 +82,26 @@ func TestBrowserRingChange(t *testing.T) {
 	b.reads("No slot is moving")
 	b.until("!document.querySelector('circle.moving') && document.querySelector('circle[data-node=node4]')")
 	b.check("ring", "ring")
+
+	// The slots of all nodes lie on the same circles, and yet the mouse finds each node by its own.
+	const slotOfNode4 = `(() => {
+		const box = document.querySelector("figure.ring svg").getBoundingClientRect(), radius = box.width * 83 / 200;
+		for (let angle = 0; angle < 7; angle += 0.002) {
+			const at = [Math.round(box.x + box.width / 2 + radius * Math.cos(angle)), Math.round(box.y + box.height / 2 + radius * Math.sin(angle))];
+			const found = document.elementFromPoint(...at);
+			if (found && found.getAttribute("data-node") === "node4") (window.hits ||= []).push(at);
+			else if (found && found.getAttribute("data-node")) window.other = true;
+		}
+		return window.other ? window.hits[window.hits.length >> 1] : [];
+	})()`
+	at, err := chromedp.Run(b.ctx, chromedp.Evaluate[[]float64](slotOfNode4))
+	if err != nil || len(at) != 2 {
+		t.Fatalf("no slot of node4 beside those of others: %v, %v", at, err)
+	}
+	b.do(chromedp.MouseClickXY(at[0], at[1]))
+	b.reads("without node4, every key could still be read and written")
+	b.do(chromedp.Focus("[value=node2]"))
+	b.until("document.querySelector('.pointing circle.pointed[data-node=node2]') && !document.querySelector('circle.pointed:not([data-node=node2])')")
 }
 
 func TestBrowserRights(t *testing.T) {
