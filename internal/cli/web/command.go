@@ -35,8 +35,8 @@ It runs until Ctrl-C.
 
 Every process serves the same pages on its admin port. This command serves them on 127.0.0.1, and
 asks the cluster with your certificate or token. So it works wherever kvctl works, also if only one
-node can be reached from here. The address contains a secret: whoever has it can read and write keys
-in your name while the command runs.`,
+node can be reached from here. The address contains a secret: with it, any user of this machine can
+read and write keys in your name while the command runs.`,
 		Example: `  kvctl console
   kvctl console --no-browser --port 7000`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
