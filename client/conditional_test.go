@@ -91,6 +91,24 @@ func TestLockWaitsForItsHolder(t *testing.T) {
 	})
 }
 
+// The context may end between two attempts or within one. The holder is the reason in both cases.
+func TestLockEndsWithinAnAttempt(t *testing.T) {
+	accountsOf(t, func(t *testing.T, w *sim.World, c *client.Client, in client.CallOption) {
+		if _, err := c.Lock(t.Context(), []byte("lock"), time.Hour, in); err != nil {
+			t.Fatal(err)
+		}
+		w.Net.SetLatency(func(_, _ string) (base, jitter time.Duration) { return 10 * time.Millisecond, 0 })
+		for wait := 200 * time.Millisecond; wait < 400*time.Millisecond; wait += 10 * time.Millisecond {
+			ctx, cancel := context.WithTimeout(t.Context(), wait)
+			_, err := c.Lock(ctx, []byte("lock"), time.Second, in)
+			cancel()
+			if !errors.Is(err, client.ErrConflict) || !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("Lock for %s: %v", wait, err)
+			}
+		}
+	})
+}
+
 // An identifier has no effect in other namespaces, so a repetition there could replace what others have written.
 func TestRequestIDNeedsAConditionalNamespace(t *testing.T) {
 	accounts(t, func(t *testing.T, c *client.Client, in client.CallOption) {

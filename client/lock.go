@@ -38,15 +38,21 @@ const (
 //
 // If ctx ends while somebody else holds the lock, the error matches ErrConflict and the error of ctx.
 func (c *Client) Lock(ctx context.Context, key []byte, ttl time.Duration, opts ...CallOption) (*Lock, error) {
+	var held *Error
+	var ends time.Time // of the holder's lock, or zero
 	for pause := minLockPause; ; pause = min(2*pause, maxLockPause) {
 		l, err := c.TryLock(ctx, key, ttl, opts...)
-		var held *Error
+		// If ctx cuts an attempt short, the last answer counts for as long as it was to hold.
+		if err != nil && ctx.Err() != nil && held != nil && (ends.IsZero() || time.Now().Before(ends)) {
+			return nil, fmt.Errorf("%w while somebody else held the lock: %w", ctx.Err(), held)
+		}
 		if !errors.Is(err, ErrConflict) || !errors.As(err, &held) {
 			return l, err
 		}
 		left := time.Duration(0)
-		if held.Present != nil && !held.Present.ExpiresAt.IsZero() {
-			left = time.Until(held.Present.ExpiresAt)
+		if ends = (time.Time{}); held.Present != nil && !held.Present.ExpiresAt.IsZero() {
+			ends = held.Present.ExpiresAt
+			left = time.Until(ends)
 		}
 		wait := lockWait(pause, left)
 		if wait >= left && left > 0 {

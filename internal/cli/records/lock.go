@@ -80,8 +80,15 @@ func acquire(
 	term.Sayf("waiting: %s", err)
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	return c.Lock(ctx, []byte(key), ttl, in)
+	lock, later := c.Lock(ctx, []byte(key), ttl, in)
+	if errors.Is(later, context.DeadlineExceeded) && !errors.Is(later, client.ErrConflict) && wait < shortWait {
+		return nil, fmt.Errorf("%w while somebody else held the lock: %w", context.DeadlineExceeded, err)
+	}
+	return lock, later
 }
+
+// shortWait is how long a busy cluster may take to answer. If a shorter wait ends without an answer, the one before it counts.
+const shortWait = time.Second
 
 // lostPatience is how long a command may take to end after the lock was lost.
 const lostPatience = 10 * time.Second
