@@ -21,7 +21,7 @@ var levels = [][]string{
 	{"fault"},
 	{"request"},
 	{"storage", "secure", "rpc", "access", "gossip", "consensus", "boottime", "cgroup", "follower", "atomicfile", "authority", "backup", "names", "position", "admin", "script", "pubsub"},
-	{"replica", "coordinator", "handoff", "antientropy", "feed", "keyspace", "redis"},
+	{"replica", "coordinator", "handoff", "antientropy", "feed", "keyspace", "redis", "document", "httpkv"},
 	{"node", "orchestrator", "provision"},
 	{"cli", "devcluster", "bench"},
 }
@@ -51,6 +51,7 @@ var siblings = map[string][]string{
 	"coordinator":  {"replica"},
 	"orchestrator": {"provision"},
 	"redis":        {"keyspace"},
+	"httpkv":       {"document"},
 	"feed":         {"replica"},
 	"handoff":      {"replica"},
 	"antientropy":  {"replica"},

@@ -1,54 +1,18 @@
 package console
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/base64"
 	"encoding/json"
-	"fmt"
 	"math"
-	"reflect"
-	"strings"
 	"time"
-	"unicode/utf8"
 
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// Documents are what -o json and -o yaml print. Their names are a contract with scripts: snake case, durations in _ms, sizes
-// in _bytes, times as RFC 3339, and [] for an empty list.
-
-// Object is a document, or a part of one: names and values in turn, in the order in which they are printed. As in the tag of
-// a struct, "name,omitempty" is left out if its value is empty. A document that programs read again is a struct.
-type Object []any
-
-func (o Object) MarshalJSON() ([]byte, error) {
-	var out bytes.Buffer
-	enc := json.NewEncoder(&out)
-	enc.SetEscapeHTML(false) // the encoder of the whole document decides that
-	out.WriteByte('{')
-	for i := 0; i < len(o); i += 2 {
-		name, optional := strings.CutSuffix(o[i].(string), ",omitempty")
-		value, of := o[i+1], reflect.ValueOf(o[i+1])
-		isEmpty := !of.IsValid() || of.IsZero()
-		if of.Kind() == reflect.Slice && of.Len() == 0 {
-			value, isEmpty = []any{}, true
-		}
-		if optional && isEmpty {
-			continue
-		}
-		if out.Len() > 1 {
-			out.WriteByte(',')
-		}
-		fmt.Fprintf(&out, "%q:", name)
-		if err := enc.Encode(value); err != nil {
-			return nil, err
-		}
-	}
-	out.WriteByte('}')
-	return out.Bytes(), nil
-}
+// Object is what -o json and -o yaml print.
+type Object = document.Object
 
 // Convert converts a list. An empty list becomes [] in a document, not null.
 func Convert[T, D any](all []T, to func(T) D) []D {
@@ -86,14 +50,6 @@ func (n Number) MarshalJSON() ([]byte, error) {
 		return []byte("null"), nil
 	}
 	return json.Marshal(float64(n))
-}
-
-// bytesField returns the name and the text of a field with bytes. Bytes that are not UTF-8 are in base64, and the name says so.
-func bytesField(name string, b []byte) (field, text string) {
-	if utf8.Valid(b) {
-		return name, string(b)
-	}
-	return name + "_base64", base64.StdEncoding.EncodeToString(b)
 }
 
 // ChangeDoc is a change that the orchestrators made, in the history of one thing.

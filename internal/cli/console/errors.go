@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/spelling"
 	"github.com/kvasirdb/kvasir/internal/topology"
@@ -172,9 +173,9 @@ func Describe(err error) Failure {
 
 // presentDetails describes the record by which a write was refused, with the names that kvctl get uses.
 func presentDetails(r *client.Record) map[string]string {
-	field, value := bytesField("value", r.Value)
-	out := map[string]string{"version": r.Version.String(), field: value}
-	if at := ExpiryDoc(r.ExpiresAt); at != nil {
+	value := document.Bytes("value", r.Value)
+	out := map[string]string{"version": r.Version.String(), value[0].(string): value[1].(string)}
+	if at := document.Expiry(r.ExpiresAt); at != nil {
 		out["expires_at"] = *at
 	}
 	return out

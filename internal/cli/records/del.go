@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/spelling"
 )
 
@@ -117,7 +118,7 @@ func deleteKeys(ctx context.Context, term *console.Terminal, cluster *reach.Conn
 		if code == console.ExitOK {
 			code = console.ExitCode(err)
 		}
-		failures = append(failures, append(console.BytesDoc("key", []byte(keys[i])), "error", console.Describe(err)))
+		failures = append(failures, append(document.Bytes("key", []byte(keys[i])), "error", console.Describe(err)))
 		if term.Format == console.OutputTable {
 			term.Warn("key %s was not deleted: %s", console.Shortened([]byte(keys[i]), terminalValue), err)
 		}

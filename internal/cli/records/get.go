@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/document"
 )
 
 func Get(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
@@ -72,8 +73,7 @@ func printValue(ctx context.Context, term *console.Terminal, c *client.Client, f
 			return err
 		}
 	}
-	doc := append(console.BytesDoc("key", key), console.BytesDoc("value", v.Value)...)
-	doc = append(doc, "version", v.Receipt.Version.String(), "expires_at,omitempty", console.ExpiryDoc(v.ExpiresAt), "receipt", console.ReceiptDoc(v.Receipt))
+	doc := document.Value(key, v)
 	if f.Trace {
 		doc = append(doc, showTrace(ctx, term, c, v.Receipt, view.OfRead)...)
 	}

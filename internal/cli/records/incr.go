@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/document"
 )
 
 func Incr(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
@@ -55,7 +56,7 @@ func printNumber(
 		explainFailure(ctx, term, c, err)
 		return err
 	}
-	doc := console.Object{"value", n.Value, "receipt", console.ReceiptDoc(n.Receipt)}
+	doc := console.Object{"value", n.Value, "receipt", document.Receipt(n.Receipt)}
 	if f.Trace {
 		doc = append(doc, showTrace(ctx, term, c, n.Receipt, view.OfWrite)...)
 	}

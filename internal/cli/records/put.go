@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/spelling"
 )
 
@@ -93,12 +94,12 @@ func printWrite(
 	}
 	if !f.Trace || term.Format == console.OutputTable {
 		// With --trace people see the receipt before slow replicas are waited for.
-		err := term.PrintLine(console.ReceiptDoc(receipt), "version %s  %d of %s acknowledged, %d needed  coordinator %s",
+		err := term.PrintLine(document.Receipt(receipt), "version %s  %d of %s acknowledged, %d needed  coordinator %s",
 			receipt.Version, receipt.Acknowledged, console.Plural(receipt.N, "replica"), receipt.Needed, receipt.Coordinator)
 		if err != nil || !f.Trace {
 			return err
 		}
 	}
 	t := fetchTimeline(ctx, term, c, receipt, view.OfWrite)
-	return term.Print(append(console.ReceiptDoc(receipt), t.Doc()...), t.Write)
+	return term.Print(append(document.Receipt(receipt), t.Doc()...), t.Write)
 }

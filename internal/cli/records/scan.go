@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/spelling"
 )
 
@@ -126,11 +127,7 @@ func writeRecordLine(w *bufio.Writer, rec client.Record, keysOnly, short bool) {
 
 // writeRecordDoc writes a record as an element of one array.
 func writeRecordDoc(w *bufio.Writer, rec client.Record, keysOnly, first bool, format string) error {
-	d := console.BytesDoc("key", rec.Key)
-	if !keysOnly {
-		d = append(d, console.BytesDoc("value", rec.Value)...)
-	}
-	d = append(d, "version", rec.Version.String(), "expires_at,omitempty", console.ExpiryDoc(rec.ExpiresAt))
+	d := document.Record(rec, keysOnly)
 	if format == console.OutputYAML {
 		return console.WriteYAML(w, []console.Object{d})
 	}

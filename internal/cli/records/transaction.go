@@ -20,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/input"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/transaction"
 )
 
@@ -57,7 +58,8 @@ except that a check may precede a write.`,
 				return err
 			}
 			defer c.Close()
-			done, err := c.Commit(ctx, console.Convert(lines, func(l operationLine) client.Operation { return l.Operation }), f.Options()...)
+			ops := console.Convert(lines, func(l operationLine) client.Operation { return l.Operation })
+			done, err := c.Commit(ctx, ops, f.Options()...)
 			if e, ok := errors.AsType[*client.Error](err); ok && e.Key != nil {
 				i, _ := strconv.Atoi(e.Details["operation"]) // it is a number if there is a key
 				err = fmt.Errorf("line %d: %w", lines[i].number, err)
@@ -66,7 +68,7 @@ except that a check may precede a write.`,
 				explainFailure(ctx, term, c, err)
 				return err
 			}
-			doc, text := describeResults(lines, done)
+			doc, text := document.Committed(ops, done), describeResults(lines, done)
 			if f.Trace {
 				t := fetchTimeline(ctx, term, c, done.Receipt, view.OfWrite)
 				if doc = append(doc, t.Doc()...); term.Format == console.OutputTable {
@@ -88,21 +90,19 @@ type operationLine struct {
 	number int
 }
 
-func describeResults(lines []operationLine, done client.Committed) (console.Object, string) {
-	var results []console.Object
+func describeResults(lines []operationLine, done client.Committed) string {
 	var text strings.Builder
 	for i, l := range lines {
-		doc, result := append(console.Object{"operation", l.verb}, console.BytesDoc("key", l.Key)...), "version "+done.Receipt.Version.String()
+		result := "version " + done.Receipt.Version.String()
 		switch {
 		case l.Check:
 			result = "the condition was met"
 		case l.Increment, l.Append:
-			doc, result = append(doc, "value", done.Numbers[i]), strconv.FormatInt(done.Numbers[i], 10)
+			result = strconv.FormatInt(done.Numbers[i], 10)
 		}
-		results = append(results, doc)
 		fmt.Fprintf(&text, "%s %s: %s\n", l.verb, console.Shortened(l.Key, terminalValue), result)
 	}
-	return console.Object{"results", results, "receipt", console.ReceiptDoc(done.Receipt)}, text.String()
+	return text.String()
 }
 
 // maxOperationsBytes leaves room for quoting all bytes of a transaction.

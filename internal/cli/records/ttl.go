@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/document"
 )
 
 func TTL(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
@@ -62,10 +63,10 @@ func printTTL(ctx context.Context, term *console.Terminal, cluster *reach.Connec
 	if err != nil {
 		return f.Missing(key, err)
 	}
-	doc, text := console.BytesDoc("key", []byte(key)), "never"
+	doc, text := document.Bytes("key", []byte(key)), "never"
 	if !v.ExpiresAt.IsZero() {
 		left := max(time.Millisecond, time.Until(v.ExpiresAt)) // by the cluster's clocks it has not expired yet
-		doc, text = append(doc, "ttl_ms", left.Milliseconds(), "expires_at", console.ExpiryDoc(v.ExpiresAt)), console.DurationText(left)
+		doc, text = append(doc, "ttl_ms", left.Milliseconds(), "expires_at", document.Expiry(v.ExpiresAt)), console.DurationText(left)
 	}
 	return term.PrintLine(append(doc, "version", v.Receipt.Version.String()), "%s", text)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/atomicfile"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/spelling"
 )
@@ -152,7 +153,7 @@ func (f *watchFlags) watch(ctx context.Context, term *console.Terminal, c *clien
 		}
 		// The output is not buffered, so the changes before a token have been written.
 		if f.save != "" && len(change.Token) > 0 && string(change.Token) != saved {
-			if err := atomicfile.Write(f.save, []byte(tokenText(change.Token)+"\n"), 0o644); err != nil {
+			if err := atomicfile.Write(f.save, []byte(document.Token(change.Token)+"\n"), 0o644); err != nil {
 				return err
 			}
 			saved = string(change.Token)
@@ -174,8 +175,6 @@ func (f *watchFlags) explain(ctx context.Context, err error) error {
 	}
 	return err
 }
-
-func tokenText(token []byte) string { return base64.StdEncoding.EncodeToString(token) }
 
 // readPosition returns the token that a file has. There is none if the file is missing or empty.
 func readPosition(file string) ([]byte, error) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -77,7 +78,7 @@ func describeWatch(node string, w *kvv1.WatchStatus, table *console.Table) conso
 		console.MillisText(age(w.GetBeganMs())), console.CountText(w.GetChanges()), behindText)
 	return slices.Concat(
 		console.Object{"node", node, "client", w.GetAddress(), "user", w.GetUser(), "namespace", watchedNamespace(w)},
-		console.BytesDoc("prefix", r.GetPrefix()), console.BytesDoc("start", r.GetStart()), console.BytesDoc("end", r.GetEnd()),
+		document.Bytes("prefix", r.GetPrefix()), document.Bytes("start", r.GetStart()), document.Bytes("end", r.GetEnd()),
 		console.Object{
 			"share", r.GetShare(), "shares", r.GetShares(), "in_order", r.GetInOrder() || r.GetUntilMs() > 0, "listing", w.GetListing(),
 			"began_at", console.TimeDoc(w.GetBeganMs()), "changes", w.GetChanges(), "watermark_at", console.OptionalTime(w.GetWatermarkMs()),

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/document"
 )
 
 // remindEvery is how often a watch repeats on stderr that it is still held up.
@@ -68,9 +69,9 @@ func (p *changePrinter) print(c client.Change) error {
 	case console.OutputJSON:
 		enc := json.NewEncoder(&line)
 		enc.SetEscapeHTML(false)
-		err = enc.Encode(p.doc(c))
+		err = enc.Encode(document.Change(c))
 	case console.OutputYAML:
-		err = console.WriteYAML(&line, []console.Object{p.doc(c)})
+		err = console.WriteYAML(&line, []console.Object{document.Change(c)})
 	default:
 		line.WriteString(p.text(c) + "\n")
 	}
@@ -99,23 +100,6 @@ func escapeControls(doc []byte) []byte {
 		}
 	}
 	return out.Bytes()
-}
-
-func (p *changePrinter) doc(c client.Change) console.Object {
-	at := console.TimeDoc(c.Time.UnixMilli())
-	switch c.Kind {
-	case client.Listing, client.Listed:
-		return console.Object{"kind", c.Kind.String()}
-	case client.Watermark:
-		return console.Object{"kind", "watermark", "at", at, "token", tokenText(c.Token), "stalled,omitempty", c.Stalled}
-	}
-	d := append(console.Object{"kind", "put", "at", at}, console.BytesDoc("key", c.Key)...)
-	if c.Kind == client.Deleted {
-		d[1] = "del"
-	} else if !c.WithoutValue {
-		d = append(d, console.BytesDoc("value", c.Value)...)
-	}
-	return append(d, "version", c.Version.String(), "expires_at,omitempty", console.ExpiryDoc(c.ExpiresAt), "late,omitempty", c.Late)
 }
 
 func (p *changePrinter) text(c client.Change) string {
