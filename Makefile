@@ -15,7 +15,7 @@ AUTONOMY ?=
 SECURE   ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test lint race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-feed bench-console bench-floors bench-redis bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test lint race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -39,12 +39,12 @@ test: lint ## Run everything a change must pass
 # processor: a sixth less work than if several share one.
 lint: export GOGC = 400
 lint: export GOMEMLIMIT = 3GiB
-lint: ## Check formatting, and run the checks of go vet and staticcheck, and eslint and tsc for the console
+lint: ## Check formatting, and run the checks of go vet and staticcheck, and the linters of JavaScript, Python and Java
 	@unformatted="$$(gofmt -l cmd client deploy internal)"; if [ -n "$$unformatted" ]; then echo "gofmt: $$unformatted"; exit 1; fi
 	@echo "compiling (the first time this takes a few minutes) ..."
 	@GOMAXPROCS=1 $(GO) list -p $$(getconf _NPROCESSORS_ONLN) -export -deps -test -tags $(TAGS) ./... >/dev/null
 	$(GO) run internal/lint/main.go -tags $(TAGS) ./...
-	@internal/lint/javascript.sh
+	@internal/lint/languages.sh
 
 race: ## Run the tests under the race detector, the simulation with four seeds
 	KVASIR_SIM_SEEDS=4 $(GO) test -race -tags $(TAGS) -timeout 90m ./...
@@ -111,7 +111,7 @@ test-redis: ## Compare the port for clients of Redis with a redis-server, by SEE
 		if [ -n "$$missing" ]; then apt-get update >/dev/null && RUNLEVEL=1 apt-get install -y --no-install-recommends $$missing >/dev/null; fi
 	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients|Test.*BesideRedis)$$' ./internal/redis
 
-test-prometheus: ## Test the alerts, and scrape a real cluster with Prometheus (from Debian's package where there is none)
+test-prometheus: ## Test the alerts and the dashboard with Prometheus and a real cluster (from Debian's package where there is none)
 	@GO="$(GO)" TAGS="$(TAGS)" deploy/prometheus/test.sh
 
 bench-peers: build ## Measure Kvasir against etcd, NATS, Olric, Redis and a minimal system (SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file DIR=on-a-disk)
@@ -136,6 +136,9 @@ bench-floors: build ## Measure what operations are made of, alone, and how far a
 
 bench-redis: build ## Measure the port for clients of Redis with redis-benchmark, beside a Redis with two replicas (DURATION=3s of each load)
 	KVASIR_REDIS_BENCH=$(or $(DURATION),3s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestRedis$$' ./internal/bench
+
+bench-doors: build ## Measure gets and puts by gRPC, the protocol of Redis and HTTP (DURATION=2s of each load, three times)
+	KVASIR_DOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestDoors$$' ./internal/bench
 
 bench-size: build ## Measure idle nodes, three nodes against nine, many keys against few, and large data against small (DURATION=10s for each)
 	KVASIR_SIZE=$(or $(DURATION),10s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 60m -v -run '^TestSize$$' ./internal/bench

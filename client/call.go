@@ -49,6 +49,8 @@ type request struct {
 	attempt *attempt
 	// transaction says that keys refuse the identifier for ever after CONTENDED, so that the request has to begin again.
 	transaction bool
+	// startBy is that of BeginWithinNode, or zero.
+	startBy time.Time
 	// unsure, unless it is nil, is called after each failure once an attempt may have written something.
 	unsure func()
 }
@@ -73,6 +75,9 @@ func (c *Client) withDeadline(ctx context.Context) (context.Context, context.Can
 func (c *Client) do(ctx context.Context, req request) (answered, error) {
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
+	if !req.startBy.IsZero() {
+		return c.doWithinNode(ctx, req)
+	}
 	c.budget.earn()
 	var past failures
 	pause, patience := minPause, patience{length: c.cfg.patience}

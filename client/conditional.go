@@ -153,7 +153,7 @@ func (c *Client) change(ctx context.Context, key []byte, size int, identified bo
 		at = newAttempt(c.view.Load().topology.Epoch)
 	}
 	return c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, bytes: size, attempt: at,
+		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, bytes: size, attempt: at, startBy: cc.startBy,
 		make: func(epoch, token uint64) *kvv1.SessionCall { return message(cc, at, key, epoch, token) },
 	})
 }

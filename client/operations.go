@@ -82,7 +82,7 @@ func (c *Client) Put(ctx context.Context, key, value []byte, opts ...CallOption)
 		return Receipt{}, err
 	}
 	a, err := c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, bytes: len(value), attempt: at,
+		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, bytes: len(value), attempt: at, startBy: cc.startBy,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Put{Put: &kvv1.PutRequest{
 				Namespace: cc.namespace, Key: key, Value: value, WriteQuorum: cc.w, TtlMs: ttlMillis(cc.ttl),

@@ -99,6 +99,7 @@ type callConfig struct {
 	condition  *kvv1.Condition
 	requestID  string
 	first      time.Time
+	startBy    time.Time
 	watch      watchConfig
 	err        error
 }

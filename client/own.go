@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -14,6 +16,29 @@ import (
 // WithinNode is for Kvasir's own ports, such as that for clients of Redis. The node in the same process then coordinates gets and
 // plain writes, which saves a message. After a failure, and for all other requests, the client acts as it does everywhere.
 func WithinNode(node rpc.OwnNode) Option { return func(c *config) { c.own = node } }
+
+// BeginWithinNode is for Kvasir's own ports: see WithinNode. The own node begins a write by a time or never, and no other node is
+// asked. So the user of the port, who repeats the write elsewhere after that time, is not overtaken by this attempt.
+func BeginWithinNode(by time.Time) CallOption { return func(c *callConfig) { c.startBy = by } }
+
+// doWithinNode is do for a write with a time to start by. Its user decides what follows a failure.
+func (c *Client) doWithinNode(ctx context.Context, req request) (answered, error) {
+	if c.cfg.own.Serve == nil {
+		return answered{}, publicError(fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this node coordinates no writes: ask a data node"), "", false)
+	}
+	for {
+		a, err := c.sendDirect(ctx, req)
+		if err == nil {
+			return a, nil
+		}
+		e := fault.AsError(err)
+		m := req.meaning(e)
+		if m.next != askAgain || ctx.Err() != nil {
+			return a, publicError(e, c.cfg.own.Address, m.maybeDone)
+		}
+		c.noteTime(req.attempt.failed(e, false))
+	}
+}
 
 // direct reports whether a request reaches the node at an address without a link. A large one takes a link, which bounds how many
 // are under way.
@@ -30,7 +55,11 @@ func (c *Client) prefersOwn(v *view, req *request) bool {
 // sendDirect has the own node serve a request.
 func (c *Client) sendDirect(ctx context.Context, req request) (answered, error) {
 	replies := make(chan *kvv1.SessionReply, 1)
-	c.cfg.own.Serve(ctx, c.message(req), func(r *kvv1.SessionReply) { replies <- r })
+	call := c.message(req)
+	if !req.startBy.IsZero() {
+		call.StartByMs = uint64(max(1, req.startBy.Sub(c.cfg.own.Started).Milliseconds()))
+	}
+	c.cfg.own.Serve(ctx, call, func(r *kvv1.SessionReply) { replies <- r })
 	select {
 	case r := <-replies:
 		if e := r.GetError(); e != nil {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -37,6 +38,30 @@ func TestWithinNode(t *testing.T) {
 		}
 		if _, err := c.Put(t.Context(), []byte("large"), make([]byte, rpc.LargeBytes+1)); err != nil || asked != 4 {
 			t.Errorf("a large put: %v, and the own node was asked %d times, want 4", err, asked)
+		}
+	})
+}
+
+// A write with a time to start by goes to the own node with that time, however large it is, and to no other node.
+func TestBeginWithinNode(t *testing.T) {
+	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		var limits []uint64
+		own := rpc.OwnNode{Address: w.Endpoints()[0], Started: time.Now(), Serve: func(_ context.Context, call *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
+			limits = append(limits, call.GetStartByMs())
+			reply(&kvv1.SessionReply{Error: fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "write outcome unknown").Proto()})
+		}}
+		c := w.Client(client.WithinNode(own))
+		defer c.Close()
+		by := client.BeginWithinNode(own.Started.Add(time.Minute))
+		_, put := c.Put(t.Context(), []byte("k"), make([]byte, rpc.LargeBytes+1), by)
+		_, deleted := c.Delete(t.Context(), []byte("other"), by)
+		if !errors.Is(put, client.ErrOutcomeUnknown) || !errors.Is(deleted, client.ErrOutcomeUnknown) || !slices.Equal(limits, []uint64{60_000, 60_000}) {
+			t.Errorf("put: %v; delete: %v; the own node got the limits %d", put, deleted, limits)
+		}
+		other := w.Client()
+		defer other.Close()
+		if _, err := other.Get(t.Context(), []byte("k")); !errors.Is(err, client.ErrNotFound) {
+			t.Errorf("another node has written the key: %v", err)
 		}
 	})
 }

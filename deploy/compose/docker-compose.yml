@@ -1,6 +1,7 @@
 # A cluster of 3 orchestrators, 5 nodes in 3 zones and a reporting node: make compose-up.
 # Works with docker-compose 1.29 and Compose v2. From the host:
 #   bin/kvctl --endpoints 127.0.0.1:7500,127.0.0.1:7510 put greeting hello
+#   curl localhost:7505/v1/kv/default/greeting
 #   redis-cli -p 7504 get greeting
 #
 # The labels are what a provisioner of kind docker knows the nodes by. Its cluster is
@@ -25,6 +26,7 @@ x-orchestrator: &orchestrator
 x-node-environment: &node-environment
   KVNODE_ORCHESTRATORS: orch1:7390,orch2:7390,orch3:7390
   KVNODE_REDIS_LISTEN: 0.0.0.0:7404
+  KVNODE_HTTP_LISTEN: 0.0.0.0:7405
 
 services:
   orch1:
@@ -53,7 +55,7 @@ services:
       KVNODE_ADVERTISE: node1:7400
       KVNODE_ADMIN_ADVERTISE: node1:7401
       KVNODE_GOSSIP_ADVERTISE: node1:7402
-    ports: ["127.0.0.1:${KVASIR_PORT_1:-7500}:7400", "127.0.0.1:${KVASIR_REDIS_1:-7504}:7404"]
+    ports: ["127.0.0.1:${KVASIR_PORT_1:-7500}:7400", "127.0.0.1:${KVASIR_REDIS_1:-7504}:7404", "127.0.0.1:${KVASIR_HTTP_1:-7505}:7405"]
     volumes: ["node1:/data"]
   node2:
     <<: *process
@@ -66,7 +68,7 @@ services:
       KVNODE_ADVERTISE: node2:7400
       KVNODE_ADMIN_ADVERTISE: node2:7401
       KVNODE_GOSSIP_ADVERTISE: node2:7402
-    ports: ["127.0.0.1:${KVASIR_PORT_2:-7510}:7400", "127.0.0.1:${KVASIR_REDIS_2:-7514}:7404"]
+    ports: ["127.0.0.1:${KVASIR_PORT_2:-7510}:7400", "127.0.0.1:${KVASIR_REDIS_2:-7514}:7404", "127.0.0.1:${KVASIR_HTTP_2:-7515}:7405"]
     volumes: ["node2:/data"]
   node3:
     <<: *process
@@ -79,7 +81,7 @@ services:
       KVNODE_ADVERTISE: node3:7400
       KVNODE_ADMIN_ADVERTISE: node3:7401
       KVNODE_GOSSIP_ADVERTISE: node3:7402
-    ports: ["127.0.0.1:${KVASIR_PORT_3:-7520}:7400", "127.0.0.1:${KVASIR_REDIS_3:-7524}:7404"]
+    ports: ["127.0.0.1:${KVASIR_PORT_3:-7520}:7400", "127.0.0.1:${KVASIR_REDIS_3:-7524}:7404", "127.0.0.1:${KVASIR_HTTP_3:-7525}:7405"]
     volumes: ["node3:/data"]
   node4:
     <<: *process
@@ -92,7 +94,7 @@ services:
       KVNODE_ADVERTISE: node4:7400
       KVNODE_ADMIN_ADVERTISE: node4:7401
       KVNODE_GOSSIP_ADVERTISE: node4:7402
-    ports: ["127.0.0.1:${KVASIR_PORT_4:-7530}:7400", "127.0.0.1:${KVASIR_REDIS_4:-7534}:7404"]
+    ports: ["127.0.0.1:${KVASIR_PORT_4:-7530}:7400", "127.0.0.1:${KVASIR_REDIS_4:-7534}:7404", "127.0.0.1:${KVASIR_HTTP_4:-7535}:7405"]
     volumes: ["node4:/data"]
   node5:
     <<: *process
@@ -105,7 +107,7 @@ services:
       KVNODE_ADVERTISE: node5:7400
       KVNODE_ADMIN_ADVERTISE: node5:7401
       KVNODE_GOSSIP_ADVERTISE: node5:7402
-    ports: ["127.0.0.1:${KVASIR_PORT_5:-7540}:7400", "127.0.0.1:${KVASIR_REDIS_5:-7544}:7404"]
+    ports: ["127.0.0.1:${KVASIR_PORT_5:-7540}:7400", "127.0.0.1:${KVASIR_REDIS_5:-7544}:7404", "127.0.0.1:${KVASIR_HTTP_5:-7545}:7405"]
     volumes: ["node5:/data"]
   report1: # without labels: no provisioner launches or ends it
     <<: *process
@@ -118,7 +120,7 @@ services:
       KVNODE_ADVERTISE: report1:7400
       KVNODE_ADMIN_ADVERTISE: report1:7401
       KVNODE_GOSSIP_ADVERTISE: report1:7402
-    ports: ["127.0.0.1:${KVASIR_PORT_6:-7550}:7400", "127.0.0.1:${KVASIR_REDIS_6:-7554}:7404"]
+    ports: ["127.0.0.1:${KVASIR_PORT_6:-7550}:7400", "127.0.0.1:${KVASIR_REDIS_6:-7554}:7404", "127.0.0.1:${KVASIR_HTTP_6:-7555}:7405"]
     volumes: ["report1:/data"]
 
 volumes:

@@ -10,7 +10,7 @@ if ! docker info >/dev/null 2>&1; then
 fi
 export COMPOSE_PROJECT_NAME="kvasir-test-$$" KVASIR_IMAGE="kvasir:test-$$"
 # Other ports than usual, so that the test does not disturb a running cluster.
-for i in 1 2 3 4 5 6; do export "KVASIR_PORT_$i=$((7700 + 10 * (i - 1)))" "KVASIR_REDIS_$i=$((7704 + 10 * (i - 1)))"; done
+for i in 1 2 3 4 5 6; do export "KVASIR_PORT_$i=$((7700 + 10 * (i - 1)))" "KVASIR_REDIS_$i=$((7704 + 10 * (i - 1)))" "KVASIR_HTTP_$i=$((7705 + 10 * (i - 1)))"; done
 all=127.0.0.1:7700,127.0.0.1:7710,127.0.0.1:7720,127.0.0.1:7730,127.0.0.1:7740
 endpoints=$all
 main="${COMPOSE_PROJECT_NAME}_default" cut="${COMPOSE_PROJECT_NAME}_cut"
@@ -65,6 +65,7 @@ plain() {
 	expect hello kvctl get greeting -r all
 	# \$5 and hello: what a client of Redis gets, without one
 	expect "\$5 hello" sh -c "printf 'get greeting\\r\\nquit\\r\\n' | timeout 10 bash -c 'exec 3<>/dev/tcp/127.0.0.1/7704; cat >&3; head -2 <&3' | tr -d '\\r' | xargs"
+	if command -v curl >/dev/null; then expect hello curl -sS --noproxy "*" localhost:7705/v1/kv/default/greeting; fi
 	step "answering no to make compose-down"
 	echo n | script -qec "make --no-print-directory compose-down" /dev/null >/dev/null || fail "make compose-down fails after the answer no"
 	expect hello kvctl get greeting

@@ -13,7 +13,7 @@ COPY --from=build --chown=65532:65532 /out/data /data
 USER 65532:65532
 VOLUME /data
 ENV KVNODE_DATA_DIR=/data KVORCH_DATA_DIR=/data
-EXPOSE 7390 7391 7392 7393 7400 7401 7402 7404
+EXPOSE 7390 7391 7392 7393 7400 7401 7402 7404 7405
 HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 CMD ["/bin/kvnode", "health"]
 # Runs kvnode if the environment has its settings, else a node with its orchestrator for trials.
 CMD ["/bin/kvctl", "dev", "container"]

@@ -50,13 +50,13 @@ func (c *Caller) Uses(t *topology.Topology, namespace string) bool {
 	return !c.enforced(t) || c.rights(t, namespace)&(topology.Read|topology.Write) != 0
 }
 
-// UseChannel returns why the caller may not use a channel of a namespace with a right, or nil. Audit logs note the channel
-// as they note a key.
-func (c *Caller) UseChannel(t *topology.Topology, method, namespace string, channel []byte, want topology.Rights) error {
+// Use returns why the caller may not use a right for something that is no call of a session, such as a channel or a watch, or nil.
+// Audit logs note the name as they note a key.
+func (c *Caller) Use(t *topology.Topology, method, namespace string, name []byte, want topology.Rights) error {
 	if c.Free(t) {
 		return nil
 	}
-	done, err := c.begin(t, method, &kvv1.GetRequest{Namespace: namespace, Key: channel}, want)
+	done, err := c.begin(t, method, &kvv1.GetRequest{Namespace: namespace, Key: name}, want)
 	if done != nil {
 		done(nil)
 	}

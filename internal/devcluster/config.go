@@ -29,6 +29,7 @@ type nodeConfig struct {
 	AdminListen   string   `yaml:"admin_listen"`
 	GossipListen  string   `yaml:"gossip_listen"`
 	RedisListen   string   `yaml:"redis_listen,omitempty"`
+	HTTPListen    string   `yaml:"http_listen,omitempty"`
 	// Advertise and AdminAdvertise are the addresses for others, if the node listens at different ones.
 	Advertise      string  `yaml:"advertise,omitempty"`
 	AdminAdvertise string  `yaml:"admin_advertise,omitempty"`
@@ -175,13 +176,14 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 	}
 	c := nodeConfig{
 		Name: m.Name, Zone: m.Zone, Role: role, DataDir: dataDir(dir, m.Name), Orchestrators: orchestrators,
-		Listen: m.clientAddr(), AdminListen: m.adminAddr(), GossipListen: m.gossipAddr(), RedisListen: m.redisAddr(),
+		Listen: m.clientAddr(), AdminListen: m.adminAddr(), GossipListen: m.gossipAddr(), RedisListen: m.doorAddr(redisPort), HTTPListen: m.doorAddr(httpPort),
 		CPULimit: st.Settings.allowance(runtime.NumCPU()), TLS: s.tls, AdminTLS: s.adminTLS, GossipKey: s.gossipKey,
 	}
 	if at := st.Settings.Listen; at != "" {
 		c.Listen, c.Advertise = net.JoinHostPort(at, strconv.Itoa(m.Port)), c.Listen
 		c.AdminListen, c.AdminAdvertise = net.JoinHostPort(at, strconv.Itoa(m.Port+1)), c.AdminListen
 		c.RedisListen = net.JoinHostPort(at, strconv.Itoa(m.Port+redisPort)) // containers have low ports
+		c.HTTPListen = net.JoinHostPort(at, strconv.Itoa(m.Port+httpPort))
 	}
 	return c
 }

@@ -69,8 +69,9 @@ type Status struct {
 	// ClientAddr is the address for gRPC, AdminAddr that for health and metrics over HTTP.
 	ClientAddr string `json:"client_addr"`
 	AdminAddr  string `json:"admin_addr"`
-	// RedisAddr is that for clients of Redis. Orchestrators have none.
+	// RedisAddr and HTTPAddr are those for clients of Redis and of HTTP. Orchestrators have none.
 	RedisAddr string `json:"redis_addr,omitempty"`
+	HTTPAddr  string `json:"http_addr,omitempty"`
 	// Secure is set if both have TLS.
 	Secure bool `json:"secure,omitempty"`
 	// Removed is set if the cluster has removed the node. It is then no longer started with the others.
@@ -223,7 +224,8 @@ func (c *Cluster) Status() ([]Status, error) {
 	for _, p := range st.Processes {
 		s := Status{
 			Name: p.Name, Role: p.Role, State: p.state(), PID: p.PID, Zone: p.Zone,
-			ClientAddr: p.clientAddr(), AdminAddr: p.adminAddr(), RedisAddr: p.redisAddr(), Secure: st.Settings.Secure, Removed: p.Removed,
+			ClientAddr: p.clientAddr(), AdminAddr: p.adminAddr(), RedisAddr: p.doorAddr(redisPort), HTTPAddr: p.doorAddr(httpPort),
+			Secure: st.Settings.Secure, Removed: p.Removed,
 		}
 		if s.State == Stopped {
 			s.PID = 0

@@ -22,6 +22,7 @@ var pages = map[string]string{
 	"docs/backup.md":        "kvctl dev --nodes 1 --detach; kvctl namespace create orders; kvctl put o/1 x -n orders; mkdir mnt",
 	"docs/conditional.md":   "kvctl dev --nodes 1 --detach",
 	"docs/configuration.md": "kvctl dev --nodes 1 --detach; echo 'replace_after: 7m' > rules.yaml; for i in 1 2 3 4; do kvctl config set replace_after=${i}0m; done; kvctl tls init; kvctl tls issue client me; cp tls/client/me/kvasir.pem me.pem; cp tls/client/me/kvasir.key me.key; cp tls/ca.pem .",
+	"docs/http.md":          "kvctl dev --nodes 1 --detach; curl() { command curl --fail-with-body -sS \"$@\"; }",
 	"docs/moving.md":        "kvctl dev --nodes 1 --detach; printf 'id,email,name\\n1,a@x,Ann\\n' > users.csv",
 	"docs/monitoring.md":    "kvctl dev --nodes 1 --detach; kvctl namespace create payroll",
 	"docs/redis.md":         "",

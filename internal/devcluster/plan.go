@@ -159,19 +159,22 @@ type member struct {
 // portsPerNode is the number of consecutive ports that a data node needs. Orchestrators have a fourth one.
 const portsPerNode = 3
 
-// redisPort is the distance from the first port of a node to that for clients of Redis.
-const redisPort = 4
+// The distances from the first port of a node to those for clients of Redis and of HTTP.
+const (
+	redisPort = 4
+	httpPort  = 5
+)
 
 func (m member) clientAddr() string { return address(m.Port) }
 func (m member) adminAddr() string  { return address(m.Port + 1) }
 func (m member) gossipAddr() string { return address(m.Port + 2) }
 
-// redisAddr only exists for nodes, and not above the last port that there is.
-func (m member) redisAddr() string {
-	if m.Role == RoleOrchestrator || m.Port+redisPort > 65535 {
+// doorAddr is for redisPort and httpPort. It only exists for nodes, and not above the last port that there is.
+func (m member) doorAddr(distance int) string {
+	if m.Role == RoleOrchestrator || m.Port+distance > 65535 {
 		return ""
 	}
-	return address(m.Port + redisPort)
+	return address(m.Port + distance)
 }
 
 // raftAddr only exists for orchestrators.
@@ -188,8 +191,11 @@ func (m member) listeners() []listener {
 	if m.Role == RoleOrchestrator {
 		out = append(out, listener{m.Name, "Raft", "tcp", m.Port + 3})
 	}
-	if m.redisAddr() != "" {
+	if m.doorAddr(redisPort) != "" {
 		out = append(out, listener{m.Name, "Redis", "tcp", m.Port + redisPort})
+	}
+	if m.doorAddr(httpPort) != "" {
+		out = append(out, listener{m.Name, "HTTP", "tcp", m.Port + httpPort})
 	}
 	return out
 }

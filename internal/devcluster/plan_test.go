@@ -21,10 +21,10 @@ func TestMembers(t *testing.T) {
 		"orch1 orchestrator  tcp/7390 tcp/7391 tcp/7392 udp/7392 tcp/7393",
 		"orch2 orchestrator  tcp/7380 tcp/7381 tcp/7382 udp/7382 tcp/7383",
 		"orch3 orchestrator  tcp/7370 tcp/7371 tcp/7372 udp/7372 tcp/7373",
-		"node1 data z1 tcp/7400 tcp/7401 tcp/7402 udp/7402 tcp/7404",
-		"node2 data z2 tcp/7410 tcp/7411 tcp/7412 udp/7412 tcp/7414",
-		"node3 data z3 tcp/7420 tcp/7421 tcp/7422 udp/7422 tcp/7424",
-		"node4 data z1 tcp/7430 tcp/7431 tcp/7432 udp/7432 tcp/7434",
+		"node1 data z1 tcp/7400 tcp/7401 tcp/7402 udp/7402 tcp/7404 tcp/7405",
+		"node2 data z2 tcp/7410 tcp/7411 tcp/7412 udp/7412 tcp/7414 tcp/7415",
+		"node3 data z3 tcp/7420 tcp/7421 tcp/7422 udp/7422 tcp/7424 tcp/7425",
+		"node4 data z1 tcp/7430 tcp/7431 tcp/7432 udp/7432 tcp/7434 tcp/7435",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("members (-want +got):\n%s", diff)

@@ -124,6 +124,7 @@ listen: 127.0.0.1:7410
 admin_listen: 127.0.0.1:7411
 gossip_listen: 127.0.0.1:7412
 redis_listen: 127.0.0.1:7414
+http_listen: 127.0.0.1:7415
 `,
 		"orch1": `name: orch1
 data_dir: /d/orch1

@@ -48,6 +48,9 @@ type Config struct {
 	GossipListen string `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
 	// RedisListen is the host:port for clients of Redis, or "".
 	RedisListen string `yaml:"redis_listen,omitempty" help:"host:port for clients of Redis, such as 0.0.0.0:7404; empty: none"`
+	// HTTPListen is the host:port for HTTP clients, or "". HTTPHosts are further names to which it answers without TLS.
+	HTTPListen string   `yaml:"http_listen,omitempty" help:"host:port for HTTP clients, such as 0.0.0.0:7405; empty: none"`
+	HTTPHosts  []string `yaml:"http_hosts,omitempty" help:"names to which http_listen answers without TLS, besides addresses, localhost and the host of advertise"`
 	// Advertise, AdminAdvertise and GossipAdvertise are the host:port by which other processes reach this
 	// one. Defaults: the listen addresses, which must then name a host.
 	Advertise       string `yaml:"advertise" help:"host:port others reach listen by (default: listen)"`
@@ -189,6 +192,9 @@ func (c *Config) Validate() error {
 	if c.RedisListen != "" {
 		bad("redis_listen", rpc.CheckAddress(c.RedisListen, false))
 	}
+	if c.HTTPListen != "" {
+		bad("http_listen", rpc.CheckAddress(c.HTTPListen, false))
+	}
 	bad("advertise", rpc.CheckAddress(c.Advertise, true))
 	bad("admin_advertise", rpc.CheckAddress(c.AdminAdvertise, true))
 	bad("gossip_advertise", rpc.CheckAddress(c.GossipAdvertise, true))
@@ -234,7 +240,7 @@ func (c *Config) role() topology.Role {
 // node, such as the name. Of secrets and their files it only includes whether they are set.
 func (c Config) hash() uint64 {
 	c.Name, c.Zone, c.DataDir = "", "", ""
-	c.RedisListen = ""
+	c.RedisListen, c.HTTPListen, c.HTTPHosts = "", "", nil
 	c.Listen, c.AdminListen, c.GossipListen, c.Advertise, c.AdminAdvertise, c.GossipAdvertise = "", "", "", "", "", ""
 	c.Orchestrators = slices.Sorted(slices.Values(c.Orchestrators))
 	if c.GossipKey != "" {

@@ -51,7 +51,7 @@ type Node struct {
 
 	// Its ports.
 	listener, adminListener net.Listener
-	redis                   redisDoor
+	doors                   doors
 	server                  *grpc.Server
 	health                  *health.Server
 
@@ -187,7 +187,7 @@ func (n *Node) open(ctx, run context.Context) error {
 	if n.adminListener, err = n.cfg.Seams.Listen(n.cfg.AdminListen); err != nil {
 		return err
 	}
-	if err := n.redis.listen(&n.cfg); err != nil {
+	if err := n.doors.listen(&n.cfg); err != nil {
 		return err
 	}
 	if err := n.openStore(); err != nil {
@@ -239,7 +239,7 @@ func (n *Node) serve(run context.Context) error {
 		CatchUp: func(ctx context.Context, epoch uint64, address string) error {
 			return n.topologies.refresh(ctx, epoch, address)
 		},
-		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.redis.cursor, Applied: n.topologies.applied,
+		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.doors.cursor, Applied: n.topologies.applied,
 	})
 	n.loop = rpc.NewLoop(rpc.Replica, n.pool, func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 		return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
@@ -294,7 +294,7 @@ func (n *Node) serve(run context.Context) error {
 	n.built.Store(true)
 	n.startServer()
 	n.startWorkers(run)
-	n.startRedis()
+	n.openDoors()
 	return nil
 }
 
@@ -466,7 +466,7 @@ func (n *Node) updateHealth() {
 func (n *Node) Stop() {
 	n.stopOnce.Do(func() {
 		close(n.stopping)
-		n.redis.stop()
+		n.doors.stop()
 		if n.server != nil {
 			n.drain()
 		}

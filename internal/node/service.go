@@ -127,7 +127,8 @@ func (s kvService) serveOwn(ctx context.Context, c *kvv1.SessionCall, reply func
 	if deadline, ok := ctx.Deadline(); ok {
 		c.TimeoutMs = uint32(max(1, deadline.Sub(now).Milliseconds()))
 	}
-	s.serveKey(ctx, arrival{received: now}, c, reply)
+	// A time to start by is that of a user, who may be far away. It does not tell how long the request has waited for a processor.
+	s.serveKey(ctx, arrival{received: now, roundTrip: rpc.StartWithin}, c, reply)
 }
 
 // serveKey serves a request for one key or a transaction, and returns false for other requests. It does not wait: the

@@ -57,7 +57,7 @@ func (c *call) run() {
 		c.refuse(notWhileListening(def, c.args))
 	case c.astray && (def.reaches || def.channels):
 		c.refuse(errAstray)
-	case c.client.Load() == nil && (def.reaches || def.name == "exec" && c.queue != nil && !c.queue.broken):
+	case c.cfg.Client() == nil && (def.reaches || def.name == "exec" && c.queue != nil && !c.queue.broken):
 		c.refuse(errLoading)
 	case queued:
 		c.enqueue()

@@ -130,7 +130,7 @@ func (s *Server) joinFeed(ns *topology.Namespace) *feed {
 	}
 	all.of[ns.ID] = f
 	f.Follower = keyspace.New(keyspace.Config{
-		Cluster: s.client.Load(), Namespace: ns.Name, Logger: s.cfg.Logger,
+		Cluster: s.cfg.Client(), Namespace: ns.Name, Logger: s.cfg.Logger,
 		RoomBytes: func() int { return maxExpiryBytes / int(all.running.Load()) },
 		Tell:      func(event string, key []byte) { f.notify(s.cfg.Hub, event, key) },
 	})

@@ -19,7 +19,7 @@ func (c *call) channelsOf(namespace, method string, channel []byte, right topolo
 		return nil
 	}
 	t := c.cfg.Topology()
-	if err := c.caller.UseChannel(t, method, namespace, channel, right); err != nil {
+	if err := c.caller.Use(t, method, namespace, channel, right); err != nil {
 		c.fail(err)
 		return nil
 	}

@@ -48,7 +48,7 @@ func (c *call) allowed(message func() *kvv1.SessionCall) (done func(error), _ er
 	return done, err
 }
 
-func (c *call) db() *client.Client { return c.client.Load() }
+func (c *call) db() *client.Client { return c.cfg.Client() }
 
 func (c *call) ns() client.CallOption { return client.Namespace(c.namespace) }
 
@@ -102,7 +102,7 @@ func recordOf(key []byte, v client.Value, err error) (*client.Record, error) {
 // readAhead reads the keys of GET commands all at once, so that these need no goroutines. It shows nothing: each call still checks
 // whether it may run, and the rights of the user.
 func (c *conn) readAhead(gets []*call) {
-	db := c.client.Load()
+	db := c.cfg.Client()
 	if len(gets) < 2 || db == nil || c.caller == nil || !c.caller.Uses(c.located, c.namespace) {
 		return
 	}

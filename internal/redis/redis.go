@@ -12,7 +12,6 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -28,8 +27,8 @@ import (
 
 // Config is the configuration of a server. All fields are required.
 type Config struct {
-	// Connect returns a client of the cluster that may do everything. It is called until it succeeds.
-	Connect func(context.Context) (*client.Client, error)
+	// Client returns a client of the cluster that may do everything, or nil while there is none yet.
+	Client func() *client.Client
 	// Topology returns the topology in use.
 	Topology func() *topology.Topology
 	// RaiseLevel returns once the topology has a level, or why it cannot have that now.
@@ -61,7 +60,6 @@ type Server struct {
 	most     int
 	metrics  metrics
 	commands table
-	client   atomic.Pointer[client.Client]
 	lastID   atomic.Int64
 	blocked  atomic.Int64 // clients that wait for replicas
 	cursors  cursors
@@ -79,19 +77,10 @@ type Server struct {
 
 // New returns a server.
 func New(cfg Config) *Server {
-	s := &Server{cfg: cfg, door: cfg.Transport.NewDoor(), started: time.Now(), most: mostClients(), metrics: newMetrics(cfg.Metrics), commands: newTable()}
+	s := &Server{cfg: cfg, door: cfg.Transport.NewDoor(), started: time.Now(), most: rpc.MostGuests(), metrics: newMetrics(cfg.Metrics), commands: newTable()}
 	s.mu.open, s.turns.of, s.scripts = map[net.Conn]struct{}{}, map[string]*turn{}, script.NewEngine()
 	s.feeds.of = map[uint32]*feed{}
 	return s
-}
-
-// mostClients is a quarter of the files that the process may open: tables and other connections need the rest.
-func mostClients() int {
-	var limit syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil || limit.Cur > 4<<20 {
-		return 1 << 20
-	}
-	return int(limit.Cur / 4)
 }
 
 // Serve serves clients until ctx ends, and returns when every command that has begun is answered.
@@ -103,17 +92,6 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		end()
 		s.eachConn(func(conn net.Conn) { conn.Close() })
 	}
-	connecting := make(chan struct{})
-	go func() {
-		defer close(connecting)
-		s.connect(ctx)
-	}()
-	defer func() {
-		<-connecting
-		if c := s.client.Load(); c != nil {
-			c.Close()
-		}
-	}()
 	defer s.conns.Wait()
 	context.AfterFunc(ctx, func() {
 		l.Close()
@@ -142,22 +120,6 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		}
 		pause = time.Millisecond
 		s.conns.Go(func() { s.attend(conn) })
-	}
-}
-
-// connect makes the client.
-func (s *Server) connect(ctx context.Context) {
-	for ctx.Err() == nil {
-		c, err := s.cfg.Connect(ctx)
-		if err == nil {
-			s.client.Store(c)
-			return
-		}
-		s.cfg.Logger.Warn("cannot serve Redis clients yet", "err", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 
 	"google.golang.org/grpc/credentials"
@@ -25,6 +26,16 @@ func (t Transport) NewDoor() *Door {
 	all := &callers{logger: cmp.Or(t.Logger, slog.New(slog.DiscardHandler)), server: t}
 	all.ofClients.inside = t.LargeCalls
 	return &Door{all}
+}
+
+// MostGuests is how many clients a door may have: a quarter of the files that the process may open. Tables and other connections
+// need the rest.
+func MostGuests() int {
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil || limit.Cur > 4<<20 {
+		return 1 << 20
+	}
+	return int(limit.Cur / 4)
 }
 
 // ErrPlainText: the client speaks plain text at a door that wants TLS. The guest is nobody, but can be told so.

@@ -4,6 +4,9 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"net/netip"
+	"slices"
+	"strings"
 	"sync/atomic"
 
 	"google.golang.org/grpc/credentials"
@@ -82,4 +85,20 @@ func (c *MixedConn) Visitor(ctx context.Context, authorization string) (_ contex
 		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(secure.MDAuthorization, authorization))
 	}
 	return ctx, true
+}
+
+// IsOwnName reports whether the header Host of a request is an address, localhost, or one of some names. Each may have a port. A port
+// without TLS answers to no other name: any web site can point its own name at the port, and its scripts could then use it.
+func IsOwnName(header string, names ...string) bool {
+	host := withoutPort(header)
+	_, notAddress := netip.ParseAddr(host)
+	return notAddress == nil || strings.EqualFold(host, "localhost") ||
+		host != "" && slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(host, withoutPort(name)) })
+}
+
+func withoutPort(address string) string {
+	if host, _, err := net.SplitHostPort(address); err == nil {
+		address = host
+	}
+	return strings.Trim(address, "[]")
 }

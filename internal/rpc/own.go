@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"time"
 
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -10,6 +11,8 @@ import (
 type OwnNode struct {
 	Incarnation uint64
 	Address     string
+	// Started is when its uptime was 0.
+	Started time.Time
 	// Serve serves a request for one key until the deadline of ctx. It does not wait, and calls reply once, from any goroutine. The
 	// value in a reply must not be changed: the node's cache may have it.
 	Serve func(ctx context.Context, call *kvv1.SessionCall, reply func(*kvv1.SessionReply))

@@ -28,13 +28,13 @@ func (l Login) RequireTransportSecurity() bool { return true }
 // LoginOf returns what a client has shown with a call, or the zero value.
 func LoginOf(ctx context.Context) Login {
 	if shown := metadata.ValueFromIncomingContext(ctx, MDAuthorization); len(shown) > 0 {
-		return parseLogin(shown[0])
+		return ParseLogin(shown[0])
 	}
 	return Login{}
 }
 
-// parseLogin reads an Authorization header. The result for text that is not one is a token that nobody has.
-func parseLogin(header string) (l Login) {
+// ParseLogin reads an Authorization header, which may be empty. The result for text that is not one is a token that nobody has.
+func ParseLogin(header string) (l Login) {
 	kind, secret, _ := strings.Cut(header, " ")
 	secret = strings.TrimSpace(secret)
 	switch strings.ToLower(kind) {

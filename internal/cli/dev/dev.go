@@ -54,8 +54,9 @@ that were added. Without --detach the command runs until Ctrl-C, and reports pro
 While the cluster runs it has a context (see kvctl context), which becomes the current one: dev, or
 dev-BASE, such as dev-8400, for a cluster that runs beside another one.
 
-Node i serves clients at port BASE+10(i-1), admin HTTP one port above, gossip two above, and clients
-of Redis four above. Orchestrator j uses four ports from BASE-10j. BASE is --port.
+Node i serves clients at port BASE+10(i-1), admin HTTP one port above, gossip two above, clients
+of Redis four above, and HTTP clients five above. Orchestrator j uses four ports from BASE-10j. BASE
+is --port.
 
 Without --data the subcommands use the cluster of the current context, else the one that was started
 last.`,

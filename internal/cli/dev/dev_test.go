@@ -207,7 +207,8 @@ func TestDevStatusForPrograms(t *testing.T) {
     "zone": "z1",
     "client_addr": "%s",
     "admin_addr": "%s",
-    "redis_addr": "%s"
+    "redis_addr": "%s",
+    "http_addr": "%s"
   },
   {
     "name": "orch1",
@@ -219,7 +220,7 @@ func TestDevStatusForPrograms(t *testing.T) {
     "admin_addr": "%s"
   }
 ]
-`, b.address(0), b.address(1), b.address(4), b.address(-10), b.address(-9))
+`, b.address(0), b.address(1), b.address(4), b.address(5), b.address(-10), b.address(-9))
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("status (-want +got):\n%s", diff)
 	}

@@ -97,7 +97,7 @@ func (d *Commands) welcome(cluster *devcluster.Cluster, context string, detached
 	}); i >= 0 {
 		pages = "http://" + status[i].AdminAddr + "/"
 	}
-	redis, err := redisCLI(cluster, status)
+	others, err := otherClients(cluster, status[0])
 	if err != nil {
 		return err
 	}
@@ -116,22 +116,22 @@ Try%[3]s:%[8]s
   %[4]s dev start %[5]s%[9]s
 
 %[7]s
-`, cluster.Dir(), context, where, kvctl, victim, afterKill, end, secure, redis)
+`, cluster.Dir(), context, where, kvctl, victim, afterKill, end, secure, others)
 	})
 }
 
-// redisCLI returns a line with redis-cli to try, or "".
-func redisCLI(cluster *devcluster.Cluster, status []devcluster.Status) (string, error) {
-	_, port, err := net.SplitHostPort(status[0].RedisAddr)
-	if err != nil { // there is no such port
+// otherClients returns lines with curl and redis-cli to try.
+func otherClients(cluster *devcluster.Cluster, node devcluster.Status) (string, error) {
+	_, port, err := net.SplitHostPort(node.RedisAddr)
+	if err != nil || node.HTTPAddr == "" { // there are no such ports
 		return "", nil
 	}
 	files, _, err := cluster.Credentials()
 	if err != nil || files == (secure.TLSFiles{}) {
-		return fmt.Sprintf("\n  redis-cli -p %s set greeting hello", port), err
+		return fmt.Sprintf("\n  curl %s/v1/kv/default/greeting\n  redis-cli -p %s set greeting hello", node.HTTPAddr, port), err
 	}
-	return fmt.Sprintf("\n  redis-cli -p %s --tls --cert %s --key %s --cacert %s set greeting hello",
-		port, files.Cert, files.Key, files.CA), nil
+	tls := fmt.Sprintf("--cert %s --key %s --cacert %s", files.Cert, files.Key, files.CA)
+	return fmt.Sprintf("\n  curl %s https://%s/v1/kv/default/greeting\n  redis-cli -p %s --tls %[1]s set greeting hello", tls, node.HTTPAddr, port), nil
 }
 
 // invocation returns how to call kvctl here: by its name if $PATH leads to it, else by its path, relative if

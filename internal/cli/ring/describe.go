@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/quorum"
 	"github.com/kvasirdb/kvasir/internal/ring"
 	"github.com/kvasirdb/kvasir/internal/topology"
@@ -99,7 +100,7 @@ key does not need to exist.`,
 func printPlace(term *console.Terminal, v *view.Cluster, ns *topology.Namespace, key []byte) error {
 	t := v.Topology
 	vnode, token := t.VnodeOf(key), tokenText(ring.TokenOf(key))
-	doc := append(console.BytesDoc("key", key), "namespace", ns.Name, "token", token)
+	doc := append(document.Bytes("key", key), "namespace", ns.Name, "token", token)
 	return term.Print(append(doc, vnodeDoc(t, vnode, ns.N)...), func(w io.Writer) {
 		first, last := ring.Range(vnode, t.Vnodes)
 		console.Fields(w,

@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -76,7 +77,7 @@ func explainCollection(ctx context.Context, term *console.Terminal, cluster *rea
 	res := nodes[best].Answer
 	doc, what, state := console.Object{}, fmt.Sprintf("vnode %d of namespace %s", res.GetVnode(), r.GetNamespace()), ""
 	if r.GetKey() != nil {
-		doc, what = console.BytesDoc("key", r.GetKey()), fmt.Sprintf("%s in %s", console.Quoted(r.GetKey()), what)
+		doc, what = document.Bytes("key", r.GetKey()), fmt.Sprintf("%s in %s", console.Quoted(r.GetKey()), what)
 	}
 	doc = append(doc, "namespace", r.GetNamespace(), "vnode", res.GetVnode())
 	if r.GetKey() != nil {

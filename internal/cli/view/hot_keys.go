@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -45,7 +46,7 @@ func HotKeys(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit 
 			text = fmt.Sprintf("%s… (%s)", console.Quoted(key[:console.WholeCharacters(key, hotKeyWidth)]), console.SizeText(int(k.bytes)))
 		}
 		tab.Add(text, name, console.RateText(r.reads), console.RateText(r.writes), fmt.Sprintf("%.1f%%", share*100))
-		return append(append(console.Object{"namespace", name}, console.BytesDoc("key", key)...), "key_bytes", k.bytes,
+		return append(append(console.Object{"namespace", name}, document.Bytes("key", key)...), "key_bytes", k.bytes,
 			"reads_per_second", console.Number(r.reads), "writes_per_second", console.Number(r.writes), "share", console.Number(share)) // of all requests
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -49,7 +50,7 @@ func (s Settings) For(p Process) func(*access.Guard, rpc.Transport) http.Handler
 	}
 	return func(guard *access.Guard, transport rpc.Transport) http.Handler {
 		cfg := Config{
-			Name: p.Name, Endpoints: []string{p.Address}, Transport: transport, AnyHost: p.AdminTLS, Host: hostOf(p.AdminAddress), Grafana: s.Grafana,
+			Name: p.Name, Endpoints: []string{p.Address}, Transport: transport, AnyHost: p.AdminTLS, Host: p.AdminAddress, Grafana: s.Grafana,
 			OpenClient: func(ctx context.Context) (*client.Client, error) {
 				return client.New(ctx, []string{p.Address}, client.WithTLSFiles(p.TLS.Cert, p.TLS.Key, p.TLS.CA), client.WithDialer(transport.Dial))
 			},
@@ -69,6 +70,7 @@ func (s Settings) For(p Process) func(*access.Guard, rpc.Transport) http.Handler
 }
 
 func onLoopback(address string) bool {
-	ip, err := netip.ParseAddr(hostOf(address))
-	return err == nil && ip.IsLoopback() || hostOf(address) == "localhost"
+	host, _, _ := net.SplitHostPort(address) // the setting has been checked
+	ip, err := netip.ParseAddr(host)
+	return err == nil && ip.IsLoopback() || host == "localhost"
 }

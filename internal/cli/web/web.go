@@ -7,9 +7,7 @@ import (
 	"context"
 	"embed"
 	"fmt"
-	"net"
 	"net/http"
-	"net/netip"
 	"strings"
 	"sync/atomic"
 
@@ -77,8 +75,8 @@ const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src
 
 func (s *server) guarded(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if host := hostOf(r.Host); !s.hasName(host) {
-			http.Error(w, fmt.Sprintf("the console does not answer to the name %q without TLS: use the IP address, or set admin_tls to on", host),
+		if !s.cfg.AnyHost && !rpc.IsOwnName(r.Host, s.cfg.Host) {
+			http.Error(w, fmt.Sprintf("the console does not answer to the name %q without TLS: use the IP address, or set admin_tls to on", r.Host),
 				http.StatusMisdirectedRequest)
 			return
 		}
@@ -89,19 +87,4 @@ func (s *server) guarded(next http.Handler) http.Handler {
 		h.Set("Cache-Control", "no-store")
 		next.ServeHTTP(w, r)
 	})
-}
-
-// hasName reports whether the console answers to a name. Any web site can point its own name at this port, and its scripts
-// could then read the pages.
-func (s *server) hasName(host string) bool {
-	_, notAddress := netip.ParseAddr(host)
-	return s.cfg.AnyHost || notAddress == nil || strings.EqualFold(host, "localhost") || host != "" && strings.EqualFold(host, s.cfg.Host)
-}
-
-// hostOf returns an address without its port, if it has one.
-func hostOf(address string) string {
-	if host, _, err := net.SplitHostPort(address); err == nil {
-		return host
-	}
-	return strings.Trim(address, "[]")
 }

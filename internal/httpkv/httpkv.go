@@ -1,0 +1,187 @@
+// Package httpkv lets programs and people reach records over HTTP: bodies are values, and everything else is JSON as kvctl prints
+// it. It reaches records as every program does, with the client library. It administers nothing, and serves no web pages.
+package httpkv
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/net/netutil"
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/access"
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// Config is the configuration of a server. All fields are required.
+type Config struct {
+	// Client returns a client of the cluster that may do everything, or nil while there is none yet.
+	Client func() *client.Client
+	// Service serves the calls of the Connect protocol.
+	Service kvv1.KVServiceServer
+	// Topology returns the topology in use.
+	Topology func() *topology.Topology
+	// Ready returns why the node does not serve, or nil.
+	Ready func() error
+	// Wall returns the node's wall clock, in milliseconds since 1970.
+	Wall func() int64
+	// Guard checks who may do what.
+	Guard *access.Guard
+	// Transport secures connections.
+	Transport rpc.Transport
+	// Hosts are the names to which the server answers without TLS, besides addresses and localhost.
+	Hosts   []string
+	Logger  *slog.Logger
+	Metrics prometheus.Registerer
+	// Grace is how long a stop waits for requests.
+	Grace time.Duration
+}
+
+// Bounds of connections. Those of bodies and replies are in exchange.go.
+const (
+	// patience is how long the head of a request may take, and its body besides the time for the transfer.
+	patience = 10 * time.Second
+	// idleTime is longer than the time for which common clients and proxies keep an idle connection, so they close it first.
+	idleTime = 5 * time.Minute
+	// maxHeadBytes has room for three keys of the greatest length with all bytes escaped.
+	maxHeadBytes = 64 << 10
+)
+
+// Server serves the clients of a listener.
+type Server struct {
+	cfg      Config
+	door     *rpc.Door
+	origins  http.CrossOriginProtection
+	clients  prometheus.Gauge
+	requests *prometheus.CounterVec
+	// stopping ends when the server is told to stop, and work when the requests under way have to end.
+	stopping, work context.Context
+	conns          sync.WaitGroup
+}
+
+// New returns a server.
+func New(cfg Config) *Server {
+	s := &Server{
+		cfg: cfg, door: cfg.Transport.NewDoor(),
+		clients: prometheus.NewGauge(prometheus.GaugeOpts{
+			Namespace: "kvasir", Subsystem: "http", Name: "clients", Help: "Connections of HTTP clients.",
+		}),
+		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Namespace: "kvasir", Subsystem: "http", Name: "requests_total", Help: "Requests of HTTP clients, by operation and status.",
+		}, []string{"operation", "status"}),
+	}
+	cfg.Metrics.MustRegister(s.clients, s.requests)
+	return s
+}
+
+// Serve serves clients until ctx ends, and returns when every request that has begun is answered.
+func (s *Server) Serve(ctx context.Context, l net.Listener) error {
+	work, end := context.WithCancel(context.Background())
+	s.stopping, s.work = ctx, work
+	server := &http.Server{
+		Handler: http.HandlerFunc(s.handle), ConnContext: withConn, ConnState: s.count,
+		ReadHeaderTimeout: patience, IdleTimeout: idleTime, MaxHeaderBytes: maxHeadBytes,
+		ErrorLog: slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelWarn),
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- server.Serve(listener{netutil.LimitListener(l, rpc.MostGuests()), s.door, work}) }()
+	var err error
+	select {
+	case cause := <-ended:
+		err = fmt.Errorf("serve HTTP clients: %w", cause)
+	case <-ctx.Done():
+		grace, cancel := context.WithTimeout(work, s.cfg.Grace)
+		_ = server.Shutdown(grace) // Close ends what is left
+		cancel()
+		<-ended
+	}
+	end()
+	server.Close()
+	s.conns.Wait()
+	return err
+}
+
+func (s *Server) count(_ net.Conn, state http.ConnState) {
+	switch state {
+	case http.StateNew:
+		s.conns.Add(1)
+		s.clients.Inc()
+	case http.StateClosed:
+		s.clients.Dec()
+		s.conns.Done()
+	}
+}
+
+func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
+	x := &exchange{Server: s, w: w, r: r, conn: connOf(r), op: &operation{name: "unknown"}}
+	defer x.end()
+	h := w.Header()
+	h.Set("X-Content-Type-Options", "nosniff") // a value that looks like a web page is not run as one
+	h.Set("Cache-Control", "no-cache")
+	if err := x.serve(); err != nil {
+		x.fail(err)
+	}
+}
+
+func (x *exchange) serve() error {
+	if err := x.route(); err != nil {
+		return err
+	}
+	if err := x.admit(); err != nil {
+		return err
+	}
+	return x.op.serve(x)
+}
+
+// admit finds out who the client is.
+func (x *exchange) admit() (err error) {
+	secured := x.cfg.Transport.Security.Encrypts()
+	switch {
+	case x.conn.plain:
+		return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "this port wants TLS: use https://")
+	case !secured && !rpc.IsOwnName(x.r.Host, x.cfg.Hosts...):
+		return statusError{http.StatusMisdirectedRequest, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest,
+			"this port does not answer to the name %q without TLS: use the IP address, or add the name to the setting http_hosts", x.r.Host)}
+	case x.origins.Check(x.r) != nil: // browsers send a POST of any web page without asking first
+		return fault.Errorf(codes.PermissionDenied, fault.ReasonNotAllowed, "scripts and forms of web pages may not use this port")
+	case x.op.anybody:
+		return nil
+	}
+	if x.caller, err = x.conn.logIn(x.cfg.Guard, x.r.Header.Get("Authorization")); err != nil {
+		return err
+	}
+	if x.db = x.cfg.Client(); x.db == nil {
+		return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this node is starting").RetryIn(time.Second)
+	}
+	return nil
+}
+
+// ready serves load balancers, and clients that need to know the clock.
+func (x *exchange) ready() error {
+	if err := x.cfg.Ready(); err != nil {
+		return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this node does not serve: %v", err)
+	}
+	return x.send(http.StatusOK, jsonType, []byte("{}\n"))
+}
+
+// end releases what the request has held.
+func (x *exchange) end() {
+	if x.leave != nil {
+		x.leave()
+	}
+	if x.cancel != nil {
+		x.cancel()
+	}
+	x.requests.WithLabelValues(x.op.name, strconv.Itoa(x.status)).Inc()
+}

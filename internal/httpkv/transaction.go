@@ -1,0 +1,152 @@
+package httpkv
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/document"
+	"github.com/kvasirdb/kvasir/internal/transaction"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// step is an operation of a transaction, as clients write it.
+type step struct {
+	Operation   string  `json:"operation"`
+	Key         *string `json:"key"`
+	KeyBase64   []byte  `json:"key_base64"`
+	Value       *string `json:"value"`
+	ValueBase64 []byte  `json:"value_base64"`
+	By          *int64  `json:"by"`
+	TTL         *string `json:"ttl"`
+	// If stays as it came, because null must not mean that there is no condition: it comes from a version that a program lacks.
+	If json.RawMessage `json:"if"`
+}
+
+func (x *exchange) transaction() error {
+	body, err := x.readBody(x.mostJSONBytes())
+	if err != nil {
+		return err
+	}
+	ops, err := parseTransaction(body)
+	if err != nil {
+		return err
+	}
+	a, err := x.readWriteArguments()
+	if err != nil {
+		return err
+	}
+	commit := &kvv1.CommitRequest{Namespace: x.namespace}
+	for _, op := range ops {
+		commit.Operations = append(commit.Operations, &kvv1.BatchOperation{Key: op.Key, Value: op.Value, Delete: op.Delete, Check: op.Check})
+	}
+	call := &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: commit}}
+	return x.write(a, call, func(ctx context.Context) (client.Receipt, document.Object, error) {
+		done, err := x.db.Commit(ctx, ops, a.options...)
+		if err != nil {
+			return client.Receipt{}, nil, err
+		}
+		return done.Receipt, document.Committed(ops, done), nil
+	})
+}
+
+// maxSteps allows a check and a write of each key.
+const maxSteps = 2 * transaction.MaxKeys
+
+// parseTransaction reads a list of operations. It reads one at a time, since millions of empty ones would fit into a body.
+func parseTransaction(body []byte) (ops []client.Operation, _ error) {
+	if !utf8.Valid(body) { // package json would replace the bytes
+		return nil, badRequest("body", "the body is not UTF-8: write other bytes as key_base64 and value_base64")
+	}
+	in := json.NewDecoder(bytes.NewReader(body))
+	in.DisallowUnknownFields()
+	if first, _ := in.Token(); first != json.Delim('[') {
+		return nil, badRequest("body", `the body must be a list in JSON, such as [{"operation":"put","key":"k","value":"v"}]`)
+	}
+	for in.More() {
+		if len(ops) == maxSteps {
+			return nil, badRequest("operations", "a transaction can have %d keys", transaction.MaxKeys).With("limit", transaction.MaxKeys)
+		}
+		var s step
+		var op client.Operation
+		err := in.Decode(&s)
+		if e, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+			err = fmt.Errorf("unexpected %s: an operation is an object, its field by is a whole number, and all others are strings", e.Value)
+		}
+		if err == nil {
+			op, err = s.operation()
+		}
+		if err != nil {
+			return nil, badRequest("operations", "operation %d: %.200s", len(ops), strings.TrimPrefix(err.Error(), "json: ")).With("operation", len(ops))
+		}
+		ops = append(ops, op)
+	}
+	if _, err := in.Token(); err != nil {
+		return nil, badRequest("body", "the list of operations does not end with ]")
+	}
+	if _, err := in.Token(); err != io.EOF {
+		return nil, badRequest("body", "the body continues after the list of operations")
+	}
+	return ops, nil
+}
+
+func (s step) operation() (op client.Operation, err error) {
+	op = client.Operation{
+		Key: s.KeyBase64, Value: s.ValueBase64,
+		Delete: s.Operation == "delete", Check: s.Operation == "check", Increment: s.Operation == "incr", Append: s.Operation == "append",
+	}
+	writes := !op.Delete && !op.Check
+	switch hasValue := s.Value != nil || s.ValueBase64 != nil; {
+	case document.Verb(op) != s.Operation:
+		return op, errors.New("operation must be put, delete, incr, append or check")
+	case (s.Key == nil) == (s.KeyBase64 == nil):
+		return op, errors.New("want key or key_base64")
+	case s.Value != nil && s.ValueBase64 != nil, hasValue != (writes && !op.Increment):
+		return op, errors.New("put and append need value or value_base64, and the others have neither")
+	case s.By != nil && !op.Increment:
+		return op, errors.New("only incr has by")
+	case s.TTL != nil && !writes:
+		return op, errors.New("delete and check have no ttl")
+	}
+	if s.Key != nil {
+		op.Key = []byte(*s.Key)
+	}
+	if s.Value != nil {
+		op.Value = []byte(*s.Value)
+	}
+	if s.By != nil {
+		op.By = *s.By
+	} else if op.Increment {
+		op.By = 1
+	}
+	if s.TTL != nil {
+		if op.TTL, err = parseTTL(*s.TTL); err != nil {
+			return op, err
+		}
+	}
+	if s.If != nil {
+		op.If, err = parseIf(s.If)
+	}
+	return op, err
+}
+
+func parseIf(raw json.RawMessage) (client.CallOption, error) {
+	var text string
+	_ = json.Unmarshal(raw, &text) // what is no string stays empty, and is refused
+	switch text {
+	case "absent":
+		return client.IfAbsent(), nil
+	case "present":
+		return client.IfPresent(), nil
+	}
+	if when, err := ifVersion(text); err == nil {
+		return when, nil
+	}
+	return nil, errors.New(`if must be "absent", "present" or a version`)
+}

@@ -1,0 +1,105 @@
+package node
+
+import (
+	"context"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/httpkv"
+	"github.com/kvasirdb/kvasir/internal/redis"
+	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/topology"
+)
+
+// doors are the ports for clients that do not speak gRPC. They share a client of the cluster, since that finds out what became of
+// a write when a node fails. This node coordinates most of its requests. The zero value is a node that has no such port.
+type doors struct {
+	redisListener, httpListener net.Listener
+	redis                       atomic.Pointer[redis.Server]
+	client                      atomic.Pointer[client.Client]
+	end                         context.CancelFunc
+	serving                     sync.WaitGroup
+}
+
+func (d *doors) listen(cfg *Config) (err error) {
+	if cfg.RedisListen != "" {
+		d.redisListener, err = cfg.Seams.Listen(cfg.RedisListen)
+	}
+	if cfg.HTTPListen != "" && err == nil {
+		d.httpListener, err = cfg.Seams.Listen(cfg.HTTPListen)
+	}
+	return err
+}
+
+// stop returns when the requests that have begun are answered.
+func (d *doors) stop() {
+	if d.end != nil {
+		d.end()
+		d.serving.Wait()
+	}
+	if c := d.client.Load(); c != nil {
+		c.Close()
+	}
+	for _, l := range []net.Listener{d.redisListener, d.httpListener} {
+		if l != nil {
+			l.Close() // closed already where a server had it
+		}
+	}
+}
+
+func (n *Node) openDoors() {
+	d := &n.doors
+	if d.redisListener == nil && d.httpListener == nil {
+		return
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	d.end = cancel
+	d.serving.Go(func() { n.connectDoors(ctx) })
+	serve := func(run func(context.Context, net.Listener) error, l net.Listener) {
+		d.serving.Go(func() {
+			if err := run(ctx, l); err != nil {
+				n.cfg.Fatal(err)
+			}
+		})
+	}
+	if d.redisListener != nil {
+		d.redis.Store(redis.New(redis.Config{
+			Client: d.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Ask: n.askForCursor, Hub: n.hub, Guard: n.guard,
+			Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
+		}))
+		serve(d.redis.Load().Serve, d.redisListener)
+	}
+	if d.httpListener != nil {
+		serve(httpkv.New(httpkv.Config{
+			Client: d.client.Load, Service: kvService{Coordinator: n.coordinator, node: n}, Topology: n.fence.Topology, Ready: n.ready, Wall: n.clock.Wall,
+			Guard: n.guard, Transport: n.transport, Hosts: append([]string{n.cfg.Advertise}, n.cfg.HTTPHosts...),
+			Logger: n.cfg.Logger, Metrics: n.registry, Grace: n.cfg.DrainTimeout,
+		}).Serve, d.httpListener)
+	}
+}
+
+// connectDoors makes the client.
+func (n *Node) connectDoors(ctx context.Context) {
+	files := n.cfg.TLS
+	options := []client.Option{client.WithTLSFiles(files.Cert, files.Key, files.CA), client.WithDialer(n.cfg.Seams.Dial)}
+	if n.cfg.role() == topology.Data {
+		serve := kvService{Coordinator: n.coordinator, node: n}.serveOwn
+		options = append(options, client.WithinNode(rpc.OwnNode{Incarnation: n.id.Incarnation, Address: n.cfg.Advertise, Started: n.started, Serve: serve}))
+	}
+	for {
+		c, err := client.New(ctx, []string{n.cfg.Advertise}, options...)
+		if err == nil {
+			n.doors.client.Store(c)
+			return
+		}
+		if ctx.Err() == nil {
+			n.cfg.Logger.Warn("cannot serve clients of Redis and HTTP yet", "err", err)
+		}
+		if !await(ctx, time.After(time.Second)) {
+			return
+		}
+	}
+}
