@@ -330,7 +330,7 @@ func lint(t *testing.T, promtool, address string) {
 }
 
 // A real Prometheus with the profile finds all processes of a real cluster and every
-// metric that alerts ask for, sees a node die, and finds one that comes.
+// metric that alerts ask for, sees a node die, answers the dashboard, and finds a node that comes.
 func TestScrapesACluster(t *testing.T) {
 	program, promtool := tool(t, "prometheus"), tool(t, "promtool")
 	c := startCluster(t)
@@ -359,6 +359,7 @@ func TestScrapesACluster(t *testing.T) {
 		}
 	}
 	s.sees("every key is served", false, "KvasirVnodesUnwritable", "KvasirVnodesUnreadable")
+	s.showsData(c)
 
 	added, err := c.AddNode(t.Context(), "")
 	if err != nil {
