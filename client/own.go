@@ -21,6 +21,10 @@ func WithinNode(node rpc.OwnNode) Option { return func(c *config) { c.own = node
 // asked. So the user of the port, who repeats the write elsewhere after that time, is not overtaken by this attempt.
 func BeginWithinNode(by time.Time) CallOption { return func(c *callConfig) { c.startBy = by } }
 
+// RememberWithinNode is for Kvasir's own ports, which watch for many users. A watch remembers the changes of only so many keys, and may
+// tell those of others again after a node has failed.
+func RememberWithinNode(keys int) CallOption { return func(c *callConfig) { c.watch.mostTold = keys } }
+
 // doWithinNode is do for a write with a time to start by. Its user decides what follows a failure.
 func (c *Client) doWithinNode(ctx context.Context, req request) (answered, error) {
 	if c.cfg.own.Serve == nil {

@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -72,7 +73,7 @@ type watchConfig struct {
 	token                      []byte
 	from, until                time.Time
 	fromStart, inOrder, noList bool
-	share, shares              int
+	share, shares, mostTold    int
 	interrupted                func(error)
 }
 
@@ -323,7 +324,7 @@ func (w *watch) isNews(c Change) bool {
 	case order == 0 && (c.Timestamp < last.timestamp || c.Timestamp == last.timestamp && c.ExpiresAt.Equal(last.expiresAt)):
 		return false
 	}
-	if len(w.told) >= maxTold {
+	if len(w.told) >= cmp.Or(w.mostTold, maxTold) {
 		clear(w.told)
 	}
 	w.told[string(c.Key)] = toldChange{c.Timestamp, c.Version, c.ExpiresAt, c.Kind == Deleted}

@@ -2,7 +2,7 @@ openapi: 3.0.3
 info:
   title: Kvasir
   version: "1"
-  description: The HTTP port of a node. docs/http.md explains it. Every reply has the header Kvasir-Clock, with the node's clock in milliseconds since 1970.
+  description: The HTTP port of a node. docs/http.md explains it. Replies have the header Kvasir-Clock, in milliseconds since 1970, unless the clock of the node is off.
 servers:
   - url: http://127.0.0.1:7405
 security: [{}, {token: []}, {password: []}]
@@ -257,7 +257,7 @@ paths:
         - {name: Last-Event-ID, in: header, schema: {type: string}, description: "A token. It counts instead of the parameter."}
       responses:
         "200":
-          description: Server-sent events, at least one each second. The data of each is an Event, and the identifier of a watermark is its token.
+          description: Server-sent events. The data of each is an Event, and the identifier of a watermark is its token.
           content:
             text/event-stream: {schema: {$ref: "#/components/schemas/Event"}}
         "400": {$ref: "#/components/responses/BadRequest"}

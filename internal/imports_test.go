@@ -50,7 +50,7 @@ var siblings = map[string][]string{
 	"backup":       {"atomicfile"},
 	"coordinator":  {"replica"},
 	"orchestrator": {"provision"},
-	"redis":        {"keyspace"},
+	"redis":        {"keyspace", "document"},
 	"httpkv":       {"document"},
 	"feed":         {"replica"},
 	"handoff":      {"replica"},

@@ -23,6 +23,8 @@ final class Cases {
             } catch (Kvasir.Failure e) {
                 System.out.println("error " + e.reason + (e.present == null ? "" : " " + hex(e.present.value())));
                 System.err.println(e.getMessage());
+            } catch (NullPointerException e) {
+                System.out.println("error BAD_REQUEST");
             }
         }
         System.exit(0);
@@ -88,6 +90,7 @@ final class Cases {
         if (c.get("if") instanceof String when) {
             all.add(Map.of("absent", Kvasir.ABSENT, "present", Kvasir.PRESENT).getOrDefault(when, Kvasir.ifVersion(when.equals("last") ? version : when)));
         }
+        if (c.containsKey("if") && c.get("if").equals("null")) all.add(Kvasir.ifVersion(null));
         return all.toArray(Kvasir.Option[]::new);
     }
 

@@ -72,7 +72,6 @@ public final class Kvasir {
     private volatile Clock clock;
 
     public Kvasir(List<String> endpoints, String namespace) { this(endpoints, namespace, Duration.ofSeconds(10), null, null); }
-
     /** The token and tls may be null. */
     public Kvasir(List<String> endpoints, String namespace, Duration timeout, String token, SSLContext tls) {
         this.endpoints = endpoints.stream().map(e -> e.contains("://") ? e : (tls == null ? "http://" : "https://") + e).toList();
@@ -187,7 +186,7 @@ public final class Kvasir {
         String id = null;
         for (long end = now() + timeout.toMillis(), attempts = 1; ; attempts++) {
             int at = current, count = endpoints.size();
-            long window = 600 * Math.min(1 + (attempts - 1) / count, 8) + body.length / 1000;
+            long window = Math.max(100, Math.min(600 * Math.min(1 + (attempts - 1) / count, 8) + body.length / 1000, end - now() - CLOCK_MARGIN));
             Long began = null;
             Failure error;
             try {
@@ -214,7 +213,8 @@ public final class Kvasir {
                 id = null;
             }
             if (!error.mayPass() || now() + pause >= end || !slept(pause)) {
-                if (!unsure || error.is(404, 409, 412)) throw error;
+                if (!unsure || error.is(409, 412)) throw error;
+                slept(pause);
                 throw new Failure("OUTCOME_UNKNOWN", "the write may or may not have taken effect; " + error.getMessage(), 504);
             }
             current = (at + 1) % count;

@@ -7,13 +7,13 @@ const clients = {}, locks = [], seen = new Set();
 let changes, version;
 
 const hex = (bytes) => `<${Buffer.from(bytes).toString("hex")}>`;
-const options = (c) => ({ ttl: c.ttl, w: c.w, r: c.r, wait: c.wait, condition: c.if === "last" ? version : c.if });
+const options = (c) => ({ w: c.w, ...(c.ttl && { ttl: c.ttl }), ...("if" in c && { condition: c.if === "last" ? version : c.if || undefined }) });
 
 // A call that returns no string is answered with ok.
 const calls = {
   connect: (_, c) => (clients[c.client] = new Client(c.endpoints, c)),
   async get(db, c) {
-    const record = await db.get(c.key, options(c));
+    const record = await db.get(c.key, c);
     return record ? hex(record.value) + (record.expiresAt ? " expires" : "") : "none";
   },
   put: async (db, c) => ({ version } = await db.put(c.key, c.value, options(c))),
@@ -30,7 +30,7 @@ const calls = {
     return `${keys.length} ${keys[0]} ${keys[keys.length - 1]}`;
   },
   async lock(db, c) {
-    locks.unshift(await db.lock(c.key, c.ttl, options(c)));
+    locks.unshift(await db.lock(c.key, c.ttl, c));
     return locks.slice(1).some((earlier) => earlier.token >= locks[0].token) ? "the token has not grown" : "ok";
   },
   renew: () => locks[0].renew(),
@@ -51,8 +51,8 @@ async function main() {
       const result = await calls[c.call](clients[c.client], c);
       console.log(typeof result === "string" ? result : "ok");
     } catch (e) {
-      if (!(e instanceof KvasirError)) throw e;
-      console.log(`error ${e.reason}` + (e.present ? " " + hex(e.present.value) : ""));
+      if (!(e instanceof KvasirError || e instanceof TypeError)) throw e;
+      console.log(`error ${e.reason || "BAD_REQUEST"}` + (e.present ? " " + hex(e.present.value) : ""));
       console.error(e.message);
     }
   }

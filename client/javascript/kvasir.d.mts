@@ -32,13 +32,13 @@ export class Client {
         r?: Quorum;
     }): Promise<StoredRecord | null>;
     /** @param {Data} key @param {Data} value @param {{ ttl?: number, w?: Quorum, condition?: string }} options @returns {Promise<Receipt>} */
-    put(key: Data, value: Data, { ttl, w, condition }?: {
+    put(key: Data, value: Data, { ttl, w, ...rest }?: {
         ttl?: number;
         w?: Quorum;
         condition?: string;
     }): Promise<Receipt>;
     /** @param {Data} key @param {{ w?: Quorum, condition?: string }} options @returns {Promise<Receipt>} */
-    delete(key: Data, { w, condition }?: {
+    delete(key: Data, { w, ...rest }?: {
         w?: Quorum;
         condition?: string;
     }): Promise<Receipt>;
@@ -46,7 +46,7 @@ export class Client {
      * Changes when a value expires. Infinity means never.
      * @param {Data} key @param {number} ttl @param {{ condition?: string }} options @returns {Promise<Receipt>}
      */
-    setTtl(key: Data, ttl: number, { condition }?: {
+    setTtl(key: Data, ttl: number, options?: {
         condition?: string;
     }): Promise<Receipt>;
     /** @param {Data} key @param {number | bigint} [by] @returns {Promise<bigint>} */

@@ -64,21 +64,21 @@ export class Client {
   }
 
   /** @param {Data} key @param {Data} value @param {{ ttl?: number, w?: Quorum, condition?: string }} options @returns {Promise<Receipt>} */
-  async put(key, value, { ttl, w, condition } = {}) {
-    return JSON.parse(await this.call("PUT", "kv", { key, ttl: time(ttl), w }, bytes(value), condition));
+  async put(key, value, { ttl, w, ...rest } = {}) {
+    return JSON.parse(await this.call("PUT", "kv", { key, ttl: time(ttl), w }, bytes(value), conditionOf(rest)));
   }
 
   /** @param {Data} key @param {{ w?: Quorum, condition?: string }} options @returns {Promise<Receipt>} */
-  async delete(key, { w, condition } = {}) {
-    return JSON.parse(await this.call("DELETE", "kv", { key, w }, undefined, condition));
+  async delete(key, { w, ...rest } = {}) {
+    return JSON.parse(await this.call("DELETE", "kv", { key, w }, undefined, conditionOf(rest)));
   }
 
   /**
    * Changes when a value expires. Infinity means never.
    * @param {Data} key @param {number} ttl @param {{ condition?: string }} options @returns {Promise<Receipt>}
    */
-  async setTtl(key, ttl, { condition } = {}) {
-    return JSON.parse(await this.call("POST", "ttl", { key, ttl: time(ttl) }, undefined, condition));
+  async setTtl(key, ttl, options = {}) {
+    return JSON.parse(await this.call("POST", "ttl", { key, ttl: time(ttl) }, undefined, conditionOf(options)));
   }
 
   /** @param {Data} key @param {number | bigint} [by] @returns {Promise<bigint>} */
@@ -92,7 +92,7 @@ export class Client {
    */
   async transaction(operations) {
     const body = JSON.stringify(operations.map(({ key, value, ttl, ...rest }) => (
-      { ...rest, key_base64: base64(key), value_base64: value === undefined ? undefined : base64(value), ttl: time(ttl) })));
+      { ...nullForUndefined(rest), key_base64: base64(key), value_base64: value === undefined ? undefined : base64(value), ttl: time(ttl) })));
     const { results } = parseExactly(await this.call("POST", "transaction", {}, bytes(body)));
     return results.map((/** @type {any} */ r) => ("value" in r ? BigInt(r.value) : null));
   }
@@ -178,7 +178,8 @@ export class Client {
     else if (condition !== undefined) headers.set("If-Match", condition === PRESENT ? "*" : `"${condition}"`);
     for (let attempts = 1, unsure = false; ; attempts++) {
       const at = this.current, count = this.endpoints.length;
-      const window = 600 * Math.min(Math.ceil(attempts / count), 8) + (body ? body.length / 1000 : 0);
+      const wanted = 600 * Math.min(Math.ceil(attempts / count), 8) + (body ? body.length / 1000 : 0);
+      const window = Math.max(100, Math.min(wanted, end - performance.now() - CLOCK_MARGIN));
       const limit = () => Math.ceil(Math.max(10, Math.min(window + 1500, end - performance.now())));
       let began = 0, error;
       try {
@@ -202,7 +203,8 @@ export class Client {
         headers.delete("Idempotency-Key");
       }
       if (!mayPass(error) || performance.now() + pause >= end) {
-        if (!unsure || [404, 409, 412].includes(error.status)) throw error;
+        if (!unsure || [409, 412].includes(error.status)) throw error;
+        await sleep(pause);
         throw new KvasirError({ reason: "OUTCOME_UNKNOWN", message: "the write may or may not have taken effect; " + error.message }, 504);
       }
       this.current = (at + 1) % count;
@@ -240,6 +242,16 @@ const escape = (/** @type {Data} */ data) => Array.from(bytes(data), (b) => "%" 
 const base64 = (/** @type {Data} */ data) => btoa(Array.from(bytes(data), (b) => String.fromCharCode(b)).join(""));
 // Counters have 64 bits, and the numbers of JavaScript only 53.
 const parseExactly = (/** @type {string} */ text) => JSON.parse(text.replace(/"value":(-?\d+)/g, '"value":"$1"'));
+
+// JSON has no undefined, and an operation would lose its condition. Nodes refuse null.
+const nullForUndefined = (/** @type {object} */ o) => Object.fromEntries(Object.entries(o).map(([k, v]) => [k, v === undefined ? null : v]));
+
+/** @param {{ condition?: string }} options Those that are left. A write must not lose a condition that is misspelt or undefined. */
+function conditionOf(options) {
+  const wrong = Object.keys(options).find((name) => name !== "condition" || typeof options.condition !== "string");
+  if (wrong) throw new TypeError(wrong === "condition" ? "the condition must be ABSENT, PRESENT or a version" : `unknown option ${wrong}`);
+  return options.condition;
+}
 
 /** @param {Data} data */
 function bytes(data) {

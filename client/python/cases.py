@@ -33,7 +33,7 @@ class Cases:
         return "ok"
 
     def use(self, db: kvasir.Client, call: str, c: dict[str, Any]) -> str:
-        condition = self.version if c.get("if") == "last" else c.get("if")
+        condition = self.version if c.get("if") == "last" else c.get("if", kvasir.ALWAYS)
         if call == "get":
             record = db.get(c["key"], c.get("r"))
             return "none" if record is None else f"<{record.value.hex()}>" + (" expires" if record.expires_at else "")

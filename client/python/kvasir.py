@@ -20,7 +20,7 @@ from datetime import datetime, timezone
 from typing import Any, Iterable, Iterator, NamedTuple, Union
 
 Data = Union[bytes, str]
-ABSENT, PRESENT = "absent", "present"  # conditions; a version is one, too
+ALWAYS, ABSENT, PRESENT = "always", "absent", "present"  # conditions; a version is one, too
 _BROKEN = (OSError, http.client.HTTPException)
 _CLOCK_MARGIN = 0.5  # how far the clocks of three nodes may be apart
 _PAGE = 100
@@ -103,13 +103,13 @@ class Client:
                 raise
             return None
 
-    def put(self, key: Data, value: Data, ttl: float | None = None, w: int | str | None = None, condition: str | None = None) -> Receipt:
+    def put(self, key: Data, value: Data, ttl: float | None = None, w: int | str | None = None, condition: str = ALWAYS) -> Receipt:
         return _receipt(json.loads(self._call("PUT", "kv", {"key": key, "ttl": _time(ttl), "w": w}, _bytes(value), condition)))
 
-    def delete(self, key: Data, w: int | str | None = None, condition: str | None = None) -> Receipt:
+    def delete(self, key: Data, w: int | str | None = None, condition: str = ALWAYS) -> Receipt:
         return _receipt(json.loads(self._call("DELETE", "kv", {"key": key, "w": w}, b"", condition)))
 
-    def set_ttl(self, key: Data, ttl: float, condition: str | None = None) -> Receipt:
+    def set_ttl(self, key: Data, ttl: float, condition: str = ALWAYS) -> Receipt:
         """Changes when a value expires. math.inf means never."""
         return _receipt(json.loads(self._call("POST", "ttl", {"key": key, "ttl": _time(ttl)}, b"", condition)))
 
@@ -171,17 +171,18 @@ class Client:
             while idle:
                 idle.pop().close()
 
-    def _call(self, method: str, kind: str, query: dict[str, Any], body: bytes = b"", condition: str | None = None) -> bytes:
+    def _call(self, method: str, kind: str, query: dict[str, Any], body: bytes = b"", condition: str = ALWAYS) -> bytes:
         """Repeats a request. A write has an identifier, by which a conditional namespace carries it out once. In others it has
         a time by which it must begin, and the next attempt waits for that time, so that a late attempt never wins."""
         end, writes = time.monotonic() + self._timeout, method != "GET"
         headers = {"If-None-Match": "*"} if condition == ABSENT else {}
-        if condition not in (None, ABSENT):
+        if condition not in (ALWAYS, ABSENT):  # the node refuses None, which comes from a version that is missing
             headers["If-Match"] = "*" if condition == PRESENT else f'"{condition}"'
         unsure, attempts = False, 0
         while True:
             at, sent, error, attempts = self._current, False, None, attempts + 1
             window = 0.6 * min(1 + (attempts - 1) // len(self._endpoints), 8) + len(body) / 1e6
+            window = max(0.1, min(window, end - time.monotonic() - _CLOCK_MARGIN))
             try:
                 if writes and (self._clock is None or time.monotonic() - self._clock[1] > 60):
                     self._send(at, self._take(at, min(window + 1.5, end - time.monotonic())), "GET", "/v1/ready", {}, b"")
@@ -193,8 +194,6 @@ class Client:
                     headers["Kvasir-Start-By"] = str(int((now + window) * 1000))
                 sent = True
                 return self._send(at, conn, method, self._path(kind, {**query, "timeout": _time(limit)}), headers, body)
-            except ssl.SSLCertVerificationError as e:
-                error = Error({"reason": "BAD_CERTIFICATE", "message": str(e)}, 400)
             except _BROKEN as e:
                 error = Error({"reason": "NOT_REACHABLE", "message": f"{self._endpoints[at].netloc}: {e!r}"})
             except Error as e:
@@ -206,7 +205,8 @@ class Client:
                 unsure = False
                 del headers["Idempotency-Key"]
             if error.status not in (0, 429, 502, 503, 504) or time.monotonic() + pause >= end:
-                if unsure and error.status not in (404, 409, 412):
+                if unsure and error.status not in (409, 412):
+                    time.sleep(pause)
                     raise Error({"reason": "OUTCOME_UNKNOWN", "message": f"the write may or may not have taken effect; {error}"}, 504)
                 raise error
             self._current = (at + 1) % len(self._endpoints)
@@ -225,7 +225,7 @@ class Client:
             raise
         if conn.sock:
             self._idle[at].append(conn)
-        if reply.status != 200:
+        if reply.status != 200 or not clock:
             raise _error(reply.status, data)
         return data
 
@@ -241,7 +241,10 @@ class Client:
         e = self._endpoints[at]
         conn = http.client.HTTPSConnection(e.netloc, timeout=timeout, context=self._tls) if e.scheme == "https" else \
             http.client.HTTPConnection(e.netloc, timeout=timeout)
-        conn.connect()
+        try:
+            conn.connect()
+        except ssl.SSLCertVerificationError as cause:
+            raise Error({"reason": "BAD_CERTIFICATE", "message": str(cause)}, 400) from cause
         return conn
 
     def _path(self, kind: str, query: dict[str, Any]) -> str:

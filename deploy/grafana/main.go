@@ -116,7 +116,7 @@ func dashboard() ([]byte, error) {
 	const onTimeChange = 2
 	text, err := json.MarshalIndent(object{
 		"uid": "kvasir", "title": "Kvasir", "tags": []string{"kvasir"}, "schemaVersion": 39, "refresh": "30s", "graphTooltip": 1,
-		"time": object{"from": "now-3h", "to": "now"}, "panels": panels,
+		"time": object{"from": "now-3h", "to": "now"}, "annotations": object{"list": []object{}}, "panels": panels,
 		"templating": object{"list": []object{
 			{"name": "datasource", "label": "Data source", "type": "datasource", "query": "prometheus"},
 			{"name": "cluster", "label": "Cluster", "type": "query", "datasource": source, "refresh": onTimeChange, "query": "label_values(kvasir_build_info, cluster)"},

@@ -2,10 +2,14 @@ package document
 
 import (
 	"encoding/base64"
+	"errors"
 	"time"
 	"unicode/utf8"
 
+	"google.golang.org/grpc/codes"
+
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/fault"
 )
 
 // Bytes is a key or a value. Bytes that are not UTF-8 are in base64, and the name then says so.
@@ -93,4 +97,19 @@ func Change(c client.Change) Object {
 		d = append(d, Bytes("value", c.Value)...)
 	}
 	return append(d, "version", c.Version.String(), "expires_at,omitempty", Expiry(c.ExpiresAt), "late,omitempty", c.Late)
+}
+
+// Fault returns an error of the client library with the reason that users and audit logs are told. It returns other errors, and nil, as
+// they are.
+func Fault(err error) error {
+	e, ofClient := errors.AsType[*client.Error](err)
+	switch {
+	case errors.Is(err, client.ErrOutcomeUnknown):
+		return fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "%s", err)
+	case errors.Is(err, client.ErrNotFound):
+		return fault.Errorf(codes.NotFound, fault.ReasonKeyNotFound, "the key has no value")
+	case ofClient:
+		return &fault.Error{Reason: e.Reason, Message: e.Message}
+	}
+	return err
 }

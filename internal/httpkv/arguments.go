@@ -137,11 +137,14 @@ func (x *exchange) readRepetition() (client.CallOption, error) {
 		now := time.Now() // before the clock is read, so that a pause in between makes the limit earlier
 		left := time.Duration(min(int64(by)-x.cfg.Wall(), maxTimeout.Milliseconds())) * time.Millisecond
 		switch ns := x.cfg.Topology().Namespace(x.namespace); {
+		case id != "" && ns != nil && ns.Conditional: // a late attempt gets the answer of the first one
+		case id == "" && x.op.name == "transaction":
+			return nil, badRequest(startByHeader, "a transaction cannot be limited by %s: repeat it with an %s", startByHeader, onceHeader)
 		case int64(by) < x.cfg.Wall():
 			return nil, fault.Errorf(codes.Unavailable, fault.ReasonTooLate, "the write arrived after the time in %s, and nothing was written", startByHeader)
 		case id == "" || ns != nil && !ns.Conditional:
 			return client.BeginWithinNode(now.Add(left)), nil
-		case ns == nil:
+		default:
 			x.unsureOfNamespace = true
 		}
 	}

@@ -56,14 +56,11 @@ var (
 
 // describe is the one place where errors get their status. A write has 504 if it may have taken effect, and only then.
 func describe(err error) failure {
-	if errors.Is(err, client.ErrNotFound) {
-		err = fault.Errorf(codes.NotFound, fault.ReasonKeyNotFound, "the key has no value")
-	}
 	var f failure
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		f.Error = *e
 	} else {
-		e := fault.AsError(err)
+		e := fault.AsError(document.Fault(err))
 		f.Error = client.Error{Code: e.Code.String(), Reason: e.Reason, Message: e.Message, Details: e.Details, RetryAfter: e.RetryAfter}
 	}
 	own, hasOwn := errors.AsType[statusError](err)
@@ -108,10 +105,6 @@ func (x *exchange) fail(err error) {
 	}
 	if f.Present != nil && f.Key == nil {
 		f.Present.Key = x.key
-	}
-	if x.leave == nil && x.r.ContentLength != 0 {
-		// Package http reads the rest of a body before it replies. A client that never sends it must not keep the connection.
-		_ = x.conn.SetReadDeadline(time.Now().Add(patience))
 	}
 	if x.op.shape == aMethod {
 		x.failConnect(err)

@@ -28,6 +28,8 @@ type exchange struct {
 	w    http.ResponseWriter
 	r    *http.Request
 	conn *conn
+	// clockError is set if the clock of this node is off.
+	clockError error
 
 	// What route has found.
 	op        *operation
@@ -49,13 +51,14 @@ type exchange struct {
 // allowed checks the right to a request, which call describes. done must be called with the outcome. The client library then acts
 // for the node, which may do everything.
 func (x *exchange) allowed(call *kvv1.SessionCall) (done func(error), err error) {
+	var note func(error)
 	if t := x.cfg.Topology(); !x.caller.Free(t) {
-		done, err = x.caller.Begin(t, call)
+		note, err = x.caller.Begin(t, call)
 	}
-	if done == nil {
-		done = func(error) {}
+	if note == nil {
+		return func(error) {}, err
 	}
-	return done, err
+	return func(err error) { note(document.Fault(err)) }, nil
 }
 
 // mostJSONBytes is how many bytes a body in JSON may have. What its values may have is checked later.
@@ -71,12 +74,11 @@ func (x *exchange) readBody(most int) ([]byte, error) {
 	}
 	var body bytes.Buffer
 	read := func(upTo int) error {
-		// It fails on a closed connection, and so does the read.
+		// It fails on a closed connection, and so does the read. Package http removes the deadline at the end of the body.
 		_ = x.conn.SetReadDeadline(time.Now().Add(patience + rpc.TransferTime(int64(upTo))))
 		if _, err := body.ReadFrom(io.LimitReader(x.r.Body, int64(upTo+1-body.Len()))); err != nil {
 			return badRequest("body", "the body did not arrive whole, and nothing was written: %v", err)
 		}
-		_ = x.conn.SetReadDeadline(time.Time{})
 		return nil
 	}
 	if size <= rpc.LargeBytes {
@@ -114,7 +116,9 @@ func errTooLarge(most int) error {
 func (x *exchange) begin(status int, contentType string) {
 	h := x.w.Header()
 	h.Set("Content-Type", contentType)
-	h.Set(clockHeader, strconv.FormatInt(x.cfg.Wall(), 10))
+	if x.clockError == nil {
+		h.Set(clockHeader, strconv.FormatInt(x.cfg.Wall(), 10))
+	}
 	x.status = status
 	x.w.WriteHeader(status)
 }

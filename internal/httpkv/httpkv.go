@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -36,6 +37,8 @@ type Config struct {
 	Ready func() error
 	// Wall returns the node's wall clock, in milliseconds since 1970.
 	Wall func() int64
+	// CheckClock returns an error if that clock is off.
+	CheckClock func() error
 	// Guard checks who may do what.
 	Guard *access.Guard
 	// Transport secures connections.
@@ -68,6 +71,7 @@ type Server struct {
 	// stopping ends when the server is told to stop, and work when the requests under way have to end.
 	stopping, work context.Context
 	conns          sync.WaitGroup
+	watches        atomic.Int64
 }
 
 // New returns a server.
@@ -91,7 +95,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	s.stopping, s.work = ctx, work
 	server := &http.Server{
 		Handler: http.HandlerFunc(s.handle), ConnContext: withConn, ConnState: s.count,
-		ReadHeaderTimeout: patience, IdleTimeout: idleTime, MaxHeaderBytes: maxHeadBytes,
+		ReadTimeout: patience, IdleTimeout: idleTime, MaxHeaderBytes: maxHeadBytes,
 		ErrorLog: slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelWarn),
 	}
 	ended := make(chan error, 1)
@@ -124,7 +128,7 @@ func (s *Server) count(_ net.Conn, state http.ConnState) {
 }
 
 func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
-	x := &exchange{Server: s, w: w, r: r, conn: connOf(r), op: &operation{name: "unknown"}}
+	x := &exchange{Server: s, w: w, r: r, conn: connOf(r), op: &operation{name: "unknown"}, clockError: s.cfg.CheckClock()}
 	defer x.end()
 	h := w.Header()
 	h.Set("X-Content-Type-Options", "nosniff") // a value that looks like a web page is not run as one
@@ -155,6 +159,8 @@ func (x *exchange) admit() (err error) {
 			"this port does not answer to the name %q without TLS: use the IP address, or add the name to the setting http_hosts", x.r.Host)}
 	case x.origins.Check(x.r) != nil: // browsers send a POST of any web page without asking first
 		return fault.Errorf(codes.PermissionDenied, fault.ReasonNotAllowed, "scripts and forms of web pages may not use this port")
+	case x.clockError != nil: // clients would compute their limits by it
+		return x.clockError
 	case x.op.anybody:
 		return nil
 	}

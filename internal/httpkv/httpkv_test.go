@@ -15,6 +15,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -150,6 +151,8 @@ func (c *cluster) repetitions(t *testing.T) {
 	past, future := []string{"Kvasir-Start-By", fmt.Sprint(now - 1)}, []string{"Kvasir-Start-By", fmt.Sprint(now + 3_600_000)}
 	c.want(t, 200, `"value":1,`, "POST /v1/incr/shop/once", "", once...)
 	c.want(t, 200, `"value":1,`, "POST /v1/incr/shop/once", "", slices.Concat(once, future)...)
+	c.want(t, 200, `"value":1,`, "POST /v1/incr/shop/once", "", slices.Concat(once, past)...)
+	c.want(t, 400, "Idempotency-Key", "POST /v1/transaction/shop", `[{"operation":"delete","key":"k"}]`, future...)
 	c.want(t, 409, "REQUEST_ID_REUSED", "POST /v1/incr/shop/once?by=2", "", once...)
 	c.want(t, 200, `"value":2,`, "POST /v1/incr/shop/once", "", future...)
 	c.want(t, 409, "NOT_CONDITIONAL", "PUT /v1/kv/default/once", "v", once...)
@@ -177,6 +180,7 @@ func (c *cluster) transactions(t *testing.T) {
 		`[{"operation":"delete"}]`: "want key", `[{"operation":"delete","key":"k","iff":"absent"}]`: "unknown field",
 		`[{"operation":"delete","key":"k","if":null}]`: "if must be", `[{"operation":"delete","key":"k","if":""}]`: "if must be",
 		`[{"operation":"delete","key":"k","ttl":"1s"}]`: "no ttl", `[{"operation":"check","key":"k"}]`: "BAD_REQUEST",
+		`[{"operation":"incr","key":"k","by":null}]`:                   "by must be",
 		"[" + strings.Repeat(`{"operation":"delete","key":"k"},`, 300): "100 keys",
 	} {
 		c.want(t, 400, text, post, body)
@@ -206,6 +210,9 @@ func (c *cluster) mistakes(t *testing.T) {
 		c.want(t, 400, text, request, "")
 	}
 	c.want(t, 400, "takes no body", "POST /v1/incr/shop/n", "5")
+	if r := c.open(t, "POST /v1/incr/shop/chunked", io.MultiReader(strings.NewReader("5"))); r.StatusCode != 400 {
+		t.Errorf("an increment with a body in chunks: %s", r.Status)
+	}
 	c.want(t, 400, "Content-Encoding", "PUT /v1/kv/default/k", "v", "Content-Encoding", "gzip")
 	c.want(t, 404, "NAMESPACE_NOT_FOUND", "GET /v1/kv/nowhere/k", "")
 	c.want(t, 404, "NAMESPACE_NOT_FOUND", "GET /v1/kv/default%2Fa/k", "")
@@ -407,6 +414,12 @@ func (c *cluster) rights(t *testing.T) {
 		c.want(t, 401, "NOT_KNOWN", r.request, r.body, r.headers...)
 		c.want(t, 401, "BAD_CREDENTIALS", r.request, r.body, append(r.headers, "Authorization", "Bearer wrong")...)
 	}
+	c.want(t, 412, "", "DELETE /v1/kv/shop/audited", "", append(clerk, "If-Match", "*")...)
+	conn, err := tls.Dial("tcp", c.nodes[0].RedisAddr, config)
+	must(t, err)
+	defer conn.Close()
+	fmt.Fprintf(conn, "auth %s\r\nselect shop\r\nset by-redis 1 xx\r\nquit\r\n", strings.TrimPrefix(clerk[1], "Bearer "))
+	_, _ = io.ReadAll(conn) // the audit log says what became of it
 	c.want(t, 403, "NOT_ALLOWED", "GET /v1/kv/default/k", "", clerk...)
 	c.want(t, 403, "NOT_ALLOWED", "GET /v1/kv/nowhere/k", "", clerk...)
 	await := events(t, c.open(t, "GET /v1/watch/shop", nil, clerk...))
@@ -436,6 +449,11 @@ func (c *cluster) rights(t *testing.T) {
 	defer plain.Body.Close()
 	if text, _ := io.ReadAll(plain.Body); plain.StatusCode != 400 || !bytes.Contains(text, []byte("wants TLS")) {
 		t.Errorf("in plain text: %s: %s", plain.Status, text)
+	}
+	_, err = c.Stop(t.Context())
+	must(t, err)
+	if audit, err := os.ReadFile(c.Dir() + "/node1/audit.log"); !regexp.MustCompile(`"Delete".*CONDITION_FAILED(?s:.*)"Put".*CONDITION_FAILED`).Match(audit) {
+		t.Errorf("the audit log lacks the reasons of the two writes that were refused: %v\n%.3000s", err, audit)
 	}
 }
 

@@ -90,7 +90,7 @@ func (x *exchange) readValue() (value []byte, a arguments, err error) {
 
 // readWithoutBody reads a write that takes no body. One that is there anyway means something to its client.
 func (x *exchange) readWithoutBody() (arguments, error) {
-	if x.r.ContentLength > 0 {
+	if _, err := x.readBody(0); err != nil {
 		return arguments{}, badRequest("body", "this operation takes no body: it has the parameters %q", x.op.parameters)
 	}
 	return x.readWriteArguments()

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -36,6 +37,7 @@ func (x *exchange) sendPart(contentType string, part []byte) error {
 		return errNoRoom()
 	}
 	defer x.conn.guest.Written(len(part))
+	defer x.conn.guest.Pages()()
 	if x.status == 0 {
 		x.w.Header().Set("X-Accel-Buffering", "no") // or nginx holds events back
 		x.begin(http.StatusOK, contentType)
@@ -80,7 +82,7 @@ func (x *exchange) scanPage(a arguments, keys client.Range, resume []byte) ([]cl
 	if x.stopping.Err() != nil {
 		return nil, nil, errStopping()
 	}
-	done, err := x.allowed(&kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{Namespace: x.namespace, Prefix: keys.Prefix, Start: keys.Start}}})
+	done, err := x.allowed(&kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{Namespace: x.namespace, Prefix: keys.Prefix, Start: keys.Start, End: keys.End}}})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -95,7 +97,7 @@ func errStopping() error {
 
 // readWatchOptions reads where a watch begins.
 func (x *exchange) readWatchOptions() ([]client.CallOption, error) {
-	options := []client.CallOption{client.Namespace(x.namespace)}
+	options := []client.CallOption{client.Namespace(x.namespace), client.RememberWithinNode(4096)}
 	for name, option := range map[string]client.CallOption{"from_start": client.FromStart(), "in_order": client.InOrder()} {
 		if on, err := x.flag(name); err != nil {
 			return nil, err
@@ -124,6 +126,11 @@ func (x *exchange) watch() error {
 	}
 	if err := x.caller.Use(x.cfg.Topology(), "Watch", x.namespace, keys.Prefix, topology.Read); err != nil {
 		return err
+	}
+	// Each watch has a connection to a node as well, which may be this one.
+	defer x.watches.Add(-1)
+	if most := int64(rpc.MostGuests() / 4); x.watches.Add(1) > most {
+		return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "this node serves %d watches over HTTP already: use another node", most)
 	}
 	ctx, cancel := context.WithCancel(x.conn.ctx)
 	defer cancel()

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 
@@ -23,9 +24,9 @@ type step struct {
 	KeyBase64   []byte  `json:"key_base64"`
 	Value       *string `json:"value"`
 	ValueBase64 []byte  `json:"value_base64"`
-	By          *int64  `json:"by"`
 	TTL         *string `json:"ttl"`
-	// If stays as it came, because null must not mean that there is no condition: it comes from a version that a program lacks.
+	// By and If stay as they came. null comes from a number or a version that a program lacks, and must not mean the default.
+	By json.RawMessage `json:"by"`
 	If json.RawMessage `json:"if"`
 }
 
@@ -121,7 +122,9 @@ func (s step) operation() (op client.Operation, err error) {
 		op.Value = []byte(*s.Value)
 	}
 	if s.By != nil {
-		op.By = *s.By
+		if op.By, err = strconv.ParseInt(string(s.By), 10, 64); err != nil {
+			return op, errors.New("by must be a whole number of at most 64 bits")
+		}
 	} else if op.Increment {
 		op.By = 1
 	}

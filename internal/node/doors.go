@@ -74,8 +74,8 @@ func (n *Node) openDoors() {
 	}
 	if d.httpListener != nil {
 		serve(httpkv.New(httpkv.Config{
-			Client: d.client.Load, Service: kvService{Coordinator: n.coordinator, node: n}, Topology: n.fence.Topology, Ready: n.ready, Wall: n.clock.Wall,
-			Guard: n.guard, Transport: n.transport, Hosts: append([]string{n.cfg.Advertise}, n.cfg.HTTPHosts...),
+			Client: d.client.Load, Service: kvService{Coordinator: n.coordinator, node: n}, Topology: n.fence.Topology, Ready: n.ready,
+			Wall: n.clock.Wall, CheckClock: n.clock.MayJudge, Guard: n.guard, Transport: n.transport, Hosts: append([]string{n.cfg.Advertise}, n.cfg.HTTPHosts...),
 			Logger: n.cfg.Logger, Metrics: n.registry, Grace: n.cfg.DrainTimeout,
 		}).Serve, d.httpListener)
 	}

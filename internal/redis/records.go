@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -41,11 +42,11 @@ func (c *call) allowed(message func() *kvv1.SessionCall) (done func(error), _ er
 	if c.caller.Free(t) {
 		return func(error) {}, nil
 	}
-	done, err := c.caller.Begin(t, message())
-	if done == nil {
-		done = func(error) {}
+	note, err := c.caller.Begin(t, message())
+	if note == nil {
+		return func(error) {}, err
 	}
-	return done, err
+	return func(err error) { note(document.Fault(err)) }, nil
 }
 
 func (c *call) db() *client.Client { return c.cfg.Client() }

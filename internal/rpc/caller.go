@@ -291,6 +291,16 @@ func errNoRoom(bytes int) *fault.Error {
 	return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "too many replies wait for clients to read them: there is no room for one of %d KiB", bytes>>10).RetryIn(50 * time.Millisecond)
 }
 
+// patience returns how long the caller may read nothing.
+func (c *caller) patience() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.pages > 0 {
+		return pagePatience
+	}
+	return patience
+}
+
 // check ends the caller's streams when it has read nothing for too long, and closes the connection if it is
 // still there after that.
 func (c *caller) check() {
@@ -304,12 +314,9 @@ func (c *caller) check() {
 	if taken := c.taken.Load(); taken != c.mu.seen && !ended {
 		c.mu.seen, c.mu.since = taken, time.Now()
 	}
-	limit := patience
-	if c.mu.pages > 0 {
-		limit = pagePatience
-	}
 	owed, silent := c.mu.owed, time.Since(c.mu.since)
 	c.mu.Unlock()
+	limit := c.patience()
 	switch {
 	case c.conn.SetWriteDeadline(time.Time{}) != nil: // it has been closed
 		c.forget()

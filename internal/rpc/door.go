@@ -125,11 +125,14 @@ func (g *Guest) Written(bytes int) {
 	}
 }
 
+// Pages gives the guest the time of a person to read a long reply, of which only one page waits in memory. It ends with a call of end.
+func (g *Guest) Pages() (end func()) { return g.caller.readsPages() }
+
 // Write implements net.Conn. It fails if the guest takes nothing for too long.
 func (g *Guest) Write(p []byte) (written int, err error) {
 	for len(p) > 0 && err == nil {
 		piece := p[:min(len(p), pieceBytes)]
-		if err = g.SetWriteDeadline(time.Now().Add(patience + 2*callerInterval)); err != nil { // what waits is judged first
+		if err = g.SetWriteDeadline(time.Now().Add(g.caller.patience() + 2*callerInterval)); err != nil { // what waits is judged first
 			return written, err
 		}
 		n := 0
