@@ -130,7 +130,7 @@ up)
 autonomy)
 	DOCKER_GID="${DOCKER_GID:-$(stat -c %g "${DOCKER_SOCKET:-/var/run/docker.sock}")}"
 	export DOCKER_GID
-	$compose -f autonomy.yml up -d
+	KVASIR_ON_REMOVED=exit $compose -f autonomy.yml up -d
 	say_how " in a moment"
 	;;
 down)

@@ -27,6 +27,8 @@ x-node-environment: &node-environment
   KVNODE_ORCHESTRATORS: orch1:7390,orch2:7390,orch3:7390
   KVNODE_REDIS_LISTEN: 0.0.0.0:7404
   KVNODE_HTTP_LISTEN: 0.0.0.0:7405
+  # Docker would restart a node that was removed for ever. A provisioner deletes its container instead.
+  KVNODE_ON_REMOVED: ${KVASIR_ON_REMOVED:-start_over}
 
 services:
   orch1:

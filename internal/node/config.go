@@ -81,6 +81,9 @@ type Config struct {
 	DiskStallAfter time.Duration `yaml:"disk_stall_after" help:"how long a sync may take before the node serves nothing until the disk goes on"`
 	// DrainTimeout bounds how long Stop waits for requests. Default 10 s.
 	DrainTimeout time.Duration `yaml:"drain_timeout" help:"how long a stop waits for requests"`
+	// ReadyWhen is serving or caught_up, and OnRemoved exit or start_over. Defaults: the first ones.
+	ReadyWhen string `yaml:"ready_when,omitempty" help:"when /readyz answers 200 after a start: serving, or caught_up: once the node also has what it missed"`
+	OnRemoved string `yaml:"on_removed,omitempty" help:"what a node does that the cluster has removed: exit at its next start, or start_over with an empty data directory"`
 	// TLS names three PEM files, or none. It protects gRPC and Raft. Gossip is protected by GossipKey.
 	TLS secure.TLSFiles `yaml:"tls"`
 	// AdminTLS is on or off. Default off.
@@ -142,7 +145,7 @@ type Seams struct {
 // Defaults returns a configuration with every default filled in.
 func Defaults() Config {
 	return Config{
-		Zone: "default", Role: topology.Data.String(), AdminTLS: "off",
+		Zone: "default", Role: topology.Data.String(), AdminTLS: "off", ReadyWhen: readyWhenServing, OnRemoved: onRemovedExit,
 		Listen: "0.0.0.0:7400", AdminListen: "0.0.0.0:7401", GossipListen: "0.0.0.0:7402",
 		CacheBytes: 128 << 20, RecordCacheBytes: 128 << 20, MemTableBytes: 32 << 20,
 		ScrubCycle: 7 * 24 * time.Hour, ScrubBytesPerSecond: 4 << 20,
@@ -210,6 +213,8 @@ func (c *Config) Validate() error {
 	want("move_commit_delay", c.MoveCommitDelay, "0s to 1m", c.MoveCommitDelay >= 0 && c.MoveCommitDelay <= time.Minute)
 	want("disk_stall_after", c.DiskStallAfter, "1s to 10m", c.DiskStallAfter >= time.Second && c.DiskStallAfter <= 10*time.Minute)
 	want("drain_timeout", c.DrainTimeout, "0s to 10m", c.DrainTimeout >= 0 && c.DrainTimeout <= 10*time.Minute)
+	want("ready_when", c.ReadyWhen, "serving or caught_up", c.ReadyWhen == readyWhenServing || c.ReadyWhen == readyWhenCaughtUp)
+	want("on_removed", c.OnRemoved, "exit or start_over", c.OnRemoved == onRemovedExit || c.OnRemoved == onRemovedStartOver)
 	bad("tls", c.TLS.Check())
 	bad("admin_tls", admin.CheckTLS(c.AdminTLS, c.TLS))
 	_, err := rpc.DecodeKey(c.GossipKey)
@@ -241,6 +246,7 @@ func (c *Config) role() topology.Role {
 func (c Config) hash() uint64 {
 	c.Name, c.Zone, c.DataDir = "", "", ""
 	c.RedisListen, c.HTTPListen, c.HTTPHosts = "", "", nil
+	c.ReadyWhen, c.OnRemoved = "", "" // they are about the supervisor, and older versions do not have them
 	c.Listen, c.AdminListen, c.GossipListen, c.Advertise, c.AdminAdvertise, c.GossipAdvertise = "", "", "", "", "", ""
 	c.Orchestrators = slices.Sorted(slices.Values(c.Orchestrators))
 	if c.GossipKey != "" {

@@ -18,6 +18,9 @@ import (
 // from the other replicas.
 func (n *Node) openStore() error {
 	err := n.readDirectory()
+	if err == nil {
+		err = n.discardIfRemoved()
+	}
 	reason := ""
 	switch {
 	case errors.Is(err, storage.ErrCorrupt):
@@ -35,19 +38,24 @@ func (n *Node) openStore() error {
 	if reason == "" {
 		return nil
 	}
-	if n.store != nil {
-		if err := n.store.Close(); err != nil {
-			n.cfg.Logger.Warn("cannot close the damaged data directory", "err", err)
-		}
-		n.store = nil
-	}
-	path, err := storage.SetAside(n.cfg.Seams.FS, n.cfg.DataDir, time.UnixMilli(n.cfg.Seams.WallClock()).UTC().Format("20060102T150405Z"))
+	path, err := n.setAside()
 	if err != nil {
 		return fmt.Errorf("the data directory lacks acknowledged records (%s) and cannot be set aside: %w", reason, err)
 	}
 	n.cfg.Logger.Error("the data directory lacks acknowledged records and was set aside: the node starts with an empty one and gets its records from other nodes; the other one is deleted after that",
 		"reason", reason, "set_aside", path)
 	return n.readDirectory()
+}
+
+// setAside closes the store, and moves it into a directory of its own.
+func (n *Node) setAside() (path string, _ error) {
+	if n.store != nil {
+		if err := n.store.Close(); err != nil {
+			n.cfg.Logger.Warn("cannot close the data directory", "err", err)
+		}
+		n.store = nil
+	}
+	return storage.SetAside(n.cfg.Seams.FS, n.cfg.DataDir, time.UnixMilli(n.cfg.Seams.WallClock()).UTC().Format("20060102T150405Z"))
 }
 
 // readDirectory opens the store and reads what the node keeps about itself.

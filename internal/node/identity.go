@@ -146,7 +146,7 @@ func (n *Node) introduce(ctx context.Context) (registered bool, objection string
 	n.registrar = &registrar{cfg: &n.cfg, store: n.store, dial: n.transport, bootID: rand.Text(), found: *n.directory.Found, orchs: func() []string {
 		return n.topologiesNow().orchestrators()
 	}, admits: n.followable}
-	for said := ""; ; {
+	for said, rejected := "", false; ; {
 		id, t, err := n.registrar.register(ctx, n.id)
 		switch {
 		case err == nil:
@@ -155,9 +155,15 @@ func (n *Node) introduce(ctx context.Context) (registered bool, objection string
 			return true, "", n.firstTopology(t)
 		case isOldCopy(err) && n.id.Incarnation != 0:
 			return false, err.Error(), nil
+		case expelled(err) && n.cfg.OnRemoved == onRemovedStartOver:
+			if err := n.startOver(ctx); err != nil {
+				return false, "", err
+			}
+			rejected = true
+			continue
 		case refused(err):
 			return false, "", fmt.Errorf("the orchestrators rejected node %s: %w", n.cfg.Name, err)
-		case n.id.Incarnation != 0:
+		case n.id.Incarnation != 0 && !rejected:
 			n.cfg.Logger.Warn("no orchestrator answers: starting with the topology on disk", "reason", err)
 			return false, "", nil
 		}

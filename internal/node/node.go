@@ -110,8 +110,11 @@ type Node struct {
 	// directory, and stalled is why the node serves nothing until its disk works again.
 	built            atomic.Bool
 	removed, stalled atomic.Pointer[string]
-	disk             atomic.Pointer[diskUse]
-	process          *process
+	// behind is what the node has missed and waits for before it reports that it is ready, or nil.
+	// keeping is why a node that was removed does not start over yet, or nil.
+	behind, keeping atomic.Pointer[string]
+	disk            atomic.Pointer[diskUse]
+	process         *process
 
 	// Its end. stopping is closed when a stop begins. The goroutine that writes hints ends after the other workers.
 	stopping         chan struct{}
@@ -123,6 +126,7 @@ type Node struct {
 // Start starts a node and returns when it serves. A node that has never been registered waits for an
 // orchestrator first. Others start without one.
 func Start(ctx context.Context, cfg Config) (*Node, error) {
+	given := cfg
 	cfg.Complete()
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -140,6 +144,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		started: time.Now(), stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
 	}
 	n.watched.changed = make(chan struct{})
+	if cfg.ReadyWhen == readyWhenCaughtUp {
+		n.behind.Store(new("it has not asked the other nodes yet"))
+	}
 	n.seenAsUser.Store(n.transport.NotAProcess() != "")
 	run, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
@@ -147,7 +154,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	cfg.AuditLog.Register(n.registry)
 	n.workers.Go(func() { security.Watch(run) })
 	if err := n.open(ctx, run); err != nil {
-		n.Stop()
+		if n.Stop(); err == errStartOver {
+			return Start(ctx, given)
+		}
 		return nil, err
 	}
 	return n, nil
@@ -197,7 +206,7 @@ func (n *Node) open(ctx, run context.Context) error {
 		Topology: n.fence.Topology, Security: n.transport.Security, Logger: n.cfg.Logger, Metrics: n.registry, Audit: n.cfg.AuditLog,
 		Refresh: func(ctx context.Context, epoch uint64) error { return n.topologies.refresh(ctx, epoch) },
 	})
-	server := admin.Server{Registry: n.registry, Ready: n.ready}
+	server := admin.Server{Registry: n.registry, Ready: n.readyForMore}
 	if n.cfg.Console != nil {
 		server.Console = n.cfg.Console(n.guard, n.transport)
 	}
@@ -422,6 +431,12 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.watchDisk(run) })
 	n.workers.Go(func() { n.extendCache(run) })
 	n.workers.Go(func() { n.keepRegistered(run) })
+	if n.cfg.ReadyWhen == readyWhenCaughtUp {
+		n.workers.Go(func() { n.catchUp(run) })
+	}
+	if n.cfg.OnRemoved == onRemovedStartOver {
+		n.workers.Go(func() { n.noticeRemoval(run) })
+	}
 }
 
 // everySecond updates what changes slowly. It must not wait for the disk.
@@ -441,6 +456,9 @@ func (n *Node) ready() error {
 		return errors.New("stopping")
 	}
 	if !n.built.Load() {
+		if why := n.keeping.Load(); why != nil {
+			return errors.New(*why)
+		}
 		return errors.New("waits for an orchestrator")
 	}
 	if s, reason := n.state(); s != adminv1.NodeStatus_STATE_SERVING {
@@ -518,7 +536,7 @@ func (n *Node) drain() {
 	n.gossip.Leave(time.Second) // best effort: the others notice anyway
 }
 
-// Run runs a node until ctx ends. If its data directory is an old copy, Run starts it again with an empty one.
+// Run runs a node until ctx ends. If its data directory is outdated, Run starts it again with an empty one.
 func Run(ctx context.Context, cfg Config) error {
 	for {
 		n, err := Start(ctx, cfg)
@@ -540,6 +558,6 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 }
 
-// Outdated returns a channel that is closed when the data directory has turned out to be an old copy, and the node is to be
-// stopped and started again. It then begins with an empty directory.
+// Outdated returns a channel that is closed when the data directory is an old copy or was removed from the cluster, and the node
+// is to be stopped and started again. It then begins with an empty directory.
 func (n *Node) Outdated() <-chan struct{} { return n.copyGuard.renew }

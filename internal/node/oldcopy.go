@@ -93,7 +93,9 @@ type copyGuard struct {
 	// asked is closed when every witness was asked once, voting when the node begins to vote, and renew when it is to
 	// start again with an empty directory.
 	asked, voting, renew chan struct{}
-	calls                sync.WaitGroup
+	// startAgain closes renew.
+	startAgain func()
+	calls      sync.WaitGroup
 	// endVoting ends the work that a node must not do with an old copy.
 	endVoting context.CancelFunc
 	// The fields up to mu are only used by run.
@@ -141,6 +143,7 @@ func newCopyGuard(n *Node, registered bool, objection string) (*copyGuard, error
 		node: n, found: *n.directory.Found, state: n.directory, conns: map[string]*grpc.ClientConn{},
 		wake: make(chan struct{}, 1), asked: make(chan struct{}), voting: make(chan struct{}), renew: make(chan struct{}),
 	}
+	g.startAgain = sync.OnceFunc(func() { close(g.renew) })
 	g.mu.registered, g.mu.led, g.mu.answers = registered, registered || objection != "", map[witness]*testimony{}
 	g.mu.objection = cmp.Or(g.state.OldCopy, objection)
 	g.refuse(adminv1.NodeStatus_STATE_STARTING, "finds out whether its data directory is an old copy")
@@ -419,7 +422,7 @@ func (g *copyGuard) replace() error {
 	if err := g.state.save(g.node.store); err != nil {
 		return err
 	}
-	close(g.renew)
+	g.startAgain()
 	return nil
 }
 

@@ -49,6 +49,8 @@ type Config struct {
 	MaxHints int64
 	// Redis makes nodes serve clients of Redis.
 	Redis bool
+	// Node, when set, changes the settings of each node.
+	Node func(*node.Config)
 	// SyncDelay draws how long the records of a commit are visible before their sync begins. Default 0.
 	SyncDelay func(name string) time.Duration
 	// CPU, when set, returns the share of its CPU that each node uses.
@@ -233,6 +235,9 @@ func (w *World) AddNode(name, zone string) {
 			FS: newFaultyDisk(p.disk, &p.trouble), Listen: in.listen, Dial: in.dial, Identify: w.identify, WallClock: p.wall, BootClock: p.boot.now, SyncDelay: func() time.Duration { return w.syncDelay(name) },
 			BatchBytes: 100, CPU: w.cpu(p), Backups: func(target string) (backup.Target, error) { return w.cfg.Backups(name, target) },
 			Gossip: func(bind string) (memberlist.Transport, error) { return newGossipTransport(in, bind) },
+		}
+		if w.cfg.Node != nil {
+			w.cfg.Node(&cfg)
 		}
 		return in.runNode(cfg)
 	}

@@ -33,6 +33,8 @@ type field struct {
 	value     reflect.Value
 	// number is set for a text that stands for a number, such as a percentage. A file may then contain a number.
 	number bool
+	// mayBeEmpty is set if an empty text is a value of the setting.
+	mayBeEmpty bool
 	// optional settings are printed only if they are set.
 	optional bool
 	// found is set for a setting of a new cluster. It changes the configuration to value, which is a copy.
@@ -56,7 +58,10 @@ func fields(v reflect.Value, prefix string) []field {
 		case f.Type.Kind() == reflect.Struct:
 			out = append(out, fields(v.Field(i), prefix+name+".")...)
 		default:
-			out = append(out, field{key: prefix + name, help: f.Tag.Get("help"), value: v.Field(i), number: f.Tag.Get("number") != "", optional: opts == "omitempty"})
+			out = append(out, field{
+				key: prefix + name, help: f.Tag.Get("help"), value: v.Field(i),
+				number: f.Tag.Get("number") != "", mayBeEmpty: f.Tag.Get("empty") != "" || f.Type.Kind() == reflect.Slice || f.Type.Kind() == reflect.String && v.Field(i).IsZero(), optional: opts == "omitempty",
+			})
 		}
 	}
 	return out
@@ -189,7 +194,7 @@ var ofKubernetes = regexp.MustCompile(`^(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT(_.
 
 // load changes the defaults in cfg to the settings of a file, of the environment and of the flags, in this order.
 // An unknown setting in the file is an error. An unknown variable is only a warning, because other programs may
-// have set it.
+// have set it. An empty variable is not set, unless its setting may be empty: Kubernetes gives one for a label that a machine lacks.
 func load(cfg any, path, envPrefix string, environ func() []string, flags *pflag.FlagSet) (warnings []string, _ error) {
 	all := fields(reflect.ValueOf(cfg).Elem(), "")
 	var keys []string
@@ -212,7 +217,10 @@ func load(cfg any, path, envPrefix string, environ func() []string, flags *pflag
 		TransformFunc: func(name, value string) (string, any) {
 			end := strings.TrimPrefix(name, envPrefix)
 			key := strings.ReplaceAll(strings.ToLower(end), "__", ".")
-			if slices.Contains(keys, key) {
+			if i := slices.Index(keys, key); i >= 0 {
+				if value == "" && !all[i].mayBeEmpty {
+					return "", nil
+				}
 				return key, value
 			}
 			if !ofKubernetes.MatchString(end) {

@@ -17,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/spf13/pflag"
 
+	"github.com/kvasirdb/kvasir/internal/access"
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
@@ -100,6 +101,19 @@ func TestPrecedence(t *testing.T) {
 	}
 	if diff := cmp.Diff(want, cfg, cmp.AllowUnexported(testConfig{}), cmp.FilterPath(func(p cmp.Path) bool { return p.String() == "embedded.Private" }, cmp.Ignore())); diff != "" {
 		t.Errorf("configuration (-want +got):\n%s", diff)
+	}
+}
+
+func TestEmptyVariables(t *testing.T) {
+	cfg, code, _, stderr := run(t, "count: 2\nname: file\n", []string{"PROG_COUNT=", "PROG_WAIT=", "PROG_LOG__LEVEL=", "PROG_CACHE_BYTES=", "PROG_NAME="})
+	if code != 0 || cfg.Count != 2 || cfg.Wait != time.Second || cfg.Log != DefaultLog || cfg.Name != "" {
+		t.Errorf("exit code %d, %+v: %s", code, cfg, stderr)
+	}
+	audit := struct {
+		Audit access.AuditSettings `yaml:"audit"`
+	}{access.DefaultAudit}
+	if _, err := load(&audit, "", "PROG_", func() []string { return []string{"PROG_AUDIT__FILE="} }, &pflag.FlagSet{}); err != nil || audit.Audit.File != "" {
+		t.Errorf("an empty variable no longer turns the audit log off: %+v, %v", audit, err)
 	}
 }
 

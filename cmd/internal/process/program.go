@@ -98,8 +98,9 @@ func (p Program[C]) command(stdout, stderr io.Writer, environ func() []string) *
 
 Settings come from --config, then from environment variables (%[2]sDATA_DIR for
 data_dir, %[2]sLOG__LEVEL for log.level), then from flags; the last one wins.
-Only the file can contain lists of tables. Unknown settings and flags are
-refused, unknown environment variables are ignored with a warning.`, p.Short, p.EnvPrefix),
+An empty variable counts as not set, unless its setting may be empty. Only the
+file can contain lists of tables. Unknown settings and flags are refused,
+unknown environment variables are ignored with a warning.`, p.Short, p.EnvPrefix),
 	}
 	root.SetOut(stdout)
 	root.SetErr(stderr)

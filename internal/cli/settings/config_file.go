@@ -96,7 +96,7 @@ var (
 	nodeSettings = []string{
 		"name", "zone", "role", "data_dir", "orchestrators", "listen", "admin_listen", "gossip_listen", "redis_listen", "http_listen", "http_hosts", "advertise", "admin_advertise", "gossip_advertise",
 		"cache_bytes", "record_cache_bytes", "memtable_bytes", "cpu_limit", "min_free_disk_bytes", "scrub_cycle", "scrub_bytes_per_second",
-		"move_bytes_per_second", "move_commit_delay", "drain_timeout", "disk_stall_after", "tls.", "admin_tls", "gossip_key", "backup_key_file", "log.", "audit.",
+		"move_bytes_per_second", "move_commit_delay", "drain_timeout", "disk_stall_after", "ready_when", "on_removed", "tls.", "admin_tls", "gossip_key", "backup_key_file", "log.", "audit.",
 		"console", "console_grafana",
 	}
 	orchestratorSettings = []string{
