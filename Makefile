@@ -15,7 +15,7 @@ AUTONOMY ?=
 SECURE   ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test lint race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test test-go test-deploy test-kubernetes test-packages packages lint race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -32,6 +32,15 @@ run: build ## Run a cluster of three nodes on this machine until Ctrl-C (ARGS="-
 # twice as many of the tests that can run beside others.
 # The packages that take longest come first, so that the others fill the time in which they wait.
 test: lint ## Run everything a change must pass
+	@$(MAKE) --no-print-directory -j 2 test-go test-deploy
+
+# What it builds from other modules takes a minute, mostly while other tests wait.
+test-deploy:
+	@$(GO) build -tags $(TAGS) -ldflags='-s -w' -o $(BIN)/deploy/ ./cmd/kvnode ./cmd/kvorch ./cmd/kvctl
+	@nice deploy/helm/test/test.sh chart
+	@nice deploy/packages/test.sh files
+
+test-go:
 	$(GO) test -vet=off -tags $(TAGS) -ldflags=-w -timeout 15m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel $$(($$(getconf _NPROCESSORS_ONLN) * 2)) \
 		./internal/devcluster ./internal/sim ./internal/released ./internal/cli ./internal/node ./internal/storage ./...
 
@@ -88,8 +97,11 @@ check-proto: ## Check that the generated code is up to date
 	after="$$(git status --porcelain proto; find proto -name '*.go' -exec sha256sum {} +)"; \
 	if [ "$$before" != "$$after" ]; then echo "generated code is out of date: commit what make proto wrote"; exit 1; fi; echo "generated code is up to date"
 
-image: ## Build the container image from static binaries
-	@deploy/docker/build.sh $(IMAGE)
+image: ## Build the container image from static binaries (IMAGE=name ARCH=amd64 or arm64)
+	@deploy/docker/build.sh $(IMAGE) $(ARCH)
+
+packages: ## Build the packages kvasir and kvasir-cli, as deb and rpm, into bin/packages/ (ARCH=amd64 or arm64)
+	@deploy/packages/build.sh $(BIN)/packages $(ARCH)
 
 compose-up: image ## Run the compose cluster: 3 orchestrators, 5 nodes in 3 zones, a reporting node (AUTONOMY=1: it launches and ends nodes; SECURE=1: with TLS, users and rights)
 	@$(GO) build -tags $(TAGS) -o $(BIN)/ ./cmd/kvctl
@@ -100,6 +112,12 @@ compose-down: ## Stop the compose cluster, with what it launched, and delete its
 
 test-compose: ## Test the compose cluster; skipped where no Docker engine answers
 	@deploy/compose/test.sh
+
+test-kubernetes: build ## Follow docs/kubernetes.md on a real API server, with Pods as containers, under load (needs root and Docker)
+	@deploy/helm/test/test.sh cluster
+
+test-packages: ## Check packages and units, and install, upgrade and remove the deb in a fresh Debian (needs root)
+	@deploy/packages/test.sh installation
 
 test-console: ## Test the console in Chromium (root fetches it from Debian), and draw docs/pictures/console-*.png (PICTURES=dir: all pages in all sizes)
 	@command -v chromium >/dev/null || { apt-get update >/dev/null && apt-get install -y --no-install-recommends chromium fonts-dejavu-core >/dev/null; }

@@ -43,6 +43,13 @@ alone() {
 	run_alone() { docker run -d --name "$name" -p 127.0.0.1:7760:7400 -v "$name:/data" "$KVASIR_IMAGE" >/dev/null; }
 	run_alone
 	within 60 bin/kvctl --endpoints 127.0.0.1:7760 put greeting hello
+	label() { docker inspect -f "{{index .Config.Labels \"org.opencontainers.image.$1\"}}" "$name"; }
+	expect Kvasir label title
+	if [ -d .git ]; then # Go reads both from there
+		expect "$(docker exec "$name" kvctl version | cut -d ' ' -f 2)" label version
+		expect "$(git rev-parse HEAD)" label revision
+	fi
+	docker cp "$name:/usr/share/kvasir/modules.cdx.json" - | grep -aq 'pkg:golang/github.com/cockroachdb/pebble' || fail "the image lacks the list of its modules"
 	within 60 gives healthy docker inspect -f '{{.State.Health.Status}}' "$name"
 	docker restart "$name" >/dev/null
 	within 60 gives hello bin/kvctl --endpoints 127.0.0.1:7760 get greeting

@@ -93,6 +93,12 @@ func (a *App) terminal() *console.Terminal {
 	return term
 }
 
+// Commands returns all commands, for their help texts.
+func Commands() *cobra.Command {
+	a := &App{Getenv: func(string) string { return "" }}
+	return a.Root(a.terminal())
+}
+
 // Root returns kvctl with all its commands.
 func (a *App) Root(term *console.Terminal) *cobra.Command {
 	cluster := &reach.Connection{Config: reach.ConfigDir(a.ConfigDir), Getenv: a.Getenv, Settle: a.Settle, Dial: a.Dial}

@@ -1,9 +1,9 @@
 #!/bin/sh
 # Checks the project's JavaScript, Python and Java with their linters and type checkers. Root installs Debian's packages where
-# they are missing; the tests of the clients need them, too.
+# they are missing; the tests of the clients and of the packages need them, too.
 set -e
 cd "$(dirname "$0")/../.."
-for tool in eslint:eslint tsc:node-typescript flake8:flake8 mypy:mypy javac:default-jdk-headless curl:curl jq:jq; do
+for tool in eslint:eslint tsc:node-typescript flake8:flake8 mypy:mypy javac:default-jdk-headless curl:curl jq:jq rpm:rpm; do
 	command -v "${tool%:*}" >/dev/null || missing="$missing ${tool#*:}"
 done
 if [ -n "$missing" ]; then

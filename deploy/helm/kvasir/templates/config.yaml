@@ -1,0 +1,24 @@
+{{- $v := .Values }}
+{{- if and $v.tls.enabled (not (and $v.tls.secret $v.tls.gossipSecret)) }}
+{{- fail "set tls.secret and tls.gossipSecret (see docs/kubernetes.md), or for a trial: --set tls.enabled=false" }}
+{{- end }}
+{{- if and $v.nodes.zones (mod $v.nodes.replicas (max 1 $v.nodes.zones)) }}
+{{- fail "nodes.replicas must be a multiple of nodes.zones, or the nodes of the smaller zones hold more data than the others" }}
+{{- end }}
+{{- if and $v.nodes.zones (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) }}
+{{- fail "nodes.zones needs Kubernetes 1.35 or later, which tells Pods their zone" }}
+{{- end }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,39}$" .Release.Name) }}
+{{- fail "the name of the release must begin with a letter, and have at most 40 letters, digits and hyphens" }}
+{{- end }}
+{{- $checks := dict "interval" "5s" "timeout" "3s" }}
+{{- $bootstrap := dict "founding_nodes" (int $v.nodes.replicas) "join" "auto" "access" (ternary "on" "off" $v.tls.enabled) "health_checks" $checks -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-config
+  labels: {{- include "kvasir.selector" (dict "root" . "role" "") | nindent 4 }}
+data:
+  kvnode.yaml: | {{- include "kvasir.kvnode" . | nindent 4 }}
+  kvorch.yaml: | {{- include "kvasir.kvorch" . | nindent 4 }}
+    {{- dict "bootstrap" (mergeOverwrite $bootstrap $v.bootstrap) | toYaml | nindent 4 }}

@@ -1,0 +1,75 @@
+# The image with kvnode, kvorch and kvctl: make image builds it, and you push it to your registry.
+image: kvasir:dev
+# Names of Secrets for that registry.
+imagePullSecrets: []
+# The DNS domain of the Kubernetes cluster.
+clusterDomain: cluster.local
+# Never puts two nodes, or two orchestrators, on one machine. Otherwise that is only avoided, so that a trial fits on one.
+onePerMachine: false
+
+tls:
+  # Without TLS there are no users, and everybody in the namespace can read and write everything.
+  enabled: true
+  # The Secret with tls.crt, tls.key and ca.crt for all Pods. When it changes, they use it without a restart.
+  secret: ""
+  # The Secret whose entry key encrypts gossip.
+  gossipSecret: ""
+
+nodes:
+  # Raise it at any time. To lower it, see docs/kubernetes.md.
+  replicas: 3
+  # The number of zones to spread over, which must divide replicas. 0 spreads over machines only.
+  zones: 0
+  # Cores that each node requests, and counts as 100%.
+  cpu: 1
+  # Request and limit; at least 512Mi. The caches follow it.
+  memory: 2Gi
+  # The size of each disk. It cannot be changed by an upgrade alone: see docs/kubernetes.md.
+  storage: 20Gi
+  # The class of the disks; empty for the default.
+  storageClass: ""
+  # The machines that may run nodes.
+  nodeSelector: {}
+  # The taints that nodes accept.
+  tolerations: []
+  # A claim that all nodes mount at /mnt/backups; it needs ReadWriteMany.
+  backupClaim: ""
+  # A Secret with environment variables, such as AWS_ACCESS_KEY_ID for backups to S3.
+  envSecret: ""
+  # Further lines of kvnode.yaml, such as log: {format: json}.
+  settings: {}
+
+orchestrators:
+  # 1, 3 or 5. It cannot be changed after the installation.
+  replicas: 3
+  # Cores that each orchestrator requests.
+  cpu: 0.1
+  # Request and limit.
+  memory: 512Mi
+  # The size of each disk.
+  storage: 2Gi
+  # The class of the disks; empty for the default.
+  storageClass: ""
+  # The machines that may run orchestrators.
+  nodeSelector: {}
+  # The taints that orchestrators accept.
+  tolerations: []
+  # Further lines of kvorch.yaml.
+  settings: {}
+
+# Cluster settings to begin with, such as backup: {target: /mnt/backups}. Later, use kvctl config set.
+bootstrap: {}
+
+networkPolicy:
+  # Lets only Pods of this namespace connect. Without TLS it is always on.
+  enabled: false
+  # Others who may connect to the ports for clients and for metrics, such as a namespaceSelector.
+  from: []
+
+monitoring:
+  # A ServiceMonitor for the Prometheus operator.
+  enabled: false
+  # Labels by which your Prometheus finds it, and the alerts.
+  labels: {}
+  # Alerts for a PrometheusRule: --set-file monitoring.alerts=deploy/prometheus/alerts.yml.
+  alerts: ""

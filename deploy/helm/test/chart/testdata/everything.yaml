@@ -1,0 +1,26 @@
+image: images.example/kvasir:1
+onePerMachine: true
+imagePullSecrets: [images]
+tls: {secret: shop-tls, gossipSecret: shop-gossip}
+nodes:
+  replicas: 6
+  zones: 3
+  cpu: 1.5
+  storageClass: fast
+  nodeSelector: {disk: ssd}
+  tolerations: [{key: storage, operator: Exists}]
+  backupClaim: backups
+  envSecret: s3
+  settings: {log: {format: json}, record_cache_bytes: 0, cache_bytes: 134217728, console: "off"}
+orchestrators: {replicas: 5, settings: {election_timeout: 2s}}
+bootstrap: {backup: {target: /mnt/backups}, health_checks: {interval: 10s}, max_hints: 2000000}
+networkPolicy:
+  enabled: true
+  from: [{namespaceSelector: {matchLabels: {team: shop}}}]
+monitoring:
+  enabled: true
+  labels: {release: prometheus}
+  alerts: |
+    groups:
+      - name: kvasir
+        rules: [{alert: KvasirNodeNotServing, expr: kvasir_node_serving == 0, annotations: {summary: "{{ $labels.name }}"}}]

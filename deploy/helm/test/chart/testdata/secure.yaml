@@ -1,0 +1,1 @@
+tls: {secret: shop-tls, gossipSecret: shop-gossip}

@@ -1,0 +1,1 @@
+tls: {enabled: false}

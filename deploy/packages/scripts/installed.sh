@@ -1,0 +1,15 @@
+#!/bin/sh
+# After an installation or upgrade.
+set -e
+getent passwd kvasir >/dev/null || useradd --system --user-group --comment Kvasir --home-dir /var/lib/kvasir --shell /usr/sbin/nologin kvasir
+[ -d /etc/kvasir ] || install -d -m 750 -g kvasir /etc/kvasir
+if [ -d /run/systemd/system ]; then systemctl daemon-reload || true; fi
+if [ -d /run/systemd/system ] && systemctl --quiet is-active kvnode.service kvorch.service; then
+	echo "Kvasir was not restarted. Once all machines have the new version, run: kvctl cluster roll"
+else
+	echo "Kvasir is not started. With /etc/kvasir/kvnode.yaml as in /usr/share/doc/kvasir/examples, run: systemctl enable --now kvnode"
+fi
+if grep -qs '^ExecStart=/usr/local/bin/' /etc/systemd/system/kvnode.service /etc/systemd/system/kvorch.service; then
+	echo "Units in /etc/systemd/system still run the programs in /usr/local/bin, also after a roll. Delete these units and programs."
+	echo "Then, on one machine after the other, run: systemctl daemon-reload; systemctl try-restart kvnode kvorch"
+fi
