@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds the packages kvasir and kvasir-cli, as deb and rpm.
 # usage: deploy/packages/build.sh DIRECTORY [ARCH]
-# VERSION replaces that of the programs. PROGRAMS is a directory with programs that are built already.
+# VERSION replaces that of the programs. For tests, PROGRAMS is a directory with programs that are built already.
 set -e
 mkdir -p "$1"
 out="$(cd "$1" && pwd)"
@@ -20,9 +20,10 @@ else
 	(export GOOS=linux GOARCH="$ARCH" && build "$stage/bin")
 	[ "linux/$ARCH" = "$(go env GOOS)/$(go env GOARCH)" ] || { here="$stage/here" && build "$here"; }
 fi
-go build -modfile=deploy/packages/nfpm.mod '-gcflags=all=-N -l -dwarf=false' -ldflags='-s -w' -o bin/tools/ github.com/goreleaser/nfpm/v2/cmd/nfpm
+GOGC=400 go build -modfile=deploy/packages/nfpm.mod '-gcflags=all=-N -l -dwarf=false' -ldflags='-s -w' -o bin/tools/ github.com/goreleaser/nfpm/v2/cmd/nfpm
 
 cp -r deploy/packages/scripts deploy/packages/*.conf deploy/packages/*.yaml "$stage"
+[ -z "$PROGRAMS" ] || echo "deb: {compression: none}" | tee -a "$stage/kvasir.yaml" >> "$stage/kvasir-cli.yaml"
 mkdir "$stage/units" "$stage/man"
 for file in deploy/systemd/*; do sed 's|/usr/local/bin/|/usr/bin/|' "$file" > "$stage/units/${file##*/}"; done
 for shell in bash fish zsh; do "$here/kvctl" completion $shell > "$stage/completion.$shell"; done

@@ -45,7 +45,7 @@ func buildRelease(t *testing.T, release string) string {
 			return "", fmt.Errorf("the release cannot be built: this clone lacks commit %s; fetch the whole history with `git fetch --unshallow`: %w: %s", commit, err, out)
 		}
 		return source, nil
-	}, "-gcflags=github.com/kvasirdb/kvasir/...=-N -l") // built in three quarters of the time, and fast enough
+	}, "-gcflags=github.com/kvasirdb/kvasir/...=-N -l -dwarf=false") // built in three quarters of the time, and fast enough
 	if err != nil {
 		t.Fatal(err)
 	}

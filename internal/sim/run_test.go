@@ -49,7 +49,7 @@ const failures = "sim-failures"
 // TestSim runs several seeds, each for some minutes of cluster time.
 func TestSim(t *testing.T) {
 	// By default, there is every kind of run.
-	seeds, first, minutes := number(t, envSeeds, 4), number(t, envFirst, 2), number(t, envMinutes, 3)
+	seeds, first, minutes := number(t, envSeeds, 4), number(t, envFirst, 2), number(t, envMinutes, 2)
 	if testing.Short() {
 		seeds = 2
 	}

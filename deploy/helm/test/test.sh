@@ -9,7 +9,7 @@ quickly="-gcflags=all=-N -l -dwarf=false" # half the time to build, and these pr
 export GOGC=400
 if [ "$1" = chart ]; then
 	shift
-	exec go test "$quickly" -vet=off -count=1 ./chart "$@"
+	GOMAXPROCS=1 exec go test "$quickly" -ldflags=-w -vet=off -count=1 ./chart "$@"
 fi
 if ! docker info >/dev/null 2>&1 || [ "$(id -u)" -ne 0 ]; then
 	echo "test-kubernetes: SKIPPED, it needs root and a Docker engine"

@@ -43,7 +43,7 @@ func Build(dir string, find func() (source string, err error), flags ...string) 
 		return dir, err
 	}
 	build := exec.Command("go", append(append([]string{"build", "-tags", "pebblegozstd", "-ldflags", "-s -w", "-o", dir + "/"}, flags...), "./cmd/kvnode", "./cmd/kvorch", "./cmd/kvctl")...)
-	build.Dir = source
+	build.Dir, build.Env = source, append(os.Environ(), "GOGC=400") // a third less work
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the programs of %s: %w\n%s", source, err, out)
 	}
