@@ -11,6 +11,8 @@ FIRST    ?= 1
 SEEDS    ?= 32
 MINUTES  ?= 4
 IMAGE    ?= kvasir:dev
+# Not from the environment, where some systems have x86_64 in it.
+ARCH     :=
 AUTONOMY ?=
 SECURE   ?=
 
