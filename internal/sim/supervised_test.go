@@ -1,14 +1,13 @@
 package sim_test
 
 import (
-	"context"
 	"fmt"
 	"io"
-	"net"
-	"net/http"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/node"
@@ -21,10 +20,7 @@ func supervised(cfg *node.Config) { cfg.ReadyWhen, cfg.OnRemoved = "caught_up", 
 
 func readyz(t *testing.T, w *sim.World, name string) string {
 	t.Helper()
-	c := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
-		return w.Net.Dialer("10.0.2.99")(ctx, address)
-	}}}
-	resp, err := c.Get("http://" + w.Host(name) + ":7401/readyz")
+	resp, err := httpGet(w, name, ":7401/readyz")
 	if err != nil {
 		return err.Error()
 	}
@@ -151,6 +147,59 @@ func TestLostNodeDoesNotStartOver(t *testing.T) {
 		go w.TryStart("node4") // it ends when the node is stopped
 		time.Sleep(10 * time.Minute)
 		if got := readyz(t, w, "node4"); !strings.Contains(got, "the last copy") {
+			t.Errorf("node4 says: %s", got)
+		}
+		if has := len(onDisk(t, w, "node4")); has != had || had == 0 {
+			t.Errorf("node4 had %d records, and has %d", had, has)
+		}
+	})
+}
+
+// A node that does not reach a healthy one cannot know whether that keeps hints for it.
+func TestNotReadyWithoutAHealthyPeer(t *testing.T) {
+	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1, Node: supervised}, func(t *testing.T, w *sim.World) {
+		w.Stop("node3")
+		w.Net.Cut(w.Host("node3"), w.Host("node1"))
+		w.Start("node3")
+		time.Sleep(time.Minute)
+		if got := readyz(t, w, "node3"); !strings.Contains(got, "does not reach node1") {
+			t.Errorf("node3 says: %s", got)
+		}
+		w.Net.Heal(w.Host("node3"), w.Host("node1"))
+		untilReady(t, w, "node3")
+	})
+}
+
+// All other processes were set back to a time before the node joined, so only its directory has what was written since.
+func TestNodeOfALaterTimeDoesNotStartOver(t *testing.T) {
+	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1, Node: supervised}, func(t *testing.T, w *sim.World) {
+		c := w.Client()
+		defer c.Close()
+		if _, err := w.Control("orch1").UpdateSettings(t.Context(), &adminv1.UpdateSettingsRequest{Values: map[string]string{"join": "auto"}}); err != nil {
+			t.Fatal(err)
+		}
+		others, copies := []string{"orch1", "node1", "node2", "node3"}, map[string]*vfs.MemFS{}
+		for _, name := range others {
+			copies[name] = w.CopyDisk(name)
+		}
+		w.AddNode("node4", "z1")
+		w.Start("node4")
+		time.Sleep(3 * time.Minute)
+		for i := range 50 {
+			put(t, c, fmt.Sprint("k", i), "v", client.W("all"))
+		}
+		had := len(onDisk(t, w, "node4"))
+		for _, name := range others {
+			w.Stop(name)
+			w.SetDisk(name, copies[name])
+		}
+		for _, name := range others {
+			w.Start(name)
+		}
+		time.Sleep(10 * time.Second)
+		go w.TryStart("node4") // it ends when the node is stopped
+		time.Sleep(time.Minute)
+		if got := readyz(t, w, "node4"); !strings.Contains(got, "older data") {
 			t.Errorf("node4 says: %s", got)
 		}
 		if has := len(onDisk(t, w, "node4")); has != had || had == 0 {
