@@ -31,7 +31,8 @@ const (
 type FeedServiceClient interface {
 	// Watch sends every acknowledged write of some keys at least once. It sends a response at least
 	// once a second, so 10 s of silence mean that the stream is broken. After any failure, call it
-	// again, at any node, with the last token.
+	// again, at any node, with the last token. Changes after the last watermark may come again, also
+	// within a stream that has fallen behind, so skip a change if you have a greater version.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
 	// ListWatches returns the watches that this node serves.
 	ListWatches(ctx context.Context, in *ListWatchesRequest, opts ...grpc.CallOption) (*ListWatchesResponse, error)
@@ -82,7 +83,8 @@ func (c *feedServiceClient) ListWatches(ctx context.Context, in *ListWatchesRequ
 type FeedServiceServer interface {
 	// Watch sends every acknowledged write of some keys at least once. It sends a response at least
 	// once a second, so 10 s of silence mean that the stream is broken. After any failure, call it
-	// again, at any node, with the last token.
+	// again, at any node, with the last token. Changes after the last watermark may come again, also
+	// within a stream that has fallen behind, so skip a change if you have a greater version.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
 	// ListWatches returns the watches that this node serves.
 	ListWatches(context.Context, *ListWatchesRequest) (*ListWatchesResponse, error)
