@@ -81,7 +81,7 @@ const (
 // Invariant NoRegression: a node serves records only while no witness that it has reached knows a later position of its
 // directory. Before the first one, every witness was asked, and one of these held: the orchestrators have registered the
 // node, a witness has confirmed the position, or each quorum that the node may have been part of contains a witness that
-// has answered. A node that holds no vnodes needs one answer.
+// has answered from a note. A node that holds no vnodes needs one such answer.
 type copyGuard struct {
 	node  *Node
 	boot  uint64
@@ -131,7 +131,8 @@ type witness struct {
 type testimony struct {
 	// busy is set while a question is under way, tried once one has ended, and heard if the last one was answered.
 	busy, tried, heard bool
-	confirmed          bool
+	// informed is set if it has answered, and has a note about the directory.
+	informed, confirmed bool
 	// told is the last position that the witness was told, and toldAt when.
 	told   position.Position
 	toldAt time.Time
@@ -291,7 +292,7 @@ func (g *copyGuard) answered(w witness, a *testimony, told position.Position, re
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	a.busy, a.tried, a.heard = false, true, err == nil
-	a.confirmed = resp.GetConfirmed()
+	a.informed, a.confirmed = a.heard && !resp.GetUnknown(), resp.GetConfirmed()
 	if err == nil {
 		a.told, a.toldAt = told, time.Now()
 	}
@@ -329,7 +330,7 @@ func (g *copyGuard) decide() error {
 	objection, led := g.mu.objection, g.mu.led
 	asked, confirmed := true, g.mu.registered
 	var silent []string
-	heard := map[uint64]bool{}
+	informed := map[uint64]bool{}
 	for _, w := range g.witnesses(t) {
 		a := g.mu.answers[w]
 		if a == nil || !a.tried {
@@ -338,7 +339,7 @@ func (g *copyGuard) decide() error {
 		}
 		confirmed = confirmed || a.confirmed
 		if w.node != 0 {
-			if heard[w.node] = a.heard; !a.heard {
+			if informed[w.node] = a.informed; !a.heard {
 				silent = append(silent, t.NodeName(w.node))
 			}
 		}
@@ -357,12 +358,15 @@ func (g *copyGuard) decide() error {
 		if led && g.replaceable(t) {
 			return g.replace()
 		}
-	case waiting && asked && (confirmed || t.Witnessed(g.node.id.Incarnation, func(n uint64) bool { return heard[n] })):
+	case waiting && asked && (confirmed || t.Witnessed(g.node.id.Incarnation, func(n uint64) bool { return informed[n] })):
 		if err := g.vote(); err != nil {
 			return err
 		}
 	case waiting && asked:
-		why := fmt.Sprintf("waits for an orchestrator, or for %s: without them nobody knows whether its data directory is an old copy", strings.Join(silent, " and "))
+		why := "waits for an orchestrator: the other nodes do not know whether its data directory is an old copy"
+		if len(silent) > 0 {
+			why = fmt.Sprintf("waits for an orchestrator, or for %s: without them nobody knows whether its data directory is an old copy", strings.Join(silent, " and "))
+		}
 		if g.refusal.Load().why != why {
 			g.node.cfg.Logger.Warn("this node does not vote yet, because its data directory may be an old copy: start an orchestrator, or the nodes that do not answer", "silent", silent)
 			g.refuse(adminv1.NodeStatus_STATE_STARTING, why)

@@ -76,7 +76,7 @@ func (k *Keeper) Compare(_ context.Context, r *adminv1.CompareRequest) (*adminv1
 		// A node that has voted may be unknown here since the notes were lost, with the disk of this process. Only one that has
 		// not is new, or was upgraded from a version that did not report its position.
 		lag := time.Duration(found.Reserved.Millis()-noted.Reserved.Millis()) * time.Millisecond
-		return &adminv1.CompareResponse{Confirmed: !known && found.BootID == "" || k.mu.heard[node] && lag <= maxLag}, nil
+		return &adminv1.CompareResponse{Confirmed: !known && found.BootID == "" || k.mu.heard[node] && lag <= maxLag, Unknown: !known}, nil
 	}
 	k.mu.heard[node] = true
 	if now != noted {

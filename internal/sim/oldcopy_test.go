@@ -244,6 +244,56 @@ func TestOldCopyFromBeforeAMove(t *testing.T) {
 	})
 }
 
+// node1 and node2 acknowledge a write. Then node4 takes the place of node2 while node1 is down, so it has never heard of node1.
+// node3 has not heard of that write either.
+func TestOldCopyBesideANewcomer(t *testing.T) {
+	world(t, sim.Config{Seed: 36, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		c, ctl := w.Client(), w.Control("orch1")
+		defer c.Close()
+		put(t, c, "k", "1", client.W("all"))
+		time.Sleep(2 * time.Second)
+		w.Crash("node3", sim.Kill)
+		time.Sleep(5 * time.Second)
+		image := w.CopyDisk("node1")
+		put(t, c, "k", "2")
+		time.Sleep(2 * time.Second)
+		w.Crash("node1", sim.Kill)
+		w.Start("node3")
+		w.AddNode("node4", "z1")
+		w.Start("node4")
+		time.Sleep(5 * time.Second)
+		top := agreedTopology(t, ctl)
+		from, to := top.Resolve("node2").Incarnation, top.Resolve("node4").Incarnation
+		var moves []*topologyv1.Move
+		for v := range top.Ring {
+			for i, s := range top.Ring[v].Slots {
+				if s.Node == from {
+					moves = append(moves, &topologyv1.Move{Vnode: uint32(v), Slot: uint32(i), From: from, To: to})
+				}
+			}
+		}
+		_, err := ctl.StartOperation(timeout(t, 5*time.Second), &adminv1.StartOperationRequest{Epoch: top.Epoch, Operation: &topologyv1.Operation{Kind: "apply", Title: "test", Moves: moves}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * time.Minute)
+		if agreedTopology(t, ctl).HasDataOn(from) {
+			t.Fatal("node2 still has vnodes")
+		}
+		w.Crash("orch1", sim.Kill)
+		w.Crash("node2", sim.Kill)
+		w.SetDisk("node1", image)
+		w.Start("node1")
+		time.Sleep(3 * time.Second)
+		if s := nodeStatus(t, w, "node1"); s.GetState() != adminv1.NodeStatus_STATE_STARTING || !strings.Contains(s.GetReason(), "waits for an orchestrator: ") {
+			t.Errorf("node1 is %s: %s", s.GetState(), s.GetReason())
+		}
+		w.Start("orch1")
+		time.Sleep(time.Minute)
+		want(t, c, "k", "2", client.R("all"))
+	})
+}
+
 // recordingWitness keeps the requests that it gets, and confirms nothing.
 type recordingWitness struct {
 	adminv1.UnimplementedPositionServiceServer

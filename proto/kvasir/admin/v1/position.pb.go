@@ -180,7 +180,9 @@ type CompareResponse struct {
 	Objection string `protobuf:"bytes,1,opt,name=objection,proto3" json:"objection,omitempty"`
 	// Nothing is known that the directory could lack. Not set by a process that has only notes from
 	// before its own start, because it may have missed the rest.
-	Confirmed     bool `protobuf:"varint,2,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	Confirmed bool `protobuf:"varint,2,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// There is no note about the directory, so the lack of an objection means nothing.
+	Unknown       bool `protobuf:"varint,3,opt,name=unknown,proto3" json:"unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -229,6 +231,13 @@ func (x *CompareResponse) GetConfirmed() bool {
 	return false
 }
 
+func (x *CompareResponse) GetUnknown() bool {
+	if x != nil {
+		return x.Unknown
+	}
+	return false
+}
+
 var File_kvasir_admin_v1_position_proto protoreflect.FileDescriptor
 
 const file_kvasir_admin_v1_position_proto_rawDesc = "" +
@@ -245,10 +254,11 @@ const file_kvasir_admin_v1_position_proto_rawDesc = "" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12/\n" +
 	"\x05found\x18\x03 \x01(\v2\x19.kvasir.admin.v1.PositionR\x05found\x12+\n" +
 	"\x03now\x18\x04 \x01(\v2\x19.kvasir.admin.v1.PositionR\x03now\x12\x17\n" +
-	"\aboot_id\x18\x05 \x01(\tR\x06bootId\"M\n" +
+	"\aboot_id\x18\x05 \x01(\tR\x06bootId\"g\n" +
 	"\x0fCompareResponse\x12\x1c\n" +
 	"\tobjection\x18\x01 \x01(\tR\tobjection\x12\x1c\n" +
-	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed2d\n" +
+	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed\x12\x18\n" +
+	"\aunknown\x18\x03 \x01(\bR\aunknown2d\n" +
 	"\x0fPositionService\x12Q\n" +
 	"\aCompare\x12\x1f.kvasir.admin.v1.CompareRequest\x1a .kvasir.admin.v1.CompareResponse\"\x03\x90\x02\x02B:Z8github.com/kvasirdb/kvasir/proto/kvasir/admin/v1;adminv1b\x06proto3"
 
