@@ -31,7 +31,7 @@ const DefaultRate = 64 << 20
 type Cluster struct {
 	Client   *client.Client
 	Topology *topology.Topology
-	// Latest returns the newest topology, by which Read finds out that a namespace was dropped or renamed meanwhile.
+	// Latest returns the newest topology, which tells whether a namespace was dropped or renamed meanwhile, or clocks were set back.
 	Latest func(context.Context) (*topology.Topology, error)
 	// Rate is how many bytes a second are read at most.
 	Rate int

@@ -161,7 +161,12 @@ func (f clusterFeed) Now(ctx context.Context) (hlc.Timestamp, error) {
 
 func (f clusterFeed) Changes(ctx context.Context, from Mark) iter.Seq2[client.Change, error] {
 	return func(yield func(client.Change, error) bool) {
-		wall := time.UnixMilli(f.cluster.Topology.Settings.TimeAhead.Wall(from.Time.Millis()))
+		t, err := f.cluster.Latest(ctx) // the clocks may have been set back since an archive began
+		if err != nil {
+			yield(client.Change{}, err)
+			return
+		}
+		wall := time.UnixMilli(t.Settings.TimeAhead.Wall(from.Time.Millis()))
 		for c, err := range f.cluster.Client.Watch(ctx, client.Range{},
 			client.Namespace(f.namespace.Name), client.From(from.Token), client.FromTime(wall), client.InOrder(), client.NoList()) {
 			if err != nil {

@@ -1,16 +1,21 @@
 package sim_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/sim"
+	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -370,5 +375,38 @@ func TestExpiredForAll(t *testing.T) {
 				t.Errorf("a scan finds %s again: %v, %v", key, r, err)
 			}
 		}
+	})
+}
+
+// An archive runs for months with the topology of its beginning. After a gap it has to name a time in the feed, by the clocks of now.
+func TestArchiveAfterClocksWereSetBack(t *testing.T) {
+	clockWorld(t, 31, 3, func(c *clocks) {
+		all, ctl := []string{"node1", "node2", "node3"}, c.w.Control("orch1")
+		if _, err := create(ctl, "shop", &adminv1.NamespaceSettings{FeedMs: proto.Uint64(24 * 3_600_000)}); err != nil {
+			c.Fatal(err)
+		}
+		c.each(time.Hour, all...)
+		time.Sleep(3 * time.Second)
+		c.mustPut(all...)
+		before := agreedTopology(c.T, ctl)
+		c.each(0, all...)
+		time.Sleep(3 * time.Minute)
+		user := c.w.Client()
+		defer user.Close()
+		cluster := backup.Cluster{Client: user, Topology: before, Latest: func(context.Context) (*topology.Topology, error) { return agreedTopology(c.T, ctl), nil }}
+		namespaces, err := cluster.Chosen([]string{"shop"})
+		if err != nil {
+			c.Fatal(err)
+		}
+		version := put(c.T, user, "k", "v", client.Namespace("shop")).Version
+		for change, err := range namespaces[0].Feed.Changes(timeout(c.T, time.Minute), backup.Mark{Time: hlc.At(hlc.Timestamp(version.Timestamp).Millis())}) {
+			if err != nil {
+				c.Fatal(err)
+			}
+			if change.Kind == client.Stored && change.Version == version {
+				return
+			}
+		}
+		c.Error("the feed has ended")
 	})
 }
