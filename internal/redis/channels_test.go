@@ -122,6 +122,23 @@ func TestSwapEndsSubscriptions(t *testing.T) {
 	subscriber.ends("its namespace has another name")
 }
 
+// Publishers that select no namespace follow database 0. A subscriber that has selected its namespace stays there.
+func TestAnotherDatabase0EndsSubscriptions(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.namespace(t.Context(), t, "app", true)
+	atHome, named := dial(t, c.doors[0]), in(t, "default", c.doors[0])
+	for _, subscriber := range []*talk{atHome, named} {
+		subscriber.want(confirmation("subscribe", "news", 1), "subscribe", "news")
+	}
+	if _, err := c.control.UpdateSettings(t.Context(), &adminv1.UpdateSettingsRequest{Values: map[string]string{"redis.database_0": "app"}}); err != nil {
+		t.Fatal(err)
+	}
+	atHome.ends("database 0 is another namespace")
+	in(t, "default", c.doors[0]).want(":1\r\n", "publish", "news", "still here")
+	named.hears(texts("message", "news", "still here"))
+}
+
 // Each subscriber gets the messages of each publisher in order, also from pipelines.
 func TestOrderOfMessages(t *testing.T) {
 	t.Parallel()

@@ -58,8 +58,8 @@ func eventsFor(name []byte, pattern bool, selected string) (database string, exp
 // sourceOf returns the source for a channel or pattern, or false if it has refused. The caller must leave the source's feed.
 func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
 	database, expired := eventsFor(name, pattern, cmp.Or(c.chosen, "0"))
-	namespace := cmp.Or(database, c.namespace)
-	if database == "0" {
+	namespace, home := cmp.Or(database, c.chosen), cmp.Or(database, c.chosen, "0") == "0"
+	if home {
 		namespace, _ = c.caller.Home(c.cfg.Topology())
 	}
 	ns := c.channelsOf(namespace, "Subscribe", name, topology.Read)
@@ -67,7 +67,7 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
 	case ns == nil:
 		return source{}, false
 	case database == "":
-		return source{namespace: ns.ID, name: ns.Name}, true
+		return source{namespace: ns.ID, name: ns.Name, home: home}, true
 	case !ns.Feed.On():
 		c.refuse("ERR " + noFeed(ns.Name))
 		return source{}, false
@@ -81,7 +81,7 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
 	}
 	select {
 	case <-f.Begun():
-		return source{ns.ID, ns.Name, database, f}, true
+		return source{ns.ID, ns.Name, home, database, f}, true
 	case <-f.ctx.Done():
 		c.fail(context.Cause(f.ctx))
 	case <-time.After(feedPatience):

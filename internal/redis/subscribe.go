@@ -42,6 +42,8 @@ type source struct {
 	namespace uint32
 	// name is what the namespace was called when the subscription was made.
 	name string
+	// home is set if the subscription was made for database 0, which can become another namespace.
+	home bool
 	// feed is set if the subscription is for events, and database is how their channels name the namespace.
 	database string
 	feed     *feed
@@ -149,6 +151,9 @@ func (c *conn) mayListen() error {
 		}
 		if ns.Name != from.name { // publishers go by the name
 			return refusal("the subscription has ended, because its namespace has another name now")
+		}
+		if home, _ := c.caller.Home(t); from.home && home != ns.Name {
+			return refusal("the subscription has ended, because database 0 is another namespace now")
 		}
 	}
 	return nil
