@@ -36,7 +36,8 @@ const (
 // Lock acquires a lock, which ends by itself after ttl unless it is renewed. If somebody else holds it, Lock waits until
 // it is free or ctx ends, however long that takes. It uses the options Namespace and Traced.
 //
-// If ctx ends while somebody else holds the lock, the error matches ErrConflict and the error of ctx.
+// If ctx ends while somebody else holds the lock, the error matches ErrConflict and the error of ctx. An attempt that ctx
+// cuts short may still acquire the lock, which then ends after ttl.
 func (c *Client) Lock(ctx context.Context, key []byte, ttl time.Duration, opts ...CallOption) (*Lock, error) {
 	var held *Error
 	var ends time.Time // of the holder's lock, or zero
