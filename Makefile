@@ -17,7 +17,7 @@ AUTONOMY ?=
 SECURE   ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test test-go test-deploy test-kubernetes test-packages packages lint race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -30,32 +30,43 @@ build: ## Build kvnode, kvorch and kvctl into bin/
 run: build ## Run a cluster of three nodes on this machine until Ctrl-C (ARGS="--nodes 5" and so on)
 	@exec $(BIN)/kvctl dev $(ARGS)
 
+# What is built comes first, side by side: one job uses the processors while another one downloads, and tests have fewer
+# compilers beside them.
+test: ## Run everything a change must pass
+	@$(MAKE) --no-print-directory -j 3 lint test-tools
+	@$(MAKE) --no-print-directory -j 2 test-go test-deploy
+
+# test-deploy needs these from other modules.
+test-tools:
+	@deploy/helm/test/test.sh chart -run '^$$' >/dev/null
+	@GOMAXPROCS=1 deploy/packages/nfpm.sh
+
+test-deploy:
+	@$(GO) build -tags $(TAGS) -ldflags='-s -w' -o $(BIN)/deploy/ ./cmd/kvnode ./cmd/kvorch ./cmd/kvctl
+	@deploy/helm/test/test.sh chart
+	@deploy/packages/test.sh files
+
 # Some packages mostly wait, for processes or for time to pass: one more than there are processors runs at once, and so do
 # twice as many of the tests that can run beside others.
 # The packages that take longest come first, so that the others fill the time in which they wait.
-test: lint ## Run everything a change must pass
-	@$(MAKE) --no-print-directory -j 2 test-go test-deploy
-
-# What it builds from other modules takes a minute, mostly while other tests wait.
-test-deploy:
-	@$(GO) build -tags $(TAGS) -ldflags='-s -w' -o $(BIN)/deploy/ ./cmd/kvnode ./cmd/kvorch ./cmd/kvctl
-	@nice deploy/helm/test/test.sh chart
-	@nice deploy/packages/test.sh files
-
 test-go:
 	$(GO) test -vet=off -tags $(TAGS) -ldflags=-w -timeout 15m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel $$(($$(getconf _NPROCESSORS_ONLN) * 2)) \
 		./internal/devcluster ./internal/sim ./internal/released ./internal/cli ./internal/node ./internal/storage ./...
 
+lint: lint-go lint-languages ## Check formatting, and run the checks of go vet and staticcheck, and the linters of JavaScript, Python and Java
+
+lint-languages:
+	@internal/lint/languages.sh
+
 # Tools that end soon collect garbage seldom, within 3 GiB: a third less work. Packages are compiled first, each on one
 # processor: a sixth less work than if several share one.
-lint: export GOGC = 400
-lint: export GOMEMLIMIT = 3GiB
-lint: ## Check formatting, and run the checks of go vet and staticcheck, and the linters of JavaScript, Python and Java
+lint-go: export GOGC = 400
+lint-go: export GOMEMLIMIT = 3GiB
+lint-go:
 	@unformatted="$$(gofmt -l cmd client deploy internal)"; if [ -n "$$unformatted" ]; then echo "gofmt: $$unformatted"; exit 1; fi
 	@echo "compiling (the first time this takes a few minutes) ..."
 	@GOMAXPROCS=1 $(GO) list -p $$(getconf _NPROCESSORS_ONLN) -export -deps -test -tags $(TAGS) ./... >/dev/null
 	$(GO) run internal/lint/main.go -tags $(TAGS) ./...
-	@internal/lint/languages.sh
 
 race: ## Run the tests under the race detector, the simulation with four seeds
 	KVASIR_SIM_SEEDS=4 $(GO) test -race -tags $(TAGS) -timeout 90m ./...

@@ -20,7 +20,7 @@ else
 	(export GOOS=linux GOARCH="$ARCH" && build "$stage/bin")
 	[ "linux/$ARCH" = "$(go env GOOS)/$(go env GOARCH)" ] || { here="$stage/here" && build "$here"; }
 fi
-GOGC=400 go build -modfile=deploy/packages/nfpm.mod '-gcflags=all=-N -l -dwarf=false' -ldflags='-s -w' -o bin/tools/ github.com/goreleaser/nfpm/v2/cmd/nfpm
+deploy/packages/nfpm.sh
 
 cp -r deploy/packages/scripts deploy/packages/*.conf deploy/packages/*.yaml "$stage"
 [ -z "$PROGRAMS" ] || echo "deb: {compression: none}" | tee -a "$stage/kvasir.yaml" >> "$stage/kvasir-cli.yaml"
