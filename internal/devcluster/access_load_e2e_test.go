@@ -75,7 +75,7 @@ func (g *guarded) load(c caller) (end func()) {
 				return
 			case <-time.After(100 * time.Millisecond):
 			}
-			ctx, cancel := context.WithTimeout(context.Background(), deadline(5*time.Second))
+			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			fresh, err := client.New(ctx, endpoints, opts...)
 			if err == nil {
 				_, err = fresh.Put(ctx, []byte("fresh"), nil)

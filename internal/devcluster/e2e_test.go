@@ -22,7 +22,7 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// With 16 callers every node is killed and restarted in turn,
+// With 16 callers and deadlines of 2 s every node is killed and restarted in turn,
 // the client's first endpoint included. No operation fails, and what was written
 // meanwhile gets to the returned node's own copy.
 func TestE2EKillsInTurnFailNothing(t *testing.T) {
@@ -41,12 +41,12 @@ func TestE2EKillsInTurnFailNothing(t *testing.T) {
 				default:
 				}
 				key, value := fmt.Sprintf("%d/%d", i, n%50), strconv.Itoa(n)
-				ctx, cancel := context.WithTimeout(context.Background(), deadline(2*time.Second))
+				ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 				if _, err := c.Put(ctx, []byte(key), []byte(value)); err != nil {
 					t.Errorf("put %s: %v", key, err)
 				}
 				cancel()
-				ctx, cancel = context.WithTimeout(context.Background(), deadline(2*time.Second))
+				ctx, cancel = context.WithTimeout(context.Background(), 2*time.Second)
 				if v, err := c.Get(ctx, []byte(key)); err != nil || string(v.Value) != value {
 					t.Errorf("get %s = %q, %v; want %s", key, v.Value, err, value)
 				}

@@ -42,7 +42,7 @@ func TestE2ERecover(t *testing.T) {
 	c := r.steadyClient()
 	put := func(key, value string) {
 		t.Helper()
-		ctx, cancel := context.WithTimeout(context.Background(), deadline(10*time.Second))
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
 		if _, err := c.Put(ctx, []byte(key), []byte(value)); err != nil {
 			t.Fatalf("put %s: %v", key, err)

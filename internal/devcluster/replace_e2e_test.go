@@ -31,7 +31,7 @@ func TestE2EDeletedDataDirectoryIsRefilled(t *testing.T) {
 					return
 				default:
 				}
-				ctx, cancel := context.WithTimeout(context.Background(), deadline(5*time.Second))
+				ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 				if _, err := c.Put(ctx, fmt.Appendf(nil, "%d/%d", i, n%keys), []byte(strconv.Itoa(n))); err != nil {
 					t.Errorf("put: %v", err)
 				}

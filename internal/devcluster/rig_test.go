@@ -36,10 +36,6 @@ func scale[T any](short, long T) T {
 	return short
 }
 
-// deadline returns the time for a request that must not fail. Only a full run is strict. A short one shares its disk with compilers,
-// and a sync can then take several seconds in all processes at once.
-func deadline(strict time.Duration) time.Duration { return scale(30*time.Second, strict) }
-
 // besideOthers lets a test that mostly waits run beside others in a short run.
 func besideOthers(t *testing.T) {
 	if !full {

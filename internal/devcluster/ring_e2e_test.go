@@ -213,7 +213,8 @@ var loadKeys = scale(50, 500)
 
 func loadKey(caller, k int) []byte { return fmt.Appendf(nil, "load/%d/%d", caller, k) }
 
-// loadOn puts and gets, so many operations a second, with default quorums. Any failure fails
+// loadOn puts and gets, so many operations a second, with default quorums and a
+// deadline of 2 s (5 s in a short run, which has no machine to itself). Any failure fails
 // the test, and so does any read that misses the caller's last write.
 func loadOn(t *testing.T, c *client.Client, perSecond float64) *load {
 	const callers = 64
@@ -234,7 +235,7 @@ func loadOn(t *testing.T, c *client.Client, perSecond float64) *load {
 				}
 				k := rng.IntN(loadKeys)
 				began := time.Now()
-				ctx, cancel := context.WithTimeout(context.Background(), deadline(2*time.Second))
+				ctx, cancel := context.WithTimeout(context.Background(), scale(5*time.Second, 2*time.Second))
 				if rng.IntN(2) == 0 {
 					if _, err := c.Put(ctx, loadKey(i, k), []byte(strconv.Itoa(n))); err != nil {
 						t.Errorf("put %s: %v", loadKey(i, k), err)
