@@ -3,7 +3,6 @@ package backup
 import (
 	"bytes"
 	"fmt"
-	"os"
 	"slices"
 )
 
@@ -17,7 +16,7 @@ const (
 )
 
 // sorter takes changes in the order of a feed, and returns the one that counts for each key, in the order of the keys. What does not
-// fit into memory is in temporary files, compressed and encrypted like those of the target.
+// fit into memory is in temporary files.
 type sorter struct {
 	repository *Repository
 	recent     []change
@@ -27,8 +26,8 @@ type sorter struct {
 
 // sortedRun is a temporary file with changes in the order of their keys.
 type sortedRun struct {
-	file   *os.File
-	blocks []int // their sizes
+	*spool
+	blocks []block
 	level  int
 }
 
@@ -77,31 +76,27 @@ func (s *sorter) sortRecent() {
 
 // spill writes a run.
 func (s *sorter) spill(next cursor, level int) error {
-	file, err := os.CreateTemp(s.repository.TempDir, "kvasir-changes-*")
+	file, err := s.repository.newSpool(s.repository.TempDir)
 	if err != nil {
 		return err
 	}
-	_ = os.Remove(file.Name()) // so that a crash leaves nothing, where open files can be removed
-	run := &sortedRun{file: file, level: level}
+	run := &sortedRun{spool: file, level: level}
 	s.runs = append(s.runs, run)
-	var block []change
+	var some []change
 	for size := 0; ; {
 		c, err := next()
 		if err != nil {
 			return err
 		}
 		if c != nil {
-			block, size = append(block, *c), size+c.size()
+			some, size = append(some, *c), size+c.size()
 		}
-		if size >= blockBytes || c == nil && len(block) > 0 {
-			b, err := s.repository.seal(appendChanges(nil, block))
-			if err == nil {
-				_, err = file.Write(b)
-			}
+		if size >= blockBytes || c == nil && len(some) > 0 {
+			b, err := run.write(appendChanges(nil, some))
 			if err != nil {
 				return err
 			}
-			run.blocks, block, size = append(run.blocks, len(b)), nil, 0
+			run.blocks, some, size = append(run.blocks, b), nil, 0
 		}
 		if c == nil {
 			return nil
@@ -119,31 +114,26 @@ func (s *sorter) close() { remove(s.runs) }
 
 func remove(runs []*sortedRun) {
 	for _, run := range runs {
-		_ = run.file.Close()
-		_ = os.Remove(run.file.Name())
+		run.close()
 	}
 }
 
 func (s *sorter) cursors(runs []*sortedRun) (out []cursor) {
 	for _, run := range runs {
-		blocks, offset, next := run.blocks, int64(0), cursorOf(nil)
+		blocks, next := run.blocks, cursorOf(nil)
 		out = append(out, func() (*change, error) {
 			if c, _ := next(); c != nil || len(blocks) == 0 {
 				return c, nil
 			}
-			b := make([]byte, blocks[0])
-			_, err := run.file.ReadAt(b, offset)
-			if blocks, offset = blocks[1:], offset+int64(len(b)); err == nil {
-				b, err = s.repository.open(b)
-			}
-			var block []change
-			if err == nil {
-				block, err = decodeChanges(b)
-			}
+			b, err := run.read(blocks[0])
 			if err != nil {
-				return nil, fmt.Errorf("cannot read the sorted changes from a temporary file: %s", err) // the target is not damaged
+				return nil, err
 			}
-			next = cursorOf(block)
+			some, err := decodeChanges(b)
+			if err != nil {
+				return nil, errSpool(err)
+			}
+			blocks, next = blocks[1:], cursorOf(some)
 			return next()
 		})
 	}
