@@ -9,6 +9,7 @@ import (
 	"io"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -332,22 +333,23 @@ func damageHint(t *testing.T, fs vfs.FS) {
 	if err := errors.Join(err, s.Close()); err != nil {
 		t.Fatal(err)
 	}
-	value := records[len(records)/2]
-	value = value[len(value)-26:]
 	names, err := fs.List("data")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, n := range names {
+	slices.Sort(names)
+	for _, n := range slices.Backward(names) { // the table of the hint is written after that of the record
 		if !strings.HasSuffix(n, ".sst") {
 			continue
 		}
 		path := filepath.Join("data", n)
 		b := readFile(t, fs, path)
-		if at := bytes.LastIndex(b, value); at >= 0 { // hints follow records
-			b[at] ^= 1
-			overwrite(t, fs, path, b)
-			return
+		for _, rec := range records[len(records)/2:][:20] { // compression may have changed one or another
+			if at := bytes.Index(b, rec[len(rec)-26:]); at >= 0 {
+				b[at] ^= 1
+				overwrite(t, fs, path, b)
+				return
+			}
 		}
 	}
 	t.Fatal("no table holds the hint")

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -91,6 +92,9 @@ func (s *Store) pebbleOptions() *pebble.Options {
 	if s.cfg.SyncDelay == nil { // in simulations the flush would wait for a lock: see commit
 		o.FlushDelayDeleteRange = rangeDeleteDelay
 	}
+	// Most memtables also have something that the node notes about itself. A table with that and some records would overlap all
+	// records after them, so that even those which arrive in order, as in a restore, would be written again in each level.
+	o.Experimental.SpanPolicyFunc = pebble.MakeStaticSpanPolicyFunc(bytes.Compare, pebble.KeyRange{Start: []byte{kindRecord}, End: []byte{kindRecord + 1}}, pebble.SpanPolicy{})
 	o.Experimental.CompactionScheduler = newScheduler(s.pause)
 	// The last level has no filters: Pebble's Get does not use them there. An iterator would, which makes
 	// reads of absent keys up to three times as fast, but all others up to a third slower: see
