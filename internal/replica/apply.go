@@ -22,6 +22,7 @@ func (f *frame) apply() {
 	for _, c := range f.applies {
 		records += len(c.GetApply().GetEntries())
 	}
+	bulk := records >= bulkRecords*len(f.applies)
 	writes := make([]storage.Write, 0, records)
 	var hints []storage.Hint
 	var lost []storage.Place
@@ -31,7 +32,7 @@ func (f *frame) apply() {
 	accepted := f.applies[:0]
 	var ends []int // of the records of accepted calls in writes
 	for _, c := range f.applies {
-		with, latest, err := f.accept(writes, c)
+		with, latest, err := f.accept(writes, c, bulk)
 		own := with[len(writes):]
 		if err == nil {
 			err = f.cfg.Store.Disk.Admits(own, nil) // the other writes of the frame may find space
@@ -97,13 +98,13 @@ func (f *frame) belowBallot(op *replicav1.Apply, refused []storage.Refusal, end 
 	return nil
 }
 
-// bulkRecords is how many records for one vnode show that a call is part of an import or a restore. The batches of applications have
-// one or two, and their records tend to be read soon.
+// bulkRecords is how many records for each vnode, on average, show that a frame is part of an import or a restore. The batches of
+// applications have one or two, and their records tend to be read soon.
 const bulkRecords = 4
 
 // accept checks the records of a call and adds them to writes. latest is the time of the latest operation
 // that they tell of.
-func (f *frame) accept(writes []storage.Write, c *replicav1.Call) (_ []storage.Write, latest hlc.Timestamp, _ error) {
+func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ []storage.Write, latest hlc.Timestamp, _ error) {
 	op := c.GetApply()
 	if err := f.check(c, op.GetNamespace(), op.GetVnode(), toWrite); err != nil {
 		return writes, 0, err
@@ -124,7 +125,7 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call) (_ []storage.W
 		w := storage.Write{
 			Namespace: op.GetNamespace(), Vnode: op.GetVnode(), Key: e.GetKey(), Record: e.GetRecord(), Decoded: rec,
 			Repair: repair, FirstHand: op.GetSource() == replicav1.Source_SOURCE_FIRST_HAND && rec.Ledger == nil && rec.Version.Changed == 0,
-			ReadAt: hlc.Timestamp(op.GetReadAt()), Certificate: hlc.Timestamp(op.GetCertificate()), Bulk: len(op.GetEntries()) >= bulkRecords,
+			ReadAt: hlc.Timestamp(op.GetReadAt()), Certificate: hlc.Timestamp(op.GetCertificate()), Bulk: bulk,
 		}
 		written := rec.Version.Time
 		if rec.Version.Changed != 0 && !repair {

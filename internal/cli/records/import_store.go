@@ -30,6 +30,9 @@ const (
 	// own, so that a large batch would only take longer.
 	batchRows            = 2000
 	conditionalBatchRows = 500
+	// fillTime is how long a batch waits for more rows. Nodes know an import by its large batches: the rows of small ones would
+	// take the place of records that are in use in their caches.
+	fillTime = 200 * time.Millisecond
 	// rowOverhead is about how much memory a row needs in addition to its bytes.
 	rowOverhead = 128
 )
@@ -194,15 +197,19 @@ func (l *lane) run(ctx context.Context) error {
 	}
 }
 
-// collect waits for a row, and adds the rows that are already there and fit into the batch. Of rows with the same
+// collect waits for a row, and adds the rows that follow within fillTime and fit into the batch. Of rows with the same
 // key it keeps only the last one.
 func (l *lane) collect(ctx context.Context) (batch []item, cost int64) {
 	places := map[string]int{}
 	size := 0
-	for len(batch) < l.im.maxRows {
-		it, ok := l.take(ctx, len(batch) == 0)
+	var late <-chan time.Time
+	for len(batch) < l.im.maxRows && size < l.im.maxBatch {
+		it, ok := l.take(ctx, late)
 		if !ok {
 			break
+		}
+		if late == nil {
+			late = time.After(fillTime)
 		}
 		bytes := len(it.Key) + len(it.Value)
 		if len(batch) > 0 && size+bytes > l.im.maxBatch {
@@ -223,26 +230,19 @@ func (l *lane) collect(ctx context.Context) (batch []item, cost int64) {
 	return batch, cost
 }
 
-// take returns the next row; without wait, only if it is already there.
-func (l *lane) take(ctx context.Context, wait bool) (it item, ok bool) {
+// take returns the next row, unless it is late.
+func (l *lane) take(ctx context.Context, late <-chan time.Time) (it item, ok bool) {
 	if l.next != nil {
 		it, l.next = *l.next, nil
 		return it, true
 	}
-	if wait {
-		select {
-		case it, ok = <-l.in:
-			return it, ok && ctx.Err() == nil
-		case <-ctx.Done():
-			return item{}, false
-		}
-	}
 	select {
 	case it, ok = <-l.in:
-		return it, ok
-	default:
-		return item{}, false
+		return it, ok && ctx.Err() == nil
+	case <-late:
+	case <-ctx.Done():
 	}
+	return item{}, false
 }
 
 // store writes a batch. Rows that the cluster refuses are reported and left out, one by one.
