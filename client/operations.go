@@ -278,7 +278,7 @@ func (c *Client) Scan(ctx context.Context, r Range, opts ...CallOption) iter.Seq
 			token   []byte
 			err     error
 		}
-		read := func() { next.records, next.token, next.err = c.ScanPage(ctx, r, next.token, opts...) }
+		read := func() { next.records, next.token, next.err = c.scanPage(ctx, r, next.token, true, opts) }
 		read()
 		for first := true; next.err == nil; first = false {
 			records, last := next.records, len(next.token) == 0
@@ -306,6 +306,11 @@ func (c *Client) Scan(ctx context.Context, r Range, opts ...CallOption) iter.Seq
 // the same range and options, to get the next page. A token can be stored and used later. ScanPage uses the
 // options of Scan.
 func (c *Client) ScanPage(ctx context.Context, r Range, resume []byte, opts ...CallOption) (records []Record, token []byte, err error) {
+	return c.scanPage(ctx, r, resume, false, opts)
+}
+
+// scanPage is ScanPage. Only a page that is not large is sure to fit into a batch.
+func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large bool, opts []CallOption) (records []Record, token []byte, err error) {
 	cc, err := c.config(opts)
 	if err != nil {
 		return nil, nil, err
@@ -318,7 +323,7 @@ func (c *Client) ScanPage(ctx context.Context, r Range, resume []byte, opts ...C
 		make: func(epoch, clientToken uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{
 				Namespace: cc.namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), ResumeToken: resume,
-				KeysOnly: r.KeysOnly, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair), Token: clientToken, Epoch: epoch,
+				KeysOnly: r.KeysOnly, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair), Token: clientToken, Epoch: epoch, LargePages: large,
 			}}}
 		},
 	})

@@ -69,10 +69,10 @@ const (
 
 // Coordinator serves requests. It is safe for concurrent use.
 type Coordinator struct {
-	cfg     Config
-	load    *limiter
-	commits *limiter
-	scans   *semaphore.Weighted
+	cfg               Config
+	load              *limiter
+	commits           *limiter
+	scans, largePages *semaphore.Weighted
 	// writing is how many bytes of writes and repairs are under way.
 	writing atomic.Int64
 	// background counts work that outlives its request.
@@ -95,13 +95,14 @@ type Coordinator struct {
 // New returns a coordinator. Close must be called.
 func New(cfg Config) *Coordinator {
 	c := &Coordinator{
-		cfg:     cfg,
-		load:    newLimiter(processorTarget, maxRequests),
-		commits: newLimiter(commitTarget, maxRequests),
-		scans:   semaphore.NewWeighted(maxScans),
-		checks:  semaphore.NewWeighted(256),
-		stats:   newStats(),
-		metrics: newMetrics(cfg.Metrics),
+		cfg:        cfg,
+		load:       newLimiter(processorTarget, maxRequests),
+		commits:    newLimiter(commitTarget, maxRequests),
+		scans:      semaphore.NewWeighted(maxScans),
+		largePages: semaphore.NewWeighted(maxLargePages),
+		checks:     semaphore.NewWeighted(256),
+		stats:      newStats(),
+		metrics:    newMetrics(cfg.Metrics),
 	}
 	c.spare = c.latency.spend
 	c.traces.byID = map[uint64]*trace{}

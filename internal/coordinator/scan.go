@@ -24,10 +24,15 @@ import (
 
 // Limits of one page of a scan. For each page, replicas search every vnode in every level of their stores, which costs as much as
 // reading a few thousand small records, and more in a larger store. So pages grow: each may have as many records as all before it.
+// Programs rely on a usual page fitting into a batch. Only a few pages at a time may be large, since small records take several times
+// their size in memory.
 const (
 	firstPageRecords = 1000
-	mostPageRecords  = 10_000
-	scanPageBytes    = 1 << 20
+	usualPageRecords = maxBatchOperations
+	usualPageBytes   = 1 << 20
+	largePageRecords = 40_000
+	largePageBytes   = 2 << 20
+	maxLargePages    = 2
 )
 
 // Scan returns one page of a namespace's records in key order. Each record is what a quorum read of its
@@ -59,6 +64,10 @@ func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.Sc
 		return nil, overloaded(maxScans, "it serves %d scans, the most that it accepts", maxScans)
 	}
 	defer c.scans.Release(1)
+	if r.GetLargePages() && s.returned > usualPageRecords && c.largePages.TryAcquire(1) {
+		defer c.largePages.Release(1)
+		s.room, s.roomBytes = int(min(s.returned, largePageRecords)), largePageBytes
+	}
 	s.late = time.Now().Add(time.Until(run.deadline) / 2)
 	for !s.done {
 		if err := run.follow(s.round); err != nil {
@@ -82,13 +91,14 @@ type scan struct {
 	start, end []byte
 	// returned also counts the records of earlier pages.
 	returned uint64
-	// room is how many records the page may have, bytes the size of those that it has.
-	room     int
-	bytes    int
-	nowMilli int64
-	failed   []uint64 // nodes that did not answer this scan
-	newest   hlc.Timestamp
-	page     *kvv1.ScanResponse
+	// room is how many records the page may have, roomBytes their size, and bytes the size of those that it has.
+	room      int
+	roomBytes int
+	bytes     int
+	nowMilli  int64
+	failed    []uint64 // nodes that did not answer this scan
+	newest    hlc.Timestamp
+	page      *kvv1.ScanResponse
 	// late is when the page ends with what it has. Most of what it reads may be deleted, or differ between
 	// replicas and have to be read again key by key.
 	late time.Time
@@ -124,7 +134,7 @@ func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namesp
 			s.start = next
 		}
 	}
-	s.room = int(min(max(s.returned, firstPageRecords), mostPageRecords))
+	s.room, s.roomBytes = int(min(max(s.returned, firstPageRecords), usualPageRecords)), usualPageBytes
 	if ns.Conditional {
 		s.decided, s.mode = spec.Or(ns.R).Need(ns.N) >= quorum.Majority.Need(ns.N), topology.RepairOff
 	}
@@ -235,7 +245,7 @@ func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) ([]*part, []
 func (s *scan) wanted() int {
 	n := s.room - len(s.page.Records)
 	if limit := s.req.GetLimit(); limit > 0 {
-		n = min(n, int(min(limit-min(limit, s.returned), mostPageRecords)))
+		n = min(n, int(min(limit-min(limit, s.returned), largePageRecords)))
 	}
 	return n
 }
@@ -260,7 +270,7 @@ func (s *scan) ask(t *topology.Topology, ns *topology.Namespace, parts []*part) 
 		}
 		if err := s.c.cfg.Peers.Go(p.node, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Scan{Scan: &replicav1.Scan{
 			Namespace: ns.ID, Start: s.start, End: s.end, FullVnodes: p.full, HeaderVnodes: p.header,
-			Limit: max(share(s.wanted())+1, minScanRecords), LimitBytes: max(share(scanPageBytes), minScanBytes), KeysOnly: s.req.GetKeysOnly(),
+			Limit: max(share(s.wanted())+1, minScanRecords), LimitBytes: max(share(s.roomBytes), minScanBytes), KeysOnly: s.req.GetKeysOnly(),
 		}}}, s.run.deadline, done); err != nil {
 			done(nil, err)
 		}
@@ -341,7 +351,7 @@ func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error 
 		return nil
 	}
 	s.advance(bound)
-	if !s.full() && (len(s.page.Records) >= max(s.room/2, firstPageRecords) || s.bytes > scanPageBytes/2) {
+	if !s.full() && (len(s.page.Records) >= max(s.room/2, firstPageRecords) || s.bytes > s.roomBytes/2) {
 		s.cut() // another round would cost as much as the next page, and bring less
 	}
 	return nil
@@ -362,7 +372,7 @@ func (s *scan) full() bool {
 		s.done = true
 		return true
 	}
-	if len(s.page.Records) >= s.room || s.bytes >= scanPageBytes || s.advanced && time.Now().After(s.late) {
+	if len(s.page.Records) >= s.room || s.bytes >= s.roomBytes || s.advanced && time.Now().After(s.late) {
 		s.cut()
 		return true
 	}

@@ -76,6 +76,40 @@ func TestScan(t *testing.T) {
 	})
 }
 
+// The pages of a long scan grow beyond the size of a batch only for clients that ask for it: DeleteRange sends each page as a batch.
+func TestPagesGrow(t *testing.T) {
+	run(t, 3, nil, func(t *testing.T, c *cluster) {
+		var want []string
+		for len(want) < 40_000 {
+			lot := &kvv1.RestoreRequest{}
+			for range 4000 {
+				want = append(want, fmt.Sprintf("%05d", len(want)))
+				lot.Records = append(lot.Records, &kvv1.ScanRecord{Key: []byte(want[len(want)-1]), Version: &kvv1.Version{Timestamp: 1, Incarnation: 1}})
+			}
+			if _, err := c.nodes[0].coord.Restore(t.Context(), lot); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, large := range []bool{false, true} {
+			var got []string
+			largest := 0
+			for r := (&kvv1.ScanRequest{LargePages: large}); got == nil || r.ResumeToken != nil; {
+				page, err := c.nodes[1].coord.Scan(t.Context(), r)
+				if err != nil || len(page.GetRecords()) == 0 {
+					t.Fatalf("%d records after %d: %v", len(page.GetRecords()), len(got), err)
+				}
+				for _, rec := range page.GetRecords() {
+					got = append(got, string(rec.GetKey()))
+				}
+				largest, r.ResumeToken = max(largest, len(page.GetRecords())), page.GetResumeToken()
+			}
+			if !slices.Equal(got, want) || largest > 10_000 != large {
+				t.Errorf("large pages %t: %d of %d keys, on pages of up to %d", large, len(got), len(want), largest)
+			}
+		}
+	})
+}
+
 // Records beyond the end are not read: one page is enough if the records before the end do not fill it, and
 // nodes are asked for nothing beyond.
 func TestScanStopsAtTheEnd(t *testing.T) {

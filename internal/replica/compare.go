@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 
 	"google.golang.org/grpc/codes"
 
@@ -80,6 +79,9 @@ func (f *frame) list(c *replicav1.Call, op *replicav1.List) (*replicav1.Reply, e
 	return &replicav1.Reply{Result: &replicav1.Reply_List{List: &replicav1.ListResult{Entries: l.entries, Truncated: l.truncated}}}, nil
 }
 
+// spareBytes is how much a lister allocates at once for small records.
+const spareBytes = 16 << 10
+
 // lister collects the records of a List or a Scan.
 type lister struct {
 	entries                 []*replicav1.Entry
@@ -88,6 +90,9 @@ type lister struct {
 	// read is the size of the whole records, and limitRead its limit, unless that is 0.
 	read, limitRead int
 	err             error
+	// Entries and their bytes are cut from larger allocations. These are what is left of the last ones.
+	spareEntries []replicav1.Entry
+	spareBytes   []byte
 }
 
 // atMost returns the limit that a call asks for, within the replica's own. 0 asks for the replica's.
@@ -119,9 +124,17 @@ func (l *lister) add(key, rec []byte, headerOnly bool) bool {
 			return false
 		}
 	}
-	both := slices.Concat(key, rec)
-	l.entries = append(l.entries, &replicav1.Entry{Key: both[:len(key):len(key)], Record: both[len(key):]})
-	l.size += len(both)
+	if len(l.spareEntries) == 0 {
+		l.spareEntries = make([]replicav1.Entry, min(len(l.entries)+1, 256))
+	}
+	n := len(key) + len(rec)
+	if len(l.spareBytes) < n {
+		l.spareBytes = make([]byte, n*min(len(l.entries)+1, max(spareBytes/n, 1)))
+	}
+	e := &l.spareEntries[0]
+	e.Key, e.Record = append(l.spareBytes[:0:len(key)], key...), append(l.spareBytes[len(key):len(key):n], rec...)
+	l.entries, l.spareEntries, l.spareBytes = append(l.entries, e), l.spareEntries[1:], l.spareBytes[n:]
+	l.size += n
 	return true
 }
 

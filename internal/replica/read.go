@@ -14,7 +14,7 @@ import (
 
 // Limits of one page of a scan.
 const (
-	maxScanRecords = 10_000
+	maxScanRecords = 40_000
 	maxScanBytes   = 4 << 20
 	// maxScanRead bounds how long a page of keys takes: their values have to be read, too.
 	maxScanRead = 64 << 20
