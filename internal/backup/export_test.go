@@ -15,3 +15,6 @@ func (m *Manifest) Sizes() (expected, actual int, _ error) {
 
 // SortInMemory has a repository use temporary files for more than some bytes of changes.
 func (r *Repository) SortInMemory(bytes int) { r.sortBytes = bytes }
+
+// SortInStretches has a repository sort some bytes of records at a time.
+func (r *Repository) SortInStretches(bytes int64) { r.stretchBytes = bytes }

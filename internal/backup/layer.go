@@ -108,6 +108,18 @@ func decodeEntries(b []byte) (out []entry, err error) {
 	return out, nil
 }
 
+// addValues gives entries their values, which follow each other in content.
+func addValues(entries []entry, content []byte) error {
+	for i := range entries {
+		n := entries[i].length
+		if n > len(content) {
+			return errLayer
+		}
+		entries[i].value, content = content[:n:n], content[n:]
+	}
+	return nil
+}
+
 // entries returns what the layers of a part contain together, from a key up to, but without, another one, in the order of
 // the keys. Values are only read if they are asked for.
 func (r *Repository) entries(ctx context.Context, layers []Layer, from, to []byte, values bool) ([]entry, error) {
@@ -124,17 +136,15 @@ func (r *Repository) entries(ctx context.Context, layers []Layer, from, to []byt
 		}
 		var content []byte
 		if values && l.Values != nil {
-			if content, err = r.get(ctx, *l.Values); err != nil {
-				return nil, err
-			}
+			content, err = r.get(ctx, *l.Values)
+		}
+		if values && err == nil {
+			err = addValues(some, content)
+		}
+		if err != nil {
+			return nil, err
 		}
 		for _, e := range some {
-			if values {
-				if e.length > len(content) {
-					return nil, errLayer
-				}
-				e.value, content = content[:e.length:e.length], content[e.length:]
-			}
 			if bytes.Compare(e.key, from) < 0 || len(to) > 0 && bytes.Compare(e.key, to) >= 0 {
 				continue
 			}

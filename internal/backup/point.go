@@ -178,7 +178,7 @@ func (r *Repository) RecordsAt(ctx context.Context, p *Point, prefix []byte) ite
 			if err = cmp.Or(err, failed); !pass(rec.Key) {
 				return
 			}
-			if part = rec.part; head != nil && bytes.Equal(head.key, rec.Key) {
+			if part = rec.step; head != nil && bytes.Equal(head.key, rec.Key) {
 				if head.replaces(&entry{version: rec.Version}) {
 					continue // the change is passed on before the next record
 				}

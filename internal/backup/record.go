@@ -16,8 +16,8 @@ type Record struct {
 	Version    record.Version
 	// ExpiresAt is in milliseconds since 1970, or 0.
 	ExpiresAt int64
-	// part is the number of the part that the record was read from.
-	part int
+	// step is that of a Plan: the number of the part that the record was read from, unless it was sorted afterwards.
+	step int
 }
 
 func (r *Record) size() int64 { return int64(len(r.Key) + len(r.Value)) }

@@ -42,11 +42,12 @@ type Repository struct {
 	Full bool
 	// Partial says that Create gets only the namespaces that somebody chose.
 	Partial bool
-	// TempDir is where changes are sorted that do not fit into memory. Empty: the system's directory for temporary files.
-	TempDir   string
-	sortBytes int
-	pack      *zstd.Encoder
-	unpack    *zstd.Decoder
+	// TempDir is where changes and records are sorted that do not fit into memory. Empty: the system's directory for temporary files.
+	TempDir      string
+	sortBytes    int
+	stretchBytes int64
+	pack         *zstd.Encoder
+	unpack       *zstd.Decoder
 	// A manifest of more than maxManifest bytes is divided into lists of listParts parts.
 	maxManifest, listParts int
 }
@@ -148,7 +149,7 @@ func (r *Repository) String() string { return r.target.String() }
 func (r *Repository) Cluster() string { return r.label.Cluster }
 
 func (r *Repository) init() (err error) {
-	r.maxManifest, r.listParts, r.sortBytes = maxObject, listParts, sortBytes
+	r.maxManifest, r.listParts, r.sortBytes, r.stretchBytes = maxObject, listParts, sortBytes, stretchBytes
 	if r.pack, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1)); err == nil {
 		r.unpack, err = zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxObject))
 	}

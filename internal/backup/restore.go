@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bytes"
 	"context"
 	"iter"
 	"time"
@@ -11,13 +10,13 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 )
 
-// Records are restored in lots, several at a time. A lot of small records has several for each vnode, which share a write.
+// Records are restored in lots, several at a time. Those of a lot that belong to one vnode share a write.
 const (
 	lotBytes   = 1 << 20
 	lotRecords = 4096
 	lotsAtOnce = 6
-	// partsAtOnce is how many parts may be incomplete behind the one whose records are sent. Reached relies on it.
-	partsAtOnce = 4
+	// stepsAtOnce is how many steps of a Plan may be incomplete behind the one whose records are sent. Plan.Continue relies on it.
+	stepsAtOnce = 4
 )
 
 // Store is the part of client.Client that restores need.
@@ -28,27 +27,27 @@ type Store interface {
 
 // sentLot is a lot that was sent. stored gets its error, or nil, once the lot is stored.
 type sentLot struct {
-	firstPart int
+	firstStep int
 	stored    chan error
 }
 
 // Restore stores records in a namespace, which should be new, with the versions that they had. It leaves out those that have
-// expired. A record is sent once the records of all parts are stored that are more than partsAtOnce before its own.
+// expired. A record is sent once the records of all steps are stored that are more than stepsAtOnce before its own.
 func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], into string, p *Progress) error {
 	jobs, ctx := errgroup.WithContext(ctx)
 	jobs.SetLimit(lotsAtOnce)
 	var lot []client.Record
 	var sent []sentLot
-	size, firstPart, lastPart, now := 0, 0, 0, time.Now().UnixMilli()
+	size, firstStep, lastStep, now := 0, 0, 0, time.Now().UnixMilli()
 	send := func() error {
-		for len(sent) > 0 && sent[0].firstPart < lastPart-partsAtOnce {
+		for len(sent) > 0 && sent[0].firstStep < lastStep-stepsAtOnce {
 			if err := <-sent[0].stored; err != nil {
 				return err
 			}
 			sent = sent[1:]
 		}
 		some, bytes, stored := lot, size, make(chan error, 1)
-		sent = append(sent, sentLot{firstPart, stored})
+		sent = append(sent, sentLot{firstStep, stored})
 		lot, size = nil, 0
 		jobs.Go(func() error {
 			err := c.Restore(ctx, some, client.Namespace(into))
@@ -68,8 +67,8 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 		if err == nil && rec.ExpiresAt != 0 && rec.ExpiresAt <= now {
 			continue
 		}
-		// A lot may be stored in part, so Reached must not find a record of it too far behind its first one.
-		if n := int(rec.size()); err == nil && len(lot) > 0 && (size+n > lotBytes || len(lot) == lotRecords || rec.part > firstPart+partsAtOnce) {
+		// A lot may be stored in part, so Plan.Continue must not find a record of it too far behind its first one.
+		if n := int(rec.size()); err == nil && len(lot) > 0 && (size+n > lotBytes || len(lot) == lotRecords || rec.step > firstStep+stepsAtOnce) {
 			err = send()
 		}
 		if err != nil {
@@ -79,67 +78,11 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 			return err
 		}
 		if len(lot) == 0 {
-			firstPart = rec.part
+			firstStep = rec.step
 		}
-		lot, size, lastPart = append(lot, rec.Client()), size+int(rec.size()), rec.part
+		lot, size, lastStep = append(lot, rec.Client()), size+int(rec.size()), rec.step
 	}
 	// If send fails, a lot has failed. That lot may only have been cancelled because of another one, whose error Wait returns.
 	_ = send()
 	return jobs.Wait()
-}
-
-// Position is where a restore continues that was interrupted.
-type Position struct {
-	// Start is the first key of a part, or nil for the beginning.
-	Start []byte
-	// Bytes is the size of what is stored already.
-	Bytes int64
-}
-
-// Reached finds out how far an interrupted Restore into a namespace came. All records before the position are stored.
-//
-// Nothing notes the progress of a restore, so that it can continue from any machine. The last part with a stored record tells it:
-// at most partsAtOnce parts before that one are incomplete. If the namespace has records that are not from the backup, they say
-// nothing, and the position is the beginning.
-func (r *Repository) Reached(ctx context.Context, c Store, ns *Namespace, prefix []byte, into string) (Position, error) {
-	var parts []Position
-	size := int64(0)
-	for p, err := range r.partsWith(ctx, ns, prefix) {
-		if err != nil {
-			return Position{}, err
-		}
-		parts = append(parts, Position{p.From, size})
-		size += p.Bytes
-	}
-	var last client.Record
-	end := 0 // of the parts that have a stored record in them or behind them
-	for none := len(parts); end < none; {
-		middle := (end + none) / 2
-		found := false
-		for rec, err := range c.Scan(ctx, client.Range{Prefix: prefix, Start: parts[middle].Start, Limit: 1, KeysOnly: true}, client.Namespace(into)) {
-			if err != nil {
-				return Position{}, err
-			}
-			last, found = rec, true
-		}
-		if found {
-			end = middle + 1
-		} else {
-			none = middle
-		}
-	}
-	if end-1 <= partsAtOnce {
-		return Position{}, nil
-	}
-	for rec, err := range r.RecordsFrom(ctx, ns, prefix, parts[end-1].Start) {
-		if err != nil {
-			return Position{}, err
-		}
-		if order := bytes.Compare(rec.Key, last.Key); order > 0 {
-			break
-		} else if order == 0 && uint64(rec.Version.Time) == last.Version.Timestamp && rec.Version.Incarnation == last.Version.Incarnation {
-			return parts[end-1-partsAtOnce], nil
-		}
-	}
-	return Position{}, nil
 }

@@ -1,7 +1,6 @@
 package backup_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -101,14 +100,37 @@ func (c *cluster) Scan(_ context.Context, r client.Range, _ ...client.CallOption
 		}
 		i, _ := slices.BinarySearch(c.sorted, max(string(r.Start), string(r.Prefix)))
 		var found []client.Record
-		if i < len(c.sorted) && bytes.HasPrefix([]byte(c.sorted[i]), r.Prefix) {
-			found = append(found, c.records[c.sorted[i]])
+		for _, key := range c.sorted[i:min(i+int(r.Limit), len(c.sorted))] {
+			if strings.HasPrefix(key, string(r.Prefix)) && (r.End == nil || key < string(r.End)) {
+				found = append(found, c.records[key])
+			}
 		}
 		c.mu.Unlock()
 		for _, rec := range found {
-			yield(rec, nil)
+			if !yield(rec, nil) {
+				return
+			}
 		}
 	}
+}
+
+// rest returns the plan for what a cluster lacks of a namespace.
+func rest(t *testing.T, r *backup.Repository, c backup.Store, ns *backup.Namespace, prefix string, order backup.Order) *backup.Plan {
+	t.Helper()
+	plan, err := r.Plan(t.Context(), ns, []byte(prefix), order)
+	if err == nil {
+		err = plan.Continue(t.Context(), c, "restored")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return plan
+}
+
+func planned(ctx context.Context, r *backup.Repository, ns *backup.Namespace, prefix string, plan *backup.Plan) iter.Seq2[backup.Record, error] {
+	return plan.Arrange(ctx, func(ctx context.Context) iter.Seq2[backup.Record, error] {
+		return r.RecordsFrom(ctx, ns, []byte(prefix), plan.Start())
+	})
 }
 
 // A restore that is killed again and again continues where it stopped: in the end each record is there, and few were stored twice.
@@ -117,7 +139,11 @@ func TestARestoreContinues(t *testing.T) {
 	for _, tc := range []struct {
 		name, prefix string
 		lists        int
-	}{{"whole", "", 0}, {"a prefix", "k1", 0}, {"divided manifest", "", 3}} {
+		order        backup.Order
+	}{
+		{"whole", "", 0, backup.ByKeys}, {"a prefix", "k1", 0, backup.ByKeys}, {"divided manifest", "", 3, backup.ByKeys},
+		{"by the ring", "", 0, backup.ByRing}, {"a prefix by the ring", "k1", 3, backup.ByRing},
+	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx := t.Context()
@@ -129,6 +155,7 @@ func TestARestoreContinues(t *testing.T) {
 					r.DivideManifests(1000, tc.lists)
 				}
 				const parts, perPart = 24, 8192
+				r.SortInStretches(2 << 20) // eleven parts
 				s, want := store{}, 0
 				for i := range parts * perPart {
 					key := fmt.Sprintf("k%06d", i)
@@ -139,12 +166,9 @@ func TestARestoreContinues(t *testing.T) {
 				m, _ := create(t, r, s)
 				ns, c, runs := m.Namespace("shop"), &cluster{records: map[string]client.Record{}, rng: rand.New(rand.NewPCG(17, 18))}, 0
 				for err = context.DeadlineExceeded; errors.Is(err, context.DeadlineExceeded); runs++ {
-					at, failed := r.Reached(ctx, c, ns, []byte(tc.prefix), "restored")
-					if failed != nil {
-						t.Fatal(failed)
-					}
+					plan := rest(t, r, c, ns, tc.prefix, tc.order)
 					run, cancel := context.WithTimeout(ctx, time.Duration(3+c.rng.IntN(10))*time.Second)
-					err = backup.Restore(run, c, r.RecordsFrom(run, ns, []byte(tc.prefix), at.Start), "restored", &backup.Progress{})
+					err = backup.Restore(run, c, planned(run, r, ns, tc.prefix, plan), "restored", &backup.Progress{})
 					cancel()
 				}
 				if err != nil || len(c.records) != want {
@@ -175,11 +199,7 @@ func TestOtherRecordsSayNothing(t *testing.T) {
 	ns, c := m.Namespace("shop"), &cluster{records: map[string]client.Record{}}
 	reached := func(key string, version uint64) bool {
 		c.records[key], c.sorted = client.Record{Key: []byte(key), Version: client.Version{Timestamp: version, Incarnation: 3}}, nil
-		at, err := r.Reached(ctx, c, ns, nil, "restored")
-		if err != nil {
-			t.Fatal(err)
-		}
-		return at.Start != nil
+		return rest(t, r, c, ns, "", backup.ByKeys).Continues()
 	}
 	if !reached("k090000", 90_001) {
 		t.Error("a restore that has come far begins again")
@@ -218,16 +238,15 @@ func TestRestoreOfFewRecordsContinues(t *testing.T) {
 		s[key] = rec
 	}
 	m, _ := create(t, r, s)
-	ns, c := m.Namespace("shop"), &cluster{records: map[string]client.Record{}, rng: rand.New(rand.NewPCG(1, 2))}
-	if err := backup.Restore(ctx, partly{c}, r.Records(ctx, ns, nil), "restored", &backup.Progress{}); err == nil {
-		t.Fatal("a restore succeeds although nothing was stored as a whole")
-	}
-	at, err := r.Reached(ctx, c, ns, nil, "restored")
-	if err == nil {
-		err = backup.Restore(ctx, c, r.RecordsFrom(ctx, ns, nil, at.Start), "restored", &backup.Progress{})
-	}
-	if err != nil || len(c.records) != want {
-		t.Errorf("%d of %d records are there: %v", len(c.records), want, err)
+	for _, order := range []backup.Order{backup.ByKeys, backup.ByRing} {
+		ns, c := m.Namespace("shop"), &cluster{records: map[string]client.Record{}, rng: rand.New(rand.NewPCG(1, 2))}
+		if err := backup.Restore(ctx, partly{c}, planned(ctx, r, ns, "", rest(t, r, c, ns, "", order)), "restored", &backup.Progress{}); err == nil {
+			t.Fatal("a restore succeeds although nothing was stored as a whole")
+		}
+		err := backup.Restore(ctx, c, planned(ctx, r, ns, "", rest(t, r, c, ns, "", order)), "restored", &backup.Progress{})
+		if err != nil || len(c.records) != want {
+			t.Errorf("order %d: %d of %d records are there: %v", order, len(c.records), want, err)
+		}
 	}
 }
 

@@ -24,8 +24,9 @@ func TestPartialName(t *testing.T) {
 	m, ns, long := &backup.Manifest{ID: "20261222-101500-k3v9qd"}, &backup.Namespace{Name: "orders"}, strings.Repeat("n", 63)
 	seen := map[string]bool{}
 	for _, name := range []string{
-		partialName(m, ns, long, &restoreFlags{}), partialName(m, ns, long, &restoreFlags{prefix: "a"}), partialName(m, ns, long, &restoreFlags{n: 1}),
-		partialName(m, &backup.Namespace{Name: "users"}, long, &restoreFlags{}), partialName(&backup.Manifest{ID: "20261223-101500-k3v9qd"}, ns, long, &restoreFlags{}),
+		partialName(m, ns, long, &restoreFlags{}, backup.ByKeys), partialName(m, ns, long, &restoreFlags{prefix: "a"}, backup.ByKeys), partialName(m, ns, long, &restoreFlags{n: 1}, backup.ByKeys),
+		partialName(m, &backup.Namespace{Name: "users"}, long, &restoreFlags{}, backup.ByKeys), partialName(&backup.Manifest{ID: "20261223-101500-k3v9qd"}, ns, long, &restoreFlags{}, backup.ByKeys),
+		partialName(m, ns, long, &restoreFlags{}, backup.ByRing),
 	} {
 		if seen[name] || len(name) > 63 || !backup.Unfinished(name) {
 			t.Errorf("%s is too long, or that of another restore, or not recognized", name)

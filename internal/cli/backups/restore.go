@@ -233,12 +233,14 @@ func restoredSettings(ns *backup.Namespace) (settings, feed *adminv1.NamespaceSe
 }
 
 // partialName returns the name that a namespace has until it is complete. Only the same restore continues with it: another
-// backup, namespace or prefix would add its records to those that are there.
-func partialName(m *backup.Manifest, ns *backup.Namespace, name string, f *restoreFlags) string {
-	return backup.UnfinishedName(name, restoreText(m, ns, name, f)+" in order")
+// backup, namespace or prefix would add its records to those that are there, and another order would leave some out.
+func partialName(m *backup.Manifest, ns *backup.Namespace, name string, f *restoreFlags, order backup.Order) string {
+	return backup.UnfinishedName(name, restoreText(m, ns, name, f)+orderTexts[order])
 }
 
-// unorderedName is the partialName of earlier versions. They did not store the parts in order, so backup.Reached cannot
+var orderTexts = []string{backup.ByKeys: " in order", backup.ByRing: " by the ring"}
+
+// unorderedName is the partialName of earlier versions. They did not store the parts in order, so backup.Plan cannot
 // tell what is missing in such a namespace.
 func unorderedName(m *backup.Manifest, ns *backup.Namespace, name string, f *restoreFlags) string {
 	return backup.UnfinishedName(name, restoreText(m, ns, name, f))
@@ -246,6 +248,25 @@ func unorderedName(m *backup.Manifest, ns *backup.Namespace, name string, f *res
 
 func restoreText(m *backup.Manifest, ns *backup.Namespace, name string, f *restoreFlags) string {
 	return fmt.Sprintf("%q %q %q %q %d", m.ID, ns.Name, name, f.prefix, f.n)
+}
+
+// partial returns the name of the namespace that the records go to, their order, and whether those that are there tell how far
+// an earlier restore came.
+func (r *restore) partial(t *topology.Topology, ns *backup.Namespace, name string) (_ string, _ backup.Order, continues bool) {
+	// Stored records do not tell how far a restore to a moment has come, and the backup does not tell how much it would have to sort.
+	if r.point != nil {
+		return backup.UnfinishedName(name, fmt.Sprint(restoreText(r.backup, ns, name, r.restoreFlags), " at ", r.point.At.UnixMilli())), backup.ByKeys, false
+	}
+	best := r.from.BestOrder(ns)
+	if earlier := unorderedName(r.backup, ns, name, r.restoreFlags); t.Namespace(earlier) != nil {
+		return earlier, best, false
+	}
+	for _, order := range []backup.Order{backup.ByRing, backup.ByKeys} {
+		if begun := partialName(r.backup, ns, name, r.restoreFlags, order); t.Namespace(begun) != nil {
+			return begun, order, true
+		}
+	}
+	return partialName(r.backup, ns, name, r.restoreFlags, best), best, false
 }
 
 // restoreNamespace restores a namespace under a name. If that was begun before, it continues.
@@ -264,15 +285,8 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	if r.n > 0 {
 		settings.N = new(uint32(r.n))
 	}
-	partial, continues := partialName(r.backup, ns, name, r.restoreFlags), true
-	if r.point != nil {
-		// Stored records do not tell how far such a restore has come, so it sends all of them again.
-		partial, continues = backup.UnfinishedName(name, fmt.Sprint(restoreText(r.backup, ns, name, r.restoreFlags), " at ", r.point.At.UnixMilli())), false
-	} else if earlier := unorderedName(r.backup, ns, name, r.restoreFlags); t.Namespace(earlier) != nil {
-		partial, continues = earlier, false
-	}
+	partial, order, continues := r.partial(t, ns, name)
 	if t.Namespace(partial) == nil {
-		continues = false
 		_, err := r.cluster.Leader().CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: partial, Settings: settings})
 		if err != nil && fault.AsError(err).Reason != "NAMESPACE_EXISTS" { // the same restore, started twice, creates it once
 			return err
@@ -284,20 +298,24 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 		return err
 	}
 	defer c.Close()
-	var at backup.Position
-	if continues {
-		if at, err = r.from.Reached(ctx, c, ns, []byte(r.prefix), partial); err != nil {
-			return err
-		}
+	plan, err := r.from.Plan(ctx, ns, []byte(r.prefix), order)
+	if err == nil && continues {
+		err = plan.Continue(ctx, c, partial)
 	}
-	if at.Start != nil {
-		r.term.Sayf("continuing from key %q: what comes before it was restored earlier", at.Start)
+	if err != nil {
+		return err
 	}
-	bar := console.StartBackupProgress(r.term, "restoring", ns.Bytes-at.Bytes, nil)
+	switch {
+	case plan.Continues() && order == backup.ByKeys:
+		r.term.Sayf("continuing from key %q: what comes before it was restored earlier", plan.Start())
+	case plan.Continues():
+		r.term.Sayf("continuing: about %s were restored earlier", console.SizeText(plan.StoredBytes()))
+	}
+	bar := console.StartBackupProgress(r.term, "restoring", ns.Bytes-plan.StoredBytes(), nil)
 	var p backup.Progress
 	own := beginOperation(ctx, r.cluster, agreed.KindRestore, fmt.Sprintf("%s from %s", name, r.from), bar, &p.Sent)
 	records := own.records(func(ctx context.Context, _ string) iter.Seq2[backup.Record, error] {
-		return r.records(ctx, ns, at.Start)
+		return plan.Arrange(ctx, func(ctx context.Context) iter.Seq2[backup.Record, error] { return r.records(ctx, ns, plan.Start()) })
 	})
 	err = own.end(backup.Restore(own.ctx, c, records(own.ctx, ns.Name), partial, &p))
 	bar.End()
@@ -329,7 +347,7 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 		return err
 	}
 	format := "restored namespace %s from backup %s: %s (%s) in %s"
-	if at.Start != nil { // an interrupted restore has stored the other records
+	if plan.Continues() { // an interrupted restore has stored the other records
 		format = "restored the rest of namespace %s from backup %s: %s (%s) in %s"
 	}
 	var moment *string
@@ -338,7 +356,7 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	}
 	return r.term.PrintLine(console.Object{
 		"namespace", name, "backup", r.backup.ID, "records", p.Records.Load(), "bytes", p.Bytes.Load(), "epoch", resp.GetEpoch(),
-		"continued,omitempty", at.Start != nil, "at,omitempty", moment,
+		"continued,omitempty", plan.Continues(), "at,omitempty", moment,
 	}, format, name, r.backup.ID, console.Plural(p.Records.Load(), "record"), console.SizeText(p.Bytes.Load()), console.DurationText(time.Since(began)))
 }
 

@@ -21,38 +21,47 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
+// backupOfOrders makes a backup of a namespace orders, whose values have some bytes, and returns its directory.
+func backupOfOrders(t *testing.T, f *clitest.Fake, records, valueBytes int) (string, *backup.Manifest) {
+	t.Helper()
+	dir := t.TempDir()
+	target, err := backup.OpenTarget(dir, os.Getenv)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := backup.OpenFor(t.Context(), target, nil, "another")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.Mu.Lock()
+	settings, err := protojson.Marshal(f.Mu.Topology.GetNamespaces()[0])
+	f.Mu.Unlock()
+	if err != nil {
+		t.Fatal(err)
+	}
+	value := make([]byte, valueBytes)
+	m, err := r.Create(t.Context(), []backup.Namespace{{Name: "orders", Settings: settings}}, nil, func(context.Context, string) iter.Seq2[backup.Record, error] {
+		return func(yield func(backup.Record, error) bool) {
+			for i := range records {
+				if !yield(backup.Record{Key: fmt.Appendf(nil, "%06d", i), Value: value, Version: record.Version{Time: hlc.Timestamp(i + 1), Incarnation: 1}}, nil) {
+					return
+				}
+			}
+		}
+	}, &backup.Progress{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dir, m
+}
+
 // The same command continues a restore that was interrupted, unless an earlier version began it.
 func TestRestoreContinues(t *testing.T) {
 	for _, earlier := range []bool{false, true} {
 		t.Run(fmt.Sprintf("of an earlier version %t", earlier), func(t *testing.T) {
-			f, dir := clitest.New(t, 3), t.TempDir()
-			target, err := backup.OpenTarget(dir, os.Getenv)
-			if err != nil {
-				t.Fatal(err)
-			}
-			r, err := backup.OpenFor(t.Context(), target, nil, "another")
-			if err != nil {
-				t.Fatal(err)
-			}
-			f.Mu.Lock()
-			settings, err := protojson.Marshal(f.Mu.Topology.GetNamespaces()[0])
-			f.Mu.Unlock()
-			if err != nil {
-				t.Fatal(err)
-			}
 			const records = 100_000
-			m, err := r.Create(t.Context(), []backup.Namespace{{Name: "orders", Settings: settings}}, nil, func(context.Context, string) iter.Seq2[backup.Record, error] {
-				return func(yield func(backup.Record, error) bool) {
-					for i := range records {
-						if !yield(backup.Record{Key: fmt.Appendf(nil, "%06d", i), Version: record.Version{Time: hlc.Timestamp(i + 1), Incarnation: 1}}, nil) {
-							return
-						}
-					}
-				}
-			}, &backup.Progress{})
-			if err != nil {
-				t.Fatal(err)
-			}
+			f := clitest.New(t, 3)
+			dir, m := backupOfOrders(t, f, records, 0)
 			if earlier {
 				f.Run("namespace", "create", backups.UnorderedName(m, m.Namespace("orders"), "orders", &backups.RestoreFlags{})).Want(t, 0)
 			}
@@ -68,6 +77,39 @@ func TestRestoreContinues(t *testing.T) {
 			if continued := strings.Contains(second.Stderr, "continuing from key") && strings.Contains(second.Stdout, "restored the rest"); continued == earlier {
 				t.Errorf("it continues: %t\n%s%s", continued, second.Stderr, second.Stdout)
 			}
+			f.Mu.Lock()
+			defer f.Mu.Unlock()
+			if got := len(f.Mu.Records["orders"]); got != records {
+				t.Errorf("%d of %d records are there", got, records)
+			}
+		})
+	}
+}
+
+// A large namespace is sorted in temporary files where there can be some, and continues in the order in which it began.
+func TestLargeRestoreKeepsItsOrder(t *testing.T) {
+	const records = 100_000
+	missing := filepath.Join(t.TempDir(), "missing")
+	for _, tc := range []struct{ name, first, second, says string }{
+		{"with temporary files", "", "", "continuing: about"},
+		{"begun without them", missing, "", "continuing from key"},
+		{"begun with them", "", missing, "continuing: about"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			f := clitest.New(t, 3)
+			dir, _ := backupOfOrders(t, f, records, 200)
+			restore := func(tempDir string, lots *int) clitest.Ran {
+				t.Setenv("TMPDIR", tempDir)
+				f.Mu.Lock()
+				f.Mu.Restores = lots
+				f.Mu.Unlock()
+				return f.Run("restore", dir, "-n", "orders")
+			}
+			restore(tc.first, new(20)).Want(t, 1, "the connection is lost")
+			if tc.second == missing {
+				restore(missing, nil).Want(t, 1, "set TMPDIR to a directory on a disk with 43 MiB free")
+			}
+			restore("", nil).Want(t, 0, tc.says, "restored the rest")
 			f.Mu.Lock()
 			defer f.Mu.Unlock()
 			if got := len(f.Mu.Records["orders"]); got != records {

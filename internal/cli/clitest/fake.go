@@ -466,18 +466,18 @@ func (f *Fake) scan(r *kvv1.ScanRequest) (*kvv1.ScanResponse, error) {
 	}
 	var keys []string
 	for key := range f.Mu.Records[r.GetNamespace()] {
-		if strings.HasPrefix(key, string(r.GetPrefix())) && key >= string(r.GetStart()) && key > string(r.GetResumeToken()) {
+		if strings.HasPrefix(key, string(r.GetPrefix())) && key >= string(r.GetStart()) {
 			keys = append(keys, key)
 		}
 	}
-	slices.Sort(keys)
+	if slices.Sort(keys); r.GetLimit() > 0 {
+		keys = keys[:min(r.GetLimit(), uint64(len(keys)))]
+	}
+	keys = slices.DeleteFunc(keys, func(key string) bool { return key <= string(r.GetResumeToken()) })
 	resp := &kvv1.ScanResponse{}
 	for i, key := range keys {
 		if i == fakePage && len(keys) > fakePage {
 			resp.ResumeToken = []byte(keys[i-1])
-			break
-		}
-		if r.GetLimit() > 0 && uint64(i) == r.GetLimit() {
 			break
 		}
 		rec := proto.CloneOf(f.Mu.Records[r.GetNamespace()][key])
