@@ -19,7 +19,7 @@ var joinMerger = &pebble.Merger{
 	Name: mergerName,
 	Merge: func(key, value []byte) (pebble.ValueMerger, error) {
 		m := joiners.Get().(*joiner)
-		if err := m.join(value); err != nil {
+		if err := m.take(value); err != nil {
 			m.Close()
 			return nil, fmt.Errorf("joining records of storage key %x: %w", key, err)
 		}
@@ -37,20 +37,20 @@ const maxKeptWinner = 64 << 10
 type joiner struct {
 	winner []byte
 	rec    record.Record
-	holds  bool // there was an operand
 }
 
 func (m *joiner) join(value []byte) error {
 	rec, err := record.Decode(value)
-	if err != nil {
+	if err != nil || record.Compare(rec, m.rec) <= 0 {
 		return err
 	}
-	if !m.holds || record.Compare(rec, m.rec) > 0 {
-		// The caller keeps value; the winner's memory is reused when it suffices.
-		m.winner = append(m.winner[:0], value...)
-		m.holds = true
-		m.rec, err = record.Decode(m.winner)
-	}
+	return m.take(value)
+}
+
+// take makes an operand the winner. The caller keeps value; the winner's memory is reused when it suffices.
+func (m *joiner) take(value []byte) (err error) {
+	m.winner = append(m.winner[:0], value...)
+	m.rec, err = record.Decode(m.winner)
 	return err
 }
 
