@@ -110,7 +110,7 @@ func (p *Plan) sort(ctx context.Context, records iter.Seq2[Record, error], sorte
 				return noFile(err)
 			}
 		}
-		s.buffers = nil
+		s.buffers, s.joined = nil, nil
 		select {
 		case sorted <- s:
 			s = nil
@@ -148,6 +148,7 @@ type sortedStretch struct {
 	*stretch
 	*spool
 	buffers []sliceBuffer
+	joined  []byte         // a buffer on its way to the file
 	blocks  [][]sliceBlock // by slice
 }
 
@@ -174,9 +175,12 @@ func (s *sortedStretch) flush(slice int) error {
 	if len(b.keys) == 0 {
 		return nil
 	}
-	at, err := s.write(append(b.keys, b.values...))
+	s.joined = append(append(s.joined[:0], b.keys...), b.values...)
+	at, err := s.write(s.joined)
 	s.blocks[slice] = append(s.blocks[slice], sliceBlock{at, len(b.keys)})
-	s.buffers[slice] = sliceBuffer{} // one that a large value has grown must not stay
+	if s.buffers[slice] = (sliceBuffer{b.keys[:0], b.values[:0]}); len(s.joined) > 2*sliceBuffersBytes/s.slices {
+		s.buffers[slice] = sliceBuffer{} // one that a large value has grown must not stay
+	}
 	return err
 }
 
