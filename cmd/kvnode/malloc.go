@@ -1,0 +1,15 @@
+package main
+
+// Built with cgo, Pebble takes its cache from malloc. That of glibc gives threads arenas of their own, each of which stays as large as it
+// has ever been. So a cache of 128 MiB came to take 360, and nodes exceeded their limit. This has to run before the first thread begins.
+
+/*
+#include <stdlib.h>
+#ifdef __GLIBC__
+#include <malloc.h>
+__attribute__((constructor)) static void useOneArena(void) {
+	if (!getenv("MALLOC_ARENA_MAX")) mallopt(M_ARENA_MAX, 1);
+}
+#endif
+*/
+import "C"
