@@ -100,7 +100,7 @@ func (f *frame) belowBallot(op *replicav1.Apply, refused []storage.Refusal, end 
 
 // bulkRecords is how many records for each vnode, on average, show that a frame is part of an import or a restore. The batches of
 // applications have one or two, and their records tend to be read soon.
-const bulkRecords = 4
+const bulkRecords = 3
 
 // accept checks the records of a call and adds them to writes. latest is the time of the latest operation
 // that they tell of.
