@@ -269,6 +269,18 @@ func (r *restore) partial(t *topology.Topology, ns *backup.Namespace, name strin
 	return partialName(r.backup, ns, name, r.restoreFlags, best), best, false
 }
 
+func (r *restore) sayPlan(plan *backup.Plan, order backup.Order) {
+	switch {
+	case plan.Continues() && order == backup.ByKeys:
+		r.term.Sayf("continuing from key %q: what comes before it was restored earlier", plan.Start())
+	case plan.Continues():
+		r.term.Sayf("continuing: about %s were restored earlier", console.SizeText(plan.StoredBytes()))
+	}
+	if order == backup.ByRing {
+		r.term.Sayf("sorting the records in a temporary file: it may take a while until the first ones are stored")
+	}
+}
+
 // restoreNamespace restores a namespace under a name. If that was begun before, it continues.
 func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, name string) error {
 	t, err := r.cluster.FormedTopology(ctx)
@@ -305,12 +317,7 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	if err != nil {
 		return err
 	}
-	switch {
-	case plan.Continues() && order == backup.ByKeys:
-		r.term.Sayf("continuing from key %q: what comes before it was restored earlier", plan.Start())
-	case plan.Continues():
-		r.term.Sayf("continuing: about %s were restored earlier", console.SizeText(plan.StoredBytes()))
-	}
+	r.sayPlan(plan, order)
 	bar := console.StartBackupProgress(r.term, "restoring", ns.Bytes-plan.StoredBytes(), nil)
 	var p backup.Progress
 	own := beginOperation(ctx, r.cluster, agreed.KindRestore, fmt.Sprintf("%s from %s", name, r.from), bar, &p.Sent)
