@@ -57,8 +57,9 @@ type Change struct {
 	// of Version.Timestamp. All writes of a transaction have the same.
 	Time      time.Time
 	Timestamp uint64
-	// Late says that a watermark has passed the time of the change. The record was restored from a backup, or its client was
-	// told that the outcome is unknown, or a conditional write took effect only at a later attempt. Later writes of its key follow.
+	// Late says that a watermark has passed the time of the change, or with InOrder a later change. The record was restored from a
+	// backup, or its client was told that the outcome is unknown, or a conditional write took effect only at a later attempt. Later
+	// writes of its key follow.
 	Late bool
 	// Token is where a watch continues after a watermark: see From. Store it once the changes before it are dealt with.
 	Token []byte
@@ -275,11 +276,8 @@ func (w *watch) tell(resp *kvv1.WatchResponse) bool {
 		}
 	}
 	for _, pb := range resp.GetChanges() {
-		if change := changeFromProto(pb); (w.listing || w.isNews(change)) && !w.yield(change, nil) {
+		if !w.tellChange(changeFromProto(pb)) {
 			return false
-		}
-		if !w.listing && !pb.GetLate() {
-			w.newest = max(w.newest, pb.GetTimestamp())
 		}
 	}
 	if resp.GetListed() {
@@ -299,13 +297,32 @@ func (w *watch) tell(resp *kvv1.WatchResponse) bool {
 	}
 	// The last stream may have broken within a transaction. A caller that takes its copy for one moment at each watermark must get
 	// the rest first.
-	if (w.inOrder || !w.until.IsZero()) && mark.GetTimestamp() < w.newest {
+	if w.ordered() && mark.GetTimestamp() < w.newest {
 		return true
 	}
 	return w.yield(Change{
 		Kind: Watermark, Token: bytes.Clone(w.token), Timestamp: mark.GetTimestamp(), Time: time.UnixMilli(int64(mark.GetTimeMs())), Stalled: mark.GetStalled(),
 		Now: mark.GetNow(),
 	}, nil)
+}
+
+func (w *watch) ordered() bool { return w.inOrder || !w.until.IsZero() }
+
+// tellChange passes a change on unless the caller has it, and reports whether the caller wants more.
+func (w *watch) tellChange(c Change) bool {
+	if w.listing {
+		return w.yield(c, nil)
+	}
+	if !c.Late {
+		w.newest = max(w.newest, c.Timestamp)
+	}
+	if !w.isNews(c) {
+		return true
+	}
+	// The last stream may have broken after it had passed a write that only a minority had. This one began before that time, and
+	// may find the write.
+	c.Late = c.Late || w.ordered() && c.Timestamp < w.newest
+	return w.yield(c, nil)
 }
 
 // isNews notes a change, and reports false if an earlier stream has told it or a later one of its key.

@@ -3,6 +3,7 @@ package client
 import (
 	"strings"
 	"testing"
+	"time"
 
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -46,5 +47,30 @@ func TestNoWatermarkWithinATransaction(t *testing.T) {
 	w.tell(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("A"), write("B")}, Watermark: &kvv1.Watermark{Timestamp: 5}})
 	if got := strings.Join(told, " "); got != "storedA storedB watermark" {
 		t.Errorf("told %q", got)
+	}
+}
+
+func TestTheNextStreamFindsAnOlderWrite(t *testing.T) {
+	write := func(key string, at uint64) *kvv1.Change {
+		return &kvv1.Change{Key: []byte(key), Version: &kvv1.Version{Timestamp: at}, Timestamp: at}
+	}
+	for name, test := range map[string]struct {
+		watchConfig
+		want string
+	}{
+		"in order":      {watchConfig{inOrder: true}, "a c b(late) d e"},
+		"until":         {watchConfig{until: time.UnixMilli(100)}, "a c b(late) d e"},
+		"as it happens": {watchConfig{}, "a c b d e"},
+	} {
+		var told []string
+		w := &watch{watchConfig: test.watchConfig, told: map[string]toldChange{}, yield: func(c Change, _ error) bool {
+			told = append(told, string(c.Key)+map[bool]string{true: "(late)"}[c.Late])
+			return true
+		}}
+		w.tell(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("a", 4), write("c", 6)}}) // it breaks before its watermark
+		w.tell(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("a", 4), write("b", 5), write("c", 6), write("d", 6), write("e", 7)}})
+		if got := strings.Join(told, " "); got != test.want {
+			t.Errorf("%s: told %q, want %q", name, got, test.want)
+		}
 	}
 }
