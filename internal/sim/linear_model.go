@@ -3,6 +3,7 @@ package sim
 import (
 	"cmp"
 	"fmt"
+	"hash/maphash"
 	"maps"
 	"math"
 	"slices"
@@ -65,8 +66,15 @@ func (s linearState) after(w linearWrite) linearState {
 	return s
 }
 
+var stateSeed = maphash.MakeSeed()
+
+// hashState lets the search find the states that it has met. Appends of unknown outcome lead to thousands of states after the same
+// operations, and without a hash each is compared with all others.
+func hashState(state any) uint64 { return maphash.Comparable(stateSeed, state) }
+
 var linearModel = porcupine.Model{
 	Init: func() any { return linearState{} },
+	Hash: hashState,
 	Step: func(state, input, output any) (bool, any) {
 		s, w, a := state.(linearState), input.(linearWrite), output.(linearAnswer)
 		switch {

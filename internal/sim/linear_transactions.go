@@ -37,6 +37,7 @@ type groupAnswer struct {
 
 var groupModel = porcupine.Model{
 	Init: func() any { return [groupKeys]linearState{} },
+	Hash: hashState,
 	Step: func(state, input, output any) (bool, any) {
 		s, q, a := state.([groupKeys]linearState), input.(groupRequest), output.(groupAnswer)
 		next, met, shown := s, true, true
