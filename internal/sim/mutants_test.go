@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -204,15 +205,23 @@ func TestMutants(t *testing.T) {
 
 // TestMutantsOfRules checks that each test in testedMutants fails with its planted bug, and passes without.
 func TestMutantsOfRules(t *testing.T) {
-	only := os.Getenv("KVASIR_MUTANTS")
+	only, dir := os.Getenv("KVASIR_MUTANTS"), t.TempDir()
+	programs := map[string]string{} // by package: linking takes longer than most of these tests
 	for _, m := range testedMutants {
 		if only != "" && !slices.Contains(strings.Split(only, ","), m.name) {
 			continue
 		}
+		if programs[m.pkg] == "" {
+			programs[m.pkg] = filepath.Join(dir, filepath.Base(m.pkg)+".test")
+			build := exec.Command("go", "test", "-c", "-o", programs[m.pkg], "-tags", "pebblegozstd,mutants", "-vet=off", "-ldflags=-w", "../"+m.pkg)
+			if out, err := build.CombinedOutput(); err != nil {
+				t.Fatalf("build the tests of %s: %v\n%s", m.pkg, err, out)
+			}
+		}
 		t.Run(m.name, func(t *testing.T) {
 			for _, planted := range []string{"", m.name} {
-				cmd := exec.Command("go", "test", "-tags", "pebblegozstd,mutants", "-vet=off", "-count=1", "-run", "^"+m.test+"$", "../"+m.pkg)
-				cmd.Env = append(os.Environ(), envMutant+"="+planted)
+				cmd := exec.Command(programs[m.pkg], "-test.timeout=10m", "-test.run", "^"+m.test+"$")
+				cmd.Dir, cmd.Env = "../"+m.pkg, append(os.Environ(), envMutant+"="+planted)
 				out, err := cmd.CombinedOutput()
 				if caught := strings.Contains(string(out), "--- FAIL: "+m.test); caught != (planted != "") || !caught && err != nil {
 					t.Errorf("%s with %q: fails is %t: %v\n%s", m.test, planted, caught, err, out)
