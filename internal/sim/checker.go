@@ -318,17 +318,11 @@ func (c *Checker) expiries(w *Op, v client.Version) (out []int64) {
 		return []int64{expiresAt(w, v)}
 	}
 	for _, x := range c.register(w.Place).writes {
-		if x.Kind == OpExpire && !x.didNothing() && (x.seen.IsZero() || x.seen == v || c.earlierAttempt(x, v)) {
+		if x.Kind == OpExpire && !x.didNothing() && (x.seen.IsZero() || x.seen == v) {
 			out = append(out, expiresAt(x, v))
 		}
 	}
 	return out
-}
-
-// earlierAttempt reports whether an acknowledged change of an expiry may have had a version before the one of its receipt. Like a
-// put, it is written again if a replica refuses its version or has a later one, and the others keep the first attempt meanwhile.
-func (c *Checker) earlierAttempt(change *Op, v client.Version) bool {
-	return v.Compare(change.seen) < 0 && v.Changed <= change.seen.Changed && int64(v.Changed) >= change.Invoked.Add(-c.Slack).UnixMilli()
 }
 
 func millis(v client.Version) int64 { return int64(v.Timestamp >> 16) }
