@@ -23,22 +23,28 @@ const (
 	limitSamples   = 10
 )
 
-// busyShare is the share of its CPU from which a node asks clients to use others, too.
-const busyShare = 0.85
+// A node that has used busyShare of its CPU for busyInterval asks clients to use others, too. Until then it limits a client that
+// keeps to it, so the interval is short: the usual period of a cgroup's quota, within which a process may use more than its share.
+const (
+	busyShare    = 0.85
+	busyInterval = 100 * time.Millisecond
+)
 
 // process measures the process it runs in.
 type process struct {
 	// cores is how many cores count as full use. 0 means all that the process may use.
 	cores float64
-	// simulated replaces cpu in simulations.
+	// simulated replaces share in simulations.
 	simulated func() float64
 	// limits are what the process may use. They may change while it runs.
 	limits atomic.Pointer[cgroup.Limits]
 	// memoryBytes is the resident memory at the newest sample.
 	memoryBytes atomic.Uint64
-	// busy is set if the process has used nearly all its CPU since the sample before.
-	busy atomic.Bool
-	mu   struct {
+	// cpuTime returns the CPU time that the process has used.
+	cpuTime func() time.Duration
+	// lately is the newest sample that busy has taken.
+	lately atomic.Pointer[busySample]
+	mu     struct {
 		sync.Mutex
 		// used holds the CPU time at the newest samples, oldest first.
 		used []cpuSample
@@ -50,9 +56,15 @@ type cpuSample struct {
 	used time.Duration
 }
 
+type busySample struct {
+	cpuSample
+	busy bool
+}
+
 // newProcess begins to measure the process: see process.cores.
 func newProcess(cores float64) *process {
-	p := &process{cores: cores}
+	p := &process{cores: cores, cpuTime: cpuTime}
+	p.lately.Store(&busySample{cpuSample: cpuSample{time.Now(), cpuTime()}})
 	p.readLimits()
 	p.sample()
 	return p
@@ -79,19 +91,9 @@ func (p *process) run(ctx context.Context, every func()) {
 
 func (p *process) sample() {
 	p.memoryBytes.Store(memory())
-	var u syscall.Rusage
-	if syscall.Getrusage(syscall.RUSAGE_SELF, &u) != nil {
-		return
-	}
-	s := cpuSample{time.Now(), time.Duration(u.Utime.Nano() + u.Stime.Nano())}
+	s := cpuSample{time.Now(), p.cpuTime()}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if n := len(p.mu.used); n > 0 && p.simulated != nil {
-		p.busy.Store(p.simulated() > busyShare)
-	} else if n > 0 {
-		last := p.mu.used[n-1]
-		p.busy.Store((s.used - last.used).Seconds() > busyShare*p.allowance()*s.at.Sub(last.at).Seconds())
-	}
 	p.mu.used = append(p.mu.used, s)
 	if extra := len(p.mu.used) - cpuWindow - 1; extra > 0 {
 		p.mu.used = p.mu.used[extra:]
@@ -100,17 +102,43 @@ func (p *process) sample() {
 
 // cpu returns the share of its CPU that the process uses, 0 to about 1, averaged over the last minute.
 func (p *process) cpu() float64 {
+	p.mu.Lock()
+	first, last := p.mu.used[0], p.mu.used[len(p.mu.used)-1]
+	p.mu.Unlock()
+	return p.share(first, last)
+}
+
+// busy reports whether the process has just used nearly all its CPU. It takes samples when it is asked, so that an idle node does
+// not wake up for them.
+func (p *process) busy(now time.Time) bool {
+	last := p.lately.Load()
+	if now.Sub(last.at) < busyInterval {
+		return last.busy
+	}
+	s := cpuSample{now, p.cpuTime()}
+	next := &busySample{s, p.share(last.cpuSample, s) > busyShare}
+	p.lately.CompareAndSwap(last, next)
+	return next.busy
+}
+
+// share returns the share of its CPU that the process has used between two samples.
+func (p *process) share(first, last cpuSample) float64 {
 	if p.simulated != nil {
 		return p.simulated()
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	first, last := p.mu.used[0], p.mu.used[len(p.mu.used)-1]
 	span := last.at.Sub(first.at)
 	if span <= 0 {
 		return 0
 	}
 	return (last.used - first.used).Seconds() / span.Seconds() / p.allowance()
+}
+
+func cpuTime() time.Duration {
+	var u syscall.Rusage
+	if syscall.Getrusage(syscall.RUSAGE_SELF, &u) != nil {
+		return 0 // it cannot fail with these arguments
+	}
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
 // memory returns the process's resident memory in bytes.

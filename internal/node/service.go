@@ -85,14 +85,14 @@ func (s kvService) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, 
 	caller := access.CallerOf(stream.Context())
 	return rpc.Serve(rpc.KVServerStream(stream), md, rpc.KV, s.node.pool,
 		func(ctx context.Context, received time.Time, calls []*kvv1.SessionCall, reply func(*kvv1.SessionReply)) func() {
-			a := arrival{received: received}
-			if send := reply; s.node.process.busy.Load() {
+			a, now := arrival{received: received}, time.Now()
+			if send := reply; s.node.process.busy(now) {
 				reply = func(r *kvv1.SessionReply) {
 					r.Busy = true
 					send(r)
 				}
 			}
-			if since, ok := s.sinceSent(time.Now(), calls[len(calls)-1]); ok { // it has waited least
+			if since, ok := s.sinceSent(now, calls[len(calls)-1]); ok { // it has waited least
 				a.roundTrip = ways.note(s.node.uptime(), max(0, since))
 			}
 			t := s.node.fence.Topology()
