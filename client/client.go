@@ -38,6 +38,8 @@ type Client struct {
 	topologies follower.Follower
 	// avoided holds addresses that are to be asked last, with the time until which this holds.
 	avoided sync.Map
+	// lastTurn is the turn of the node that was last chosen by its load.
+	lastTurn atomic.Uint32
 	// token is the greatest timestamp that any reply had. Each new write gets a greater one.
 	token   atomic.Uint64
 	budget  budget

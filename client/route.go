@@ -82,7 +82,21 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 	if usual := slices.MinFunc(all, candidate.compareTurn); !usual.slow && !usual.busy && usual.load < crowd && !slices.ContainsFunc(all, candidate.unmeasured) {
 		return usual.address
 	}
-	return slices.MinFunc(all, candidate.compare).address
+	next := inRuns(all, c.lastTurn.Load())
+	c.lastTurn.Store(next.turn)
+	return next.address
+}
+
+// inRuns returns the candidate that got the last call, which has the turn last, until it has twice the load of another one. Always
+// taking the least load would split the calls of one moment into small frames, and busy nodes spend a third of their time on frames.
+func inRuns(all []candidate, last uint32) candidate {
+	least := slices.MinFunc(all, candidate.compare)
+	for _, c := range all {
+		if c.turn == last && !c.slow && c.load < 2*least.load {
+			return c
+		}
+	}
+	return least
 }
 
 // crowd is how many calls may be under way at a client's usual coordinator before others get calls, too.
