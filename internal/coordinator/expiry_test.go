@@ -259,6 +259,32 @@ func TestRefusedChangesAreReplaced(t *testing.T) {
 	})
 }
 
+// The replica that accepted the refused change serves it until the new one arrives. So a read that overlaps a change may find an
+// earlier time than the receipt has, with the expiry that follows from that time.
+func TestReadsMeetTheRefusedChange(t *testing.T) {
+	run(t, 3, nil, func(t *testing.T, c *cluster) {
+		c.nodes[0].mustPut("k", "v", "all")
+		time.Sleep(time.Second)
+		c.promise(200*time.Millisecond, 3)
+		c.set(slowly, 3)
+		began, met := time.Now(), make(chan *kvv1.GetResponse, 1)
+		time.AfterFunc(50*time.Millisecond, func() { // the refusal is on its way
+			r, _ := c.nodes[1].get("k", nil)
+			met <- r
+		})
+		r, err := c.nodes[0].coord.SetTTL(t.Context(), &kvv1.SetTTLRequest{Key: []byte("k"), TtlMs: 60_000, WriteQuorum: "all"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := <-met
+		first, last := got.GetReceipt().GetVersion().GetChangedMs(), r.GetReceipt().GetVersion().GetChangedMs()
+		if first < uint64(began.UnixMilli()) || first >= last || got.GetExpiresAtMs() != first+60_000 {
+			t.Errorf("the change began at %d and has the time %d; the read finds %v", began.UnixMilli(), last, got)
+		}
+		c.nodes[1].wantExpiry("k", "v", time.UnixMilli(int64(last)), time.Minute)
+	})
+}
+
 func TestTracedSetTTL(t *testing.T) {
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		c.nodes[0].mustPut("k", "v", "all")
