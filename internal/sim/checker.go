@@ -311,18 +311,25 @@ func expiresAt(op *Op, v client.Version) int64 {
 	return millis(v) + op.TTL.Milliseconds()
 }
 
-// expiries returns when the record with version v of a write may expire. There are several times if several clients have
-// changed the expiry.
-func (c *Checker) expiries(w *Op, v client.Version) (out []int64) {
+// expiries returns when the record may expire that a read found, with version v of a write. There are several times if several
+// clients have changed the expiry.
+func (c *Checker) expiries(read, w *Op, v client.Version) (out []int64) {
 	if v.Changed == 0 {
 		return []int64{expiresAt(w, v)}
 	}
 	for _, x := range c.register(w.Place).writes {
-		if x.Kind == OpExpire && !x.didNothing() && (x.seen.IsZero() || x.seen == v) {
+		if x.Kind == OpExpire && !x.didNothing() && (x.seen.IsZero() || x.seen == v || c.metEarlierAttempt(read, x, v)) {
 			out = append(out, expiresAt(x, v))
 		}
 	}
 	return out
+}
+
+// metEarlierAttempt reports whether a read that began before a change of an expiry was acknowledged may have found v, although the
+// receipt has a later version. A change gets a new time if one replica refuses it, and the others serve the first one meanwhile.
+func (c *Checker) metEarlierAttempt(read, change *Op, v client.Version) bool {
+	return !read.Invoked.After(change.Returned) && v.Compare(change.seen) < 0 &&
+		v.Changed <= change.seen.Changed && int64(v.Changed) >= change.Invoked.Add(-c.Slack).UnixMilli()
 }
 
 func millis(v client.Version) int64 { return int64(v.Timestamp >> 16) }
@@ -533,7 +540,7 @@ func (c *Checker) found(op *Op, found bool, v client.Version, value string, expi
 	if !found {
 		if w := c.mu.byVersion[written(v)]; w != nil && w.Kind == OpPut {
 			got.tombstone = false
-			for _, e := range c.expiries(w, v) {
+			for _, e := range c.expiries(op, w, v) {
 				if e != 0 && e <= op.Returned.Add(c.Slack).UnixMilli() {
 					got.expires = max(got.expires, e)
 				}
@@ -565,7 +572,7 @@ func (c *Checker) found(op *Op, found bool, v client.Version, value string, expi
 	if !expires.IsZero() {
 		got.expires = expires.UnixMilli()
 	}
-	if all := c.expiries(w, v); !slices.Contains(all, got.expires) {
+	if all := c.expiries(op, w, v); !slices.Contains(all, got.expires) {
 		c.h.violate(invariant.OnlyWrittenIsRead, "%s: expires at %d, written or changed to expire at %d", op, got.expires, all)
 	}
 	if e := got.expires; e != 0 && op.Invoked.Add(-c.Slack).UnixMilli() >= e {
