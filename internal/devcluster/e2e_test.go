@@ -91,6 +91,33 @@ func TestE2EKillsInTurnFailNothing(t *testing.T) {
 	}
 }
 
+// untilWitnessed returns when all nodes have a note about each other's directories. A node that dies before its first report, just
+// after the ring has formed, needs an orchestrator to start.
+func (r *rig) untilWitnessed() {
+	r.t.Helper()
+	r.eventually(30*time.Second, func() string {
+		ctx, cancel := context.WithTimeout(r.t.Context(), 5*time.Second)
+		defer cancel()
+		status, err := r.control("node1").GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{})
+		if err != nil {
+			return err.Error()
+		}
+		t := status.GetTopology()
+		for _, witness := range t.GetNodes() {
+			for _, n := range t.GetNodes() {
+				if n == witness {
+					continue
+				}
+				question := &adminv1.CompareRequest{ClusterId: t.GetClusterId(), Incarnation: n.GetIncarnation()}
+				if resp, err := adminv1.NewPositionServiceClient(r.conn(witness.GetName())).Compare(ctx, question); err != nil || resp.GetUnknown() {
+					return fmt.Sprintf("%s has no note about %s: %v", witness.GetName(), n.GetName(), err)
+				}
+			}
+		}
+		return ""
+	})
+}
+
 // With every orchestrator dead: writes and reads go on, a new client connects, a
 // node restarts and serves; also after kill −9 of all nodes.
 func TestE2EWithoutOrchestrators(t *testing.T) {
@@ -111,6 +138,7 @@ func TestE2EWithoutOrchestrators(t *testing.T) {
 		}
 	}
 	put(c, "before", "1")
+	r.untilWitnessed()
 	r.kill(r.named(devcluster.RoleOrchestrator)...)
 	put(c, "during", "2")
 	want(c, "before", "1")
