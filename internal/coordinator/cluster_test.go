@@ -268,6 +268,13 @@ func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 	return n
 }
 
+// sayFull makes it known which nodes have full disks.
+func (c *cluster) sayFull(full map[uint64]bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.full = full
+}
+
 // saidFull returns the nodes that are known to have full disks.
 func (c *cluster) saidFull() map[uint64]bool {
 	c.mu.Lock()

@@ -423,7 +423,7 @@ func TestGetAllWithoutLocks(t *testing.T) {
 			if full {
 				c.nodes[0].mustCommit(putOf(here, "0"), putOf(there, "0"))
 				time.Sleep(time.Second)
-				c.full = map[uint64]bool{4: true, 5: true}
+				c.sayFull(map[uint64]bool{4: true, 5: true})
 			}
 			level := c.state.Topology.Level
 			c.set(slowly, 4, 5, 6)

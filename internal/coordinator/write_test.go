@@ -92,9 +92,7 @@ func TestTooLittleRoom(t *testing.T) {
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		c.nodes[0].mustPut("k", "before", "all")
 		c.set(down, 2)
-		c.mu.Lock()
-		c.full = map[uint64]bool{3: true}
-		c.mu.Unlock()
+		c.sayFull(map[uint64]bool{3: true})
 		_, err := c.nodes[0].put("k", "v", "")
 		e := wantError(t, err, codes.ResourceExhausted, fault.ReasonDiskFull)
 		if !e.NothingDone() || e.Details["live"] != "1" || e.Details["needed"] != "2" || e.Details["full"] != "n3" {
