@@ -21,10 +21,6 @@ import (
 // world runs a test in a bubble with a simulated cluster.
 func world(t *testing.T, cfg sim.Config, test func(t *testing.T, w *sim.World)) {
 	t.Helper()
-	if cfg.CPU == nil {
-		// Otherwise nodes divide the test's real CPU time by virtual time, and on a slow machine they say that they are busy.
-		cfg.CPU = func() float64 { return 0 }
-	}
 	synctest.Test(t, func(t *testing.T) {
 		w := sim.New(t, cfg)
 		defer w.Close()

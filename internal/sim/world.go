@@ -53,7 +53,7 @@ type Config struct {
 	Node func(*node.Config)
 	// SyncDelay draws how long the records of a commit are visible before their sync begins. Default 0.
 	SyncDelay func(name string) time.Duration
-	// CPU, when set, returns the share of its CPU that each node uses.
+	// CPU returns the share of its CPU that each node uses. Without it, nodes are idle.
 	CPU func() float64
 	// Starting, when set, is called before a process starts again.
 	Starting func(name string)
@@ -290,10 +290,14 @@ func (w *World) syncDelay(name string) time.Duration {
 }
 
 func (w *World) cpu(p *process) func() float64 {
-	if w.cfg.fleet == nil {
+	switch {
+	case w.cfg.fleet != nil:
+		return func() float64 { return w.cfg.fleet.cpu(p.host) }
+	case w.cfg.CPU != nil:
 		return w.cfg.CPU
 	}
-	return func() float64 { return w.cfg.fleet.cpu(p.host) }
+	// Left to measure, a node would divide real CPU time by virtual time, and be busy on a slow machine.
+	return func() float64 { return 0 }
 }
 
 func (w *World) logger(name string) *slog.Logger { return w.cfg.Logger.With("process", name) }
