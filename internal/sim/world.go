@@ -73,8 +73,12 @@ type World struct {
 	rng       *rand.Rand
 	// orchestrators are the addresses of those that AddOrchestrator has added.
 	orchestrators []string
-	clients       int
-	conns         []*grpc.ClientConn
+	// The loads and faults of a run connect at the same time.
+	mu struct {
+		sync.Mutex
+		clients int
+		conns   []*grpc.ClientConn
+	}
 	// users has the user at each client's host: see ClientAs.
 	users sync.Map
 }
@@ -492,8 +496,10 @@ const Operator = "operator"
 
 // hostOf returns a new host for a client of a user.
 func (w *World) hostOf(user string) string {
-	w.clients++
-	host := fmt.Sprintf("10.0.2.%d", w.clients)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.clients++
+	host := fmt.Sprintf("10.0.2.%d", w.mu.clients)
 	w.users.Store(host, user)
 	return host
 }
@@ -582,7 +588,9 @@ func (w *World) connAs(user, name string) *grpc.ClientConn {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	w.conns = append(w.conns, cc)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.conns = append(w.mu.conns, cc)
 	return cc
 }
 
@@ -622,7 +630,10 @@ func (w *World) SetDisk(name string, disk *vfs.MemFS) { w.process(name).disk = d
 
 // Close stops every process, and leaves their goroutines time to end.
 func (w *World) Close() {
-	for _, cc := range w.conns {
+	w.mu.Lock()
+	conns := w.mu.conns
+	w.mu.Unlock()
+	for _, cc := range conns {
 		cc.Close()
 	}
 	for _, p := range w.processes {

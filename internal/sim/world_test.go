@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -36,5 +38,20 @@ func TestCrashedInstanceConnectsToNobody(t *testing.T) {
 	}
 	if _, err := in.dial(interrupting{t.Context(), crash}, "witness:1"); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("the attempt ends with %v", err)
+	}
+}
+
+// Clients that share a host would also share a user. Without the race detector this seldom fails.
+func TestClientsGetHostsOfTheirOwn(t *testing.T) {
+	w := &World{}
+	hosts := make([]string, 100)
+	var connecting sync.WaitGroup
+	for i := range hosts {
+		connecting.Go(func() { hosts[i] = w.hostOf(Operator) })
+	}
+	connecting.Wait()
+	slices.Sort(hosts)
+	if different := len(slices.Compact(hosts)); different != len(hosts) {
+		t.Errorf("%d clients have %d hosts", len(hosts), different)
 	}
 }
