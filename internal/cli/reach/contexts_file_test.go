@@ -176,3 +176,10 @@ func TestContextsAtOnce(t *testing.T) {
 		t.Errorf("%d contexts are left of 20, %v", len(all.ByName), err)
 	}
 }
+
+func TestDefaultConfigDir(t *testing.T) {
+	t.Setenv("XDG_CONFIG_HOME", "/config")
+	if dir, err := reach.DefaultConfigDir(); err != nil || dir != filepath.Join("/config", "kvasir") {
+		t.Errorf("got %q, %v", dir, err)
+	}
+}
