@@ -4,6 +4,8 @@ GO       ?= go
 # Pure Go zstd halves the build; everything works without a C compiler.
 TAGS     := pebblegozstd
 BIN      := bin
+# The packages whose tests take longest come first, so that the others fill the time in which they wait.
+PACKAGES := ./internal/devcluster ./internal/sim ./internal/released ./internal/cli ./internal/node ./internal/storage ./...
 PEERS    := internal/bench/peers
 BUF      := $(GO) tool -modfile=proto/buf.mod buf
 FUZZTIME ?= 20s
@@ -15,6 +17,9 @@ IMAGE    ?= kvasir:dev
 ARCH     :=
 AUTONOMY ?=
 SECURE   ?=
+
+# Compiling takes less time without tables for debuggers; stack traces and profiles do not need them. GOFLAGS=-gcflags=all= brings them back.
+export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
 .PHONY: help build run test test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
@@ -48,10 +53,8 @@ test-deploy:
 
 # Some packages mostly wait, for processes or for time to pass: one more than there are processors runs at once, and so do
 # twice as many of the tests that can run beside others.
-# The packages that take longest come first, so that the others fill the time in which they wait.
 test-go:
-	$(GO) test -vet=off -tags $(TAGS) -ldflags=-w -timeout 15m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel $$(($$(getconf _NPROCESSORS_ONLN) * 2)) \
-		./internal/devcluster ./internal/sim ./internal/released ./internal/cli ./internal/node ./internal/storage ./...
+	$(GO) test -vet=off -tags $(TAGS) -ldflags=-w -timeout 15m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel $$(($$(getconf _NPROCESSORS_ONLN) * 2)) $(PACKAGES)
 
 lint: lint-go lint-languages ## Check formatting, and run the checks of go vet and staticcheck, and the linters of JavaScript, Python and Java
 
@@ -69,7 +72,7 @@ lint-go:
 	$(GO) run internal/lint/main.go -tags $(TAGS) ./...
 
 race: ## Run the tests under the race detector, the simulation with four seeds
-	KVASIR_SIM_SEEDS=4 $(GO) test -race -tags $(TAGS) -timeout 90m ./...
+	KVASIR_SIM_SEEDS=4 $(GO) test -race -vet=off -tags $(TAGS) -ldflags=-w -timeout 90m $(PACKAGES)
 
 sim: ## Simulate whole clusters under faults: SEEDS seeds from FIRST on, MINUTES of load each (FAULTS=a,b for some)
 	KVASIR_SIM_SEEDS=$(SEEDS) KVASIR_SIM_FIRST=$(FIRST) KVASIR_SIM_MINUTES=$(MINUTES) KVASIR_SIM_FAULTS=$(FAULTS) \

@@ -18,7 +18,7 @@ import (
 func TestExamples(t *testing.T) {
 	t.Cleanup(conditionalCluster())
 	bin := t.TempDir()
-	if out, err := exec.Command("go", "build", "-tags", "pebblegozstd", "-o", bin+"/", "./examples/...").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-tags", "pebblegozstd", "-ldflags", "-s -w", "-o", bin+"/", "./examples/...").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	for name, want := range map[string]string{

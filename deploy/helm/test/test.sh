@@ -9,7 +9,8 @@ quickly="-gcflags=all=-N -l -dwarf=false" # half the time to build, and these pr
 export GOGC=400
 if [ "$1" = chart ]; then
 	shift
-	GOMAXPROCS=1 exec go test "$quickly" -ldflags=-w -vet=off -count=1 ./chart "$@"
+	# The standard library is the one that the Makefile compiles anyway.
+	GOMAXPROCS=1 exec go test "$quickly" -gcflags=std=-dwarf=false -ldflags=-w -vet=off -count=1 ./chart "$@"
 fi
 if ! docker info >/dev/null 2>&1 || [ "$(id -u)" -ne 0 ]; then
 	echo "test-kubernetes: SKIPPED, it needs root and a Docker engine"
