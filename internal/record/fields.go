@@ -6,9 +6,9 @@ import (
 	"iter"
 )
 
-// Fields are what a record says besides the above, as numbered fields in the order of their numbers. Software keeps those that it
-// does not know, and joins and copies them with the rest. So a new one needs no new format, only a number, as in lock.go:
-// one that was used once has that meaning for ever.
+// Fields are the optional parts of a Record, in the order of their numbers. Software keeps those that it does not know, and joins
+// and copies them with the rest. So a new one needs no new format, only a number and a case in checkField, as in lock.go. A number
+// that was used once has that meaning for ever.
 //
 // A write makes a new record, without the fields of the one before, unless it copies them.
 //
