@@ -345,6 +345,26 @@ func TestHandOverToNobody(t *testing.T) {
 	})
 }
 
+func TestNothingIsProposedAfterTheEndOfTheContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, Config{})
+		defer c.stop()
+		r := c.members[c.leader()].r
+		ended, cancel := context.WithCancel(context.Background())
+		cancel()
+		before := r.raft.Load().LastIndex()
+		for range 100 {
+			if _, err := r.Propose(ended, []byte("x")); !errors.Is(err, ErrTimeout) {
+				t.Fatalf("Propose: %v", err)
+			}
+		}
+		time.Sleep(time.Second)
+		if more := r.raft.Load().LastIndex() - before; more != 0 {
+			t.Errorf("the log has %d more entries", more)
+		}
+	})
+}
+
 func TestCallsEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 7, Config{LeaderLease: 400 * time.Millisecond})

@@ -246,6 +246,9 @@ func (r *Raft) call(ctx context.Context, f func(*raft.Raft) (any, error)) (any, 
 	if server == nil {
 		return nil, ErrNotLeader
 	}
+	if ctx.Err() != nil { // select would choose by chance
+		return nil, timeoutError(ctx)
+	}
 	select {
 	case r.calls <- struct{}{}:
 	case <-r.stopping:
