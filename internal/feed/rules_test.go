@@ -174,8 +174,8 @@ func TestWritesThatAreDecidedLaterAreTold(t *testing.T) {
 		run(t, conditional, func(c *cluster) {
 			prompt, ordered, rec := c.watch(&kvv1.WatchRequest{}), c.watch(c.all()), value("1", 0)
 			rec.Ledger = &record.Ledger{Written: rec.Version}
+			c.cut(1) // first, or a watch may hear of the write, and tell it in time
 			c.must(c.send(1, firstHand, "k", rec))
-			c.cut(1)
 			time.Sleep(2 * time.Second)
 			again := rec
 			again.Version = value("", 0).Version
