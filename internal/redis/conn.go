@@ -176,6 +176,10 @@ func (c *conn) publishing(commands [][][]byte) (n int) {
 	return n
 }
 
+// crowdedBytes is from how many bytes of values on the other gets of a wave are taken to have found no room. Side by side they would
+// refuse each other again and again, on a busy machine until their deadlines.
+const crowdedBytes = 1 << 20
+
 // run runs commands at once, and appends their replies in order.
 func (c *conn) run(commands [][][]byte) error {
 	c.locate()
@@ -195,11 +199,14 @@ func (c *conn) run(commands [][][]byte) error {
 			c.cfg.Pool.GoFor(&others, next.run)
 		}
 	}
-	c.readAhead(gets)
+	crowded := c.readAhead(gets) >= crowdedBytes
 	for _, get := range gets {
-		if get.wasRead {
+		switch {
+		case get.wasRead:
 			get.run()
-		} else {
+		case crowded:
+			get.late = true
+		default:
 			c.cfg.Pool.GoFor(&others, get.run)
 		}
 	}

@@ -101,11 +101,11 @@ func recordOf(key []byte, v client.Value, err error) (*client.Record, error) {
 }
 
 // readAhead reads the keys of GET commands all at once, so that these need no goroutines. It shows nothing: each call still checks
-// whether it may run, and the rights of the user.
-func (c *conn) readAhead(gets []*call) {
+// whether it may run, and the rights of the user. It returns the size of the values.
+func (c *conn) readAhead(gets []*call) (size int) {
 	db := c.cfg.Client()
 	if len(gets) < 2 || db == nil || c.caller == nil || !c.caller.Uses(c.located, c.namespace) {
-		return
+		return 0
 	}
 	keys := make([][]byte, len(gets))
 	for i, get := range gets {
@@ -114,7 +114,9 @@ func (c *conn) readAhead(gets []*call) {
 	db.GetWithinNode(c.ctx, keys, func(i int, v client.Value, err error) {
 		gets[i].ahead, err = recordOf(keys[i], v, err)
 		gets[i].wasRead = err == nil
+		size += len(v.Value)
 	}, client.Namespace(c.namespace))
+	return size
 }
 
 // lifetime returns the option that says when a value expires. A time to live begins when the write is served, so a moment
