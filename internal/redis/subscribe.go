@@ -122,6 +122,7 @@ func (c *conn) push() {
 	if err == nil {
 		err = l.Drain(c.writeMessages)
 	} else if !c.done {
+		l.Close() // before the client knows, so that publishers no longer count it
 		r := reply{b: c.out}
 		r.fail(err)
 		c.out = r.b
