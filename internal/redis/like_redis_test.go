@@ -274,7 +274,7 @@ func TestRecordedReplies(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	shift := time.Duration(0)
+	var recordedAt time.Time
 	lines := bufio.NewScanner(f)
 	for lines.Scan() {
 		var parts []string
@@ -287,13 +287,14 @@ func TestRecordedReplies(t *testing.T) {
 			parts, rest = append(parts, part), strings.TrimPrefix(rest[len(quoted):], " ")
 		}
 		args, want := parts[:len(parts)-1], parts[len(parts)-1]
-		if args[0] == "now" { // when it was recorded
+		if args[0] == "now" {
 			at, _ := strconv.ParseInt(want, 10, 64)
-			shift = time.Since(time.Unix(at, 0))
+			recordedAt = time.Unix(at, 0)
 			continue
 		}
 		if n, err := strconv.ParseInt(strings.Trim(want, ":\r\n"), 10, 64); err == nil && n > 0 {
-			switch strings.ToLower(args[0]) {
+			// The recording took a moment; the replay may take long.
+			switch shift := time.Since(recordedAt); strings.ToLower(args[0]) {
 			case "expiretime":
 				want = fmt.Sprintf(":%d\r\n", n+int64(shift.Seconds()))
 			case "pexpiretime":
