@@ -7,14 +7,39 @@ import (
 )
 
 // Fields are the optional parts of a Record, in the order of their numbers. Software keeps those that it does not know, and joins
-// and copies them with the rest. So a new one needs no new format, only a number and a case in checkField, as in lock.go. A number
-// that was used once has that meaning for ever.
+// and copies them with the rest. So a new one needs no new format, only a number and a case in checkField. A number that was used
+// once has that meaning for ever.
 //
 // A write makes a new record, without the fields of the one before, unless it copies them.
 //
 // A record with fields has format 2. Write it only where Topology.Level is LevelFields or more, and let the command that switches
 // your feature on ask for that level.
 type Fields []byte
+
+// The fields of transactions: see package transaction.
+const (
+	fieldLock  = 1
+	fieldMarks = 2
+)
+
+// checkField returns an error if the content of a known field cannot be decoded.
+func checkField(number uint64, content []byte) error {
+	ok := true
+	switch number {
+	case fieldLock:
+		_, ok = decodeLock(content)
+	case fieldMarks:
+		in := reader{b: content}
+		for len(in.b) > 0 {
+			in.mark()
+		}
+		ok = len(content) > 0 && !in.bad
+	}
+	if !ok {
+		return fmt.Errorf("%w: bad field %d", ErrCorrupt, number)
+	}
+	return nil
+}
 
 // All returns the fields, as numbers and contents.
 func (f Fields) All() iter.Seq2[uint64, []byte] {

@@ -2,15 +2,8 @@ package record
 
 import (
 	"encoding/binary"
-	"fmt"
 
 	"github.com/kvasirdb/kvasir/internal/hlc"
-)
-
-// The fields of transactions: see package transaction.
-const (
-	fieldLock  = 1
-	fieldMarks = 2
 )
 
 // Transaction identifies a transaction.
@@ -138,25 +131,6 @@ func appendMark(b []byte, m Mark) []byte {
 
 func appendKey(b, key []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(key))), key...)
-}
-
-// checkField returns an error if the content of a known field cannot be decoded.
-func checkField(number uint64, content []byte) error {
-	ok := true
-	switch number {
-	case fieldLock:
-		_, ok = decodeLock(content)
-	case fieldMarks:
-		in := reader{b: content}
-		for len(in.b) > 0 {
-			in.mark()
-		}
-		ok = len(content) > 0 && !in.bad
-	}
-	if !ok {
-		return fmt.Errorf("%w: bad field %d", ErrCorrupt, number)
-	}
-	return nil
 }
 
 func decodeLock(b []byte) (_ Lock, ok bool) {
