@@ -86,8 +86,8 @@ func (f *frame) found(op *replicav1.Read, quarantines uint64, rec []byte) (_ *re
 	return &r.reply, nil
 }
 
-// largePayload is the size from which a payload must not stay in memory for the sake of its header.
-const largePayload = 16 << 10
+// leastReleased is the size from which a payload must not stay in memory for the sake of its header.
+const leastReleased = 16 << 10
 
 // header returns an encoded record without its payload.
 func header(b []byte) ([]byte, error) {
@@ -96,7 +96,7 @@ func header(b []byte) ([]byte, error) {
 		return nil, fmt.Errorf("%w: %w", storage.ErrCorrupt, err)
 	}
 	n := len(b) - len(rec.Payload)
-	if len(rec.Payload) >= largePayload {
+	if len(rec.Payload) >= leastReleased {
 		return bytes.Clone(b[:n]), nil
 	}
 	return b[:n:n], nil // other readers may have the whole record

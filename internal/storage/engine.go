@@ -164,8 +164,8 @@ func (e *engine) get(key []byte) ([]byte, error) {
 	return value, err
 }
 
-// largePayload is the size from which payloads are not copied where they are not wanted.
-const largePayload = 16 << 10
+// leastOmitted is the size from which payloads are not copied where they are not wanted.
+const leastOmitted = 16 << 10
 
 // getHeader is get, but leaves out the payload of a record that is large if only the header is
 // wanted. It reports whether the value is whole.
@@ -178,7 +178,7 @@ func (e *engine) getHeader(key []byte, headerOnly bool) (_ []byte, whole bool, _
 		return nil, false, readError(err)
 	}
 	n := len(value)
-	if headerOnly && n >= largePayload {
+	if headerOnly && n >= leastOmitted {
 		if rec, err := record.Decode(value); err == nil { // else the caller finds out when it decodes the header
 			n -= len(rec.Payload)
 		}
