@@ -1,0 +1,58 @@
+package settings
+
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+func NamespaceCreate(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+	f := &namespaceFlags{}
+	var conditional, database0 bool
+	cmd := &cobra.Command{
+		Use:   "create NAME",
+		Short: "Create a namespace",
+		Long: `Creates a namespace. The defaults are N=3, or the number of data nodes if there are fewer; W and R
+quorum; read repair blocking, with chance 0; hints on; no TTL; reporting off; audit off;
+feed off.
+
+With --conditional, a write can depend on what is stored: kvctl put --if-absent, kvctl incr, and
+locks in the client library. Each write then is a round of consensus among the key's replicas, which
+takes one more round trip, and all reads are linearizable. W and R are always quorum. This cannot be
+changed later.
+
+With --database-0 the namespace is conditional, too, and becomes database 0 for clients of Redis, so
+that they can use INCR, SET NX, EXPIRE and locks without a SELECT. What they have stored in the
+namespace that was database 0 stays there. Users who have a home keep it (kvctl user show).`,
+		Example: `  kvctl namespace create orders
+  kvctl namespace create events --n 5 --w 40% --r one --read-repair async --ttl 7d
+  kvctl namespace create accounts --conditional
+  kvctl namespace create shop --feed 24h
+  kvctl namespace create redis --database-0`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			settings := f.settings(cmd)
+			if conditional || database0 {
+				settings.Conditional = new(true)
+			}
+			resp, err := cluster.Leader().CreateNamespace(cmd.Context(), &adminv1.CreateNamespaceRequest{Name: args[0], Settings: settings})
+			if err != nil {
+				return err
+			}
+			if database0 {
+				values := map[string]string{topology.KeyDatabase0: args[0]}
+				if _, err := cluster.Leader().UpdateSettings(cmd.Context(), &adminv1.UpdateSettingsRequest{Values: values}); err != nil {
+					return console.Reworded(err, "namespace %s was created, but is not database 0: %s. Then run kvctl config set %s %[1]s",
+						args[0], err, topology.KeyDatabase0)
+				}
+			}
+			return printChanged(term, "created", resp.GetNamespace(), resp.GetEpoch(), resp.GetWarnings(), nil)
+		},
+	}
+	f.add(cmd)
+	cmd.Flags().BoolVar(&conditional, "conditional", false, "let writes have conditions, and make reads linearizable")
+	cmd.Flags().BoolVar(&database0, "database-0", false, "make it database 0 for clients of Redis; includes --conditional")
+	return cmd
+}
