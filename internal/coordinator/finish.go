@@ -29,8 +29,8 @@ func (c *Coordinator) since(ts hlc.Timestamp) time.Duration {
 	return time.Duration(c.cfg.Clock.Now()-ts.Millis()) * time.Millisecond
 }
 
-// readCurrent is readDecided for what clients see: the record of a locked key is the new one if its transaction is done.
-func (c *Coordinator) readCurrent(r *run, namespace string, key []byte, now hlc.Timestamp, tr *trace) (*keyPoll, decision, error) {
+// readThroughLock is readDecided for what clients see: the record of a locked key is the new one if its transaction is done.
+func (c *Coordinator) readThroughLock(r *run, namespace string, key []byte, now hlc.Timestamp, tr *trace) (*keyPoll, decision, error) {
 	for {
 		p, d, err := c.readDecided(r, namespace, key, now, tr)
 		lock := d.record.Lock()

@@ -57,11 +57,11 @@ func (g *getRequest) carryOut(r *run) error {
 	if ns.Conditional {
 		job.repair = topology.RepairOff // it could copy a record that is never decided
 		if spec.Or(ns.R).Need(ns.N) >= quorum.Majority.Need(ns.N) {
-			return g.readDecided(r, job)
+			return g.readConditional(r, job)
 		}
 	}
 	res, err := g.c.read(r, job)
-	if err != nil && ns.Conditional && res != nil && res.winner.Locked() && g.readDecided(r, job) == nil { // the version may be that of the lock
+	if err != nil && ns.Conditional && res != nil && res.winner.Locked() && g.readConditional(r, job) == nil { // the version may be that of the lock
 		if versionOf(g.resp.GetReceipt().GetVersion()).Compare(job.least) >= 0 {
 			return nil
 		}
@@ -78,8 +78,8 @@ func (g *getRequest) carryOut(r *run) error {
 	return nil
 }
 
-// readDecided answers with what a majority holds. Mostly the first replies agree on that.
-func (g *getRequest) readDecided(r *run, job readJob) error {
+// readConditional answers with what a majority holds. Mostly the first replies agree on that.
+func (g *getRequest) readConditional(r *run, job readJob) error {
 	res, err := g.c.readOnce(r, job)
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func (g *getRequest) readDecided(r *run, job readJob) error {
 		g.respond(res.receipt(g.c.cfg.Self), res.winner, 0, true)
 		return g.c.see(r, res.winner.Version.Latest())
 	}
-	p, d, err := g.c.readCurrent(r, job.namespace, g.GetKey(), hlc.Timestamp(g.GetToken()), g.trace)
+	p, d, err := g.c.readThroughLock(r, job.namespace, g.GetKey(), hlc.Timestamp(g.GetToken()), g.trace)
 	if err == nil {
 		err = g.c.see(r, d.record.Version.Time)
 	}

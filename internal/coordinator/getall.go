@@ -151,7 +151,7 @@ func (g *getAllRequest) read(r *run) ([]sight, error) {
 }
 
 func (g *getAllRequest) readKey(r *run, key []byte) (s sight, _ error) {
-	p, d, err := g.c.readCurrent(r, g.ns.Name, key, hlc.Timestamp(g.GetToken()), nil)
+	p, d, err := g.c.readThroughLock(r, g.ns.Name, key, hlc.Timestamp(g.GetToken()), nil)
 	if err != nil {
 		return s, err
 	}

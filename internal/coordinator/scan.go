@@ -324,7 +324,7 @@ func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error 
 			return err
 		}
 		if s.decided && (!agreed || v.moving || s.expiresSoon(rec) || rec.Locked()) {
-			p, d, err := s.c.readCurrent(s.run, s.req.GetNamespace(), key, hlc.At(s.nowMilli), nil)
+			p, d, err := s.c.readThroughLock(s.run, s.req.GetNamespace(), key, hlc.At(s.nowMilli), nil)
 			if err != nil {
 				return err
 			}
