@@ -4,8 +4,8 @@ GO       ?= go
 # Pure Go zstd halves the build; everything works without a C compiler.
 TAGS     := pebblegozstd
 BIN      := bin
-# The packages whose tests take longest come first, so that the others fill the time in which they wait.
-PACKAGES := ./internal/devcluster ./internal/sim ./internal/released ./internal/cli ./internal/node ./internal/storage ./...
+# The packages whose tests take longest or mostly wait come first, so that the others fill the time in which they wait.
+PACKAGES := $(addprefix ./internal/,devcluster sim released node httpkv redis cli/nodes devcluster/nameservers provision cli/web cli storage) ./...
 PEERS    := internal/bench/peers
 BUF      := $(GO) tool -modfile=proto/buf.mod buf
 FUZZTIME ?= 20s
@@ -52,9 +52,11 @@ test-deploy:
 	@deploy/packages/test.sh files
 
 # Some packages mostly wait, for processes or for time to pass: one more than there are processors runs at once, and so do
-# twice as many of the tests that can run beside others.
+# twice as many of the tests that can run beside others. Go links in two thirds of the time without the C compiler, which
+# only kvnode's constructor in C needs.
 test-go:
-	$(GO) test -vet=off -tags $(TAGS) -ldflags=-w -timeout 15m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel $$(($$(getconf _NPROCESSORS_ONLN) * 2)) $(PACKAGES)
+	$(GO) test -vet=off -tags $(TAGS) -ldflags='-w -linkmode=internal' -ldflags=./cmd/kvnode=-w -timeout 15m \
+		-p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel $$(($$(getconf _NPROCESSORS_ONLN) * 2)) $(PACKAGES)
 
 lint: lint-go lint-languages ## Check formatting, and run the checks of go vet and staticcheck, and the linters of JavaScript, Python and Java
 
