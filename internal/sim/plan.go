@@ -90,9 +90,24 @@ func soonOnNode(fault func(f *faults, rng *rand.Rand, name string)) func(*faults
 
 // Tracks returns the tracks that run by default.
 func Tracks() []string {
+	return trackNames(func(t track) bool { return !t.loops && !t.reports })
+}
+
+// autonomyTracks returns the tracks of the control loops, and some of those that run by default.
+func autonomyTracks() []string {
+	return append(trackNames(func(t track) bool { return t.loops }), "more-cuts", "latencies", "orchestrators")
+}
+
+// reportingTracks returns the tracks of reporting nodes, and some of those that run by default.
+func reportingTracks() []string {
+	return append(trackNames(func(t track) bool { return t.reports }),
+		"crashes", "cuts", "partitions", "pauses", "slow-disks", "clocks", "orchestrators", "leaders", "no-orchestrators", "lost-disks", ringChanges)
+}
+
+func trackNames(of func(track) bool) []string {
 	var out []string
 	for _, t := range tracks {
-		if !t.loops && !t.reports {
+		if of(t) {
 			out = append(out, t.name)
 		}
 	}
@@ -180,9 +195,9 @@ func ParseFaults(s string) ([]string, error) {
 		switch {
 		case name == "":
 		case name == autonomy:
-			out = append(out, autonomyTracks...)
+			out = append(out, autonomyTracks()...)
 		case name == reporting:
-			out = append(out, reportingTracks...)
+			out = append(out, reportingTracks()...)
 		case slices.ContainsFunc(tracks, func(t track) bool { return t.name == name }):
 			out = append(out, name)
 		default:

@@ -20,11 +20,6 @@ import (
 // reporting stands for the tracks that run beside reporting nodes.
 const reporting = "reporting"
 
-var reportingTracks = []string{
-	"reporting-nodes", "lease-clocks", "reporting-rules",
-	"crashes", "cuts", "partitions", "pauses", "slow-disks", "clocks", "orchestrators", "leaders", "no-orchestrators", "lost-disks", ringChanges,
-}
-
 const (
 	reportingNodes = 2
 	// reportTimeout bounds a report, and the silence of a node.

@@ -22,11 +22,6 @@ const autonomy = "autonomy"
 // provisionerTrack is the track in which the provisioner makes mistakes.
 const provisionerTrack = "provisioner"
 
-var autonomyTracks = []string{
-	"loads", "dead-nodes", "flapping-nodes", "gossip-lies", "lost-leaders", provisionerTrack, "uneven-rings", "no-majority",
-	"more-cuts", "latencies", "orchestrators",
-}
-
 func (f *faults) changeLoad(rng *rand.Rand) {
 	load := loopsTarget * (loopsMin - 1 + rng.Float64()*(loopsMax-loopsMin+2))
 	f.note("load change", "%.2f nodes' CPU", load)
