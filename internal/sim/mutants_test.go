@@ -14,6 +14,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/sim"
 )
 
 // mutants are the planted bugs: their names, what they do wrong, and the faults with which they are found. "" stands for
@@ -53,17 +55,17 @@ var mutants = []struct{ name, what, faults string }{
 	{"two-transitions", "two slots of a vnode are in transition at once", ""},
 	{"cache-from-blind-merge", "a blind merge makes an entry of the version cache exact", "late-hints"},
 	{"latest-after-restart", "after a restart any record is taken for the latest of its key", "late-hints"},
-	{"freeze-ignored", "nodes are given up however many are suspect", autonomy},
-	{"end-before-whole", "a dead node's process and disk are ended as its recovery begins", autonomy},
-	{"followers-provision", "every orchestrator calls the provisioner, not the leader alone", autonomy},
-	{"ack-before-eviction", "a write leaves a copy out once its eviction has begun", reporting},
-	{"lease-ignored", "a reporting node answers for its copies in sync without a lease", reporting},
-	{"lease-not-awaited", "the leader does not wait for the end of a lease", reporting},
-	{"stale-as-in-sync", "copies that are behind answer as if they were in sync", reporting},
-	{"join-unchecked", "a copy joins without being compared with what was written before", reporting},
+	{"freeze-ignored", "nodes are given up however many are suspect", sim.Autonomy},
+	{"end-before-whole", "a dead node's process and disk are ended as its recovery begins", sim.Autonomy},
+	{"followers-provision", "every orchestrator calls the provisioner, not the leader alone", sim.Autonomy},
+	{"ack-before-eviction", "a write leaves a copy out once its eviction has begun", sim.Reporting},
+	{"lease-ignored", "a reporting node answers for its copies in sync without a lease", sim.Reporting},
+	{"lease-not-awaited", "the leader does not wait for the end of a lease", sim.Reporting},
+	{"stale-as-in-sync", "copies that are behind answer as if they were in sync", sim.Reporting},
+	{"join-unchecked", "a copy joins without being compared with what was written before", sim.Reporting},
 	{"rights-kept", "a node checks the calls of an open stream by the rights of its user when it was opened", ""},
 	{"change-not-awaited", "a change of rights is acknowledged before the nodes have applied it", "revocations"},
-	{"cached-record-kept", "a cached record outlives a write to its key", reporting},
+	{"cached-record-kept", "a cached record outlives a write to its key", sim.Reporting},
 
 	{"round-without-promise", "a round of a conditional namespace asks for no promise", ""},
 	{"accept-below-promise", "a replica accepts a ballot below its promise", ""},

@@ -194,9 +194,9 @@ func ParseFaults(s string) ([]string, error) {
 	for name := range strings.SplitSeq(s, ",") {
 		switch {
 		case name == "":
-		case name == autonomy:
+		case name == Autonomy:
 			out = append(out, autonomyTracks()...)
-		case name == reporting:
+		case name == Reporting:
 			out = append(out, reportingTracks()...)
 		case slices.ContainsFunc(tracks, func(t track) bool { return t.name == name }):
 			out = append(out, name)

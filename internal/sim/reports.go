@@ -17,8 +17,8 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// reporting stands for the tracks that run beside reporting nodes.
-const reporting = "reporting"
+// Reporting stands for the tracks that run beside reporting nodes.
+const Reporting = "reporting"
 
 const (
 	reportingNodes = 2

@@ -15,9 +15,9 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// autonomy stands for the tracks that run while the control loops are at work. Other tracks change the ring themselves,
+// Autonomy stands for the tracks that run while the control loops are at work. Other tracks change the ring themselves,
 // and expect nobody else to do so.
-const autonomy = "autonomy"
+const Autonomy = "autonomy"
 
 // provisionerTrack is the track in which the provisioner makes mistakes.
 const provisionerTrack = "provisioner"

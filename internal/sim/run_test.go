@@ -36,13 +36,6 @@ const (
 	envResult  = "KVASIR_SIM_RESULT"  // and the file for its report
 )
 
-// autonomy stands for the tracks beside control loops. Every fourth seed runs with them, too, unless other faults are
-// asked for.
-const autonomy = "autonomy"
-
-// reporting stands for the tracks beside reporting nodes. Every eighth seed runs with them, too.
-const reporting = "reporting"
-
 // failures is where the histories of failed seeds are, from the module's root.
 const failures = "sim-failures"
 
@@ -64,10 +57,10 @@ func TestSim(t *testing.T) {
 		seed := uint64(first + i)
 		runs = append(runs, runOf{seed, os.Getenv(envFaults)})
 		if seed%4 == 0 && os.Getenv(envFaults) == "" {
-			runs = append(runs, runOf{seed, autonomy})
+			runs = append(runs, runOf{seed, sim.Autonomy})
 		}
 		if seed%8 == 2 && os.Getenv(envFaults) == "" {
-			runs = append(runs, runOf{seed, reporting})
+			runs = append(runs, runOf{seed, sim.Reporting})
 		}
 	}
 	forEach(len(runs), func(i int) {
@@ -292,7 +285,7 @@ func (s *totals) add(o *outcome) {
 		s.five++
 	}
 	s.minutes += o.Minutes
-	if o.faults != autonomy {
+	if o.faults != sim.Autonomy {
 		s.steered.minutes += o.Minutes
 		s.steered.completed += o.Completed
 		for _, n := range o.Faults {
