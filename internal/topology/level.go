@@ -5,8 +5,8 @@ package topology
 // (Command.level), and the orchestrators accept it only if every process reports that level or a higher one.
 // From then on, they admit no others.
 //
-// So for something that older software would misunderstand, add a level here, set it in the command that begins to use it, and
-// ask for Topology.Level where nodes depend on it.
+// So for something that older software would misunderstand, add a level here, raise Supported, set the level in the command
+// that begins to use it, and ask for Topology.Level where nodes depend on it.
 type Level uint32
 
 const (
