@@ -51,12 +51,8 @@ func found(cfg *Config, id string) (*topologyv1.Command, error) {
 	if err != nil {
 		return nil, err
 	}
-	var level topology.Level
-	if settings.Database0 != "" {
-		level = topology.LevelFields
-	}
 	return &topologyv1.Command{
-		Level:  uint32(level),
+		Level:  uint32(settings.Level()),
 		Change: &topologyv1.Change{Subject: "cluster", Name: id, What: fmt.Sprintf("founded with %d vnodes, ring forms with %d nodes", cfg.Bootstrap.Vnodes, cfg.Bootstrap.FoundingNodes)},
 		Mutations: []*topologyv1.Mutation{{Kind: &topologyv1.Mutation_Found{Found: &topologyv1.Found{
 			ClusterId: id, Vnodes: uint32(cfg.Bootstrap.Vnodes), FoundingNodes: uint32(cfg.Bootstrap.FoundingNodes),

@@ -88,12 +88,7 @@ func updateSettings(s *agreed.State, r *adminv1.UpdateSettingsRequest) (settings
 		u.after = agreed.SettingsVersion{Settings: next, What: back + what}
 	}
 	u.cmd = command(t, subjectSettings, "", back+what, mutations...)
-	if next.Database0 != "" {
-		u.cmd.Level = uint32(topology.LevelFields)
-	}
-	if next.Backup.Continuous == topology.On {
-		u.cmd.Level = uint32(topology.LevelFeed)
-	}
+	u.cmd.Level = uint32(next.Level())
 	if t.Settings.Access == topology.AccessOff && next.Access != topology.AccessOff {
 		u.cmd.Access = t.Access.Whole()
 	}

@@ -57,6 +57,29 @@ func TestSettingsNeedTheirLevel(t *testing.T) {
 	}
 }
 
+// A setting raises the level, whether the cluster is founded with it or gets it later.
+func TestSettingsRaiseTheLevel(t *testing.T) {
+	for _, c := range []struct {
+		values map[string]string
+		want   topology.Level
+	}{
+		{map[string]string{"join": "auto"}, topology.LevelFirst},
+		{map[string]string{"backup.target": "/mnt/backups", "backup.every": "1h", "backup.continuous": "on"}, topology.LevelFeed},
+	} {
+		s, _ := ringOf(t, 3)
+		_, u := update(t, s, &adminv1.UpdateSettingsRequest{Values: c.values})
+		cfg := Defaults()
+		cfg.Bootstrap.Settings = u.after.Settings
+		founding, err := found(&cfg, "id")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if founding.GetLevel() != uint32(c.want) || u.cmd.GetLevel() != uint32(c.want) {
+			t.Errorf("%v: level %d at the founding and %d later, want %d", c.values, founding.GetLevel(), u.cmd.GetLevel(), c.want)
+		}
+	}
+}
+
 func TestUpdateSettings(t *testing.T) {
 	s, _ := ringOf(t, 3)
 	set := func(pairs ...string) *adminv1.UpdateSettingsRequest {

@@ -21,3 +21,15 @@ const (
 
 // Supported is the level of this version.
 const Supported = LevelFeed
+
+// Level returns the least level that these settings need.
+func (s Settings) Level() Level {
+	level := LevelFirst
+	if s.Database0 != "" {
+		level = max(level, LevelFields)
+	}
+	if s.Backup.Continuous == On {
+		level = max(level, LevelFeed)
+	}
+	return level
+}
