@@ -2,7 +2,7 @@ openapi: 3.0.3
 info:
   title: Kvasir
   version: "1"
-  description: The HTTP port of a node. docs/http.md explains it. Replies have the header Kvasir-Clock, in milliseconds since 1970, unless the clock of the node is off.
+  description: The HTTP port of a node. docs/http.md explains it. HEAD works wherever GET does. Replies have the header Kvasir-Clock, in milliseconds since 1970, unless the clock of the node is off.
 servers:
   - url: http://127.0.0.1:7405
 security: [{}, {token: []}, {password: []}]
@@ -10,7 +10,7 @@ paths:
   /v1/kv/{namespace}/{key}:
     get:
       operationId: get
-      summary: Read the value of a key. HEAD works, too.
+      summary: Read the value of a key.
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/key"
@@ -18,7 +18,8 @@ paths:
         - $ref: "#/components/parameters/r"
         - $ref: "#/components/parameters/timeout"
         - {name: output, in: query, schema: {type: string, enum: [value, json], default: value}}
-        - {name: If-None-Match, in: header, schema: {type: string}, description: "A version that the client has."}
+        - $ref: "#/components/parameters/ifMatch"
+        - {name: If-None-Match, in: header, schema: {type: string}, description: "Versions that the client has, or *. With output=json only * counts."}
       responses:
         "200":
           description: The value, or with output=json the record.
@@ -34,6 +35,7 @@ paths:
         "403": {$ref: "#/components/responses/NotAllowed"}
         "404": {$ref: "#/components/responses/NotFound"}
         "409": {$ref: "#/components/responses/Refused"}
+        "412": {$ref: "#/components/responses/ConditionFailed"}
         "421": {$ref: "#/components/responses/WrongHost"}
         "429": {$ref: "#/components/responses/Overloaded"}
         "500": {$ref: "#/components/responses/Defect"}
@@ -41,7 +43,7 @@ paths:
     put:
       operationId: put
       summary: Store the body as the value of a key.
-      parameters:
+      parameters: &putParameters
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/key"
         - $ref: "#/components/parameters/keyParameter"
@@ -50,10 +52,11 @@ paths:
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ifMatch"
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
       requestBody: {$ref: "#/components/requestBodies/Value"}
-      responses:
+      responses: &putResponses
         "200": {$ref: "#/components/responses/Receipt"}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/NotKnown"}
@@ -71,7 +74,7 @@ paths:
     delete:
       operationId: delete
       summary: Delete a key, which need not have a value.
-      parameters:
+      parameters: &deleteParameters
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/key"
         - $ref: "#/components/parameters/keyParameter"
@@ -79,9 +82,10 @@ paths:
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ifMatch"
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
-      responses:
+      responses: &deleteResponses
         "200": {$ref: "#/components/responses/Receipt"}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/NotKnown"}
@@ -95,6 +99,51 @@ paths:
         "503": {$ref: "#/components/responses/Unavailable"}
         "504": {$ref: "#/components/responses/OutcomeUnknown"}
         "507": {$ref: "#/components/responses/DiskFull"}
+  /v1/put/{namespace}/{key}:
+    post:
+      operationId: putByPost
+      summary: The same as PUT, by a method that proxies do not repeat.
+      parameters: *putParameters
+      requestBody: {$ref: "#/components/requestBodies/Value"}
+      responses: *putResponses
+  /v1/delete/{namespace}/{key}:
+    post:
+      operationId: deleteByPost
+      summary: The same as DELETE, by a method that proxies do not repeat.
+      parameters: *deleteParameters
+      responses: *deleteResponses
+  /v1/getall/{namespace}:
+    post:
+      operationId: getall
+      summary: Read up to 100 keys as they were at one moment, in a conditional namespace.
+      parameters:
+        - $ref: "#/components/parameters/namespace"
+        - $ref: "#/components/parameters/timeout"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {type: array, items: {type: object, properties: {key: {type: string}, key_base64: {type: string, format: byte}}}}
+      responses:
+        "200":
+          description: A record for each key, or null if it has no value.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [records]
+                properties:
+                  records: {type: array, items: {type: object, nullable: true, allOf: [{$ref: "#/components/schemas/Record"}]}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/NotKnown"}
+        "403": {$ref: "#/components/responses/NotAllowed"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "409": {$ref: "#/components/responses/Refused"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "421": {$ref: "#/components/responses/WrongHost"}
+        "429": {$ref: "#/components/responses/Overloaded"}
+        "500": {$ref: "#/components/responses/Defect"}
+        "503": {$ref: "#/components/responses/Unavailable"}
   /v1/ttl/{namespace}/{key}:
     post:
       operationId: ttl
@@ -109,6 +158,7 @@ paths:
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ifMatch"
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
       responses:
@@ -137,6 +187,7 @@ paths:
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ifMatch"
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
         - {name: by, in: query, schema: {type: integer, format: int64, default: 1}}
@@ -166,6 +217,7 @@ paths:
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ifMatch"
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
       requestBody: {$ref: "#/components/requestBodies/Value"}
@@ -191,6 +243,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/timeout"
+        - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
       requestBody:
         required: true
@@ -227,11 +280,17 @@ paths:
         - $ref: "#/components/parameters/r"
         - $ref: "#/components/parameters/timeout"
         - {name: limit, in: query, schema: {type: integer}, description: "The greatest number of records, or 0 for all."}
+        - name: Prefer
+          in: header
+          schema: {type: string, example: end-line}
+          description: With end-line the last line is an End. With page or page=RESUME it is, too, and the reply has about 1 MiB of records at most.
       responses:
         "200":
           description: A line for each record. After a failure the last line is an Error, and the connection breaks.
+          headers:
+            Preference-Applied: {schema: {type: string}, description: "What Prefer asked for. The reply is whole only if it has its End."}
           content:
-            application/x-ndjson: {schema: {$ref: "#/components/schemas/Record"}}
+            application/x-ndjson: {schema: {oneOf: [{$ref: "#/components/schemas/Record"}, {$ref: "#/components/schemas/End"}]}}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/NotKnown"}
         "403": {$ref: "#/components/responses/NotAllowed"}
@@ -255,6 +314,7 @@ paths:
         - {name: in_order, in: query, schema: {type: boolean}, description: "Tell every write in the order of time, about 5 s later."}
         - {name: token, in: query, schema: {type: string}, description: "That of the watermark after which the watch continues."}
         - {name: Last-Event-ID, in: header, schema: {type: string}, description: "A token. It counts instead of the parameter."}
+        - {name: Accept, in: header, schema: {type: string}, description: "With text/event-stream, 429 and 503 come as an event of the kind error."}
       responses:
         "200":
           description: Server-sent events. The data of each is an Event, and the identifier of a watermark is its token.
@@ -273,14 +333,18 @@ paths:
     get:
       operationId: ready
       summary: Find out whether the node serves. It needs no login.
-      responses:
+      responses: &readyResponses
         "200":
           description: It does.
           content:
             application/json: {schema: {type: object}}
         "400": {$ref: "#/components/responses/BadRequest"}
-        "421": {$ref: "#/components/responses/WrongHost"}
         "503": {$ref: "#/components/responses/Unavailable"}
+  /:
+    options:
+      operationId: readyByOptions
+      summary: The same as /v1/ready. It is the check that HAProxy makes by default.
+      responses: *readyResponses
   /kvasir.kv.v1.KVService/{method}:
     post:
       operationId: connect
@@ -288,6 +352,7 @@ paths:
       parameters:
         - {name: method, in: path, required: true, schema: {type: string}, example: Get}
         - {name: Connect-Timeout-Ms, in: header, schema: {type: integer}, description: "By default 5000."}
+        - {name: Content-Encoding, in: header, schema: {type: string, enum: [identity, gzip]}}
       requestBody:
         required: true
         content: &message
@@ -319,11 +384,12 @@ components:
     keysOnly: {name: keys_only, in: query, schema: {type: boolean}}
     ifMatch: {name: If-Match, in: header, schema: {type: string}, description: "The version that the value must have, or * for any value."}
     ifNoneMatch: {name: If-None-Match, in: header, schema: {type: string, enum: ["*"]}, description: The key must have no value.}
-    idempotencyKey:
-      name: Idempotency-Key
+    requestId:
+      name: Kvasir-Request-Id
       in: header
       schema: {type: string, maxLength: 64}
-      description: MILLISECONDS.RANDOM, the same in all attempts. A conditional namespace then carries the write out once.
+      description: A UUID of version 7, or MILLISECONDS.RANDOM; the same in all attempts. A conditional namespace then carries the write out once.
+    idempotencyKey: {name: Idempotency-Key, in: header, schema: {type: string, maxLength: 64}, description: Another name of Kvasir-Request-Id.}
     startBy: {name: Kvasir-Start-By, in: header, schema: {type: integer, format: int64}, description: "After this time by Kvasir-Clock, the write does not begin."}
   headers:
     ETag: {schema: {type: string}, description: The version in quotes.}
@@ -414,6 +480,14 @@ components:
         version: {type: string}
         expires_at: {type: string, format: date-time}
         receipt: {$ref: "#/components/schemas/Receipt"}
+    End:
+      type: object
+      required: [end, records, more]
+      properties:
+        end: {type: boolean}
+        records: {type: integer, description: How many lines stand before this one.}
+        more: {type: boolean, description: "The range may have further records. Continue with the last key as start."}
+        resume: {type: string, description: "Pass it as Prefer: page=RESUME, so that the next page begins after this one even if this has no records."}
     Operation:
       type: object
       required: [operation]

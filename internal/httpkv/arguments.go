@@ -2,24 +2,13 @@ package httpkv
 
 import (
 	"cmp"
-	"errors"
 	"strconv"
 	"strings"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/spelling"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
-)
-
-// Headers by which clients repeat writes safely: see DESIGN.md.
-const (
-	clockHeader   = "Kvasir-Clock"
-	startByHeader = "Kvasir-Start-By"
-	onceHeader    = "Idempotency-Key"
 )
 
 // arguments are what the parameters and headers of a request say.
@@ -44,7 +33,7 @@ func (x *exchange) readArguments() (a arguments, err error) {
 			a.options = append(a.options, client.TTL(a.ttl))
 		case "timeout":
 			if a.timeout, err = spelling.Duration(text); err != nil || a.timeout <= 0 {
-				err = badRequest("timeout", "timeout %.32q: want a time with its unit, such as 500ms or 10s", text)
+				err = badRequest("timeout", "timeout %.32q: want a time above 0 with its unit, such as 500ms or 10s", text)
 			}
 		}
 		if err != nil {
@@ -60,7 +49,9 @@ func parseTTL(text string) (time.Duration, error) {
 		return client.Never, nil
 	case text == "keep":
 		return client.KeepTTL, nil
-	case err != nil || d < time.Millisecond:
+	case err == nil && d < time.Millisecond, strings.HasPrefix(text, "-"):
+		return 0, badRequest("ttl", "ttl %.32q must be above 0, and at least 1ms: for a value that does not expire, use never", text)
+	case err != nil:
 		return 0, badRequest("ttl", "ttl %.32q: want a time with its unit, such as 500ms, 30s or 7d, or never, or keep", text)
 	default:
 		return d, nil
@@ -114,9 +105,11 @@ func (x *exchange) readCondition() (client.CallOption, error) {
 	case match[0] == "*":
 		return client.IfPresent(), nil
 	}
-	// Proxies that compress make tags weak. The version is the same.
-	return ifVersion(strings.Trim(strings.TrimPrefix(match[0], "W/"), `"`))
+	return ifVersion(versionOfTag(match[0]))
 }
+
+// versionOfTag returns the text of an entity tag. Proxies that compress make tags weak, and the version is the same.
+func versionOfTag(tag string) string { return strings.Trim(strings.TrimPrefix(tag, "W/"), `"`) }
 
 func ifVersion(text string) (client.CallOption, error) {
 	v, err := client.ParseVersion(text[:min(len(text), 128)])
@@ -124,46 +117,4 @@ func ifVersion(text string) (client.CallOption, error) {
 		return nil, badRequest("condition", "%v", err)
 	}
 	return client.IfVersion(v), nil
-}
-
-// readRepetition returns the option that makes it safe for the client to send a write again, or nil if it does not mean to.
-func (x *exchange) readRepetition() (client.CallOption, error) {
-	id, limit := strings.Trim(x.r.Header.Get(onceHeader), `"`), x.r.Header.Get(startByHeader)
-	if limit != "" {
-		by, err := strconv.ParseUint(limit, 10, 48)
-		if err != nil {
-			return nil, badRequest(startByHeader, "%s %.32q: want milliseconds since 1970, by the clock in the header %s", startByHeader, limit, clockHeader)
-		}
-		now := time.Now() // before the clock is read, so that a pause in between makes the limit earlier
-		left := time.Duration(min(int64(by)-x.cfg.Wall(), maxTimeout.Milliseconds())) * time.Millisecond
-		switch ns := x.cfg.Topology().Namespace(x.namespace); {
-		case id != "" && ns != nil && ns.Conditional: // a late attempt gets the answer of the first one
-		case id == "" && x.op.name == "transaction":
-			return nil, badRequest(startByHeader, "a transaction cannot be limited by %s: repeat it with an %s", startByHeader, onceHeader)
-		case int64(by) < x.cfg.Wall():
-			return nil, fault.Errorf(codes.Unavailable, fault.ReasonTooLate, "the write arrived after the time in %s, and nothing was written", startByHeader)
-		case id == "" || ns != nil && !ns.Conditional:
-			return client.BeginWithinNode(now.Add(left)), nil
-		default:
-			x.unsureOfNamespace = true
-		}
-	}
-	if id == "" {
-		return nil, nil
-	}
-	millis, random, _ := strings.Cut(id, ".")
-	first, err := strconv.ParseUint(millis, 10, 48)
-	if err != nil || random == "" {
-		return nil, badRequest(onceHeader, "%s %.32q: want MILLISECONDS.RANDOM, with the time of the first attempt, as in %d.k3x9f2", onceHeader, id, x.cfg.Wall())
-	}
-	return client.RequestID(id, time.UnixMilli(int64(first))), nil
-}
-
-// retriable returns the error of a write for its client. If the namespace is so new that this node did not know it, the write had
-// the identifier for conditional ones. At the client's next attempt the node knows better.
-func (x *exchange) retriable(err error) error {
-	if e, ok := errors.AsType[*client.Error](err); ok && x.unsureOfNamespace && e.Reason == fault.ReasonNotConditional {
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this node has just learned of the namespace, and nothing was written").RetryIn(50 * time.Millisecond)
-	}
-	return err
 }

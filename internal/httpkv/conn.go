@@ -17,6 +17,8 @@ type listener struct {
 	net.Listener
 	door *rpc.Door
 	work context.Context
+	// open has an element for each connection.
+	open chan struct{}
 }
 
 // Accept implements net.Listener.
@@ -25,8 +27,18 @@ func (l listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	select {
+	case l.open <- struct{}{}:
+	case <-l.work.Done():
+	}
 	c := &conn{Conn: raw, door: l.door}
 	c.open, c.end = context.WithCancel(l.work)
+	context.AfterFunc(c.open, func() {
+		select {
+		case <-l.open:
+		default:
+		}
+	})
 	return c, nil
 }
 

@@ -2,6 +2,7 @@ package httpkv
 
 import (
 	"cmp"
+	"compress/gzip"
 	"encoding/base64"
 	"mime"
 	"net/http"
@@ -51,8 +52,8 @@ func (x *exchange) connect() error {
 	if !known {
 		return statusError{http.StatusUnsupportedMediaType, badRequest("Content-Type", "want Content-Type: application/json or application/proto")}
 	}
-	if cmp.Or(x.r.Header.Get("Content-Encoding"), "identity") != "identity" {
-		return fault.Errorf(codes.Unimplemented, fault.ReasonBadRequest, "compressed requests are not supported: the only encoding is identity")
+	if err := x.decompressBody(); err != nil {
+		return err
 	}
 	timeout := defaultTimeout
 	if text := x.r.Header.Get("Connect-Timeout-Ms"); text != "" {
@@ -72,6 +73,7 @@ func (x *exchange) connect() error {
 	}
 	response, err := methods[i].Handler(x.cfg.Service, ctx, func(request any) error {
 		if err := in.unmarshal(body, request.(proto.Message)); err != nil {
+			// That includes unknown fields in JSON: a misspelt condition must not be dropped.
 			return badRequest("body", "the message cannot be read, in which keys and values are in base64: %.200s", err)
 		}
 		return nil
@@ -83,6 +85,28 @@ func (x *exchange) connect() error {
 		return err
 	}
 	return x.send(http.StatusOK, contentType, body)
+}
+
+// decompressBody makes readBody return the message of a compressed request. Its bounds then hold for the message, whose size nobody knows
+// beforehand.
+func (x *exchange) decompressBody() error {
+	switch x.r.Header.Get("Content-Encoding") {
+	case "", "identity":
+		return nil
+	case "gzip":
+		if x.r.ContentLength == 0 { // the protocol does not compress an empty message
+			return nil
+		}
+		message, err := gzip.NewReader(http.MaxBytesReader(x.w, x.r.Body, int64(x.maxConnectBytes())))
+		if err != nil {
+			return badRequest("body", "the body is not compressed by gzip, as Content-Encoding says: %v", err)
+		}
+		x.r = x.r.WithContext(x.r.Context()) // a copy: package http reads the rest of the original body
+		x.r.Body, x.r.ContentLength = message, -1
+		return nil
+	}
+	x.w.Header().Set("Accept-Encoding", "gzip")
+	return fault.Errorf(codes.Unimplemented, fault.ReasonBadRequest, "this Content-Encoding is not supported: want gzip or identity")
 }
 
 // connectStatus has the statuses that the protocol prescribes. All other codes have 500.

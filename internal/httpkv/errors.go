@@ -97,6 +97,10 @@ func (f failure) doc() document.Object {
 func (x *exchange) fail(err error) {
 	f, h := describe(err), x.w.Header()
 	h.Del("ETag")
+	h.Del("Preference-Applied")
+	if x.asksEventSourceAgain(f) {
+		return
+	}
 	switch f.status {
 	case http.StatusUnauthorized:
 		h.Set("WWW-Authenticate", `Bearer realm="Kvasir"`)

@@ -125,7 +125,7 @@ func (x *exchange) begin(status int, contentType string) {
 
 // send sends a whole reply. That of a read is refused if too many replies wait for their clients already.
 func (x *exchange) send(status int, contentType string, body []byte) error {
-	if !x.conn.guest.Reply(len(body), x.r.Method == http.MethodGet) {
+	if !x.conn.guest.Reply(len(body), x.r.Method == http.MethodGet || x.op.name == "getall") {
 		return errNoRoom()
 	}
 	defer x.conn.guest.Written(len(body))

@@ -9,12 +9,12 @@ import (
 	"net"
 	"net/http"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/net/netutil"
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
@@ -99,7 +99,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		ErrorLog: slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelWarn),
 	}
 	ended := make(chan error, 1)
-	go func() { ended <- server.Serve(listener{netutil.LimitListener(l, rpc.MostGuests()), s.door, work}) }()
+	go func() { ended <- server.Serve(listener{l, s.door, work, make(chan struct{}, rpc.MostGuests())}) }()
 	var err error
 	select {
 	case cause := <-ended:
@@ -154,7 +154,7 @@ func (x *exchange) admit() (err error) {
 	switch {
 	case x.conn.plain:
 		return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "this port wants TLS: use https://")
-	case !secured && !rpc.IsOwnName(x.r.Host, x.cfg.Hosts...):
+	case !secured && !x.op.anybody && !rpc.IsOwnName(x.r.Host, x.cfg.Hosts...) && !x.namesUpstream():
 		return statusError{http.StatusMisdirectedRequest, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest,
 			"this port does not answer to the name %q without TLS: use the IP address, or add the name to the setting http_hosts", x.r.Host)}
 	case x.origins.Check(x.r) != nil: // browsers send a POST of any web page without asking first
@@ -171,6 +171,12 @@ func (x *exchange) admit() (err error) {
 		return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this node is starting").RetryIn(time.Second)
 	}
 	return nil
+}
+
+// namesUpstream reports whether the request has the Host that nginx sends by default: the name of its block upstream. No web site can
+// have a name without a dot, and no browser speaks HTTP/1.0.
+func (x *exchange) namesUpstream() bool {
+	return !x.r.ProtoAtLeast(1, 1) && !strings.Contains(x.r.Host, ".")
 }
 
 // ready serves load balancers, and clients that need to know the clock.

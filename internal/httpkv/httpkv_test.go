@@ -3,6 +3,7 @@ package httpkv_test
 import (
 	"bufio"
 	"bytes"
+	"compress/gzip"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -21,6 +22,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
@@ -90,6 +92,11 @@ func (c *cluster) records(t *testing.T) {
 		t.Errorf("HEAD: %q, %d bytes", r.body, r.ContentLength)
 	}
 	c.want(t, 304, "", "GET /v1/kv/default/page", "", "If-None-Match", tag)
+	c.want(t, 304, "", "GET /v1/kv/default/page", "", "If-None-Match", `"1.0@1", W/`+tag)
+	c.want(t, 304, "", "GET /v1/kv/default/page?output=json", "", "If-None-Match", "*")
+	c.want(t, 200, "<script>", "GET /v1/kv/default/page", "", "If-None-Match", `"1.0@1"`, "If-Match", tag)
+	c.want(t, 200, "<script>", "GET /v1/kv/default/page", "", "If-Match", "*")
+	c.want(t, 412, `"present":{"key":"page","value":"<script>"`, "GET /v1/kv/default/page", "", "If-Match", `"1.0@1"`)
 	c.want(t, 200, "version", "POST /v1/ttl/default/page?ttl=never", "")
 	var compact bytes.Buffer
 	must(t, json.Compact(&compact, []byte(c.kvctl(t, "get", "page", "-o", "json"))))
@@ -132,6 +139,13 @@ func (c *cluster) conditions(t *testing.T) {
 	c.want(t, 200, "expires_at", "GET /v1/kv/shop/job?output=json", "")
 	c.want(t, 200, "", "DELETE /v1/kv/shop/job", "", "If-Match", "*")
 	c.want(t, 412, "CONDITION_FAILED", "PUT /v1/kv/shop/job", "", "If-Match", "*")
+	c.want(t, 200, "version", "POST /v1/put/shop/job", "by POST", "If-None-Match", "*")
+	c.want(t, 412, `"value":"by POST"`, "POST /v1/delete/shop/job", "", "If-None-Match", "*")
+	c.want(t, 200, `{"records":[{"key":"job","value":"by POST",`, "POST /v1/getall/shop", `[{"key":"job"},{"key_base64":"/g=="}]`)
+	c.want(t, 200, "version", "POST /v1/delete/shop/job", "", "If-Match", "*")
+	c.want(t, 200, `{"records":[null]}`, "POST /v1/getall/shop", `[{"key":"job"}]`)
+	c.want(t, 400, "unknown field", "POST /v1/getall/shop", `[{"key":"job","if":"absent"}]`)
+	c.want(t, 409, "NOT_CONDITIONAL", "POST /v1/getall/default", `[{"key":"job"}]`)
 	c.want(t, 200, `"value":1,`, "POST /v1/incr/shop/n", "")
 	c.want(t, 200, `"value":6,`, "POST /v1/incr/shop/n?by=+5", "")
 	c.want(t, 200, `"value":2,`, "POST /v1/append/shop/n", "x")
@@ -152,7 +166,7 @@ func (c *cluster) repetitions(t *testing.T) {
 	c.want(t, 200, `"value":1,`, "POST /v1/incr/shop/once", "", once...)
 	c.want(t, 200, `"value":1,`, "POST /v1/incr/shop/once", "", slices.Concat(once, future)...)
 	c.want(t, 200, `"value":1,`, "POST /v1/incr/shop/once", "", slices.Concat(once, past)...)
-	c.want(t, 400, "Idempotency-Key", "POST /v1/transaction/shop", `[{"operation":"delete","key":"k"}]`, future...)
+	c.want(t, 400, "Kvasir-Request-Id", "POST /v1/transaction/shop", `[{"operation":"delete","key":"k"}]`, future...)
 	c.want(t, 409, "REQUEST_ID_REUSED", "POST /v1/incr/shop/once?by=2", "", once...)
 	c.want(t, 200, `"value":2,`, "POST /v1/incr/shop/once", "", future...)
 	c.want(t, 409, "NOT_CONDITIONAL", "PUT /v1/kv/default/once", "v", once...)
@@ -162,6 +176,10 @@ func (c *cluster) repetitions(t *testing.T) {
 	c.want(t, 404, "KEY_NOT_FOUND", "GET /v1/kv/default/once", "")
 	c.want(t, 200, "", "PUT /v1/kv/default/once", "v", slices.Concat(once, future)...)
 	c.want(t, 400, "MILLISECONDS.RANDOM", "POST /v1/incr/shop/once", "", "Idempotency-Key", "8e03978e-40d5-43e8")
+	c.want(t, 400, "version 7", "POST /v1/incr/shop/once", "", "Idempotency-Key", uuid.NewString())
+	id := uuid.Must(uuid.NewV7()).String()
+	c.want(t, 200, `"value":3,`, "POST /v1/incr/shop/once", "", "Idempotency-Key", `"`+id+`"`)
+	c.want(t, 200, `"value":3,`, "POST /v1/incr/shop/once", "", "Kvasir-Request-Id", id)
 	c.want(t, 400, "milliseconds since 1970", "PUT /v1/kv/default/once", "", "Kvasir-Start-By", "soon")
 }
 
@@ -180,6 +198,7 @@ func (c *cluster) transactions(t *testing.T) {
 		`[{"operation":"delete"}]`: "want key", `[{"operation":"delete","key":"k","iff":"absent"}]`: "unknown field",
 		`[{"operation":"delete","key":"k","if":null}]`: "if must be", `[{"operation":"delete","key":"k","if":""}]`: "if must be",
 		`[{"operation":"delete","key":"k","ttl":"1s"}]`: "no ttl", `[{"operation":"check","key":"k"}]`: "BAD_REQUEST",
+		`[{"operation":"delete","key":"k","condition":"absent"}]`:      `it is called \"if\"`,
 		`[{"operation":"incr","key":"k","by":null}]`:                   "by must be",
 		"[" + strings.Repeat(`{"operation":"delete","key":"k"},`, 300): "100 keys",
 	} {
@@ -205,6 +224,7 @@ func (c *cluster) mistakes(t *testing.T) {
 		"GET /v1/kv/default/k?timeout=0s": "timeout", "GET /v1/kv/default/k?output=yaml": "value or json", "POST /v1/ttl/default/k": "ttl is missing",
 		"POST /v1/incr/shop/n?by=1.5": "whole number", "GET /v1/scan/default/user": "continues after", "GET /v1/scan/default?limit=-1": "limit",
 		"GET /v1/scan/default?keys_only=perhaps": "true or false", "GET /v1/watch/shop?token=!": "damaged",
+		"PUT /v1/kv/default/k?ttl=0ms": "must be above 0", "PUT /v1/kv/default/k?ttl=-1d": "must be above 0",
 		"PUT /v1/kv/default/" + strings.Repeat("%00", 4097): "4096",
 	} {
 		c.want(t, 400, text, request, "")
@@ -223,7 +243,21 @@ func (c *cluster) mistakes(t *testing.T) {
 		t.Errorf("headers %v", r.Header)
 	}
 	c.want(t, 421, "http_hosts", "GET /v1/kv/default/k", "", "Host", "other.example")
+	c.want(t, 421, "http_hosts", "GET /v1/kv/default/k", "", "Host", "upstream")
 	c.want(t, 404, "KEY_NOT_FOUND", "GET /v1/kv/default/k", "", "Host", "localhost:7405")
+	for request, status := range map[string]int{
+		"GET /v1/kv/default/k HTTP/1.0\r\nHost: upstream": 404, "GET /v1/kv/default/k HTTP/1.0\r\nHost: other.example": 421,
+		"GET /v1/ready HTTP/1.0": 200, "OPTIONS / HTTP/1.0": 200, "HEAD /v1/ready HTTP/1.1\r\nHost: other.example": 200,
+		"HEAD /v1/scan/default HTTP/1.0": 200, "HEAD /v1/watch/shop HTTP/1.0": 200,
+	} {
+		conn, err := net.Dial("tcp", c.nodes[0].HTTPAddr)
+		must(t, err)
+		fmt.Fprint(conn, request, "\r\nConnection: close\r\n\r\n")
+		if all, err := io.ReadAll(conn); err != nil || !bytes.Contains(all, fmt.Appendf(nil, " %d ", status)) {
+			t.Errorf("%q: %v: %s, want %d", request, err, all, status)
+		}
+		conn.Close()
+	}
 	c.want(t, 403, "web pages", "POST /v1/incr/shop/n", "", "Sec-Fetch-Site", "cross-site")
 	c.want(t, 403, "web pages", "POST /v1/incr/shop/n", "", "Origin", "http://other.example")
 }
@@ -325,6 +359,23 @@ func (c *cluster) scan(t *testing.T) {
 			t.Errorf("%s: %d lines, want %d: %.200s", query, got, want, r.body)
 		}
 	}
+	for _, s := range []struct{ query, prefer, end string }{
+		{"", "end-line", `"records":12,"more":false`}, {"prefix=x", "page", `"records":0,"more":false`}, {"keys_only", "page", `"records":12,"more":false`},
+		{"limit=1", "wait=1, End-Line", `"records":1,"more":true`},
+	} {
+		r := c.want(t, 200, "", "GET /v1/scan/pages?"+s.query, "", "Prefer", s.prefer)
+		if !strings.HasSuffix(r.body, s.end+"}\n") || r.Header.Get("Preference-Applied") == "" {
+			t.Errorf("%v ends with %q", s, r.body[max(0, len(r.body)-80):])
+		}
+	}
+	lines := strings.Split(strings.TrimSpace(c.want(t, 200, `"more":true,"resume":`, "GET /v1/scan/pages", "", "Prefer", "end-line, page").body), "\n")
+	var end struct{ Resume string }
+	must(t, json.Unmarshal([]byte(lines[len(lines)-1]), &end))
+	next := c.want(t, 200, `{"end":true,"records":1,"more":true}`, "GET /v1/scan/pages?limit=1", "", "Prefer", "page="+end.Resume).body
+	if !strings.HasPrefix(next, fmt.Sprintf(`{"key":"k%02d"`, len(lines)-1)) {
+		t.Errorf("after a page of %d records comes %.20s", len(lines)-1, next)
+	}
+	c.want(t, 400, "damaged", "GET /v1/scan/pages", "", "Prefer", "page=!")
 	file := t.TempDir() + "/scan.jsonl"
 	must(t, os.WriteFile(file, []byte(c.want(t, 200, "", "GET /v1/scan/pages?limit=1", "").body), 0o600))
 	c.kvctl(t, "import", file, "-n", "copy")
@@ -381,7 +432,21 @@ func (c *cluster) connect(t *testing.T) {
 	c.want(t, 400, "unknown field", post+"Put", `{"key":"Yw==","conditon":{"absent":true}}`, json...)
 	c.want(t, 404, `"code":"not_found"`, post+"Get", `{"namespace":"nowhere","key":"Yw=="}`, json...)
 	c.want(t, 501, "unimplemented", post+"Session", "{}", json...)
+	zipped := append(json, "Content-Encoding", "gzip")
+	c.want(t, 200, `"value":"Nw=="`, post+"Get", gzipped(t, `{"namespace":"shop","key":"Yw=="}`), zipped...)
+	c.want(t, 413, "limit", post+"Get", gzipped(t, strings.Repeat(" ", 8<<20)+"{}"), zipped...)
+	c.want(t, 400, "not compressed", post+"Get", "{}", zipped...)
+	c.want(t, 400, "did not arrive whole", post+"Get", gzipped(t, `{"namespace":"shop","key":"Yw=="}`)[:40], zipped...)
+	c.want(t, 501, "want gzip", post+"Get", "{}", "Content-Type", "application/json", "Content-Encoding", "br")
 	c.want(t, 415, "Content-Type", post+"Get", "{}")
+}
+
+func gzipped(t *testing.T, text string) string {
+	var out strings.Builder
+	w := gzip.NewWriter(&out)
+	_, err := io.WriteString(w, text)
+	must(t, errors.Join(err, w.Close()))
+	return out.String()
 }
 
 func (c *cluster) rights(t *testing.T) {
@@ -406,6 +471,8 @@ func (c *cluster) rights(t *testing.T) {
 		{"read,write", "POST /v1/ttl/shop/k?ttl=1h", "", []string{"If-Match", "*"}}, {"read,write", "POST /v1/incr/shop/k", "", nil},
 		{"read,write", "POST /v1/append/shop/k", "1", nil}, {"read,write", "DELETE /v1/kv/shop/k", "", []string{"If-Match", "*"}},
 		{"write", "DELETE /v1/kv/shop/k", "", nil}, {"read,write", "POST /v1/transaction/shop", put, nil},
+		{"write", "POST /v1/put/shop/k", "1", nil}, {"write", "POST /v1/delete/shop/k", "", nil}, {"read", "POST /v1/getall/shop", `[{"key":"k"}]`, nil},
+		{"write", "PUT /v1/kv/shop/k", "1", nil},
 		{"read", "POST /kvasir.kv.v1.KVService/Get", `{"namespace":"shop","key":"aw=="}`, []string{"Content-Type", "application/json"}},
 		{"write", "POST /kvasir.kv.v1.KVService/Put", `{"namespace":"shop","key":"aw=="}`, []string{"Content-Type", "application/json"}},
 		{"operate", "POST /kvasir.kv.v1.KVService/Restore", `{"namespace":"shop"}`, []string{"Content-Type", "application/json"}},

@@ -70,7 +70,8 @@ func TestOpenAPIHasThePathsAndParameters(t *testing.T) {
 				query = append(query, at(p)["name"].(string))
 			}
 		}
-		got[name] = append([]string{op["operationId"].(string)}, slices.Sorted(slices.Values(query))...)
+		id, _, _ := strings.Cut(op["operationId"].(string), "By") // as in putByPost
+		got[name] = append([]string{id}, slices.Sorted(slices.Values(query))...)
 	}
 	if diff := cmp.Diff(httpkv.Described(), got); diff != "" {
 		t.Errorf("the handler (-) and docs/openapi.yaml (+) differ:\n%s", diff)
@@ -122,6 +123,18 @@ func checkJSON(t *testing.T, text string, schema object) {
 
 // conforms knows as much of JSON Schema as the file uses. Unlike that, it refuses fields that are not described.
 func conforms(doc any, schema object) error {
+	if doc == nil && schema["nullable"] == true {
+		return nil
+	}
+	if all := list(schema["allOf"]); len(all) == 1 {
+		return conforms(doc, at(all[0]))
+	}
+	if either := list(schema["oneOf"]); len(either) == 2 {
+		if conforms(doc, at(either[0])) == nil {
+			return nil
+		}
+		return conforms(doc, at(either[1]))
+	}
 	for _, name := range list(schema["required"]) {
 		if o, _ := doc.(object); o[name.(string)] == nil {
 			return fmt.Errorf("%s is missing", name)

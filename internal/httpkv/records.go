@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/document"
+	"github.com/kvasirdb/kvasir/internal/fault"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -39,14 +40,30 @@ func (x *exchange) get() error {
 	if at := document.Expiry(v.ExpiresAt); at != nil {
 		x.w.Header().Set("Kvasir-Expires-At", *at)
 	}
+	match, noneMatch := x.r.Header.Values("If-Match"), x.r.Header.Values("If-None-Match")
 	switch {
-	case output == "json":
-		return x.sendJSON(http.StatusOK, document.Value(x.key, v))
-	case strings.Contains(x.r.Header.Get("If-None-Match"), tag):
+	case match != nil && !hasTag(match, tag):
+		return &client.Error{
+			Reason: fault.ReasonConditionFailed, Message: "get refused: the key has version " + v.Receipt.Version.String(),
+			Present: &client.Record{Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt},
+		}
+	case hasTag(noneMatch, "*"), output == "value" && hasTag(noneMatch, tag): // the document may have another expiry under the same version
 		x.begin(http.StatusNotModified, "")
 		return nil
+	case output == "json":
+		return x.sendJSON(http.StatusOK, document.Value(x.key, v))
 	}
 	return x.send(http.StatusOK, "application/octet-stream", v.Value)
+}
+
+// hasTag reports whether the values of a header have an entity tag, or *. Tags may be weak, or lack their quotes, as those of writes.
+func hasTag(values []string, tag string) bool {
+	for given := range strings.SplitSeq(strings.Join(values, ","), ",") {
+		if given = strings.TrimSpace(given); given == "*" || versionOfTag(given) == versionOfTag(tag) {
+			return true
+		}
+	}
+	return false
 }
 
 func (x *exchange) setTag(v client.Version) string {
@@ -63,7 +80,7 @@ func (x *exchange) write(a arguments, call *kvv1.SessionCall, do func(context.Co
 	}
 	receipt, doc, err := do(x.within(a.timeout))
 	if done(err); err != nil {
-		return x.retriable(err)
+		return x.warnOfRepetition(x.retriable(err))
 	}
 	x.setTag(receipt.Version)
 	return x.sendJSON(http.StatusOK, doc)

@@ -39,6 +39,11 @@ var operations = []*operation{
 	{name: "get", method: http.MethodGet, path: "/v1/kv/", shape: aKey, parameters: []string{"r", "output", "timeout"}, serve: (*exchange).get},
 	{name: "put", method: http.MethodPut, path: "/v1/kv/", shape: aKey, parameters: []string{"w", "ttl", "timeout"}, serve: (*exchange).put},
 	{name: "delete", method: http.MethodDelete, path: "/v1/kv/", shape: aKey, parameters: []string{"w", "timeout"}, serve: (*exchange).delete},
+	// Proxies repeat a PUT or DELETE whose reply they did not get, and the client then gets the answer to the repetition. They do not
+	// repeat a POST.
+	{name: "put", method: http.MethodPost, path: "/v1/put/", shape: aKey, parameters: []string{"w", "ttl", "timeout"}, serve: (*exchange).put},
+	{name: "delete", method: http.MethodPost, path: "/v1/delete/", shape: aKey, parameters: []string{"w", "timeout"}, serve: (*exchange).delete},
+	{name: "getall", method: http.MethodPost, path: "/v1/getall/", shape: aNamespace, parameters: []string{"timeout"}, serve: (*exchange).getAll},
 	{name: "ttl", method: http.MethodPost, path: "/v1/ttl/", shape: aKey, parameters: []string{"ttl", "w", "r", "timeout"}, serve: (*exchange).setTTL},
 	{name: "incr", method: http.MethodPost, path: "/v1/incr/", shape: aKey, parameters: []string{"by", "ttl", "timeout"}, serve: (*exchange).increment},
 	{name: "append", method: http.MethodPost, path: "/v1/append/", shape: aKey, parameters: []string{"ttl", "timeout"}, serve: (*exchange).append},
@@ -48,6 +53,8 @@ var operations = []*operation{
 	{name: "watch", method: http.MethodGet, path: "/v1/watch/", shape: aNamespace, serve: (*exchange).watch,
 		parameters: []string{"prefix", "start", "end", "keys_only", "from_start", "in_order", "token"}},
 	{name: "ready", method: http.MethodGet, path: "/v1/ready", anybody: true, serve: (*exchange).ready},
+	// This is the check that HAProxy makes by default.
+	{name: "ready", method: http.MethodOptions, path: "/", anybody: true, serve: (*exchange).ready},
 	{name: "connect", method: http.MethodPost, path: connectPath, shape: aMethod, serve: (*exchange).connect},
 }
 
@@ -55,7 +62,7 @@ var operations = []*operation{
 // redirect a write of a//b/../c to the key a/c.
 func (x *exchange) route() error {
 	path, method := x.r.URL.EscapedPath(), x.r.Method
-	if method == http.MethodHead && strings.HasPrefix(path, "/v1/kv/") {
+	if method == http.MethodHead {
 		method = http.MethodGet
 	}
 	var others []string
@@ -69,7 +76,7 @@ func (x *exchange) route() error {
 			return x.readTarget(rest)
 		}
 	}
-	if others == nil {
+	if others == nil || path == "/" {
 		return fault.Errorf(codes.NotFound, fault.ReasonUnknownOperation, "there is no such path: a key is at /v1/kv/NAMESPACE/KEY, as in /v1/kv/default/greeting")
 	}
 	x.w.Header().Set("Allow", strings.Join(others, ", "))

@@ -62,3 +62,16 @@ func TestWrongClockIsNotTold(t *testing.T) {
 		t.Errorf("with a clock that is off: %s", reply)
 	}
 }
+
+// An EventSource gives up for good at any status other than 200.
+func TestEventSourceIsAskedToComeAgain(t *testing.T) {
+	const watch = "GET /v1/watch/shop HTTP/1.1\r\nHost: localhost\r\n"
+	off := fault.Errorf(codes.Unavailable, fault.ReasonClockSkew, "it is off")
+	reply := talk(t, off, watch+"Accept: text/event-stream\r\n\r\n")
+	if !strings.Contains(reply, " 200 ") || !strings.Contains(reply, "\r\n\r\nretry: 1000\ndata: "+`{"kind":"error","reason":"CLOCK_SKEW"`) {
+		t.Errorf("an EventSource gets %s", reply)
+	}
+	if reply := talk(t, off, watch+"\r\n"); !strings.Contains(reply, " 503 ") {
+		t.Errorf("another client gets %s", reply)
+	}
+}

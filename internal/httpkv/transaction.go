@@ -7,21 +7,38 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"strconv"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/document"
+	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/transaction"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
+// keyFields name a key.
+type keyFields struct {
+	Key       *string `json:"key"`
+	KeyBase64 []byte  `json:"key_base64"`
+}
+
+func (f keyFields) key() ([]byte, error) {
+	switch {
+	case (f.Key == nil) == (f.KeyBase64 == nil):
+		return nil, errors.New("want key or key_base64")
+	case f.Key != nil:
+		return []byte(*f.Key), nil
+	}
+	return f.KeyBase64, nil
+}
+
 // step is an operation of a transaction, as clients write it.
 type step struct {
+	keyFields
 	Operation   string  `json:"operation"`
-	Key         *string `json:"key"`
-	KeyBase64   []byte  `json:"key_base64"`
 	Value       *string `json:"value"`
 	ValueBase64 []byte  `json:"value_base64"`
 	TTL         *string `json:"ttl"`
@@ -57,36 +74,73 @@ func (x *exchange) transaction() error {
 	})
 }
 
+// getAll sends the records of several keys as they were at one moment.
+func (x *exchange) getAll() error {
+	body, err := x.readBody(rpc.LargeBytes)
+	if err != nil {
+		return err
+	}
+	keys, err := parseList(body, transaction.MaxKeys, `[{"key":"a"},{"key":"b"}]`, keyFields.key)
+	if err != nil {
+		return err
+	}
+	a, err := x.readArguments()
+	if err != nil {
+		return err
+	}
+	done, err := x.allowed(&kvv1.SessionCall{Request: &kvv1.SessionCall_GetAll{GetAll: &kvv1.GetAllRequest{Namespace: x.namespace, Keys: keys}}})
+	if err != nil {
+		return err
+	}
+	values, err := x.db.GetAll(x.within(a.timeout), keys, a.options...)
+	if done(err); err != nil {
+		return err
+	}
+	records := make([]any, len(values))
+	for i, v := range values {
+		if v.Value != nil {
+			records[i] = document.Record(client.Record{Key: keys[i], Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt}, false)
+		}
+	}
+	return x.sendJSON(http.StatusOK, document.Object{"records", records})
+}
+
 // maxSteps allows a check and a write of each key.
 const maxSteps = 2 * transaction.MaxKeys
 
-// parseTransaction reads a list of operations. It reads one at a time, since millions of empty ones would fit into a body.
-func parseTransaction(body []byte) (ops []client.Operation, _ error) {
+// parseTransaction reads a list of operations.
+func parseTransaction(body []byte) ([]client.Operation, error) {
+	return parseList(body, maxSteps, `[{"operation":"put","key":"k","value":"v"}]`, step.operation)
+}
+
+// parseList reads a list of objects, and converts them. It reads one at a time, since millions of empty ones would fit into a body.
+func parseList[In, Out any](body []byte, most int, example string, convert func(In) (Out, error)) (list []Out, _ error) {
 	if !utf8.Valid(body) { // package json would replace the bytes
 		return nil, badRequest("body", "the body is not UTF-8: write other bytes as key_base64 and value_base64")
 	}
 	in := json.NewDecoder(bytes.NewReader(body))
 	in.DisallowUnknownFields()
 	if first, _ := in.Token(); first != json.Delim('[') {
-		return nil, badRequest("body", `the body must be a list in JSON, such as [{"operation":"put","key":"k","value":"v"}]`)
+		return nil, badRequest("body", "the body must be a list in JSON, such as %s", example)
 	}
 	for in.More() {
-		if len(ops) == maxSteps {
-			return nil, badRequest("operations", "a transaction can have %d keys", transaction.MaxKeys).With("limit", transaction.MaxKeys)
+		if len(list) == most {
+			return nil, badRequest("operations", "a request can have %d keys", transaction.MaxKeys).With("limit", transaction.MaxKeys)
 		}
-		var s step
-		var op client.Operation
-		err := in.Decode(&s)
+		var object In
+		var converted Out
+		err := in.Decode(&object)
 		if e, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 			err = fmt.Errorf("unexpected %s: an operation is an object, its field by is a whole number, and all others are strings", e.Value)
 		}
 		if err == nil {
-			op, err = s.operation()
+			converted, err = convert(object)
 		}
 		if err != nil {
-			return nil, badRequest("operations", "operation %d: %.200s", len(ops), strings.TrimPrefix(err.Error(), "json: ")).With("operation", len(ops))
+			cause := strings.Replace(strings.TrimPrefix(err.Error(), "json: "), `field "condition"`, `field "condition": it is called "if"`, 1)
+			return nil, badRequest("operations", "operation %d: %.200s", len(list), cause).With("operation", len(list))
 		}
-		ops = append(ops, op)
+		list = append(list, converted)
 	}
 	if _, err := in.Token(); err != nil {
 		return nil, badRequest("body", "the list of operations does not end with ]")
@@ -94,20 +148,18 @@ func parseTransaction(body []byte) (ops []client.Operation, _ error) {
 	if _, err := in.Token(); err != io.EOF {
 		return nil, badRequest("body", "the body continues after the list of operations")
 	}
-	return ops, nil
+	return list, nil
 }
 
 func (s step) operation() (op client.Operation, err error) {
 	op = client.Operation{
-		Key: s.KeyBase64, Value: s.ValueBase64,
+		Value:  s.ValueBase64,
 		Delete: s.Operation == "delete", Check: s.Operation == "check", Increment: s.Operation == "incr", Append: s.Operation == "append",
 	}
 	writes := !op.Delete && !op.Check
 	switch hasValue := s.Value != nil || s.ValueBase64 != nil; {
 	case document.Verb(op) != s.Operation:
 		return op, errors.New("operation must be put, delete, incr, append or check")
-	case (s.Key == nil) == (s.KeyBase64 == nil):
-		return op, errors.New("want key or key_base64")
 	case s.Value != nil && s.ValueBase64 != nil, hasValue != (writes && !op.Increment):
 		return op, errors.New("put and append need value or value_base64, and the others have neither")
 	case s.By != nil && !op.Increment:
@@ -115,8 +167,8 @@ func (s step) operation() (op client.Operation, err error) {
 	case s.TTL != nil && !writes:
 		return op, errors.New("delete and check have no ttl")
 	}
-	if s.Key != nil {
-		op.Key = []byte(*s.Key)
+	if op.Key, err = s.key(); err != nil {
+		return op, err
 	}
 	if s.Value != nil {
 		op.Value = []byte(*s.Value)
