@@ -4,14 +4,16 @@ import java.security.cert.CertificateFactory;
 import java.time.Duration;
 import java.util.*;
 import java.util.concurrent.*;
-import java.util.stream.Collectors;
+import java.util.stream.*;
 import javax.net.ssl.*;
 
-/** Makes the calls of ../cases.jsonl for TestClients of internal/httpkv: one case on each line, with bytes in hex. */
+/** Makes the calls of ../cases.jsonl for the tests of internal/httpkv: one case on each line, with bytes in hex. Further fields are options. */
 final class Cases {
     private final Map<Object, Kvasir> clients = new HashMap<>();
     private final Deque<Kvasir.Lock> locks = new ArrayDeque<>();
+    private Thread watcher;
     private BlockingQueue<String> changes;
+    private Kvasir.Mirror mirror;
     private String version;
 
     public static void main(String[] args) throws Exception {
@@ -19,12 +21,13 @@ final class Cases {
         var in = new BufferedReader(new InputStreamReader(System.in));
         for (String line; (line = in.readLine()) != null; ) {
             try {
-                System.out.println(cases.run(Kvasir.parse(line)));
+                var c = Kvasir.parse(line);
+                for (long i = 1; c.get("times") instanceof Long times && i < times; i++) cases.run(c);
+                System.out.println(cases.run(c));
             } catch (Kvasir.Failure e) {
-                System.out.println("error " + e.reason + (e.present == null ? "" : " " + hex(e.present.value())));
-                System.err.println(e.getMessage());
-            } catch (NullPointerException e) {
-                System.out.println("error BAD_REQUEST");
+                System.out.println(shown(e));
+            } catch (NullPointerException | IllegalArgumentException e) {
+                System.out.println("error BAD_REQUEST # " + e);
             }
         }
         System.exit(0);
@@ -32,33 +35,40 @@ final class Cases {
 
     private String run(Map<?, ?> c) throws Exception {
         var db = clients.get(c.get("client"));
-        byte[] key = bytes(c, "key");
+        byte[] key = bytes(c, "key"), prefix = c.containsKey("prefix") ? bytes(c, "prefix") : new byte[0];
         switch ((String) c.get("call")) {
-            case "connect" -> {
-                var endpoints = ((List<?>) c.get("endpoints")).stream().map(String::valueOf).toList();
-                var tls = endpoints.get(0).startsWith("https:") ? trusting(System.getenv("SSL_CERT_FILE")) : null;
-                clients.put(c.get("client"), new Kvasir(endpoints, (String) c.get("namespace"), time(c, "timeout"), (String) c.get("token"), tls));
-            }
+            case "connect" -> clients.put(c.get("client"), connect(c));
             case "get" -> {
-                return db.get(key, options(c)).map(r -> hex(r.value()) + (r.expiresAt() == null ? "" : " expires")).orElse("none");
+                return shown(db.get(key, options(c)));
+            }
+            case "get_all" -> {
+                var keys = ((List<?>) c.get("keys")).stream().map(k -> HexFormat.of().parseHex((String) k)).toList();
+                return db.getAll(keys, options(c)).stream().map(Cases::shown).collect(Collectors.joining(" "));
+            }
+            case "get_at_once" -> {
+                var gets = LongStream.range(0, (Long) c.get("callers")).mapToObj(i -> CompletableFuture.supplyAsync(() -> db.get(key), r -> new Thread(r).start()));
+                return gets.toList().stream().map(got -> shown(got.join())).distinct().collect(Collectors.joining(" "));
             }
             case "put" -> version = db.put(key, bytes(c, "value"), options(c)).version();
             case "delete" -> db.delete(key, options(c));
             case "set_ttl" -> db.setTtl(key, options(c));
             case "increment" -> {
-                for (long i = 1; i < (Long) c.get("times"); i++) db.increment(key, (Long) c.get("by"));
-                return Long.toString(db.increment(key, (Long) c.get("by")));
+                var options = Stream.of(options(c)).filter(o -> !o.name().equals("by")).toArray(Kvasir.Option[]::new);
+                return Long.toString(db.increment(key, (Long) c.get("by"), options));
+            }
+            case "append" -> {
+                return Long.toString(db.append(key, bytes(c, "suffix"), options(c)));
             }
             case "transaction" -> {
                 var operations = ((List<?>) c.get("operations")).stream().map(op -> (Map<?, ?>) op)
                     .map(op -> new Kvasir.Operation((String) op.get("operation"), bytes(op, "key"), bytes(op, "value"), options(op)));
-                var numbers = db.transaction(operations.toArray(Kvasir.Operation[]::new));
-                return numbers.stream().map(n -> Objects.toString(n, "none")).collect(Collectors.joining(" "));
+                return db.transaction(operations.toList(), options(c)).stream().map(n -> Objects.toString(n, "none")).collect(Collectors.joining(" "));
             }
             case "scan" -> {
-                var keys = new LinkedList<String>();
-                db.scan(bytes(c, "prefix"), r -> keys.add(hex(r.key())));
-                return keys.size() + " " + keys.getFirst() + " " + keys.getLast();
+                var all = new LinkedList<Kvasir.Stored>();
+                db.scan(prefix, all::add, options(c));
+                if (all.isEmpty()) return "0";
+                return all.size() + " " + hex(all.getFirst().key()) + " " + hex(all.getLast().key()) + " " + all.stream().mapToInt(r -> r.value().length).sum();
             }
             case "lock" -> {
                 var lock = db.lock(key, time(c, "ttl"), time(c, "wait"));
@@ -67,32 +77,73 @@ final class Cases {
             }
             case "renew" -> locks.peek().renew();
             case "release" -> locks.peek().close();
-            case "watch" -> {
-                var told = changes = new LinkedBlockingQueue<>();
-                var seen = new HashSet<String>();
-                new Thread(() -> db.watch(bytes(c, "prefix"), null, true, change -> change.record() == null || !seen.add(change.record().version())
-                    || told.add(change.kind() + " " + hex(change.record().key()) + " " + hex(change.record().value())))).start();
-            }
+            case "watch" -> watcher = watcher(db, prefix, options(c));
             case "change" -> {
+                if (watcher.getState() == Thread.State.NEW) watcher.start(); // the watches of other languages begin when they are read
                 return changes.take();
             }
-            default -> throw new IllegalArgumentException("unknown call");
+            case "mirror" -> mirror = db.mirror(prefix, options(c));
+            case "mirrored" -> { // waits until the mirror has a value
+                while (!shown(mirror.get(key)).equals(hex(bytes(c, "value")))) Thread.sleep(10);
+                return mirror.all().stream().map(r -> hex(r.key())).collect(Collectors.joining(" "));
+            }
+            default -> throw new IllegalStateException("unknown call");
         }
         return "ok";
     }
 
-    private Kvasir.Option[] options(Map<?, ?> c) {
-        var all = new ArrayList<Kvasir.Option>();
-        if (c.containsKey("ttl")) all.add(Kvasir.ttl(time(c, "ttl")));
-        if (c.get("by") instanceof Long by) all.add(Kvasir.by(by));
-        if (c.get("w") instanceof String w) all.add(Kvasir.w(w));
-        if (c.get("r") instanceof String r) all.add(Kvasir.r(r));
-        if (c.get("if") instanceof String when) {
-            all.add(Map.of("absent", Kvasir.ABSENT, "present", Kvasir.PRESENT).getOrDefault(when, Kvasir.ifVersion(when.equals("last") ? version : when)));
-        }
-        if (c.containsKey("if") && c.get("if").equals("null")) all.add(Kvasir.ifVersion(null));
-        return all.toArray(Kvasir.Option[]::new);
+    private static Kvasir connect(Map<?, ?> c) throws Exception {
+        var endpoints = ((List<?>) c.get("endpoints")).stream().map(String::valueOf).toList();
+        var tls = endpoints.get(0).startsWith("https:") ? trusting(System.getenv("SSL_CERT_FILE")) : null;
+        var namespace = (String) c.get("namespace");
+        if (c.get("user") instanceof String user) return new Kvasir(endpoints, namespace, time(c, "timeout"), user, (String) c.get("password"), tls);
+        return new Kvasir(endpoints, namespace, time(c, "timeout"), (String) c.get("token"), tls);
     }
+
+    private Thread watcher(Kvasir db, byte[] prefix, Kvasir.Option[] options) {
+        var told = changes = new LinkedBlockingQueue<>();
+        var seen = new HashSet<String>();
+        return new Thread(() -> {
+            try {
+                db.watch(prefix, event -> {
+                    var record = event.change().record();
+                    return record == null || !seen.add(record.version())
+                        || told.add(event.change().kind() + " " + hex(record.key()) + " " + (event.withoutValue() ? "without value" : shown(Optional.of(record))));
+                }, options);
+            } catch (Kvasir.Failure e) {
+                told.add(shown(e));
+            }
+        });
+    }
+
+    private Kvasir.Option[] options(Map<?, ?> c) {
+        return c.entrySet().stream().map(field -> switch ((String) field.getKey()) {
+            case "call", "client", "times", "operation", "operations", "key", "keys", "value", "suffix", "prefix" -> null;
+            case "ttl" -> field.getValue().equals("keep") ? Kvasir.KEEP : Kvasir.ttl(time(c, "ttl"));
+            case "timeout" -> Kvasir.timeout(time(c, "timeout"));
+            case "by" -> Kvasir.by((Long) field.getValue());
+            case "limit" -> Kvasir.limit((Long) field.getValue());
+            case "start" -> Kvasir.start(bytes(c, "start"));
+            case "end" -> Kvasir.end(bytes(c, "end"));
+            case "w" -> Kvasir.w((String) field.getValue());
+            case "r" -> Kvasir.r((String) field.getValue());
+            case "request_id" -> Kvasir.requestId((String) field.getValue());
+            case "keys_only" -> Kvasir.KEYS_ONLY;
+            case "in_order" -> Kvasir.IN_ORDER;
+            case "from_start" -> Kvasir.FROM_START;
+            case "condition", "if" -> switch ((String) field.getValue()) {
+                case "absent" -> Kvasir.ABSENT;
+                case "present" -> Kvasir.PRESENT;
+                case "last" -> Kvasir.ifVersion(version);
+                case "null" -> Kvasir.ifVersion(null);
+                default -> Kvasir.ifVersion((String) field.getValue());
+            };
+            default -> new Kvasir.Option((String) field.getKey(), field.getValue().toString());
+        }).filter(Objects::nonNull).toArray(Kvasir.Option[]::new);
+    }
+
+    private static String shown(Optional<Kvasir.Stored> got) { return got.map(r -> hex(r.value()) + (r.expiresAt() == null ? "" : " expires")).orElse("none"); }
+    private static String shown(Kvasir.Failure e) { return "error " + e.reason + (e.present == null ? "" : " " + hex(e.present.value())) + " # " + e.getMessage(); }
 
     private static SSLContext trusting(String authority) throws Exception {
         var store = KeyStore.getInstance(KeyStore.getDefaultType());

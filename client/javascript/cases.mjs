@@ -1,59 +1,74 @@
-// Makes the calls of ../cases.jsonl for TestClients of internal/httpkv: one case on each line, with bytes in hex.
+// Makes the calls of ../cases.jsonl for the tests of internal/httpkv: one case on each line, with bytes in hex. Every field of a case
+// is passed on as an argument.
 /* eslint-env node */
 import { createInterface } from "node:readline";
+import { setTimeout } from "node:timers/promises";
 import { Client, KvasirError } from "./kvasir.mjs";
 
-const clients = {}, locks = [], seen = new Set();
-let changes, version;
+const clients = {}, locks = [];
+let changes, seen, mirror, version;
 
 const hex = (bytes) => `<${Buffer.from(bytes).toString("hex")}>`;
-const options = (c) => ({ w: c.w, ...(c.ttl && { ttl: c.ttl }), ...("if" in c && { condition: c.if === "last" ? version : c.if || undefined }) });
+const shown = (got) => (got === null ? "none" : got.value ? hex(got.value) + (got.expiresAt ? " expires" : "") : String(got));
 
 // A call that returns no string is answered with ok.
 const calls = {
-  connect: (_, c) => (clients[c.client] = new Client(c.endpoints, c)),
-  async get(db, c) {
-    const record = await db.get(c.key, c);
-    return record ? hex(record.value) + (record.expiresAt ? " expires" : "") : "none";
+  get: async (db, { key, ...options }) => shown(await db.get(key, options)),
+  get_all: async (db, { keys, ...options }) => (await db.getAll(keys, options)).map(shown).join(" "),
+  get_at_once: async (db, c) => [...new Set((await Promise.all(Array.from({ length: c.callers }, () => db.get(c.key)))).map(shown))].join(" "),
+  put: async (db, { key, value, ...options }) => ({ version } = await db.put(key, value, options)),
+  delete: (db, { key, ...options }) => db.delete(key, options),
+  set_ttl: (db, { key, ttl, ...options }) => db.setTtl(key, ttl, options),
+  increment: async (db, { key, by, ...options }) => shown(await db.increment(key, by, options)),
+  append: async (db, { key, suffix, ...options }) => shown(await db.append(key, suffix, options)),
+  transaction: async (db, { operations, ...options }) => (await db.transaction(operations, options)).map(shown).join(" "),
+  async scan(db, options) {
+    const all = [];
+    for await (const record of db.scan(options)) all.push(record);
+    return all.length ? `${all.length} ${hex(all[0].key)} ${hex(all[all.length - 1].key)} ${all.reduce((sum, r) => sum + r.value.length, 0)}` : "0";
   },
-  put: async (db, c) => ({ version } = await db.put(c.key, c.value, options(c))),
-  delete: (db, c) => db.delete(c.key, options(c)),
-  set_ttl: (db, c) => db.setTtl(c.key, c.ttl),
-  async increment(db, c) {
-    for (let i = 1; i < c.times; i++) await db.increment(c.key, c.by);
-    return String(await db.increment(c.key, c.by));
-  },
-  transaction: async (db, c) => (await db.transaction(c.operations)).map((n) => (n === null ? "none" : n)).join(" "),
-  async scan(db, c) {
-    const keys = [];
-    for await (const record of db.scan({ prefix: c.prefix })) keys.push(hex(record.key));
-    return `${keys.length} ${keys[0]} ${keys[keys.length - 1]}`;
-  },
-  async lock(db, c) {
-    locks.unshift(await db.lock(c.key, c.ttl, c));
+  async lock(db, { key, ttl, ...options }) {
+    locks.unshift(await db.lock(key, ttl, options));
     return locks.slice(1).some((earlier) => earlier.token >= locks[0].token) ? "the token has not grown" : "ok";
   },
   renew: () => locks[0].renew(),
   release: () => locks[0].release(),
-  watch: (db, c) => (changes = db.watch({ prefix: c.prefix, fromStart: true })),
+  watch: (db, options) => ([changes, seen] = [db.watch(options), new Set()]),
   async change() {
     for (;;) {
-      const { kind, record } = (await changes.next()).value;
-      if (record && !seen.has(record.version) && seen.add(record.version)) return `${kind} ${hex(record.key)} ${hex(record.value)}`;
+      const { kind, record, withoutValue } = (await changes.next()).value;
+      if (record && !seen.has(record.version) && seen.add(record.version)) return `${kind} ${hex(record.key)} ${withoutValue ? "without value" : shown(record)}`;
     }
+  },
+  mirror: async (db, options) => (mirror = await db.mirror(options)),
+  async mirrored(_, { key, value }) { // waits until the mirror has a value
+    while (shown(mirror.get(key)) !== hex(value)) await setTimeout(10);
+    return mirror.all().map((record) => hex(record.key)).join(" ");
   },
 };
 
+function converted(name, v) {
+  if (["key", "value", "suffix", "prefix", "start", "end"].includes(name)) return Buffer.from(v, "hex");
+  if (name === "keys") return v.map((key) => Buffer.from(key, "hex"));
+  if (name === "condition") return v === "last" ? version : v;
+  if (name !== "") return v;
+  return Object.fromEntries(Object.entries(v).map(([field, value]) => [field.replace(/_(.)/g, (_, c) => c.toUpperCase()), value]));
+}
+
+async function run({ call, client, times = 1, endpoints, ...c }) {
+  if (call === "connect") return (clients[client] = new Client(endpoints, c));
+  for (let i = 1; i < times; i++) await calls[call](clients[client], c);
+  return calls[call](clients[client], c);
+}
+
 async function main() {
   for await (const line of createInterface({ input: process.stdin })) {
-    const c = JSON.parse(line, (name, v) => (["key", "value", "prefix"].includes(name) ? Buffer.from(v, "hex") : v));
     try {
-      const result = await calls[c.call](clients[c.client], c);
+      const result = await run(JSON.parse(line, converted));
       console.log(typeof result === "string" ? result : "ok");
     } catch (e) {
       if (!(e instanceof KvasirError || e instanceof TypeError)) throw e;
-      console.log(`error ${e.reason || "BAD_REQUEST"}` + (e.present ? " " + hex(e.present.value) : ""));
-      console.error(e.message);
+      console.log(`error ${e.reason || "BAD_REQUEST"}${e.present ? " " + hex(e.present.value) : ""} # ${e.message}`);
     }
   }
   process.exit();
