@@ -95,7 +95,7 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 				}
 				return answered{}, err
 			}
-			e := olderSoftware(fault.AsError(err), address)
+			e := olderSoftware(fault.AsError(err), address).WordedFor(c.view.Load().topology)
 			c.avoid(address, e)
 			m := req.meaning(e)
 			if next = m.next; next == settled {

@@ -78,7 +78,7 @@ func (c *Client) needConditional(ctx context.Context, name string) error {
 	case ns == nil:
 		return publicError(fault.AsError(topology.ErrNamespaceNotFound(name)), "", false)
 	case !ns.Conditional:
-		return publicError(fault.AsError(topology.ErrNotConditional(name)), "", false)
+		return publicError(fault.AsError(t.ErrNotConditional(name)), "", false)
 	}
 	return nil
 }

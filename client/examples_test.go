@@ -44,7 +44,7 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// conditionalCluster is cluster with the conditional namespace examples, and the namespace catalog, which has a feed.
+// conditionalCluster is cluster with the namespace playground, as kvctl dev creates it.
 func conditionalCluster() (stop func()) {
 	stop = cluster()
 	cc, err := grpc.NewClient(endpoints[0], grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -52,11 +52,10 @@ func conditionalCluster() (stop func()) {
 		log.Fatal(err)
 	}
 	defer cc.Close()
-	for name, settings := range map[string]*adminv1.NamespaceSettings{"examples": {Conditional: new(true)}, "catalog": {FeedMs: new(uint64(3_600_000))}} {
-		_, err = adminv1.NewControlServiceClient(cc).CreateNamespace(context.Background(), &adminv1.CreateNamespaceRequest{Name: name, Settings: settings})
-		if err != nil {
-			log.Fatal(err)
-		}
+	settings := &adminv1.NamespaceSettings{Conditional: new(true), FeedMs: new(uint64(3_600_000))}
+	_, err = adminv1.NewControlServiceClient(cc).CreateNamespace(context.Background(), &adminv1.CreateNamespaceRequest{Name: "playground", Settings: settings})
+	if err != nil {
+		log.Fatal(err)
 	}
 	return stop
 }

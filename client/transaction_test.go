@@ -11,7 +11,7 @@ import (
 func TestTransaction(t *testing.T) {
 	t.Cleanup(conditionalCluster())
 	ctx, a, b := t.Context(), []byte("a"), []byte("b")
-	c, err := client.New(ctx, endpoints, client.WithNamespace("examples"))
+	c, err := client.New(ctx, endpoints, client.WithNamespace("playground"))
 	if err != nil {
 		t.Fatal(err)
 	}

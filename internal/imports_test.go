@@ -64,7 +64,7 @@ var kvctl = [][]string{
 	{"console"},
 	{"reach"},
 	{"view", "habits"},
-	{"operation"},
+	{"operation", "playground"},
 	{"records", "ring", "nodes", "access", "settings", "backups", "dev", "web"},
 }
 

@@ -296,6 +296,24 @@ func (c *Caller) sees(t *topology.Topology) *topology.Topology {
 	}
 }
 
+// Reworded returns the message of a refusal as it is for the caller: see topology.Topology.Reworded.
+func (c *Caller) Reworded(reason, namespace, message string) string {
+	if reason != fault.ReasonNotConditional && reason != fault.ReasonFeedOff {
+		return message
+	}
+	return c.sees(c.guard.cfg.Topology()).Reworded(reason, namespace, message)
+}
+
+// worded returns the error of a call as it is for the caller.
+func (c *Caller) worded(err error) error {
+	if e, ok := err.(*fault.Error); ok && e != nil && e.Code == codes.FailedPrecondition {
+		worded := *e
+		worded.Message = c.Reworded(e.Reason, e.Details["namespace"], e.Message)
+		return &worded
+	}
+	return err
+}
+
 // MaySee reports whether the caller of a context may see what concerns only a user, such as the trace of a request: it is
 // that user, or may operate the cluster.
 func MaySee(ctx context.Context, user string) bool {

@@ -256,7 +256,7 @@ func (g *Guard) Unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 	case notedRights(t, u.namespace)&n.right != 0:
 		g.noteUse(c, u, n.right, err)
 	}
-	return response, err
+	return response, c.worded(err)
 }
 
 func isDryRun(request any) bool {

@@ -54,7 +54,7 @@ func (g *Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 	if s.ctx.Err() != nil && ss.Context().Err() == nil {
 		return context.Cause(s.ctx) // the guard has ended the stream
 	}
-	return err
+	return s.caller.worded(err)
 }
 
 // track adds a stream to those that follow changes, and returns the topology to check it by.

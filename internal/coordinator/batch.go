@@ -46,7 +46,7 @@ func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		return op.GetCondition() != nil || wantsOnce(op.GetAttempt(), r.GetEpoch(), ns)
 	}
 	if i := slices.IndexFunc(r.GetOperations(), needsRounds); i >= 0 {
-		return nil, fault.AsError(topology.ErrNotConditional(ns.Name)).With("operation", i)
+		return nil, fault.AsError(t.ErrNotConditional(ns.Name)).With("operation", i)
 	}
 	parts := map[uint32]*batchPart{}
 	var first record.Version

@@ -266,7 +266,7 @@ func shown(key []byte) string {
 func (c *Coordinator) conditionalNamespace(r *run, name string) (*topology.Topology, *topology.Namespace, error) {
 	t, ns, err := c.namespaceRetry(r, name)
 	if err == nil && !ns.Conditional {
-		err = fault.AsError(topology.ErrNotConditional(ns.Name))
+		err = fault.AsError(t.ErrNotConditional(ns.Name))
 	}
 	return t, ns, err
 }

@@ -119,7 +119,7 @@ func (q *changeRequest) prepare(r *run) error {
 		err = checkWrite(q.GetKey(), q.of.value, q.of.ttlMillis, t)
 	}
 	if err == nil && !ns.Conditional {
-		err = fault.AsError(topology.ErrNotConditional(ns.Name))
+		err = fault.AsError(t.ErrNotConditional(ns.Name))
 	}
 	if err != nil {
 		return err

@@ -178,6 +178,23 @@ func (c *Cluster) Dir() string { return c.dir }
 // Settings returns the settings with which the cluster was created.
 func (c *Cluster) Settings() Settings { return c.settings }
 
+// PlaygroundPending reports whether the playground still has to be created.
+func (c *Cluster) PlaygroundPending() (bool, error) {
+	st, err := loadState(c.dir)
+	return err == nil && st.Settings.Playground && !st.PlaygroundCreated, err
+}
+
+// NotePlayground remembers that the playground was created.
+func (c *Cluster) NotePlayground(ctx context.Context) error {
+	st, _, unlock, err := c.locked(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	st.PlaygroundCreated = true
+	return st.save(c.dir)
+}
+
 // LogPath returns the path of the log of a process.
 func (c *Cluster) LogPath(name string) string { return logPath(c.dir, name) }
 

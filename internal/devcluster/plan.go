@@ -56,6 +56,8 @@ type Settings struct {
 	Secure bool `json:"secure,omitempty"`
 	// Database0 is the conditional namespace that clients of Redis use as database 0. Default: namespace default.
 	Database0 string `json:"database_0,omitempty"`
+	// Playground is set if the cluster comes with the namespace topology.PlaygroundNamespace. The caller creates it.
+	Playground bool `json:"playground,omitempty"`
 	// Listen is the host on which data nodes listen for clients and for admin HTTP. Default Host. Containers use
 	// another one, because their ports are published one by one.
 	Listen string `json:"listen,omitempty"`

@@ -32,6 +32,8 @@ type state struct {
 	Created   time.Time `json:"created"`
 	Settings  Settings  `json:"settings"`
 	Processes []process `json:"processes"`
+	// PlaygroundCreated is set once the playground has existed, so that it does not come back after it was dropped.
+	PlaygroundCreated bool `json:"playground_created,omitempty"`
 }
 
 // process is a member, with the process that was last started for it.

@@ -75,6 +75,13 @@ func (e *Error) RetryIn(d time.Duration) *Error {
 	return &c
 }
 
+// WordedFor returns the error for a caller who sees a topology: see topology.Topology.Reworded.
+func (e *Error) WordedFor(seen *topology.Topology) *Error {
+	c := *e
+	c.Message = seen.Reworded(e.Reason, e.Details["namespace"], e.Message)
+	return &c
+}
+
 // Error implements error.
 func (e *Error) Error() string { return e.Message }
 

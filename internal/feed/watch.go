@@ -163,7 +163,7 @@ func (w *watch) lookUp() (*topology.Topology, *topology.Namespace, error) {
 	case ns == nil:
 		return nil, nil, fault.AsError(topology.ErrNamespaceNotFound(w.namespace))
 	case !ns.Feed.On():
-		return nil, nil, fault.AsError(topology.ErrFeedOff(w.namespace))
+		return nil, nil, fault.AsError(t.ErrFeedOff(w.namespace))
 	default:
 		return t, ns, nil
 	}

@@ -96,6 +96,9 @@ func (f failure) doc() document.Object {
 // fail sends an error.
 func (x *exchange) fail(err error) {
 	f, h := describe(err), x.w.Header()
+	if x.caller != nil {
+		f.Message = x.caller.Reworded(f.Reason, f.Details["namespace"], f.Message)
+	}
 	h.Del("ETag")
 	h.Del("Preference-Applied")
 	if x.asksEventSourceAgain(f) {

@@ -97,9 +97,20 @@ func (c *call) conditional() bool {
 	return false
 }
 
+// playground returns the playground if the caller may use it, or nil.
+func (c *call) playground(t *topology.Topology) *topology.Namespace {
+	if !c.caller.Uses(t, topology.PlaygroundNamespace) {
+		return nil
+	}
+	return t.Playground()
+}
+
 // better says how to get to a conditional namespace.
 func (c *call) better() string {
 	t := c.cfg.Topology()
+	if ns := c.playground(t); ns != nil && c.namespace == topology.DefaultNamespace {
+		return fmt.Sprintf("use namespace %s with SELECT %s, or let another one be database 0 with kvctl namespace create redis --database-0", ns.Name, databaseOf(t, ns.Name))
+	}
 	i := slices.IndexFunc(t.Namespaces, func(ns topology.Namespace) bool { return ns.Conditional && c.caller.Uses(t, ns.Name) })
 	_, own := c.caller.Home(t)
 	switch {

@@ -61,6 +61,8 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
 	namespace, home := cmp.Or(database, c.chosen), cmp.Or(database, c.chosen, "0") == "0"
 	if home {
 		namespace, _ = c.caller.Home(c.cfg.Topology())
+	} else if aliased := namespaceOf(c.cfg.Topology(), namespace); c.caller.Uses(c.cfg.Topology(), aliased) { // a refusal would name it
+		namespace = aliased
 	}
 	ns := c.channelsOf(namespace, "Subscribe", name, topology.Read)
 	switch {
@@ -69,7 +71,7 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
 	case database == "":
 		return source{namespace: ns.ID, name: ns.Name, home: home}, true
 	case !ns.Feed.On():
-		c.refuse("ERR " + noFeed(ns.Name))
+		c.refuse("ERR " + c.noFeedIn(ns.Name))
 		return source{}, false
 	case c.db() == nil:
 		c.refuse(errLoading)
@@ -93,6 +95,15 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
 
 func noFeed(namespace string) string {
 	return fmt.Sprintf("namespace %s has no keyspace events, because it has no feed: an operator can turn it on with kvctl namespace set %[1]s --feed 1h", namespace)
+}
+
+// noFeedIn is noFeed for a command, which may be sent again in the playground.
+func (c *call) noFeedIn(namespace string) string {
+	t := c.cfg.Topology()
+	if ns := c.playground(t); ns != nil && ns.Feed.On() && namespace == topology.DefaultNamespace {
+		return fmt.Sprintf("%s. Namespace %s has events, as database %s", noFeed(namespace), ns.Name, databaseOf(t, ns.Name))
+	}
+	return noFeed(namespace)
 }
 
 // feeds are those that this node follows, by the identifiers of their namespaces. Events do not travel between hubs: each node
@@ -142,13 +153,17 @@ func (s *Server) joinFeed(ns *topology.Namespace) *feed {
 	return f
 }
 
-// notify delivers an event under both names that a namespace can have. Each subscription has one of them as its label.
+// notify delivers an event under all names that a namespace can have. Each subscription has one of them as its label.
 func (f *feed) notify(hub *pubsub.Hub, event string, key []byte) {
 	if f.ctx.Err() != nil {
 		return
 	}
 	key = bytes.Clone(key) // it is part of a large response
-	for _, database := range slices.Compact([]string{"0", f.namespace}) {
+	databases := []string{"0", f.namespace}
+	if f.namespace == topology.PlaygroundNamespace {
+		databases = append(databases, topology.PlaygroundDatabase)
+	}
+	for _, database := range slices.Compact(databases) {
 		hub.Notify(&pubsub.Message{NamespaceId: f.id, Channel: append([]byte(byKey+database+"__:"), key...), Payload: []byte(event)}, database)
 		hub.Notify(&pubsub.Message{NamespaceId: f.id, Channel: []byte(byEvent + database + "__:" + event), Payload: key}, database)
 	}
@@ -205,7 +220,7 @@ func (c *call) setEvents(flags string) {
 	case strings.Trim(flags, classes) != "":
 		c.refuse(failed + "Invalid event class character. Use '" + classes + "'.")
 	case strings.ContainsAny(flags, "KE") && c.eventsValue() == "":
-		c.refuse(failed + noFeed(c.namespace))
+		c.refuse(failed + c.noFeedIn(c.namespace))
 	default:
 		c.ok()
 	}

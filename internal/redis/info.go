@@ -115,7 +115,7 @@ func (m *metrics) served() int64 {
 // not a number.
 func (c *call) describeClient() string {
 	db := int64(-1) // a namespace whose name is no number
-	if n, ok := integer([]byte(c.chosen)); ok || c.chosen == "" {
+	if n, ok := integer([]byte(databaseOf(c.cfg.Topology(), c.chosen))); ok || c.chosen == "" {
 		db = n
 	}
 	resp, arguments := 2, 0

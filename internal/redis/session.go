@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/glob"
 	"github.com/kvasirdb/kvasir/internal/secure"
+	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // version is that of the Redis whose commands and replies these are. Clients look at it to find out what they may use.
@@ -122,16 +123,38 @@ func reset(c *call) {
 
 const errAstray = "ERR the command was not executed, because the last SELECT was refused: SELECT a namespace that you may use"
 
-// selectNamespace serves SELECT. Number 0 is the caller's home; everything else is the name of a namespace.
+// namespaceOf returns the name of the namespace that is a database other than 0.
+func namespaceOf(t *topology.Topology, database string) string {
+	if database == topology.PlaygroundDatabase && t.Namespace(database) == nil && t.Playground() != nil {
+		return topology.PlaygroundNamespace
+	}
+	return database
+}
+
+// databaseOf returns what to give to SELECT for a namespace: a number if it has one, because libraries accept nothing else.
+func databaseOf(t *topology.Topology, namespace string) string {
+	if namespaceOf(t, topology.PlaygroundDatabase) == namespace {
+		return topology.PlaygroundDatabase
+	}
+	return namespace
+}
+
+// selectNamespace serves SELECT. Number 0 is the caller's home; for the others see namespaceOf.
 func selectNamespace(c *call) {
-	name := string(c.args[1])
-	if name == "0" {
+	database := string(c.args[1])
+	if database == "0" {
 		c.chosen, c.located, c.astray = "", nil, false
 		c.ok()
 		return
 	}
-	if t := c.cfg.Topology(); t.Namespace(name) == nil || !c.caller.Uses(t, name) { // others do not learn whether it exists
-		c.refuse(fmt.Sprintf("ERR there is no namespace %q that you may use: an operator can make it with kvctl namespace create, and let you in with kvctl user grant", name))
+	t := c.cfg.Topology()
+	name := namespaceOf(t, database)
+	if t.Namespace(name) == nil || !c.caller.Uses(t, name) { // others do not learn whether it exists
+		text := fmt.Sprintf("ERR there is no namespace %q that you may use: an operator can make it with kvctl namespace create, and let you in with kvctl user grant", database)
+		if ns := c.playground(t); ns != nil {
+			text += fmt.Sprintf(". To use namespace %s, SELECT %s", ns.Name, databaseOf(t, ns.Name))
+		}
+		c.refuse(text)
 		return
 	}
 	c.chosen, c.located, c.astray = name, nil, false

@@ -70,7 +70,10 @@ func feedFromProto(pb *topologyv1.Feed) Feed {
 }
 
 // ErrFeedOff returns the refusal of a watch of a namespace that keeps no changes.
-func ErrFeedOff(name string) *Refusal {
-	return Refuse(Precondition, "FEED_OFF",
-		fmt.Sprintf("namespace %s keeps no log of changes. To turn it on: kvctl namespace set %[1]s --feed 24h", name), "namespace", name)
+func (t *Topology) ErrFeedOff(name string) *Refusal {
+	format := "namespace %s keeps no log of changes. To turn it on: kvctl namespace set %[1]s --feed 24h"
+	if ns := t.suggested(name); ns != nil && ns.Feed.On() {
+		format = "namespace %s keeps no log of changes. Use namespace " + ns.Name + ", or turn the log on: kvctl namespace set %[1]s --feed 24h"
+	}
+	return Refuse(Precondition, reasonFeedOff, fmt.Sprintf(format, name), "namespace", name)
 }

@@ -486,9 +486,13 @@ func ErrNamespaceNotFound(name string) *Refusal {
 }
 
 // ErrNotConditional returns the refusal of a request that only conditional namespaces support.
-func ErrNotConditional(name string) *Refusal {
-	return Refuse(Precondition, "NOT_CONDITIONAL",
-		fmt.Sprintf("namespace %s is not conditional, so it supports no conditions, transactions, changes of stored values or request identifiers: create one that is with kvctl namespace create NAME --conditional", name),
+func (t *Topology) ErrNotConditional(name string) *Refusal {
+	advice := "create one that is with kvctl namespace create NAME --conditional"
+	if t.suggested(name) != nil {
+		advice = "use namespace " + PlaygroundNamespace + ", or " + advice
+	}
+	return Refuse(Precondition, reasonNotConditional,
+		fmt.Sprintf("namespace %s is not conditional, so it supports no conditions, transactions, changes of stored values or request identifiers: %s", name, advice),
 		"namespace", name)
 }
 

@@ -1,6 +1,6 @@
 // Cache keeps all prices in memory. Looking one up takes no request, and a change by any program arrives within milliseconds.
 //
-// It needs a namespace with a feed: kvctl namespace create catalog --feed 24h
+// It uses the namespace playground of kvctl dev, which has a feed.
 package main
 
 import (
@@ -16,7 +16,7 @@ import (
 
 func main() {
 	ctx := context.Background()
-	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("catalog"))
+	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("playground"))
 	if err != nil {
 		log.Fatal(err)
 	}

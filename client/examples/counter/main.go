@@ -1,6 +1,6 @@
-// Counter counts visits from several places at once, and loses none. It needs a conditional namespace:
+// Counter counts visits from several places at once, and loses none.
 //
-//	kvctl namespace create examples --conditional
+// It uses the namespace playground of kvctl dev, which is conditional.
 package main
 
 import (
@@ -17,7 +17,7 @@ import (
 
 func main() {
 	ctx := context.Background()
-	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("examples"))
+	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("playground"))
 	if err != nil {
 		log.Fatal(err)
 	}

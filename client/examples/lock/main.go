@@ -1,7 +1,7 @@
 // Lock shows why the holder of a lock passes on its token: a program that was stopped for too long still believes that it holds the
-// lock. It needs a conditional namespace:
+// lock.
 //
-//	kvctl namespace create examples --conditional
+// It uses the namespace playground of kvctl dev, which is conditional.
 package main
 
 import (
@@ -31,7 +31,7 @@ func (p *printer) print(token uint64, text string) {
 
 func main() {
 	ctx := context.Background()
-	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("examples"))
+	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("playground"))
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,7 +1,6 @@
-// Outcome makes a payment that happens once, even if the answer is lost and the program does not know whether it was made. It needs a
-// conditional namespace:
+// Outcome makes a payment that happens once, even if the answer is lost and the program does not know whether it was made.
 //
-//	kvctl namespace create examples --conditional
+// It uses the namespace playground of kvctl dev, which is conditional.
 package main
 
 import (
@@ -26,7 +25,7 @@ func pay(ctx context.Context, c *client.Client, account string, amount int64, pa
 
 func main() {
 	ctx := context.Background()
-	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("examples"))
+	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("playground"))
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,7 +1,7 @@
 // Replicate feeds the products into another store, stops, and later continues where it stopped. The other store is a file here, and
 // could be a search engine or a table of an SQL database.
 //
-// It needs a namespace with a feed: kvctl namespace create catalog --feed 24h
+// It uses the namespace playground of kvctl dev, which has a feed.
 package main
 
 import (
@@ -116,7 +116,7 @@ func (t *table) save(file string) error {
 
 func main() {
 	ctx := context.Background()
-	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("catalog"))
+	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("playground"))
 	if err != nil {
 		log.Fatal(err)
 	}

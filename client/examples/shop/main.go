@@ -1,6 +1,6 @@
-// Shop sells lamps to many buyers at once, and never more than there are. It needs a conditional namespace:
+// Shop sells lamps to many buyers at once, and never more than there are.
 //
-//	kvctl namespace create examples --conditional
+// It uses the namespace playground of kvctl dev, which is conditional.
 package main
 
 import (
@@ -37,7 +37,7 @@ func buy(ctx context.Context, c *client.Client, stock []byte) error {
 
 func main() {
 	ctx := context.Background()
-	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("examples"))
+	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("playground"))
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,6 +1,6 @@
-// Signup gives a unique name to an account. There is never a name without its account, nor an account without a name. It needs a conditional namespace:
+// Signup gives a unique name to an account. There is never a name without its account, nor an account without a name.
 //
-//	kvctl namespace create examples --conditional
+// It uses the namespace playground of kvctl dev, which is conditional.
 package main
 
 import (
@@ -30,7 +30,7 @@ func signUp(ctx context.Context, c *client.Client, name, account string) error {
 
 func main() {
 	ctx := context.Background()
-	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("examples"))
+	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("playground"))
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,6 +1,6 @@
-// Transfer moves money between two accounts from many goroutines. None is made or lost, and no account is overdrawn. It needs a conditional namespace:
+// Transfer moves money between two accounts from many goroutines. None is made or lost, and no account is overdrawn.
 //
-//	kvctl namespace create examples --conditional
+// It uses the namespace playground of kvctl dev, which is conditional.
 package main
 
 import (
@@ -42,7 +42,7 @@ func transfer(ctx context.Context, c *client.Client, from, to []byte, amount int
 
 func main() {
 	ctx := context.Background()
-	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("examples"))
+	c, err := client.New(ctx, strings.Split(cmp.Or(os.Getenv("KVCTL_ENDPOINTS"), "127.0.0.1:7400"), ","), client.WithNamespace("playground"))
 	if err != nil {
 		log.Fatal(err)
 	}

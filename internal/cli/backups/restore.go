@@ -21,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
@@ -287,7 +288,7 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	if err != nil {
 		return err
 	}
-	if t.Namespace(name) != nil {
+	if present := t.Namespace(name); present != nil && !playground.Unused(ctx, r.cluster, t, present) {
 		return fmt.Errorf("namespace %s exists: restore it under another name with --as, and use kvctl namespace swap", name)
 	}
 	settings, feed, err := restoredSettings(ns)
@@ -346,7 +347,11 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 				fault.AsError(err).Message, name, time.Duration(feed.GetFeedMs())*time.Millisecond)
 		}
 	}
-	resp, err := r.cluster.Leader().RenameNamespace(ctx, &adminv1.RenameNamespaceRequest{Name: partial, To: name})
+	var resp *adminv1.RenameNamespaceResponse
+	err = playground.Claim(ctx, r.cluster, name, func() (err error) {
+		resp, err = r.cluster.Leader().RenameNamespace(ctx, &adminv1.RenameNamespaceRequest{Name: partial, To: name})
+		return err
+	})
 	if overtaken := restoreOvertaken(ctx, r.cluster, err, name, partial); overtaken != nil {
 		return overtaken
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/topology"
@@ -70,7 +71,7 @@ func (r *restore) restoreCluster(ctx context.Context) error {
 func checkNew(ctx context.Context, cluster *reach.Connection, t *topology.Topology, m *backup.Manifest, timeout time.Duration) error {
 	for i := range t.Namespaces {
 		ns := &t.Namespaces[i]
-		if ns.ID == topology.FoundingNamespaceID {
+		if ns.ID == topology.FoundingNamespaceID || playground.Original(t, ns) {
 			c, err := cluster.OpenClient(ctx, timeout)
 			if err != nil {
 				return err
@@ -100,14 +101,14 @@ func (r *restore) restoreOneOfAll(ctx context.Context, ns *backup.Namespace) err
 	}
 	name, present := ns.Name, t.Namespace(ns.Name)
 	founding := present != nil && present.ID == topology.FoundingNamespaceID
-	if present != nil && !founding {
+	if present != nil && !founding && !playground.Original(t, present) {
 		r.term.Sayf("namespace %s is there already", name)
 		return nil
 	}
 	if founding {
 		name = spareName(r.backup, name)
 	}
-	if t.Namespace(name) == nil {
+	if !founding || t.Namespace(name) == nil {
 		if err := r.restoreNamespace(ctx, ns, name); err != nil || !founding {
 			return err
 		}

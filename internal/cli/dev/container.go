@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/devcluster"
+	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // containerStop is how long a process may take to stop: docker stop kills it after 10 s.
@@ -42,7 +43,7 @@ command runs kvnode instead.`,
 				return fmt.Errorf("cannot run %s: %w", program, syscall.Exec(program, []string{program}, os.Environ()))
 			}
 			return devError(d.RunContainer(cmd.Context(), cmp.Or(d.data, "/data"),
-				devcluster.Settings{Nodes: 1, Orchestrators: 1, Zones: 1, Port: 7400, Listen: "0.0.0.0"}))
+				devcluster.Settings{Nodes: 1, Orchestrators: 1, Zones: 1, Port: 7400, Listen: "0.0.0.0", Playground: true}))
 		},
 	}
 }
@@ -86,8 +87,12 @@ func (d *Commands) RunContainer(ctx context.Context, data string, settings devcl
 	if err == nil {
 		err = cluster.WaitReady(ctx)
 	}
+	hasPlayground := false
 	if err == nil {
-		err = d.containerWelcome(data)
+		hasPlayground, err = d.addPlayground(ctx, cluster)
+	}
+	if err == nil {
+		err = d.containerWelcome(data, hasPlayground)
 	}
 	if err == nil {
 		err = cluster.Watch(ctx)
@@ -147,10 +152,15 @@ func explainVolume(data string, err error) error {
 }
 
 // containerWelcome says how to reach the node.
-func (d *Commands) containerWelcome(data string) error {
+func (d *Commands) containerWelcome(data string, hasPlayground bool) error {
 	name, err := os.Hostname() // in a container, by default the beginning of its ID
 	if err != nil {
 		name = "CONTAINER"
+	}
+	more := ""
+	if hasPlayground {
+		more = fmt.Sprintf("Counters, locks, transactions and watches work in the namespace %s:\n  docker exec %s kvctl incr clicks -n %[1]s\n",
+			topology.PlaygroundNamespace, name)
 	}
 	return d.Term.Print(console.Object{"endpoint", reach.DefaultEndpoint, "data", data}, func(w io.Writer) {
 		fmt.Fprintf(w, `Kvasir is ready: one node with its orchestrator, to try it and to develop against it.
@@ -159,11 +169,11 @@ From the host, if the port is published (docker run -p 127.0.0.1:7400:7400 ...):
   kvctl --endpoints 127.0.0.1:7400 put greeting hello
 Without kvctl on the host:
   docker exec %[1]s kvctl put greeting hello
-In a browser, with -p 127.0.0.1:7401:7401 as well:
+%[3]sIn a browser, with -p 127.0.0.1:7401:7401 as well:
   http://127.0.0.1:7401/
 
 The data is in %[2]s; keep it in a volume (-v kvasir:%[2]s). There is one replica of each key and no
 TLS: anyone who can reach the port can read and write everything. To run a node of a larger cluster
-in the container, give it settings: docker run IMAGE /bin/kvnode --help lists them.`, name, data)
+in the container, give it settings: docker run IMAGE /bin/kvnode --help lists them.`, name, data, more)
 	})
 }

@@ -51,6 +51,10 @@ The directory --data holds the configuration, data and logs of the cluster. With
 already holds a cluster, that cluster is started again, with its data, its settings and the nodes
 that were added. Without --detach the command runs until Ctrl-C, and reports processes that die.
 
+A new cluster has two namespaces. default stores values. playground is conditional and has a feed,
+so counters, locks, transactions and watches work there, too. Clients of Redis select it as
+database 15.
+
 While the cluster runs it has a context (see kvctl context), which becomes the current one: dev, or
 dev-BASE, such as dev-8400, for a cluster that runs beside another one.
 
@@ -94,6 +98,8 @@ last.`,
 		"(default: all; with --autonomy, an equal part for each of the most nodes that there may be)")
 	l.StringVar(&f.Database0, "database-0", "", "conditional namespace that clients of Redis use as database 0, "+
 		"which allows INCR, SET NX and locks (default: namespace default)")
+	l.BoolVar(&f.Playground, "playground", true,
+		"give a new cluster the namespace playground; turn it off if versions without feeds are to join the cluster")
 	l.BoolVar(&f.Secure, "secure", false,
 		"encrypt all connections with certificates made on the spot, and check who may do what; you are the user admin")
 	l.BoolVar(&f.detach, "detach", false, "return when the cluster is ready, and leave it running")
@@ -136,12 +142,15 @@ func (d *Commands) run(cmd *cobra.Command, f devFlags) error {
 	if err == nil {
 		err = addAdministrator(ctx, cluster)
 	}
-	name := ""
+	name, hasPlayground := "", false
+	if err == nil {
+		hasPlayground, err = d.addPlayground(ctx, cluster)
+	}
 	if err == nil {
 		name, err = d.saveContext(cluster, true)
 	}
 	if err == nil {
-		err = d.welcome(cluster, name, f.detach)
+		err = d.welcome(cluster, name, f.detach, hasPlayground)
 	}
 	if err != nil {
 		return d.stopStarted(ctx, cluster, started, err)
@@ -195,6 +204,7 @@ func checkDevFlags(cluster *devcluster.Cluster, changed func(flag string) bool, 
 		{"nodes", f.Nodes, have.Nodes}, {"orchestrators", f.Orchestrators, have.Orchestrators}, {"reporting", f.Reporting, have.Reporting},
 		{"zones", f.Zones, have.Zones}, {"port", f.Port, have.Port}, {"autonomy", f.Autonomy, have.Autonomy},
 		{"cpu-limit", f.CPULimit, have.CPULimit}, {"secure", f.Secure, have.Secure}, {"database-0", f.Database0, have.Database0},
+		{"playground", f.Playground, have.Playground},
 	} {
 		// The present number of nodes is right as well: the same command must keep working after kvctl dev add.
 		if changed(flag.name) && flag.given != flag.have && (flag.name != "nodes" || f.Nodes != nodes) {

@@ -156,7 +156,7 @@ func TestDevDetached(t *testing.T) {
 	b.want(0, create,
 		"starting orch1, orch2, orch3, node1, node2, node3, node4 in "+b.dir(),
 		fmt.Sprintf("Kvasir is ready: 4 nodes, 3 orchestrators, 3 zones, port %d.", b.base),
-		"See it in a browser: http://"+b.address(1)+"/", b.address(30), b.address(-30),
+		"See it in a browser: http://"+b.address(1)+"/", b.address(30), b.address(-30), "http://"+b.address(35), b.address(34),
 		"Data and logs:  "+b.dir(),
 		"put greeting hello", "get greeting", "--trace", "dev kill node2 && ", "dev start node2", "dev stop stops it.")
 	b.wantStates("node1 running, node2 running, node3 running, node4 running, orch1 running, orch2 running, orch3 running")

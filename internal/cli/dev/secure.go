@@ -11,20 +11,25 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// addAdministrator gives a new secure cluster its first user, who may do everything. Until then only processes may do
-// anything, so kvctl uses the certificate of an orchestrator.
+// asOrchestrator returns a connection that may do everything. In a secure cluster it has the certificate of an orchestrator,
+// because a new cluster has no users.
+func asOrchestrator(cluster *devcluster.Cluster) (*reach.Connection, error) {
+	at, err := reach.DevContextOf(cluster)
+	if err == nil {
+		_, at.TLS, err = cluster.Credentials()
+	}
+	return &reach.Connection{Endpoints: at.Endpoints, TLS: at.TLS, Timeout: 10 * time.Second, Getenv: func(string) string { return "" }}, err
+}
+
+// addAdministrator gives a new secure cluster its first user, who may do everything.
 func addAdministrator(ctx context.Context, cluster *devcluster.Cluster) error {
 	if !cluster.Settings().Secure {
 		return nil
 	}
-	at, err := reach.DevContextOf(cluster)
+	c, err := asOrchestrator(cluster)
 	if err != nil {
 		return err
 	}
-	if _, at.TLS, err = cluster.Credentials(); err != nil {
-		return err
-	}
-	c := &reach.Connection{Endpoints: at.Endpoints, TLS: at.TLS, Timeout: 10 * time.Second, Getenv: func(string) string { return "" }}
 	resp, err := c.Leader().GetAccess(ctx, &adminv1.GetAccessRequest{})
 	if err == nil && resp.GetAccess().GetVersion() == 0 {
 		add, grant := reach.OfUser(devcluster.Administrator), reach.OfUser(devcluster.Administrator)

@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/devcluster"
 	"github.com/kvasirdb/kvasir/internal/secure"
+	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // alreadyRunning shows a cluster that did not have to be started.
@@ -50,7 +51,7 @@ func (d *Commands) printStatus(cluster *devcluster.Cluster, names ...string) err
 }
 
 func writeDevStatus(w io.Writer, status []devcluster.Status) {
-	t := console.NewTable("NAME", "ROLE", "ZONE", "STATE", ">PID", "CLIENT", "ADMIN")
+	t := console.NewTable("NAME", "ROLE", "ZONE", "STATE", ">PID", "CLIENT", "ADMIN", "HTTP", "REDIS")
 	for _, s := range status {
 		state, pid := s.State, "-"
 		if s.Removed && state == devcluster.Stopped {
@@ -63,13 +64,17 @@ func writeDevStatus(w io.Writer, status []devcluster.Status) {
 		if s.Secure {
 			scheme = "https://"
 		}
-		t.Add(s.Name, s.Role, cmp.Or(s.Zone, "-"), state, pid, s.ClientAddr, scheme+s.AdminAddr)
+		http := "-"
+		if s.HTTPAddr != "" {
+			http = scheme + s.HTTPAddr
+		}
+		t.Add(s.Name, s.Role, cmp.Or(s.Zone, "-"), state, pid, s.ClientAddr, scheme+s.AdminAddr, http, cmp.Or(s.RedisAddr, "-"))
 	}
 	t.Write(w)
 }
 
 // welcome says what was started and what to try. For programs it prints the status.
-func (d *Commands) welcome(cluster *devcluster.Cluster, context string, detached bool) error {
+func (d *Commands) welcome(cluster *devcluster.Cluster, context string, detached, hasPlayground bool) error {
 	what, err := cluster.Describe()
 	if err != nil {
 		return err
@@ -97,9 +102,16 @@ func (d *Commands) welcome(cluster *devcluster.Cluster, context string, detached
 	}); i >= 0 {
 		pages = "http://" + status[i].AdminAddr + "/"
 	}
-	others, err := otherClients(cluster, status[0])
+	others, err := otherClients(cluster, status[0], "curl %s/v1/kv/default/greeting", "redis-cli %s set greeting hello")
 	if err != nil {
 		return err
+	}
+	if hasPlayground {
+		count, err := otherClients(cluster, status[0], "curl -X POST %s/v1/incr/playground/clicks", "redis-cli %s -n "+topology.PlaygroundDatabase+" incr clicks")
+		if err != nil {
+			return err
+		}
+		others += fmt.Sprintf("\n\nCounters, locks, transactions and watches work in the namespace playground:\n  %s incr clicks -n playground%s", kvctl, count)
 	}
 	return d.Term.Print(status, func(w io.Writer) {
 		fmt.Fprintf(w, "Kvasir is ready: %s.\nSee it in a browser: %s\n\n", what, pages)
@@ -120,18 +132,19 @@ Try%[3]s:%[8]s
 	})
 }
 
-// otherClients returns lines with curl and redis-cli to try.
-func otherClients(cluster *devcluster.Cluster, node devcluster.Status) (string, error) {
+// otherClients returns lines with curl and redis-cli to try. Their formats have %s for the arguments that lead to the node.
+func otherClients(cluster *devcluster.Cluster, node devcluster.Status, curl, redis string) (string, error) {
 	_, port, err := net.SplitHostPort(node.RedisAddr)
 	if err != nil || node.HTTPAddr == "" { // there are no such ports
 		return "", nil
 	}
+	lines := "\n  " + curl + "\n  " + redis
 	files, _, err := cluster.Credentials()
 	if err != nil || files == (secure.TLSFiles{}) {
-		return fmt.Sprintf("\n  curl %s/v1/kv/default/greeting\n  redis-cli -p %s set greeting hello", node.HTTPAddr, port), err
+		return fmt.Sprintf(lines, node.HTTPAddr, "-p "+port), err
 	}
 	tls := fmt.Sprintf("--cert %s --key %s --cacert %s", files.Cert, files.Key, files.CA)
-	return fmt.Sprintf("\n  curl %s https://%s/v1/kv/default/greeting\n  redis-cli -p %s --tls %[1]s set greeting hello", tls, node.HTTPAddr, port), nil
+	return fmt.Sprintf(lines, tls+" https://"+node.HTTPAddr, "-p "+port+" --tls "+tls), nil
 }
 
 // invocation returns how to call kvctl here: by its name if $PATH leads to it, else by its path, relative if

@@ -4,6 +4,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -26,7 +27,9 @@ changed later.
 
 With --database-0 the namespace is conditional, too, and becomes database 0 for clients of Redis, so
 that they can use INCR, SET NX, EXPIRE and locks without a SELECT. What they have stored in the
-namespace that was database 0 stays there. Users who have a home keep it (kvctl user show).`,
+namespace that was database 0 stays there. Users who have a home keep it (kvctl user show).
+
+A new namespace playground replaces the one of kvctl dev, as long as that has no records.`,
 		Example: `  kvctl namespace create orders
   kvctl namespace create events --n 5 --w 40% --r one --read-repair async --ttl 7d
   kvctl namespace create accounts --conditional
@@ -37,7 +40,11 @@ namespace that was database 0 stays there. Users who have a home keep it (kvctl 
 			if conditional || database0 {
 				settings.Conditional = new(true)
 			}
-			resp, err := cluster.Leader().CreateNamespace(cmd.Context(), &adminv1.CreateNamespaceRequest{Name: args[0], Settings: settings})
+			var resp *adminv1.CreateNamespaceResponse
+			err := playground.Claim(cmd.Context(), cluster, args[0], func() (err error) {
+				resp, err = cluster.Leader().CreateNamespace(cmd.Context(), &adminv1.CreateNamespaceRequest{Name: args[0], Settings: settings})
+				return err
+			})
 			if err != nil {
 				return err
 			}

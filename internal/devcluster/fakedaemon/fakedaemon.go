@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
+	"google.golang.org/grpc"
 )
 
 // Behaviour is the environment variable that makes processes misbehave, such as
@@ -107,7 +108,12 @@ var held []io.Closer
 
 // listen opens all ports of a process. unready says why it is not ready.
 func listen(c config, unready string) error {
-	for _, address := range []string{c.Listen, c.GossipListen, c.RaftListen} {
+	clients, err := net.Listen("tcp", c.Listen)
+	if err != nil {
+		return err
+	}
+	go grpc.NewServer().Serve(clients) // it refuses every call at once, so that kvctl does not wait
+	for _, address := range []string{c.GossipListen, c.RaftListen} {
 		if address == "" {
 			continue
 		}

@@ -1,0 +1,136 @@
+// Package playground creates the namespace that a development cluster comes with, and lets it give way to one of the user's that
+// has the same name. It has no commands, and never drops a namespace that has records.
+package playground
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/devcluster"
+	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/topology"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+const (
+	name = topology.PlaygroundNamespace
+	// setAside is the name of the playground while it is being replaced.
+	setAside = name + "-replaced"
+	// feed is how long the playground keeps its changes.
+	feed = 24 * time.Hour
+)
+
+// On a busy machine, a process that is ready may still miss the leader's question for its version.
+const (
+	createAttempts = 5
+	createPause    = 200 * time.Millisecond
+)
+
+// Create creates the playground, and waits until the nodes serve it. A namespace of its name stays as it is, unless the cluster was
+// founded with it as database 0: then it gets the feed.
+func Create(ctx context.Context, cluster *reach.Connection, isDatabase0 bool) error {
+	settings := &adminv1.NamespaceSettings{Conditional: new(true), FeedMs: new(uint64(feed.Milliseconds()))}
+	create := func() (epoch uint64, _ error) {
+		if isDatabase0 {
+			resp, err := cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: name, Settings: settings})
+			return resp.GetEpoch(), err
+		}
+		resp, err := cluster.Leader().CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: name, Settings: settings})
+		return resp.GetEpoch(), err
+	}
+	for attempt := 1; ; attempt++ {
+		epoch, err := create()
+		switch e := fault.AsError(err); {
+		case err == nil:
+			return awaitEpoch(ctx, cluster, epoch)
+		case e.Code == codes.AlreadyExists:
+			return nil
+		case e.Reason != fault.ReasonOlderSoftware || attempt == createAttempts || !console.Sleep(ctx, createPause):
+			return err
+		}
+	}
+}
+
+// awaitEpoch waits until all nodes that run have applied an epoch.
+func awaitEpoch(ctx context.Context, cluster *reach.Connection, epoch uint64) error {
+	behind := func(n *view.Node) bool { return n.Status.GetEpoch() < epoch && n.Down() == "" }
+	v, err := view.Await(ctx, cluster, behind)
+	if late := v.NamesOf(behind); err == nil && len(late) > 0 {
+		return fmt.Errorf("%s has not applied epoch %s", late[0], topology.EpochString(epoch))
+	}
+	return err
+}
+
+// Original reports whether a namespace is the playground that kvctl dev has created. The topology has no field for that, because
+// older versions would not keep it. So it is recognized as the first namespace that was added to a cluster on one machine, with
+// the name and the settings that Create gives it.
+func Original(t *topology.Topology, ns *topology.Namespace) bool {
+	first := uint32(topology.FoundingNamespaceID + 1)
+	if founded := t.NamespaceByID(first); founded != nil && founded.Name == t.Settings.Database0 && founded != ns {
+		first++
+	}
+	elsewhere := func(n topology.Node) bool { return !strings.HasPrefix(n.Address, devcluster.Host+":") }
+	return ns != nil && ns == t.Playground() && ns.ID == first && ns.Feed.FromCreation && ns.Feed.Keep == feed &&
+		!slices.ContainsFunc(t.Nodes, elsewhere)
+}
+
+// Unused reports whether a namespace is the original playground, and has no records.
+func Unused(ctx context.Context, cluster *reach.Connection, t *topology.Topology, ns *topology.Namespace) bool {
+	return Original(t, ns) && ns.Name != t.Database0() && isEmpty(ctx, cluster, name)
+}
+
+// isEmpty reports whether a namespace is known to have no records.
+func isEmpty(ctx context.Context, cluster *reach.Connection, namespace string) bool {
+	c, err := cluster.OpenClient(ctx, cluster.Timeout)
+	if err != nil {
+		return false
+	}
+	defer c.Close()
+	for range c.Scan(ctx, client.Range{Limit: 1, KeysOnly: true}, client.Namespace(namespace)) {
+		return false // a record, or an error
+	}
+	return true
+}
+
+// Claim calls take, which gives a name to a namespace. If the unused playground has that name, it is replaced: scripts that create
+// a namespace playground of their own are older than the one of kvctl dev.
+//
+// The playground is first renamed, and dropped only if it is still empty once no node writes to it. If take fails, it gets its
+// name back.
+func Claim(ctx context.Context, cluster *reach.Connection, wanted string, take func() error) error {
+	refusal := take()
+	if refusal == nil || wanted != name || fault.AsError(refusal).Code != codes.AlreadyExists {
+		return refusal
+	}
+	if t, err := cluster.Topology(ctx); err != nil || !Unused(ctx, cluster, t, t.Playground()) {
+		return refusal
+	}
+	renamed, err := cluster.Leader().RenameNamespace(ctx, &adminv1.RenameNamespaceRequest{Name: name, To: setAside})
+	if err != nil {
+		return refusal
+	}
+	if awaitEpoch(ctx, cluster, renamed.GetEpoch()) == nil && isEmpty(ctx, cluster, setAside) {
+		refusal = take()
+	}
+	ctx = context.WithoutCancel(ctx)
+	if refusal != nil {
+		_, err = cluster.Leader().RenameNamespace(ctx, &adminv1.RenameNamespaceRequest{Name: setAside, To: name})
+	} else {
+		_, err = cluster.Leader().DropNamespace(ctx, &adminv1.DropNamespaceRequest{Name: setAside})
+	}
+	if err != nil {
+		err = fmt.Errorf("the namespace %s of kvctl dev is left under the name %s: %w", name, setAside, err)
+		return errors.Join(refusal, err)
+	}
+	return refusal
+}
