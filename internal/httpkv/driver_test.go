@@ -93,7 +93,9 @@ func (b *bench) startDriver(t *testing.T, l language, source, name string, endpo
 	t.Cleanup(func() {
 		defer cancel()
 		defer answers.Close()
-		in.Close()
+		if in.Close(); t.Failed() {
+			cancel() // it may wait for something that never comes
+		}
 		if err := <-ended; err != nil || t.Failed() && stderr.Len() > 0 {
 			t.Errorf("%s: %v: %s", name, err, &stderr)
 		}
