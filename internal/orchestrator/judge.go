@@ -142,13 +142,14 @@ func (e evidence) find() finding {
 	return f
 }
 
-// excuse says why a node that did not answer is not considered dead.
+// excuse says why a node that did not answer is not considered dead yet. The reports of the other
+// nodes may be older than its death, so they are in the past tense.
 func (e evidence) excuse() string {
-	can := fmt.Sprintf("%d of %d nodes can", e.peers-len(e.cannot), e.peers)
+	can := fmt.Sprintf("%d of %d nodes last reported that they reach it", e.peers-len(e.cannot), e.peers)
 	if e.answer == silent {
-		return fmt.Sprintf("slow: %s gets no answer in time, %s", e.by, can)
+		return fmt.Sprintf("slow: %s gets no answer in time; %s", e.by, can)
 	}
-	return fmt.Sprintf("%s cannot reach it, %s", e.by, can)
+	return fmt.Sprintf("%s cannot reach it; %s", e.by, can)
 }
 
 // failure says why a probe failed.

@@ -45,14 +45,16 @@ func noteHealth(s *agreed.State, v view) *topologyv1.Command {
 
 // became describes how a node's health has changed.
 func became(was, now agreed.FoundHealth, known bool, nowMillis int64) string {
-	after := time.Duration(nowMillis-was.SinceMillis) * time.Millisecond
+	after := (time.Duration(nowMillis-was.SinceMillis) * time.Millisecond).Round(100 * time.Millisecond)
 	switch {
 	case !now.Healthy:
 		return "is unhealthy: " + now.Reason
+	case now.Reason != "" && known && !was.Healthy:
+		return fmt.Sprintf("is back after %s, but has a problem: %s", after, now.Reason)
+	case now.Reason != "": // it still counts as healthy, but it may have died a moment ago
+		return "has a problem: " + now.Reason
 	case known && !was.Healthy:
-		return fmt.Sprintf("is healthy again after %s", after.Round(100*time.Millisecond))
-	case now.Reason != "":
-		return "is healthy, but " + now.Reason
+		return fmt.Sprintf("is healthy again after %s", after)
 	}
 	return "is healthy"
 }

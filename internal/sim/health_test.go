@@ -106,7 +106,7 @@ func TestOneWayCutFromTheOrchestrator(t *testing.T) {
 				t.Fatalf("it is unhealthy: %s", h.GetReason())
 			}
 		}
-		wantHealth(t, w, "node3", wantHealthy, "orch1 cannot reach it, 2 of 2 nodes can")
+		wantHealth(t, w, "node3", wantHealthy, "orch1 cannot reach it; 2 of 2 nodes last reported that they reach it")
 		for _, name := range []string{"node1", "node2"} {
 			wantHealth(t, w, name, wantHealthy)
 		}
@@ -189,7 +189,7 @@ func TestSlowNode(t *testing.T) {
 		operate(t, c, 3*time.Second)
 		for range 20 {
 			operate(t, c, time.Second)
-			wantHealth(t, w, "node3", wantHealthy, "slow: orch1 gets no answer in time, 2 of 2 nodes can")
+			wantHealth(t, w, "node3", wantHealthy, "slow: orch1 gets no answer in time; 2 of 2 nodes last reported that they reach it")
 		}
 		slow(6 * time.Second) // no ping is answered until links break
 		operate(t, c, 20*time.Second)
@@ -264,7 +264,7 @@ func TestCutOffOrchestrator(t *testing.T) {
 		operate(t, c, 15*time.Second)
 		wantHealth(t, w, "node1", wantHealthy)
 		for _, name := range []string{"node2", "node3"} {
-			wantHealth(t, w, name, wantHealthy, led+" cannot reach it, 1 of 1 nodes can")
+			wantHealth(t, w, name, wantHealthy, led+" cannot reach it; 1 of 1 nodes last reported that they reach it")
 		}
 	})
 }

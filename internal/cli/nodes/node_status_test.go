@@ -49,7 +49,7 @@ func testHealthSince(t *testing.T, f *clitest.Cluster) {
 		t.Errorf("document %v", d)
 	}
 	f.Run("node", "status", "node3").Want(t, 0, "unhealthy since 2026-03-0", "no process listens at its address", "s ago")
-	f.Run("node", "ls").Want(t, 0, "node2 is healthy, but slow")
+	f.Run("node", "ls").Want(t, 0, "node2 has a problem: slow")
 }
 
 // TestStatusOfStrangeFigures: a node cannot break the documents of all.

@@ -191,7 +191,7 @@ func (n *Node) Remarks() (out []string) {
 	// The orchestrators repeat what the node says about itself.
 	said := func(before string) bool { return gist(before) == gist(cmp.Or(n.reason, n.Status.GetReason())) }
 	if why := cmp.Or(n.reason, n.Status.GetReason()); why != "" && n.Healthy() && !slices.ContainsFunc(out, said) {
-		out = append(out, "is healthy, but "+why)
+		out = append(out, "has a problem: "+why) // not "is healthy": it may have died a moment ago
 	}
 	return out
 }
