@@ -1,8 +1,10 @@
 package orchestrator
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 
@@ -159,17 +161,20 @@ func updateNamespace(t *topology.Topology, name string, set topology.NamespaceSe
 	if err != nil {
 		return nil, nil, err
 	}
-	cmd := command(t, "namespace", name, "set: "+ns.Describe(),
+	changes := wanted.ChangesFrom(t.Namespace(name))
+	if wanted.N != ns.N {
+		changes = append(changes, fmt.Sprintf("the number of replicas goes from %d to %d", ns.N, wanted.N))
+	}
+	cmd := command(t, "namespace", name, "set: "+cmp.Or(strings.Join(changes, ", "), "as before"),
 		&topologyv1.Mutation{Kind: &topologyv1.Mutation_UpdateNamespace{UpdateNamespace: &topologyv1.UpdateNamespace{Namespace: ns.Proto()}}})
 	cmd.Level = levelOf(&ns)
 	op := &topologyv1.Operation{NamespaceId: ns.ID}
 	switch {
 	case wanted.N != ns.N:
-		cmd.Change.What += fmt.Sprintf(", N to become %d", wanted.N)
 		op.Kind, op.TargetN = agreed.KindReplicas, uint32(wanted.N)
 		op.Title = fmt.Sprintf("N of namespace %s from %d to %d", name, ns.N, wanted.N)
 	case wanted.W != ns.W || wanted.R != ns.R:
-		cmd.Change.What += fmt.Sprintf(", W and R to become %s and %s", wanted.W, wanted.R)
+		cmd.Change.What += "; an operation changes the quorums"
 		op.Kind, op.TargetWriteQuorum, op.TargetReadQuorum = agreed.KindQuorums, wanted.W.String(), wanted.R.String()
 		op.Title = fmt.Sprintf("W and R of namespace %s from %s and %s to %s and %s", name, ns.W, ns.R, wanted.W, wanted.R)
 	default:

@@ -34,13 +34,21 @@ func noteHealth(s *agreed.State, v view) *topologyv1.Command {
 		}
 		m.Nodes = append(m.Nodes, now.Proto())
 		names = append(names, n.Name)
-		what = append(what, fmt.Sprintf("%s, #%d, %s", n.Name, n.Incarnation, became(was, now, known, v.nowMillis)))
+		what = append(what, unambiguous(s.Topology, n)+" "+became(was, now, known, v.nowMillis))
 	}
 	if len(m.Nodes) == 0 {
 		return nil
 	}
 	return command(s.Topology, "health", eventName(names), strings.Join(what, "; "),
 		&topologyv1.Mutation{Kind: &topologyv1.Mutation_FindHealth{FindHealth: m}})
+}
+
+// unambiguous returns the name of a node, with its incarnation while a successor has the same name.
+func unambiguous(t *topology.Topology, n *topology.Node) string {
+	if slices.ContainsFunc(t.Nodes, func(other topology.Node) bool { return other.Name == n.Name && other.Incarnation != n.Incarnation }) {
+		return fmt.Sprintf("%s, #%d,", n.Name, n.Incarnation)
+	}
+	return n.Name
 }
 
 // became describes how a node's health has changed.
@@ -76,7 +84,7 @@ func noteConditions(s *agreed.State, v view) *topologyv1.Command {
 		// This comes before frozen, because it begins when frozen ends.
 		{agreed.ConditionThaw, "recovery", thawing(s, v), "the extra time for unhealthy nodes is over"},
 		{agreed.ConditionFrozen, "recovery", frozen(s.Topology, v), "few enough nodes are unhealthy: the orchestrators replace, launch and rebalance nodes again"},
-		{agreed.ConditionRedundancy, "recovery", degraded(s.Topology, v), "every vnode has all its replicas alive again"},
+		{agreed.ConditionRedundancy, "recovery", degraded(s.Topology, v), "every key has all its replicas again"},
 	} {
 		if cmd := condition(s, c.kind, c.subject, c.text, c.over); cmd != nil {
 			return cmd
@@ -152,7 +160,7 @@ func grace(s *agreed.State, v view) time.Duration {
 func degraded(t *topology.Topology, v view) string {
 	n := t.LargestN()
 	if worst := slices.Min(t.LiveReplicas(n, v.healthy)); worst < n {
-		return fmt.Sprintf("there are vnodes with %d of %d replicas alive", worst, n)
+		return fmt.Sprintf("some keys have only %d of %d replicas alive", worst, n)
 	}
 	return ""
 }

@@ -74,7 +74,7 @@ func TestASpareTakesTheDeadNodesPlace(t *testing.T) {
 	s, cfg := ringOf(t, 3)
 	s = registerNode(t, s, "n4", "z")
 	short := func(o *observed) { o.dead = []uint64{2} }
-	if s, did := play(t, s, cfg, short); len(did) != 0 || s.Condition(agreed.ConditionRedundancy) != "there are vnodes with 2 of 3 replicas alive" {
+	if s, did := play(t, s, cfg, short); len(did) != 0 || s.Condition(agreed.ConditionRedundancy) != "some keys have only 2 of 3 replicas alive" {
 		t.Fatalf("a node that is dead for a moment: %q, %q", did, s.Condition(agreed.ConditionRedundancy))
 	}
 	s, did := play(t, s, cfg, func(o *observed) { lose(2)(o); o.provisions = true })

@@ -234,25 +234,6 @@ func (t *Topology) FoundingNamespaces(n int) []Namespace {
 	return out
 }
 
-// Describe writes the settings of a namespace for people.
-func (ns *Namespace) Describe() string {
-	hints, ttl := "off", "none"
-	if ns.Hints {
-		hints = "on"
-	}
-	if ns.TTL > 0 {
-		ttl = ns.TTL.String()
-	}
-	text := fmt.Sprintf("N=%d W=%s R=%s read repair %s (chance %g) hints %s TTL %s reporting %s audit %s", ns.N, ns.W, ns.R, ns.ReadRepair, ns.RepairChance, hints, ttl, ns.Reporting, ns.Audit)
-	if ns.Conditional {
-		text += " conditional"
-	}
-	if ns.Feed.On() {
-		text += " feed " + ns.Feed.String()
-	}
-	return text
-}
-
 // ChangedNamespace checks new settings of a namespace. It returns ns, which the namespace becomes
 // at once, and wanted, which it becomes in the end: N is changed by an operation, and so are
 // quorums that cannot change from one epoch to the next. Errors are *Refusal.

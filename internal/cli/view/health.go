@@ -151,20 +151,21 @@ func (d *HealthDoc) Failures() []string {
 	return Alike(d.Namespaces, (*NamespaceHealthDoc).failures)
 }
 
-// Write writes the result as text. Only people get the summary: a script may count the lines that say "is down".
+// Write writes the result as text. People get the summary, and plain words. Scripts get the lines that they may rely on: they may
+// count those that say "is down".
 func (d *HealthDoc) Write(w io.Writer, forPeople bool) {
-	first := d.Status
+	first, namespaces := d.Status, d.served()
 	if forPeople {
-		first += ": " + d.Summary
+		first, namespaces = d.Status+": "+d.Summary, Shortfalls(d.Namespaces)
 	}
-	console.Lines(w, slices.Concat([]string{first}, d.Problems(), d.Served(), d.Advice()))
+	console.Lines(w, slices.Concat([]string{first}, d.down, d.remarks, namespaces, d.Advice()))
 }
 
-// Problems says what is wrong with nodes.
-func (d *HealthDoc) Problems() []string { return slices.Concat(d.down, d.remarks) }
+// Remarks says what is wrong with nodes that are up.
+func (d *HealthDoc) Remarks() []string { return d.remarks }
 
-// Served says which namespaces meet their quorums.
-func (d *HealthDoc) Served() []string {
+// served says which namespaces meet their quorums.
+func (d *HealthDoc) served() []string {
 	return Alike(d.Namespaces, func(ns *NamespaceHealthDoc) []string {
 		if !ns.Served() {
 			return nil

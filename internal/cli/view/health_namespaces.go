@@ -2,6 +2,7 @@ package view
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
@@ -65,10 +66,61 @@ func (d *NamespaceHealthDoc) failures() (out []string) {
 		}
 	}
 	if d.HeldUp > 0 {
-		out = append(out, fmt.Sprintf("writes to %d of %s wait for a reporting node that does not accept them: "+
-			"start it or free disk space on it, or use kvctl namespace set NAMESPACE --reporting degrade", d.HeldUp, console.Plural(d.Vnodes, "vnode")))
+		out = append(out, fmt.Sprintf("writes to %d of %s "+heldUpWords, d.HeldUp, console.Plural(d.Vnodes, "vnode")))
 	}
 	return out
+}
+
+const heldUpWords = "wait for a reporting node that does not accept them: " +
+	"start it or free disk space on it, or use kvctl namespace set NAMESPACE --reporting degrade"
+
+// Shortfalls says in plain words what the keys of namespaces lack. It says nothing of those that have all their replicas, and names
+// namespaces only if they differ.
+func Shortfalls(docs []NamespaceHealthDoc) []string {
+	if len(docs) > 0 && !slices.ContainsFunc(docs, func(d NamespaceHealthDoc) bool {
+		return d.HeldUp > 0 || !slices.Equal(d.shortfalls(), docs[0].shortfalls())
+	}) {
+		return docs[0].shortfalls()
+	}
+	// The gravest come first, because a long list is cut.
+	return slices.Concat(
+		Alike(slices.DeleteFunc(slices.Clone(docs), func(d NamespaceHealthDoc) bool { return d.Served() }), (*NamespaceHealthDoc).shortfalls),
+		Alike(slices.DeleteFunc(slices.Clone(docs), func(d NamespaceHealthDoc) bool { return !d.Served() }), (*NamespaceHealthDoc).shortfalls))
+}
+
+func (d *NamespaceHealthDoc) shortfalls() (out []string) {
+	say := func(vnodes int, sentence string) {
+		if vnodes > 0 {
+			out = append(out, fmt.Sprintf(sentence, d.keysOf(vnodes)))
+		}
+	}
+	if d.NotWritable == d.NotReadable {
+		say(d.NotWritable, "%s have too few working replicas to be read or written")
+	} else {
+		say(d.NotWritable, "%s have too few working replicas to be written")
+		say(d.NotReadable, "%s have too few working replicas to be read")
+	}
+	say(d.HeldUp, "writes to %s "+heldUpWords)
+	switch {
+	case len(out) > 0 || d.Vnodes == 0 || d.fewestWriting >= d.N:
+	case d.fewestWriting == d.W:
+		out = append(out, fmt.Sprintf("only %d of %d replicas work for some keys; if one more fails, those keys cannot be written", d.fewestWriting, d.N))
+	default:
+		out = append(out, fmt.Sprintf("only %d of %d replicas work for some keys", d.fewestWriting, d.N))
+	}
+	return out
+}
+
+// keysOf names the share of the keys that some vnodes have.
+func (d *NamespaceHealthDoc) keysOf(vnodes int) string {
+	switch percent := 100 * vnodes / d.Vnodes; percent {
+	case 100:
+		return "all keys"
+	case 0:
+		return "less than 1% of the keys"
+	default:
+		return fmt.Sprintf("about %d%% of the keys", percent)
+	}
 }
 
 // maxNamed is how many namespaces of a group are named.

@@ -48,7 +48,7 @@ func TestBrowserPages(t *testing.T) {
 	b.reads("without node2 and zone z1, some keys could not be read or written")
 	b.has("circle.failing")
 	b.check("ring-off", "")
-	b.visit(base+"namespaces", "linearizable")
+	b.visit(base+"namespaces", "conditional, a feed of 24h")
 	b.check("namespaces", "namespaces")
 
 	b.visit(base, "every key can be read and written")

@@ -129,7 +129,7 @@ func TestHundredsOfNodes(t *testing.T) {
 		}
 	}
 	// Two zones off: no vnode has a quorum, and each sector of the picture says so.
-	if html := untilShown(t, http.DefaultClient, base+"ring?zone=z1&zone=z2", " of 4,096 vnodes cannot be written"); dashesOf(html, "failing") != 256 {
+	if html := untilShown(t, http.DefaultClient, base+"ring?zone=z1&zone=z2", "all keys have too few working replicas"); dashesOf(html, "failing") != 256 {
 		t.Errorf("%d sectors are marked, want 256", dashesOf(html, "failing"))
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/quorum"
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
@@ -26,6 +27,8 @@ type namespacesData struct {
 	Rows            []namespaceRow
 	Filter          string
 	Count, Matching int
+	// Backups and Feeds are set if the table needs their columns.
+	Backups, Feeds bool
 	// Remarks say what is not known.
 	Remarks []string
 	// HotKeys is nil if NoKeys says why.
@@ -34,8 +37,10 @@ type namespacesData struct {
 }
 
 type namespaceRow struct {
-	Name, Status, W, R, Reads, Size, Records, Backup, Watches string
-	N                                                         int
+	Name, Status, Size, Records, Backup, Watches string
+	N                                            int
+	// Settings are those that differ from the defaults.
+	Settings string
 }
 
 func drawNamespaces(l *look) (any, error) {
@@ -43,17 +48,18 @@ func drawNamespaces(l *look) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &namespacesData{Filter: l.form.Get("name"), Count: len(seen), NoKeys: l.cfg.NoKeys}
+	d := &namespacesData{Filter: l.form.Get("name"), Count: len(seen), Backups: t.Settings.Backup.Target != "", NoKeys: l.cfg.NoKeys}
 	seen = slices.DeleteFunc(seen, func(ns *topology.Namespace) bool { return !strings.Contains(ns.Name, d.Filter) })
 	slices.SortFunc(seen, func(a, b *topology.Namespace) int { return console.CompareNames(a.Name, b.Name) })
 	d.Matching, seen = len(seen), seen[:min(len(seen), maxRows)]
 	for _, ns := range seen {
-		row := namespaceRow{
-			Name: ns.Name, Status: unknown, N: ns.N, W: console.QuorumText(ns.W, ns.N), R: console.QuorumText(ns.R, ns.N), Reads: view.ReadsText(ns),
-			Size: unknown, Records: unknown, Backup: unknown, Watches: unknown,
+		settings := ns.Unusual()
+		if ns.Strength() == quorum.Eventual {
+			settings = append(settings, "a read may miss recent writes")
 		}
-		if !ns.Feed.On() {
-			row.Watches = "no feed"
+		row := namespaceRow{Name: ns.Name, Status: unknown, N: ns.N, Settings: strings.Join(settings, ", "), Size: unknown, Records: unknown, Backup: unknown}
+		if ns.Feed.On() {
+			row.Watches, d.Feeds = unknown, true
 		}
 		d.Rows = append(d.Rows, row)
 	}
@@ -103,7 +109,7 @@ func (d *namespacesData) addUsage(t *topology.Topology, seen []*topology.Namespa
 func (l *look) backupAges(t *topology.Topology) func(*topology.Namespace) string {
 	schedule := t.Settings.Backup
 	if schedule.Target == "" {
-		return func(*topology.Namespace) string { return "not scheduled" }
+		return func(*topology.Namespace) string { return "" }
 	}
 	operations, err := l.session.operations.get(l.ctx)
 	began := view.BackupsOf(schedule, operations.GetBackup()).GetNewestMs()

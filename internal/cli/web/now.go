@@ -27,7 +27,7 @@ const (
 
 type nowData struct {
 	Status, Summary string
-	// Findings say what is wrong or right, Advice what to do, and Course what the cluster does by itself.
+	// Findings say what is wrong, Advice what to do, and Course what the cluster does by itself.
 	Findings, Advice, Course []string
 	Operations               []*operation.Doc
 	// Nodes are those that get a row, of Count. Zones are set if some do not.
@@ -69,12 +69,11 @@ func drawNow(l *look) (any, error) {
 	} else if s.Topology.Settings.Backup.Target != "" {
 		health.BackupProblems = []string{"whether regular backups succeed is not known while the orchestrators' leader does not answer"}
 	}
-	d.Findings, d.Course = slices.Concat(few(health.Failures()), few(health.Problems()), few(health.Served())), few(replacements(s, l.now))
+	// The summary names the nodes that are down, and their rows say why.
+	d.Findings, d.Course = slices.Concat(few(view.Shortfalls(health.Namespaces)), few(health.Remarks())), few(replacements(s, l.now))
 	d.Advice = slices.Concat(adviceOnDownNodes(s), few(health.Advice()))
 	for _, c := range s.Conditions {
-		if c.GetKind() == agreed.ConditionRedundancy {
-			d.Findings = append(d.Findings, c.GetText())
-		} else {
+		if c.GetKind() != agreed.ConditionRedundancy { // the findings say that
 			d.Course = append(d.Course, c.GetText())
 		}
 	}
@@ -132,7 +131,7 @@ func replacements(s *state, now time.Time) (out []string) {
 		case after == 0:
 			out = append(out, fmt.Sprintf("%s is not replaced, because replace_after is 0s", n.Name))
 		case left > 0:
-			out = append(out, fmt.Sprintf("unless %s returns within %s, the orchestrators replace it if another node can take its slots (replace_after is %s)",
+			out = append(out, fmt.Sprintf("unless %s returns within %s, the orchestrators replace it if another node can take its data (replace_after is %s)",
 				n.Name, console.DurationText(left.Round(time.Second)), console.DurationText(after)))
 		}
 	}

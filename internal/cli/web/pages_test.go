@@ -37,26 +37,39 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// everybody may do everything.
-type everybody struct{}
+// everybody may do everything. beforeWrite may be nil.
+type everybody struct{ beforeWrite func() }
 
-func (everybody) Name() string                                 { return "" }
-func (everybody) May(string, topology.Rights) error            { return nil }
-func (everybody) Sees(string) bool                             { return true }
-func (everybody) Begin(*kvv1.SessionCall) (func(error), error) { return nil, nil }
+func (everybody) Name() string                      { return "" }
+func (everybody) May(string, topology.Rights) error { return nil }
+func (everybody) Sees(string) bool                  { return true }
+
+func (e everybody) Begin(call *kvv1.SessionCall) (func(error), error) {
+	if e.beforeWrite != nil && call.GetGet() == nil && call.GetScan() == nil {
+		e.beforeWrite()
+	}
+	return nil, nil
+}
 
 // site is a console of a simulated cluster.
 type site struct {
 	*clitest.Cluster
 	t       *testing.T
 	handler http.Handler
-	// written counts the bytes that the console has sent to the cluster.
-	written atomic.Int64
+	// written counts the bytes that the console has sent to the cluster, and read those that it has received.
+	written, read atomic.Int64
+	beforeWrite   func()
 }
 
 type countingConn struct {
 	net.Conn
-	written *atomic.Int64
+	written, read *atomic.Int64
+}
+
+func (c countingConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.read.Add(int64(n))
+	return n, err
 }
 
 func (c countingConn) Write(p []byte) (int, error) {
@@ -72,11 +85,11 @@ func simulate(t *testing.T, cfg sim.Config, test func(t *testing.T, s *site)) {
 			if err != nil {
 				return nil, err
 			}
-			return countingConn{conn, &s.written}, nil
+			return countingConn{conn, &s.written, &s.read}, nil
 		}
 		s.handler = web.New(web.Config{
 			Name: "node1", Host: "kv1", Endpoints: c.Endpoints()[:1], Transport: rpc.Transport{Dial: dial},
-			Viewer: func(*http.Request) web.Viewer { return everybody{} },
+			Viewer: func(*http.Request) web.Viewer { return everybody{s.beforeWrite} },
 			OpenClient: func(ctx context.Context) (*client.Client, error) {
 				return client.New(ctx, c.Endpoints(), client.WithDialer(dial))
 			},
@@ -198,13 +211,18 @@ func dashesOf(page, class string) (n int) {
 	return n
 }
 
-// sameAsHealth checks that the page Now has every sentence of kvctl health.
+// sameAsHealth checks that the page Now has every sentence of kvctl health. Why a node is down is in its row.
 func (s *site) sameAsHealth(wantedSummary string) {
 	s.t.Helper()
 	lines := strings.Split(strings.TrimSpace(s.RunWith(func(a *cli.App) { a.Terminal = true }, "health").Stdout), "\n")
 	status, summary, _ := strings.Cut(lines[0], ": ")
 	page := s.get("")
-	shows(s.t, page, lines[1:]...)
+	for _, line := range lines[1:] {
+		if m := regexp.MustCompile(`^node (\w+) is down: (.*)`).FindStringSubmatch(line); m != nil {
+			line = fmt.Sprintf("%s %s down: %s", m[1], s.Topology().Resolve(m[1]).Zone, m[2])
+		}
+		shows(s.t, page, line)
+	}
 	if headline := fmt.Sprintf(`<h1 class="mark %s">%s</h1>`, status, wantedSummary); summary != wantedSummary || !strings.Contains(page, headline) {
 		s.t.Errorf("kvctl health says %q, want that and the page to have %s", summary, headline)
 	}
@@ -216,7 +234,7 @@ func TestNowSaysWhatHealthSays(t *testing.T) {
 		s.Crash("node3", sim.Kill)
 		time.Sleep(30 * time.Second)
 		s.sameAsHealth("node3 is down; every key can be read and written")
-		shows(t, s.get(""), "kvctl node status node3", "node3, #3, is unhealthy")
+		shows(t, s.get(""), "kvctl node status node3", "node3 is unhealthy")
 		s.Crash("node2", sim.Kill)
 		time.Sleep(30 * time.Second)
 		s.sameAsHealth("node2 and node3 are down; some keys cannot be read or written")
@@ -274,13 +292,13 @@ func TestRing(t *testing.T) {
 	simulate(t, sim.Config{Nodes: 4}, func(t *testing.T, s *site) {
 		page := s.get("ring?key=greeting&off=node2&off=node1")
 		clitest.Golden(t, "ring", textOf(page))
-		if all, failing := dashesOf(page, "slots [^\"]*"), dashesOf(page, "failing"); all != 8*3 || failing == 0 || !strings.Contains(page, fmt.Sprint(failing, " of 8 vnodes cannot be written")) {
+		if all, failing := dashesOf(page, "slots [^\"]*"), dashesOf(page, "failing"); all != 8*3 || failing == 0 || !strings.Contains(page, fmt.Sprintf("about %d%% of the keys have too few", 100*failing/8)) {
 			t.Errorf("the picture has %d slots and %d marks:\n%s", all, failing, textOf(page))
 		}
 		// The supposition is what then happens.
 		s.Crash("node1", sim.Kill)
 		s.Crash("node2", sim.Kill)
-		shows(t, page, strings.Split(strings.TrimPrefix(strings.TrimSpace(s.Run("health").Stderr), "kvctl: "), "; ")...)
+		shows(t, s.RunWith(func(a *cli.App) { a.Terminal = true }, "health").Stdout, strings.Split(textOf(sectionOf(page, "ring-verdict")), "\n")[1])
 	})
 }
 
@@ -392,8 +410,8 @@ func TestNamespaces(t *testing.T) {
 		}
 		text := textOf(s.get("namespaces"))
 		for _, want := range []string{
-			`cache 2 1 \(one\) 1 \(one\) eventual 0 B 0 left out no feed`, `default 3 .* strong \d+ B 3 \d m( \d+ s)? ago no feed`,
-			`orders 3 .* linearizable 0 B 0 \d m( \d+ s)? ago 1\n`, `young .* ago, if it existed then`, `\na default \d`,
+			`cache 0 0 B 2 writes wait for 1 replica, reads ask 1 replica, a read may miss recent writes left out\n`, `default 3 \d+ B 3 the defaults \d m( \d+ s)? ago\n`,
+			`orders 0 0 B 3 conditional, a feed of 1h \d m( \d+ s)? ago 1\n`, `young .* ago, if it existed then`, `\na default \d`,
 		} {
 			if !regexp.MustCompile(want).MatchString(text) {
 				t.Errorf("no match for %s:\n%s", want, text)

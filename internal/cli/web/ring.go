@@ -124,7 +124,7 @@ func (d *ringData) addNodes(s *state, nodesOff, zonesOff []string) map[uint64]*r
 
 func (d *ringData) judge(judge *topology.ServiceJudge) {
 	health := view.HealthDoc{Namespaces: view.NamespaceHealth(d.Topology, judge)}
-	d.Details = slices.Concat(few(health.Failures()), few(health.Served()))
+	d.Details = few(view.Shortfalls(health.Namespaces))
 	switch failing := len(health.Failures()) > 0; {
 	case failing && d.Supposed != "":
 		d.Status, d.Verdict = view.HealthUnavailable, fmt.Sprintf("without %s, some keys could not be read or written", d.Supposed)
@@ -133,7 +133,7 @@ func (d *ringData) judge(judge *topology.ServiceJudge) {
 	case d.Supposed != "":
 		d.Status, d.Verdict = view.HealthOK, fmt.Sprintf("without %s, every key could still be read and written", d.Supposed)
 	default:
-		d.Status, d.Verdict = view.HealthOK, "every key has enough replicas for its quorums"
+		d.Status, d.Verdict = view.HealthOK, "every key has enough replicas to be read and written"
 	}
 }
 
