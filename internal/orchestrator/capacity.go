@@ -145,7 +145,7 @@ func shrink(s *agreed.State, d *capacity.Decision, v view) *topologyv1.Command {
 	return cmd
 }
 
-func (s controlService) GetCapacity(context.Context, *adminv1.GetCapacityRequest) (*adminv1.GetCapacityResponse, error) {
+func (s controlService) GetCapacity(_ context.Context, r *adminv1.GetCapacityRequest) (*adminv1.GetCapacityResponse, error) {
 	state := s.o.machine.state.Load()
 	if state == nil {
 		return nil, noLeader()
@@ -158,6 +158,9 @@ func (s controlService) GetCapacity(context.Context, *adminv1.GetCapacityRequest
 		Settings: state.Topology.Settings.Proto(), Provisioner: s.o.cfg.Provision.Kind,
 		LookedMs: uint64(c.mu.seen.AtMillis), Desired: uint32(d.Desired), Why: d.Why, Waits: d.Waits,
 		ScaledUpMs: uint64(state.ScaledUpMillis), ScaledDownMs: uint64(state.ScaledDownMillis),
+	}
+	if r.GetLoadHistory() {
+		resp.LoadHistory = s.o.load.proto()
 	}
 	switch d.Action {
 	case capacity.Up:

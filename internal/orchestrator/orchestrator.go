@@ -42,6 +42,7 @@ type Orchestrator struct {
 	machine   *machine
 	raft      *consensus.Raft
 	health    *probes
+	load      loadHistory
 	scaling   scaling
 	measuring measuring
 	copies    copyWatch
@@ -228,6 +229,7 @@ func (o *Orchestrator) startGossipAndProbes(run context.Context) {
 			o.cfg.Logger.Warn("cannot leave gossip", "err", err)
 		}
 	})
+	o.workers.Go(func() { o.load.run(run, o.machine.topology, o.health.of) })
 	o.health.run(run)
 }
 

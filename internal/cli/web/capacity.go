@@ -26,6 +26,7 @@ type capacityData struct {
 	Rules       string
 	Signals     *console.Table
 	Charts      []chart
+	NoCharts    error
 	Grafana     string
 	Events      events
 	// BackupMillis is when the newest regular backup began, or 0. The history does not have backups.
@@ -48,17 +49,10 @@ func drawCapacity(l *look) (any, error) {
 			d.Rules, d.Signals = capacity.Rules(v.Rules).String(), v.Signals
 		}
 	}
-	c, span := l.observer.samples.get(), 5*time.Minute
-	if len(c.load) > 0 {
-		span = min(sampleSpan, l.now.Sub(time.UnixMilli(c.load[0].atMillis)).Truncate(span)+span)
+	load, err := l.session.load.get(l.ctx)
+	if d.NoCharts = err; err == nil {
+		d.Charts = load.charts()
 	}
-	to := l.now.Truncate(sampleEvery).Add(sampleEvery) // so the curves change only with a sample
-	recent := func(title string, points []point) chart {
-		ch := newChart(title, points, to.Add(-span).UnixMilli(), to.UnixMilli(), 3*sampleEvery)
-		ch.From, ch.To = console.DurationText(span)+" ago", "now"
-		return ch
-	}
-	d.Charts = []chart{recent("Operations a second", c.load), recent("Data nodes that are up", c.nodes)}
 	d.Events = l.events(fewEvents, view.AboutCapacity)
 	if operations, err := l.session.operations.get(l.ctx); err == nil {
 		d.BackupMillis = view.BackupsOf(s.Topology.Settings.Backup, operations.GetBackup()).GetNewestMs()

@@ -9,6 +9,12 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 )
 
+// point is a value at a time, in milliseconds.
+type point struct {
+	atMillis int64
+	value    float64
+}
+
 // chart is a curve in a box of 1000 by 100, which the browser stretches. Its labels are text beside the box, so they keep their size.
 type chart struct {
 	// Path is the line, and Last its end.

@@ -90,8 +90,18 @@ func (c *large) GetClusterStatus(context.Context, *adminv1.GetClusterStatusReque
 
 func (c *large) GetCapacity(context.Context, *adminv1.GetCapacityRequest) (*adminv1.GetCapacityResponse, error) {
 	nodes := uint32(len(c.t.Nodes))
+	hour := &adminv1.LoadHistory{}
+	for age := 359; age >= 0; age-- {
+		s := &adminv1.LoadSample{AgeMs: uint64(age * 10_000)}
+		for _, n := range c.t.Nodes {
+			if age > 24 || !slices.Contains(c.down, n.Incarnation) {
+				s.Nodes, s.Operations = append(s.Nodes, n.Incarnation), append(s.Operations, float32(8000-10*age+age*int(n.Incarnation)%7*100))
+			}
+		}
+		hour.Samples = append(hour.Samples, s)
+	}
 	return &adminv1.GetCapacityResponse{
-		Settings: c.t.Settings.Proto(), Provisioner: "docker", LookedMs: 1, Desired: nodes, Why: "all loads are near their targets",
+		LoadHistory: hour, Settings: c.t.Settings.Proto(), Provisioner: "docker", LookedMs: 1, Desired: nodes, Why: "all loads are near their targets",
 		Signals: []*adminv1.CapacitySignal{
 			{Name: capacity.CPU, Mean: 0.45, Peak: 0.5, PeakNode: 3, Target: 0.5, Wants: nodes - 6, Enough: nodes},
 			{Name: capacity.Disk, Mean: 0.57, Peak: 0.59, PeakNode: 3, Target: 0.6, Wants: nodes - 3, Enough: nodes},
@@ -118,9 +128,9 @@ func TestHundredsOfNodes(t *testing.T) {
 	base := serveLarge(t, 300, 4096, 17, 42, 200, 250)
 	for path, wanted := range map[string][]string{
 		"":           {"4 nodes are down", "12 of 300 nodes", "node250 z1 down: unhealthy", "from the orchestrators' last check, up to 21 s ago", "unless node17 returns within"},
-		"?all":       {"node299"},
+		"?all":       {"node299", "Last hour"},
 		"ring":       {"4096 vnodes", "Only 256 vnodes are drawn", "node300"},
-		"capacity":   {"has 300 data nodes, and wants 300"},
+		"capacity":   {"has 300 data nodes, and wants 300", "60 min ago"},
 		"namespaces": {"default", "41.0 GiB"},
 	} {
 		html := untilShown(t, http.DefaultClient, base+path, wanted...)

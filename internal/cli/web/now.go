@@ -34,6 +34,8 @@ type nowData struct {
 	Nodes []nodeRow
 	Count int
 	Zones []zoneMarks
+	// Span is the time that the curves of the nodes show, or "" if they are not known.
+	Span string
 	// Oldest is the age of the oldest figures, if that is worth saying.
 	Oldest        string
 	Orchestrators []mark
@@ -162,21 +164,19 @@ func (d *nowData) addNodes(l *look, s *state) {
 		slices.SortStableFunc(nodes, func(a, b *view.Node) int { return cmp.Compare(well(a), well(b)) })
 		nodes = nodes[:fewNodes]
 	}
-	curves, top, oldest := l.observer.samples.get().byNode, 1.0, time.Duration(0)
-	for _, n := range nodes {
-		for _, p := range curves[n.Incarnation] {
-			top = max(top, p.value)
-		}
+	load, err := l.session.load.get(l.ctx)
+	if err == nil {
+		d.Span = load.spanText()
 	}
-	for _, n := range nodes {
-		row, st := nodeRow{mark: markOf(n), Zone: n.Zone}, n.Status
+	paths, oldest := load.sparklines(console.Convert(nodes, func(n *view.Node) uint64 { return n.Incarnation })), time.Duration(0)
+	for i, n := range nodes {
+		row, st := nodeRow{mark: markOf(n), Zone: n.Zone, Path: paths[i]}, n.Status
 		if row.Figures = st != nil && n.Down() == ""; row.Figures {
 			oldest = max(oldest, n.Age)
 			row.CPU = console.PercentText(st.GetCpuUtilization())
 			row.Disk = console.PercentText(float64(st.GetDiskUsedBytes()) / float64(max(1, st.GetDiskUsedBytes()+st.GetDiskAvailableBytes())))
 			row.Load = console.RateText(view.OperationsPerSecond(st))
 			row.P99 = console.MicroText(max(st.GetGet().GetP99Us(), st.GetPut().GetP99Us()))
-			row.Path = linePath(curves[n.Incarnation], l.now.Add(-nodeSpan).UnixMilli(), l.now.UnixMilli(), overdue+tick, top)
 		}
 		d.Nodes = append(d.Nodes, row)
 	}

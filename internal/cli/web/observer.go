@@ -29,11 +29,10 @@ const (
 	maxChanges = 1000
 )
 
-// observer has a session while somebody looks, and the samples of the last hour.
+// observer has a session while somebody looks.
 type observer struct {
-	cfg     *Config
-	samples samples
-	mu      struct {
+	cfg *Config
+	mu  struct {
 		sync.Mutex
 		session *session
 		end     *time.Timer
@@ -48,6 +47,7 @@ type session struct {
 	changes     source[[]*topologyv1.Change]
 	operations  source[*adminv1.ListOperationsResponse]
 	capacity    source[*adminv1.GetCapacityResponse]
+	load        source[loadHistory]
 	usage       source[*usage]
 	// electing is since when the orchestrators have been found without a leader, or zero. Only rounds of state use it.
 	electing time.Time
@@ -82,13 +82,7 @@ func (o *observer) look() *session {
 func (o *observer) newSession() *session {
 	s := &session{connections: newConnections(o.cfg.Transport, o.cfg.Endpoints)}
 	control := adminv1.NewControlServiceClient(s.connections)
-	s.state.every, s.state.ask = tick, func(ctx context.Context) (*state, error) {
-		now, err := s.askState(ctx)
-		if err == nil {
-			o.samples.add(time.Now(), now.Cluster)
-		}
-		return now, err
-	}
+	s.state.every, s.state.ask = tick, s.askState
 	s.topology.every, s.topology.ask = tick, func(ctx context.Context) (*topology.Topology, error) {
 		resp, err := topologyv1.NewTopologyServiceClient(s.connections).GetTopology(ctx, &topologyv1.GetTopologyRequest{})
 		if err != nil {
@@ -103,6 +97,7 @@ func (o *observer) newSession() *session {
 	s.capacity.every, s.capacity.ask = 5*tick, func(ctx context.Context) (*adminv1.GetCapacityResponse, error) {
 		return control.GetCapacity(ctx, &adminv1.GetCapacityRequest{})
 	}
+	s.load.every, s.load.ask = sampleEvery, func(ctx context.Context) (loadHistory, error) { return askLoad(ctx, control) }
 	s.usage.every, s.usage.restShare, s.usage.ask = 10*tick, 10, s.askUsage
 	return s
 }

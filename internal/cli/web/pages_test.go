@@ -249,7 +249,7 @@ func TestWithoutOrchestrators(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		s.sameAsHealth("the cluster cannot be changed; every key can be read and written")
 		shows(t, s.get(""), "The history is not known")
-		shows(t, s.get("capacity"), "has 3 data nodes", "what the orchestrators want is not known")
+		shows(t, s.get("capacity"), "has 3 data nodes", "what the orchestrators want is not known", "The last hour is not known")
 		shows(t, s.get("ring"), "every key has enough replicas")
 		shows(t, s.post("action", "put", "key", "k"), "the put of k was answered")
 	})
@@ -428,9 +428,11 @@ func TestNodesOfAnOlderVersion(t *testing.T) {
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		clitest.Alter(s.Cluster, func(*kvv1.ListWatchesResponse) error { return status.Error(codes.Unimplemented, "unknown service") })
 		clitest.Alter(s.Cluster, func(*adminv1.GetHotKeysResponse) error { return status.Error(codes.Unimplemented, "unknown method") })
+		clitest.Alter(s.Cluster, func(r *adminv1.GetCapacityResponse) error { r.LoadHistory = nil; return nil })
 		s.AlterStatus(func(st *adminv1.NodeStatus) { st.Level, st.Access, st.SupportsConditional = 0, nil, false })
 		s.sameAsHealth("every key can be read and written")
 		hides(t, s.get("namespaces"), "not known", "did not answer")
+		shows(t, s.get("capacity"), "The last hour is not known", "older version")
 	})
 }
 

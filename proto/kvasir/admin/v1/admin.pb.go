@@ -89,7 +89,7 @@ func (x NodeStatus_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeStatus_State.Descriptor instead.
 func (NodeStatus_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{64, 0}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{66, 0}
 }
 
 type Limitation_Kind int32
@@ -147,7 +147,7 @@ func (x Limitation_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Limitation_Kind.Descriptor instead.
 func (Limitation_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{67, 0}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{69, 0}
 }
 
 type VnodeRepair_State int32
@@ -207,7 +207,7 @@ func (x VnodeRepair_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VnodeRepair_State.Descriptor instead.
 func (VnodeRepair_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{83, 0}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{85, 0}
 }
 
 type GetLoginsRequest struct {
@@ -2499,7 +2499,9 @@ func (x *ListSettingsResponse) GetVersions() []*v1.SettingsVersion {
 }
 
 type GetCapacityRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Return the load of the last hour, too.
+	LoadHistory   bool `protobuf:"varint,1,opt,name=load_history,json=loadHistory,proto3" json:"load_history,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2534,6 +2536,13 @@ func (*GetCapacityRequest) Descriptor() ([]byte, []int) {
 	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
+func (x *GetCapacityRequest) GetLoadHistory() bool {
+	if x != nil {
+		return x.LoadHistory
+	}
+	return false
+}
+
 // GetCapacityResponse is the leader's last decision about the number of nodes, with its reasons.
 type GetCapacityResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -2552,8 +2561,10 @@ type GetCapacityResponse struct {
 	Waits   []string          `protobuf:"bytes,9,rep,name=waits,proto3" json:"waits,omitempty"`
 	Signals []*CapacitySignal `protobuf:"bytes,10,rep,name=signals,proto3" json:"signals,omitempty"`
 	// When the leader last decided to have more nodes, and fewer, in milliseconds since 1970.
-	ScaledUpMs    uint64 `protobuf:"varint,11,opt,name=scaled_up_ms,json=scaledUpMs,proto3" json:"scaled_up_ms,omitempty"`
-	ScaledDownMs  uint64 `protobuf:"varint,12,opt,name=scaled_down_ms,json=scaledDownMs,proto3" json:"scaled_down_ms,omitempty"`
+	ScaledUpMs   uint64 `protobuf:"varint,11,opt,name=scaled_up_ms,json=scaledUpMs,proto3" json:"scaled_up_ms,omitempty"`
+	ScaledDownMs uint64 `protobuf:"varint,12,opt,name=scaled_down_ms,json=scaledDownMs,proto3" json:"scaled_down_ms,omitempty"`
+	// Absent unless it was asked for, and if the leader is of an older version.
+	LoadHistory   *LoadHistory `protobuf:"bytes,13,opt,name=load_history,json=loadHistory,proto3" json:"load_history,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2672,6 +2683,120 @@ func (x *GetCapacityResponse) GetScaledDownMs() uint64 {
 	return 0
 }
 
+func (x *GetCapacityResponse) GetLoadHistory() *LoadHistory {
+	if x != nil {
+		return x.LoadHistory
+	}
+	return nil
+}
+
+// LoadHistory is what the leader's probes have found in the last hour, or since it was started.
+type LoadHistory struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Oldest first.
+	Samples       []*LoadSample `protobuf:"bytes,1,rep,name=samples,proto3" json:"samples,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadHistory) Reset() {
+	*x = LoadHistory{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadHistory) ProtoMessage() {}
+
+func (x *LoadHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadHistory.ProtoReflect.Descriptor instead.
+func (*LoadHistory) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *LoadHistory) GetSamples() []*LoadSample {
+	if x != nil {
+		return x.Samples
+	}
+	return nil
+}
+
+type LoadSample struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	AgeMs uint64                 `protobuf:"varint,1,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	// The incarnations of the data nodes that were healthy, and for each the operations a second.
+	Nodes         []uint64  `protobuf:"varint,2,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	Operations    []float32 `protobuf:"fixed32,3,rep,packed,name=operations,proto3" json:"operations,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadSample) Reset() {
+	*x = LoadSample{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadSample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadSample) ProtoMessage() {}
+
+func (x *LoadSample) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadSample.ProtoReflect.Descriptor instead.
+func (*LoadSample) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *LoadSample) GetAgeMs() uint64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *LoadSample) GetNodes() []uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *LoadSample) GetOperations() []float32 {
+	if x != nil {
+		return x.Operations
+	}
+	return nil
+}
+
 // CapacityNode is what the decision about capacity knows of a data node.
 type CapacityNode struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -2690,7 +2815,7 @@ type CapacityNode struct {
 
 func (x *CapacityNode) Reset() {
 	*x = CapacityNode{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2702,7 +2827,7 @@ func (x *CapacityNode) String() string {
 func (*CapacityNode) ProtoMessage() {}
 
 func (x *CapacityNode) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2715,7 +2840,7 @@ func (x *CapacityNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CapacityNode.ProtoReflect.Descriptor instead.
 func (*CapacityNode) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CapacityNode) GetIncarnation() uint64 {
@@ -2793,7 +2918,7 @@ type CapacitySignal struct {
 
 func (x *CapacitySignal) Reset() {
 	*x = CapacitySignal{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2805,7 +2930,7 @@ func (x *CapacitySignal) String() string {
 func (*CapacitySignal) ProtoMessage() {}
 
 func (x *CapacitySignal) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2818,7 +2943,7 @@ func (x *CapacitySignal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CapacitySignal.ProtoReflect.Descriptor instead.
 func (*CapacitySignal) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CapacitySignal) GetName() string {
@@ -2892,7 +3017,7 @@ type ListProvisionsRequest struct {
 
 func (x *ListProvisionsRequest) Reset() {
 	*x = ListProvisionsRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +3029,7 @@ func (x *ListProvisionsRequest) String() string {
 func (*ListProvisionsRequest) ProtoMessage() {}
 
 func (x *ListProvisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +3042,7 @@ func (x *ListProvisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProvisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListProvisionsRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 type ListProvisionsResponse struct {
@@ -2930,7 +3055,7 @@ type ListProvisionsResponse struct {
 
 func (x *ListProvisionsResponse) Reset() {
 	*x = ListProvisionsResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2942,7 +3067,7 @@ func (x *ListProvisionsResponse) String() string {
 func (*ListProvisionsResponse) ProtoMessage() {}
 
 func (x *ListProvisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2955,7 +3080,7 @@ func (x *ListProvisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProvisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListProvisionsResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListProvisionsResponse) GetProvisions() []*v1.Provision {
@@ -2980,7 +3105,7 @@ type AcceptLossRequest struct {
 
 func (x *AcceptLossRequest) Reset() {
 	*x = AcceptLossRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2992,7 +3117,7 @@ func (x *AcceptLossRequest) String() string {
 func (*AcceptLossRequest) ProtoMessage() {}
 
 func (x *AcceptLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3005,7 +3130,7 @@ func (x *AcceptLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptLossRequest.ProtoReflect.Descriptor instead.
 func (*AcceptLossRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *AcceptLossRequest) GetVnodes() []uint32 {
@@ -3041,7 +3166,7 @@ type AcceptLossResponse struct {
 
 func (x *AcceptLossResponse) Reset() {
 	*x = AcceptLossResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3053,7 +3178,7 @@ func (x *AcceptLossResponse) String() string {
 func (*AcceptLossResponse) ProtoMessage() {}
 
 func (x *AcceptLossResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3066,7 +3191,7 @@ func (x *AcceptLossResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptLossResponse.ProtoReflect.Descriptor instead.
 func (*AcceptLossResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AcceptLossResponse) GetLoss() *v1.Loss {
@@ -3100,7 +3225,7 @@ type ListChangesRequest struct {
 
 func (x *ListChangesRequest) Reset() {
 	*x = ListChangesRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3112,7 +3237,7 @@ func (x *ListChangesRequest) String() string {
 func (*ListChangesRequest) ProtoMessage() {}
 
 func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3125,7 +3250,7 @@ func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChangesRequest.ProtoReflect.Descriptor instead.
 func (*ListChangesRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListChangesRequest) GetSubject() string {
@@ -3173,7 +3298,7 @@ type ListChangesResponse struct {
 
 func (x *ListChangesResponse) Reset() {
 	*x = ListChangesResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3185,7 +3310,7 @@ func (x *ListChangesResponse) String() string {
 func (*ListChangesResponse) ProtoMessage() {}
 
 func (x *ListChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3198,7 +3323,7 @@ func (x *ListChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChangesResponse.ProtoReflect.Descriptor instead.
 func (*ListChangesResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListChangesResponse) GetChanges() []*v1.Change {
@@ -3220,7 +3345,7 @@ type StartOperationRequest struct {
 
 func (x *StartOperationRequest) Reset() {
 	*x = StartOperationRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +3357,7 @@ func (x *StartOperationRequest) String() string {
 func (*StartOperationRequest) ProtoMessage() {}
 
 func (x *StartOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +3370,7 @@ func (x *StartOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartOperationRequest.ProtoReflect.Descriptor instead.
 func (*StartOperationRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StartOperationRequest) GetEpoch() uint64 {
@@ -3271,7 +3396,7 @@ type StartOperationResponse struct {
 
 func (x *StartOperationResponse) Reset() {
 	*x = StartOperationResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3283,7 +3408,7 @@ func (x *StartOperationResponse) String() string {
 func (*StartOperationResponse) ProtoMessage() {}
 
 func (x *StartOperationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3296,7 +3421,7 @@ func (x *StartOperationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartOperationResponse.ProtoReflect.Descriptor instead.
 func (*StartOperationResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StartOperationResponse) GetOperation() *v1.Operation {
@@ -3317,7 +3442,7 @@ type SteerOperationRequest struct {
 
 func (x *SteerOperationRequest) Reset() {
 	*x = SteerOperationRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3329,7 +3454,7 @@ func (x *SteerOperationRequest) String() string {
 func (*SteerOperationRequest) ProtoMessage() {}
 
 func (x *SteerOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3342,7 +3467,7 @@ func (x *SteerOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerOperationRequest.ProtoReflect.Descriptor instead.
 func (*SteerOperationRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SteerOperationRequest) GetId() uint64 {
@@ -3368,7 +3493,7 @@ type SteerOperationResponse struct {
 
 func (x *SteerOperationResponse) Reset() {
 	*x = SteerOperationResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3380,7 +3505,7 @@ func (x *SteerOperationResponse) String() string {
 func (*SteerOperationResponse) ProtoMessage() {}
 
 func (x *SteerOperationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3393,7 +3518,7 @@ func (x *SteerOperationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerOperationResponse.ProtoReflect.Descriptor instead.
 func (*SteerOperationResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SteerOperationResponse) GetOperation() *v1.Operation {
@@ -3413,7 +3538,7 @@ type ListOperationsRequest struct {
 
 func (x *ListOperationsRequest) Reset() {
 	*x = ListOperationsRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3425,7 +3550,7 @@ func (x *ListOperationsRequest) String() string {
 func (*ListOperationsRequest) ProtoMessage() {}
 
 func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3438,7 +3563,7 @@ func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperationsRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListOperationsRequest) GetId() uint64 {
@@ -3462,7 +3587,7 @@ type ListOperationsResponse struct {
 
 func (x *ListOperationsResponse) Reset() {
 	*x = ListOperationsResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3474,7 +3599,7 @@ func (x *ListOperationsResponse) String() string {
 func (*ListOperationsResponse) ProtoMessage() {}
 
 func (x *ListOperationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3487,7 +3612,7 @@ func (x *ListOperationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsResponse.ProtoReflect.Descriptor instead.
 func (*ListOperationsResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListOperationsResponse) GetOperations() []*ObservedOperation {
@@ -3522,7 +3647,7 @@ type ReportOperationRequest struct {
 
 func (x *ReportOperationRequest) Reset() {
 	*x = ReportOperationRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3534,7 +3659,7 @@ func (x *ReportOperationRequest) String() string {
 func (*ReportOperationRequest) ProtoMessage() {}
 
 func (x *ReportOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3547,7 +3672,7 @@ func (x *ReportOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportOperationRequest.ProtoReflect.Descriptor instead.
 func (*ReportOperationRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReportOperationRequest) GetOperation() *ObservedOperation {
@@ -3567,7 +3692,7 @@ type ReportOperationResponse struct {
 
 func (x *ReportOperationResponse) Reset() {
 	*x = ReportOperationResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3579,7 +3704,7 @@ func (x *ReportOperationResponse) String() string {
 func (*ReportOperationResponse) ProtoMessage() {}
 
 func (x *ReportOperationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3592,7 +3717,7 @@ func (x *ReportOperationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportOperationResponse.ProtoReflect.Descriptor instead.
 func (*ReportOperationResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReportOperationResponse) GetState() v1.Operation_State {
@@ -3617,7 +3742,7 @@ type ObservedOperation struct {
 
 func (x *ObservedOperation) Reset() {
 	*x = ObservedOperation{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3629,7 +3754,7 @@ func (x *ObservedOperation) String() string {
 func (*ObservedOperation) ProtoMessage() {}
 
 func (x *ObservedOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3642,7 +3767,7 @@ func (x *ObservedOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedOperation.ProtoReflect.Descriptor instead.
 func (*ObservedOperation) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ObservedOperation) GetOperation() *v1.Operation {
@@ -3691,7 +3816,7 @@ type MoveProgress struct {
 
 func (x *MoveProgress) Reset() {
 	*x = MoveProgress{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3703,7 +3828,7 @@ func (x *MoveProgress) String() string {
 func (*MoveProgress) ProtoMessage() {}
 
 func (x *MoveProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3716,7 +3841,7 @@ func (x *MoveProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveProgress.ProtoReflect.Descriptor instead.
 func (*MoveProgress) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *MoveProgress) GetMove() *v1.Move {
@@ -3771,7 +3896,7 @@ type GetHotKeysRequest struct {
 
 func (x *GetHotKeysRequest) Reset() {
 	*x = GetHotKeysRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3783,7 +3908,7 @@ func (x *GetHotKeysRequest) String() string {
 func (*GetHotKeysRequest) ProtoMessage() {}
 
 func (x *GetHotKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3796,7 +3921,7 @@ func (x *GetHotKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHotKeysRequest.ProtoReflect.Descriptor instead.
 func (*GetHotKeysRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetHotKeysRequest) GetLimit() uint32 {
@@ -3820,7 +3945,7 @@ type GetHotKeysResponse struct {
 
 func (x *GetHotKeysResponse) Reset() {
 	*x = GetHotKeysResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3832,7 +3957,7 @@ func (x *GetHotKeysResponse) String() string {
 func (*GetHotKeysResponse) ProtoMessage() {}
 
 func (x *GetHotKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3845,7 +3970,7 @@ func (x *GetHotKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHotKeysResponse.ProtoReflect.Descriptor instead.
 func (*GetHotKeysResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetHotKeysResponse) GetKeys() []*HotKey {
@@ -3884,7 +4009,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3896,7 +4021,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3909,7 +4034,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *HotKey) GetNamespaceId() uint32 {
@@ -3955,7 +4080,7 @@ type GetNodeUseRequest struct {
 
 func (x *GetNodeUseRequest) Reset() {
 	*x = GetNodeUseRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3967,7 +4092,7 @@ func (x *GetNodeUseRequest) String() string {
 func (*GetNodeUseRequest) ProtoMessage() {}
 
 func (x *GetNodeUseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3980,7 +4105,7 @@ func (x *GetNodeUseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeUseRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeUseRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 // GetNodeUseResponse says how much a node holds of each vnode that it is an endpoint of.
@@ -3993,7 +4118,7 @@ type GetNodeUseResponse struct {
 
 func (x *GetNodeUseResponse) Reset() {
 	*x = GetNodeUseResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4005,7 +4130,7 @@ func (x *GetNodeUseResponse) String() string {
 func (*GetNodeUseResponse) ProtoMessage() {}
 
 func (x *GetNodeUseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4018,7 +4143,7 @@ func (x *GetNodeUseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeUseResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeUseResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetNodeUseResponse) GetVnodes() []*VnodeUse {
@@ -4044,7 +4169,7 @@ type VnodeUse struct {
 
 func (x *VnodeUse) Reset() {
 	*x = VnodeUse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4056,7 +4181,7 @@ func (x *VnodeUse) String() string {
 func (*VnodeUse) ProtoMessage() {}
 
 func (x *VnodeUse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4069,7 +4194,7 @@ func (x *VnodeUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeUse.ProtoReflect.Descriptor instead.
 func (*VnodeUse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *VnodeUse) GetNamespaceId() uint32 {
@@ -4108,7 +4233,7 @@ type GetNodeStatusRequest struct {
 
 func (x *GetNodeStatusRequest) Reset() {
 	*x = GetNodeStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4120,7 +4245,7 @@ func (x *GetNodeStatusRequest) String() string {
 func (*GetNodeStatusRequest) ProtoMessage() {}
 
 func (x *GetNodeStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4133,7 +4258,7 @@ func (x *GetNodeStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 type OperationStats struct {
@@ -4149,7 +4274,7 @@ type OperationStats struct {
 
 func (x *OperationStats) Reset() {
 	*x = OperationStats{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4161,7 +4286,7 @@ func (x *OperationStats) String() string {
 func (*OperationStats) ProtoMessage() {}
 
 func (x *OperationStats) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4174,7 +4299,7 @@ func (x *OperationStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperationStats.ProtoReflect.Descriptor instead.
 func (*OperationStats) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *OperationStats) GetPerSecond() float64 {
@@ -4224,7 +4349,7 @@ type HintBacklog struct {
 
 func (x *HintBacklog) Reset() {
 	*x = HintBacklog{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4236,7 +4361,7 @@ func (x *HintBacklog) String() string {
 func (*HintBacklog) ProtoMessage() {}
 
 func (x *HintBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4249,7 +4374,7 @@ func (x *HintBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintBacklog.ProtoReflect.Descriptor instead.
 func (*HintBacklog) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *HintBacklog) GetTarget() uint64 {
@@ -4353,7 +4478,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4365,7 +4490,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4378,7 +4503,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *NodeStatus) GetIncarnation() uint64 {
@@ -4666,7 +4791,7 @@ type ExpiringLogin struct {
 
 func (x *ExpiringLogin) Reset() {
 	*x = ExpiringLogin{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4678,7 +4803,7 @@ func (x *ExpiringLogin) String() string {
 func (*ExpiringLogin) ProtoMessage() {}
 
 func (x *ExpiringLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4691,7 +4816,7 @@ func (x *ExpiringLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpiringLogin.ProtoReflect.Descriptor instead.
 func (*ExpiringLogin) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ExpiringLogin) GetUser() string {
@@ -4732,7 +4857,7 @@ type AccessStatus struct {
 
 func (x *AccessStatus) Reset() {
 	*x = AccessStatus{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4744,7 +4869,7 @@ func (x *AccessStatus) String() string {
 func (*AccessStatus) ProtoMessage() {}
 
 func (x *AccessStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4757,7 +4882,7 @@ func (x *AccessStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessStatus.ProtoReflect.Descriptor instead.
 func (*AccessStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *AccessStatus) GetNotAProcess() string {
@@ -4793,7 +4918,7 @@ type Limitation struct {
 
 func (x *Limitation) Reset() {
 	*x = Limitation{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4805,7 +4930,7 @@ func (x *Limitation) String() string {
 func (*Limitation) ProtoMessage() {}
 
 func (x *Limitation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4818,7 +4943,7 @@ func (x *Limitation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limitation.ProtoReflect.Descriptor instead.
 func (*Limitation) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Limitation) GetKind() Limitation_Kind {
@@ -4848,7 +4973,7 @@ type VnodeRange struct {
 
 func (x *VnodeRange) Reset() {
 	*x = VnodeRange{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4860,7 +4985,7 @@ func (x *VnodeRange) String() string {
 func (*VnodeRange) ProtoMessage() {}
 
 func (x *VnodeRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4873,7 +4998,7 @@ func (x *VnodeRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeRange.ProtoReflect.Descriptor instead.
 func (*VnodeRange) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *VnodeRange) GetFirstNamespaceId() uint32 {
@@ -4924,7 +5049,7 @@ type CopyProgress struct {
 
 func (x *CopyProgress) Reset() {
 	*x = CopyProgress{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4936,7 +5061,7 @@ func (x *CopyProgress) String() string {
 func (*CopyProgress) ProtoMessage() {}
 
 func (x *CopyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4949,7 +5074,7 @@ func (x *CopyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyProgress.ProtoReflect.Descriptor instead.
 func (*CopyProgress) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *CopyProgress) GetVnode() uint32 {
@@ -5015,7 +5140,7 @@ type Filling struct {
 
 func (x *Filling) Reset() {
 	*x = Filling{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5027,7 +5152,7 @@ func (x *Filling) String() string {
 func (*Filling) ProtoMessage() {}
 
 func (x *Filling) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5040,7 +5165,7 @@ func (x *Filling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Filling.ProtoReflect.Descriptor instead.
 func (*Filling) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Filling) GetVnode() uint32 {
@@ -5110,7 +5235,7 @@ type QueueDepth struct {
 
 func (x *QueueDepth) Reset() {
 	*x = QueueDepth{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5247,7 @@ func (x *QueueDepth) String() string {
 func (*QueueDepth) ProtoMessage() {}
 
 func (x *QueueDepth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5260,7 @@ func (x *QueueDepth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueDepth.ProtoReflect.Descriptor instead.
 func (*QueueDepth) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *QueueDepth) GetName() string {
@@ -5168,7 +5293,7 @@ type GetNodeStatusResponse struct {
 
 func (x *GetNodeStatusResponse) Reset() {
 	*x = GetNodeStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5180,7 +5305,7 @@ func (x *GetNodeStatusResponse) String() string {
 func (*GetNodeStatusResponse) ProtoMessage() {}
 
 func (x *GetNodeStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5193,7 +5318,7 @@ func (x *GetNodeStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *GetNodeStatusResponse) GetStatus() *NodeStatus {
@@ -5211,7 +5336,7 @@ type GetOrchestratorStatusRequest struct {
 
 func (x *GetOrchestratorStatusRequest) Reset() {
 	*x = GetOrchestratorStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5223,7 +5348,7 @@ func (x *GetOrchestratorStatusRequest) String() string {
 func (*GetOrchestratorStatusRequest) ProtoMessage() {}
 
 func (x *GetOrchestratorStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5236,7 +5361,7 @@ func (x *GetOrchestratorStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOrchestratorStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetOrchestratorStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 type OrchestratorStatus struct {
@@ -5266,7 +5391,7 @@ type OrchestratorStatus struct {
 
 func (x *OrchestratorStatus) Reset() {
 	*x = OrchestratorStatus{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5278,7 +5403,7 @@ func (x *OrchestratorStatus) String() string {
 func (*OrchestratorStatus) ProtoMessage() {}
 
 func (x *OrchestratorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5291,7 +5416,7 @@ func (x *OrchestratorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrchestratorStatus.ProtoReflect.Descriptor instead.
 func (*OrchestratorStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *OrchestratorStatus) GetName() string {
@@ -5394,7 +5519,7 @@ type GetOrchestratorStatusResponse struct {
 
 func (x *GetOrchestratorStatusResponse) Reset() {
 	*x = GetOrchestratorStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5406,7 +5531,7 @@ func (x *GetOrchestratorStatusResponse) String() string {
 func (*GetOrchestratorStatusResponse) ProtoMessage() {}
 
 func (x *GetOrchestratorStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5419,7 +5544,7 @@ func (x *GetOrchestratorStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOrchestratorStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetOrchestratorStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *GetOrchestratorStatusResponse) GetStatus() *OrchestratorStatus {
@@ -5437,7 +5562,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5449,7 +5574,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5462,7 +5587,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 type ObservedNode struct {
@@ -5482,7 +5607,7 @@ type ObservedNode struct {
 
 func (x *ObservedNode) Reset() {
 	*x = ObservedNode{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5494,7 +5619,7 @@ func (x *ObservedNode) String() string {
 func (*ObservedNode) ProtoMessage() {}
 
 func (x *ObservedNode) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5507,7 +5632,7 @@ func (x *ObservedNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedNode.ProtoReflect.Descriptor instead.
 func (*ObservedNode) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ObservedNode) GetHealth() *v1.NodeHealth {
@@ -5560,7 +5685,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5572,7 +5697,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5585,7 +5710,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *HealthCheck) GetAgeMs() uint64 {
@@ -5627,7 +5752,7 @@ type ObservedOrchestrator struct {
 
 func (x *ObservedOrchestrator) Reset() {
 	*x = ObservedOrchestrator{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5639,7 +5764,7 @@ func (x *ObservedOrchestrator) String() string {
 func (*ObservedOrchestrator) ProtoMessage() {}
 
 func (x *ObservedOrchestrator) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5652,7 +5777,7 @@ func (x *ObservedOrchestrator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedOrchestrator.ProtoReflect.Descriptor instead.
 func (*ObservedOrchestrator) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ObservedOrchestrator) GetName() string {
@@ -5698,7 +5823,7 @@ type GetClusterStatusResponse struct {
 
 func (x *GetClusterStatusResponse) Reset() {
 	*x = GetClusterStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5710,7 +5835,7 @@ func (x *GetClusterStatusResponse) String() string {
 func (*GetClusterStatusResponse) ProtoMessage() {}
 
 func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5723,7 +5848,7 @@ func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *GetClusterStatusResponse) GetTopology() *v1.Topology {
@@ -5799,7 +5924,7 @@ type GetRepairStatusRequest struct {
 
 func (x *GetRepairStatusRequest) Reset() {
 	*x = GetRepairStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5811,7 +5936,7 @@ func (x *GetRepairStatusRequest) String() string {
 func (*GetRepairStatusRequest) ProtoMessage() {}
 
 func (x *GetRepairStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5824,7 +5949,7 @@ func (x *GetRepairStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRepairStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetRepairStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *GetRepairStatusRequest) GetVnodes() bool {
@@ -5859,7 +5984,7 @@ type GetRepairStatusResponse struct {
 
 func (x *GetRepairStatusResponse) Reset() {
 	*x = GetRepairStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5871,7 +5996,7 @@ func (x *GetRepairStatusResponse) String() string {
 func (*GetRepairStatusResponse) ProtoMessage() {}
 
 func (x *GetRepairStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5884,7 +6009,7 @@ func (x *GetRepairStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRepairStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetRepairStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *GetRepairStatusResponse) GetPaused() bool {
@@ -5999,7 +6124,7 @@ type VnodeRepair struct {
 
 func (x *VnodeRepair) Reset() {
 	*x = VnodeRepair{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6011,7 +6136,7 @@ func (x *VnodeRepair) String() string {
 func (*VnodeRepair) ProtoMessage() {}
 
 func (x *VnodeRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6024,7 +6149,7 @@ func (x *VnodeRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeRepair.ProtoReflect.Descriptor instead.
 func (*VnodeRepair) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *VnodeRepair) GetNamespace() string {
@@ -6121,7 +6246,7 @@ type StartRepairRequest struct {
 
 func (x *StartRepairRequest) Reset() {
 	*x = StartRepairRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6133,7 +6258,7 @@ func (x *StartRepairRequest) String() string {
 func (*StartRepairRequest) ProtoMessage() {}
 
 func (x *StartRepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6146,7 +6271,7 @@ func (x *StartRepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRepairRequest.ProtoReflect.Descriptor instead.
 func (*StartRepairRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *StartRepairRequest) GetScrub() bool {
@@ -6164,7 +6289,7 @@ type StartRepairResponse struct {
 
 func (x *StartRepairResponse) Reset() {
 	*x = StartRepairResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6176,7 +6301,7 @@ func (x *StartRepairResponse) String() string {
 func (*StartRepairResponse) ProtoMessage() {}
 
 func (x *StartRepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6189,7 +6314,7 @@ func (x *StartRepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRepairResponse.ProtoReflect.Descriptor instead.
 func (*StartRepairResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 type PauseRepairRequest struct {
@@ -6200,7 +6325,7 @@ type PauseRepairRequest struct {
 
 func (x *PauseRepairRequest) Reset() {
 	*x = PauseRepairRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6212,7 +6337,7 @@ func (x *PauseRepairRequest) String() string {
 func (*PauseRepairRequest) ProtoMessage() {}
 
 func (x *PauseRepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6225,7 +6350,7 @@ func (x *PauseRepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRepairRequest.ProtoReflect.Descriptor instead.
 func (*PauseRepairRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 type PauseRepairResponse struct {
@@ -6236,7 +6361,7 @@ type PauseRepairResponse struct {
 
 func (x *PauseRepairResponse) Reset() {
 	*x = PauseRepairResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6248,7 +6373,7 @@ func (x *PauseRepairResponse) String() string {
 func (*PauseRepairResponse) ProtoMessage() {}
 
 func (x *PauseRepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6261,7 +6386,7 @@ func (x *PauseRepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRepairResponse.ProtoReflect.Descriptor instead.
 func (*PauseRepairResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 type ExplainCollectionRequest struct {
@@ -6278,7 +6403,7 @@ type ExplainCollectionRequest struct {
 
 func (x *ExplainCollectionRequest) Reset() {
 	*x = ExplainCollectionRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6290,7 +6415,7 @@ func (x *ExplainCollectionRequest) String() string {
 func (*ExplainCollectionRequest) ProtoMessage() {}
 
 func (x *ExplainCollectionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6303,7 +6428,7 @@ func (x *ExplainCollectionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCollectionRequest.ProtoReflect.Descriptor instead.
 func (*ExplainCollectionRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ExplainCollectionRequest) GetNamespace() string {
@@ -6371,7 +6496,7 @@ type ExplainCollectionResponse struct {
 
 func (x *ExplainCollectionResponse) Reset() {
 	*x = ExplainCollectionResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6383,7 +6508,7 @@ func (x *ExplainCollectionResponse) String() string {
 func (*ExplainCollectionResponse) ProtoMessage() {}
 
 func (x *ExplainCollectionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6396,7 +6521,7 @@ func (x *ExplainCollectionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCollectionResponse.ProtoReflect.Descriptor instead.
 func (*ExplainCollectionResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ExplainCollectionResponse) GetVnode() uint32 {
@@ -6457,7 +6582,7 @@ type CollectionReplica struct {
 
 func (x *CollectionReplica) Reset() {
 	*x = CollectionReplica{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6469,7 +6594,7 @@ func (x *CollectionReplica) String() string {
 func (*CollectionReplica) ProtoMessage() {}
 
 func (x *CollectionReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6482,7 +6607,7 @@ func (x *CollectionReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectionReplica.ProtoReflect.Descriptor instead.
 func (*CollectionReplica) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CollectionReplica) GetIncarnation() uint64 {
@@ -6551,7 +6676,7 @@ type ListHintsRequest struct {
 
 func (x *ListHintsRequest) Reset() {
 	*x = ListHintsRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6563,7 +6688,7 @@ func (x *ListHintsRequest) String() string {
 func (*ListHintsRequest) ProtoMessage() {}
 
 func (x *ListHintsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6576,7 +6701,7 @@ func (x *ListHintsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHintsRequest.ProtoReflect.Descriptor instead.
 func (*ListHintsRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListHintsRequest) GetTarget() uint64 {
@@ -6605,7 +6730,7 @@ type ListHintsResponse struct {
 
 func (x *ListHintsResponse) Reset() {
 	*x = ListHintsResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6617,7 +6742,7 @@ func (x *ListHintsResponse) String() string {
 func (*ListHintsResponse) ProtoMessage() {}
 
 func (x *ListHintsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6630,7 +6755,7 @@ func (x *ListHintsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHintsResponse.ProtoReflect.Descriptor instead.
 func (*ListHintsResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListHintsResponse) GetGroups() []*HintGroup {
@@ -6711,7 +6836,7 @@ type HintGroup struct {
 
 func (x *HintGroup) Reset() {
 	*x = HintGroup{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6723,7 +6848,7 @@ func (x *HintGroup) String() string {
 func (*HintGroup) ProtoMessage() {}
 
 func (x *HintGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6736,7 +6861,7 @@ func (x *HintGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintGroup.ProtoReflect.Descriptor instead.
 func (*HintGroup) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *HintGroup) GetTarget() uint64 {
@@ -6965,8 +7090,9 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\x15\n" +
 	"\x13ListSettingsRequest\"W\n" +
 	"\x14ListSettingsResponse\x12?\n" +
-	"\bversions\x18\x01 \x03(\v2#.kvasir.topology.v1.SettingsVersionR\bversions\"\x14\n" +
-	"\x12GetCapacityRequest\"\xdd\x03\n" +
+	"\bversions\x18\x01 \x03(\v2#.kvasir.topology.v1.SettingsVersionR\bversions\"7\n" +
+	"\x12GetCapacityRequest\x12!\n" +
+	"\fload_history\x18\x01 \x01(\bR\vloadHistory\"\x9e\x04\n" +
 	"\x13GetCapacityResponse\x128\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1c.kvasir.topology.v1.SettingsR\bsettings\x12 \n" +
 	"\vprovisioner\x18\x02 \x01(\tR\vprovisioner\x12\x1b\n" +
@@ -6981,7 +7107,17 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	" \x03(\v2\x1f.kvasir.admin.v1.CapacitySignalR\asignals\x12 \n" +
 	"\fscaled_up_ms\x18\v \x01(\x04R\n" +
 	"scaledUpMs\x12$\n" +
-	"\x0escaled_down_ms\x18\f \x01(\x04R\fscaledDownMs\"\x93\x02\n" +
+	"\x0escaled_down_ms\x18\f \x01(\x04R\fscaledDownMs\x12?\n" +
+	"\fload_history\x18\r \x01(\v2\x1c.kvasir.admin.v1.LoadHistoryR\vloadHistory\"D\n" +
+	"\vLoadHistory\x125\n" +
+	"\asamples\x18\x01 \x03(\v2\x1b.kvasir.admin.v1.LoadSampleR\asamples\"Y\n" +
+	"\n" +
+	"LoadSample\x12\x15\n" +
+	"\x06age_ms\x18\x01 \x01(\x04R\x05ageMs\x12\x14\n" +
+	"\x05nodes\x18\x02 \x03(\x04R\x05nodes\x12\x1e\n" +
+	"\n" +
+	"operations\x18\x03 \x03(\x02R\n" +
+	"operations\"\x93\x02\n" +
 	"\fCapacityNode\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\bR\x06member\x12\x18\n" +
@@ -7393,7 +7529,7 @@ func file_kvasir_admin_v1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_admin_v1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvasir_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_kvasir_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
 var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(NodeStatus_State)(0),                 // 0: kvasir.admin.v1.NodeStatus.State
 	(Limitation_Kind)(0),                  // 1: kvasir.admin.v1.Limitation.Kind
@@ -7435,245 +7571,249 @@ var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(*ListSettingsResponse)(nil),          // 37: kvasir.admin.v1.ListSettingsResponse
 	(*GetCapacityRequest)(nil),            // 38: kvasir.admin.v1.GetCapacityRequest
 	(*GetCapacityResponse)(nil),           // 39: kvasir.admin.v1.GetCapacityResponse
-	(*CapacityNode)(nil),                  // 40: kvasir.admin.v1.CapacityNode
-	(*CapacitySignal)(nil),                // 41: kvasir.admin.v1.CapacitySignal
-	(*ListProvisionsRequest)(nil),         // 42: kvasir.admin.v1.ListProvisionsRequest
-	(*ListProvisionsResponse)(nil),        // 43: kvasir.admin.v1.ListProvisionsResponse
-	(*AcceptLossRequest)(nil),             // 44: kvasir.admin.v1.AcceptLossRequest
-	(*AcceptLossResponse)(nil),            // 45: kvasir.admin.v1.AcceptLossResponse
-	(*ListChangesRequest)(nil),            // 46: kvasir.admin.v1.ListChangesRequest
-	(*ListChangesResponse)(nil),           // 47: kvasir.admin.v1.ListChangesResponse
-	(*StartOperationRequest)(nil),         // 48: kvasir.admin.v1.StartOperationRequest
-	(*StartOperationResponse)(nil),        // 49: kvasir.admin.v1.StartOperationResponse
-	(*SteerOperationRequest)(nil),         // 50: kvasir.admin.v1.SteerOperationRequest
-	(*SteerOperationResponse)(nil),        // 51: kvasir.admin.v1.SteerOperationResponse
-	(*ListOperationsRequest)(nil),         // 52: kvasir.admin.v1.ListOperationsRequest
-	(*ListOperationsResponse)(nil),        // 53: kvasir.admin.v1.ListOperationsResponse
-	(*ReportOperationRequest)(nil),        // 54: kvasir.admin.v1.ReportOperationRequest
-	(*ReportOperationResponse)(nil),       // 55: kvasir.admin.v1.ReportOperationResponse
-	(*ObservedOperation)(nil),             // 56: kvasir.admin.v1.ObservedOperation
-	(*MoveProgress)(nil),                  // 57: kvasir.admin.v1.MoveProgress
-	(*GetHotKeysRequest)(nil),             // 58: kvasir.admin.v1.GetHotKeysRequest
-	(*GetHotKeysResponse)(nil),            // 59: kvasir.admin.v1.GetHotKeysResponse
-	(*HotKey)(nil),                        // 60: kvasir.admin.v1.HotKey
-	(*GetNodeUseRequest)(nil),             // 61: kvasir.admin.v1.GetNodeUseRequest
-	(*GetNodeUseResponse)(nil),            // 62: kvasir.admin.v1.GetNodeUseResponse
-	(*VnodeUse)(nil),                      // 63: kvasir.admin.v1.VnodeUse
-	(*GetNodeStatusRequest)(nil),          // 64: kvasir.admin.v1.GetNodeStatusRequest
-	(*OperationStats)(nil),                // 65: kvasir.admin.v1.OperationStats
-	(*HintBacklog)(nil),                   // 66: kvasir.admin.v1.HintBacklog
-	(*NodeStatus)(nil),                    // 67: kvasir.admin.v1.NodeStatus
-	(*ExpiringLogin)(nil),                 // 68: kvasir.admin.v1.ExpiringLogin
-	(*AccessStatus)(nil),                  // 69: kvasir.admin.v1.AccessStatus
-	(*Limitation)(nil),                    // 70: kvasir.admin.v1.Limitation
-	(*VnodeRange)(nil),                    // 71: kvasir.admin.v1.VnodeRange
-	(*CopyProgress)(nil),                  // 72: kvasir.admin.v1.CopyProgress
-	(*Filling)(nil),                       // 73: kvasir.admin.v1.Filling
-	(*QueueDepth)(nil),                    // 74: kvasir.admin.v1.QueueDepth
-	(*GetNodeStatusResponse)(nil),         // 75: kvasir.admin.v1.GetNodeStatusResponse
-	(*GetOrchestratorStatusRequest)(nil),  // 76: kvasir.admin.v1.GetOrchestratorStatusRequest
-	(*OrchestratorStatus)(nil),            // 77: kvasir.admin.v1.OrchestratorStatus
-	(*GetOrchestratorStatusResponse)(nil), // 78: kvasir.admin.v1.GetOrchestratorStatusResponse
-	(*GetClusterStatusRequest)(nil),       // 79: kvasir.admin.v1.GetClusterStatusRequest
-	(*ObservedNode)(nil),                  // 80: kvasir.admin.v1.ObservedNode
-	(*HealthCheck)(nil),                   // 81: kvasir.admin.v1.HealthCheck
-	(*ObservedOrchestrator)(nil),          // 82: kvasir.admin.v1.ObservedOrchestrator
-	(*GetClusterStatusResponse)(nil),      // 83: kvasir.admin.v1.GetClusterStatusResponse
-	(*GetRepairStatusRequest)(nil),        // 84: kvasir.admin.v1.GetRepairStatusRequest
-	(*GetRepairStatusResponse)(nil),       // 85: kvasir.admin.v1.GetRepairStatusResponse
-	(*VnodeRepair)(nil),                   // 86: kvasir.admin.v1.VnodeRepair
-	(*StartRepairRequest)(nil),            // 87: kvasir.admin.v1.StartRepairRequest
-	(*StartRepairResponse)(nil),           // 88: kvasir.admin.v1.StartRepairResponse
-	(*PauseRepairRequest)(nil),            // 89: kvasir.admin.v1.PauseRepairRequest
-	(*PauseRepairResponse)(nil),           // 90: kvasir.admin.v1.PauseRepairResponse
-	(*ExplainCollectionRequest)(nil),      // 91: kvasir.admin.v1.ExplainCollectionRequest
-	(*ExplainCollectionResponse)(nil),     // 92: kvasir.admin.v1.ExplainCollectionResponse
-	(*CollectionReplica)(nil),             // 93: kvasir.admin.v1.CollectionReplica
-	(*ListHintsRequest)(nil),              // 94: kvasir.admin.v1.ListHintsRequest
-	(*ListHintsResponse)(nil),             // 95: kvasir.admin.v1.ListHintsResponse
-	(*HintGroup)(nil),                     // 96: kvasir.admin.v1.HintGroup
-	nil,                                   // 97: kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
-	(*v1.User)(nil),                       // 98: kvasir.topology.v1.User
-	(v1.AccessMode)(0),                    // 99: kvasir.topology.v1.AccessMode
-	(v1.Right)(0),                         // 100: kvasir.topology.v1.Right
-	(*v1.Access)(nil),                     // 101: kvasir.topology.v1.Access
-	(*v1.AccessVersion)(nil),              // 102: kvasir.topology.v1.AccessVersion
-	(*v1.Token)(nil),                      // 103: kvasir.topology.v1.Token
-	(*v1.RevokedCertificate)(nil),         // 104: kvasir.topology.v1.RevokedCertificate
-	(v1.Role)(0),                          // 105: kvasir.topology.v1.Role
-	(*Position)(nil),                      // 106: kvasir.admin.v1.Position
-	(*v1.Topology)(nil),                   // 107: kvasir.topology.v1.Topology
-	(v1.ReadRepairMode)(0),                // 108: kvasir.topology.v1.ReadRepairMode
-	(v1.ReportingPolicy)(0),               // 109: kvasir.topology.v1.ReportingPolicy
-	(v1.AuditMode)(0),                     // 110: kvasir.topology.v1.AuditMode
-	(*v1.Namespace)(nil),                  // 111: kvasir.topology.v1.Namespace
-	(*v1.Operation)(nil),                  // 112: kvasir.topology.v1.Operation
-	(*v1.SettingsVersion)(nil),            // 113: kvasir.topology.v1.SettingsVersion
-	(*v1.Settings)(nil),                   // 114: kvasir.topology.v1.Settings
-	(*v1.Provision)(nil),                  // 115: kvasir.topology.v1.Provision
-	(*v1.Loss)(nil),                       // 116: kvasir.topology.v1.Loss
-	(*v1.Change)(nil),                     // 117: kvasir.topology.v1.Change
-	(v1.Operation_State)(0),               // 118: kvasir.topology.v1.Operation.State
-	(*BackupStatus)(nil),                  // 119: kvasir.admin.v1.BackupStatus
-	(*v1.Move)(nil),                       // 120: kvasir.topology.v1.Move
-	(v1.Phase)(0),                         // 121: kvasir.topology.v1.Phase
-	(*v1.NodeHealth)(nil),                 // 122: kvasir.topology.v1.NodeHealth
-	(*v1.Condition)(nil),                  // 123: kvasir.topology.v1.Condition
-	(*v1.FoundHealth)(nil),                // 124: kvasir.topology.v1.FoundHealth
+	(*LoadHistory)(nil),                   // 40: kvasir.admin.v1.LoadHistory
+	(*LoadSample)(nil),                    // 41: kvasir.admin.v1.LoadSample
+	(*CapacityNode)(nil),                  // 42: kvasir.admin.v1.CapacityNode
+	(*CapacitySignal)(nil),                // 43: kvasir.admin.v1.CapacitySignal
+	(*ListProvisionsRequest)(nil),         // 44: kvasir.admin.v1.ListProvisionsRequest
+	(*ListProvisionsResponse)(nil),        // 45: kvasir.admin.v1.ListProvisionsResponse
+	(*AcceptLossRequest)(nil),             // 46: kvasir.admin.v1.AcceptLossRequest
+	(*AcceptLossResponse)(nil),            // 47: kvasir.admin.v1.AcceptLossResponse
+	(*ListChangesRequest)(nil),            // 48: kvasir.admin.v1.ListChangesRequest
+	(*ListChangesResponse)(nil),           // 49: kvasir.admin.v1.ListChangesResponse
+	(*StartOperationRequest)(nil),         // 50: kvasir.admin.v1.StartOperationRequest
+	(*StartOperationResponse)(nil),        // 51: kvasir.admin.v1.StartOperationResponse
+	(*SteerOperationRequest)(nil),         // 52: kvasir.admin.v1.SteerOperationRequest
+	(*SteerOperationResponse)(nil),        // 53: kvasir.admin.v1.SteerOperationResponse
+	(*ListOperationsRequest)(nil),         // 54: kvasir.admin.v1.ListOperationsRequest
+	(*ListOperationsResponse)(nil),        // 55: kvasir.admin.v1.ListOperationsResponse
+	(*ReportOperationRequest)(nil),        // 56: kvasir.admin.v1.ReportOperationRequest
+	(*ReportOperationResponse)(nil),       // 57: kvasir.admin.v1.ReportOperationResponse
+	(*ObservedOperation)(nil),             // 58: kvasir.admin.v1.ObservedOperation
+	(*MoveProgress)(nil),                  // 59: kvasir.admin.v1.MoveProgress
+	(*GetHotKeysRequest)(nil),             // 60: kvasir.admin.v1.GetHotKeysRequest
+	(*GetHotKeysResponse)(nil),            // 61: kvasir.admin.v1.GetHotKeysResponse
+	(*HotKey)(nil),                        // 62: kvasir.admin.v1.HotKey
+	(*GetNodeUseRequest)(nil),             // 63: kvasir.admin.v1.GetNodeUseRequest
+	(*GetNodeUseResponse)(nil),            // 64: kvasir.admin.v1.GetNodeUseResponse
+	(*VnodeUse)(nil),                      // 65: kvasir.admin.v1.VnodeUse
+	(*GetNodeStatusRequest)(nil),          // 66: kvasir.admin.v1.GetNodeStatusRequest
+	(*OperationStats)(nil),                // 67: kvasir.admin.v1.OperationStats
+	(*HintBacklog)(nil),                   // 68: kvasir.admin.v1.HintBacklog
+	(*NodeStatus)(nil),                    // 69: kvasir.admin.v1.NodeStatus
+	(*ExpiringLogin)(nil),                 // 70: kvasir.admin.v1.ExpiringLogin
+	(*AccessStatus)(nil),                  // 71: kvasir.admin.v1.AccessStatus
+	(*Limitation)(nil),                    // 72: kvasir.admin.v1.Limitation
+	(*VnodeRange)(nil),                    // 73: kvasir.admin.v1.VnodeRange
+	(*CopyProgress)(nil),                  // 74: kvasir.admin.v1.CopyProgress
+	(*Filling)(nil),                       // 75: kvasir.admin.v1.Filling
+	(*QueueDepth)(nil),                    // 76: kvasir.admin.v1.QueueDepth
+	(*GetNodeStatusResponse)(nil),         // 77: kvasir.admin.v1.GetNodeStatusResponse
+	(*GetOrchestratorStatusRequest)(nil),  // 78: kvasir.admin.v1.GetOrchestratorStatusRequest
+	(*OrchestratorStatus)(nil),            // 79: kvasir.admin.v1.OrchestratorStatus
+	(*GetOrchestratorStatusResponse)(nil), // 80: kvasir.admin.v1.GetOrchestratorStatusResponse
+	(*GetClusterStatusRequest)(nil),       // 81: kvasir.admin.v1.GetClusterStatusRequest
+	(*ObservedNode)(nil),                  // 82: kvasir.admin.v1.ObservedNode
+	(*HealthCheck)(nil),                   // 83: kvasir.admin.v1.HealthCheck
+	(*ObservedOrchestrator)(nil),          // 84: kvasir.admin.v1.ObservedOrchestrator
+	(*GetClusterStatusResponse)(nil),      // 85: kvasir.admin.v1.GetClusterStatusResponse
+	(*GetRepairStatusRequest)(nil),        // 86: kvasir.admin.v1.GetRepairStatusRequest
+	(*GetRepairStatusResponse)(nil),       // 87: kvasir.admin.v1.GetRepairStatusResponse
+	(*VnodeRepair)(nil),                   // 88: kvasir.admin.v1.VnodeRepair
+	(*StartRepairRequest)(nil),            // 89: kvasir.admin.v1.StartRepairRequest
+	(*StartRepairResponse)(nil),           // 90: kvasir.admin.v1.StartRepairResponse
+	(*PauseRepairRequest)(nil),            // 91: kvasir.admin.v1.PauseRepairRequest
+	(*PauseRepairResponse)(nil),           // 92: kvasir.admin.v1.PauseRepairResponse
+	(*ExplainCollectionRequest)(nil),      // 93: kvasir.admin.v1.ExplainCollectionRequest
+	(*ExplainCollectionResponse)(nil),     // 94: kvasir.admin.v1.ExplainCollectionResponse
+	(*CollectionReplica)(nil),             // 95: kvasir.admin.v1.CollectionReplica
+	(*ListHintsRequest)(nil),              // 96: kvasir.admin.v1.ListHintsRequest
+	(*ListHintsResponse)(nil),             // 97: kvasir.admin.v1.ListHintsResponse
+	(*HintGroup)(nil),                     // 98: kvasir.admin.v1.HintGroup
+	nil,                                   // 99: kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
+	(*v1.User)(nil),                       // 100: kvasir.topology.v1.User
+	(v1.AccessMode)(0),                    // 101: kvasir.topology.v1.AccessMode
+	(v1.Right)(0),                         // 102: kvasir.topology.v1.Right
+	(*v1.Access)(nil),                     // 103: kvasir.topology.v1.Access
+	(*v1.AccessVersion)(nil),              // 104: kvasir.topology.v1.AccessVersion
+	(*v1.Token)(nil),                      // 105: kvasir.topology.v1.Token
+	(*v1.RevokedCertificate)(nil),         // 106: kvasir.topology.v1.RevokedCertificate
+	(v1.Role)(0),                          // 107: kvasir.topology.v1.Role
+	(*Position)(nil),                      // 108: kvasir.admin.v1.Position
+	(*v1.Topology)(nil),                   // 109: kvasir.topology.v1.Topology
+	(v1.ReadRepairMode)(0),                // 110: kvasir.topology.v1.ReadRepairMode
+	(v1.ReportingPolicy)(0),               // 111: kvasir.topology.v1.ReportingPolicy
+	(v1.AuditMode)(0),                     // 112: kvasir.topology.v1.AuditMode
+	(*v1.Namespace)(nil),                  // 113: kvasir.topology.v1.Namespace
+	(*v1.Operation)(nil),                  // 114: kvasir.topology.v1.Operation
+	(*v1.SettingsVersion)(nil),            // 115: kvasir.topology.v1.SettingsVersion
+	(*v1.Settings)(nil),                   // 116: kvasir.topology.v1.Settings
+	(*v1.Provision)(nil),                  // 117: kvasir.topology.v1.Provision
+	(*v1.Loss)(nil),                       // 118: kvasir.topology.v1.Loss
+	(*v1.Change)(nil),                     // 119: kvasir.topology.v1.Change
+	(v1.Operation_State)(0),               // 120: kvasir.topology.v1.Operation.State
+	(*BackupStatus)(nil),                  // 121: kvasir.admin.v1.BackupStatus
+	(*v1.Move)(nil),                       // 122: kvasir.topology.v1.Move
+	(v1.Phase)(0),                         // 123: kvasir.topology.v1.Phase
+	(*v1.NodeHealth)(nil),                 // 124: kvasir.topology.v1.NodeHealth
+	(*v1.Condition)(nil),                  // 125: kvasir.topology.v1.Condition
+	(*v1.FoundHealth)(nil),                // 126: kvasir.topology.v1.FoundHealth
 }
 var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
-	98,  // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
-	99,  // 1: kvasir.admin.v1.WhoAmIResponse.mode:type_name -> kvasir.topology.v1.AccessMode
+	100, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
+	101, // 1: kvasir.admin.v1.WhoAmIResponse.mode:type_name -> kvasir.topology.v1.AccessMode
 	15,  // 2: kvasir.admin.v1.WhoAmIResponse.grants:type_name -> kvasir.admin.v1.NamedGrant
-	100, // 3: kvasir.admin.v1.NamedGrant.rights:type_name -> kvasir.topology.v1.Right
-	101, // 4: kvasir.admin.v1.GetAccessResponse.access:type_name -> kvasir.topology.v1.Access
-	102, // 5: kvasir.admin.v1.GetAccessResponse.versions:type_name -> kvasir.topology.v1.AccessVersion
+	102, // 3: kvasir.admin.v1.NamedGrant.rights:type_name -> kvasir.topology.v1.Right
+	103, // 4: kvasir.admin.v1.GetAccessResponse.access:type_name -> kvasir.topology.v1.Access
+	104, // 5: kvasir.admin.v1.GetAccessResponse.versions:type_name -> kvasir.topology.v1.AccessVersion
 	19,  // 6: kvasir.admin.v1.ChangeAccessRequest.edits:type_name -> kvasir.admin.v1.AccessEdit
 	20,  // 7: kvasir.admin.v1.AccessEdit.add:type_name -> kvasir.admin.v1.AddEdit
 	21,  // 8: kvasir.admin.v1.AccessEdit.remove:type_name -> kvasir.admin.v1.RemoveEdit
 	15,  // 9: kvasir.admin.v1.AccessEdit.grant:type_name -> kvasir.admin.v1.NamedGrant
 	15,  // 10: kvasir.admin.v1.AccessEdit.revoke:type_name -> kvasir.admin.v1.NamedGrant
-	103, // 11: kvasir.admin.v1.AccessEdit.add_token:type_name -> kvasir.topology.v1.Token
-	104, // 12: kvasir.admin.v1.AccessEdit.revoke_certificate:type_name -> kvasir.topology.v1.RevokedCertificate
-	105, // 13: kvasir.admin.v1.RegisterNodeRequest.role:type_name -> kvasir.topology.v1.Role
-	69,  // 14: kvasir.admin.v1.RegisterNodeRequest.access:type_name -> kvasir.admin.v1.AccessStatus
-	106, // 15: kvasir.admin.v1.RegisterNodeRequest.found:type_name -> kvasir.admin.v1.Position
-	107, // 16: kvasir.admin.v1.RegisterNodeResponse.topology:type_name -> kvasir.topology.v1.Topology
-	108, // 17: kvasir.admin.v1.NamespaceSettings.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
-	109, // 18: kvasir.admin.v1.NamespaceSettings.reporting_policy:type_name -> kvasir.topology.v1.ReportingPolicy
-	110, // 19: kvasir.admin.v1.NamespaceSettings.audit:type_name -> kvasir.topology.v1.AuditMode
+	105, // 11: kvasir.admin.v1.AccessEdit.add_token:type_name -> kvasir.topology.v1.Token
+	106, // 12: kvasir.admin.v1.AccessEdit.revoke_certificate:type_name -> kvasir.topology.v1.RevokedCertificate
+	107, // 13: kvasir.admin.v1.RegisterNodeRequest.role:type_name -> kvasir.topology.v1.Role
+	71,  // 14: kvasir.admin.v1.RegisterNodeRequest.access:type_name -> kvasir.admin.v1.AccessStatus
+	108, // 15: kvasir.admin.v1.RegisterNodeRequest.found:type_name -> kvasir.admin.v1.Position
+	109, // 16: kvasir.admin.v1.RegisterNodeResponse.topology:type_name -> kvasir.topology.v1.Topology
+	110, // 17: kvasir.admin.v1.NamespaceSettings.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
+	111, // 18: kvasir.admin.v1.NamespaceSettings.reporting_policy:type_name -> kvasir.topology.v1.ReportingPolicy
+	112, // 19: kvasir.admin.v1.NamespaceSettings.audit:type_name -> kvasir.topology.v1.AuditMode
 	25,  // 20: kvasir.admin.v1.CreateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
-	111, // 21: kvasir.admin.v1.CreateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	113, // 21: kvasir.admin.v1.CreateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
 	25,  // 22: kvasir.admin.v1.UpdateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
-	111, // 23: kvasir.admin.v1.UpdateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
-	112, // 24: kvasir.admin.v1.UpdateNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
-	97,  // 25: kvasir.admin.v1.UpdateSettingsRequest.values:type_name -> kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
-	113, // 26: kvasir.admin.v1.UpdateSettingsResponse.before:type_name -> kvasir.topology.v1.SettingsVersion
-	113, // 27: kvasir.admin.v1.UpdateSettingsResponse.after:type_name -> kvasir.topology.v1.SettingsVersion
-	113, // 28: kvasir.admin.v1.ListSettingsResponse.versions:type_name -> kvasir.topology.v1.SettingsVersion
-	114, // 29: kvasir.admin.v1.GetCapacityResponse.settings:type_name -> kvasir.topology.v1.Settings
-	40,  // 30: kvasir.admin.v1.GetCapacityResponse.nodes:type_name -> kvasir.admin.v1.CapacityNode
-	115, // 31: kvasir.admin.v1.GetCapacityResponse.launching:type_name -> kvasir.topology.v1.Provision
-	41,  // 32: kvasir.admin.v1.GetCapacityResponse.signals:type_name -> kvasir.admin.v1.CapacitySignal
-	115, // 33: kvasir.admin.v1.ListProvisionsResponse.provisions:type_name -> kvasir.topology.v1.Provision
-	116, // 34: kvasir.admin.v1.AcceptLossResponse.loss:type_name -> kvasir.topology.v1.Loss
-	117, // 35: kvasir.admin.v1.ListChangesResponse.changes:type_name -> kvasir.topology.v1.Change
-	112, // 36: kvasir.admin.v1.StartOperationRequest.operation:type_name -> kvasir.topology.v1.Operation
-	112, // 37: kvasir.admin.v1.StartOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
-	118, // 38: kvasir.admin.v1.SteerOperationRequest.state:type_name -> kvasir.topology.v1.Operation.State
-	112, // 39: kvasir.admin.v1.SteerOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
-	56,  // 40: kvasir.admin.v1.ListOperationsResponse.operations:type_name -> kvasir.admin.v1.ObservedOperation
-	119, // 41: kvasir.admin.v1.ListOperationsResponse.backup:type_name -> kvasir.admin.v1.BackupStatus
-	56,  // 42: kvasir.admin.v1.ListOperationsResponse.backups:type_name -> kvasir.admin.v1.ObservedOperation
-	56,  // 43: kvasir.admin.v1.ReportOperationRequest.operation:type_name -> kvasir.admin.v1.ObservedOperation
-	118, // 44: kvasir.admin.v1.ReportOperationResponse.state:type_name -> kvasir.topology.v1.Operation.State
-	112, // 45: kvasir.admin.v1.ObservedOperation.operation:type_name -> kvasir.topology.v1.Operation
-	57,  // 46: kvasir.admin.v1.ObservedOperation.moving:type_name -> kvasir.admin.v1.MoveProgress
-	120, // 47: kvasir.admin.v1.MoveProgress.move:type_name -> kvasir.topology.v1.Move
-	121, // 48: kvasir.admin.v1.MoveProgress.phase:type_name -> kvasir.topology.v1.Phase
-	60,  // 49: kvasir.admin.v1.GetHotKeysResponse.keys:type_name -> kvasir.admin.v1.HotKey
-	63,  // 50: kvasir.admin.v1.GetNodeUseResponse.vnodes:type_name -> kvasir.admin.v1.VnodeUse
-	0,   // 51: kvasir.admin.v1.NodeStatus.state:type_name -> kvasir.admin.v1.NodeStatus.State
-	65,  // 52: kvasir.admin.v1.NodeStatus.get:type_name -> kvasir.admin.v1.OperationStats
-	65,  // 53: kvasir.admin.v1.NodeStatus.put:type_name -> kvasir.admin.v1.OperationStats
-	65,  // 54: kvasir.admin.v1.NodeStatus.scan:type_name -> kvasir.admin.v1.OperationStats
-	66,  // 55: kvasir.admin.v1.NodeStatus.hints:type_name -> kvasir.admin.v1.HintBacklog
-	74,  // 56: kvasir.admin.v1.NodeStatus.queues:type_name -> kvasir.admin.v1.QueueDepth
-	73,  // 57: kvasir.admin.v1.NodeStatus.fillings:type_name -> kvasir.admin.v1.Filling
-	72,  // 58: kvasir.admin.v1.NodeStatus.copies:type_name -> kvasir.admin.v1.CopyProgress
-	70,  // 59: kvasir.admin.v1.NodeStatus.limitations:type_name -> kvasir.admin.v1.Limitation
-	71,  // 60: kvasir.admin.v1.NodeStatus.quarantines:type_name -> kvasir.admin.v1.VnodeRange
-	69,  // 61: kvasir.admin.v1.NodeStatus.access:type_name -> kvasir.admin.v1.AccessStatus
-	68,  // 62: kvasir.admin.v1.NodeStatus.expiring:type_name -> kvasir.admin.v1.ExpiringLogin
-	1,   // 63: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
-	67,  // 64: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
-	69,  // 65: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
-	77,  // 66: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	122, // 67: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
-	67,  // 68: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
-	81,  // 69: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
-	77,  // 70: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	107, // 71: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
-	80,  // 72: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
-	82,  // 73: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
-	123, // 74: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
-	124, // 75: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
-	116, // 76: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
-	86,  // 77: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
-	2,   // 78: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
-	93,  // 79: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
-	96,  // 80: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
-	23,  // 81: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
-	26,  // 82: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
-	28,  // 83: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
-	30,  // 84: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
-	32,  // 85: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
-	46,  // 86: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
-	79,  // 87: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
-	48,  // 88: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
-	50,  // 89: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
-	52,  // 90: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
-	54,  // 91: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
-	34,  // 92: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
-	36,  // 93: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
-	38,  // 94: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
-	42,  // 95: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
-	44,  // 96: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
-	5,   // 97: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
-	7,   // 98: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
-	9,   // 99: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
-	11,  // 100: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
-	16,  // 101: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
-	18,  // 102: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
-	3,   // 103: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
-	64,  // 104: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
-	76,  // 105: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
-	61,  // 106: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
-	58,  // 107: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
-	84,  // 108: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
-	87,  // 109: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
-	89,  // 110: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
-	91,  // 111: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
-	94,  // 112: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
-	13,  // 113: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
-	24,  // 114: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
-	27,  // 115: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
-	29,  // 116: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
-	31,  // 117: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
-	33,  // 118: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
-	47,  // 119: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
-	83,  // 120: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
-	49,  // 121: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
-	51,  // 122: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
-	53,  // 123: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
-	55,  // 124: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
-	35,  // 125: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
-	37,  // 126: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
-	39,  // 127: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
-	43,  // 128: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
-	45,  // 129: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
-	6,   // 130: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
-	8,   // 131: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
-	10,  // 132: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
-	12,  // 133: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
-	17,  // 134: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
-	22,  // 135: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
-	4,   // 136: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
-	75,  // 137: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
-	78,  // 138: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
-	62,  // 139: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
-	59,  // 140: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
-	85,  // 141: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
-	88,  // 142: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
-	90,  // 143: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
-	92,  // 144: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
-	95,  // 145: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
-	14,  // 146: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
-	114, // [114:147] is the sub-list for method output_type
-	81,  // [81:114] is the sub-list for method input_type
-	81,  // [81:81] is the sub-list for extension type_name
-	81,  // [81:81] is the sub-list for extension extendee
-	0,   // [0:81] is the sub-list for field type_name
+	113, // 23: kvasir.admin.v1.UpdateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	114, // 24: kvasir.admin.v1.UpdateNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
+	99,  // 25: kvasir.admin.v1.UpdateSettingsRequest.values:type_name -> kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
+	115, // 26: kvasir.admin.v1.UpdateSettingsResponse.before:type_name -> kvasir.topology.v1.SettingsVersion
+	115, // 27: kvasir.admin.v1.UpdateSettingsResponse.after:type_name -> kvasir.topology.v1.SettingsVersion
+	115, // 28: kvasir.admin.v1.ListSettingsResponse.versions:type_name -> kvasir.topology.v1.SettingsVersion
+	116, // 29: kvasir.admin.v1.GetCapacityResponse.settings:type_name -> kvasir.topology.v1.Settings
+	42,  // 30: kvasir.admin.v1.GetCapacityResponse.nodes:type_name -> kvasir.admin.v1.CapacityNode
+	117, // 31: kvasir.admin.v1.GetCapacityResponse.launching:type_name -> kvasir.topology.v1.Provision
+	43,  // 32: kvasir.admin.v1.GetCapacityResponse.signals:type_name -> kvasir.admin.v1.CapacitySignal
+	40,  // 33: kvasir.admin.v1.GetCapacityResponse.load_history:type_name -> kvasir.admin.v1.LoadHistory
+	41,  // 34: kvasir.admin.v1.LoadHistory.samples:type_name -> kvasir.admin.v1.LoadSample
+	117, // 35: kvasir.admin.v1.ListProvisionsResponse.provisions:type_name -> kvasir.topology.v1.Provision
+	118, // 36: kvasir.admin.v1.AcceptLossResponse.loss:type_name -> kvasir.topology.v1.Loss
+	119, // 37: kvasir.admin.v1.ListChangesResponse.changes:type_name -> kvasir.topology.v1.Change
+	114, // 38: kvasir.admin.v1.StartOperationRequest.operation:type_name -> kvasir.topology.v1.Operation
+	114, // 39: kvasir.admin.v1.StartOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
+	120, // 40: kvasir.admin.v1.SteerOperationRequest.state:type_name -> kvasir.topology.v1.Operation.State
+	114, // 41: kvasir.admin.v1.SteerOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
+	58,  // 42: kvasir.admin.v1.ListOperationsResponse.operations:type_name -> kvasir.admin.v1.ObservedOperation
+	121, // 43: kvasir.admin.v1.ListOperationsResponse.backup:type_name -> kvasir.admin.v1.BackupStatus
+	58,  // 44: kvasir.admin.v1.ListOperationsResponse.backups:type_name -> kvasir.admin.v1.ObservedOperation
+	58,  // 45: kvasir.admin.v1.ReportOperationRequest.operation:type_name -> kvasir.admin.v1.ObservedOperation
+	120, // 46: kvasir.admin.v1.ReportOperationResponse.state:type_name -> kvasir.topology.v1.Operation.State
+	114, // 47: kvasir.admin.v1.ObservedOperation.operation:type_name -> kvasir.topology.v1.Operation
+	59,  // 48: kvasir.admin.v1.ObservedOperation.moving:type_name -> kvasir.admin.v1.MoveProgress
+	122, // 49: kvasir.admin.v1.MoveProgress.move:type_name -> kvasir.topology.v1.Move
+	123, // 50: kvasir.admin.v1.MoveProgress.phase:type_name -> kvasir.topology.v1.Phase
+	62,  // 51: kvasir.admin.v1.GetHotKeysResponse.keys:type_name -> kvasir.admin.v1.HotKey
+	65,  // 52: kvasir.admin.v1.GetNodeUseResponse.vnodes:type_name -> kvasir.admin.v1.VnodeUse
+	0,   // 53: kvasir.admin.v1.NodeStatus.state:type_name -> kvasir.admin.v1.NodeStatus.State
+	67,  // 54: kvasir.admin.v1.NodeStatus.get:type_name -> kvasir.admin.v1.OperationStats
+	67,  // 55: kvasir.admin.v1.NodeStatus.put:type_name -> kvasir.admin.v1.OperationStats
+	67,  // 56: kvasir.admin.v1.NodeStatus.scan:type_name -> kvasir.admin.v1.OperationStats
+	68,  // 57: kvasir.admin.v1.NodeStatus.hints:type_name -> kvasir.admin.v1.HintBacklog
+	76,  // 58: kvasir.admin.v1.NodeStatus.queues:type_name -> kvasir.admin.v1.QueueDepth
+	75,  // 59: kvasir.admin.v1.NodeStatus.fillings:type_name -> kvasir.admin.v1.Filling
+	74,  // 60: kvasir.admin.v1.NodeStatus.copies:type_name -> kvasir.admin.v1.CopyProgress
+	72,  // 61: kvasir.admin.v1.NodeStatus.limitations:type_name -> kvasir.admin.v1.Limitation
+	73,  // 62: kvasir.admin.v1.NodeStatus.quarantines:type_name -> kvasir.admin.v1.VnodeRange
+	71,  // 63: kvasir.admin.v1.NodeStatus.access:type_name -> kvasir.admin.v1.AccessStatus
+	70,  // 64: kvasir.admin.v1.NodeStatus.expiring:type_name -> kvasir.admin.v1.ExpiringLogin
+	1,   // 65: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
+	69,  // 66: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
+	71,  // 67: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
+	79,  // 68: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	124, // 69: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
+	69,  // 70: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
+	83,  // 71: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
+	79,  // 72: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	109, // 73: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
+	82,  // 74: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
+	84,  // 75: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
+	125, // 76: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
+	126, // 77: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
+	118, // 78: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
+	88,  // 79: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
+	2,   // 80: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
+	95,  // 81: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
+	98,  // 82: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
+	23,  // 83: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
+	26,  // 84: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
+	28,  // 85: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
+	30,  // 86: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
+	32,  // 87: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
+	48,  // 88: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
+	81,  // 89: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
+	50,  // 90: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
+	52,  // 91: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
+	54,  // 92: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
+	56,  // 93: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
+	34,  // 94: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
+	36,  // 95: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
+	38,  // 96: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
+	44,  // 97: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
+	46,  // 98: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
+	5,   // 99: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
+	7,   // 100: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
+	9,   // 101: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
+	11,  // 102: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
+	16,  // 103: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
+	18,  // 104: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
+	3,   // 105: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
+	66,  // 106: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
+	78,  // 107: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
+	63,  // 108: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
+	60,  // 109: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
+	86,  // 110: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
+	89,  // 111: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
+	91,  // 112: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
+	93,  // 113: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
+	96,  // 114: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
+	13,  // 115: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
+	24,  // 116: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
+	27,  // 117: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
+	29,  // 118: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
+	31,  // 119: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
+	33,  // 120: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
+	49,  // 121: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
+	85,  // 122: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
+	51,  // 123: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
+	53,  // 124: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
+	55,  // 125: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
+	57,  // 126: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
+	35,  // 127: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
+	37,  // 128: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
+	39,  // 129: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
+	45,  // 130: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
+	47,  // 131: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
+	6,   // 132: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
+	8,   // 133: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
+	10,  // 134: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
+	12,  // 135: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
+	17,  // 136: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
+	22,  // 137: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
+	4,   // 138: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
+	77,  // 139: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
+	80,  // 140: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
+	64,  // 141: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
+	61,  // 142: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
+	87,  // 143: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
+	90,  // 144: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
+	92,  // 145: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
+	94,  // 146: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
+	97,  // 147: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
+	14,  // 148: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
+	116, // [116:149] is the sub-list for method output_type
+	83,  // [83:116] is the sub-list for method input_type
+	83,  // [83:83] is the sub-list for extension type_name
+	83,  // [83:83] is the sub-list for extension extendee
+	0,   // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_admin_v1_admin_proto_init() }
@@ -7699,7 +7839,7 @@ func file_kvasir_admin_v1_admin_proto_init() {
 		(*AccessEdit_AcceptCertificate)(nil),
 	}
 	file_kvasir_admin_v1_admin_proto_msgTypes[22].OneofWrappers = []any{}
-	file_kvasir_admin_v1_admin_proto_msgTypes[88].OneofWrappers = []any{
+	file_kvasir_admin_v1_admin_proto_msgTypes[90].OneofWrappers = []any{
 		(*ExplainCollectionRequest_Key)(nil),
 		(*ExplainCollectionRequest_Vnode)(nil),
 	}
@@ -7709,7 +7849,7 @@ func file_kvasir_admin_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_admin_v1_admin_proto_rawDesc), len(file_kvasir_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   95,
+			NumMessages:   97,
 			NumExtensions: 0,
 			NumServices:   4,
 		},
