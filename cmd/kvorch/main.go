@@ -53,6 +53,7 @@ func main() {
 			self, _ := c.Self()
 			c.Config.Console = c.Settings.For(web.Process{
 				Name: c.Name, Address: self.Address, AdminListen: c.AdminListen, AdminAddress: self.AdminAddress, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
+				Orchestrator: true,
 			})
 			c.AuditLog = access.OpenAuditLog(c.Audit, c.DataDir, c.Name, h.Logger)
 			defer c.AuditLog.Close()

@@ -31,7 +31,7 @@ func TestBrowserPages(t *testing.T) {
 	b.reads("the put of " + markup)
 	b.do(chromedp.Focus("[name=key]"), chromedp.KeyEvent("\r")) // Enter reads
 	b.reads("the get of " + markup)
-	b.until("!document.querySelector('main img') && !document.querySelector('.lanes').textContent.includes('onerror')") // no values without TLS
+	b.until(fmt.Sprintf("!document.querySelector('main img') && document.querySelector('.value').textContent === %q", markup))
 	b.check("request-get", "")
 	b.visit(base+"capacity", "and wants 3")
 	b.do(chromedp.Click("#capacity-whatif button"))
@@ -111,7 +111,7 @@ func TestBrowserRights(t *testing.T) {
 	if _, err := chromedp.Call(b.ctx, network.SetExtraHTTPHeaders, network.SetExtraHTTPHeadersParams{Headers: network.Headers{"Authorization": "Bearer " + token}}); err != nil {
 		t.Fatal(err)
 	}
-	b.visit(r.pages("node1")+"namespaces", "3 namespaces")
+	b.visit(r.pages("node1")+"namespaces", "salaries")
 	b.reads("alice at node1")
 	r.kvctl("user", "revoke", "alice", "operate")
 	b.reads("1 namespace")
@@ -120,6 +120,16 @@ func TestBrowserRights(t *testing.T) {
 	b.check("namespaces-of-a-user", "")
 	b.visit(r.pages("node1"), "This page cannot be shown now")
 	b.check("now-refused", "")
+
+	// Records go with the right, too.
+	r.kvctl("put", "-n", "shop", "price", "seven")
+	b.visit(r.pages("node1")+"record?namespace=shop&key=price", "seven")
+	b.check("record-of-a-reader", "")
+	r.kvctl("user", "revoke", "alice", "read", "-n", "shop")
+	b.reads("user alice may not read namespace shop")
+	hides(t, b.text(), "seven")
+	r.kvctl("user", "grant", "alice", "read", "-n", "shop")
+	b.reads("seven")
 
 	// A form goes and comes with the right.
 	b.visit(r.pages("node1")+"request", "Follow a request")

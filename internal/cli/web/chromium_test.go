@@ -105,14 +105,21 @@ func (b *tab) check(name, doc string) {
 		if wide, err := chromedp.Run(b.ctx, chromedp.Evaluate[int64]("document.documentElement.scrollWidth")); err != nil || wide > width {
 			b.t.Errorf("%s is %d pixels wide in a window of %d (%v)", name, wide, width, err)
 		}
-		b.picture(os.Getenv("KVASIR_CONSOLE_PICTURES"), fmt.Sprintf("%s-%d.png", name, width), map[int64]string{390: "dark", 1280: "light", 1920: "dark"}[width])
+		b.picture(os.Getenv("KVASIR_CONSOLE_PICTURES"), fmt.Sprintf("%s-%d.png", name, width), map[int64]string{390: "dark", 1280: "light", 1920: "dark"}[width], chromedp.FullScreenshot(100))
 	}
 	if doc != "" {
-		b.picture(os.Getenv("KVASIR_CONSOLE_DOCS"), "console-"+doc+".png", "light")
+		b.picture(os.Getenv("KVASIR_CONSOLE_DOCS"), "console-"+doc+".png", "light", chromedp.FullScreenshot(100))
 	}
 }
 
-func (b *tab) picture(dir, name, scheme string) {
+// documents keeps the top of a long page for the manual.
+func (b *tab) documents(doc string, height int64) {
+	b.t.Helper()
+	b.do(chromedp.EmulateViewport(1280, height))
+	b.picture(os.Getenv("KVASIR_CONSOLE_DOCS"), "console-"+doc+".png", "light", chromedp.CaptureScreenshot())
+}
+
+func (b *tab) picture(dir, name, scheme string, shot chromedp.Action[[]byte]) {
 	b.t.Helper()
 	if dir == "" {
 		return
@@ -120,7 +127,7 @@ func (b *tab) picture(dir, name, scheme string) {
 	_, err := chromedp.Call(b.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}})
 	var png []byte
 	if err == nil {
-		png, err = chromedp.Run(b.ctx, chromedp.FullScreenshot(100))
+		png, err = chromedp.Run(b.ctx, shot)
 	}
 	if err == nil {
 		err = os.MkdirAll(dir, 0o755)

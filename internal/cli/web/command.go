@@ -30,8 +30,8 @@ func Command(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "console",
 		Short: "Show the cluster in a web browser",
-		Long: `Opens the console in a web browser: health, the way of a request, the ring, capacity and namespaces.
-It runs until Ctrl-C.
+		Long: `Opens the console in a web browser: health, the records, the way of a request, the ring, capacity
+and namespaces. It runs until Ctrl-C.
 
 Every process serves the same pages on its admin port. This command serves them on 127.0.0.1, and
 asks the cluster with your certificate or token. So it works wherever kvctl works, also if only one

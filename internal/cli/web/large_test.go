@@ -127,7 +127,7 @@ func TestHundredsOfNodes(t *testing.T) {
 	t.Parallel()
 	base := serveLarge(t, 300, 4096, 17, 42, 200, 250)
 	for path, wanted := range map[string][]string{
-		"":           {"4 nodes are down", "12 of 300 nodes", "node250 z1 down: unhealthy", "from the orchestrators' last check, up to 21 s ago", "unless node17 returns within"},
+		"":           {"4 nodes are down", "12 of 300 nodes", "node250 z1 down: unhealthy", "from the orchestrators' last check, up to 21 s ago", "unless node17 returns within", "that are down, node42 has "},
 		"?all":       {"node299", "Last hour"},
 		"ring":       {"4096 vnodes", "Only 256 vnodes are drawn", "node300"},
 		"capacity":   {"has 300 data nodes, and wants 300", "60 min ago"},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/agreed"
@@ -72,7 +73,7 @@ func drawNow(l *look) (any, error) {
 		health.BackupProblems = []string{"whether regular backups succeed is not known while the orchestrators' leader does not answer"}
 	}
 	// The summary names the nodes that are down, and their rows say why.
-	d.Findings, d.Course = slices.Concat(few(view.Shortfalls(health.Namespaces)), few(health.Remarks())), few(replacements(s, l.now))
+	d.Findings, d.Course = slices.Concat(few(view.Shortfalls(health.Namespaces)), few(health.Remarks())), replacements(s, l.now)
 	d.Advice = slices.Concat(adviceOnDownNodes(s), few(health.Advice()))
 	for _, c := range s.Conditions {
 		if c.GetKind() != agreed.ConditionRedundancy { // the findings say that
@@ -126,16 +127,25 @@ func replacements(s *state, now time.Time) (out []string) {
 	}) {
 		return nil
 	}
+	var names, others []string
 	for _, n := range s.All() {
 		since, unhealthy := n.UnhealthySince()
-		switch left := since.Add(after).Sub(now); {
+		switch left := since.Add(after).Sub(now).Round(time.Second); {
 		case !unhealthy || s.Slots[n.Incarnation] == 0:
 		case after == 0:
-			out = append(out, fmt.Sprintf("%s is not replaced, because replace_after is 0s", n.Name))
-		case left > 0:
+			names = append(names, n.Name)
+		case left > 0 && out == nil:
 			out = append(out, fmt.Sprintf("unless %s returns within %s, the orchestrators replace it if another node can take its data (replace_after is %s)",
-				n.Name, console.DurationText(left.Round(time.Second)), console.DurationText(after)))
+				n.Name, console.DurationText(left), console.DurationText(after)))
+		case left > 0:
+			others = append(others, n.Name+" has "+console.DurationText(left))
 		}
+	}
+	if names != nil {
+		return []string{"the orchestrators do not replace " + strings.Join(few(names), ", ") + ", because replace_after is 0s"}
+	}
+	if others != nil {
+		out = append(out, "of the other nodes that are down, "+strings.Join(few(others), ", "))
 	}
 	return out
 }

@@ -34,9 +34,11 @@ type page struct {
 	// live sections are drawn from what update returns, again and again. Still ones follow, and are drawn once.
 	live, still  []string
 	update, once func(*look) (any, error)
+	// holdsValues is set if drawing the page reads values, which may be large.
+	holdsValues bool
 }
 
-var pages = []*page{nowPage, requestPage, ringPage, capacityPage, namespacesPage}
+var pages = []*page{nowPage, dataPage, requestPage, ringPage, capacityPage, namespacesPage}
 
 // look is one look of a viewer at a page.
 type look struct {
@@ -48,6 +50,17 @@ type look struct {
 	// ctx ends when the page no longer waits for answers.
 	ctx context.Context
 	now time.Time
+	// update is set if the page is open already.
+	update bool
+}
+
+// lookAt begins a look. The form is that of the address, unless readForm has read one.
+func (s *server) lookAt(r *http.Request) *look {
+	l := &look{server: s, session: s.observer.look(), viewer: s.cfg.Viewer(r), request: r, form: r.Form, ctx: r.Context()}
+	if l.form == nil {
+		l.form = r.URL.Query()
+	}
+	return l
 }
 
 // state returns the cluster, if the viewer may operate it.
@@ -84,11 +97,14 @@ type section struct {
 
 // draw returns the sections of a page, beginning with the header and the notice. If the data is missing, the notice says why and
 // the other sections are empty, also the still ones.
-func (s *server) draw(r *http.Request, viewer Viewer, p *page, whole bool, patience time.Duration) (out []section) {
-	ctx, cancel := context.WithTimeout(r.Context(), patience)
+func (l *look) draw(p *page, patience time.Duration) (out []section) {
+	ctx, cancel := context.WithTimeout(l.request.Context(), patience)
 	defer cancel()
-	l := &look{s, s.observer.look(), viewer, r, r.Form, ctx, time.Now()}
-	header := struct{ Status, User, Name, Problem string }{"unknown", viewer.Name(), s.cfg.Name, ""}
+	l.session, l.ctx, l.now = l.observer.look(), ctx, time.Now()
+	header := struct {
+		Status, User, Name, Problem string
+		ForOperators                bool
+	}{"unknown", l.viewer.Name(), l.cfg.Name, "", p == nowPage || p == ringPage || p == capacityPage}
 	if now, err := l.state(); err == nil {
 		header.Status = now.health.Status
 	}
@@ -112,7 +128,7 @@ func (s *server) draw(r *http.Request, viewer Viewer, p *page, whole bool, patie
 	add(p.live, p.update)
 	if problem := header.Problem; problem != "" {
 		add(p.still, func(*look) (any, error) { return nil, errors.New(problem) })
-	} else if whole {
+	} else if !l.update {
 		add(p.still, p.once)
 	}
 	return append([]section{drawSection("status", header), drawSection("notice", header)}, body...)
@@ -136,10 +152,13 @@ func readForm(w http.ResponseWriter, r *http.Request) bool {
 }
 
 func (s *server) servePage(w http.ResponseWriter, r *http.Request, p *page) {
-	if !readForm(w, r) {
-		return
+	if readForm(w, r) {
+		s.writePage(w, s.lookAt(r), p)
 	}
-	all := s.draw(r, s.cfg.Viewer(r), p, true, firstPatience)
+}
+
+func (s *server) writePage(w http.ResponseWriter, l *look, p *page) {
+	all := l.draw(p, firstPatience)
 	frame := drawSection("frame", struct {
 		Name, Server string
 		Page         *page
@@ -173,12 +192,13 @@ func (s *server) serveUpdates(w http.ResponseWriter, r *http.Request, p *page) {
 	}
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // for proxies
-	viewer, stream, sent := s.cfg.Viewer(r), http.NewResponseController(w), map[string]template.HTML{}
+	l, stream, sent := s.lookAt(r), http.NewResponseController(w), map[string]template.HTML{}
+	l.update = true
 	events := json.NewEncoder(w)
 	events.SetEscapeHTML(false)
 	for {
 		event := update{Sections: map[string]template.HTML{}}
-		for _, part := range s.draw(r, viewer, p, false, tick*9/10) {
+		for _, part := range l.draw(p, tick*9/10) {
 			if was, ok := sent[part.ID]; !ok || was != part.HTML {
 				event.Sections[part.ID], sent[part.ID] = part.HTML, part.HTML
 			}

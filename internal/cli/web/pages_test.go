@@ -311,10 +311,14 @@ func TestRequest(t *testing.T) {
 			return (place[from] - place[to]).Abs(), 0
 		})
 		page := s.post("action", "put", "namespace", "plain", "key", "k", "value", "first")
-		shows(t, page, "with W=2 of N=3", "after the answer first, version", "kvctl put -n plain --trace -- k first")
+		shows(t, page, "when 2 of 3 replicas had it", "after the answer first, version", "kvctl put -n plain --trace -- k first")
 		coordinator := regexp.MustCompile(`the answer of (node\d)`).FindStringSubmatch(page)[1]
 		trips := map[string][2]int{"node1": {10, 40}, "node2": {10, 30}, "node3": {30, 40}}[coordinator]
 		shows(t, page, fmt.Sprintf("W=1 0.00 ms 2 eventual\nW=2 ◂ %d.00 ms 1 strong\nW=3 %d.00 ms 0 strong", trips[0], trips[1]))
+
+		page = s.post("action", "get", "namespace", "plain", "key", "k")
+		shows(t, page, "Value\nfirst", "All replicas had this value")
+		hides(t, page, "first, version")
 
 		s.Crash("node3", sim.Kill)
 		time.Sleep(10 * time.Second)
@@ -325,7 +329,7 @@ func TestRequest(t *testing.T) {
 		s.Start("node3")
 		s.Run("repair", "pause")
 		for range 2 { // the first get has repaired nothing
-			shows(t, s.post("action", "get", "namespace", "plain", "key", "k", "quorum", "all"), "with R=3 of N=3", "stale first, version", "second, version", "R=1")
+			shows(t, s.post("action", "get", "namespace", "plain", "key", "k", "quorum", "all"), "when 3 of 3 replicas had replied", "stale first, version", "second, version", "R=1")
 		}
 		shows(t, s.post("action", "get", "key", "nothing"), "no value")
 		shows(t, s.post("action", "get", "quorum", "most"), "That did not work", `"most"`)
@@ -541,7 +545,8 @@ func TestBudget(t *testing.T) {
 func TestSettings(t *testing.T) {
 	for s, want := range map[web.Settings]string{
 		web.Defaults: "", {Console: "off", Grafana: "https://grafana.example/d/kvasir"}: "",
-		{Console: "yes"}: `console: "yes": want on or off`, {Console: "on", Grafana: "javascript:alert(1)"}: "console_grafana",
+		{Console: "on", Data: "yes"}: `console_data: "yes": want auto, on or off`,
+		{Console: "yes"}:             `console: "yes": want on or off`, {Console: "on", Grafana: "javascript:alert(1)"}: "console_grafana",
 	} {
 		if err := s.Validate(); (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%+v: %v, want %q", s, err, want)

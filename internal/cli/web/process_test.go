@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -164,7 +166,7 @@ func TestCost(t *testing.T) {
 	off := startWithout(t)
 	unseen, _ := start(t)
 	seen, _ := start(t)
-	for _, page := range []string{"now", "request", "ring", "capacity", "namespaces"} {
+	for _, page := range []string{"now", "data", "request", "ring", "capacity", "namespaces"} {
 		resp, err := http.Get(seen.pages("node1") + "live/" + page)
 		if err != nil {
 			t.Fatal(err)
@@ -184,7 +186,7 @@ func TestCost(t *testing.T) {
 	table := fmt.Sprintf("Share of a core that idle processes use in %s; three clusters side by side\n", duration) +
 		"| console | node that serves it | another node | orchestrator |\n|---|--:|--:|--:|\n"
 	for i, r := range rigs {
-		table += "| " + []string{"off on the nodes", "on, nobody looks", "all five pages are open"}[i]
+		table += "| " + []string{"off on the nodes", "on, nobody looks", "all six pages are open"}[i]
 		for _, name := range names {
 			pid := r.process(name).PID
 			table += fmt.Sprintf(" | %.2f%%", 100*float64(cpuOf(t, pid)-used[pid])/float64(duration))
@@ -192,4 +194,117 @@ func TestCost(t *testing.T) {
 		table += " |\n"
 	}
 	t.Log(table)
+}
+
+// The address that kvctl dev prints shows values. An orchestrator sends people there.
+func TestDevelopmentCluster(t *testing.T) {
+	t.Parallel()
+	r, _ := start(t, "--nodes", "1")
+	r.kvctl("put", "greeting", "good morning")
+	_, page := bodyOf(t, http.DefaultClient, formRequest(r.pages("node1"), "action", "get", "namespace", "default", "key", "greeting"))
+	shows(t, page, "Value\ngood morning")
+	page = untilShown(t, http.DefaultClient, r.pages("orch1")+"data?namespace=default", "The nodes show the records")
+	hides(t, page, "greeting")
+	untilShown(t, http.DefaultClient, linksOf(page, r.pages("node1"))[0], "greeting good morning")
+	for _, path := range []string{"record", "value"} {
+		hides(t, untilShown(t, http.DefaultClient, r.pages("orch1")+path+"?namespace=default&key=greeting"), "good morning")
+	}
+}
+
+func TestRightsToRecords(t *testing.T) {
+	t.Parallel()
+	r, token := startSecure(t)
+	r.kvctl("put", "-n", "shop", "price", "seven")
+	r.kvctl("put", "-n", "salaries", "boss", "secret")
+	alice, node, own := &http.Client{Transport: withToken(token)}, r.pages("node1"), r.console("--token", token)
+	send := func(base string, f form, pairs ...string) string {
+		_, page := bodyOf(t, alice, f.request(base, pairs...))
+		return page
+	}
+	const price = "record?namespace=shop&key=price"
+	page := untilShown(t, alice, own+price, "seven") // only the cluster knows the rights of kvctl, so this page has the forms
+	edit, remove := formOf(t, page, "record"), formOf(t, page, "delete")
+	for _, base := range []string{node, own} {
+		hides(t, untilShown(t, alice, base+"data", "price seven"), "salaries", "default")
+		for _, path := range []string{"data", "record", "value"} {
+			hides(t, untilShown(t, alice, base+path+"?namespace=salaries&key=boss", "salaries"), "secret")
+		}
+		shows(t, send(base, edit, "value", "eight")+send(base, remove), "Nothing was saved", "Nothing was deleted", "user alice may not write to namespace shop")
+	}
+	hides(t, untilShown(t, alice, node+price, "seven", "You may read this namespace, but not write to it"), "<form")
+	hides(t, untilShown(t, alice, r.pages("orch1")+price, "The nodes show the records"), "seven")
+
+	r.kvctl("user", "grant", "alice", "write", "-n", "shop")
+	page = send(own, edit, "value", "eight") // the address of the next page keeps the secret of kvctl
+	shows(t, page, "Saved", "eight")
+	for _, field := range []string{"ttl", "value"} {
+		page = send(node, formOf(t, page, "record"), field, "1h")
+		shows(t, page, "Saved")
+	}
+	shows(t, send(node, formOf(t, page, "delete")), "Deleted price")
+
+	// Only the node's own console has read salaries, changed an expiry and deleted.
+	wanted := []string{"use Scan shop", "use Get shop", "use Put shop", "use SetTTL shop", "use Delete shop",
+		"refusal Scan salaries", "refusal Get salaries", "refusal Put shop", "refusal Delete shop"}
+	for deadline := time.Now().Add(patience); len(wanted) > 0; time.Sleep(100 * time.Millisecond) {
+		log, _ := os.ReadFile(filepath.Join(r.dir, "node1", "audit.log"))
+		for _, m := range regexp.MustCompile(`"event":"(\w+)","user":"alice".*"call":"(\w+)".*"namespace":"(\w+)"`).FindAllStringSubmatch(string(log), -1) {
+			wanted = slices.DeleteFunc(wanted, func(line string) bool { return line == strings.Join(m[1:], " ") })
+		}
+		if time.Now().After(deadline) || strings.Contains(string(log), "eight") {
+			t.Fatalf("the audit log lacks %q, or has a value:\n%s", wanted, log)
+		}
+	}
+}
+
+// A port that asks nobody shows records only where the port for clients is as open, or where its setting says so.
+func TestWhichPortsShowRecords(t *testing.T) {
+	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
+		const here, everywhere = "127.0.0.1:7401", "0.0.0.0:7401"
+		s.Run("put", "password", "secret").Want(t, 0)
+		page := s.get("record?namespace=default&key=password")
+		forms := []form{formOf(t, page, "record"), formOf(t, page, "delete")}
+		for _, c := range []struct {
+			web.Process
+			setting, header string
+			access          topology.AccessMode
+			// why is what the pages say instead of the records, or "".
+			why string
+		}{
+			{Process: web.Process{Listen: here, AdminListen: here}},
+			{Process: web.Process{Listen: everywhere, AdminListen: everywhere}, setting: "on", header: "Via"},
+			{Process: web.Process{Listen: here, AdminListen: here}, header: "X-Forwarded-For", why: "through a proxy"},
+			{Process: web.Process{Listen: here, AdminListen: here}, setting: "off", why: "console_data"},
+			{Process: web.Process{Listen: here, AdminListen: here}, setting: "on", access: topology.AccessOn, why: "the cluster checks rights"},
+			{Process: web.Process{Listen: here, AdminListen: everywhere}, why: "other machines can reach this port"},
+			{Process: web.Process{Listen: everywhere, AdminListen: everywhere}, why: "other machines can reach this port"},
+			{Process: web.Process{Listen: everywhere, AdminListen: here}, why: "this node serves other machines"},
+			{Process: web.Process{Listen: here, AdminListen: here, TLS: secure.TLSFiles{Cert: "node.pem"}}, setting: "on", why: "admin_tls"},
+			{Process: web.Process{AdminListen: here, Orchestrator: true}, setting: "on", why: "orchestrator"},
+		} {
+			top := s.Topology().Draft()
+			top.Settings.Access, c.Address = c.access, s.Endpoints()[0]
+			guard := access.New(access.Config{Topology: func() *topology.Topology { return top }, Metrics: prometheus.NewRegistry()})
+			s.handler = web.Settings{Data: c.setting}.For(c.Process)(guard, rpc.Transport{Dial: s.Dial})
+			ask := func(r *http.Request) string {
+				if c.header != "" {
+					r.Header.Set(c.header, "192.0.2.1")
+				}
+				return s.do(r).Body.String()
+			}
+			answers := []string{ask(formRequest("http://127.0.0.1/", "action", "get", "namespace", "default", "key", "password"))}
+			for _, path := range []string{"data", "record", "delete", "value"} {
+				answers = append(answers, ask(httptest.NewRequest("GET", "http://127.0.0.1/"+path+"?namespace=default&key=password", nil)))
+			}
+			if c.why != "" {
+				answers = append(answers, ask(forms[0].request("http://127.0.0.1/", "value", "other")), ask(forms[1].request("http://127.0.0.1/")))
+			}
+			for i, answer := range answers {
+				if strings.Contains(answer, "secret") != (c.why == "") || i > 0 && !strings.Contains(answer, c.why) {
+					t.Errorf("%+v: answer %d is\n%s", c, i, textOf(answer))
+				}
+			}
+		}
+		s.Run("get", "password").Want(t, 0, "secret")
+	})
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/quorum"
 	"github.com/kvasirdb/kvasir/internal/spelling"
 	"github.com/kvasirdb/kvasir/internal/topology"
-	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 var requestPage = &page{
@@ -37,7 +36,11 @@ const (
 	replicaTimeout = time.Second
 	// valueWidth is how many bytes of a key or a value are shown.
 	valueWidth = 60
+	// foundBytes is how much of the value of a get is shown.
+	foundBytes = 1 << 10
 )
+
+var errBusy = errors.New("the console is busy with the requests of others, and has done nothing: try again in a moment")
 
 // request is the form for a traced request, with its result.
 type request struct {
@@ -48,10 +51,15 @@ type request struct {
 	Done, Write bool
 	Problem     error
 	Headline    string
-	Timeline    *view.Timeline
-	Lanes       lanes
-	Choices     []choice
-	Command     string
+	// Found is the value that a get has found, or nil. Absent is set if it has found none, and Agreed if all replicas had it.
+	Found          *excerpt
+	Absent, Agreed bool
+	// Record is the key as the page Data writes it.
+	Record   string
+	Timeline *view.Timeline
+	Lanes    lanes
+	Choices  []choice
+	Command  string
 	// Caveat says what the choices leave out, or what a get may have changed.
 	Caveat    string
 	succeeded bool
@@ -79,7 +87,7 @@ func drawRequest(l *look) (any, error) {
 	}
 	q := &request{
 		Namespace: l.form.Get("namespace"), Key: cmp.Or(l.form.Get("key"), "console-test"), Value: "hello", Quorum: l.form.Get("quorum"),
-		NoKeys: l.cfg.NoKeys, NoValues: l.cfg.NoValues,
+		NoKeys: l.cfg.NoKeys, NoValues: l.noValues(),
 	}
 	if l.form.Has("value") {
 		q.Value = l.form.Get("value")
@@ -102,7 +110,7 @@ func drawRequest(l *look) (any, error) {
 func (s *server) limited(job func() error) error {
 	defer s.jobs.Add(-1)
 	if s.jobs.Add(1) > maxJobs {
-		return errors.New("the console is busy with the requests of others, and has done nothing: try again in a moment")
+		return errBusy
 	}
 	return job()
 }
@@ -112,11 +120,11 @@ func (q *request) carryOut(l *look, t *topology.Topology) (err error) {
 	if q.NoKeys != "" {
 		return errors.New(q.NoKeys)
 	}
-	call := q.getCall()
+	call := getCall(q.Namespace, []byte(q.Key))
 	if q.Write {
-		call.Request = &kvv1.SessionCall_Put{Put: &kvv1.PutRequest{Namespace: q.Namespace, Key: []byte(q.Key), Value: []byte(q.Value)}}
+		call = putCall(q.Namespace, []byte(q.Key))
 	}
-	q.Command = q.command()
+	q.Command, q.Record = q.command(), keyText([]byte(q.Key))
 	done, err := l.viewer.Begin(call)
 	if err != nil {
 		return err
@@ -147,10 +155,6 @@ func (q *request) carryOut(l *look, t *topology.Topology) (err error) {
 	return q.get(ctx, l, c, t, ns)
 }
 
-func (q *request) getCall() *kvv1.SessionCall {
-	return &kvv1.SessionCall{Request: &kvv1.SessionCall_Get{Get: &kvv1.GetRequest{Namespace: q.Namespace, Key: []byte(q.Key)}}}
-}
-
 func (q *request) command() string {
 	command, letter, operands := "kvctl get --read-repair off", "r", " "+spelling.ShellWord(q.Key)
 	if q.Write {
@@ -179,7 +183,7 @@ func (q *request) put(ctx context.Context, l *look, c *client.Client, t *topolog
 	}
 	// To show the records is to read them. A viewer who may only write is not refused for that.
 	if l.viewer.May(q.Namespace, topology.Read) == nil {
-		if done, refused := l.viewer.Begin(q.getCall()); refused == nil {
+		if done, refused := l.viewer.Begin(getCall(q.Namespace, []byte(q.Key))); refused == nil {
 			if q.Lanes.addRecords(q.records(ctx, c, t, ns)); done != nil {
 				done(nil)
 			}
@@ -208,19 +212,28 @@ func (q *request) get(ctx context.Context, l *look, c *client.Client, t *topolog
 	if q.Caveat = "These gets repair nothing."; ns.Conditional {
 		q.Caveat = "In a conditional namespace, a get of a majority makes replicas agree that differ."
 	}
-	read := func(ctx context.Context, r string) (client.Receipt, error) {
+	read := func(ctx context.Context, r string) (client.Value, error) {
 		v, err := c.Get(ctx, []byte(q.Key), q.options(client.R, r, client.Repair(client.RepairOff))...)
 		if errors.Is(err, client.ErrNotFound) {
 			err = nil
 		}
-		return v.Receipt, err
+		return v, err
 	}
-	receipt, err := read(ctx, q.Quorum)
-	err = q.trace(ctx, c, receipt, view.OfRead, err)
+	v, err := read(ctx, q.Quorum)
+	if q.Absent = err == nil && v.Value == nil; v.Value != nil && q.NoValues == "" {
+		q.Found = excerptOf(v.Value, foundBytes)
+	}
+	err = q.trace(ctx, c, v.Receipt, view.OfRead, err)
 	if q.Timeline == nil {
 		return err
 	}
-	q.Lanes.addRecords(records)
+	// The value is above the lanes, so they repeat it only if the replicas differ.
+	q.Agreed = q.Found != nil && len(records) > 1 && !slices.ContainsFunc(records, func(r record) bool { return !r.known || r.version != v.Receipt.Version })
+	if q.Lanes.addRecords(records); q.Agreed {
+		for _, l := range q.Lanes.Lanes {
+			l.Record = ""
+		}
+	}
 	for r := 1; r <= ns.N; r++ {
 		next := choice{fmt.Sprint("R=", r), "fails", quorum.StrengthOf(ns.N, ns.W.Need(ns.N), r).String(), ns.N - r, r == q.Timeline.Receipt.Needed}
 		if ns.Conditional && r > ns.N/2 {
@@ -230,8 +243,8 @@ func (q *request) get(ctx context.Context, l *look, c *client.Client, t *topolog
 			next.Took = q.Lanes.Took
 		} else if !next.Chosen {
 			ctx, cancel := context.WithTimeout(ctx, replicaTimeout)
-			if receipt, err := read(ctx, strconv.Itoa(r)); err == nil {
-				timeline, _ := view.FetchTimeline(ctx, c, receipt, view.OfRead)
+			if v, err := read(ctx, strconv.Itoa(r)); err == nil {
+				timeline, _ := view.FetchTimeline(ctx, c, v.Receipt, view.OfRead)
 				next.Took = newLanes(timeline.Events).Took
 			} else if ctx.Err() != nil {
 				next.Took = "over " + console.DurationText(replicaTimeout)
@@ -260,9 +273,9 @@ func (q *request) trace(ctx context.Context, c *client.Client, receipt client.Re
 	}
 	q.Timeline, q.Lanes = &timeline, newLanes(timeline.Events)
 	if key := console.Shortened([]byte(q.Key), valueWidth); failed == nil && q.Write {
-		q.Headline = fmt.Sprintf("the put of %s was answered after %s, with W=%d of N=%d", key, q.Lanes.Took, receipt.Needed, receipt.N)
+		q.Headline = fmt.Sprintf("the put of %s was answered after %s, when %d of %d replicas had it", key, q.Lanes.Took, receipt.Needed, receipt.N)
 	} else if failed == nil {
-		q.Headline = fmt.Sprintf("the get of %s was answered after %s, with R=%d of N=%d", key, q.Lanes.Took, receipt.Needed, receipt.N)
+		q.Headline = fmt.Sprintf("the get of %s was answered after %s, when %d of %d replicas had replied", key, q.Lanes.Took, receipt.Needed, receipt.N)
 	}
 	return failed
 }

@@ -51,7 +51,8 @@ function showLocalTimes(within) {
   for (const time of within.querySelectorAll("time")) {
     const at = new Date(time.dateTime);
     const today = at.toDateString() === new Date().toDateString();
-    time.textContent = at.toLocaleString([], { hour: "2-digit", minute: "2-digit", hourCycle: "h23", ...(today ? { second: "2-digit" } : { month: "short", day: "numeric" }) });
+    const year = at.getFullYear() === new Date().getFullYear() ? undefined : "numeric";
+    time.textContent = at.toLocaleString([], { hour: "2-digit", minute: "2-digit", hourCycle: "h23", ...(today ? { second: "2-digit" } : { month: "short", day: "numeric", year }) });
   }
 }
 
@@ -169,6 +170,10 @@ for (const type of ["input", "submit"]) {
     apply(form);
   });
 }
+document.addEventListener("change", (event) => {
+  const select = targetOf(event, "select[data-submit]");
+  if (select instanceof HTMLSelectElement && select.form) select.form.submit();
+});
 for (const type of ["pointerover", "focusin"]) {
   document.addEventListener(type, (event) => point(nodeOf(targetOf(event, "[data-node]:not(.down)"))));
 }
