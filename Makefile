@@ -141,11 +141,11 @@ test-console: ## Test the console in Chromium (root fetches it from Debian), and
 	@command -v chromium >/dev/null || { apt-get update >/dev/null && apt-get install -y --no-install-recommends chromium fonts-dejavu-core >/dev/null; }
 	KVASIR_CONSOLE_DOCS=$(CURDIR)/docs/pictures KVASIR_CONSOLE_PICTURES=$(abspath $(PICTURES)) $(GO) test -tags $(TAGS) -count=1 -parallel 3 -v -run '^TestBrowser' ./internal/cli/web
 
-test-redis: ## Compare the port for clients of Redis with a redis-server, by SEEDS sets of random commands from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
+test-redis: ## Compare the port for clients of Redis with a redis-server, by SEEDS sets of random commands and scripts from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
 	@for p in redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis php-nrk-predis nodejs node-redis python3-django-redis python3-dogpile.cache python3-flask-limiter; do \
 		dpkg -s $$p >/dev/null 2>&1 || missing="$$missing $$p"; done; \
 		if [ -n "$$missing" ]; then apt-get update >/dev/null && RUNLEVEL=1 apt-get install -y --no-install-recommends $$missing >/dev/null; fi
-	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients|Test.*BesideRedis)$$' ./internal/redis
+	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients|Test.*BesideRedis)$$' ./internal/redis ./internal/script
 
 test-prometheus: ## Test the alerts and the dashboard with Prometheus and a real cluster (from Debian's package where there is none)
 	@GO="$(GO)" TAGS="$(TAGS)" deploy/prometheus/test.sh

@@ -42,7 +42,6 @@ require (
 	github.com/tidwall/gjson v1.20.2
 	github.com/tidwall/redcon v1.6.4
 	github.com/xuri/excelize/v2 v2.11.1
-	github.com/yuin/gopher-lua v1.1.2
 	go.uber.org/goleak v1.3.0
 	go.yaml.in/yaml/v3 v3.0.5
 	golang.org/x/crypto v0.58.0

@@ -45,6 +45,7 @@ var siblings = map[string][]string{
 	"consensus":    {"names"},
 	"follower":     {"rpc"},
 	"pubsub":       {"rpc"},
+	"script":       {"rpc"},
 	"position":     {"rpc"},
 	"authority":    {"atomicfile", "secure"},
 	"backup":       {"atomicfile"},

@@ -92,7 +92,7 @@ var whoMay = []struct {
 	}},
 	{"node", []string{
 		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare",
-		"ChannelService/Deliver", "ChannelService/ListSubscriptions",
+		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
 		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel",
 		"raft",
 	}},

@@ -123,7 +123,7 @@ var mayCall = map[string][]string{
 	},
 	"node": {
 		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare",
-		"ChannelService/Deliver", "ChannelService/ListSubscriptions",
+		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
 		"KVService/Increment", "KVService/Append", "KVService/Commit", // for users who may read and write
 	},
 }

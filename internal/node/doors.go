@@ -67,7 +67,7 @@ func (n *Node) openDoors() {
 	}
 	if d.redisListener != nil {
 		d.redis.Store(redis.New(redis.Config{
-			Client: d.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Ask: n.askForCursor, Hub: n.hub, Guard: n.guard,
+			Client: d.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Ask: n.askForCursor, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
 			Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
 		}))
 		serve(d.redis.Load().Serve, d.redisListener)

@@ -32,6 +32,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/pubsub"
 	"github.com/kvasirdb/kvasir/internal/replica"
 	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/script"
 	"github.com/kvasirdb/kvasir/internal/storage"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -81,11 +82,12 @@ type Node struct {
 	wrongEpoch uint64
 
 	// The other nodes.
-	gossip *gossip.Gossip
-	peers  *peers
-	loop   *rpc.Loop[*replicav1.Call, *replicav1.Reply] // calls to this node itself
-	pool   *rpc.Pool
-	hub    *pubsub.Hub
+	gossip  *gossip.Gossip
+	peers   *peers
+	loop    *rpc.Loop[*replicav1.Call, *replicav1.Reply] // calls to this node itself
+	pool    *rpc.Pool
+	hub     *pubsub.Hub
+	scripts *script.Engine
 	// seenAsUser is set while there may be connections to other nodes that were made with the certificate of a user.
 	seenAsUser atomic.Bool
 	watched    struct {
@@ -259,6 +261,7 @@ func (n *Node) serve(run context.Context) error {
 	}
 	n.peers.links.Store(&map[uint64]*replicaLink{})
 	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.answering, Metrics: n.registry})
+	n.scripts = script.New(script.Config{Cluster: n.id.ClusterID, Peers: n.peers.answering})
 	n.reporting = newReporting(n)
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.full, Older: n.peers.older,
@@ -374,6 +377,7 @@ func (n *Node) startServer() {
 	adminv1.RegisterRecoveryServiceServer(n.server, recoveryService{node: n})
 	adminv1.RegisterPositionServiceServer(n.server, n.positions)
 	adminv1.RegisterChannelServiceServer(n.server, n.hub)
+	adminv1.RegisterScriptServiceServer(n.server, n.scripts)
 	adminv1.RegisterTunnelServiceServer(n.server, rpc.NewTunnel(n.transport.Dial, n.wayTo))
 	adminv1.RegisterProcessServiceServer(n.server, rpc.Process{
 		Name: n.cfg.Name, Software: n.cfg.Software, RunID: n.registrar.bootID, Started: n.started, Ready: n.ready, BeginRestart: n.cfg.Restart,
@@ -412,6 +416,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(must(run, n.clock.Run))
 	n.workers.Go(func() { n.peers.listen(run) })
 	n.workers.Go(func() { n.showProcess(run) })
+	n.workers.Go(func() { n.scripts.CopyFromPeers(run) })
 	voter(n.replayer.Run)
 	voter(n.repairer.Run)
 	n.workers.Go(func() { n.scrubber.run(run) })

@@ -134,6 +134,7 @@ func TestRedisAccess(t *testing.T) {
 	answers("-NOPERM", "del", "k", "other")
 	answers("-NOPERM", "eval", "return redis.call('del', 'k')", "1", "k")
 	answers("$1\r\nv", "eval_ro", "return redis.call('get', 'k')", "1", "k")
+	answers("$1\r\nv", "eval", "#!lua flags=no-writes\nreturn redis.call('get', 'k')", "1", "k")
 	answers("+OK", "multi")
 	answers("+QUEUED", "del", "k")
 	answers("-NOPERM", "exec")

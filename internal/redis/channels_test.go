@@ -322,7 +322,7 @@ func unordered(args []string, replies []string) []string {
 // Three clients, each at another node, send commands at random, and hear the same as three clients of a redis-server.
 func TestChannelsBesideRedis(t *testing.T) {
 	first, seeds := seedsBesideRedis(t)
-	c, address := startCluster(t, 3), startRedis(t)
+	c, address := startCluster(t, 3), resp.StartRedis(t)
 	c.awaitHubs(t)
 	var ours, theirs []*talk
 	for _, door := range c.doors {

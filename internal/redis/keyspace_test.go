@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/sim/resp"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -54,7 +55,7 @@ func checkEvents(writer, listener *talk, database string, commands int) {
 
 func TestEventsBesideRedis(t *testing.T) {
 	seedsBesideRedis(t)
-	address := startRedis(t)
+	address := resp.StartRedis(t)
 	writer := in(t, "1", address)
 	writer.want("+OK\r\n", "config", "set", "notify-keyspace-events", "KEA")
 	writer.want(texts("notify-keyspace-events", "AKE"), "config", "get", "notify-keyspace-events")

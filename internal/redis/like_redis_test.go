@@ -7,14 +7,13 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/sim/loopback"
+	"github.com/kvasirdb/kvasir/internal/sim/resp"
 )
 
 var update = flag.Bool("update", false, "write the replies of redis-server into testdata")
@@ -167,11 +166,13 @@ var pieces = []string{
 	"for i = '1', '2' do r[#r+1] = '010' + i * 010 - -'3' end", "r[#r+1] = ('abc'):sub('2', '2'):rep('2') .. math.floor('07.5') .. ('abc'):byte() .. type(('abc'):match('%d+'))",
 	"local t = {3, 1, 2, 9} t[#t] = nil table.sort(t) r[#r+1] = table.remove(t) table.sort(t, function(a, b) return a > b end) r[#r+1] = t",
 	"r[#r+1] = {('a.b'):find('.', 1, true, 0), (('a=1, b=2'):gsub('(%w)=(%d)', '%2%%%1%0', 1)), (('abc'):gsub('.', {a = 1.5, b = false})), ('ab'):gsub('', 7)}",
+	"redis.setresp(3) r[#r+1] = type(redis.call('get', K)) r[#r+1] = #redis.call('mget', KEYS[1], KEYS[2], K) > 1", "r[#r+1] = cjson.encode(redis.pcall('incr', K))",
+	"r[#r+1] = {map = {value = redis.call('get', K), share = {double = 1 / 3}}}", "r[#r+1] = redis.call('set', K, bit.bxor(#r, 5) / 7, 'get')",
 	"if #r > 1 then error('too many') end", "if #r > 1 then error({err = 'OWN error'}) end", "if #r > 2 then r = nosuch end", "if #r > 2 then global = 1 end",
 }
 
 func (g grammar) script() []string {
-	text := "local r = {}"
+	text := []string{"#!lua\n", "#!lua flags=no-writes\n", "#!lua flags=allow-oom,allow-stale\n", ""}[min(g.IntN(10), 3)] + "local r = {}"
 	for range 1 + g.IntN(4) {
 		text += "\n" + "do local K = " + g.one("KEYS[1] KEYS[2]") + " " + pieces[g.IntN(len(pieces))] + " end"
 	}
@@ -310,34 +311,8 @@ func TestRecordedReplies(t *testing.T) {
 	}
 }
 
-// startRedis returns the address of a redis-server.
-func startRedis(t *testing.T) string {
-	t.Helper()
-	program, err := exec.LookPath("redis-server")
-	if err != nil {
-		t.Skip("there is no redis-server: make test-redis fetches it")
-	}
-	address := loopback.Addresses(t, 1)[0]
-	cmd := exec.Command(program, "--port", address[strings.Index(address, ":")+1:], "--bind", "127.0.0.1", "--save", "", "--dir", t.TempDir())
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	})
-	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
-		if out, err := exec.Command("redis-cli", "-p", address[strings.Index(address, ":")+1:], "ping").Output(); err == nil && strings.HasPrefix(string(out), "PONG") {
-			return address
-		}
-		if time.Since(began) > 10*time.Second {
-			t.Fatal("redis-server does not answer")
-		}
-	}
-}
-
 func record(t *testing.T) {
-	theirs := dial(t, startRedis(t))
+	theirs := dial(t, resp.StartRedis(t))
 	g := grammar{rand.New(rand.NewPCG(1, 1))}
 	out := fmt.Appendf(nil, "%q %q\n", "now", fmt.Sprint(time.Now().Unix()))
 	for _, args := range g.all(2000) {
@@ -368,7 +343,7 @@ func seedsBesideRedis(t *testing.T) (first, seeds uint64) {
 func TestBesideRedis(t *testing.T) {
 	first, seeds := seedsBesideRedis(t)
 	c := startCluster(t, 3)
-	ours, theirs := dial(t, c.doors[0]), dial(t, startRedis(t))
+	ours, theirs := dial(t, c.doors[0]), dial(t, resp.StartRedis(t))
 	ours.want("+OK\r\n", "select", "1")
 	for seed := first; seed < first+seeds; seed++ {
 		for _, both := range []*talk{ours, theirs} {

@@ -37,6 +37,8 @@ type Config struct {
 	Ask func(ctx context.Context, cursor uint64) []byte
 	// Hub has the channels.
 	Hub *pubsub.Hub
+	// Scripts keeps and runs scripts.
+	Scripts *script.Engine
 	// Guard checks who may do what.
 	Guard *access.Guard
 	// Transport secures connections.
@@ -63,7 +65,6 @@ type Server struct {
 	lastID   atomic.Int64
 	blocked  atomic.Int64 // clients that wait for replicas
 	cursors  cursors
-	scripts  *script.Engine
 	turns    turns
 	feeds    feeds
 	// stopping ends when the server is told to stop, and work when the commands under way have to end.
@@ -78,7 +79,7 @@ type Server struct {
 // New returns a server.
 func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, door: cfg.Transport.NewDoor(), started: time.Now(), most: rpc.MostGuests(), metrics: newMetrics(cfg.Metrics), commands: newTable()}
-	s.mu.open, s.turns.of, s.scripts = map[net.Conn]struct{}{}, map[string]*turn{}, script.NewEngine()
+	s.mu.open, s.turns.of = map[net.Conn]struct{}{}, map[string]*turn{}
 	s.feeds.of = map[uint32]*feed{}
 	return s
 }

@@ -36,29 +36,33 @@ func eval(c *call) {
 		c.refuse(wrong)
 		return
 	case byHash:
-		s = c.scripts.Find(string(c.args[1]))
+		s, err = c.cfg.Scripts.Find(c.ctx, c.args[1])
 	default:
-		s, err = c.scripts.Load(c.args[1])
+		s, err = c.cfg.Scripts.Compile(c.args[1])
 	}
 	switch {
 	case err != nil:
 		c.refuse(err.Error())
 	case s == nil:
 		c.refuse("NOSCRIPT No matching script. Please use EVAL.")
+	case s.HasFlags && !s.NoWrites && !c.def.writes:
+		c.refuse("ERR Can not execute a script with write flag using *_ro command.")
 	case len(distinct(keys)) > transaction.MaxKeys:
 		c.refuse(fmt.Sprintf("ERR a script can have at most %d keys", transaction.MaxKeys))
 	case c.step != nil:
 		c.abort = c.runScript(c.step, s, keys, &c.reply)
 	case len(keys) == 0 || c.transactional():
-		c.atomically(needs{read: keys, writes: c.def.writes}, "", func(st *step) error { return c.runScript(st, s, keys, &st.reply) })
+		c.atomically(needs{read: keys, writes: c.mayWrite(s)}, "", func(st *step) error { return c.runScript(st, s, keys, &st.reply) })
 	}
 }
+
+func (c *call) mayWrite(s *script.Script) bool { return c.def.writes && !s.NoWrites }
 
 // runScript appends the reply of a script. After an error, nothing of the step may be written.
 func (c *call) runScript(st *step, s *script.Script, keys [][]byte, to *reply) error {
 	st.inScript = true
 	defer func() { st.inScript = false }()
-	result, err := c.scripts.Run(c.ctx, s, script.Call{Keys: keys, Args: c.args[3+len(keys):], Three: to.three, Do: func(args [][]byte) ([]byte, error) {
+	result, err := c.cfg.Scripts.Run(c.ctx, s, script.Call{Keys: keys, Args: c.args[3+len(keys):], Three: to.three, Do: func(args [][]byte) ([]byte, error) {
 		var r reply
 		switch def := c.commands.find(args); {
 		case def == nil && missing[strings.ToLower(string(args[0]))] != "":
@@ -69,7 +73,7 @@ func (c *call) runScript(st *step, s *script.Script, keys [][]byte, to *reply) e
 			r.refuse("ERR Wrong number of args calling Redis command from script")
 		case !def.forScripts():
 			r.refuse("ERR This Redis command is not allowed from script")
-		case (def.writes || def.publishes()) && !c.def.writes:
+		case (def.writes || def.publishes()) && !c.mayWrite(s):
 			r.refuse("ERR Write commands are not allowed from read-only scripts.")
 		default:
 			for _, key := range def.keys(args) {
@@ -89,24 +93,24 @@ func (c *call) runScript(st *step, s *script.Script, keys [][]byte, to *reply) e
 	return nil
 }
 
-// scriptCommand serves SCRIPT. Each node has scripts of its own; clients send the text again after NOSCRIPT.
+// scriptCommand serves SCRIPT, for all nodes.
 func scriptCommand(c *call) {
 	switch what, n := strings.ToLower(string(c.args[1])), len(c.args); {
 	case what == "load" && n == 3:
-		if s, err := c.scripts.Load(c.args[2]); err != nil {
+		if s, err := c.cfg.Scripts.Load(c.ctx, c.args[2]); err != nil {
 			c.refuse(err.Error())
 		} else {
 			c.text(s.Hash)
 		}
 	case what == "exists" && n > 2:
 		c.array(n - 2)
-		for _, hash := range c.args[2:] {
-			c.yes(c.scripts.Find(string(hash)) != nil)
+		for _, exists := range c.cfg.Scripts.Exist(c.ctx, c.args[2:]) {
+			c.yes(exists)
 		}
 	case what == "load", what == "exists":
 		c.refuse(fmt.Sprintf("ERR wrong number of arguments for 'script|%s' command", what))
 	case what == "flush" && (n == 2 || n == 3 && isFlushMode(c.args[2])):
-		c.scripts.Flush()
+		c.cfg.Scripts.Flush(c.ctx)
 		c.ok()
 	case what == "flush":
 		c.refuse("ERR SCRIPT FLUSH only support SYNC|ASYNC option")

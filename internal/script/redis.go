@@ -5,148 +5,186 @@ import (
 	"strings"
 
 	"github.com/tidwall/redcon"
-	lua "github.com/yuin/gopher-lua"
+
+	"github.com/kvasirdb/kvasir/internal/script/lua"
 )
 
-// redis returns the table by which a script uses Redis.
-func (r *run) redis() *lua.LTable {
-	t := r.table(map[string]func() lua.LValue{
-		"call": func() lua.LValue {
-			reply := r.command()
-			if t, ok := reply.(*lua.LTable); ok && t.RawGetString("err") != lua.LNil {
-				r.Error(t, 0)
-			}
-			return reply
-		},
-		"pcall":        r.command,
-		"status_reply": func() lua.LValue { return r.field("ok", r.CheckString(1)) },
-		"error_reply": func() lua.LValue {
-			text := strings.TrimPrefix(r.CheckString(1), "-")
-			if !strings.Contains(text, " ") { // the first word is the kind of the error
-				text = "ERR " + text
-			}
-			return r.field("err", text)
-		},
-		"sha1hex": func() lua.LValue {
-			r.charge(HashLen)
-			return lua.LString(hashOf([]byte(r.CheckString(1))))
-		},
-		// Scripts for old versions of Redis begin with this.
-		"replicate_commands": func() lua.LValue { return lua.LTrue },
-		// The log of a node is for its operators.
-		"log": func() lua.LValue { return lua.LNil },
-	})
-	for level, name := range []string{"LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"} {
-		t.RawSetString(name, lua.LNumber(level))
-	}
-	return t
+// redisVersion is that of the Redis whose scripts these are, and redisVersionNumber has a byte for each of its parts.
+const (
+	redisVersion       = "7.0.15"
+	redisVersionNumber = 0x07_00_0f
+)
+
+// The greatest level of redis.log, and all flags of redis.set_repl.
+const (
+	logWarning   = 3
+	replicateAll = 3
+)
+
+// redisLibrary is the table by which a script uses Redis.
+var redisLibrary = []lua.Field{
+	{Name: "call", Value: call},
+	{Name: "pcall", Value: func(a lua.Args) []lua.Value { return lua.Results(command(a)) }},
+	{Name: "error_reply", Value: errorReply},
+	{Name: "status_reply", Value: statusReply},
+	{Name: "sha1hex", Value: sha1Hex},
+	{Name: "setresp", Value: setProtocol},
+	{Name: "log", Value: log},
+	{Name: "set_repl", Value: setReplication},
+	{Name: "acl_check_cmd", Value: lua.Missing("redis.acl_check_cmd")},
+	// These do nothing in Redis either, outside its debugger.
+	{Name: "replicate_commands", Value: func(lua.Args) []lua.Value { return lua.Results(true) }},
+	{Name: "breakpoint", Value: func(lua.Args) []lua.Value { return lua.Results(false) }},
+	{Name: "debug", Value: func(lua.Args) []lua.Value { return nil }},
+
+	{Name: "REDIS_VERSION", Value: redisVersion}, {Name: "REDIS_VERSION_NUM", Value: float64(redisVersionNumber)},
+	{Name: "LOG_DEBUG", Value: 0.0}, {Name: "LOG_VERBOSE", Value: 1.0}, {Name: "LOG_NOTICE", Value: 2.0}, {Name: "LOG_WARNING", Value: float64(logWarning)},
+	{Name: "REPL_NONE", Value: 0.0}, {Name: "REPL_AOF", Value: 1.0}, {Name: "REPL_SLAVE", Value: 2.0}, {Name: "REPL_REPLICA", Value: 2.0},
+	{Name: "REPL_ALL", Value: float64(replicateAll)},
 }
 
 // field returns a table with one field, as which a status or an error is given to a script.
-func (r *run) field(name, text string) *lua.LTable {
-	r.charge(float64(3*entryBytes + len(text)))
-	t := r.CreateTable(0, 1)
-	t.RawSetString(name, lua.LString(text))
-	return t
+func field(t *lua.Thread, name, text string) *lua.Table {
+	t.Charge(len(text))
+	return t.Record(lua.Field{Name: name, Value: text})
 }
+
+// raise raises an error reply, which unlike an error of Lua has no line.
+func raise(a lua.Args, text string) { a.Raise(field(a.Thread, "err", text)) }
+
+const errReplyArguments = "ERR wrong number or type of arguments"
+
+func statusReply(a lua.Args) []lua.Value {
+	text, ok := a.At(1).(string)
+	if !ok || len(a.Values) != 1 {
+		return lua.Results(field(a.Thread, "err", errReplyArguments))
+	}
+	return lua.Results(field(a.Thread, "ok", text))
+}
+
+func errorReply(a lua.Args) []lua.Value {
+	text, ok := a.At(1).(string)
+	if !ok || len(a.Values) != 1 {
+		text = errReplyArguments
+	}
+	kind, message, found := strings.Cut(strings.TrimPrefix(lua.CString(text), "-"), " ")
+	if !found {
+		kind, message = "ERR", kind
+	}
+	a.Scan(len(text))
+	return lua.Results(field(a.Thread, "err", kind+" "+strings.Trim(message, "\r\n")))
+}
+
+func sha1Hex(a lua.Args) []lua.Value {
+	if len(a.Values) != 1 {
+		raise(a, "ERR wrong number of arguments")
+	}
+	text, _ := lua.ToText(a.At(1)) // any other value counts as empty
+	a.Scan(len(text))
+	a.Charge(HashLen)
+	return lua.Results(hashOf(text))
+}
+
+// wholeNumber returns the first argument without its fraction, and 0 if it is no number.
+func wholeNumber(a lua.Args) float64 {
+	n, _ := a.ToNumber(a.At(1))
+	return math.Trunc(n)
+}
+
+func setProtocol(a lua.Args) []lua.Value {
+	version := wholeNumber(a)
+	if len(a.Values) != 1 {
+		raise(a, "ERR redis.setresp() requires one argument.")
+	} else if version != 2 && version != 3 {
+		raise(a, "ERR RESP version must be 2 or 3.")
+	}
+	runOf(a.Thread).resp3 = version == 3
+	return nil
+}
+
+// log only checks its arguments: the log of a node is for its operators.
+func log(a lua.Args) []lua.Value {
+	_, isNumber := a.ToNumber(a.At(1))
+	switch level := wholeNumber(a); {
+	case len(a.Values) < 2:
+		raise(a, "ERR redis.log() requires two arguments or more.")
+	case !isNumber:
+		raise(a, "ERR First argument must be a number (log level).")
+	case !(level >= 0 && level <= logWarning):
+		raise(a, "ERR Invalid debug level.")
+	}
+	return nil
+}
+
+// setReplication only checks its argument: every write goes to all replicas.
+func setReplication(a lua.Args) []lua.Value {
+	if len(a.Values) != 1 {
+		raise(a, "ERR redis.set_repl() requires two arguments.") // so Redis says
+	} else if flags := wholeNumber(a); !(flags >= 0 && flags <= replicateAll) {
+		raise(a, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
+	}
+	return nil
+}
+
+func call(a lua.Args) []lua.Value {
+	reply := command(a)
+	if table, ok := reply.(*lua.Table); ok && a.Get(table, "err") != nil {
+		a.Raise(table)
+	}
+	return lua.Results(reply)
+}
+
+// commandSteps is what a command counts. It may have waited for other nodes, so the time is checked after each.
+const commandSteps = 1 << 10
 
 // command executes the arguments as a command, and returns the reply.
-func (r *run) command() lua.LValue {
-	if r.GetTop() == 0 {
-		return r.field("err", "ERR Please specify at least one argument for this redis lib call")
+func command(a lua.Args) lua.Value {
+	if len(a.Values) == 0 {
+		return field(a.Thread, "err", "ERR Please specify at least one argument for this redis lib call")
 	}
-	args := make([][]byte, r.GetTop())
-	for i := range args {
-		switch v := r.Get(i + 1).(type) {
-		case lua.LString:
-			r.charge(float64(len(v)))
-			args[i] = []byte(v)
-		case lua.LNumber:
-			args[i] = []byte(numberText(float64(v), 17))
-		default:
-			return r.field("err", "ERR Lua redis lib command arguments must be strings or integers")
+	args := make([][]byte, len(a.Values))
+	for i, v := range a.Values {
+		if n, ok := v.(float64); ok {
+			v = lua.FormatNumber(n, 17)
 		}
+		text, ok := v.(string)
+		if !ok {
+			return field(a.Thread, "err", "ERR Lua redis lib command arguments must be strings or integers")
+		}
+		a.Charge(len(text))
+		args[i] = []byte(text)
 	}
-	reply, err := r.Call.Do(args)
+	reply, err := runOf(a.Thread).Do(args)
 	if err != nil {
-		r.abort(err)
+		a.Abort(err)
 	}
-	r.charge(float64(len(reply)))
+	a.Charge(len(reply))
+	a.Step(commandSteps)
 	_, parsed := redcon.ReadNextRESP(reply)
-	return r.fromReply(parsed)
+	return fromReply(a.Thread, parsed)
 }
 
-func (r *run) fromReply(reply redcon.RESP) lua.LValue {
+// fromReply converts a reply. For the commands that scripts can use, the two versions of the protocol differ only in their null.
+func fromReply(t *lua.Thread, reply redcon.RESP) lua.Value {
 	switch {
 	case reply.Type == redcon.Integer:
-		return lua.LNumber(reply.Int())
+		return float64(reply.Int())
 	case reply.Type == redcon.String:
-		return r.field("ok", reply.String())
+		return field(t, "ok", reply.String())
 	case reply.Type == redcon.Error:
-		return r.field("err", reply.String())
+		return t.SetFields(field(t, "err", reply.String()), lua.Field{Name: "ignore_error_stats_update", Value: true})
 	case reply.Type == redcon.Array && reply.Count >= 0:
-		r.charge(float64(entryBytes + valueBytes*reply.Count))
-		t := r.CreateTable(reply.Count, 0)
+		table, n := t.NewTable(0, 0), 0
 		reply.ForEach(func(item redcon.RESP) bool {
-			t.Append(r.fromReply(item))
+			n++
+			t.SetElement(table, n, fromReply(t, item))
 			return true
 		})
-		return t
-	case reply.Data == nil:
-		return lua.LFalse
+		return table
+	case reply.Data != nil:
+		return string(reply.Data)
+	case runOf(t).resp3:
+		return nil
 	}
-	return lua.LString(reply.Data)
-}
-
-// maxNesting bounds the tables within tables that are encoded. A table can contain itself.
-const maxNesting = 100
-
-// appendReply encodes what a script has returned.
-func (r *run) appendReply(b []byte, v lua.LValue, depth int) []byte {
-	r.charge(valueBytes)
-	switch v := v.(type) {
-	case lua.LString:
-		r.charge(float64(len(v)))
-		return redcon.AppendBulkString(b, string(v))
-	case lua.LNumber:
-		if !(math.Abs(float64(v)) < 1<<63) {
-			return redcon.AppendInt(b, math.MinInt64) // as Redis on its most common machines
-		}
-		return redcon.AppendInt(b, int64(v))
-	case *lua.LTable:
-		return r.appendTable(b, v, depth)
-	}
-	switch {
-	case v == lua.LTrue:
-		return redcon.AppendInt(b, 1)
-	case r.Call.Three:
-		return append(b, "_\r\n"...)
-	}
-	return redcon.AppendNull(b)
-}
-
-func (r *run) appendTable(b []byte, t *lua.LTable, depth int) []byte {
-	for i, field := range []string{"err", "ok"} {
-		if text, ok := t.RawGetString(field).(lua.LString); ok {
-			r.charge(float64(len(text)))
-			return appendLine(b, "-+"[i], string(text))
-		}
-	}
-	if depth == maxNesting {
-		return appendLine(b, '-', "ERR reached lua stack limit")
-	}
-	n := 0
-	for t.RawGetInt(n+1) != lua.LNil {
-		n++
-	}
-	b = redcon.AppendArray(b, n)
-	for i := range n {
-		b = r.appendReply(b, t.RawGetInt(i+1), depth+1)
-	}
-	return b
-}
-
-// appendLine appends a status or an error, which must not have line breaks.
-func appendLine(b []byte, kind byte, text string) []byte {
-	return append(append(append(b, kind), strings.NewReplacer("\r", " ", "\n", " ").Replace(text)...), "\r\n"...)
+	return false
 }

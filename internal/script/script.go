@@ -1,24 +1,21 @@
-// Package script runs the Lua scripts of clients of Redis, within limits of time and memory, and without access to files or the
-// system. It knows nothing of records: its caller executes the commands of a script.
-//
-// The interpreter, gopher-lua, has no limit of memory. So everything that allocates is charged to a budget first: guard.go rewrites
-// the script for that, and library.go wraps the functions that it may call. The same places correct what the interpreter does
-// differently from Lua 5.1.
+// Package script runs the Lua scripts of clients of Redis as Redis 7.0 does, within limits of time and memory, and keeps them for all
+// nodes. It knows nothing of records: its caller executes the commands of a script. The language is in package lua. See DESIGN.md.
 package script
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha1"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 	"sync"
 	"time"
 
-	lua "github.com/yuin/gopher-lua"
-	"github.com/yuin/gopher-lua/parse"
+	"github.com/google/shlex"
+
+	"github.com/kvasirdb/kvasir/internal/script/lua"
 )
 
 // The limits.
@@ -30,101 +27,70 @@ const (
 	MaxMemory = 32 << 20
 	// mostRunning is how many scripts run at once.
 	mostRunning = 4
-	// keptBytes is how much text of scripts is kept. Clients send a script again that was dropped.
-	keptBytes = 4 << 20
 )
 
 // HashLen is the length of a hash in hexadecimal digits.
 const HashLen = 2 * sha1.Size
 
-// name is what errors call a script.
-const name = "user_script"
-
-// Script is a compiled script.
-type Script struct {
-	Hash  string
-	code  *lua.FunctionProto
-	bytes int
-}
-
-// Engine keeps scripts by their hashes, and runs them. It is safe for concurrent use.
-type Engine struct {
-	running chan struct{}
-	mu      struct {
-		sync.Mutex
-		scripts map[string]*Script
-		bytes   int
-	}
-}
-
-// NewEngine returns an engine without scripts.
-func NewEngine() *Engine {
-	e := &Engine{running: make(chan struct{}, mostRunning)}
-	e.Flush()
-	return e
-}
-
-// Flush drops all scripts.
-func (e *Engine) Flush() {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.mu.scripts, e.mu.bytes = map[string]*Script{}, 0
-}
-
-// Find returns the script with a hash, or nil.
-func (e *Engine) Find(hash string) *Script {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.mu.scripts[strings.ToLower(hash)]
-}
-
-func hashOf(text []byte) string {
-	sum := sha1.Sum(text)
+func hashOf(text string) string {
+	sum := sha1.Sum([]byte(text))
 	return hex.EncodeToString(sum[:])
 }
 
-// Load compiles a script and keeps it. The text of the error is a reply of Redis.
-func (e *Engine) Load(text []byte) (*Script, error) {
-	if len(text) > MaxBytes {
-		return nil, fmt.Errorf("ERR the script has %d bytes: the limit is %d KiB", len(text), MaxBytes>>10)
-	}
-	s := &Script{Hash: hashOf(text), bytes: len(text) + 256}
-	if known := e.Find(s.Hash); known != nil {
-		return known, nil
+// Script is a compiled script.
+type Script struct {
+	Hash string
+	// HasFlags is set if it begins with #!lua. Then it declares that it writes, unless NoWrites is set.
+	HasFlags, NoWrites bool
+	program            *lua.Program
+}
+
+// compile returns an error whose text is a reply of Redis.
+func compile(hash, text string) (*Script, error) {
+	s := &Script{Hash: hash, HasFlags: strings.HasPrefix(text, "#!")}
+	if s.HasFlags {
+		end := strings.IndexByte(lua.CString(text), '\n')
+		if end < 0 {
+			return nil, errors.New("ERR Invalid script shebang")
+		}
+		if err := s.readFlags(text[:end]); err != nil {
+			return nil, err
+		}
+		text = text[end:] // the lines keep their numbers
 	}
 	var err error
-	if s.code, err = compile(text); err != nil {
-		return nil, fmt.Errorf("ERR Error compiling script (new function): %s", strings.Join(strings.Fields(err.Error()), " "))
-	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	for hash, other := range e.mu.scripts { // any ones
-		if e.mu.bytes+s.bytes <= keptBytes {
-			break
-		}
-		delete(e.mu.scripts, hash)
-		e.mu.bytes -= other.bytes
-	}
-	if e.mu.scripts[s.Hash] == nil {
-		e.mu.scripts[s.Hash], e.mu.bytes = s, e.mu.bytes+s.bytes
+	if s.program, err = lua.Compile("user_script", text); err != nil {
+		return nil, fmt.Errorf("ERR Error compiling script (new function): %w", err)
 	}
 	return s, nil
 }
 
-func compile(text []byte) (_ *lua.FunctionProto, err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("%s: %v", name, p)
-		}
-	}()
-	if bytes.HasPrefix(text, []byte("#!lua")) { // its flags are about replicas of Redis
-		text = append([]byte("-- "), text...)
-	}
-	body, err := parse.Parse(bytes.NewReader(text), name)
+func (s *Script) readFlags(line string) error {
+	words, err := shlex.Split(strings.ReplaceAll(line, "#", `\#`)) // it begins no comment
 	if err != nil {
-		return nil, err
+		return errors.New("ERR Invalid engine in script shebang")
 	}
-	return lua.Compile(guarded(body), name)
+	if words[0] != "#!lua" {
+		return fmt.Errorf("ERR Unexpected engine in script shebang: %s", words[0])
+	}
+	for _, word := range words[1:] {
+		flags, ok := strings.CutPrefix(word, "flags=")
+		if !ok {
+			return fmt.Errorf("ERR Unknown lua shebang option: %s", word)
+		}
+		for flag := range strings.SplitSeq(flags, ",") {
+			switch flag {
+			case "no-writes":
+				s.NoWrites = true
+			case "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys": // for states that a node is never in
+			default:
+				if flags != "" {
+					return fmt.Errorf("ERR Unexpected flag in script shebang: %s", flag)
+				}
+			}
+		}
+	}
+	return nil
 }
 
 // Call is what a script is run with.
@@ -136,11 +102,24 @@ type Call struct {
 	Do func(args [][]byte) ([]byte, error)
 }
 
+// run is the state of a script that runs.
+type run struct {
+	Call
+	// resp3 is set after redis.setresp(3).
+	resp3 bool
+	json  jsonSettings
+}
+
+func runOf(t *lua.Thread) *run { return t.Host.(*run) }
+
 // Errors of scripts that were ended.
 var (
 	errTime   = fmt.Errorf("the script has not ended within %s: nothing was written", MaxTime)
 	errMemory = fmt.Errorf("the script has allocated more than %d MiB: nothing was written", MaxMemory>>20)
 )
+
+// argumentBytes is what the tables KEYS and ARGV are charged for an element, at most. It does not count for MaxMemory.
+const argumentBytes = 48
 
 // Run runs a script, and returns its reply. That is an error of Redis if the script has failed; as in Redis, what it has done until
 // then counts. Run returns an error if the script had to be ended, so that nothing of it may count.
@@ -153,85 +132,93 @@ func (e *Engine) Run(ctx context.Context, s *Script, call Call) (reply []byte, e
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, MaxTime, errTime)
 	defer cancel()
-	ctx, end := context.WithCancelCause(ctx)
-	defer end(nil)
-	r := &run{Call: call, end: end, left: MaxMemory, LState: lua.NewState(lua.Options{
-		SkipOpenLibs: true, CallStackSize: 200, MinimizeStackMemory: true, RegistrySize: 256, RegistryMaxSize: 1 << 16, RegistryGrowStep: 1024,
-	})}
-	defer r.Close()
-	r.openLibrary()
-	r.SetContext(ctx)
-	defer func() {
-		if p := recover(); p != nil { // the interpreter does not catch all, such as a second overflow of its stack
-			reply, err = nil, fmt.Errorf("the script was ended: %.200s: nothing was written", strings.Join(strings.Fields(fmt.Sprint(p)), " "))
+	err = lua.Run(ctx, MaxMemory+argumentBytes*(len(call.Keys)+len(call.Args)), func(t *lua.Thread) {
+		t.Environment = environment()
+		t.Host, t.Globals = &run{Call: call, json: defaultJSONSettings}, t.Globals.Clone()
+		t.Set(t.Globals, "_G", t.Globals)
+		t.Set(t.Globals, "KEYS", list(t, call.Keys))
+		t.Set(t.Globals, "ARGV", list(t, call.Args))
+		t.Globals.Freeze()
+		var result lua.Value
+		w := replyWriter{Buffer: lua.Buffer{Thread: t}, run: runOf(t)}
+		if failure := t.Protect(func() { result = lua.Args{Values: t.Call(s.program.Function())}.At(1) }); failure != nil {
+			w.failure(failure, s.Hash)
+		} else {
+			w.value(result, 0)
 		}
-	}()
-	line := 0
-	r.Push(r.NewFunction(func(*lua.LState) int {
-		r.Push(r.NewFunctionFromProto(s.code))
-		r.LState.Call(r.pushGuards(), 1)
-		r.LState.Call(0, 1)
-		reply = r.appendReply(nil, r.Get(-1), 0)
-		return 0
-	}))
-	err = r.PCall(0, 0, r.NewFunction(func(*lua.LState) int {
-		line = r.line()
-		return 1
-	}))
-	if ctx.Err() != nil && (err != nil || context.Cause(ctx) != errTime) {
-		return nil, context.Cause(ctx)
+		reply = w.Bytes
+	})
+	if name, ok := errors.AsType[lua.MissingError](err); ok {
+		return nil, fmt.Errorf("the script calls %s, which Kvasir does not have: nothing was written", string(name))
 	}
-	if failure, ok := errors.AsType[*lua.ApiError](err); ok {
-		return appendLine(nil, '-', fmt.Sprintf("%s script: %s, on @%s:%d.", errorText(failure.Object), s.Hash, name, line)), nil
+	if errors.Is(err, lua.ErrMemory) {
+		return nil, errMemory
 	}
 	return reply, err
 }
 
-// run is a script that runs.
-type run struct {
-	*lua.LState
-	Call Call
-	end  context.CancelCauseFunc
-	// left is how many bytes it may still allocate.
-	left float64
-	// protected is how many calls of pcall are under way.
-	protected int
-}
-
-// abort ends the script. If it catches the error, its next instruction fails again.
-func (r *run) abort(why error) {
-	r.end(why)
-	r.RaiseError("%s", why)
-}
-
-// charge takes bytes from the budget. They are no integer, since products of a script's numbers must not overflow.
-func (r *run) charge(bytes float64) {
-	if r.left -= max(bytes, 0); !(r.left >= 0) {
-		r.abort(errMemory)
+func list(t *lua.Thread, words [][]byte) *lua.Table {
+	table := t.NewTable(0, 0)
+	for i, w := range words {
+		t.SetElement(table, i+1, string(w))
 	}
+	return table
 }
 
-// line returns the line of the script that is running.
-func (r *run) line() int {
-	for level := 0; ; level++ {
-		frame, ok := r.GetStack(level)
-		if !ok {
-			return 1
-		}
-		if _, err := r.GetInfo("l", frame, lua.LNil); err == nil && frame.CurrentLine > 0 {
-			return frame.CurrentLine
-		}
+// environment returns what all scripts share. It is frozen, as in Redis. Each script gets a copy of the global variables only.
+var environment = sync.OnceValue(func() (env lua.Environment) {
+	err := lua.Run(context.Background(), math.MaxInt, func(t *lua.Thread) {
+		env = t.Standard()
+		t.SetFields(env.Globals, []lua.Field{
+			{Name: "_G", Value: false}, {Name: "KEYS", Value: false}, {Name: "ARGV", Value: false},
+			{Name: "pcall", Value: pcall},
+			{Name: "redis", Value: t.Library(redisLibrary...)},
+			{Name: "cjson", Value: t.Library(jsonLibrary(nil)...)},
+			{Name: "bit", Value: t.Library(bitLibrary...)},
+			{Name: "cmsgpack", Value: t.Library(missing("cmsgpack.", "pack unpack unpack_one unpack_limit")...)},
+			{Name: "struct", Value: t.Library(missing("struct.", "pack unpack size")...)},
+			{Name: "coroutine", Value: t.Library(missing("coroutine.", "create resume running status wrap yield")...)},
+		}...)
+		t.SetFields(env.Globals, missing("", "collectgarbage gcinfo load loadstring")...)
+		t.SetMetatable(env.Globals, t.Library(lua.Field{Name: "__index", Value: unknownGlobal}))
+	})
+	if err != nil {
+		panic(err)
 	}
+	return env
+})
+
+// missing returns functions that Redis has, and that end a script here.
+func missing(prefix, names string) (fields []lua.Field) {
+	for name := range strings.FieldsSeq(names) {
+		fields = append(fields, lua.Field{Name: name, Value: lua.Missing(prefix + name)})
+	}
+	return fields
 }
 
-// errorText returns what a script has raised as an error of Redis.
-func errorText(raised lua.LValue) string {
-	text := "ERR " + toText(raised)
-	if t, ok := raised.(*lua.LTable); ok {
-		text = "ERR unknown error"
-		if s, ok := t.RawGetString("err").(lua.LString); ok {
-			text = string(s)
+func unknownGlobal(a lua.Args) []lua.Value {
+	name, ok := lua.ToText(a.At(2))
+	if !ok {
+		a.Errorf("Second argument to luaProtectedTableError must be a string or number")
+	}
+	a.Errorf("Script attempted to access nonexistent global variable '%s'", lua.CString(name))
+	return nil
+}
+
+// pcall is that of Redis 7, which returns the text of an error reply in the place of its table.
+func pcall(a lua.Args) []lua.Value {
+	if len(a.Values) == 0 {
+		return lua.Results(false, "attempt to call a boolean value")
+	}
+	results := lua.Pcall(a)
+	if results[0] == false {
+		if raised, ok := results[1].(*lua.Table); ok {
+			text := a.Index(raised, "err")
+			if _, ok := lua.ToText(text); ok {
+				return lua.Results(false, text)
+			}
+			return append(results, text)
 		}
 	}
-	return text[:min(len(text), 4<<10)]
+	return results
 }
