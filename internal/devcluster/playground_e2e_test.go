@@ -142,3 +142,25 @@ func TestE2EPlaygroundGivesWay(t *testing.T) {
 	s.want(0, fresh+"--database-0 playground", "!warning")
 	s.want(0, "redis-cli -p $R incr n; redis-cli -p $R config get notify-keyspace-events; kvctl get n -n playground", "AKE\n1")
 }
+
+// A cluster shrinks as far as the namespaces that are in use allow.
+func TestE2EPlaygroundShrinks(t *testing.T) {
+	s := newShell(t)
+	s.want(0, "kvctl dev --detach --nodes 2 --port $P")
+	s.want(2, "kvctl node decommission node2 --yes", "namespace default has N=2", "!lowering")
+	s.want(0, "kvctl namespace set default --n 1 --wait; kvctl put k v -n playground")
+	s.want(2, "kvctl node decommission node2 --yes", "namespace playground has N=2")
+	s.want(0, "kvctl del k -n playground; kvctl node decommission node2 --yes --wait; kvctl incr n -n playground", "lowering N")
+}
+
+// Database 0 is restored with its records, whether the new cluster was founded with it or not.
+func TestE2ERestoreOfDatabase0(t *testing.T) {
+	s := newShell(t)
+	const fresh = "kvctl dev stop; rm -r .cache/kvasir-dev; kvctl dev --detach --nodes 1 --port $P "
+	s.want(0, "kvctl dev --detach --nodes 1 --port $P --database-0 app; redis-cli -p $R set k old; kvctl put k kept -n playground; kvctl backup create $HOME/b")
+	const restore = "kvctl restore $HOME/b --cluster; kvctl get k -n app; echo; kvctl get k -n playground; kvctl config show | grep database_0; kvctl namespace ls"
+	s.want(0, fresh+"--database-0 app; redis-cli -p $R set early bird")
+	s.want(1, restore, `namespace app has records, such as "early"`)
+	s.want(0, "redis-cli -p $R del early; "+restore, "\nold\n", "kept", "!\napp-restored")
+	s.want(0, fresh+"; "+restore+"; kvctl namespace drop app --yes || true", "\nold\n", "kept", "namespace app is database 0")
+}

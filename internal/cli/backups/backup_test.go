@@ -228,7 +228,7 @@ func TestDropReplaced(t *testing.T) {
 			f.Mu.Unlock()
 			var stderr bytes.Buffer
 			cluster := &reach.Connection{Getenv: f.Getenv, Config: reach.ConfigDir(t.TempDir()), Timeout: 10 * time.Second, Settle: time.Nanosecond}
-			if err := backups.DropReplaced(ctx, &console.Terminal{Stderr: &stderr}, cluster, "default-restored", 10*time.Second); err != nil {
+			if err := backups.DropReplaced(ctx, &console.Terminal{Stderr: &stderr}, cluster, 10*time.Second); err != nil {
 				t.Fatal(err)
 			}
 			if !strings.Contains(stderr.String(), test.want) {

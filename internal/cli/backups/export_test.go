@@ -1,9 +1,23 @@
 package backups
 
+import (
+	"context"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/topology"
+)
+
 // What the tests in package backups_test use.
 type RestoreFlags = restoreFlags
 
-var DropReplaced = dropReplaced
 var RestoreOvertaken = restoreOvertaken
 var UnorderedName = unorderedName
 var ParseMoment = parseMoment
+
+func DropReplaced(ctx context.Context, term *console.Terminal, cluster *reach.Connection, timeout time.Duration) error {
+	r := &restore{term: term, cluster: cluster, backup: &backup.Manifest{}, timeout: timeout}
+	return r.dropReplaced(ctx, topology.FoundingNamespaceID, topology.DefaultNamespace)
+}

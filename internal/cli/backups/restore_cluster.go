@@ -41,16 +41,24 @@ func (r *restore) restoreCluster(ctx context.Context) error {
 	checked := state.Settings["access"]
 	delete(state.Settings, "access")
 	delete(state.Settings, "backup.target")
+	database0, hasDatabase0 := state.Settings[topology.KeyDatabase0] // it follows its namespace
+	delete(state.Settings, topology.KeyDatabase0)
 	if _, err := r.cluster.Leader().UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: state.Settings}); err != nil {
 		return fmt.Errorf("the settings cannot be restored: %w", err)
 	}
-	for i := range r.backup.Namespaces {
-		if err := r.restoreOneOfAll(ctx, &r.backup.Namespaces[i]); err != nil {
+	if err := r.restoreAll(ctx); err != nil {
+		return err
+	}
+	for i, name := range []string{topology.DefaultNamespace, t.Database0()} {
+		if err := r.dropReplaced(ctx, topology.FoundingNamespaceID+uint32(i), name); err != nil {
 			return err
 		}
 	}
-	if err := dropReplaced(ctx, r.term, r.cluster, spareName(r.backup, topology.DefaultNamespace), r.timeout); err != nil {
-		return err
+	if hasDatabase0 {
+		values := map[string]string{topology.KeyDatabase0: database0}
+		if _, err := r.cluster.Leader().UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: values}); err != nil {
+			return fmt.Errorf("the settings cannot be restored: %w", err)
+		}
 	}
 	if err := restoreAccess(ctx, r.term, r.cluster, state); err != nil {
 		return fmt.Errorf("the users cannot be restored: %w", err)
@@ -67,11 +75,16 @@ func (r *restore) restoreCluster(ctx context.Context) error {
 	return nil
 }
 
+// founded reports whether a cluster has had a namespace from the beginning: default, or database 0 of Redis.
+func founded(t *topology.Topology, ns *topology.Namespace) bool {
+	return ns.ID == topology.FoundingNamespaceID || ns.ID == topology.FoundingNamespaceID+1 && ns.Name == t.Settings.Database0
+}
+
 // checkNew returns an error if a cluster has anything but what an interrupted restore has left.
 func checkNew(ctx context.Context, cluster *reach.Connection, t *topology.Topology, m *backup.Manifest, timeout time.Duration) error {
 	for i := range t.Namespaces {
 		ns := &t.Namespaces[i]
-		if ns.ID == topology.FoundingNamespaceID || playground.Original(t, ns) {
+		if founded(t, ns) || playground.Original(t, ns) {
 			c, err := cluster.OpenClient(ctx, timeout)
 			if err != nil {
 				return err
@@ -92,7 +105,22 @@ func checkNew(ctx context.Context, cluster *reach.Connection, t *topology.Topolo
 	return nil
 }
 
-// restoreOneOfAll restores a namespace unless that was done before. The namespace that every cluster has from the beginning
+// restoreAll restores all namespaces. default is the first, so that no other one gets the identifier by which founded knows
+// database 0.
+func (r *restore) restoreAll(ctx context.Context) error {
+	for _, isDefault := range []bool{true, false} {
+		for i := range r.backup.Namespaces {
+			if ns := &r.backup.Namespaces[i]; (ns.Name == topology.DefaultNamespace) == isDefault {
+				if err := r.restoreOneOfAll(ctx, ns); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// restoreOneOfAll restores a namespace unless that was done before. A namespace that the cluster has had from the beginning
 // changes places with the restored one.
 func (r *restore) restoreOneOfAll(ctx context.Context, ns *backup.Namespace) error {
 	t, err := r.cluster.FormedTopology(ctx)
@@ -100,7 +128,7 @@ func (r *restore) restoreOneOfAll(ctx context.Context, ns *backup.Namespace) err
 		return err
 	}
 	name, present := ns.Name, t.Namespace(ns.Name)
-	founding := present != nil && present.ID == topology.FoundingNamespaceID
+	founding := present != nil && founded(t, present)
 	if present != nil && !founding && !playground.Original(t, present) {
 		r.term.Sayf("namespace %s is there already", name)
 		return nil
@@ -120,20 +148,20 @@ func (r *restore) restoreOneOfAll(ctx context.Context, ns *backup.Namespace) err
 	return err
 }
 
-// dropReplaced drops the namespace that the new cluster had from the beginning, once it has changed places with the
-// restored one and has its name. If clients wrote to it in the meantime, it remains.
-func dropReplaced(ctx context.Context, term *console.Terminal, cluster *reach.Connection, name string, timeout time.Duration) error {
+// dropReplaced drops a namespace that the new cluster had from the beginning under the name was, once it has changed places with
+// the restored one. If clients wrote to it in the meantime, it remains.
+func (r *restore) dropReplaced(ctx context.Context, id uint32, was string) error {
+	cluster, name := r.cluster, spareName(r.backup, was)
 	t, err := cluster.FormedTopology(ctx)
 	if err != nil {
 		return err
 	}
-	ns := t.NamespaceByID(topology.FoundingNamespaceID)
+	ns := t.NamespaceByID(id)
 	if ns == nil || ns.Name != name {
 		return nil
 	}
 	keep := func(why string, args ...any) error {
-		r := fmt.Sprintf(why, args...)
-		term.Warn("namespace %s, which was called default before the restore, was not dropped, because %s", name, r)
+		r.term.Warn("namespace %s, which was called %s before the restore, was not dropped, because %s", name, was, fmt.Sprintf(why, args...))
 		return ctx.Err()
 	}
 	unless := "if it has no records, run kvctl namespace drop " + name
@@ -147,7 +175,7 @@ func dropReplaced(ctx context.Context, term *console.Terminal, cluster *reach.Co
 	if late := v.NamesOf(behind); len(late) > 0 {
 		return keep("%s does not answer: %s", late[0], unless)
 	}
-	c, err := cluster.OpenClient(ctx, timeout)
+	c, err := cluster.OpenClient(ctx, r.timeout)
 	if err != nil {
 		return err
 	}

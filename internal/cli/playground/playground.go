@@ -1,5 +1,5 @@
-// Package playground creates the namespace that a development cluster comes with, and lets it give way to one of the user's that
-// has the same name. It has no commands, and never drops a namespace that has records.
+// Package playground creates the namespace that a development cluster comes with, and lets it give way to scripts that do not know of it
+// while it is unused. It has no commands, and never drops a namespace that has records.
 package playground
 
 import (
@@ -28,6 +28,8 @@ const (
 	setAside = name + "-replaced"
 	// feed is how long the playground keeps its changes.
 	feed = 24 * time.Hour
+	// narrowPatience bounds the wait for a lower N. It takes a few seconds unless a node is down.
+	narrowPatience = time.Minute
 )
 
 // On a busy machine, a process that is ready may still miss the leader's question for its version.
@@ -75,12 +77,12 @@ func awaitEpoch(ctx context.Context, cluster *reach.Connection, epoch uint64) er
 // older versions would not keep it. So it is recognized as the first namespace that was added to a cluster on one machine, with
 // the name and the settings that Create gives it.
 func Original(t *topology.Topology, ns *topology.Namespace) bool {
-	first := uint32(topology.FoundingNamespaceID + 1)
-	if founded := t.NamespaceByID(first); founded != nil && founded.Name == t.Settings.Database0 && founded != ns {
-		first++
+	last := uint32(topology.FoundingNamespaceID + 1)
+	if t.Settings.Database0 != "" { // the cluster may have been founded with it
+		last++
 	}
 	elsewhere := func(n topology.Node) bool { return !strings.HasPrefix(n.Address, devcluster.Host+":") }
-	return ns != nil && ns == t.Playground() && ns.ID == first && ns.Feed.FromCreation && ns.Feed.Keep == feed &&
+	return ns != nil && ns == t.Playground() && ns.ID <= last && ns.Feed.FromCreation && ns.Feed.Keep == feed &&
 		!slices.ContainsFunc(t.Nodes, elsewhere)
 }
 
@@ -100,6 +102,25 @@ func isEmpty(ctx context.Context, cluster *reach.Connection, namespace string) b
 		return false // a record, or an error
 	}
 	return true
+}
+
+// Narrow lowers N of the unused playground to a number of nodes, if no other namespace keeps the cluster from shrinking to them. It
+// reports whether it has done so.
+func Narrow(ctx context.Context, term *console.Terminal, cluster *reach.Connection, t *topology.Topology, nodes int) (bool, error) {
+	ns := t.Playground()
+	wider := func(other topology.Namespace) bool { return other.Name != name && other.Wide() > nodes }
+	if ns == nil || ns.N <= nodes || ns.AlsoN != 0 || slices.ContainsFunc(t.Namespaces, wider) || !Unused(ctx, cluster, t, ns) {
+		return false, nil
+	}
+	term.Sayf("lowering N of namespace %s, which has no records, from %d to %d", name, ns.N, nodes)
+	_, err := cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: name, Settings: &adminv1.NamespaceSettings{N: new(uint32(nodes))}})
+	for end := time.Now().Add(narrowPatience); err == nil && len(t.Ring[0].Slots) > nodes && time.Now().Before(end); {
+		if !console.Sleep(ctx, createPause) {
+			return false, ctx.Err()
+		}
+		t, err = cluster.Topology(ctx)
+	}
+	return err == nil, err
 }
 
 // Claim calls take, which gives a name to a namespace. If the unused playground has that name, it is replaced: scripts that create

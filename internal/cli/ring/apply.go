@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
+	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/topology"
@@ -188,6 +189,13 @@ func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Co
 			}
 		}
 		d, err := planRing(t, r, uses)
+		if few, ok := errors.AsType[tooFewNodesError](err); ok && term.Yes && try == 0 {
+			if narrowed, err := playground.Narrow(ctx, term, cluster, t, few.left); err != nil {
+				return err
+			} else if narrowed {
+				return planAndStart(ctx, term, cluster, r, wait) // the playground is no longer wider, so this happens once
+			}
+		}
 		if err != nil {
 			return err
 		}

@@ -270,6 +270,15 @@ func (u ringUse) weighable(t *topology.Topology) error {
 		"and no node says so for %s: start %s, or use --strategy even", console.Plural(unknown, "vnode"), strings.Join(silent, ", "))
 }
 
+// tooFewNodesError is the error of a plan that would leave fewer nodes than a namespace needs.
+type tooFewNodesError struct {
+	error
+	left int
+}
+
+// Unwrap returns the error itself.
+func (e tooFewNodesError) Unwrap() error { return e.error }
+
 // planRing plans what is asked for, with what the nodes say they hold.
 func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, error) {
 	c, err := r.change(t)
@@ -281,7 +290,7 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 	}
 	p, err := c.Plan(t, holds.holdings(t))
 	if few, ok := errors.AsType[*placement.TooFewNodesError](err); ok {
-		return nil, tooFewNodes(t, few.Nodes)
+		return nil, tooFewNodesError{tooFewNodes(t, few.Nodes), few.Nodes}
 	}
 	if err != nil {
 		return nil, console.UsageError{Err: err}
