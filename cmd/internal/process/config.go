@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"net"
+	"os"
 	"reflect"
 	"regexp"
 	"slices"
@@ -18,7 +19,6 @@ import (
 	"github.com/go-viper/mapstructure/v2"
 	"github.com/knadh/koanf/parsers/yaml"
 	"github.com/knadh/koanf/providers/env/v2"
-	"github.com/knadh/koanf/providers/file"
 	"github.com/knadh/koanf/providers/posflag"
 	"github.com/knadh/koanf/v2"
 	"github.com/spf13/pflag"
@@ -203,11 +203,18 @@ func load(cfg any, path, envPrefix string, environ func() []string, flags *pflag
 	}
 	k := koanf.New(".")
 	if path != "" {
-		if err := k.Load(file.Provider(path), yaml.Parser()); err != nil {
-			return nil, fmt.Errorf("configuration file %s: %w", path, err)
+		text, err := os.ReadFile(path)
+		if err == nil {
+			err = k.Load(content(text), yaml.Parser())
 		}
-		if err := unknown(k, keys); err != nil {
-			return nil, fmt.Errorf("configuration file %s: %w", path, err)
+		if err == nil {
+			err = unknown(k, keys)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("configuration file %s: %w", path, spelling.ExplainYAML(text, err))
+		}
+		if line := spelling.SecondYAMLDocument(text); line > 0 { // no error, because processes have started with such files
+			warnings = append(warnings, fmt.Sprintf("configuration file %s: the settings from line %d on are ignored: delete the line --- before them", path, line))
 		}
 	}
 	var strange []string
@@ -252,8 +259,14 @@ func load(cfg any, path, envPrefix string, environ func() []string, flags *pflag
 	if err := decode(k, "", cfg); err != nil {
 		return nil, err
 	}
-	return aboutVariables(strange, keys, envPrefix), checkListens(fields(reflect.ValueOf(cfg).Elem(), ""))
+	return append(warnings, aboutVariables(strange, keys, envPrefix)...), checkListens(fields(reflect.ValueOf(cfg).Elem(), ""))
 }
+
+// content is a file that was read. It implements koanf.Provider.
+type content []byte
+
+func (c content) ReadBytes() ([]byte, error)    { return c, nil }
+func (c content) Read() (map[string]any, error) { return nil, errors.ErrUnsupported }
 
 // found moves the settings of a new cluster to the configuration.
 func found(k *koanf.Koanf, all []field) error {

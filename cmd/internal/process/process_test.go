@@ -127,6 +127,11 @@ func TestBadConfiguration(t *testing.T) {
 		{"unknown key in the file", "nmae: x\n", nil, nil, `unknown key "nmae": did you mean name?`},
 		{"unknown nested key", "tls: {certt: x}\n", nil, nil, `unknown key "tls.certt"`},
 		{"unknown key in a list", "peers: [{crt: x}]\n", nil, nil, "crt"},
+		{"a tab", "log:\n\tlevel: debug\n", nil, nil, "line 2 is indented with a tab"},
+		{"a no-break space after a colon", "count: 1\nname:\u00a0x\n", nil, nil, "line 2 has a no-break space (U+00A0)"},
+		{"no-break spaces before a key", "# a\u00a0b\nlog:\n\u00a0\u00a0level: debug\n", nil, nil, "line 3 has a no-break space (U+00A0)"},
+		{"a code fence", "```yaml\nname: x\n```\n", nil, nil, "line 1 begins with ```"},
+		{"a wide colon", "name\uff1ax\n", nil, nil, "line 1 has a full-width colon (U+FF1A)"},
 		{"unknown flag", "", nil, []string{"--nmae", "x"}, "nmae"},
 		{"bad type in the file", "count: many\n", nil, nil, "count"},
 		{"bad variable", "", []string{"PROG_WAIT=soon"}, nil, "wait"},
@@ -172,6 +177,16 @@ func TestValidateReadsFiles(t *testing.T) {
 	}
 	if _, code, _, stderr := run(t, file, nil, "config", "print"); code != 0 {
 		t.Errorf("print: code %d, %q", code, stderr)
+	}
+}
+
+// Settings after a line --- have never been read. That is no reason not to start, but it is said.
+func TestSecondDocument(t *testing.T) {
+	if _, code, _, stderr := run(t, "name: x\n---\ncount: 7\n", nil, "config", "validate"); code != 0 || !strings.Contains(stderr, "from line 3 on are ignored") {
+		t.Errorf("code %d, %q", code, stderr)
+	}
+	if _, code, _, stderr := run(t, "---\nname: x\n---\n", nil, "config", "validate"); code != 0 || strings.Contains(stderr, "ignored") {
+		t.Errorf("code %d, %q", code, stderr)
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/secure"
+	"github.com/kvasirdb/kvasir/internal/spelling"
 )
 
 // ConfigDir is the directory in which kvctl remembers the contexts and the last development cluster. It is ""
@@ -68,7 +69,7 @@ func (d ConfigDir) LoadContexts() (*Contexts, error) {
 	dec := yaml.NewDecoder(bytes.NewReader(b))
 	dec.KnownFields(true)
 	if err := dec.Decode(c); err != nil && !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("contexts file %s: %w", d.contextsFile(), err)
+		return nil, fmt.Errorf("contexts file %s: %w", d.contextsFile(), spelling.ExplainYAML(b, err))
 	}
 	if c.ByName == nil {
 		c.ByName = map[string]Context{}

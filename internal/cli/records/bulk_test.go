@@ -118,6 +118,38 @@ func testImportForPrograms(t *testing.T, f *clitest.Cluster) {
 	}
 }
 
+// Files as people write them are imported without a flag, or the import says what it has not understood.
+func TestImportAsTyped(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+		for i, c := range []struct{ format, text string }{
+			{"tsv", "key\tvalue\n%d\ton\n"}, {"csv", "\ufeffKey;VALUE\r\n%d;on\r\n"}, {"csv", "value,key\non,%d\n"},
+			{"csv", "\"key\",\"value\"\n%d,on"}, {"csv", "key, value\n%d, on\n"}, {"csv", "key,value,\n%d,on,\n"},
+		} {
+			f.Run("import", clitest.File(t, fmt.Sprintf(c.text, i)), "--format", c.format).Want(t, 0, "line 1 is taken as the header", "1 key stored")
+			if got := f.Run("get", fmt.Sprint(i)).Want(t, 0).Stdout; got != "on" {
+				t.Errorf("%q is stored as %q", c.text, got)
+			}
+		}
+		f.Run("import", clitest.File(t, "Flags,\nkey,value\na,b\n")).Want(t, 2, "--skip-lines 1")
+		f.Run("get", "key").Want(t, 3)
+		f.Run("import", clitest.File(t, "key,value\na,b\n"), "--header=false").Want(t, 0, "2 keys stored")
+		f.Run("import", clitest.File(t, "key,value\n")).Want(t, 0, "1 key stored", "looks like a header row")
+
+		for _, format := range []string{"csv", "tsv", "jsonl", "json"} {
+			for _, text := range []string{"", "\n\n", "\ufeff"} {
+				f.Run("import", clitest.File(t, text), "--format", format).Want(t, 0, "the input has no rows")
+			}
+		}
+
+		r := f.Run("import", clitest.File(t, "id,name,mass,price,stock,size\na,Ann,2.5,$3,1,4\nb,Bo,1.250E+01,$4,n/a,5\nc,7,3,$5,2,6\n"), "--header", "--value-as", "json-numbers").
+			Want(t, 0, "numbers in size", `column mass stays text, because line 3 has "1.250E+01"`, `column price stays text, because line 2 has "$3"`,
+				`column stock stays text, because line 3 has "n/a"`)
+		if strings.Contains(r.Stderr, "column name") {
+			t.Errorf("a column of texts is reported: %s", r.Stderr)
+		}
+	})
+}
+
 func TestImportProblems(t *testing.T) {
 	clitest.Simulate(t, sim.Config{Nodes: 3}, testImportProblems)
 }

@@ -30,10 +30,10 @@ objects or Parquet, plain or compressed with gzip, zstd or bzip2. If the file ca
 ways, nothing is stored, and the message names the flag that decides.
 
 tsv, csv, xlsx: one column is the key: the one that --key-column names, else the one that the header
-calls key, else the first one. If there is a single other column, its text is the value. If there
-are several, the value is a row of them, or a JSON object with --value-as json; --value-column
-selects one of them. With --value-as json-numbers, columns that only have numbers become numbers;
-codes such as 01067 or 2E3 do not.
+calls key, else the first one. A first row of just key and value is a header without --header.
+If there is a single other column, its text is the value. If there are several, the value is a row
+of them, or a JSON object with --value-as json; --value-column selects one of them. With --value-as
+json-numbers, columns that only have numbers become numbers; codes such as 01067 or 2E3 do not.
 
 jsonl: each object has key (or key_base64) and value (or value_base64), as kvctl export writes them,
 and optionally expires_at. For other objects, --key-field names the field of the key; the value is
@@ -123,6 +123,9 @@ func importFile(
 	}
 	if err != nil { // the input may still be read, so im.last must not be used
 		return fmt.Errorf("the import ended early; run it again: %w", err)
+	}
+	if n == 0 {
+		term.Warn("the input has no rows")
 	}
 	if note := im.total(); note != "" {
 		term.Warn("%s", note)

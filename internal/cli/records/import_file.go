@@ -131,9 +131,7 @@ func (in *rowsInput) open(stdin io.Reader, file string, f *importFlags) error {
 		case info.IsDir():
 			return fmt.Errorf("%s is a directory", file)
 		case info.Mode().IsRegular():
-			if regular, in.size = opened, info.Size(); in.size == 0 {
-				in.notes = append(in.notes, "the file is empty")
-			}
+			regular, in.size = opened, info.Size()
 		}
 		source = opened
 	}
@@ -346,7 +344,7 @@ func (in *rowsInput) openTable(text input.Text, kind fileKind, again func() (*bu
 		if columns.Numbers, err = style.FindNumbers(asked, columns, maxRowBytes(format)); err != nil {
 			return err
 		}
-		in.notes = append(in.notes, columns.Numbers.Describe(names))
+		in.notes = append(append(in.notes, columns.Numbers.Describe(names)), columns.Numbers.Notes...)
 	}
 	if usual := map[rows.Format]byte{rows.CSV: ',', rows.TSV: '\t'}[format]; style.Separator != usual {
 		in.style += ", columns separated by " + rows.SeparatorName(style.Separator)

@@ -62,7 +62,7 @@ func (e AmbiguousError) Error() string { return e.text }
 func Ambiguous(format string, args ...any) error { return AmbiguousError{fmt.Sprintf(format, args...)} }
 
 // ErrNoHeader is returned if the input ends before the header row.
-var ErrNoHeader = errors.New("the input is empty and has no header row")
+var ErrNoHeader = errors.New("the input is empty and has no header row, which --header requires: check the program that wrote it")
 
 var (
 	bom   = []byte("\ufeff")
@@ -139,13 +139,17 @@ func Examine(in *bufio.Reader, a Asked) (Style, Header, error) {
 			return s, nil, err
 		}
 	}
-	if !a.Header && !a.NoHeader && !a.FirstIsRow && found.unnamed() {
+	if !a.Header && !a.NoHeader && !a.FirstIsRow && (found.namesKeyAndValue() || found.unnamed()) {
 		line, key := s.LinesBefore+found.rows[0].line, string(found.rows[0].at(0))
-		// Exports have two columns, and their first record may look like this by chance.
-		if found.width > 2 || strings.EqualFold(key, "key") && strings.EqualFold(string(found.rows[0].at(1)), "value") {
+		switch {
+		case found.namesKeyAndValue() && (len(found.rows) > 1 || !whole): // a file of only this row is how people try an import
+			a.Header = true
+			s.Notes = append(s.Notes, fmt.Sprintf("line %d is taken as the header row: use --header=false to store it as a record", line))
+		case found.width > 2:
 			return s, nil, Ambiguous("line %d seems to name the columns: use --header if it does, or --header=false to store it as a record", line)
+		default: // exports have two columns, and their first record may look like a header by chance
+			s.Notes = append(s.Notes, fmt.Sprintf("line %d looks like a header row, but is stored as a record: if it names the columns, delete the key %q, and use --header", line, key))
 		}
-		s.Notes = append(s.Notes, fmt.Sprintf("line %d looks like a header row, but is stored as a record: if it names the columns, delete the key %q, and use --header", line, key))
 	}
 	s.Width, s.EmptyColumns = found.width-found.empty, found.empty
 	s.Notes = append(s.Notes, found.notes(s.LinesBefore)...)

@@ -2,6 +2,7 @@ package rows
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -13,6 +14,8 @@ type Numbers struct {
 	Decimal byte
 	// In says of each column, from 0, whether it contains numbers.
 	In []bool
+	// Notes say why columns that seem to contain numbers stay text.
+	Notes []string
 }
 
 // maxDigits is how many digits a number may have before its decimals. Longer ones are codes, and many programs cannot calculate with
@@ -73,14 +76,44 @@ type figures struct {
 	isPoint, isComma bool
 	// point and comma are cells that are only numbers with that character, unsure one that is a number with both, but not the same.
 	point, comma, unsure string
+	// notPoint and notComma are the first cells that are no numbers with that character.
+	notPoint, notComma cellAt
+	// sampled counts the first filled cells, and numeric those of them that people would call numbers.
+	sampled, numeric int
 }
 
-func (f *figures) add(text []byte) {
-	if !f.isPoint && !f.isComma || len(text) == 0 {
+// cellAt is the beginning of a cell, with its line.
+type cellAt struct {
+	text string
+	line int
+}
+
+// looksNumeric matches numbers in the forms that isFigure accepts and in those that it does not: 1.25E+01, +5, .5, 1 234, $3, 12 %.
+var looksNumeric = regexp.MustCompile(`^[\pZ\p{Sc}(+−-]*[.,]?\pN[\pN．\pZ.,'’]*([eE][+-]?\d+)?[\pZ\p{Sc}%)-]*$`)
+
+// shownCellBytes is how much of a cell a note shows.
+const shownCellBytes = 40
+
+func (f *figures) add(text []byte, line int) {
+	if len(text) == 0 {
+		return
+	}
+	if f.sampled < sampleRows {
+		if f.sampled++; looksNumeric.Match(text) {
+			f.numeric++
+		}
+	}
+	if !f.isPoint && !f.isComma {
 		return
 	}
 	f.filled = true
 	p, c := isFigure(text, '.'), isFigure(text, ',')
+	if f.isPoint && !p {
+		f.notPoint = cellAt{string(text[:min(len(text), shownCellBytes)]), line}
+	}
+	if f.isComma && !c {
+		f.notComma = cellAt{string(text[:min(len(text), shownCellBytes)]), line}
+	}
 	f.isPoint, f.isComma = f.isPoint && p, f.isComma && c
 	example := &f.unsure
 	switch {
@@ -105,7 +138,7 @@ func (s Style) FindNumbers(a Asked, c Columns, maxRowBytes int) (*Numbers, error
 	}
 	err := a.readAgain(s.LinesBefore, s.Dialect, maxRowBytes, func(row *cells) {
 		for i := range min(row.len(), len(columns)) {
-			columns[i].add(row.at(i))
+			columns[i].add(row.at(i), s.LinesBefore+row.line)
 		}
 	})
 	if err != nil {
@@ -118,8 +151,16 @@ func (s Style) FindNumbers(a Asked, c Columns, maxRowBytes int) (*Numbers, error
 		}
 	}
 	n := &Numbers{Decimal: decimal}
-	for _, f := range columns {
-		n.In = append(n.In, f.filled && (decimal == '.' && f.isPoint || decimal == ',' && f.isComma))
+	for i, f := range columns {
+		other := f.notPoint
+		if decimal == ',' {
+			other = f.notComma
+		}
+		n.In = append(n.In, f.filled && other.line == 0)
+		if other.line > 0 && 2*f.numeric >= f.sampled {
+			n.Notes = append(n.Notes, fmt.Sprintf("column %s stays text, because line %d has %q: only numbers such as -12%c5 are converted, "+
+				"without an exponent, a unit or a zero in front, and with up to %d digits before the decimals", c.Names[i], other.line, other.text, decimal, maxDigits))
+		}
 	}
 	return n, nil
 }

@@ -180,7 +180,7 @@ func TestAmbiguousTable(t *testing.T) {
 		{csv, "host: a\nport: 80\n", "--separator ':'"},
 		{header, "", "no header row"},
 		{csv, "id,age,city\na,36,Rome\nb,37,Paris\n", "line 1 seems to name the columns: use --header"},
-		{csv, "Key,value\na,x\n", "--header=false"},
+		{csv, "Key,value,note\na,x,y\n", "--header=false"},
 	} {
 		got, err := table(strings.NewReader(c.in), c.asked, rows.Columns{})
 		if err == nil || !strings.Contains(err.Error(), c.want) {

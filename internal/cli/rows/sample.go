@@ -144,6 +144,9 @@ func (s sample) titled(header bool, linesBefore int) error {
 	filled := first.filled()
 	above := filled == 1 && s.rows[1].line > first.last+1 || // an empty row follows
 		first.len() == 1 && bytes.HasPrefix(first.text, []byte{'#'})
+	if below := (sample{rows: s.rows[1:], width: s.width, empty: s.empty}); filled == 1 && below.namesKeyAndValue() {
+		above = true
+	}
 	if header {
 		above = above || len(first.at(0)) > 0 && filled*2 <= width
 	}
@@ -235,4 +238,13 @@ func (s sample) unnamed() bool {
 		}
 	}
 	return false
+}
+
+// namesKeyAndValue reports whether the table has two columns, which its first row calls key and value, in any order.
+func (s sample) namesKeyAndValue() bool {
+	if len(s.rows) == 0 || s.width-s.empty != 2 || s.rows[0].len() < 2 || s.rows[0].filled() != 2 {
+		return false
+	}
+	name := func(i int) string { return strings.ToLower(string(bytes.TrimSpace(s.rows[0].at(i)))) }
+	return name(0) == "key" && name(1) == "value" || name(0) == "value" && name(1) == "key"
 }

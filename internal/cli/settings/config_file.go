@@ -6,10 +6,12 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"unicode"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/spelling"
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
@@ -45,14 +47,16 @@ func readSettings(term *console.Terminal, path string) (map[string]string, error
 // values stay texts, which the cluster checks.
 func parseSettings(b []byte) (map[string]string, error) {
 	var doc yaml.Node
-	if err := yaml.Unmarshal(b, &doc); err != nil {
-		return nil, err
-	}
 	values := map[string]string{}
-	if len(doc.Content) > 0 {
-		if err := flatten(doc.Content[0], "", values); err != nil {
-			return nil, err
-		}
+	err := yaml.Unmarshal(b, &doc)
+	if err == nil && len(doc.Content) > 0 {
+		err = flatten(doc.Content[0], "", values)
+	}
+	if err != nil {
+		return nil, spelling.ExplainYAML(b, err)
+	}
+	if line := spelling.SecondYAMLDocument(b); line > 0 {
+		return nil, fmt.Errorf("line %d: settings after a line --- would be ignored: delete that line", line)
 	}
 	if len(values) == 0 {
 		return nil, fmt.Errorf("the file contains no settings")
@@ -66,6 +70,9 @@ func flatten(n *yaml.Node, name string, values map[string]string) error {
 	case n.Kind == yaml.MappingNode:
 		for i := 0; i+1 < len(n.Content); i += 2 {
 			key := n.Content[i].Value
+			if strings.ContainsFunc(key, func(r rune) bool { return r > unicode.MaxASCII }) {
+				return fmt.Errorf("line %d: there is no setting %+q", n.Content[i].Line, key)
+			}
 			if name != "" {
 				key = name + "." + key
 			}

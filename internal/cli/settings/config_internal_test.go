@@ -50,3 +50,23 @@ func TestProcessSettingsAreKnown(t *testing.T) {
 		}
 	}
 }
+
+// A file that was copied from a page or a chat is refused with the character that is in the way.
+func TestCopiedSettings(t *testing.T) {
+	for text, want := range map[string]string{
+		"health_checks:\n\tinterval: 2s\n":              "line 2 is indented with a tab",
+		"health_checks:\n\u00a0\u00a0interval: 2s\n":    "line 2 has a no-break space (U+00A0)",
+		"replace_after:\u00a07m\n":                      "line 1 has a no-break space (U+00A0)",
+		"max_hints: 1\r\n\u200breplace_after: 7m\r\n":   "line 2 has an invisible character (U+200B)",
+		"```yaml\nreplace_after: 7m\n```\n":             "line 1 begins with ```",
+		"replace_after: 7m\n---\nmax_hints: 1\n":        "line 3: settings after a line --- would be ignored",
+		"\u201creplace_after\u201d: 7m\nmax_hints: 1\n": "line 1 has a typographic quote (U+201C)",
+	} {
+		if _, err := parseSettings([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v, want %q", text, err, want)
+		}
+	}
+	if values, err := parseSettings([]byte("\ufeff# a\u00a0note\nbackup.target: /mnt/a\u00a0b\t# too\n")); err != nil || values["backup.target"] != "/mnt/a\u00a0b" {
+		t.Errorf("characters in values and comments: %q, %v", values, err)
+	}
+}
