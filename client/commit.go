@@ -29,12 +29,15 @@ type Committed struct {
 // itself. With a RequestID it cannot: the reason of the error is then CONTENDED, nothing was written, and the next try needs
 // another identifier. Only conditional namespaces support Commit.
 func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption) (Committed, error) {
-	cc, err := c.config(opts)
+	cc, err := c.config("a transaction", ofRounds, opts)
 	if err != nil {
 		return Committed{}, err
 	}
 	if cc.condition != nil { // ignored, it would let the transaction replace what it protects
 		return Committed{}, invalid("condition", "a transaction cannot have a condition as an option: set If of an operation")
+	}
+	if err := checkExpiry("a transaction", cc, ops); err != nil {
+		return Committed{}, err
 	}
 	wire, size := make([]*kvv1.BatchOperation, len(ops)), 0
 	for i, op := range ops {
@@ -98,7 +101,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 // GetAll returns the values of several keys as they were at one moment, in the order of the keys. Value.Value is nil for a key that
 // has none. The limits are those of Commit. GetAll uses the option Namespace. Only conditional namespaces support it.
 func (c *Client) GetAll(ctx context.Context, keys [][]byte, opts ...CallOption) ([]Value, error) {
-	cc, err := c.config(opts)
+	cc, err := c.config("GetAll", ofReads, opts)
 	if err != nil || len(keys) == 0 {
 		return nil, err
 	}

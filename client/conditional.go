@@ -114,7 +114,7 @@ func (at *attempt) failed(e *fault.Error, maybeDone bool) (now uint64) {
 // digits; a key without a value counts as 0. It uses the options of Put, except for W; TTL is for a key that has no
 // value. Only conditional namespaces support it.
 func (c *Client) Increment(ctx context.Context, key []byte, by int64, opts ...CallOption) (Number, error) {
-	a, err := c.change(ctx, key, 0, true, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
+	a, err := c.change(ctx, "Increment", ofRounds, key, 0, true, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Increment{Increment: &kvv1.IncrementRequest{
 			Namespace: cc.namespace, Key: key, By: by, TtlMs: ttlMillis(cc.ttl), Token: token, Epoch: epoch, Trace: cc.trace,
 			Condition: cc.condition, Attempt: at.proto(token),
@@ -128,7 +128,7 @@ func (c *Client) Increment(ctx context.Context, key []byte, by int64, opts ...Ca
 // It uses the options of Increment. Only conditional namespaces support it.
 func (c *Client) Append(ctx context.Context, key, suffix []byte, opts ...CallOption) (Number, error) {
 	suffix = bytes.Clone(suffix) // as in Put
-	a, err := c.change(ctx, key, len(suffix), true, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
+	a, err := c.change(ctx, "Append", ofRounds, key, len(suffix), true, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Append{Append: &kvv1.AppendRequest{
 			Namespace: cc.namespace, Key: key, Suffix: suffix, TtlMs: ttlMillis(cc.ttl), Token: token, Epoch: epoch, Trace: cc.trace,
 			Condition: cc.condition, Attempt: at.proto(token),
@@ -139,8 +139,8 @@ func (c *Client) Append(ctx context.Context, key, suffix []byte, opts ...CallOpt
 }
 
 // change makes a call that changes a stored value. An identified call has an attempt whatever the client knows of the namespace.
-func (c *Client) change(ctx context.Context, key []byte, size int, identified bool, opts []CallOption, message func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall) (answered, error) {
-	cc, err := c.config(opts)
+func (c *Client) change(ctx context.Context, method string, can ability, key []byte, size int, identified bool, opts []CallOption, message func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall) (answered, error) {
+	cc, err := c.config(method, can, opts)
 	if err != nil {
 		return answered{}, err
 	}
@@ -164,7 +164,7 @@ func (c *Client) change(ctx context.Context, key []byte, size int, identified bo
 //
 // Update uses the options of Put, except for conditions and RequestID. Only conditional namespaces support it.
 func (c *Client) Update(ctx context.Context, key []byte, change func(old []byte) ([]byte, error), opts ...CallOption) (Receipt, error) {
-	if cc, err := c.config(opts); err != nil {
+	if cc, err := c.config("Update", ofReads, opts); err != nil {
 		return Receipt{}, err
 	} else if cc.requestID != "" {
 		return Receipt{}, invalid("request_id", "Update cannot have a RequestID, because it may write more than once: use Get, then Put with IfVersion and RequestID")

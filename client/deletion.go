@@ -30,6 +30,9 @@ type Deletion struct {
 // After an error the records that were deleted stay deleted, and the error names the key up to which no record is
 // left. To continue, make the same call again: it passes quickly over what is deleted.
 func (c *Client) DeleteRange(ctx context.Context, d Deletion, opts ...CallOption) (deleted int, err error) {
+	if _, err := c.config("DeleteRange", ofRanges, opts); err != nil {
+		return 0, err
+	}
 	bounded := len(d.Prefix)+len(d.Start)+len(d.End) > 0
 	switch {
 	case !bounded && !d.All:

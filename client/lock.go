@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -82,6 +83,14 @@ func (c *Client) TryLock(ctx context.Context, key []byte, ttl time.Duration, opt
 	if ttl < time.Millisecond || ttl >= KeepTTL {
 		return nil, invalid("ttl_ms", "the time to live of a lock is %s: want at least 1ms, and an end", ttl)
 	}
+	cc, err := c.config("a lock", ofReads, opts)
+	if err != nil {
+		return nil, err
+	}
+	if !cc.expiresAt.IsZero() { // the lock would end while its holder relies on ttl
+		return nil, invalid("expires_at_ms", "a lock cannot have the option ExpiresAt: it ends after its time to live")
+	}
+	key, ttl = bytes.Clone(key), ttl.Truncate(time.Millisecond) // as the cluster counts it
 	// Each attempt to acquire, renew or release the lock is a write of its own.
 	opts = append(opts[:len(opts):len(opts)], func(cc *callConfig) { cc.requestID = "" })
 	host, _ := os.Hostname() // for people who wonder who holds the lock
@@ -89,11 +98,7 @@ func (c *Client) TryLock(ctx context.Context, key []byte, ttl time.Duration, opt
 	r, err := c.Put(ctx, key, fmt.Appendf(nil, "%s process %d", host, os.Getpid()), append(opts[:len(opts):len(opts)], TTL(ttl), IfAbsent())...)
 	var held *Error
 	if errors.Is(err, ErrConflict) && errors.As(err, &held) && held.Present != nil {
-		until := "and does not end by itself"
-		if at := held.Present.ExpiresAt; !at.IsZero() {
-			until = "until " + at.UTC().Format(time.RFC3339)
-		}
-		held.Message = fmt.Sprintf("the lock %s is held by %q %s", spelling.Quote(string(key)), held.Present.Value, until)
+		held.Message = fmt.Sprintf("the lock %s is %s", spelling.Quote(string(key)), heldBy(held.Present))
 	}
 	if err != nil {
 		return nil, err
@@ -107,6 +112,25 @@ func (c *Client) TryLock(ctx context.Context, key []byte, ttl time.Duration, opt
 		}
 	}
 	return l, nil
+}
+
+// heldBy says who holds a lock, and for how long.
+func heldBy(lock *Record) string {
+	if lock.ExpiresAt.IsZero() {
+		return fmt.Sprintf("held by %q and does not end by itself", lock.Value)
+	}
+	return fmt.Sprintf("held by %q until %s", lock.Value, lock.ExpiresAt.UTC().Format(time.RFC3339))
+}
+
+// ended words the error of a write that has found the lock gone. verb is what was to be done with it.
+func (l *Lock) ended(err error, verb string) error {
+	if e, ok := errors.AsType[*Error](err); ok && e.Is(ErrConflict) {
+		e.Message = fmt.Sprintf("the lock %s ended before it was %s", spelling.Quote(string(l.key)), verb)
+		if e.Present != nil {
+			e.Message += ", and is now " + heldBy(e.Present)
+		}
+	}
+	return err
 }
 
 // lastsFrom notes that the lock was acquired or renewed by a request that began at a time.
@@ -128,7 +152,7 @@ func (l *Lock) Renew(ctx context.Context) error {
 	if err == nil {
 		l.lastsFrom(began)
 	}
-	return err
+	return l.ended(err, "renewed")
 }
 
 // Keep renews the lock three times in each time to live. It returns nil when ctx ends, and an error once the lock may have
@@ -149,8 +173,10 @@ func (l *Lock) Keep(ctx context.Context) error {
 			wait = untilRenewal()
 		case ctx.Err() != nil:
 			return nil
-		case errors.Is(err, ErrConflict) || l.mayHaveEnded():
+		case errors.Is(err, ErrConflict):
 			return err
+		case l.mayHaveEnded():
+			return fmt.Errorf("the lock %s may have ended, because it was not renewed in time: %w", spelling.Quote(string(l.key)), err)
 		default:
 			wait = min(l.ttl/3, time.Until(*l.ends.Load()))
 		}
@@ -160,7 +186,7 @@ func (l *Lock) Keep(ctx context.Context) error {
 // Release ends the lock, so that others can acquire it at once. The error is ErrConflict if it had ended before.
 func (l *Lock) Release(ctx context.Context) error {
 	_, err := l.c.Delete(ctx, l.key, l.with()...)
-	return err
+	return l.ended(err, "released")
 }
 
 func (l *Lock) with() []CallOption {

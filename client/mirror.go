@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -42,11 +43,11 @@ const mirrorAhead = 32
 // Mirror copies a range into memory, and keeps the copy up to date until Close. The namespace needs a feed. If that keeps no
 // values, the mirror gets each changed value by itself, unless Range.KeysOnly is set.
 //
-// Mirror returns when it has all present records; ctx only limits that. It uses the options Namespace, Share and Interrupted,
-// and ignores Range.Limit. Errors are those of Watch.
+// Mirror returns when it has all present records; ctx only limits that. It uses the options Namespace, Share and Interrupted.
+// Range.Limit must be 0. Errors are those of Watch.
 func (c *Client) Mirror(ctx context.Context, keys Range, opts ...CallOption) (*Mirror, error) {
-	cc, err := c.config(opts)
-	if err != nil {
+	cc, err := c.config("Mirror", ofMirrors, opts)
+	if err = cmp.Or(err, checkUnlimited("Mirror", keys)); err != nil {
 		return nil, err
 	}
 	keys.Prefix, keys.Start, keys.End = bytes.Clone(keys.Prefix), bytes.Clone(keys.Start), bytes.Clone(keys.End)

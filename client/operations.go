@@ -19,7 +19,8 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-func (c *Client) config(opts []CallOption) (*callConfig, error) {
+// config applies the options of a call of a method.
+func (c *Client) config(method string, can ability, opts []CallOption) (*callConfig, error) {
 	cc := &callConfig{namespace: c.cfg.namespace}
 	for _, o := range opts {
 		o(cc)
@@ -36,7 +37,10 @@ func (c *Client) config(opts []CallOption) (*callConfig, error) {
 	if e := checkTTL(cc.ttl); e != nil {
 		cc.err = e
 	}
-	return cc, cc.err
+	if cc.err != nil {
+		return cc, cc.err
+	}
+	return cc, c.checkOptions(method, can, cc)
 }
 
 // checkTTL refuses times below a millisecond. 0 means that none was given.
@@ -45,7 +49,7 @@ func checkTTL(ttl time.Duration) *Error {
 		return nil
 	}
 	return &Error{
-		Code: "InvalidArgument", Reason: fault.ReasonBadRequest, Message: fmt.Sprintf("TTL of %s is below 1ms", ttl),
+		Code: "InvalidArgument", Reason: fault.ReasonBadRequest, Message: fmt.Sprintf("TTL of %s is below 1ms: want 1ms or more, or Never", ttl),
 		Details: map[string]string{"field": "ttl_ms"}, is: []error{ErrInvalidArgument},
 	}
 }
@@ -72,7 +76,7 @@ func ttlMillis(ttl time.Duration) uint64 {
 // Put stores a value under a key. It uses the options W, TTL, Namespace, Traced and WithoutRetries, and in conditional
 // namespaces IfAbsent, IfPresent, IfVersion and RequestID.
 func (c *Client) Put(ctx context.Context, key, value []byte, opts ...CallOption) (Receipt, error) {
-	cc, err := c.config(opts)
+	cc, err := c.config("Put", ofWrites, opts)
 	if err != nil {
 		return Receipt{}, err
 	}
@@ -94,9 +98,10 @@ func (c *Client) Put(ctx context.Context, key, value []byte, opts ...CallOption)
 }
 
 // Delete deletes a key. Deleting a key that does not exist succeeds, unless there is a condition. It uses the options
-// W, Namespace, Traced and WithoutRetries, and in conditional namespaces those of Put.
+// W, Namespace, Traced and WithoutRetries, and in conditional namespaces those of Put. It deletes at once: to have a
+// value deleted later, use SetTTL.
 func (c *Client) Delete(ctx context.Context, key []byte, opts ...CallOption) (Receipt, error) {
-	a, err := c.change(ctx, key, 0, false, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
+	a, err := c.change(ctx, "Delete", ofWrites, key, 0, false, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Delete{Delete: &kvv1.DeleteRequest{
 			Namespace: cc.namespace, Key: key, WriteQuorum: cc.w, Token: token, Epoch: epoch, Trace: cc.trace,
 			Condition: cc.condition, Attempt: at.proto(token),
@@ -113,7 +118,7 @@ func (c *Client) Delete(ctx context.Context, key []byte, opts ...CallOption) (Re
 // conditional namespaces those of Put. There, the value keeps its version.
 func (c *Client) SetTTL(ctx context.Context, key []byte, ttl time.Duration, opts ...CallOption) (Receipt, error) {
 	opts = append(slices.Clone(opts), TTL(ttl))
-	a, err := c.change(ctx, key, 0, false, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
+	a, err := c.change(ctx, "SetTTL", ofWrites, key, 0, false, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_SetTtl{SetTtl: &kvv1.SetTTLRequest{
 			Namespace: cc.namespace, Key: key, TtlMs: ttlMillis(cc.ttl), WriteQuorum: cc.w, ReadQuorum: cc.r,
 			MinVersion: cc.minVersion.proto(), Token: token, Epoch: epoch, Trace: cc.trace, Condition: cc.condition, Attempt: at.proto(token),
@@ -129,7 +134,7 @@ func (c *Client) SetTTL(ctx context.Context, key []byte, ttl time.Duration, opts
 // Get returns the value of a key. The error is ErrNotFound if the key has no value; Value.Receipt is then still
 // filled in. Get uses the options R, Repair, MinVersion, FromReplica, Namespace and Traced.
 func (c *Client) Get(ctx context.Context, key []byte, opts ...CallOption) (Value, error) {
-	cc, err := c.config(opts)
+	cc, err := c.config("Get", ofReads|withReplica, opts)
 	if err != nil {
 		return Value{}, err
 	}
@@ -175,12 +180,15 @@ func valueFromProto(g *kvv1.GetResponse, address string) (Value, error) {
 // its own, in the same order, and readers may see some operations before others. The error is only for a batch
 // that was refused as a whole. Batch uses the options W, Namespace and WithoutRetries.
 func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption) ([]Result, error) {
-	cc, err := c.config(opts)
+	cc, err := c.config("Batch", ofWrites, opts)
 	if err != nil {
 		return nil, err
 	}
 	if cc.condition != nil || cc.requestID != "" { // ignored, they would let the batch replace what they protect
 		return nil, invalid("condition", "a batch cannot have a condition or RequestID as an option: set If of each operation")
+	}
+	if err := checkExpiry("Batch", cc, ops); err != nil {
+		return nil, err
 	}
 	for i, op := range ops {
 		e := op.check()
@@ -236,12 +244,15 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 // so the namespace should be new. If it fails, some records may be stored, and it can be called again. It uses the options
 // Namespace and WithoutRetries.
 func (c *Client) Restore(ctx context.Context, records []Record, opts ...CallOption) error {
-	cc, err := c.config(opts)
+	cc, err := c.config("Restore", ofKeys, opts)
 	if err != nil || len(records) == 0 {
 		return err
 	}
 	message, size := make([]*kvv1.ScanRecord, len(records)), 0
 	for i, r := range records {
+		if err := checkExpiry("Restore", cc, []Operation{{ExpiresAt: r.ExpiresAt}}); err != nil {
+			return err
+		}
 		message[i] = &kvv1.ScanRecord{Key: r.Key, Value: r.Value, Version: r.Version.proto()}
 		if !r.ExpiresAt.IsZero() {
 			message[i].ExpiresAtMs = uint64(r.ExpiresAt.UnixMilli())
@@ -311,7 +322,7 @@ func (c *Client) ScanPage(ctx context.Context, r Range, resume []byte, opts ...C
 
 // scanPage is ScanPage. Only a page that is not large is sure to fit into a batch.
 func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large bool, opts []CallOption) (records []Record, token []byte, err error) {
-	cc, err := c.config(opts)
+	cc, err := c.config("a scan", ofRanges, opts)
 	if err != nil {
 		return nil, nil, err
 	}

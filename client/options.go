@@ -83,7 +83,9 @@ func WithDialer(dial func(ctx context.Context, address string) (net.Conn, error)
 	return func(c *config) { c.dial = dial }
 }
 
-// CallOption configures one call. The methods of Client say which options they use, and ignore others.
+// CallOption configures one call. The methods of Client say which options they use. They ignore others that cannot change their
+// result, such as TTL for Get and Delete, so that calls can share a list of options. An option that asks for something that a method
+// does not do is an ErrInvalidArgument: TTL for Batch, a condition for Get, Share for Scan.
 type CallOption func(*callConfig)
 
 type callConfig struct {
@@ -151,7 +153,7 @@ const Never = time.Duration(math.MaxInt64)
 const KeepTTL = Never - 1
 
 // TTL sets the time to live of a put: at least 1 ms, and rounded down to whole milliseconds. Never stores the
-// value for ever.
+// value for ever. 0 stands for the default of the namespace, and a negative time is an error.
 func TTL(d time.Duration) CallOption { return func(c *callConfig) { c.ttl = d } }
 
 // ExpiresAt makes the value of a put expire at a time, rounded down to whole milliseconds, however long the call takes. If
@@ -177,7 +179,12 @@ func IfAbsent() CallOption {
 
 // IfPresent is IfAbsent for keys that have a value.
 func IfPresent() CallOption {
-	return func(c *callConfig) { c.condition = &kvv1.Condition{When: &kvv1.Condition_Present{Present: true}} }
+	return func(c *callConfig) {
+		if c.condition.GetVersion() != nil || c.condition.GetUnchanged() != nil {
+			c.err = invalid("condition", "IfPresent would replace the condition on the version before it: leave IfPresent out")
+		}
+		c.condition = &kvv1.Condition{When: &kvv1.Condition_Present{Present: true}}
+	}
 }
 
 // IfVersion makes a write take effect only if the value still has the version that a Receipt or Record has told. Errors

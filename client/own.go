@@ -83,7 +83,7 @@ const ownPatience = time.Second
 // those with Get, which knows what to do about that.
 func (c *Client) GetWithinNode(ctx context.Context, keys [][]byte, got func(i int, v Value, err error), opts ...CallOption) {
 	v := c.view.Load()
-	cc, err := c.config(opts)
+	cc, err := c.config("Get", ofReads|withReplica, opts)
 	if err != nil || len(keys) == 0 || !c.prefersOwn(v, &request{class: aGet}) {
 		return
 	}

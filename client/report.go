@@ -201,6 +201,9 @@ const maxReportGroups = 1_000_000
 
 // query converts the part that all reports have in common.
 func (r *Report) query() (*kvv1.ReportQuery, error) {
+	if r.MaxStaleness < 0 { // nodes would read it as a very long time
+		return nil, invalid("max_staleness_ms", "MaxStaleness is %s: want 0 or more", r.MaxStaleness)
+	}
 	q := &kvv1.ReportQuery{Prefix: r.Prefix, Start: r.Start, End: r.End}
 	for _, text := range r.Where {
 		w, err := report.ParseCondition(text)
@@ -238,7 +241,7 @@ type reportPart struct {
 // or wait for a lease; then startReport asks again until the patience of the client is over. The patience begins again while
 // copies come closer to being in sync: on a busy machine that takes long even for a small namespace.
 func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery, opts []CallOption) (*reportRun, error) {
-	cc, err := c.config(opts)
+	cc, err := c.config("a report", ofRanges, opts)
 	if err != nil {
 		return nil, err
 	}

@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // Transaction reads and writes several keys as if nobody else used them meanwhile: see Client.Transaction. It must not be used by
@@ -36,7 +38,7 @@ var errChanged = &Error{
 //
 // Transaction has the limits and options of Commit, except for RequestID.
 func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) error, opts ...CallOption) error {
-	cc, err := c.config(opts)
+	cc, err := c.config("Transaction", ofKeys, opts)
 	if err != nil {
 		return err
 	}
@@ -165,12 +167,18 @@ func (tx *Transaction) after(op Operation, before Value) Value {
 
 // Put stores a value under a key when the transaction is committed. It uses the options TTL and ExpiresAt.
 func (tx *Transaction) Put(key, value []byte, opts ...CallOption) {
-	var cc callConfig
+	cc := callConfig{namespace: tx.namespace}
 	for _, o := range opts {
 		o(&cc)
 	}
-	if cc.condition != nil && tx.err == nil {
+	switch cc.namespace = cmp.Or(cc.namespace, topology.DefaultNamespace); {
+	case tx.err != nil:
+	case cc.condition != nil:
 		tx.err = invalid("condition", "a put of a transaction cannot have a condition: read the key, and decide by its value")
+	case cc.namespace != tx.namespace:
+		tx.err = invalid("namespace", "a put of a transaction cannot have the option Namespace(%q): all keys of the transaction are in namespace %s", cc.namespace, tx.namespace)
+	default:
+		tx.err = cmp.Or(cc.err, tx.c.checkOptions("a put of a transaction", ofKeys, &cc))
 	}
 	op := Operation{Value: append([]byte{}, value...), TTL: cc.ttl, ExpiresAt: cc.expiresAt}
 	if earlier, written := tx.writes[string(key)]; written && op.TTL == KeepTTL {

@@ -121,12 +121,15 @@ const watchSilence = 10 * time.Second
 // It continues by itself when nodes fail or keys move. If the log no longer has the changes that it needs, it lists all
 // present records. Changes may come again after a list or a token, so skip a change if you have a greater version of its key.
 //
-// It uses the options Namespace, From, FromTime, FromStart, Until, InOrder, NoList, Share and Interrupted, and ignores
-// Range.Limit. It ends without an error only with Until. Errors match ErrFeedOff, ErrTokenTooOld, ErrNamespaceNotFound,
-// ErrInvalidArgument, ErrNotAllowed, ErrClosed or the error of ctx.
+// It uses the options Namespace, From, FromTime, FromStart, Until, InOrder, NoList, Share and Interrupted. Range.Limit
+// must be 0. It ends without an error only with Until, once a watermark has reached that time. Errors match ErrFeedOff,
+// ErrTokenTooOld, ErrNamespaceNotFound, ErrInvalidArgument, ErrNotAllowed, ErrClosed or the error of ctx.
 func (c *Client) Watch(ctx context.Context, keys Range, opts ...CallOption) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
-		cc, err := c.config(opts)
+		cc, err := c.config("Watch", ofWatching, opts)
+		if err = cmp.Or(err, checkUnlimited("Watch", keys)); err == nil && cc.watch.fromStart && !cc.watch.from.IsZero() {
+			err = invalid("from", "a watch cannot begin both with FromTime and with FromStart: leave one of them out")
+		}
 		if err == nil {
 			w := &watch{client: c, keys: keys, namespace: cc.namespace, watchConfig: cc.watch, yield: yield, told: map[string]toldChange{}}
 			err = w.run(ctx)
@@ -246,7 +249,8 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 	defer conn.Close()
 	silent := time.AfterFunc(watchSilence, cancel)
 	defer silent.Stop()
-	stream, err := kvv1.NewFeedServiceClient(conn).Watch(ctx, w.request())
+	request, whole := w.request(), false
+	stream, err := kvv1.NewFeedServiceClient(conn).Watch(ctx, request)
 	for err == nil {
 		var resp *kvv1.WatchResponse
 		if resp, err = stream.Recv(); err != nil {
@@ -256,11 +260,15 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 		if heard = true; !w.tell(resp) {
 			return true, errWatchEnded
 		}
+		// While the cluster's time is ahead of the clocks, two of their milliseconds can be the same time.
+		whole = request.UntilMs != 0 && resp.GetWatermark() != nil && resp.GetWatermark().GetTimeMs()+1 >= request.UntilMs
 		silent.Reset(watchSilence)
 	}
 	switch {
-	case err == io.EOF && !w.until.IsZero():
+	case err == io.EOF && whole:
 		return heard, errWatchEnded
+	case err == io.EOF:
+		return heard, fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "the stream of %s has ended before the watch", address)
 	case !silent.Stop():
 		return heard, fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "%s has sent nothing for %s", address, watchSilence)
 	}

@@ -1,10 +1,16 @@
 package client
 
 import (
+	"context"
+	"net"
 	"strings"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+
+	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -72,5 +78,46 @@ func TestTheNextStreamFindsAnOlderWrite(t *testing.T) {
 		if got := strings.Join(told, " "); got != test.want {
 			t.Errorf("%s: told %q, want %q", name, got, test.want)
 		}
+	}
+}
+
+// shortFeed ends each stream without an error after one change and its watermark, as a proxy may.
+type shortFeed struct {
+	kvv1.UnimplementedFeedServiceServer
+}
+
+func (shortFeed) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[kvv1.WatchResponse]) error {
+	token := append(r.GetToken(), 'x')
+	at := uint64(len(token))
+	return stream.Send(&kvv1.WatchResponse{
+		Changes:   []*kvv1.Change{{Key: token, Version: &kvv1.Version{Timestamp: at}, Timestamp: at}},
+		Watermark: &kvv1.Watermark{Token: token, Timestamp: at, TimeMs: 1000 * at},
+	})
+}
+
+func TestWatchEndsOnlyAtItsTime(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := grpc.NewServer()
+	kvv1.RegisterFeedServiceServer(server, shortFeed{})
+	go server.Serve(l)
+	defer server.Stop()
+	c := &Client{endpoints: []string{l.Addr().String()}, transport: rpc.Transport{Dial: rpc.NetDialer}, run: t.Context()}
+	c.view.Store(&view{topology: &topology.Topology{}})
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	var keys []string
+	for change, err := range c.Watch(ctx, Range{}, Until(time.Unix(3, 0))) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if change.Kind == Stored {
+			keys = append(keys, string(change.Key))
+		}
+	}
+	if got := strings.Join(keys, " "); got != "x xx xxx" {
+		t.Errorf("the watch ends after %q", got)
 	}
 }

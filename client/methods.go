@@ -1,0 +1,83 @@
+package client
+
+import (
+	"github.com/kvasirdb/kvasir/internal/quorum"
+	"github.com/kvasirdb/kvasir/internal/topology"
+)
+
+// Programs pass one list of options to many calls, so a method ignores an option that means nothing for it, such as TTL for Get. It
+// refuses one that asks for a result that it does not give: ignored, Share would let DeleteRange delete all keys.
+
+// ability is a set of options that only some methods honour.
+type ability uint8
+
+const (
+	withCondition ability = 1 << iota // IfAbsent, IfPresent, IfVersion, IfUnchanged
+	withReplica                       // FromReplica
+	withMinVersion
+	withShare
+	withFrom // From, FromTime
+	withUntil
+	withW // a W above that of the namespace
+)
+
+// What the kinds of methods honour, or can ignore without harm.
+const (
+	ofKeys     = withMinVersion | withShare // the caller names the keys, so no share selects them
+	ofReads    = ofKeys | withW
+	ofWrites   = ofKeys | withW | withCondition
+	ofRounds   = ofKeys | withCondition // a round of consensus waits for a majority
+	ofRanges   = withW
+	ofMirrors  = withW | withShare | withFrom // a mirror begins with all records, wherever the caller has stopped
+	ofWatching = ofMirrors | withUntil
+)
+
+// checkOptions returns an error for an option that a method lacks the ability for.
+func (c *Client) checkOptions(method string, can ability, cc *callConfig) error {
+	lacks := func(a ability) bool { return can&a == 0 }
+	switch w := &cc.watch; {
+	case lacks(withCondition) && cc.condition != nil:
+		return invalid("condition", "%s cannot have a condition such as IfAbsent, IfPresent or IfVersion: leave it out", method)
+	case lacks(withReplica) && cc.replica != "":
+		return invalid("replica", "%s cannot have the option FromReplica: only Get reads a single replica", method)
+	case lacks(withMinVersion) && !cc.minVersion.IsZero():
+		return invalid("min_version", "%s cannot have the option MinVersion, which is for one key: use Get", method)
+	case lacks(withShare) && w.shares > 1:
+		return invalid("share", "%s cannot have the option Share: only Watch and Mirror divide the keys", method)
+	case lacks(withFrom) && (len(w.token) > 0 || !w.from.IsZero()):
+		return invalid("from", "%s cannot have the options From and FromTime: only Watch reads earlier changes, and ScanPage continues a scan", method)
+	case lacks(withUntil) && !w.until.IsZero():
+		return invalid("until", "%s cannot have the option Until, which ends a Watch: for a value that expires, use ExpiresAt", method)
+	case lacks(withW) && cc.w != "" && c.aboveW(cc):
+		return invalid("write_quorum", "%s cannot have the option W(%q): it waits for as many replicas as the W of the namespace, and no more", method, cc.w)
+	}
+	return nil
+}
+
+// aboveW reports whether a call asks for more replicas than the writes of its namespace wait for.
+func (c *Client) aboveW(cc *callConfig) bool {
+	ns := c.view.Load().topology.Namespace(cc.namespace)
+	if ns == nil { // it may have just been created
+		ns = topology.FoundingNamespace(topology.DefaultN)
+	}
+	asked, _ := quorum.Parse(cc.w) // W has checked it
+	return asked.Need(ns.N) > ns.W.Need(ns.N)
+}
+
+// checkExpiry returns an error if the options of a call name an expiry that one of its values would not get.
+func checkExpiry(method string, cc *callConfig, ops []Operation) error {
+	for _, op := range ops {
+		if cc.ttl != 0 && !op.Delete && !op.Check && op.TTL == 0 && op.ExpiresAt.IsZero() {
+			return invalid("ttl_ms", "%s cannot have the options TTL and ExpiresAt: give each value its own time to live", method)
+		}
+	}
+	return nil
+}
+
+// checkUnlimited returns an error for a range with a limit.
+func checkUnlimited(method string, keys Range) error {
+	if keys.Limit != 0 {
+		return invalid("limit", "%s cannot have a Range with a Limit: it follows all keys of the range", method)
+	}
+	return nil
+}
