@@ -221,6 +221,8 @@ func (c *call) setEvents(flags string) {
 		c.refuse(failed + "Invalid event class character. Use '" + classes + "'.")
 	case strings.ContainsAny(flags, "KE") && c.eventsValue() == "":
 		c.refuse(failed + c.noFeedIn(c.namespace))
+	case strings.ContainsAny(flags, "KE") && strings.ContainsAny(flags, "mn"):
+		c.refuse(failed + "Kvasir has no events for key misses and new keys: leave out m and n")
 	default:
 		c.ok()
 	}

@@ -203,6 +203,30 @@ func TestScanGoesOnElsewhere(t *testing.T) {
 	}
 }
 
+// Arguments that would have no effect are refused.
+func TestArgumentsAreNotIgnored(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	if _, err := c.control.UpdateNamespace(t.Context(), &adminv1.UpdateNamespaceRequest{Name: "1", Settings: &adminv1.NamespaceSettings{FeedMs: new(uint64(3_600_000))}}); err != nil {
+		t.Fatal(err)
+	}
+	r := dial(t, c.doors[0])
+	r.want("+OK\r\n", "select", "1")
+	r.becomes("+OK\r\n", "config", "set", "notify-keyspace-events", "KEA")
+	r.want("+OK\r\n", "set", "k", "b")
+	for _, command := range []string{
+		"set k v ifeq a ifeq b", "config set notify-keyspace-events En", "config set notify-keyspace-events KAm",
+		"client no-evict maybe", "client no-touch maybe", "client setinfo colour red",
+	} {
+		if reply := r.do(strings.Fields(command)...); !strings.HasPrefix(reply, "-ERR ") {
+			t.Errorf("%s is answered with %q", command, reply)
+		}
+	}
+	for _, command := range []string{"client no-evict ON", "client no-touch off", "client setinfo LIB-VER 1.0", "set k v ifeq b ifeq b"} {
+		r.want("+OK\r\n", strings.Fields(command)...)
+	}
+}
+
 // A cluster can give programs that choose no namespace one in which they can count and lock, from the beginning or later.
 func TestDatabase0(t *testing.T) {
 	t.Parallel()

@@ -210,10 +210,17 @@ func clientCommand(c *call) {
 		if !c.mayBeName(c.args[3]) {
 			return
 		}
-		if strings.EqualFold(string(c.args[2]), "lib-name") {
+		switch strings.ToLower(string(c.args[2])) {
+		case "lib-name":
 			c.library = string(c.args[3])
+		case "lib-ver":
+		default:
+			c.refuse(fmt.Sprintf("ERR Unrecognized option '%.128s'", c.args[2]))
+			return
 		}
 		c.ok()
+	case (what == "no-evict" || what == "no-touch") && n == 3 && !slices.Contains([]string{"on", "off"}, strings.ToLower(string(c.args[2]))):
+		c.refuse(errSyntax)
 	case (what == "info" || what == "list") && n == 2: // others are shown to operators, not to clients
 		c.page(c.describeClient())
 	case (what == "no-evict" || what == "no-touch") && n == 3, what == "reply" && n == 3 && strings.EqualFold(string(c.args[2]), "on"),

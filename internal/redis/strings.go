@@ -254,6 +254,9 @@ func set(c *call) {
 			s.old = true
 		case "ifeq":
 			if words = 2; len(rest) >= words {
+				if s.hasEqual && !bytes.Equal(s.equal, rest[1]) {
+					words = 0
+				}
 				s.hasEqual, s.equal = true, rest[1]
 			}
 		default:
