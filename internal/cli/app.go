@@ -159,6 +159,20 @@ conflict, 6 not allowed. Data goes to stdout, everything else to stderr.`,
 	return root
 }
 
+// onceFlag is a flag that selects keys. Of other flags the last value counts, but two prefixes read as both.
+type onceFlag struct {
+	pflag.Value
+	given bool
+}
+
+func (f *onceFlag) Set(s string) error {
+	if f.given && s != f.String() {
+		return errors.New("the flag is given twice: run the command once for each value")
+	}
+	f.given = true
+	return f.Value.Set(s)
+}
+
 // wire gives a command and those below it what all commands have in common.
 func (a *App) wire(cmd *cobra.Command, term *console.Terminal, cluster *reach.Connection) {
 	for _, sub := range cmd.Commands() {
@@ -171,6 +185,11 @@ func (a *App) wire(cmd *cobra.Command, term *console.Terminal, cluster *reach.Co
 	}
 	if cmd.Args == nil {
 		cmd.Args = console.ArgsOf(cmd.Use)
+	}
+	for _, name := range []string{"prefix", "start", "end"} {
+		if flag := cmd.Flags().Lookup(name); flag != nil {
+			flag.Value = &onceFlag{Value: flag.Value}
+		}
 	}
 	complete(cmd, cluster)
 	cmd.SuggestionsMinimumDistance = 2

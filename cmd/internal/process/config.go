@@ -354,7 +354,9 @@ func unknown(k *koanf.Koanf, keys []string) error {
 		if slices.Contains(keys, have) {
 			continue
 		}
-		if like := spelling.Nearest(have, keys); like != "" {
+		if slices.ContainsFunc(keys, func(key string) bool { return strings.HasPrefix(key, have+".") }) {
+			errs = append(errs, fmt.Errorf("%s has no settings below it: indent them on the next lines, or delete it", have))
+		} else if like := spelling.Nearest(have, keys); like != "" {
 			errs = append(errs, fmt.Errorf("unknown key %q: did you mean %s?", have, like))
 		} else {
 			errs = append(errs, fmt.Errorf("unknown key %q", have))

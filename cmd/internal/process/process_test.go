@@ -127,6 +127,7 @@ func TestBadConfiguration(t *testing.T) {
 		{"unknown key in the file", "nmae: x\n", nil, nil, `unknown key "nmae": did you mean name?`},
 		{"unknown nested key", "tls: {certt: x}\n", nil, nil, `unknown key "tls.certt"`},
 		{"unknown key in a list", "peers: [{crt: x}]\n", nil, nil, "crt"},
+		{"a group without settings", "log:\n#  level: debug\n", nil, nil, "log has no settings below it"},
 		{"a tab", "log:\n\tlevel: debug\n", nil, nil, "line 2 is indented with a tab"},
 		{"a no-break space after a colon", "count: 1\nname:\u00a0x\n", nil, nil, "line 2 has a no-break space (U+00A0)"},
 		{"no-break spaces before a key", "# a\u00a0b\nlog:\n\u00a0\u00a0level: debug\n", nil, nil, "line 3 has a no-break space (U+00A0)"},

@@ -45,8 +45,17 @@ func (f *RecordFlags) AddWrite(cmd *cobra.Command) {
 func (f *RecordFlags) AddCondition(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.Condition.absent, "if-absent", false, "only if the key has no value (in a conditional namespace)")
 	cmd.Flags().BoolVar(&f.Condition.present, "if-present", false, "only if the key has a value")
-	cmd.Flags().Var(Parsed(&f.Condition.version, "version", client.ParseVersion), "if-version", "only if the value still has this version")
+	cmd.Flags().Var(Parsed(&f.Condition.version, "version", parseCondition), "if-version", "only if the value still has this version")
 	cmd.MarkFlagsMutuallyExclusive("if-absent", "if-present", "if-version")
+}
+
+// parseCondition reads the version of a condition. The zero version would count as no condition.
+func parseCondition(s string) (client.Version, error) {
+	v, err := client.ParseVersion(s)
+	if err == nil && v.IsZero() {
+		err = errors.New("no value has this version: for a key without a value, use --if-absent")
+	}
+	return v, err
 }
 
 func (f *RecordFlags) AddRead(cmd *cobra.Command) {

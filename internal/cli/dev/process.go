@@ -28,8 +28,8 @@ func (d *Commands) processCommands() []*cobra.Command {
 		d.on(&cobra.Command{
 			Use: "status", Short: "Show the processes of the cluster",
 			Long: `Shows for every process whether it is running, paused or stopped, its process id, and its
-addresses: CLIENT for kvctl, the Go client and gRPC, ADMIN for the console and metrics, HTTP for curl
-and the other clients, and REDIS for clients of Redis.`,
+addresses: CLIENT for kvctl, the Go client and gRPC, ADMIN for the console and metrics, HTTP for
+curl and the other clients, and REDIS for clients of Redis.`,
 			Example: "  kvctl dev status\n  kvctl dev status -o json",
 		}, func(_ context.Context, c *devcluster.Cluster, _ []string) error { return d.printStatus(c) }),
 		d.on(&cobra.Command{

@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -85,6 +86,37 @@ func TestLock(t *testing.T) {
 	f.Run("put", "kept", "somebody", "-n", "accounts").Want(t, 0)
 	f.Run("lock", "kept", "-n", "accounts", "--wait", "0s", "--", "true").Want(t, console.ExitConflict, "held by \"somebody\" and does not end by itself")
 	f.Run("lock", "other", "-n", "accounts", "--", "/no/such/program").Want(t, console.ExitError, "cannot run the command")
+}
+
+// A lock that has ended between its last renewal and the end of the command was lost, too.
+func TestLockEndsBeforeItsRelease(t *testing.T) {
+	f := clitest.New(t, 1)
+	f.Run("namespace", "create", "accounts", "--conditional").Want(t, 0)
+	pipe := filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	go func() {
+		if running, err := os.OpenFile(pipe, os.O_WRONLY, 0); err == nil { // it returns once the command runs, which ends with Close
+			f.Run("del", "report", "-n", "accounts")
+			running.Close()
+		}
+	}()
+	f.Run("lock", "report", "-n", "accounts", "--ttl", "1h", "--", "cat", pipe).Want(t, console.ExitConflict, `the lock "report" ended before it was released`)
+}
+
+// Values of flags that would be dropped are refused.
+func TestFlagsAreNotIgnored(t *testing.T) {
+	f := clitest.New(t, 1)
+	f.Run("namespace", "create", "accounts", "--conditional").Want(t, 0)
+	for command, says := range map[string]string{
+		"put k v -n accounts --if-version 0.0@0": "--if-absent", "del k -n accounts --if-version 0.0@0": "--if-absent", "get k --replica=": "--replica is empty",
+		"del --prefix a --prefix b --yes": "given twice", "scan --prefix a --prefix b": "given twice", "export --prefix a --prefix b": "given twice",
+		"scan --start a --start b": "given twice",
+	} {
+		t.Run(command, func(t *testing.T) { f.Run(strings.Fields(command)...).Want(t, console.ExitUsage, says) })
+	}
+	f.Run("scan", "--prefix", "a", "--prefix", "a", "-n", "nowhere", "-n", "accounts").Want(t, 0)
 }
 
 // If a lock can no longer be renewed, the command is ended and the exit code says so, whatever the reason is.

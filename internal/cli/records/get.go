@@ -40,6 +40,9 @@ really has. A node is named by its name, or by its incarnation as #17.`,
 					return console.Usagef("--replica cannot be combined with --%s: a node's own copy is read without a quorum", other)
 				}
 			}
+			if f.Replica == "" && cmd.Flags().Changed("replica") {
+				return console.Usagef("--replica is empty: name a node, or leave the flag out")
+			}
 			if f.Trace && len(args) > 1 {
 				return console.Usagef("--trace shows the timeline of one KEY, and there are %d", len(args))
 			}

@@ -29,7 +29,8 @@ func Lock(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 		Long: `Waits until nobody else holds the lock KEY, and runs a command while it holds it. The exit code is
 that of the command. The lock is renewed until the command ends. If kvctl dies, the lock ends by
 itself after --ttl. If the lock is lost, because the cluster could not be reached for so long, the
-command gets SIGTERM, and 10 s later SIGKILL, and the exit code is 5.
+command gets SIGTERM, and 10 s later SIGKILL, and the exit code is 5. It is also 5 if the loss
+shows only when the command has ended.
 
 The environment of the command has KVASIR_LOCK_TOKEN: a number that is greater for each later
 holder. Pass it on with what the lock protects, and refuse lower numbers there.
@@ -128,7 +129,9 @@ func runLocked(term *console.Terminal, lock *client.Lock, command []string) erro
 				return fault.Errorf(codes.Aborted, "LOCK_LOST", "the lock was lost, so the command was ended: %s", lostBy)
 			}
 			end()
-			if late := release(lock); late != nil {
+			if late := release(lock); errors.Is(late, client.ErrConflict) { // kvctl was stopped, or somebody has deleted the key
+				return fault.Errorf(codes.Aborted, "LOCK_LOST", "the lock was lost while the command ran: %s", late)
+			} else if late != nil {
 				term.Warn("%s", late)
 			}
 			return codeOf(err)
@@ -140,10 +143,11 @@ func runLocked(term *console.Terminal, lock *client.Lock, command []string) erro
 func release(lock *client.Lock) error {
 	ctx, cancel := context.WithTimeout(context.Background(), console.DefaultTimeout)
 	defer cancel()
-	if err := lock.Release(ctx); err != nil {
+	err := lock.Release(ctx)
+	if err != nil && !errors.Is(err, client.ErrConflict) {
 		return fmt.Errorf("the lock was not released, and ends by itself: %w", err)
 	}
-	return nil
+	return err
 }
 
 // codeOf returns the exit code of a command as that of kvctl. A command that a signal has ended counts as in a shell.
