@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/access"
 	"github.com/kvasirdb/kvasir/internal/cgroup"
 	"github.com/kvasirdb/kvasir/internal/cli/web"
+	"github.com/kvasirdb/kvasir/internal/gossip"
 	"github.com/kvasirdb/kvasir/internal/node"
 )
 
@@ -34,6 +35,9 @@ func main() {
 		},
 		Files: func(c *config) error {
 			return c.TLS.Verify(c.ReachedAt()...)
+		},
+		Network: func(ctx context.Context, c *config) string {
+			return gossip.CheckAddress(ctx, c.GossipListen, c.GossipAdvertise, c.Orchestrators)
 		},
 		Caches:      func(c *config) process.Caches { return process.Caches(c.Caches()) },
 		Log:         func(c *config) process.Log { return c.Log },

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/cli/web"
 	"github.com/kvasirdb/kvasir/internal/devcluster"
+	"github.com/kvasirdb/kvasir/internal/gossip"
 	"github.com/kvasirdb/kvasir/internal/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/provision"
 )
@@ -38,6 +39,10 @@ func main() {
 		},
 		Files: func(c *config) error {
 			return errors.Join(c.TLS.Verify(c.ReachedAt()...), c.Provision.Files(), readRecovery(&c.Config))
+		},
+		Network: func(ctx context.Context, c *config) string {
+			self, _ := c.Self()
+			return gossip.CheckAddress(ctx, c.GossipListen, self.GossipAddress, c.Addresses())
 		},
 		Log:         func(c *config) process.Log { return c.Log },
 		AdminListen: func(c *config) string { return c.AdminListen },

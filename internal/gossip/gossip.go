@@ -63,7 +63,7 @@ type Config struct {
 	Bind string
 	// Advertise is the host:port at which the others reach this process. Port 0 stands
 	// for the port of Bind, empty for the address of Bind. If it is a name that does not resolve yet,
-	// no other process is contacted until it does.
+	// no other process is contacted until it does. If it is a name of a loopback address, see reachableHost.
 	Advertise string
 	// Lookup returns the addresses of a host name. Default: names.Lookup.
 	Lookup func(ctx context.Context, host string) ([]string, error)
@@ -121,6 +121,8 @@ type Gossip struct {
 	ports memberlist.Transport
 	// unresolved is set while the name to advertise does not resolve. Only rejoin uses it.
 	unresolved bool
+	// warnedOfLoopback is set once the log says that this name has a loopback address. Only rejoin uses it.
+	warnedOfLoopback bool
 	// respread asks for new metadata to be spread. It holds one request.
 	respread chan struct{}
 	// stopping ends the loops, and the streams that they are waiting for.
@@ -194,12 +196,9 @@ func (c Config) memberlist(t *table) *memberlist.Config {
 // listen opens the UDP and TCP ports and sets the address to advertise. If the name to advertise does not
 // resolve, it sets a substitute and says so.
 func listen(cfg Config, conf *memberlist.Config) (ports *memberlist.NetTransport, unresolved bool, err error) {
-	bind, err := net.ResolveTCPAddr("tcp", cfg.Bind)
+	bind, err := resolveBind(cfg.Bind)
 	if err != nil {
-		return nil, false, fmt.Errorf("gossip: bad address to listen on: %w", err)
-	}
-	if bind.IP == nil {
-		bind.IP = net.IPv4zero
+		return nil, false, err
 	}
 	if cfg.Advertise == "" && bind.IP.IsUnspecified() {
 		return nil, false, fmt.Errorf("gossip: others cannot reach %s: give an address to advertise", cfg.Bind)
@@ -212,6 +211,10 @@ func listen(cfg Config, conf *memberlist.Config) (ports *memberlist.NetTransport
 		if unresolved = advertise.IP == nil; unresolved {
 			cfg.Logger.Warn("the name that this process advertises does not resolve: others cannot reach it until it does", "advertise", cfg.Advertise)
 			advertise.IP = net.IPv4(127, 0, 0, 1) // the library requires one, and nobody is told
+		} else if advertise.IP.IsLoopback() && net.ParseIP(hostOf(cfg.Advertise)) == nil {
+			if host := cfg.reachableHost(context.Background(), bind.IP, ""); host != "" {
+				advertise.IP = net.ParseIP(host)
+			}
 		}
 		if advertise.IP.IsUnspecified() {
 			return nil, false, fmt.Errorf("gossip: others cannot reach %s: give another address to advertise", cfg.Advertise)
@@ -226,6 +229,18 @@ func listen(cfg Config, conf *memberlist.Config) (ports *memberlist.NetTransport
 		conf.AdvertiseAddr, conf.AdvertisePort = advertise.IP.String(), cmp.Or(advertise.Port, conf.BindPort)
 	}
 	return inner, unresolved, nil
+}
+
+// resolveBind returns the address to listen on, which always has an IP.
+func resolveBind(address string) (*net.TCPAddr, error) {
+	bind, err := net.ResolveTCPAddr("tcp", address)
+	if err != nil {
+		return nil, fmt.Errorf("gossip: bad address to listen on: %w", err)
+	}
+	if bind.IP == nil {
+		bind.IP = net.IPv4zero
+	}
+	return bind, nil
 }
 
 // advertised returns the address to advertise, without an IP if its name does not resolve.

@@ -70,10 +70,12 @@ func (g *Gossip) contactSeeds() (alone, reached bool) {
 	}
 	seeds := slices.Clone(g.cfg.Seeds())
 	rand.Shuffle(len(seeds), func(i, j int) { seeds[i], seeds[j] = seeds[j], seeds[i] })
+	own := hostOf(g.run.Load().address)
 	reached = true
 	for _, seed := range seeds {
-		for _, addr := range g.resolve(seed) {
-			if known[addr] {
+		for _, addr := range g.cfg.resolve(g.stopping, seed) {
+			// A seed on this machine may be known by the address that this process advertises, too.
+			if host, port, _ := net.SplitHostPort(addr); known[addr] || isLoopback(host) && known[net.JoinHostPort(own, port)] {
 				continue
 			}
 			if limit == 0 || g.stopping.Err() != nil {
@@ -92,20 +94,20 @@ func (g *Gossip) contactSeeds() (alone, reached bool) {
 
 // resolve returns the addresses of a seed in the form in which members have theirs. The library
 // could resolve names itself, but asks name servers for more than addresses.
-func (g *Gossip) resolve(seed string) []string {
+func (c Config) resolve(ctx context.Context, seed string) []string {
 	host, port, err := net.SplitHostPort(seed)
 	if err != nil {
-		g.cfg.Logger.Debug("bad seed", "seed", seed, "err", err)
+		c.Logger.Debug("bad seed", "seed", seed, "err", err)
 		return nil
 	}
 	if ip := net.ParseIP(host); ip != nil {
 		return []string{net.JoinHostPort(ip.String(), port)}
 	}
-	ctx, cancel := context.WithTimeout(g.stopping, resolveTimeout)
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
-	addrs, err := g.cfg.Lookup(ctx, host)
+	addrs, err := c.Lookup(ctx, host)
 	if err != nil {
-		g.cfg.Logger.Debug("seed cannot be resolved", "seed", seed, "err", err)
+		c.Logger.Debug("seed cannot be resolved", "seed", seed, "err", err)
 		return nil
 	}
 	for i, a := range addrs {

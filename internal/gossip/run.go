@@ -52,6 +52,10 @@ func (g *Gossip) follow() {
 		conf.AdvertiseAddr = host
 		conf.AdvertisePort, _ = strconv.Atoi(port)
 	}
+	if isLoopback(hostOf(now.address)) {
+		// The processes of this machine still reach it at that address, so they would never give it up.
+		_ = now.list.Leave(spreadTimeout) // after the timeout, most have been told
+	}
 	_ = now.list.Shutdown() // its transport does not fail
 	if err := g.begin(&conf); err != nil {
 		g.cfg.Logger.Warn("gossip cannot restart; retrying", "err", err)
@@ -72,5 +76,21 @@ func (g *Gossip) advertised() []string {
 	if err != nil || net.ParseIP(host) != nil {
 		return nil
 	}
-	return g.resolve(net.JoinHostPort(host, strconv.Itoa(g.conf.AdvertisePort)))
+	port := strconv.Itoa(g.conf.AdvertisePort)
+	addresses := g.cfg.resolve(g.stopping, net.JoinHostPort(host, port))
+	if len(addresses) == 0 || !isLoopback(hostOf(addresses[0])) {
+		return addresses
+	}
+	present := hostOf(g.run.Load().address)
+	reachable := g.cfg.reachableHost(g.stopping, net.ParseIP(g.conf.BindAddr), present)
+	switch {
+	case reachable == "" && isLoopback(present):
+		return addresses
+	case reachable == "":
+		return nil // the names of the others may not resolve for a while
+	case !g.warnedOfLoopback:
+		g.warnedOfLoopback = true
+		g.cfg.Logger.Warn(loopbackWarning(g.cfg.Advertise, reachable))
+	}
+	return []string{net.JoinHostPort(reachable, port)}
 }

@@ -33,6 +33,8 @@ type Program[C any] struct {
 	Validate func(*C) error
 	// Files checks the files that a configuration names. Only config validate calls it.
 	Files func(*C) error
+	// Network returns a warning about the addresses of a configuration on this machine, or "". Only config validate calls it. May be nil.
+	Network func(context.Context, *C) string
 	// Caches returns the caches of a configuration. May be nil.
 	Caches func(*C) Caches
 	// Log and AdminListen return these settings.
@@ -232,6 +234,11 @@ func (p Program[C]) configCommands(read func() (settings[C], error)) *cobra.Comm
 				s, err := read()
 				if err != nil {
 					return err
+				}
+				if p.Network != nil {
+					if w := p.Network(cmd.Context(), &s.cfg); w != "" {
+						s.warnings = append(s.warnings, w)
+					}
 				}
 				s.tell(cmd.ErrOrStderr())
 				if err := p.Files(&s.cfg); err != nil {
