@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"os"
+	"time"
 
 	"github.com/kvasirdb/kvasir/cmd/internal/process"
+	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
 	"github.com/kvasirdb/kvasir/internal/access"
 	"github.com/kvasirdb/kvasir/internal/cgroup"
 	"github.com/kvasirdb/kvasir/internal/cli/web"
@@ -15,10 +17,11 @@ import (
 )
 
 type config struct {
-	node.Config  `yaml:",inline"`
-	Log          process.Log          `yaml:"log"`
-	Audit        access.AuditSettings `yaml:"audit"`
-	web.Settings `yaml:",inline"`
+	node.Config           `yaml:",inline"`
+	Log                   process.Log          `yaml:"log"`
+	Audit                 access.AuditSettings `yaml:"audit"`
+	web.Settings          `yaml:",inline"`
+	shutdown.StopSettings `yaml:",inline"`
 }
 
 func main() {
@@ -27,11 +30,11 @@ func main() {
 		Short:     "A node of a Kvasir cluster: it stores records and serves clients",
 		EnvPrefix: "KVNODE_",
 		Defaults: func() config {
-			return config{node.DefaultsFor(cgroup.Read().MemoryBytes), process.DefaultLog, access.DefaultAudit, web.Defaults}
+			return config{node.DefaultsFor(cgroup.Read().MemoryBytes), process.DefaultLog, access.DefaultAudit, web.Defaults, shutdown.StopSettings{}}
 		},
 		Validate: func(c *config) error {
 			c.Complete()
-			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate())
+			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate(), c.StopSettings.Validate())
 		},
 		Files: func(c *config) error {
 			return c.TLS.Verify(c.ReachedAt()...)
@@ -42,12 +45,16 @@ func main() {
 		Caches:      func(c *config) process.Caches { return process.Caches(c.Caches()) },
 		Log:         func(c *config) process.Log { return c.Log },
 		AdminListen: func(c *config) string { return c.AdminListen },
+		Shutdown: func(c *config) (shutdown.Config, time.Duration) {
+			// A node first waits for the requests of Redis and HTTP, and then for the others.
+			return shutdown.Config{StopSettings: c.StopSettings, Name: c.Name, Address: c.Advertise, AdminAddress: c.AdminAdvertise, TLS: c.TLS}, 2 * c.DrainTimeout
+		},
 		Run: func(ctx context.Context, c config, h process.Host) error {
 			c.Logger, c.Software, c.Fatal, c.Restart = h.Logger, h.Software, h.Fatal, h.Restart
 			c.LongReads, c.DiskWaits = h.LongReads, h.DiskWaits
-			c.Config.Console = c.Settings.For(web.Process{
+			c.Config.Console = h.AdminPages(c.Settings.For(web.Process{
 				Name: c.Name, Listen: c.Listen, Address: c.Advertise, AdminListen: c.AdminListen, AdminAddress: c.AdminAdvertise, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
-			})
+			}))
 			c.AuditLog = access.OpenAuditLog(c.Audit, c.DataDir, c.Name, h.Logger)
 			defer c.AuditLog.Close()
 			return node.Run(ctx, c.Config)

@@ -8,8 +8,10 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/kvasirdb/kvasir/cmd/internal/process"
+	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
 	"github.com/kvasirdb/kvasir/internal/access"
 	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/cli/web"
@@ -20,10 +22,11 @@ import (
 )
 
 type config struct {
-	orchestrator.Config `yaml:",inline"`
-	Log                 process.Log          `yaml:"log"`
-	Audit               access.AuditSettings `yaml:"audit"`
-	web.Settings        `yaml:",inline"`
+	orchestrator.Config   `yaml:",inline"`
+	Log                   process.Log          `yaml:"log"`
+	Audit                 access.AuditSettings `yaml:"audit"`
+	web.Settings          `yaml:",inline"`
+	shutdown.StopSettings `yaml:",inline"`
 }
 
 func main() {
@@ -32,10 +35,10 @@ func main() {
 		Short:     "An orchestrator of a Kvasir cluster: it agrees on the topology and watches the nodes",
 		EnvPrefix: "KVORCH_",
 		Defaults: func() config {
-			return config{orchestrator.Defaults(), process.DefaultLog, access.DefaultAudit, web.Defaults}
+			return config{orchestrator.Defaults(), process.DefaultLog, access.DefaultAudit, web.Defaults, shutdown.StopSettings{}}
 		},
 		Validate: func(c *config) error {
-			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate())
+			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate(), c.StopSettings.Validate())
 		},
 		Files: func(c *config) error {
 			return errors.Join(c.TLS.Verify(c.ReachedAt()...), c.Provision.Files(), readRecovery(&c.Config))
@@ -46,6 +49,10 @@ func main() {
 		},
 		Log:         func(c *config) process.Log { return c.Log },
 		AdminListen: func(c *config) string { return c.AdminListen },
+		Shutdown: func(c *config) (shutdown.Config, time.Duration) {
+			self, _ := c.Self()
+			return shutdown.Config{StopSettings: c.StopSettings, Name: c.Name, Orchestrator: true, Address: self.Address, AdminAddress: self.AdminAddress, TLS: c.TLS}, 0
+		},
 		Run: func(ctx context.Context, c config, h process.Host) error {
 			c.Logger, c.Software, c.Fatal, c.Restart = h.Logger, h.Software, h.Fatal, h.Restart
 			if err := readRecovery(&c.Config); err != nil {
@@ -56,10 +63,10 @@ func main() {
 				return err
 			}
 			self, _ := c.Self()
-			c.Config.Console = c.Settings.For(web.Process{
+			c.Config.Console = h.AdminPages(c.Settings.For(web.Process{
 				Name: c.Name, Address: self.Address, AdminListen: c.AdminListen, AdminAddress: self.AdminAddress, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
 				Orchestrator: true,
-			})
+			}))
 			c.AuditLog = access.OpenAuditLog(c.Audit, c.DataDir, c.Name, h.Logger)
 			defer c.AuditLog.Close()
 			return orchestrator.Run(ctx, c.Config)

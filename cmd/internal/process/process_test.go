@@ -17,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/spf13/pflag"
 
+	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
 	"github.com/kvasirdb/kvasir/internal/access"
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
@@ -67,6 +68,7 @@ func program(got *testConfig) Program[testConfig] {
 		},
 		Log:         func(c *testConfig) Log { return c.Log },
 		AdminListen: func(c *testConfig) string { return c.Admin },
+		Shutdown:    func(*testConfig) (shutdown.Config, time.Duration) { return shutdown.Config{}, 0 },
 		Run: func(_ context.Context, c testConfig, _ Host) error {
 			*got = c
 			return nil

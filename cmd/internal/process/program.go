@@ -21,6 +21,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
 	"github.com/kvasirdb/kvasir/internal/cgroup"
 )
 
@@ -40,6 +41,8 @@ type Program[C any] struct {
 	// Log and AdminListen return these settings.
 	Log         func(*C) Log
 	AdminListen func(*C) string
+	// Shutdown describes the process for the wait before it stops, and returns how long the stop itself may wait for requests.
+	Shutdown func(*C) (_ shutdown.Config, drain time.Duration)
 	// Run runs the server until ctx ends.
 	Run func(ctx context.Context, cfg C, host Host) error
 
@@ -63,6 +66,8 @@ type Host struct {
 	// returns nil, the process runs the program again, in the version that is on disk then. For a supervisor it
 	// remains the same process.
 	Restart func(context.Context) error
+	// AdminPages adds the paths of the process to the pages of the admin port.
+	AdminPages func(shutdown.Pages) shutdown.Pages
 }
 
 // Main runs a program with the arguments of the process. It returns the exit code: 0, 1 for an error, or 2 for a
@@ -140,9 +145,9 @@ unknown environment variables are ignored with a warning.`, p.Short, p.EnvPrefix
 		if err != nil {
 			return err
 		}
-		return p.serve(cmd.Context(), s, stderr)
+		return p.serve(cmd.Context(), s, path, stderr)
 	}
-	root.AddCommand(p.configCommands(read), p.healthCommand(readUnchecked), &cobra.Command{
+	root.AddCommand(p.configCommands(read), p.healthCommand(readUnchecked), p.stopNowCommand(read), &cobra.Command{
 		Use: "version", Short: "Print the version", Args: cobra.NoArgs,
 		Run: func(cmd *cobra.Command, _ []string) { fmt.Fprintln(stdout, Software()) },
 	})
@@ -178,8 +183,8 @@ func (s *settings[C]) tell(w io.Writer) {
 	fmt.Fprintln(w, limits)
 }
 
-// serve runs the server.
-func (p Program[C]) serve(ctx context.Context, s settings[C], stderr io.Writer) error {
+// serve runs the server. file is that of --config, or "".
+func (p Program[C]) serve(ctx context.Context, s settings[C], file string, stderr io.Writer) error {
 	logger, err := p.Log(&s.cfg).logger(stderr)
 	if err != nil {
 		return badInput{err}
@@ -195,12 +200,22 @@ func (p Program[C]) serve(ctx context.Context, s settings[C], stderr io.Writer) 
 	}
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
-	run, end := context.WithCancelCause(ctx)
+	run, end := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer end(nil)
 	helpers.Go(func() { tuner.run(run) })
 	helpers.Go(func() { new(releaser).run(run) })
-	err = p.Run(run, s.cfg, Host{
-		Logger: logger, Software: Software(), LongReads: &tuner.longReads, DiskWaits: &tuner.diskWaits,
+	stop, drain := p.Shutdown(&s.cfg)
+	waiter := shutdown.New(stop)
+	helpers.Go(func() {
+		select {
+		case <-ctx.Done():
+			waiter.Wait(run, logger, p.stopNowText(file))
+			end(nil)
+		case <-run.Done():
+		}
+	})
+	host := Host{
+		Logger: logger, Software: Software(), LongReads: &tuner.longReads, DiskWaits: &tuner.diskWaits, AdminPages: waiter.AddTo,
 		Fatal: func(err error) {
 			logger.Error("ending because of an error", "err", err)
 			os.Exit(1)
@@ -212,7 +227,8 @@ func (p Program[C]) serve(ctx context.Context, s settings[C], stderr io.Writer) 
 			time.AfterFunc(answerFirst, func() { end(errAgain) })
 			return nil
 		},
-	})
+	}
+	err = endInTime(run, drain+closeTimeout, func() error { return p.Run(run, s.cfg, host) })
 	if err != nil || context.Cause(run) != errAgain {
 		return err
 	}
