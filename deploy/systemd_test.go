@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/sim/programs"
 )
@@ -80,6 +81,43 @@ func TestProduction(t *testing.T) {
 		run(command[0], append([]string{"config", "validate"}, command[1:]...)...)
 		if dir := "data_dir: /var/lib/" + of("StateDirectory"); !strings.Contains(settings, dir+"\n") {
 			t.Errorf("%s.yaml does not have the directory that its unit makes: %s", program, dir)
+		}
+	}
+}
+
+// A stop waits for drain_timeout twice, and may take another minute. The unit allows that for every drain_timeout that a node accepts.
+func TestStopIsNotCutShort(t *testing.T) {
+	bin, err := programs.Today()
+	if err != nil {
+		t.Fatal(err)
+	}
+	unit, err := os.ReadFile("systemd/kvnode.service")
+	if err != nil {
+		t.Fatal(err)
+	}
+	kill := 90 * time.Second // systemd's default
+	if m := regexp.MustCompile(`\nTimeoutStopSec=(\d+m)in\n`).FindSubmatch(unit); m != nil {
+		kill, _ = time.ParseDuration(string(m[1]))
+	}
+	tooLong := (kill - time.Minute) / 2
+	out, _ := exec.Command(filepath.Join(bin, "kvnode"), "config", "print", "--config", "systemd/kvnode.yaml", "--drain_timeout", tooLong.String()).CombinedOutput()
+	if !strings.Contains(string(out), "drain_timeout: "+tooLong.String()+": want") {
+		t.Errorf("systemd kills after %s, and the node accepts a drain_timeout of %s", kill, tooLong)
+	}
+}
+
+// After=time-sync.target waits for nothing by itself, so the manual names the units that make it wait.
+func TestWaitingForTheClock(t *testing.T) {
+	page, err := os.ReadFile("../docs/production.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, unit := range []string{"chrony-wait", "systemd-time-wait-sync"} {
+		if !strings.Contains(string(page), "`"+unit+"`") {
+			t.Errorf("docs/production.md does not name %s", unit)
+		}
+		if text, err := os.ReadFile("/lib/systemd/system/" + unit + ".service"); err == nil && !regexp.MustCompile(`\nBefore=.*time-sync.target`).Match(text) {
+			t.Errorf("%s does not delay time-sync.target", unit)
 		}
 	}
 }

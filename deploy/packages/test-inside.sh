@@ -21,6 +21,16 @@ if [ "$2" = is-active ]; then grep -qx kvnode /proc/[0-9]*/comm; else echo "$@" 
 END
 chmod +x /usr/local/bin/systemctl
 
+step "installing works if only the group or only the user exists"
+for before in "groupadd --system kvasir" "useradd --system --no-user-group kvasir"; do
+	$before
+	dpkg --install 1/*.deb > dpkg.log || fail "after $before"
+	runuser -u kvasir -- ls /etc/kvasir || fail "after $before, the user cannot read the settings"
+	dpkg --purge kvasir kvasir-cli > dpkg.log
+	userdel kvasir && rmdir /etc/kvasir && { ! getent group kvasir >/dev/null || groupdel kvasir; }
+done
+: > systemctl.log
+
 step "installing starts nothing"
 dpkg --install 1/*.deb > dpkg.log
 says "is not started"
@@ -70,9 +80,13 @@ asked daemon-reload
 kvctl cluster roll > roll.log 2>&1 || fail "the roll"
 [ "$(old)" = 0 ] && [ "$(kvctl get greeting)" = hello ] || fail "after the roll"
 
-step "removing and purging keep the data"
+step "removing stops the services, which stay enabled until a purge; both keep the data"
+/usr/bin/systemctl --root=/ --quiet enable kvnode kvorch
 dpkg --remove kvasir > dpkg.log
 says /var/lib/kvasir
-asked "disable --now kvnode.service kvorch.service daemon-reload"
+asked "stop kvnode.service kvorch.service daemon-reload"
+dpkg --install 2/kvasir_*.deb > dpkg.log
+[ "$(/usr/bin/systemctl --root=/ is-enabled kvnode kvorch | xargs)" = "enabled enabled" ] || fail "after a removal and an installation, the units are not enabled"
 dpkg --purge kvasir kvasir-cli > dpkg.log
+[ -z "$(find /etc/systemd -name 'kv*')" ] || fail "after the purge, a unit is enabled"
 [ ! -e /usr/bin/kvnode ] && [ -f /etc/kvasir/kvnode.yaml ] && [ -n "$(find /var/lib/kvasir/node -name 'MANIFEST*')" ] || fail "after the purge"

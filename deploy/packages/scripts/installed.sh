@@ -1,7 +1,10 @@
 #!/bin/sh
 # After an installation or upgrade.
 set -e
-getent passwd kvasir >/dev/null || useradd --system --user-group --comment Kvasir --home-dir /var/lib/kvasir --shell /usr/sbin/nologin kvasir
+# The user or the group may exist without the other.
+getent group kvasir >/dev/null || groupadd --system kvasir
+getent passwd kvasir >/dev/null || useradd --system --gid kvasir --comment Kvasir --home-dir /var/lib/kvasir --shell /usr/sbin/nologin kvasir
+id -Gn kvasir | tr ' ' '\n' | grep -qx kvasir || usermod --append --groups kvasir kvasir || echo "Add the user kvasir to the group kvasir, or it cannot read /etc/kvasir."
 [ -d /etc/kvasir ] || install -d -m 750 -g kvasir /etc/kvasir
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || true; fi
 if [ -d /run/systemd/system ] && systemctl --quiet is-active kvnode.service kvorch.service; then
