@@ -34,6 +34,9 @@ func main() {
 		},
 		Validate: func(c *config) error {
 			c.Complete()
+			if c.Zone == "" {
+				return errors.New("zone is empty: name one, or leave the setting out. Kubernetes tells a Pod its zone only from version 1.35 on")
+			}
 			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate(), c.StopSettings.Validate())
 		},
 		Files: func(c *config) error {

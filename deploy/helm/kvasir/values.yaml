@@ -6,6 +6,12 @@ imagePullSecrets: []
 clusterDomain: cluster.local
 # Never puts two nodes, or two orchestrators, on one machine. Otherwise that is only avoided, so that a trial fits on one.
 onePerMachine: false
+# How long a Pod that is to stop continues to serve while another replica or orchestrator is down. 0 stops it at once.
+stopWaitSeconds: 3600
+# With false, claims lack the label by which Argo CD may take them for its own. It cannot be changed after the installation.
+selectByInstance: true
+# If it is not empty, it replaces the security context of all Pods, which has the user, group and fsGroup 65532.
+podSecurityContext: {}
 
 tls:
   # Without TLS there are no users, and everybody in the namespace can read and write everything.
@@ -18,7 +24,7 @@ tls:
 nodes:
   # Raise it at any time. To lower it, see docs/kubernetes.md.
   replicas: 3
-  # The number of zones to spread over, which must divide replicas. 0 spreads over machines only.
+  # The zones that nodes and orchestrators must spread over: their names, or their number, which must divide replicas. With 0 they only try to.
   zones: 0
   # Cores that each node requests, and counts as 100%.
   cpu: 1
@@ -32,10 +38,18 @@ nodes:
   nodeSelector: {}
   # The taints that nodes accept.
   tolerations: []
-  # A claim that all nodes mount at /mnt/backups; it needs ReadWriteMany.
+  # A claim that all nodes mount at /mnt/backups; it needs ReadWriteMany, and the user of the Pods must be able to write to it.
   backupClaim: ""
   # A Secret with environment variables, such as AWS_ACCESS_KEY_ID for backups to S3.
   envSecret: ""
+  # A Secret whose entries are files in /etc/kvasir/files, such as the authority of your own S3 store, or the key for backups.
+  fileSecret: ""
+  # The ServiceAccount of the nodes, such as one with a role for S3; empty for that of the namespace.
+  serviceAccountName: ""
+  # Further labels of the Pods.
+  podLabels: {}
+  # Further annotations of the Pods.
+  podAnnotations: {}
   # Further lines of kvnode.yaml, such as log: {format: json}.
   settings: {}
 
@@ -54,6 +68,10 @@ orchestrators:
   nodeSelector: {}
   # The taints that orchestrators accept.
   tolerations: []
+  # Further labels of the Pods.
+  podLabels: {}
+  # Further annotations of the Pods.
+  podAnnotations: {}
   # Further lines of kvorch.yaml.
   settings: {}
 

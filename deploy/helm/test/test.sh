@@ -20,7 +20,10 @@ echo "building Kubernetes, etcd and Helm into bin/kubernetes/ (the first time th
 version="$(go list -m -f '{{.Version}}' k8s.io/kubernetes)"
 go build "$quickly" -ldflags="-s -w -X k8s.io/component-base/version.gitVersion=$version" -o "$root/bin/kubernetes/" tool
 export KVASIR_KUBERNETES="$root/bin/kubernetes" KVASIR_IMAGE="kvasir:test-$$"
-trap 'docker rmi "$KVASIR_IMAGE" "$KVASIR_IMAGE-next" >/dev/null' EXIT
+KVASIR_RELEASED="$(mktemp -d)"
+export KVASIR_RELEASED
+trap 'rm -rf "$KVASIR_RELEASED"; docker rmi "$KVASIR_IMAGE" "$KVASIR_IMAGE-released" >/dev/null' EXIT
+git -C "$root" archive "$(cat released.txt)" | tar -x -C "$KVASIR_RELEASED"
+"$KVASIR_RELEASED/deploy/docker/build.sh" "$KVASIR_IMAGE-released"
 "$root/deploy/docker/build.sh" "$KVASIR_IMAGE"
-docker tag "$KVASIR_IMAGE" "$KVASIR_IMAGE-next"
-go test "$quickly" -count=1 -timeout 40m -v ./cluster
+go test "$quickly" -count=1 -timeout 60m -v ./cluster

@@ -1,5 +1,17 @@
 {{/* The chart never calls lookup and generates no secret: helm template and Argo CD see no cluster. */}}
 
+{{/* helm upgrade --reuse-values gives the defaults of the installed chart, not those of this one. So a value that an earlier chart
+lacks is read with get or hasKey, and has its default here, too. */}}
+
+{{- define "kvasir.stopWait" -}}
+{{ int (ternary (get .Values "stopWaitSeconds") 3600 (hasKey .Values "stopWaitSeconds")) }}
+{{- end }}
+
+{{/* The number of zones that were asked for. */}}
+{{- define "kvasir.zones" -}}
+{{ if kindIs "slice" .Values.nodes.zones }}{{ len .Values.nodes.zones }}{{ else }}{{ int .Values.nodes.zones }}{{ end }}
+{{- end }}
+
 {{/* These take a dict with root, the context of the chart, and role: node or orch. */}}
 
 {{- define "kvasir.selector" -}}

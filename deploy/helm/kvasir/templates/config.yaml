@@ -2,11 +2,15 @@
 {{- if and $v.tls.enabled (not (and $v.tls.secret $v.tls.gossipSecret)) }}
 {{- fail "set tls.secret and tls.gossipSecret (see docs/kubernetes.md), or for a trial: --set tls.enabled=false" }}
 {{- end }}
-{{- if and $v.nodes.zones (mod $v.nodes.replicas (max 1 $v.nodes.zones)) }}
+{{- $zones := include "kvasir.zones" . | int }}
+{{- if and $zones (mod $v.nodes.replicas (max 1 $zones)) }}
 {{- fail "nodes.replicas must be a multiple of nodes.zones, or the nodes of the smaller zones hold more data than the others" }}
 {{- end }}
-{{- if and $v.nodes.zones (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) }}
-{{- fail "nodes.zones needs Kubernetes 1.35 or later, which tells Pods their zone" }}
+{{- if and $zones (gt (int $v.nodes.replicas) $zones) (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) }}
+{{- fail "more nodes than nodes.zones need Kubernetes 1.35 or later, which tells Pods their zone; helm template takes the version from --kube-version" }}
+{{- end }}
+{{- if or (hasKey $v.nodes.settings "stop_wait") (hasKey $v.orchestrators.settings "stop_wait") }}
+{{- fail "set stopWaitSeconds instead of stop_wait, so that Kubernetes waits as long" }}
 {{- end }}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,39}$" .Release.Name) }}
 {{- fail "the name of the release must begin with a letter, and have at most 40 letters, digits and hyphens" }}

@@ -5,10 +5,11 @@ metadata:
   labels: {{- include "kvasir.selector" (dict "root" . "role" "") | nindent 4 }}
 spec:
   selector: {{- include "kvasir.selector" (dict "root" . "role" "node") | nindent 4 }}
+  # Without appProtocol, a service mesh takes the name of a port for its protocol, and cannot pass on TLS or Kvasir's own frames.
   ports:
-    - {name: grpc, port: 7400}
-    - {name: redis, port: 7404}
-    - {name: http, port: 7405}
+    - {name: grpc, port: 7400, appProtocol: tcp}
+    - {name: redis, port: 7404, appProtocol: tcp}
+    - {name: http, port: 7405{{ if .Values.tls.enabled }}, appProtocol: tcp{{ end }}}
 {{- if or .Values.networkPolicy.enabled (not .Values.tls.enabled) }}
 ---
 apiVersion: networking.k8s.io/v1

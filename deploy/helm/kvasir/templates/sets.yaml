@@ -1,3 +1,6 @@
+{{- $zones := include "kvasir.zones" . | int }}
+{{- $stopWait := include "kvasir.stopWait" . | int }}
+{{- $byInstance := ternary (get .Values "selectByInstance") true (hasKey .Values "selectByInstance") }}
 {{- range $role := list "node" "orch" }}
 {{- $isNode := eq $role "node" }}
 {{- $set := ternary $.Values.nodes $.Values.orchestrators $isNode }}
@@ -6,12 +9,17 @@
 {{- $prefix := printf "KV%s_" (upper $role) }}
 {{- $port := ternary 7400 7390 $isNode }}
 {{- $tls := $.Values.tls }}
+{{- $labels := include "kvasir.selector" $of | fromYaml }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "kvasir.selector" $of | nindent 4 }}
+  {{- if $byInstance }}
+  # Claims get the labels of the selector. Argo CD may take them for its own by these, and spares them only while this set exists.
+  annotations: {argocd.argoproj.io/sync-options: "Prune=false,Delete=false"}
+  {{- end }}
 spec:
   replicas: {{ int $set.replicas }}
   serviceName: {{ $name }}
@@ -19,19 +27,28 @@ spec:
   podManagementPolicy: Parallel
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
-    matchLabels: {{- include "kvasir.selector" $of | nindent 6 }}
+    matchLabels: {{- ternary $labels (omit $labels "app.kubernetes.io/instance") $byInstance | toYaml | nindent 6 }}
       # A selector cannot change. This label lets further sets have nodes behind the same Services.
       kvasir.io/set: {{ $name }}
   template:
     metadata:
       labels: {{- include "kvasir.selector" $of | nindent 8 }}
         kvasir.io/set: {{ $name }}
+        {{- with get $set "podLabels" }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         kvasir.io/settings: {{ include (print "kvasir.kv" $role) $ | sha256sum | quote }}
+        {{- with get $set "podAnnotations" }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
+      {{- with get $set "serviceAccountName" }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 60
+      # Enough for the wait, and then for a stop with the longest drain_timeout. A process ends a stop that hangs by itself.
+      terminationGracePeriodSeconds: {{ add $stopWait (ternary 1320 90 $isNode) }}
+      {{- with get $.Values "podSecurityContext" }}
+      securityContext: {{ toJson . }}
+      {{- else }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -39,6 +56,7 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      {{- end }}
       {{- with $.Values.imagePullSecrets }}
       imagePullSecrets:
         {{- range . }}
@@ -51,40 +69,54 @@ spec:
       {{- with $set.tolerations }}
       tolerations: {{ toJson . }}
       {{- end }}
-      {{- if $.Values.onePerMachine }}
       affinity:
-        podAntiAffinity:
+        {{- if and $zones (kindIs "slice" $.Values.nodes.zones) }}
+        nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "kvasir.selector" $of | nindent 18 }}
-      {{- end }}
+            nodeSelectorTerms:
+              - matchExpressions: [{key: topology.kubernetes.io/zone, operator: In, values: {{ toJson $.Values.nodes.zones }}}]
+        {{- end }}
+        # Machines are no spread constraint, since the scheduler ignores all of those where machines have no zone.
+        podAntiAffinity:
+          {{- if $.Values.onePerMachine }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {{ toJson $labels }}}}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {{ toJson $labels }}}}
+          {{- end }}
       topologySpreadConstraints:
-        - topologyKey: kubernetes.io/hostname
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "kvasir.selector" $of | nindent 14 }}
-        {{- if $.Values.nodes.zones }}
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
+          {{- if $zones }}
           whenUnsatisfiable: DoNotSchedule
-          minDomains: {{ int $.Values.nodes.zones }}
-          labelSelector:
-            matchLabels: {{- include "kvasir.selector" $of | nindent 14 }}
-        {{- end }}
+          minDomains: {{ $zones }}
+          {{- else }}
+          whenUnsatisfiable: ScheduleAnyway
+          {{- end }}
+          labelSelector: {matchLabels: {{ toJson $labels }}}
       containers:
         - name: kv{{ $role }}
           image: {{ quote $.Values.image }}
           command: [/bin/kv{{ $role }}, --config, /etc/kvasir/config/kv{{ $role }}.yaml]
+          {{- if and $isNode $zones (gt (int $set.replicas) $zones) }}
+          # Nodes that share zones must know them. An empty variable would count as not set; an empty flag is refused.
+          args: [--zone=$(KVNODE_ZONE)]
+          {{- end }}
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             - {name: {{ $prefix }}NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            {{- if $stopWait }}
+            # Not in the file, where an older image would refuse it.
+            - {name: {{ $prefix }}STOP_WAIT, value: {{ $stopWait }}s}
+            {{- end }}
             {{- if $isNode }}
             {{- $host := printf "$(KVNODE_NAME).%s" (include "kvasir.domain" $of) }}
             - {name: KVNODE_ADVERTISE, value: "{{ $host }}:7400"}
             - {name: KVNODE_ADMIN_ADVERTISE, value: "{{ $host }}:7401"}
             - {name: KVNODE_GOSSIP_ADVERTISE, value: "{{ $host }}:7402"}
-            {{- if $set.zones }}
+            {{- if $zones }}
             - {name: KVNODE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             {{- end }}
             # For kubectl exec POD -- kvctl.
@@ -112,8 +144,8 @@ spec:
             requests: {cpu: {{ quote $set.cpu }}, memory: {{ $set.memory }}}
             limits: {memory: {{ $set.memory }}}
           # A start replays the log. Liveness never depends on other Pods, or one failure would restart all of them.
-          startupProbe: {httpGet: {path: /livez, port: admin}, periodSeconds: 2, failureThreshold: 900}
-          livenessProbe: {httpGet: {path: /livez, port: admin}, timeoutSeconds: 5, failureThreshold: 6}
+          startupProbe: {httpGet: {path: /livez, port: admin}, periodSeconds: 2, failureThreshold: 900, terminationGracePeriodSeconds: 60}
+          livenessProbe: {httpGet: {path: /livez, port: admin}, timeoutSeconds: 5, failureThreshold: 6, terminationGracePeriodSeconds: 60}
           readinessProbe: {httpGet: {path: /readyz, port: admin}, periodSeconds: 2, timeoutSeconds: 3}
           {{- if $isNode }}
           # Meanwhile the Service stops sending new connections here.
@@ -132,6 +164,9 @@ spec:
             {{- if and $isNode $.Values.nodes.backupClaim }}
             - {name: backups, mountPath: /mnt/backups}
             {{- end }}
+            {{- if get $set "fileSecret" }}
+            - {name: files, mountPath: /etc/kvasir/files, readOnly: true}
+            {{- end }}
       volumes:
         - {name: config, configMap: {name: {{ $.Release.Name }}-config}}
         {{- if $tls.enabled }}
@@ -140,6 +175,10 @@ spec:
         {{- if and $isNode $.Values.nodes.backupClaim }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ quote $set.backupClaim }}}}
         {{- end }}
+        {{- with get $set "fileSecret" }}
+        - {name: files, secret: {secretName: {{ quote . }}, defaultMode: 288}}
+        {{- end }}
+  # They cannot change in an installed set.
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -161,9 +200,14 @@ spec:
   # Pods get ready only after they have found each other.
   publishNotReadyAddresses: true
   selector: {{- include "kvasir.selector" $of | nindent 4 }}
+  # All TCP ports on which the Pods reach each other, for service meshes.
   ports:
-    - {name: grpc, port: {{ $port }}}
-    - {name: admin, port: {{ add1 $port }}}
+    - {name: grpc, port: {{ $port }}, appProtocol: tcp}
+    - {name: admin, port: {{ add1 $port }}, appProtocol: tcp}
+    - {name: gossip, port: {{ add $port 2 }}, appProtocol: tcp}
+    {{- if not $isNode }}
+    - {name: raft, port: 7393, appProtocol: tcp}
+    {{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 	"k8s.io/kubernetes/pkg/api/legacyscheme"
@@ -54,13 +55,22 @@ func TestRendered(t *testing.T) {
 	}
 }
 
-// validate decodes an object strictly, and applies the defaults and the validation of the API server.
+// decode decodes an object strictly, and applies the defaults of the API server.
+func decode(doc string) (runtime.Object, error) {
+	doc = strings.Replace(doc, "\nmetadata:\n", "\nmetadata:\n  namespace: prod\n", 1)
+	object, _, err := serializer.NewCodecFactory(legacyscheme.Scheme, serializer.EnableStrict).UniversalDecoder().Decode([]byte(doc), nil, nil)
+	if s, ok := object.(*core.Service); ok && s.Spec.ClusterIP == core.ClusterIPNone {
+		s.Spec.ClusterIPs = []string{core.ClusterIPNone} // the server does this outside its defaults
+	}
+	return object, err
+}
+
+// validate applies the validation of the API server to a new object.
 func validate(t *testing.T, doc string) field.ErrorList {
 	if strings.HasPrefix(parse(doc)["apiVersion"].(string), "monitoring.coreos.com/") {
 		return nil // the API server does not know its rules
 	}
-	doc = strings.Replace(doc, "\nmetadata:\n", "\nmetadata:\n  namespace: prod\n", 1)
-	object, _, err := serializer.NewCodecFactory(legacyscheme.Scheme, serializer.EnableStrict).UniversalDecoder().Decode([]byte(doc), nil, nil)
+	object, err := decode(doc)
 	switch o := object.(type) {
 	case nil:
 		return field.ErrorList{field.InternalError(nil, err)}
@@ -68,9 +78,6 @@ func validate(t *testing.T, doc string) field.ErrorList {
 		options := pod.GetValidationOptionsFromPodTemplate(&o.Spec.Template, nil)
 		return append(strictly(err), appsvalidation.ValidateStatefulSet(o, appsvalidation.StatefulSetValidationOptions{}, options)...)
 	case *core.Service:
-		if o.Spec.ClusterIP == core.ClusterIPNone {
-			o.Spec.ClusterIPs = []string{core.ClusterIPNone} // the server does this outside its defaults
-		}
 		return append(strictly(err), corevalidation.ValidateServiceCreate(o)...)
 	case *core.ConfigMap:
 		checkSettings(t, o.Data)
@@ -122,7 +129,9 @@ func TestRefusals(t *testing.T) {
 	for given, want := range map[string]string{
 		`tls: {enabled: true}`: "tls.enabled=false", `tls: {enabled: "false"}`: "want boolean", `node: {replicas: 5}`: "'node' not allowed",
 		`nodes: {replica: 5}`: "'replica' not allowed", `nodes: {memory: 2GB}`: "/nodes/memory", `nodes: {cpu: 500m}`: "/nodes/cpu",
-		`orchestrators: {replicas: 2}`: "/orchestrators/replicas", `nodes: {replicas: 4, zones: 3}`: "multiple of", `nodes: {zones: 3}`: "1.35",
+		`orchestrators: {replicas: 2}`: "/orchestrators/replicas", `nodes: {replicas: 4, zones: 3}`: "multiple of", `nodes: {replicas: 6, zones: 3}`: "1.35",
+		`nodes: {zones: [a, b]}`: "multiple of", `nodes: {zones: [a, a, b]}`: "/nodes/zones", `nodes: {settings: {stop_wait: 1h}}`: "stopWaitSeconds",
+		`nodes: {podLabels: {kvasir.io/set: other}}`: "/nodes/podLabels", `orchestrators: {podAnnotations: {inject: false}}`: "want string",
 	} {
 		if _, _, err := render(overlay(parse(read("testdata/trial.yaml")), parse(given)), "v1.34.0"); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", given, err, want)

@@ -48,7 +48,12 @@ func overlay(base, over values) values {
 // render does what helm template does, for the release shop in the namespace prod. Helm itself takes minutes to build; the test of
 // package cluster shows that it gives the same objects.
 func render(given values, kubernetes string) (manifests, notes string, _ error) {
-	all := overlay(parse(read(chart+"/values.yaml")), given)
+	return renderChart(chart, chart, given, kubernetes)
+}
+
+// renderChart renders a chart with the default values of another one, as helm upgrade --reuse-values does.
+func renderChart(chart, defaultsOf string, given values, kubernetes string) (manifests, notes string, _ error) {
+	all := overlay(parse(read(defaultsOf+"/values.yaml")), given)
 	if err := must(jsonschema.NewCompiler().Compile(chart + "/values.schema.json")).Validate(all); err != nil {
 		return "", "", err
 	}

@@ -27,10 +27,11 @@ import (
 func TestCluster(t *testing.T) {
 	w := start(t)
 	w.sameAsGolden()
+	w.scheduling()
 	w.trial()
 
 	w.page("Certificates")
-	w.page("Installation")
+	w.sh("cd released\n" + strings.ReplaceAll(w.commands("Installation"), "REGISTRY/kvasir:VERSION", "$KVASIR_IMAGE-released"))
 	l := startLoad(w, w.page("Users"))
 	everything := func(string) bool { return true }
 	lost := ""
@@ -40,7 +41,9 @@ func TestCluster(t *testing.T) {
 		// mayFail reports whether requests to an address may fail. Nil: none may.
 		mayFail func(address string) bool
 	}{
-		{"upgrade", w.upgrade, nil},
+		{"upgrade the released chart, and keep its image", w.upgradeChart, nil},
+		{"upgrade the image", func() { w.roll(w.commands("Upgrades and evictions")) }, nil},
+		{"roll back a stuck upgrade, as before 1.37", w.rollBack, nil},
 		{"evict two at once", w.evictTwo, nil},
 		{"renew the certificate", func() { w.renew(l) }, nil},
 		{"more nodes", w.scaleUp, nil},
@@ -68,8 +71,8 @@ func TestCluster(t *testing.T) {
 	}
 }
 
-// page runs the commands under a heading of the manual, and returns the last line that they print.
-func (w *world) page(heading string) string {
+// commands returns the commands under a heading of the manual.
+func (w *world) commands(heading string) string {
 	w.t.Helper()
 	_, section, _ := strings.Cut(string(must(os.ReadFile("../../../../docs/kubernetes.md"))), "# "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n#")
@@ -77,7 +80,13 @@ func (w *world) page(heading string) string {
 	if block == nil {
 		w.t.Fatalf("the manual has no commands under %s", heading)
 	}
-	out := w.sh(strings.ReplaceAll(block[1], "REGISTRY/kvasir:VERSION", os.Getenv("KVASIR_IMAGE")))
+	return strings.ReplaceAll(block[1], "REGISTRY/kvasir:NEXT", "$KVASIR_IMAGE")
+}
+
+// page runs them, and returns the last line that they print.
+func (w *world) page(heading string) string {
+	w.t.Helper()
+	out := w.sh(strings.ReplaceAll(w.commands(heading), "REGISTRY/kvasir:VERSION", "$KVASIR_IMAGE"))
 	return out[strings.LastIndexByte(out, '\n')+1:]
 }
 
@@ -102,7 +111,7 @@ func (w *world) sameAsGolden() {
 	}
 }
 
-// trial installs a cluster without TLS, and then spreads it over zones.
+// trial installs a cluster without TLS, and then spreads it over zones and lets it reach a store for backups.
 func (w *world) trial() {
 	began := time.Now()
 	if got := w.page("A trial"); got != "hello" {
@@ -114,11 +123,18 @@ func (w *world) trial() {
 	if resp := must(new(http.Transport).RoundTrip(r)); resp.Body.Close() != nil || resp.StatusCode != http.StatusOK {
 		w.t.Errorf("HTTP by the name of the Service: %s", resp.Status)
 	}
-	w.sh("helm upgrade demo deploy/helm/kvasir --reuse-values --set nodes.zones=3 --wait")
+	values, asked := w.serveS3()
+	w.sh("helm upgrade demo deploy/helm/kvasir --reuse-values --set nodes.zones=3 --wait " + values)
+	if out, err := w.try("kubectl exec demo-node-0 -- kvctl backup ls s3://backups"); !asked() {
+		w.t.Errorf("the store was not asked: %s %v", out, err)
+	}
 	if nodes := w.sh("kubectl exec demo-node-0 -- kvctl node ls"); !regexp.MustCompile(`(?s)node-0[^\n]*zone0.*node-1[^\n]*zone1.*node-2[^\n]*zone2`).MatchString(sortedLines(nodes)) {
 		w.t.Errorf("the nodes lack the zones of their machines:\n%s", nodes)
 	}
-	w.sh("helm uninstall demo --wait --cascade foreground && kubectl delete pvc -l app.kubernetes.io/instance=demo")
+	w.sh("helm uninstall demo --wait --cascade foreground && kubectl delete pvc -l 'kvasir.io/set in (demo-node,demo-orch)'")
+	if left := w.sh("kubectl get pvc,pod -o name"); left != "" {
+		w.t.Errorf("the trial leaves %s", left)
+	}
 }
 
 func sortedLines(text string) string {
@@ -140,38 +156,6 @@ func (w *world) healthy() {
 		}
 		return err
 	})
-}
-
-// upgrade changes the Pods of both sets, and watches that only one of each is down at a time.
-func (w *world) upgrade() {
-	before, done := w.pods(), make(chan error)
-	go func() {
-		_, err := w.try("helm upgrade shop deploy/helm/kvasir --reuse-values --set image=$KVASIR_IMAGE-next --wait")
-		done <- err
-	}()
-	for upgraded := false; !upgraded; {
-		select {
-		case err := <-done:
-			if upgraded = true; err != nil {
-				w.t.Fatal(err)
-			}
-		case <-time.After(200 * time.Millisecond):
-		}
-		ready := map[string]int{}
-		for _, pod := range w.pods() {
-			if isReady(pod) {
-				ready[pod.Spec.Subdomain]++
-			}
-		}
-		if ready["shop-node"] < 2 || ready["shop-orch"] < 2 {
-			w.t.Errorf("during the upgrade these Pods are ready: %v", ready)
-		}
-	}
-	for i, pod := range w.pods() {
-		if pod.UID == before[i].UID {
-			w.t.Errorf("%s was not replaced", pod.Name)
-		}
-	}
 }
 
 func (w *world) pod(name string) core.Pod {
@@ -223,6 +207,11 @@ func (w *world) renew(l *load) {
 		return nil
 	})
 	w.noStartsSince(starts)
+	for _, name := range []string{"shop", "shop.prod", "shop.prod.svc.cluster.local"} {
+		if conn, err := tls.Dial("tcp", w.endpoints("shop")[0]+":7405", &tls.Config{RootCAs: l.tls.RootCAs, ServerName: name}); err != nil || conn.Close() != nil {
+			w.t.Errorf("TLS by the name %s: %v", name, err)
+		}
+	}
 }
 
 func (w *world) noStartsSince(starts int64) {
@@ -268,6 +257,9 @@ func (w *world) growDisks() {
 	w.page("Larger disks")
 	if sizes := w.sh("kubectl get pvc -l kvasir.io/set=shop-node -o jsonpath={..spec.resources.requests.storage}"); sizes != "50Gi 50Gi 50Gi 50Gi" {
 		w.t.Errorf("the claims have %s", sizes)
+	}
+	if kept := w.sh(`kubectl get pvc,pod -l kvasir.io/set=shop-node -o 'jsonpath={..argocd\.argoproj\.io/sync-options}'`); strings.Count(kept, "Prune=false,Delete=false") != 8 {
+		w.t.Errorf("of 4 claims and 4 Pods, Argo CD keeps only: %s", kept)
 	}
 	w.healthy()
 	w.noStartsSince(starts)

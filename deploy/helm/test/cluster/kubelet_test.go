@@ -25,11 +25,13 @@ var network = fmt.Sprint("kvasir-kubernetes-", os.Getpid())
 
 const machines = 4
 
-// kubelet is the scheduler, the kubelets and the disks of some machines, each in a zone of its own. Claims are directories, and the
-// name of a Pod in the DNS is an alias of its container.
+// kubelet is the scheduler, the kubelets and the disks of some machines, each in a zone of its own. Claims are directories. It
+// never starts a Pod that has its own name in the annotation stuck.
 type kubelet struct {
 	*world
 	ctx context.Context
+	// gateway is the address of this machine in the network.
+	gateway string
 	// off is set while the machines have no power.
 	off atomic.Bool
 	// exits counts the containers that have ended by themselves, and starts all that were started.
@@ -47,13 +49,14 @@ func docker(args ...string) (string, error) {
 func startKubelet(w *world) *kubelet {
 	must(docker("network", "create", "--internal", network))
 	ctx, stop := context.WithCancel(context.Background())
-	k := &kubelet{world: w, ctx: ctx}
+	k := &kubelet{world: w, ctx: ctx, gateway: must(docker("network", "inspect", "--format", "{{(index .IPAM.Config 0).Gateway}}", network))}
 	for i := range machines {
 		name := fmt.Sprint("machine", i)
 		labels := map[string]string{core.LabelHostname: name, core.LabelTopologyZone: fmt.Sprint("zone", i)}
 		must(w.api.CoreV1().Nodes().Create(ctx, &core.Node{ObjectMeta: meta.ObjectMeta{Name: name, Labels: labels}}, meta.CreateOptions{}))
 	}
 	var running sync.WaitGroup
+	running.Go(k.serveNames())
 	running.Go(func() {
 		for seen := map[types.UID]bool{}; k.sleep(200 * time.Millisecond); {
 			for _, pod := range k.pods() {
@@ -110,8 +113,13 @@ func (k *kubelet) run(pod *core.Pod) {
 			if c.Lifecycle != nil {
 				k.sleep(time.Duration(c.Lifecycle.PreStop.Sleep.Seconds) * time.Second)
 			}
-			_, _ = docker("stop", "--time", fmt.Sprint(*pod.Spec.TerminationGracePeriodSeconds), id) // it may have none
-			_, _ = docker("rm", id)
+			_, _ = docker("kill", "--signal", "TERM", id) // it may have none
+			for isRunning(id) && time.Now().Before(pod.DeletionTimestamp.Time) {
+				if !k.sleep(500 * time.Millisecond) {
+					return
+				}
+			}
+			_, _ = docker("rm", "--force", id)
 			_ = pods.Delete(k.ctx, pod.Name, meta.DeleteOptions{GracePeriodSeconds: new(int64(0)), Preconditions: &meta.Preconditions{UID: &uid}})
 			return
 		}
@@ -140,15 +148,15 @@ func (k *kubelet) run(pod *core.Pod) {
 			id = ""
 			k.report(pod, address, false)
 			continue
-		case err != nil || k.off.Load():
+		case err != nil || k.off.Load() || pod.Annotations["stuck"] == pod.Name:
 			continue
 		}
-		if id, err = docker(slices.Concat([]string{"run", "--detach", "--name", container}, k.arguments(pod), mounts, []string{c.Image}, c.Command)...); err != nil {
+		if id, err = docker(slices.Concat([]string{"run", "--detach", "--name", container}, mounts, k.arguments(pod))...); err != nil {
 			k.t.Error(err)
 			return
 		}
 		k.starts.Add(1)
-		id = id[strings.LastIndexByte(id, '\n')+1:]                                                                // after a warning about the name server
+		id = id[strings.LastIndexByte(id, '\n')+1:]                                                                // after warnings
 		address, _ = docker("inspect", "--format", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", id) // empty if it has ended
 		k.report(pod, address, false)
 	}
@@ -189,7 +197,7 @@ func (k *kubelet) report(pod *core.Pod, address string, ready bool) {
 func (k *kubelet) arguments(pod *core.Pod) []string {
 	c, user := pod.Spec.Containers[0], pod.Spec.SecurityContext
 	args := []string{
-		"--network", network, "--network-alias", pod.Spec.Hostname + "." + pod.Spec.Subdomain + "." + namespace + ".svc", "--dns", "127.0.0.1",
+		"--network", network, "--mount", "type=bind,target=/etc/resolv.conf,readonly,source=" + k.dir + "/resolv.conf",
 		"--hostname", pod.Spec.Hostname, "--no-healthcheck", "--user", fmt.Sprint(*user.RunAsUser, ":", *user.RunAsGroup),
 		"--read-only=" + fmt.Sprint(*c.SecurityContext.ReadOnlyRootFilesystem), "--cap-drop", string(c.SecurityContext.Capabilities.Drop[0]),
 		"--security-opt", "no-new-privileges", "--memory", fmt.Sprint(c.Resources.Limits.Memory().Value()),
@@ -207,6 +215,15 @@ func (k *kubelet) arguments(pod *core.Pod) []string {
 			value = pod.Labels[strings.Split(from.FieldRef.FieldPath, "'")[1]]
 		}
 		args, known = append(args, "--env", e.Name+"="+value), append(known, "$("+e.Name+")", value)
+	}
+	for _, from := range c.EnvFrom {
+		for name, value := range must(k.api.CoreV1().Secrets(namespace).Get(k.ctx, from.SecretRef.Name, meta.GetOptions{})).Data {
+			args = append(args, "--env", name+"="+string(value))
+		}
+	}
+	args = append(args, c.Image)
+	for _, word := range slices.Concat(c.Command, c.Args) {
+		args = append(args, strings.NewReplacer(known...).Replace(word))
 	}
 	return args
 }

@@ -15,6 +15,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -33,6 +34,8 @@ type world struct {
 	env     []string
 	api     *kubernetes.Clientset
 	kubelet *kubelet
+	// stopControllers ends the controller manager.
+	stopControllers func()
 }
 
 func must[T any](v T, err error) T {
@@ -56,6 +59,7 @@ func start(t *testing.T) *world {
 	root := must(filepath.Abs("../../../.."))
 	w := &world{t: t, dir: t.TempDir()}
 	w.env = []string{"PATH=" + bin + ":" + root + "/bin:" + os.Getenv("PATH"), "HOME=" + w.dir, "KUBECONFIG=" + w.dir + "/kubeconfig", "KVASIR_IMAGE=" + os.Getenv("KVASIR_IMAGE")}
+	must(0, os.Symlink(os.Getenv("KVASIR_RELEASED"), w.dir+"/released"))
 	must(0, os.Symlink(root+"/deploy", w.dir+"/deploy"))
 	etcd, peer, server, token := "http://"+freeAddress(), "http://"+freeAddress(), freeAddress(), rand.Text()
 	key := pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(must(rsa.GenerateKey(rand.Reader, 2048)))})
@@ -66,15 +70,14 @@ users: [{name: test, user: {token: %s}}]
 contexts: [{name: test, context: {cluster: test, user: test, namespace: %s}}]`, server, token, namespace)} {
 		must(0, os.WriteFile(filepath.Join(w.dir, name), []byte(text), 0o600))
 	}
-	w.daemon(bin+"/server", "--data-dir=etcd --unsafe-no-fsync --listen-client-urls=%s --advertise-client-urls=%[1]s --listen-peer-urls=%s "+
+	w.daemon("server", "--data-dir=etcd --unsafe-no-fsync --listen-client-urls=%s --advertise-client-urls=%[1]s --listen-peer-urls=%s "+
 		"--initial-advertise-peer-urls=%[2]s --initial-cluster=default=%[2]s", etcd, peer)
-	w.daemon(bin+"/kube-apiserver", "--etcd-servers=%s --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --secure-port=%s --cert-dir=certificates "+
+	w.daemon("kube-apiserver", "--etcd-servers=%s --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --secure-port=%s --cert-dir=certificates "+
 		"--service-account-issuer=test --service-account-signing-key-file=accounts.key --service-account-key-file=accounts.key "+
 		"--service-cluster-ip-range=10.96.0.0/24 --token-auth-file=tokens.csv --authorization-mode=RBAC --endpoint-reconciler-type=none",
 		etcd, strings.TrimPrefix(server, "127.0.0.1:"))
 	w.eventually("the API server is ready", func() error { _, err := w.try("kubectl get --raw /readyz"); return err })
-	w.daemon(bin+"/kube-controller-manager", "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0 "+
-		"--controllers=statefulset,disruption,garbagecollector,pvc-protection,serviceaccount,endpointslice")
+	w.runControllers("")
 	config := must(clientcmd.BuildConfigFromFlags("", w.dir+"/kubeconfig"))
 	config.QPS = -1
 	w.api = must(kubernetes.NewForConfig(config))
@@ -86,13 +89,22 @@ echo '{apiVersion: storage.k8s.io/v1, kind: StorageClass, provisioner: test, all
 	return w
 }
 
-// daemon runs a program until the test ends.
-func (w *world) daemon(program, format string, args ...any) {
-	cmd := exec.Command(program, strings.Fields(fmt.Sprintf(format, args...))...)
-	log := must(os.Create(filepath.Join(w.dir, filepath.Base(program)+".log")))
+// runControllers starts the controller manager, or starts it again with other feature gates.
+func (w *world) runControllers(gates string) {
+	if w.stopControllers != nil {
+		w.stopControllers()
+	}
+	w.stopControllers = w.daemon("kube-controller-manager", "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0 --feature-gates=%s "+
+		"--controllers=statefulset,disruption,garbagecollector,pvc-protection,serviceaccount,endpointslice", gates)
+}
+
+// daemon runs a program of Kubernetes until stop is called or the test ends.
+func (w *world) daemon(program, format string, args ...any) (stop func()) {
+	cmd := exec.Command(filepath.Join(os.Getenv("KVASIR_KUBERNETES"), program), strings.Fields(fmt.Sprintf(format, args...))...)
+	log := must(os.Create(filepath.Join(w.dir, program+".log")))
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = w.dir, w.env, log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	must(0, cmd.Start())
-	w.t.Cleanup(func() {
+	stop = sync.OnceFunc(func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 		log.Close()
@@ -100,10 +112,12 @@ func (w *world) daemon(program, format string, args ...any) {
 			w.t.Logf("the end of %s:\n%s", filepath.Base(log.Name()), text[max(0, len(text)-1000):])
 		}
 	})
+	w.t.Cleanup(stop)
+	return stop
 }
 
 // patience bounds every command and every wait.
-const patience = 4 * time.Minute
+const patience = 6 * time.Minute
 
 // try runs lines of a shell. Since no kubelet serves kubectl exec, Docker does that.
 func (w *world) try(script string) (string, error) {

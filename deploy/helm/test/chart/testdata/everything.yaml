@@ -1,18 +1,25 @@
 image: images.example/kvasir:1
 onePerMachine: true
+stopWaitSeconds: 86400
+selectByInstance: false
+podSecurityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
 imagePullSecrets: [images]
 tls: {secret: shop-tls, gossipSecret: shop-gossip}
 nodes:
   replicas: 6
-  zones: 3
+  zones: [a, b, c]
   cpu: 1.5
   storageClass: fast
   nodeSelector: {disk: ssd}
   tolerations: [{key: storage, operator: Exists}]
   backupClaim: backups
   envSecret: s3
+  fileSecret: s3-authority
+  serviceAccountName: backups
+  podLabels: {sidecar.istio.io/inject: "true"}
+  podAnnotations: {team: shop}
   settings: {log: {format: json}, record_cache_bytes: 0, cache_bytes: 134217728, console: "off"}
-orchestrators: {replicas: 5, settings: {election_timeout: 2s}}
+orchestrators: {replicas: 5, podLabels: {sidecar.istio.io/inject: "false"}, podAnnotations: {team: shop}, settings: {election_timeout: 2s}}
 bootstrap: {backup: {target: /mnt/backups}, health_checks: {interval: 10s}, max_hints: 2000000}
 networkPolicy:
   enabled: true
