@@ -426,6 +426,8 @@ public final class Kvasir {
                 attempts--;
                 continue;
             }
+            if (error.reason.equals("UNKNOWN_OPERATION") && operation.equals("getall"))
+                error = new Failure("OLDER_SOFTWARE", "the node runs an older version of Kvasir, which cannot read several keys: upgrade it", 503);
             if (writes && began != null && (error.is(500, 502, 504) || error.status < 400 || error.reason.equals("INTERRUPTED")))
                 quiet = began + window + CLOCK_MARGIN;
             if (error.reason.equals("CONTENDED") && operation.equals("transaction")) { // no attempt with this identifier can succeed

@@ -455,6 +455,9 @@ class Cluster {
           [method, operation, attempts] = [operation.toUpperCase(), "kv", attempts - 1];
           continue;
         }
+        if (error.reason === "UNKNOWN_OPERATION" && operation === "getall") {
+          error = failure({ reason: "OLDER_SOFTWARE", message: "the node runs an older version of Kvasir, which cannot read several keys: upgrade it" }, 503);
+        }
         if (writes && began > 0 && ([500, 502, 504].includes(error.status) || error.status < 400)) quiet = began + window + CLOCK_MARGIN;
         if (error.reason === "CONTENDED" && operation === "transaction") { // no attempt with this identifier can succeed
           if (identified) throw error;

@@ -674,6 +674,8 @@ class _Cluster:
             if error.reason == "UNKNOWN_OPERATION" and operation in ("put", "delete"):  # the node has an older version
                 method, operation, attempts = operation.upper(), "kv", attempts - 1
                 continue
+            if error.reason == "UNKNOWN_OPERATION" and operation == "getall":
+                error = _error("OLDER_SOFTWARE", "the node runs an older version of Kvasir, which cannot read several keys: upgrade it", 503)
             pause = 0 if attempts % len(self._endpoints) else random.uniform(0.05, 0.25)
             if writes and began and (error.status in (0, 500, 502, 504) or error.status < 400):
                 unsure, pause = True, max(pause, began + window + _CLOCK_MARGIN - time.monotonic())

@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -85,7 +86,7 @@ var faults = map[string]func(p *faultyProxy, n int, w http.ResponseWriter, r *ht
 	},
 	"be an older node": func(_ *faultyProxy, _ int, w http.ResponseWriter, r *http.Request) bool {
 		r.Header.Del("Prefer")
-		unknown := strings.HasPrefix(r.URL.Path, "/v1/put/") || strings.HasPrefix(r.URL.Path, "/v1/delete/")
+		unknown := slices.Contains([]string{"put", "delete", "getall"}, strings.Split(r.URL.Path, "/")[2])
 		if unknown {
 			http.Error(w, `{"reason":"UNKNOWN_OPERATION","message":"there is no such path"}`, http.StatusNotFound)
 		}
