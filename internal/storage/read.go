@@ -2,6 +2,7 @@ package storage
 
 import (
 	"bytes"
+	"cmp"
 	"container/heap"
 	"context"
 	"errors"
@@ -205,6 +206,11 @@ func (s *Snapshot) ScanVnodes(namespace uint32, vnodes []uint32, start, end []by
 func (m *vnodeMerger) visit(f func(vnode uint32, key, rec []byte) bool) error {
 	for m.Len() > 0 {
 		c := m.cursors[0]
+		if c.iter == nil {
+			if found, err := c.open(m.base, c.from); !found { // it finds the same key: all iterators are of one moment
+				return readError(cmp.Or(err, ErrCorrupt))
+			}
+		}
 		value, err := c.iter.ValueAndErr()
 		if err != nil {
 			return readError(err)
@@ -213,22 +219,50 @@ func (m *vnodeMerger) visit(f func(vnode uint32, key, rec []byte) bool) error {
 			return nil
 		}
 		if c.at(c.iter.Next()) {
+			if m.Len() > 1 && c.atLargeValue() {
+				c.park()
+			}
 			heap.Fix(m, 0)
 			continue
 		}
-		if err := c.iter.Error(); err != nil {
+		heap.Pop(m)
+		if err := cmp.Or(c.iter.Error(), c.iter.Close()); err != nil {
 			return readError(err)
 		}
-		heap.Pop(m)
 	}
 	return nil
 }
 
 // cursor is a place in one vnode.
+//
+// An iterator keeps a block of each level in memory, and a block is at least as large as a value. With values of 1 MiB, the iterators
+// of 256 vnodes would take more memory than a node needs for everything else. So a cursor with large blocks is parked: it has no
+// iterator until its key is the next one.
 type cursor struct {
 	vnode uint32
 	iter  *pebble.Iterator
 	key   []byte
+	// from is where a parked cursor continues, and upper is where its range ends.
+	from, upper []byte
+}
+
+// A cursor is parked at a value above parkedValueBytes, or if it had to load more than parkedBlockBytes, as stored, to find its key.
+const (
+	parkedValueBytes = 2 * iteratorBytes
+	parkedBlockBytes = 4 * iteratorBytes
+)
+
+// open gives the cursor an iterator at the first key from lower on, and reports whether there is such a key.
+func (c *cursor) open(base *pebble.Iterator, lower []byte) (bool, error) {
+	it, err := base.Clone(pebble.CloneOptions{IterOptions: &pebble.IterOptions{LowerBound: lower, UpperBound: c.upper}})
+	if err != nil {
+		return false, err
+	}
+	if !it.First() {
+		return false, cmp.Or(it.Error(), it.Close())
+	}
+	c.iter = it
+	return c.at(true), nil
 }
 
 func (c *cursor) at(valid bool) bool {
@@ -238,11 +272,21 @@ func (c *cursor) at(valid bool) bool {
 	return valid
 }
 
+func (c *cursor) atLargeValue() bool {
+	value := c.iter.LazyValue()
+	return value.Len() > parkedValueBytes
+}
+
+func (c *cursor) park() {
+	c.from = bytes.Clone(c.iter.Key())
+	c.iter.Close() // an iterator that is at a key has no error
+	c.iter, c.key = nil, c.from[placeKeyLen:]
+}
+
 // vnodeMerger visits the records of several vnodes in key order. It is a heap of cursors, the smallest
 // key first.
 type vnodeMerger struct {
 	base    *pebble.Iterator
-	all     []*pebble.Iterator
 	cursors []*cursor
 }
 
@@ -251,21 +295,22 @@ func (m *vnodeMerger) add(namespace, vnode uint32, start, end []byte) error {
 	if len(end) > 0 && bytes.Compare(lower, upper) >= 0 {
 		return nil
 	}
-	it, err := m.base.Clone(pebble.CloneOptions{IterOptions: &pebble.IterOptions{LowerBound: lower, UpperBound: upper}})
-	if err != nil {
+	c := &cursor{vnode: vnode, upper: upper}
+	if found, err := c.open(m.base, lower); !found {
 		return err
 	}
-	m.all = append(m.all, it)
-	c := &cursor{vnode: vnode, iter: it}
-	if c.at(it.First()) {
-		heap.Push(m, c)
+	if m.Len() > 0 && (c.atLargeValue() || c.iter.Stats().InternalStats.BlockBytes > parkedBlockBytes) {
+		c.park()
 	}
-	return it.Error()
+	heap.Push(m, c)
+	return nil
 }
 
 func (m *vnodeMerger) close() {
-	for _, it := range m.all {
-		it.Close() // errors were seen when the iterator was used
+	for _, c := range m.cursors {
+		if c.iter != nil {
+			c.iter.Close() // errors were seen when the iterator was used
+		}
 	}
 }
 

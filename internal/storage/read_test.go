@@ -1,6 +1,9 @@
 package storage
 
 import (
+	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -49,5 +52,36 @@ func TestScansAreBounded(t *testing.T) {
 	scans.Wait()
 	if answered.Load() != 24 || !s.scans.TryAcquire(places) {
 		t.Errorf("%d scans were answered, and places are still taken", answered.Load())
+	}
+}
+
+// An iterator keeps its blocks in memory, beside the cache. One for each vnode would take 256 times the size of a value.
+func TestScanOfLargeValuesKeepsFewBlocks(t *testing.T) {
+	s := open(t, vfs.NewMem())
+	defer closeStore(t, s)
+	var vnodes []uint32
+	var keys []string
+	for i := range uint32(96) { // each vnode has a small value between two large ones
+		w := write(fmt.Sprintf("%02d", i), value(1, strings.Repeat("x", []int{100 << 10, 1, 100 << 10}[i/32])))
+		if w.Vnode = i % 32; i < 32 {
+			vnodes = append(vnodes, i)
+		}
+		put(t, s, w)
+		keys = append(keys, string(w.Key))
+	}
+	if err := s.db.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	var visited []string
+	err := s.Scan(1, vnodes, nil, nil, func(_ uint32, key, rec []byte) bool {
+		// After the first large values all cursors are at small ones.
+		if n, i := s.db.Metrics().TableIters, len(visited); (i == 0 || i == 64) && n > 8 {
+			t.Errorf("at key %s, %d iterators are open", key, n)
+		}
+		visited = append(visited, string(key))
+		return true
+	})
+	if err != nil || !slices.Equal(visited, keys) {
+		t.Errorf("visited %v, %v", visited, err)
 	}
 }
