@@ -277,7 +277,8 @@ func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
 		return false, &gapError{begins, r.mark}
 	}
 	to, all := r.through(from)
-	if r.fresh = r.fresh && to < r.mark; r.fresh || now.Before(r.retryAt) {
+	// A fresh reader that holds many rows from before its position has to judge them, or it would never ask for the rest.
+	if r.fresh = r.fresh && to < r.mark; r.fresh && r.rows.bytes <= aheadBytes || now.Before(r.retryAt) {
 		return false, nil
 	}
 	// A node that is a moment behind is waited for. Otherwise its rows would have to be read again.

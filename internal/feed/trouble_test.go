@@ -70,6 +70,23 @@ func TestWatchBeginsUnderLoad(t *testing.T) {
 	})
 }
 
+// The tail of a conditional namespace reads some seconds before its position, which here have more rows than it may hold.
+func TestWatchBeginsAfterABurst(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		for i := range 40 {
+			c.put(fmt.Sprint("burst", i), strings.Repeat("x", 200<<10))
+			time.Sleep(100 * time.Millisecond)
+		}
+		time.Sleep(6 * time.Second)
+		s := c.watch(&kvv1.WatchRequest{Prefix: []byte("k")})
+		if s.want(time.Second, ""); s.watermark() == nil {
+			t.Error("the watch has not begun")
+		}
+		c.put("k", "1")
+		s.want(settle, "k=1")
+	})
+}
+
 func TestConsumersThatDoNotReadLetOthersCatchUp(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
 		c.put("k", "1")
