@@ -151,6 +151,12 @@ func (c *Client) try(ctx context.Context, req request, address *string) (answere
 		if a, err := c.sendDirect(ctx, req); err == nil || fault.AsError(err).Reason != fault.ReasonOverloaded {
 			return a, err
 		}
+		if req.class == aGet {
+			if err := c.crowded.Acquire(ctx, 1); err != nil {
+				return answered{}, err
+			}
+			defer c.crowded.Release(1)
+		}
 	}
 	*address = c.connected(ctx, req, *address)
 	if req.hedge {

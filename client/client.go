@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -41,8 +42,10 @@ type Client struct {
 	// lastTurn is the turn of the node that was last chosen by its load.
 	lastTurn atomic.Uint32
 	// token is the greatest timestamp that any reply had. Each new write gets a greater one.
-	token   atomic.Uint64
-	budget  budget
+	token  atomic.Uint64
+	budget budget
+	// crowded admits the gets that take a link because the own node had no room for their values.
+	crowded *semaphore.Weighted
 	run     context.Context // ends with Close
 	cancel  context.CancelFunc
 	stopped sync.WaitGroup
@@ -96,6 +99,7 @@ func New(ctx context.Context, endpoints []string, opts ...Option) (*Client, erro
 	c.topologies.Transport = c.transport
 	c.mu.links = map[string]*link{}
 	c.budget.fill()
+	c.crowded = semaphore.NewWeighted(crowdedGets)
 	t, err := c.firstTopology(ctx)
 	if err != nil {
 		return nil, err
@@ -130,7 +134,7 @@ func (c *Client) Close() error {
 const endpointPause = 100 * time.Millisecond
 
 // firstTopology asks all endpoints at once, and each one again after it has failed, until one answers. An endpoint that
-// refuses this client is believed once all others have failed, too.
+// refuses this client is believed once all others have failed, too. If all are wrong ports, it does not ask again.
 func (c *Client) firstTopology(ctx context.Context) (*topology.Topology, error) {
 	type answer struct {
 		from int // an endpoint
@@ -154,6 +158,7 @@ func (c *Client) firstTopology(ctx context.Context) (*topology.Topology, error) 
 	var found *topology.Topology
 	var refusal error
 	causes := make([]string, len(c.endpoints)) // why each one does not answer
+	wrongPort := make([]bool, len(c.endpoints))
 	for asked := len(c.endpoints); asked > 0; {
 		a := <-answers
 		if a.err == nil {
@@ -170,7 +175,8 @@ func (c *Client) firstTopology(ctx context.Context) (*topology.Topology, error) 
 			if causes[a.from] == "" || ctx.Err() == nil {
 				causes[a.from] = whyNot(c.endpoints[a.from], e)
 			}
-			if refusal != nil && !slices.Contains(causes, "") {
+			wrongPort[a.from] = e.WrongPort
+			if refusal != nil && !slices.Contains(causes, "") || !slices.Contains(wrongPort, false) {
 				cancel()
 			}
 		}
@@ -352,6 +358,7 @@ func (c *Client) link(address string) (*link, error) {
 		l = &link{turn: rand.Uint32(), Link: rpc.NewLink(rpc.LinkConfig{
 			Transport: c.transport, Address: address, Peer: "node", WallClock: c.cfg.wall,
 			PingInterval: 500 * time.Millisecond, StallAfter: time.Second, StartWithin: rpc.StartWithin, Greeted: c.greeted,
+			Proxied: !slices.ContainsFunc(c.view.Load().topology.Nodes, func(n topology.Node) bool { return n.Address == address }),
 		}, rpc.KV)}
 		c.mu.links[address] = l
 	}

@@ -44,6 +44,10 @@ func (c *Client) doWithinNode(ctx context.Context, req request) (answered, error
 	}
 }
 
+// crowdedGets is how many gets take a link at once after the own node had no room for their values. Each keeps several copies of its
+// value in this process, and nothing else bounds those at the client's end.
+const crowdedGets = 4
+
 // direct reports whether a request reaches the node at an address without a link. A large one takes a link, which bounds how many
 // are under way.
 func (c *Client) direct(req *request, address string) bool {
@@ -78,9 +82,12 @@ func (c *Client) sendDirect(ctx context.Context, req request) (answered, error) 
 // ownPatience is how long GetWithinNode waits. Other nodes may still be asked afterwards.
 const ownPatience = time.Second
 
+// ownBytes is after how many bytes of values GetWithinNode drops further ones. Nobody knows their sizes before they are read.
+const ownBytes = 4 << 20
+
 // GetWithinNode is for Kvasir's own ports: see WithinNode. It has the own node read several keys at once, without a goroutine for
-// each, and calls got with the results that Get would have. It leaves out keys whose read has failed or is late. The caller reads
-// those with Get, which knows what to do about that.
+// each, and calls got with the results that Get would have. It leaves out keys whose read has failed or is late, and values
+// beyond the first few MiB. The caller reads those with Get, which knows what to do about that.
 func (c *Client) GetWithinNode(ctx context.Context, keys [][]byte, got func(i int, v Value, err error), opts ...CallOption) {
 	v := c.view.Load()
 	cc, err := c.config("Get", ofReads|withReplica, opts)
@@ -90,10 +97,13 @@ func (c *Client) GetWithinNode(ctx context.Context, keys [][]byte, got func(i in
 	ctx, cancel := context.WithTimeout(ctx, ownPatience)
 	defer cancel()
 	replies, all := make([]atomic.Pointer[kvv1.SessionReply], len(keys)), make(chan struct{})
-	var answers atomic.Int64
+	var answers, size atomic.Int64
 	for i, key := range keys {
 		c.cfg.own.Serve(ctx, cc.get(bytes.Clone(key), v.topology.Epoch, c.token.Load()), func(r *kvv1.SessionReply) {
-			if replies[i].Store(r); answers.Add(1) == int64(len(replies)) {
+			if n := int64(len(r.GetGet().GetValue())); size.Add(n)-n < ownBytes {
+				replies[i].Store(r)
+			}
+			if answers.Add(1) == int64(len(replies)) {
 				close(all)
 			}
 		})

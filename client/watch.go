@@ -11,6 +11,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/fault"
@@ -242,7 +243,11 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 	ctx, cancel := context.WithCancel(rpc.MeantFor(ctx, c.view.Load().topology.ClusterID))
 	defer cancel()
 	defer context.AfterFunc(c.run, cancel)()
-	conn, err := c.transport.NewConn(address)
+	var options []grpc.DialOption
+	if c.cfg.own.Serve != nil { // a node watches for many users, and keeps a window full for each one that does not read
+		options = append(options, grpc.WithInitialWindowSize(rpc.LargeBytes))
+	}
+	conn, err := c.transport.NewConn(address, options...)
 	if err != nil {
 		return false, err
 	}

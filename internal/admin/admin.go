@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"net/http"
 	"net/http/pprof"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -19,6 +21,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/port"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/secure"
 )
@@ -36,8 +39,10 @@ type Server struct {
 	// secure.LoginOf say who that is. With operate, visitors must be allowed to operate the cluster. If Admit is nil, everybody
 	// may see everything, without TLS.
 	Admit func(ctx context.Context, path string, operate bool) (func(label, value string) bool, error)
-	// Security has the certificate of the server. It is only needed with Admit.
+	// Security has the certificate of the server. Without Admit, it only serves to tell clients with TLS what is wrong, and may be nil.
 	Security *secure.TLS
+	// Ports are those of the process. May be nil.
+	Ports *port.Set
 }
 
 // CheckTLS returns an error unless a setting is on or off, and there are files for on.
@@ -91,13 +96,15 @@ func (a Server) Serve(ctx context.Context, l net.Listener) error {
 	if a.Console != nil {
 		mux.HandleFunc("/", a.admit(false, unseen(a.Console.ServeHTTP)))
 	}
-	srv := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
-	if a.Admit != nil {
-		l = rpc.MixedListener{Listener: l, Security: a.Security}
-		srv.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
+	srv := &http.Server{
+		Handler: a.checkPort(mux), ReadHeaderTimeout: 5 * time.Second, ReadTimeout: time.Minute,
+		IdleTimeout: -1, // none: the listener closes idle connections when it needs room
+		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
 			return context.WithValue(ctx, connKey{}, conn)
-		}
+		},
+		ConnState: func(conn net.Conn, state http.ConnState) { port.Of(conn.(*rpc.MixedConn).Conn).FollowHTTP(state) },
 	}
+	l = rpc.MixedListener{Listener: a.Ports.Listen(port.Admin, l), Security: cmp.Or(a.Security, &secure.TLS{})}
 	stop := context.AfterFunc(ctx, func() { srv.Close() })
 	defer stop()
 	if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) && ctx.Err() == nil {
@@ -107,6 +114,19 @@ func (a Server) Serve(ctx context.Context, l net.Listener) error {
 }
 
 type connKey struct{}
+
+// checkPort returns a handler that refuses requests for the HTTP port, and requests with TLS if the port is to have none.
+func (a Server) checkPort(next http.Handler) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasPrefix(r.URL.Path, "/v1/") || strings.HasPrefix(r.URL.Path, "/kvasir.kv.v1.") {
+			a.Ports.WrongPort(port.Admin, port.HTTP).ServeHTTP(w, r)
+		} else if a.Admit == nil && r.Context().Value(connKey{}).(*rpc.MixedConn).Encrypted() {
+			http.Error(w, "this port serves nothing with TLS: use http://, or set admin_tls to on", http.StatusBadRequest)
+		} else {
+			next.ServeHTTP(w, r)
+		}
+	}
+}
 
 // admit returns a handler that refuses those whom Admit refuses.
 func (a Server) admit(operate bool, next func(http.ResponseWriter, *http.Request, sight)) http.HandlerFunc {
@@ -165,6 +185,26 @@ func NewRegistry(software string) *prometheus.Registry {
 	}, func() float64 { return 1 }))
 	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return reg
+}
+
+// RegisterPorts registers the metrics of the connections at each port that the process has.
+func RegisterPorts(reg prometheus.Registerer, ports *port.Set) {
+	for kind := range port.Kinds {
+		if ports.Addresses[kind] == "" {
+			continue
+		}
+		opts := func(name, help string) prometheus.Opts {
+			return prometheus.Opts{Namespace: "kvasir", Subsystem: "port", Name: name, Help: help, ConstLabels: prometheus.Labels{"port": strings.ToLower(kind.String())}}
+		}
+		counts := ports.Counts(kind)
+		reg.MustRegister(
+			prometheus.NewGaugeFunc(prometheus.GaugeOpts(opts("connections", "Open connections.")), func() float64 { return float64(counts.Open.Load()) }),
+			prometheus.NewCounterFunc(prometheus.CounterOpts(opts("evicted_connections_total", "Idle connections that were closed to make room for new ones.")),
+				func() float64 { return float64(counts.Evicted.Load()) }),
+			prometheus.NewCounterFunc(prometheus.CounterOpts(opts("refused_connections_total", "Connections that were refused because all others were in use.")),
+				func() float64 { return float64(counts.Refused.Load()) }),
+		)
+	}
 }
 
 // RegisterTLS registers the metrics that say whether TLS is missing, and when the certificate and its authority expire.

@@ -213,3 +213,21 @@ func TestAdminServerAndOtherClients(t *testing.T) {
 		t.Errorf("%d %s", code, text)
 	}
 }
+
+// A process with a certificate serves its admin port without TLS by default. Its clients use TLS at all other ports.
+func TestAdminServerWithoutTLSAnswersClientsWithTLS(t *testing.T) {
+	authority := pki.NewAuthority(t, "authority")
+	at := serveAdmin(t, admin.Server{
+		Registry: registry(), Ready: func() error { return nil }, Security: pki.Open(t, pki.Write(t, authority.Issue(t), authority), make(lines, 16)),
+	})
+	secure := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	defer secure.CloseIdleConnections()
+	for path, want := range map[string]string{"/v1/ready": "WRONG_PORT", "/metrics": "use http://"} {
+		if code, text := fetch(t, secure, "https://"+at+path); code == http.StatusOK || !strings.Contains(text, want) {
+			t.Errorf("%s: %d %s", path, code, text)
+		}
+	}
+	if code, text := fetch(t, http.DefaultClient, "http://"+at+"/metrics"); code != http.StatusOK {
+		t.Errorf("%d %s", code, text)
+	}
+}

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 
 	"google.golang.org/grpc/codes"
@@ -9,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/hlc"
 	"github.com/kvasirdb/kvasir/internal/quorum"
 	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -88,12 +90,14 @@ func (g *getRequest) readConditional(r *run, job readJob) error {
 		g.respond(res.receipt(g.c.cfg.Self), res.winner, 0, true)
 		return g.c.see(r, res.winner.Version.Latest())
 	}
+	r.payloads = &rpc.ReadAhead{}
+	defer r.payloads.Done()
 	p, d, err := g.c.readThroughLock(r, job.namespace, g.GetKey(), hlc.Timestamp(g.GetToken()), g.trace)
 	if err == nil {
 		err = g.c.see(r, d.record.Version.Time)
 	}
 	if err != nil {
-		return err
+		return cmp.Or(r.payloads.Err(), err)
 	}
 	g.respond(p.receipt(d.record.Written()), d.record, max(p.now, d.record.Version.Time).Millis(), true)
 	return nil

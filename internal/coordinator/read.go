@@ -76,7 +76,7 @@ func (c *Coordinator) readOnce(r *run, job readJob) (*keyRead, error) {
 	}
 	defer k.ahead.Done()
 	if k.collect() != nil {
-		return nil, nil
+		return nil, k.ahead.Err() // without room for the value, the caller must not read it again
 	}
 	k.decide()
 	if k.winner.Kind == record.Value && k.raw == nil || k.winner.ExpiresAt != 0 || k.winner.Locked() || k.winner.Written().Compare(job.least) < 0 || !k.agreed() {

@@ -30,25 +30,27 @@ const (
 	HandshakeMarker = "handshake failed: "
 	// GreetingMarker is that of a peer that does not answer as a server of gRPC does.
 	GreetingMarker = "no greeting: "
+	// WrongPortMarker follows GreetingMarker if the peer has answered that this is not its port for gRPC.
+	WrongPortMarker = "wrong port: "
 )
 
 var flattened = regexp.MustCompile(`connection error: desc = ("(?:[^"\\]|\\.)*")`)
 
-// connectCause finds the sentence of a ConnectError in the message of a status. handshake reports whether it
-// is about TLS.
-func connectCause(message string) (sentence string, handshake, ok bool) {
+// connectCause finds the sentence of a ConnectError in the message of a status. marker is the one that it follows,
+// or "" if there is none.
+func connectCause(message string) (sentence, marker string) {
 	text := ""
 	if m := flattened.FindStringSubmatch(message); m != nil {
 		text, _ = strconv.Unquote(m[1]) // %q wrote it
 	} else if strings.HasPrefix(message, GreetingMarker) || strings.HasPrefix(message, HandshakeMarker) {
 		text = message // of a failed write, which gRPC passes on as it is
 	}
-	for _, marker := range []string{dialMarker, GreetingMarker, HandshakeMarker} {
+	for _, marker := range []string{dialMarker, WrongPortMarker, GreetingMarker, HandshakeMarker} {
 		if _, sentence, ok := strings.Cut(text, marker); ok {
-			return sentence, marker == HandshakeMarker, true
+			return sentence, marker
 		}
 	}
-	return "", false, false
+	return "", ""
 }
 
 // DialError returns a ConnectError for an address that could not be dialled.

@@ -48,8 +48,9 @@ type Error struct {
 	Present *kvv1.PresentRecord
 
 	// Unconnected says that no connection was made. Message is then a whole sentence that
-	// begins with the address. Handshake says that TLS was the reason. Neither travels.
-	Unconnected, Handshake bool
+	// begins with the address. Handshake says that TLS was the reason, and WrongPort that the address
+	// is another port of a process. None of them travels.
+	Unconnected, Handshake, WrongPort bool
 }
 
 // Errorf returns an Error without details.
@@ -206,8 +207,8 @@ func AsError(err error) *Error {
 
 func fromStatus(st *status.Status) *Error {
 	e := &Error{Code: st.Code(), Message: st.Message(), Reason: ReasonInternal}
-	if sentence, handshake, ok := connectCause(st.Message()); ok {
-		e.Message, e.Unconnected, e.Handshake = sentence, true, handshake
+	if sentence, marker := connectCause(st.Message()); marker != "" {
+		e.Message, e.Unconnected, e.Handshake, e.WrongPort = sentence, true, marker == HandshakeMarker, marker == WrongPortMarker
 	}
 	switch st.Code() {
 	case codes.Unavailable:

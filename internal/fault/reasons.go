@@ -44,6 +44,8 @@ const (
 	ReasonClockSkew = "CLOCK_SKEW"
 	// ReasonWrongPeer: the address belongs to another node or cluster.
 	ReasonWrongPeer = "WRONG_PEER"
+	// ReasonWrongPort: the port serves another protocol than the client speaks.
+	ReasonWrongPort = "WRONG_PORT"
 	// ReasonNoWay: the node has no connection to the process that a client wants to reach through it.
 	ReasonNoWay = "NO_WAY"
 	// ReasonDiskFull: the disk has no room for writes.
@@ -133,6 +135,7 @@ var effects = map[string]effect{
 	ReasonBelowPromise:      nothingDone,
 	ReasonClockSkew:         nothingDone,
 	ReasonWrongPeer:         nothingDone,
+	ReasonWrongPort:         nothingDone,
 	ReasonNoWay:             perhaps,
 	ReasonDiskFull:          nothingDone,
 	ReasonCorrupt:           perhaps,

@@ -17,8 +17,6 @@ type listener struct {
 	net.Listener
 	door *rpc.Door
 	work context.Context
-	// open has an element for each connection.
-	open chan struct{}
 }
 
 // Accept implements net.Listener.
@@ -27,18 +25,8 @@ func (l listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	select {
-	case l.open <- struct{}{}:
-	case <-l.work.Done():
-	}
 	c := &conn{Conn: raw, door: l.door}
 	c.open, c.end = context.WithCancel(l.work)
-	context.AfterFunc(c.open, func() {
-		select {
-		case <-l.open:
-		default:
-		}
-	})
 	return c, nil
 }
 
@@ -65,7 +53,7 @@ func (c *conn) Read(p []byte) (int, error) {
 	if c.guest == nil {
 		guest, err := c.door.Enter(c.Conn)
 		if c.plain = errors.Is(err, rpc.ErrPlainText); err != nil && !c.plain {
-			return 0, io.EOF // the door has logged it
+			return 0, io.EOF // the door has logged it, or answered the client
 		}
 		var release context.CancelFunc
 		c.ctx, release = guest.Context(c.open)

@@ -20,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/access"
 	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/port"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -55,8 +56,9 @@ type Config struct {
 const (
 	// patience is how long the head of a request may take, and its body besides the time for the transfer.
 	patience = 10 * time.Second
-	// idleTime is longer than the time for which common clients and proxies keep an idle connection, so they close it first.
-	idleTime = 5 * time.Minute
+	// idleTime is longer than the time for which common clients and proxies keep an idle connection, so they close it first. Google
+	// Cloud's load balancer keeps one for 600 s.
+	idleTime = 620 * time.Second
 	// maxHeadBytes has room for three keys of the greatest length with all bytes escaped.
 	maxHeadBytes = 64 << 10
 )
@@ -99,7 +101,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		ErrorLog: slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelWarn),
 	}
 	ended := make(chan error, 1)
-	go func() { ended <- server.Serve(listener{l, s.door, work, make(chan struct{}, rpc.MostGuests())}) }()
+	go func() { ended <- server.Serve(listener{s.cfg.Transport.Ports.Listen(port.HTTP, l), s.door, work}) }()
 	var err error
 	select {
 	case cause := <-ended:
@@ -116,7 +118,8 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	return err
 }
 
-func (s *Server) count(_ net.Conn, state http.ConnState) {
+func (s *Server) count(c net.Conn, state http.ConnState) {
+	port.Of(c.(*conn).Conn).FollowHTTP(state)
 	switch state {
 	case http.StateNew:
 		s.conns.Add(1)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/document"
+	"github.com/kvasirdb/kvasir/internal/port"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -34,7 +35,7 @@ func (x *exchange) scan() error {
 	if !x.r.ProtoAtLeast(1, 1) {
 		// HTTP/1.0, which nginx speaks by default, has no chunks: the end of the connection is the end of the body. Only a reset
 		// tells the two apart, and the kernel has to send it, since this process may be killed (RFC 9112, section 8).
-		x.conn.resetOnClose(true)
+		port.Of(x.conn.Conn).ResetOnClose(true)
 	}
 	if err = x.sendRecords(a, keys); err != nil && x.status != 0 {
 		// The status has been sent. The broken connection makes sure that no program takes the lines for all.
@@ -42,7 +43,7 @@ func (x *exchange) scan() error {
 		panic(http.ErrAbortHandler)
 	}
 	if !x.r.ProtoAtLeast(1, 1) {
-		x.conn.resetOnClose(false)
+		port.Of(x.conn.Conn).ResetOnClose(false)
 	}
 	return err
 }
@@ -113,15 +114,4 @@ func (x *exchange) scanPage(a arguments, keys client.Range, resume []byte) ([]cl
 	records, resume, err := x.db.ScanPage(x.within(a.timeout), keys, resume, a.options...)
 	done(err)
 	return records, resume, err
-}
-
-// resetOnClose says whether the connection ends with a reset, also if the process does.
-func (c *conn) resetOnClose(reset bool) {
-	seconds := -1
-	if reset {
-		seconds = 0
-	}
-	if tcp, ok := c.Conn.(interface{ SetLinger(int) error }); ok {
-		_ = tcp.SetLinger(seconds) // it fails on a closed connection
-	}
 }

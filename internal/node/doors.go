@@ -9,8 +9,10 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/httpkv"
+	"github.com/kvasirdb/kvasir/internal/port"
 	"github.com/kvasirdb/kvasir/internal/redis"
 	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/secure"
 	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
@@ -32,6 +34,20 @@ func (d *doors) listen(cfg *Config) (err error) {
 		d.httpListener, err = cfg.Seams.Listen(cfg.HTTPListen)
 	}
 	return err
+}
+
+// ports returns the ports of a node. A door that listens on all addresses is reached by the host that the node advertises.
+func (c *Config) ports() *port.Set {
+	door := func(listen string) string {
+		if _, number, err := net.SplitHostPort(listen); err == nil && rpc.CheckAddress(listen, true) != nil {
+			return net.JoinHostPort(secure.HostIn(c.Advertise), number)
+		}
+		return listen
+	}
+	return &port.Set{
+		Addresses:   [...]string{port.GRPC: c.Advertise, port.Redis: door(c.RedisListen), port.HTTP: door(c.HTTPListen), port.Admin: c.AdminAdvertise},
+		MemoryBytes: c.MemoryBytes, Logger: c.Logger,
+	}
 }
 
 // stop returns when the requests that have begun are answered.

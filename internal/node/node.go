@@ -28,6 +28,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gossip"
 	"github.com/kvasirdb/kvasir/internal/handoff"
 	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/port"
 	"github.com/kvasirdb/kvasir/internal/position"
 	"github.com/kvasirdb/kvasir/internal/pubsub"
 	"github.com/kvasirdb/kvasir/internal/replica"
@@ -145,6 +146,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		cfg: cfg, processHash: cfg.hash(), transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger, LargeCalls: cfg.LongReads},
 		started: time.Now(), stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
 	}
+	n.transport.Ports = cfg.ports()
 	n.watched.changed = make(chan struct{})
 	if cfg.ReadyWhen == readyWhenCaughtUp {
 		n.behind.Store(new("it has not asked the other nodes yet"))
@@ -153,6 +155,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	run, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
 	admin.RegisterTLS(n.registry, security)
+	admin.RegisterPorts(n.registry, n.transport.Ports)
 	cfg.AuditLog.Register(n.registry)
 	n.workers.Go(func() { security.Watch(run) })
 	if err := n.open(ctx, run); err != nil {
@@ -208,12 +211,12 @@ func (n *Node) open(ctx, run context.Context) error {
 		Topology: n.fence.Topology, Security: n.transport.Security, Logger: n.cfg.Logger, Metrics: n.registry, Audit: n.cfg.AuditLog,
 		Refresh: func(ctx context.Context, epoch uint64) error { return n.topologies.refresh(ctx, epoch) },
 	})
-	server := admin.Server{Registry: n.registry, Ready: n.readyForMore}
+	server := admin.Server{Registry: n.registry, Ready: n.readyForMore, Security: n.transport.Security, Ports: n.transport.Ports}
 	if n.cfg.Console != nil {
 		server.Console = n.cfg.Console(n.guard, n.transport)
 	}
 	if n.cfg.AdminTLS == "on" {
-		server.Security, server.Admit = n.transport.Security, n.guard.Admit
+		server.Admit = n.guard.Admit
 	}
 	n.workers.Go(func() {
 		if err := server.Serve(run, n.adminListener); err != nil {
@@ -384,7 +387,7 @@ func (n *Node) startServer() {
 	})
 	n.updateHealth()
 	n.workers.Go(func() {
-		if err := n.server.Serve(n.listener); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
+		if err := n.server.Serve(transport.Ports.Listen(port.GRPC, n.listener)); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
 			n.cfg.Fatal(fmt.Errorf("serve %s: %w", n.cfg.Listen, err))
 		}
 	})

@@ -31,8 +31,6 @@ const (
 	mdFrom   = "kvasir-from"
 	// mdAddress is the address of the caller's server.
 	mdAddress = "kvasir-address"
-	// mdIncarnation is the incarnation that answers.
-	mdIncarnation = "kvasir-incarnation"
 	// mdKnowsChanges is set if the node that answers supports records whose expiry was changed.
 	mdKnowsChanges = "kvasir-knows-changes"
 )
@@ -193,7 +191,7 @@ func (p *peers) connect(n *topology.Node, address string) *replicaLink {
 			mdFrom, strconv.FormatUint(p.self, 10), mdAddress, p.address)
 	}
 	cfg.Greeted = func(md metadata.MD) error {
-		if who := first(md, mdIncarnation); who != strconv.FormatUint(target, 10) {
+		if who := first(md, rpc.MDIncarnation); who != strconv.FormatUint(target, 10) {
 			return fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "#%s answers in place of #%d", who, target)
 		}
 		if first(md, mdKnowsChanges) == "" {

@@ -79,7 +79,7 @@ func (s kvService) Batch(ctx context.Context, r *kvv1.BatchRequest) (*kvv1.Batch
 
 // Session serves a client's stream. Batches, scans and restores get a goroutine each.
 func (s kvService) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, kvv1.SessionResponse]) error {
-	md := metadata.Pairs(rpc.MDCluster, s.node.id.ClusterID, mdIncarnation, strconv.FormatUint(s.node.id.Incarnation, 10),
+	md := metadata.Pairs(rpc.MDCluster, s.node.id.ClusterID, rpc.MDIncarnation, strconv.FormatUint(s.node.id.Incarnation, 10),
 		rpc.MDUptime, strconv.FormatInt(s.node.uptime().Milliseconds(), 10))
 	ways := newRoundTrips(s.node.uptime())
 	caller := access.CallerOf(stream.Context())
@@ -324,7 +324,7 @@ func (s replicaService) Link(stream grpc.BidiStreamingServer[replicav1.LinkReque
 	}
 	s.node.peers.noteCaller(in)
 	address := first(in, mdAddress)
-	md := metadata.Pairs(mdIncarnation, strconv.FormatUint(s.node.id.Incarnation, 10), mdKnowsChanges, "yes")
+	md := metadata.Pairs(rpc.MDIncarnation, strconv.FormatUint(s.node.id.Incarnation, 10), mdKnowsChanges, "yes")
 	return rpc.Serve(rpc.ReplicaServerStream(stream), md, rpc.Replica, s.node.pool,
 		func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 			return s.node.replica.Handle(ctx, address, calls, reply)

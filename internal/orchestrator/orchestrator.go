@@ -24,8 +24,10 @@ import (
 	"github.com/kvasirdb/kvasir/internal/access"
 	"github.com/kvasirdb/kvasir/internal/admin"
 	"github.com/kvasirdb/kvasir/internal/boottime"
+	"github.com/kvasirdb/kvasir/internal/cgroup"
 	"github.com/kvasirdb/kvasir/internal/consensus"
 	"github.com/kvasirdb/kvasir/internal/gossip"
+	"github.com/kvasirdb/kvasir/internal/port"
 	"github.com/kvasirdb/kvasir/internal/position"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/secure"
@@ -92,12 +94,17 @@ func Start(cfg Config) (*Orchestrator, error) {
 		cfg: cfg, transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger}, started: time.Now(),
 		machine: new(machine), stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
 	}
+	self, _ := cfg.Self()
+	o.transport.Ports = &port.Set{
+		Addresses: [...]string{port.GRPC: self.Address, port.Admin: self.AdminAddress}, Orchestrator: true, MemoryBytes: cgroup.Read().MemoryBytes, Logger: cfg.Logger,
+	}
 	o.health = newProbes(o)
 	o.measuring.o, o.backups.o, o.archive.o = o, o, o
 	o.copies.clock = cfg.Seams.BootClock
 	run, cancel := context.WithCancel(context.Background())
 	o.cancel = cancel
 	admin.RegisterTLS(o.registry, security)
+	admin.RegisterPorts(o.registry, o.transport.Ports)
 	cfg.AuditLog.Register(o.registry)
 	o.workers.Go(func() { security.Watch(run) })
 	if err := o.open(run); err != nil {
@@ -162,12 +169,15 @@ func (o *Orchestrator) open(run context.Context) error {
 	o.archive.describe(o.registry)
 	o.registry.MustRegister(clusterCollector{o})
 	guard := access.New(access.Config{Topology: o.machine.topology, Security: o.transport.Security, Logger: o.cfg.Logger, Metrics: o.registry, Audit: o.cfg.AuditLog})
-	server := admin.Server{Registry: o.registry, Ready: o.refusal, Routes: []admin.Route{{Pattern: "GET /targets", Handler: o.serveTargets}}}
+	server := admin.Server{
+		Registry: o.registry, Ready: o.refusal, Routes: []admin.Route{{Pattern: "GET /targets", Handler: o.serveTargets}},
+		Security: o.transport.Security, Ports: o.transport.Ports,
+	}
 	if o.cfg.Console != nil {
 		server.Console = o.cfg.Console(guard, o.transport)
 	}
 	if o.cfg.AdminTLS == "on" {
-		server.Security, server.Admit = o.transport.Security, guard.Admit
+		server.Admit = guard.Admit
 	}
 	o.workers.Go(func() {
 		if err := server.Serve(run, o.adminListener); err != nil {
@@ -287,7 +297,7 @@ func (o *Orchestrator) startServer(guard *access.Guard) {
 	})
 	topologyv1.RegisterTopologyServiceServer(o.server, topologyService{o: o})
 	o.workers.Go(func() {
-		if err := o.server.Serve(o.listener); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
+		if err := o.server.Serve(transport.Ports.Listen(port.GRPC, o.listener)); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
 			o.cfg.Fatal(fmt.Errorf("serve %s: %w", o.cfg.Listen, err))
 		}
 	})

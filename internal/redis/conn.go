@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/access"
+	"github.com/kvasirdb/kvasir/internal/port"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/secure"
 	"github.com/kvasirdb/kvasir/internal/topology"
@@ -47,9 +48,9 @@ type conn struct {
 	done     bool // after QUIT
 }
 
-func newConn(s *Server, guest *rpc.Guest) *conn {
+func newConn(s *Server, guest *rpc.Guest, accepted *port.Conn) *conn {
 	c := &conn{Server: s, guest: guest, id: s.lastID.Add(1), begun: time.Now()}
-	c.in = input{guest: guest, stopping: s.stopping, most: s.mostBytes}
+	c.in = input{guest: guest, accepted: accepted, stopping: s.stopping, most: s.mostBytes}
 	return c
 }
 
@@ -68,6 +69,7 @@ func (c *conn) serve() {
 	defer c.stopListening()
 	c.forget()
 	for !c.done && c.stopping.Err() == nil {
+		c.in.keep = c.queue != nil || len(c.watches) > 0 || c.listener.count() > 0
 		c.endTurn()
 		commands, err := c.in.next(ctx)
 		c.takeTurn()
@@ -82,7 +84,7 @@ func (c *conn) serve() {
 		case errors.As(err, &broken):
 			r.refuse("ERR " + broken.Error())
 			c.done = true
-			defer linger(c.guest)
+			defer port.Linger(c.guest)
 		case err != nil:
 			return
 		}
@@ -136,6 +138,10 @@ func (c *conn) logIn(login secure.Login) error {
 	return err
 }
 
+// maxWaveGets bounds the gets of a wave, and keysAtOnce the keys of its other reads, which keep more in memory. Replies are expected to
+// be as large as earlier ones, so a whole pipeline that asks for large values after small ones would be read at once.
+const maxWaveGets = 128
+
 // wave returns how many of the next commands run at once. Each of them behaves as if it ran after the others before it: no
 // two have a key in common that one of them writes.
 func (c *conn) wave(commands [][][]byte) int {
@@ -146,13 +152,21 @@ func (c *conn) wave(commands [][][]byte) int {
 		return c.guest.Begin(1)
 	}
 	touched := make(map[string]bool, len(commands)) // whether a key is written
-	n := 0
+	n, gets, reads := 0, 0, 0
 	for ; n < len(commands); n++ {
 		def := c.commands.find(commands[n])
 		if def.alone() || !def.fits(commands[n]) || n > 0 && def.showsOld(commands[n]) {
 			break
 		}
 		keys := def.keys(commands[n])
+		if def.name == "get" {
+			gets++
+		} else if !def.writes {
+			reads += len(keys)
+		}
+		if gets > maxWaveGets || reads > keysAtOnce {
+			break
+		}
 		for _, key := range keys {
 			if written, found := touched[string(key)]; found && (written || def.writes) {
 				return c.guest.Begin(n)
@@ -223,6 +237,11 @@ func (c *conn) run(commands [][][]byte) error {
 	size := 0
 	for i := range calls {
 		size += len(calls[i].b)
+	}
+	if len(calls) > 1 {
+		c.out = slices.Grow(c.out, size)
+	}
+	for i := range calls {
 		c.take(&calls[i])
 	}
 	c.guest.End(len(calls), size)
@@ -235,7 +254,7 @@ func (c *conn) call(args [][]byte) call {
 
 // take takes over the reply of a call.
 func (c *conn) take(done *call) {
-	if len(c.out) == 0 {
+	if len(c.out) == 0 && len(done.b) > cap(c.out) {
 		c.out = done.b // large values are not copied
 	} else {
 		c.out = append(c.out, done.b...)
@@ -244,6 +263,7 @@ func (c *conn) take(done *call) {
 		c.waiting = append(c.waiting, done.large)
 	}
 	c.writes.add(done.wrote)
+	done.b, done.ahead = nil, nil // the wave may last as long as the client does not read
 }
 
 // inTurn completes a wave whose large replies found no room beside each other, of which late was the first. From there on,
@@ -252,7 +272,7 @@ func (c *conn) inTurn(calls []call, late int) error {
 	for i := late; i < len(calls); i++ {
 		if again := &calls[i]; again.large > 0 && !again.def.writes {
 			c.guest.Written(again.large)
-			again.large, again.late = 0, true
+			again.b, again.ahead, again.large, again.late = nil, nil, 0, true
 		}
 	}
 	size := 0

@@ -5,11 +5,13 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"strings"
 	"time"
 
 	"github.com/tidwall/redcon"
 
+	"github.com/kvasirdb/kvasir/internal/port"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 )
 
@@ -109,7 +111,11 @@ func number(b []byte, at int, tooLong, invalid string) (n, next int, _ error) {
 
 // input reads the commands of a connection.
 type input struct {
-	guest *rpc.Guest
+	guest    *rpc.Guest
+	accepted *port.Conn
+	// keep is set while the connection must not count as idle when it waits for a command. Many client libraries connect again without a
+	// word. After a subscription they would miss messages, and after MULTI or WATCH they would run the rest of a transaction without it.
+	keep bool
 	// stopping ends when no further commands are to be read.
 	stopping context.Context
 	// most is how many bytes a command may have.
@@ -157,6 +163,12 @@ func (in *input) next(ctx context.Context) (commands [][][]byte, _ error) {
 			_, args, _, _, err := redcon.ReadNextCommand(b, in.slots[len(in.slots):])
 			if err != nil {
 				in.broken = protocolError(strings.TrimPrefix(err.Error(), "Protocol error: "))
+				break
+			}
+			// Any web page can make a browser post commands to this port. The port has refused what begins as an HTTP request, and this
+			// stops one with a stranger beginning before its body.
+			if b[0] != '*' && len(args) > 0 && bytes.EqualFold(args[0], []byte("Host:")) {
+				in.broken = protocolError("this is an HTTP request")
 				break
 			}
 			if len(args) > 0 {
@@ -234,7 +246,13 @@ func (in *input) read(half bool, need int) error {
 			return err
 		}
 	}
+	if !in.keep {
+		in.accepted.End()
+	}
 	n, err := in.guest.Read(in.buf[in.end:])
+	if !in.keep && !in.accepted.Begin() {
+		return net.ErrClosed
+	}
 	in.end += n
 	if n > 0 {
 		return nil

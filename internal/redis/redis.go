@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"sync"
@@ -15,10 +14,10 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/tidwall/redcon"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/access"
+	"github.com/kvasirdb/kvasir/internal/port"
 	"github.com/kvasirdb/kvasir/internal/pubsub"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/script"
@@ -89,6 +88,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	work, end := context.WithCancel(context.Background())
 	defer end()
 	s.stopping, s.work = ctx, work
+	l = s.cfg.Transport.Ports.Listen(port.Redis, l)
 	abort := func() {
 		end()
 		s.eachConn(func(conn net.Conn) { conn.Close() })
@@ -127,10 +127,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 // attend serves a connection.
 func (s *Server) attend(raw net.Conn) {
 	defer raw.Close()
-	if !s.track(raw) {
-		dismiss(raw, "ERR max number of clients reached")
-		return
-	}
+	s.track(raw)
 	defer s.untrack(raw)
 	if s.stopping.Err() != nil { // the stop may have missed it
 		return
@@ -138,47 +135,21 @@ func (s *Server) attend(raw net.Conn) {
 	guest, err := s.door.Enter(raw)
 	if err != nil {
 		if errors.Is(err, rpc.ErrPlainText) {
-			dismiss(guest, "ERR this port wants TLS: connect with TLS, as redis-cli --tls does")
+			port.RefuseRedis(guest, "ERR this port wants TLS: connect with TLS, as redis-cli --tls does")
 		}
 		return
 	}
 	defer guest.Close()
-	newConn(s, guest).serve()
-}
-
-// dismiss tells a client why its connection ends, again for each command, since some libraries ignore errors of their first
-// ones.
-func dismiss(conn net.Conn, why string) {
-	commands := redcon.NewReader(io.LimitReader(conn, maxLineBytes))
-	err := conn.SetDeadline(time.Now().Add(lastWords))
-	for err == nil {
-		if _, err = commands.ReadCommand(); err == nil {
-			_, err = conn.Write(redcon.AppendError(nil, why))
-		}
+	if accepted := port.Of(raw); accepted.Begin() {
+		newConn(s, guest, accepted).serve()
 	}
 }
 
-// lastWords is how long a client may take to read why its connection ends.
-const lastWords = time.Second
-
-// linger reads what a client still sends. Closed at once, the connection would be reset, and the client would not see the
-// last reply.
-func linger(conn net.Conn) {
-	if conn.SetReadDeadline(time.Now().Add(lastWords)) == nil {
-		_, _ = io.Copy(io.Discard, conn)
-	}
-}
-
-// track counts a connection, unless there are too many.
-func (s *Server) track(conn net.Conn) bool {
+func (s *Server) track(conn net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.mu.open) >= s.most {
-		return false
-	}
 	s.mu.open[conn] = struct{}{}
 	s.metrics.clients.Inc()
-	return true
 }
 
 func (s *Server) untrack(conn net.Conn) {

@@ -2,6 +2,7 @@ package redis
 
 import (
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -20,13 +21,20 @@ type reply struct {
 func (r *reply) ok()                { r.b = redcon.AppendOK(r.b) }
 func (r *reply) status(text string) { r.b = redcon.AppendString(r.b, text) }
 func (r *reply) number(n int64)     { r.b = redcon.AppendInt(r.b, n) }
-func (r *reply) bytes(value []byte) { r.b = redcon.AppendBulk(r.b, value) }
 func (r *reply) text(value string)  { r.b = redcon.AppendBulkString(r.b, value) }
 func (r *reply) array(n int)        { r.b = redcon.AppendArray(r.b, n) }
 func (r *reply) refuse(text string) { r.b = redcon.AppendError(r.b, text) }
 func (r *reply) prefix(c byte, n int) {
 	r.b = append(strconv.AppendInt(append(r.b, c), int64(n), 10), "\r\n"...)
 }
+
+// bytes answers with a value. It makes room first, or a large value would be copied again for the end of its line.
+func (r *reply) bytes(value []byte) {
+	r.b = redcon.AppendBulk(slices.Grow(r.b, len(value)+bulkBytes), value)
+}
+
+// bulkBytes is at most what surrounds a value in a reply.
+const bulkBytes = len("$536870912\r\n\r\n")
 
 // yes answers 1 or 0.
 func (r *reply) yes(is bool) {

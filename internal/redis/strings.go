@@ -65,6 +65,7 @@ func mget(c *call) {
 	if !c.counts(size) {
 		return
 	}
+	c.b = slices.Grow(c.b, size+(len(found)+1)*bulkBytes)
 	c.array(len(found))
 	for _, rec := range found {
 		if rec == nil {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/port"
 )
 
 // The replies of a server take memory until the callers have read them from the network. This file counts
@@ -179,6 +180,12 @@ func (c *caller) owe(bytes int) {
 func (c *caller) count(bytes int) {
 	if c.mu.gone {
 		return
+	}
+	switch after := c.mu.owed + int64(bytes); { // a connection is not idle while replies wait for it
+	case c.mu.owed <= 0 && after > 0:
+		port.Of(c.conn).Begin()
+	case c.mu.owed > 0 && after <= 0:
+		port.Of(c.conn).End()
 	}
 	c.mu.owed += int64(bytes)
 	c.mu.backlog.bytes.Add(int64(bytes))

@@ -7,12 +7,12 @@ import (
 	"log/slog"
 	"net"
 	"sync"
-	"syscall"
 	"time"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"github.com/kvasirdb/kvasir/internal/port"
 	"github.com/kvasirdb/kvasir/internal/secure"
 )
 
@@ -30,19 +30,13 @@ func (t Transport) NewDoor() *Door {
 
 // MostGuests is how many clients a door may have: a quarter of the files that the process may open. Tables and other connections
 // need the rest.
-func MostGuests() int {
-	var limit syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil || limit.Cur > 4<<20 {
-		return 1 << 20
-	}
-	return int(limit.Cur / 4)
-}
+func MostGuests() int { return port.OpenFiles() / 4 }
 
 // ErrPlainText: the client speaks plain text at a door that wants TLS. The guest is nobody, but can be told so.
 var ErrPlainText = errors.New("the client speaks plain text: this port wants TLS")
 
-// Enter makes the handshake of an accepted connection, if the door has a certificate. It waits for the client's first byte
-// then.
+// Enter makes the handshake of an accepted connection, if the door has a certificate. It waits for the client's first bytes, and
+// answers a client that is at the wrong port, or for which there is no room.
 func (d *Door) Enter(conn net.Conn) (*Guest, error) {
 	security := d.callers.server.Security
 	begun, err := security.Begin(conn)
@@ -50,6 +44,9 @@ func (d *Door) Enter(conn net.Conn) (*Guest, error) {
 		return nil, err
 	}
 	info := secure.AuthInfo(begun)
+	if begun, err = port.Of(conn).Check(begun); err != nil {
+		return nil, err
+	}
 	g := &Guest{Conn: begun, caller: d.callers.connected(conn, info)}
 	if _, encrypted := info.(credentials.TLSInfo); !encrypted && security.Encrypts() {
 		return g, ErrPlainText

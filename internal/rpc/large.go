@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -79,6 +80,12 @@ func (l *Link[C, R]) sendLarge(ctx context.Context, lane *largeLane, p *pending[
 	if err == nil {
 		reply, err = l.exchange(stream, p)
 	}
+	if err != nil && l.cfg.Proxied { // as in Link.down
+		select {
+		case <-ctx.Done():
+		case <-time.After(l.mayBegin(p)):
+		}
+	}
 	if ctx.Err() != nil || !l.Forget(p.id) {
 		return
 	}
@@ -119,9 +126,15 @@ func (l *Link[C, R]) openLarge(ctx context.Context, lane *largeLane, size int) (
 
 // exchange sends the only call of a stream and returns the reply.
 func (l *Link[C, R]) exchange(stream ClientStream[C, R], p *pending[C, R]) (reply R, err error) {
+	greeting, _ := stream.Header() // openLarge has got it
 	l.mu.Lock()
 	p.sentAt = time.Now()
-	l.proto.Prepare(p.call, p.id, l.timeLeft(time.Until(p.deadline)), l.startBy(p.sentAt, l.startWithin(p)))
+	startBy := l.startBy(p.sentAt, l.startWithin(p))
+	// A load balancer may have led this stream to another node than the link's, whose uptime is another one.
+	if startBy != 0 && !slices.Equal(greeting.Get(MDIncarnation), l.mu.greeting.Get(MDIncarnation)) {
+		startBy = uptimeIn(greeting) + uint64((l.startWithin(p) + l.distance()).Milliseconds())
+	}
+	l.proto.Prepare(p.call, p.id, l.timeLeft(time.Until(p.deadline)), startBy)
 	l.mu.Unlock()
 	if err := stream.SendFrame([]C{p.call}); err != nil {
 		return reply, err

@@ -41,6 +41,8 @@ type LinkConfig struct {
 	// StartWithin, when above zero, is how long after it was sent a call may begin at the peer. It must
 	// be shorter than StallAfter.
 	StartWithin time.Duration
+	// Proxied is set if the address may be that of a proxy, which can end a connection while the peer behind it lives.
+	Proxied bool
 	// WallClock returns milliseconds since 1970.
 	WallClock func() int64
 	// Offset, when set, receives each measurement of how far the peer's wall clock is ahead, with its
@@ -92,6 +94,8 @@ type Link[C, R any] struct {
 		lastErr error
 		// stream is the open one, nil while there is none.
 		stream ClientStream[C, R]
+		// greeting is the one of that stream.
+		greeting metadata.MD
 		// lane carries large calls, nil while queue is; large is how many are pending.
 		lane  *largeLane
 		large int
@@ -309,8 +313,8 @@ var errSilent = errors.New("no reply")
 
 // down fails all pending calls and refuses new ones.
 //
-// A peer that only became silent may still begin a write that was sent to it. The caller of that write
-// may make another attempt elsewhere, which must win. So such a write fails only when the peer can no
+// A peer that only became silent, or that is behind a proxy, may still begin a write that was sent to it. The caller
+// of that write may make another attempt elsewhere, which must win. So such a write fails only when the peer can no
 // longer begin it.
 func (l *Link[C, R]) down(ctx context.Context, cause error) {
 	l.up.Store(false)
@@ -325,7 +329,7 @@ func (l *Link[C, R]) down(ctx context.Context, cause error) {
 	l.mu.Unlock()
 	var young []*pending[C, R]
 	for _, p := range failed {
-		if errors.Is(cause, errSilent) && l.mayBegin(p) > 0 {
+		if (l.cfg.Proxied || errors.Is(cause, errSilent)) && l.mayBegin(p) > 0 {
 			young = append(young, p)
 		} else {
 			l.fail(p, cause)

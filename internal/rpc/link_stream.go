@@ -160,20 +160,28 @@ func (l *Link[C, R]) open(ctx context.Context, cancel context.CancelFunc, cc *gr
 	if err == nil && l.cfg.Greeted != nil {
 		err = l.cfg.Greeted(md)
 	}
+	l.mu.Lock()
+	l.mu.greeting = md
+	l.mu.Unlock()
 	l.born.Store(0)
 	l.pings.Lock()
 	l.pings.uptime = NewLeast(time.Since(l.made), uptimeWindow)
 	l.pings.trips = NewLeast(time.Since(l.made), uptimeWindow)
 	l.pings.Unlock()
 	l.noteTrip(time.Since(asked))
-	if v := md.Get(MDUptime); len(v) > 0 {
-		ms, _ := strconv.ParseUint(v[0], 10, 48)
-		l.noteUptime(ms)
-	}
+	l.noteUptime(uptimeIn(md))
 	if v := md.Get(MDFrames); len(v) > 0 {
 		token = v[0]
 	}
 	return stream, token, err
+}
+
+// uptimeIn returns the uptime in a greeting in milliseconds, or 0.
+func uptimeIn(greeting metadata.MD) (ms uint64) {
+	if v := greeting.Get(MDUptime); len(v) > 0 {
+		ms, _ = strconv.ParseUint(v[0], 10, 48)
+	}
+	return ms
 }
 
 // noteUptime notes the uptime that the peer has just reported, in milliseconds. 0 means that the peer

@@ -8,6 +8,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/mem"
+
+	"github.com/kvasirdb/kvasir/internal/port"
 )
 
 // pieceBytes is the size of the pieces of a reply. Each piece that has been written shows that the caller reads.
@@ -89,6 +91,10 @@ func (cs *callers) options(creds credentials.TransportCredentials) []grpc.Server
 		grpc.MaxConcurrentStreams(maxCalls),
 		grpc.ChainUnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 			c := callerOf(ctx)
+			if !port.Of(c.conn).Begin() {
+				return nil, context.Canceled
+			}
+			defer port.Of(c.conn).End()
 			if err := c.begin(ctx); err != nil {
 				return nil, err
 			}
@@ -101,6 +107,10 @@ func (cs *callers) options(creds credentials.TransportCredentials) []grpc.Server
 		}),
 		grpc.ChainStreamInterceptor(func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 			c := callerOf(ss.Context())
+			if !port.Of(c.conn).Begin() {
+				return context.Canceled
+			}
+			defer port.Of(c.conn).End()
 			if !info.IsClientStream {
 				defer c.readsPages()()
 			}
@@ -137,7 +147,7 @@ type knownCallers struct {
 }
 
 func (k knownCallers) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	conn, info, err := k.TransportCredentials.ServerHandshake(raw)
+	conn, info, err := k.handshake(raw)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -146,10 +156,29 @@ func (k knownCallers) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthI
 	case err != nil:
 		return nil, nil, err
 	case token != "":
+		port.Of(raw).Begin() // it is in use until its link ends
 		k.callers.offers.accept(token, conn, k.callers.server.peer(raw, info))
 		return nil, nil, credentials.ErrConnDispatched
 	}
 	return begun, k.callers.connected(raw, info), nil
+}
+
+// handshake makes the handshake of TLS, and answers clients that are at the wrong port, whether they have TLS or not.
+func (k knownCallers) handshake(raw net.Conn) (conn net.Conn, info credentials.AuthInfo, err error) {
+	accepted, conn := port.Of(raw), raw
+	if accepted != nil {
+		accepted.SetUserTimeout(ackTimeout)
+	}
+	if security := k.callers.server.Security; security != nil && security.Encrypts() {
+		if conn, err = accepted.Check(conn); err != nil {
+			return nil, nil, err
+		}
+	}
+	if conn, info, err = k.TransportCredentials.ServerHandshake(conn); err != nil {
+		return nil, nil, err
+	}
+	conn, err = accepted.Check(conn)
+	return conn, info, err
 }
 
 func (k knownCallers) Clone() credentials.TransportCredentials {

@@ -99,6 +99,9 @@ type FrameHandler[C, R any] func(ctx context.Context, received time.Time, calls 
 // MDUptime is a key of a greeting's metadata: the server's uptime in milliseconds.
 const MDUptime = "kvasir-uptime-ms"
 
+// MDIncarnation is a key of a greeting's metadata: the incarnation that answers.
+const MDIncarnation = "kvasir-incarnation"
+
 // MDCluster is a key of a link's or greeting's metadata: the identifier of the cluster.
 const MDCluster = "kvasir-cluster"
 

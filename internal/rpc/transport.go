@@ -25,6 +25,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/names"
+	"github.com/kvasirdb/kvasir/internal/port"
 	"github.com/kvasirdb/kvasir/internal/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -55,6 +56,8 @@ const (
 	defaultPatience = 2 * time.Second
 	// openingTimeout bounds all steps together, with the lookup of the name.
 	openingTimeout = 30 * time.Second
+	// ackTimeout is how long a client may take to acknowledge a ping, or other bytes.
+	ackTimeout = 10 * time.Second
 )
 
 // DecodeKey decodes the key for gossip: 16, 24 or 32 bytes in base64. The result for an empty text is nil.
@@ -111,6 +114,8 @@ type Transport struct {
 	Security *secure.TLS
 	// Logger logs the clients whose connections a server closes. May be nil.
 	Logger *slog.Logger
+	// Ports are those of the process, whose servers accept connections with it. May be nil.
+	Ports *port.Set
 	// LargeCalls counts the large values that servers are receiving. Copying one keeps a thread busy for many
 	// milliseconds, so the process should use more threads meanwhile. May be nil.
 	LargeCalls *atomic.Int64
@@ -175,7 +180,7 @@ func (t Transport) NewServer(more ...grpc.ServerOption) *grpc.Server {
 		grpc.InitialConnWindowSize(connWindow),
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 30 * time.Second, Timeout: ackTimeout}),
 		// What handlers use is closed when the server has stopped, so Stop must wait for them.
 		grpc.WaitForHandlers(true),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),

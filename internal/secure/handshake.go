@@ -1,12 +1,14 @@
 package secure
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -202,9 +204,6 @@ func (c grpcCredentials) ClientHandshake(ctx context.Context, authority string, 
 	if err != nil {
 		return nil, nil, err
 	}
-	if secure.ConnectionState().NegotiatedProtocol == "" {
-		return nil, nil, &fault.ConnectError{Sentence: fmt.Sprintf("%s has TLS and does not serve gRPC: it may be another port of the process, or another program", c.address)}
-	}
 	return c.greeted(secure), tlsInfo(secure), nil
 }
 
@@ -312,11 +311,21 @@ func (c *greetedConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
+// refusal matches the answer of a port that does not serve a client of gRPC: see package port. People will read the message, so it may
+// only have printable characters.
+var refusal = regexp.MustCompile(`(?s)^HTTP/1\.1 .*\r\n\r\n\{"reason":"([A-Z_]+)","message":"([ !#-~]{1,300})"\}`)
+
 // cause returns why the first bytes are no greeting, or nil.
 func (c *greetedConn) cause(first []byte, err error) error {
-	_, secure := c.Conn.(*tls.Conn)
+	conn, secure := c.Conn.(*tls.Conn)
 	var remote *net.OpError
-	switch {
+	switch m := refusal.FindSubmatch(first); {
+	case m != nil && string(m[1]) == fault.ReasonWrongPort:
+		return fmt.Errorf("%s%s%w", fault.GreetingMarker, fault.WrongPortMarker, &fault.ConnectError{Sentence: fmt.Sprintf("%s %s", c.address, bytes.TrimPrefix(m[2], []byte("this ")))})
+	case m != nil && string(m[1]) == fault.ReasonOverloaded:
+		return fmt.Errorf("%s%w", fault.GreetingMarker, &fault.ConnectError{Sentence: fmt.Sprintf("%s has %s", c.address, m[2])})
+	case secure && conn.ConnectionState().NegotiatedProtocol == "":
+		return fmt.Errorf("%s%w", fault.HandshakeMarker, &fault.ConnectError{Sentence: fmt.Sprintf("%s has TLS and does not serve gRPC: it may be another port of the process, or another program", c.address)})
 	case !secure && len(first) > 0 && first[0] == alertRecord:
 		return fmt.Errorf("%s%w", fault.HandshakeMarker, &fault.ConnectError{Sentence: fmt.Sprintf("%s wants TLS, and this process speaks plain text: it needs a certificate", c.address)})
 	case len(first) > frameType && first[frameType] != settingsFrame:
