@@ -190,7 +190,9 @@ func TestPublishInOneStep(t *testing.T) {
 		r := in(t, "1", door)
 		all.Go(func() {
 			for range rounds {
-				r.do("eval", "return redis.call('publish', 'n', redis.call('incr', KEYS[1]))", "1", "n")
+				if got := r.do("eval", "return redis.call('publish', 'n', redis.call('incr', KEYS[1]))", "1", "n"); got != ":1\r\n" {
+					t.Errorf("the script at %s is answered with %q, want one subscriber", door, got)
+				}
 			}
 		})
 	}

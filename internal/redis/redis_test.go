@@ -419,7 +419,11 @@ func TestStrangers(t *testing.T) {
 			t.Fatal(err)
 		}
 		answer, err := io.ReadAll(conn)
-		if err != nil || len(answer) > 0 && !bytes.HasPrefix(answer, []byte("-ERR ")) {
+		understood := len(answer) == 0 || bytes.HasPrefix(answer, []byte("-ERR "))
+		if strings.Contains(hello, " HTTP/") { // such a client is told the right port, in its own protocol
+			understood = bytes.HasPrefix(answer, []byte("HTTP/1.1 421 ")) && bytes.Contains(answer, []byte("WRONG_PORT"))
+		}
+		if err != nil || !understood {
 			t.Errorf("%q is answered with %q, %v", hello, answer, err)
 		}
 		conn.Close()
