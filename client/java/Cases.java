@@ -1,4 +1,5 @@
 import java.io.*;
+import java.nio.charset.StandardCharsets;
 import java.security.KeyStore;
 import java.security.cert.CertificateFactory;
 import java.time.Duration;
@@ -124,7 +125,7 @@ final class Cases {
             case "by" -> Kvasir.by((Long) field.getValue());
             case "limit" -> Kvasir.limit((Long) field.getValue());
             case "start" -> Kvasir.start(bytes(c, "start"));
-            case "end" -> Kvasir.end(bytes(c, "end"));
+            case "end" -> new Kvasir.Option("end", new String(bytes(c, "end"), StandardCharsets.UTF_8)); // as text, unlike the start
             case "w" -> Kvasir.w((String) field.getValue());
             case "r" -> Kvasir.r((String) field.getValue());
             case "request_id" -> Kvasir.requestId((String) field.getValue());

@@ -45,8 +45,8 @@ public final class Kvasir {
     /** Identifies a write of a conditional namespace, so that it can be repeated after OUTCOME_UNKNOWN. That failure has it in its details. */
     public static Option requestId(String id) { return new Option("request_id", Objects.requireNonNull(id)); }
     /** Options of scans and watches. The end is the key after the last one. */
-    public static Option start(byte[] key) { return new Option("start", new String(key, ISO_8859_1)); }
-    public static Option end(byte[] key) { return new Option("end", new String(key, ISO_8859_1)); }
+    public static Option start(byte[] key) { return new Option("start bytes", new String(key, ISO_8859_1)); }
+    public static Option end(byte[] key) { return new Option("end bytes", new String(key, ISO_8859_1)); }
     public static Option limit(long records) { return new Option("limit", Long.toString(records)); }
     public static Option from(String token) { return new Option("token", Objects.requireNonNull(token)); }
     public static final Option KEYS_ONLY = new Option("keys_only", "true"), IN_ORDER = new Option("in_order", "true");
@@ -105,6 +105,7 @@ public final class Kvasir {
     private final HttpClient.Builder connector;
     private final Map<String, Long> abandoned = new ConcurrentHashMap<>(); // until when an interrupted write of a key may still begin
     private volatile HttpClient http;
+    private long renewed = now() - 1000; // when http was last replaced; connector guards it
     private volatile int current;
     private volatile Clock clock;
 
@@ -219,9 +220,11 @@ public final class Kvasir {
     public void watch(byte[] prefix, Predicate<Event> each, Option... options) {
         var query = arguments("prefix", prefix, options);
         int silence = (int) Math.max(3000, Math.min(timeout.toMillis(), 10_000)); // nodes send every second
-        for (int silent = 0, at = current; ; current = at = (at + 1) % endpoints.size(), sleep(100 + (long) (200 * Math.random()))) {
+        // A proxy that buffers shows from the start: the watch is silent again and again, while its endpoint answers other requests in between.
+        boolean begun = false;
+        for (int silent = 0, answers = 0, at = current; ; sleep(100 + (long) (200 * Math.random()))) {
             try (var events = new Events(at, query, silence)) {
-                for (Event event; !Thread.currentThread().isInterrupted() && (event = events.next()) != null; silent = 0) {
+                for (Event event; !Thread.currentThread().isInterrupted() && (event = events.next()) != null; begun = true) {
                     if (event.change.kind.equals("listing")) query.putAll(Map.of("token", "", "from_start", "true")); // a list that breaks off begins again
                     if (event.change.token != null) query.put("token", event.change.token);
                     if (!each.test(event)) return;
@@ -231,7 +234,9 @@ public final class Kvasir {
                 if (!failure.mayPass()) throw failure;
                 silent = e instanceof SocketTimeoutException ? silent + 1 : 0;
             }
-            if (silent >= 3 && isReady(at, silence))
+            answers = !begun && silent >= 2 && isReady(at, silence) ? answers + 1 : 0;
+            if (answers == 0) current = at = (at + 1) % endpoints.size();
+            if (answers == 2)
                 throw new Failure("NOT_KVASIR", "the node answers, but its events do not arrive: turn off the buffering of the proxy in between", 400);
         }
     }
@@ -437,6 +442,7 @@ public final class Kvasir {
             }
             long pause = Math.max(attempts % count != 0 ? 0 : 50 + (long) (200 * Math.random()), quiet == null ? 0 : quiet - now());
             if (!error.mayPass() || now() + pause >= end || !slept(pause)) {
+                if (quiet == null && identified && error.mayPass()) quiet = now(); // an earlier call may have had the identifier
                 if (quiet == null || error.is(409, 412)) throw error;
                 abandoned.values().removeIf(time -> time < now());
                 if (!slept(quiet - now())) abandoned.put(key, quiet);
@@ -469,8 +475,11 @@ public final class Kvasir {
             if (reply.statusCode() != 200 || heard.isEmpty()) throw failure(reply.statusCode(), heard.isPresent(), reply.body());
             return parse.apply(reply);
         } catch (ExecutionException | TimeoutException e) {
-            synchronized (connector) { // what has silenced this connection has most likely silenced the idle ones, and only a new client has none
-                if (e instanceof TimeoutException && limit >= 1000 && used == http) http = connector.build();
+            synchronized (connector) { // what has ended this connection has most likely ended the idle ones, and only a new client has none
+                if (!(e.getCause() instanceof ConnectException) && used == http && now() - renewed >= 1000) {
+                    http = connector.build();
+                    renewed = now();
+                }
             }
             throw failure(Objects.requireNonNullElse(e.getCause(), e));
         } catch (InterruptedException e) {
@@ -483,13 +492,15 @@ public final class Kvasir {
         }
     }
 
-    // Returns options by their names, with a key or a prefix. Keys have a character for each byte.
+    // Returns options by their names, with a key or a prefix. The values have a character for each byte.
     private static Map<String, String> arguments(String name, byte[] key, Option[] options, Option... more) {
         var all = new LinkedHashMap<String, String>();
         if (name != null) all.put(name, new String(key, ISO_8859_1));
         for (var list : List.of(options, more)) {
             for (var o : list) {
-                if (all.put(o.name, Objects.requireNonNull(o.value, o.name)) != null) throw new Failure("BAD_REQUEST", "the option " + o.name + " is given twice", 400);
+                var plain = o.name.replace(" bytes", "");
+                var value = plain.equals(o.name) ? new String(utf8(o.value), ISO_8859_1) : o.value;
+                if (all.put(plain, value) != null) throw new Failure("BAD_REQUEST", "the option " + plain + " is given twice", 400);
             }
         }
         return all;

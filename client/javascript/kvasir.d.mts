@@ -1,12 +1,14 @@
 /** @typedef {Uint8Array | string} Data */
 /** @typedef {number | string} Quorum A count, a share such as "40%", "one", "quorum" or "all". */
 /** @typedef {number | "keep"} Ttl Milliseconds, Infinity for a value that does not expire, or KEEP. */
-/** @typedef {{ keyText: string, text: string, key: Uint8Array, value: Uint8Array, version: string, expiresAt: Date | null }} StoredRecord */
+/** @typedef {{ key: Uint8Array, value: Uint8Array, text: string, version: string, expiresAt: Date | null }} StoredRecord */
+/** @typedef {StoredRecord & { keyText: string }} ReadRecord */
+/** @typedef {{ kind: ReadChange["kind"], record: StoredRecord | null, token: string | null }} Change */
 /** @typedef {{ version: string, acknowledged: number, needed: number }} Receipt */
 /**
- * @typedef {object} Change
+ * @typedef {object} ReadChange
  * @property {"put" | "del" | "watermark" | "listing" | "listed"} kind
- * @property {StoredRecord | null} record Of a put or del.
+ * @property {ReadRecord | null} record Of a put or del.
  * @property {string | null} token Of a watermark: where a later watch continues.
  * @property {Date | null} [at] When the change was made, or how far the watermark reaches.
  * @property {boolean} [late] A watermark has passed the time of the change.
@@ -47,7 +49,7 @@ export class KvasirError extends Error {
     /** @type {Record<string, string>} */
     details: Record<string, string>;
     /** The record by which a write was refused. */
-    present: StoredRecord | null;
+    present: ReadRecord | null;
     /** The key of a transaction that the error is about. */
     key: Uint8Array | null;
 }
@@ -94,21 +96,21 @@ export class Client {
         user?: string | undefined;
         password?: string | undefined;
         fetch?: typeof fetch | undefined;
-    } | undefined);
+    } | undefined, ...more: never[]);
     /** @private */
     private cluster;
     /**
      * Returns null if the key has no value.
-     * @param {Data} key @param {CallOptions & { r?: Quorum }} [options] @returns {Promise<StoredRecord | null>}
+     * @param {Data} key @param {CallOptions & { r?: Quorum }} [options] @returns {Promise<ReadRecord | null>}
      */
     get(key: Data, options?: (CallOptions & {
         r?: Quorum | undefined;
-    }) | undefined): Promise<StoredRecord | null>;
+    }) | undefined, ...more: never[]): Promise<ReadRecord | null>;
     /**
      * Returns the records of up to 100 keys as they were at one moment. It needs a conditional namespace.
-     * @param {Data[]} keys @param {CallOptions} [options] @returns {Promise<(StoredRecord | null)[]>}
+     * @param {Data[]} keys @param {CallOptions} [options] @returns {Promise<(ReadRecord | null)[]>}
      */
-    getAll(keys: Data[], options?: CallOptions | undefined): Promise<(StoredRecord | null)[]>;
+    getAll(keys: Data[], options?: CallOptions | undefined, ...more: never[]): Promise<(ReadRecord | null)[]>;
     /** @param {Data} key @param {Data} value @param {WriteOptions & { ttl?: Ttl, w?: Quorum }} [options] @returns {Promise<Receipt>} */
     put(key: Data, value: Data, options?: (CallOptions & {
         condition?: string | undefined;
@@ -116,14 +118,14 @@ export class Client {
     } & {
         ttl?: Ttl | undefined;
         w?: Quorum | undefined;
-    }) | undefined): Promise<Receipt>;
+    }) | undefined, ...more: never[]): Promise<Receipt>;
     /** @param {Data} key @param {WriteOptions & { w?: Quorum }} [options] @returns {Promise<Receipt>} */
     delete(key: Data, options?: (CallOptions & {
         condition?: string | undefined;
         requestId?: string | undefined;
     } & {
         w?: Quorum | undefined;
-    }) | undefined): Promise<Receipt>;
+    }) | undefined, ...more: never[]): Promise<Receipt>;
     /**
      * Changes when a value expires. Infinity means never.
      * @param {Data} key @param {number} ttl @param {WriteOptions & { w?: Quorum, r?: Quorum }} [options] @returns {Promise<Receipt>}
@@ -134,7 +136,7 @@ export class Client {
     } & {
         w?: Quorum | undefined;
         r?: Quorum | undefined;
-    }) | undefined): Promise<Receipt>;
+    }) | undefined, ...more: never[]): Promise<Receipt>;
     /**
      * Returns the new number. The ttl is for a key that has no value.
      * @param {Data} key @param {number | bigint} [by] @param {WriteOptions & { ttl?: number }} [options] @returns {Promise<bigint>}
@@ -144,7 +146,7 @@ export class Client {
         requestId?: string | undefined;
     } & {
         ttl?: number | undefined;
-    }) | undefined): Promise<bigint>;
+    }) | undefined, ...more: never[]): Promise<bigint>;
     /**
      * Returns the new length of the value. The ttl is for a key that has no value.
      * @param {Data} key @param {Data} suffix @param {WriteOptions & { ttl?: number }} [options] @returns {Promise<number>}
@@ -154,27 +156,27 @@ export class Client {
         requestId?: string | undefined;
     } & {
         ttl?: number | undefined;
-    }) | undefined): Promise<number>;
+    }) | undefined, ...more: never[]): Promise<number>;
     /**
      * Applies all operations or none, and returns the number or length that each increment or append has left.
      * @param {Operation[]} operations @param {CallOptions & { requestId?: string }} [options] @returns {Promise<(bigint | null)[]>}
      */
     transaction(operations: Operation[], options?: (CallOptions & {
         requestId?: string | undefined;
-    }) | undefined): Promise<(bigint | null)[]>;
+    }) | undefined, ...more: never[]): Promise<(bigint | null)[]>;
     /**
      * Yields records in the order of their keys, all of them or an error. The timeout counts for each page.
-     * @param {KeyRange & CallOptions & { r?: Quorum, limit?: number, keysOnly?: boolean }} [range] @returns {AsyncGenerator<StoredRecord, void>}
+     * @param {KeyRange & CallOptions & { r?: Quorum, limit?: number, keysOnly?: boolean }} [range] @returns {AsyncGenerator<ReadRecord, void>}
      */
     scan(range?: (KeyRange & CallOptions & {
         r?: Quorum | undefined;
         limit?: number | undefined;
         keysOnly?: boolean | undefined;
-    }) | undefined, ...more: never[]): AsyncGenerator<StoredRecord, void>;
+    }) | undefined, ...more: never[]): AsyncGenerator<ReadRecord, void>;
     /**
      * Yields every change at least once, for as long as it is iterated. It has begun with its first watermark.
      * @param {KeyRange & { token?: string | null, fromStart?: boolean, keysOnly?: boolean, inOrder?: boolean, signal?: AbortSignal }} [options]
-     * @returns {AsyncGenerator<Change, void>}
+     * @returns {AsyncGenerator<ReadChange, void>}
      */
     watch(options?: (KeyRange & {
         token?: string | null | undefined;
@@ -182,7 +184,7 @@ export class Client {
         keysOnly?: boolean | undefined;
         inOrder?: boolean | undefined;
         signal?: AbortSignal | undefined;
-    }) | undefined, ...more: never[]): AsyncGenerator<Change, void>;
+    }) | undefined, ...more: never[]): AsyncGenerator<ReadChange, void>;
     /**
      * Acquires a lock. It fails with LockHeld if somebody else still holds the lock after wait.
      * @param {Data} key @param {number} ttl @param {{ wait?: number, signal?: AbortSignal }} [options] @returns {Promise<Lock>}
@@ -190,7 +192,7 @@ export class Client {
     lock(key: Data, ttl: number, options?: {
         wait?: number | undefined;
         signal?: AbortSignal | undefined;
-    } | undefined): Promise<Lock>;
+    } | undefined, ...more: never[]): Promise<Lock>;
     /**
      * Runs a function while it holds a lock. It fails with LockLost if the lock ended before the function did.
      * @template T @param {Data} key @param {number} ttl @param {(lock: Lock) => T | Promise<T>} run
@@ -199,7 +201,7 @@ export class Client {
     withLock<T>(key: Data, ttl: number, run: (lock: Lock) => T | Promise<T>, options?: {
         wait?: number | undefined;
         signal?: AbortSignal | undefined;
-    } | undefined): Promise<T>;
+    } | undefined, ...more: never[]): Promise<T>;
     /**
      * Copies a range into memory, and keeps the copy up to date until close, or until the signal is aborted. The namespace needs a feed.
      * @param {KeyRange & CallOptions} [range] @returns {Promise<Mirror>}
@@ -217,21 +219,21 @@ export class Mirror {
     watermark: Date | null;
     /**
      * @private The last change of each key. A deletion stays until the watermark has passed it, because older changes may come again.
-     * @type {Map<string, Change>}
+     * @type {Map<string, ReadChange>}
      */
     private changes;
     /** @private Its reason says why the mirror has ended. */
     private ending;
     /**
      * Returns null if the key has no value. Values expire by the clock of this machine.
-     * @param {Data} key @returns {StoredRecord | null}
+     * @param {Data} key @returns {ReadRecord | null}
      */
-    get(key: Data): StoredRecord | null;
+    get(key: Data): ReadRecord | null;
     /**
      * Returns the records in the order of their keys.
-     * @returns {StoredRecord[]}
+     * @returns {ReadRecord[]}
      */
-    all(): StoredRecord[];
+    all(): ReadRecord[];
     close(): void;
     /** @private @param {Client} db @param {KeyRange} range @param {number} timeout @param {(m: Mirror) => void} listed */
     private follow;
@@ -246,24 +248,31 @@ export type Quorum = number | string;
  */
 export type Ttl = number | "keep";
 export type StoredRecord = {
-    keyText: string;
-    text: string;
     key: Uint8Array;
     value: Uint8Array;
+    text: string;
     version: string;
     expiresAt: Date | null;
+};
+export type ReadRecord = StoredRecord & {
+    keyText: string;
+};
+export type Change = {
+    kind: ReadChange["kind"];
+    record: StoredRecord | null;
+    token: string | null;
 };
 export type Receipt = {
     version: string;
     acknowledged: number;
     needed: number;
 };
-export type Change = {
+export type ReadChange = {
     kind: "put" | "del" | "watermark" | "listing" | "listed";
     /**
      * Of a put or del.
      */
-    record: StoredRecord | null;
+    record: ReadRecord | null;
     /**
      * Of a watermark: where a later watch continues.
      */
@@ -319,3 +328,6 @@ export type KeyRange = {
     start?: Data;
     end?: Data;
 };
+/** @param {any} doc @returns {ReadRecord} */
+declare function record(doc: any): ReadRecord;
+export {};

@@ -8,12 +8,14 @@
 /** @typedef {Uint8Array | string} Data */
 /** @typedef {number | string} Quorum A count, a share such as "40%", "one", "quorum" or "all". */
 /** @typedef {number | "keep"} Ttl Milliseconds, Infinity for a value that does not expire, or KEEP. */
-/** @typedef {{ keyText: string, text: string, key: Uint8Array, value: Uint8Array, version: string, expiresAt: Date | null }} StoredRecord */
+/** @typedef {{ key: Uint8Array, value: Uint8Array, text: string, version: string, expiresAt: Date | null }} StoredRecord */
+/** @typedef {StoredRecord & { keyText: string }} ReadRecord */
+/** @typedef {{ kind: ReadChange["kind"], record: StoredRecord | null, token: string | null }} Change */
 /** @typedef {{ version: string, acknowledged: number, needed: number }} Receipt */
 /**
- * @typedef {object} Change
+ * @typedef {object} ReadChange
  * @property {"put" | "del" | "watermark" | "listing" | "listed"} kind
- * @property {StoredRecord | null} record Of a put or del.
+ * @property {ReadRecord | null} record Of a put or del.
  * @property {string | null} token Of a watermark: where a later watch continues.
  * @property {Date | null} [at] When the change was made, or how far the watermark reaches.
  * @property {boolean} [late] A watermark has passed the time of the change.
@@ -112,17 +114,17 @@ export class Client {
    * @param {string[] | string} endpoints
    * @param {{ namespace?: string, timeout?: number, token?: string, user?: string, password?: string, fetch?: typeof fetch }} [options]
    */
-  constructor(endpoints, options) {
+  constructor(endpoints, options, /** @type {never[]} */ ...more) {
     /** @private */
-    this.cluster = new Cluster(endpoints, checked("new Client", options, ["namespace", "timeout", "token", "user", "password", "fetch"]));
+    this.cluster = new Cluster(endpoints, checked("new Client", options, ["namespace", "timeout", "token", "user", "password", "fetch"], more));
   }
 
   /**
    * Returns null if the key has no value.
-   * @param {Data} key @param {CallOptions & { r?: Quorum }} [options] @returns {Promise<StoredRecord | null>}
+   * @param {Data} key @param {CallOptions & { r?: Quorum }} [options] @returns {Promise<ReadRecord | null>}
    */
-  async get(key, options) {
-    const o = checked("get", options, ["r", ...CALL]), wanted = keyOf(key);
+  async get(key, options, /** @type {never[]} */ ...more) {
+    const o = checked("get", options, ["r", ...CALL], more), wanted = keyOf(key);
     try {
       return await this.cluster.call("kv", { key: wanted, r: o.r, output: "json" }, undefined, o, (text) => recordOf(wanted, text));
     } catch (e) {
@@ -133,24 +135,24 @@ export class Client {
 
   /**
    * Returns the records of up to 100 keys as they were at one moment. It needs a conditional namespace.
-   * @param {Data[]} keys @param {CallOptions} [options] @returns {Promise<(StoredRecord | null)[]>}
+   * @param {Data[]} keys @param {CallOptions} [options] @returns {Promise<(ReadRecord | null)[]>}
    */
-  async getAll(keys, options) {
+  async getAll(keys, options, /** @type {never[]} */ ...more) {
     if (!Array.isArray(keys)) throw new TypeError("getAll takes an array of keys: for one key, use get");
     const body = bytes(JSON.stringify(Array.from(keys, (key) => ({ key_base64: base64(keyOf(key)) }))));
     const parse = (/** @type {string} */ text) => JSON.parse(text).records.map((/** @type {any} */ r) => r && record(r));
-    return this.cluster.call("getall", {}, body, checked("getAll", options, CALL), parse);
+    return this.cluster.call("getall", {}, body, checked("getAll", options, CALL, more), parse);
   }
 
   /** @param {Data} key @param {Data} value @param {WriteOptions & { ttl?: Ttl, w?: Quorum }} [options] @returns {Promise<Receipt>} */
-  async put(key, value, options) {
-    const o = checked("put", options, ["ttl", "w", ...WRITE]);
+  async put(key, value, options, /** @type {never[]} */ ...more) {
+    const o = checked("put", options, ["ttl", "w", ...WRITE], more);
     return this.cluster.call("put", { key: keyOf(key), ttl: ttlOf(o.ttl), w: o.w }, bytes(value), o, receipt);
   }
 
   /** @param {Data} key @param {WriteOptions & { w?: Quorum }} [options] @returns {Promise<Receipt>} */
-  async delete(key, options) {
-    const o = checked("delete", options, ["w", ...WRITE]);
+  async delete(key, options, /** @type {never[]} */ ...more) {
+    const o = checked("delete", options, ["w", ...WRITE], more);
     return this.cluster.call("delete", { key: keyOf(key), w: o.w }, bytes(""), o, receipt);
   }
 
@@ -158,8 +160,8 @@ export class Client {
    * Changes when a value expires. Infinity means never.
    * @param {Data} key @param {number} ttl @param {WriteOptions & { w?: Quorum, r?: Quorum }} [options] @returns {Promise<Receipt>}
    */
-  async setTtl(key, ttl, options) {
-    const o = checked("setTtl", options, ["w", "r", ...WRITE]);
+  async setTtl(key, ttl, options, /** @type {never[]} */ ...more) {
+    const o = checked("setTtl", options, ["w", "r", ...WRITE], more);
     return this.cluster.call("ttl", { key: keyOf(key), ttl: ttlOf(millis("ttl", ttl)), w: o.w, r: o.r }, bytes(""), o, receipt);
   }
 
@@ -167,8 +169,8 @@ export class Client {
    * Returns the new number. The ttl is for a key that has no value.
    * @param {Data} key @param {number | bigint} [by] @param {WriteOptions & { ttl?: number }} [options] @returns {Promise<bigint>}
    */
-  async increment(key, by = 1, options) {
-    const o = checked("increment", options, ["ttl", ...WRITE]);
+  async increment(key, by = 1, options, /** @type {never[]} */ ...more) {
+    const o = checked("increment", options, ["ttl", ...WRITE], more);
     return this.cluster.call("incr", { key: keyOf(key), by: whole(by), ttl: ttlOf(o.ttl) }, bytes(""), o, (text) => BigInt(parseExactly(text).value));
   }
 
@@ -176,8 +178,8 @@ export class Client {
    * Returns the new length of the value. The ttl is for a key that has no value.
    * @param {Data} key @param {Data} suffix @param {WriteOptions & { ttl?: number }} [options] @returns {Promise<number>}
    */
-  async append(key, suffix, options) {
-    const o = checked("append", options, ["ttl", ...WRITE]);
+  async append(key, suffix, options, /** @type {never[]} */ ...more) {
+    const o = checked("append", options, ["ttl", ...WRITE], more);
     return this.cluster.call("append", { key: keyOf(key), ttl: ttlOf(o.ttl) }, bytes(suffix), o, (text) => Number(BigInt(JSON.parse(text).value)));
   }
 
@@ -185,39 +187,40 @@ export class Client {
    * Applies all operations or none, and returns the number or length that each increment or append has left.
    * @param {Operation[]} operations @param {CallOptions & { requestId?: string }} [options] @returns {Promise<(bigint | null)[]>}
    */
-  async transaction(operations, options) {
+  async transaction(operations, options, /** @type {never[]} */ ...more) {
     if (!Array.isArray(operations)) throw new TypeError('a transaction is an array of operations, such as [{ operation: "put", key, value }]');
     const body = bytes(`[${Array.from(operations, operationOf).join(",")}]`);
     const parse = (/** @type {string} */ text) => parseExactly(text).results.map((/** @type {any} */ r) => ("value" in r ? BigInt(r.value) : null));
-    return this.cluster.call("transaction", {}, body, checked("transaction", options, ["requestId", ...CALL]), parse);
+    return this.cluster.call("transaction", {}, body, checked("transaction", options, ["requestId", ...CALL], more), parse);
   }
 
   /**
    * Yields records in the order of their keys, all of them or an error. The timeout counts for each page.
-   * @param {KeyRange & CallOptions & { r?: Quorum, limit?: number, keysOnly?: boolean }} [range] @returns {AsyncGenerator<StoredRecord, void>}
+   * @param {KeyRange & CallOptions & { r?: Quorum, limit?: number, keysOnly?: boolean }} [range] @returns {AsyncGenerator<ReadRecord, void>}
    */
   scan(range, /** @type {never[]} */ ...more) {
     const o = checked("scan", range, [...RANGE, "r", "limit", "keysOnly", ...CALL], more), { limit = Infinity } = o;
     if (!(limit === Infinity || (Number.isInteger(limit) && limit > 0))) throw new TypeError(`limit is ${limit}: want a whole number above 0`);
-    return this.cluster.scan({ ...rangeOf(o), r: o.r, keys_only: o.keysOnly }, limit, o);
+    return this.cluster.scan({ ...rangeOf(o), r: o.r, keys_only: o.keysOnly || false }, limit, o);
   }
 
   /**
    * Yields every change at least once, for as long as it is iterated. It has begun with its first watermark.
    * @param {KeyRange & { token?: string | null, fromStart?: boolean, keysOnly?: boolean, inOrder?: boolean, signal?: AbortSignal }} [options]
-   * @returns {AsyncGenerator<Change, void>}
+   * @returns {AsyncGenerator<ReadChange, void>}
    */
   watch(options, /** @type {never[]} */ ...more) {
     const o = checked("watch", options, [...RANGE, "token", "fromStart", "keysOnly", "inOrder", "signal"], more);
-    return this.cluster.watch({ ...rangeOf(o), token: o.token, from_start: o.fromStart, keys_only: o.keysOnly, in_order: o.inOrder }, o.signal);
+    const flags = { from_start: o.fromStart || false, keys_only: o.keysOnly || false, in_order: o.inOrder || false };
+    return this.cluster.watch({ ...rangeOf(o), token: o.token, ...flags }, o.signal);
   }
 
   /**
    * Acquires a lock. It fails with LockHeld if somebody else still holds the lock after wait.
    * @param {Data} key @param {number} ttl @param {{ wait?: number, signal?: AbortSignal }} [options] @returns {Promise<Lock>}
    */
-  async lock(key, ttl, options) {
-    const { wait = 0, signal } = checked("lock", options, ["wait", "signal"]), time = millis("the time to live of the lock", ttl);
+  async lock(key, ttl, options, /** @type {never[]} */ ...more) {
+    const { wait = 0, signal } = checked("lock", options, ["wait", "signal"], more), time = millis("the time to live of the lock", ttl);
     const lost = (/** @type {string} */ message) => (/** @type {unknown} */ e) => {
       throw e instanceof ConditionFailed ? reworded(LockLost, e, message) : e;
     };
@@ -243,10 +246,13 @@ export class Client {
    * @template T @param {Data} key @param {number} ttl @param {(lock: Lock) => T | Promise<T>} run
    * @param {{ wait?: number, signal?: AbortSignal }} [options] @returns {Promise<T>}
    */
-  async withLock(key, ttl, run, options) {
+  async withLock(key, ttl, run, options, /** @type {never[]} */ ...more) {
     if (typeof run !== "function") throw new TypeError("withLock takes a key, a time to live, a function, and then options");
-    const lock = await this.lock(key, ttl, options);
+    const held = await this.lock(key, ttl, options, ...more);
+    /** @type {Receipt | undefined} */
+    let released;
     let result;
+    const lock = { ...held, release: async () => released || held.release().then((receipt) => (released = receipt)) }; // the function may do it, too
     try {
       result = await run(lock);
     } catch (e) {
@@ -280,7 +286,7 @@ export class Mirror {
     this.watermark = null;
     /**
      * @private The last change of each key. A deletion stays until the watermark has passed it, because older changes may come again.
-     * @type {Map<string, Change>}
+     * @type {Map<string, ReadChange>}
      */
     this.changes = new Map();
     /** @private Its reason says why the mirror has ended. */
@@ -295,7 +301,7 @@ export class Mirror {
 
   /**
    * Returns null if the key has no value. Values expire by the clock of this machine.
-   * @param {Data} key @returns {StoredRecord | null}
+   * @param {Data} key @returns {ReadRecord | null}
    */
   get(key) {
     this.ending.signal.throwIfAborted();
@@ -304,7 +310,7 @@ export class Mirror {
 
   /**
    * Returns the records in the order of their keys.
-   * @returns {StoredRecord[]}
+   * @returns {ReadRecord[]}
    */
   all() {
     this.ending.signal.throwIfAborted();
@@ -342,7 +348,7 @@ export class Mirror {
   }
 }
 
-/** @param {Change | undefined} change @param {number} now */
+/** @param {ReadChange | undefined} change @param {number} now */
 function live(change, now) {
   const stored = change && change.kind === "put" ? change.record : null;
   return stored && stored.expiresAt && stored.expiresAt.getTime() <= now ? null : stored;
@@ -350,7 +356,7 @@ function live(change, now) {
 
 /**
  * A change with the version that the key has is not skipped: it may have another expiry.
- * @param {Map<string, Change>} changes @param {any} change
+ * @param {Map<string, ReadChange>} changes @param {any} change
  */
 function apply(changes, change) {
   const key = latin1(change.record.key), former = changes.get(key);
@@ -363,7 +369,7 @@ function apply(changes, change) {
 
 /**
  * Forgets the deleted and expired keys that the watermark has passed, and returns the time.
- * @param {Map<string, Change>} changes @param {Date} at
+ * @param {Map<string, ReadChange>} changes @param {Date} at
  */
 function sweep(changes, at) {
   for (const [key, change] of changes) {
@@ -374,7 +380,7 @@ function sweep(changes, at) {
 
 /**
  * A node sends a change once a majority has it, so a read of a majority finds it, or a later one.
- * @param {Client} db @param {Change} change @param {StoredRecord} told @param {AbortSignal} signal @returns {Promise<Change>}
+ * @param {Client} db @param {ReadChange} change @param {ReadRecord} told @param {AbortSignal} signal @returns {Promise<ReadChange>}
  */
 async function withValue(db, change, told, signal) {
   for (;;) {
@@ -447,7 +453,7 @@ class Cluster {
             headers.set("Kvasir-Start-By", String(now + Math.floor(window)));
           }
           const target = this.target(operation, { ...query, timeout: ttlOf(limit()) });
-          return await this.exchange(at, target, { method, headers, body, signal }, limit(), parse);
+          return await this.exchange(at, target, { method, headers, body, signal }, limit(), end, parse);
         } catch (e) {
           error = asFailure(e);
         }
@@ -474,7 +480,8 @@ class Cluster {
         this.current = (at + 1) % count;
       }
     } catch (e) {
-      if (!quiet) throw e;
+      const unsettled = identified && !(e instanceof KvasirError && (!mayPass(e) || e.reason === "CONTENDED")); // an earlier call may have had the identifier
+      if (!quiet && !unsettled) throw e;
       for (const [other, time] of this.abandoned) if (time < performance.now()) this.abandoned.delete(other);
       if (quiet > performance.now()) this.abandoned.set(key, quiet);
       const message = "the write may or may not have taken effect; " + (e instanceof Error ? e.message : e);
@@ -482,7 +489,7 @@ class Cluster {
     }
   }
 
-  /** @param {any} query @param {number} left @param {CallOptions} options @returns {AsyncGenerator<StoredRecord, void>} */
+  /** @param {any} query @param {number} left @param {CallOptions} options @returns {AsyncGenerator<ReadRecord, void>} */
   async *scan(query, left, { signal, timeout }) {
     for (let after = { last: "", start: query.start, more: true, resume: "", bounded: false }; after.more && left > 0; ) {
       const { last, start, resume, bounded } = after;
@@ -498,11 +505,12 @@ class Cluster {
     }
   }
 
-  /** @param {any} query @param {AbortSignal} [signal] @returns {AsyncGenerator<Change, void>} */
+  /** @param {any} query @param {AbortSignal} [signal] @returns {AsyncGenerator<ReadChange, void>} */
   async *watch(query, signal) {
     const silence = Math.max(3000, Math.min(this.timeout, 10000)); // nodes send every second
-    for (let silent = 0; ; await sleep(100 + 200 * Math.random(), signal)) {
-      const at = this.current, reply = new Reply(silence, signal);
+    // A proxy that buffers shows from the start: the watch is silent again and again, while its endpoint answers other requests in between.
+    for (let begun = false, silent = 0, answers = 0; ; await sleep(100 + 200 * Math.random(), signal)) {
+      const at = this.current, reply = new Reply(silence, Infinity, signal);
       try {
         const { status, headers } = await reply.open(this.fetch, this.endpoints[at] + this.target("watch", query), { headers: this.headers });
         if (status !== 200 || !headers.has("Kvasir-Clock")) throw errorOf(status, headers, status === 200 ? "no events" : await reply.text());
@@ -511,7 +519,7 @@ class Cluster {
           const doc = JSON.parse(line.slice(6));
           if (doc.kind === "error") break; // if it lasts, the next request gets it with its status
           if (doc.kind === "listing") query = { ...query, token: undefined, from_start: true }; // a list that breaks off has to begin again
-          [query, silent] = [{ ...query, token: doc.token || query.token }, 0];
+          [query, begun] = [{ ...query, token: doc.token || query.token }, true];
           if (signal) signal.throwIfAborted();
           yield changeOf(doc);
         }
@@ -522,25 +530,26 @@ class Cluster {
       } finally {
         reply.close();
       }
-      if (silent >= 3 && (await this.ready(at, silence, signal).catch(() => false))) {
+      const answered = !begun && silent >= 2 && (await this.ready(at, silence, signal).catch(() => false));
+      if ((answers = answered ? answers + 1 : 0) === 2) {
         throw failure({ reason: "NOT_KVASIR", message: "the node answers, but its events do not arrive: turn off the buffering of the proxy in between" }, 400);
       }
-      this.current = (at + 1) % this.endpoints.length;
+      this.current = answered ? at : (at + 1) % this.endpoints.length;
     }
   }
 
   /** @param {number} at @param {number} limit @param {AbortSignal} [signal] */
   ready(at, limit, signal) {
-    return this.exchange(at, "/v1/ready", { signal }, limit, () => true);
+    return this.exchange(at, "/v1/ready", { signal }, limit, 0, () => true);
   }
 
   /**
-   * Sends a request once.
-   * @template T @param {number} at @param {string} target @param {RequestInit} request @param {number} limit
+   * Sends a request once. It fails after a limit of silence, and at the end if that is later.
+   * @template T @param {number} at @param {string} target @param {RequestInit} request @param {number} limit @param {number} end
    * @param {(text: string, headers: Headers) => T} parse
    */
-  async exchange(at, target, request, limit, parse) {
-    const reply = new Reply(limit, request.signal || undefined);
+  async exchange(at, target, request, limit, end, parse) {
+    const reply = new Reply(limit, Math.max(end, performance.now() + limit), request.signal || undefined);
     try {
       const { status, headers } = await reply.open(this.fetch, this.endpoints[at] + target, request);
       const clock = headers.get("Kvasir-Clock");
@@ -565,10 +574,11 @@ class Cluster {
   }
 }
 
-/** The reply to one request. Each step fails after a time of silence, or when a signal is aborted. */
+/** The reply to one request. Each step fails after a time of silence, at a deadline, or when a signal is aborted. */
 class Reply {
-  /** @param {number} silence @param {AbortSignal} [signal] */
-  constructor(silence, signal) {
+  /** @param {number} silence @param {number} deadline @param {AbortSignal} [signal] */
+  constructor(silence, deadline, signal) {
+    this.deadline = deadline;
     this.silence = silence;
     this.silent = false;
     this.abort = new AbortController();
@@ -609,10 +619,12 @@ class Reply {
 
   /** @template T @param {Promise<T>} step */
   inTime(step) {
-    const timer = setTimeout(() => {
+    const end = () => {
       this.silent = true;
       this.abort.abort(new Error("timed out"));
-    }, this.silence);
+    };
+    const left = this.deadline - performance.now(), timer = setTimeout(end, Math.max(0, Math.min(this.silence, left)));
+    if (left <= 0) end();
     return step.finally(() => clearTimeout(timer));
   }
 
@@ -765,7 +777,7 @@ function field(doc, name) {
   return new Uint8Array(text.length).map((_, i) => text.charCodeAt(i));
 }
 
-/** @param {any} doc @returns {StoredRecord} */
+/** @param {any} doc @returns {ReadRecord} */
 function record(doc) {
   if (!doc.version) throw new SyntaxError("it is no record");
   const key = field(doc, "key"), value = field(doc, "value");
@@ -799,7 +811,7 @@ function pageOf(text, headers) {
   return { records: docs.slice(0, -1).map(record), more: Boolean(last.more), resume: String(last.resume || ""), bounded: true };
 }
 
-/** @param {any} doc @returns {Change} */
+/** @param {any} doc @returns {ReadChange} */
 function changeOf(doc) {
   return {
     kind: doc.kind, record: doc.version ? record(doc) : null, token: doc.token || null, at: doc.at ? new Date(doc.at) : null, late: Boolean(doc.late),

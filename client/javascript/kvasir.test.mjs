@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
 import { readFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { test } from "node:test";
 import { inspect } from "node:util";
 import { ABSENT, Client, ConditionFailed, KvasirError, LockHeld, LockLost, OutcomeUnknown, VERSION } from "./kvasir.mjs";
@@ -14,6 +15,7 @@ test("an argument that is not understood is an error", async () => {
     [/one object/, () => db.scan("price/")], [/one object/, () => db.scan({}, { limit: 1 })], [/one object/, () => db.watch("price/")],
     [/one object/, () => db.scan(Buffer.from("price/"))], [/one object/, () => db.mirror("price/")], [/one object/, () => new Client([endpoint], "shop")],
     [/one object/, () => db.put("js/k", "v", 60000)], [/one object/, () => db.put("js/k", "v", ABSENT)], [/one object/, () => db.lock("js/k", 1000, 5000)],
+    [/one object/, () => db.put("js/k", "v", {}, { condition: ABSENT })], [/one object/, () => db.withLock("js/k", 1000, () => {}, {}, {})],
     [/one object/, () => db.get("js/k", "all")], [/unknown option nameSpace/, () => new Client([endpoint], { nameSpace: "shop" })],
     [/unknown option from_start/, () => db.watch({ from_start: true })], [/unknown option ttl/, () => db.get("js/k", { ttl: 1 })],
     [/want milliseconds/, () => db.lock("js/k")], [/want milliseconds/, () => db.lock("js/k", { ttl: 1000 })], [/want milliseconds/, () => db.setTtl("js/k")],
@@ -77,6 +79,34 @@ test("a write that is aborted after it was sent has an unknown outcome, and can 
 
 test("withLock releases the lock, and keeps the error of its function", async () => {
   assert.equal(await db.withLock("js/job", 3600000, () => assert.rejects(db.lock("js/job", 1000), LockHeld).then(() => 7)), 7);
+  assert.equal(await db.withLock("js/job", 3600000, (lock) => lock.release().then(() => 7)), 7);
   await assert.rejects(db.withLock("js/job", 3600000, () => db.delete("js/job")), LockLost);
   await assert.rejects(db.withLock("js/job", 3600000, () => db.delete("js/job").then(() => Promise.reject(new RangeError()))), RangeError);
+});
+
+/** Serves requests until the test ends, and returns the address. */
+async function serve(t, answer) {
+  const server = createServer(answer);
+  await new Promise((listening) => server.listen(0, "127.0.0.1", listening));
+  t.after(() => server.close().closeAllConnections());
+  return "127.0.0.1:" + server.address().port;
+}
+
+test("a reply that trickles in ends at the deadline", async (t) => {
+  const address = await serve(t, (_, reply) => {
+    const timer = setInterval(() => reply.write(" "), 10);
+    reply.on("close", () => clearInterval(timer));
+  });
+  await assert.rejects(new Client(address, { timeout: 300 }).get("k"), { reason: "NOT_REACHABLE" });
+});
+
+test("the end of an outage is not taken for a proxy that buffers", async (t) => {
+  let back = false;
+  const address = await serve(t, (request, reply) => {
+    back = back || request.url === "/v1/ready";
+    if (back) reply.writeHead(200, { "Kvasir-Clock": "1" }).end('data: {"kind":"listed"}\n\n');
+  });
+  const changes = new Client(address, { timeout: 1000 }).watch();
+  assert.equal((await changes.next()).value.kind, "listed");
+  await changes.return();
 });

@@ -229,7 +229,8 @@ class AsyncClient:
     def watch(self, prefix: Data = b"", token: str | None = None, from_start: bool = False, *, start: Data = b"", end: Data = b"",
               keys_only: bool = False, in_order: bool = False) -> AsyncGenerator[Change, None]:
         """Yields every change at least once, for as long as it is iterated. It has begun with its first watermark."""
-        return self._cluster.watch({**_range(prefix, start, end, keys_only), "token": token, "from_start": from_start, "in_order": in_order})
+        flags = {"from_start": from_start or False, "in_order": in_order or False}
+        return self._cluster.watch({**_range(prefix, start, end, keys_only), "token": token, **flags})
 
     def lock(self, key: Data, ttl: Seconds, wait: Seconds = 0) -> _Opening[AsyncLock]:
         """Acquires a lock, with await or async with. Raises LockHeld if somebody else still holds it after wait."""
@@ -530,7 +531,7 @@ class AsyncMirror(_Mirror):
     """A copy of a range of keys in memory, which a task keeps up to date until close."""
 
     async def _start(self) -> AsyncMirror:
-        listed = asyncio.Event()
+        listed, self._process = asyncio.Event(), os.getpid()
         self._task = asyncio.ensure_future(self._follow(listed.set))
         self._task.add_done_callback(lambda _: self._end())  # also if its event loop ends
         try:
@@ -543,6 +544,11 @@ class AsyncMirror(_Mirror):
             raise
         return self
 
+    def _read(self) -> dict[bytes, Change]:
+        if os.getpid() != self._process:
+            raise RuntimeError("an AsyncMirror does not follow changes after a fork: make a new one in this process")
+        return super()._read()
+
     def _end(self) -> None:
         self._ended = self._ended or ValueError("the mirror is closed")
 
@@ -550,6 +556,12 @@ class AsyncMirror(_Mirror):
         self._end()
         self._task.cancel()
         await asyncio.wait([self._task])
+
+    async def __aenter__(self) -> AsyncMirror:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
 
 class Mirror(_Mirror):
@@ -657,7 +669,7 @@ class _Cluster:
                 if writes and (self._clock is None or time.monotonic() - self._clock[1] > 60):
                     await self._ready(at, min(window + 1.5, end - time.monotonic()))
                 limit = max(0.01, min(window + 1.5, end - time.monotonic()))
-                conn = await self._take(at, limit)
+                conn = await self._take(at, limit, end)
                 began = time.monotonic()
                 if writes and self._clock and not identified:
                     now = self._clock[0] + began - self._clock[1]
@@ -669,7 +681,7 @@ class _Cluster:
                 error = e
             except BaseException:
                 if writes and began:
-                    self._abandoned = {k: t for k, t in self._abandoned.copy().items() if t > began} | {key: began + window + _CLOCK_MARGIN}
+                    self._note_unsure(key, began + window + _CLOCK_MARGIN)
                 raise
             if error.reason == "UNKNOWN_OPERATION" and operation in ("put", "delete"):  # the node has an older version
                 method, operation, attempts = operation.upper(), "kv", attempts - 1
@@ -679,13 +691,14 @@ class _Cluster:
             pause = 0 if attempts % len(self._endpoints) else random.uniform(0.05, 0.25)
             if writes and began and (error.status in (0, 500, 502, 504) or error.status < 400):
                 unsure, pause = True, max(pause, began + window + _CLOCK_MARGIN - time.monotonic())
+                self._note_unsure(key, began + window + _CLOCK_MARGIN)  # the call may be cancelled during the pause
             if error.reason == "CONTENDED" and operation == "transaction":  # no attempt with this identifier can succeed
                 if identified:
                     raise error
                 unsure = False
                 del headers["Idempotency-Key"]
             if not _may_pass(error) or time.monotonic() + pause >= end:
-                if not unsure or error.status in (409, 412):
+                if not (unsure or identified and _may_pass(error)) or error.status in (409, 412):  # an earlier call may have had the identifier
                     raise error
                 await self.connection.sleep(pause)
                 details = {"request_id": headers["Idempotency-Key"]}
@@ -708,7 +721,9 @@ class _Cluster:
                     yield record
 
     async def watch(self, query: dict[str, Any], ended: Callable[[], bool] = lambda: False) -> AsyncGenerator[Change, None]:
-        silence, silent = max(3, min(self._timeout, 10)), 0  # nodes send every second
+        silence = max(3, min(self._timeout, 10))  # nodes send every second
+        # A proxy that buffers shows from the start: the watch is silent again and again, while its endpoint answers other requests in between.
+        begun, silent, answers = False, 0, 0
         while not ended():
             at, conn, process = self._current, None, os.getpid()
             try:
@@ -721,7 +736,7 @@ class _Cluster:
                     for change in _changes(rest, piece):
                         if change.kind == "listing":  # a list that breaks off has to begin again
                             query = {**query, "token": None, "from_start": True}
-                        query, silent = {**query, "token": change.token or query.get("token")}, 0
+                        query, begun = {**query, "token": change.token or query.get("token")}, True
                         yield change
             except _BROKEN + _UNREADABLE as e:
                 silent = silent + 1 if isinstance(e, (TimeoutError, socket.timeout)) else 0
@@ -731,17 +746,22 @@ class _Cluster:
             finally:
                 if conn and os.getpid() == process:
                     conn.close()
-            if silent >= 3 and await self._is_ready(at, silence):
+            answers = answers + 1 if not begun and silent >= 2 and await self._is_ready(at, silence) else 0
+            if answers == 2:
                 raise _error("NOT_KVASIR", "the node answers, but its events do not arrive: turn off the buffering of the proxy in between", 400)
-            self._current = (at + 1) % len(self._endpoints)
+            self._current = at if answers else (at + 1) % len(self._endpoints)
             await self.connection.sleep(random.uniform(0.1, 0.3))
 
     def close(self) -> None:
         for idle in self._pool():
             _close(idle)
 
+    def _note_unsure(self, key: bytes, until: float) -> None:
+        now = time.monotonic()
+        self._abandoned = {k: t for k, t in self._abandoned.copy().items() if t > now} | {key: max(until, self._abandoned.get(key, 0))}
+
     async def _ready(self, at: int, timeout: float) -> None:
-        await self._exchange(at, await self._take(at, max(timeout, 0.01)), "GET", "/v1/ready", {}, None, lambda _, body: None)
+        await self._exchange(at, await self._take(at, max(timeout, 0.01), 0), "GET", "/v1/ready", {}, None, lambda _, body: None)
 
     async def _is_ready(self, at: int, timeout: float) -> bool:
         with contextlib.suppress(Error):
@@ -787,16 +807,18 @@ class _Cluster:
                         _close(idle)
         return self._pools.setdefault(owner, [[] for _ in self._endpoints])
 
-    async def _take(self, at: int, timeout: float) -> _Connection:
-        idle = self._pool()[at]
+    async def _take(self, at: int, timeout: float, end: float) -> _Connection:
+        """Returns a connection for a request that fails after timeout seconds of silence, and at end if that is later."""
+        idle, conn = self._pool()[at], None
         with contextlib.suppress(IndexError):
-            while True:
+            while conn is None:
                 conn = idle.pop()
-                if time.monotonic() - conn.idle_since < _MAX_IDLE and conn.is_open():
-                    conn.timeout = timeout
-                    return conn
-                conn.close()
-        return await self._connect(at, timeout)
+                if time.monotonic() - conn.idle_since >= _MAX_IDLE or not conn.is_open():
+                    conn.close()
+                    conn = None
+        conn = conn or await self._connect(at, timeout)
+        conn.timeout, conn.deadline = timeout, max(end, time.monotonic() + timeout)
+        return conn
 
     async def _connect(self, at: int, timeout: float) -> _Connection:
         conn = self.connection(self._endpoints[at], self._tls, timeout)
@@ -815,10 +837,16 @@ class _Cluster:
 # Connections
 
 class _Connection(abc.ABC):
-    """A connection of HTTP/1.1. Each step fails after timeout seconds of silence."""
+    """A connection of HTTP/1.1. Each step fails after timeout seconds of silence, or at the deadline."""
 
     def __init__(self, endpoint: urllib.parse.SplitResult, tls: ssl.SSLContext | None, timeout: float) -> None:
-        self.endpoint, self.tls, self.timeout, self.idle_since = endpoint, tls, timeout, 0.0
+        self.endpoint, self.tls, self.timeout, self.deadline, self.idle_since = endpoint, tls, timeout, math.inf, 0.0
+
+    def time_left(self) -> float:
+        """Returns how long the next step may take."""
+        if (left := self.deadline - time.monotonic()) <= 0:
+            raise TimeoutError("timed out")
+        return min(self.timeout, left)
 
     @staticmethod
     @abc.abstractmethod
@@ -866,6 +894,12 @@ class _BlockingConnection(_Connection):
         self._http = http.client.HTTPSConnection(address, timeout=self.timeout, context=self.tls) if secure else \
             http.client.HTTPConnection(address, timeout=self.timeout)
         self._http.connect()
+        setattr(self._http, "response_class", self._response)
+
+    def _response(self, sock: socket.socket, *args: Any, **kwargs: Any) -> http.client.HTTPResponse:
+        reply = http.client.HTTPResponse(sock, *args, **kwargs)
+        reply.fp = io.BufferedReader(_TimedReader(reply.fp.detach(), sock, self.time_left))
+        return reply
 
     async def request(self, method: str, target: str, headers: dict[str, str], body: bytes | None) -> tuple[int, _Headers]:
         self._http.sock.settimeout(self.timeout)
@@ -900,6 +934,24 @@ class _BlockingConnection(_Connection):
         self._http.close()
 
 
+class _TimedReader(io.RawIOBase):
+    """The timeout of a socket counts for each read, so by itself it would never end a reply that trickles in."""
+
+    def __init__(self, raw: io.RawIOBase, sock: socket.socket, time_left: Callable[[], float]) -> None:
+        self._raw, self._sock, self._time_left = raw, sock, time_left
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int | None:
+        self._sock.settimeout(self._time_left())
+        return self._raw.readinto(buffer)
+
+    def close(self) -> None:
+        self._raw.close()
+        super().close()
+
+
 class _AsyncioConnection(_Connection):
     """The standard library has no client of HTTP for asyncio."""
 
@@ -925,7 +977,7 @@ class _AsyncioConnection(_Connection):
         self._writer.write("\r\n".join(lines).encode() + (body or b""))  # a node may refuse it before it has read all
         status = 100
         while status < 200:
-            first, _, fields_text = (await self._in_time(self._reader.readuntil(b"\r\n\r\n"))).partition(b"\r\n")
+            first, _, fields_text = (await self._in_time(self._reader.readuntil, b"\r\n\r\n")).partition(b"\r\n")
             if not first.startswith(b"HTTP/1."):
                 raise http.client.BadStatusLine(repr(first[:80]))
             status, head = int(first.split()[1]), http.client.parse_headers(io.BytesIO(fields_text))
@@ -950,7 +1002,7 @@ class _AsyncioConnection(_Connection):
                 pass
         if self._left == 0:
             return b""
-        piece = await self._in_time(self._reader.read(min(self._left or 1 << 16, 1 << 20)))
+        piece = await self._in_time(self._reader.read, min(self._left or 1 << 16, 1 << 20))
         if self._left is not None:
             if not piece:
                 raise EOFError("the reply was cut off")
@@ -958,12 +1010,12 @@ class _AsyncioConnection(_Connection):
         return piece
 
     async def _line(self) -> bytes:
-        return (await self._in_time(self._reader.readuntil(b"\r\n")))[:-2]
+        return (await self._in_time(self._reader.readuntil, b"\r\n"))[:-2]
 
-    async def _in_time(self, reading: Awaitable[bytes]) -> bytes:
-        timer = asyncio.get_running_loop().call_later(self.timeout, self._reader.set_exception, TimeoutError("timed out"))
+    async def _in_time(self, read: Callable[[_T], Awaitable[bytes]], argument: _T) -> bytes:
+        timer = asyncio.get_running_loop().call_later(self.time_left(), self._reader.set_exception, TimeoutError("timed out"))
         try:
-            return await reading
+            return await read(argument)
         except asyncio.LimitOverrunError as e:
             raise http.client.LineTooLong("reply") from e
         finally:
@@ -1038,7 +1090,7 @@ def _operation(op: Mapping[str, Any]) -> dict[str, Any]:
 
 def _range(prefix: Data | None, start: Data | None, end: Data | None, keys_only: bool = False) -> dict[str, Any]:
     bounds = {"prefix": prefix, "start": start, "end": end}
-    return {**{name: b"" if key is None else _key(key) for name, key in bounds.items()}, "keys_only": keys_only}
+    return {**{name: b"" if key is None else _key(key) for name, key in bounds.items()}, "keys_only": keys_only or False}
 
 
 def _key(key: object) -> bytes:

@@ -2,10 +2,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import multiprocessing
 import os
 import pickle
 import socket
+import threading
 import time
 import unittest
 import uuid
@@ -60,6 +62,30 @@ def eventually(holds: Callable[[], bool]) -> bool:
             return True
         time.sleep(0.01)
     return False
+
+
+@contextlib.contextmanager
+def server(serve: Callable[[socket.socket, bytes], object]) -> Iterator[str]:
+    """Passes each connection and its first request to a function, and yields the address."""
+    def attend(conn: socket.socket) -> None:
+        with conn, contextlib.suppress(OSError):
+            serve(conn, conn.recv(1 << 16))
+
+    def accept() -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=attend, args=(listener.accept()[0],), daemon=True).start()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=accept, daemon=True).start()
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
+        listener.shutdown(socket.SHUT_RDWR)
+
+
+def at_node(request: bytes) -> bytes:
+    host, port = os.environ["ENDPOINT"].split(":")
+    with socket.create_connection((host, int(port))) as conn, conn.makefile("rb") as reply:
+        conn.sendall(request.replace(b"\r\n", b"\r\nConnection: close\r\n", 1))
+        return reply.read()
 
 
 def tearDownModule() -> None:
@@ -121,6 +147,11 @@ class Arguments(unittest.TestCase):
         db.set_ttl("timed", kvasir.NEVER)
         self.assertEqual([r.expires_at for r in db.scan("timed")], [None])
 
+    def test_flag_that_is_false(self) -> None:
+        loose: Any = db
+        db.put("flagged", "v")
+        self.assertEqual([r.text for r in loose.scan("flagged", keys_only="")], ["v"])
+
     def test_keys(self) -> None:
         name = uuid.uuid4()
         keys: list[tuple[Any, str]] = [(bytearray(b"array"), "array"), (memoryview(b"view"), "view"), (7, "7"), (name, str(name))]
@@ -167,7 +198,64 @@ class Locks(unittest.TestCase):
             self.assertIsNone(db.get("job"))
 
 
+class Failures(unittest.TestCase):
+    def test_reply_that_trickles_in_ends_at_the_deadline(self) -> None:
+        def trickle(conn: socket.socket, _: bytes) -> None:
+            conn.sendall(b"HTTP/1.1 200 OK\r\nKvasir-Clock: 1\r\nContent-Length: 1000000000\r\n\r\n")
+            while conn.send(b" "):
+                time.sleep(0.01)
+        with server(trickle) as address:
+            self.assertRaises(kvasir.Unavailable, kvasir.Client(address, timeout=0.3).get, "k")
+            self.assertRaises(kvasir.Unavailable, asyncio.run, kvasir.AsyncClient(address, timeout=0.3).get("k"))
+
+    def test_cancelled_write_does_not_overtake_the_next(self) -> None:
+        held: list[bytes] = []
+
+        def hold_first_write(conn: socket.socket, request: bytes) -> None:
+            if request.startswith(b"POST") and not held:
+                held.append(request)
+            else:
+                conn.sendall(at_node(request))
+
+        async def use(address: str) -> None:
+            async with kvasir.AsyncClient(address, timeout=60) as plain:
+                old = asyncio.ensure_future(plain.put("overtaken", "old"))
+                while not held:
+                    await asyncio.sleep(0.01)
+                await asyncio.wait([old], timeout=0.1)  # it has noticed the end of its connection, and pauses
+                old.cancel()
+                await plain.put("overtaken", "new")
+                at_node(held[0])
+                self.assertEqual(text_of(await plain.get("overtaken")), "new")
+        with server(hold_first_write) as address:
+            asyncio.run(use(address))
+
+    def test_end_of_an_outage_is_not_taken_for_a_proxy(self) -> None:
+        back = threading.Event()
+
+        def silent_until_asked(conn: socket.socket, request: bytes) -> None:
+            if b"/v1/ready" in request:
+                back.set()
+                conn.sendall(at_node(request))
+            elif back.is_set():
+                conn.sendall(b'HTTP/1.1 200 OK\r\nKvasir-Clock: 1\r\n\r\ndata: {"kind":"listed"}\n\n')
+            else:
+                conn.recv(1)
+        with server(silent_until_asked) as address, contextlib.closing(kvasir.Client(address, timeout=1).watch()) as changes:
+            self.assertEqual(next(changes).kind, "listed")
+
+
 class Asyncio(unittest.TestCase):
+    def test_mirror_refuses_to_be_read_after_a_fork(self) -> None:
+        def refused(mirror: kvasir.AsyncMirror) -> bool:
+            self.assertRaisesRegex(RuntimeError, "after a fork", mirror.get, "k")
+            return True
+
+        async def use() -> None:
+            async with await async_db.mirror("async/") as mirror:
+                self.assertTrue(in_child(lambda: refused(mirror))())
+        asyncio.run(use())
+
     def test_several_event_loops(self) -> None:
         async def use() -> int:
             async with async_db, async_db.lock("async/job", 3600), async_db.mirror("async/") as mirror:

@@ -47,6 +47,11 @@ func (x *exchange) connect() error {
 	if i < 0 {
 		return fault.Errorf(codes.Unimplemented, fault.ReasonUnknownOperation, "KVService has no unary method of this name")
 	}
+	for _, name := range []string{"If-Match", "If-None-Match", startByHeader, requestIDHeader, idempotencyHeader} {
+		if reads := strings.HasPrefix(methods[i].MethodName, "Get") || methods[i].MethodName == "Scan"; !reads && x.r.Header.Get(name) != "" {
+			return badRequest(name, "a call by Connect cannot have the header %s: use the fields condition and attempt of its message", name)
+		}
+	}
 	contentType, _, _ := mime.ParseMediaType(x.r.Header.Get("Content-Type")) // empty if it cannot be read
 	in, known := codecs[contentType]
 	if !known {

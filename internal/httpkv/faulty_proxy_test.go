@@ -112,7 +112,11 @@ var faults = map[string]func(p *faultyProxy, n int, w http.ResponseWriter, r *ht
 	},
 	"close connections":   nil,
 	"silence connections": nil,
+	resetAtNextUse:        nil,
 }
+
+// resetAtNextUse is what a firewall does that has forgotten its connections.
+const resetAtNextUse = "reset connections at their next use"
 
 // cuts return how much of a reply arrives.
 var cuts = []func(head, body []byte) int{
@@ -152,7 +156,7 @@ func (p *faultyProxy) begin(t *testing.T, fault string) {
 		switch fault {
 		case "close connections":
 			conn.Close()
-		case "silence connections":
+		case "silence connections", resetAtNextUse:
 			p.mu.conns[conn] = true
 		}
 	}
@@ -177,11 +181,14 @@ func (p *faultyProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fault, n, silent := faults[p.mu.fault], p.mu.requests, p.mu.conns[r.Context().Value(connKey{}).(net.Conn)]
 	if r.URL.Path == "/v1/ready" || strings.HasPrefix(r.URL.Path, "/v1/watch/") != (p.mu.fault == "hold events back") {
 		fault = nil
-	} else {
+	} else if fault == nil || !silent { // a fault does not get the requests of silent connections
 		p.mu.requests++
 	}
+	resets := p.mu.fault == resetAtNextUse
 	p.mu.Unlock()
-	if silent {
+	if silent && resets {
+		panic(http.ErrAbortHandler)
+	} else if silent {
 		_, _ = new(bytes.Buffer).ReadFrom(r.Body) // only then does the context end with the connection
 		<-r.Context().Done()
 	} else if fault == nil || !fault(p, n, w, r) {

@@ -438,6 +438,7 @@ func (c *cluster) connect(t *testing.T) {
 	c.want(t, 400, "not compressed", post+"Get", "{}", zipped...)
 	c.want(t, 400, "did not arrive whole", post+"Get", gzipped(t, `{"namespace":"shop","key":"Yw=="}`)[:40], zipped...)
 	c.want(t, 501, "want gzip", post+"Get", "{}", "Content-Type", "application/json", "Content-Encoding", "br")
+	c.want(t, 400, "If-None-Match", post+"Put", `{"namespace":"shop","key":"Yw=="}`, append(json, "If-None-Match", "*")...)
 	c.want(t, 415, "Content-Type", post+"Get", "{}")
 }
 
