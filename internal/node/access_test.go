@@ -188,9 +188,13 @@ func TestAccess(t *testing.T) {
 	may("a reader writes", false, write(reader))
 	revoke := granted("writer", "default", topologyv1.Right_RIGHT_WRITE)
 	revoke.Edit = &adminv1.AccessEdit_Revoke{Revoke: revoke.GetGrant()}
-	if resp, err := control.ChangeAccess(ctx, &adminv1.ChangeAccessRequest{Edits: []*adminv1.AccessEdit{revoke}}); err != nil || len(resp.GetBehind()) > 0 {
-		t.Fatalf("%v, %v", resp, err)
-	}
+	eventually(ctx, t, "revoke", func() error { // a busy machine may cause an election at any time
+		resp, err := control.ChangeAccess(ctx, &adminv1.ChangeAccessRequest{Edits: []*adminv1.AccessEdit{revoke}})
+		if len(resp.GetBehind()) > 0 {
+			t.Fatal(resp)
+		}
+		return err
+	})
 	may("a writer writes after the right was revoked", false, write(writer))
 	may("a reader still reads", true, read(reader))
 

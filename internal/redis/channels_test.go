@@ -190,7 +190,11 @@ func TestPublishInOneStep(t *testing.T) {
 		r := in(t, "1", door)
 		all.Go(func() {
 			for range rounds {
-				if got := r.do("eval", "return redis.call('publish', 'n', redis.call('incr', KEYS[1]))", "1", "n"); got != ":1\r\n" {
+				got := "-TRYAGAIN" // on a busy machine, the others may be ahead for too long; the script then has published nothing
+				for try := 0; try < 5 && strings.HasPrefix(got, "-TRYAGAIN"); try++ {
+					got = r.do("eval", "return redis.call('publish', 'n', redis.call('incr', KEYS[1]))", "1", "n")
+				}
+				if got != ":1\r\n" {
 					t.Errorf("the script at %s is answered with %q, want one subscriber", door, got)
 				}
 			}
