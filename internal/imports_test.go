@@ -105,14 +105,25 @@ func packages(t *testing.T) []pkg {
 	return all
 }
 
-// below returns the first element of a package's path below internal, or "".
+// below returns the name by which levels knows a package below internal, in whatever folder it is, or "".
 func below(path string) string {
 	rest, ok := strings.CutPrefix(path, module+"/internal/")
 	if !ok {
 		return ""
 	}
-	name, _, _ := strings.Cut(rest, "/")
-	return name
+	names := strings.Split(rest, "/")
+	switch names[0] {
+	case "sim", "test":
+		return "sim"
+	case "cli", "console", "bulk":
+		return "cli"
+	}
+	for _, name := range slices.Backward(names) {
+		if level(name) >= 0 {
+			return name
+		}
+	}
+	return names[0]
 }
 
 func level(name string) int {

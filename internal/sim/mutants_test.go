@@ -105,7 +105,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"set-back-with-the-clocks", "the time of the cluster is set back with its clocks", "sim", "TestClocksSetBack"},
 	{"expiry-by-the-reader", "in ordinary namespaces each node judges by its own clock what has expired", "sim", "TestExpiredForAll"},
 	{"copies-accept", "copies for reports take part in rounds", "coordinator", "TestReportingReplicasLearnWhatIsDecided"},
-	{"feed-sweep", "a mirror keeps keys that a list does not name", "../client", "TestMirrorSwapsInAList"},
+	{"feed-sweep", "a mirror keeps keys that a list does not name", "client", "TestMirrorSwapsInAList"},
 
 	// These break rules of internal/transaction/DESIGN.md.
 	{"condition-not-locked", "a key that only has a condition is not locked", "caspaxos", "TestSteps"},
@@ -209,13 +209,22 @@ func TestMutants(t *testing.T) {
 func TestMutantsOfRules(t *testing.T) {
 	only, dir := os.Getenv("KVASIR_MUTANTS"), t.TempDir()
 	programs := map[string]string{} // by package: linking takes longer than most of these tests
+	out, err := exec.Command("go", "list", "-f", "{{.Name}} {{.Dir}}", "github.com/kvasirdb/kvasir/...").Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	sources := map[string]string{}
+	for line := range strings.Lines(string(out)) {
+		name, source, _ := strings.Cut(strings.TrimSpace(line), " ")
+		sources[name] = source
+	}
 	for _, m := range testedMutants {
 		if only != "" && !slices.Contains(strings.Split(only, ","), m.name) {
 			continue
 		}
 		if programs[m.pkg] == "" {
-			programs[m.pkg] = filepath.Join(dir, filepath.Base(m.pkg)+".test")
-			build := exec.Command("go", "test", "-c", "-o", programs[m.pkg], "-tags", "pebblegozstd,mutants", "-vet=off", "-ldflags=-w", "../"+m.pkg)
+			programs[m.pkg] = filepath.Join(dir, m.pkg+".test")
+			build := exec.Command("go", "test", "-c", "-o", programs[m.pkg], "-tags", "pebblegozstd,mutants", "-vet=off", "-ldflags=-w", sources[m.pkg])
 			if out, err := build.CombinedOutput(); err != nil {
 				t.Fatalf("build the tests of %s: %v\n%s", m.pkg, err, out)
 			}
@@ -223,7 +232,7 @@ func TestMutantsOfRules(t *testing.T) {
 		t.Run(m.name, func(t *testing.T) {
 			for _, planted := range []string{"", m.name} {
 				cmd := exec.Command(programs[m.pkg], "-test.timeout=10m", "-test.run", "^"+m.test+"$")
-				cmd.Dir, cmd.Env = "../"+m.pkg, append(os.Environ(), envMutant+"="+planted)
+				cmd.Dir, cmd.Env = sources[m.pkg], append(os.Environ(), envMutant+"="+planted)
 				out, err := cmd.CombinedOutput()
 				if caught := strings.Contains(string(out), "--- FAIL: "+m.test); caught != (planted != "") || !caught && err != nil {
 					t.Errorf("%s with %q: fails is %t: %v\n%s", m.test, planted, caught, err, out)
