@@ -1,8 +1,8 @@
 package client
 
 import (
-	"github.com/kvasirdb/kvasir/internal/quorum"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // Programs pass one list of options to many calls, so a method ignores an option that means nothing for it, such as TTL for Get. It

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 )
 
 // Mirror is a copy of a range of keys in memory, which follows their changes. Reading it takes no request, and also works

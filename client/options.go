@@ -9,8 +9,8 @@ import (
 	"net"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/fault"
-	"github.com/kvasirdb/kvasir/internal/quorum"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/secure"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/hlc"
-	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 

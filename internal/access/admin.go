@@ -3,7 +3,7 @@ package access
 import (
 	"context"
 
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // Admit decides what somebody may see at the admin port: see admin.Server. All users that the cluster knows may see metrics and

@@ -1,8 +1,8 @@
 package agreed
 
 import (
-	"github.com/kvasirdb/kvasir/internal/mutant"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // MovesPerNode bounds the moves into and out of one node that are under way.

@@ -21,7 +21,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // DefaultCluster is the name of the cluster in certificates, unless the authority was created for another one.

@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/atomicfile"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/secure"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // Kind says whose certificate it is. It is a part of the URI in the certificate, and of its path.

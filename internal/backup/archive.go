@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
 // changesDir has the archive: the feeds of namespaces, cut into segments.

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
 // change is a write that a feed has told of. Unlike in a layer, a deletion has a version.

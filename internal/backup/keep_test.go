@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/hlc"
-	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // made describes a backup: its namespaces, "all" first if it is one of the cluster, -NAME for a namespace that is dropped meanwhile,

@@ -10,8 +10,8 @@ import (
 	"math"
 	"slices"
 
-	"github.com/kvasirdb/kvasir/internal/hlc"
-	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // entry is a record of a layer without its value, or a deleted key.

@@ -6,7 +6,7 @@ import (
 	"math/bits"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/ring"
+	"github.com/kvasirdb/kvasir/internal/core/ring"
 )
 
 // Order is the order in which a restore sends records. A restore must continue in the order in which it began. So a change of how

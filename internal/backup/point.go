@@ -9,7 +9,7 @@ import (
 	"iter"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
 // Point is a moment to which a namespace can be restored: a backup, and the changes from there on.

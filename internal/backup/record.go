@@ -7,7 +7,7 @@ import (
 	"errors"
 	"iter"
 
-	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // Record is a value under its key.

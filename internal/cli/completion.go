@@ -7,10 +7,10 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/kvasirdb/kvasir/internal/capacity"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/capacity"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 func namespaceNames(t *topology.Topology) []string {

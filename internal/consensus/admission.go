@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 )
 
 // admission decides when a server with an empty store takes part. Either the group is new, or this server has

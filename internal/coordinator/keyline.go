@@ -4,9 +4,9 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/kvasirdb/kvasir/internal/caspaxos"
-	"github.com/kvasirdb/kvasir/internal/mutant"
-	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // maxJoined is how many changes one round carries out.

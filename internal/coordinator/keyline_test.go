@@ -3,9 +3,9 @@ package coordinator
 import (
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/caspaxos"
-	"github.com/kvasirdb/kvasir/internal/hlc"
-	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // A record shows that a request was not carried out if it neither names it nor may have forgotten it.

@@ -11,18 +11,18 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/core/transaction"
 	"github.com/kvasirdb/kvasir/internal/fault"
-	"github.com/kvasirdb/kvasir/internal/hlc"
-	"github.com/kvasirdb/kvasir/internal/mutant"
-	"github.com/kvasirdb/kvasir/internal/record"
-	"github.com/kvasirdb/kvasir/internal/topology"
-	"github.com/kvasirdb/kvasir/internal/transaction"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // locking is one attempt of a transaction at its coordinator: it locks the keys, and ends the locks. The rules are those of
-// internal/transaction/DESIGN.md. A transaction over one key needs no lock, and is a write like any other.
+// internal/core/transaction/DESIGN.md. A transaction over one key needs no lock, and is a write like any other.
 type locking struct {
 	c         *Coordinator
 	namespace *topology.Namespace

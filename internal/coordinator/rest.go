@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // Nobody waits while a transaction is carried out, unless somebody needs one of its keys. So transactions that are done rest until

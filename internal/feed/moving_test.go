@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/record"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // The old node of a slot and one other replica have accepted a record. It is decided when the old node gives it to the newcomer.

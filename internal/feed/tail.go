@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/changelog"
-	"github.com/kvasirdb/kvasir/internal/hlc"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // tailFor is how long a tail keeps its batches, if it has room. A watch that falls further behind reads for itself.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/coordinator"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/fault"
-	"github.com/kvasirdb/kvasir/internal/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/storage"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // metaAssignments is the store's key for the assignments, metaPulled the one for their progress.

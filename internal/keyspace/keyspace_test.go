@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
 // namespace is a Cluster with a follower. Its feed tells only what the test passes on.

@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/httpkv"
 	"github.com/kvasirdb/kvasir/internal/port"
 	"github.com/kvasirdb/kvasir/internal/redis"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/secure"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // doors are the ports for clients that do not speak gRPC. They share a client of the cluster, since that finds out what became of

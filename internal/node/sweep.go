@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/storage"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // sweepInterval is the least time between two sweeps. A sweep checks everything that the node holds, and

@@ -3,7 +3,7 @@ package placement
 import (
 	"slices"
 
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // Copies returns the reporting nodes that should have the copies of each vnode of a namespace.

@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/agreed"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // Node is a node as placement sees it.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/agreed"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // Change says which nodes are to have slots.

@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 

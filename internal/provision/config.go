@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // The kinds of provisioners. With KindRecommend there is none: the orchestrators only say

@@ -13,7 +13,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 const (

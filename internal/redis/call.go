@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/pubsub"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // call is a command that is being served. The calls of a wave read their connection, and change only themselves, unless they

@@ -12,10 +12,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/glob"
 	"github.com/kvasirdb/kvasir/internal/keyspace"
 	"github.com/kvasirdb/kvasir/internal/pubsub"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // The channels for events begin with one of these, followed by the database, "__:", and the key or the event.

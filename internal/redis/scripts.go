@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/transaction"
 	"github.com/kvasirdb/kvasir/internal/script"
-	"github.com/kvasirdb/kvasir/internal/spelling"
-	"github.com/kvasirdb/kvasir/internal/transaction"
 )
 
 // scriptKeys returns the keys that EVAL names, or why their number is wrong.

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/pubsub"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // listener is what a connection has from its first subscription on. The connection's goroutine waits for commands, so a second

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/transaction"
+	"github.com/kvasirdb/kvasir/internal/core/transaction"
 )
 
 // queue has the commands between MULTI and EXEC.

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/storage"
 )
 

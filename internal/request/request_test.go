@@ -10,8 +10,8 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/fault"
-	"github.com/kvasirdb/kvasir/internal/quorum"
 	"github.com/kvasirdb/kvasir/internal/request"
 )
 

@@ -3,8 +3,8 @@ package sim
 import (
 	"slices"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/invariant"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // revocation is an acknowledged loss of rights, or nil.

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/agreed"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/provision"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // Settings of the control loops. Times are short, so that much happens in minutes.

@@ -82,7 +82,7 @@ var mutants = []struct{ name, what, faults string }{
 }
 
 // testedMutants are planted bugs that a run rarely finds, with the tests that do. Most break rules of
-// internal/caspaxos/DESIGN.md.
+// internal/core/caspaxos/DESIGN.md.
 var testedMutants = []struct{ name, what, pkg, test string }{
 	{"ingested-sets", "files that vnodes move in hold Sets, not Merges", "storage", "TestIngestedRecordsJoin"},
 	// In a run, the next change of the topology has the node delete them again.
@@ -107,7 +107,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"copies-accept", "copies for reports take part in rounds", "coordinator", "TestReportingReplicasLearnWhatIsDecided"},
 	{"feed-sweep", "a mirror keeps keys that a list does not name", "client", "TestMirrorSwapsInAList"},
 
-	// These break rules of internal/transaction/DESIGN.md.
+	// These break rules of internal/core/transaction/DESIGN.md.
 	{"condition-not-locked", "a key that only has a condition is not locked", "caspaxos", "TestSteps"},
 	{"refused-lock-unmarked", "a key refuses a transaction without a trace", "caspaxos", "TestSteps"},
 	{"mark-not-kept", "the first key forgets a transaction while other keys are locked", "caspaxos", "TestSteps"},

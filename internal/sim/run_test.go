@@ -21,8 +21,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/agreed"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sim"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // The environment of TestSim and its processes. Each seed has a process of its own, because pooled channels of a store

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sim"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // The nodes' reports show whether writes and reads succeed: first with a full disk, then also with a dead node.

@@ -3,8 +3,8 @@ package storage
 import (
 	"fmt"
 
-	"github.com/kvasirdb/kvasir/internal/mutant"
-	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // In conditional namespaces a write is stored in two steps. Prepare promises a round that no lower ballot is

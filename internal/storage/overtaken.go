@@ -3,7 +3,7 @@ package storage
 import (
 	"sync/atomic"
 
-	"github.com/kvasirdb/kvasir/internal/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
 // Overtaken is a write whose key had a later record on disk before the write arrived. The join has kept that record.

@@ -1,8 +1,8 @@
 package storage
 
 import (
-	"github.com/kvasirdb/kvasir/internal/mutant"
-	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // recordCache holds records that are read often or were written lately. Reads of them need neither search the levels of

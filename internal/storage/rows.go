@@ -11,10 +11,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/kvasirdb/kvasir/internal/changelog"
-	"github.com/kvasirdb/kvasir/internal/hlc"
-	"github.com/kvasirdb/kvasir/internal/mutant"
-	"github.com/kvasirdb/kvasir/internal/record"
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // The key of a row is

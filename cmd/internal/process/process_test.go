@@ -19,7 +19,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
 	"github.com/kvasirdb/kvasir/internal/access"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 type inner struct {

@@ -14,7 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/authority"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/spelling"
 )
 
 // defaultAuthority is where kvctl tls keeps the authority, below the working directory.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/spelling"
 )
 
 // ArgsOf checks arguments against a usage line such as "describe KEY [NODE]".

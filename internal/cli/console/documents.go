@@ -6,8 +6,8 @@ import (
 	"math"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/document"
-	"github.com/kvasirdb/kvasir/internal/hlc"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 

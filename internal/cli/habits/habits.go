@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/spelling"
 )
 
 // Habit is the purpose of a command of another tool, and the command of kvctl that does the same.

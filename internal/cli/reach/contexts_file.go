@@ -16,9 +16,9 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/atomicfile"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/core/spelling"
 	"github.com/kvasirdb/kvasir/internal/rpc"
 	"github.com/kvasirdb/kvasir/internal/secure"
-	"github.com/kvasirdb/kvasir/internal/spelling"
 )
 
 // ConfigDir is the directory in which kvctl remembers the contexts and the last development cluster. It is ""

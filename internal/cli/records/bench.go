@@ -18,7 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bench"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // benchFlags are the flags of bench.

@@ -21,7 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/parquet"
 	"github.com/kvasirdb/kvasir/internal/cli/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/workbook"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // fileKind is the format of a file.

@@ -20,8 +20,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/input"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/core/transaction"
 	"github.com/kvasirdb/kvasir/internal/document"
-	"github.com/kvasirdb/kvasir/internal/transaction"
 )
 
 func Transaction(term *console.Terminal, cluster *reach.Connection) *cobra.Command {

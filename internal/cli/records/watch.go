@@ -17,9 +17,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/atomicfile"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/core/spelling"
 	"github.com/kvasirdb/kvasir/internal/document"
 	"github.com/kvasirdb/kvasir/internal/fault"
-	"github.com/kvasirdb/kvasir/internal/spelling"
 )
 
 type watchFlags struct {

@@ -10,10 +10,10 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/ring"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/document"
-	"github.com/kvasirdb/kvasir/internal/quorum"
-	"github.com/kvasirdb/kvasir/internal/ring"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 func Show(term *console.Terminal, cluster *reach.Connection) *cobra.Command {

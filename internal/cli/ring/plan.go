@@ -15,10 +15,10 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/placement"
-	"github.com/kvasirdb/kvasir/internal/quorum"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // planRequest is the change that the flags ask for.

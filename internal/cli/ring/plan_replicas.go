@@ -10,9 +10,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/placement"
-	"github.com/kvasirdb/kvasir/internal/quorum"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // replicasDoc shows the ring with another N of a namespace. Its moves have no From: they

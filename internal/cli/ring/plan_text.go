@@ -8,8 +8,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/placement"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // share writes how much of all slots some are.

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/orchestrator"
-	"github.com/kvasirdb/kvasir/internal/topology"
 )
 
 // Keys of a structure with yaml tags, as kvnode and kvorch know them.

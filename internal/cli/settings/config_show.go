@@ -8,7 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 func ConfigShow(term *console.Terminal, cluster *reach.Connection) *cobra.Command {

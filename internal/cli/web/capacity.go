@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/capacity"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/spelling"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/capacity"
+	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 var capacityPage = &page{

@@ -10,8 +10,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/spelling"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // The list is read once. An open page only follows the right to it.

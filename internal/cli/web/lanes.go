@@ -8,7 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // lanes are a timeline as a picture: a bar for each replica, and a line at the time of the answer.

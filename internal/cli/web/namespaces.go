@@ -9,8 +9,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/quorum"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 var namespacesPage = &page{name: "namespaces", Title: "Namespaces", Link: "namespaces", live: []string{"table", "keys"}, update: drawNamespaces}

@@ -11,7 +11,7 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 const (

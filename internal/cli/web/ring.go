@@ -10,8 +10,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/spelling"
-	"github.com/kvasirdb/kvasir/internal/topology"
+	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 var ringPage = &page{name: "ring", Title: "Ring", Link: "ring", live: []string{"verdict", "picture", "form", "moves"}, update: drawRing}

@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/spelling"
 )
 
 // keyText writes a key for pages, forms and addresses: unchanged if people can see and type all of it, else as a quoted string.

@@ -1,0 +1,250 @@
+package caspaxos
+
+import (
+	"math"
+	"strconv"
+
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+)
+
+// Verb says what a change does to a key.
+type Verb uint8
+
+// The verbs.
+const (
+	// Settle writes again what was found, so that a majority has it.
+	Settle Verb = iota
+	Put
+	Delete
+	// Add adds to a number.
+	Add
+	// Append adds bytes to the end of the value.
+	Append
+	// SetExpiry changes when the value expires. The value keeps its version.
+	SetExpiry
+	// Check only judges the condition.
+	Check
+	// Restore stores a value with the version that it had, unless the key has a later one.
+	Restore
+)
+
+// When is the condition of a change.
+type When uint8
+
+// The conditions.
+const (
+	Always When = iota
+	IfAbsent
+	IfPresent
+	IfVersion
+	// IfUnchanged is IfVersion, and the value must expire at the same time.
+	IfUnchanged
+)
+
+// Verdict is what became of a change. The numbers are part of the format of records.
+type Verdict uint8
+
+// The verdicts.
+const (
+	Done Verdict = iota + 1
+	ConditionFailed
+	// NoValue: the change needs a value, and there is none.
+	NoValue
+	NotANumber
+	Overflow
+	// TooLong: the value would be longer than is allowed.
+	TooLong
+
+	// RequestForgotten: nothing tells whether an earlier attempt has written the key.
+	RequestForgotten
+	// RequestReused: the identifier of the request belongs to another one.
+	RequestReused
+
+	// GivenUp: the transaction was refused for another reason than what it asks of this key.
+	GivenUp
+	// Locked: the transaction has locked the key.
+	Locked
+	// Blocked: another transaction has locked the key, so the change has to wait.
+	Blocked
+	// Postponed: the round has written as much as a log of changes takes of one, so the change is left to the next.
+	Postponed
+)
+
+// Change is what a client wants done to a key.
+type Change struct {
+	Verb Verb
+	When When
+	// Version is for IfVersion and IfUnchanged, ExpiresAt for the latter. For Restore and CarryOut, Version is the one that the
+	// value gets.
+	Version   record.Version
+	ExpiresAt int64
+	// Value is for Put and Append, By for Add.
+	Value []byte
+	By    int64
+	// Expiry returns when a value expires that gets its time to live at some time, 0 for never. Both are in
+	// milliseconds since 1970.
+	Expiry func(at int64) int64
+	// KeepExpiry makes Put leave the expiry of a present value as it is.
+	KeepExpiry bool
+	// MaxValue is how long a value may become.
+	MaxValue int
+
+	// Transaction identifies the request, also if it has no other keys.
+	record.Transaction
+	// Sent is set if a replica may have accepted the change, or may still do so.
+	Sent bool
+
+	Step Step
+	// Age, First and Others are as in record.Lock.
+	Age    hlc.Timestamp
+	First  []byte
+	Others [][]byte
+}
+
+// Floor returns the time that the version of a change has to be above.
+func (c *Change) Floor() hlc.Timestamp {
+	switch {
+	case c.Verb == Restore, c.Step == CarryOut:
+		return c.Version.Time
+	case c.Step != Alone:
+		return c.Since // or the key would not refuse the transaction once it has dropped the refusal
+	}
+	return 0
+}
+
+// Outcome is the result of a change.
+type Outcome struct {
+	Verdict Verdict
+	// Version is that of the write.
+	Version record.Version
+	// Number is the result of Add, or the length of the value after Append.
+	Number int64
+	// Present is the record by which a change was judged. Its kind is not record.Value if the key had no value.
+	Present record.Record
+	// Before is set if an earlier attempt had this outcome. Present is then later than that.
+	Before bool
+	// Lock is the one by which the change is blocked.
+	Lock *record.Lock
+	// Others are the other keys of a transaction, if its first key has a lock or a mark.
+	Others [][]byte
+	// Wrote is what the change has written, if anything. It is set only with Found.Logged.
+	Wrote *changelog.Write
+}
+
+// state is a key between two changes of one round.
+type state struct {
+	// rec has neither the lock nor the marks.
+	rec   record.Record
+	live  bool
+	lock  *record.Lock
+	marks []record.Mark
+}
+
+// note has the key remember what became of a request.
+func (s *state) note(t record.Transaction, v Verdict, version record.Version, number int64) {
+	l := s.rec.Ledger
+	l.Requests = l.Requests.With(record.Request{ID: t.ID, Contents: t.Contents, Verdict: uint8(v), Version: version, Number: number})
+}
+
+// restore stores a value of a backup, and reports whether it was later than what the key had.
+func (s *state) restore(c *Change, at int64) bool {
+	if s.rec.Written().Compare(c.Version) >= 0 {
+		return false
+	}
+	ledger := *s.rec.Ledger
+	// Requests from before the backup could have been carried out then.
+	ledger.Written, ledger.Forgotten = c.Version, max(ledger.Forgotten, c.Version.Time)
+	s.rec = record.Record{Kind: record.Value, Payload: c.Value, ExpiresAt: c.Expiry(at), Ledger: &ledger}
+	s.live = s.rec.IsLive(at)
+	return true
+}
+
+// present returns the value as clients see it.
+func (s *state) present() record.Record {
+	if !s.live {
+		return record.Record{}
+	}
+	return s.rec
+}
+
+// meets reports whether the condition of a change is met.
+func (s *state) meets(c *Change) bool {
+	switch c.When {
+	case IfAbsent:
+		return !s.live
+	case IfPresent:
+		return s.live
+	case IfVersion:
+		return s.live && s.rec.Written() == c.Version
+	case IfUnchanged:
+		return s.live && s.rec.Written() == c.Version && s.rec.ExpiresAt == c.ExpiresAt
+	}
+	return true
+}
+
+// apply changes the key, unless the verdict is a refusal. at is the time of the change.
+func (s *state) apply(c *Change, version record.Version, at int64) (_ Verdict, number int64) {
+	if !s.meets(c) {
+		return ConditionFailed, 0
+	}
+	next := record.Record{Kind: record.Value}
+	switch c.Verb {
+	case Check:
+		return Done, 0
+	case Put:
+		next.Payload, next.ExpiresAt = c.Value, s.rec.ExpiresAt
+		if !s.live || !c.KeepExpiry {
+			next.ExpiresAt = c.Expiry(at)
+		}
+	case Delete:
+		next.Kind = record.Tombstone
+	case SetExpiry:
+		if !s.live {
+			return NoValue, 0
+		}
+		s.rec.ExpiresAt = c.Expiry(at)
+		s.live = s.rec.IsLive(at)
+		return Done, 0
+	case Add, Append:
+		next.ExpiresAt = s.rec.ExpiresAt
+		if !s.live {
+			next.ExpiresAt = c.Expiry(at)
+		}
+		var refused Verdict
+		if c.Verb == Add {
+			old := []byte("0")
+			if s.live {
+				old = s.rec.Payload
+			}
+			number, refused = sum(old, c.By)
+			next.Payload = strconv.AppendInt(nil, number, 10)
+		} else {
+			old := s.present().Payload
+			next.Payload = append(old[:len(old):len(old)], c.Value...)
+			if number = int64(len(next.Payload)); len(next.Payload) > c.MaxValue {
+				refused = TooLong
+			}
+		}
+		if refused != 0 {
+			return refused, 0
+		}
+	}
+	ledger := *s.rec.Ledger
+	ledger.Written, next.Ledger = version, &ledger
+	s.rec, s.live = next, next.IsLive(at)
+	return Done, number
+}
+
+// sum adds to a number in decimal digits.
+func sum(text []byte, by int64) (int64, Verdict) {
+	n, err := strconv.ParseInt(string(text), 10, 64)
+	switch {
+	case err != nil || string(strconv.AppendInt(nil, n, 10)) != string(text): // " 7", "+7" and "07" are text
+		return 0, NotANumber
+	case by > 0 && n > math.MaxInt64-by, by < 0 && n < math.MinInt64-by:
+		return 0, Overflow
+	}
+	return n + by, 0
+}

@@ -1,0 +1,206 @@
+// Package caspaxos has the rules by which writes of conditional namespaces are decided: what the replies
+// of replicas mean, and which record a round proposes. It follows CASPaxos (Denis Rystsov, "CASPaxos:
+// Replicated State Machines without logs", 2018): each key is a register of its own, and the record that
+// a replica has accepted is the record that it stores. The package never sends a message, and reads no
+// clock. DESIGN.md explains the protocol.
+package caspaxos
+
+import (
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+)
+
+// Reply is what a node says of a key.
+type Reply struct {
+	// Record has kind 0 if the node has none. Its payload is missing unless Whole is set.
+	Record record.Record
+	Whole  bool
+	// Certificate and Promise are those of the vnode, and Clock is the node's hybrid clock.
+	Certificate, Promise, Clock hlc.Timestamp
+}
+
+// Poll has the replies of the nodes of one key, by slots.
+type Poll struct {
+	slots []quorum.Slot
+	need  int
+	nodes []uint64
+	// replies[i] is that of nodes[i].
+	replies []Reply
+}
+
+// NewPoll returns a poll in which need of the slots have to reply. The slots are those that reads use.
+func NewPoll(slots []quorum.Slot, need int) *Poll {
+	return &Poll{slots: slots, need: need, nodes: make([]uint64, 0, len(slots)+1), replies: make([]Reply, 0, len(slots)+1)}
+}
+
+// Add notes the reply of a node.
+func (p *Poll) Add(node uint64, r Reply) {
+	p.nodes, p.replies = append(p.nodes, node), append(p.replies, r)
+}
+
+func (p *Poll) of(node uint64) *Reply {
+	for i, n := range p.nodes {
+		if n == node {
+			return &p.replies[i]
+		}
+	}
+	return nil
+}
+
+// told returns the replies of a slot. It counts only if all nodes that must have a write have replied,
+// and one of them has everything that the slot has accepted: a node that is still being filled cannot
+// speak for the slot.
+func (p *Poll) told(s quorum.Slot) (_ [2]*Reply, ok bool) {
+	var out [2]*Reply
+	if s.Read == 0 && !mutant.On("unfilled-votes") {
+		return out, false
+	}
+	for i, n := range s.Write {
+		if n == 0 {
+			continue
+		}
+		if out[i] = p.of(n); out[i] == nil {
+			return out, false
+		}
+	}
+	return out, true
+}
+
+// Told returns how many slots have replied.
+func (p *Poll) Told() (n int) {
+	for _, s := range p.slots {
+		if _, ok := p.told(s); ok {
+			n++
+		}
+	}
+	return n
+}
+
+// Reached reports whether enough slots have replied.
+func (p *Poll) Reached() bool { return p.Told() >= p.need }
+
+// Found is what the slots of a poll that have replied hold together.
+type Found struct {
+	// Record is the greatest one. Its kind is 0 if there is none, or if it is dead and may have been
+	// removed. Its payload is missing unless Whole is set.
+	Record record.Record
+	Whole  bool
+	// Held is set if a majority of slots holds Record, each with all its nodes. Then it is decided:
+	// every later round finds it.
+	Held bool
+	// Holders are the nodes that hold Record, Stale those that replied and do not.
+	Holders, Stale []uint64
+	// Forgotten is the latest version of a request that may have written the key without a trace in
+	// Record.
+	Forgotten hlc.Timestamp
+	// Clock is the latest clock of the nodes.
+	Clock hlc.Timestamp
+	// Logged says that the namespace has a log of changes, for which Propose sets Outcome.Wrote.
+	Logged bool
+	// Finished, unless it is nil, reports whether a transaction is known to lock no key, so that Propose may drop its mark.
+	Finished func(record.Transaction) bool
+}
+
+// certificate returns the greatest certificate of all replies. All replicas held equal records up to it,
+// so a record that is dead by it is the same as none: some replicas have removed it, and others not yet.
+func (p *Poll) certificate() (c hlc.Timestamp) {
+	for i := range p.replies {
+		c = max(c, p.replies[i].Certificate)
+	}
+	return c
+}
+
+func lasting(r record.Record, certificate hlc.Timestamp) record.Record {
+	if at, dies := r.DeadAt(); dies && at <= certificate {
+		return record.Record{}
+	}
+	return r
+}
+
+// Found returns the greatest record of the slots that have replied.
+func (p *Poll) Found() Found {
+	certificate := p.certificate()
+	var top record.Record
+	for _, s := range p.slots {
+		replies, ok := p.told(s)
+		if !ok {
+			continue
+		}
+		for _, r := range replies {
+			if r == nil {
+				continue
+			}
+			if rec := lasting(r.Record, certificate); record.CompareHeaders(rec, top) > 0 {
+				top = rec
+			}
+		}
+	}
+	return p.found(top, certificate)
+}
+
+// Agreed returns the record that a majority of slots holds, even if another slot has a later one: that
+// one may never be decided. It reports false if there is none.
+func (p *Poll) Agreed() (Found, bool) {
+	if mutant.On("greatest-read") {
+		return p.Found(), true
+	}
+	certificate := p.certificate()
+	for _, s := range p.slots {
+		replies, ok := p.told(s)
+		if !ok {
+			continue
+		}
+		for _, r := range replies {
+			if r == nil {
+				continue
+			}
+			if f := p.found(lasting(r.Record, certificate), certificate); f.Held {
+				return f, true
+			}
+		}
+	}
+	return Found{}, false
+}
+
+// found describes who holds a record.
+func (p *Poll) found(rec record.Record, certificate hlc.Timestamp) Found {
+	f := Found{Record: rec}
+	for i := range p.replies {
+		r := &p.replies[i]
+		f.Clock = max(f.Clock, r.Clock)
+		if has := lasting(r.Record, certificate); record.CompareHeaders(has, rec) != 0 {
+			f.Stale = append(f.Stale, p.nodes[i])
+			continue
+		}
+		f.Holders = append(f.Holders, p.nodes[i])
+		if r.Whole && !f.Whole {
+			f.Record, f.Whole = lasting(r.Record, certificate), true
+		}
+		if rec.Kind == 0 && !mutant.On("collected-without-trace") {
+			f.Forgotten = max(f.Forgotten, r.Promise)
+		}
+	}
+	f.Whole = f.Whole || rec.Kind != record.Value
+	if rec.Ledger != nil {
+		f.Forgotten = max(f.Forgotten, rec.Ledger.Forgotten)
+	}
+	held := 0
+	for _, s := range p.slots {
+		if replies, ok := p.told(s); ok && holds(replies, rec, certificate) {
+			held++
+		}
+	}
+	f.Held = held >= p.need
+	return f
+}
+
+func holds(replies [2]*Reply, rec record.Record, certificate hlc.Timestamp) bool {
+	for _, r := range replies {
+		if r != nil && record.CompareHeaders(lasting(r.Record, certificate), rec) != 0 {
+			return false
+		}
+	}
+	return true
+}

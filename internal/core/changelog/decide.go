@@ -1,0 +1,125 @@
+package changelog
+
+import (
+	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+)
+
+// Effect is a write that has taken effect, with the row that tells of it.
+type Effect struct {
+	Write
+	Row *Row
+}
+
+// Evidence is what a reader knows of one key.
+type Evidence struct {
+	// Rows are in order, and none is Late. Those up to UpTo are to be judged. Of the later ones, none is left out before the last.
+	Rows []*Row
+	UpTo hlc.Timestamp
+	// Current is what a quorum holds, or nil if that was not read. Its kind is 0 if there is no record.
+	Current *record.Record
+	// Whole says that there are no more rows that could matter.
+	Whole bool
+	// NowMillis is the time by which expiry is judged.
+	NowMillis int64
+}
+
+// judged returns how many rows are to be judged.
+func (e *Evidence) judged() int {
+	if i := slices.IndexFunc(e.Rows, func(r *Row) bool { return r.Time > e.UpTo }); i >= 0 {
+		return i
+	}
+	return len(e.Rows)
+}
+
+// Joined returns the writes of a key of an ordinary namespace that a watch has to tell, or false if the evidence is not enough.
+//
+// A write that only a minority has may be lost with a disk, and a cache would keep a value that never was (rule 5). It is told if a
+// quorum has it or a later one. That is true of every write that was acknowledged, until its key is dead and collected.
+func (e *Evidence) Joined() (effects []Effect, enough bool) {
+	// Of the rows from r on, sure is the greatest version that a majority has, and dead the greatest that is dead. Searching forwards
+	// from each row would take quadratic time for a hot key.
+	var sure, dead record.Version
+	for _, r := range slices.Backward(e.Rows) {
+		covers := func(v record.Version) bool { return v.Compare(r.Record.Version) >= 0 }
+		if r.Sure() && !covers(sure) {
+			sure = r.Record.Version
+		}
+		if !r.Record.IsLive(e.NowMillis) && !covers(dead) {
+			dead = r.Record.Version
+		}
+		switch {
+		case r.Time > e.UpTo:
+			continue
+		case covers(sure) || mutant.On("feed-agree"):
+		case e.Current == nil:
+			return nil, false
+		case e.Current.Kind != 0:
+			if !covers(e.Current.Version) {
+				continue
+			}
+		case covers(dead):
+		case !e.Whole:
+			return nil, false
+		default:
+			continue
+		}
+		effects = append(effects, Effect{WriteOf(r.Record), r})
+	}
+	slices.Reverse(effects)
+	return effects, true
+}
+
+// Decided is Joined for a conditional namespace, where a record that a minority has accepted may or may not have taken effect. It has
+// if a later round that is decided came after it, so the rows are followed backwards from such a round, the anchor.
+//
+// A transaction writes its keys after it has locked them, with the time of its last lock. So the anchor must have no lock up to UpTo,
+// and the effects include such writes from beyond UpTo. Otherwise a watermark could pass a part of a transaction.
+func (e *Evidence) Decided() (effects []Effect, enough bool) {
+	judged := e.judged()
+	if judged == 0 {
+		return nil, true
+	}
+	free := func(lock hlc.Timestamp) bool { return lock == 0 || lock > e.UpTo || mutant.On("feed-passes-locks") }
+	real, end, doubts := map[hlc.Timestamp]bool{}, 0, false
+	for i, r := range e.Rows {
+		if i >= judged-1 && r.Sure() && free(r.Lock) && (r.Note != nil || !doubts) {
+			end = i + 1
+			break
+		}
+		doubts = doubts || !r.Sure()
+	}
+	// unwritten says that what took effect next has found the key unwritten. If it had a record, that was dead and was collected.
+	unwritten := false
+	if end == 0 {
+		if e.Current == nil || !e.Whole || !free(NewRow(0, nil, *e.Current, nil).Lock) {
+			return nil, false
+		}
+		for _, t := range timesOf(*e.Current) {
+			real[t] = true
+		}
+		end, unwritten = len(e.Rows), e.Current.Written().IsZero()
+	}
+	for i, r := range slices.Backward(e.Rows[:end]) {
+		writes, after := r.Told()
+		took := r.Sure() || real[r.Record.Version.Time] || unwritten && !r.Record.IsLive(e.NowMillis) || mutant.On("feed-agree")
+		for _, w := range slices.Backward(writes) {
+			// A write that took effect proves those before it. The time of one that was found proves nothing of its expiry.
+			took = took || real[w.At] && !w.Found && r.Note != nil
+			if (took || e.Current != nil && w.ShownBy(*e.Current)) && (i < judged || w.At < Before(r.Time, MaxRound)) {
+				effects = append(effects, Effect{w, r})
+			}
+		}
+		if took && r.Note != nil {
+			unwritten = after[1] == 0
+			for _, t := range after {
+				real[t] = true
+			}
+		}
+	}
+	slices.Reverse(effects)
+	return effects, true
+}

@@ -1,0 +1,131 @@
+package changelog
+
+import (
+	"encoding/binary"
+	"errors"
+	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+)
+
+// Write is a change of a key as clients see it.
+type Write struct {
+	// At is when it was made. For a change of an expiry that is later than Version.Time.
+	At        hlc.Timestamp
+	Version   record.Version
+	Kind      record.Kind
+	ExpiresAt int64
+	Value     []byte
+	// Found says that an earlier round made the write, of which it is not known that a majority has accepted it.
+	Found bool
+}
+
+// WriteOf returns the write that a record shows.
+func WriteOf(rec record.Record) Write {
+	return Write{At: rec.Written().Latest(), Version: rec.Written(), Kind: rec.Kind, ExpiresAt: rec.ExpiresAt, Value: rec.Payload}
+}
+
+// ShownBy reports whether a record shows the write.
+func (w Write) ShownBy(rec record.Record) bool {
+	return w.Version == rec.Written() && w.Kind == rec.Kind && w.ExpiresAt == rec.ExpiresAt
+}
+
+// Note is what the record of a round of a conditional namespace does not tell: a round may make several writes, or none.
+type Note struct {
+	// After are the ballot of the record that the round has found, the time of its write, and those of writes before. If the
+	// round is decided, they have all taken effect.
+	After  []hlc.Timestamp
+	Writes []Write
+	// inRecord says that the value of the last write is that of the record, and is not repeated.
+	inRecord bool
+}
+
+// NewNote returns the note of a round that has found a record and proposes the next one, by some writes. held says that a majority
+// holds what was found. If not, the rows of the rounds before may be in logs that a reader does not reach, so the note tells more.
+// REQUIRES: found has its value, or is held.
+func NewNote(found record.Record, held bool, writes []Write, next record.Record) Note {
+	n := Note{After: []hlc.Timestamp{found.Version.Time, found.Written().Time}, Writes: writes}
+	if !held && !found.Written().IsZero() {
+		again := WriteOf(found)
+		again.Found = true
+		n.After, n.Writes = timesOf(found), append([]Write{again}, writes...)
+	}
+	if last := len(n.Writes) - 1; last >= 0 && n.Writes[last].ShownBy(next) {
+		n.Writes[last].Value, n.inRecord = nil, true
+	}
+	return n
+}
+
+// timesOf returns the ballot of a record, and the times of the requests that it knows to have led to it.
+func timesOf(rec record.Record) []hlc.Timestamp {
+	times := []hlc.Timestamp{rec.Version.Time, rec.Written().Time}
+	if rec.Ledger != nil {
+		times = append(times, rec.Ledger.Forgotten)
+		for r := range rec.Ledger.Requests.All() {
+			times = append(times, r.Version.Time)
+		}
+	}
+	return times
+}
+
+func (n *Note) hasValues() bool {
+	return slices.ContainsFunc(n.Writes, func(w Write) bool { return len(w.Value) > 0 })
+}
+
+// Told returns the writes of a row, in their order, and Note.After.
+func (r *Row) Told() (writes []Write, after []hlc.Timestamp) {
+	if r.Note == nil {
+		if r.Record.Written().IsZero() {
+			return nil, nil
+		}
+		return []Write{WriteOf(r.Record)}, nil
+	}
+	n, _ := decodeNote(r.Note) // Decode has checked it
+	if n.inRecord {
+		n.Writes[len(n.Writes)-1].Value = r.Record.Payload
+	}
+	return n.Writes, n.After
+}
+
+// A note is encoded as uvarints, but for its first byte:
+//
+//	flags(1) count after...   then for each write: at time incarnation kind*2+found expiry length value
+const noteInRecord = 1
+
+// Encode returns the encoding of a note.
+func (n Note) Encode() []byte {
+	b := binary.AppendUvarint(append(make([]byte, 0, 64), flag(n.inRecord, noteInRecord)), uint64(len(n.After)))
+	for _, t := range n.After {
+		b = binary.AppendUvarint(b, uint64(t))
+	}
+	for _, w := range n.Writes {
+		for _, v := range [...]uint64{uint64(w.At), uint64(w.Version.Time), w.Version.Incarnation, uint64(w.Kind)<<1 | uint64(flag(w.Found, 1)), uint64(w.ExpiresAt)} {
+			b = binary.AppendUvarint(b, v)
+		}
+		b = appendBytes(b, w.Value)
+	}
+	return b
+}
+
+var errBadNote = errors.New("bad note")
+
+func decodeNote(b []byte) (n Note, _ error) {
+	if len(b) == 0 {
+		return n, errBadNote
+	}
+	in := reader{b: b[1:]}
+	for left := in.number(); left > 0 && !in.bad; left-- {
+		n.After = append(n.After, hlc.Timestamp(in.number()))
+	}
+	for len(in.b) > 0 {
+		w := Write{At: hlc.Timestamp(in.number()), Version: record.Version{Time: hlc.Timestamp(in.number()), Incarnation: in.number()}}
+		kind := in.number()
+		w.Kind, w.Found, w.ExpiresAt, w.Value = record.Kind(kind>>1), kind&1 != 0, int64(in.number()), in.bytes()
+		n.Writes = append(n.Writes, w)
+	}
+	if n.inRecord = b[0]&noteInRecord != 0; in.bad || len(n.After) < 2 || n.inRecord && len(n.Writes) == 0 {
+		return Note{}, errBadNote
+	}
+	return n, nil
+}

@@ -1,0 +1,187 @@
+// Package changelog defines the rows of the logs that replicas keep for watches, and what a reader may conclude from them. It is
+// pure: package storage keeps the rows, and package feed reads them. See internal/feed/DESIGN.md.
+package changelog
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math/bits"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+)
+
+const (
+	// Lag is how far behind the present logs are closed. A write that takes longer to arrive was given up by its coordinator, or
+	// gets a new version.
+	Lag = 5 * time.Second
+	// MaxRound is how much older than its ballot the first change of a round may be. Rows stand at the ballot.
+	MaxRound = 100 * time.Millisecond
+)
+
+// Before returns the time that is some duration before another one, or 0.
+func Before(t hlc.Timestamp, d time.Duration) hlc.Timestamp {
+	return t - min(t, hlc.At(d.Milliseconds()))
+}
+
+// Row says that a replica has stored a record.
+type Row struct {
+	Vnode uint32
+	Key   []byte
+	// Time is where the row stands in the log: at Record.Version.Latest(), unless it is Late.
+	Time hlc.Timestamp
+	// Late says that the record came when its time was closed, or nearly so. The row then stands at the time of its arrival.
+	Late bool
+	// Restored says that the record came from a backup.
+	Restored bool
+	// Slots has a bit for each slot that is known to have stored the record. Need of them are a majority. A slot that is moving sets
+	// none, because one of its two nodes does not speak for it.
+	Slots uint16
+	Need  uint8
+	// Record has neither requests nor fields. WithoutValue says that its payload was left out, and those in Note.
+	Record       record.Record
+	WithoutValue bool
+	// Lock is the version of a transaction's lock that will write the key, or 0.
+	Lock hlc.Timestamp
+	// Note is the encoded Note of a round, or nil.
+	Note []byte
+}
+
+// NewRow returns the row of a record that has come in time.
+func NewRow(vnode uint32, key []byte, rec record.Record, note []byte) Row {
+	r := Row{Vnode: vnode, Key: key, Time: rec.Version.Latest(), Record: rec, Note: note}
+	if rec.Ledger == nil {
+		return r
+	}
+	if l := rec.Lock(); l != nil && l.Kind != 0 {
+		r.Lock = l.Version.Time
+	}
+	r.Record.Ledger, r.Record.Fields = &record.Ledger{Written: rec.Ledger.Written}, nil
+	if len(note) > 0 && note[0]&noteInRecord == 0 {
+		r.Record.Payload = nil // the round has not written it
+	}
+	return r
+}
+
+// Sure reports whether a majority has stored the record.
+func (r *Row) Sure() bool { return r.Holders() >= max(1, int(r.Need)) }
+
+// Holders returns how many slots are known to have stored the record.
+func (r *Row) Holders() int { return bits.OnesCount16(r.Slots) }
+
+// ID tells apart the rows of one key and time.
+func (r *Row) ID() uint64 {
+	v := r.Record.Version
+	return v.Incarnation ^ bits.RotateLeft64(uint64(v.Time), 13) ^ bits.RotateLeft64(uint64(r.Record.ExpiresAt), 29) ^ bits.RotateLeft64(uint64(v.Changed), 47)
+}
+
+// Merge adds what the same row says in another log.
+func (r *Row) Merge(other *Row) {
+	slots, need := r.Slots|other.Slots, max(r.Need, other.Need)
+	if r.Note == nil && other.Note != nil || r.WithoutValue && !other.WithoutValue && (r.Note == nil) == (other.Note == nil) {
+		*r = *other
+	}
+	r.Slots, r.Need = slots, need
+}
+
+// DropValues leaves the values out.
+func (r *Row) DropValues() {
+	r.Record.Payload, r.WithoutValue = nil, true
+	if n, err := decodeNote(r.Note); err == nil && n.hasValues() {
+		for i := range n.Writes {
+			n.Writes[i].Value = nil
+		}
+		r.Note = n.Encode()
+	}
+}
+
+// SizeBytes returns about how much memory a row takes.
+func (r *Row) SizeBytes() int { return 256 + len(r.Key) + len(r.Record.Payload) + len(r.Note) }
+
+// Compare orders rows by time, and those of one time by version.
+func Compare(a, b *Row) int {
+	return cmp.Or(cmp.Compare(a.Time, b.Time), record.CompareHeaders(a.Record, b.Record))
+}
+
+// The content of a row is all but its vnode, key and time. Format 1:
+//
+//	format(1) flags(1) slots(2) need(1) lock(uvarint) length of the note(uvarint) note record
+const (
+	format = 1
+
+	flagLate         = 1
+	flagRestored     = 2
+	flagWithoutValue = 4
+)
+
+// ErrCorrupt marks bytes that are no row.
+var ErrCorrupt = errors.New("corrupt row of a log")
+
+// AppendContent appends the encoded content of a row to dst.
+func (r *Row) AppendContent(dst []byte) []byte {
+	flags := flag(r.Late, flagLate) | flag(r.Restored, flagRestored) | flag(r.WithoutValue, flagWithoutValue)
+	dst = append(binary.BigEndian.AppendUint16(append(dst, format, flags), r.Slots), r.Need)
+	return record.Append(appendBytes(binary.AppendUvarint(dst, uint64(r.Lock)), r.Note), r.Record)
+}
+
+// Decode returns the row that has some content. It aliases its arguments. The error is ErrCorrupt.
+func Decode(vnode uint32, at hlc.Timestamp, key, content []byte) (*Row, error) {
+	if len(content) < 5 || content[0] != format {
+		return nil, fmt.Errorf("%w: key %q", ErrCorrupt, key)
+	}
+	flags, in := content[1], reader{b: content[5:]}
+	r := &Row{
+		Vnode: vnode, Time: at, Key: key, Slots: binary.BigEndian.Uint16(content[2:]), Need: content[4],
+		Late: flags&flagLate != 0, Restored: flags&flagRestored != 0, WithoutValue: flags&flagWithoutValue != 0,
+		Lock: hlc.Timestamp(in.number()), Note: in.bytes(),
+	}
+	var err error
+	if r.Record, err = record.Decode(in.b); err == nil && r.Note != nil {
+		_, err = decodeNote(r.Note)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: key %q: %w", ErrCorrupt, key, err)
+	}
+	return r, nil
+}
+
+func flag(set bool, bit byte) byte {
+	if set {
+		return bit
+	}
+	return 0
+}
+
+func appendBytes(dst, b []byte) []byte {
+	return append(binary.AppendUvarint(dst, uint64(len(b))), b...)
+}
+
+// reader takes parts off an encoding. Once something is missing, bad is set and all parts are zero.
+type reader struct {
+	b   []byte
+	bad bool
+}
+
+func (in *reader) number() uint64 {
+	v, n := binary.Uvarint(in.b)
+	if n <= 0 {
+		in.b, in.bad = nil, true
+		return 0
+	}
+	in.b = in.b[n:]
+	return v
+}
+
+// bytes returns nil for none.
+func (in *reader) bytes() (b []byte) {
+	switch n := in.number(); {
+	case n > uint64(len(in.b)):
+		in.b, in.bad = nil, true
+	case n > 0:
+		b, in.b = in.b[:n:n], in.b[n:]
+	}
+	return b
+}

@@ -1,0 +1,195 @@
+package record
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"iter"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+)
+
+// Ledger is what a record in a conditional namespace has besides the value. There, each write of a key
+// is a round of consensus, and the version of the record is the ballot of its round: package caspaxos
+// explains it.
+type Ledger struct {
+	// Written is the version that clients see, that of the last write. The ballot is another one if a
+	// later round only wrote again what it found. It is zero if nobody has written the key.
+	Written Version
+	// Forgotten is the latest version of a request that was removed from Requests, or zero.
+	Forgotten hlc.Timestamp
+	// Requests are the latest requests that have written the key, or that a round had to refuse for good.
+	Requests Requests
+}
+
+// Request is what the ledger keeps of a request, so that its client can repeat it.
+type Request struct {
+	// ID and Contents are hashes of the request's identifier and of what it asked for.
+	ID       uint64
+	Contents uint32
+	// Verdict is what became of it, in the words of package caspaxos.
+	Verdict uint8
+	// Version is that of the write; of a refused request, one that no write has.
+	Version Version
+	// Number is the result of a request that has one.
+	Number int64
+}
+
+// Requests is an encoded list of requests, the oldest first.
+type Requests []byte
+
+// requestLen is the length of an encoded request: ID(8) contents(4) verdict(1) timestamp(8)
+// incarnation(8) number(8), all big-endian.
+const requestLen = 37
+
+// Len returns the number of requests.
+func (l Requests) Len() int { return len(l) / requestLen }
+
+// All returns the requests, the oldest first.
+func (l Requests) All() iter.Seq[Request] {
+	return func(yield func(Request) bool) {
+		for ; len(l) >= requestLen; l = l[requestLen:] {
+			if !yield(l.first()) {
+				return
+			}
+		}
+	}
+}
+
+func (l Requests) first() Request {
+	return Request{
+		ID: binary.BigEndian.Uint64(l), Contents: binary.BigEndian.Uint32(l[8:]), Verdict: l[12],
+		Version: Version{Time: hlc.Timestamp(binary.BigEndian.Uint64(l[13:])), Incarnation: binary.BigEndian.Uint64(l[21:])},
+		Number:  int64(binary.BigEndian.Uint64(l[29:])),
+	}
+}
+
+// Find returns the request with an identifier.
+func (l Requests) Find(id uint64) (Request, bool) {
+	for ; len(l) >= requestLen; l = l[requestLen:] {
+		if binary.BigEndian.Uint64(l) == id {
+			return l.first(), true
+		}
+	}
+	return Request{}, false
+}
+
+// With returns the list with one more request. The list itself does not change.
+func (l Requests) With(r Request) Requests {
+	out := append(make(Requests, 0, len(l)+requestLen), l...)
+	out = binary.BigEndian.AppendUint64(out, r.ID)
+	out = binary.BigEndian.AppendUint32(out, r.Contents)
+	out = append(out, r.Verdict)
+	out = binary.BigEndian.AppendUint64(out, uint64(r.Version.Time))
+	out = binary.BigEndian.AppendUint64(out, r.Version.Incarnation)
+	return binary.BigEndian.AppendUint64(out, uint64(r.Number))
+}
+
+// Since returns the requests from the first one that is not older than a time, at most the last most of
+// them, and the latest version of those that are left out.
+func (l Requests) Since(oldest hlc.Timestamp, most int) (kept Requests, forgotten hlc.Timestamp) {
+	for l.Len() > 0 {
+		v := l.first().Version.Time
+		if v >= oldest && l.Len() <= most {
+			break
+		}
+		forgotten = max(forgotten, v)
+		l = l[requestLen:]
+	}
+	return l, forgotten
+}
+
+// Written returns the version that clients see.
+func (r Record) Written() Version {
+	if r.Ledger != nil {
+		return r.Ledger.Written
+	}
+	return r.Version
+}
+
+// The ledger is encoded after the expiry, where the kind has the flag 0x20:
+//
+//	byte       0x01 set when the version that clients see is another one than the record's
+//	           0x02 set when requests were forgotten
+//	8 bytes    timestamp of the version that clients see, when flagged
+//	uvarint    incarnation, when flagged
+//	8 bytes    latest version of a forgotten request, when flagged
+//	uvarint    number of requests
+//	37 bytes   each request
+const (
+	flagWritten   = 0x01
+	flagForgotten = 0x02
+)
+
+func appendLedger(dst []byte, l *Ledger, ballot Version) []byte {
+	flags := byte(0)
+	if l.Written != ballot {
+		flags |= flagWritten
+	}
+	if l.Forgotten != 0 {
+		flags |= flagForgotten
+	}
+	dst = append(dst, flags)
+	if flags&flagWritten != 0 {
+		dst = binary.BigEndian.AppendUint64(dst, uint64(l.Written.Time))
+		dst = binary.AppendUvarint(dst, l.Written.Incarnation)
+	}
+	if flags&flagForgotten != 0 {
+		dst = binary.BigEndian.AppendUint64(dst, uint64(l.Forgotten))
+	}
+	dst = binary.AppendUvarint(dst, uint64(l.Requests.Len()))
+	return append(dst, l.Requests...)
+}
+
+// decodeLedger returns the ledger, and what follows it.
+func decodeLedger(b []byte, ballot Version) (*Ledger, []byte, error) {
+	bad := fmt.Errorf("%w: bad ledger", ErrCorrupt)
+	if len(b) == 0 || b[0]&^(flagWritten|flagForgotten) != 0 {
+		return nil, nil, bad
+	}
+	l, flags := &Ledger{Written: ballot}, b[0]
+	b = b[1:]
+	var ok bool
+	if flags&flagWritten != 0 {
+		if len(b) < 8 {
+			return nil, nil, bad
+		}
+		l.Written = Version{Time: hlc.Timestamp(binary.BigEndian.Uint64(b))}
+		if l.Written.Incarnation, b, ok = uvarint(b[8:]); !ok || l.Written == ballot {
+			return nil, nil, bad
+		}
+	}
+	if flags&flagForgotten != 0 {
+		if len(b) < 8 {
+			return nil, nil, bad
+		}
+		if l.Forgotten = hlc.Timestamp(binary.BigEndian.Uint64(b)); l.Forgotten == 0 {
+			return nil, nil, bad
+		}
+		b = b[8:]
+	}
+	n, b, ok := uvarint(b)
+	if !ok || n > uint64(len(b)/requestLen) {
+		return nil, nil, bad
+	}
+	if size := int(n) * requestLen; size > 0 {
+		l.Requests, b = Requests(b[:size:size]), b[size:]
+	}
+	return l, b, nil
+}
+
+// compareLedgers orders the ledgers of records with equal headers. There is none of which the protocol
+// makes two, so the order only has to be the same everywhere.
+func compareLedgers(a, b Record) int {
+	if a.Ledger == nil && b.Ledger == nil {
+		return 0
+	}
+	var ea, eb []byte
+	if a.Ledger != nil {
+		ea = appendLedger(nil, a.Ledger, a.Version)
+	}
+	if b.Ledger != nil {
+		eb = appendLedger(nil, b.Ledger, b.Version)
+	}
+	return bytes.Compare(ea, eb)
+}

@@ -1,0 +1,183 @@
+package record
+
+import (
+	"encoding/binary"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+)
+
+// Transaction identifies a transaction.
+type Transaction struct {
+	// ID and Contents are hashes of its identifier and of all its operations.
+	ID       uint64
+	Contents uint32
+	// Since is below all ballots of all its attempts.
+	Since hlc.Timestamp
+}
+
+// Lock says that a transaction has locked a key. The old value remains the value until the lock is carried out.
+type Lock struct {
+	Transaction
+	// Age orders transactions that wait for each other: the lower one goes first.
+	Age hlc.Timestamp
+	// Version is that at which the key was locked. Number is the result of the operation, if it has one.
+	Version Version
+	Number  int64
+	// First is the first key of the transaction. The first key itself has Others instead.
+	First  []byte
+	Others [][]byte
+	// Kind, ExpiresAt and Payload are what the key becomes. Kind is 0 if the key only has a condition.
+	Kind      Kind
+	ExpiresAt int64
+	Payload   []byte
+}
+
+// Before reports whether a write of some age goes before the transaction that holds the lock.
+func (l *Lock) Before(age hlc.Timestamp, id uint64) bool {
+	return age < l.Age || age == l.Age && id < l.ID
+}
+
+// After returns a record as it is once its lock has been carried out, with the version that clients see.
+func (l *Lock) After(r Record, written Version) Record {
+	r.Fields = r.Fields.With(fieldLock, nil)
+	if l.Kind == 0 {
+		return r
+	}
+	ledger := *r.Ledger
+	ledger.Written = written
+	r.Kind, r.ExpiresAt, r.Payload, r.Ledger = l.Kind, l.ExpiresAt, l.Payload, &ledger
+	return r
+}
+
+// Mark says that a transaction was carried out at its first key. It stays until none of the other keys is locked.
+type Mark struct {
+	Transaction
+	// Version is that of all writes of the transaction, Number as in Lock.
+	Version Version
+	Number  int64
+	Others  [][]byte
+}
+
+// Locked reports whether a transaction has locked the key.
+func (r Record) Locked() bool { return len(r.Fields) > 0 && r.Fields.Get(fieldLock) != nil }
+
+// MarkBytes returns how much room the marks take.
+func (r Record) MarkBytes() int { return len(r.Fields.Get(fieldMarks)) }
+
+// Unfinished reports whether a transaction has left something that must not stay for ever: a lock, or a mark that keeps a dead
+// record from being removed.
+func (r Record) Unfinished() bool {
+	return r.Locked() || r.MarkBytes() > 0 && (r.Kind == Tombstone || r.ExpiresAt != 0)
+}
+
+// Lock returns the lock of the key, or nil. It aliases the record.
+func (r Record) Lock() *Lock {
+	b := r.Fields.Get(fieldLock)
+	if b == nil {
+		return nil
+	}
+	l, _ := decodeLock(b) // Decode has checked it
+	return &l
+}
+
+// Marks returns the marks of the key, the oldest first. They alias the record.
+func (r Record) Marks() (marks []Mark) {
+	for in := (reader{b: r.Fields.Get(fieldMarks)}); len(in.b) > 0; {
+		marks = append(marks, in.mark())
+	}
+	return marks
+}
+
+// Both are encoded from these parts, with all fixed numbers big-endian:
+//
+//	transaction  ID(8) contents(4) since(8)
+//	version      timestamp(8) incarnation(uvarint)
+//	key          length(uvarint) bytes
+//	mark         transaction version number(8) count(uvarint) keys
+//	lock         as a mark, then age(8) first(key, may be empty) kind(1) expiry(uvarint) payload
+
+// WithLock returns the record with another lock, or without one if that is nil.
+func (r Record) WithLock(l *Lock) Record {
+	var b []byte
+	if l != nil {
+		b = appendMark(make([]byte, 0, 96+len(l.First)+len(l.Payload)), Mark{l.Transaction, l.Version, l.Number, l.Others})
+		b = appendKey(binary.BigEndian.AppendUint64(b, uint64(l.Age)), l.First)
+		b = append(binary.AppendUvarint(append(b, byte(l.Kind)), uint64(l.ExpiresAt)), l.Payload...)
+	}
+	r.Fields = r.Fields.With(fieldLock, b)
+	return r
+}
+
+// WithMarks returns the record with other marks.
+func (r Record) WithMarks(marks []Mark) Record {
+	var b []byte
+	for _, m := range marks {
+		b = appendMark(b, m)
+	}
+	r.Fields = r.Fields.With(fieldMarks, b)
+	return r
+}
+
+func appendMark(b []byte, m Mark) []byte {
+	b = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(b, m.ID), m.Contents)
+	b = binary.BigEndian.AppendUint64(b, uint64(m.Since))
+	b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, uint64(m.Version.Time)), m.Version.Incarnation)
+	b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, uint64(m.Number)), uint64(len(m.Others)))
+	for _, key := range m.Others {
+		b = appendKey(b, key)
+	}
+	return b
+}
+
+func appendKey(b, key []byte) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(key))), key...)
+}
+
+func decodeLock(b []byte) (_ Lock, ok bool) {
+	in := reader{b: b}
+	m := in.mark()
+	l := Lock{Transaction: m.Transaction, Version: m.Version, Number: m.Number, Others: m.Others}
+	l.Age, l.First = hlc.Timestamp(in.fixed(8)), in.key()
+	l.Kind, l.ExpiresAt = Kind(in.fixed(1)), int64(in.uvarint())
+	l.Payload = in.b
+	return l, !in.bad && l.ExpiresAt >= 0 && (l.Kind == Value || l.Kind <= Tombstone && l.ExpiresAt == 0 && len(l.Payload) == 0)
+}
+
+// reader takes the parts of a field off its content. Once something is missing, bad is set and all parts are zero.
+type reader struct {
+	b   []byte
+	bad bool
+}
+
+func (r *reader) take(n uint64) (part []byte) {
+	if n > uint64(len(r.b)) {
+		r.b, r.bad = nil, true
+	} else if n > 0 {
+		part, r.b = r.b[:n:n], r.b[n:]
+	}
+	return part
+}
+
+func (r *reader) fixed(bytes uint64) (n uint64) {
+	for _, b := range r.take(bytes) {
+		n = n<<8 | uint64(b)
+	}
+	return n
+}
+
+func (r *reader) uvarint() uint64 {
+	n, rest, ok := uvarint(r.b)
+	r.b, r.bad = rest, r.bad || !ok
+	return n
+}
+
+func (r *reader) key() []byte { return r.take(r.uvarint()) }
+
+func (r *reader) mark() (m Mark) {
+	m.ID, m.Contents, m.Since = r.fixed(8), uint32(r.fixed(4)), hlc.Timestamp(r.fixed(8))
+	m.Version.Time, m.Version.Incarnation, m.Number = hlc.Timestamp(r.fixed(8)), r.uvarint(), int64(r.fixed(8))
+	for n := r.uvarint(); n > 0 && !r.bad; n-- {
+		m.Others = append(m.Others, r.key())
+	}
+	return m
+}

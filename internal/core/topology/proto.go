@@ -1,0 +1,215 @@
+package topology
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
+)
+
+// Convert returns what f makes of every element, or nil where there are none.
+func Convert[A, B any](all []A, f func(A) B) []B {
+	if len(all) == 0 {
+		return nil
+	}
+	out := make([]B, len(all))
+	for i, a := range all {
+		out[i] = f(a)
+	}
+	return out
+}
+
+// FromProto checks and converts a topology. It shares no memory with pb.
+func FromProto(pb *topologyv1.Topology) (*Topology, error) {
+	t := &Topology{
+		ClusterID:     pb.GetClusterId(),
+		Epoch:         pb.GetEpoch(),
+		Vnodes:        pb.GetVnodes(),
+		FoundingNodes: int(pb.GetFoundingNodes()),
+		Level:         Level(pb.GetLevel()),
+		Settings:      SettingsFromProto(pb.GetSettings()),
+		Recovery:      pb.GetRecovery(),
+		Nodes:         Convert(pb.GetNodes(), NodeFromProto),
+		Ring:          Convert(pb.GetRing(), VnodeFromProto),
+		Orchestrators: Convert(pb.GetOrchestrators(), OrchestratorFromProto),
+		Access:        accessFromProto(pb.GetAccess()),
+		Partial:       pb.GetPartial(),
+	}
+	for _, n := range pb.GetNamespaces() {
+		ns, err := NamespaceFromProto(n)
+		if err != nil {
+			return nil, fmt.Errorf("topology: %w", err)
+		}
+		t.Namespaces = append(t.Namespaces, ns)
+	}
+	for i := range t.Ring {
+		if err := t.Ring[i].checkPhases(i); err != nil {
+			return nil, fmt.Errorf("topology: %w", err)
+		}
+	}
+	t.index()
+	if err := t.validate(); err != nil {
+		return nil, fmt.Errorf("topology: %w", err)
+	}
+	return t, nil
+}
+
+// Proto converts a topology to its wire form.
+func (t *Topology) Proto() *topologyv1.Topology {
+	pb := t.restProto()
+	pb.Ring, pb.Namespaces, pb.Access, pb.Partial = RingProto(t.Ring), Convert(t.Namespaces, Namespace.Proto), t.Access.Proto(), t.Partial
+	return pb
+}
+
+// restProto converts everything but vnodes, namespaces and Access.
+func (t *Topology) restProto() *topologyv1.Topology {
+	return &topologyv1.Topology{
+		ClusterId:     t.ClusterID,
+		Epoch:         t.Epoch,
+		Vnodes:        t.Vnodes,
+		FoundingNodes: uint32(t.FoundingNodes),
+		Level:         uint32(t.Level),
+		Settings:      t.Settings.Proto(),
+		Recovery:      t.Recovery,
+		Nodes:         Convert(t.Nodes, Node.Proto),
+		Orchestrators: Convert(t.Orchestrators, Orchestrator.Proto),
+	}
+}
+
+// NodeFromProto converts a node.
+func NodeFromProto(n *topologyv1.Node) Node {
+	return Node{
+		Incarnation:   n.GetIncarnation(),
+		Name:          n.GetName(),
+		Zone:          n.GetZone(),
+		Role:          Role(n.GetRole()),
+		Address:       n.GetAddress(),
+		AdminAddress:  n.GetAdminAddress(),
+		GossipAddress: n.GetGossipAddress(),
+		DataID:        n.GetDataId(),
+		LostEpoch:     n.GetLostEpoch(),
+	}
+}
+
+// Proto converts a node to its wire form.
+func (n Node) Proto() *topologyv1.Node {
+	return &topologyv1.Node{
+		Incarnation:   n.Incarnation,
+		Name:          n.Name,
+		Zone:          n.Zone,
+		Role:          topologyv1.Role(n.Role),
+		Address:       n.Address,
+		AdminAddress:  n.AdminAddress,
+		GossipAddress: n.GossipAddress,
+		DataId:        n.DataID,
+		LostEpoch:     n.LostEpoch,
+	}
+}
+
+// VnodeFromProto converts a vnode.
+func VnodeFromProto(v *topologyv1.Vnode) Vnode {
+	return Vnode{ChangedEpoch: v.GetChangedEpoch(), Copies: Convert(v.GetCopies(), CopyFromProto), Slots: Convert(v.GetSlots(), func(s *topologyv1.Slot) Slot {
+		return Slot{Node: s.GetNode(), Incoming: s.GetIncoming(), Phase: Phase(s.GetPhase()), Since: s.GetSince()}
+	})}
+}
+
+// RingProto converts a ring to its wire form.
+func RingProto(ring []Vnode) []*topologyv1.Vnode { return Convert(ring, Vnode.proto) }
+
+func (v Vnode) proto() *topologyv1.Vnode {
+	return &topologyv1.Vnode{ChangedEpoch: v.ChangedEpoch, Copies: Convert(v.Copies, Copy.Proto), Slots: Convert(v.Slots, func(s Slot) *topologyv1.Slot {
+		return &topologyv1.Slot{Node: s.Node, Incoming: s.Incoming, Phase: topologyv1.Phase(s.Phase), Since: s.Since}
+	})}
+}
+
+// checkPhases returns an error unless what index needs to know of the vnode is right.
+func (v *Vnode) checkPhases(at int) error {
+	for j, s := range v.Slots {
+		if s.Phase < Stable || s.Phase > WriteNewReadNone {
+			return fmt.Errorf("vnode %d slot %d: unknown %s", at, j, s.Phase)
+		}
+	}
+	return nil
+}
+
+// NamespaceFromProto converts a namespace. It returns an error for quorums that
+// do not parse; other rules are checked with the topology it becomes part of.
+func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
+	var specs [4]quorum.Spec
+	for i, text := range []string{pb.GetWriteQuorum(), pb.GetReadQuorum(), pb.GetAlsoWriteQuorum(), pb.GetAlsoReadQuorum()} {
+		var err error
+		if specs[i], err = quorum.Parse(text); err != nil {
+			return Namespace{}, fmt.Errorf("namespace %s: %s: %w", pb.GetName(), []string{"write", "read"}[i%2], err)
+		}
+	}
+	return Namespace{
+		ID:             pb.GetId(),
+		Name:           pb.GetName(),
+		N:              int(pb.GetN()),
+		W:              specs[0],
+		R:              specs[1],
+		ReadRepair:     ReadRepair(pb.GetReadRepair()),
+		RepairChance:   pb.GetRepairChance(),
+		Hints:          pb.GetHints(),
+		TTL:            time.Duration(pb.GetTtlMs()) * time.Millisecond,
+		LeastWriteAcks: int(pb.GetLeastWriteAcks()),
+		ChangedEpoch:   pb.GetChangedEpoch(),
+		AlsoN:          int(pb.GetAlsoN()),
+		Change:         NChange(pb.GetChange()),
+		Since:          pb.GetSince(),
+		AlsoW:          specs[2],
+		AlsoR:          specs[3],
+		Reporting:      reportingFromProto(pb.GetReporting()),
+		Audit:          AuditMode(pb.GetAudit()),
+		Conditional:    pb.GetConditional(),
+		Feed:           feedFromProto(pb.GetFeed()),
+	}, nil
+}
+
+// Proto converts a namespace to its wire form.
+func (ns Namespace) Proto() *topologyv1.Namespace {
+	return &topologyv1.Namespace{
+		Id:             ns.ID,
+		Name:           ns.Name,
+		N:              uint32(ns.N),
+		WriteQuorum:    ns.W.String(),
+		ReadQuorum:     ns.R.String(),
+		ReadRepair:     topologyv1.ReadRepairMode(ns.ReadRepair),
+		RepairChance:   ns.RepairChance,
+		Hints:          ns.Hints,
+		TtlMs:          uint64(ns.TTL / time.Millisecond),
+		LeastWriteAcks: uint32(ns.LeastWriteAcks),
+		ChangedEpoch:   ns.ChangedEpoch,
+		AlsoN:          uint32(ns.AlsoN),
+		Change:         topologyv1.NChange(ns.Change),
+		Since:          ns.Since,
+
+		AlsoWriteQuorum: ns.AlsoW.String(),
+		AlsoReadQuorum:  ns.AlsoR.String(),
+		Reporting:       ns.Reporting.proto(),
+		Audit:           topologyv1.AuditMode(ns.Audit),
+		Conditional:     ns.Conditional,
+		Feed:            ns.Feed.proto(),
+	}
+}
+
+// OrchestratorFromProto converts an orchestrator.
+func OrchestratorFromProto(pb *topologyv1.Orchestrator) Orchestrator {
+	return Orchestrator{
+		Name:          pb.GetName(),
+		Address:       pb.GetAddress(),
+		AdminAddress:  pb.GetAdminAddress(),
+		GossipAddress: pb.GetGossipAddress(),
+	}
+}
+
+// Proto converts an orchestrator to its wire form.
+func (o Orchestrator) Proto() *topologyv1.Orchestrator {
+	return &topologyv1.Orchestrator{
+		Name:          o.Name,
+		Address:       o.Address,
+		AdminAddress:  o.AdminAddress,
+		GossipAddress: o.GossipAddress,
+	}
+}
