@@ -18,10 +18,10 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/fault"
-	"github.com/kvasirdb/kvasir/internal/follower"
-	"github.com/kvasirdb/kvasir/internal/names"
-	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/follower"
+	"github.com/kvasirdb/kvasir/internal/transport/names"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 

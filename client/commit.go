@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 

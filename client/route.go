@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
 )
 
 // avoidFor is how long a node that does not serve, or is far behind, is asked last. Since it refuses at once, it has the fewest calls

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
 )
 
 // Transaction reads and writes several keys as if nobody else used them meanwhile: see Client.Transaction. It must not be used by

@@ -9,11 +9,11 @@ import (
 
 	"github.com/kvasirdb/kvasir/cmd/internal/process"
 	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
-	"github.com/kvasirdb/kvasir/internal/access"
-	"github.com/kvasirdb/kvasir/internal/cgroup"
 	"github.com/kvasirdb/kvasir/internal/cli/web"
-	"github.com/kvasirdb/kvasir/internal/gossip"
 	"github.com/kvasirdb/kvasir/internal/node"
+	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
+	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 )
 
 type config struct {

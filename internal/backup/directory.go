@@ -11,7 +11,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/kvasirdb/kvasir/internal/atomicfile"
+	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
 )
 
 // directory is a target on a file system. Several users may write to it: for example the one of the nodes by the schedule, and

@@ -11,8 +11,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/fault"
-	"github.com/kvasirdb/kvasir/internal/secure"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
 func contextLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {

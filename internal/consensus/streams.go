@@ -13,7 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/kvasirdb/kvasir/internal/names"
+	"github.com/kvasirdb/kvasir/internal/transport/names"
 )
 
 // tcpStreams is a raft.StreamLayer over TCP.

@@ -7,7 +7,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
 )
 
 // Current returns the record of a key for a watch, dead or not, once a majority holds it. Its kind is 0 if there is none. It is not

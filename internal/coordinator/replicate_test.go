@@ -6,8 +6,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
-	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/request"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
 )
 
 // A write that has succeeded once remains so: later replies change nothing.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/request"
-	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
 // run is a request under way. Its code reads from top to bottom and waits where it has to, and yet it has no goroutine of

@@ -12,8 +12,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/kvasirdb/kvasir/internal/atomicfile"
-	"github.com/kvasirdb/kvasir/internal/secure"
+	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
 // The keys below are settings of the processes. They are repeated here, and a test compares them to the real ones,

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/atomicfile"
-	"github.com/kvasirdb/kvasir/internal/authority"
-	"github.com/kvasirdb/kvasir/internal/secure"
+	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
+	"github.com/kvasirdb/kvasir/internal/transport/authority"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
 // Administrator is the first user of a secure cluster, who may do everything.

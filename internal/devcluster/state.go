@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/atomicfile"
+	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
 )
 
 // stateFormat is the format of the state file.

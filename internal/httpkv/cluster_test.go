@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/devcluster"
-	"github.com/kvasirdb/kvasir/internal/secure"
 	"github.com/kvasirdb/kvasir/internal/sim/loopback"
 	"github.com/kvasirdb/kvasir/internal/sim/programs"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
 // cluster is one of real processes. Its namespace shop is conditional and has a feed.

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/kvasirdb/kvasir/internal/httpkv"
-	"github.com/kvasirdb/kvasir/internal/rpc"
-	"github.com/kvasirdb/kvasir/internal/secure"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
 // Google Cloud's load balancer keeps an idle connection for 600 s. If the node closed it first, a request could meet the close.

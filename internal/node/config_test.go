@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cgroup"
+	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 )
 
 func TestConfig(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cgroup"
+	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 )
 
 // cacheShare is the part of the memory that each of three things takes by default: the two caches, and all

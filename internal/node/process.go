@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cgroup"
+	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 )
 
 // sampleInterval is how often the process is measured. Its CPU is averaged over cpuWindow samples, and its

@@ -3,7 +3,7 @@ package node
 import (
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
 )
 
 // wayTo returns the address at which this node reaches a process of the cluster, for clients that cannot

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/agreed"
-	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/provision"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 

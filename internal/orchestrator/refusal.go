@@ -10,7 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/consensus"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
 )
 
 // refusal returns why the cluster cannot be changed through this orchestrator now, and what to do, or nil. It asks nobody

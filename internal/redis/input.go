@@ -11,8 +11,8 @@ import (
 
 	"github.com/tidwall/redcon"
 
-	"github.com/kvasirdb/kvasir/internal/port"
-	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/port"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
 // Bounds of commands. The first three are those of Redis.

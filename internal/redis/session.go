@@ -11,7 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/glob"
-	"github.com/kvasirdb/kvasir/internal/secure"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
 // version is that of the Redis whose commands and replies these are. Clients look at it to find out what they may use.

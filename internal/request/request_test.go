@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
-	"github.com/kvasirdb/kvasir/internal/fault"
 	"github.com/kvasirdb/kvasir/internal/request"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
 )
 
 // The files in testdata are schedules: what happens, and after each arrow what follows from that. go test -rewrite replaces the

@@ -22,7 +22,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
-	"github.com/kvasirdb/kvasir/internal/cgroup"
+	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 )
 
 // Program is a server program with a configuration of type C, whose fields have the tags yaml and help.

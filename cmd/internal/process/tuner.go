@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cgroup"
+	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 )
 
 const (

@@ -19,9 +19,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/access"
 	"github.com/kvasirdb/kvasir/internal/cli/clitest"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/secure"
 	"github.com/kvasirdb/kvasir/internal/sim"
 	"github.com/kvasirdb/kvasir/internal/sim/pki"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
 func TestUsersAndRoles(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/fault"
-	"github.com/kvasirdb/kvasir/internal/secure"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
 // DefaultEndpoint is where kvctl looks for a cluster if nothing else names one.

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/access"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/transport/access"
 )
 
 // expiringDoc is a certificate or token that expires soon, and with which a user is connected.

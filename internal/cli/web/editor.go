@@ -13,7 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
 // maxTypedBytes bounds the text of a value in a form. Escapes make a value up to four times as long.

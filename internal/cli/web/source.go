@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
 )
 
 const (

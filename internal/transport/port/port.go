@@ -1,0 +1,113 @@
+// Package port accepts the connections of a process at its ports for gRPC, Redis, HTTP and administration. It closes idle connections
+// to make room for new ones, refuses clients when there is no room, and tells a client at the wrong port which is the right one. It
+// serves no requests, and makes no TLS handshakes.
+package port
+
+import (
+	"log/slog"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
+)
+
+// Kind is a kind of port, or the port that a client wants.
+type Kind uint8
+
+// The kinds of ports.
+const (
+	GRPC Kind = iota
+	Redis
+	HTTP
+	Admin
+	// Kinds is how many there are.
+	Kinds
+)
+
+var kinds = [Kinds]struct {
+	name string
+	// setting has the address to listen on.
+	setting string
+	// A port has at most one in so many of the files that the process may open: for all its connections, and for idle ones.
+	fileShare, idleFileShare int
+	// idleBytes is about how much memory an idle connection takes.
+	idleBytes uint64
+}{
+	GRPC:  {"gRPC", "listen", 2, 8, 100 << 10},
+	Redis: {"Redis", "redis_listen", 4, 4, 20 << 10},
+	HTTP:  {"HTTP", "http_listen", 4, 4, 24 << 10},
+	Admin: {"admin", "admin_listen", 32, 32, 24 << 10},
+}
+
+// String returns what messages call the port.
+func (k Kind) String() string { return kinds[k].name }
+
+const (
+	// memoryShare: the idle connections of a port may take one in so many bytes of the process's memory. The limit on open files is
+	// often so high that they could otherwise take all of it.
+	memoryShare = 8
+	// leastConns is how many connections a port has room for in any case.
+	leastConns = 16
+)
+
+// Set is the ports of a process. The zero value is ready to use. Its fields must not change once it is in use.
+type Set struct {
+	// Addresses has the host:port at which clients reach each port, or "" if the process does not have it.
+	Addresses [Kinds]string
+	// Orchestrator is set if the process is one.
+	Orchestrator bool
+	// MemoryBytes is how much memory the process may use, or 0 if that is not known.
+	MemoryBytes uint64
+	// Files is how many files the process may open. 0 means OpenFiles.
+	Files int
+	// Logger may be nil.
+	Logger *slog.Logger
+
+	counts   [Kinds]Counts
+	warnings secure.Repeats
+}
+
+// Counts are the figures of a port.
+type Counts struct {
+	// Open is how many connections it has.
+	Open atomic.Int64
+	// Evicted counts the idle connections that it has closed to make room, and Refused those for which it had none.
+	Evicted, Refused atomic.Int64
+}
+
+// Counts returns the figures of a port.
+func (s *Set) Counts(k Kind) *Counts { return &s.counts[k] }
+
+// OpenFiles returns how many files the process may open.
+func OpenFiles() int {
+	const most = 4 << 20
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil || limit.Cur > most {
+		return most
+	}
+	return int(limit.Cur)
+}
+
+// limits returns how many connections a port may have, and how many of them may be idle.
+func (s *Set) limits(k Kind) (all, idle int) {
+	files := s.Files
+	if files == 0 {
+		files = OpenFiles()
+	}
+	all, idle = files/kinds[k].fileShare, files/kinds[k].idleFileShare
+	if s.MemoryBytes > 0 {
+		idle = int(min(uint64(idle), s.MemoryBytes/memoryShare/kinds[k].idleBytes))
+	}
+	return max(all, leastConns), max(idle, leastConns)
+}
+
+// warn logs a warning about a port, at most once a minute.
+func (s *Set) warn(k Kind, message string, args ...any) {
+	if repeated, due := s.warnings.Due(k.String()+message, time.Now()); due && s.Logger != nil {
+		if repeated > 0 {
+			args = append(args, "repeated", repeated)
+		}
+		s.Logger.With("port", k.String()).Warn(message, args...)
+	}
+}

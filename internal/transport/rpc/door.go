@@ -1,0 +1,147 @@
+package rpc
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+
+	"github.com/kvasirdb/kvasir/internal/transport/port"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
+)
+
+// Door lets clients in that speak another protocol than gRPC. They show the same certificates, tokens and passwords, and
+// what they send and what waits for them is bounded in the same way.
+type Door struct{ callers *callers }
+
+// NewDoor returns a door.
+func (t Transport) NewDoor() *Door {
+	t.Security = cmp.Or(t.Security, &secure.TLS{})
+	all := &callers{logger: cmp.Or(t.Logger, slog.New(slog.DiscardHandler)), server: t}
+	all.ofClients.inside = t.LargeCalls
+	return &Door{all}
+}
+
+// MostGuests is how many clients a door may have: a quarter of the files that the process may open. Tables and other connections
+// need the rest.
+func MostGuests() int { return port.OpenFiles() / 4 }
+
+// ErrPlainText: the client speaks plain text at a door that wants TLS. The guest is nobody, but can be told so.
+var ErrPlainText = errors.New("the client speaks plain text: this port wants TLS")
+
+// Enter makes the handshake of an accepted connection, if the door has a certificate. It waits for the client's first bytes, and
+// answers a client that is at the wrong port, or for which there is no room.
+func (d *Door) Enter(conn net.Conn) (*Guest, error) {
+	security := d.callers.server.Security
+	begun, err := security.Begin(conn)
+	if err != nil {
+		return nil, err
+	}
+	info := secure.AuthInfo(begun)
+	if begun, err = port.Of(conn).Check(begun); err != nil {
+		return nil, err
+	}
+	g := &Guest{Conn: begun, caller: d.callers.connected(conn, info)}
+	if _, encrypted := info.(credentials.TLSInfo); !encrypted && security.Encrypts() {
+		return g, ErrPlainText
+	}
+	g.mu.pace = g.caller.pace()
+	return g, nil
+}
+
+// Guest is the connection of a client that has come through a Door. One goroutine at a time may read, and one may write.
+type Guest struct {
+	net.Conn
+	caller *caller
+	mu     struct {
+		sync.Mutex
+		pace pace
+	}
+}
+
+// Context returns a context for the guest's requests, in which PeerOf and FirstOn work. When the guest has read
+// none of its replies for too long, it ends, and the connection, too.
+func (g *Guest) Context(parent context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(peer.NewContext(parent, &peer.Peer{Addr: g.RemoteAddr(), AuthInfo: g.caller}))
+	stop := context.AfterFunc(g.caller.ended, func() {
+		cancel(context.Cause(g.caller.ended))
+		g.Close()
+	})
+	return ctx, func() {
+		stop()
+		cancel(nil)
+	}
+}
+
+// Begin returns how many of the next n requests may be served at once, given the size that their replies are expected to
+// have. It is at least one. End must follow.
+// REQUIRES: no reply waits for the guest.
+func (g *Guest) Begin(n int) int {
+	room := g.caller.room()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	n = min(n, max(1, g.mu.pace.more(time.Now(), 0, room)))
+	g.mu.pace.begin(n)
+	return n
+}
+
+// End notes that the requests that Begin let begin have their replies, and how many bytes those have together. Further ones
+// are expected to be as large.
+func (g *Guest) End(replies, bytes int) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for range replies {
+		g.mu.pace.replied(bytes/replies, false)
+	}
+	g.mu.pace.begin(-g.mu.pace.fresh)
+}
+
+// Reply counts a reply that begins to wait for the guest. It returns false if there is no room for it: it must be dropped,
+// and may be made again later. Otherwise Written must follow. A reply that cannot be made again is counted in any case.
+func (g *Guest) Reply(bytes int, again bool) bool {
+	if bytes <= countBytes {
+		return true
+	}
+	if again {
+		return g.caller.take(bytes)
+	}
+	g.caller.owe(bytes)
+	return true
+}
+
+// Written ends what Reply has begun, once the reply has been written or dropped.
+func (g *Guest) Written(bytes int) {
+	if bytes > countBytes {
+		g.caller.owe(-bytes)
+	}
+}
+
+// Pages gives the guest the time of a person to read a long reply, of which only one page waits in memory. It ends with a call of end.
+func (g *Guest) Pages() (end func()) { return g.caller.readsPages() }
+
+// Write implements net.Conn. It fails if the guest takes nothing for too long.
+func (g *Guest) Write(p []byte) (written int, err error) {
+	for len(p) > 0 && err == nil {
+		piece := p[:min(len(p), pieceBytes)]
+		if err = g.SetWriteDeadline(time.Now().Add(g.caller.patience() + 2*callerInterval)); err != nil { // what waits is judged first
+			return written, err
+		}
+		n := 0
+		n, err = g.Conn.Write(piece)
+		g.caller.taken.Add(1)
+		p, written = p[n:], written+n
+	}
+	return written, err
+}
+
+// Receive waits until there is room for a large request that the guest has begun to send, or refuses it. leave must be
+// called once the request has been served.
+func (g *Guest) Receive(ctx context.Context, bytes int) (leave func(), _ error) {
+	return g.caller.all.ofClients.admit(ctx, int64(min(bytes, gateBytes)))
+}

@@ -1,0 +1,57 @@
+package rpc
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+// Process serves adminv1.ProcessService for the process that it runs in.
+type Process struct {
+	adminv1.UnimplementedProcessServiceServer
+	// Name is the name of the process, Software its version, and RunID a random number that the process
+	// drew when it started.
+	Name, Software, RunID string
+	Started               time.Time
+	// Ready returns why the process does not serve, or nil.
+	Ready func() error
+	// BeginRestart begins the restart and returns, or returns why this process cannot restart. Nil if the
+	// process can never restart itself.
+	BeginRestart func(context.Context) error
+}
+
+// GetProcess describes the process.
+func (p Process) GetProcess(context.Context, *adminv1.GetProcessRequest) (*adminv1.GetProcessResponse, error) {
+	resp := &adminv1.GetProcessResponse{
+		Name: p.Name, RunId: p.RunID, UptimeMs: uint64(time.Since(p.Started).Milliseconds()), Software: p.Software,
+	}
+	if err := p.Ready(); err != nil {
+		resp.NotReady = err.Error()
+	}
+	return resp, nil
+}
+
+// Restart begins a restart. It refuses while the process does not serve: a person should find out first
+// what is wrong.
+func (p Process) Restart(ctx context.Context, r *adminv1.RestartRequest) (*adminv1.RestartResponse, error) {
+	refuse := func(reason, format string, args ...any) error {
+		return fault.Errorf(codes.FailedPrecondition, reason, format, args...)
+	}
+	if p.BeginRestart == nil {
+		return nil, fault.Errorf(codes.Unimplemented, fault.ReasonCannotRestart, "%s cannot restart by itself", p.Name)
+	}
+	if r.GetRunId() != p.RunID {
+		return nil, refuse(fault.ReasonOtherRun, "%s has been restarted meanwhile", p.Name)
+	}
+	if err := p.Ready(); err != nil {
+		return nil, refuse(fault.ReasonNotReady, "%s does not serve: %s", p.Name, err)
+	}
+	if err := p.BeginRestart(ctx); err != nil {
+		return nil, refuse(fault.ReasonCannotRestart, "%s goes on, as it could not start again: %s", p.Name, err)
+	}
+	return &adminv1.RestartResponse{}, nil
+}
