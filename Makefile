@@ -84,7 +84,7 @@ sim-long: ## Simulate 12 cluster hours under faults
 	@$(MAKE) --no-print-directory sim SEEDS=180
 
 day: ## Simulate a day of the policy and the planner with NODES=1000 nodes, from SEED=1
-	KVASIR_DAY_NODES=$(or $(NODES),1000) KVASIR_DAY_SEED=$(or $(SEED),1) $(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestADay$$' ./internal/orchestrator
+	KVASIR_DAY_NODES=$(or $(NODES),1000) KVASIR_DAY_SEED=$(or $(SEED),1) $(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestADay$$' ./internal/control/orchestrator
 
 sim-mutants: ## Check the simulation's checker: it finds every planted bug (MUTANTS=a,b for some)
 	KVASIR_SIM_MINUTES=$(MINUTES) KVASIR_MUTANTS=$(MUTANTS) \
@@ -168,7 +168,7 @@ bench-console: ## Measure what the console costs idle processes, while nobody lo
 
 bench-floors: build ## Measure what operations are made of, alone, and how far above that Kvasir is (DURATION=2s for each, three times)
 	KVASIR_FLOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestFloors$$' ./internal/bench
-	KVASIR_MOVE_MIB=128 $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestMoveRate$$' ./internal/handoff
+	KVASIR_MOVE_MIB=128 $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestMoveRate$$' ./internal/node/handoff
 
 bench-redis: build ## Measure the port for clients of Redis with redis-benchmark, beside a Redis with two replicas (DURATION=3s of each load)
 	KVASIR_REDIS_BENCH=$(or $(DURATION),3s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestRedis$$' ./internal/bench

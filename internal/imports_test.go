@@ -76,10 +76,10 @@ const forTests = module + "/internal/cli/clitest"
 // unreachable are packages that a package must not depend on, directly or indirectly.
 var unreachable = map[string][]string{
 	// Programs that use the client library get no paths on their HTTP servers, metrics or profiles from it. gRPC links net/http itself.
-	module + "/client":                {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist", "github.com/prometheus/client_golang/prometheus", "net/http/pprof", "expvar", module + "/internal/transport/admin", module + "/internal/agreed"},
-	module + "/cmd/kvctl":             {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist"},
-	module + "/internal/orchestrator": {module + "/internal/storage", module + "/internal/replica", module + "/internal/coordinator"},
-	module + "/internal/node":         {"github.com/hashicorp/raft", module + "/internal/consensus", module + "/internal/agreed"},
+	module + "/client":                        {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist", "github.com/prometheus/client_golang/prometheus", "net/http/pprof", "expvar", module + "/internal/transport/admin", module + "/internal/control/agreed"},
+	module + "/cmd/kvctl":                     {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist"},
+	module + "/internal/control/orchestrator": {module + "/internal/node/storage", module + "/internal/node/replica", module + "/internal/node/coordinator"},
+	module + "/internal/node":                 {"github.com/hashicorp/raft", module + "/internal/control/consensus", module + "/internal/control/agreed"},
 }
 
 type pkg struct {

@@ -14,8 +14,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/bench"
+	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/node"
-	"github.com/kvasirdb/kvasir/internal/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/sim/loopback"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/devcluster"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"

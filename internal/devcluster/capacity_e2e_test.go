@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/kvasirdb/kvasir/internal/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/devcluster"

@@ -8,9 +8,9 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/handoff"
-	"github.com/kvasirdb/kvasir/internal/replica"
-	"github.com/kvasirdb/kvasir/internal/storage"
+	"github.com/kvasirdb/kvasir/internal/node/handoff"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
 // openStore opens the data directory. A directory that has lost acknowledged records, or cannot be read, is

@@ -3,8 +3,8 @@ package node
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/kvasirdb/kvasir/internal/feed"
-	"github.com/kvasirdb/kvasir/internal/replica"
+	"github.com/kvasirdb/kvasir/internal/node/feed"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
 )
 
 // newFeed creates what keeps the logs of changes, and what serves watches.

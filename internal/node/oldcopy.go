@@ -17,7 +17,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/storage"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/fault"
 	"github.com/kvasirdb/kvasir/internal/transport/position"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"

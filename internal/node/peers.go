@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/replica"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/transport/fault"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/antientropy"
-	"github.com/kvasirdb/kvasir/internal/storage"
+	"github.com/kvasirdb/kvasir/internal/node/antientropy"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 

@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/coordinator"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/transport/fault"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )

@@ -12,7 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/storage"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/fault"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )

@@ -9,8 +9,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/replica"
-	"github.com/kvasirdb/kvasir/internal/storage"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/fault"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"

@@ -6,7 +6,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/storage"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
 // sweepInterval is the least time between two sweeps. A sweep checks everything that the node holds, and

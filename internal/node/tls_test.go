@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/node"
-	"github.com/kvasirdb/kvasir/internal/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/sim/loopback"
 	"github.com/kvasirdb/kvasir/internal/sim/pki"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"

@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
-	"github.com/kvasirdb/kvasir/internal/storage"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
 // use calls visit for each place that the node is an endpoint of and has records in, with the approximate

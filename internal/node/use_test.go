@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/node"
-	"github.com/kvasirdb/kvasir/internal/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/sim/loopback"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )

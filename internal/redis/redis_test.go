@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/orchestrator"
+	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/sim/resp"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )

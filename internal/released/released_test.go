@@ -31,8 +31,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/sim/programs"
 
 	// The test runs these as processes. Imported, a change to them runs it again.
+	_ "github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	_ "github.com/kvasirdb/kvasir/internal/node"
-	_ "github.com/kvasirdb/kvasir/internal/orchestrator"
 )
 
 // releases returns the directories of the releases that have a file, the oldest first.

@@ -16,7 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/invariant"
-	"github.com/kvasirdb/kvasir/internal/storage"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
 type copyOf struct{ namespace, vnode uint32 }

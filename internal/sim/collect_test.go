@@ -10,8 +10,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sim"
-	"github.com/kvasirdb/kvasir/internal/storage"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 

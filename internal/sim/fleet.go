@@ -10,10 +10,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
+	"github.com/kvasirdb/kvasir/internal/control/provision"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/orchestrator"
-	"github.com/kvasirdb/kvasir/internal/provision"
 )
 
 // Settings of the control loops. Times are short, so that much happens in minutes.

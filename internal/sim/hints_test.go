@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sim"
-	"github.com/kvasirdb/kvasir/internal/storage"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )

@@ -122,7 +122,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"read-only-once", "a get of several keys reads them once", "coordinator", "TestGetAllSeesOneMoment"},
 	{"restored-over-locks", "a restore replaces a lock", "coordinator", "TestRestoreWaitsForLocks"},
 
-	// These break rules of internal/feed/DESIGN.md.
+	// These break rules of internal/node/feed/DESIGN.md.
 	{"feed-commit", "a row is written after the commit of its record", "feed", "TestRowsSurviveACrash"},
 	{"feed-collect", "rows are removed with their tombstones", "feed", "TestDeletionsOutliveTombstones"},
 	{"feed-refuse", "a write below the closed time is stored, with a late row", "feed", "TestClosedTimeIsRefused"},

@@ -9,8 +9,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/cli/recovery"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/fault"

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/invariant"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"

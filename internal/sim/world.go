@@ -23,11 +23,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node"
-	"github.com/kvasirdb/kvasir/internal/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/sim/resp"
 	"github.com/kvasirdb/kvasir/internal/sim/simnet"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/placement"
 	"github.com/kvasirdb/kvasir/internal/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"

@@ -14,11 +14,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/recovery"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
 	"github.com/kvasirdb/kvasir/internal/transport/fault"

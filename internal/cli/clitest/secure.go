@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node"
-	"github.com/kvasirdb/kvasir/internal/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/sim/loopback"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"

@@ -6,10 +6,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/placement"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 

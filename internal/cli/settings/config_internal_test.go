@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node"
-	"github.com/kvasirdb/kvasir/internal/orchestrator"
 )
 
 // Keys of a structure with yaml tags, as kvnode and kvorch know them.

@@ -11,10 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/clitest"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"

@@ -5,8 +5,8 @@ import (
 	"io"
 	"slices"
 
-	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"

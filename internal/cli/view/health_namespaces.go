@@ -6,9 +6,9 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/placement"
 )
 
 // NamespaceHealthDoc counts the vnodes that cannot meet a namespace's default quorums.

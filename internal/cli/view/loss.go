@@ -5,8 +5,8 @@ import (
 	"io"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/agreed"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"

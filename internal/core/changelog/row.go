@@ -1,5 +1,5 @@
 // Package changelog defines the rows of the logs that replicas keep for watches, and what a reader may conclude from them. It is
-// pure: package storage keeps the rows, and package feed reads them. See internal/feed/DESIGN.md.
+// pure: package storage keeps the rows, and package feed reads them. See internal/node/feed/DESIGN.md.
 package changelog
 
 import (

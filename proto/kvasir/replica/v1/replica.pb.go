@@ -1099,7 +1099,7 @@ func (x *ListResult) GetTruncated() bool {
 	return false
 }
 
-// Collect is a step of removing a vnode's dead records: see internal/antientropy/DESIGN.md.
+// Collect is a step of removing a vnode's dead records: see internal/node/antientropy/DESIGN.md.
 type Collect struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace uint32                 `protobuf:"varint,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -1282,7 +1282,7 @@ func (x *CollectResult) GetClosed() uint64 {
 	return 0
 }
 
-// Changes asks for rows of the log of a namespace: see internal/feed/DESIGN.md.
+// Changes asks for rows of the log of a namespace: see internal/node/feed/DESIGN.md.
 type Changes struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace uint32                 `protobuf:"varint,1,opt,name=namespace,proto3" json:"namespace,omitempty"`

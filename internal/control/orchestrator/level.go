@@ -1,0 +1,66 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
+)
+
+// errHasLevel means that the level has been raised already.
+var errHasLevel = errors.New("the cluster has that level")
+
+func (s controlService) RaiseLevel(ctx context.Context, r *adminv1.RaiseLevelRequest) (*adminv1.RaiseLevelResponse, error) {
+	if _, err := s.ofCluster(r.GetClusterId()); err != nil {
+		return nil, err
+	}
+	level, epoch := topology.Level(r.GetLevel()), uint64(0)
+	if level > topology.Supported {
+		return nil, fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware, "this needs newer software on every node and orchestrator: upgrade %s first", s.o.cfg.Name)
+	}
+	a, err := s.o.change(ctx, func(state *agreed.State) (*topologyv1.Command, error) {
+		t := state.Topology
+		if epoch = t.Epoch; t.Level >= level {
+			return nil, errHasLevel
+		}
+		cmd := command(t, "cluster", t.ClusterID, "transactions are in use: older versions are no longer admitted")
+		cmd.Level = r.GetLevel()
+		return cmd, nil
+	})
+	switch {
+	case err == errHasLevel:
+		return &adminv1.RaiseLevelResponse{Epoch: epoch}, nil
+	case err != nil:
+		return nil, err
+	}
+	return &adminv1.RaiseLevelResponse{Epoch: a.result.Epoch}, nil
+}
+
+// allHaveLevel returns an error if a command uses something for the first time that a process would misunderstand, or if nothing is
+// known of one. A node that is down counts with the version that it last had: the first transaction must not wait for it.
+func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, cmd *topologyv1.Command) error {
+	level := topology.Level(cmd.GetLevel())
+	if level <= t.Level {
+		return nil // all had it then, and RegisterNode has let no other node in since
+	}
+	c := o.takeCensus(ctx, t)
+	for _, n := range running(t) {
+		if c.nodes[n.Name] == nil {
+			c.nodes[n.Name] = o.health.of(n.Incarnation).status
+		}
+	}
+	what := "this needs"
+	switch level {
+	case topology.LevelTransactions:
+		what = "transactions need"
+	case topology.LevelFeed:
+		what = "feeds need"
+	}
+	return c.allSupport(what, func(s processStatus) bool { return s.GetLevel() >= cmd.GetLevel() })
+}

@@ -1,0 +1,165 @@
+package orchestrator
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/placement"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
+)
+
+// kindRebalance is the kind of operations by which the leader spreads slots more evenly.
+const kindRebalance = "rebalance"
+
+// measureEvery is how often the leader asks the nodes what they hold, measureTimeout how long one
+// may take to answer.
+const (
+	measureEvery   = time.Minute
+	measureTimeout = 5 * time.Second
+)
+
+// measuring asks the nodes what they hold, on the leader, if slots are placed by bytes.
+type measuring struct {
+	o  *Orchestrator
+	mu struct {
+		sync.Mutex
+		asked   time.Time
+		running bool
+		epoch   uint64 // that the holdings were measured in
+		held    placement.Holdings
+	}
+}
+
+// held returns what the vnodes hold, measured within the last minutes, or nil if that is not known.
+// It starts a new measurement when one is due.
+func (m *measuring) held(run context.Context, t *topology.Topology) placement.Holdings {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.mu.running && time.Since(m.mu.asked) >= measureEvery {
+		m.mu.running, m.mu.asked = true, time.Now()
+		m.o.workers.Go(func() { m.measure(run, t) })
+	}
+	if m.mu.epoch != t.Epoch {
+		return nil
+	}
+	return m.mu.held
+}
+
+// measure asks all members. If one does not answer, nothing is known.
+func (m *measuring) measure(run context.Context, t *topology.Topology) {
+	held, err := m.o.measure(run, t)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.mu.running, m.mu.epoch, m.mu.held = false, t.Epoch, held
+	if err != nil && run.Err() == nil {
+		m.o.cfg.Logger.Warn("could not measure what vnodes hold", "err", err)
+	}
+}
+
+func (o *Orchestrator) measure(run context.Context, t *topology.Topology) (placement.Holdings, error) {
+	held := placement.NewHoldings(t)
+	for _, n := range t.Members() {
+		uses, err := o.askUse(run, n)
+		if err != nil {
+			return nil, fmt.Errorf("asking %s what it holds: %w", n.Name, err)
+		}
+		held.Add(t, uses)
+	}
+	return held, nil
+}
+
+func (o *Orchestrator) askUse(run context.Context, n *topology.Node) ([]*adminv1.VnodeUse, error) {
+	cc, err := o.transport.NewConn(n.Address)
+	if err != nil {
+		return nil, err
+	}
+	defer cc.Close()
+	ctx, cancel := context.WithTimeout(run, measureTimeout)
+	defer cancel()
+	resp, err := adminv1.NewStatusServiceClient(cc).GetNodeUse(ctx, &adminv1.GetNodeUseRequest{})
+	return resp.GetVnodes(), err
+}
+
+// holdings returns what the vnodes hold. It is nil if slots are placed by number. known is false if
+// slots are placed by bytes and these are not known.
+func (v view) holdings(t *topology.Topology) (_ placement.Holdings, known bool) {
+	if t.Settings.Placement != topology.PlaceWeighted {
+		return nil, true
+	}
+	held := v.held()
+	return held, held != nil
+}
+
+// rebalance returns the command that begins to spread slots more evenly, if that is worth the moves
+// and nothing else is in progress, or nil.
+func rebalance(s *agreed.State, v view) *topologyv1.Command {
+	t := s.Topology
+	r := t.Settings.Rebalance
+	if r.Policy != topology.RebalanceAuto || !quiet(s, v) {
+		return nil
+	}
+	for _, op := range s.Operations {
+		if op.Kind == kindRebalance && v.nowMillis-op.StartedMillis < r.Cooldown.Milliseconds() {
+			return nil
+		}
+	}
+	held, known := v.holdings(t)
+	if !known {
+		return nil
+	}
+	current, nodes := placement.Of(t), placement.Members(t)
+	// measure returns by how much the fullest node exceeds the mean, and how many vnodes have
+	// replicas in fewer zones than they could.
+	measure := func(a placement.Assignment) (above float64, crowded int) {
+		slots, bytes := placement.Spread(t, a, nodes, held)
+		if held != nil {
+			slots = bytes
+		}
+		return slots.MaxOverMean - 1, placement.Crowded(a, nodes, placement.Uses(t)...)
+	}
+	before, crowded := measure(current)
+	if before < r.Threshold && crowded == 0 {
+		return nil
+	}
+	next, err := placement.Place(t, t.Settings.Placement, nodes, held)
+	if err != nil {
+		return nil // there are enough nodes for the present slots
+	}
+	after, left := measure(next)
+	moves := placement.Moves(current, next)
+	op := agreed.Operation{Kind: kindRebalance, Title: "slots are spread better", Moves: moves}
+	if left < crowded { // an aborted operation can leave such vnodes
+		op.Title = "replicas are spread over zones"
+		return startOperation(s, op, "rebalance", "", fmt.Sprintf("%d vnodes have replicas in fewer zones than they could, and %d after %d moves: %s", crowded, left, len(moves), op.Title))
+	}
+	// A gain of less than half the threshold is not worth the moves, and might lead to another
+	// rebalance soon.
+	if len(moves) == 0 || before < r.Threshold || before-after < r.Threshold/2 {
+		return nil
+	}
+	return startOperation(s, op, "rebalance", "", fmt.Sprintf("a node has %.0f%% more than the mean, and %.0f%% after %d moves: %s", 100*before, 100*max(after, 0), len(moves), op.Title))
+}
+
+// quiet reports whether no other change is in progress, all members are healthy, and the busiest
+// one has CPU left for moves.
+func quiet(s *agreed.State, v view) bool {
+	t := s.Topology
+	if changing(s) || !v.knows(t) || degraded(t, v) != "" {
+		return false
+	}
+	if slices.ContainsFunc(s.Provisions, func(p agreed.Provision) bool { return !p.State.Ended() }) {
+		return false
+	}
+	for _, n := range t.Members() {
+		if !v.healthy(n.Incarnation) || !v.fresh(n.Incarnation) || v.status(n.Incarnation).GetCpuUtilization() > t.Settings.Rebalance.QuietCPU {
+			return false
+		}
+	}
+	return true
+}

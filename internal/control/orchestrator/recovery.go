@@ -1,0 +1,270 @@
+package orchestrator
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/placement"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
+)
+
+// kindRecover is the kind of operations by which the leader replaces dead nodes.
+const kindRecover = "recover"
+
+// recoverNodes returns the next command to replace a node that has been unhealthy for longer than
+// replace_after. A spare replaces it, or else a node that the provisioner launches, or else the
+// other nodes take its slots. The dead node's data is kept until all its vnodes are complete
+// without it.
+func recoverNodes(s *agreed.State, v view) *topologyv1.Command {
+	t := s.Topology
+	if s.Active() != nil || !v.knows(t) || frozen(t, v) != "" {
+		return nil
+	}
+	dead := deadNodes(t, v)
+	if len(dead) == 0 {
+		if d := deadSpare(s, v); d != nil {
+			return startRecovery(s, []*topology.Node{d}, fmt.Sprintf("%s, without slots, is dead and leaves", d.Name), placement.Of(t), v)
+		}
+		return condition(s, agreed.ConditionRecovery, "recovery", "", "no dead node has to be replaced any longer")
+	}
+	d := dead[0]
+	if spare := spareFor(s, d, v); spare != nil {
+		next := placement.Substitute(placement.Of(t), d.Incarnation, spare.Incarnation)
+		return startRecovery(s, dead[:1], fmt.Sprintf("%s takes the place of %s, which is dead", spare.Name, d.Name), next, v)
+	}
+	if v.provisions {
+		if cmd, wait := launchFor(s, d, v); cmd != nil || wait {
+			return cmd
+		}
+	}
+	next, err := placement.Place(t, placement.StrategyEven, survivors(t, v), nil)
+	if err == nil {
+		return startRecovery(s, dead, fmt.Sprintf("the other nodes take over from %s, which is dead", nodeNames(dead)), next, v)
+	}
+	return condition(s, agreed.ConditionRecovery, "recovery",
+		fmt.Sprintf("%s is dead, and there is no node to replace it: add one, which is used as soon as it registers, or start %s again", d.Name, d.Name), "")
+}
+
+// dead reports whether a node has to be replaced. It was given up for lost, or has been unhealthy
+// for longer than replace_after and no freeze has ended since. A node with a successor is being
+// replaced by that already.
+func (v view) dead(t *topology.Topology, incarnation uint64) bool {
+	if t.Lost(incarnation) {
+		return successor(t, incarnation, v) == nil
+	}
+	after := t.Settings.ReplaceAfter
+	return after > 0 && v.grace == 0 && v.unhealthy(incarnation) && v.down(incarnation) > after && successor(t, incarnation, v) == nil
+}
+
+// deadNodes returns the dead nodes that have slots, those that have been dead for longest first. A
+// moving slot belongs to its new node.
+func deadNodes(t *topology.Topology, v view) []*topology.Node {
+	dead := t.NodesWhere(func(n *topology.Node) bool {
+		return n.Role == topology.Data && t.HasDataOn(n.Incarnation) && v.dead(t, n.Incarnation) && slices.ContainsFunc(t.Ring, func(vnode topology.Vnode) bool {
+			return slices.ContainsFunc(vnode.Slots, func(s topology.Slot) bool { return cmp.Or(s.Incoming, s.Node) == n.Incarnation })
+		})
+	})
+	slices.SortStableFunc(dead, func(a, b *topology.Node) int { return -cmp.Compare(v.down(a.Incarnation), v.down(b.Incarnation)) })
+	return dead
+}
+
+// deadSpare returns a dead node without slots that the leader may remove, or nil. That is a node
+// which
+//
+//   - the provisioner has launched or replaced,
+//   - has lost its slots in a recovery that was aborted, or was about to get some, or
+//   - has another data directory of the same name.
+//
+// Other nodes without slots were started or drained by people, who remove them.
+func deadSpare(s *agreed.State, v view) *topology.Node {
+	t := s.Topology
+	for i := range t.Nodes {
+		n := &t.Nodes[i]
+		launched := v.provisions && slices.ContainsFunc(s.Provisions, func(p agreed.Provision) bool {
+			return p.Kind == agreed.Launch && (p.Incarnation == n.Incarnation || p.Replaces == n.Incarnation && p.State == agreed.Provided)
+		})
+		bereft := slices.ContainsFunc(s.Operations, func(op agreed.Operation) bool {
+			return op.Kind == kindRecover && (slices.Contains(op.Remove, n.Incarnation) || slices.ContainsFunc(op.Moves, func(m agreed.Move) bool { return m.To == n.Incarnation }))
+		}) || slices.ContainsFunc(t.Nodes, func(o topology.Node) bool { return o.Name == n.Name && o.Incarnation != n.Incarnation })
+		if (launched || bereft) && !t.HasDataOn(n.Incarnation) && v.dead(t, n.Incarnation) {
+			return n
+		}
+	}
+	return nil
+}
+
+// unblock returns the command that aborts the active operation if it cannot end, or need not: it
+// moves slots to a dead node, or it changes a namespace and waits for a dead node, which cannot be
+// replaced before the operation ends, or it replaces a dead node that has returned.
+func unblock(s *agreed.State, v view) *topologyv1.Command {
+	op := s.Active()
+	if op == nil || op.State != agreed.Running && op.State != agreed.Paused {
+		return nil
+	}
+	t := s.Topology
+	why := ""
+	if op.Kind == kindRecover && op.Left() > 0 && slices.ContainsFunc(op.Remove, v.healthy) {
+		why = "the node that was considered dead has returned"
+	}
+	if i := slices.IndexFunc(op.Moves, func(m agreed.Move) bool { return !m.Done && v.dead(t, m.To) }); i >= 0 {
+		why = fmt.Sprintf("%s is dead, and slots were to move to it", t.NodeName(op.Moves[i].To))
+	}
+	if op.OfNamespace() {
+		ns, dead := t.NamespaceByID(op.Namespace), deadNodes(t, v)
+		if ns != nil && len(dead) > 0 && allApplied(t, ns.ChangedEpoch, v) == "" && namespaceWait(t, ns, op, v) != "" {
+			why = fmt.Sprintf("%s is dead, and has to be replaced first", dead[0].Name)
+		}
+	}
+	if why == "" {
+		return nil
+	}
+	return command(t, "recovery", fmt.Sprint(op.ID), fmt.Sprintf("operation %d is aborted: %s", op.ID, why),
+		&topologyv1.Mutation{Kind: &topologyv1.Mutation_SteerOperation{SteerOperation: &topologyv1.SteerOperation{
+			Id: op.ID, State: topologyv1.Operation_STATE_ABORTING,
+		}}})
+}
+
+// spares returns the healthy data nodes without slots, the newest of each name.
+func spares(t *topology.Topology, v view) []*topology.Node {
+	return t.NodesWhere(func(n *topology.Node) bool {
+		return n.Role == topology.Data && v.healthy(n.Incarnation) && !t.HasDataOn(n.Incarnation) && t.Resolve(n.Name) == n
+	})
+}
+
+// spareFor returns the best spare to replace a dead node, or nil. It prefers the one that was
+// launched for that, then one in the same zone, then one in another zone if that puts no two
+// replicas into one zone needlessly.
+func spareFor(s *agreed.State, d *topology.Node, v view) *topology.Node {
+	rank := func(n *topology.Node) int {
+		launched := slices.IndexFunc(s.Provisions, func(p agreed.Provision) bool { return p.Kind == agreed.Launch && p.Node == n.Name })
+		switch {
+		case launched >= 0 && s.Provisions[launched].Replaces == d.Incarnation:
+			return 0
+		case n.Zone == d.Zone:
+			return 1
+		}
+		return 2
+	}
+	all := spares(s.Topology, v)
+	if len(all) == 0 {
+		return nil
+	}
+	best := slices.MinFunc(all, func(a, b *topology.Node) int { return cmp.Compare(rank(a), rank(b)) })
+	if rank(best) == 2 && crowds(s.Topology, d, best, v) {
+		return nil // the remaining nodes can keep the replicas in separate zones
+	}
+	return best
+}
+
+// crowds reports whether a spare of another zone would put two replicas into one zone although the
+// surviving nodes can keep them in separate zones.
+func crowds(t *topology.Topology, d, spare *topology.Node, v view) bool {
+	zone := map[uint64]string{}
+	for i := range t.Nodes {
+		zone[t.Nodes[i].Incarnation] = t.Nodes[i].Zone
+	}
+	for _, slots := range placement.Substitute(placement.Of(t), d.Incarnation, spare.Incarnation) {
+		if !slices.Contains(slots, spare.Incarnation) {
+			continue
+		}
+		if slices.ContainsFunc(slots, func(n uint64) bool { return n != spare.Incarnation && zone[n] == spare.Zone }) {
+			_, err := placement.Place(t, placement.StrategyEven, survivors(t, v), nil)
+			return err == nil
+		}
+	}
+	return false
+}
+
+// survivors returns the nodes that can get the slots of dead ones: healthy members and spares.
+func survivors(t *topology.Topology, v view) []placement.Node {
+	alive := t.NodesWhere(func(n *topology.Node) bool {
+		return n.Role == topology.Data && n.LostEpoch == 0 && t.Resolve(n.Name) == n && (v.healthy(n.Incarnation) || t.HasDataOn(n.Incarnation) && v.down(n.Incarnation) <= t.Settings.ReplaceAfter)
+	})
+	return topology.Convert(alive, placement.NodeOf)
+}
+
+// startRecovery returns the command that begins the moves to another assignment. Vnodes with the
+// fewest live replicas come first. Dead nodes that have no slots in the end leave the cluster.
+func startRecovery(s *agreed.State, dead []*topology.Node, title string, next placement.Assignment, v view) *topologyv1.Command {
+	t := s.Topology
+	live := t.LiveReplicas(t.LargestN(), v.healthy)
+	op := agreed.Operation{Kind: kindRecover, Title: title, Moves: placement.Moves(placement.Of(t), next)}
+	slices.SortStableFunc(op.Moves, func(a, b agreed.Move) int { return cmp.Compare(live[a.Vnode], live[b.Vnode]) })
+	for i := range t.Nodes {
+		n := &t.Nodes[i]
+		named := slices.ContainsFunc(dead, func(d *topology.Node) bool { return d.Name == n.Name }) // the node, or an earlier data directory of it
+		if named && v.dead(t, n.Incarnation) && !slices.ContainsFunc(next, func(slots []uint64) bool { return slices.Contains(slots, n.Incarnation) }) {
+			op.Remove = append(op.Remove, n.Incarnation)
+		}
+	}
+	why := fmt.Sprintf("has been unhealthy for %s, replace_after is %s", v.down(dead[0].Incarnation).Round(time.Second), t.Settings.ReplaceAfter)
+	if dead[0].LostEpoch != 0 {
+		why = "was given up for lost"
+	}
+	cmd := startOperation(s, op, "recovery", dead[0].Name, fmt.Sprintf("%s, #%d, %s: %s (%d moves)", dead[0].Name, dead[0].Incarnation, why, title, len(op.Moves)))
+	if mutant.On("end-before-whole") {
+		cmd.Mutations = append(cmd.Mutations, endRemoved(s, &op, op.Remove)...)
+	}
+	return cmd
+}
+
+func nodeNames(nodes []*topology.Node) string {
+	return strings.Join(topology.Convert(nodes, func(n *topology.Node) string { return n.Name }), ", ")
+}
+
+// startOperation returns the command that begins one of the leader's own operations.
+func startOperation(s *agreed.State, op agreed.Operation, subject, name, what string) *topologyv1.Command {
+	return command(s.Topology, subject, name, what,
+		&topologyv1.Mutation{Kind: &topologyv1.Mutation_StartOperation{StartOperation: &topologyv1.StartOperation{Operation: op.Proto()}}})
+}
+
+// kindJoin is the kind of operations by which the leader gives slots to spares.
+const kindJoin = "join"
+
+// joinSpares returns the command that gives slots to spares, if the settings say so. It waits for
+// nodes that are being launched, so that all join together.
+func joinSpares(s *agreed.State, v view) *topologyv1.Command {
+	t := s.Topology
+	if !t.Settings.JoinsAuto() || s.Active() != nil || !v.knows(t) || frozen(t, v) != "" || len(deadNodes(t, v)) > 0 {
+		return nil
+	}
+	if slices.ContainsFunc(s.Provisions, func(p agreed.Provision) bool {
+		return p.Kind == agreed.Launch && !p.State.Ended() && p.Replaces == 0
+	}) {
+		return nil
+	}
+	nodes := placement.Members(t)
+	var names []string
+	for _, n := range spares(t, v) {
+		if !s.HeldBack(n.Incarnation) {
+			nodes = append(nodes, placement.NodeOf(n))
+			names = append(names, n.Name)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	held, known := v.holdings(t)
+	if !known && degraded(t, v) == "" {
+		return nil // nodes are being asked; where one cannot answer, the numbers of slots count
+	}
+	next, err := placement.Place(t, t.Settings.Placement, nodes, held)
+	if err != nil {
+		return nil // there were enough before
+	}
+	moves := placement.Moves(placement.Of(t), next)
+	if len(moves) == 0 {
+		return nil // there are more nodes than slots
+	}
+	title := strings.Join(names, ", ") + " join"
+	if len(names) == 1 {
+		title += "s"
+	}
+	return startOperation(s, agreed.Operation{Kind: kindJoin, Title: title, Moves: moves}, "capacity", eventName(names), fmt.Sprintf("%s (%d moves)", title, len(moves)))
+}

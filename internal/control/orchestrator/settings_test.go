@@ -1,0 +1,196 @@
+package orchestrator
+
+import (
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+// update applies a change of settings, which must be made.
+func update(t *testing.T, s *agreed.State, r *adminv1.UpdateSettingsRequest) (*agreed.State, settingsUpdate) {
+	t.Helper()
+	u, err := updateSettings(s, r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	next, _, err := s.Apply(u.cmd)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return next, u
+}
+
+// Every node opens the target of backups, so a relative path would lead each one elsewhere.
+func TestTargetOfBackups(t *testing.T) {
+	s, _ := ringOf(t, 3)
+	for target, ok := range map[string]bool{"/mnt/backups": true, "s3://company/kvasir": true, "-": true, "backups": false, "ftp://company": false} {
+		_, err := updateSettings(s, &adminv1.UpdateSettingsRequest{Values: map[string]string{"backup.target": target}})
+		if (err == nil) != ok || err != nil && !strings.Contains(err.Error(), "want a path that begins with /") {
+			t.Errorf("%s: error = %v", target, err)
+		}
+	}
+}
+
+// A setting that some processes would ignore waits until they are upgraded.
+func TestSettingsNeedTheirLevel(t *testing.T) {
+	supports := func(p processStatus) bool { return p.GetLevel() >= uint32(topology.LevelFields) }
+	c := census{
+		nodes:         map[string]*adminv1.NodeStatus{"node1": {Level: uint32(topology.Supported)}},
+		orchestrators: map[string]*adminv1.OrchestratorStatus{"orch1": {Level: uint32(topology.Supported)}},
+	}
+	if err := c.allSupport("this needs", supports); err != nil {
+		t.Errorf("with processes of this version: %v", err)
+	}
+	c.nodes["node2"] = nil
+	if err := c.allSupport("this needs", supports); err == nil || !strings.Contains(err.Error(), "node2 does not answer") {
+		t.Errorf("with a silent node: %v", err)
+	}
+	c.orchestrators["orch2"] = &adminv1.OrchestratorStatus{}
+	if err := c.allSupport("this needs", supports); err == nil || !strings.Contains(err.Error(), "upgrade orch2 first") {
+		t.Errorf("with an older orchestrator: %v", err)
+	}
+}
+
+// A setting raises the level, whether the cluster is founded with it or gets it later.
+func TestSettingsRaiseTheLevel(t *testing.T) {
+	for _, c := range []struct {
+		values map[string]string
+		want   topology.Level
+	}{
+		{map[string]string{"join": "auto"}, topology.LevelFirst},
+		{map[string]string{"backup.target": "/mnt/backups", "backup.every": "1h", "backup.continuous": "on"}, topology.LevelFeed},
+	} {
+		s, _ := ringOf(t, 3)
+		_, u := update(t, s, &adminv1.UpdateSettingsRequest{Values: c.values})
+		cfg := Defaults()
+		cfg.Bootstrap.Settings = u.after.Settings
+		founding, err := found(&cfg, "id")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if founding.GetLevel() != uint32(c.want) || u.cmd.GetLevel() != uint32(c.want) {
+			t.Errorf("%v: level %d at the founding and %d later, want %d", c.values, founding.GetLevel(), u.cmd.GetLevel(), c.want)
+		}
+	}
+}
+
+func TestUpdateSettings(t *testing.T) {
+	s, _ := ringOf(t, 3)
+	set := func(pairs ...string) *adminv1.UpdateSettingsRequest {
+		r := &adminv1.UpdateSettingsRequest{Values: map[string]string{}}
+		for i := 0; i < len(pairs); i += 2 {
+			r.Values[pairs[i]] = pairs[i+1]
+		}
+		return r
+	}
+	founded, epoch := s.Topology.Settings, s.Topology.Epoch
+	s, u := update(t, s, set("replace_after", "0s", "join", "auto"))
+	if v := s.SettingsInUse(); v.Settings != u.after.Settings || v.Settings.Version != 2 || v.Epoch != epoch+1 || v.What != "replace_after 10m → 0s, join default → auto" ||
+		u.before.Settings != founded || len(u.warnings) != 1 {
+		t.Errorf("version %+v came of %+v", v, u)
+	}
+	last := s.History[len(s.History)-1]
+	if last.Subject != "settings" || last.What != s.SettingsInUse().What {
+		t.Errorf("the history says %+v", last)
+	}
+	before := s
+	if s, u = update(t, s, set("replace_after", "0s")); u.after.Settings != u.before.Settings || s.Topology.Epoch != before.Topology.Epoch || len(s.History) != len(before.History) {
+		t.Errorf("what changes nothing is %+v", u)
+	}
+	s, _ = update(t, s, set("auto_scaling_group.max_capacity", "9"))
+	back := &adminv1.UpdateSettingsRequest{RollbackTo: 2, IfVersion: 3}
+	if s, u = update(t, s, back); u.after.Settings.Version != 4 || s.Topology.Settings.AutoScalingGroup.On() || !strings.HasPrefix(s.SettingsInUse().What, "back to version 2: auto_scaling_group.min_capacity 3 → none") {
+		t.Errorf("back to version 2: %+v", s.SettingsInUse())
+	}
+	for _, tc := range []struct {
+		r      *adminv1.UpdateSettingsRequest
+		code   codes.Code
+		reason string
+	}{
+		{back, codes.Aborted, "SETTINGS_CHANGED"},
+		{&adminv1.UpdateSettingsRequest{RollbackTo: 9}, codes.NotFound, "SETTINGS_VERSION_NOT_FOUND"},
+		{&adminv1.UpdateSettingsRequest{}, codes.InvalidArgument, fault.ReasonBadRequest},
+		{&adminv1.UpdateSettingsRequest{RollbackTo: 1, Values: map[string]string{"join": "auto"}}, codes.InvalidArgument, fault.ReasonBadRequest},
+		{set("join", "auto", "replace_after", "soon"), codes.InvalidArgument, "BAD_SETTINGS"},
+		{set("auto_scaling_group.max_capacity", "13"), codes.InvalidArgument, "BAD_SETTINGS"}, // of 16 vnodes
+		{set("listen", ":1"), codes.InvalidArgument, "BAD_SETTINGS"},
+	} {
+		u, err := updateSettings(s, tc.r)
+		if e := fault.AsError(err); e == nil || e.Code != tc.code || e.Reason != tc.reason || u.cmd != nil {
+			t.Errorf("%v: %+v, %v", tc.r, u.cmd, err)
+		}
+	}
+}
+
+// A node that uses other settings than it should, in the epoch that it says to have, is
+// told to take the topology anew, once.
+func TestSettingsAreCorrected(t *testing.T) {
+	s, cfg := ringOf(t, 3)
+	right := s.Topology.Settings.Hash()
+	v := alive(s)
+	hash, epoch := right, s.Topology.Epoch
+	status := v.status
+	v.status = func(incarnation uint64) *adminv1.NodeStatus {
+		out := status(incarnation)
+		if incarnation == 2 {
+			out.Epoch, out.SettingsHash = epoch, hash
+		}
+		return out
+	}
+	v.nowMillis = 1_000_000_000_000
+	for hash = range map[uint64]struct{}{right: {}, 0: {}} { // the right one, and older software
+		if _, what := next(t, s, cfg, v); what != "" {
+			t.Errorf("hash %x: %s", hash, what)
+		}
+	}
+	hash, epoch = 0x123, epoch-1
+	if _, what := next(t, s, cfg, v); what != "" {
+		t.Errorf("a node that lags: %s", what)
+	}
+	epoch++
+	before := s
+	s, what := next(t, s, cfg, v)
+	if last := s.History[len(s.History)-1]; !strings.Contains(what, "it used other settings than version 1") || last.Subject != "settings" || last.Name != "n2" || s.Topology.Epoch != epoch+1 {
+		t.Fatalf("%q in epoch %d: %+v", what, s.Topology.Epoch, last)
+	}
+	if s.Topology.Settings != before.Topology.Settings {
+		t.Error("the settings are others")
+	}
+	if _, what := next(t, s, cfg, v); what != "" {
+		t.Errorf("while it takes it in: %s", what)
+	}
+	epoch++
+	if _, what := next(t, s, cfg, v); what != "" {
+		t.Errorf("what differs for good: %s", what)
+	}
+	hash = 0x456
+	if _, what := next(t, s, cfg, v); what == "" {
+		t.Error("what differs in another way is not corrected")
+	}
+	hash, v.nowMillis = 0x123, v.nowMillis+driftPause.Milliseconds()
+	if _, what := next(t, s, cfg, v); what == "" {
+		t.Error("what differs again much later is not corrected")
+	}
+}
+
+func TestSettling(t *testing.T) {
+	s, _ := ringOf(t, 3)
+	v := alive(s)
+	s, _ = update(t, s, &adminv1.UpdateSettingsRequest{Values: map[string]string{"join": "auto"}})
+	if !settling(s, v) {
+		t.Error("nodes that lag are not looked at")
+	}
+	if settling(s, alive(s)) || settling(nil, v) || settling(s, alive(s, 1)) {
+		t.Error("nodes that do not lag, or are dead, are looked at")
+	}
+	v.nowMillis = settleTime.Milliseconds() + 1
+	if settling(s, v) {
+		t.Error("nodes that lag are looked at for ever")
+	}
+}

@@ -1,0 +1,124 @@
+package orchestrator
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
+)
+
+// stranded reports whether a slot has lost both its nodes: the old one is dead, and its move no
+// longer waits for the new one either. Then another move of the slot may begin, to a node that is
+// filled from the other slots.
+func (v view) stranded(t *topology.Topology, s topology.Slot) bool {
+	return s.Phase == topology.WriteNewReadNone && v.gone(t, s.Incoming)
+}
+
+// again returns a stranded slot that moves to another node, or what that waits for. The node can
+// only begin empty if enough other slots are left.
+func (v view) again(t *topology.Topology, vnode uint32, slot int, next uint64) (_ topology.Slot, waitsFor string) {
+	s := t.Ring[vnode].Slots[slot]
+	empty := topology.Slot{Node: next, Incoming: next, Phase: topology.WriteNewReadNone}
+	few := v.tooFew(t, vnode, slot, false)
+	switch {
+	case few == "":
+		return empty, ""
+	case next != s.Node && (t.Lost(s.Node) || t.Lost(s.Incoming) && v.healthy(s.Node)):
+		// People gave up the new node, and the old one has the best copy that is left. Or they gave
+		// up the old one, and the node that is filled has to know that.
+		return topology.Slot{Node: s.Node, Incoming: next, Phase: topology.WriteNewReadNone}, ""
+	case v.tooFew(t, vnode, slot, true) == "":
+		return empty, ""
+	}
+	return s, few
+}
+
+// tooFew returns the reason why a slot cannot be filled from the other slots of its vnode, or "".
+// N−q+1 of them must be alive. With givenUp, all that are left are enough if people gave up some of
+// them.
+func (v view) tooFew(t *topology.Topology, vnode uint32, slot int, givenUp bool) string {
+	for _, ns := range t.Widths() {
+		if slot >= ns.N {
+			continue
+		}
+		need, have, left := ns.N-majority(ns.N)+1, 0, 0
+		for j, s := range t.Slots(vnode, ns.N) {
+			if j == slot || t.Lost(s.Read) {
+				continue
+			}
+			left++
+			if v.healthy(s.Read) {
+				have++
+			}
+		}
+		if givenUp && left < ns.N-1 {
+			need = min(need, left)
+		}
+		if have < need {
+			return fmt.Sprintf("%d other replicas of namespace %s are alive, and %d are needed to fill this one", have, ns.Name, need)
+		}
+	}
+	return ""
+}
+
+// refillStranded returns the command that gives stranded slots to other nodes. It does not wait for
+// the active operation, because that may wait for these slots.
+func refillStranded(s *agreed.State, v view) *topologyv1.Command {
+	t := s.Topology
+	if frozen(t, v) != "" {
+		return nil
+	}
+	b := batch{t: t}
+	var slots map[uint64]int
+	for i := range t.Ring {
+		vnode := &t.Ring[i]
+		j := vnode.Moving()
+		if j < 0 || !v.stranded(t, vnode.Slots[j]) || !v.dead(t, vnode.Slots[j].Incoming) {
+			continue
+		}
+		if slots == nil {
+			slots = t.SlotCounts(t.Width())
+		}
+		dead := vnode.Slots[j].Incoming
+		n := heir(s, uint32(i), j, slots, v)
+		if n == nil {
+			continue
+		}
+		next, why := v.again(t, uint32(i), j, n.Incarnation)
+		if why != "" {
+			continue
+		}
+		slots[n.Incarnation]++
+		b.set(uint32(i), j, next)
+		b.count(n.Name, fmt.Sprintf("%s takes the place of %s, which died before it was filled", n.Name, t.NodeName(dead)))
+	}
+	return b.command("%s on %d vnodes")
+}
+
+// heir returns the best node for a stranded slot, or nil. It prefers zones without another slot of
+// the vnode, and then nodes with few slots.
+func heir(s *agreed.State, vnode uint32, slot int, slots map[uint64]int, v view) (best *topology.Node) {
+	t := s.Topology
+	others := slices.Delete(slices.Clone(t.Ring[vnode].Slots), slot, slot+1)
+	rank := func(n *topology.Node) int {
+		crowded := slices.ContainsFunc(others, func(o topology.Slot) bool { return t.Node(o.Node) != nil && t.Node(o.Node).Zone == n.Zone })
+		if crowded {
+			return slots[n.Incarnation] + len(t.Ring)
+		}
+		return slots[n.Incarnation]
+	}
+	op := s.Active()
+	for i := range t.Nodes {
+		n := &t.Nodes[i]
+		switch {
+		case n.Role != topology.Data, !v.healthy(n.Incarnation), n.LostEpoch != 0, t.Resolve(n.Name) != n, s.HeldBack(n.Incarnation),
+			op != nil && slices.Contains(op.Remove, n.Incarnation),
+			slices.ContainsFunc(others, func(o topology.Slot) bool { return t.NodeName(o.Node) == n.Name }):
+		case best == nil || rank(n) < rank(best):
+			best = n
+		}
+	}
+	return best
+}

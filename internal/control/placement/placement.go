@@ -1,0 +1,94 @@
+// Package placement decides which node holds which slot of which vnode, for kvctl as for the
+// orchestrators. It is pure: it maps nodes and the present assignment to a new one, always the
+// same for the same input, and says what the change costs. It never carries out a move.
+package placement
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+)
+
+// Node is a node as placement sees it.
+type Node struct {
+	ID   uint64
+	Zone string
+}
+
+// NodeOf returns a registered node as placement sees it.
+func NodeOf(n *topology.Node) Node { return Node{n.Incarnation, n.Zone} }
+
+// Members returns the nodes that have slots.
+func Members(t *topology.Topology) []Node { return topology.Convert(t.Members(), NodeOf) }
+
+// Assignment holds the ordered nodes of every vnode's slots.
+type Assignment [][]uint64
+
+// Of returns the nodes of all slots of a ring when the moves under way are done.
+func Of(t *topology.Topology) Assignment {
+	out := make(Assignment, len(t.Ring))
+	for i := range t.Ring {
+		out[i] = topology.Convert(t.Ring[i].Slots, func(s topology.Slot) uint64 { return cmp.Or(s.Incoming, s.Node) })
+	}
+	return out
+}
+
+// Uses returns the N of each namespace.
+func Uses(t *topology.Topology) []int {
+	return topology.Convert(t.Namespaces, func(ns topology.Namespace) int { return ns.N })
+}
+
+// TooFewNodesError is returned when a vnode would need one node twice.
+type TooFewNodesError struct{ Slots, Nodes int }
+
+func (e *TooFewNodesError) Error() string {
+	return fmt.Sprintf("vnodes have %d slots, which need as many nodes, and there are %d", e.Slots, e.Nodes)
+}
+
+// The strategies by which slots are assigned. Place knows all but StrategyReplace.
+const (
+	StrategyEven     = topology.PlaceEven
+	StrategyWeighted = topology.PlaceWeighted
+	StrategySplit    = "split"
+	StrategyReplace  = "replace"
+)
+
+// Place assigns all slots of a ring to some nodes by a strategy. StrategyWeighted is
+// StrategyEven where held is nil.
+func Place(t *topology.Topology, strategy string, nodes []Node, held Holdings) (Assignment, error) {
+	switch {
+	case strategy == StrategySplit:
+		return Split(Of(t), nodes, Uses(t))
+	case strategy == StrategyWeighted && held != nil:
+		return Weighted(Of(t), nodes, Uses(t), held)
+	}
+	return Even(Of(t), nodes, Uses(t))
+}
+
+// Substitute returns an assignment in which one node has the slots of another.
+func Substitute(current Assignment, old, next uint64) Assignment {
+	out := make(Assignment, len(current))
+	for v := range current {
+		out[v] = slices.Clone(current[v])
+		for s, n := range out[v] {
+			if n == old {
+				out[v][s] = next
+			}
+		}
+	}
+	return out
+}
+
+// Moves returns the moves that lead from one assignment to another, in an order in which each
+// can be made after those before it.
+func Moves(current, next Assignment) (out []agreed.Move) {
+	for v := range next {
+		for _, s := range Turns(current[v], next[v]) {
+			out = append(out, agreed.Move{Vnode: uint32(v), Slot: s, From: current[v][s], To: next[v][s]})
+		}
+	}
+	return out
+}

@@ -1,0 +1,123 @@
+package antientropy
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// inquiry finds the places that are in use. Places that are empty on all their replicas are equal and have no dead
+// records. So an idle cluster has work only for what it stores.
+type inquiry struct {
+	self   uint64
+	store  *storage.Store
+	peers  replica.Peers
+	logger *slog.Logger
+}
+
+// wanted selects places.
+type wanted func(ns *topology.Namespace, vnode uint32) bool
+
+// used returns, in order, the wanted places in which this node or a node that shares vnodes with it has records. If a
+// node runs older software that does not know the question, used returns all wanted places, and sets all.
+func (q inquiry) used(ctx context.Context, t *topology.Topology, want wanted) (out []storage.Place, all bool) {
+	out = q.own(t, want)
+	for _, h := range q.others(ctx, t) {
+		if h.Unknown {
+			return everywhere(t, want), true
+		}
+		out = append(out, pick(h.Places, t, want)...)
+	}
+	return union(out), false
+}
+
+// own returns the wanted places in which this node has records.
+func (q inquiry) own(t *topology.Topology, want wanted) []storage.Place {
+	held, err := q.store.Held()
+	if err != nil {
+		q.logger.Warn("cannot list the vnodes that this node has records of: repair may leave some out", "err", err)
+	}
+	return pick(held, t, want)
+}
+
+// others returns the holdings of the nodes that share vnodes with this one. Nodes that do not reply are left out.
+func (q inquiry) others(ctx context.Context, t *topology.Topology) map[uint64]*replica.Holdings {
+	var mu sync.Mutex
+	var asked sync.WaitGroup
+	out := map[uint64]*replica.Holdings{}
+	for _, peer := range neighbours(t, q.self) {
+		if !q.peers.Alive(peer) {
+			continue
+		}
+		asked.Go(func() {
+			h, err := replica.AskHoldings(ctx, &replicav1.Held{}, func(ctx context.Context, c *replicav1.Call) (*replicav1.Reply, error) {
+				return call(ctx, q.peers, t, peer, c)
+			})
+			if err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				out[peer] = h
+			}
+		})
+	}
+	asked.Wait()
+	return out
+}
+
+// neighbours returns the nodes that share a vnode with a node.
+func neighbours(t *topology.Topology, self uint64) (out []uint64) {
+	seen := map[uint64]bool{0: true, self: true}
+	for i := range t.Ring {
+		var nodes []uint64
+		for _, s := range t.Ring[i].Slots {
+			nodes = append(nodes, s.Node, s.Incoming)
+		}
+		for _, c := range t.Ring[i].Copies {
+			nodes = append(nodes, c.Node)
+		}
+		if !slices.Contains(nodes, self) {
+			continue
+		}
+		for _, n := range nodes {
+			if !seen[n] {
+				seen[n] = true
+				out = append(out, n)
+			}
+		}
+	}
+	return out
+}
+
+// pick returns the wanted ones of places.
+func pick(places []storage.Place, t *topology.Topology, want wanted) (out []storage.Place) {
+	for _, p := range places {
+		if ns := t.NamespaceByID(p.Namespace); ns != nil && int(p.Vnode) < len(t.Ring) && want(ns, p.Vnode) {
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+// everywhere returns all wanted places.
+func everywhere(t *topology.Topology, want wanted) (out []storage.Place) {
+	for i := range t.Namespaces {
+		for v := range uint32(len(t.Ring)) {
+			if ns := &t.Namespaces[i]; want(ns, v) {
+				out = append(out, storage.Place{Namespace: ns.ID, Vnode: v})
+			}
+		}
+	}
+	return out
+}
+
+// union returns places in order, each once.
+func union(places []storage.Place) []storage.Place {
+	slices.SortFunc(places, storage.Place.Compare)
+	return slices.Compact(places)
+}

@@ -1,0 +1,176 @@
+// Package coordinator serves the requests of clients. It sends a write to all replicas of the key and
+// answers once a quorum has stored it, reads as many replicas as a read needs and repairs stale ones,
+// and merges scans. It stores nothing: the replica of its own node is one peer among others. The
+// topology says which nodes own a key, and Peers which of them are alive. DESIGN.md describes how a
+// request is served.
+package coordinator
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/semaphore"
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// Config is what a coordinator works with.
+type Config struct {
+	Self  uint64
+	Fence *replica.Fence
+	Clock *replica.Clock
+	Hints *replica.Hints
+	Peers replica.Peers
+	// Full returns the nodes that are known to have no disk space for new values, nil if there are none.
+	Full func() map[uint64]bool
+	// Older returns the nodes that are known to run a version of Kvasir that ignores changed expiries.
+	Older func() []uint64
+	// Refresh fetches a topology of at least this epoch from a peer, or from any node if peer is 0.
+	Refresh func(ctx context.Context, epoch, peer uint64) error
+	// Evict asks the orchestrators to evict a copy that writes wait for. It does not block,
+	// and is called repeatedly.
+	Evict func(Laggard)
+	// RaiseLevel returns once the topology has a level, or why it cannot have that now.
+	RaiseLevel func(context.Context, topology.Level) error
+	// Refuse returns why the node must not serve now, or nil.
+	Refuse func() error
+	// Stalled returns for how long commits have been waiting for flushes or compactions, 0 if they are not.
+	Stalled func() time.Duration
+	// Pool runs the requests that have to wait. May be nil.
+	Pool *rpc.Pool
+	// Metrics registers the coordinator's metrics.
+	Metrics prometheus.Registerer
+}
+
+const (
+	// requestTimeout bounds a request without a deadline.
+	requestTimeout = 5 * time.Second
+	// writeTimeout bounds how long a replica may take to acknowledge a write, even if the client no longer waits.
+	writeTimeout = 5 * time.Second
+	// slowRead is how long a read waits before it asks another replica regardless of the hedging budget.
+	slowRead = 250 * time.Millisecond
+	// maxInFlightBytes bounds the writes and repairs under way, maxRequests the requests served at once, maxScans the scans among
+	// them. Under load fewer requests are served.
+	maxInFlightBytes = 256 << 20
+	maxRequests      = 16384
+	maxScans         = 32
+)
+
+// Coordinator serves requests. It is safe for concurrent use.
+type Coordinator struct {
+	cfg               Config
+	load              *limiter
+	commits           *limiter
+	scans, largePages *semaphore.Weighted
+	// writing is how many bytes of writes and repairs are under way.
+	writing atomic.Int64
+	// background counts work that outlives its request.
+	background sync.WaitGroup
+	checks     *semaphore.Weighted // bounds the comparisons with slots beyond R
+	coroutines coroutines
+	latency    latencies
+	// spare takes from the budget for asking another replica.
+	spare    func() bool
+	lines    keyLines
+	finished finished
+	resting  resting
+	rounds   *roundMetrics
+	hot      hotKeys
+	traces   traces
+	stats    *Stats
+	metrics  *metrics
+}
+
+// New returns a coordinator. Close must be called.
+func New(cfg Config) *Coordinator {
+	c := &Coordinator{
+		cfg:        cfg,
+		load:       newLimiter(processorTarget, maxRequests),
+		commits:    newLimiter(commitTarget, maxRequests),
+		scans:      semaphore.NewWeighted(maxScans),
+		largePages: semaphore.NewWeighted(maxLargePages),
+		checks:     semaphore.NewWeighted(256),
+		stats:      newStats(),
+		metrics:    newMetrics(cfg.Metrics),
+	}
+	c.spare = c.latency.spend
+	c.traces.byID = map[uint64]*trace{}
+	c.lines.waiting, c.lines.blocked, c.finished.keys = map[placeKey][]*keyChange{}, map[placeKey]*blocked{}, map[placeKey]bool{}
+	c.rounds = newRoundMetrics(cfg.Metrics)
+	cfg.Metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Namespace: "kvasir", Subsystem: "coordinator", Name: "hottest_key_ratio", Help: "Share of the keys asked for that is one and the same key, over the last ten seconds or so.",
+	}, c.hot.hottest))
+	c.describeLimits(cfg.Metrics)
+	return c
+}
+
+// Close waits for the work that outlives its requests. That ends, because every call of a replica has a
+// deadline.
+// REQUIRES: no request is being served, and none follows.
+func (c *Coordinator) Close() {
+	c.background.Wait()
+	c.coroutines.close()
+}
+
+// Stats returns the rates and latencies of requests. Deletes and batches count as puts.
+func (c *Coordinator) Stats() (gets, puts, scans Snapshot) {
+	return c.stats.snapshot(opGet), c.stats.snapshot(opPut), c.stats.snapshot(opScan)
+}
+
+// Drain waits until no request is being served, or ctx ends.
+func (c *Coordinator) Drain(ctx context.Context) error {
+	look := time.NewTicker(5 * time.Millisecond)
+	defer look.Stop()
+	for c.load.busy.Load() > 0 {
+		select {
+		case <-look.C:
+		case <-ctx.Done():
+			return fmt.Errorf("%d requests are still being served: %w", c.load.busy.Load(), ctx.Err())
+		}
+	}
+	return nil
+}
+
+func (c *Coordinator) chance(p float64) bool { return p > 0 && rand.Float64() < p }
+
+// Trace returns the timeline of a traced request, after waiting for its late replicas.
+func (c *Coordinator) Trace(ctx context.Context, r *kvv1.TraceRequest) (*kvv1.TraceResponse, error) {
+	tr := c.traces.get(r.GetTraceId())
+	if tr == nil || !access.MaySee(ctx, tr.user) {
+		return nil, fault.Errorf(codes.NotFound, "TRACE_NOT_FOUND", "trace %x not found: this node keeps only the newest %d traces", r.GetTraceId(), maxTraces)
+	}
+	wait := min(time.Duration(r.GetWaitMs())*time.Millisecond, maxTraceWait)
+	select {
+	case <-tr.done:
+	case <-ctx.Done():
+	case <-time.After(wait):
+	}
+	events, complete := tr.snapshot()
+	return &kvv1.TraceResponse{Events: events, Complete: complete}, nil
+}
+
+// InFlight is how much a coordinator is serving, and its bounds.
+type InFlight struct {
+	Requests, MaxRequests     int64
+	Limit                     int64 // of requests, at present
+	WriteBytes, MaxWriteBytes int64
+}
+
+// InFlight returns what is being served now.
+func (c *Coordinator) InFlight() InFlight {
+	return InFlight{
+		Requests: c.load.busy.Load(), MaxRequests: maxRequests, Limit: c.load.limit.Load(),
+		WriteBytes: c.writing.Load(), MaxWriteBytes: maxInFlightBytes,
+	}
+}

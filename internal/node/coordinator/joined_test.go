@@ -1,0 +1,112 @@
+package coordinator_test
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/node/coordinator"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// Each request gets its own outcome, also if the time of another one is over in the middle of their round.
+func TestJoinedRequestWhoseTimeIsOver(t *testing.T) {
+	t.Run("a replica hangs", func(t *testing.T) { joinedRequests(t, hanging, 2) })
+	t.Run("a replica is down", func(t *testing.T) { joinedRequests(t, down, 3) })
+}
+
+// joinedRequests joins requests of which one has little time, and makes a replica fail before their round.
+func joinedRequests(t *testing.T, fails way, id uint64) {
+	run(t, 3, conditional, func(t *testing.T, c *cluster) {
+		c.set(slowly, 2, 3)
+		var wg sync.WaitGroup
+		add := func(key string, by int64, timeout time.Duration) (int64, error) {
+			ctx, cancel := context.WithTimeout(context.Background(), timeout)
+			defer cancel()
+			r, err := c.nodes[0].coord.Increment(ctx, &kvv1.IncrementRequest{Key: []byte(key), By: by})
+			return r.GetValue(), err
+		}
+		for timeout := 100 * time.Millisecond; timeout < 600*time.Millisecond; timeout += 2 * time.Millisecond {
+			key := fmt.Sprint("n", timeout)
+			wg.Go(func() { _, _ = add(key, 1, time.Minute) }) // the others wait for its round
+			wg.Go(func() {
+				time.Sleep(time.Millisecond)
+				_, _ = add(key, 10, timeout)
+			})
+			wg.Go(func() {
+				time.Sleep(2 * time.Millisecond)
+				if n, err := add(key, 100, time.Minute); err != nil || n != 101 && n != 111 {
+					t.Errorf("timeout of the other request %s: %d, %v, want 101 or 111", timeout, n, err)
+				}
+			})
+		}
+		time.Sleep(150 * time.Millisecond)
+		c.set(fails, id)
+		wg.Wait()
+	})
+}
+
+// A write that wants more replicas than there are must not make others fail that wait for the same key.
+func TestJoinedRequestsWithOtherQuorums(t *testing.T) {
+	run(t, 3, conditional, func(t *testing.T, c *cluster) {
+		c.set(slowly, 2)
+		c.set(down, 3)
+		put := func(w string) error {
+			_, err := c.nodes[0].coord.Put(context.Background(), &kvv1.PutRequest{Key: []byte("k"), Value: []byte("v"), WriteQuorum: w})
+			return err
+		}
+		var wg sync.WaitGroup
+		for i := range 9 {
+			wg.Go(func() {
+				time.Sleep(time.Duration(i) * time.Millisecond)
+				if i%3 != 1 {
+					if err := put(""); err != nil {
+						t.Errorf("put %d: %v", i, err)
+					}
+					return
+				}
+				err := put("all")
+				if e := fault.AsError(err); err == nil || e.Reason != fault.ReasonNotEnoughReplicas {
+					t.Errorf("put %d to all replicas: %v", i, err)
+				}
+			})
+		}
+		wg.Wait()
+	})
+}
+
+// If a node has the only replica, it can refuse a request before the call that brought it returns. However many follow each
+// other, they must not pile up on the stack.
+func TestRefusalsThatFollowEachOther(t *testing.T) {
+	run(t, 1, conditional, func(t *testing.T, c *cluster) {
+		n := c.nodes[0]
+		n.mustPut("k", "v", "")
+		n.wantValue("k", "v")
+		const requests = 1000
+		deepest, ended := 0, make(chan struct{})
+		var put func(left int)
+		put = func(left int) {
+			r := &kvv1.PutRequest{Key: []byte("k"), Condition: ifAbsent}
+			n.coord.Coordinator.Put(context.Background(), coordinator.Limits{}, r, func(_ *kvv1.PutResponse, err error) {
+				if e := fault.AsError(err); err == nil || e.Reason != fault.ReasonConditionFailed {
+					t.Error(err)
+				}
+				deepest = max(deepest, runtime.Callers(0, make([]uintptr, requests)))
+				if left == 0 {
+					close(ended)
+					return
+				}
+				put(left - 1)
+			})
+		}
+		put(requests)
+		<-ended
+		if deepest > requests/2 {
+			t.Errorf("%d calls are on the stack", deepest)
+		}
+	})
+}

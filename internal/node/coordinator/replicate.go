@@ -1,0 +1,538 @@
+package coordinator
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// writeJob says which records to write where.
+type writeJob struct {
+	topology  *topology.Topology
+	namespace *topology.Namespace
+	vnode     uint32
+	entries   []*replicav1.Entry
+	source    replicav1.Source
+	// readAt is when a repair's records were read.
+	readAt hlc.Timestamp
+	// note and restored are those of replicav1.Apply.
+	note     []byte
+	restored bool
+	// goals are how many slots must have the records. holders are the nodes that are known to have
+	// them already. targets are the nodes to send them to; nil means every replica.
+	goals   quorum.Goals
+	holders []uint64
+	targets []uint64
+	hints   bool
+	trace   *trace
+	// run is told each time that the outcome may be settled.
+	run *run
+}
+
+// replicatedWrite is a job under way. It lasts until every target has replied or was given up, and
+// the hints for those that failed are on disk, whether anybody waits for it or not.
+type replicatedWrite struct {
+	writeJob
+	c     *Coordinator
+	slots []quorum.Slot
+	// copies are those for reports, which get it, too.
+	copies []topology.Copy
+	size   int64
+	// hinted are the targets that were down at the start. Their hints travel with the commit of one
+	// target, the carrier.
+	hinted  []uint64
+	carrier uint64
+	mu      struct {
+		sync.Mutex
+		request.Write
+		// keeping is how many hints are on their way to the disk.
+		keeping int
+		// unhinted are the failed targets that get hints once the records are known to be somewhere, or
+		// may be: a write that never happened must not be seen later.
+		unhinted []uint64
+		// succeeded is set once judge has said so. Later replies do not change it.
+		succeeded bool
+		// abandoned is set when another attempt replaces this one.
+		abandoned bool
+		// overtaken are the entries whose key had a later record on the disk of a replica, as far as the
+		// acknowledgements say that the write needed. overtakenBy is the latest time of such a record.
+		overtaken   []uint32
+		overtakenBy hlc.Timestamp
+	}
+}
+
+// newWrite checks that a job can succeed, and reserves memory for it. The caller must call send.
+func (c *Coordinator) newWrite(job writeJob) (*replicatedWrite, error) {
+	w := &replicatedWrite{writeJob: job, c: c}
+	w.slots = job.topology.Slots(job.vnode, job.namespace.Wide())
+	if job.source == replicav1.Source_SOURCE_FIRST_HAND {
+		w.copies = job.topology.Copies(job.vnode, job.namespace.ID)
+		if err := w.check(); err != nil {
+			c.metrics.notEnough.Inc()
+			return nil, err
+		}
+		if job.namespace.Conditional && !mutant.On("copies-accept") {
+			w.copies = nil // they get what was decided: see keyRounds.teach
+		}
+		if mutant.On("one-ack-too-few") {
+			w.goals[0].Need = max(1, w.goals[0].Need-1)
+		}
+	}
+	w.mu.Write = request.Write{Slots: w.slots, Goals: w.goals, Holders: w.holders, Ballot: w.namespace.Conditional}
+	w.mu.Begin()
+	for _, e := range job.entries {
+		w.size += int64(len(e.GetKey())+len(e.GetRecord())) + 512
+	}
+	if c.writing.Add(w.size) > maxInFlightBytes {
+		c.writing.Add(-w.size)
+		c.metrics.refused.Inc()
+		return nil, overloaded(maxInFlightBytes, "%d bytes of writes are under way, the most that it accepts", maxInFlightBytes)
+	}
+	c.background.Add(1)
+	return w, nil
+}
+
+// check refuses a client's write that cannot succeed, as far as is known beforehand. A value also needs
+// space on enough disks: the others would store what is never acknowledged.
+func (w *replicatedWrite) check() error {
+	alive, full := w.c.cfg.Peers.Alive, w.c.cfg.Full()
+	for _, goal := range w.goals {
+		slots := w.slots[:goal.N]
+		if live := quorum.LiveSlots(slots, alive); live < goal.Need {
+			return notEnough(live, goal.Need, slots, w.topology, alive)
+		}
+		if len(full) == 0 || !slices.ContainsFunc(w.entries, isValue) {
+			continue
+		}
+		if live := quorum.LiveSlots(slots, func(n uint64) bool { return !full[n] && alive(n) }); live < goal.Need {
+			message := fmt.Sprintf("%d of %d replicas can store the value, %d are needed", live, len(slots), goal.Need)
+			if down := names(slots, w.topology, func(n uint64) bool { return !alive(n) }); len(down) > 0 {
+				message += "; down: " + strings.Join(down, ", ")
+			}
+			nearlyFull := strings.Join(names(slots, w.topology, func(n uint64) bool { return full[n] }), ", ")
+			return fault.Errorf(codes.ResourceExhausted, fault.ReasonDiskFull, "%s; disk is nearly full: %s (delete data, free space, or add nodes)", message, nearlyFull).
+				With("live", live).With("needed", goal.Need).With("full", nearlyFull).RetryIn(time.Second) // a disk that has space again is known by then
+		}
+	}
+	return w.checkCopies()
+}
+
+// checkValue is check for a value that is yet to be written to a vnode with the quorum of its namespace.
+func (c *Coordinator) checkValue(t *topology.Topology, namespace, vnode uint32) error {
+	ns := t.NamespaceByID(namespace)
+	if ns == nil {
+		return nil // the write finds that out
+	}
+	job := writeJob{topology: t, namespace: ns, vnode: vnode, goals: ns.Writes(quorum.Spec{}), entries: anyValue}
+	w := replicatedWrite{writeJob: job, c: c, slots: t.Slots(vnode, ns.Wide()), copies: t.Copies(vnode, namespace)}
+	return w.check()
+}
+
+var anyValue = []*replicav1.Entry{{Record: record.Encode(record.Record{Kind: record.Value})}}
+
+// notEnough is the error of a request that too few live replicas can serve.
+func notEnough(live, need int, slots []quorum.Slot, t *topology.Topology, alive func(uint64) bool) error {
+	down := names(slots, t, func(n uint64) bool { return !alive(n) })
+	return fault.Errorf(codes.Unavailable, fault.ReasonNotEnoughReplicas, "%d of %d replicas are live, %d are needed; down: %s",
+		live, len(slots), need, strings.Join(down, ", ")).
+		With("live", live).With("needed", need).With("n", len(slots)).With("down", strings.Join(down, ","))
+}
+
+// names returns the sorted names of the nodes of slots for which is reports true.
+func names(slots []quorum.Slot, t *topology.Topology, is func(node uint64) bool) (out []string) {
+	for _, n := range endpoints(slots) {
+		if is(n) {
+			out = append(out, t.NodeName(n))
+		}
+	}
+	slices.Sort(out)
+	return out
+}
+
+func isValue(e *replicav1.Entry) bool {
+	rec, err := record.Decode(e.GetRecord())
+	return err == nil && rec.Kind == record.Value
+}
+
+// endpoints returns the distinct nodes that writes to slots go to, in order.
+func endpoints(slots []quorum.Slot) []uint64 {
+	out := make([]uint64, 0, len(slots)+1)
+	for _, s := range slots {
+		for _, n := range s.Write {
+			if n != 0 && !slices.Contains(out, n) {
+				out = append(out, n)
+			}
+		}
+	}
+	return out
+}
+
+// send sends the records to every target that is alive, and has hints kept for the others.
+func (w *replicatedWrite) send() {
+	targets := w.targets
+	if targets == nil {
+		targets = endpoints(w.slots)
+		for _, c := range w.copies {
+			targets = append(targets, c.Node)
+		}
+	}
+	live := make([]uint64, 0, len(targets))
+	for _, n := range targets {
+		if w.c.cfg.Peers.Alive(n) {
+			live = append(live, n)
+			continue
+		}
+		w.mu.Failed = append(w.mu.Failed, n)
+		switch {
+		case w.isCopy(n):
+			w.trace.add(kvv1.TraceEvent_KIND_FAILED, w.name(n), "down: repair will bring its copy for reports up to date")
+		case w.hints:
+			w.hinted = append(w.hinted, n)
+			w.trace.add(kvv1.TraceEvent_KIND_HINT, w.name(n), "down: a hint is kept for it")
+		default:
+			w.trace.add(kvv1.TraceEvent_KIND_FAILED, w.name(n), "down, and hints are off")
+		}
+	}
+	// The hints for nodes that are down go into the commit of one that is not: this node's if it is a
+	// replica, so that nothing is synced twice.
+	if slices.Contains(live, w.c.cfg.Self) {
+		w.carrier = w.c.cfg.Self
+	} else if len(live) > 0 {
+		w.carrier = live[0]
+	}
+	w.mu.Waiting = len(live) + 1 // one for the sending itself
+	w.mu.Acked = make([]uint64, 0, len(live))
+	now := time.Now()
+	deadline := now.Add(writeTimeout + rpc.TransferTime(w.size))
+	for _, n := range live {
+		if w.trace != nil {
+			w.trace.add(kvv1.TraceEvent_KIND_SENT, w.name(n), "")
+		}
+		w.sendTo(n, now, deadline, openingPause)
+	}
+	w.targetDone()
+}
+
+// A newcomer accepts no records until it knows what its sources have promised, which is soon after it
+// learnt of its vnode. It is asked again after these pauses, each twice as long as the one before.
+const (
+	openingPause    = 50 * time.Millisecond
+	maxOpeningPause = 400 * time.Millisecond
+)
+
+// delivery is a call that sends the records of a write to a target. Everything that it needs is in one place, since
+// each write makes several.
+type delivery struct {
+	*replicatedWrite
+	node           uint64
+	sent, deadline time.Time
+	pause          time.Duration // before it is sent again, if the target is not ready for the vnode
+	call           replicav1.Call
+	op             replicav1.Call_Apply
+	apply          replicav1.Apply
+}
+
+func (w *replicatedWrite) sendTo(n uint64, now, deadline time.Time, pause time.Duration) {
+	d := &delivery{
+		replicatedWrite: w, node: n, sent: now, deadline: deadline, pause: pause,
+		apply: replicav1.Apply{Namespace: w.namespace.ID, Vnode: w.vnode, Source: w.source, Entries: w.entries, ReadAt: uint64(w.readAt), Note: w.note, Restored: w.restored},
+	}
+	if n == w.carrier {
+		d.apply.HintTargets = w.hinted
+	}
+	d.op.Apply = &d.apply
+	d.call.Epoch, d.call.Operation = w.topology.Epoch, &d.op
+	if err := w.c.cfg.Peers.Go(n, &d.call, deadline, d.answered); err != nil {
+		w.replied(n, err)
+	}
+}
+
+func (d *delivery) answered(reply *replicav1.Reply, err error) {
+	if d.node == d.c.cfg.Self && d.source == replicav1.Source_SOURCE_FIRST_HAND {
+		now := time.Now()
+		d.c.commits.observe(now, now.Sub(d.sent))
+	}
+	if err != nil && fault.AsError(err).Reason == fault.ReasonNotReady && d.pause <= maxOpeningPause {
+		time.AfterFunc(d.pause, func() { d.sendTo(d.node, time.Now(), d.deadline, 2*d.pause) })
+		return
+	}
+	if result := reply.GetApply(); err == nil && result.GetOvertakenBy() != 0 {
+		d.overtaken(d.node, result)
+	}
+	d.replied(d.node, err)
+}
+
+// need is how many of the slots that reads go by must have the records.
+func (w *replicatedWrite) need() int { return w.goals[0].Need }
+
+func (w *replicatedWrite) name(node uint64) string { return w.topology.NodeName(node) }
+
+// replied notes a target's reply. It runs on a link's goroutine and does not block.
+func (w *replicatedWrite) replied(node uint64, err error) {
+	w.mu.Lock()
+	if err == nil {
+		w.acknowledged(node)
+	} else {
+		w.failed(node, err)
+	}
+	hints := w.hintsToKeep()
+	w.mu.keeping += len(hints)
+	w.mu.Unlock()
+	if len(hints) > 0 {
+		w.keepHints(hints)
+	}
+	w.targetDone()
+}
+
+// REQUIRES: w.mu is held.
+func (w *replicatedWrite) acknowledged(node uint64) {
+	late := w.mu.Reached()
+	reached := w.mu.Ack(node)
+	if w.trace == nil {
+		return
+	}
+	if late {
+		w.trace.add(kvv1.TraceEvent_KIND_LATE, w.name(node), "acknowledged after the answer")
+		return
+	}
+	w.trace.add(kvv1.TraceEvent_KIND_ACKNOWLEDGED, w.name(node), "")
+	if reached {
+		w.trace.add(kvv1.TraceEvent_KIND_QUORUM_REACHED, "", "%d of %d slots", w.mu.AckedSlots(), w.goals[0].N)
+	}
+}
+
+// REQUIRES: w.mu is held.
+func (w *replicatedWrite) failed(node uint64, err error) {
+	w.mu.Fail(node, err)
+	if e := fault.AsError(err); e.Reason != fault.ReasonBelowPromise && e.Code != codes.InvalidArgument && !w.isCopy(node) {
+		w.mu.unhinted = append(w.mu.unhinted, node)
+	}
+	w.trace.add(kvv1.TraceEvent_KIND_FAILED, w.name(node), "%s", err)
+}
+
+// hintsToKeep returns the targets that hints are to be kept for now: those that failed, and those
+// whose hints they carried.
+// REQUIRES: w.mu is held.
+func (w *replicatedWrite) hintsToKeep() []uint64 {
+	if !w.hints || w.mu.abandoned || !w.mu.Applied && !w.mu.Unknown {
+		return nil
+	}
+	targets := w.mu.unhinted
+	w.mu.unhinted = nil
+	if slices.Contains(targets, w.carrier) {
+		targets = append(targets, w.hinted...)
+	}
+	return targets
+}
+
+// keepHints has hints kept for targets. The write, and with it the memory it takes, lasts until they
+// are on disk.
+func (w *replicatedWrite) keepHints(targets []uint64) {
+	writes := make([]storage.Write, len(w.entries))
+	for i, e := range w.entries {
+		writes[i] = storage.Write{Namespace: w.namespace.ID, Vnode: w.vnode, Key: e.GetKey(), Record: e.GetRecord()}
+	}
+	for _, t := range targets {
+		w.c.cfg.Hints.Keep(t, writes, func(kept bool) {
+			text := "a hint is kept for it"
+			if !kept {
+				text = "no room for a hint: reads and repair will bring it up to date"
+			}
+			w.trace.add(kvv1.TraceEvent_KIND_HINT, w.name(t), "%s", text)
+			w.mu.Lock()
+			w.mu.keeping--
+			last := w.mu.Waiting == 0 && w.mu.keeping == 0
+			w.mu.Unlock()
+			if last {
+				w.end()
+			}
+		})
+	}
+}
+
+// targetDone notes that one more target has replied, and ends the write with the last.
+func (w *replicatedWrite) targetDone() {
+	w.mu.Lock()
+	w.mu.Waiting--
+	last := w.mu.Waiting == 0 && w.mu.keeping == 0
+	maySettle := w.mu.Reached() || w.mu.LastErr != nil || w.mu.Waiting == 0
+	w.mu.Unlock()
+	if maySettle {
+		w.run.wake()
+	}
+	if last {
+		w.end()
+	}
+}
+
+// end releases what the write took.
+func (w *replicatedWrite) end() {
+	w.c.writing.Add(-w.size)
+	w.trace.finish()
+	w.c.background.Done()
+}
+
+// wait returns when enough slots have the records, and all copies that the write has to wait for; when that has become
+// impossible; or when the time is over.
+func (w *replicatedWrite) wait() error {
+	settled, err := w.judge()
+	if settled {
+		return err
+	}
+	evictAt := w.run.deadline
+	if len(w.copies) > 0 {
+		evictAt = time.Now().Add(w.namespace.Reporting.Timeout)
+	}
+	for {
+		stop := w.tellOfCopies()
+		if settled, err = w.judge(); !settled && w.run.over() == nil {
+			w.run.wait(earlier(evictAt, w.run.deadline))
+		}
+		stop()
+		switch {
+		case settled:
+			return err
+		case w.run.over() != nil:
+			return w.outOfTime()
+		case !time.Now().Before(evictAt):
+			evictAt = time.Now().Add(w.namespace.Reporting.Timeout)
+			w.evict()
+		}
+	}
+}
+
+// outOfTime is the error of a write that is not settled when its time is over.
+func (w *replicatedWrite) outOfTime() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	lacking := w.lacking()
+	switch {
+	case !w.mu.Reached() || len(lacking) == 0:
+		return w.unknownOutcome(unknownInTime)
+	case w.namespace.Reporting.Policy == topology.ReportingDegrade:
+		return w.withoutCopies(lacking, copyNotEvicted)
+	}
+	return w.withoutCopies(lacking, copyLate)
+}
+
+// waitAll returns when all targets have the records, or one has failed.
+func (w *replicatedWrite) waitAll() error {
+	for {
+		w.mu.Lock()
+		waiting, failed, err := w.mu.Waiting, w.mu.Failed, w.mu.LastErr
+		w.mu.Unlock()
+		switch {
+		case len(failed) > 0 && err == nil:
+			return fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "%s is down", w.name(failed[0]))
+		case len(failed) > 0:
+			return err
+		case waiting == 0:
+			return nil
+		case w.run.over() != nil:
+			return w.run.over()
+		}
+		w.run.wait(w.run.deadline)
+	}
+}
+
+// judge reports whether the outcome of the write is settled, and what it is.
+func (w *replicatedWrite) judge() (settled bool, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.mu.succeeded {
+		return true, nil
+	}
+	switch w.mu.Verdict() {
+	case request.Open:
+		return false, nil
+	case request.Acknowledged:
+		settled, err = w.judgeCopies()
+		w.mu.succeeded = settled && err == nil
+		return settled, err
+	case request.Overruled:
+		w.mu.abandoned = true
+		return true, w.mu.Below
+	case request.Outdated:
+		w.mu.abandoned = true
+		return true, &staleError{w.unknownOutcome(unknownStale), w.mu.Stale, w.mu.StaleBy}
+	case request.Refused:
+		return true, w.mu.LastErr
+	}
+	return true, w.unknownOutcome(unknownFailed)
+}
+
+// holdersNow returns the nodes that are known to have the records.
+func (w *replicatedWrite) holdersNow() []uint64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return append(slices.Clone(w.holders), w.mu.Acked...)
+}
+
+// orUnknown returns err, or that the outcome is unknown if any node has the records or may get them yet.
+func (w *replicatedWrite) orUnknown(err error) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !w.mu.Applied && !w.mu.Unknown && w.mu.Waiting == 0 {
+		return err
+	}
+	w.mu.LastErr = err
+	return w.unknownOutcome(unknownEarlier)
+}
+
+// Why the outcome of a write is unknown.
+const (
+	unknownInTime  = "write outcome unknown: %d of the %d required replicas acknowledged in time; the write may or may not have taken effect"
+	unknownFailed  = "write outcome unknown: %d of the %d required replicas acknowledged and others failed; the write may or may not have taken effect"
+	unknownStale   = "write outcome unknown: %d of the %d required replicas acknowledged before the topology changed; the write may or may not have taken effect"
+	unknownEarlier = "write outcome unknown: %d of the %d required replicas acknowledged an earlier attempt, and the last one failed; the write may or may not have taken effect"
+)
+
+// unknownOutcome is the error of a write that may have happened. sentence is one of the above.
+// REQUIRES: w.mu is held.
+func (w *replicatedWrite) unknownOutcome(sentence string) error {
+	acked := w.mu.AckedSlots()
+	if mutant.On("unknown-called-failed") {
+		return notEnough(acked, w.need(), w.slots, w.topology, w.c.cfg.Peers.Alive)
+	}
+	e := fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, sentence, acked, w.need())
+	if w.mu.LastErr != nil {
+		e.Message += fmt.Sprintf(" (last failure: %s)", w.mu.LastErr)
+	}
+	return e.With("acknowledged", acked).With("needed", w.need()).With("n", w.goals[0].N)
+}
+
+// receipt says what a successful write rests on.
+func (w *replicatedWrite) receipt(v record.Version) *kvv1.Receipt {
+	w.mu.Lock()
+	acked := w.mu.AckedSlots()
+	w.mu.Unlock()
+	ns := w.namespace
+	strength := quorum.Eventual
+	least := ns.LeastWriteAcks
+	if !ns.AlsoW.IsZero() { // reads already use the new R with both W
+		least = max(least, ns.Writes(quorum.Spec{})[0].Need)
+	}
+	if w.need() >= least {
+		strength = quorum.StrengthOf(ns.N, w.need(), ns.R.Need(ns.N))
+	}
+	return &kvv1.Receipt{
+		Epoch: w.topology.Epoch, N: uint32(ns.N), Needed: uint32(w.need()), Acknowledged: uint32(acked),
+		Strength: kvv1.Strength(strength), Version: versionProto(v), Vnode: w.vnode, Coordinator: w.name(w.c.cfg.Self),
+	}
+}

@@ -1,0 +1,33 @@
+package coordinator
+
+import (
+	"testing"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+)
+
+// A write that has succeeded once remains so: later replies change nothing.
+func TestSuccessIsFinal(t *testing.T) {
+	w := &replicatedWrite{}
+	w.mu.Write = request.Write{Goals: quorum.Goals{{N: 3, Need: 2}}, Slots: make([]quorum.Slot, 3), Waiting: 3}
+	for i := range w.mu.Slots {
+		w.mu.Slots[i].Write[0] = uint64(i + 1)
+	}
+	w.mu.Begin()
+	w.mu.Ack(1)
+	if settled, _ := w.judge(); settled {
+		t.Fatal("one acknowledgement was enough")
+	}
+	w.mu.Ack(2)
+	if settled, err := w.judge(); !settled || err != nil {
+		t.Fatal("two acknowledgements were not enough")
+	}
+	w.mu.Fail(3, fault.Errorf(codes.FailedPrecondition, fault.ReasonBelowPromise, "promised"))
+	if err := w.wait(); err != nil {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,395 @@
+package coordinator
+
+import (
+	"context"
+	"iter"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+)
+
+// run is a request under way. Its code reads from top to bottom and waits where it has to, and yet it has no goroutine of
+// its own: it is a coroutine. wait leaves it, and the goroutine that receives the next reply continues it there. So its
+// code must wait by the methods of run alone: anything else that may take a while goes into block.
+//
+// Requests for many keys work for longer than a reply should be held up. They run in the goroutine of their caller, by the
+// same methods: see ownGoroutine.
+type run struct {
+	c *Coordinator
+	// ctx says who asks. deadline is when the request has to be answered.
+	ctx      context.Context
+	deadline time.Time
+
+	task      task
+	coroutine *coroutine
+	// news counts what the request has been told since it last waited, and the goroutine that continues it.
+	news atomic.Int32
+	// owed is how many good replies are still needed before one of them is news.
+	owed atomic.Int32
+	// left says why the coroutine was left, mayBlock that the goroutine which continues it serves nothing else.
+	left     leaving
+	mayBlock bool
+	timer    *time.Timer
+	timerAt  time.Time
+	// told replaces all of that in a request that has a goroutine.
+	told chan struct{}
+	// payloads, unless it is nil, counts the values that its polls read.
+	payloads *rpc.ReadAhead
+}
+
+// task is what a run does.
+type task interface {
+	// serve does it. It is left whenever it waits.
+	serve(*run)
+	// answered is called afterwards, out of the coroutine: what it calls may begin the next request.
+	answered()
+}
+
+// leaving is why a coroutine was left.
+type leaving int
+
+const (
+	toWait leaving = iota
+	toBlock
+	ended
+)
+
+// start begins a task, and returns when that waits or has ended.
+func (r *run) start(c *Coordinator, ctx context.Context, deadline time.Time, t task) {
+	r.c, r.ctx, r.deadline, r.task = c, ctx, deadline, t
+	r.coroutine = c.coroutines.take()
+	r.coroutine.run = r
+	r.wake()
+}
+
+// ownGoroutine returns a run that waits in the goroutine of its caller. ctx may have no deadline. Writes that are under way at the
+// same time need a run each: the replies to one must not wake a goroutine that waits for another.
+func (c *Coordinator) ownGoroutine(ctx context.Context) *run {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		deadline = time.Now().Add(requestTimeout)
+	}
+	return &run{c: c, ctx: ctx, deadline: deadline, told: make(chan struct{}, 1)}
+}
+
+// errand is a task that consists of two functions.
+type errand struct {
+	run
+	do    func(*run)
+	ended func()
+}
+
+func (e *errand) serve(r *run) { e.do(r) }
+func (e *errand) answered()    { e.ended() }
+
+// detach begins work that outlives the request of its caller. It does not block.
+func (c *Coordinator) detach(do func(*run)) {
+	c.background.Add(1)
+	e := &errand{do: do, ended: c.background.Done}
+	e.start(c, context.Background(), time.Now().Add(requestTimeout), e)
+}
+
+// mostAtOnce is how many parts of a request each works on at a time.
+const mostAtOnce = 32
+
+// each calls do for 0 to n-1, several at once and with runs of their own, and returns when all calls have. These must end with
+// their run.
+func (r *run) each(n int, do func(r *run, i int)) {
+	var taken, working atomic.Int64
+	working.Store(int64(min(n, mostAtOnce)))
+	for range min(n, mostAtOnce) {
+		e := &errand{do: func(r *run) {
+			for i := taken.Add(1); i <= int64(n); i = taken.Add(1) {
+				do(r, int(i-1))
+			}
+		}, ended: func() {
+			if working.Add(-1) == 0 {
+				r.wake()
+			}
+		}}
+		e.start(r.c, r.ctx, r.deadline, e)
+	}
+	for working.Load() > 0 {
+		if r.told != nil {
+			<-r.told // wait would return at once if the context has ended
+		} else {
+			r.wait(time.Now().Add(requestTimeout))
+		}
+	}
+}
+
+// wake tells the request that there is something new. It does not block, and does nothing once the request has ended.
+func (r *run) wake() {
+	if r.told != nil {
+		select {
+		case r.told <- struct{}{}:
+		default:
+		}
+	} else if r.news.Add(1) == 1 {
+		r.proceed()
+	}
+}
+
+// replied is wake for a reply. Good ones are news only once as many are here as gather wants.
+func (r *run) replied(good bool) {
+	if !good || r.owed.Add(-1) <= 0 {
+		r.wake()
+	}
+}
+
+// proceed continues the request until it has heard all news. Only the goroutine that brought the first of them calls it.
+func (r *run) proceed() {
+	for {
+		news := r.news.Load()
+		r.coroutine.next()
+		switch r.left {
+		case ended: // news stays above 0, so nobody continues it
+			if r.timer != nil {
+				r.timer.Stop()
+			}
+			r.c.coroutines.give(r.coroutine)
+			r.task.answered()
+			return
+		case toBlock:
+			r.c.cfg.Pool.Go(r.proceed)
+			return
+		}
+		if r.news.CompareAndSwap(news, 0) {
+			return
+		}
+	}
+}
+
+// wait returns when there is something new, at the latest at a time. It may return earlier, so callers look again.
+func (r *run) wait(until time.Time) {
+	left := time.Until(until)
+	if r.told != nil {
+		timer := time.NewTimer(left)
+		defer timer.Stop()
+		select {
+		case <-r.told:
+		case <-timer.C:
+		case <-r.ctx.Done():
+		}
+		return
+	}
+	if r.timer == nil {
+		r.timer, r.timerAt = time.AfterFunc(left, r.wake), until
+	} else if until.Before(r.timerAt) || time.Until(r.timerAt) <= 0 {
+		r.timer.Reset(left)
+		r.timerAt = until
+	}
+	r.mayBlock = false
+	r.leave(toWait)
+}
+
+// block calls a function that may take a while, such as one that fetches a topology. Its context ends with the request.
+func (r *run) block(f func(context.Context) error) error {
+	r.letGo()
+	ctx, cancel := context.WithDeadline(r.ctx, r.deadline)
+	defer cancel()
+	return f(ctx)
+}
+
+// letGo has a goroutine of the pool continue the request, so that the one that brought the last reply can serve others.
+func (r *run) letGo() {
+	if r.told == nil && !r.mayBlock {
+		r.leave(toBlock)
+		r.mayBlock = true
+	}
+}
+
+func (r *run) leave(why leaving) {
+	r.left = why
+	r.coroutine.yield(struct{}{})
+}
+
+// over returns why the request has to end now, or nil.
+func (r *run) over() error {
+	if err := r.ctx.Err(); err != nil {
+		return err
+	}
+	if !time.Now().Before(r.deadline) {
+		return context.DeadlineExceeded
+	}
+	return nil
+}
+
+// within gives a part of the request less time than there is.
+func (r *run) within(d time.Duration, f func() error) error {
+	all := r.deadline
+	defer func() { r.deadline = all }()
+	r.deadline = earlier(all, time.Now().Add(d))
+	return f()
+}
+
+// sleep returns after a time, or when the request is over.
+func (r *run) sleep(d time.Duration) {
+	for until := time.Now().Add(d); time.Now().Before(until) && r.over() == nil; {
+		r.wait(until)
+	}
+}
+
+// receive returns what comes through a channel whose sender wakes the run.
+func receive[T any](r *run, from <-chan T) (v T, err error) {
+	for {
+		select {
+		case v = <-from:
+			return v, nil
+		default:
+		}
+		if err := r.over(); err != nil {
+			return v, err
+		}
+		r.wait(r.deadline)
+	}
+}
+
+// gather asks until enough have replied, and reports whether they have. ask asks the next candidate, hedge says that this is
+// only because a reply is late. heard takes the replies that have come, and returns how many have replied or failed since the
+// beginning.
+func (r *run) gather(g *request.Gathering, began time.Time, ask func(hedge bool), heard func() (replied, failed int, err error)) (bool, error) {
+	if !g.All {
+		r.owed.Store(int32(g.Want))
+	}
+	for first := true; ; first = false {
+		replied, failed, err := heard()
+		if err != nil {
+			return false, err
+		}
+		at := time.Duration(0)
+		if !first {
+			at = time.Since(began)
+		}
+		step := g.Next(at, replied, failed)
+		for i := range step.Ask {
+			ask(step.Hedge && i == step.Ask-1)
+		}
+		if step.State != request.Waiting {
+			return step.State == request.Enough, nil
+		}
+		if !first && r.over() != nil {
+			return false, r.over()
+		}
+		until := r.deadline
+		if step.Wake != 0 {
+			until = earlier(until, began.Add(step.Wake))
+		}
+		r.wait(until)
+	}
+}
+
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
+
+// follow makes attempts by the present topology, until one does not fail because a replica has a newer one.
+func (r *run) follow(attempt func() error) error {
+	for tries := 0; ; tries++ {
+		err := attempt()
+		stale, ok := err.(*staleError)
+		if !ok {
+			return err
+		}
+		r.c.metrics.staleEpoch.Inc()
+		if tries == maxEpochRetries || r.refresh(stale.epoch, stale.node) != nil {
+			return stale.error
+		}
+	}
+}
+
+// refresh fetches a topology of at least this epoch from a node, or from any if that is 0.
+func (r *run) refresh(epoch, node uint64) error {
+	return r.block(func(ctx context.Context) error { return r.c.cfg.Refresh(ctx, epoch, node) })
+}
+
+// join moves the clock to a timestamp that was seen.
+func (r *run) join(ts hlc.Timestamp) error {
+	if r.c.cfg.Clock.Covers(ts) {
+		return r.c.cfg.Clock.Join(ts)
+	}
+	return r.block(func(context.Context) error { return r.c.cfg.Clock.Join(ts) })
+}
+
+// tick returns a new timestamp.
+func (r *run) tick() (ts hlc.Timestamp, err error) {
+	clock := r.c.cfg.Clock
+	if clock.Covers(hlc.At(clock.Now() + 1)) {
+		return clock.Tick()
+	}
+	err = r.block(func(context.Context) (err error) {
+		ts, err = clock.Tick()
+		return err
+	})
+	return ts, err
+}
+
+// coroutine serves one run after the other. A new one would have to make its stack grow again.
+type coroutine struct {
+	run   *run
+	yield func(struct{}) bool
+	next  func() (struct{}, bool)
+	stop  func()
+}
+
+// maxIdleCoroutines is how many coroutines wait for a request.
+const maxIdleCoroutines = 1024
+
+// coroutines are those that serve no request now.
+type coroutines struct {
+	mu struct {
+		sync.Mutex
+		idle   []*coroutine
+		closed bool
+	}
+}
+
+func (cs *coroutines) take() *coroutine {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if last := len(cs.mu.idle) - 1; last >= 0 {
+		co := cs.mu.idle[last]
+		cs.mu.idle = cs.mu.idle[:last]
+		return co
+	}
+	co := &coroutine{}
+	co.next, co.stop = iter.Pull(func(yield func(struct{}) bool) {
+		co.yield = yield
+		for more := true; more; more = yield(struct{}{}) {
+			co.run.task.serve(co.run)
+			co.run.left = ended
+			co.run = nil
+		}
+	})
+	return co
+}
+
+func (cs *coroutines) give(co *coroutine) {
+	cs.mu.Lock()
+	keep := !cs.mu.closed && len(cs.mu.idle) < maxIdleCoroutines
+	if keep {
+		cs.mu.idle = append(cs.mu.idle, co)
+	}
+	cs.mu.Unlock()
+	if !keep {
+		co.stop()
+	}
+}
+
+// close ends the coroutines. Those that still serve a request end with it.
+func (cs *coroutines) close() {
+	cs.mu.Lock()
+	idle := cs.mu.idle
+	cs.mu.idle, cs.mu.closed = nil, true
+	cs.mu.Unlock()
+	for _, co := range idle {
+		co.stop()
+	}
+}

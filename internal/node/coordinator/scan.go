@@ -1,0 +1,449 @@
+package coordinator
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// Limits of one page of a scan. For each page, replicas search every vnode in every level of their stores, which costs as much as
+// reading a few thousand small records, and more in a larger store. So pages grow: each may have as many records as all before it.
+// Programs rely on a usual page fitting into a batch. Only a few pages at a time may be large, since small records take several times
+// their size in memory.
+const (
+	firstPageRecords = 1000
+	usualPageRecords = maxBatchOperations
+	usualPageBytes   = 1 << 20
+	largePageRecords = 40_000
+	largePageBytes   = 2 << 20
+	maxLargePages    = 2
+)
+
+// Scan returns one page of a namespace's records in key order. Each record is what a quorum read of its
+// key would have returned at some moment during the scan.
+func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.ScanResponse, err error) {
+	run := c.ownGoroutine(ctx)
+	admission, err := c.begin(run, opScan, r, time.Now())
+	if err != nil {
+		return nil, err
+	}
+	defer func() { admission.end(err) }()
+	_, ns, err := c.namespaceRetry(run, r.GetNamespace())
+	if err != nil {
+		return nil, err
+	}
+	spec, err := quorumOf("read_quorum", r.GetReadQuorum(), ns)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.cfg.Clock.MayJudge(); err != nil {
+		return nil, err
+	}
+	s, err := c.newScan(run, r, ns, spec)
+	if err != nil {
+		return nil, err
+	}
+	if !c.scans.TryAcquire(1) {
+		c.metrics.refused.Inc()
+		return nil, overloaded(maxScans, "it serves %d scans, the most that it accepts", maxScans)
+	}
+	defer c.scans.Release(1)
+	if r.GetLargePages() && s.returned > usualPageRecords && c.largePages.TryAcquire(1) {
+		defer c.largePages.Release(1)
+		s.room, s.roomBytes = int(min(s.returned, largePageRecords)), largePageBytes
+	}
+	s.late = time.Now().Add(time.Until(run.deadline) / 2)
+	for !s.done {
+		if err := run.follow(s.round); err != nil {
+			return nil, err
+		}
+	}
+	if err := c.see(run, s.newest); err != nil {
+		return nil, err
+	}
+	return s.page, nil
+}
+
+// scan is the state of one page.
+type scan struct {
+	c    *Coordinator
+	run  *run
+	req  *kvv1.ScanRequest
+	spec quorum.Spec
+	mode topology.ReadRepair
+	// start is the first key that has not been read yet, end the key to stop before.
+	start, end []byte
+	// returned also counts the records of earlier pages.
+	returned uint64
+	// room is how many records the page may have, roomBytes their size, and bytes the size of those that it has.
+	room      int
+	roomBytes int
+	bytes     int
+	nowMilli  int64
+	failed    []uint64 // nodes that did not answer this scan
+	newest    hlc.Timestamp
+	page      *kvv1.ScanResponse
+	// late is when the page ends with what it has. Most of what it reads may be deleted, or differ between
+	// replicas and have to be read again key by key.
+	late time.Time
+	// decided is as in getRequest.
+	decided bool
+	// advanced is set once start follows a key that was read.
+	advanced bool
+	done     bool
+}
+
+func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namespace, spec quorum.Spec) (*scan, error) {
+	s := &scan{c: c, run: run, req: r, spec: spec, mode: repairMode(r.GetReadRepair(), ns), page: &kvv1.ScanResponse{}}
+	for field, b := range map[string][]byte{"prefix": r.GetPrefix(), "start": r.GetStart(), "end": r.GetEnd()} {
+		if len(b) > topology.MaxKeyBytes {
+			return nil, badRequest(field, len(b), topology.MaxKeyBytes, "%s has %d bytes: the limit is %d", field, len(b), topology.MaxKeyBytes)
+		}
+	}
+	s.start = r.GetPrefix()
+	if bytes.Compare(r.GetStart(), s.start) > 0 {
+		s.start = r.GetStart()
+	}
+	s.end = record.PrefixEnd(r.GetPrefix())
+	if end := r.GetEnd(); len(end) > 0 && (len(s.end) == 0 || bytes.Compare(end, s.end) < 0) {
+		s.end = end
+	}
+	if len(r.GetResumeToken()) > 0 {
+		last, returned, err := decodeResume(r.GetResumeToken())
+		if err != nil {
+			return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "%s", err).With("field", "resume_token")
+		}
+		s.returned = returned
+		if next := append(last, 0); bytes.Compare(next, s.start) > 0 {
+			s.start = next
+		}
+	}
+	s.room, s.roomBytes = int(min(max(s.returned, firstPageRecords), usualPageRecords)), usualPageBytes
+	if ns.Conditional {
+		s.decided, s.mode = spec.Or(ns.R).Need(ns.N) >= quorum.Majority.Need(ns.N), topology.RepairOff
+	}
+	s.nowMilli = max(c.cfg.Clock.Now(), hlc.Timestamp(r.GetToken()).Millis())
+	s.done = len(s.end) > 0 && bytes.Compare(s.start, s.end) >= 0
+	return s, nil
+}
+
+// A resume token, format 1: format(1) records returned(uvarint) last key.
+const resumeFormat = 1
+
+func encodeResume(last []byte, returned uint64) []byte {
+	return append(binary.AppendUvarint([]byte{resumeFormat}, returned), last...)
+}
+
+func decodeResume(b []byte) (last []byte, returned uint64, err error) {
+	if len(b) < 2 || b[0] != resumeFormat {
+		return nil, 0, fmt.Errorf("the resume token is not one of this cluster's")
+	}
+	returned, n := binary.Uvarint(b[1:])
+	if n <= 0 || len(b) > topology.MaxKeyBytes+1+binary.MaxVarintLen64 {
+		return nil, 0, fmt.Errorf("the resume token is damaged")
+	}
+	return slices.Clone(b[1+n:]), returned, nil
+}
+
+// part is what one node is asked for in a round, and what it replied.
+type part struct {
+	node         uint64
+	full, header []uint32
+	entries      []*replicav1.Entry
+	truncated    bool
+	err          error
+}
+
+// asked has the parts that contain a vnode, and whether any of their slots moves.
+type asked struct {
+	parts  []*part
+	moving bool
+}
+
+// How much a part is asked for at least. All of only a few records may be deleted.
+const (
+	minScanRecords = 256
+	minScanBytes   = 128 << 10
+)
+
+// round asks the replicas of every vnode for the next range of keys and emits the records on which they
+// agree, up to the smallest last key of the truncated replies.
+func (s *scan) round() error {
+	t, ns, err := s.c.namespace(s.req.GetNamespace())
+	if err != nil {
+		return err
+	}
+	s.page.Epoch = t.Epoch
+	parts, asked, err := s.assign(t, ns)
+	if err != nil {
+		return err
+	}
+	if err := s.ask(t, ns, parts); err != nil {
+		return err
+	}
+	retry := false
+	for _, p := range parts {
+		if p.err != nil {
+			s.failed = append(s.failed, p.node)
+			retry = true
+		}
+	}
+	if retry {
+		return nil // the next round asks other replicas, or finds too few
+	}
+	return s.merge(t, parts, asked)
+}
+
+// assign chooses the nodes to ask for every vnode: one for whole records, the others for headers.
+func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) ([]*part, []asked, error) {
+	alive := func(n uint64) bool { return s.c.cfg.Peers.Alive(n) && !slices.Contains(s.failed, n) }
+	ask := (&keyRead{inquiry: inquiry{namespace: ns}, job: readJob{quorum: s.spec, repair: s.mode}, need: min(s.spec.Or(ns.R).Need(ns.N), ns.N)}).slotsToAsk()
+	parts := map[uint64]*part{}
+	vnodes := make([]asked, t.Vnodes)
+	for v := range t.Vnodes {
+		slots := t.Slots(v, ns.N)
+		order := slices.DeleteFunc(s.c.readOrder(slots), func(i int) bool { return !alive(slots[i].Read) })
+		if len(order) < ask {
+			return nil, nil, notEnough(len(order), ask, slots, t, alive)
+		}
+		for i, slot := range order[:ask] {
+			n := slots[slot].Read
+			p := parts[n]
+			if p == nil {
+				p = &part{node: n}
+				parts[n] = p
+			}
+			if i == 0 {
+				p.full = append(p.full, v)
+			} else {
+				p.header = append(p.header, v)
+			}
+			vnodes[v].parts = append(vnodes[v].parts, p)
+			vnodes[v].moving = vnodes[v].moving || slots[slot].Write[1] != 0
+		}
+	}
+	return slices.Collect(maps.Values(parts)), vnodes, nil
+}
+
+// wanted is how many records are still wanted on this page.
+func (s *scan) wanted() int {
+	n := s.room - len(s.page.Records)
+	if limit := s.req.GetLimit(); limit > 0 {
+		n = min(n, int(min(limit-min(limit, s.returned), largePageRecords)))
+	}
+	return n
+}
+
+// ask sends the parts to their nodes and collects the replies. Keys are spread evenly over the vnodes, so a part is asked for its
+// share of the page, and an eighth more for chance. The rest would be read in vain.
+func (s *scan) ask(t *topology.Topology, ns *topology.Namespace, parts []*part) error {
+	type reply struct {
+		*part
+		*replicav1.Reply
+		err error
+	}
+	replies := make(chan reply, len(parts))
+	next := 0
+	ask := func(bool) {
+		p := parts[next]
+		next++
+		share := func(all int) uint32 { return uint32(min(all, all*(len(p.full)+len(p.header))/int(t.Vnodes)*9/8)) }
+		done := func(r *replicav1.Reply, err error) {
+			replies <- reply{p, r, err}
+			s.run.wake()
+		}
+		if err := s.c.cfg.Peers.Go(p.node, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Scan{Scan: &replicav1.Scan{
+			Namespace: ns.ID, Start: s.start, End: s.end, FullVnodes: p.full, HeaderVnodes: p.header,
+			Limit: max(share(s.wanted())+1, minScanRecords), LimitBytes: max(share(s.roomBytes), minScanBytes), KeysOnly: s.req.GetKeysOnly(),
+		}}}, s.run.deadline, done); err != nil {
+			done(nil, err)
+		}
+	}
+	replied, failed := 0, 0
+	_, err := s.run.gather(&request.Gathering{Candidates: len(parts), Want: len(parts), All: true}, time.Now(), ask, func() (int, int, error) {
+		for len(replies) > 0 {
+			r := <-replies
+			if r.part.err = r.err; r.err != nil {
+				failed++
+				continue
+			}
+			replied++
+			r.entries, r.truncated = r.GetScan().GetEntries(), r.GetScan().GetTruncated()
+		}
+		return replied, failed, nil
+	})
+	if err != nil {
+		return readFailed(0, len(parts), ns.N, err)
+	}
+	for _, p := range parts {
+		if epoch := fault.NewerEpoch(p.err); epoch > 0 {
+			return &staleError{p.err, epoch, p.node}
+		}
+	}
+	return nil
+}
+
+// merge emits the records of a round in key order.
+func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error {
+	bound, cut := []byte(nil), false
+	for _, p := range parts {
+		if p.truncated {
+			last := p.entries[len(p.entries)-1].GetKey()
+			if !cut || bytes.Compare(last, bound) < 0 {
+				bound, cut = last, true
+			}
+		}
+	}
+	for {
+		key := smallest(parts)
+		if key == nil || cut && bytes.Compare(key, bound) > 0 {
+			break
+		}
+		if s.full() {
+			return nil
+		}
+		v := vnodes[t.VnodeOf(key)]
+		agreed, rec, err := take(v.parts, key)
+		if err != nil {
+			return err
+		}
+		if s.decided && (!agreed || v.moving || s.expiresSoon(rec) || rec.Locked()) {
+			p, d, err := s.c.readThroughLock(s.run, s.req.GetNamespace(), key, hlc.At(s.nowMilli), nil)
+			if err != nil {
+				return err
+			}
+			// By an earlier time, a value could be shown that has expired for another client.
+			rec, s.nowMilli = d.record, max(s.nowMilli, p.now.Millis(), d.record.Version.Time.Millis())
+		} else if !s.decided && (!agreed || v.moving && s.mode == topology.RepairBlocking || expiresNear(rec, s.nowMilli)) {
+			// Its replicas differ, or only one node of a moving slot was asked, or clocks may disagree on its expiry.
+			// A quorum read of the key decides, and repairs.
+			res, err := s.c.read(s.run, readJob{namespace: s.req.GetNamespace(), key: key, quorum: s.spec, repair: s.mode})
+			if err != nil {
+				return err
+			}
+			if res, s.nowMilli, err = s.c.judgeExpiry(s.run, res, s.nowMilli); err != nil {
+				return err
+			}
+			if !mutant.On("scan-believes-one") {
+				rec = res.winner
+			}
+		}
+		s.emit(key, rec)
+	}
+	if !cut {
+		s.done = true
+		return nil
+	}
+	s.advance(bound)
+	if !s.full() && (len(s.page.Records) >= max(s.room/2, firstPageRecords) || s.bytes > s.roomBytes/2) {
+		s.cut() // another round would cost as much as the next page, and bring less
+	}
+	return nil
+}
+
+// maxSkew bounds how far the clocks of nodes that answer each other can differ.
+const maxSkew = 5 * time.Second
+
+// expiresSoon reports whether clocks may disagree on whether a record has expired.
+func (s *scan) expiresSoon(rec record.Record) bool {
+	return rec.ExpiresAt != 0 && time.Duration(rec.ExpiresAt-s.nowMilli).Abs() < time.Duration(maxSkew.Milliseconds())
+}
+
+// full ends the page if it has as many records as it may have or is late, with a token if more may follow.
+func (s *scan) full() bool {
+	limit := s.req.GetLimit()
+	if limit > 0 && s.returned >= limit {
+		s.done = true
+		return true
+	}
+	if len(s.page.Records) >= s.room || s.bytes >= s.roomBytes || s.advanced && time.Now().After(s.late) {
+		s.cut()
+		return true
+	}
+	return false
+}
+
+// cut ends the page with a token for the next one.
+// REQUIRES: s.advanced.
+func (s *scan) cut() {
+	last := s.start[:len(s.start)-1] // advance appended a zero byte
+	s.page.ResumeToken = encodeResume(last, s.returned)
+	s.done = true
+}
+
+// advance moves the start to the first key after key.
+func (s *scan) advance(key []byte) {
+	s.start, s.advanced = append(slices.Clone(key), 0), true
+}
+
+// smallest returns the smallest key that a part has left, or nil.
+func smallest(parts []*part) []byte {
+	var key []byte
+	for _, p := range parts {
+		if len(p.entries) > 0 && (key == nil || bytes.Compare(p.entries[0].GetKey(), key) < 0) {
+			key = p.entries[0].GetKey()
+		}
+	}
+	return key
+}
+
+// take removes a key from the parts that contain its vnode. It reports whether all of them gave the same record, and returns that
+// record, whole if one gave it whole.
+func take(parts []*part, key []byte) (agreed bool, rec record.Record, err error) {
+	agreed = true
+	seen := 0
+	for _, p := range parts {
+		if len(p.entries) == 0 || !bytes.Equal(p.entries[0].GetKey(), key) {
+			agreed = false
+			continue
+		}
+		r, err := record.Decode(p.entries[0].GetRecord())
+		p.entries = p.entries[1:]
+		if err != nil {
+			return false, rec, err
+		}
+		if seen > 0 && record.CompareHeaders(rec, r) != 0 {
+			agreed = false
+		}
+		if seen == 0 || len(r.Payload) > 0 {
+			rec = r
+		}
+		seen++
+	}
+	if seen == 0 {
+		return false, rec, fmt.Errorf("key %q came from a node that was not asked for its vnode", key)
+	}
+	return agreed, rec, nil
+}
+
+// emit adds a live record to the page, and moves the start to the first key after it.
+func (s *scan) emit(key []byte, rec record.Record) {
+	s.advance(key)
+	s.newest = max(s.newest, rec.Version.Latest())
+	if !rec.IsLive(s.nowMilli) {
+		return
+	}
+	out := &kvv1.ScanRecord{Key: key, Version: versionProto(rec.Written()), ExpiresAtMs: uint64(s.c.cfg.Clock.ForClients(rec.ExpiresAt))}
+	if !s.req.GetKeysOnly() {
+		out.Value = rec.Payload
+	}
+	s.page.Records = append(s.page.Records, out)
+	s.returned++
+	s.bytes += len(key) + len(rec.Payload) + 32
+}

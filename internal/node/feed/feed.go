@@ -1,0 +1,75 @@
+// Package feed serves watches. It reads the logs of changes that the replicas of a namespace keep, and makes one stream of them. It
+// keeps nothing for a consumer that is away. DESIGN.md has the rules, to whose numbers comments refer.
+package feed
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// Config is what a service works with. Fields without a default are required.
+type Config struct {
+	Fence *replica.Fence
+	Clock *replica.Clock
+	Peers replica.Peers
+	// Current and Scan are those of the coordinator.
+	Current func(ctx context.Context, ns *topology.Namespace, key []byte) (record.Record, error)
+	Scan    func(context.Context, *kvv1.ScanRequest) (*kvv1.ScanResponse, error)
+	// Refresh fetches a topology of at least this epoch from a peer, or from any node if peer is 0.
+	Refresh func(ctx context.Context, epoch, peer uint64) error
+	// Refuse returns why the node must not serve now, or nil.
+	Refuse  func() error
+	Metrics prometheus.Registerer
+	// TailBytes bounds, for each namespace that is watched, the rows that are not closed yet, and the changes that are kept for its
+	// watches. Default 32 MiB.
+	TailBytes int
+}
+
+// Service implements kvv1.FeedServiceServer. It is safe for concurrent use.
+type Service struct {
+	kvv1.UnimplementedFeedServiceServer
+	cfg     Config
+	metrics metrics
+	// reading has a token for each watch that reads logs for itself.
+	reading chan struct{}
+	running sync.WaitGroup // tails
+	mu      struct {
+		sync.Mutex
+		tails   map[origin]*tail
+		watches map[*watch]struct{}
+	}
+}
+
+const (
+	// maxWatches bounds the watches of a node, maxReaders those among them that are catching up. Each of these holds some pages.
+	maxWatches = 10_000
+	maxReaders = 16
+)
+
+// New returns a service. Close must be called.
+func New(cfg Config) *Service {
+	cfg.TailBytes = cmp.Or(cfg.TailBytes, 32<<20)
+	s := &Service{cfg: cfg, reading: make(chan struct{}, maxReaders)}
+	s.mu.tails, s.mu.watches = map[origin]*tail{}, map[*watch]struct{}{}
+	s.register(cfg.Metrics)
+	return s
+}
+
+// Close waits until all goroutines have ended.
+// REQUIRES: no watch is being served, and none follows.
+func (s *Service) Close() { s.running.Wait() }
+
+func (s *Service) now() hlc.Timestamp { return hlc.At(s.cfg.Clock.Now()) }
+
+// since returns how long ago a time was.
+func (s *Service) since(t hlc.Timestamp) time.Duration { return s.now().Time().Sub(t.Time()) }

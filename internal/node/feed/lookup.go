@@ -1,0 +1,88 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// This file has the calls that a reader waits for.
+
+// ask sends calls to some nodes, and takes their rows into a set. It notes failures, and how far each log was read, in the sources.
+// Nodes that do not answer the reader are not asked: each key would wait for them.
+func (r *reader) ask(ctx context.Context, from *sources, call func(*source) *replicav1.Changes) (rows rowSet) {
+	now := time.Now()
+	waits := map[*source]func(context.Context) (*replicav1.Reply, error){}
+	for _, s := range from.byNode {
+		if own := r.byNode[s.node]; len(s.vnodes) == 0 || !r.cfg.Peers.Alive(s.node) || own != nil && !own.answers(r.listened) {
+			s.failure = errDown
+			continue
+		}
+		op := call(s)
+		op.Namespace, op.Vnodes, op.LimitBytes = r.namespace.ID, s.vnodes, pageBytes
+		waits[s] = replica.Send(r.cfg.Peers, s.node, &replicav1.Call{Epoch: r.topology.Epoch, Operation: &replicav1.Call_Changes{Changes: op}}, now.Add(callTimeout))
+	}
+	for s, wait := range waits {
+		reply, err := wait(ctx)
+		res := reply.GetChanges()
+		if err == nil {
+			err = rows.add(res.GetRows(), 0)
+		}
+		s.failure, s.begins, s.unread, s.closed = err, res.GetBegins(), hlc.Timestamp(res.GetCut()), hlc.Timestamp(res.GetClosed())
+	}
+	return rows
+}
+
+// page reads a page of at least so many logs of each vnode. It has all their rows up to the time that it returns.
+func (r *reader) page(ctx context.Context, from *sources, op *replicav1.Changes, logs int) (rowSet, hlc.Timestamp, error) {
+	rows := r.ask(ctx, from, func(*source) *replicav1.Changes { return proto.CloneOf(op) })
+	to := hlc.Timestamp(op.GetUntil())
+	for _, slots := range from.slots {
+		var failures error
+		left := len(slots)
+		for _, slot := range slots {
+			switch s := slot.reader; {
+			case s == nil:
+				left--
+			case s.failure != nil:
+				left, failures = left-1, errors.Join(failures, fmt.Errorf("%s: %w", r.topology.NodeName(s.node), s.failure))
+			case s.closed < hlc.Timestamp(op.GetClose()):
+				left, failures = left-1, errSlowClock
+			case s.unread != 0:
+				to = min(to, s.unread)
+			}
+		}
+		if left < logs {
+			return rows, 0, fmt.Errorf("%d logs of a vnode can be read, and %d are needed: %v", left, logs, failures)
+		}
+	}
+	return rows, to, nil
+}
+
+// probe returns the rows that the live logs have of the keys of some writes, each at a time.
+func (r *reader) probe(ctx context.Context, writes []changelog.Effect, timeOf func(changelog.Effect) hlc.Timestamp) (rowSet, error) {
+	var vnodes []uint32
+	for _, e := range writes {
+		vnodes = append(vnodes, e.Row.Vnode)
+	}
+	slices.Sort(vnodes)
+	rows := r.ask(ctx, newSources(r.topology, r.namespace, slices.Compact(vnodes)), func(s *source) *replicav1.Changes {
+		op := &replicav1.Changes{}
+		for _, e := range writes {
+			if _, own := slices.BinarySearch(s.vnodes, e.Row.Vnode); own {
+				op.Probes = append(op.Probes, &replicav1.Probe{Vnode: e.Row.Vnode, Time: uint64(timeOf(e)), Key: e.Row.Key})
+			}
+		}
+		return op
+	})
+	return rows, ctx.Err()
+}

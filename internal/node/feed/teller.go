@@ -1,0 +1,125 @@
+package feed
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// change is a write on its way to watches, which share it.
+type change struct {
+	*kvv1.Change
+	vnode   uint32
+	at      hlc.Timestamp
+	version record.Version
+	// row is the time of the row that has told of it.
+	row hlc.Timestamp
+	// due is set once it is known to belong into the ordered stream.
+	due bool
+	// batch is the number of the tail's batch that has it as a prompt change, or 0. Only the tail sets it, under its lock.
+	batch uint64
+}
+
+func (c *change) sizeBytes() int { return 256 + len(c.Key) + len(c.Value) }
+
+// compareChanges orders by time. Of one key, that is the order in which the changes were made.
+func compareChanges(a, b *change) int {
+	return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.row, b.row), a.version.Compare(b.version), cmp.Compare(a.ExpiresAtMs-1, b.ExpiresAtMs-1))
+}
+
+// writeID identifies a write, of which several rows may tell.
+type writeID struct {
+	key       string
+	at        hlc.Timestamp
+	version   record.Version
+	expiresAt int64
+}
+
+// teller makes changes of writes. It remembers the last seconds, so that each write is told once, and no key goes back.
+type teller struct {
+	clock *replica.Clock
+	told  map[writeID]*change
+	// latest has the last prompt change of each key.
+	latest map[string]*change
+	// due are the changes that wait for the watermark.
+	due []*change
+}
+
+func newTeller(clock *replica.Clock) teller {
+	return teller{clock: clock, told: map[writeID]*change{}, latest: map[string]*change{}}
+}
+
+func idOf(e changelog.Effect) writeID {
+	return writeID{string(e.Row.Key), e.At, e.Version, e.ExpiresAt}
+}
+
+// tell returns the change of a write. If it is new, and no later one of its key was told, it is added to the prompt ones.
+func (t *teller) tell(e changelog.Effect, b *batch) *change {
+	id := idOf(e)
+	c := t.told[id]
+	if c != nil {
+		c.row = max(c.row, e.Row.Time)
+		return c
+	}
+	c = &change{vnode: e.Row.Vnode, at: e.At, version: e.Version, row: e.Row.Time, Change: &kvv1.Change{
+		Key: e.Row.Key, Deleted: e.Kind == record.Tombstone, Value: e.Value, WithoutValue: e.Row.WithoutValue && e.Kind == record.Value,
+		Version:     &kvv1.Version{Timestamp: uint64(e.Version.Time), Incarnation: e.Version.Incarnation, ChangedMs: uint64(e.Version.Changed)},
+		ExpiresAtMs: uint64(t.clock.ForClients(e.ExpiresAt)), Timestamp: uint64(e.At), TimeMs: uint64(t.clock.ForClients(e.At.Millis())),
+	}}
+	t.told[id] = c
+	if last := t.latest[id.key]; last == nil || cmp.Or(c.version.Compare(last.version), compareChanges(c, last)) > 0 {
+		t.latest[id.key], b.prompt = c, append(b.prompt, c)
+	}
+	return c
+}
+
+// tellLate tells the present record of a key in both streams, although a watermark has passed its time.
+func (t *teller) tellLate(e changelog.Effect, b *batch) {
+	if t.told[idOf(e)] != nil {
+		return
+	}
+	delete(t.latest, string(e.Row.Key)) // a restored record may be older than a tombstone that is collected
+	c := t.tell(e, b)
+	c.Late, c.due, b.ordered = true, true, append(b.ordered, c)
+}
+
+// isDue reports whether a write has its place in the ordered stream. One that was only told early has none.
+func (t *teller) isDue(e changelog.Effect) bool {
+	c := t.told[idOf(e)]
+	return c != nil && c.due
+}
+
+// tellOverdue tells a write whose time a watermark has passed, at the place of the round that has decided it. All later writes of its key
+// are still to come in the ordered stream, so it does not matter whether the key has it now.
+func (t *teller) tellOverdue(e changelog.Effect, b *batch) {
+	if t.isDue(e) {
+		return
+	}
+	shared := t.told[idOf(e)] != nil
+	c := t.tell(e, b)
+	if c.due = true; shared { // watches may be sending it
+		c = &change{Change: proto.CloneOf(c.Change), vnode: c.vnode, at: c.at, version: c.version, row: c.row}
+	}
+	c.Late, b.ordered = true, append(b.ordered, c)
+}
+
+// pass puts the changes up to a watermark in order, and forgets what no row after a time can repeat.
+func (t *teller) pass(mark, read hlc.Timestamp, b *batch) {
+	slices.SortFunc(t.due, compareChanges)
+	n := 0
+	for n < len(t.due) && t.due[n].at <= mark {
+		n++
+	}
+	b.ordered, t.due = append(b.ordered, t.due[:n]...), slices.Delete(t.due, 0, n)
+	old := changelog.Before(read, step)
+	maps.DeleteFunc(t.told, func(_ writeID, c *change) bool { return max(c.row, c.at) < old })
+	maps.DeleteFunc(t.latest, func(_ string, c *change) bool { return max(c.row, c.at) < old })
+}

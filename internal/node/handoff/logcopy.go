@@ -1,0 +1,79 @@
+package handoff
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// copyLogs gives a vnode that is filled the rows of its sources' logs of changes. Otherwise no log would have the writes of the
+// evening once all machines have been replaced in a night. It comes after the records, so that none of these lacks its row.
+func (f *Filler) copyLogs(ctx context.Context, t *topology.Topology, j job, ns *topology.Namespace, sources []uint64) error {
+	if !ns.Feed.On() || j.slot < 0 {
+		return nil
+	}
+	log, err := f.cfg.Log(ns)
+	if err != nil {
+		return err
+	}
+	var begins hlc.Timestamp
+	switch {
+	case !j.old && len(sources) < f.sourcesWanted(j, ns): // replicas were given up for lost
+		begins = f.cfg.Now()
+	case j.Keep:
+		begins = log.Begins(j.Vnode)
+	}
+	for _, source := range sources {
+		theirs, err := f.copyLog(ctx, t, storage.Place{Namespace: ns.ID, Vnode: j.Vnode}, source, log)
+		if err != nil {
+			return fmt.Errorf("copy the log of %s: %w", t.NodeName(source), err)
+		}
+		begins = max(begins, theirs)
+	}
+	return log.Copied(j.Vnode, begins)
+}
+
+// copyLog copies the rows of one source, and returns after when these are all.
+func (f *Filler) copyLog(ctx context.Context, t *topology.Topology, place storage.Place, source uint64, into *storage.Log) (begins hlc.Timestamp, _ error) {
+	for after := uint64(0); !f.cfg.Store.Disk.Short(); { // else the space is for records
+		reply, err := f.call(ctx, source, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Changes{Changes: &replicav1.Changes{
+			Namespace: place.Namespace, Vnodes: []uint32{place.Vnode}, After: after, LimitBytes: batchBytes,
+		}}})
+		if err == nil {
+			err = f.storeRows(ctx, into, reply.GetChanges().GetRows())
+		}
+		if err != nil {
+			return 0, err
+		}
+		for _, b := range reply.GetChanges().GetBegins() {
+			begins = max(begins, hlc.Timestamp(b))
+		}
+		if after = reply.GetChanges().GetCut(); after == 0 {
+			return begins, nil
+		}
+	}
+	return f.cfg.Now(), nil
+}
+
+func (f *Filler) storeRows(ctx context.Context, log *storage.Log, page []*replicav1.Row) (err error) {
+	if len(page) == 0 || mutant.On("feed-copy") {
+		return nil
+	}
+	rows, size := make([]*changelog.Row, len(page)), 0
+	for i, r := range page {
+		if rows[i], err = changelog.Decode(r.GetVnode(), hlc.Timestamp(r.GetTime()), r.GetKey(), r.GetContent()); err != nil {
+			return err
+		}
+		size += len(r.GetKey()) + len(r.GetContent())
+	}
+	if err := f.pace(ctx, size); err != nil {
+		return err
+	}
+	return log.Add(rows)
+}

@@ -1,0 +1,283 @@
+package handoff
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+const (
+	// Limits of one page that is pulled.
+	pageRecords = 10_000
+	pageBytes   = 2 << 20
+	// fileBytes is how large a sorted file gets.
+	fileBytes = 16 << 20
+)
+
+// stream pulls all records of a namespace that one source holds of a vnode: the first ones in batches, the rest as
+// sorted files. It writes pages to a file while the next page is on its way, and the store ingests each file as a
+// whole. Progress is noted with every file, so if either node restarts, at most the batches and one file are sent
+// again.
+type stream struct {
+	*Filler
+	topology  *topology.Topology
+	job       job
+	namespace *topology.Namespace
+	source    uint64
+	batched   int // bytes that came in batches
+	file      *storage.Ingest
+	newest    hlc.Timestamp
+	last      []byte // key of the last record that was added
+}
+
+func (s *stream) place() storage.Place {
+	return storage.Place{Namespace: s.namespace.ID, Vnode: s.job.Vnode}
+}
+
+// run returns when all records are here.
+func (s *stream) run(ctx context.Context) error {
+	defer func() {
+		if s.file != nil {
+			s.file.Abort()
+		}
+	}()
+	from, done := s.cfg.Assignments.pulled(s.job.assignment, s.namespace.ID, s.source)
+	if done {
+		return nil
+	}
+	page := s.ask(from)
+	for {
+		res, err := s.receive(ctx, page)
+		if err != nil {
+			return err
+		}
+		entries := res.GetEntries()
+		if res.GetTruncated() {
+			if len(entries) == 0 {
+				return errors.New("a truncated page has no records")
+			}
+			page = s.ask(after(entries[len(entries)-1].GetKey()))
+		}
+		if err := s.add(ctx, entries); err != nil {
+			return err
+		}
+		if !res.GetTruncated() {
+			return s.finish(ctx, true)
+		}
+		if s.file != nil && s.file.SizeBytes() >= fileBytes {
+			if err := s.finish(ctx, false); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+func after(key []byte) []byte { return append(bytes.Clone(key), 0) }
+
+// ask asks for a page. The function that it returns waits for it.
+func (s *stream) ask(start []byte) (wait func(context.Context) (*replicav1.Reply, error)) {
+	return s.send(s.source, &replicav1.Call{Epoch: s.topology.Epoch, Operation: &replicav1.Call_Scan{Scan: &replicav1.Scan{
+		Namespace: s.namespace.ID, FullVnodes: []uint32{s.job.Vnode}, Start: start, Limit: pageRecords, LimitBytes: pageBytes, Checksum: true,
+	}}})
+}
+
+func (s *stream) receive(ctx context.Context, page func(context.Context) (*replicav1.Reply, error)) (*replicav1.ScanResult, error) {
+	reply, err := page(ctx)
+	if err != nil {
+		return nil, err
+	}
+	res := reply.GetScan()
+	if sum := replica.Checksum(res.GetEntries()); sum != res.GetChecksum() {
+		return nil, fmt.Errorf("a page has checksum %08x and arrived with %08x", res.GetChecksum(), sum)
+	}
+	return res, nil
+}
+
+// add stores the records of a page, at the allowed pace.
+func (s *stream) add(ctx context.Context, entries []*replicav1.Entry) error {
+	for _, e := range entries {
+		rec, err := record.Decode(e.GetRecord())
+		if err != nil {
+			return fmt.Errorf("record of key %q: %w", e.GetKey(), err)
+		}
+		if s.topology.VnodeOf(e.GetKey()) != s.job.Vnode || bytes.Compare(e.GetKey(), s.last) <= 0 && s.last != nil {
+			return fmt.Errorf("key %q is out of place", e.GetKey())
+		}
+		s.last, s.newest = e.GetKey(), max(s.newest, rec.Version.Latest())
+	}
+	first, size := batch(entries, s.cfg.BatchBytes-s.batched)
+	if err := s.join(ctx, s.topology, s.job, s.namespace, entries[:first]); err != nil {
+		return err
+	}
+	s.batched += size
+	if entries = entries[first:]; len(entries) == 0 {
+		return nil
+	}
+	n, size := batch(entries, math.MaxInt)
+	if err := s.pace(ctx, size); err != nil {
+		return localError{err}
+	}
+	s.count(s.job, n, size)
+	if s.file == nil {
+		var err error
+		if s.file, err = s.cfg.Store.NewIngest(s.place()); err != nil {
+			return localError{err}
+		}
+	}
+	for _, e := range entries {
+		if err := s.file.Add(e.GetKey(), e.GetRecord()); err != nil {
+			return localError{err}
+		}
+	}
+	return nil
+}
+
+// finish ingests the file, and notes the progress.
+func (s *stream) finish(ctx context.Context, all bool) error {
+	// If this node coordinates after a restart, it must not issue a version below one that it stores.
+	if err := s.cfg.Join(s.newest); err != nil {
+		return localError{err}
+	}
+	file := s.file
+	s.file = nil
+	err := s.cfg.Assignments.take(s.job.assignment, s.namespace.ID, s.source, after(s.last), all, func() error {
+		if file == nil {
+			return nil
+		}
+		return file.Finish(ctx)
+	}, func() {
+		if file != nil {
+			file.Abort()
+		}
+	})
+	if err != nil {
+		return localError{err}
+	}
+	return nil
+}
+
+// pace waits until size bytes may be stored: at the configured rate, more slowly on a busy node, and not at all while
+// the disk is full.
+func (f *Filler) pace(ctx context.Context, size int) error {
+	for f.cfg.Store.Disk.RefusesRecords() != "" {
+		pause(ctx, time.Second)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+	return f.pacer.wait(ctx, int(float64(size)/max(0.1, 1-f.cfg.Load())))
+}
+
+// pull joins the records of a source that differ from the local ones, page by page.
+func (f *Filler) pull(ctx context.Context, t *topology.Topology, j job, ns *topology.Namespace, source uint64) error {
+	var start []byte
+	for {
+		reply, err := f.call(ctx, source, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Scan{Scan: &replicav1.Scan{
+			Namespace: ns.ID, HeaderVnodes: []uint32{j.Vnode}, KeysOnly: true, Start: start, Limit: pageRecords, LimitBytes: pageBytes,
+		}}})
+		if err != nil {
+			return err
+		}
+		headers := reply.GetScan().GetEntries()
+		more := reply.GetScan().GetTruncated()
+		if more && len(headers) == 0 {
+			return errors.New("a truncated page has no records")
+		}
+		if more {
+			start = after(headers[len(headers)-1].GetKey())
+		}
+		entries, err := f.missing(ctx, t, j.Vnode, ns, source, headers)
+		if err != nil {
+			return err
+		}
+		if err := f.join(ctx, t, j, ns, entries); err != nil {
+			return err
+		}
+		if !more {
+			return nil
+		}
+	}
+}
+
+// missing fetches the records whose headers differ from those of the local ones.
+func (f *Filler) missing(ctx context.Context, t *topology.Topology, vnode uint32, ns *topology.Namespace, source uint64, headers []*replicav1.Entry) ([]*replicav1.Entry, error) {
+	var out []*replicav1.Entry
+	for _, h := range headers {
+		local, err := f.cfg.Store.Get(ns.ID, vnode, h.GetKey())
+		if err != nil && !errors.Is(err, storage.ErrNotFound) && !errors.Is(err, storage.ErrCorrupt) {
+			return nil, localError{err}
+		}
+		if rec, derr := record.Decode(local); err == nil && derr == nil && bytes.Equal(local[:len(local)-len(rec.Payload)], h.GetRecord()) {
+			continue
+		}
+		reply, err := f.call(ctx, source, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Read{Read: &replicav1.Read{
+			Namespace: ns.ID, Vnode: vnode, Key: h.GetKey(),
+		}}})
+		if err != nil {
+			return nil, err
+		}
+		if r := reply.GetRead(); r.GetFound() {
+			out = append(out, &replicav1.Entry{Key: h.GetKey(), Record: r.GetRecord()})
+		}
+	}
+	return out, nil
+}
+
+// join sends records to this node's own replica, at the allowed pace.
+func (f *Filler) join(ctx context.Context, t *topology.Topology, j job, ns *topology.Namespace, entries []*replicav1.Entry) error {
+	for len(entries) > 0 {
+		n, size := batch(entries, batchBytes)
+		if err := f.pace(ctx, size); err != nil {
+			return localError{err}
+		}
+		if err := f.apply(ctx, t, j, ns, entries[:n]); err != nil {
+			return err
+		}
+		f.count(j, n, size)
+		entries = entries[n:]
+	}
+	return nil
+}
+
+// batch returns how many of the first entries reach limit bytes, and their size.
+func batch(entries []*replicav1.Entry, limit int) (n, size int) {
+	for n < len(entries) && size < limit {
+		size += len(entries[n].GetKey()) + len(entries[n].GetRecord())
+		n++
+	}
+	return n, size
+}
+
+// apply sends records to this node's own replica.
+func (f *Filler) apply(ctx context.Context, t *topology.Topology, j job, ns *topology.Namespace, entries []*replicav1.Entry) error {
+	_, err := f.call(ctx, f.cfg.Self, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Apply{Apply: &replicav1.Apply{
+		Namespace: ns.ID, Vnode: j.Vnode, Source: replicav1.Source_SOURCE_REPAIR, Entries: entries, Filling: true,
+	}}})
+	if err != nil {
+		return localError{err}
+	}
+	return nil
+}
+
+// count counts records that have been stored.
+func (f *Filler) count(j job, records, size int) {
+	f.records.Add(float64(records))
+	f.bytes.Add(float64(size))
+	f.cfg.Assignments.note(j.assignment, func(p *progress) {
+		p.records += uint64(records)
+		p.bytes += uint64(size)
+	})
+}
+
+// batchBytes is the size of one commit. Writes of clients wait for it.
+const batchBytes = 256 << 10

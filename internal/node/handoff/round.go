@@ -1,0 +1,109 @@
+package handoff
+
+import (
+	"context"
+	"errors"
+	"math"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// lot is one call of a round: hints of one vnode, and the reply.
+type lot struct {
+	hints  []storage.Hint
+	apply  *replicav1.Apply
+	wait   func(context.Context) (*replicav1.Reply, error)
+	credit int64
+	err    error
+}
+
+// lots groups hints by namespace and vnode, in their order.
+func lots(hints []storage.Hint) (out []*lot, size int64) {
+	places := map[storage.Place]*lot{}
+	for _, h := range hints {
+		p := h.Place()
+		l := places[p]
+		if l == nil {
+			l = &lot{apply: &replicav1.Apply{Namespace: h.Namespace, Vnode: h.Vnode, Source: replicav1.Source_SOURCE_HINT}}
+			places[p] = l
+			out = append(out, l)
+		}
+		l.hints = append(l.hints, h)
+		l.apply.Entries = append(l.apply.Entries, &replicav1.Entry{Key: h.Key, Record: h.Record})
+		size += h.SizeBytes()
+	}
+	return out, size
+}
+
+// round sends hints, with one call for each vnode. It deletes the hints of every call that the target has stored,
+// even if others fail, and returns the size of all. After an error the remaining hints have to wait.
+func (r *Replayer) round(ctx context.Context, t *topology.Topology, d *delivery, hints []storage.Hint) (size int64, _ error) {
+	all, size := lots(hints)
+	if err := r.limiter.WaitN(ctx, min(int(size), r.limiter.Burst())); err != nil {
+		return size, err
+	}
+	r.send(ctx, t, d.target, all)
+	var failed error
+	taken, credit := false, int64(math.MaxInt64)
+	for _, l := range all {
+		switch why, useless := refused(l.err); {
+		case l.err == nil:
+			taken, credit = true, min(credit, l.credit)
+			if err := r.cfg.Hints.Forget(l.hints); err != nil {
+				return size, err
+			}
+		case useless:
+			if err := r.cfg.Hints.Discard(why, l.hints); err != nil {
+				return size, err
+			}
+		case ofVnode(l.err):
+			d.failing[l.hints[0].Place()] = true
+		default:
+			failed = l.err
+		}
+	}
+	if taken {
+		if d.credit = credit; credit == 0 && failed == nil {
+			failed = errNoCredit
+		}
+	}
+	return size, failed
+}
+
+// send sends all lots at once and returns when each has its reply.
+func (r *Replayer) send(ctx context.Context, t *topology.Topology, target uint64, all []*lot) {
+	deadline := time.Now().Add(callTimeout)
+	for _, l := range all {
+		l.wait = replica.Send(r.cfg.Peers, target, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Apply{Apply: l.apply}}, deadline)
+	}
+	for _, l := range all {
+		reply, err := l.wait(context.WithoutCancel(ctx)) // what the target has stored is to be forgotten, also while this node stops
+		l.credit, l.err = int64(reply.GetApply().GetCreditBytes()), err
+	}
+}
+
+// refused reports whether a target will never accept hints that it refused with err, and why.
+func refused(err error) (replica.HintLoss, bool) {
+	var e *fault.Error
+	switch {
+	case !errors.As(err, &e):
+	case e.Reason == fault.ReasonBelowPromise:
+		return replica.LossBelowPromise, true
+	case e.Code == codes.InvalidArgument:
+		return replica.LossRefused, true
+	}
+	return 0, false
+}
+
+// ofVnode reports whether an error concerns only the vnode of its call, so that calls for others may succeed.
+func ofVnode(err error) bool {
+	e, ok := errors.AsType[*fault.Error](err)
+	return ok && (e.Reason == fault.ReasonStaleEpoch || e.Reason == fault.ReasonNotOwner || e.Reason == fault.ReasonCorrupt)
+}

@@ -1,0 +1,210 @@
+package replica
+
+import (
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// apply joins the records of all writes of the frame into the store in one commit, and replies when that
+// is on disk.
+func (f *frame) apply() {
+	if len(f.applies) == 0 {
+		return
+	}
+	records := 0
+	for _, c := range f.applies {
+		records += len(c.GetApply().GetEntries())
+	}
+	bulk := records >= bulkRecords*len(f.applies)
+	writes := make([]storage.Write, 0, records)
+	var hints []storage.Hint
+	var lost []storage.Place
+	var newest hlc.Timestamp
+	// A promise that is made from here on waits until the records are visible.
+	applying := f.cfg.Store.GC.BeginApply()
+	accepted := f.applies[:0]
+	var ends []int // of the records of accepted calls in writes
+	for _, c := range f.applies {
+		with, latest, err := f.accept(writes, c, bulk)
+		own := with[len(writes):]
+		if err == nil {
+			err = f.cfg.Store.Disk.Admits(own, nil) // the other writes of the frame may find space
+		}
+		if err != nil {
+			f.answer(c, nil, err)
+			continue
+		}
+		writes, newest = with, max(newest, latest)
+		for _, target := range c.GetApply().GetHintTargets() {
+			kept, dirty := f.cfg.Hints.Reserve(target, own)
+			hints, lost = append(hints, kept...), append(lost, dirty...)
+		}
+		accepted, ends = append(accepted, c), append(ends, len(writes))
+	}
+	if len(accepted) == 0 {
+		applying.End()
+		return
+	}
+	commit, err := f.commit(applying, writes, hints, lost, newest)
+	f.cfg.Hints.Settle(hints, err == nil)
+	credit := uint64(0)
+	if err == nil {
+		credit = f.credit(accepted)
+	}
+	usual := &replicav1.Reply_Apply{Apply: &replicav1.ApplyResult{CreditBytes: credit}}
+	for i, c := range accepted {
+		result, callErr := usual, err
+		if err == nil && len(commit.Refused()) > 0 && c.GetApply().GetSource() != replicav1.Source_SOURCE_HINT {
+			callErr = f.belowBallot(c.GetApply(), commit.Refused(), ends[i])
+		}
+		if err == nil && len(commit.Overtaken()) > 0 {
+			result = withOvertaken(usual, c.GetApply(), commit.Overtaken(), ends[i])
+		}
+		f.answer(c, &replicav1.Reply{Result: result}, callErr)
+	}
+}
+
+// withOvertaken returns the result of a call, whose records end before end in their commit, with those that were overtaken.
+func withOvertaken(usual *replicav1.Reply_Apply, op *replicav1.Apply, overtaken []storage.Overtaken, end int) *replicav1.Reply_Apply {
+	own := &replicav1.ApplyResult{CreditBytes: usual.Apply.CreditBytes}
+	begin := end - len(op.GetEntries())
+	for _, o := range overtaken {
+		if o.Index >= begin && o.Index < end {
+			own.Overtaken = append(own.Overtaken, uint32(o.Index-begin))
+			own.OvertakenBy = max(own.OvertakenBy, uint64(o.By))
+		}
+	}
+	if len(own.Overtaken) == 0 {
+		return usual
+	}
+	return &replicav1.Reply_Apply{Apply: own}
+}
+
+// belowBallot returns an error if a record of a call, whose records end before end in their commit, was refused because
+// a greater ballot was promised. A hint that was refused is done with: a later round has replaced it.
+func (f *frame) belowBallot(op *replicav1.Apply, refused []storage.Refusal, end int) error {
+	for _, r := range refused {
+		if r.Index >= end-len(op.GetEntries()) && r.Index < end {
+			return f.refusedBallot(r.Ballot)
+		}
+	}
+	return nil
+}
+
+// bulkRecords is how many records for each vnode, on average, show that a frame is part of an import or a restore. The batches of
+// applications have one or two, and their records tend to be read soon.
+const bulkRecords = 3
+
+// accept checks the records of a call and adds them to writes. latest is the time of the latest operation
+// that they tell of.
+func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ []storage.Write, latest hlc.Timestamp, _ error) {
+	op := c.GetApply()
+	if err := f.check(c, op.GetNamespace(), op.GetVnode(), toWrite); err != nil {
+		return writes, 0, err
+	}
+	oldest := hlc.Max
+	repair := op.GetSource() == replicav1.Source_SOURCE_REPAIR
+	for _, e := range op.GetEntries() {
+		rec, err := record.Decode(e.GetRecord())
+		if err != nil {
+			return writes, 0, fault.Errorf(codes.InvalidArgument, fault.ReasonCorrupt, "record of key %q: %s", e.GetKey(), err)
+		}
+		if f.topology.VnodeOf(e.GetKey()) != op.GetVnode() {
+			return writes, 0, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "key %q is not in vnode %d", e.GetKey(), op.GetVnode())
+		}
+		if conditional := f.topology.NamespaceByID(op.GetNamespace()).Conditional; conditional != (rec.Ledger != nil) {
+			return writes, 0, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the record of key %q does not fit its namespace, which is conditional: %t", e.GetKey(), conditional)
+		}
+		w := storage.Write{
+			Namespace: op.GetNamespace(), Vnode: op.GetVnode(), Key: e.GetKey(), Record: e.GetRecord(), Decoded: rec,
+			Repair: repair, FirstHand: op.GetSource() == replicav1.Source_SOURCE_FIRST_HAND && rec.Ledger == nil && rec.Version.Changed == 0,
+			ReadAt: hlc.Timestamp(op.GetReadAt()), Certificate: hlc.Timestamp(op.GetCertificate()), Bulk: bulk,
+		}
+		written := rec.Version.Time
+		if rec.Version.Changed != 0 && !repair {
+			// This is a client's change of an expiry. The value may be older than the promise, but the change must
+			// not be. It joins like a repair whose record was read when the change was made: the key may have been
+			// deleted since then, and the tombstone removed.
+			written = hlc.At(rec.Version.Changed+1) - 1 // at the latest
+			w.Repair, w.ReadAt = true, written
+			if f.expired(op, e.GetKey()) {
+				if op.GetSource() == replicav1.Source_SOURCE_HINT {
+					continue // if other replicas got it in time, repair brings it
+				}
+				return writes, 0, fault.Errorf(codes.InvalidArgument, fault.ReasonKeyNotFound, "the value expired before the change of its TTL arrived")
+			}
+		}
+		if err := f.addRow(&w, op); err != nil {
+			return writes, 0, err
+		}
+		oldest = min(oldest, written)
+		latest = max(latest, rec.Version.Latest())
+		writes = append(writes, w)
+	}
+	if !repair {
+		if err := f.promised(op, oldest); err != nil {
+			return writes, 0, err
+		}
+	}
+	// Only records that come straight from a client are judged by the clock. A record that another replica
+	// holds was accepted there, and must join everywhere.
+	if op.GetSource() == replicav1.Source_SOURCE_FIRST_HAND {
+		if err := f.cfg.Clock.CheckAhead(latest); err != nil {
+			return writes, 0, err
+		}
+	}
+	return writes, latest, nil
+}
+
+// expired reports whether the value that this replica has of a key has expired. A change of its expiry
+// that arrives late, as hints may by hours, would bring the value back.
+func (f *frame) expired(op *replicav1.Apply, key []byte) bool {
+	has, err := f.cfg.Store.Peek(op.GetNamespace(), op.GetVnode(), key)
+	return err == nil && has.Kind == record.Value && !has.IsLive(f.cfg.Clock.Now())
+}
+
+// commit stores records and hints, and returns when they are on disk, with marks for the places whose
+// hints are lost.
+func (f *frame) commit(applying storage.Applying, writes []storage.Write, hints []storage.Hint, lost []storage.Place, newest hlc.Timestamp) (*storage.Commit, error) {
+	// If this node coordinates after a restart, it must not issue a version below one that it stores.
+	err := f.cfg.Clock.Join(newest)
+	if err == nil && len(lost) > 0 {
+		err = f.cfg.Store.Dirty.Mark(f.cfg.Clock.Wall(), lost...)
+	}
+	var c *storage.Commit
+	if err == nil {
+		c, err = f.cfg.Store.Apply(writes, hints)
+	}
+	applying.End()
+	if err != nil {
+		return nil, err
+	}
+	return c, c.Wait()
+}
+
+// credit returns how many bytes of hints the sender of calls may send in the next second; 0 if it sent none.
+func (f *frame) credit(calls []*replicav1.Call) uint64 {
+	size := 0
+	for _, c := range calls {
+		if op := c.GetApply(); op.GetSource() == replicav1.Source_SOURCE_HINT {
+			for _, e := range op.GetEntries() {
+				size += len(e.GetKey()) + len(e.GetRecord())
+			}
+		}
+	}
+	if size == 0 {
+		return 0
+	}
+	load := max(f.cfg.Load(), float64(f.calls.Load())/fullCalls)
+	if f.cfg.Store.Disk.RefusesRecords() != "" {
+		load = 1
+	}
+	return f.intake.took(f.sender, int64(size), load, time.Now())
+}

@@ -1,0 +1,185 @@
+package replica
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// This file writes and reads the log of changes. The numbers of rules are those of internal/node/feed/DESIGN.md.
+
+// addRow gives a write its row if the namespace has a log, or refuses it because the log is closed (rules 2 and 4).
+// REQUIRES: between BeginApply and End.
+func (f *frame) addRow(w *storage.Write, op *replicav1.Apply) error {
+	ns := f.topology.NamespaceByID(w.Namespace)
+	if !ns.Feed.On() || op.GetFilling() {
+		return nil
+	}
+	slots := f.topology.Slots(w.Vnode, ns.Wide())
+	slot := slices.IndexFunc(slots, func(s quorum.Slot) bool { return s.Write[0] == f.cfg.Self || s.Write[1] == f.cfg.Self })
+	if slot < 0 {
+		return nil // a copy for reports
+	}
+	// In a conditional namespace only decided records are repaired, of which a majority has rows. But the two nodes of a slot copy
+	// everything from each other, and that may decide it.
+	if ns.Conditional && op.GetSource() == replicav1.Source_SOURCE_REPAIR && slots[slot].Write[1] == 0 {
+		return nil
+	}
+	row := changelog.NewRow(w.Vnode, w.Key, w.Decoded, op.GetNote())
+	row.Need, row.Restored = uint8(quorum.Majority.Need(ns.N)), op.GetRestored()
+	if s := slots[slot]; s.Read == f.cfg.Self && s.Write[1] == 0 && slot < ns.N && !(ns.Conditional && ns.AlsoN != 0) {
+		row.Slots = 1 << slot
+	}
+	if ns.Feed.KeysOnly {
+		row.DropValues()
+	}
+	w.Row, w.IfNew = &row, op.GetSource() != replicav1.Source_SOURCE_FIRST_HAND
+	closed := f.cfg.Store.Logs.Of(ns.ID).Closed()
+	switch {
+	case !w.IfNew && row.Time > closed:
+		return nil
+	case !w.IfNew && !mutant.On("feed-refuse"):
+		f.refusedClosed.Add(1)
+		e := fault.Errorf(codes.Aborted, fault.ReasonBelowPromise, "%s has told watches of all writes up to %s, and this one has %s",
+			f.topology.NodeName(f.cfg.Self), closed, row.Time)
+		e.Promise = uint64(closed)
+		return e
+	case row.Time > max(closed, changelog.Before(hlc.At(f.cfg.Clock.Now()), changelog.Lag)) && !row.Restored:
+		return nil
+	case mutant.On("feed-late"):
+		w.Row = nil
+		return nil
+	}
+	now, err := f.cfg.Clock.Tick()
+	row.Time, row.Late = max(now, closed+1), true
+	return err
+}
+
+// RefusedClosed returns how many calls were refused because a log was closed.
+func (r *Replica) RefusedClosed() uint64 { return r.refusedClosed.Load() }
+
+// Log returns the log of a namespace that has a feed. It begins once writes without a row can no longer come, even after a crash.
+func (r *Replica) Log(ns *topology.Namespace) (*storage.Log, error) {
+	log := r.cfg.Store.Logs.Open(ns.ID)
+	switch {
+	case log.Since() == ns.Feed.Since:
+		return log, nil
+	case ns.Feed.FromCreation:
+		return log, log.Begin(ns.Feed.Since, 0)
+	case r.cfg.Applied() < ns.Feed.Since:
+		return nil, fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "%s has not begun the log of namespace %s yet", r.cfg.Fence.Topology().NodeName(r.cfg.Self), ns.Name)
+	}
+	return log, log.Begin(ns.Feed.Since, r.cfg.Clock.Last())
+}
+
+const (
+	// maxChangesWait bounds how long a call waits for rows.
+	maxChangesWait = time.Second
+	// closingSkew is how much further a replica closes than its own clock suggests. A reader whose clock is wrong must not make it
+	// refuse all writes.
+	closingSkew = time.Second
+)
+
+func awaitsRows(c *replicav1.Call) bool { return c.GetChanges().GetWaitMs() > 0 }
+
+// serveAwaiting is serve for a frame with calls that wait for rows. They pin no topology meanwhile, since moves would wait for them.
+func (f *frame) serveAwaiting(ctx context.Context, calls []*replicav1.Call) {
+	var waiting sync.WaitGroup
+	calls = slices.DeleteFunc(calls, func(c *replicav1.Call) bool {
+		if !awaitsRows(c) {
+			return false
+		}
+		own := frame{Replica: f.Replica, sender: f.sender, arrived: f.arrived, reply: f.reply}
+		f.cfg.Pool.GoFor(&waiting, func() {
+			if op := c.GetChanges(); f.cfg.Store.Logs.Of(op.GetNamespace()) != nil {
+				short, cancel := context.WithTimeout(ctx, min(time.Duration(op.GetWaitMs())*time.Millisecond, maxChangesWait))
+				f.cfg.Store.Logs.Open(op.GetNamespace()).Await(short, op.GetCursor())
+				cancel()
+			}
+			own.serve(ctx, []*replicav1.Call{c})
+		})
+		return true
+	})
+	if len(calls) > 0 {
+		f.serve(ctx, calls)
+	}
+	waiting.Wait()
+}
+
+// changes closes the log of a namespace, and then reads it.
+func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Reply, error) {
+	for _, v := range op.GetVnodes() {
+		if err := f.check(c, op.GetNamespace(), v, toRead); err != nil {
+			return nil, err
+		}
+	}
+	ns := f.topology.NamespaceByID(op.GetNamespace())
+	if ns == nil || !ns.Feed.On() {
+		return nil, f.refuse(fault.ReasonStaleEpoch, "the namespace has no feed in epoch %s", topology.EpochString(f.topology.Epoch))
+	}
+	log, err := f.Log(ns)
+	if err != nil {
+		return nil, err
+	}
+	closed := min(hlc.Timestamp(op.GetClose()), changelog.Before(hlc.At(f.cfg.Clock.Now()), changelog.Lag-closingSkew))
+	if err := log.Close(closed); err != nil {
+		return nil, err
+	}
+	res := &replicav1.ChangesResult{Closed: uint64(closed)}
+	rows, err := readRows(log, op, res)
+	if err != nil {
+		return nil, err
+	}
+	out := make([]replicav1.Row, len(rows))
+	res.Rows = make([]*replicav1.Row, len(rows))
+	for i, r := range rows {
+		out[i] = replicav1.Row{Vnode: r.Vnode, Time: uint64(r.Time), Key: r.Key, Content: r.Content}
+		res.Rows[i] = &out[i]
+	}
+	return &replicav1.Reply{Result: &replicav1.Reply_Changes{Changes: res}}, nil
+}
+
+// readRows returns the rows that a call asks for, and sets the cut, the beginnings and the cursor of its result.
+func readRows(log *storage.Log, op *replicav1.Changes, res *replicav1.ChangesResult) (rows []storage.Row, err error) {
+	if len(op.GetProbes()) > 0 {
+		for _, p := range op.GetProbes() {
+			found, err := log.Probe(p.GetVnode(), hlc.Timestamp(p.GetTime()), p.GetKey())
+			if rows = append(rows, found...); err != nil {
+				return nil, err
+			}
+		}
+		return rows, nil
+	}
+	q := storage.RowQuery{
+		Vnodes: op.GetVnodes(), Start: op.GetStart(), End: op.GetEnd(), After: hlc.Timestamp(op.GetAfter()), Until: hlc.Timestamp(op.GetUntil()),
+		KeysOnly: op.GetKeysOnly(), LimitBytes: atMost(int(op.GetLimitBytes()), maxScanBytes),
+	}
+	if q.Until == 0 {
+		q.Until = hlc.Max
+	}
+	if op.GetCursor() != 0 {
+		if rows, res.Cursor, err = log.Recent(op.GetCursor(), q); err != nil || res.Cursor != 0 {
+			return rows, err
+		}
+	}
+	if op.GetFollow() {
+		res.Cursor = log.Follow()
+	}
+	rows, cut, err := log.Read(q)
+	res.Cut = uint64(cut)
+	// After the read, since rows may have been trimmed meanwhile.
+	res.Begins = topology.Convert(op.GetVnodes(), func(v uint32) uint64 { return uint64(log.Begins(v)) })
+	return rows, err
+}

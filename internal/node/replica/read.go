@@ -1,0 +1,143 @@
+package replica
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// Limits of one page of a scan.
+const (
+	maxScanRecords = 40_000
+	maxScanBytes   = 4 << 20
+	// maxScanRead bounds how long a page of keys takes: their values have to be read, too.
+	maxScanRead = 64 << 20
+)
+
+// readCached serves a read whose record is cached, so that it has to wait for nothing. For other calls it
+// returns neither a reply nor an error.
+func (f *frame) readCached(c *replicav1.Call) (*replicav1.Reply, error) {
+	op := c.GetRead()
+	switch {
+	case op == nil:
+		return nil, nil
+	case op.GetNow() != 0:
+		return f.readCachedForRound(c, op)
+	}
+	quarantines := f.cfg.Store.Quarantines.Version()
+	rec := f.cfg.Store.Cached(op.GetNamespace(), op.GetVnode(), op.GetKey())
+	if rec == nil {
+		return nil, nil
+	}
+	if err := f.check(c, op.GetNamespace(), op.GetVnode(), toRead); err != nil {
+		return nil, err
+	}
+	return f.found(op, quarantines, rec)
+}
+
+func (f *frame) read(c *replicav1.Call, op *replicav1.Read) (*replicav1.Reply, error) {
+	if op.GetNow() != 0 {
+		return f.readForRound(c, op)
+	}
+	if err := f.check(c, op.GetNamespace(), op.GetVnode(), toRead); err != nil {
+		return nil, err
+	}
+	return f.readStored(op)
+}
+
+// readStored reads a record from the store.
+func (f *frame) readStored(op *replicav1.Read) (*replicav1.Reply, error) {
+	quarantines := f.cfg.Store.Quarantines.Version()
+	get := f.cfg.Store.Get
+	if op.GetHeaderOnly() {
+		get = f.cfg.Store.Header
+	}
+	rec, err := get(op.GetNamespace(), op.GetVnode(), op.GetKey())
+	if err != nil && !errors.Is(err, storage.ErrNotFound) {
+		return nil, err
+	}
+	return f.found(op, quarantines, rec)
+}
+
+// found is the reply to a read that found a record, or nil. It is an error if the vnode has been
+// quarantined since quarantines was read: damage may have hidden a record.
+func (f *frame) found(op *replicav1.Read, quarantines uint64, rec []byte) (_ *replicav1.Reply, err error) {
+	if rec != nil && op.GetHeaderOnly() {
+		if rec, err = header(rec); err != nil {
+			return nil, err
+		}
+	}
+	if err := f.cfg.Store.Quarantines.Check(quarantines, op.GetNamespace(), op.GetVnode()); err != nil {
+		return nil, err
+	}
+	r := &struct {
+		reply  replicav1.Reply
+		result replicav1.Reply_Read
+		read   replicav1.ReadResult
+	}{read: replicav1.ReadResult{Found: rec != nil, Record: rec}}
+	r.result.Read = &r.read
+	r.reply.Result = &r.result
+	return &r.reply, nil
+}
+
+// leastReleased is the size from which a payload must not stay in memory for the sake of its header.
+const leastReleased = 16 << 10
+
+// header returns an encoded record without its payload.
+func header(b []byte) ([]byte, error) {
+	rec, err := record.Decode(b)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", storage.ErrCorrupt, err)
+	}
+	n := len(b) - len(rec.Payload)
+	if len(rec.Payload) >= leastReleased {
+		return bytes.Clone(b[:n]), nil
+	}
+	return b[:n:n], nil // other readers may have the whole record
+}
+
+func (f *frame) scan(c *replicav1.Call, op *replicav1.Scan) (*replicav1.Reply, error) {
+	full := make(map[uint32]bool, len(op.GetFullVnodes()))
+	vnodes := slices.Concat(op.GetFullVnodes(), op.GetHeaderVnodes())
+	for _, v := range vnodes {
+		if err := f.check(c, op.GetNamespace(), v, toRead); err != nil {
+			return nil, err
+		}
+	}
+	for _, v := range op.GetFullVnodes() {
+		full[v] = !op.GetKeysOnly()
+	}
+	l := lister{limit: atMost(int(op.GetLimit()), maxScanRecords), limitBytes: atMost(int(op.GetLimitBytes()), maxScanBytes)}
+	// A page of headers ends where that of the replica ends which sends the values. More would be read in vain.
+	if l.limitRead = l.limitBytes; op.GetKeysOnly() {
+		l.limitRead = maxScanRead
+	}
+	quarantines := f.cfg.Store.Quarantines.Version()
+	err := f.cfg.Store.Scan(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), func(vnode uint32, key, rec []byte) bool {
+		return l.add(key, rec, !full[vnode])
+	})
+	if err = errors.Join(err, l.err, f.cfg.Store.Quarantines.Check(quarantines, op.GetNamespace(), vnodes...)); err != nil {
+		return nil, err
+	}
+	res := &replicav1.ScanResult{Entries: l.entries, Truncated: l.truncated}
+	if op.GetChecksum() {
+		res.Checksum = Checksum(res.GetEntries())
+	}
+	return &replicav1.Reply{Result: &replicav1.Reply_Scan{Scan: res}}, nil
+}
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// Checksum returns the CRC-32C of all keys and records of a page, in order.
+func Checksum(entries []*replicav1.Entry) (sum uint32) {
+	for _, e := range entries {
+		sum = crc32.Update(crc32.Update(sum, castagnoli, e.GetKey()), castagnoli, e.GetRecord())
+	}
+	return sum
+}

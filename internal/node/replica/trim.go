@@ -1,0 +1,116 @@
+package replica
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sort"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+)
+
+// alwaysKept is how long rows stay however little space there is, so that watches that keep up do not have to list.
+const alwaysKept = 20 * time.Second
+
+// LogKeeper begins, trims and drops the logs of changes of a replica. No reader keeps it from that.
+type LogKeeper struct {
+	replica *Replica
+	bytes   atomic.Uint64
+	oldest  atomic.Int64
+}
+
+// NewLogKeeper returns a keeper. Run does the work.
+func NewLogKeeper(r *Replica) *LogKeeper { return &LogKeeper{replica: r} }
+
+// Use returns about how much space the logs take, and how old the oldest row is.
+func (k *LogKeeper) Use() (bytes uint64, oldest time.Duration) {
+	return k.bytes.Load(), time.Duration(k.oldest.Load())
+}
+
+// Run works once a second until ctx ends.
+func (k *LogKeeper) Run(ctx context.Context) {
+	tick := time.Tick(time.Second)
+	for failed := false; ; {
+		err := k.Keep()
+		if err != nil && !failed {
+			k.replica.cfg.Logger.Error("cannot trim the logs of changes", "err", err)
+		}
+		failed = err != nil
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick:
+		}
+	}
+}
+
+// Keep does what is due.
+func (k *LogKeeper) Keep() (err error) {
+	cfg := &k.replica.cfg
+	pinned := cfg.Fence.pin() // so a log that is turned on again does not begin before it has been dropped
+	defer pinned.release()
+	t, now := pinned.topology, hlc.At(cfg.Clock.Now())
+	for i := range t.Namespaces {
+		if ns := &t.Namespaces[i]; ns.Feed.On() && cfg.Applied() >= ns.Feed.Since {
+			_, failed := k.replica.Log(ns)
+			err = errors.Join(err, failed)
+		}
+	}
+	logs := cfg.Store.Logs.All()
+	room := k.roomFrom(t, logs, now)
+	bytes, oldest := uint64(0), now
+	for id, log := range logs {
+		log.Rest()
+		ns := t.NamespaceByID(id)
+		if ns == nil || !ns.Feed.On() {
+			// After a crash the topology may be older than the log.
+			newer := log.Since() > t.Epoch || log.Since() == 0 && !slices.ContainsFunc(t.Namespaces, func(ns topology.Namespace) bool { return ns.ID >= id })
+			if cfg.Applied() >= t.Epoch && cfg.Fence.Topology() == t && !newer {
+				err = errors.Join(err, log.Drop())
+			}
+			continue
+		}
+		// Each trim leaves a mark in the store that reads have to pass, so a long log is trimmed seldom.
+		upTo, slack := changelog.Before(now, ns.Feed.Keep), ns.Feed.Keep/50
+		if first := log.Oldest(); first != 0 && (first < changelog.Before(upTo, slack) || first < room) {
+			err = errors.Join(err, log.Trim(max(upTo, room)))
+		}
+		bytes, oldest = bytes+log.SizeBytes(0), min(oldest, cmp.Or(log.Oldest(), now))
+	}
+	k.bytes.Store(bytes)
+	k.oldest.Store(int64(now.Time().Sub(oldest.Time())))
+	return err
+}
+
+// roomFrom returns the time up to which rows have to go for lack of space, or 0.
+func (k *LogKeeper) roomFrom(t *topology.Topology, logs map[uint32]*storage.Log, now hlc.Timestamp) hlc.Timestamp {
+	disk, latest := &k.replica.cfg.Store.Disk, changelog.Before(now, alwaysKept)
+	if len(logs) == 0 || disk.Short() {
+		return latest
+	}
+	limit := uint64(t.Settings.MaxFeedBytes)
+	if limit == 0 {
+		_, total, err := disk.Usage()
+		if limit = total / 10; err != nil || total == 0 {
+			return 0
+		}
+	}
+	size := func(after hlc.Timestamp) (sum uint64) {
+		for _, log := range logs {
+			sum += log.SizeBytes(after)
+		}
+		return sum
+	}
+	if size(0) <= limit {
+		return 0
+	}
+	ago := func(seconds int) hlc.Timestamp { return changelog.Before(latest, time.Duration(seconds)*time.Second) }
+	fits := sort.Search(int(topology.MaxFeed.Seconds()), func(seconds int) bool { return size(ago(seconds+1)) > limit-limit/20 })
+	return ago(fits)
+}
