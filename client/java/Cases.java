@@ -8,7 +8,7 @@ import java.util.concurrent.*;
 import java.util.stream.*;
 import javax.net.ssl.*;
 
-/** Makes the calls of ../cases.jsonl for the tests of internal/httpkv: one case on each line, with bytes in hex. Further fields are options. */
+/** Makes the calls of ../cases.jsonl for the tests of internal/gateway/httpkv: one case on each line, with bytes in hex. Further fields are options. */
 final class Cases {
     private final Map<Object, Kvasir> clients = new HashMap<>();
     private final Deque<Kvasir.Lock> locks = new ArrayDeque<>();

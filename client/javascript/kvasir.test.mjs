@@ -1,4 +1,4 @@
-// What only the JavaScript client has. TestClients of internal/httpkv runs this, with a node in ENDPOINT; ../cases.jsonl has the rest.
+// What only the JavaScript client has. TestClients of internal/gateway/httpkv runs this, with a node in ENDPOINT; ../cases.jsonl has the rest.
 /* eslint-env node */
 import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";

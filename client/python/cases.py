@@ -1,4 +1,4 @@
-"""Makes the calls of ../cases.jsonl for the tests of internal/httpkv: one case on each line, with bytes in hex.
+"""Makes the calls of ../cases.jsonl for the tests of internal/gateway/httpkv: one case on each line, with bytes in hex.
 
 With the argument asyncio it uses AsyncClient. Every field of a case is passed on as an argument.
 """

@@ -1,4 +1,4 @@
-"""What only the Python client has. TestClients of internal/httpkv runs this, with a node in ENDPOINT; ../cases.jsonl has the rest."""
+"""What only the Python client has. TestClients of internal/gateway/httpkv runs this, with a node in ENDPOINT; ../cases.jsonl has the rest."""
 from __future__ import annotations
 
 import asyncio

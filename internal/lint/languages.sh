@@ -29,7 +29,7 @@ if ! cmp -s "$out/client/javascript/kvasir.d.mts" client/javascript/kvasir.d.mts
 	exit 1
 fi
 
-flake8 --max-line-length 150 client/python internal/httpkv/testdata
-mypy --strict --python-version 3.9 --cache-dir /dev/null --no-error-summary client/python internal/httpkv/testdata
+flake8 --max-line-length 150 client/python internal/gateway/httpkv/testdata
+mypy --strict --python-version 3.9 --cache-dir /dev/null --no-error-summary client/python internal/gateway/httpkv/testdata
 
 javac -Xlint:all -Werror --release 17 -J-XX:TieredStopAtLevel=1 -d "$out" client/java/*.java

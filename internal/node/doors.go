@@ -9,8 +9,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/httpkv"
-	"github.com/kvasirdb/kvasir/internal/redis"
+	"github.com/kvasirdb/kvasir/internal/gateway/httpkv"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"

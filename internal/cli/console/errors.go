@@ -14,7 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/spelling"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/document"
+	"github.com/kvasirdb/kvasir/internal/gateway/document"
 	"github.com/kvasirdb/kvasir/internal/transport/fault"
 )
 

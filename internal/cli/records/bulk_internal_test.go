@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/rows"
 )
 
 // interrupting is an input that is interrupted while it is read.

@@ -5,8 +5,8 @@ import (
 	"iter"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/rows"
 )
 
 // An export looks at so many records, or bytes, before it decides how to write them.

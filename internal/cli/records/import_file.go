@@ -16,11 +16,11 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/kvasirdb/kvasir/internal/bulk/input"
+	"github.com/kvasirdb/kvasir/internal/bulk/parquet"
+	"github.com/kvasirdb/kvasir/internal/bulk/rows"
+	"github.com/kvasirdb/kvasir/internal/bulk/workbook"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/input"
-	"github.com/kvasirdb/kvasir/internal/cli/parquet"
-	"github.com/kvasirdb/kvasir/internal/cli/rows"
-	"github.com/kvasirdb/kvasir/internal/cli/workbook"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/input"
-	"github.com/kvasirdb/kvasir/internal/cli/rows"
+	"github.com/kvasirdb/kvasir/internal/bulk/input"
+	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 )
 
 // openJSON opens a file of JSON objects, or what another database wrote as JSON.

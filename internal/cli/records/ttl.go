@@ -9,7 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/document"
+	"github.com/kvasirdb/kvasir/internal/gateway/document"
 )
 
 func TTL(term *console.Terminal, cluster *reach.Connection) *cobra.Command {

@@ -1,0 +1,114 @@
+package rows_test
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/kvasirdb/kvasir/internal/bulk/rows"
+)
+
+// What is written reads back as the same records, without a word on how it was written.
+func TestReadsBack(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		text := rapid.OneOf(
+			rapid.StringMatching(`[ab"\r\n ,;#|=\t]{0,6}`),
+			rapid.StringMatching(`[0-9]{1,2}(,[0-9])?`),
+			rapid.SampledFrom([]string{`{"a":""}`, `"x, y"`, `""`, "sep=;", "# note", "```", "\ufeffx", "ключ", " v", `say "hi"`}),
+			rapid.String(),
+		)
+		format := rapid.SampledFrom([]rows.Format{rows.CSV, rows.TSV, rows.JSONL}).Draw(rt, "format")
+		sheet := rows.Spreadsheet{Format: format, KeyColumn: 1}
+		var out []byte
+		var want []rows.Record
+		for range rapid.IntRange(0, 6).Draw(rt, "records") {
+			rec := rows.Record{Key: []byte(text.Draw(rt, "key")), Value: []byte(text.Draw(rt, "value"))}
+			var err error
+			if format == rows.JSONL {
+				out, err = rows.AppendJSON(out, rec)
+			} else {
+				out, err = sheet.Append(out, rec)
+			}
+			if err == nil {
+				out, want = append(out, '\n'), append(want, rec)
+			} else if len(rec.Key) > 0 && format != rows.TSV {
+				rt.Fatalf("%s refuses %+v: %v", format, rec, err)
+			}
+		}
+		var got []rows.Row
+		var err error
+		if format == rows.JSONL {
+			got, err = objects(bytes.NewReader(out), rows.Fields{})
+		} else {
+			got, err = table(bytes.NewReader(out), rows.Asked{Format: format}, rows.Columns{})
+		}
+		if err != nil || len(got) != len(want) {
+			rt.Fatalf("%q reads back as %+v, %v", out, got, err)
+		}
+		for i, w := range want {
+			if g := got[i]; g.Err != nil || !bytes.Equal(g.Key, w.Key) || !bytes.Equal(g.Value, w.Value) {
+				rt.Errorf("%q reads back as %q %q, %v; want %+v", out, g.Key, g.Value, g.Err, w)
+			}
+		}
+	})
+}
+
+// FuzzRead: whatever comes is read or refused, line by line.
+func FuzzRead(f *testing.F) {
+	for _, in := range []string{"a,1\nb,2\r\n", "k,\"a\nb\"\nc", "\"a\"b\n\"c", "\n\n", "\"\"\"\n\"\r\n", "a;1,5\nb;2\n", "{\"key\":\"a\",\"value\":1}\n", "[{}]", "{\"key\":\n\"a\"}", "\"\"\n,0"} {
+		for format := range uint8(3) {
+			f.Add([]byte(in), format, false)
+		}
+	}
+	f.Fuzz(func(t *testing.T, in []byte, format uint8, header bool) {
+		var got []rows.Row
+		if format%3 == 2 {
+			got, _ = objects(bytes.NewReader(in), rows.Fields{})
+		} else {
+			got, _ = table(bytes.NewReader(in), rows.Asked{Format: []rows.Format{rows.TSV, rows.CSV}[format%3], Header: header}, rows.Columns{})
+		}
+		line := 0
+		for _, row := range got {
+			if row.Line < line || row.Err == nil && len(row.Key) == 0 || row.Err != nil && len(row.Key)+len(row.Value) > 0 {
+				t.Errorf("%q: after line %d comes %+v", in, line, row)
+			}
+			line = row.Line
+		}
+		if lines := strings.Count(strings.ReplaceAll(string(in), "\r", "\n"), "\n") + 1; line > lines {
+			t.Errorf("%q has a row in line %d", in, line)
+		}
+	})
+}
+
+// FuzzForeign: whatever comes from another database is read or refused, object by object.
+func FuzzForeign(f *testing.F) {
+	for _, in := range []string{
+		`{"Items":[{"id":{"S":"a"},"n":{"N":"1e5"},"m":{"M":{"l":{"L":[{"NULL":true},{"B":"/wA="}]}}}}],"Count":1}`, `{"Item":{"id":{"S":"a"}}}`,
+		`{"header":{"revision":5},"kvs":[{"key":"YQ==","value":"/wA=","lease":7587862094717370135}],"count":1}`,
+		`[{"key":"a","flags":0,"value":"dg=="}]`, `[{"Key":"a","Value":null,"Flags":18446744073709551615}]`,
+	} {
+		f.Add([]byte(in), "id")
+	}
+	f.Fuzz(func(t *testing.T, in []byte, key string) {
+		fields := rows.ForeignFields{Fields: rows.Fields{Key: key}, Now: func() time.Time { return time.Unix(2_000_000_000, 0) }}
+		head := bufio.NewReaderSize(bytes.NewReader(in), 1<<16)
+		o, err := rows.OriginOf(head, fields.Fields)
+		if err != nil || o == rows.Unknown {
+			return
+		}
+		got, _ := all(rows.NewForeign(head, o, fields, 1<<20))
+		for _, row := range got {
+			if row.Err == nil && len(row.Key) == 0 || row.Err != nil && len(row.Key)+len(row.Value) > 0 {
+				t.Errorf("%s %q gives %+v", o, in, row)
+			}
+			if o == rows.DynamoDB && row.Err == nil && json.Valid(in) && len(row.Value) > 0 && row.Value[0] == '{' && !json.Valid(row.Value) {
+				t.Errorf("%q gives the value %q", in, row.Value)
+			}
+		}
+	})
+}

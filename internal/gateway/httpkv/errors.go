@@ -1,0 +1,121 @@
+package httpkv
+
+import (
+	"errors"
+	"net/http"
+	"strconv"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/transport/fault"
+)
+
+func badRequest(field, format string, args ...any) *fault.Error {
+	return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, format, args...).With("field", field[:min(len(field), 32)])
+}
+
+// statusError is an error with a status that no code of gRPC has.
+type statusError struct {
+	status int
+	error
+}
+
+// Unwrap returns the error itself.
+func (e statusError) Unwrap() error { return e.error }
+
+// failure is an error as clients get it.
+type failure struct {
+	client.Error
+	status int
+}
+
+// Statuses by reason go before those by code. What has neither is a defect.
+var (
+	statusByReason = map[string]int{
+		fault.ReasonConditionFailed: http.StatusPreconditionFailed,
+		fault.ReasonDiskFull:        http.StatusInsufficientStorage,
+		fault.ReasonOlderSoftware:   http.StatusServiceUnavailable,
+	}
+	statusByCode = map[string]int{
+		codes.InvalidArgument.String():    http.StatusBadRequest,
+		codes.Unauthenticated.String():    http.StatusUnauthorized,
+		codes.PermissionDenied.String():   http.StatusForbidden,
+		codes.NotFound.String():           http.StatusNotFound,
+		codes.FailedPrecondition.String(): http.StatusConflict,
+		codes.OutOfRange.String():         http.StatusConflict,
+		codes.ResourceExhausted.String():  http.StatusTooManyRequests,
+		codes.Unavailable.String():        http.StatusServiceUnavailable,
+		codes.Aborted.String():            http.StatusServiceUnavailable,
+		codes.DeadlineExceeded.String():   http.StatusServiceUnavailable,
+		codes.Canceled.String():           http.StatusServiceUnavailable,
+	}
+)
+
+// describe is the one place where errors get their status. A write has 504 if it may have taken effect, and only then.
+func describe(err error) failure {
+	var f failure
+	if e, ok := errors.AsType[*client.Error](err); ok {
+		f.Error = *e
+	} else {
+		e := fault.AsError(document.Fault(err))
+		f.Error = client.Error{Code: e.Code.String(), Reason: e.Reason, Message: e.Message, Details: e.Details, RetryAfter: e.RetryAfter}
+	}
+	own, hasOwn := errors.AsType[statusError](err)
+	switch {
+	case errors.Is(err, client.ErrOutcomeUnknown):
+		f.status, f.Reason = http.StatusGatewayTimeout, fault.ReasonOutcomeUnknown
+	case hasOwn:
+		f.status = own.status
+	case statusByReason[f.Reason] != 0:
+		f.status = statusByReason[f.Reason]
+	case statusByCode[f.Code] != 0:
+		f.status = statusByCode[f.Code]
+	default:
+		f.status = http.StatusInternalServerError
+	}
+	return f
+}
+
+func (f failure) doc() document.Object {
+	doc := document.Object{"reason", f.Reason, "message", f.Message}
+	if len(f.Details) > 0 {
+		doc = append(doc, "details", f.Details)
+	}
+	if f.Key != nil {
+		doc = append(doc, document.Bytes("key", f.Key)...)
+	}
+	if f.Present != nil {
+		doc = append(doc, "present", document.Record(*f.Present, false))
+	}
+	return doc
+}
+
+// fail sends an error.
+func (x *exchange) fail(err error) {
+	f, h := describe(err), x.w.Header()
+	if x.caller != nil {
+		f.Message = x.caller.Reworded(f.Reason, f.Details["namespace"], f.Message)
+	}
+	h.Del("ETag")
+	h.Del("Preference-Applied")
+	if x.asksEventSourceAgain(f) {
+		return
+	}
+	switch f.status {
+	case http.StatusUnauthorized:
+		h.Set("WWW-Authenticate", `Bearer realm="Kvasir"`)
+	case http.StatusTooManyRequests, http.StatusServiceUnavailable:
+		h.Set("Retry-After", strconv.Itoa(int(max(1, (f.RetryAfter+time.Second-1)/time.Second))))
+	}
+	if f.Present != nil && f.Key == nil {
+		f.Present.Key = x.key
+	}
+	if x.op.shape == aMethod {
+		x.failConnect(err)
+		return
+	}
+	_ = x.sendJSON(f.status, f.doc()) // the errors of reads are too small to be refused
+}

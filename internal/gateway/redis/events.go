@@ -1,0 +1,229 @@
+package redis
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/keyspace"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub/glob"
+)
+
+// The channels for events begin with one of these, followed by the database, "__:", and the key or the event.
+const (
+	byKey   = "__keyspace@"
+	byEvent = "__keyevent@"
+)
+
+const (
+	// maxExpiryBytes bounds the keys that a node remembers until they expire. Its feeds have equal shares.
+	maxExpiryBytes = 64 << 20
+	// feedPatience is how long a subscription waits for its feed to begin.
+	feedPatience = 5 * time.Second
+)
+
+// namedDatabase finds the database in a channel or pattern for events, unless it has a wildcard there.
+var namedDatabase = regexp.MustCompile(`^__key[^@:]*@([^*?\[\\:]+?)__([:*]|$)`)
+
+// eventsFor says which events a channel or pattern is for. database is the one that it names, or else selected, and "" if it is
+// not for events. A pattern such as * is not, or each subscriber to all messages would make its node follow the feed.
+func eventsFor(name []byte, pattern bool, selected string) (database string, expired bool) {
+	begin := string(name)
+	if pattern {
+		begin = string(glob.Literal(name))
+	}
+	mayBegin := func(with string) bool {
+		return strings.HasPrefix(begin, with) || pattern && len(begin) >= len("__key") && strings.HasPrefix(with, begin)
+	}
+	if !mayBegin(byKey) && !mayBegin(byEvent) {
+		return "", false
+	}
+	database = selected
+	if found := namedDatabase.FindSubmatch(name); found != nil {
+		database = string(found[1])
+	}
+	channel := []byte(byEvent + database + "__:expired")
+	return database, mayBegin(byKey) || bytes.Equal(name, channel) || pattern && glob.Matches(name, channel)
+}
+
+// sourceOf returns the source for a channel or pattern, or false if it has refused. The caller must leave the source's feed.
+func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
+	database, expired := eventsFor(name, pattern, cmp.Or(c.chosen, "0"))
+	namespace, home := cmp.Or(database, c.chosen), cmp.Or(database, c.chosen, "0") == "0"
+	if home {
+		namespace, _ = c.caller.Home(c.cfg.Topology())
+	} else if aliased := namespaceOf(c.cfg.Topology(), namespace); c.caller.Uses(c.cfg.Topology(), aliased) { // a refusal would name it
+		namespace = aliased
+	}
+	ns := c.channelsOf(namespace, "Subscribe", name, topology.Read)
+	switch {
+	case ns == nil:
+		return source{}, false
+	case database == "":
+		return source{namespace: ns.ID, name: ns.Name, home: home}, true
+	case !ns.Feed.On():
+		c.refuse("ERR " + c.noFeedIn(ns.Name))
+		return source{}, false
+	case c.db() == nil:
+		c.refuse(errLoading)
+		return source{}, false
+	}
+	f := c.joinFeed(ns)
+	if expired {
+		f.TellExpired()
+	}
+	select {
+	case <-f.Begun():
+		return source{ns.ID, ns.Name, home, database, f}, true
+	case <-f.ctx.Done():
+		c.fail(context.Cause(f.ctx))
+	case <-time.After(feedPatience):
+		c.refuse(fmt.Sprintf("TRYAGAIN the feed of namespace %s has not begun within %s: see kvctl health", ns.Name, feedPatience))
+	}
+	f.leave()
+	return source{}, false
+}
+
+func noFeed(namespace string) string {
+	return fmt.Sprintf("namespace %s has no keyspace events, because it has no feed: an operator can turn it on with kvctl namespace set %[1]s --feed 1h", namespace)
+}
+
+// noFeedIn is noFeed for a command, which may be sent again in the playground.
+func (c *call) noFeedIn(namespace string) string {
+	t := c.cfg.Topology()
+	if ns := c.playground(t); ns != nil && ns.Feed.On() && namespace == topology.DefaultNamespace {
+		return fmt.Sprintf("%s. Namespace %s has events, as database %s", noFeed(namespace), ns.Name, databaseOf(t, ns.Name))
+	}
+	return noFeed(namespace)
+}
+
+// feeds are those that this node follows, by the identifiers of their namespaces. Events do not travel between hubs: each node
+// follows a feed itself, while it has subscribers for it.
+type feeds struct {
+	mu      sync.Mutex
+	of      map[uint32]*feed
+	running atomic.Int64
+}
+
+type feed struct {
+	*keyspace.Follower
+	all       *feeds
+	id        uint32
+	namespace string
+	// ctx ends with the feed, and its cause says why.
+	ctx   context.Context
+	end   context.CancelCauseFunc
+	users int // guarded by the lock of all
+}
+
+// joinFeed returns the feed of a namespace, which must be left.
+func (s *Server) joinFeed(ns *topology.Namespace) *feed {
+	all := &s.feeds
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if f := all.of[ns.ID]; f != nil && f.ended(ns) == nil {
+		f.users++
+		return f
+	}
+	f := &feed{all: all, id: ns.ID, namespace: ns.Name, users: 1}
+	f.ctx, f.end = context.WithCancelCause(s.work)
+	if old := all.of[ns.ID]; old != nil {
+		old.end(old.ended(ns)) // or subscribers would get each event from both
+	}
+	all.of[ns.ID] = f
+	f.Follower = keyspace.New(keyspace.Config{
+		Cluster: s.cfg.Client(), Namespace: ns.Name, Logger: s.cfg.Logger,
+		RoomBytes: func() int { return maxExpiryBytes / int(all.running.Load()) },
+		Tell:      func(event string, key []byte) { f.notify(s.cfg.Hub, event, key) },
+	})
+	all.running.Add(1)
+	s.conns.Go(func() {
+		defer all.running.Add(-1)
+		f.end(refusal("the feed of namespace %s has ended, so events may be missing: %v", f.namespace, f.Run(f.ctx)))
+	})
+	return f
+}
+
+// notify delivers an event under all names that a namespace can have. Each subscription has one of them as its label.
+func (f *feed) notify(hub *pubsub.Hub, event string, key []byte) {
+	if f.ctx.Err() != nil {
+		return
+	}
+	key = bytes.Clone(key) // it is part of a large response
+	databases := []string{"0", f.namespace}
+	if f.namespace == topology.PlaygroundNamespace {
+		databases = append(databases, topology.PlaygroundDatabase)
+	}
+	for _, database := range slices.Compact(databases) {
+		hub.Notify(&pubsub.Message{NamespaceId: f.id, Channel: append([]byte(byKey+database+"__:"), key...), Payload: []byte(event)}, database)
+		hub.Notify(&pubsub.Message{NamespaceId: f.id, Channel: []byte(byEvent + database + "__:" + event), Payload: key}, database)
+	}
+}
+
+// ended returns why the feed has no further events of its namespace, or nil.
+func (f *feed) ended(ns *topology.Namespace) error {
+	switch {
+	case !ns.Feed.On():
+		return refusal("%s", noFeed(ns.Name))
+	case ns.Name != f.namespace: // the watch goes by the name, which may be that of another namespace by now
+		return refusal("the subscription has ended, because namespace %s was renamed", f.namespace)
+	}
+	return context.Cause(f.ctx)
+}
+
+// hold adds a user to a feed that has one. Like leave, it does nothing if the feed is nil.
+func (f *feed) hold() {
+	if f != nil {
+		f.all.mu.Lock()
+		defer f.all.mu.Unlock()
+		f.users++
+	}
+}
+
+func (f *feed) leave() {
+	if f == nil {
+		return
+	}
+	f.all.mu.Lock()
+	defer f.all.mu.Unlock()
+	if f.users--; f.users == 0 {
+		if f.end(nil); f.all.of[f.id] == f {
+			delete(f.all.of, f.id)
+		}
+	}
+}
+
+// eventsSetting chooses the events in Redis. Here all of them are on if the namespace has a feed. A value that one node
+// remembered would be of no use, because libraries set it on one connection and subscribe on another.
+const eventsSetting = "notify-keyspace-events"
+
+func (c *call) eventsValue() string {
+	if ns := c.cfg.Topology().Namespace(c.namespace); ns != nil && ns.Feed.On() {
+		return "AKE"
+	}
+	return ""
+}
+
+// setEvents serves CONFIG SET of eventsSetting. It changes nothing, and refuses what asks for events that will not come.
+func (c *call) setEvents(flags string) {
+	const classes, failed = "Ag$lshzxeKEtmdn", "ERR CONFIG SET failed (possibly related to argument '" + eventsSetting + "') - "
+	switch {
+	case strings.Trim(flags, classes) != "":
+		c.refuse(failed + "Invalid event class character. Use '" + classes + "'.")
+	case strings.ContainsAny(flags, "KE") && c.eventsValue() == "":
+		c.refuse(failed + c.noFeedIn(c.namespace))
+	case strings.ContainsAny(flags, "KE") && strings.ContainsAny(flags, "mn"):
+		c.refuse(failed + "Kvasir has no events for key misses and new keys: leave out m and n")
+	default:
+		c.ok()
+	}
+}

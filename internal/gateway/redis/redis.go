@@ -1,0 +1,194 @@
+// Package redis lets clients of Redis use a cluster. It serves strings, counters, expiries, transactions, scripts and channels by the protocol of Redis,
+// RESP, and reaches records as every program does, with the client library. What Redis does in one step and a namespace cannot, it
+// refuses. It never imitates other types.
+package redis
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
+	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/port"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+)
+
+// Config is the configuration of a server. All fields are required.
+type Config struct {
+	// Client returns a client of the cluster that may do everything, or nil while there is none yet.
+	Client func() *client.Client
+	// Topology returns the topology in use.
+	Topology func() *topology.Topology
+	// RaiseLevel returns once the topology has a level, or why it cannot have that now.
+	RaiseLevel func(context.Context, topology.Level) error
+	// Ask asks the other nodes for the key of a cursor: see Server.Cursor. May be nil.
+	Ask func(ctx context.Context, cursor uint64) []byte
+	// Hub has the channels.
+	Hub *pubsub.Hub
+	// Scripts keeps and runs scripts.
+	Scripts *script.Engine
+	// Guard checks who may do what.
+	Guard *access.Guard
+	// Transport secures connections.
+	Transport rpc.Transport
+	// Pool runs the commands of pipelines.
+	Pool    *rpc.Pool
+	Logger  *slog.Logger
+	Metrics prometheus.Registerer
+	// Software is the version of Kvasir.
+	Software string
+	// Grace is how long a stop waits for commands.
+	Grace time.Duration
+}
+
+// Server serves the clients of a listener.
+type Server struct {
+	cfg     Config
+	door    *rpc.Door
+	started time.Time
+	// most is how many clients there may be.
+	most     int
+	metrics  metrics
+	commands table
+	lastID   atomic.Int64
+	blocked  atomic.Int64 // clients that wait for replicas
+	cursors  cursors
+	turns    turns
+	feeds    feeds
+	// stopping ends when the server is told to stop, and work when the commands under way have to end.
+	stopping, work context.Context
+	conns          sync.WaitGroup
+	mu             struct {
+		sync.Mutex
+		open map[net.Conn]struct{}
+	}
+}
+
+// New returns a server.
+func New(cfg Config) *Server {
+	s := &Server{cfg: cfg, door: cfg.Transport.NewDoor(), started: time.Now(), most: rpc.MostGuests(), metrics: newMetrics(cfg.Metrics), commands: newTable()}
+	s.mu.open, s.turns.of = map[net.Conn]struct{}{}, map[string]*turn{}
+	s.feeds.of = map[uint32]*feed{}
+	return s
+}
+
+// Serve serves clients until ctx ends, and returns when every command that has begun is answered.
+func (s *Server) Serve(ctx context.Context, l net.Listener) error {
+	work, end := context.WithCancel(context.Background())
+	defer end()
+	s.stopping, s.work = ctx, work
+	l = s.cfg.Transport.Ports.Listen(port.Redis, l)
+	abort := func() {
+		end()
+		s.eachConn(func(conn net.Conn) { conn.Close() })
+	}
+	defer s.conns.Wait()
+	context.AfterFunc(ctx, func() {
+		l.Close()
+		s.eachConn(func(conn net.Conn) { _ = conn.SetReadDeadline(time.Now()) }) // so that it notices; it fails on a closed one
+		time.AfterFunc(s.cfg.Grace, abort)
+	})
+	for pause := time.Millisecond; ; {
+		conn, err := l.Accept()
+		switch {
+		case ctx.Err() != nil:
+			if err == nil {
+				conn.Close()
+			}
+			return nil
+		case errors.Is(err, net.ErrClosed):
+			abort()
+			return fmt.Errorf("serve Redis clients: %w", err)
+		case err != nil: // too many open files, for example
+			s.cfg.Logger.Warn("cannot accept a Redis client", "err", err, "pause", pause)
+			select {
+			case <-ctx.Done():
+			case <-time.After(pause):
+			}
+			pause = min(2*pause, time.Second)
+			continue
+		}
+		pause = time.Millisecond
+		s.conns.Go(func() { s.attend(conn) })
+	}
+}
+
+// attend serves a connection.
+func (s *Server) attend(raw net.Conn) {
+	defer raw.Close()
+	s.track(raw)
+	defer s.untrack(raw)
+	if s.stopping.Err() != nil { // the stop may have missed it
+		return
+	}
+	guest, err := s.door.Enter(raw)
+	if err != nil {
+		if errors.Is(err, rpc.ErrPlainText) {
+			port.RefuseRedis(guest, "ERR this port wants TLS: connect with TLS, as redis-cli --tls does")
+		}
+		return
+	}
+	defer guest.Close()
+	if accepted := port.Of(raw); accepted.Begin() {
+		newConn(s, guest, accepted).serve()
+	}
+}
+
+func (s *Server) track(conn net.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.open[conn] = struct{}{}
+	s.metrics.clients.Inc()
+}
+
+func (s *Server) untrack(conn net.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.mu.open, conn)
+	s.metrics.clients.Dec()
+}
+
+// clients returns how many clients there are.
+func (s *Server) clients() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.mu.open)
+}
+
+func (s *Server) eachConn(do func(net.Conn)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for conn := range s.mu.open {
+		do(conn)
+	}
+}
+
+// metrics are those of a server.
+type metrics struct {
+	clients  prometheus.Gauge
+	commands *prometheus.CounterVec
+}
+
+func newMetrics(reg prometheus.Registerer) metrics {
+	m := metrics{
+		clients: prometheus.NewGauge(prometheus.GaugeOpts{
+			Namespace: "kvasir", Subsystem: "redis", Name: "clients", Help: "Connections of Redis clients.",
+		}),
+		commands: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Namespace: "kvasir", Subsystem: "redis", Name: "commands_total", Help: "Commands of Redis clients, by name.",
+		}, []string{"command"}),
+	}
+	reg.MustRegister(m.clients, m.commands)
+	return m
+}

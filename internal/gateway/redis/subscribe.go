@@ -1,0 +1,310 @@
+package redis
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+)
+
+// listener is what a connection has from its first subscription on. The connection's goroutine waits for commands, so a second
+// one writes the messages.
+type listener struct {
+	*pubsub.Subscriber
+	// turn has a value while one of the two goroutines uses the connection. The connection's goroutine has the turn from
+	// reading commands until it has written their replies, so no message comes before the reply to its SUBSCRIBE.
+	turn chan struct{}
+	// end closes the connection, and ended is closed when the second goroutine has ended.
+	end   context.CancelCauseFunc
+	ended chan struct{}
+
+	channels, patterns map[string]subscription
+	// sources counts the subscriptions by what they depend on.
+	sources map[source]int
+	made    int
+}
+
+type subscription struct {
+	source
+	// number is the order in which subscriptions were made.
+	number int
+}
+
+// source is where the messages of a subscription come from.
+type source struct {
+	namespace uint32
+	// name is what the namespace was called when the subscription was made.
+	name string
+	// home is set if the subscription was made for database 0, which can become another namespace.
+	home bool
+	// feed is set if the subscription is for events, and database is how their channels name the namespace.
+	database string
+	feed     *feed
+}
+
+// recheckInterval is how soon a subscriber that gets no messages learns that its subscriptions have ended.
+const recheckInterval = time.Second
+
+// listen gives the connection a listener, and the turn to the calling goroutine.
+func (c *conn) listen() {
+	ctx, end := context.WithCancelCause(c.ctx)
+	l := &listener{
+		Subscriber: c.cfg.Hub.NewSubscriber(end), turn: make(chan struct{}, 1), end: end, ended: make(chan struct{}),
+		channels: map[string]subscription{}, patterns: map[string]subscription{}, sources: map[source]int{},
+	}
+	l.turn <- struct{}{}
+	c.listener = l
+	context.AfterFunc(ctx, func() {
+		if cause := context.Cause(ctx); errors.Is(cause, pubsub.ErrTooSlow) {
+			c.cfg.Logger.Warn("disconnected a Redis client", "address", c.guest.RemoteAddr(), "reason", cause)
+		}
+		c.guest.Close()
+	})
+	go func() {
+		defer close(l.ended)
+		recheck := time.NewTicker(recheckInterval)
+		defer recheck.Stop()
+		for ctx.Err() == nil {
+			select {
+			case <-l.Ready():
+			case <-recheck.C:
+			case <-ctx.Done():
+			}
+			select {
+			case l.turn <- struct{}{}:
+				c.push()
+				<-l.turn
+			case <-ctx.Done():
+			}
+		}
+	}()
+}
+
+// takeTurn and endTurn surround what the connection's goroutine does besides reading.
+func (c *conn) takeTurn() {
+	if c.listener != nil {
+		c.listener.turn <- struct{}{}
+	}
+}
+
+func (c *conn) endTurn() {
+	if c.listener != nil {
+		<-c.listener.turn
+	}
+}
+
+// stopListening ends the listener of a connection that ends.
+func (c *conn) stopListening() {
+	if l := c.listener; l != nil {
+		l.end(nil)
+		<-l.ended
+		c.unsubscribeAll()
+		l.Close()
+	}
+}
+
+// push writes the messages that wait, behind the replies so far. If the client may no longer have them, it says why and ends the
+// connection, because the protocol has no other way to end a subscription.
+// REQUIRES: the caller has the turn.
+func (c *conn) push() {
+	l := c.listener
+	if l == nil {
+		return
+	}
+	err := c.mayListen()
+	if err == nil {
+		err = l.Drain(c.writeMessages)
+	} else if !c.done {
+		l.Close() // before the client knows, so that publishers no longer count it
+		r := reply{b: c.out}
+		r.fail(err)
+		c.out = r.b
+		_ = c.flush() // the connection ends anyway
+	}
+	if err != nil {
+		c.done = true
+		l.end(err)
+	}
+}
+
+// mayListen returns why one of the subscriptions has to end, or nil.
+func (c *conn) mayListen() error {
+	t := c.cfg.Topology()
+	for from := range c.listener.sources {
+		ns := t.NamespaceByID(from.namespace)
+		if ns == nil {
+			return refusal("the subscription has ended, because its namespace was dropped")
+		}
+		if err := c.caller.Keeps(t, "Subscribe", ns.Name, topology.Read); err != nil {
+			return err
+		}
+		if from.feed != nil {
+			if err := from.feed.ended(ns); err != nil {
+				return err
+			}
+		}
+		if ns.Name != from.name { // publishers go by the name
+			return refusal("the subscription has ended, because its namespace has another name now")
+		}
+		if home, _ := c.caller.Home(t); from.home && home != ns.Name {
+			return refusal("the subscription has ended, because database 0 is another namespace now")
+		}
+	}
+	return nil
+}
+
+func (c *conn) writeMessages(messages []pubsub.Delivery) error {
+	for _, m := range messages {
+		r := reply{b: c.out, three: c.three}
+		if m.Topic.Pattern {
+			r.pushed(4)
+			r.text("pmessage")
+			r.text(m.Topic.Name)
+		} else {
+			r.pushed(3)
+			r.text("message")
+		}
+		r.bytes(m.Channel)
+		r.prefix('$', len(m.Payload))
+		if c.out = r.b; len(c.out)+len(m.Payload) >= flushBytes {
+			if err := c.flush(); err != nil {
+				return err
+			}
+		}
+		if len(m.Payload) < flushBytes {
+			c.out = append(c.out, m.Payload...)
+		} else if _, err := c.guest.Write(m.Payload); err != nil { // a copy for each subscriber would have no bound
+			return err
+		}
+		c.out = append(c.out, "\r\n"...)
+	}
+	return c.flush()
+}
+
+// of returns the subscriptions to patterns or to channels. The listener may be nil.
+func (l *listener) of(patterns bool) map[string]subscription {
+	switch {
+	case l == nil:
+		return nil
+	case patterns:
+		return l.patterns
+	}
+	return l.channels
+}
+
+func (l *listener) count() int { return len(l.of(false)) + len(l.of(true)) }
+
+// onlyListens reports whether the client takes all that it reads for messages, as it must in RESP2 while it has subscriptions.
+func (c *conn) onlyListens() bool { return !c.three && c.listener.count() > 0 }
+
+func notWhileListening(def *command, args [][]byte) string {
+	name := def.name
+	if name == "pubsub" && notPubsub(args) != "" {
+		return notPubsub(args)
+	}
+	if len(args) > 1 && slices.Contains([]string{"client", "command", "config", "pubsub", "script"}, name) {
+		name += "|" + strings.ToLower(string(args[1][:min(len(args[1]), 128)]))
+	}
+	prefix := "ERR"
+	if name == "exec" {
+		prefix = "EXECABORT Transaction discarded because of:"
+	}
+	return fmt.Sprintf("%s Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context", prefix, name)
+}
+
+// subscribe serves SUBSCRIBE and PSUBSCRIBE.
+func subscribe(c *call) {
+	patterns, names := c.def.name == "psubscribe", c.args[1:]
+	sources := make([]source, len(names))
+	for i, name := range names { // if one is refused, so are all
+		from, ok := c.sourceOf(name, patterns)
+		if !ok {
+			return
+		}
+		defer from.feed.leave()
+		sources[i] = from
+	}
+	if c.listener == nil {
+		c.listen()
+	}
+	for i, name := range names {
+		if err := c.listener.add(string(name), patterns, sources[i]); err != nil {
+			c.refuse("ERR " + err.Error())
+			return
+		}
+		c.confirm(name)
+	}
+}
+
+// add adds a subscription. It replaces one of the same name that was made in another namespace.
+func (l *listener) add(name string, pattern bool, from source) error {
+	if old, has := l.of(pattern)[name]; has && old.source == from {
+		return nil
+	}
+	l.remove(name, pattern)
+	if err := l.Subscribe(pubsub.Topic{Namespace: from.namespace, Name: name, Pattern: pattern}, from.database); err != nil {
+		return err
+	}
+	l.made++
+	l.of(pattern)[name] = subscription{from, l.made}
+	l.sources[from]++
+	from.feed.hold()
+	return nil
+}
+
+func (l *listener) remove(name string, pattern bool) {
+	old, has := l.of(pattern)[name]
+	if !has {
+		return
+	}
+	l.Unsubscribe(pubsub.Topic{Namespace: old.namespace, Name: name, Pattern: pattern})
+	delete(l.of(pattern), name)
+	old.feed.leave()
+	if l.sources[old.source]--; l.sources[old.source] == 0 {
+		delete(l.sources, old.source)
+	}
+}
+
+// unsubscribe serves UNSUBSCRIBE and PUNSUBSCRIBE.
+func unsubscribe(c *call) {
+	patterns, names := c.def.name == "punsubscribe", slices.Clip(c.args[1:])
+	if all := c.listener.of(patterns); len(names) == 0 {
+		for _, name := range slices.SortedFunc(maps.Keys(all), func(a, b string) int { return cmp.Compare(all[a].number, all[b].number) }) {
+			names = append(names, []byte(name))
+		}
+	}
+	if len(names) == 0 {
+		c.pushed(3)
+		c.text(c.def.name)
+		c.null()
+		c.number(int64(c.listener.count()))
+	}
+	for _, name := range names {
+		c.listener.remove(string(name), patterns)
+		c.confirm(name)
+	}
+	c.push() // after the reply, the client may take a message for the reply to its next command
+}
+
+func (c *conn) unsubscribeAll() {
+	for _, patterns := range []bool{false, true} {
+		for name := range c.listener.of(patterns) {
+			c.listener.remove(name, patterns)
+		}
+	}
+}
+
+// confirm answers for one name of a command that subscribes or unsubscribes.
+func (c *call) confirm(name []byte) {
+	c.pushed(3)
+	c.text(c.def.name)
+	c.bytes(name)
+	c.number(int64(c.listener.count()))
+}
