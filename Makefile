@@ -5,8 +5,8 @@ GO       ?= go
 TAGS     := pebblegozstd
 BIN      := bin
 # The packages whose tests take longest or mostly wait come first, so that the others fill the time in which they wait.
-PACKAGES := $(addprefix ./internal/,devcluster sim released node httpkv redis cli/nodes devcluster/nameservers provision cli/web cli storage) ./...
-PEERS    := internal/bench/peers
+PACKAGES := $(addprefix ./internal/,test/e2e test/sim test/released node gateway/httpkv gateway/redis cli/nodes test/nameservers control/provision cli/web cli node/storage) ./...
+PEERS    := internal/test/bench/peers
 BUF      := $(GO) tool -modfile=proto/buf.mod buf
 FUZZTIME ?= 20s
 FIRST    ?= 1
@@ -61,7 +61,7 @@ test-go:
 lint: lint-go lint-languages ## Check formatting, and run the checks of go vet and staticcheck, and the linters of JavaScript, Python and Java
 
 lint-languages:
-	@internal/lint/languages.sh
+	@internal/test/lint/languages.sh
 
 # Tools that end soon collect garbage seldom, within 3 GiB: a third less work. Packages are compiled first, each on one
 # processor: a sixth less work than if several share one.
@@ -71,14 +71,14 @@ lint-go:
 	@unformatted="$$(gofmt -l cmd client deploy internal)"; if [ -n "$$unformatted" ]; then echo "gofmt: $$unformatted"; exit 1; fi
 	@echo "compiling (the first time this takes a few minutes) ..."
 	@GOMAXPROCS=1 $(GO) list -p $$(getconf _NPROCESSORS_ONLN) -export -deps -test -tags $(TAGS) ./... >/dev/null
-	$(GO) run internal/lint/main.go -tags $(TAGS) ./...
+	$(GO) run internal/test/lint/main.go -tags $(TAGS) ./...
 
 race: ## Run the tests under the race detector, the simulation with four seeds
 	KVASIR_SIM_SEEDS=4 $(GO) test -race -vet=off -tags $(TAGS) -ldflags=-w -timeout 90m $(PACKAGES)
 
 sim: ## Simulate whole clusters under faults: SEEDS seeds from FIRST on, MINUTES of load each (FAULTS=a,b for some)
 	KVASIR_SIM_SEEDS=$(SEEDS) KVASIR_SIM_FIRST=$(FIRST) KVASIR_SIM_MINUTES=$(MINUTES) KVASIR_SIM_FAULTS=$(FAULTS) \
-		$(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestSim$$' ./internal/sim
+		$(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestSim$$' ./internal/test/sim
 
 sim-long: ## Simulate 12 cluster hours under faults
 	@$(MAKE) --no-print-directory sim SEEDS=180
@@ -88,14 +88,14 @@ day: ## Simulate a day of the policy and the planner with NODES=1000 nodes, from
 
 sim-mutants: ## Check the simulation's checker: it finds every planted bug (MUTANTS=a,b for some)
 	KVASIR_SIM_MINUTES=$(MINUTES) KVASIR_MUTANTS=$(MUTANTS) \
-		$(GO) test -tags $(TAGS),mutants -count=1 -timeout 4h -v -run '^TestMutants' ./internal/sim
+		$(GO) test -tags $(TAGS),mutants -count=1 -timeout 4h -v -run '^TestMutants' ./internal/test/sim
 
 e2e: build ## Kill, pause and restart real processes under load, in full length
-	KVASIR_E2E=full $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run 'TestE2E' ./internal/devcluster
+	KVASIR_E2E=full $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run 'TestE2E' ./internal/test/e2e
 
 chaos: MINUTES = 10
 chaos: ## Break real processes, networks and disks for MINUTES, each fault at least 5 times (needs root)
-	KVASIR_CHAOS=$(MINUTES)m $(GO) test -tags $(TAGS) -count=1 -timeout 0 -v -run '^TestChaos$$' ./internal/devcluster/chaos
+	KVASIR_CHAOS=$(MINUTES)m $(GO) test -tags $(TAGS) -count=1 -timeout 0 -v -run '^TestChaos$$' ./internal/test/chaos
 
 fuzz: ## Run every fuzz target for FUZZTIME
 	@set -e; for pkg in $$($(GO) list ./...); do \
@@ -167,28 +167,28 @@ bench-console: ## Measure what the console costs idle processes, while nobody lo
 	KVASIR_CONSOLE_COST=$(or $(DURATION),30s) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestCost$$' ./internal/cli/web
 
 bench-floors: build ## Measure what operations are made of, alone, and how far above that Kvasir is (DURATION=2s for each, three times)
-	KVASIR_FLOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestFloors$$' ./internal/bench
+	KVASIR_FLOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestFloors$$' ./internal/test/bench
 	KVASIR_MOVE_MIB=128 $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestMoveRate$$' ./internal/node/handoff
 
 bench-redis: build ## Measure the port for clients of Redis with redis-benchmark, beside a Redis with two replicas (DURATION=3s of each load)
-	KVASIR_REDIS_BENCH=$(or $(DURATION),3s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestRedis$$' ./internal/bench
+	KVASIR_REDIS_BENCH=$(or $(DURATION),3s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestRedis$$' ./internal/test/bench
 
 bench-doors: build ## Measure gets and puts by gRPC, the protocol of Redis and HTTP (DURATION=2s of each load, three times)
-	KVASIR_DOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestDoors$$' ./internal/bench
+	KVASIR_DOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestDoors$$' ./internal/test/bench
 
 bench-size: build ## Measure idle nodes, three nodes against nine, many keys against few, and large data against small (DURATION=10s for each)
-	KVASIR_SIZE=$(or $(DURATION),10s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 60m -v -run '^TestSize$$' ./internal/bench
+	KVASIR_SIZE=$(or $(DURATION),10s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 60m -v -run '^TestSize$$' ./internal/test/bench
 
 bench-scale: build ## Measure what grows with nodes: plans, topologies, links, the control plane with hundreds of simulated nodes
-	KVASIR_SCALE=1 KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestScale|TestControlPlane)$$' ./internal/bench
+	KVASIR_SCALE=1 KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestScale|TestControlPlane)$$' ./internal/test/bench
 
 bench-namespaces: build ## Measure what NAMESPACES=10000 empty namespaces cost three nodes and an orchestrator
-	KVASIR_NAMESPACES=$(or $(NAMESPACES),10000) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 60m -v -run '^TestNamespaces$$' ./internal/bench
+	KVASIR_NAMESPACES=$(or $(NAMESPACES),10000) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 60m -v -run '^TestNamespaces$$' ./internal/test/bench
 
 bench-quorum: build ## Measure what callers wait for by quorum, two of five replicas far, and by read repair; draw it (DURATION=4s of each load, ROUNDS=3 DELAY=20ms JSON=file)
 	KVASIR_QUORUM=$(or $(DURATION),4s) KVASIR_QUORUM_ROUNDS=$(ROUNDS) KVASIR_QUORUM_DELAY=$(DELAY) KVASIR_BIN=$(CURDIR)/$(BIN) \
 		KVASIR_QUORUM_PICTURES=$(CURDIR)/docs/pictures KVASIR_QUORUM_JSON=$(abspath $(JSON)) \
-		sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestQuorum$$' ./internal/bench/quorum
+		sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestQuorum$$' ./internal/test/bench/quorum
 
 clean: ## Delete what was built
 	rm -rf $(BIN)

@@ -14,7 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node"
-	"github.com/kvasirdb/kvasir/internal/sim/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/sim/programs"
+	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 )
 
 // On a machine that knows its own name as 127.0.1.1, config validate says which address gossip uses with the manual's settings.

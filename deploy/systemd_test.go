@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/sim/programs"
+	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 )
 
 // The unit lets a node write to the directory that docs/backup.md proposes for regular backups.

@@ -14,9 +14,9 @@ import (
 	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
 	"github.com/kvasirdb/kvasir/internal/cli/web"
 	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/control/provision"
-	"github.com/kvasirdb/kvasir/internal/devcluster"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 )

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/devcluster"
+	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 )
 
 type dashboard struct {

@@ -23,8 +23,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/devcluster"
-	"github.com/kvasirdb/kvasir/internal/sim/loopback"
+	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
 // patience bounds every wait. It is for busy machines: a wait ends when what it waits

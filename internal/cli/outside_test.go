@@ -3,7 +3,7 @@ package cli_test
 import (
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
 )
 
 // What has to be asked of every process works with one node as the endpoint, whose own address is

@@ -13,9 +13,9 @@ import (
 	"github.com/rivo/uniseg"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/sim"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
 )
 
 func TestVersion(t *testing.T) {

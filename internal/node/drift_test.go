@@ -19,7 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/sim/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/sim/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"

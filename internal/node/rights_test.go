@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/sim/pki"
+	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/devcluster"
-	"github.com/kvasirdb/kvasir/internal/sim/loopback"
-	"github.com/kvasirdb/kvasir/internal/sim/programs"
+	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 )
 
 func must[T any](v T, err error) T {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/access"
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
-	"github.com/kvasirdb/kvasir/internal/sim"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 

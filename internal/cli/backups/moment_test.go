@@ -8,8 +8,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/backups"
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
-	"github.com/kvasirdb/kvasir/internal/sim"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 func TestParseMoment(t *testing.T) {

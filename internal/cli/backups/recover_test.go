@@ -3,8 +3,8 @@ package backups_test
 import (
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
-	"github.com/kvasirdb/kvasir/internal/sim"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 // A recovery of the orchestrators gives up no more vnodes than --vnode names.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/dev"
-	"github.com/kvasirdb/kvasir/internal/devcluster"
+	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 )
 
 // container runs what a container does, until stop is called, which returns what it said and its error.

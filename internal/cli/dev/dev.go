@@ -17,7 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/devcluster"
+	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/transport/fault"
 )
 

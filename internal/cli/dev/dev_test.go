@@ -19,11 +19,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/devcluster"
-	"github.com/kvasirdb/kvasir/internal/devcluster/fakedaemon"
-	"github.com/kvasirdb/kvasir/internal/sim/loopback"
+	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/fakedaemon"
+	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
 // Called by another name, the test binary is that program.

@@ -2,7 +2,7 @@ package dev
 
 import (
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/devcluster"
+	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 )
 
 // saveContext creates or updates the context of a development cluster, and returns its name. With use, or if

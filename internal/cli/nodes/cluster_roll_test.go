@@ -11,9 +11,9 @@ import (
 	"github.com/rivo/uniseg"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/nodes"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )

@@ -11,10 +11,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
 	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/sim/pki"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 

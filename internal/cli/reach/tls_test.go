@@ -6,10 +6,10 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
 	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/sim"
-	"github.com/kvasirdb/kvasir/internal/sim/pki"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 // TestTLS: a context with certificates reaches a cluster that wants them.

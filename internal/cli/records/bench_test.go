@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
 	"github.com/kvasirdb/kvasir/internal/cli/records"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/transport/fault"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"

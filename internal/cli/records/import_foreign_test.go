@@ -13,8 +13,8 @@ import (
 	"github.com/parquet-go/parquet-go"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
 	"github.com/kvasirdb/kvasir/internal/cli/records"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
 )
 
 // Files of other databases are stored as a whole and exactly, from a file, a packed one or a pipe, or not at all.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
-	"github.com/kvasirdb/kvasir/internal/sim"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 // untimed returns the output of a watch without its times, with | between the lines.

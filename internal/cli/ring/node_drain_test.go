@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/clitest"
-	"github.com/kvasirdb/kvasir/internal/sim"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 func TestDrainAReportingNode(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/sim"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 // heightsOf returns how far each point of the curves in some HTML is from the top, 0 to 100.

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/sim"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 // form is a form of a page, with the fields that a browser would send.

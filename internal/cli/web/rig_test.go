@@ -11,9 +11,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/devcluster"
-	"github.com/kvasirdb/kvasir/internal/sim/loopback"
-	"github.com/kvasirdb/kvasir/internal/sim/programs"
+	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 )
 
 // rig is a cluster of real processes, started as people start it.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/control/agreed"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/sim/simnet"
+	"github.com/kvasirdb/kvasir/internal/test/sim/simnet"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/kvasirdb/kvasir/internal/sim/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
 // An orchestrator that was just elected refuses requests until it has applied everything that was agreed on before. It must

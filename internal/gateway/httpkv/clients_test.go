@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/sim/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
 // releaseOfClients is the commit whose clients have to work with today's nodes.
@@ -55,7 +55,7 @@ func TestClients(t *testing.T) {
 		must(t, err)
 		b.run(t, drivers, cases)
 	}
-	t.Run("today", func(t *testing.T) { run(t, "../../client", "", languages) })
+	t.Run("today", func(t *testing.T) { run(t, "../../../client", "", languages) })
 	t.Run("released", func(t *testing.T) {
 		dir := t.TempDir()
 		extract := exec.Command("sh", "-c", `git -C ../.. archive "$0" client | tar -x -C "$1"`, releaseOfClients, dir)

@@ -27,7 +27,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/gateway/httpkv"
-	"github.com/kvasirdb/kvasir/internal/sim/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 	"github.com/kvasirdb/kvasir/internal/transport/fault"
 )
 

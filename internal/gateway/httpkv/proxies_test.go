@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/sim/proxies"
+	"github.com/kvasirdb/kvasir/internal/test/harness/proxies"
 )
 
 // The least that somebody writes to put a proxy in front of three nodes.
@@ -159,7 +159,7 @@ func (b *bench) clientsThroughProxies(t *testing.T) {
 	}
 	var drivers []*driver
 	for _, l := range languages[:4] {
-		if d := b.startDriver(t, l, "../../client", l.name, endpoints); d != nil {
+		if d := b.startDriver(t, l, "../../../client", l.name, endpoints); d != nil {
 			drivers = append(drivers, d)
 		}
 	}

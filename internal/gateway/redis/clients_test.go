@@ -163,7 +163,7 @@ func TestClients(t *testing.T) {
 			t.Skip("make test-redis runs it")
 		}
 		run := exec.Command("go", "test", "-count=1", "-run", "^TestGoRedis", ".")
-		run.Dir, run.Env = "../bench/peers", append(os.Environ(), "KVASIR_REDIS_ADDRESS="+c.doors[0])
+		run.Dir, run.Env = "../../test/bench/peers", append(os.Environ(), "KVASIR_REDIS_ADDRESS="+c.doors[0])
 		if out, err := run.CombinedOutput(); err != nil {
 			t.Errorf("%v: %s", err, out)
 		}

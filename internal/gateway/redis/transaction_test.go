@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/sim/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 )
 
 // Client libraries send a whole transaction at once. If it is refused, no command of it is executed, and the connection works

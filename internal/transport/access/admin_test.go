@@ -14,7 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/kvasirdb/kvasir/internal/sim/pki"
+	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"

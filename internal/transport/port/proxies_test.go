@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/sim/proxies"
-	"github.com/kvasirdb/kvasir/internal/sim/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/proxies"
+	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 

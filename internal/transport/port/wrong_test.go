@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/sim/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 )
 
 func TestWrongPortNamesTheRightOne(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/kvasirdb/kvasir/internal/sim/pki"
+	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"

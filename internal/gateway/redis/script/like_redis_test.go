@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
-	"github.com/kvasirdb/kvasir/internal/sim/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 )
 
 var update = flag.Bool("update", false, "write the replies of redis-server into testdata")

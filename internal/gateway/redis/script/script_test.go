@@ -14,7 +14,7 @@ import (
 	"github.com/tidwall/redcon"
 
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
-	"github.com/kvasirdb/kvasir/internal/sim/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 )
 
 // These tests are about what differs from Redis: the limits. like_redis_test.go has the rest.

@@ -1,0 +1,117 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
+)
+
+// pages have the commands that a reader has run before, or the files that the page takes for granted. Pages that are missing have only
+// blocks that cannot run.
+var pages = map[string]string{
+	"README.md":             "kvctl dev --detach",
+	"docs/access.md":        "kvctl dev --secure --nodes 1 --detach; ln -s .cache/kvasir-dev/tls tls; kvctl namespace create shop; kvctl namespace create payroll",
+	"docs/backup.md":        "kvctl dev --nodes 1 --detach; kvctl namespace create orders; kvctl put o/1 x -n orders; mkdir mnt",
+	"docs/conditional.md":   "kvctl dev --nodes 1 --detach",
+	"docs/configuration.md": "kvctl dev --nodes 1 --detach; echo 'replace_after: 7m' > rules.yaml; for i in 1 2 3 4; do kvctl config set replace_after=${i}0m; done; kvctl tls init; kvctl tls issue client me; cp tls/client/me/kvasir.pem me.pem; cp tls/client/me/kvasir.key me.key; cp tls/ca.pem .",
+	"docs/http.md":          "kvctl dev --nodes 1 --detach; curl() { command curl --fail-with-body -sS \"$@\"; }",
+	"docs/moving.md":        "kvctl dev --nodes 1 --detach; printf 'id,email,name\\n1,a@x,Ann\\n' > users.csv",
+	"docs/monitoring.md":    "kvctl dev --nodes 1 --detach; kvctl namespace create payroll",
+	"docs/redis.md":         "",
+	"docs/reporting.md":     "kvctl dev --nodes 1 --detach; kvctl namespace create bank; kvctl namespace create orders --reporting degrade; for n in bank orders; do kvctl put 2026/1 '{\"country\":\"Peru\",\"total\":1200,\"balance\":5}' -n $n; done",
+	"docs/tour.md":          "printf 'email,name\\na@x,Ann\\n' > people.csv",
+	"docs/watch.md":         "kvctl dev --nodes 1 --detach",
+	"docs/upgrades.md":      "kvctl dev --detach",
+}
+
+// block is a block of commands. A comment before it says why a test cannot run it.
+var block = regexp.MustCompile("(?s)(<!-- not tested: [^\n]*-->\n)? *```sh\n(.*?)```")
+
+// The commands of the pages run as they stand there. Only ports and directories differ, so that tests can run beside each other.
+func TestPages(t *testing.T) {
+	bin, err := programs.Today()
+	if err != nil {
+		t.Fatal(err)
+	}
+	all, err := filepath.Glob("../../../docs/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, path := range append(all, "../../../README.md") {
+		name, err := filepath.Rel("../../..", path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var commands []string
+		for _, m := range block.FindAllStringSubmatch(string(text), -1) {
+			if m[1] == "" {
+				commands = append(commands, m[2])
+			}
+		}
+		if len(commands) == 0 {
+			continue
+		}
+		before, known := pages[name]
+		if !known {
+			t.Errorf("%s has commands: say in pages what they need, or before the block why they cannot run (<!-- not tested: … -->)", name)
+			continue
+		}
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			runPage(t, bin, before+"\n"+strings.Join(commands, ""))
+		})
+	}
+}
+
+// runPage runs commands in a shell, until the first one that fails.
+func runPage(t *testing.T, bin, commands string) {
+	t.Helper()
+	home := t.TempDir()
+	base := loopback.Base(t, 40*10) + 100
+	port := regexp.MustCompile(`\b(74|84|86)(\d\d)\b`)
+	commands = port.ReplaceAllStringFunc(commands, func(p string) string {
+		n, _ := strconv.Atoi(p)
+		return strconv.Itoa(base + map[int]int{74: 0, 84: 100, 86: 200}[n/100] + n%100)
+	})
+	// The shell would continue after a command before && that fails.
+	commands = strings.NewReplacer(" && ", "\n", "bin/kvctl", "kvctl", "/tmp/", home+"/", "/mnt/backups", home+"/mnt").Replace(commands)
+	script := fmt.Sprintf(`set -eEu
+trap 'echo "failed: ${FUNCNAME:-$BASH_COMMAND} $*" >&2' ERR
+command -v redis-cli >/dev/null || redis-cli() { [ "$3" != set ] || kvctl put "$4" "$5"; [ "${5:-}" != incr ] || kvctl incr "$6" -n playground; }
+kvctl() { # a cluster of its own port, unless the page names one
+	case "$*" in
+	"dev --"*--port*|"dev --help") command kvctl "$@" ;;
+	"dev --"*) command kvctl "$@" --port %d ;;
+	*) command kvctl "$@" ;;
+	esac
+}
+%s`, base, commands)
+	cmd := exec.Command("bash", "-c", script)
+	cmd.Dir = home
+	cmd.Env = []string{"HOME=" + home, "PATH=" + bin + ":" + os.Getenv("PATH"), "TMPDIR=" + home}
+	defer func() {
+		stop := exec.Command("bash", "-c", `for d in $(cat .config/kvasir/dev-clusters 2>/dev/null); do kvctl dev stop --data "$d"; done`)
+		stop.Dir, stop.Env = home, cmd.Env
+		if out, err := stop.CombinedOutput(); err != nil {
+			t.Errorf("stop the clusters: %v: %s", err, out)
+		}
+	}()
+	if out, err := cmd.CombinedOutput(); err != nil {
+		// The end comes first, because it says what failed, and CI shows only the beginning of a long output.
+		lines := strings.Split(strings.TrimSpace(string(out)), "\n")
+		end := max(0, len(lines)-40)
+		t.Errorf("%v, %s\nthe last lines:\n%s\n\nthe lines before:\n%s", err, lines[len(lines)-1], strings.Join(lines[end:], "\n"), strings.Join(lines[:end], "\n"))
+	}
+}

@@ -1,0 +1,225 @@
+package released
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
+)
+
+// buildRelease returns a directory with the programs of a release, built from the clone's history.
+// They are kept in bin: a commit does not change.
+func buildRelease(t *testing.T, release string) string {
+	t.Helper()
+	commit := release[strings.LastIndex(release, "-")+1:]
+	root, err := programs.Root()
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := filepath.Join(root, "bin", commit)
+	source := filepath.Join(dir, "source") // always there, so that the go command knows what it has compiled
+	defer os.RemoveAll(source)
+	_, err = programs.Build(dir, func() (string, error) {
+		if _, err := os.Stat(filepath.Join(dir, "kvctl")); !errors.Is(err, fs.ErrNotExist) {
+			return "", err
+		}
+		if err := os.MkdirAll(source, 0o755); err != nil {
+			return "", err
+		}
+		archive := exec.Command("sh", "-c", `set -e; git archive --output="$2/archive.tar" "$1"; tar -xf "$2/archive.tar" -C "$2"`, "sh", commit, source)
+		archive.Dir = root
+		if out, err := archive.CombinedOutput(); err != nil {
+			return "", fmt.Errorf("the release cannot be built: this clone lacks commit %s; fetch the whole history with `git fetch --unshallow`: %w: %s", commit, err, out)
+		}
+		return source, nil
+	}, "-gcflags=github.com/kvasirdb/kvasir/...=-N -l -dwarf=false") // built in three quarters of the time, and fast enough
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// replace puts the programs of one directory in the place of those of another, which may run.
+func replace(t *testing.T, from, to string) {
+	t.Helper()
+	for _, program := range []string{"kvnode", "kvorch", "kvctl"} {
+		next := filepath.Join(to, program+".next")
+		if out, err := exec.Command("cp", filepath.Join(from, program), next).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		if err := os.Rename(next, filepath.Join(to, program)); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// A cluster of each release is upgraded by `kvctl cluster roll` under load of both client libraries, today's and the
+// release's: no request fails, and every acknowledged write is read in the end. Meanwhile old and new nodes, orchestrators and
+// clients work together.
+func TestRoll(t *testing.T) {
+	for _, release := range releases(t, "data.tar.gz") {
+		t.Run(filepath.Base(release), func(t *testing.T) { roll(t, buildRelease(t, filepath.Base(release))) })
+	}
+}
+
+// roll upgrades a cluster from the programs of a directory.
+func roll(t *testing.T, released string) {
+	bin := t.TempDir()
+	replace(t, released, bin)
+	c := newCluster(t, bin, filepath.Join(t.TempDir(), "data"))
+	const below = 10 * 4 // ports of the orchestrators and the reporting node
+	port := loopback.Base(t, below+10*3) + below
+	c.start("--nodes", "3", "--orchestrators", "3", "--reporting", "1", "--port", strconv.Itoa(port))
+	c.kvctl("namespace", "set", "default", "--reporting", "degrade")
+	c.kvctl("namespace", "create", "bench")
+	c.kvctl("put", "mirrored/old", "v")
+	_, notConditional := c.run(bin, "", "namespace", "create", "counters", "--conditional")
+
+	stop := make(chan struct{})
+	var loads sync.WaitGroup
+	end := sync.OnceFunc(func() { close(stop); loads.Wait() })
+	defer end() // where the test fails before
+	today, err := client.New(t.Context(), []string{fmt.Sprintf("127.0.0.1:%d", port)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer today.Close()
+	for i := range 8 {
+		loads.Go(func() { write(t, today, i, stop) })
+	}
+	loads.Go(func() { c.bench(released, stop) })
+	if notConditional == nil {
+		for range 4 {
+			loads.Go(func() { count(t, today, stop) })
+		}
+	}
+
+	replace(t, buildToday(t), bin)
+	turnFeedOn := []string{"namespace", "set", "default", "--feed", "1h"}
+	transact := func() error {
+		_, err := today.Commit(t.Context(), []client.Operation{{Key: []byte("counter"), Increment: true, By: 1}, {Key: []byte("other")}}, client.Namespace("counters"))
+		return err
+	}
+	for _, part := range []string{"nodes", "orchestrators"} {
+		if e, _ := errors.AsType[*client.Error](transact()); notConditional == nil && (e == nil || e.Reason != "OLDER_SOFTWARE") {
+			t.Errorf("a transaction before the roll of the %s: %v", part, e)
+		}
+		if out, err := c.run(bin, "", append(turnFeedOn, "-o", "json")...); err == nil || !strings.Contains(err.Error(), "OLDER_SOFTWARE") {
+			t.Errorf("a feed before the roll of the %s: %v: %s", part, err, out)
+		}
+		c.kvctl("cluster", "roll", "--"+part)
+		for _, args := range [][]string{{"put", "key", part}, {"get", "key"}, {"health"}, {"cluster", "status"}, {"config", "set", "max_hints", strconv.Itoa(len(part))}} {
+			if out, err := c.run(released, "", args...); err != nil {
+				t.Errorf("after a roll of the %s the release's kvctl fails: %s: %v: %s", part, args, err, out)
+			}
+		}
+	}
+	if err := transact(); err != nil && notConditional == nil {
+		t.Errorf("a transaction after the roll: %v", err)
+	}
+	c.kvctl(turnFeedOn...)
+	mirrored(t, today)
+	end()
+	if nodes, copies := c.export("default"), c.reported("default"); nodes != copies {
+		t.Errorf("the copies for reports have %d bytes of records, and the nodes %d", len(copies), len(nodes))
+	}
+}
+
+// mirrored checks that a mirror has a record that the release stored, and hears of a new one.
+func mirrored(t *testing.T, c *client.Client) {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	m, err := c.Mirror(ctx, client.Range{Prefix: []byte("mirrored/")})
+	if err != nil {
+		t.Fatalf("a mirror after the roll: %v", err)
+	}
+	defer m.Close()
+	if _, err := c.Put(ctx, []byte("mirrored/new"), nil); err != nil {
+		t.Fatal(err)
+	}
+	for range m.Changes(ctx) {
+		if m.Len() == 2 {
+			return
+		}
+	}
+	t.Errorf("after the roll a mirror has %d of 2 records: %v", m.Len(), m.Err())
+}
+
+// count increments a counter that others increment, too. Each has to see more than before.
+func count(t *testing.T, c *client.Client, stop chan struct{}) {
+	pace := time.NewTicker(50 * time.Millisecond)
+	defer pace.Stop()
+	for last := int64(0); ; {
+		select {
+		case <-stop:
+			return
+		case <-pace.C:
+		}
+		n, err := c.Increment(context.Background(), []byte("counter"), 1, client.Namespace("counters"))
+		if err != nil || n.Value <= last {
+			t.Errorf("the counter is %d after %d: %v", n.Value, last, err)
+		}
+		last = n.Value
+	}
+}
+
+// write puts rising numbers under a few keys, paced, and reads back what was acknowledged.
+func write(t *testing.T, c *client.Client, caller int, stop chan struct{}) {
+	pace := time.NewTicker(20 * time.Millisecond)
+	defer pace.Stop()
+	written := map[string]string{}
+	check := func(key string) {
+		if v, err := c.Get(context.Background(), []byte(key)); err != nil || string(v.Value) != written[key] {
+			t.Errorf("get %s: %q, %v; want %q", key, v.Value, err, written[key])
+		}
+	}
+	for n := 0; ; n++ {
+		select {
+		case <-stop:
+			for key := range written {
+				check(key)
+			}
+			return
+		case <-pace.C:
+		}
+		key, value := fmt.Sprintf("%d/%d", caller, n%20), strconv.Itoa(n)
+		if _, err := c.Put(context.Background(), []byte(key), []byte(value)); err != nil {
+			t.Errorf("put %s: %v", key, err)
+			continue
+		}
+		written[key] = value
+		check(key)
+	}
+}
+
+// bench has the client library of a release put and get, by its kvctl.
+func (c *cluster) bench(released string, stop chan struct{}) {
+	for {
+		select {
+		case <-stop:
+			return
+		default:
+		}
+		out, err := c.run(released, "", "bench", "-n", "bench", "--records", "500", "--value-bytes", "100", "--threads", "8", "--target", "200", "--duration", "5s", "-o", "json")
+		var result struct{ Operations, Errors int }
+		if err == nil {
+			err = json.Unmarshal([]byte(out), &result)
+		}
+		if err != nil || result.Operations == 0 || result.Errors != 0 {
+			c.t.Errorf("load by the release's client library: %+v, %v", result, err)
+		}
+	}
+}

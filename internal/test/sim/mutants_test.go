@@ -1,0 +1,243 @@
+//go:build mutants
+
+package sim_test
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/test/sim"
+)
+
+// mutants are the planted bugs: their names, what they do wrong, and the faults with which they are found. "" stands for
+// those of make sim. Some bugs need a situation that is rare among all faults.
+var mutants = []struct{ name, what, faults string }{
+	{"ack-before-sync", "a write is acknowledged before it is synced", ""},
+	{"reply-before-sync", "a read answers with what is not synced yet", ""},
+	{"one-ack-too-few", "a write waits for W−1 acknowledgements", ""},
+	{"unknown-called-failed", "a write whose outcome is unknown is said to have failed", ""},
+	{"hint-lost-at-restart", "hints on disk are forgotten at a restart", ""},
+	{"reversed-tie", "of two versions with one time the lower incarnation wins", ""},
+	{"repair-writes-older", "read repair sends the older record", ""},
+	{"repair-only-stale", "read repair mends only the stale among the R", "lonely-writes"},
+	{"stale-epoch-accepted", "a replica serves requests of epochs before a change", ""},
+	{"clock-not-durable", "the clock's high-water mark is not written", ""},
+	{"lost-tail-unnoticed", "a log that lost its tail is served from", ""},
+	{"old-copy-votes", "a node votes with an old copy of its data directory", "old-copies"},
+	{"duplicate-incarnation", "a new data directory gets the incarnation of the old one", ""},
+	{"token-ignored", "a client's token does not advance the coordinator's clock", ""},
+	{"overtaken-ignored", "a write is acknowledged although its key had a later record", ""},
+	{"expired-served", "expired values are served", ""},
+	{"expired-revived-by-repair", "anti-entropy forgets when values expire", ""},
+	{"repair-skips-tombstones", "anti-entropy leaves tombstones out", ""},
+	{"gc-without-certificate", "every node removes what is dead by itself", ""},
+	{"certificate-without-promises", "a certificate does not wait for the promises of replicas that are down", ""},
+	{"least-version-ignored", "a read does not look for the version that its client has seen", ""},
+	{"scan-believes-one", "a scan emits what one of several replicas that differ has", ""},
+	{"one-version-for-a-batch", "the operations of a batch share a version", ""},
+	{"ttl-as-new-write", "a change of a TTL writes the value that it read with a new version", ""},
+	{"wrong-phase-read", "the incoming node is read before it is filled", ""},
+	{"early-sender-drop", "the old node deletes its records before the move is committed", ""},
+	{"not-owner-accepted", "a node serves requests of epochs before a move, and vnodes that it does not own", ""},
+	{"flat-pending-counts", "a write counts nodes, not slots with both of theirs", ""},
+	{"advance-on-live-nodes", "a phase ends when all live nodes have taken it in, however few slots they are", ""},
+	{"no-wipe", "what is left of an earlier assignment is neither swept nor wiped", ""},
+	{"advance-unfilled", "a slot is read at the incoming node before that is filled", ""},
+	{"two-transitions", "two slots of a vnode are in transition at once", ""},
+	{"cache-from-blind-merge", "a blind merge makes an entry of the version cache exact", "late-hints"},
+	{"latest-after-restart", "after a restart any record is taken for the latest of its key", "late-hints"},
+	{"freeze-ignored", "nodes are given up however many are suspect", sim.Autonomy},
+	{"end-before-whole", "a dead node's process and disk are ended as its recovery begins", sim.Autonomy},
+	{"followers-provision", "every orchestrator calls the provisioner, not the leader alone", sim.Autonomy},
+	{"ack-before-eviction", "a write leaves a copy out once its eviction has begun", sim.Reporting},
+	{"lease-ignored", "a reporting node answers for its copies in sync without a lease", sim.Reporting},
+	{"lease-not-awaited", "the leader does not wait for the end of a lease", sim.Reporting},
+	{"stale-as-in-sync", "copies that are behind answer as if they were in sync", sim.Reporting},
+	{"join-unchecked", "a copy joins without being compared with what was written before", sim.Reporting},
+	{"rights-kept", "a node checks the calls of an open stream by the rights of its user when it was opened", ""},
+	{"change-not-awaited", "a change of rights is acknowledged before the nodes have applied it", "revocations"},
+	{"cached-record-kept", "a cached record outlives a write to its key", sim.Reporting},
+
+	{"round-without-promise", "a round of a conditional namespace asks for no promise", ""},
+	{"accept-below-promise", "a replica accepts a ballot below its promise", ""},
+	{"settled-by-its-ballot", "to settle a key changes its version", ""},
+	{"expiry-by-one-clock", "each coordinator judges expiry by its own clock", "clocks"},
+	{"emptied-orchestrator-votes", "an orchestrator that lost its directory votes", ""},
+	{"backup-asks-one", "a backup reads one replica of each key", ""},
+	{"backup-is-a-scan", "a backup of a namespace with a feed lacks the changes that were made during its scan", ""},
+
+	{"lock-ignored", "a write changes a key that a transaction has locked", ""},
+	{"lock-not-looked-at", "a get returns the old value of a locked key, whatever became of the transaction", ""},
+	{"given-up-unmarked", "a transaction is given up without a refusal at a key", ""},
+	{"leftovers-stay", "nobody ends locks and marks of keys that are not touched again", ""},
+}
+
+// testedMutants are planted bugs that a run rarely finds, with the tests that do. Most break rules of
+// internal/core/caspaxos/DESIGN.md.
+var testedMutants = []struct{ name, what, pkg, test string }{
+	{"ingested-sets", "files that vnodes move in hold Sets, not Merges", "storage", "TestIngestedRecordsJoin"},
+	// In a run, the next change of the topology has the node delete them again.
+	{"hint-to-ex-owner", "hints go to nodes that have handed the vnode over", "handoff", "TestFormerOwnerGetsNothing"},
+	{"promises-forgotten", "a replica forgets its promises at a restart", "storage", "TestPromises"},
+	{"unfilled-votes", "a node that is being filled speaks for its slot", "caspaxos", "TestPoll"},
+	{"greatest-read", "a get answers what one replica has accepted", "caspaxos", "TestPoll"},
+	{"refused-by-undecided", "a condition is judged by what may never be decided", "caspaxos", "TestModel"},
+	{"refusal-unmarked", "a request that may have been accepted is refused without a trace", "caspaxos", "TestRefusalOfASentRequest"},
+	{"requests-not-kept", "a repeated request is carried out again", "caspaxos", "TestModel"},
+	{"forgotten-without-trace", "a request is carried out again after the record has forgotten it", "caspaxos", "TestRequestsAreForgotten"},
+	{"undecided-copied", "anti-entropy copies what may never be decided", "antientropy", "TestConditionalRecordsAreNotCopied"},
+	{"clocks-not-adopted", "a new node accepts ballots below the promises of its sources", "handoff", "TestNewcomersOfConditionalNamespaces"},
+	{"newcomer-unchecked", "a new node votes for what one replica has accepted", "handoff", "TestNewcomersOfConditionalNamespaces"},
+	{"collected-without-trace", "removing a dead record removes all trace of its requests", "caspaxos", "TestPoll"},
+	{"manifest-first", "a backup has a manifest before its records", "backup", "TestABackupGoesOn"},
+	{"deletions-left-out", "a backup forgets which keys were deleted since the last one", "backup", "TestEachBackupIsWhole"},
+	{"unread-counts", "a backup counts as made although no other node has read it back", "sim", "TestBackupsAreReadBack"},
+	{"lookup-for-each-caller", "a lookup ends with the attempt to connect that began it", "names", "TestCallersWithLessPatienceThanALookupTakes"},
+	{"set-back-with-the-clocks", "the time of the cluster is set back with its clocks", "sim", "TestClocksSetBack"},
+	{"expiry-by-the-reader", "in ordinary namespaces each node judges by its own clock what has expired", "sim", "TestExpiredForAll"},
+	{"copies-accept", "copies for reports take part in rounds", "coordinator", "TestReportingReplicasLearnWhatIsDecided"},
+	{"feed-sweep", "a mirror keeps keys that a list does not name", "client", "TestMirrorSwapsInAList"},
+
+	// These break rules of internal/core/transaction/DESIGN.md.
+	{"condition-not-locked", "a key that only has a condition is not locked", "caspaxos", "TestSteps"},
+	{"refused-lock-unmarked", "a key refuses a transaction without a trace", "caspaxos", "TestSteps"},
+	{"mark-not-kept", "the first key forgets a transaction while other keys are locked", "caspaxos", "TestSteps"},
+	{"transaction-forgotten-without-trace", "a key that has dropped a refusal can be locked", "caspaxos", "TestSteps"},
+	{"forgotten-undecided", "a transaction counts as forgotten by the promise of one replica", "caspaxos", "TestForgottenWithoutARecord"},
+	{"lock-collected", "a dead record is removed with its lock or mark", "record", "TestLockedRecordsLast"},
+	{"forgotten-taken-for-refused", "a transaction that a key has forgotten counts as refused", "transaction", "TestFates"},
+	{"first-key-not-read-again", "the locked key is read again instead of the first one", "transaction", "TestFates"},
+	{"first-key-last", "other keys are carried out before the first one", "coordinator", "TestTraceOfATransaction"},
+	{"hasty-unlock", "a coordinator that is told 'forgotten' says that nothing was written", "coordinator", "TestForgottenMeanwhile"},
+	{"since-rises", "the Since of a transaction rises while it waits", "coordinator", "TestForgottenWhileItWaits"},
+	{"read-only-once", "a get of several keys reads them once", "coordinator", "TestGetAllSeesOneMoment"},
+	{"restored-over-locks", "a restore replaces a lock", "coordinator", "TestRestoreWaitsForLocks"},
+
+	// These break rules of internal/node/feed/DESIGN.md.
+	{"feed-commit", "a row is written after the commit of its record", "feed", "TestRowsSurviveACrash"},
+	{"feed-collect", "rows are removed with their tombstones", "feed", "TestDeletionsOutliveTombstones"},
+	{"feed-refuse", "a write below the closed time is stored, with a late row", "feed", "TestClosedTimeIsRefused"},
+	{"feed-restart", "a restart forgets the closed time", "feed", "TestClosedTimeIsRefused"},
+	{"feed-gate", "a log is read while older writes are being applied", "feed", "TestClosingWaitsForApplies"},
+	{"feed-one", "the watermark follows the log of one slot", "feed", "TestWatermarkNeedsEnoughLogs"},
+	{"feed-both", "of a moving slot only the node that is read closes", "feed", "TestBothNodesOfASlotClose"},
+	{"feed-late", "hints and repairs leave no rows below the closed time", "feed", "TestLateRecordsAreTold"},
+	{"feed-token", "the token is the watermark alone", "feed", "TestSkippedLogsAreRead"},
+	{"feed-first", "after a change of the ring, all logs are read from the watermark on", "feed", "TestSkippedLogsAreRead"},
+	{"feed-agree", "what one log has is sent at once", "feed", "TestLonelyWritesAreNotTold"},
+	{"feed-adopt", "a newcomer knows of no closed time", "feed", "TestNewcomersGetLogs"},
+	{"feed-copy", "a newcomer gets records without their rows", "feed", "TestNewcomersGetLogs"},
+	{"feed-anew", "no new row is made where the sources of a newcomer differ", "feed", "TestSourcesThatDifferMakeARow"},
+	{"feed-begin", "a log that was trimmed is read like a whole one", "feed", "TestShortLogsAreListed"},
+	{"feed-order", "a list is read before the logs close its time", "feed", "TestWritesDuringAList"},
+	{"feed-passes-locks", "a watermark passes a transaction that has locked a key", "changelog", "TestDecided"},
+}
+
+const envMutant = "KVASIR_MUTANT"
+
+// TestMutants checks the checker: the seeds of make sim find every planted bug, and pass without it.
+func TestMutants(t *testing.T) {
+	minutes := number(t, envMinutes, 4)
+	maxSeeds := uint64(number(t, "KVASIR_MUTANT_SEEDS", 20)) // within which a mutant must be caught
+	type row struct {
+		name, what, caught string
+		seeds              int
+	}
+	type runOf struct {
+		faults string
+		seed   uint64
+	}
+	rows := make([]row, len(mutants))
+	var mu sync.Mutex
+	needed := map[runOf]bool{}
+	began := time.Now()
+	only := os.Getenv("KVASIR_MUTANTS") // names, separated by commas
+	forEach(len(mutants), func(i int) {
+		m := mutants[i]
+		rows[i] = row{name: m.name, what: m.what}
+		if only != "" && !slices.Contains(strings.Split(only, ","), m.name) {
+			return
+		}
+		for seed := uint64(1); seed <= maxSeeds; seed++ {
+			o := runSeed(seed, minutes, m.faults, []string{envMutant + "=" + m.name})
+			mu.Lock()
+			needed[runOf{m.faults, seed}] = true
+			mu.Unlock()
+			if o.late {
+				t.Errorf("%s: %s", m.name, o.explain())
+			} else if o.failed() {
+				rows[i].seeds = int(seed)
+				rows[i].caught = "process ends"
+				if o.Report != nil && len(o.Violations) > 0 {
+					rows[i].caught = cmp.Or(string(o.Violations[0].Invariant), "control loops") // whose rules have no name
+					t.Logf("%s: seed %d: %s", m.name, seed, o.Violations[0])
+				} else {
+					t.Logf("%s: seed %d: %s", m.name, seed, o.explain())
+				}
+				return
+			}
+		}
+		t.Errorf("%s is not caught within %d seeds", m.name, maxSeeds)
+	})
+	seeds := slices.Collect(maps.Keys(needed))
+	forEach(len(seeds), func(i int) {
+		if o := runSeed(seeds[i].seed, minutes, seeds[i].faults, nil); o.failed() {
+			t.Errorf("without a mutant: %s", o.explain())
+		}
+	})
+	var b strings.Builder
+	fmt.Fprintf(&b, "| mutant | what it does | invariant | seeds |\n|---|---|---|---|\n")
+	for _, r := range rows {
+		if r.seeds == 0 {
+			continue
+		}
+		fmt.Fprintf(&b, "| %s | %s | %s | %d |\n", r.name, r.what, r.caught, r.seeds)
+	}
+	t.Logf("%d seeds pass without mutants; in %s\n%s", len(seeds), time.Since(began).Round(time.Second), b.String())
+}
+
+// TestMutantsOfRules checks that each test in testedMutants fails with its planted bug, and passes without.
+func TestMutantsOfRules(t *testing.T) {
+	only, dir := os.Getenv("KVASIR_MUTANTS"), t.TempDir()
+	programs := map[string]string{} // by package: linking takes longer than most of these tests
+	out, err := exec.Command("go", "list", "-f", "{{.Name}} {{.Dir}}", "github.com/kvasirdb/kvasir/...").Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	sources := map[string]string{}
+	for line := range strings.Lines(string(out)) {
+		name, source, _ := strings.Cut(strings.TrimSpace(line), " ")
+		sources[name] = source
+	}
+	for _, m := range testedMutants {
+		if only != "" && !slices.Contains(strings.Split(only, ","), m.name) {
+			continue
+		}
+		if programs[m.pkg] == "" {
+			programs[m.pkg] = filepath.Join(dir, m.pkg+".test")
+			build := exec.Command("go", "test", "-c", "-o", programs[m.pkg], "-tags", "pebblegozstd,mutants", "-vet=off", "-ldflags=-w", sources[m.pkg])
+			if out, err := build.CombinedOutput(); err != nil {
+				t.Fatalf("build the tests of %s: %v\n%s", m.pkg, err, out)
+			}
+		}
+		t.Run(m.name, func(t *testing.T) {
+			for _, planted := range []string{"", m.name} {
+				cmd := exec.Command(programs[m.pkg], "-test.timeout=10m", "-test.run", "^"+m.test+"$")
+				cmd.Dir, cmd.Env = sources[m.pkg], append(os.Environ(), envMutant+"="+planted)
+				out, err := cmd.CombinedOutput()
+				if caught := strings.Contains(string(out), "--- FAIL: "+m.test); caught != (planted != "") || !caught && err != nil {
+					t.Errorf("%s with %q: fails is %t: %v\n%s", m.test, planted, caught, err, out)
+				}
+			}
+		})
+	}
+}
