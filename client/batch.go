@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"errors"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -112,7 +112,7 @@ func (b *batch) answered(a answered, retry, patience bool) {
 	for j, r := range a.reply.GetBatch().GetResults() {
 		i := b.pending[j]
 		b.results[i] = Result{Version: versionFromProto(r.GetVersion())}
-		e := fault.FromProto(r.GetError())
+		e := kverror.FromProto(r.GetError())
 		if e == nil {
 			continue
 		}
@@ -123,7 +123,7 @@ func (b *batch) answered(a answered, retry, patience bool) {
 		if m.next != settled {
 			req.attempt.failed(e, b.maybeDone[i])
 		}
-		if m.next < giveUp && (patience || e.Reason != fault.ReasonNotEnoughReplicas) {
+		if m.next < giveUp && (patience || e.Reason != kverror.ReasonNotEnoughReplicas) {
 			again = append(again, i)
 		}
 	}

@@ -6,22 +6,22 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // An operation that any round may have written has an unknown outcome until one
 // succeeds.
 func TestBatchRounds(t *testing.T) {
-	refused := fault.Errorf(codes.Unavailable, fault.ReasonNotEnoughReplicas, "refused")
-	unknown := fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "unknown")
-	round := func(maybeDone bool, e *fault.Error) func(*batch) {
+	refused := kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "refused")
+	unknown := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "unknown")
+	round := func(maybeDone bool, e *kverror.Error) func(*batch) {
 		reply := &kvv1.BatchResponse{Results: []*kvv1.BatchResult{{Error: e.Proto()}}}
 		return func(b *batch) {
 			b.answered(answered{reply: &kvv1.SessionReply{Response: &kvv1.SessionReply_Batch{Batch: reply}}, maybeDone: maybeDone}, true, true)
 		}
 	}
-	failed := func(e *fault.Error, maybeDone bool) func(*batch) {
+	failed := func(e *kverror.Error, maybeDone bool) func(*batch) {
 		return func(b *batch) { b.failed(publicError(e, "", maybeDone)) }
 	}
 	for name, tc := range map[string]struct {

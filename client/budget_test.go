@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Large requests are sent again a few times, and leave enough for small ones.
@@ -41,9 +41,9 @@ func TestBudgetPaysForBytes(t *testing.T) {
 func TestResentBytes(t *testing.T) {
 	r := request{bytes: 1 << 20}
 	for reason, want := range map[string]int{
-		fault.ReasonNotSent: 0, fault.ReasonOverloaded: 0, fault.ReasonLinkBroken: 1 << 20, fault.ReasonOutcomeUnknown: 1 << 20,
+		kverror.ReasonNotSent: 0, kverror.ReasonOverloaded: 0, kverror.ReasonLinkBroken: 1 << 20, kverror.ReasonOutcomeUnknown: 1 << 20,
 	} {
-		if got := r.resent(fault.Errorf(codes.Unavailable, reason, "")); got != want {
+		if got := r.resent(kverror.Errorf(codes.Unavailable, reason, "")); got != want {
 			t.Errorf("%s: %d bytes, want %d", reason, got, want)
 		}
 	}

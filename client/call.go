@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -95,7 +95,7 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 				}
 				return answered{}, err
 			}
-			e := olderSoftware(fault.AsError(err), address).WordedFor(c.view.Load().topology)
+			e := olderSoftware(kverror.AsError(err), address).WordedFor(c.view.Load().topology)
 			c.avoid(address, e)
 			m := req.meaning(e)
 			if next = m.next; next == settled {
@@ -148,7 +148,7 @@ func (p *patience) lasts() bool {
 func (c *Client) try(ctx context.Context, req request, address *string) (answered, error) {
 	if c.direct(&req, *address) {
 		// A link lets calls wait for room instead of refusing them, as reads of large values need.
-		if a, err := c.sendDirect(ctx, req); err == nil || fault.AsError(err).Reason != fault.ReasonOverloaded {
+		if a, err := c.sendDirect(ctx, req); err == nil || kverror.AsError(err).Reason != kverror.ReasonOverloaded {
 			return a, err
 		}
 		if req.class == aGet {
@@ -190,25 +190,25 @@ type meaning struct {
 }
 
 // meaning returns what a failure means. The first case that applies counts.
-func (r *request) meaning(e *fault.Error) meaning {
+func (r *request) meaning(e *kverror.Error) meaning {
 	again := askNext
 	if e.RetryAfter > 0 {
 		again = askLater // asking another node now would only add load
 	}
 	switch {
-	case r.attempt != nil && (e.Decided() || e.Reason == fault.ReasonKeyNotFound), r.transaction && e.Reason == fault.ReasonContended:
+	case r.attempt != nil && (e.Decided() || e.Reason == kverror.ReasonKeyNotFound), r.transaction && e.Reason == kverror.ReasonContended:
 		return meaning{next: settled}
-	case e.Reason == fault.ReasonRequestForgotten:
+	case e.Reason == kverror.ReasonRequestForgotten:
 		// Only now does the client know the time of the cluster. Another node would compete with this one for the key.
 		return meaning{next: askAgain}
-	case e.Refused(), e.Decided(), r.replica != "" && e.Reason == fault.ReasonNotOwner:
+	case e.Refused(), e.Decided(), r.replica != "" && e.Reason == kverror.ReasonNotOwner:
 		return meaning{next: giveUp} // a node that the caller named does not become a replica of the key by asking again
 	case e.NothingDone():
-		return meaning{next: again, passing: e.Reason == fault.ReasonNotEnoughReplicas || e.Reason == fault.ReasonOlderSoftware ||
-			e.Reason == fault.ReasonClockSkew && e.Details["field"] == "attempt.since"}
+		return meaning{next: again, passing: e.Reason == kverror.ReasonNotEnoughReplicas || e.Reason == kverror.ReasonOlderSoftware ||
+			e.Reason == kverror.ReasonClockSkew && e.Details["field"] == "attempt.since"}
 	case e.Code == codes.InvalidArgument, e.Code == codes.NotFound:
 		return meaning{next: giveUp}
-	case !r.retry, e.Details["final"] == "true", e.Reason != fault.ReasonCorrupt && slices.Contains(lasting, e.Code):
+	case !r.retry, e.Details["final"] == "true", e.Reason != kverror.ReasonCorrupt && slices.Contains(lasting, e.Code):
 		again = giveUp
 	}
 	return meaning{next: again, maybeDone: r.writes}
@@ -217,13 +217,13 @@ func (r *request) meaning(e *fault.Error) meaning {
 // failures is what is known from the failed attempts of a request.
 type failures struct {
 	// cause is the failure that says most about the request, and address is where it came from.
-	cause   *fault.Error
+	cause   *kverror.Error
 	address string
 	// passing is that of cause. maybeDone says that any attempt may have written something.
 	passing, maybeDone bool
 }
 
-func (f *failures) add(req request, e *fault.Error, address string, m meaning) {
+func (f *failures) add(req request, e *kverror.Error, address string, m meaning) {
 	f.maybeDone = f.maybeDone || m.maybeDone
 	if f.maybeDone && req.unsure != nil {
 		req.unsure()
@@ -245,15 +245,15 @@ func (f *failures) wait(pause time.Duration) time.Duration {
 func (f *failures) error() error { return publicError(f.cause, f.address, f.maybeDone) }
 
 // telling ranks failures by how much they say about the request. The caller gets the one with the highest rank.
-func telling(e *fault.Error) int {
+func telling(e *kverror.Error) int {
 	switch {
 	case e == nil:
 		return 0
-	case e.Reason == fault.ReasonNotSent, e.Reason == fault.ReasonLinkBroken, e.Reason == fault.ReasonWrongPeer:
+	case e.Reason == kverror.ReasonNotSent, e.Reason == kverror.ReasonLinkBroken, e.Reason == kverror.ReasonWrongPeer:
 		return 1 // may come from an endpoint that is no data node of the cluster
 	case e.Code == codes.DeadlineExceeded, e.Code == codes.Canceled:
 		return 1 // the last attempt was cut short, and does not know why the ones before it failed
-	case e.Reason == fault.ReasonNotReady, e.Reason == fault.ReasonStopping:
+	case e.Reason == kverror.ReasonNotReady, e.Reason == kverror.ReasonStopping:
 		return 2
 	}
 	return 3
@@ -261,8 +261,8 @@ func telling(e *fault.Error) int {
 
 // timedOut returns the error of a request whose context has ended, with the last failure before that.
 func (f *failures) timedOut(ctx context.Context) error {
-	e := fault.AsError(ctx.Err())
-	if f.maybeDone && (f.cause == nil || f.cause.Reason != fault.ReasonOutcomeUnknown) {
+	e := kverror.AsError(ctx.Err())
+	if f.maybeDone && (f.cause == nil || f.cause.Reason != kverror.ReasonOutcomeUnknown) {
 		e.Message += ", and the write may or may not have taken effect"
 	}
 	if f.cause != nil && f.cause.Code != codes.DeadlineExceeded && f.cause.Code != codes.Canceled {
@@ -278,17 +278,17 @@ func (f *failures) timedOut(ctx context.Context) error {
 
 // olderSoftware returns what a refusal means if it came from a node of an older version, or the refusal itself. While a cluster
 // is being upgraded, other nodes may already support the request.
-func olderSoftware(e *fault.Error, address string) *fault.Error {
+func olderSoftware(e *kverror.Error, address string) *kverror.Error {
 	switch {
-	case e.Reason == fault.ReasonUnknownOperation:
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware,
+	case e.Reason == kverror.ReasonUnknownOperation:
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 			"the node at %s runs an older version of Kvasir, which does not know this operation: upgrade it first", address)
 	// Only older versions refuse NeverExpires, and only their message says which number they refused.
 	case e.Code == codes.InvalidArgument && e.Details["field"] == "ttl_ms" && strings.Contains(e.Message, strconv.FormatUint(rpc.NeverExpires, 10)):
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware,
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 			"the node at %s runs an older version of Kvasir, which cannot store a value for ever in a namespace with a default TTL: upgrade it first", address)
 	case e.Code == codes.InvalidArgument && e.Details["field"] == "ttl_ms" && strings.Contains(e.Message, strconv.FormatUint(rpc.KeepsExpiry, 10)):
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware,
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 			"the node at %s runs an older version of Kvasir, which cannot leave the expiry of a key as it is: upgrade it first", address)
 	}
 	return e
@@ -296,8 +296,8 @@ func olderSoftware(e *fault.Error, address string) *fault.Error {
 
 // resent returns how many bytes a retry after a failure sends again. A large request that was refused as overload had not
 // been sent yet.
-func (r *request) resent(e *fault.Error) int {
-	if e.Reason == fault.ReasonNotSent || e.Reason == fault.ReasonOverloaded {
+func (r *request) resent(e *kverror.Error) int {
+	if e.Reason == kverror.ReasonNotSent || e.Reason == kverror.ReasonOverloaded {
 		return 0
 	}
 	return r.bytes
@@ -331,7 +331,7 @@ func (c *Client) sendHedged(ctx context.Context, req request, address string) (a
 				running++
 			}
 		case <-ctx.Done():
-			return answered{}, fault.AsError(ctx.Err())
+			return answered{}, kverror.AsError(ctx.Err())
 		}
 	}
 }
@@ -410,7 +410,7 @@ func (c *Client) send(ctx context.Context, req request, address string) (answere
 func (c *Client) take(reply *kvv1.SessionReply, address string, err error) (answered, error) {
 	if err != nil {
 		if unimplemented(err) {
-			err = fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "%s serves no keys: it is no node", address)
+			err = kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "%s serves no keys: it is no node", address)
 		}
 		return answered{}, err
 	}

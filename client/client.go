@@ -18,10 +18,10 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
-	"github.com/kvasirdb/kvasir/internal/transport/follower"
-	"github.com/kvasirdb/kvasir/internal/transport/names"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/resolver"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/topowatch"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
@@ -36,7 +36,7 @@ type Client struct {
 	// view is what the client knows about the cluster.
 	view atomic.Pointer[view]
 	// topologies keeps the view up to date.
-	topologies follower.Follower
+	topologies topowatch.Follower
 	// avoided holds addresses that are to be asked last, with the time until which this holds.
 	avoided sync.Map
 	// lastTurn is the turn of the node that was last chosen by its load.
@@ -83,7 +83,7 @@ func New(ctx context.Context, endpoints []string, opts ...Option) (*Client, erro
 	}
 	if cfg.dial == nil {
 		cfg.dial = rpc.NetDialer
-		names.Await(ctx, endpoints)
+		resolver.Await(ctx, endpoints)
 	}
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
@@ -167,7 +167,7 @@ func (c *Client) firstTopology(ctx context.Context) (*topology.Topology, error) 
 			}
 			cancel() // the others are not needed
 		} else {
-			e := fault.AsError(a.err)
+			e := kverror.AsError(a.err)
 			if e.Refused() {
 				refusal = publicError(e, c.endpoints[a.from], false)
 			}
@@ -196,12 +196,12 @@ func (c *Client) firstTopology(ctx context.Context) (*topology.Topology, error) 
 }
 
 // whyNot returns why an endpoint gave no topology, as a sentence that names the endpoint.
-func whyNot(endpoint string, e *fault.Error) string {
+func whyNot(endpoint string, e *kverror.Error) string {
 	switch {
 	case e.Unconnected:
 		return e.Message
 	case e.Code == codes.DeadlineExceeded:
-		return fault.NoAnswer(endpoint).Error()
+		return kverror.NoAnswer(endpoint).Error()
 	}
 	return endpoint + ": " + e.Message
 }
@@ -210,7 +210,7 @@ func whyNot(endpoint string, e *fault.Error) string {
 func (c *Client) follow(ctx context.Context) {
 	first := rand.IntN(1 << 16) // not all clients at the same node
 	c.topologies.Run(ctx, func() []string { return c.watchable(first) }, func() *topology.Topology { return c.view.Load().topology },
-		func(_ context.Context, u follower.Update) error { return c.learn(u.Topology, u.Health) }, func(string, error) {})
+		func(_ context.Context, u topowatch.Update) error { return c.learn(u.Topology, u.Health) }, func(string, error) {})
 }
 
 // watchable returns the addresses to watch the topology at: first the healthy nodes, in a circle that begins at number
@@ -338,7 +338,7 @@ func (c *Client) update(ctx context.Context) (*topology.Topology, error) {
 			c.advance(t, nil)
 			return t, nil
 		}
-		failure = publicError(fault.AsError(err), address, false)
+		failure = publicError(kverror.AsError(err), address, false)
 		if ctx.Err() != nil {
 			break
 		}
@@ -369,7 +369,7 @@ func (c *Client) link(address string) (*link, error) {
 func (c *Client) greeted(md metadata.MD) error {
 	want := c.view.Load().topology.ClusterID
 	if got := md.Get(rpc.MDCluster); len(got) > 0 && got[0] != want {
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "it now belongs to cluster %s, not %s", got[0], want)
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "it now belongs to cluster %s, not %s", got[0], want)
 	}
 	return nil
 }
@@ -383,6 +383,6 @@ func (c *Client) known(address string) *link {
 
 // unimplemented reports whether an error came from a process that serves no keys, such as an orchestrator.
 func unimplemented(err error) bool {
-	e := fault.AsError(err)
-	return e.Code == codes.Unimplemented && e.Reason != fault.ReasonUnknownOperation || errors.Is(err, grpc.ErrServerStopped)
+	e := kverror.AsError(err)
+	return e.Code == codes.Unimplemented && e.Reason != kverror.ReasonUnknownOperation || errors.Is(err, grpc.ErrServerStopped)
 }

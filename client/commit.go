@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -79,7 +79,7 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 				e.Present.Key = e.Key
 			}
 		}
-		if e.Reason != fault.ReasonContended || e.Is(ErrOutcomeUnknown) || at.own || !sleep(ctx, e.RetryAfter) {
+		if e.Reason != kverror.ReasonContended || e.Is(ErrOutcomeUnknown) || at.own || !sleep(ctx, e.RetryAfter) {
 			return Committed{}, err
 		}
 		now, _ := strconv.ParseUint(e.Details["now"], 10, 64)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -76,9 +76,9 @@ func (c *Client) needConditional(ctx context.Context, name string) error {
 	case ns == nil && t.Partial:
 		return nil // the node knows whether the namespace is missing, or only this user's right to it
 	case ns == nil:
-		return publicError(fault.AsError(topology.ErrNamespaceNotFound(name)), "", false)
+		return publicError(kverror.AsError(topology.ErrNamespaceNotFound(name)), "", false)
 	case !ns.Conditional:
-		return publicError(fault.AsError(t.ErrNotConditional(name)), "", false)
+		return publicError(kverror.AsError(t.ErrNotConditional(name)), "", false)
 	}
 	return nil
 }
@@ -95,11 +95,11 @@ func (at *attempt) proto(token uint64) *kvv1.Attempt {
 }
 
 // failed notes why an attempt has failed, and returns a timestamp of the cluster if the error has one.
-func (at *attempt) failed(e *fault.Error, maybeDone bool) (now uint64) {
+func (at *attempt) failed(e *kverror.Error, maybeDone bool) (now uint64) {
 	if at == nil {
 		return 0
 	}
-	if e.Reason == fault.ReasonRequestForgotten && !maybeDone && !at.own {
+	if e.Reason == kverror.ReasonRequestForgotten && !maybeDone && !at.own {
 		// Nothing was written, because since was too old to tell. The write begins again as a new one.
 		now, _ = strconv.ParseUint(e.Details["now"], 10, 64)
 		*at = *newAttempt(at.epoch)

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
 // Deletion says which records DeleteRange deletes.
@@ -62,7 +62,7 @@ func (c *Client) DeleteRange(ctx context.Context, d Deletion, opts ...CallOption
 		case err != nil && last == nil:
 			return deleted, fmt.Errorf("deletion stopped after %d of the records: %w", deleted, err)
 		case err != nil:
-			return deleted, fmt.Errorf("deletion stopped after %d of the records, with none left up to the key %s: %w", deleted, spelling.Quote(string(last)), err)
+			return deleted, fmt.Errorf("deletion stopped after %d of the records, with none left up to the key %s: %w", deleted, parse.Quote(string(last)), err)
 		case len(next) == 0:
 			return deleted, nil
 		}

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Errors to match with errors.Is.
@@ -77,7 +77,7 @@ func (e *Error) Is(target error) bool { return slices.Contains(e.is, target) }
 
 // publicError converts an error that came from an address. sent says whether a write may have reached a
 // replica. The error also matches the variables in too.
-func publicError(e *fault.Error, address string, sent bool, too ...error) error {
+func publicError(e *kverror.Error, address string, sent bool, too ...error) error {
 	if e == nil {
 		return nil
 	}
@@ -97,13 +97,13 @@ func publicError(e *fault.Error, address string, sent bool, too ...error) error 
 		}
 	case codes.FailedPrecondition:
 		switch e.Reason {
-		case fault.ReasonNotInSync:
+		case kverror.ReasonNotInSync:
 			out.is = append(out.is, ErrNotInSync)
-		case fault.ReasonConditionFailed:
+		case kverror.ReasonConditionFailed:
 			out.is = append(out.is, ErrConflict)
-		case fault.ReasonFeedOff:
+		case kverror.ReasonFeedOff:
 			out.is = append(out.is, ErrFeedOff)
-		case fault.ReasonTokenTooOld:
+		case kverror.ReasonTokenTooOld:
 			out.is = append(out.is, ErrTokenTooOld)
 		}
 	case codes.InvalidArgument:

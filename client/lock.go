@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
 // Lock is a lock that a program holds for a limited time. It is a key of a conditional namespace.
@@ -98,7 +98,7 @@ func (c *Client) TryLock(ctx context.Context, key []byte, ttl time.Duration, opt
 	r, err := c.Put(ctx, key, fmt.Appendf(nil, "%s process %d", host, os.Getpid()), append(opts[:len(opts):len(opts)], TTL(ttl), IfAbsent())...)
 	var held *Error
 	if errors.Is(err, ErrConflict) && errors.As(err, &held) && held.Present != nil {
-		held.Message = fmt.Sprintf("the lock %s is %s", spelling.Quote(string(key)), heldBy(held.Present))
+		held.Message = fmt.Sprintf("the lock %s is %s", parse.Quote(string(key)), heldBy(held.Present))
 	}
 	if err != nil {
 		return nil, err
@@ -125,7 +125,7 @@ func heldBy(lock *Record) string {
 // ended words the error of a write that has found the lock gone. verb is what was to be done with it.
 func (l *Lock) ended(err error, verb string) error {
 	if e, ok := errors.AsType[*Error](err); ok && e.Is(ErrConflict) {
-		e.Message = fmt.Sprintf("the lock %s ended before it was %s", spelling.Quote(string(l.key)), verb)
+		e.Message = fmt.Sprintf("the lock %s ended before it was %s", parse.Quote(string(l.key)), verb)
 		if e.Present != nil {
 			e.Message += ", and is now " + heldBy(e.Present)
 		}
@@ -176,7 +176,7 @@ func (l *Lock) Keep(ctx context.Context) error {
 		case errors.Is(err, ErrConflict):
 			return err
 		case l.mayHaveEnded():
-			return fmt.Errorf("the lock %s may have ended, because it was not renewed in time: %w", spelling.Quote(string(l.key)), err)
+			return fmt.Errorf("the lock %s may have ended, because it was not renewed in time: %w", parse.Quote(string(l.key)), err)
 		default:
 			wait = min(l.ttl/3, time.Until(*l.ends.Load()))
 		}

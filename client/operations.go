@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -49,7 +49,7 @@ func checkTTL(ttl time.Duration) *Error {
 		return nil
 	}
 	return &Error{
-		Code: "InvalidArgument", Reason: fault.ReasonBadRequest, Message: fmt.Sprintf("TTL of %s is below 1ms: want 1ms or more, or Never", ttl),
+		Code: "InvalidArgument", Reason: kverror.ReasonBadRequest, Message: fmt.Sprintf("TTL of %s is below 1ms: want 1ms or more, or Never", ttl),
 		Details: map[string]string{"field": "ttl_ms"}, is: []error{ErrInvalidArgument},
 	}
 }
@@ -125,7 +125,7 @@ func (c *Client) SetTTL(ctx context.Context, key []byte, ttl time.Duration, opts
 			ExpiresAtMs: expiresAtMillis(cc.expiresAt),
 		}}}
 	})
-	if e, ok := errors.AsType[*Error](err); ok && e.Reason == fault.ReasonKeyNotFound {
+	if e, ok := errors.AsType[*Error](err); ok && e.Reason == kverror.ReasonKeyNotFound {
 		return e.Receipt, ErrNotFound // even if an earlier attempt changed something
 	}
 	return receiptFromProto(a.reply.GetSetTtl().GetReceipt(), a.address), err

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -233,7 +233,7 @@ func RequestID(id string, first time.Time) CallOption {
 // invalid returns an error for an argument that can never succeed.
 func invalid(field, format string, args ...any) *Error {
 	return &Error{
-		Code: "InvalidArgument", Reason: fault.ReasonBadRequest, Message: fmt.Sprintf(format, args...),
+		Code: "InvalidArgument", Reason: kverror.ReasonBadRequest, Message: fmt.Sprintf(format, args...),
 		Details: map[string]string{"field": field}, is: []error{ErrInvalidArgument},
 	}
 }

@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -28,14 +28,14 @@ func RememberWithinNode(keys int) CallOption { return func(c *callConfig) { c.wa
 // doWithinNode is do for a write with a time to start by. Its user decides what follows a failure.
 func (c *Client) doWithinNode(ctx context.Context, req request) (answered, error) {
 	if c.cfg.own.Serve == nil {
-		return answered{}, publicError(fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this node coordinates no writes: ask a data node"), "", false)
+		return answered{}, publicError(kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "this node coordinates no writes: ask a data node"), "", false)
 	}
 	for {
 		a, err := c.sendDirect(ctx, req)
 		if err == nil {
 			return a, nil
 		}
-		e := fault.AsError(err)
+		e := kverror.AsError(err)
 		m := req.meaning(e)
 		if m.next != askAgain || ctx.Err() != nil {
 			return a, publicError(e, c.cfg.own.Address, m.maybeDone)
@@ -71,11 +71,11 @@ func (c *Client) sendDirect(ctx context.Context, req request) (answered, error) 
 	select {
 	case r := <-replies:
 		if e := r.GetError(); e != nil {
-			return answered{}, fault.FromProto(e)
+			return answered{}, kverror.FromProto(e)
 		}
 		return c.take(r, c.cfg.own.Address, nil)
 	case <-ctx.Done():
-		return answered{}, fault.AsError(ctx.Err())
+		return answered{}, kverror.AsError(ctx.Err())
 	}
 }
 

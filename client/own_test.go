@@ -13,7 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -24,7 +24,7 @@ func TestWithinNode(t *testing.T) {
 		asked := 0
 		own := rpc.OwnNode{Address: w.Endpoints()[0], Serve: func(_ context.Context, _ *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
 			asked++
-			reply(&kvv1.SessionReply{Error: fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "write outcome unknown").Proto()})
+			reply(&kvv1.SessionReply{Error: kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown").Proto()})
 		}}
 		c := w.Client(client.WithinNode(own))
 		defer c.Close()
@@ -48,7 +48,7 @@ func TestBeginWithinNode(t *testing.T) {
 		var limits []uint64
 		own := rpc.OwnNode{Address: w.Endpoints()[0], Started: time.Now(), Serve: func(_ context.Context, call *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
 			limits = append(limits, call.GetStartByMs())
-			reply(&kvv1.SessionReply{Error: fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "write outcome unknown").Proto()})
+			reply(&kvv1.SessionReply{Error: kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown").Proto()})
 		}}
 		c := w.Client(client.WithinNode(own))
 		defer c.Close()
@@ -73,7 +73,7 @@ func TestGetWithinNode(t *testing.T) {
 			switch key := call.GetGet().GetKey(); string(key) {
 			case "late":
 			case "failed":
-				reply(&kvv1.SessionReply{Error: fault.Errorf(codes.Unavailable, fault.ReasonReadFailed, "no").Proto()})
+				reply(&kvv1.SessionReply{Error: kverror.Errorf(codes.Unavailable, kverror.ReasonReadFailed, "no").Proto()})
 			default:
 				reply(&kvv1.SessionReply{Response: &kvv1.SessionReply_Get{Get: &kvv1.GetResponse{Found: string(key) != "absent", Value: key}}})
 			}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/report"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -251,7 +251,7 @@ func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery,
 		if err == nil {
 			return run, nil
 		}
-		e := fault.AsError(err)
+		e := kverror.AsError(err)
 		if ctx.Err() != nil {
 			return nil, (&failures{cause: e, address: at}).timedOut(ctx)
 		}
@@ -293,9 +293,9 @@ func copyProgress(t *topology.Topology, namespace string) (steps int) {
 }
 
 // again reports whether a report that could not begin may succeed at another attempt.
-func again(e *fault.Error) bool {
+func again(e *kverror.Error) bool {
 	switch e.Reason {
-	case fault.ReasonNotInSync, fault.ReasonNotOwner, fault.ReasonOverloaded:
+	case kverror.ReasonNotInSync, kverror.ReasonNotOwner, kverror.ReasonOverloaded:
 		return true
 	}
 	return e.Code == codes.Unavailable
@@ -347,15 +347,15 @@ func (c *Client) reportParts(namespace string, stale bool) (parts []*reportPart,
 	ns := t.Namespace(namespace)
 	switch {
 	case !t.Formed():
-		return nil, 0, fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "the ring has not formed yet")
+		return nil, 0, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the ring has not formed yet")
 	case ns == nil:
-		return nil, 0, fault.AsError(topology.ErrNamespaceNotFound(namespace))
+		return nil, 0, kverror.AsError(topology.ErrNamespaceNotFound(namespace))
 	}
 	byNode := map[uint64]*reportPart{}
 	for vnode := range t.Vnodes {
 		copies := slices.Clone(t.Copies(vnode, ns.ID))
 		if len(copies) == 0 {
-			return nil, 0, fault.Errorf(codes.FailedPrecondition, fault.ReasonNotInSync, "%s", noCopies(t, ns, vnode))
+			return nil, 0, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync, "%s", noCopies(t, ns, vnode))
 		}
 		rank := func(c topology.Copy) int {
 			rank := 2 * int(topology.InSync-min(c.State, topology.InSync))
@@ -371,7 +371,7 @@ func (c *Client) reportParts(namespace string, stale bool) (parts []*reportPart,
 		copies = append(copies[turn:len(copies):len(copies)], copies[:turn]...)
 		best := slices.MinFunc(copies, func(a, b topology.Copy) int { return cmp.Compare(rank(a), rank(b)) })
 		if best.State != topology.InSync && !stale {
-			return nil, 0, fault.Errorf(codes.FailedPrecondition, fault.ReasonNotInSync,
+			return nil, 0, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync,
 				"the copy of vnode %d of namespace %s on %s is %s since epoch %s: wait until it is in sync (kvctl reporting status), or allow a staleness (--max-staleness)",
 				vnode, ns.Name, t.NodeName(best.Node), best.State, topology.EpochString(best.Since)).With("vnode", vnode).With("state", best.State)
 		}
@@ -401,13 +401,13 @@ func noCopies(t *topology.Topology, ns *topology.Namespace, vnode uint32) string
 func (run *reportRun) recv(p *reportPart) (*kvv1.ReportResponse, error) {
 	silent := time.AfterFunc(run.silence, run.cancel)
 	resp, err := p.stream.Recv()
-	switch e := fault.AsError(err); {
+	switch e := kverror.AsError(err); {
 	case !silent.Stop() && err != nil:
-		return nil, fault.Errorf(codes.DeadlineExceeded, fault.ReasonDeadline, "reporting node %s has sent nothing for %s", p.node.Name, run.silence)
+		return nil, kverror.Errorf(codes.DeadlineExceeded, kverror.ReasonDeadline, "reporting node %s has sent nothing for %s", p.node.Name, run.silence)
 	case err != nil && e.Code == codes.Canceled && run.timed():
-		return nil, fault.Errorf(codes.DeadlineExceeded, fault.ReasonDeadline, "the deadline passed before reporting node %s had finished", p.node.Name)
-	case err != nil && err != io.EOF && e.Reason == fault.ReasonLinkBroken:
-		return nil, fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "reporting node %s does not answer: %s", p.node.Name, e.Message)
+		return nil, kverror.Errorf(codes.DeadlineExceeded, kverror.ReasonDeadline, "the deadline passed before reporting node %s had finished", p.node.Name)
+	case err != nil && err != io.EOF && e.Reason == kverror.ReasonLinkBroken:
+		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "reporting node %s does not answer: %s", p.node.Name, e.Message)
 	}
 	return resp, err
 }
@@ -423,16 +423,16 @@ func (run *reportRun) timed() bool {
 func (run *reportRun) receive(p *reportPart) (*kvv1.ReportPage, error) {
 	resp, err := run.recv(p)
 	if err == io.EOF {
-		err = fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "the response of reporting node %s ended before it was complete", p.node.Name)
+		err = kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "the response of reporting node %s ended before it was complete", p.node.Name)
 	}
 	if err != nil {
 		switch {
 		case run.asked.Err() != nil:
-			err = (&failures{cause: fault.AsError(err), address: p.node.Address}).timedOut(run.asked)
+			err = (&failures{cause: kverror.AsError(err), address: p.node.Address}).timedOut(run.asked)
 		case run.client.run.Err() != nil:
 			err = ErrClosed
 		default:
-			err = publicError(fault.AsError(err), p.node.Address, false)
+			err = publicError(kverror.AsError(err), p.node.Address, false)
 		}
 		return nil, err
 	}

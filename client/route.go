@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // avoidFor is how long a node that does not serve, or is far behind, is asked last. Since it refuses at once, it has the fewest calls
@@ -19,11 +19,11 @@ import (
 const avoidFor = time.Second
 
 // avoid notes that an address is to be asked last for a while, if a failure says so.
-func (c *Client) avoid(address string, e *fault.Error) {
+func (c *Client) avoid(address string, e *kverror.Error) {
 	switch e.Reason {
-	case fault.ReasonStopping, fault.ReasonNotReady, fault.ReasonTooShort:
+	case kverror.ReasonStopping, kverror.ReasonNotReady, kverror.ReasonTooShort:
 		c.avoided.Store(address, time.Now().Add(avoidFor))
-	case fault.ReasonOverloaded:
+	case kverror.ReasonOverloaded:
 		c.avoided.Store(address, time.Now().Add(e.RetryAfter))
 	}
 }

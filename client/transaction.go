@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Transaction reads and writes several keys as if nobody else used them meanwhile: see Client.Transaction. It must not be used by
@@ -28,7 +28,7 @@ type Transaction struct {
 }
 
 var errChanged = &Error{
-	Code: "FailedPrecondition", Reason: fault.ReasonConditionFailed, is: []error{ErrConflict},
+	Code: "FailedPrecondition", Reason: kverror.ReasonConditionFailed, is: []error{ErrConflict},
 	Message: "somebody else has changed a key that the transaction had read: nothing was written",
 }
 

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
@@ -91,14 +91,14 @@ func TestClientLeavesTheOpinionOfACutOffNode(t *testing.T) {
 // What an endpoint says that is none of the cluster's data nodes hides nothing that these say.
 func TestWhatTellsMore(t *testing.T) {
 	last := 0
-	for _, reason := range []string{fault.ReasonWrongPeer, fault.ReasonNotReady, fault.ReasonNotEnoughReplicas} {
-		if now := telling(fault.Errorf(codes.Unavailable, reason, "no")); now <= last {
+	for _, reason := range []string{kverror.ReasonWrongPeer, kverror.ReasonNotReady, kverror.ReasonNotEnoughReplicas} {
+		if now := telling(kverror.Errorf(codes.Unavailable, reason, "no")); now <= last {
 			t.Errorf("%s tells no more than what comes before", reason)
 		} else {
 			last = now
 		}
 	}
-	if telling(fault.AsError(context.DeadlineExceeded)) >= last {
+	if telling(kverror.AsError(context.DeadlineExceeded)) >= last {
 		t.Error("a request that runs out of time forgets why its earlier attempts failed")
 	}
 }
@@ -107,9 +107,9 @@ func TestWhatTellsMore(t *testing.T) {
 // once, so it has the fewest calls under way.
 func TestNodesThatDoNotServeAreAvoided(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for reason, want := range map[string]time.Duration{fault.ReasonStopping: avoidFor, fault.ReasonNotReady: avoidFor, fault.ReasonTooShort: avoidFor, fault.ReasonOverloaded: 50 * time.Millisecond, fault.ReasonNotEnoughReplicas: 0} {
+		for reason, want := range map[string]time.Duration{kverror.ReasonStopping: avoidFor, kverror.ReasonNotReady: avoidFor, kverror.ReasonTooShort: avoidFor, kverror.ReasonOverloaded: 50 * time.Millisecond, kverror.ReasonNotEnoughReplicas: 0} {
 			c := &Client{}
-			e := fault.Errorf(codes.Unavailable, reason, "no")
+			e := kverror.Errorf(codes.Unavailable, reason, "no")
 			e.RetryAfter = 50 * time.Millisecond
 			c.avoid("a:1", e)
 			if c.avoids("b:1") {

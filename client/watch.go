@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -188,10 +188,10 @@ func (w *watch) run(ctx context.Context) error {
 		case heard:
 			pause, unknown = minPause, 0
 		}
-		e := fault.AsError(err)
+		e := kverror.AsError(err)
 		if e.Code == codes.Unimplemented {
 			if unknown++; unknown > 2*len(addresses) {
-				return publicError(fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware, "the nodes run a version of Kvasir without watches: upgrade them"), address, false)
+				return publicError(kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "the nodes run a version of Kvasir without watches: upgrade them"), address, false)
 			}
 		} else if endsWatch(e) {
 			return publicError(e, address, false)
@@ -208,12 +208,12 @@ func (w *watch) run(ctx context.Context) error {
 }
 
 // endsWatch reports whether another node would fail in the same way.
-func endsWatch(e *fault.Error) bool {
+func endsWatch(e *kverror.Error) bool {
 	switch e.Code {
 	case codes.InvalidArgument, codes.NotFound, codes.PermissionDenied, codes.Unauthenticated:
 		return true
 	}
-	return e.Reason == fault.ReasonFeedOff || e.Reason == fault.ReasonTokenTooOld
+	return e.Reason == kverror.ReasonFeedOff || e.Reason == kverror.ReasonTokenTooOld
 }
 
 func (w *watch) request() *kvv1.WatchRequest {
@@ -273,9 +273,9 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 	case err == io.EOF && whole:
 		return heard, errWatchEnded
 	case err == io.EOF:
-		return heard, fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "the stream of %s has ended before the watch", address)
+		return heard, kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "the stream of %s has ended before the watch", address)
 	case !silent.Stop():
-		return heard, fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "%s has sent nothing for %s", address, watchSilence)
+		return heard, kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "%s has sent nothing for %s", address, watchSilence)
 	}
 	return heard, err
 }

@@ -13,7 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/cmd/internal/process"
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 )
 
 func main() {
@@ -24,7 +24,7 @@ func main() {
 
 func run(ctx context.Context) int {
 	// Without a home directory there are no contexts, and not every command needs them.
-	configDir, _ := reach.DefaultConfigDir()
+	configDir, _ := connect.DefaultConfigDir()
 	self, err := os.Executable()
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "kvctl: cannot find its own directory: %s\n", err)

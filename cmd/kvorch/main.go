@@ -13,7 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/cmd/internal/process"
 	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
 	"github.com/kvasirdb/kvasir/internal/cli/web"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/control/provision"
@@ -81,7 +81,7 @@ func readRecovery(c *orchestrator.Config) error {
 	}
 	b, err := os.ReadFile(c.Recover)
 	if err == nil {
-		c.Recovery, err = agreed.DecodeRecovery(b)
+		c.Recovery, err = clusterstate.DecodeRecovery(b)
 	}
 	if err != nil {
 		return fmt.Errorf("recover: %s: %w", c.Recover, err)

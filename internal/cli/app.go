@@ -16,9 +16,9 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
@@ -58,7 +58,7 @@ func (a *App) Run(ctx context.Context, args []string) int {
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return badFlag(cmd, args, err) })
 	err := root.ExecuteContext(ctx)
 	if err != nil && !a.begun {
-		err = console.UsageError{Err: err}
+		err = terminal.UsageError{Err: err}
 		term.Format = outputOf(args)
 	}
 	return term.Fail(err)
@@ -69,7 +69,7 @@ func outputOf(args []string) string {
 	for i, arg := range args {
 		switch {
 		case arg == "--":
-			return console.OutputTable
+			return terminal.OutputTable
 		case (arg == "-o" || arg == "--output") && i+1 < len(args):
 			return args[i+1]
 		case strings.HasPrefix(arg, "--output="):
@@ -78,11 +78,11 @@ func outputOf(args []string) string {
 			return strings.TrimPrefix(strings.TrimPrefix(arg, "-o"), "=")
 		}
 	}
-	return console.OutputTable
+	return terminal.OutputTable
 }
 
-func (a *App) terminal() *console.Terminal {
-	term := &console.Terminal{
+func (a *App) terminal() *terminal.Terminal {
+	term := &terminal.Terminal{
 		Stdin: a.Stdin, Stdout: a.Stdout, Stderr: a.Stderr,
 		StdinIsTerminal: a.InTerminal, StdoutIsTerminal: a.Terminal, StderrIsTerminal: a.ErrTerminal,
 		Size: a.Size, Raw: a.RawTerminal,
@@ -100,8 +100,8 @@ func Commands() *cobra.Command {
 }
 
 // Root returns kvctl with all its commands.
-func (a *App) Root(term *console.Terminal) *cobra.Command {
-	cluster := &reach.Connection{Config: reach.ConfigDir(a.ConfigDir), Getenv: a.Getenv, Settle: a.Settle, Dial: a.Dial}
+func (a *App) Root(term *terminal.Terminal) *cobra.Command {
+	cluster := &connect.Connection{Config: connect.ConfigDir(a.ConfigDir), Getenv: a.Getenv, Settle: a.Settle, Dial: a.Dial}
 	if all, err := cluster.Config.LoadContexts(); err == nil { // otherwise the first request returns the error
 		cluster.Current = all.Current
 	}
@@ -136,14 +136,14 @@ conflict, 6 not allowed. Data goes to stdout, everything else to stderr.`,
 		return habits.Help(cmd, args)
 	}
 	f := root.PersistentFlags()
-	f.Var(&console.EndpointsFlag{Target: &cluster.Endpoints}, "endpoints", "addresses of nodes or orchestrators, host:port; one that answers is enough")
+	f.Var(&terminal.EndpointsFlag{Target: &cluster.Endpoints}, "endpoints", "addresses of nodes or orchestrators, host:port; one that answers is enough")
 	f.StringVar(&cluster.TLS.Cert, "tls-cert", "", "PEM file with the client certificate, if the cluster has TLS")
 	f.StringVar(&cluster.TLS.Key, "tls-key", "", "PEM file with the key of the client certificate")
 	f.StringVar(&cluster.TLS.CA, "tls-ca", "", "PEM file with the authority that signed the cluster's certificates")
 	f.StringVar(&cluster.Token, "token", "", "token of a user, instead of a certificate; @FILE reads it from a file")
 	f.StringVar(&cluster.Context, "context", "", "name of the cluster to talk to (default: the current context, see kvctl context ls)")
-	f.StringVarP(&term.Format, "output", "o", console.OutputTable, "format of the output: table, json or yaml")
-	f.Var(console.DurationFlag(&cluster.Timeout, console.DefaultTimeout, time.Millisecond), "timeout", "how long one request may take, 1ms or more")
+	f.StringVarP(&term.Format, "output", "o", terminal.OutputTable, "format of the output: table, json or yaml")
+	f.Var(terminal.DurationFlag(&cluster.Timeout, terminal.DefaultTimeout, time.Millisecond), "timeout", "how long one request may take, 1ms or more")
 	for _, g := range a.commands() {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title + ":"})
 		for _, command := range g.commands {
@@ -174,7 +174,7 @@ func (f *onceFlag) Set(s string) error {
 }
 
 // wire gives a command and those below it what all commands have in common.
-func (a *App) wire(cmd *cobra.Command, term *console.Terminal, cluster *reach.Connection) {
+func (a *App) wire(cmd *cobra.Command, term *terminal.Terminal, cluster *connect.Connection) {
 	for _, sub := range cmd.Commands() {
 		a.wire(sub, term, cluster)
 	}
@@ -184,7 +184,7 @@ func (a *App) wire(cmd *cobra.Command, term *console.Terminal, cluster *reach.Co
 		cmd.RunE = habits.Help
 	}
 	if cmd.Args == nil {
-		cmd.Args = console.ArgsOf(cmd.Use)
+		cmd.Args = terminal.ArgsOf(cmd.Use)
 	}
 	for _, name := range []string{"prefix", "start", "end"} {
 		if flag := cmd.Flags().Lookup(name); flag != nil {
@@ -198,7 +198,7 @@ func (a *App) wire(cmd *cobra.Command, term *console.Terminal, cluster *reach.Co
 		return
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if o := term.Format; o != console.OutputTable && o != console.OutputJSON && o != console.OutputYAML {
+		if o := term.Format; o != terminal.OutputTable && o != terminal.OutputJSON && o != terminal.OutputYAML {
 			return fmt.Errorf("--output %q: want table, json or yaml", o)
 		}
 		a.begun = true

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 )
 
@@ -43,13 +43,13 @@ func TestHelp(t *testing.T) {
 			visit(sub)
 		}
 	}
-	visit(a.Root(&console.Terminal{}))
+	visit(a.Root(&terminal.Terminal{}))
 	for _, args := range []string{"", "--help", "namespace", "import --help"} {
 		clitest.Run(t, func(*cli.App) {}, strings.Fields(args)...).Want(t, 0, "Usage:")
 	}
 	clitest.Run(t, func(*cli.App) {}, "clustr").Want(t, 2, `did you mean "cluster"?`)
 	clitest.Run(t, func(*cli.App) {}, "pt").Want(t, 2, `did you mean "gc", "get", "put" or "ttl"?`)
-	if got := console.Alternatives([]string{"a", "b", "c"}); got != `"a", "b" or "c"` {
+	if got := terminal.Alternatives([]string{"a", "b", "c"}); got != `"a", "b" or "c"` {
 		t.Errorf("alternatives are written %s", got)
 	}
 	clitest.Run(t, func(*cli.App) {}, "node", "stats").Want(t, 2, `did you mean "status"?`)

@@ -5,73 +5,73 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/access"
 	"github.com/kvasirdb/kvasir/internal/cli/backups"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/dev"
 	"github.com/kvasirdb/kvasir/internal/cli/nodes"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
 	"github.com/kvasirdb/kvasir/internal/cli/records"
 	"github.com/kvasirdb/kvasir/internal/cli/ring"
 	"github.com/kvasirdb/kvasir/internal/cli/settings"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/web"
 )
 
 // commandGroup is what --help lists under one title.
 type commandGroup struct {
 	title    string
-	commands []reach.NewCommand
+	commands []connect.NewCommand
 }
 
 // commands lists all commands of kvctl. To add one, write a function like nodes.HintsLs in a file that is named
 // after the command, and name it here.
 func (a *App) commands() []commandGroup {
-	dev := func(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+	dev := func(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 		d := &dev.Commands{Term: term, Config: cluster.Config, Context: &cluster.Context, Getenv: a.Getenv, BinDir: a.BinDir}
 		return d.Command()
 	}
-	version := func(term *console.Terminal, _ *reach.Connection) *cobra.Command {
+	version := func(term *terminal.Terminal, _ *connect.Connection) *cobra.Command {
 		return versionCommand(term, a.Software)
 	}
-	return []commandGroup{{"Records", []reach.NewCommand{
+	return []commandGroup{{"Records", []connect.NewCommand{
 		records.Put, records.Get, records.Del, records.TTL, records.Incr,
 		records.Append, records.Transaction, records.Lock, records.Scan, records.Watch, records.Import, records.Export,
-		reach.Parent("report", "Count, list and sum records on the reporting nodes", records.ReportHelp, `  kvctl report count -n orders
+		connect.Parent("report", "Count, list and sum records on the reporting nodes", records.ReportHelp, `  kvctl report count -n orders
   kvctl report scan -n orders --prefix 2026/ --where 'total > 1000' --limit 20
   kvctl report aggregate -n orders --by country --measure count --measure 'sum(total)'`,
 			records.ReportCount, records.ReportScan, records.ReportAggregate),
-	}}, {"Cluster", []reach.NewCommand{
-		reach.Parent("cluster", "Show the cluster as a whole, or restart it", "", "  kvctl cluster status --watch\n  kvctl cluster roll --dry-run",
+	}}, {"Cluster", []connect.NewCommand{
+		connect.Parent("cluster", "Show the cluster as a whole, or restart it", "", "  kvctl cluster status --watch\n  kvctl cluster roll --dry-run",
 			nodes.ClusterStatus, nodes.ClusterRoll),
-		reach.Parent("node", "Show nodes, and drain, remove or replace them",
+		connect.Parent("node", "Show nodes, and drain, remove or replace them",
 			`Shows the cluster's nodes, and moves their data to other nodes. A node is named by its name, or by
 its incarnation as #17: the number that the cluster gives to a data directory once.`, `  kvctl node ls
   kvctl node status node2
   kvctl node drain node2 --wait`,
 			ring.NodeDrain, ring.NodeDecommission, ring.NodeReplace, nodes.NodeLs, nodes.NodeStatus),
-		reach.Parent("ring", "Show and change which nodes hold which keys",
+		connect.Parent("ring", "Show and change which nodes hold which keys",
 			`Shows and changes which nodes hold which keys. The hash of a key is its token on the ring. The ring
 is divided into vnodes of equal size, and the slots of a vnode name the nodes that hold it.`, `  kvctl ring describe greeting
   kvctl ring distribution
   kvctl ring plan --add 1
   kvctl ring apply --add 1 --wait`,
 			ring.Show, ring.Describe, ring.Distribution, ring.Plan, ring.Apply),
-		reach.Parent("operation", "Show, pause and abort changes of the ring",
+		connect.Parent("operation", "Show, pause and abort changes of the ring",
 			`An operation is a change of the ring that takes many moves, such as those that kvctl ring apply and
 kvctl node drain start. The orchestrators carry out one at a time. They continue it after a node or
 an orchestrator crashed. Backups and restores under way are operations, too.`, `  kvctl operation ls
   kvctl operation show 3 --wait
   kvctl operation abort 3`,
 			ring.OperationLs, ring.OperationShow, ring.OperationPause, ring.OperationResume, ring.OperationAbort),
-		reach.Parent("namespace", "Create, show, change and drop namespaces",
+		connect.Parent("namespace", "Create, show, change and drop namespaces",
 			`A namespace is a set of keys with its own number of replicas N, default quorums W and R, read
 repair, hints, time to live, copies for reports, and a feed of its changes.`, `  kvctl namespace ls
   kvctl namespace create orders --n 3 --w quorum --r quorum
   kvctl namespace set orders --w all --read-repair async`,
 			settings.NamespaceLs, settings.NamespaceCreate, settings.NamespaceShow, settings.NamespaceSet, settings.NamespaceSwap, settings.NamespaceDrop),
-		reach.Parent("backup", "Back up namespaces, and restore them", backups.Help, `  kvctl backup create /mnt/backups
+		connect.Parent("backup", "Back up namespaces, and restore them", backups.Help, `  kvctl backup create /mnt/backups
   kvctl backup ls s3://company/kvasir
   kvctl backup restore /mnt/backups -n orders --as orders-restored`,
 			backups.Create, backups.Ls, backups.Show, backups.Verify, backups.Restore, backups.Delete, backups.Schedule, backups.Key),
-		reach.Parent("config", "Show and change the cluster's settings",
+		connect.Parent("config", "Show and change the cluster's settings",
 			`Shows and changes the settings that all processes of the cluster share. A change takes effect
 without a restart, and is kept as a new version. The settings of a single process are in its own
 configuration: see kvnode config and kvorch config.`, `  kvctl config show
@@ -80,55 +80,55 @@ configuration: see kvnode config and kvorch config.`, `  kvctl config show
   kvctl config rollback 3`,
 			settings.ConfigShow, settings.ConfigSet, settings.ConfigDiff, settings.ConfigHistory, settings.ConfigRollback, settings.ConfigStatus),
 		healthCommand, web.Command, topCommand, eventsCommand,
-		reach.Parent("capacity", "Show how many nodes the cluster needs, and why",
+		connect.Parent("capacity", "Show how many nodes the cluster needs, and why",
 			`Shows how many data nodes the orchestrators want, and why. They keep the number between min_capacity
 and max_capacity of the setting auto_scaling_group, according to the load that the nodes report.
 Without that setting they do not change it.`, `  kvctl capacity status
   kvctl capacity explain
   kvctl capacity simulate --curve day --load-per-node 10000 --peak 80000`,
 			settings.CapacityStatus, settings.CapacityExplain, settings.CapacityHistory, settings.CapacitySimulate),
-		reach.Parent("hints", "Show the records that nodes keep for unreachable nodes",
+		connect.Parent("hints", "Show the records that nodes keep for unreachable nodes",
 			`A hint is a record that a node keeps for another node that it could not reach. It delivers the hint
 when that node is back.`, "  kvctl hints ls",
 			nodes.HintsLs),
-		reach.Parent("repair", "Show, start and pause the comparison of replicas",
+		connect.Parent("repair", "Show, start and pause the comparison of replicas",
 			`Every node compares the vnodes that it leads with their other replicas, one round after the other,
 and the replicas exchange the records that differ. This runs by itself; nothing has to be started.`, `  kvctl repair status
   kvctl repair start`,
 			nodes.RepairStatus, nodes.RepairStart, nodes.RepairPause),
-		reach.Parent("gc", "Show why deleted records are still on disk",
+		connect.Parent("gc", "Show why deleted records are still on disk",
 			`Deleted and expired records are removed from disk by themselves, once all replicas of their vnode
 have been found equal: about a minute after the deletion.`, "  kvctl gc explain greeting",
 			ring.GCExplain),
-		reach.Parent("reporting", "Show the copies that reports are read from", "", "  kvctl reporting status",
+		connect.Parent("reporting", "Show the copies that reports are read from", "", "  kvctl reporting status",
 			nodes.ReportingStatus),
-		reach.Parent("user", "Say who may do what",
+		connect.Parent("user", "Say who may do what",
 			`Says who may do what. A user is a person or an application, known by the name in a certificate, by a
 token or by a password. Rights are only checked while the setting access is on.`, `  kvctl user add alice
   kvctl user grant alice read,write -n shop
   kvctl user token add alice
   kvctl config set access warn`,
 			access.UserLs, access.UserAdd, access.UserShow, access.UserRm, access.UserGrant, access.UserRevoke, access.UserPassword, access.UserWhoami, access.UserHistory, access.UserRollback,
-			reach.Parent("role", "Give a user roles, and take them back", "", "  kvctl user role give alice readers", access.UserRoleGive, access.UserRoleTake),
-			reach.Parent("token", "Add and remove tokens, which let a user in without a certificate", "",
+			connect.Parent("role", "Give a user roles, and take them back", "", "  kvctl user role give alice readers", access.UserRoleGive, access.UserRoleTake),
+			connect.Parent("token", "Add and remove tokens, which let a user in without a certificate", "",
 				`  kvctl user token add shop-backend --expires 90d
   kvctl user token rm shop-backend k3f9qa7x`,
 				access.UserTokenAdd, access.UserTokenRm)),
-		reach.Parent("role", "Give many users the same rights", "A role is a set of rights with a name, which many users can have.",
+		connect.Parent("role", "Give many users the same rights", "A role is a set of rights with a name, which many users can have.",
 			`  kvctl role add readers
   kvctl role grant readers read -n '*'
   kvctl user role give alice readers`,
 			access.RoleLs, access.RoleAdd, access.RoleShow, access.RoleRm, access.RoleGrant, access.RoleRevoke),
-		reach.Parent("tls", "Issue and revoke certificates",
+		connect.Parent("tls", "Issue and revoke certificates",
 			`Issues the certificates of a cluster with an authority of its own, which is a directory on this
 machine, and has the cluster refuse them before they expire.`, `  kvctl tls init
   kvctl tls issue node kv1 --host kv1
   kvctl tls issue client alice`,
 			access.TLSInit, access.TLSIssue, access.TLSRevoke, access.TLSRevoked),
 		backups.Recover, backups.RestoreCommand,
-	}}, {"This machine", []reach.NewCommand{
+	}}, {"This machine", []connect.NewCommand{
 		dev, records.Bench,
-		reach.Parent("context", "Choose which cluster kvctl talks to",
+		connect.Parent("context", "Choose which cluster kvctl talks to",
 			`A context is a cluster's endpoints and TLS files under a name. Commands use the current context, or
 the one that --context names. kvctl dev adds a context for each cluster that it runs: dev, or a name
 such as dev-8400 for further ones. They are stored in contexts.yaml in kvctl's directory below the

@@ -7,18 +7,18 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 func namespaceNames(t *topology.Topology) []string {
-	return console.Convert(t.Namespaces, func(ns topology.Namespace) string { return ns.Name })
+	return terminal.Convert(t.Namespaces, func(ns topology.Namespace) string { return ns.Name })
 }
 
 func nodeNames(t *topology.Topology) []string {
-	return console.Convert(t.Nodes, func(n topology.Node) string {
+	return terminal.Convert(t.Nodes, func(n topology.Node) string {
 		return cobra.CompletionWithDesc(n.Name, n.Role.String()+", zone "+n.Zone)
 	})
 }
@@ -32,33 +32,33 @@ func processNames(t *topology.Topology) []string {
 }
 
 func settingNames(*cobra.Command) []string {
-	return console.Convert(topology.SettingKeys(), func(k topology.Setting) string { return cobra.CompletionWithDesc(k.Name, k.Help) })
+	return terminal.Convert(topology.SettingKeys(), func(k topology.Setting) string { return cobra.CompletionWithDesc(k.Name, k.Help) })
 }
 
 // flagCompletions are the values of flags, by the type of the flag or by its name.
-func flagCompletions(cluster *reach.Connection) map[string]reach.Completions {
+func flagCompletions(cluster *connect.Connection) map[string]connect.Completions {
 	nodes := cluster.Completed(nodeNames)
-	return map[string]reach.Completions{
-		"quorum": reach.Words("one", "quorum", "all", "1", "2", "3", "40%"), "mode": reach.Words("blocking", "async", "off"), "on|off": reach.Words("on", "off"),
-		"policy": reach.Words("off", "block", "degrade", "best_effort"),
+	return map[string]connect.Completions{
+		"quorum": connect.Words("one", "quorum", "all", "1", "2", "3", "40%"), "mode": connect.Words("blocking", "async", "off"), "on|off": connect.Words("on", "off"),
+		"policy": connect.Words("off", "block", "degrade", "best_effort"),
 
 		"--namespace": cluster.Completed(namespaceNames), "--context": cluster.Config.ContextNames,
-		"--output": reach.Words(console.OutputTable, console.OutputJSON, console.OutputYAML), "--format": reach.Words("tsv", "csv", "jsonl", "parquet"),
-		"--from": reach.Words("nodes", "reporting"), "--subject": reach.Words(subjects...),
-		"--replica": nodes, "--replace": nodes, "--remove": nodes, "--strategy": reach.Words("even", "weighted", "split"),
-		"--workload": reach.Words("a", "b", "c", "d", "e", "f"), "--distribution": reach.Words("uniform", "zipfian", "latest"),
-		"--curve": reach.Words(capacity.Names()...), "--audit": reach.Words("off", "writes", "all"),
-		"--feed": reach.Words("off", "1h", "24h", "7d"), "time|start": reach.Words("start", "now", "10m", "1h"),
+		"--output": connect.Words(terminal.OutputTable, terminal.OutputJSON, terminal.OutputYAML), "--format": connect.Words("tsv", "csv", "jsonl", "parquet"),
+		"--from": connect.Words("nodes", "reporting"), "--subject": connect.Words(subjects...),
+		"--replica": nodes, "--replace": nodes, "--remove": nodes, "--strategy": connect.Words("even", "weighted", "split"),
+		"--workload": connect.Words("a", "b", "c", "d", "e", "f"), "--distribution": connect.Words("uniform", "zipfian", "latest"),
+		"--curve": connect.Words(capacity.Names()...), "--audit": connect.Words("off", "writes", "all"),
+		"--feed": connect.Words("off", "1h", "24h", "7d"), "time|start": connect.Words("start", "now", "10m", "1h"),
 	}
 }
 
 // argCompletions are the values of arguments, by the command for its first argument, or by the name in the usage
 // line. The shell offers nothing for other arguments, not even files.
-func argCompletions(cluster *reach.Connection) map[string]reach.Completions {
+func argCompletions(cluster *connect.Connection) map[string]connect.Completions {
 	nodes, processes, namespaces := cluster.Completed(nodeNames), cluster.Completed(processNames), cluster.Completed(namespaceNames)
-	return map[string]reach.Completions{
-		"NODE": nodes, "OLD": nodes, "USER": cluster.Users, "ROLE": cluster.Roles, "node|client": reach.Words("node", "client"),
-		"RIGHTS":             reach.Words("read", "write", "report", "manage", "operate", "read,write"),
+	return map[string]connect.Completions{
+		"NODE": nodes, "OLD": nodes, "USER": cluster.Users, "ROLE": cluster.Roles, "node|client": connect.Words("node", "client"),
+		"RIGHTS":             connect.Words("read", "write", "report", "manage", "operate", "read,write"),
 		"kvctl cluster roll": processes, "kvctl config set": settingNames,
 		"kvctl namespace show": namespaces, "kvctl namespace set": namespaces, "kvctl namespace drop": namespaces,
 		"kvctl context use": cluster.Config.ContextNames, "kvctl context rm": cluster.Config.ContextNames,
@@ -67,7 +67,7 @@ func argCompletions(cluster *reach.Connection) map[string]reach.Completions {
 }
 
 // complete makes the shell offer the values of a command's flags and arguments.
-func complete(cmd *cobra.Command, cluster *reach.Connection) {
+func complete(cmd *cobra.Command, cluster *connect.Connection) {
 	ofFlags := flagCompletions(cluster)
 	register := func(flag *pflag.Flag) {
 		values := ofFlags["--"+flag.Name]
@@ -91,7 +91,7 @@ func complete(cmd *cobra.Command, cluster *reach.Connection) {
 		if n := len(usage); n > 0 && strings.HasSuffix(usage[n-1], "...") {
 			i = min(i, n-1)
 		}
-		var values reach.Completions
+		var values connect.Completions
 		if i == 0 {
 			values = ofArgs[cmd.CommandPath()]
 		}

@@ -8,14 +8,14 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
-func contextLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func contextLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the contexts", Example: "  kvctl context ls -o json",
 		RunE: func(*cobra.Command, []string) error {
@@ -23,10 +23,10 @@ func contextLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command
 			if err != nil {
 				return err
 			}
-			docs, t := []console.Object{}, console.NewTable("CURRENT", "NAME", "ENDPOINTS")
+			docs, t := []terminal.Object{}, terminal.NewTable("CURRENT", "NAME", "ENDPOINTS")
 			for _, name := range all.Names() {
 				c, mark := all.ByName[name], map[bool]string{true: "*"}[name == all.Current]
-				docs = append(docs, console.Object{
+				docs = append(docs, terminal.Object{
 					"name", name, "current", name == all.Current, "endpoints", c.Endpoints, "tls", c.TLS != (secure.TLSFiles{}), "token", c.Token != "",
 				})
 				t.Add(mark, name, strings.Join(c.Endpoints, ", "))
@@ -36,25 +36,25 @@ func contextLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command
 	}
 }
 
-func contextUse(_ *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func contextUse(_ *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "use NAME", Short: "Make a context the current one", Example: "  kvctl context use dev",
 		RunE: func(_ *cobra.Command, args []string) error {
-			return cluster.Config.ChangeContext(args[0], func(all *reach.Contexts) { all.Current = args[0] })
+			return cluster.Config.ChangeContext(args[0], func(all *connect.Contexts) { all.Current = args[0] })
 		},
 	}
 }
 
-func contextRm(_ *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func contextRm(_ *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm NAME", Short: "Remove a context; the cluster is not changed", Example: "  kvctl context rm old",
 		RunE: func(_ *cobra.Command, args []string) error {
-			return cluster.Config.ChangeContext(args[0], func(all *reach.Contexts) { all.Remove(args[0]) })
+			return cluster.Config.ChangeContext(args[0], func(all *connect.Contexts) { all.Remove(args[0]) })
 		},
 	}
 }
 
-func contextAdd(_ *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func contextAdd(_ *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var replace, use bool
 	cmd := &cobra.Command{
 		Use:   "add NAME",
@@ -73,10 +73,10 @@ file that only you can read.`,
 		RunE: func(_ *cobra.Command, args []string) error {
 			name := args[0]
 			if err := topology.CheckName("context", name); err != nil {
-				return console.UsageError{Err: err}
+				return terminal.UsageError{Err: err}
 			}
 			if len(cluster.Endpoints) == 0 {
-				return console.Usagef("--endpoints is missing: name addresses of the cluster, as in --endpoints 10.0.0.11:7400")
+				return terminal.Usagef("--endpoints is missing: name addresses of the cluster, as in --endpoints 10.0.0.11:7400")
 			}
 			c, err := cluster.Given()
 			if err != nil {
@@ -91,9 +91,9 @@ file that only you can read.`,
 				}
 				c.Token = "@" + path
 			}
-			return cluster.Config.ChangeContexts(func(all *reach.Contexts) error {
+			return cluster.Config.ChangeContexts(func(all *connect.Contexts) error {
 				if _, exists := all.ByName[name]; exists && !replace {
-					return fault.Errorf(codes.AlreadyExists, "CONTEXT_EXISTS",
+					return kverror.Errorf(codes.AlreadyExists, "CONTEXT_EXISTS",
 						"there already is a context %s: replace it with --replace, or choose another name", name).With("name", name)
 				}
 				all.ByName[name] = c

@@ -7,22 +7,22 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // withNamespaceAdvice adds to the error of a missing namespace how to create it, and which existing one was
 // probably meant. It applies to commands that have the flag -n.
-func withNamespaceAdvice(cluster *reach.Connection, cmd *cobra.Command, err error) error {
+func withNamespaceAdvice(cluster *connect.Connection, cmd *cobra.Command, err error) error {
 	flag := cmd.Flags().Lookup("namespace")
-	if flag == nil || !console.LacksNamespace(err, flag.Value.String()) {
+	if flag == nil || !terminal.LacksNamespace(err, flag.Value.String()) {
 		return err
 	}
 	name, meant := cmp.Or(flag.Value.String(), topology.DefaultNamespace), "" // a bench copies the settings of the default
 	if t, terr := cluster.Topology(context.WithoutCancel(cmd.Context())); terr == nil {
-		if like := spelling.Nearest(name, namespaceNames(t)); like != "" {
+		if like := parse.Nearest(name, namespaceNames(t)); like != "" {
 			meant = fmt.Sprintf("did you mean %q? If not, ", like)
 		}
 	}

@@ -8,10 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -28,7 +28,7 @@ type eventFlags struct {
 	limit         int
 }
 
-func eventsCommand(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func eventsCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var f eventFlags
 	cmd := &cobra.Command{
 		Use:   "events",
@@ -56,9 +56,9 @@ json each event is then one line.`,
 // retryEvents is how long --follow waits when no endpoint answers.
 const retryEvents = time.Second
 
-func showEvents(ctx context.Context, term *console.Terminal, cluster *reach.Connection, f eventFlags) error {
+func showEvents(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f eventFlags) error {
 	if f.subject != "" && !slices.Contains(subjects, f.subject) {
-		return console.Usagef("there are no events about %q: use one of %s", f.subject, strings.Join(subjects, ", "))
+		return terminal.Usagef("there are no events about %q: use one of %s", f.subject, strings.Join(subjects, ", "))
 	}
 	if err := view.CheckLimit(f.limit); err != nil {
 		return err
@@ -94,7 +94,7 @@ func showEvents(ctx context.Context, term *console.Terminal, cluster *reach.Conn
 			term.Warn("%v; trying again", err)
 			warned = true
 		}
-		console.Sleep(ctx, retryEvents)
+		terminal.Sleep(ctx, retryEvents)
 	}
 }
 
@@ -108,6 +108,6 @@ func lastNumber(all []*topologyv1.Change, otherwise uint64) uint64 {
 // shown leaves out the steps of moves, unless they are asked for.
 func (f eventFlags) shown(all []*topologyv1.Change) []*topologyv1.Change {
 	return slices.DeleteFunc(all, func(c *topologyv1.Change) bool {
-		return c.GetSubject() == agreed.SubjectMove && !f.moves && f.subject != agreed.SubjectMove
+		return c.GetSubject() == clusterstate.SubjectMove && !f.moves && f.subject != clusterstate.SubjectMove
 	})
 }

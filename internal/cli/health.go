@@ -9,14 +9,14 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func healthCommand(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func healthCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "health",
 		Short: "Say whether every key can be read and written, and the cluster be changed",
@@ -42,7 +42,7 @@ The command works even if no orchestrator is running.`,
 	}
 }
 
-func checkHealth(ctx context.Context, term *console.Terminal, cluster *reach.Connection) error {
+func checkHealth(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection) error {
 	v, err := view.FetchSettled(ctx, cluster)
 	if err != nil {
 		return err
@@ -58,19 +58,19 @@ func checkHealth(ctx context.Context, term *console.Terminal, cluster *reach.Con
 	switch {
 	case d.Status == view.HealthUnavailable:
 	case len(d.ControlProblems) > 0:
-		return console.ExitCodeError(console.ExitUnavailable) // the output says why
+		return terminal.ExitCodeError(terminal.ExitUnavailable) // the output says why
 	default:
 		return nil
 	}
-	if err := reach.CheckFormed(v.Topology); err != nil {
-		e := fault.AsError(err)
-		return fault.Errorf(codes.Unavailable, e.Reason, "%s", e.Message)
+	if err := connect.CheckFormed(v.Topology); err != nil {
+		e := kverror.AsError(err)
+		return kverror.Errorf(codes.Unavailable, e.Reason, "%s", e.Message)
 	}
-	return fault.Errorf(codes.Unavailable, fault.ReasonNotEnoughReplicas, "%s", strings.Join(d.Failures(), "; "))
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "%s", strings.Join(d.Failures(), "; "))
 }
 
 // backupProblems says what is wrong with the regular backups, as far as the orchestrators' leader answers.
-func backupProblems(ctx context.Context, c *reach.Connection, v *view.Cluster) []string {
+func backupProblems(ctx context.Context, c *connect.Connection, v *view.Cluster) []string {
 	if v.Topology.Settings.Backup.Target != "" && v.Controlled {
 		if resp, err := c.Leader().ListOperations(ctx, &adminv1.ListOperationsRequest{}); err == nil {
 			return view.BackupProblems(v.Topology.Settings.Backup, resp.GetBackup(), time.Now())

@@ -11,19 +11,19 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/nodes"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // topTimeout bounds how long the nodes may take to answer, so that one that hangs does not delay the others.
 const topTimeout = time.Second
 
-func topCommand(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func topCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	interval, once, keys := time.Duration(0), false, 10
 	cmd := &cobra.Command{
 		Use:   "top",
@@ -45,10 +45,10 @@ updates.`,
 			if err != nil {
 				return err
 			}
-			if !once && term.StdoutIsTerminal && term.Format == console.OutputTable {
+			if !once && term.StdoutIsTerminal && term.Format == terminal.OutputTable {
 				return showTop(cmd.Context(), term, cluster, before, interval, keys)
 			}
-			if !console.Sleep(cmd.Context(), min(interval, time.Second)) {
+			if !terminal.Sleep(cmd.Context(), min(interval, time.Second)) {
 				return cmd.Context().Err()
 			}
 			now, err := takeSample(cmd.Context(), cluster)
@@ -60,17 +60,17 @@ updates.`,
 		},
 	}
 	fl := cmd.Flags()
-	fl.Var(console.DurationFlag(&interval, 2*time.Second, 100*time.Millisecond), "interval", "time between two updates")
+	fl.Var(terminal.DurationFlag(&interval, 2*time.Second, 100*time.Millisecond), "interval", "time between two updates")
 	fl.BoolVar(&once, "once", false, "print the figures once")
-	fl.Var(console.CountFlag(&keys, 0, 256), "keys", "number of hot keys to show at most (default 10)")
+	fl.Var(terminal.CountFlag(&keys, 0, 256), "keys", "number of hot keys to show at most (default 10)")
 	return cmd
 }
 
 // showTop updates the figures until somebody has seen enough.
-func showTop(ctx context.Context, term *console.Terminal, cluster *reach.Connection, before *topSample, interval time.Duration, keys int) error {
+func showTop(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, before *topSample, interval time.Duration, keys int) error {
 	ctx, s := term.OpenScreen(ctx)
 	defer s.Close()
-	for wait := min(interval, time.Second); console.Sleep(ctx, wait); wait = interval {
+	for wait := min(interval, time.Second); terminal.Sleep(ctx, wait); wait = interval {
 		now, err := takeSample(ctx, cluster)
 		if ctx.Err() != nil {
 			return nil
@@ -92,7 +92,7 @@ func showTop(ctx context.Context, term *console.Terminal, cluster *reach.Connect
 // topSample is what all nodes reported at one time.
 type topSample struct {
 	topology *topology.Topology
-	nodes    []reach.Answered[topAnswer]
+	nodes    []connect.Answered[topAnswer]
 }
 
 type topAnswer struct {
@@ -100,25 +100,25 @@ type topAnswer struct {
 	hot    *adminv1.GetHotKeysResponse
 }
 
-func takeSample(ctx context.Context, cluster *reach.Connection) (*topSample, error) {
+func takeSample(ctx context.Context, cluster *connect.Connection) (*topSample, error) {
 	t, err := cluster.Topology(ctx)
 	if err != nil {
 		return nil, err
 	}
-	s := &topSample{t, reach.Unanswered[topAnswer](t, reach.AnyNode)}
+	s := &topSample{t, connect.Unanswered[topAnswer](t, connect.AnyNode)}
 	ask := func(ctx context.Context, cc *grpc.ClientConn) (a topAnswer, err error) {
 		if a.status, err = view.AskStatus(ctx, cc); err != nil {
 			return a, err
 		}
 		a.hot, err = adminv1.NewStatusServiceClient(cc).GetHotKeys(ctx, &adminv1.GetHotKeysRequest{Limit: 256})
-		if err != nil && fault.AsError(err).Code == codes.Unimplemented {
+		if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
 			err = nil // an older version reports no hot keys
 		}
 		return a, err
 	}
-	err = reach.AskAll(ctx, cluster, s.nodes, min(cluster.Timeout, topTimeout), ask)
+	err = connect.AskAll(ctx, cluster, s.nodes, min(cluster.Timeout, topTimeout), ask)
 	for _, n := range s.nodes {
-		if e := fault.AsError(n.Err); e != nil && e.Refused() { // as by all others
+		if e := kverror.AsError(n.Err); e != nil && e.Refused() { // as by all others
 			return nil, e
 		}
 	}
@@ -127,41 +127,41 @@ func takeSample(ctx context.Context, cluster *reach.Connection) (*topSample, err
 
 // topView is what top shows, as a document and in tables.
 type topView struct {
-	doc            console.Object
+	doc            terminal.Object
 	perSecond      float64
-	nodes, hotKeys *console.Table
+	nodes, hotKeys *terminal.Table
 	problems       []string
 }
 
 func newTopView(now, before *topSample, keys int) *topView {
-	v := &topView{nodes: console.NewTable("NODE", "STATE", ">CPU", ">MEMORY", ">IN FLIGHT", ">GETS/S", ">P50", ">P99", ">PUTS/S", ">P50", ">P99", ">SCANS/S")}
-	reports := console.Convert(now.nodes, func(n reach.Answered[topAnswer]) *adminv1.GetHotKeysResponse { return n.Answer.hot })
-	var hotKeys []console.Object
+	v := &topView{nodes: terminal.NewTable("NODE", "STATE", ">CPU", ">MEMORY", ">IN FLIGHT", ">GETS/S", ">P50", ">P99", ">PUTS/S", ">P50", ">P99", ">SCANS/S")}
+	reports := terminal.Convert(now.nodes, func(n connect.Answered[topAnswer]) *adminv1.GetHotKeysResponse { return n.Answer.hot })
+	var hotKeys []terminal.Object
 	v.hotKeys, hotKeys = view.HotKeys(now.topology, reports, keys)
 	earlier := map[uint64]*adminv1.NodeStatus{}
 	for _, n := range before.nodes {
 		earlier[n.Incarnation] = n.Answer.status
 	}
-	nodes := console.Convert(now.nodes, func(n reach.Answered[topAnswer]) console.Object { return v.add(n, earlier[n.Incarnation]) })
-	v.doc = console.Object{"per_second", console.Number(v.perSecond), "nodes", nodes, "hot_keys", hotKeys}
+	nodes := terminal.Convert(now.nodes, func(n connect.Answered[topAnswer]) terminal.Object { return v.add(n, earlier[n.Incarnation]) })
+	v.doc = terminal.Object{"per_second", terminal.Number(v.perSecond), "nodes", nodes, "hot_keys", hotKeys}
 	return v
 }
 
 // add returns a node as a document, and adds it to the table. was is its status in the sample before.
-func (v *topView) add(n reach.Answered[topAnswer], was *adminv1.NodeStatus) console.Object {
+func (v *topView) add(n connect.Answered[topAnswer], was *adminv1.NodeStatus) terminal.Object {
 	st, state, problem := n.Answer.status, "unknown", ""
 	cells := []any{n.Name, state}
 	if n.Err != nil {
-		st, problem = nil, fault.AsError(n.Err).Message
+		st, problem = nil, kverror.AsError(n.Err).Message
 	} else {
 		state, problem = topology.StateText(st.GetState()), st.GetReason()
-		cells = []any{n.Name, state, nodes.CpuText(st), console.SizeText(st.GetMemoryBytes()), st.GetRequestsInFlight()}
+		cells = []any{n.Name, state, nodes.CpuText(st), terminal.SizeText(st.GetMemoryBytes()), st.GetRequestsInFlight()}
 	}
 	if problem != "" {
 		v.problems = append(v.problems, n.Name+": "+problem)
 	}
-	between := console.Millis(int64(st.GetSampledAtMs() - was.GetSampledAtMs())) // by the node's clock
-	rate := func(now, was *adminv1.OperationStats) console.Object {
+	between := terminal.Millis(int64(st.GetSampledAtMs() - was.GetSampledAtMs())) // by the node's clock
+	rate := func(now, was *adminv1.OperationStats) terminal.Object {
 		perSecond := now.GetPerSecond()
 		// Otherwise the node was restarted, or its clock was set.
 		if was != nil && now.GetTotal() >= was.GetTotal() && between > 0 {
@@ -169,13 +169,13 @@ func (v *topView) add(n reach.Answered[topAnswer], was *adminv1.NodeStatus) cons
 		}
 		v.perSecond += perSecond
 		if n.Err == nil {
-			cells = append(cells, console.RateText(perSecond), console.MicroText(now.GetP50Us()), console.MicroText(now.GetP99Us()))
+			cells = append(cells, terminal.RateText(perSecond), terminal.MicroText(now.GetP50Us()), terminal.MicroText(now.GetP99Us()))
 		}
-		return console.Object{"per_second", console.Number(perSecond), "p50_ms", float64(now.GetP50Us()) / 1000, "p99_ms", float64(now.GetP99Us()) / 1000}
+		return terminal.Object{"per_second", terminal.Number(perSecond), "p50_ms", float64(now.GetP50Us()) / 1000, "p99_ms", float64(now.GetP99Us()) / 1000}
 	}
-	doc := console.Object{
+	doc := terminal.Object{
 		"name", n.Name, "incarnation", n.Incarnation, "state", state, "problem,omitempty", problem,
-		"cpu_utilization", console.Number(st.GetCpuUtilization()),
+		"cpu_utilization", terminal.Number(st.GetCpuUtilization()),
 		"memory_bytes", st.GetMemoryBytes(), "requests_in_flight", st.GetRequestsInFlight(),
 		"gets", rate(st.GetGet(), was.GetGet()), "puts", rate(st.GetPut(), was.GetPut()), "scans", rate(st.GetScan(), was.GetScan()),
 	}
@@ -184,9 +184,9 @@ func (v *topView) add(n reach.Answered[topAnswer], was *adminv1.NodeStatus) cons
 }
 
 func (v *topView) write(w io.Writer) {
-	fmt.Fprintf(w, "%s, %s operations/s\n\n", console.Plural(len(v.nodes.Rows), "node"), console.RateText(v.perSecond))
+	fmt.Fprintf(w, "%s, %s operations/s\n\n", terminal.Plural(len(v.nodes.Rows), "node"), terminal.RateText(v.perSecond))
 	v.nodes.Write(w)
-	console.Lines(w, v.problems)
+	terminal.Lines(w, v.problems)
 	if len(v.hotKeys.Rows) == 0 {
 		fmt.Fprintf(w, "\nno hot keys\n")
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/rivo/uniseg"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -57,10 +57,10 @@ func testTopOnATerminal(t *testing.T, f *clitest.Cluster) {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 	defer cancel()
 	out := f.RunIn(ctx, func(a *cli.App) { a.Terminal = true }, "top", "--interval", "100ms").Want(t, 0).Stdout
-	if n := strings.Count(out, console.Home); n < 2 {
+	if n := strings.Count(out, terminal.Home); n < 2 {
 		t.Errorf("it was shown %d times: %q", n, out)
 	}
-	last := out[strings.LastIndex(out, console.Home):]
+	last := out[strings.LastIndex(out, terminal.Home):]
 	if !strings.Contains(last, "unknown") || !bytes.Contains([]byte(last), []byte("node2: ")) {
 		t.Errorf("it shows %q", last)
 	}
@@ -87,15 +87,15 @@ func TestTopEndsByKey(t *testing.T) {
 					}, "top", "--interval", "100ms")
 				}()
 				page := ""
-				for !strings.HasPrefix(page, console.Home) {
+				for !strings.HasPrefix(page, terminal.Home) {
 					page = <-shown
 				}
 				press.Write([]byte(key))
 				out := (<-ended).Want(t, 0).Stdout
-				if raw || !strings.HasPrefix(out, console.OtherScreen) || !strings.HasSuffix(out, console.NormalScreen) {
+				if raw || !strings.HasPrefix(out, terminal.OtherScreen) || !strings.HasSuffix(out, terminal.NormalScreen) {
 					t.Errorf("the terminal is left raw: %t, after %q", raw, out)
 				}
-				lines := strings.Split(strings.TrimPrefix(page, console.Home), "\r\n")
+				lines := strings.Split(strings.TrimPrefix(page, terminal.Home), "\r\n")
 				for _, line := range lines {
 					if uniseg.StringWidth(line) > 40 {
 						t.Errorf("a line of more than 40 columns: %q", line)

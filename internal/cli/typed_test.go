@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
@@ -60,7 +60,7 @@ func testTextAsItIsWritten(t *testing.T, f *clitest.Cluster) {
 	f.Run("get", persian+"?").Want(t, 3, `there is no key "`+persian+`?"`)
 
 	var out strings.Builder
-	table := console.NewTable("KEY", ">N")
+	table := terminal.NewTable("KEY", ">N")
 	for _, k := range []string{family, "日本語", hindi, accent, "abcdef"} {
 		table.Add(k, 1)
 	}
@@ -69,7 +69,7 @@ func testTextAsItIsWritten(t *testing.T, f *clitest.Cluster) {
 	if out.String() != want {
 		t.Errorf("a table is\n%swant\n%s", &out, want)
 	}
-	if got := console.Shortened([]byte("ab"+family+"cd"), 10); got != "ab… (22 B)" {
+	if got := terminal.Shortened([]byte("ab"+family+"cd"), 10); got != "ab… (22 B)" {
 		t.Errorf("a joined emoji is cut: %s", got)
 	}
 }
@@ -111,7 +111,7 @@ func testMissingNamespace(t *testing.T, f *clitest.Cluster) {
 			}
 		}
 	}
-	visit((&cli.App{}).Root(&console.Terminal{}))
+	visit((&cli.App{}).Root(&terminal.Terminal{}))
 	if got := clitest.Decode(t, f.Run("get", "k", "-n", "nowhere", "-o", "json").Want(t, 3).Stderr); got["code"] != "NotFound" || got["details"].(map[string]any)["reason"] != "NAMESPACE_NOT_FOUND" {
 		t.Errorf("%v", got)
 	}

@@ -6,10 +6,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
-func versionCommand(term *console.Terminal, software string) *cobra.Command {
+func versionCommand(term *terminal.Terminal, software string) *cobra.Command {
 	return &cobra.Command{
 		Use:     "version",
 		Short:   "Show the version of kvctl",
@@ -19,8 +19,8 @@ func versionCommand(term *console.Terminal, software string) *cobra.Command {
 	}
 }
 
-func printVersion(term *console.Terminal, software string) error {
+func printVersion(term *terminal.Terminal, software string) error {
 	system := runtime.GOOS + "/" + runtime.GOARCH
-	return term.PrintLine(console.Object{"software", software, "go", runtime.Version(), "platform", system},
+	return term.PrintLine(terminal.Object{"software", software, "go", runtime.Version(), "platform", system},
 		"kvctl %s (%s, %s)", strings.TrimSuffix(software, " "+runtime.Version()), runtime.Version(), system)
 }

@@ -6,7 +6,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -23,7 +23,7 @@ type checkedCall struct {
 func (p *checkedCall) check(t *topology.Topology, caller *access.Caller) bool {
 	done, err := caller.Begin(t, p.SessionCall)
 	switch {
-	case err != nil && !p.ahead && fault.AsError(err).Reason == fault.ReasonEpochAhead:
+	case err != nil && !p.ahead && kverror.AsError(err).Reason == kverror.ReasonEpochAhead:
 		p.ahead = true
 	case err != nil:
 		p.reply(replyTo(p.SessionCall, nil, err))
@@ -32,7 +32,7 @@ func (p *checkedCall) check(t *topology.Topology, caller *access.Caller) bool {
 		reply := p.reply
 		p.reply = func(r *kvv1.SessionReply) {
 			var err error
-			if e := fault.FromProto(r.GetError()); e != nil {
+			if e := kverror.FromProto(r.GetError()); e != nil {
 				err = e
 			}
 			done(err)

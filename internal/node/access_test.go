@@ -24,7 +24,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -268,8 +268,8 @@ func call(ctx context.Context, cc *grpc.ClientConn, m protoreflect.MethodDescrip
 	if err == nil || errors.Is(err, io.EOF) {
 		return true
 	}
-	switch fault.AsError(err).Reason {
-	case fault.ReasonNotAllowed, fault.ReasonNotKnown, fault.ReasonBadCredentials:
+	switch kverror.AsError(err).Reason {
+	case kverror.ReasonNotAllowed, kverror.ReasonNotKnown, kverror.ReasonBadCredentials:
 		return false
 	}
 	return true

@@ -6,12 +6,12 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func notServing(reason, name string, s adminv1.NodeStatus_State, why string) *fault.Error {
-	return fault.Errorf(codes.Unavailable, reason, "node %s is %s: %s", name, topology.StateText(s), why)
+func notServing(reason, name string, s adminv1.NodeStatus_State, why string) *kverror.Error {
+	return kverror.Errorf(codes.Unavailable, reason, "node %s is %s: %s", name, topology.StateText(s), why)
 }
 
 // gauge registers a gauge whose value is computed at each scrape.

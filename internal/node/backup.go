@@ -16,7 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -33,7 +33,7 @@ const progressEvery = time.Second
 
 func (s *backupService) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingServer[adminv1.RunResponse]) error {
 	if !s.running.TryLock() {
-		return fault.Errorf(codes.Aborted, "BACKUP_RUNNING", "%s is making a backup already", s.node.cfg.Name)
+		return kverror.Errorf(codes.Aborted, "BACKUP_RUNNING", "%s is making a backup already", s.node.cfg.Name)
 	}
 	defer s.running.Unlock()
 	ctx := stream.Context()
@@ -79,7 +79,7 @@ func (s *backupService) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingSe
 // ReadBack reads a backup of another node, and then deletes those that the schedule no longer keeps.
 func (s *backupService) ReadBack(r *adminv1.ReadBackRequest, stream grpc.ServerStreamingServer[adminv1.ReadBackResponse]) error {
 	if !s.reading.TryLock() {
-		return fault.Errorf(codes.Aborted, "BACKUP_RUNNING", "%s is reading a backup already", s.node.cfg.Name)
+		return kverror.Errorf(codes.Aborted, "BACKUP_RUNNING", "%s is reading a backup already", s.node.cfg.Name)
 	}
 	defer s.reading.Unlock()
 	ctx := stream.Context()
@@ -117,7 +117,7 @@ func (s *backupService) ReadBack(r *adminv1.ReadBackRequest, stream grpc.ServerS
 
 // backupFailed returns the error for the leader, which adds the name of the node.
 func backupFailed(err error) error {
-	return fault.Errorf(codes.FailedPrecondition, "BACKUP_FAILED", "%s", err)
+	return kverror.Errorf(codes.FailedPrecondition, "BACKUP_FAILED", "%s", err)
 }
 
 // scheduledBackup is a backup of the cluster's schedule.

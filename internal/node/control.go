@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -63,7 +63,7 @@ func (c leaderConn) Invoke(ctx context.Context, method string, request, response
 		answers <- got
 	}
 	addresses, repeatable := c.addresses(), rpc.Repeatable(method, request)
-	last := fault.Errorf(codes.Unavailable, fault.ReasonNoLeader, "no orchestrator is known")
+	last := kverror.Errorf(codes.Unavailable, kverror.ReasonNoLeader, "no orchestrator is known")
 	for waiting > 0 || len(addresses) > 0 {
 		if len(addresses) > 0 {
 			go ask(addresses[0])
@@ -81,15 +81,15 @@ func (c leaderConn) Invoke(ctx context.Context, method string, request, response
 				proto.Merge(response.(proto.Message), got.response)
 				return nil
 			}
-			e := fault.AsError(got.err)
+			e := kverror.AsError(got.err)
 			unanswered := e.Code == codes.Unavailable || e.Code == codes.DeadlineExceeded || e.Code == codes.Canceled
 			if !repeatable && unanswered && got.sent && !e.NothingDone() {
-				return fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "the change may have been made or not; orchestrator %s: %s", got.from, e.Message)
+				return kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "the change may have been made or not; orchestrator %s: %s", got.from, e.Message)
 			}
 			if !unanswered || ctx.Err() != nil {
 				return e
 			}
-			last = fault.Errorf(codes.Unavailable, fault.ReasonNoLeader, "no orchestrator answers for its leader; %s: %s", got.from, e.Message)
+			last = kverror.Errorf(codes.Unavailable, kverror.ReasonNoLeader, "no orchestrator answers for its leader; %s: %s", got.from, e.Message)
 		}
 	}
 	return last
@@ -123,7 +123,7 @@ func (n *Node) passOn(ctx context.Context, request any, info *grpc.UnaryServerIn
 		return here(ctx, request)
 	}
 	if err := n.leader.Invoke(ctx, info.FullMethod, request, response); err != nil {
-		if info.FullMethod == adminv1.ControlService_GetClusterStatus_FullMethodName && fault.AsError(err).Reason == fault.ReasonNoLeader {
+		if info.FullMethod == adminv1.ControlService_GetClusterStatus_FullMethodName && kverror.AsError(err).Reason == kverror.ReasonNoLeader {
 			return here(ctx, request)
 		}
 		return nil, err

@@ -15,9 +15,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
-	"github.com/kvasirdb/kvasir/internal/transport/position"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/witness"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -68,7 +68,7 @@ type registrar struct {
 	dial   rpc.Transport
 	bootID string
 	// found is how far the directory had got when the node last voted.
-	found position.Position
+	found witness.Position
 	// admits returns why the node must not follow the orchestrators that agreed on a topology, or nil.
 	admits func(*topology.Topology) error
 }
@@ -112,7 +112,7 @@ func (r *registrar) register(ctx context.Context, id identity) (identity, *topol
 // refused reports whether an orchestrator rejected the node for good. Otherwise the orchestrators could not
 // be reached or were not ready.
 func refused(err error) bool {
-	e := fault.AsError(err)
+	e := kverror.AsError(err)
 	switch e.Code {
 	case codes.InvalidArgument, codes.AlreadyExists, codes.NotFound:
 		return true
@@ -124,10 +124,10 @@ func refused(err error) bool {
 
 // expelled reports whether the cluster no longer accepts this data directory. Other refusals do not mean
 // that: they may come from an orchestrator of another cluster.
-func expelled(err error) bool { return fault.AsError(err).Reason == "NODE_REMOVED" }
+func expelled(err error) bool { return kverror.AsError(err).Reason == "NODE_REMOVED" }
 
 // isOldCopy reports whether the cluster has rejected this data directory as an old copy.
-func isOldCopy(err error) bool { return fault.AsError(err).Reason == "BOOT_REGRESSION" }
+func isOldCopy(err error) bool { return kverror.AsError(err).Reason == "BOOT_REGRESSION" }
 
 // orchestrators returns the addresses of all known orchestrators, each once.
 func orchestrators(seeds []string, t *topology.Topology) (out []string) {
@@ -182,7 +182,7 @@ func (n *Node) introduce(ctx context.Context) (registered bool, objection string
 func (n *Node) followable(t *topology.Topology) error {
 	now := n.topologiesNow()
 	if cur := now.current(); topology.Generation(t.Epoch) < topology.Generation(cur.Epoch) {
-		return fault.Errorf(codes.Unavailable, "GENERATION_OVER", "its orchestrators are of generation %d, the cluster was recovered and is in generation %d", topology.Generation(t.Epoch), topology.Generation(cur.Epoch))
+		return kverror.Errorf(codes.Unavailable, "GENERATION_OVER", "its orchestrators are of generation %d, the cluster was recovered and is in generation %d", topology.Generation(t.Epoch), topology.Generation(cur.Epoch))
 	}
 	return now.admits(t)
 }

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -71,12 +71,12 @@ func TestUnansweredChange(t *testing.T) {
 		reason string
 		asked  int32
 	}{
-		{"change, outcome unknown", fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "x"), false, fault.ReasonOutcomeUnknown, 0},
-		{"change, broken connection", nil, false, fault.ReasonOutcomeUnknown, 0},
-		{"change, no leader", fault.Errorf(codes.Unavailable, fault.ReasonNoLeader, "x"), false, fault.ReasonNoLeader, 1},
-		{"change, refused", fault.Errorf(codes.AlreadyExists, "NAMESPACE_EXISTS", "x"), false, "NAMESPACE_EXISTS", 0},
-		{"repeatable, outcome unknown", fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "x"), true, fault.ReasonNoLeader, 1},
-		{"repeatable, broken connection", nil, true, fault.ReasonNoLeader, 1},
+		{"change, outcome unknown", kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "x"), false, kverror.ReasonOutcomeUnknown, 0},
+		{"change, broken connection", nil, false, kverror.ReasonOutcomeUnknown, 0},
+		{"change, no leader", kverror.Errorf(codes.Unavailable, kverror.ReasonNoLeader, "x"), false, kverror.ReasonNoLeader, 1},
+		{"change, refused", kverror.Errorf(codes.AlreadyExists, "NAMESPACE_EXISTS", "x"), false, "NAMESPACE_EXISTS", 0},
+		{"repeatable, outcome unknown", kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "x"), true, kverror.ReasonNoLeader, 1},
+		{"repeatable, broken connection", nil, true, kverror.ReasonNoLeader, 1},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			gone, err := net.Listen("tcp", "127.0.0.1:0")
@@ -84,7 +84,7 @@ func TestUnansweredChange(t *testing.T) {
 				t.Fatal(err)
 			}
 			gone.Close()
-			first, second := &fakeControl{err: tc.first}, &fakeControl{err: fault.Errorf(codes.Unavailable, fault.ReasonNoLeader, "no leader")}
+			first, second := &fakeControl{err: tc.first}, &fakeControl{err: kverror.Errorf(codes.Unavailable, kverror.ReasonNoLeader, "no leader")}
 			// Nobody listens at the first address, so nothing is ever sent there.
 			leader := leaderAt(gone.Addr().String(), first.serve(t), second.serve(t))
 			if tc.again {
@@ -92,7 +92,7 @@ func TestUnansweredChange(t *testing.T) {
 			} else {
 				_, err = leader.CreateNamespace(t.Context(), &adminv1.CreateNamespaceRequest{})
 			}
-			if e := fault.AsError(err); e == nil || e.Reason != tc.reason || first.calls.Load() != 1 || second.calls.Load() != tc.asked {
+			if e := kverror.AsError(err); e == nil || e.Reason != tc.reason || first.calls.Load() != 1 || second.calls.Load() != tc.asked {
 				t.Errorf("error %v, asked %d and %d times; want %s, 1 and %d", e, first.calls.Load(), second.calls.Load(), tc.reason, tc.asked)
 			}
 		})
@@ -107,11 +107,11 @@ func TestSilentOrchestrators(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	answers := &fakeControl{err: fault.Errorf(codes.AlreadyExists, "NAMESPACE_EXISTS", "x")}
+	answers := &fakeControl{err: kverror.Errorf(codes.AlreadyExists, "NAMESPACE_EXISTS", "x")}
 	began := time.Now()
 	leader := leaderAt(silent.Addr().String(), silent.Addr().String(), silent.Addr().String(), answers.serve(t))
 	_, err = leader.HoldBack(t.Context(), &adminv1.HoldBackRequest{})
-	if fault.AsError(err).Reason != "NAMESPACE_EXISTS" || time.Since(began) > orchestratorTimeout {
+	if kverror.AsError(err).Reason != "NAMESPACE_EXISTS" || time.Since(began) > orchestratorTimeout {
 		t.Errorf("%v after %v", err, time.Since(began))
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -53,15 +53,15 @@ func (n *Node) askForLevel(level topology.Level) error {
 	if err == nil {
 		err = n.topologies.refresh(ctx, resp.GetEpoch())
 	}
-	switch e := fault.AsError(err); {
+	switch e := kverror.AsError(err); {
 	case err == nil:
 		return nil
 	case e.Code == codes.Unimplemented:
-		err = fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware, "transactions need newer software on every node and orchestrator: upgrade the orchestrators first")
-	case e.Reason == fault.ReasonOlderSoftware:
+		err = kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "transactions need newer software on every node and orchestrator: upgrade the orchestrators first")
+	case e.Reason == kverror.ReasonOlderSoftware:
 		err = e
 	default:
-		err = fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "the orchestrators have to agree before the first transaction of a cluster: %s", e.Message)
+		err = kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the orchestrators have to agree before the first transaction of a cluster: %s", e.Message)
 	}
 	n.raising.refused.Store(&levelRefusal{err, time.Now()})
 	return err

@@ -34,8 +34,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
-	"github.com/kvasirdb/kvasir/internal/transport/position"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/witness"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -67,7 +67,7 @@ type Node struct {
 	scrubber    *scrubber
 	// copyGuard and positions find out whether the directory is an old copy.
 	copyGuard *copyGuard
-	positions *position.Keeper
+	positions *witness.Keeper
 	// namespaces are those of the topology when the records of dropped ones were last deleted.
 	namespaces []uint32
 
@@ -294,7 +294,7 @@ func (n *Node) serve(run context.Context) error {
 	n.copies = handoff.NewCopyCompleter(handoff.CopyCompleterConfig{Filler: n.filler, Leased: n.reporting.leased, Clock: cfg.Seams.BootClock})
 	n.scrubber = newScrubber(n)
 	var err error
-	if n.positions, err = position.OpenKeeper(position.KeeperConfig{
+	if n.positions, err = witness.OpenKeeper(witness.KeeperConfig{
 		FS: cfg.Seams.FS, Dir: cfg.DataDir, Cluster: func() string { return n.id.ClusterID }, Removed: func(node uint64) bool { return n.fence.Topology().Removed(node) }, Logger: cfg.Logger,
 	}); err != nil {
 		return err

@@ -18,8 +18,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
-	"github.com/kvasirdb/kvasir/internal/transport/position"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/witness"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -30,7 +30,7 @@ type directoryState struct {
 	BootID string `json:"boot_id,omitempty"`
 	// Found is how far the directory had got when the node last voted. It is set from a start until the node votes, so
 	// that an old copy does not look newer after each attempt to start with it.
-	Found *position.Position `json:"found,omitempty"`
+	Found *witness.Position `json:"found,omitempty"`
 	// OldCopy is why the directory is an old copy, or "". SetAside is set once an empty one is to take its place.
 	OldCopy  string `json:"old_copy,omitempty"`
 	SetAside bool   `json:"set_aside,omitempty"`
@@ -54,7 +54,7 @@ func loadDirectoryState(s *storage.Store) (d directoryState, _ error) {
 		return d, nil
 	}
 	e := s.FoundExtent()
-	d.Found = &position.Position{Boot: d.Boot, BootID: d.BootID, Reserved: e.Reserved, Mark: e.Mark}
+	d.Found = &witness.Position{Boot: d.Boot, BootID: d.BootID, Reserved: e.Reserved, Mark: e.Mark}
 	return d, d.save(s)
 }
 
@@ -85,7 +85,7 @@ const (
 type copyGuard struct {
 	node  *Node
 	boot  uint64
-	found position.Position
+	found witness.Position
 	// refusal is why the node does not vote, or nil.
 	refusal atomic.Pointer[refusal]
 	// wake holds a token when there may be something to decide.
@@ -111,7 +111,7 @@ type copyGuard struct {
 		registered, led bool
 		// objection is why the directory is an old copy, or "".
 		objection string
-		answers   map[witness]*testimony
+		answers   map[witnessConn]*testimony
 	}
 }
 
@@ -121,8 +121,8 @@ type refusal struct {
 	why   string
 }
 
-// witness is a process that notes how far directories have got: a node, or the orchestrator at an address.
-type witness struct {
+// witnessConn is a process that notes how far directories have got: a node, or the orchestrator at an address.
+type witnessConn struct {
 	node         uint64
 	orchestrator string
 }
@@ -134,7 +134,7 @@ type testimony struct {
 	// informed is set if it has answered, and has a note about the directory.
 	informed, confirmed bool
 	// told is the last position that the witness was told, and toldAt when.
-	told   position.Position
+	told   witness.Position
 	toldAt time.Time
 }
 
@@ -145,7 +145,7 @@ func newCopyGuard(n *Node, registered bool, objection string) (*copyGuard, error
 		wake: make(chan struct{}, 1), asked: make(chan struct{}), voting: make(chan struct{}), renew: make(chan struct{}),
 	}
 	g.startAgain = sync.OnceFunc(func() { close(g.renew) })
-	g.mu.registered, g.mu.led, g.mu.answers = registered, registered || objection != "", map[witness]*testimony{}
+	g.mu.registered, g.mu.led, g.mu.answers = registered, registered || objection != "", map[witnessConn]*testimony{}
 	g.mu.objection = cmp.Or(g.state.OldCopy, objection)
 	g.refuse(adminv1.NodeStatus_STATE_STARTING, "finds out whether its data directory is an old copy")
 	var err error
@@ -199,15 +199,15 @@ func (g *copyGuard) run(ctx context.Context) error {
 }
 
 // witnesses returns all witnesses of the node's directory.
-func (g *copyGuard) witnesses(t *topology.Topology) (all []witness) {
+func (g *copyGuard) witnesses(t *topology.Topology) (all []witnessConn) {
 	if t != g.known {
 		g.known, g.nodes = t, t.Witnesses(g.node.id.Incarnation)
 	}
 	for _, n := range g.nodes {
-		all = append(all, witness{node: n})
+		all = append(all, witnessConn{node: n})
 	}
 	for _, address := range g.node.topologies.orchestrators() {
-		all = append(all, witness{orchestrator: address})
+		all = append(all, witnessConn{orchestrator: address})
 	}
 	return all
 }
@@ -215,10 +215,10 @@ func (g *copyGuard) witnesses(t *topology.Topology) (all []witness) {
 // ask sends a question to each witness that has not confirmed the position yet, or has not been told the present one.
 func (g *copyGuard) ask(ctx context.Context, t *topology.Topology) {
 	r := &adminv1.CompareRequest{ClusterId: g.node.id.ClusterID, Incarnation: g.node.id.Incarnation, Found: g.found.Proto(), BootId: g.node.registrar.bootID}
-	now := position.Position{}
+	now := witness.Position{}
 	if g.refusal.Load() == nil {
 		e := g.node.store.Extent()
-		now = position.Position{Boot: g.state.Boot, BootID: g.state.BootID, Reserved: e.Reserved, Mark: e.Mark}
+		now = witness.Position{Boot: g.state.Boot, BootID: g.state.BootID, Reserved: e.Reserved, Mark: e.Mark}
 		r.Now = now.Proto()
 	}
 	g.mu.Lock()
@@ -244,7 +244,7 @@ func (g *copyGuard) ask(ctx context.Context, t *topology.Topology) {
 }
 
 // connect returns a function that returns the connection to a witness.
-func (g *copyGuard) connect(w witness) func(context.Context) (*grpc.ClientConn, error) {
+func (g *copyGuard) connect(w witnessConn) func(context.Context) (*grpc.ClientConn, error) {
 	if w.node == 0 {
 		cc, err := g.conns[w.orchestrator], error(nil)
 		if cc == nil {
@@ -268,13 +268,13 @@ func (g *copyGuard) connect(w witness) func(context.Context) (*grpc.ClientConn, 
 
 // compare asks a witness. Until the node votes, it also adopts the topology of each node that answers. The topology in an
 // old copy is old, too: it may name replicas that have given their vnodes away, and that know nothing of later writes.
-func (g *copyGuard) compare(ctx context.Context, w witness, connect func(context.Context) (*grpc.ClientConn, error), r *adminv1.CompareRequest) (*adminv1.CompareResponse, error) {
+func (g *copyGuard) compare(ctx context.Context, w witnessConn, connect func(context.Context) (*grpc.ClientConn, error), r *adminv1.CompareRequest) (*adminv1.CompareResponse, error) {
 	cc, err := connect(ctx)
 	if err != nil {
 		return nil, err
 	}
 	resp, err := adminv1.NewPositionServiceClient(cc).Compare(ctx, r)
-	if err != nil && fault.AsError(err).Code == codes.Unimplemented {
+	if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
 		resp, err = &adminv1.CompareResponse{Confirmed: true}, nil // it is of an older version, which knows nothing of positions
 	}
 	l := g.node.peers.link(w.node)
@@ -288,7 +288,7 @@ func (g *copyGuard) compare(ctx context.Context, w witness, connect func(context
 }
 
 // answered notes what a witness has answered after it was told a position.
-func (g *copyGuard) answered(w witness, a *testimony, told position.Position, resp *adminv1.CompareResponse, err error) {
+func (g *copyGuard) answered(w witnessConn, a *testimony, told witness.Position, resp *adminv1.CompareResponse, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	a.busy, a.tried, a.heard = false, true, err == nil

@@ -16,8 +16,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -192,7 +192,7 @@ func (p *peers) connect(n *topology.Node, address string) *replicaLink {
 	}
 	cfg.Greeted = func(md metadata.MD) error {
 		if who := first(md, rpc.MDIncarnation); who != strconv.FormatUint(target, 10) {
-			return fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "#%s answers in place of #%d", who, target)
+			return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "#%s answers in place of #%d", who, target)
 		}
 		if first(md, mdKnowsChanges) == "" {
 			p.olderNodes.Store(target, true)
@@ -219,10 +219,10 @@ func first(md metadata.MD, key string) string {
 // greet refuses a link from another cluster, or one that was meant for another node.
 func (p *peers) greet(md metadata.MD) error {
 	if c := first(md, rpc.MDCluster); c != p.cluster {
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "this node belongs to cluster %s, and the caller to cluster %s", p.cluster, c)
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this node belongs to cluster %s, and the caller to cluster %s", p.cluster, c)
 	}
 	if t := first(md, mdTarget); t != strconv.FormatUint(p.self, 10) {
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "this is #%d, and the caller expects #%s", p.self, t)
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this is #%d, and the caller expects #%s", p.self, t)
 	}
 	return nil
 }
@@ -286,7 +286,7 @@ func (p *peers) Go(node uint64, call *replicav1.Call, deadline time.Time, done f
 }
 
 func errNoLink(node uint64) error {
-	return fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "this node has no connection to #%d", node)
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "this node has no connection to #%d", node)
 }
 
 // Alive reports whether a node is expected to answer.
@@ -330,7 +330,7 @@ func (p *peers) applied(ctx context.Context, node uint64) (uint64, error) {
 		return 0, err
 	}
 	if got := resp.GetStatus().GetIncarnation(); got != node {
-		return 0, fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "#%d answers in place of #%d", got, node)
+		return 0, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "#%d answers in place of #%d", got, node)
 	}
 	return resp.GetStatus().GetEpoch(), nil
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -66,7 +66,7 @@ func (s *reportService) Report(r *kvv1.ReportRequest, stream grpc.ServerStreamin
 	err := s.report(r, stream)
 	result := "ok"
 	if err != nil {
-		result = fault.AsError(err).Code.String()
+		result = kverror.AsError(err).Code.String()
 	}
 	s.reports.WithLabelValues(result).Inc()
 	return err
@@ -79,10 +79,10 @@ func (s *reportService) report(r *kvv1.ReportRequest, stream grpc.ServerStreamin
 	}
 	q, err := report.Compile(r.GetQuery())
 	if err != nil {
-		return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "report: %s", err).With("field", "query")
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "report: %s", err).With("field", "query")
 	}
 	if !s.admit.TryAcquire(1) {
-		return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "node %s is answering as many reports as it can (%d)", n.cfg.Name, maxReports).With("limit", maxReports).RetryIn(time.Second)
+		return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "node %s is answering as many reports as it can (%d)", n.cfg.Name, maxReports).With("limit", maxReports).RetryIn(time.Second)
 	}
 	defer s.admit.Release(1)
 	if reading := n.cfg.LongReads; reading != nil {
@@ -106,7 +106,7 @@ func (s *reportService) report(r *kvv1.ReportRequest, stream grpc.ServerStreamin
 	}
 	defer moment.Close()
 	if !c.kept(n.fence.Topology(), n.id.Incarnation) {
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonNotInSync, "the copies of namespace %s on %s changed when the report began: try again", r.GetNamespace(), n.cfg.Name)
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync, "the copies of namespace %s on %s changed when the report began: try again", r.GetNamespace(), n.cfg.Name)
 	}
 	if err := stream.Send(&kvv1.ReportResponse{Part: &kvv1.ReportResponse_Snapshot{Snapshot: c.header}}); err != nil {
 		return err
@@ -142,11 +142,11 @@ func (s *reportService) choose(r *kvv1.ReportRequest) (*chosen, error) {
 	n := s.node
 	t := n.fence.Topology()
 	if !t.Formed() {
-		return nil, fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "the ring has not formed yet")
+		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the ring has not formed yet")
 	}
 	ns := t.Namespace(r.GetNamespace())
 	if ns == nil {
-		return nil, fault.AsError(topology.ErrNamespaceNotFound(r.GetNamespace()))
+		return nil, kverror.AsError(topology.ErrNamespaceNotFound(r.GetNamespace()))
 	}
 	vnodes := slices.Compact(slices.Sorted(slices.Values(r.GetVnodes())))
 	if len(vnodes) == 0 {
@@ -167,13 +167,13 @@ func (s *reportService) choose(r *kvv1.ReportRequest) (*chosen, error) {
 	most := time.Duration(r.GetMaxStalenessMs()) * time.Millisecond
 	for _, v := range vnodes {
 		if v >= t.Vnodes {
-			return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "vnode %d does not exist: the ring has %d", v, t.Vnodes).With("field", "vnodes")
+			return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "vnode %d does not exist: the ring has %d", v, t.Vnodes).With("field", "vnodes")
 		}
 		c, ok := t.Copy(v, ns.ID, n.id.Incarnation)
 		out.since = append(out.since, c.Since)
 		switch {
 		case !ok:
-			e := fault.Errorf(codes.FailedPrecondition, fault.ReasonNotOwner, "node %s has no copy of vnode %d of namespace %s", n.cfg.Name, v, ns.Name)
+			e := kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotOwner, "node %s has no copy of vnode %d of namespace %s", n.cfg.Name, v, ns.Name)
 			e.Epoch = t.Epoch
 			return nil, e
 		case n.reporting.leased(t, c):
@@ -203,7 +203,7 @@ func (s *reportService) notInSync(t *topology.Topology, ns *topology.Namespace, 
 		behind = fmt.Sprintf("all is in it that was acknowledged %s ago", p.Behind.Round(time.Millisecond))
 		remedy += fmt.Sprintf(", or allow --max-staleness (%s were allowed)", most)
 	}
-	return fault.Errorf(codes.FailedPrecondition, fault.ReasonNotInSync, "the copy of vnode %d of namespace %s on %s %s, and %s: %s", p.Vnode, ns.Name, n.cfg.Name, why, behind, remedy).
+	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync, "the copy of vnode %d of namespace %s on %s %s, and %s: %s", p.Vnode, ns.Name, n.cfg.Name, why, behind, remedy).
 		With("vnode", p.Vnode).With("node", n.cfg.Name).With("state", c.State).With("epoch", t.Epoch)
 }
 
@@ -259,9 +259,9 @@ func (a *answer) run(moment *storage.Snapshot, reading uint64, c *chosen) error 
 func storeError(node string, err error) error {
 	switch {
 	case errors.Is(err, report.ErrTooLarge):
-		return fault.Errorf(codes.ResourceExhausted, fault.ReasonReportTooLarge, "%s", err)
+		return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonReportTooLarge, "%s", err)
 	case errors.Is(err, storage.ErrCorrupt):
-		return fault.Errorf(codes.DataLoss, fault.ReasonCorrupt, "node %s: %s", node, err)
+		return kverror.Errorf(codes.DataLoss, kverror.ReasonCorrupt, "node %s: %s", node, err)
 	}
 	return err
 }

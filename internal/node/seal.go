@@ -13,7 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -42,13 +42,13 @@ func loadSeal(s *storage.Store) (*adminv1.Seal, error) {
 func (t *topologies) admits(next *topology.Topology) error {
 	cur, g := t.current(), topology.Generation(next.Epoch)
 	if cur.Epoch != 0 && g == topology.Generation(cur.Epoch) && next.Recovery != cur.Recovery {
-		return fault.Errorf(codes.Unavailable, "OTHER_RECOVERY", "epoch %s belongs to recovery %q, and this node follows recovery %q: two recoveries began generation %d", topology.EpochString(next.Epoch), next.Recovery, cur.Recovery, g)
+		return kverror.Errorf(codes.Unavailable, "OTHER_RECOVERY", "epoch %s belongs to recovery %q, and this node follows recovery %q: two recoveries began generation %d", topology.EpochString(next.Epoch), next.Recovery, cur.Recovery, g)
 	}
 	s := t.seal.Load()
 	if s == nil || mutant.On("seal-ignored") || g > s.GetGeneration() || g == s.GetGeneration() && next.Recovery == s.GetRecovery() {
 		return nil
 	}
-	return fault.Errorf(codes.Unavailable, "SEALED", "this node is sealed for generation %d of recovery %s, and does not accept epoch %s", s.GetGeneration(), s.GetRecovery(), topology.EpochString(next.Epoch))
+	return kverror.Errorf(codes.Unavailable, "SEALED", "this node is sealed for generation %d of recovery %s, and does not accept epoch %s", s.GetGeneration(), s.GetRecovery(), topology.EpochString(next.Epoch))
 }
 
 // pendingSeal returns the seal of the generation that the node waits for, or nil.
@@ -63,14 +63,14 @@ func (t *topologies) pendingSeal() *adminv1.Seal {
 // based on this topology and must find the same one whenever it asks.
 func (t *topologies) setSeal(ctx context.Context, s *adminv1.Seal) error {
 	if s.GetRecovery() == "" || s.GetGeneration() == 0 {
-		return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "a seal names a recovery and its generation")
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "a seal names a recovery and its generation")
 	}
 	if err := t.writeSeal(s); err != nil {
 		return err
 	}
 	for t.kept.Load() < t.current().Epoch {
 		if !await(ctx, time.After(20*time.Millisecond)) {
-			return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "the node is sealed, but its topology is not on its disk yet")
+			return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the node is sealed, but its topology is not on its disk yet")
 		}
 	}
 	return nil
@@ -80,7 +80,7 @@ func (t *topologies) writeSeal(s *adminv1.Seal) error {
 	t.adopting <- struct{}{} // nothing is adopted in between
 	defer func() { <-t.adopting }()
 	if cur := t.current(); topology.Generation(cur.Epoch) >= s.GetGeneration() {
-		return fault.Errorf(codes.Aborted, "GENERATION_BEGUN", "this node already is in generation %d, at epoch %s", topology.Generation(cur.Epoch), topology.EpochString(cur.Epoch))
+		return kverror.Errorf(codes.Aborted, "GENERATION_BEGUN", "this node already is in generation %d, at epoch %s", topology.Generation(cur.Epoch), topology.EpochString(cur.Epoch))
 	}
 	have := t.seal.Load()
 	switch {
@@ -89,7 +89,7 @@ func (t *topologies) writeSeal(s *adminv1.Seal) error {
 			return nil
 		}
 	case have.GetGeneration() >= s.GetGeneration():
-		return fault.Errorf(codes.Aborted, "SEALED", "this node is sealed for recovery %s, of generation %d, which %s began", have.GetRecovery(), have.GetGeneration(), have.GetBy())
+		return kverror.Errorf(codes.Aborted, "SEALED", "this node is sealed for recovery %s, of generation %d, which %s began", have.GetRecovery(), have.GetGeneration(), have.GetBy())
 	}
 	b, err := proto.Marshal(s)
 	if err != nil {
@@ -116,7 +116,7 @@ func (s recoveryService) GetRecoveryState(context.Context, *adminv1.GetRecoveryS
 
 func (s recoveryService) Seal(ctx context.Context, r *adminv1.SealRequest) (*adminv1.SealResponse, error) {
 	if id := s.node.id.ClusterID; r.GetClusterId() != id {
-		return nil, fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "this is cluster %s, not %s", id, r.GetClusterId())
+		return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this is cluster %s, not %s", id, r.GetClusterId())
 	}
 	if err := s.node.topologies.setSeal(ctx, r.GetSeal()); err != nil {
 		return nil, err

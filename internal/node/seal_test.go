@@ -11,7 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -59,7 +59,7 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
 		err := tops.setSeal(ctx, &adminv1.Seal{Recovery: recovery, Generation: generation})
-		if got := fault.AsError(err); (got == nil) != (reason == "") || got != nil && got.Reason != reason {
+		if got := kverror.AsError(err); (got == nil) != (reason == "") || got != nil && got.Reason != reason {
 			t.Errorf("seal for %s, %d: %v, want %q", recovery, generation, err, reason)
 		}
 	}
@@ -73,7 +73,7 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 	if tops.pendingSeal() != nil {
 		t.Error("sealed without a seal")
 	}
-	seal("", 1, fault.ReasonBadRequest)
+	seal("", 1, kverror.ReasonBadRequest)
 	seal("a", 1, "")
 	seal("a", 1, "") // again
 	seal("b", 1, "SEALED")
@@ -102,7 +102,7 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 	// One that is not sealed follows one recovery of a generation, too.
 	tops = newTopologies(store, replica.NewFence(top(first|3, "a")), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
 	tops.adopted = func(*topology.Topology) {}
-	if err := tops.adopt(top(first|4, "b")); fault.AsError(err) == nil || tops.current().Epoch != first|3 {
+	if err := tops.adopt(top(first|4, "b")); kverror.AsError(err) == nil || tops.current().Epoch != first|3 {
 		t.Errorf("another recovery of the generation: %v", err)
 	}
 }

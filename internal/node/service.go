@@ -14,7 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -180,7 +180,7 @@ func (s kvService) serveKey(ctx context.Context, a arrival, c *kvv1.SessionCall,
 // replyTo completes the reply to a call. If err is not nil, the reply contains err instead of r.
 func replyTo(c *kvv1.SessionCall, r *kvv1.SessionReply, err error) *kvv1.SessionReply {
 	if err != nil {
-		r = &kvv1.SessionReply{Error: fault.AsError(err).Proto()}
+		r = &kvv1.SessionReply{Error: kverror.AsError(err).Proto()}
 	}
 	r.Id = c.GetId()
 	return r
@@ -203,7 +203,7 @@ func (s kvService) thin(a arrival, calls []*kvv1.SessionCall, reply func(*kvv1.S
 	}
 	if len(refused) > 0 {
 		waited, _ := s.waited(time.Now(), a, refused[0])
-		err := fault.AsError(s.Coordinator.Full(len(refused), waited)).Proto() // one for all: they are to cost little
+		err := kverror.AsError(s.Coordinator.Full(len(refused), waited)).Proto() // one for all: they are to cost little
 		for _, c := range refused {
 			reply(&kvv1.SessionReply{Id: c.GetId(), Error: err})
 		}
@@ -245,7 +245,7 @@ func (s kvService) serve(ctx context.Context, a arrival, c *kvv1.SessionCall) *k
 			UptimeMs: uint64(s.node.uptime().Milliseconds()),
 		}}
 	default:
-		err = fault.Errorf(codes.Unimplemented, fault.ReasonUnknownOperation, "this node does not know the operation: upgrade it")
+		err = kverror.Errorf(codes.Unimplemented, kverror.ReasonUnknownOperation, "this node does not know the operation: upgrade it")
 	}
 	return replyTo(c, reply, err)
 }
@@ -343,10 +343,10 @@ const watchInterval = 2 * time.Second
 func (s topologyService) check(clusterID string) error {
 	t := s.node.fence.Topology()
 	if t.Epoch == 0 {
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this node has no topology yet: it waits for an orchestrator")
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "this node has no topology yet: it waits for an orchestrator")
 	}
 	if clusterID != "" && clusterID != t.ClusterID {
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "this is cluster %s, not %s", t.ClusterID, clusterID)
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this is cluster %s, not %s", t.ClusterID, clusterID)
 	}
 	return nil
 }
@@ -384,7 +384,7 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 		case <-stream.Context().Done():
 			return stream.Context().Err()
 		case <-s.node.stopping:
-			return fault.Errorf(codes.Unavailable, fault.ReasonStopping, "the node is stopping")
+			return kverror.Errorf(codes.Unavailable, kverror.ReasonStopping, "the node is stopping")
 		case <-changed:
 		case <-s.node.healthChanged():
 		case <-tick.C:

@@ -10,7 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -81,16 +81,16 @@ func (n *Node) refuse() error {
 	default:
 		return nil
 	}
-	return notServing(fault.ReasonNotReady, n.cfg.Name, s, reason)
+	return notServing(kverror.ReasonNotReady, n.cfg.Name, s, reason)
 }
 
 // refuseClients is refuse for those who can go elsewhere.
 func (n *Node) refuseClients() error {
 	if n.cfg.role() == topology.Reporting {
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "node %s is a reporting node: it answers only reports; use a data node for reads and writes", n.cfg.Name)
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "node %s is a reporting node: it answers only reports; use a data node for reads and writes", n.cfg.Name)
 	}
 	if s, reason := n.state(); s == adminv1.NodeStatus_STATE_STOPPING {
-		return notServing(fault.ReasonStopping, n.cfg.Name, s, reason)
+		return notServing(kverror.ReasonStopping, n.cfg.Name, s, reason)
 	}
 	return n.refuse()
 }

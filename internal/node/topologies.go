@@ -18,8 +18,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/follower"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/topowatch"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -51,7 +51,7 @@ func loadTopology(s *storage.Store) (*topology.Topology, error) {
 type topologies struct {
 	store     *storage.Store
 	fence     *replica.Fence
-	follower  follower.Follower
+	follower  topowatch.Follower
 	logger    *slog.Logger
 	clusterID string
 	// seeds are the configured orchestrators.
@@ -98,7 +98,7 @@ func newTopologies(store *storage.Store, fence *replica.Fence, seal *adminv1.Sea
 		store: store, fence: fence, clusterID: clusterID, seeds: seeds, logger: logger,
 		adopting: make(chan struct{}, 1), asking: make(chan struct{}, maxAsking), pace: rate.NewLimiter(keepBytes, 2*keepBytes),
 	}
-	t.follower = follower.Follower{Transport: dial, ClusterID: clusterID, Refetched: t.refetched}
+	t.follower = topowatch.Follower{Transport: dial, ClusterID: clusterID, Refetched: t.refetched}
 	t.mu.changed = make(chan struct{})
 	t.contact.heard.Store(time.Now().UnixNano())
 	t.seal.Store(seal)
@@ -240,7 +240,7 @@ func (t *topologies) run(ctx context.Context) {
 }
 
 // take adopts what an orchestrator has sent.
-func (t *topologies) take(ctx context.Context, u follower.Update) error {
+func (t *topologies) take(ctx context.Context, u topowatch.Update) error {
 	t.contact.heard.Store(time.Now().UnixNano())
 	t.setHealth(u.Health)
 	if err := t.adopt(u.Topology); err != nil {

@@ -3,7 +3,7 @@ package node
 import (
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // wayTo returns the address at which this node reaches a process of the cluster, for clients that cannot
@@ -27,7 +27,7 @@ func (n *Node) wayTo(address string) (string, error) {
 		if l := n.peers.link(p.Incarnation); l != nil && l.Up() {
 			return l.Address(), nil
 		}
-		return "", fault.Errorf(codes.Unavailable, fault.ReasonNoWay, "node %s does not answer node %s", p.Name, n.cfg.Name).With("node", p.Name)
+		return "", kverror.Errorf(codes.Unavailable, kverror.ReasonNoWay, "node %s does not answer node %s", p.Name, n.cfg.Name).With("node", p.Name)
 	}
-	return "", fault.Errorf(codes.NotFound, fault.ReasonNoWay, "no process of the cluster has the address %q", address).With("address", address)
+	return "", kverror.Errorf(codes.NotFound, kverror.ReasonNoWay, "no process of the cluster has the address %q", address).With("address", address)
 }

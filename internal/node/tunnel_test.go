@@ -14,7 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -101,13 +101,13 @@ func TestClientOutsideOfTheNetwork(t *testing.T) {
 		}
 	}
 	// Nobody is led out of the cluster.
-	if _, err := processAt(ctx, ways, "elsewhere:7400"); fault.AsError(err).Message != `no process of the cluster has the address "elsewhere:7400"` {
+	if _, err := processAt(ctx, ways, "elsewhere:7400"); kverror.AsError(err).Message != `no process of the cluster has the address "elsewhere:7400"` {
 		t.Errorf("an address that no process has: %v", err)
 	}
 	nodes["report1"].Stop()
 	eventually(ctx, t, "node1 says that report1 is gone", func() error {
 		_, err := processAt(ctx, ways, "report1:7400")
-		if fault.AsError(err).Message == "node report1 does not answer node node1" {
+		if kverror.AsError(err).Message == "node report1 does not answer node node1" {
 			return nil
 		}
 		return cmp.Or(err, errors.New("it answers"))

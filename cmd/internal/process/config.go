@@ -23,7 +23,7 @@ import (
 	"github.com/knadh/koanf/v2"
 	"github.com/spf13/pflag"
 
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -133,13 +133,13 @@ func (f field) isSize() bool {
 func (f field) plain(text string) (string, error) {
 	switch {
 	case f.isDuration():
-		d, err := spelling.Duration(text)
+		d, err := parse.Duration(text)
 		return d.String(), err
 	case f.isSize():
 		if _, err := strconv.ParseInt(text, 0, 64); err == nil {
 			return text, nil
 		}
-		n, err := spelling.Size(text)
+		n, err := parse.Size(text)
 		return strconv.FormatInt(n, 10), err
 	case f.value.Kind() == reflect.Slice:
 		return strings.Join(trimmed(strings.Split(text, ",")), ","), nil
@@ -211,9 +211,9 @@ func load(cfg any, path, envPrefix string, environ func() []string, flags *pflag
 			err = unknown(k, keys)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("configuration file %s: %w", path, spelling.ExplainYAML(text, err))
+			return nil, fmt.Errorf("configuration file %s: %w", path, parse.ExplainYAML(text, err))
 		}
-		if line := spelling.SecondYAMLDocument(text); line > 0 { // no error, because processes have started with such files
+		if line := parse.SecondYAMLDocument(text); line > 0 { // no error, because processes have started with such files
 			warnings = append(warnings, fmt.Sprintf("configuration file %s: the settings from line %d on are ignored: delete the line --- before them", path, line))
 		}
 	}
@@ -301,7 +301,7 @@ func aboutVariables(strange, keys []string, envPrefix string) (warnings []string
 		known = append(known, envPrefix+strings.ToUpper(strings.ReplaceAll(key, ".", "__")))
 	}
 	for _, name := range slices.Sorted(slices.Values(strange)) {
-		if like := spelling.Nearest(name, known); like != "" {
+		if like := parse.Nearest(name, known); like != "" {
 			warnings = append(warnings, fmt.Sprintf("unknown environment variable %s is ignored: did you mean %s?", name, like))
 		} else {
 			others = append(others, name)
@@ -356,7 +356,7 @@ func unknown(k *koanf.Koanf, keys []string) error {
 		}
 		if slices.ContainsFunc(keys, func(key string) bool { return strings.HasPrefix(key, have+".") }) {
 			errs = append(errs, fmt.Errorf("%s has no settings below it: indent them on the next lines, or delete it", have))
-		} else if like := spelling.Nearest(have, keys); like != "" {
+		} else if like := parse.Nearest(have, keys); like != "" {
 			errs = append(errs, fmt.Errorf("unknown key %q: did you mean %s?", have, like))
 		} else {
 			errs = append(errs, fmt.Errorf("unknown key %q", have))

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -31,7 +31,7 @@ type peer struct{ name, adminAddress string }
 func (w *Waiter) check(ctx context.Context, transport rpc.Transport) error {
 	t, err := w.ownTopology(ctx, transport)
 	if err != nil {
-		return fmt.Errorf("%w: %s", errNotServing, fault.AsError(err).Message)
+		return fmt.Errorf("%w: %s", errNotServing, kverror.AsError(err).Message)
 	}
 	// The first obstacle ends the other questions, since the peers cannot stop while this process announces that it does.
 	questions, ctx := errgroup.WithContext(ctx)

@@ -8,16 +8,16 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // accessChange is a change of who may do what, with the flags of the commands that make one.
 type accessChange struct {
-	term      *console.Terminal
-	cluster   *reach.Connection
+	term      *terminal.Terminal
+	cluster   *connect.Connection
 	dryRun    bool
 	ifVersion uint64
 	// next is what people may want to do after the change, or "".
@@ -55,7 +55,7 @@ func (c *accessChange) print(ctx context.Context, r *adminv1.ChangeAccessRequest
 	if err != nil {
 		return err
 	}
-	doc := console.Object{
+	doc := terminal.Object{
 		"version", resp.GetVersion(), "epoch", resp.GetEpoch(), "dry_run", c.dryRun, "what", resp.GetWhat(),
 		"behind", resp.GetBehind(), // nodes that act on the change when they are reached again
 		"warnings", resp.GetWarnings(),
@@ -79,12 +79,12 @@ include the others.`
 
 // grantCommand returns a command that grants rights to a user or role, or revokes them.
 func grantCommand(
-	term *console.Terminal, cluster *reach.Connection, cmd *cobra.Command,
+	term *terminal.Terminal, cluster *connect.Connection, cmd *cobra.Command,
 	of func(name string) *adminv1.AccessEdit, set func(*adminv1.AccessEdit, *adminv1.NamedGrant),
 ) *cobra.Command {
 	c, namespace := accessChange{term: term, cluster: cluster}, "default"
 	c.addFlags(cmd)
-	cmd.Flags().VarP(&console.Value[string]{Target: &namespace, Kind: "name", Text: namespace, Parse: func(s string) (string, error) {
+	cmd.Flags().VarP(&terminal.Value[string]{Target: &namespace, Kind: "name", Text: namespace, Parse: func(s string) (string, error) {
 		if s == topology.AllNamespaces {
 			return s, nil
 		}
@@ -93,10 +93,10 @@ func grantCommand(
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		rights, err := topology.ParseRights(args[1])
 		if err != nil {
-			return console.UsageError{Err: err}
+			return terminal.UsageError{Err: err}
 		}
 		if cmd.Flags().Changed("namespace") && namespace != topology.AllNamespaces && rights&topology.Operate != 0 {
-			return console.Usagef("operate is a right for the whole cluster, not for a namespace: leave out -n, or name operate in a command of its own")
+			return terminal.Usagef("operate is a right for the whole cluster, not for a namespace: leave out -n, or name operate in a command of its own")
 		}
 		var edits []*adminv1.AccessEdit
 		add := func(namespace string, rights topology.Rights) {

@@ -8,18 +8,18 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-func RoleAdd(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func RoleAdd(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(&cobra.Command{
 		Use: "add ROLE", Short: "Add a role", Example: "  kvctl role add readers",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			edit := reach.OfRole(args[0])
+			edit := connect.OfRole(args[0])
 			edit.Edit = &adminv1.AccessEdit_Add{Add: &adminv1.AddEdit{}}
 			c.next = fmt.Sprintf("give it rights with: kvctl role grant %[1]s read -n NAMESPACE\n"+
 				"and to users with:   kvctl user role give USER %[1]s\n", args[0])
@@ -28,7 +28,7 @@ func RoleAdd(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 	})
 }
 
-func RoleRm(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func RoleRm(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(term.AddYes(&cobra.Command{
 		Use: "rm ROLE", Short: "Remove a role, and take it from all users",
@@ -49,7 +49,7 @@ elsewhere --yes is required.`,
 					return err
 				}
 			}
-			edit := reach.OfRole(args[0])
+			edit := connect.OfRole(args[0])
 			edit.Edit = &adminv1.AccessEdit_Remove{Remove: &adminv1.RemoveEdit{}}
 			return c.apply(cmd.Context(), edit)
 		},
@@ -63,30 +63,30 @@ func haveIt(users int) string {
 	case 1:
 		return "1 user has"
 	}
-	return console.Plural(users, "user") + " have"
+	return terminal.Plural(users, "user") + " have"
 }
 
-func RoleGrant(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func RoleGrant(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return grantCommand(term, cluster, &cobra.Command{
 		Use: "grant ROLE RIGHTS", Short: "Give a role rights, and so all users who have it",
 		Long:    "Gives a role rights, in addition to those that it has.\n\n" + grantWords,
 		Example: "  kvctl role grant readers read -n '*'",
-	}, reach.OfRole, reach.SetGrant)
+	}, connect.OfRole, connect.SetGrant)
 }
 
-func RoleRevoke(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func RoleRevoke(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return grantCommand(term, cluster, &cobra.Command{
 		Use: "revoke ROLE RIGHTS", Short: "Take back rights of a role",
 		Long:    "Takes back rights of a role.\n\n" + grantWords,
 		Example: "  kvctl role revoke readers read -n '*'",
-	}, reach.OfRole, setRevoke)
+	}, connect.OfRole, setRevoke)
 }
 
-func (v *accessView) roleDoc(r *topologyv1.AccessRole) console.Object {
-	return console.Object{"name", r.GetName(), "grants", v.grants(r.GetGrants()), "users", v.usersWith(r.GetName())}
+func (v *accessView) roleDoc(r *topologyv1.AccessRole) terminal.Object {
+	return terminal.Object{"name", r.GetName(), "grants", v.grants(r.GetGrants()), "users", v.usersWith(r.GetName())}
 }
 
-func RoleLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func RoleLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the roles", Example: "  kvctl role ls",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -94,16 +94,16 @@ func RoleLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			t := console.NewTable("NAME", "RIGHTS", ">USERS")
+			t := terminal.NewTable("NAME", "RIGHTS", ">USERS")
 			for _, r := range v.GetRoles() {
 				t.Add(r.GetName(), grantsText(v.grants(r.GetGrants())), len(v.usersWith(r.GetName())))
 			}
-			return term.PrintList(console.Convert(v.GetRoles(), v.roleDoc), t, "there are no roles yet: add one with kvctl role add")
+			return term.PrintList(terminal.Convert(v.GetRoles(), v.roleDoc), t, "there are no roles yet: add one with kvctl role add")
 		},
 	}
 }
 
-func RoleShow(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func RoleShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "show ROLE", Short: "Show the rights of a role, and who has it", Example: "  kvctl role show readers",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -117,7 +117,7 @@ func RoleShow(term *console.Terminal, cluster *reach.Connection) *cobra.Command 
 			}
 			return term.Print(v.roleDoc(r), func(w io.Writer) {
 				users := cmp.Or(strings.Join(v.usersWith(r.GetName()), ", "), "-")
-				console.Fields(w, "name", r.GetName(), "rights", grantsText(v.grants(r.GetGrants())), "users", users)
+				terminal.Fields(w, "name", r.GetName(), "rights", grantsText(v.grants(r.GetGrants())), "users", users)
 			})
 		},
 	}

@@ -11,9 +11,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/transport/authority"
 )
 
@@ -24,7 +24,7 @@ func authorityFlag(cmd *cobra.Command, dir *string) {
 	cmd.Flags().StringVar(dir, "dir", defaultAuthority, "directory of the authority")
 }
 
-func TLSInit(term *console.Terminal, _ *reach.Connection) *cobra.Command {
+func TLSInit(term *terminal.Terminal, _ *connect.Connection) *cobra.Command {
 	var dir, name string
 	cmd := &cobra.Command{
 		Use: "init", Short: "Create the authority that signs a cluster's certificates",
@@ -40,7 +40,7 @@ copy in a safe place. An authority is valid for ten years, and is never replaced
 			if err != nil {
 				return err
 			}
-			d := console.Object{"cluster", a.Cluster, "ca", a.CertFile(), "key", a.KeyFile(), "expires_at", console.TimeDoc(a.Expires.UnixMilli())}
+			d := terminal.Object{"cluster", a.Cluster, "ca", a.CertFile(), "key", a.KeyFile(), "expires_at", terminal.TimeDoc(a.Expires.UnixMilli())}
 			return term.Print(d, func(w io.Writer) {
 				fmt.Fprintf(w, `created an authority for cluster %s, valid until %s
 
@@ -60,7 +60,7 @@ func dirFlag(dir string) string {
 	if dir == defaultAuthority || dir == "" {
 		return ""
 	}
-	return " --dir " + spelling.ShellWord(dir)
+	return " --dir " + parse.ShellWord(dir)
 }
 
 func dayText(t time.Time) string { return t.UTC().Format(time.DateOnly) }
@@ -79,7 +79,7 @@ type certificateDoc struct {
 	CA        string   `json:"ca"`
 }
 
-func TLSIssue(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func TLSIssue(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var dir string
 	var hosts []string
 	var valid time.Duration
@@ -103,10 +103,10 @@ such as that of kvctl dev --secure.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			kind := authority.Kind(args[0])
 			if kind != authority.Node && kind != authority.Client {
-				return console.Usagef("%q: want node or client", args[0])
+				return terminal.Usagef("%q: want node or client", args[0])
 			}
 			if kind == authority.Client && len(hosts) > 0 {
-				return console.Usagef("--host is for nodes: others do not connect to a client")
+				return terminal.Usagef("--host is for nodes: others do not connect to a client")
 			}
 			a, err := authority.Open(dir)
 			if errors.Is(err, authority.ErrNone) && !cmd.Flags().Changed("dir") {
@@ -123,13 +123,13 @@ such as that of kvctl dev --secure.`,
 			}
 			c, err := a.Issue(kind, args[1], hosts, valid)
 			if errors.Is(err, authority.ErrNoHosts) {
-				return console.Usagef("--host is missing: name the hosts at which others reach the processes of %s, as in --host kv1", args[1])
+				return terminal.Usagef("--host is missing: name the hosts at which others reach the processes of %s, as in --host kv1", args[1])
 			}
 			if err != nil {
 				return err
 			}
 			d := certificateDoc{
-				string(c.Kind), c.Name, c.URI, append([]string{}, c.Hosts...), console.TimeDoc(c.Expires.UnixMilli()), c.Renewed,
+				string(c.Kind), c.Name, c.URI, append([]string{}, c.Hosts...), terminal.TimeDoc(c.Expires.UnixMilli()), c.Renewed,
 				c.Files.Cert, c.Files.Key, c.Files.CA,
 			}
 			return term.Print(d, func(w io.Writer) { writeCertificate(w, c) })
@@ -138,8 +138,8 @@ such as that of kvctl dev --secure.`,
 	authorityFlag(cmd, &dir)
 	cmd.Flags().StringSliceVar(&hosts, "host", nil, "names and addresses at which others reach the node")
 	valid = 365 * 24 * time.Hour
-	cmd.Flags().Var(&console.Value[time.Duration]{Target: &valid, Kind: "duration", Text: "365d", Parse: func(s string) (time.Duration, error) {
-		d, err := console.ParseDuration(s)
+	cmd.Flags().Var(&terminal.Value[time.Duration]{Target: &valid, Kind: "duration", Text: "365d", Parse: func(s string) (time.Duration, error) {
+		d, err := terminal.ParseDuration(s)
 		if err == nil && d < time.Minute {
 			err = errors.New("want 1m or more")
 		}

@@ -9,14 +9,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/transport/authority"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-func TLSRevoke(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func TLSRevoke(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	change := accessChange{term: term, cluster: cluster}
 	var undo bool
 	cmd := &cobra.Command{
@@ -47,7 +47,7 @@ If the file is lost, remove the user with kvctl user rm, or issue certificates o
 				return err
 			}
 			if own, err := authority.Read(at.TLS.Cert); at.TLS.Cert != "" && err == nil && authority.Fingerprint(own) == fingerprint {
-				return console.Usagef("%s is the certificate that kvctl uses here, so you would lock yourself out: use another one, or a token", args[0])
+				return terminal.Usagef("%s is the certificate that kvctl uses here, so you would lock yourself out: use another one, or a token", args[0])
 			}
 			name := c.Subject.CommonName
 			if len(c.URIs) > 0 {
@@ -64,7 +64,7 @@ If the file is lost, remove the user with kvctl user rm, or issue certificates o
 }
 
 // revokedFingerprint returns the fingerprint of a revoked certificate, given its file or the first digits.
-func revokedFingerprint(cmd *cobra.Command, cluster *reach.Connection, arg string) ([]byte, error) {
+func revokedFingerprint(cmd *cobra.Command, cluster *connect.Connection, arg string) ([]byte, error) {
 	c, err := authority.Read(arg)
 	if err == nil {
 		fingerprint := authority.Fingerprint(c)
@@ -85,19 +85,19 @@ func revokedFingerprint(cmd *cobra.Command, cluster *reach.Connection, arg strin
 	}
 	switch len(found) {
 	case 0:
-		return nil, console.MissingError{What: "file or revoked certificate", Name: arg}
+		return nil, terminal.MissingError{What: "file or revoked certificate", Name: arg}
 	case 1:
 		return found[0], nil
 	}
-	return nil, console.Usagef("%d revoked certificates begin with %s: write more digits", len(found), arg)
+	return nil, terminal.Usagef("%d revoked certificates begin with %s: write more digits", len(found), arg)
 }
 
-func revokedCertificates(cmd *cobra.Command, cluster *reach.Connection) ([]*topologyv1.RevokedCertificate, error) {
+func revokedCertificates(cmd *cobra.Command, cluster *connect.Connection) ([]*topologyv1.RevokedCertificate, error) {
 	resp, err := cluster.Leader().GetAccess(cmd.Context(), &adminv1.GetAccessRequest{})
 	return resp.GetAccess().GetRevoked(), err
 }
 
-func TLSRevoked(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func TLSRevoked(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "revoked", Short: "List the certificates that the cluster refuses", Example: "  kvctl tls revoked",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -105,10 +105,10 @@ func TLSRevoked(term *console.Terminal, cluster *reach.Connection) *cobra.Comman
 			if err != nil {
 				return err
 			}
-			docs, t := []console.Object{}, console.NewTable("FINGERPRINT", "NAME", "REVOKED")
+			docs, t := []terminal.Object{}, terminal.NewTable("FINGERPRINT", "NAME", "REVOKED")
 			for _, r := range all {
-				fingerprint, at := hex.EncodeToString(r.GetFingerprint()), console.TimeDoc(r.GetAtMs())
-				docs = append(docs, console.Object{"fingerprint", fingerprint, "name", r.GetName(), "at", at})
+				fingerprint, at := hex.EncodeToString(r.GetFingerprint()), terminal.TimeDoc(r.GetAtMs())
+				docs = append(docs, terminal.Object{"fingerprint", fingerprint, "name", r.GetName(), "at", at})
 				t.Add(fingerprint[:16], cmp.Or(r.GetName(), "-"), at)
 			}
 			return term.PrintList(docs, t, "no certificate was revoked")

@@ -9,16 +9,16 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/authority"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-func UserAdd(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserAdd(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(&cobra.Command{
 		Use: "add USER", Short: "Add a user",
@@ -28,7 +28,7 @@ has no rights.`,
 		Example: `  kvctl user add alice
   kvctl user add shop-backend`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			edit, name, dir := reach.OfUser(args[0]), spelling.ShellWord(args[0]), ""
+			edit, name, dir := connect.OfUser(args[0]), parse.ShellWord(args[0]), ""
 			if at, err := cluster.Resolve(); err == nil {
 				dir = cmp.Or(authority.Of(at.TLS.Cert), defaultAuthority)
 			}
@@ -46,7 +46,7 @@ and no certificate, token or password, unless you have issued one before:
 	})
 }
 
-func UserRm(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserRm(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(term.AddYes(&cobra.Command{
 		Use: "rm USER", Short: "Remove a user, with all tokens",
@@ -60,24 +60,24 @@ asks first; elsewhere --yes is required.`,
 					return err
 				}
 			}
-			edit := reach.OfUser(args[0])
+			edit := connect.OfUser(args[0])
 			edit.Edit = &adminv1.AccessEdit_Remove{Remove: &adminv1.RemoveEdit{}}
 			return c.apply(cmd.Context(), edit)
 		},
 	}))
 }
 
-func UserGrant(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserGrant(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return grantCommand(term, cluster, &cobra.Command{
 		Use: "grant USER RIGHTS", Short: "Give a user rights",
 		Long: "Gives a user rights, in addition to those that the user has.\n\n" + grantWords,
 		Example: `  kvctl user grant alice read,write -n shop
   kvctl user grant alice read -n '*'
   kvctl user grant alice operate`,
-	}, reach.OfUser, reach.SetGrant)
+	}, connect.OfUser, connect.SetGrant)
 }
 
-func UserRevoke(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserRevoke(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return grantCommand(term, cluster, &cobra.Command{
 		Use: "revoke USER RIGHTS", Short: "Take back rights of a user",
 		Long: `Takes back rights of a user, also for connections that are open. Rights that the user has through a
@@ -86,46 +86,46 @@ role or for all namespaces stay, and the command says so.
 ` + grantWords,
 		Example: `  kvctl user revoke alice write -n shop
   kvctl user revoke alice operate`,
-	}, reach.OfUser, setRevoke)
+	}, connect.OfUser, setRevoke)
 }
 
-func userRole(term *console.Terminal, cluster *reach.Connection, use, short string, set func(*adminv1.AccessEdit, string)) *cobra.Command {
+func userRole(term *terminal.Terminal, cluster *connect.Connection, use, short string, set func(*adminv1.AccessEdit, string)) *cobra.Command {
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(&cobra.Command{
 		Use: use + " USER ROLE", Short: short, Example: fmt.Sprintf("  kvctl user role %s alice readers", use),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			edit := reach.OfUser(args[0])
+			edit := connect.OfUser(args[0])
 			set(edit, args[1])
 			return c.apply(cmd.Context(), edit)
 		},
 	})
 }
 
-func UserRoleGive(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserRoleGive(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return userRole(term, cluster, "give", "Give a user a role, with all its rights", func(e *adminv1.AccessEdit, role string) {
 		e.Edit = &adminv1.AccessEdit_GiveRole{GiveRole: role}
 	})
 }
 
-func UserRoleTake(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserRoleTake(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return userRole(term, cluster, "take", "Take a role from a user", func(e *adminv1.AccessEdit, role string) {
 		e.Edit = &adminv1.AccessEdit_TakeRole{TakeRole: role}
 	})
 }
 
-func (v *accessView) userDoc(u *topologyv1.User) console.Object {
-	return console.Object{
+func (v *accessView) userDoc(u *topologyv1.User) terminal.Object {
+	return terminal.Object{
 		"name", u.GetName(), "roles", u.GetRoles(),
 		"grants", v.grants(u.GetGrants()), // without those of the roles
-		"tokens", console.Convert(u.GetTokens(), func(t *topologyv1.Token) console.Object {
-			return console.Object{"id", t.GetId(), "created_at", console.TimeDoc(t.GetCreatedMs()), "expires_at", console.OptionalTime(t.GetExpiresMs())}
+		"tokens", terminal.Convert(u.GetTokens(), func(t *topologyv1.Token) terminal.Object {
+			return terminal.Object{"id", t.GetId(), "created_at", terminal.TimeDoc(t.GetCreatedMs()), "expires_at", terminal.OptionalTime(t.GetExpiresMs())}
 		}),
 		"password", u.GetPasswordHash() != "",
 		"home", v.namespace(u.GetHome()), // for clients of Redis that select none, or "" if the user may not use any records
 	}
 }
 
-func UserLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the users", Example: "  kvctl user ls\n  kvctl user ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -133,17 +133,17 @@ func UserLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			t := console.NewTable("NAME", "ROLES", "OWN RIGHTS", ">TOKENS", "PASSWORD")
+			t := terminal.NewTable("NAME", "ROLES", "OWN RIGHTS", ">TOKENS", "PASSWORD")
 			for _, u := range v.GetUsers() {
 				roles, rights := cmp.Or(strings.Join(u.GetRoles(), ", "), "-"), grantsText(v.grants(u.GetGrants()))
-				t.Add(u.GetName(), roles, rights, len(u.GetTokens()), console.YesNo(u.GetPasswordHash() != ""))
+				t.Add(u.GetName(), roles, rights, len(u.GetTokens()), terminal.YesNo(u.GetPasswordHash() != ""))
 			}
-			return term.PrintList(console.Convert(v.GetUsers(), v.userDoc), t, "there are no users yet: add one with kvctl user add")
+			return term.PrintList(terminal.Convert(v.GetUsers(), v.userDoc), t, "there are no users yet: add one with kvctl user add")
 		},
 	}
 }
 
-func UserShow(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "show USER", Short: "Show what a user may do, and how the user logs in",
 		Long: `Shows the rights of a user, those of the user's roles too, and the user's tokens. Certificates are
@@ -165,9 +165,9 @@ namespace for clients of Redis that select none.`,
 }
 
 func (v *accessView) writeUser(w io.Writer, u *topologyv1.User) {
-	console.Fields(w, "name", u.GetName(), "roles", cmp.Or(strings.Join(u.GetRoles(), ", "), "-"), "password", console.YesNo(u.GetPasswordHash() != ""),
+	terminal.Fields(w, "name", u.GetName(), "roles", cmp.Or(strings.Join(u.GetRoles(), ", "), "-"), "password", terminal.YesNo(u.GetPasswordHash() != ""),
 		"home", cmp.Or(v.namespace(u.GetHome()), "-"))
-	rights := console.NewTable("RIGHTS", "NAMESPACE", "THROUGH")
+	rights := terminal.NewTable("RIGHTS", "NAMESPACE", "THROUGH")
 	add := func(grants []*topologyv1.Grant, through string) {
 		for _, g := range v.grants(grants) {
 			rights.Add(strings.Join(g.Rights, ","), g.Namespace, through)
@@ -180,17 +180,17 @@ func (v *accessView) writeUser(w io.Writer, u *topologyv1.User) {
 		}
 	}
 	if len(rights.Rows) == 0 {
-		fmt.Fprintf(w, "\n%s has no rights yet: kvctl user grant %s read -n NAMESPACE\n", u.GetName(), spelling.ShellWord(u.GetName()))
+		fmt.Fprintf(w, "\n%s has no rights yet: kvctl user grant %s read -n NAMESPACE\n", u.GetName(), parse.ShellWord(u.GetName()))
 	}
 	rights.WriteBelow(w)
-	tokens := console.NewTable("TOKEN", "CREATED", "EXPIRES")
+	tokens := terminal.NewTable("TOKEN", "CREATED", "EXPIRES")
 	for _, t := range u.GetTokens() {
-		tokens.Add(t.GetId(), console.TimeDoc(t.GetCreatedMs()), console.TextOr(console.OptionalTime(t.GetExpiresMs()), "never"))
+		tokens.Add(t.GetId(), terminal.TimeDoc(t.GetCreatedMs()), terminal.TextOr(terminal.OptionalTime(t.GetExpiresMs()), "never"))
 	}
 	tokens.WriteBelow(w)
 }
 
-func UserHistory(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserHistory(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "history", Short: "Show how users, roles and rights changed", Example: "  kvctl user history",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -198,10 +198,10 @@ func UserHistory(term *console.Terminal, cluster *reach.Connection) *cobra.Comma
 			if err != nil {
 				return err
 			}
-			docs, t := []console.Object{}, console.NewTable(">VERSION", ">EPOCH", "WHEN", "BY", "WHAT")
+			docs, t := []terminal.Object{}, terminal.NewTable(">VERSION", ">EPOCH", "WHEN", "BY", "WHAT")
 			for _, v := range resp.GetVersions() {
-				at := console.TimeDoc(v.GetAtMs())
-				docs = append(docs, console.Object{"version", v.GetVersion(), "epoch", v.GetEpoch(), "at", at, "by", v.GetBy(), "what", v.GetWhat()})
+				at := terminal.TimeDoc(v.GetAtMs())
+				docs = append(docs, terminal.Object{"version", v.GetVersion(), "epoch", v.GetEpoch(), "at", at, "by", v.GetBy(), "what", v.GetWhat()})
 				t.Add(v.GetVersion(), topology.EpochString(v.GetEpoch()), at, cmp.Or(v.GetBy(), "-"), v.GetWhat())
 			}
 			return term.Print(docs, t.Write)
@@ -209,7 +209,7 @@ func UserHistory(term *console.Terminal, cluster *reach.Connection) *cobra.Comma
 	}
 }
 
-func UserRollback(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserRollback(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(&cobra.Command{
 		Use: "rollback VERSION", Short: "Return to the users, roles and rights of an earlier version",
@@ -218,7 +218,7 @@ lists them. Tokens, passwords and revoked certificates stay as they are today, s
 again with a token that was removed.`,
 		Example: "  kvctl user rollback 12 --dry-run\n  kvctl user rollback 12",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			version, err := console.ParseVersion(args[0], "users and rights", "kvctl user history")
+			version, err := terminal.ParseVersion(args[0], "users and rights", "kvctl user history")
 			if err != nil {
 				return err
 			}

@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -22,7 +22,7 @@ const (
 	mostPassword  = 1 << 9
 )
 
-func UserPassword(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserPassword(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var remove bool
 	cmd := &cobra.Command{
 		Use: "password [USER]", Short: "Set the password of a user, or your own",
@@ -47,7 +47,7 @@ Without USER it is your own, which you may change without any right.`,
 				}
 				hash = secure.HashPassword(password)
 			}
-			edit := reach.OfUser(user)
+			edit := connect.OfUser(user)
 			edit.Edit = &adminv1.AccessEdit_PasswordHash{PasswordHash: hash}
 			return (&accessChange{term: term, cluster: cluster}).apply(cmd.Context(), edit)
 		},
@@ -57,7 +57,7 @@ Without USER it is your own, which you may change without any right.`,
 }
 
 // userOrSelf returns the user that a command names, else the one who runs it.
-func userOrSelf(ctx context.Context, cluster *reach.Connection, args []string) (string, error) {
+func userOrSelf(ctx context.Context, cluster *connect.Connection, args []string) (string, error) {
 	if len(args) > 0 {
 		return args[0], nil
 	}
@@ -66,13 +66,13 @@ func userOrSelf(ctx context.Context, cluster *reach.Connection, args []string) (
 	case err != nil:
 		return "", err
 	case resp.GetUser() == "" || resp.GetProcess():
-		return "", console.Usagef("USER is missing: the cluster does not know who you are (see kvctl user whoami)")
+		return "", terminal.Usagef("USER is missing: the cluster does not know who you are (see kvctl user whoami)")
 	}
 	return resp.GetUser(), nil
 }
 
 // readPassword reads a new password, from a terminal twice.
-func readPassword(term *console.Terminal, user string) (string, error) {
+func readPassword(term *terminal.Terminal, user string) (string, error) {
 	if !term.CanAsk() {
 		b, err := io.ReadAll(io.LimitReader(term.Stdin, mostPassword+2))
 		if err != nil {
@@ -98,11 +98,11 @@ func readPassword(term *console.Terminal, user string) (string, error) {
 func checkPassword(password string) error {
 	switch n := utf8.RuneCountInString(password); {
 	case !utf8.ValidString(password) || strings.ContainsFunc(password, func(r rune) bool { return r < ' ' }):
-		return console.Usagef("the password contains characters that nobody can type: want one line of text")
+		return terminal.Usagef("the password contains characters that nobody can type: want one line of text")
 	case n < leastPassword:
-		return console.Usagef("the password has %d characters: want %d or more", n, leastPassword)
+		return terminal.Usagef("the password has %d characters: want %d or more", n, leastPassword)
 	case len(password) > mostPassword:
-		return console.Usagef("the password is too long: want at most %d bytes", mostPassword)
+		return terminal.Usagef("the password is too long: want at most %d bytes", mostPassword)
 	}
 	return nil
 }

@@ -17,7 +17,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/access"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
@@ -74,7 +74,7 @@ func TestTokens(t *testing.T) {
 	files := pki.Write(t, authority.Issue(t), authority)
 	endpoint := clitest.Secure(t, files)
 	dir := t.TempDir()
-	clitest.SaveContext(t, dir, "operator", reach.Context{Endpoints: []string{endpoint}, TLS: files})
+	clitest.SaveContext(t, dir, "operator", connect.Context{Endpoints: []string{endpoint}, TLS: files})
 	operator := func(args ...string) clitest.Ran {
 		t.Helper()
 		return clitest.Run(t, func(a *cli.App) { a.ConfigDir = dir }, args...)
@@ -131,7 +131,7 @@ func TestTokens(t *testing.T) {
 	if info, err := os.Stat(filepath.Join(dir, "contexts.yaml")); err != nil || info.Mode() != 0o600 {
 		t.Errorf("the contexts: %v, %v", info, err)
 	}
-	if all, err := reach.ConfigDir(dir).LoadContexts(); err != nil || all.ByName["shop"].Token != "@"+file {
+	if all, err := connect.ConfigDir(dir).LoadContexts(); err != nil || all.ByName["shop"].Token != "@"+file {
 		t.Errorf("the context is %+v, %v", all.ByName["shop"], err)
 	}
 	operator("user", "token", "rm", "shop", "ci").Want(t, 0, "no longer has token ci")

@@ -13,9 +13,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -32,7 +32,7 @@ type newTokenDoc struct {
 	ExpiresAt *string `json:"expires_at"`
 }
 
-func UserTokenAdd(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserTokenAdd(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var id, out string
 	var lifetime time.Duration
 	cmd := &cobra.Command{
@@ -62,7 +62,7 @@ Without USER it is a token of your own, for which you need no right.`,
 			if err := storeToken(out, secret); err != nil {
 				return err
 			}
-			edit := reach.OfUser(user)
+			edit := connect.OfUser(user)
 			edit.Edit = &adminv1.AccessEdit_AddToken{AddToken: token}
 			c := accessChange{term: term, cluster: cluster}
 			if _, err := c.request(cmd.Context(), &adminv1.ChangeAccessRequest{Edits: []*adminv1.AccessEdit{edit}}); err != nil {
@@ -71,13 +71,13 @@ Without USER it is a token of your own, for which you need no right.`,
 				}
 				return err
 			}
-			d := newTokenDoc{User: user, ID: id, File: out, ExpiresAt: console.OptionalTime(token.GetExpiresMs())}
+			d := newTokenDoc{User: user, ID: id, File: out, ExpiresAt: terminal.OptionalTime(token.GetExpiresMs())}
 			if out == "" {
 				d.Token = secret
 			}
-			if term.Format == console.OutputTable {
+			if term.Format == terminal.OutputTable {
 				term.Sayf("token %s of %s, which cannot be shown again; remove it with: kvctl user token rm %s %s",
-					id, user, spelling.ShellWord(user), id)
+					id, user, parse.ShellWord(user), id)
 			}
 			return term.Print(d, func(w io.Writer) {
 				if out == "" {
@@ -87,7 +87,7 @@ Without USER it is a token of your own, for which you need no right.`,
 		},
 	}
 	cmd.Flags().StringVar(&id, "id", "", "name of the token, to tell it from others of the user (default: a random one)")
-	cmd.Flags().Var(console.DurationFlag(&lifetime, 0, time.Second), "expires",
+	cmd.Flags().Var(terminal.DurationFlag(&lifetime, 0, time.Second), "expires",
 		"how long the token is valid, such as 90d (default: until it is removed)")
 	cmd.Flags().StringVar(&out, "out", "", "write the token to this new file instead of stdout")
 	return cmd
@@ -109,7 +109,7 @@ func storeToken(path, secret string) error {
 	return nil
 }
 
-func UserTokenRm(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserTokenRm(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(&cobra.Command{
 		Use: "rm USER TOKEN", Short: "Remove a token; connections that use it end at once",
@@ -117,10 +117,10 @@ func UserTokenRm(term *console.Terminal, cluster *reach.Connection) *cobra.Comma
 		Example: "  kvctl user token rm shop-backend k3f9qa7x",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.HasPrefix(args[1], tokenPrefix) {
-				return console.Usagef("TOKEN is the name of the token, not the secret: list the names with kvctl user show %s",
-					spelling.ShellWord(args[0]))
+				return terminal.Usagef("TOKEN is the name of the token, not the secret: list the names with kvctl user show %s",
+					parse.ShellWord(args[0]))
 			}
-			edit := reach.OfUser(args[0])
+			edit := connect.OfUser(args[0])
 			edit.Edit = &adminv1.AccessEdit_RemoveToken{RemoveToken: args[1]}
 			return c.apply(cmd.Context(), edit)
 		},

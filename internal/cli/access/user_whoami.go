@@ -6,14 +6,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func UserWhoami(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func UserWhoami(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "whoami", Short: "Show who you are to the cluster, and what you may do",
 		Long: `Asks one endpoint who you are, by the certificate or the token that kvctl uses, and what you may do.
@@ -24,7 +24,7 @@ Everybody may ask this.`,
 			if err != nil {
 				return err
 			}
-			grants := console.Convert(resp.GetGrants(), func(g *adminv1.NamedGrant) grantDoc { return grantDocOf(g.GetNamespace(), g.GetRights()) })
+			grants := terminal.Convert(resp.GetGrants(), func(g *adminv1.NamedGrant) grantDoc { return grantDocOf(g.GetNamespace(), g.GetRights()) })
 			access, explained := topology.AccessMode(resp.GetMode()).String(), ""
 			switch access {
 			case topology.AccessOff.String():
@@ -32,11 +32,11 @@ Everybody may ask this.`,
 			case topology.AccessWarn.String():
 				explained = ": the cluster only logs what it would refuse"
 			}
-			doc := console.Object{
+			doc := terminal.Object{
 				"user", resp.GetUser(), "process", resp.GetProcess(), "known", resp.GetKnown(), "access", access, "grants", grants,
 			}
 			return term.Print(doc, func(w io.Writer) {
-				console.Fields(w, "user", cmp.Or(resp.GetUser(), "-"), "rights", ownRights(resp, grants), "access", access+explained)
+				terminal.Fields(w, "user", cmp.Or(resp.GetUser(), "-"), "rights", ownRights(resp, grants), "access", access+explained)
 			})
 		},
 	}
@@ -50,9 +50,9 @@ func ownRights(r *adminv1.WhoAmIResponse, grants []grantDoc) string {
 	case r.GetUser() == "":
 		return "none: kvctl has shown neither a certificate nor a token"
 	case !r.GetKnown():
-		return "none: the cluster does not know this user; an operator can add it with kvctl user add " + spelling.ShellWord(r.GetUser())
+		return "none: the cluster does not know this user; an operator can add it with kvctl user add " + parse.ShellWord(r.GetUser())
 	case len(grants) == 0:
-		return "none: an operator can grant some with kvctl user grant " + spelling.ShellWord(r.GetUser())
+		return "none: an operator can grant some with kvctl user grant " + parse.ShellWord(r.GetUser())
 	}
 	return grantsText(grants)
 }

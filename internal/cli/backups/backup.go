@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
 const Help = `A backup has all records of some namespaces, with their versions and expiry, and the settings of the
@@ -35,7 +35,7 @@ func (f *backupFlags) add(cmd *cobra.Command) *cobra.Command {
 func (f *backupFlags) open(ctx context.Context, getenv func(string) string, target, cluster string) (*backup.Repository, error) {
 	t, err := backup.OpenTarget(target, getenv)
 	if err != nil {
-		return nil, console.UsageError{Err: err}
+		return nil, terminal.UsageError{Err: err}
 	}
 	var key *backup.Key
 	if f.keyFile != "" {
@@ -50,7 +50,7 @@ func (f *backupFlags) open(ctx context.Context, getenv func(string) string, targ
 }
 
 // openBackup opens the target that a command names first, and the backup that it names second, by default the newest one.
-func (f *backupFlags) openBackup(ctx context.Context, cluster *reach.Connection, args []string) (*backup.Repository, *backup.Manifest, error) {
+func (f *backupFlags) openBackup(ctx context.Context, cluster *connect.Connection, args []string) (*backup.Repository, *backup.Manifest, error) {
 	r, err := f.open(ctx, cluster.Getenv, args[0], "")
 	if err != nil {
 		return nil, nil, err
@@ -99,9 +99,9 @@ func backupDocOf(m *backup.Manifest) backupDoc {
 // describeBackups returns documents of backups that say who has read them back.
 func describeBackups(ctx context.Context, r *backup.Repository, all ...*backup.Manifest) ([]backupDoc, error) {
 	readers, err := r.Readers(ctx)
-	docs := console.Convert(all, backupDocOf)
+	docs := terminal.Convert(all, backupDocOf)
 	for i := range docs {
-		docs[i].ReadBackBy = console.Convert(readers[docs[i].ID], func(node string) string { return cmp.Or(node, "kvctl") })
+		docs[i].ReadBackBy = terminal.Convert(readers[docs[i].ID], func(node string) string { return cmp.Or(node, "kvctl") })
 	}
 	return docs, err
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/backups"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
@@ -227,8 +227,8 @@ func TestDropReplaced(t *testing.T) {
 			}
 			f.Mu.Unlock()
 			var stderr bytes.Buffer
-			cluster := &reach.Connection{Getenv: f.Getenv, Config: reach.ConfigDir(t.TempDir()), Timeout: 10 * time.Second, Settle: time.Nanosecond}
-			if err := backups.DropReplaced(ctx, &console.Terminal{Stderr: &stderr}, cluster, 10*time.Second); err != nil {
+			cluster := &connect.Connection{Getenv: f.Getenv, Config: connect.ConfigDir(t.TempDir()), Timeout: 10 * time.Second, Settle: time.Nanosecond}
+			if err := backups.DropReplaced(ctx, &terminal.Terminal{Stderr: &stderr}, cluster, 10*time.Second); err != nil {
 				t.Fatal(err)
 			}
 			if !strings.Contains(stderr.String(), test.want) {
@@ -244,7 +244,7 @@ func TestDropReplaced(t *testing.T) {
 // Somebody else can end the same restore first, take its name, or drop its namespace.
 func TestRestoreOvertaken(t *testing.T) {
 	f, ctx := clitest.New(t, 3), context.Background()
-	cluster := &reach.Connection{Getenv: f.Getenv, Config: reach.ConfigDir(t.TempDir()), Timeout: 10 * time.Second}
+	cluster := &connect.Connection{Getenv: f.Getenv, Config: connect.ConfigDir(t.TempDir()), Timeout: 10 * time.Second}
 	f.Run("namespace", "create", "orders").Want(t, 0)
 	f.Run("namespace", "create", "partial").Want(t, 0)
 	missing, exists := client.ErrNamespaceNotFound, &topology.Refusal{Kind: topology.Exists, Reason: "NAMESPACE_EXISTS"}

@@ -11,15 +11,15 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func Create(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Create(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f, names, rate, full := &backupFlags{}, "", backup.DefaultRate, false
 	cmd := &cobra.Command{
 		Use:   "create TARGET",
@@ -35,7 +35,7 @@ does not send again what is there.`,
   kvctl backup create s3://company/kvasir -n orders,users --key-file backup.key`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if rate == 0 {
-				return console.Usagef("--rate is 0: want at least 1 byte a second")
+				return terminal.Usagef("--rate is 0: want at least 1 byte a second")
 			}
 			t, err := cluster.FormedTopology(cmd.Context())
 			if err != nil {
@@ -51,7 +51,7 @@ does not send again what is there.`,
 			if err != nil {
 				return err
 			}
-			timeout := reach.BulkTimeoutOf(cluster, cmd)
+			timeout := connect.BulkTimeoutOf(cluster, cmd)
 			r.Full, r.Partial = full, len(chosen) > 0
 			source.Client, err = cluster.OpenClient(cmd.Context(), timeout, client.WithPatience(timeout))
 			if err != nil {
@@ -59,8 +59,8 @@ does not send again what is there.`,
 			}
 			defer source.Client.Close()
 			access, err := cluster.Leader().GetAccess(cmd.Context(), &adminv1.GetAccessRequest{})
-			if fault.AsError(err) != nil {
-				term.Warn("the backup will not have the users and their rights: %s", fault.AsError(err).Message)
+			if kverror.AsError(err) != nil {
+				term.Warn("the backup will not have the users and their rights: %s", kverror.AsError(err).Message)
 			}
 			state, err := source.State(access.GetAccess())
 			if err == nil && f.keyFile != "" {
@@ -74,16 +74,16 @@ does not send again what is there.`,
 	}
 	f.add(cmd)
 	cmd.Flags().StringVarP(&names, "namespace", "n", "", "namespaces to back up, separated by commas (default all)")
-	cmd.Flags().Var(console.SizeFlag(&rate, 1<<40), "rate", "how much to read in a second at most (default 64MiB)")
+	cmd.Flags().Var(terminal.SizeFlag(&rate, 1<<40), "rate", "how much to read in a second at most (default 64MiB)")
 	cmd.Flags().BoolVar(&full, "full", false, "send everything again, and replace damaged files of earlier backups")
 	return cmd
 }
 
 // addLogins adds the hashes of tokens and passwords to the state in an encrypted backup.
-func addLogins(ctx context.Context, term *console.Terminal, cluster *reach.Connection, state *backup.State) error {
+func addLogins(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, state *backup.State) error {
 	logins, err := cluster.Leader().GetLogins(ctx, &adminv1.GetLoginsRequest{})
 	if err != nil {
-		term.Warn("the backup will not have the tokens and passwords of users: %s", fault.AsError(err).Message)
+		term.Warn("the backup will not have the tokens and passwords of users: %s", kverror.AsError(err).Message)
 	}
 	return state.AddLogins(logins.GetUsers())
 }
@@ -102,7 +102,7 @@ func backedUp(c *backup.Cluster, names []string) ([]backup.Namespace, error) {
 }
 
 func runBackup(
-	ctx context.Context, term *console.Terminal, cluster *reach.Connection, r *backup.Repository, namespaces []backup.Namespace,
+	ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, r *backup.Repository, namespaces []backup.Namespace,
 	state *backup.State, source *backup.Cluster,
 ) error {
 	total := int64(0)
@@ -117,20 +117,20 @@ func runBackup(
 			}
 		}
 	}
-	bar := console.StartBackupProgress(term, "reading", total, nil)
+	bar := terminal.StartBackupProgress(term, "reading", total, nil)
 	source.Say = bar.Say
 	var p backup.Progress
-	what := strings.Join(console.Convert(namespaces, func(ns backup.Namespace) string { return ns.Name }), ", ")
+	what := strings.Join(terminal.Convert(namespaces, func(ns backup.Namespace) string { return ns.Name }), ", ")
 	if len(namespaces) > 3 {
-		what = console.Plural(len(namespaces), "namespace")
+		what = terminal.Plural(len(namespaces), "namespace")
 	}
-	own := beginOperation(ctx, cluster, agreed.KindBackup, fmt.Sprintf("%s to %s", what, r), bar, &p.Sent)
+	own := beginOperation(ctx, cluster, clusterstate.KindBackup, fmt.Sprintf("%s to %s", what, r), bar, &p.Sent)
 	m, err := r.Create(own.ctx, namespaces, state, own.records(source.Read), &p)
 	err = own.end(err)
 	bar.End()
 	switch {
 	case errors.Is(err, context.Canceled):
-		return console.InterruptedError{Text: "interrupted: there is no new backup; the next one does not send again what is there"}
+		return terminal.InterruptedError{Text: "interrupted: there is no new backup; the next one does not send again what is there"}
 	case errors.Is(err, errAborted):
 		return fmt.Errorf("%w: there is no new backup; the next one does not send again what is there", err)
 	case err != nil:
@@ -144,6 +144,6 @@ func runBackup(
 		term.Warn("%s", err)
 	}
 	doc := backupDocOf(m)
-	return term.PrintLine(doc, "backup %s has %s (%s) of %s; %s were sent in %s", doc.ID, console.Plural(doc.Records, "record"), console.SizeText(doc.Bytes),
-		console.Plural(len(doc.Namespaces), "namespace"), console.SizeText(m.Sent), console.DurationText(time.Since(bar.Start)))
+	return term.PrintLine(doc, "backup %s has %s (%s) of %s; %s were sent in %s", doc.ID, terminal.Plural(doc.Records, "record"), terminal.SizeText(doc.Bytes),
+		terminal.Plural(len(doc.Namespaces), "namespace"), terminal.SizeText(m.Sent), terminal.DurationText(time.Since(bar.Start)))
 }

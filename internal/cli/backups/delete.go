@@ -6,11 +6,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
-func Delete(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Delete(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f, keep := &backupFlags{}, 0
 	cmd := &cobra.Command{
 		Use:   "delete TARGET [BACKUP...]",
@@ -26,7 +26,7 @@ may go on with it. The command needs no cluster.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ids := args[1:]
 			if (keep > 0) == (len(ids) > 0) {
-				return console.Usagef("want either backups or --keep")
+				return terminal.Usagef("want either backups or --keep")
 			}
 			r, err := f.open(cmd.Context(), cluster.Getenv, args[0], "")
 			if err != nil {
@@ -50,8 +50,8 @@ may go on with it. The command needs no cluster.`,
 			if err != nil {
 				return err
 			}
-			return term.PrintLine(console.Object{"deleted", ids, "freed_bytes", freed},
-				"deleted %s and freed %s", console.Plural(len(ids), "backup"), console.SizeText(freed))
+			return term.PrintLine(terminal.Object{"deleted", ids, "freed_bytes", freed},
+				"deleted %s and freed %s", terminal.Plural(len(ids), "backup"), terminal.SizeText(freed))
 		},
 	}
 	f.add(cmd)

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -17,7 +17,7 @@ var RestoreOvertaken = restoreOvertaken
 var UnorderedName = unorderedName
 var ParseMoment = parseMoment
 
-func DropReplaced(ctx context.Context, term *console.Terminal, cluster *reach.Connection, timeout time.Duration) error {
+func DropReplaced(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, timeout time.Duration) error {
 	r := &restore{term: term, cluster: cluster, backup: &backup.Manifest{}, timeout: timeout}
 	return r.dropReplaced(ctx, topology.FoundingNamespaceID, topology.DefaultNamespace)
 }

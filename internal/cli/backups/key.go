@@ -4,11 +4,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
-func Key(term *console.Terminal, _ *reach.Connection) *cobra.Command {
+func Key(term *terminal.Terminal, _ *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "key",
 		Short: "Create a key for encrypted backups",
@@ -22,7 +22,7 @@ backups: without it nobody can read them. The program age can read the key, too.
 				return err
 			}
 			_, err = term.Stdout.Write([]byte(text))
-			return console.WriteError(err)
+			return terminal.WriteError(err)
 		},
 	}
 }

@@ -8,11 +8,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
-func Ls(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Ls(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &backupFlags{}
 	return f.add(&cobra.Command{
 		Use:   "ls TARGET",
@@ -37,10 +37,10 @@ command needs no cluster.`,
 				return err
 			}
 			addWindows(docs, windows)
-			t := console.NewTable("BACKUP", "BEGAN", ">RECORDS", ">SIZE", ">SENT", "NAMESPACES")
+			t := terminal.NewTable("BACKUP", "BEGAN", ">RECORDS", ">SIZE", ">SENT", "NAMESPACES")
 			for _, d := range docs {
-				names := console.Convert(d.Namespaces, func(n backupNamespaceDoc) string { return n.Name })
-				t.Add(d.ID, console.LocalTime(d.Began.UnixMilli()), console.CountText(d.Records), console.SizeText(d.Bytes), console.SizeText(d.Sent), strings.Join(names, ", "))
+				names := terminal.Convert(d.Namespaces, func(n backupNamespaceDoc) string { return n.Name })
+				t.Add(d.ID, terminal.LocalTime(d.Began.UnixMilli()), terminal.CountText(d.Records), terminal.SizeText(d.Bytes), terminal.SizeText(d.Sent), strings.Join(names, ", "))
 			}
 			if err := term.Print(docs, func(w io.Writer) {
 				t.Write(w)
@@ -53,7 +53,7 @@ command needs no cluster.`,
 	})
 }
 
-func Show(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Show(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &backupFlags{}
 	return f.add(&cobra.Command{
 		Use:     "show TARGET [BACKUP]",
@@ -71,12 +71,12 @@ func Show(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 			}
 			doc := docs[0]
 			return term.Print(doc, func(w io.Writer) {
-				console.Fields(w, "backup", doc.ID, "cluster", r.Cluster(), "began", console.LocalTime(doc.Began.UnixMilli()),
-					"took", console.DurationText(doc.Ended.Sub(doc.Began)), "sent", console.SizeText(doc.Sent),
+				terminal.Fields(w, "backup", doc.ID, "cluster", r.Cluster(), "began", terminal.LocalTime(doc.Began.UnixMilli()),
+					"took", terminal.DurationText(doc.Ended.Sub(doc.Began)), "sent", terminal.SizeText(doc.Sent),
 					"read back by", cmp.Or(strings.Join(doc.ReadBackBy, ", "), "nobody yet"))
-				t := console.NewTable("NAMESPACE", ">RECORDS", ">SIZE")
+				t := terminal.NewTable("NAMESPACE", ">RECORDS", ">SIZE")
 				for _, ns := range doc.Namespaces {
-					t.Add(ns.Name, console.CountText(ns.Records), console.SizeText(ns.Bytes))
+					t.Add(ns.Name, terminal.CountText(ns.Records), terminal.SizeText(ns.Bytes))
 				}
 				t.Write(w)
 				for _, ns := range doc.Namespaces {

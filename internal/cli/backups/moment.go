@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
 // parseMoment reads the value of --at. The zero time stands for latest.
@@ -18,18 +18,18 @@ func parseMoment(text string, now time.Time) (time.Time, error) {
 	if text == "latest" {
 		return time.Time{}, nil
 	}
-	switch at, ok := console.ParseTime(text, now); {
+	switch at, ok := terminal.ParseTime(text, now); {
 	case ok && at.After(now):
-		return at, console.Usagef("--at is %s, which is in the future: for an earlier day, name it, as in '%s'",
+		return at, terminal.Usagef("--at is %s, which is in the future: for an earlier day, name it, as in '%s'",
 			at.Format("2006-01-02 15:04:05 MST"), now.AddDate(0, 0, -1).Format("2006-01-02 15:04"))
 	case ok && at.UnixMilli() > 0 && strings.Contains(text, ":"): // a day alone could mean its beginning or its end
 		return at.Truncate(time.Millisecond), nil
 	}
-	return time.Time{}, console.Usagef("--at is %q: want a time such as 14:05, '2026-12-22 14:05:30' or 2026-12-22T13:05:30Z, or latest", text)
+	return time.Time{}, terminal.Usagef("--at is %q: want a time such as 14:05, '2026-12-22 14:05:30' or 2026-12-22T13:05:30Z, or latest", text)
 }
 
 // findPoint finds the backup and the changes for --at. A command may name the backup, in case the last one before the moment is damaged.
-func (f *restoreFlags) findPoint(ctx context.Context, term *console.Terminal, getenv func(string) string, args []string) (*backup.Repository, *backup.Point, error) {
+func (f *restoreFlags) findPoint(ctx context.Context, term *terminal.Terminal, getenv func(string) string, args []string) (*backup.Repository, *backup.Point, error) {
 	at, err := parseMoment(f.at, time.Now())
 	if err != nil {
 		return nil, nil, err
@@ -64,7 +64,7 @@ func (f *restoreFlags) findPoint(ctx context.Context, term *console.Terminal, ge
 func momentText(t time.Time) string { return t.Local().Format("2006-01-02 15:04:05.999") }
 
 // fromText writes the beginning of a window as its first whole second. To cut the fraction off would name a moment before it.
-func fromText(ms int64) string { return console.LocalTime(ms + 999) }
+func fromText(ms int64) string { return terminal.LocalTime(ms + 999) }
 
 // addWindows notes in documents of backups up to when the archive continues them.
 func addWindows(docs []backupDoc, windows []backup.Window) {
@@ -85,9 +85,9 @@ func writeWindows(w io.Writer, windows []backup.Window) {
 		return
 	}
 	fmt.Fprintln(w, "\nmoments for kvctl backup restore --at:")
-	t := console.NewTable("NAMESPACE", "FROM", "UNTIL", "GAP AFTER IT")
+	t := terminal.NewTable("NAMESPACE", "FROM", "UNTIL", "GAP AFTER IT")
 	for _, window := range windows {
-		from, until, gap := fromText(window.From.UnixMilli()), console.LocalTime(window.Until.UnixMilli()), window.Gap
+		from, until, gap := fromText(window.From.UnixMilli()), terminal.LocalTime(window.Until.UnixMilli()), window.Gap
 		if from > until { // within one second
 			from, until = momentText(window.From), momentText(window.Until)
 		}

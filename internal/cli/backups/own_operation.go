@@ -13,10 +13,10 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -27,7 +27,7 @@ import (
 type ownOperation struct {
 	id          uint64
 	kind, title string
-	bar         *console.Progress
+	bar         *terminal.Progress
 	sent        *atomic.Int64
 	leader      adminv1.ControlServiceClient
 	// paused is nil while the operation is running. The channel is closed at the end of the pause.
@@ -44,12 +44,12 @@ var errAborted = errors.New("aborted with kvctl operation abort")
 const reportEvery = time.Second
 
 // beginOperation starts the reports. end must be called. The operation must use its ctx.
-func beginOperation(ctx context.Context, cluster *reach.Connection, kind, title string, bar *console.Progress, sent *atomic.Int64) *ownOperation {
+func beginOperation(ctx context.Context, cluster *connect.Connection, kind, title string, bar *terminal.Progress, sent *atomic.Int64) *ownOperation {
 	if host, err := os.Hostname(); err == nil {
 		title += ", by kvctl on " + host
 	}
 	o := &ownOperation{
-		id: agreed.NewBackupID(), kind: kind, title: title, bar: bar, sent: sent, leader: cluster.Leader(),
+		id: clusterstate.NewBackupID(), kind: kind, title: title, bar: bar, sent: sent, leader: cluster.Leader(),
 		stop: make(chan struct{}), stopped: make(chan struct{}),
 	}
 	o.ctx, o.cancel = context.WithCancelCause(ctx)
@@ -62,12 +62,12 @@ func (o *ownOperation) run() {
 	tick := time.NewTicker(reportEvery)
 	defer tick.Stop()
 	for {
-		state := agreed.Running
+		state := clusterstate.Running
 		if o.paused.Load() != nil {
-			state = agreed.Paused
+			state = clusterstate.Paused
 		}
 		wanted, err := o.report(o.ctx, state)
-		switch code := fault.AsError(err); {
+		switch code := kverror.AsError(err); {
 		case err != nil && (code.Code == codes.Unimplemented || code.Code == codes.PermissionDenied):
 			return // an older cluster, or a user who may not operate it
 		case err == nil:
@@ -82,23 +82,23 @@ func (o *ownOperation) run() {
 }
 
 // follow does what people want.
-func (o *ownOperation) follow(wanted agreed.OperationState) {
+func (o *ownOperation) follow(wanted clusterstate.OperationState) {
 	paused := o.paused.Load()
 	switch {
-	case wanted == agreed.Aborting:
+	case wanted == clusterstate.Aborting:
 		o.cancel(errAborted)
-	case wanted == agreed.Paused && paused == nil:
+	case wanted == clusterstate.Paused && paused == nil:
 		c := make(chan struct{})
 		o.paused.Store(&c)
 		o.bar.Say(fmt.Sprintf("paused: kvctl operation resume %d continues", o.id))
-	case wanted == agreed.Running && paused != nil:
+	case wanted == clusterstate.Running && paused != nil:
 		o.paused.Store(nil)
 		close(*paused)
 		o.bar.Say("continues")
 	}
 }
 
-func (o *ownOperation) report(ctx context.Context, state agreed.OperationState) (wanted agreed.OperationState, _ error) {
+func (o *ownOperation) report(ctx context.Context, state clusterstate.OperationState) (wanted clusterstate.OperationState, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*reportEvery)
 	defer cancel()
 	op := &topologyv1.Operation{
@@ -111,16 +111,16 @@ func (o *ownOperation) report(ctx context.Context, state agreed.OperationState) 
 	resp, err := o.leader.ReportOperation(ctx, &adminv1.ReportOperationRequest{Operation: &adminv1.ObservedOperation{
 		Operation: op, TotalBytes: uint64(o.bar.Total), SentBytes: uint64(o.sent.Load()),
 	}})
-	return agreed.OperationState(resp.GetState()), err
+	return clusterstate.OperationState(resp.GetState()), err
 }
 
 // end ends the reports. err is the error of the operation. If that was interrupted, the result is errAborted or context.Canceled.
 func (o *ownOperation) end(err error) error {
 	close(o.stop)
 	<-o.stopped
-	state := agreed.Done
+	state := clusterstate.Done
 	if err != nil {
-		state = agreed.Aborted
+		state = clusterstate.Aborted
 		err = cmp.Or(context.Cause(o.ctx), err)
 	}
 	o.cancel(nil)

@@ -14,14 +14,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/recovery"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -34,7 +34,7 @@ type recoverFlags struct {
 	dryRun bool
 }
 
-func Recover(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Recover(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var f recoverFlags
 	cmd := &cobra.Command{
 		Use:   "recover",
@@ -82,31 +82,31 @@ with running orchestrators, and together with the recovery of lost ones.`,
 
 // recoverDoc is a recovery as a document.
 type recoverDoc struct {
-	Cluster       string           `json:"cluster"`
-	Recovery      string           `json:"recovery"`
-	Generation    uint64           `json:"generation"`
-	Resumed       bool             `json:"resumed"`
-	Epoch         string           `json:"epoch"`
-	NewestAt      string           `json:"newest_at"`
-	Nodes         []console.Object `json:"nodes"`
-	Without       []string         `json:"without"`
-	Orchestrators []console.Object `json:"orchestrators"`
-	Loss          *view.LossDoc    `json:"loss"`
-	File          string           `json:"file"`
-	Done          bool             `json:"done"`
+	Cluster       string            `json:"cluster"`
+	Recovery      string            `json:"recovery"`
+	Generation    uint64            `json:"generation"`
+	Resumed       bool              `json:"resumed"`
+	Epoch         string            `json:"epoch"`
+	NewestAt      string            `json:"newest_at"`
+	Nodes         []terminal.Object `json:"nodes"`
+	Without       []string          `json:"without"`
+	Orchestrators []terminal.Object `json:"orchestrators"`
+	Loss          *view.LossDoc     `json:"loss"`
+	File          string            `json:"file"`
+	Done          bool              `json:"done"`
 
-	refusal              *fault.Error
-	nodes, orchestrators *console.Table
+	refusal              *kverror.Error
+	nodes, orchestrators *terminal.Table
 }
 
 // recoverCluster starts a new generation of orchestrators, or has running ones give up what is lost.
-func recoverCluster(ctx context.Context, term *console.Terminal, cluster *reach.Connection, f recoverFlags) error {
+func recoverCluster(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f recoverFlags) error {
 	if len(f.vnodes) > 0 && !f.AcceptLoss {
-		return console.Usagef("--vnode needs --accept-loss")
+		return terminal.Usagef("--vnode needs --accept-loss")
 	}
 	for _, o := range f.Orchestrators {
 		if err := rpc.CheckAddress(o, true); err != nil {
-			return console.Usagef("--orchestrators: %w", err)
+			return terminal.Usagef("--orchestrators: %w", err)
 		}
 	}
 	at, err := cluster.Resolve()
@@ -123,20 +123,20 @@ func recoverCluster(ctx context.Context, term *console.Terminal, cluster *reach.
 	}
 	if e := v.Refusal(); f.AcceptLoss && e != nil && e.Reason == "ORCHESTRATORS_ANSWER" {
 		if len(f.Without) > 0 || len(f.Orchestrators) > 0 || f.TakeOver || f.file != "" {
-			return console.Usagef("--accept-loss can only be combined with --vnode while the orchestrators are running")
+			return terminal.Usagef("--accept-loss can only be combined with --vnode while the orchestrators are running")
 		}
 		return acceptLoss(ctx, term, cluster, f)
 	}
 	lost := v.Loss().Vnodes
 	if len(f.vnodes) > 0 && slices.ContainsFunc(lost, func(vnode uint32) bool { return !slices.Contains(f.vnodes, uint(vnode)) }) {
-		return console.Usagef("--vnode leaves out some of the %d vnodes that a recovery of the orchestrators must give up: "+
+		return terminal.Usagef("--vnode leaves out some of the %d vnodes that a recovery of the orchestrators must give up: "+
 			"start more nodes, or give up all of them without --vnode", len(lost))
 	}
 	d := newRecoverDoc(v, f)
 	switch {
 	case f.dryRun:
 		err = term.Print(d, d.write)
-	case term.Format == console.OutputTable:
+	case term.Format == terminal.OutputTable:
 		d.write(term.Stderr)
 	}
 	if err == nil && d.refusal != nil {
@@ -152,7 +152,7 @@ func recoverCluster(ctx context.Context, term *console.Terminal, cluster *reach.
 	if err != nil {
 		return err
 	}
-	b, err := agreed.EncodeRecovery(s)
+	b, err := clusterstate.EncodeRecovery(s)
 	if err == nil {
 		err = atomicfile.Write(d.File, b, 0o600)
 	}
@@ -179,12 +179,12 @@ func newRecoverDoc(v *recovery.View, f recoverFlags) *recoverDoc {
 	d := &recoverDoc{
 		Cluster: v.Newest.ClusterID, Recovery: v.Seal.GetRecovery(), Generation: v.Seal.GetGeneration(), Resumed: v.Resumed,
 		Epoch: topology.EpochString(v.Newest.Epoch), NewestAt: v.NewestAt, File: f.file, refusal: v.Refusal(),
-		Without: console.Convert(v.Without, func(n *topology.Node) string { return n.Name }),
-		nodes:   console.NewTable("NODE", ">#", "EPOCH", ""), orchestrators: console.NewTable("ORCHESTRATOR", "ADDRESS", ""),
+		Without: terminal.Convert(v.Without, func(n *topology.Node) string { return n.Name }),
+		nodes:   terminal.NewTable("NODE", ">#", "EPOCH", ""), orchestrators: terminal.NewTable("ORCHESTRATOR", "ADDRESS", ""),
 	}
 	nodes := slices.Clone(v.Newest.Nodes)
-	slices.SortFunc(nodes, func(a, b topology.Node) int { return console.CompareNames(a.Name, b.Name) })
-	d.Nodes = console.Convert(nodes, func(n topology.Node) console.Object {
+	slices.SortFunc(nodes, func(a, b topology.Node) int { return terminal.CompareNames(a.Name, b.Name) })
+	d.Nodes = terminal.Convert(nodes, func(n topology.Node) terminal.Object {
 		got, answers := v.Answers[n.Incarnation]
 		epoch, sealedFor, what := "", "", ""
 		if answers {
@@ -199,11 +199,11 @@ func newRecoverDoc(v *recovery.View, f recoverFlags) *recoverDoc {
 			what = "sealed for " + sealedFor
 		}
 		d.nodes.Add(n.Name, n.Incarnation, epoch, what)
-		return console.Object{"name", n.Name, "incarnation", n.Incarnation, "answers", answers, "epoch", epoch, "sealed_for", sealedFor}
+		return terminal.Object{"name", n.Name, "incarnation", n.Incarnation, "answers", answers, "epoch", epoch, "sealed_for", sealedFor}
 	})
-	d.Orchestrators = console.Convert(v.Orchestrators, func(o recovery.Orchestrator) console.Object {
+	d.Orchestrators = terminal.Convert(v.Orchestrators, func(o recovery.Orchestrator) terminal.Object {
 		d.orchestrators.Add(o.Name, o.Address, o.What)
-		return console.Object{"name", o.Name, "address", o.Address, "answers", o.There, "what", o.What}
+		return terminal.Object{"name", o.Name, "address", o.Address, "answers", o.There, "what", o.What}
 	})
 	d.File = cmp.Or(d.File, fmt.Sprintf("kvasir-recovery-g%d.json", d.Generation))
 	if path, err := filepath.Abs(d.File); err == nil {
@@ -246,13 +246,13 @@ Then check the result with: kvctl cluster status
 }
 
 // acceptLoss has running orchestrators give up what is lost.
-func acceptLoss(ctx context.Context, term *console.Terminal, cluster *reach.Connection, f recoverFlags) error {
-	r := &adminv1.AcceptLossRequest{DryRun: true, Vnodes: console.Convert(f.vnodes, func(v uint) uint32 { return uint32(v) })}
+func acceptLoss(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f recoverFlags) error {
+	r := &adminv1.AcceptLossRequest{DryRun: true, Vnodes: terminal.Convert(f.vnodes, func(v uint) uint32 { return uint32(v) })}
 	found, err := cluster.Leader().AcceptLoss(ctx, r)
 	if err != nil {
 		return err
 	}
-	d := view.NewLossDoc(agreed.LossFromProto(found.GetLoss()))
+	d := view.NewLossDoc(clusterstate.LossFromProto(found.GetLoss()))
 	if len(d.Nodes) == 0 {
 		term.Warn("nothing needs to be given up: enough replicas of every vnode are alive")
 		return term.Print(d, func(io.Writer) {})
@@ -260,7 +260,7 @@ func acceptLoss(ctx context.Context, term *console.Terminal, cluster *reach.Conn
 	if f.dryRun {
 		return term.Print(d, d.Write)
 	}
-	if term.Format == console.OutputTable {
+	if term.Format == terminal.OutputTable {
 		d.Write(term.Stderr)
 	}
 	if err := term.Confirm(fmt.Sprintf("Do you want to give up %s and what is on their disks? This cannot be undone.",
@@ -272,7 +272,7 @@ func acceptLoss(ctx context.Context, term *console.Terminal, cluster *reach.Conn
 	if err != nil {
 		return err
 	}
-	d = view.NewLossDoc(agreed.LossFromProto(done.GetLoss()))
+	d = view.NewLossDoc(clusterstate.LossFromProto(done.GetLoss()))
 	return term.Print(d, func(w io.Writer) {
 		d.Write(w)
 		fmt.Fprintf(w, "in epoch %s; the vnodes are refilled from the remaining replicas: "+

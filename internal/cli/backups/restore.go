@@ -20,13 +20,13 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -42,8 +42,8 @@ type restoreFlags struct {
 // restore is a restore from a backup into a cluster.
 type restore struct {
 	*restoreFlags
-	term    *console.Terminal
-	cluster *reach.Connection
+	term    *terminal.Terminal
+	cluster *connect.Connection
 	from    *backup.Repository
 	backup  *backup.Manifest
 	// point is nil without --at.
@@ -59,7 +59,7 @@ func (r *restore) records(ctx context.Context, ns *backup.Namespace, start []byt
 	return r.from.RecordsFrom(ctx, ns, []byte(r.prefix), start)
 }
 
-func Restore(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Restore(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &restoreFlags{}
 	cmd := &cobra.Command{
 		Use:   "restore TARGET [BACKUP]",
@@ -87,7 +87,7 @@ With --cluster, everything is restored after the loss of a whole cluster: see do
   kvctl backup restore /mnt/backups -n orders --at 14:05 --as orders-1405
   kvctl backup restore s3://company/kvasir 20261222-101500-k3v9qd -n orders --prefix 2026/ --file -`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			to := &restore{restoreFlags: f, term: term, cluster: cluster, timeout: reach.BulkTimeoutOf(cluster, cmd)}
+			to := &restore{restoreFlags: f, term: term, cluster: cluster, timeout: connect.BulkTimeoutOf(cluster, cmd)}
 			if err := to.find(cmd.Context(), args, cmd.Flags().Changed("at")); err != nil {
 				return err
 			}
@@ -112,15 +112,15 @@ With --cluster, everything is restored after the loss of a whole cluster: see do
 	}
 	f.add(cmd)
 	l := cmd.Flags()
-	l.VarP(console.NameFlag(&f.namespace, topology.DefaultNamespace), "namespace", "n", "namespace to restore")
-	l.Var(console.NameFlag(&f.as, ""), "as", "name of the new namespace (default: the one that it had)")
+	l.VarP(terminal.NameFlag(&f.namespace, topology.DefaultNamespace), "namespace", "n", "namespace to restore")
+	l.Var(terminal.NameFlag(&f.as, ""), "as", "name of the new namespace (default: the one that it had)")
 	l.StringVar(&f.at, "at", "", "restore the namespace as it was at this time, such as 14:05, or latest")
 	l.StringVar(&f.prefix, "prefix", "", "only keys that begin with this")
 	l.StringVar(&f.file, "file", "", "write the records to a file, or to stdout (-), instead of a namespace")
-	l.Var(console.CountFlag(&f.n, 1, math.MaxInt), "n", "replicas of each key (default: as many as it had)")
+	l.Var(terminal.CountFlag(&f.n, 1, math.MaxInt), "n", "replicas of each key (default: as many as it had)")
 	l.BoolVar(&f.everything, "cluster", false, "restore everything into a new, empty cluster: settings, users, and all namespaces")
-	console.Excludes(cmd, "cluster", "namespace", "as", "prefix", "file", "at")
-	console.Excludes(cmd, "file", "as", "n")
+	terminal.Excludes(cmd, "cluster", "namespace", "as", "prefix", "file", "at")
+	terminal.Excludes(cmd, "file", "as", "n")
 	return cmd
 }
 
@@ -143,7 +143,7 @@ func (r *restore) find(ctx context.Context, args []string, toMoment bool) (err e
 // newestFor returns the newest backup that has what is to be restored, or else the newest one: somebody may have made later
 // backups of other namespaces.
 func (f *restoreFlags) newestFor(
-	ctx context.Context, term *console.Terminal, r *backup.Repository, newest *backup.Manifest,
+	ctx context.Context, term *terminal.Terminal, r *backup.Repository, newest *backup.Manifest,
 ) (*backup.Manifest, error) {
 	fits := func(m *backup.Manifest) bool { return m.Namespace(f.namespace) != nil }
 	if f.everything {
@@ -161,20 +161,20 @@ func (f *restoreFlags) newestFor(
 }
 
 // RestoreCommand is a short form of kvctl backup restore.
-func RestoreCommand(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func RestoreCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	cmd := Restore(term, cluster)
 	cmd.Short = "Restore from a backup: short for kvctl backup restore"
 	cmd.Example = strings.ReplaceAll(cmd.Example, "kvctl backup restore", "kvctl restore")
 	return cmd
 }
 
-func restoreToFile(term *console.Terminal, records iter.Seq2[backup.Record, error], f *restoreFlags) error {
+func restoreToFile(term *terminal.Terminal, records iter.Seq2[backup.Record, error], f *restoreFlags) error {
 	if f.file == "-" {
 		n, err := writeRecords(term.Stdout, records)
 		if err != nil {
 			return fmt.Errorf("the output is not complete: %w", err)
 		}
-		term.Sayf("wrote %s", console.Plural(n, "record"))
+		term.Sayf("wrote %s", terminal.Plural(n, "record"))
 		return nil
 	}
 	if _, err := os.Lstat(f.file); err == nil {
@@ -193,7 +193,7 @@ func restoreToFile(term *console.Terminal, records iter.Seq2[backup.Record, erro
 	if err != nil {
 		return fmt.Errorf("%s was not written: %w", f.file, err)
 	}
-	term.Sayf("wrote %s", console.Plural(n, "record"))
+	term.Sayf("wrote %s", terminal.Plural(n, "record"))
 	return nil
 }
 
@@ -275,7 +275,7 @@ func (r *restore) sayPlan(plan *backup.Plan, order backup.Order) {
 	case plan.Continues() && order == backup.ByKeys:
 		r.term.Sayf("continuing from key %q: what comes before it was restored earlier", plan.Start())
 	case plan.Continues():
-		r.term.Sayf("continuing: about %s were restored earlier", console.SizeText(plan.StoredBytes()))
+		r.term.Sayf("continuing: about %s were restored earlier", terminal.SizeText(plan.StoredBytes()))
 	}
 	if order == backup.ByRing {
 		r.term.Sayf("sorting the records in a temporary file: it may take a while until the first ones are stored")
@@ -301,7 +301,7 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	partial, order, continues := r.partial(t, ns, name)
 	if t.Namespace(partial) == nil {
 		_, err := r.cluster.Leader().CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: partial, Settings: settings})
-		if err != nil && fault.AsError(err).Reason != "NAMESPACE_EXISTS" { // the same restore, started twice, creates it once
+		if err != nil && kverror.AsError(err).Reason != "NAMESPACE_EXISTS" { // the same restore, started twice, creates it once
 			return err
 		}
 	}
@@ -319,9 +319,9 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 		return err
 	}
 	r.sayPlan(plan, order)
-	bar := console.StartBackupProgress(r.term, "restoring", ns.Bytes-plan.StoredBytes(), nil)
+	bar := terminal.StartBackupProgress(r.term, "restoring", ns.Bytes-plan.StoredBytes(), nil)
 	var p backup.Progress
-	own := beginOperation(ctx, r.cluster, agreed.KindRestore, fmt.Sprintf("%s from %s", name, r.from), bar, &p.Sent)
+	own := beginOperation(ctx, r.cluster, clusterstate.KindRestore, fmt.Sprintf("%s from %s", name, r.from), bar, &p.Sent)
 	records := own.records(func(ctx context.Context, _ string) iter.Seq2[backup.Record, error] {
 		return plan.Arrange(ctx, func(ctx context.Context) iter.Seq2[backup.Record, error] { return r.records(ctx, ns, plan.Start()) })
 	})
@@ -336,15 +336,15 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 			advice = fmt.Sprintf("namespace %s is not complete: run the restore again with --at '%s', or kvctl namespace drop %[1]s", partial, momentText(r.point.At))
 		}
 		if errors.Is(err, context.Canceled) {
-			return console.InterruptedError{Text: "interrupted: " + advice}
+			return terminal.InterruptedError{Text: "interrupted: " + advice}
 		}
 		return fmt.Errorf("%w: %s", err, advice)
 	}
 	if feed != nil {
 		_, err := r.cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: partial, Settings: feed})
-		if err != nil && !console.LacksNamespace(err, partial) { // the records matter more
+		if err != nil && !terminal.LacksNamespace(err, partial) { // the records matter more
 			r.term.Warn("the namespace had a feed, which cannot be turned on: %s\nTo try again, run kvctl namespace set %s --feed %s",
-				fault.AsError(err).Message, name, time.Duration(feed.GetFeedMs())*time.Millisecond)
+				kverror.AsError(err).Message, name, time.Duration(feed.GetFeedMs())*time.Millisecond)
 		}
 	}
 	var resp *adminv1.RenameNamespaceResponse
@@ -364,19 +364,19 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	}
 	var moment *string
 	if r.point != nil {
-		format, moment = "restored namespace %s from backup %s and the changes after it: %s (%s) in %s", console.OptionalTime(r.point.At.UnixMilli())
+		format, moment = "restored namespace %s from backup %s and the changes after it: %s (%s) in %s", terminal.OptionalTime(r.point.At.UnixMilli())
 	}
-	return r.term.PrintLine(console.Object{
+	return r.term.PrintLine(terminal.Object{
 		"namespace", name, "backup", r.backup.ID, "records", p.Records.Load(), "bytes", p.Bytes.Load(), "epoch", resp.GetEpoch(),
 		"continued,omitempty", plan.Continues(), "at,omitempty", moment,
-	}, format, name, r.backup.ID, console.Plural(p.Records.Load(), "record"), console.SizeText(p.Bytes.Load()), console.DurationText(time.Since(began)))
+	}, format, name, r.backup.ID, terminal.Plural(p.Records.Load(), "record"), terminal.SizeText(p.Bytes.Load()), terminal.DurationText(time.Since(began)))
 }
 
 // restoreOvertaken returns what to do if a restore failed because of what somebody else did with its namespaces, or nil if
 // it did not. Two restores from the same backup write the same records to the same namespace, and the first to end gives
 // it its name.
-func restoreOvertaken(ctx context.Context, cluster *reach.Connection, failure error, name, partial string) error {
-	if !console.LacksNamespace(failure, partial) && (failure == nil || fault.AsError(failure).Reason != "NAMESPACE_EXISTS") {
+func restoreOvertaken(ctx context.Context, cluster *connect.Connection, failure error, name, partial string) error {
+	if !terminal.LacksNamespace(failure, partial) && (failure == nil || kverror.AsError(failure).Reason != "NAMESPACE_EXISTS") {
 		return nil
 	}
 	v, err := view.Fetch(ctx, cluster)

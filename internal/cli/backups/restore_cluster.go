@@ -12,9 +12,9 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -81,7 +81,7 @@ func founded(t *topology.Topology, ns *topology.Namespace) bool {
 }
 
 // checkNew returns an error if a cluster has anything but what an interrupted restore has left.
-func checkNew(ctx context.Context, cluster *reach.Connection, t *topology.Topology, m *backup.Manifest, timeout time.Duration) error {
+func checkNew(ctx context.Context, cluster *connect.Connection, t *topology.Topology, m *backup.Manifest, timeout time.Duration) error {
 	for i := range t.Namespaces {
 		ns := &t.Namespaces[i]
 		if founded(t, ns) || playground.Original(t, ns) {
@@ -201,7 +201,7 @@ func spareName(m *backup.Manifest, name string) string {
 }
 
 // restoreAccess creates the users and roles that do not exist yet, and revokes certificates again.
-func restoreAccess(ctx context.Context, term *console.Terminal, cluster *reach.Connection, s *backup.State) error {
+func restoreAccess(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, s *backup.State) error {
 	t, err := cluster.FormedTopology(ctx)
 	if err != nil {
 		return err
@@ -210,8 +210,8 @@ func restoreAccess(ctx context.Context, term *console.Terminal, cluster *reach.C
 	if err != nil {
 		return err
 	}
-	users := console.Convert(now.GetAccess().GetUsers(), (*topologyv1.User).GetName)
-	roles := console.Convert(now.GetAccess().GetRoles(), (*topologyv1.AccessRole).GetName)
+	users := terminal.Convert(now.GetAccess().GetUsers(), (*topologyv1.User).GetName)
+	roles := terminal.Convert(now.GetAccess().GetRoles(), (*topologyv1.AccessRole).GetName)
 	r := &adminv1.ChangeAccessRequest{}
 	for _, b := range s.Access {
 		e := &adminv1.AccessEdit{}

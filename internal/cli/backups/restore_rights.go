@@ -8,12 +8,12 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -21,13 +21,13 @@ import (
 // sayMissingRights names the rights for a namespace that users and roles had when the backup was made, and lack for the
 // restored one. They are not granted without asking: somebody may have taken one back between the backup and the loss of
 // the namespace.
-func sayMissingRights(ctx context.Context, term *console.Terminal, cluster *reach.Connection, m *backup.Manifest, was, name string) {
+func sayMissingRights(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, m *backup.Manifest, was, name string) {
 	if m.Cluster == nil {
 		return
 	}
 	commands, err := missingRights(ctx, cluster, m.Cluster, was, name)
 	if err != nil {
-		term.Warn("it is not known whether applications have their rights for namespace %s: %s", name, fault.AsError(err).Message)
+		term.Warn("it is not known whether applications have their rights for namespace %s: %s", name, kverror.AsError(err).Message)
 	}
 	if len(commands) == 0 {
 		return
@@ -43,7 +43,7 @@ const rightsAreMissing = "When the backup was made, users or roles had rights fo
 	"If nobody took them back before that (see kvctl user history), grant them again:"
 
 // missingRights returns the commands that grant the rights.
-func missingRights(ctx context.Context, cluster *reach.Connection, s *backup.State, was, name string) (commands []string, _ error) {
+func missingRights(ctx context.Context, cluster *connect.Connection, s *backup.State, was, name string) (commands []string, _ error) {
 	v, err := view.Fetch(ctx, cluster)
 	if err != nil {
 		return nil, err
@@ -86,7 +86,7 @@ func missingRights(ctx context.Context, cluster *reach.Connection, s *backup.Sta
 		has, exists := now[cmp.Or(e.GetUser(), e.GetRole())]
 		if lacks := topology.RightsFromProto(e.GetGrant().GetRights()) &^ has; exists && lacks != 0 {
 			commands = append(commands, fmt.Sprintf("kvctl %s grant %s %s -n %s",
-				kind, spelling.ShellWord(cmp.Or(e.GetUser(), e.GetRole())), lacks, name))
+				kind, parse.ShellWord(cmp.Or(e.GetUser(), e.GetRole())), lacks, name))
 		}
 	}
 	return commands, nil

@@ -11,15 +11,15 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func Schedule(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Schedule(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var every, keepFor time.Duration
 	var keep int
 	var except []string
@@ -61,7 +61,7 @@ the cluster settings (kvctl config show).`,
 			}
 			switch {
 			case off && len(values) > 0:
-				return console.Usagef("--off cannot be combined with anything else")
+				return terminal.Usagef("--off cannot be combined with anything else")
 			case off:
 				values["backup.target"], values["backup.paused"] = "-", "off"
 			case pause:
@@ -81,7 +81,7 @@ the cluster settings (kvctl config show).`,
 			}
 			for _, name := range except {
 				if t.Namespace(name) == nil {
-					term.Warn("there is no namespace %s to leave out", spelling.Quote(name))
+					term.Warn("there is no namespace %s to leave out", parse.Quote(name))
 				}
 			}
 			if len(values) > 0 {
@@ -102,9 +102,9 @@ the cluster settings (kvctl config show).`,
 		},
 	}
 	l := cmd.Flags()
-	l.Var(console.DurationFlag(&every, 0, time.Minute), "every", "how often a backup is made (default 24h)")
-	l.Var(console.CountFlag(&keep, 0, 1<<20), "keep", "how many backups are kept, 0 for all (default 14)")
-	l.Var(console.DurationFlag(&keepFor, 0, 0), "keep-for", "also keep younger backups, for example 30d")
+	l.Var(terminal.DurationFlag(&every, 0, time.Minute), "every", "how often a backup is made (default 24h)")
+	l.Var(terminal.CountFlag(&keep, 0, 1<<20), "keep", "how many backups are kept, 0 for all (default 14)")
+	l.Var(terminal.DurationFlag(&keepFor, 0, 0), "keep-for", "also keep younger backups, for example 30d")
 	l.StringSliceVar(&except, "except", nil, "namespaces that are left out")
 	l.BoolVar(&continuous, "continuous", false, "also archive changes every minute; --continuous=false ends that")
 	l.BoolVar(&pause, "pause", false, "make no backup until --resume")
@@ -124,18 +124,18 @@ func scheduleOf(s topology.BackupSchedule, b *adminv1.BackupStatus) *scheduledBa
 	return &scheduledBackups{s, view.BackupsOf(s, b)}
 }
 
-func (d *scheduledBackups) doc() console.Object {
+func (d *scheduledBackups) doc() terminal.Object {
 	b, p := d.status, d.status.GetProgress()
 	var except any // null for none
 	if d.Except != "" {
 		except = strings.Split(d.Except, ",")
 	}
-	doc := console.Object{
+	doc := terminal.Object{
 		"target", d.Target, "every_ms", d.Every.Milliseconds(), "keep", d.Keep, "keep_for_ms", d.KeepFor.Milliseconds(), "except", except,
-		"paused", d.Paused == topology.On, "newest", console.OptionalTime(b.GetNewestMs()), "failure,omitempty", b.GetFailure(),
+		"paused", d.Paused == topology.On, "newest", terminal.OptionalTime(b.GetNewestMs()), "failure,omitempty", b.GetFailure(),
 		"cleanup_failure,omitempty", b.GetCleanupFailure(), // why old backups were not deleted
 		// When a newer backup began that no other node has read back yet, and the node that made it.
-		"unread,omitempty", console.OptionalTime(b.GetUnreadMs()), "unread_node,omitempty", b.GetUnreadNode(),
+		"unread,omitempty", terminal.OptionalTime(b.GetUnreadMs()), "unread_node,omitempty", b.GetUnreadNode(),
 		"alone,omitempty", b.GetAlone(), // the node that made the newest backup and read it back itself, because no other node can
 	}
 	if d.Continuous == topology.On {
@@ -144,7 +144,7 @@ func (d *scheduledBackups) doc() console.Object {
 	if b.GetNode() == "" {
 		return doc
 	}
-	return append(doc, "running", console.Object{
+	return append(doc, "running", terminal.Object{
 		"node", b.GetNode(), "records", p.GetRecords(), "bytes", p.GetBytes(), "total_bytes", p.GetTotalBytes(), "sent_bytes", p.GetSentBytes(),
 		"left_ms", leftMs(b),
 	})
@@ -166,27 +166,27 @@ func (d *scheduledBackups) write(w io.Writer) {
 	}
 	keep := "all are kept"
 	if d.Keep > 0 {
-		if keep = console.Plural(d.Keep, "backup") + " are kept"; d.Keep == 1 {
+		if keep = terminal.Plural(d.Keep, "backup") + " are kept"; d.Keep == 1 {
 			keep = "1 backup is kept"
 		}
 		if d.KeepFor > 0 {
-			keep += ", and all of the last " + console.DurationText(d.KeepFor)
+			keep += ", and all of the last " + terminal.DurationText(d.KeepFor)
 		}
 	}
 	b := d.status
-	fmt.Fprintf(w, "a backup to %s every %s; %s\n", d.Target, console.DurationText(d.Every), keep)
+	fmt.Fprintf(w, "a backup to %s every %s; %s\n", d.Target, terminal.DurationText(d.Every), keep)
 	if d.Except != "" {
 		fmt.Fprintf(w, "without %s\n", strings.ReplaceAll(d.Except, ",", ", "))
 	}
 	if b.GetNewestMs() != 0 {
-		fmt.Fprintf(w, "the newest one began at %s\n", console.LocalTime(b.GetNewestMs()))
+		fmt.Fprintf(w, "the newest one began at %s\n", terminal.LocalTime(b.GetNewestMs()))
 	}
 	if b.GetAlone() != "" {
 		fmt.Fprintln(w, view.AloneText(b))
 	}
 	if b.GetUnreadMs() != 0 {
 		fmt.Fprintf(w, "%s began the newest backup at %s; it does not count until another node has read it back\n",
-			b.GetUnreadNode(), console.LocalTime(b.GetUnreadMs()))
+			b.GetUnreadNode(), terminal.LocalTime(b.GetUnreadMs()))
 	}
 	if why := b.GetCleanupFailure(); why != "" {
 		fmt.Fprintf(w, "the last backup could not delete all old ones and free their space: %s\n", why)
@@ -198,9 +198,9 @@ func (d *scheduledBackups) write(w io.Writer) {
 	case b.GetNode() != "":
 		p, of := b.GetProgress(), ""
 		if p.GetTotalBytes() > 0 {
-			of = fmt.Sprintf(" of about %s, %s left", console.SizeText(p.GetTotalBytes()), console.MillisText(leftMs(b)))
+			of = fmt.Sprintf(" of about %s, %s left", terminal.SizeText(p.GetTotalBytes()), terminal.MillisText(leftMs(b)))
 		}
-		fmt.Fprintf(w, "%s is making a backup: %s read%s; %s sent\n", b.GetNode(), console.SizeText(p.GetBytes()), of, console.SizeText(p.GetSentBytes()))
+		fmt.Fprintf(w, "%s is making a backup: %s read%s; %s sent\n", b.GetNode(), terminal.SizeText(p.GetBytes()), of, terminal.SizeText(p.GetSentBytes()))
 	}
 	if b.GetFailure() != "" {
 		fmt.Fprintf(w, "the last attempt failed: %s\n", b.GetFailure())

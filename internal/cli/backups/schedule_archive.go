@@ -5,13 +5,13 @@ import (
 	"io"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // warnOfFeeds names what a continuous schedule does not archive, although people may expect it.
-func warnOfFeeds(term *console.Terminal, t *topology.Topology) {
+func warnOfFeeds(term *terminal.Terminal, t *topology.Topology) {
 	if set := t.Settings.Backup; set.Target == "" || set.Continuous == topology.Off {
 		return
 	}
@@ -25,12 +25,12 @@ func warnOfFeeds(term *console.Terminal, t *topology.Topology) {
 	}
 }
 
-func archiveDoc(a *adminv1.ArchiveStatus) console.Object {
-	return console.Object{
+func archiveDoc(a *adminv1.ArchiveStatus) terminal.Object {
+	return terminal.Object{
 		"node,omitempty", a.GetNode(), "failure,omitempty", a.GetFailure(), "lag_ms", a.GetLagMs(),
-		"namespaces", console.Convert(a.GetNamespaces(), func(ns *adminv1.ArchivedNamespace) console.Object {
-			return console.Object{
-				"name", ns.GetName(), "from", console.OptionalTime(ns.GetFromMs()), "until", console.OptionalTime(ns.GetUntilMs()),
+		"namespaces", terminal.Convert(a.GetNamespaces(), func(ns *adminv1.ArchivedNamespace) terminal.Object {
+			return terminal.Object{
+				"name", ns.GetName(), "from", terminal.OptionalTime(ns.GetFromMs()), "until", terminal.OptionalTime(ns.GetUntilMs()),
 				"gap,omitempty", ns.GetGap(), "failure,omitempty", ns.GetFailure(),
 			}
 		}),
@@ -54,7 +54,7 @@ func (d *scheduledBackups) writeArchive(w io.Writer) {
 			fmt.Fprintf(w, "namespace %s cannot be restored to a recent moment yet\n", ns.GetName())
 		} else {
 			fmt.Fprintf(w, "namespace %s can be restored to any moment from %s until %s\n",
-				ns.GetName(), fromText(int64(ns.GetFromMs())), console.LocalTime(ns.GetUntilMs()))
+				ns.GetName(), fromText(int64(ns.GetFromMs())), terminal.LocalTime(ns.GetUntilMs()))
 		}
 		if ns.GetGap() != "" {
 			fmt.Fprintf(w, "  its archive has a gap, because %s: kvctl backup ls shows the moments before it\n", ns.GetGap())

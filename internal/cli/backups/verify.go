@@ -8,11 +8,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
-func Verify(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Verify(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &backupFlags{}
 	return f.add(&cobra.Command{
 		Use:   "verify TARGET [BACKUP]",
@@ -26,7 +26,7 @@ It also reads the archived changes that follow the backup. The command needs no 
 				return err
 			}
 			doc, p := backupDocOf(m), &backup.Progress{}
-			bar := console.StartBackupProgress(term, "reading", doc.Bytes, p)
+			bar := terminal.StartBackupProgress(term, "reading", doc.Bytes, p)
 			_, err = r.Verify(cmd.Context(), m, p)
 			bar.End()
 			advice := adviceOnDamage(err)
@@ -45,10 +45,10 @@ It also reads the archived changes that follow the backup. The command needs no 
 				return fmt.Errorf("backup %s is whole, but not all moments after it can be restored: %w", m.ID, err)
 			}
 			if changes > 0 {
-				term.Sayf("read %s that followed the backup, and found no damage", console.Plural(changes, "archived change"))
+				term.Sayf("read %s that followed the backup, and found no damage", terminal.Plural(changes, "archived change"))
 			}
 			return term.PrintLine(doc, "backup %s is whole: %s (%s), read in %s",
-				m.ID, console.Plural(doc.Records, "record"), console.SizeText(doc.Bytes), console.DurationText(time.Since(bar.Start)))
+				m.ID, terminal.Plural(doc.Records, "record"), terminal.SizeText(doc.Bytes), terminal.DurationText(time.Since(bar.Start)))
 		},
 	})
 }

@@ -9,15 +9,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/dev"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 )
 
 // container runs what a container does, until stop is called, which returns what it said and its error.
 func (b *devBench) container(data string) (said *devTalk, stop func() error) {
 	said = &devTalk{}
-	d := &dev.Commands{Term: &console.Terminal{Stdout: said, Stderr: said}, BinDir: b.bin}
+	d := &dev.Commands{Term: &terminal.Terminal{Stdout: said, Stderr: said}, BinDir: b.bin}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {

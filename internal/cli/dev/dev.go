@@ -14,17 +14,17 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Commands are kvctl dev and its subcommands.
 type Commands struct {
-	Term   *console.Terminal
-	Config reach.ConfigDir
+	Term   *terminal.Terminal
+	Config connect.ConfigDir
 	// Context is the value of --context.
 	Context *string
 	Getenv  func(string) string
@@ -163,7 +163,7 @@ func (d *Commands) run(cmd *cobra.Command, f devFlags) error {
 
 // openOrCreate returns the cluster in the directory that --data names, and creates one if there is none.
 func (d *Commands) openOrCreate(ctx context.Context, changed func(flag string) bool, f devFlags) (*devcluster.Cluster, error) {
-	dir, err := reach.DevDir(d.Getenv, d.data)
+	dir, err := connect.DevDir(d.Getenv, d.data)
 	if err != nil {
 		return nil, err
 	}
@@ -178,7 +178,7 @@ func (d *Commands) openOrCreate(ctx context.Context, changed func(flag string) b
 		f.Zones = devcluster.DefaultZones(f.Nodes)
 	}
 	if err := f.Settings.Validate(); err != nil {
-		return nil, console.UsageError{Err: err}
+		return nil, terminal.UsageError{Err: err}
 	}
 	return devcluster.Create(ctx, dir, f.Settings, d.options())
 }
@@ -222,7 +222,7 @@ func checkDevFlags(cluster *devcluster.Cluster, changed func(flag string) bool, 
 	if changed("nodes") && f.Nodes > nodes {
 		add = ", or add nodes to it with `kvctl dev add`"
 	}
-	return console.Usagef(otherSettings, cluster.Dir(), strings.Join(wrong, " and "), what, add)
+	return terminal.Usagef(otherSettings, cluster.Dir(), strings.Join(wrong, " and "), what, add)
 }
 
 const otherSettings = "the cluster in %s was created with other settings than %s (it has %s): " +
@@ -284,7 +284,7 @@ func (d *Commands) open() (*devcluster.Cluster, error) {
 	case d.data != "":
 		dir, err = filepath.Abs(d.data)
 	case dir == "" && *d.Context != "":
-		return nil, console.Usagef("--context %s does not lead to a development cluster of this machine: "+
+		return nil, terminal.Usagef("--context %s does not lead to a development cluster of this machine: "+
 			"see kvctl context ls, or name the cluster's directory with --data", *d.Context)
 	case dir == "":
 		dir, err = d.Config.LastDev()
@@ -303,12 +303,12 @@ func devError(err error) error {
 	case err == nil:
 		return nil
 	case errors.As(err, &unknown):
-		return fault.Errorf(codes.NotFound, "PROCESS_NOT_FOUND", "%s", err).
+		return kverror.Errorf(codes.NotFound, "PROCESS_NOT_FOUND", "%s", err).
 			With("names", strings.Join(unknown.Names, ",")).With("known", strings.Join(unknown.Known, ","))
 	case errors.Is(err, devcluster.ErrNoCluster):
-		return fault.Errorf(codes.NotFound, "NO_DEV_CLUSTER", "%s: start one with `kvctl dev`", err)
+		return kverror.Errorf(codes.NotFound, "NO_DEV_CLUSTER", "%s: start one with `kvctl dev`", err)
 	case errors.As(err, &notReady) && !notReady.Exited:
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "%s", err).
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "%s", err).
 			With("name", notReady.Name).With("log", notReady.LogPath)
 	}
 	return err

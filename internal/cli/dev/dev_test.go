@@ -19,7 +19,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/harness/fakedaemon"
@@ -129,15 +129,15 @@ func (b *devBench) wantStates(want string) {
 // wantContexts expects contexts with the endpoints of each, as offsets, and which is the current one.
 func (b *devBench) wantContexts(current string, want map[string][]int) {
 	b.t.Helper()
-	wanted := &reach.Contexts{Current: current, ByName: map[string]reach.Context{}}
+	wanted := &connect.Contexts{Current: current, ByName: map[string]connect.Context{}}
 	for name, offsets := range want {
-		var c reach.Context
+		var c connect.Context
 		for _, offset := range offsets {
 			c.Endpoints = append(c.Endpoints, b.address(offset))
 		}
 		wanted.ByName[name] = c
 	}
-	got, err := reach.ConfigDir(b.config).LoadContexts()
+	got, err := connect.ConfigDir(b.config).LoadContexts()
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -470,13 +470,13 @@ func TestDevSecondSignalKills(t *testing.T) {
 // A context called dev that leads elsewhere is somebody's own, and kvctl dev leaves it alone.
 func TestDevLeavesOtherContexts(t *testing.T) {
 	b := newDevBench(t)
-	elsewhere := reach.Context{Endpoints: []string{"dev.example:7400"}}
-	clitest.SaveContext(t, b.config, reach.DevContext, elsewhere)
+	elsewhere := connect.Context{Endpoints: []string{"dev.example:7400"}}
+	clitest.SaveContext(t, b.config, connect.DevContext, elsewhere)
 	own := fmt.Sprintf("dev-%d", b.base)
 	b.want(0, fmt.Sprintf("--nodes 1 --port %d --detach", b.base), "Context:        "+own)
 	b.want(0, "stop")
-	all, err := reach.ConfigDir(b.config).LoadContexts()
-	if err != nil || !cmp.Equal(all.ByName, map[string]reach.Context{reach.DevContext: elsewhere}) || all.Current != "" {
+	all, err := connect.ConfigDir(b.config).LoadContexts()
+	if err != nil || !cmp.Equal(all.ByName, map[string]connect.Context{connect.DevContext: elsewhere}) || all.Current != "" {
 		t.Errorf("left are %+v, %v", all, err)
 	}
 }

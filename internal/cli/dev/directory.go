@@ -1,19 +1,19 @@
 package dev
 
 import (
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 )
 
 // saveContext creates or updates the context of a development cluster, and returns its name. With use, or if
 // there is no current context, it becomes the current one.
 func (d *Commands) saveContext(cluster *devcluster.Cluster, use bool) (name string, _ error) {
-	c, err := reach.DevContextOf(cluster)
+	c, err := connect.DevContextOf(cluster)
 	if err != nil {
 		return "", err
 	}
-	var before reach.Context
-	err = d.Config.ChangeContexts(func(all *reach.Contexts) error {
+	var before connect.Context
+	err = d.Config.ChangeContexts(func(all *connect.Contexts) error {
 		if name = all.DevName(c); name == "" {
 			name = all.NewDevName(cluster.Settings().Port)
 			before = all.ByName[name]
@@ -33,17 +33,17 @@ func (d *Commands) saveContext(cluster *devcluster.Cluster, use bool) (name stri
 
 // removeContext removes the context of a development cluster that was stopped.
 func (d *Commands) removeContext(cluster *devcluster.Cluster) error {
-	c, err := reach.DevContextOf(cluster)
+	c, err := connect.DevContextOf(cluster)
 	if err != nil || d.Config == "" {
 		return err
 	}
-	return d.Config.ChangeContexts(func(all *reach.Contexts) error {
+	return d.Config.ChangeContexts(func(all *connect.Contexts) error {
 		all.Remove(all.DevName(c))
 		if all.Current != "" {
 			return nil
 		}
 		for _, dir := range d.Config.KnownDevs() { // go back to the one before
-			if other, err := reach.DevContextIn(dir); err == nil && all.DevName(other) != "" && other.Listens() {
+			if other, err := connect.DevContextIn(dir); err == nil && all.DevName(other) != "" && other.Listens() {
 				all.Current = all.DevName(other)
 				d.Term.Sayf("kvctl now talks to the cluster in %s, context %s", dir, all.Current)
 				return nil

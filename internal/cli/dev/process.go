@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 )
 
@@ -76,7 +76,7 @@ func (d *Commands) on(cmd *cobra.Command, do devAction) *cobra.Command {
 // someProcess requires the name of a process.
 func someProcess(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
-		return console.Usagef("%s needs the NAME of a process, such as node2 or orch1: list them with kvctl dev status", cmd.CommandPath())
+		return terminal.Usagef("%s needs the NAME of a process, such as node2 or orch1: list them with kvctl dev status", cmd.CommandPath())
 	}
 	return nil
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
 // Habit is the purpose of a command of another tool, and the command of kvctl that does the same.
@@ -108,7 +108,7 @@ func UnknownCommand(cmd *cobra.Command, word string, rest []string) error {
 	if lower := strings.ToLower(word); lower != word { // redis-cli accepts SET and GET
 		word = lower
 		if slices.ContainsFunc(cmd.Commands(), func(c *cobra.Command) bool { return c.Name() == word || c.HasAlias(word) }) {
-			return console.Usagef("there is no command %s: write it in lower case, `%s %s`", spelling.Quote(typed), cmd.CommandPath(), word)
+			return terminal.Usagef("there is no command %s: write it in lower case, `%s %s`", parse.Quote(typed), cmd.CommandPath(), word)
 		}
 	}
 	h, known := Known[group+word]
@@ -116,18 +116,18 @@ func UnknownCommand(cmd *cobra.Command, word string, rest []string) error {
 		if longer, ok := Known[group+word+" "+rest[0]]; ok {
 			h, known, typed, rest = longer, true, typed+" "+rest[0], rest[1:]
 		} else if kind, command := VerbFirst(cmd, word, rest[0], rest[1:]); kind != "" && !cmd.HasParent() {
-			return console.Usagef("there is no command %s: type `%s`", spelling.Quote(typed+" "+rest[0]), command)
+			return terminal.Usagef("there is no command %s: type `%s`", parse.Quote(typed+" "+rest[0]), command)
 		}
 	}
 	if known {
-		return console.Usagef("there is no command %s: %s, type `%s`", spelling.Quote(typed), h.Purpose, h.Command(rest))
+		return terminal.Usagef("there is no command %s: %s, type `%s`", parse.Quote(typed), h.Purpose, h.Command(rest))
 	}
 	// Nobody should delete something by a guess.
 	like := slices.DeleteFunc(cmd.SuggestionsFor(word), func(name string) bool { return name == "del" })
 	if len(like) > 0 {
-		return console.Usagef("there is no command %s: did you mean %s?", spelling.Quote(typed), console.Alternatives(like))
+		return terminal.Usagef("there is no command %s: did you mean %s?", parse.Quote(typed), terminal.Alternatives(like))
 	}
-	return console.Usagef("there is no command %s: see `%s --help`", spelling.Quote(typed), cmd.CommandPath())
+	return terminal.Usagef("there is no command %s: see `%s --help`", parse.Quote(typed), cmd.CommandPath())
 }
 
 // flagHabits are flags of etcdctl that have another name in kvctl, or belong to another command.
@@ -173,7 +173,7 @@ func UnknownFlag(cmd *cobra.Command, err error, unknown *pflag.NotExistError) er
 			names = append(names, f.Name)
 		}
 	})
-	if like := spelling.Nearest(unknown.GetSpecifiedName(), names); like != "" {
+	if like := parse.Nearest(unknown.GetSpecifiedName(), names); like != "" {
 		return fmt.Errorf("%w: did you mean --%s?", err, like)
 	}
 	return err
@@ -203,7 +203,7 @@ func HelpCommand(root *cobra.Command) {
 // Command returns the command to type instead, with the arguments that were typed.
 func (h Habit) Command(args []string) string {
 	command, takesArgs := strings.CutSuffix("kvctl "+h.Instead, typedArgs)
-	if !takesArgs || slices.ContainsFunc(args, func(s string) bool { return !spelling.Legible(s) }) {
+	if !takesArgs || slices.ContainsFunc(args, func(s string) bool { return !parse.Legible(s) }) {
 		return command
 	}
 	for i, arg := range args {
@@ -214,7 +214,7 @@ func (h Habit) Command(args []string) string {
 			arg += "s" // kvctl expire session 60
 		}
 		if arg != "" {
-			command += " " + spelling.ShellWord(arg)
+			command += " " + parse.ShellWord(arg)
 		}
 	}
 	return command

@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
@@ -68,7 +68,7 @@ func TestHabits(t *testing.T) {
 		}
 	}
 	for typed, h := range habits.Known {
-		cmd, rest, err := (&cli.App{}).Root(&console.Terminal{}).Find(strings.Fields(strings.TrimSuffix(h.Instead, habits.TypedArgs)))
+		cmd, rest, err := (&cli.App{}).Root(&terminal.Terminal{}).Find(strings.Fields(strings.TrimSuffix(h.Instead, habits.TypedArgs)))
 		if err != nil || cmd.Name() == "kvctl" || cmd.HasSubCommands() && cmd.Name() != "dev" && cmd.Name() != "watch" {
 			t.Errorf("%s leads to %q, which is no command: %v", typed, h.Instead, err)
 		}
@@ -77,7 +77,7 @@ func TestHabits(t *testing.T) {
 				t.Errorf("%s leads to %q, which has no flag %s", typed, h.Instead, word)
 			}
 		}
-		if cmd, _, err := (&cli.App{}).Root(&console.Terminal{}).Find(strings.Fields(typed)); err == nil && !cmd.HasSubCommands() {
+		if cmd, _, err := (&cli.App{}).Root(&terminal.Terminal{}).Find(strings.Fields(typed)); err == nil && !cmd.HasSubCommands() {
 			t.Errorf("%s is a command itself: %s", typed, cmd.CommandPath())
 		}
 	}
@@ -109,7 +109,7 @@ func testAliases(t *testing.T, f *clitest.Cluster) {
 			visit(sub)
 		}
 	}
-	visit((&cli.App{}).Root(&console.Terminal{}))
+	visit((&cli.App{}).Root(&terminal.Terminal{}))
 }
 
 func TestHelpCommand(t *testing.T) {

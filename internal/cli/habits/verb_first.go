@@ -7,9 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -43,7 +43,7 @@ func VerbFirst(root *cobra.Command, verb, word string, names []string) (kind, co
 // CheckKeys returns an error if the arguments of del are no keys, but a thing to remove, as in "delete namespace
 // orders". On a terminal it asks. Scripts delete keys with such names, and nobody can be asked there: the arguments
 // are only refused if the cluster has a thing of that name, and otherwise deleted with a warning. After -- they are always keys.
-func CheckKeys(cmd *cobra.Command, term *console.Terminal, cluster *reach.Connection, args []string) error {
+func CheckKeys(cmd *cobra.Command, term *terminal.Terminal, cluster *connect.Connection, args []string) error {
 	if len(args) < 2 || cmd.ArgsLenAtDash() >= 0 {
 		return nil
 	}
@@ -58,8 +58,8 @@ func CheckKeys(cmd *cobra.Command, term *console.Terminal, cluster *reach.Connec
 	for _, name := range args[1:] {
 		// While the orchestrators have no leader, nobody knows the users. Scripts must still be able to delete keys.
 		if found, err := cluster.Has(cmd.Context(), kind, name); err == nil && found {
-			return console.Usagef("nothing was deleted, because %s can be keys or the %s %s: "+
-				"to remove the %s, type `%s`; to delete the keys, put -- before them", quotedList(args), kind, spelling.Quote(name), kind, command)
+			return terminal.Usagef("nothing was deleted, because %s can be keys or the %s %s: "+
+				"to remove the %s, type `%s`; to delete the keys, put -- before them", quotedList(args), kind, parse.Quote(name), kind, command)
 		}
 	}
 	term.Warn("%s are taken for keys, and deleted: to remove a %s instead, type `%s`", quotedList(args), kind, command)
@@ -68,7 +68,7 @@ func CheckKeys(cmd *cobra.Command, term *console.Terminal, cluster *reach.Connec
 
 // CheckSetting asks before "set config replace_after=5m" stores a record, as the words can also mean a setting. Scripts
 // may store such a text, so it is only done on a terminal.
-func CheckSetting(cmd *cobra.Command, term *console.Terminal, args []string) error {
+func CheckSetting(cmd *cobra.Command, term *terminal.Terminal, args []string) error {
 	if len(args) < 2 || cmd.ArgsLenAtDash() >= 0 || !term.CanAsk() || args[0] != "config" && args[0] != "settings" {
 		return nil
 	}
@@ -76,11 +76,11 @@ func CheckSetting(cmd *cobra.Command, term *console.Terminal, args []string) err
 	if !assigned || !slices.ContainsFunc(topology.SettingKeys(), func(k topology.Setting) bool { return k.Name == name }) {
 		return nil
 	}
-	term.Sayf("kvctl %s stores records. To change the setting, type `kvctl config set %s`.", cmd.CalledAs(), spelling.ShellWord(args[1]))
-	return term.Confirm("Do you want to store " + spelling.Quote(args[1]) + " under the key " + spelling.Quote(args[0]) +
+	term.Sayf("kvctl %s stores records. To change the setting, type `kvctl config set %s`.", cmd.CalledAs(), parse.ShellWord(args[1]))
+	return term.Confirm("Do you want to store " + parse.Quote(args[1]) + " under the key " + parse.Quote(args[0]) +
 		"? (-- before the key skips this question.)")
 }
 
 func quotedList(words []string) string {
-	return strings.Join(console.Convert(words, spelling.Quote), ", ")
+	return strings.Join(terminal.Convert(words, parse.Quote), ", ")
 }

@@ -13,17 +13,17 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // roll restarts the processes of a cluster, one after the other.
 type roll struct {
-	term    *console.Terminal
-	cluster *reach.Connection
+	term    *terminal.Terminal
+	cluster *connect.Connection
 
 	names                []string // "" for all
 	nodes, orchestrators bool     // only these
@@ -34,7 +34,7 @@ type roll struct {
 	patience time.Duration
 }
 
-func ClusterRoll(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ClusterRoll(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	r := &roll{term: term, cluster: cluster}
 	cmd := &cobra.Command{
 		Use:   "roll [NAME]...",
@@ -58,7 +58,7 @@ interrupt ends it after the process that is being restarted, a second one at onc
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.names = args
 			if len(args) > 0 && (r.nodes || r.orchestrators) || r.nodes && r.orchestrators {
-				return console.Usagef("names, --nodes and --orchestrators cannot be combined: without any of them all processes are restarted")
+				return terminal.Usagef("names, --nodes and --orchestrators cannot be combined: without any of them all processes are restarted")
 			}
 			return r.run(cmd.Context())
 		},
@@ -66,9 +66,9 @@ interrupt ends it after the process that is being restarted, a second one at onc
 	f := cmd.Flags()
 	f.BoolVar(&r.nodes, "nodes", false, "only the nodes")
 	f.BoolVar(&r.orchestrators, "orchestrators", false, "only the orchestrators")
-	f.Var(console.DurationFlag(&r.patience, 5*time.Minute, time.Second), "wait-timeout",
+	f.Var(terminal.DurationFlag(&r.patience, 5*time.Minute, time.Second), "wait-timeout",
 		"how long a process may take to serve again, and the cluster then to be ready for the next restart")
-	f.Var(console.TimeFlag(&r.before), "started-before",
+	f.Var(terminal.TimeFlag(&r.before), "started-before",
 		"leave out processes that were started since this time, such as 2026-11-20T09:30:00Z, to continue an earlier roll")
 	f.BoolVar(&r.dryRun, "dry-run", false, "only show what would be restarted, and whether that is possible now")
 	return cmd
@@ -76,10 +76,10 @@ interrupt ends it after the process that is being restarted, a second one at onc
 
 // rolled is a process of a roll, and its result.
 type rolled struct {
-	reach.Answered[*adminv1.GetProcessResponse] // the process before the restart
-	role                                        string
-	spared                                      bool
-	doc                                         rollDoc
+	connect.Answered[*adminv1.GetProcessResponse] // the process before the restart
+	role                                          string
+	spared                                        bool
+	doc                                           rollDoc
 }
 
 // rollDoc is a process of a roll as a document.
@@ -98,7 +98,7 @@ type rollDoc struct {
 }
 
 func rollDocs(all []*rolled) []rollDoc {
-	return console.Convert(all, func(p *rolled) rollDoc { return p.doc })
+	return terminal.Convert(all, func(p *rolled) rollDoc { return p.doc })
 }
 
 func (r *roll) run(ctx context.Context) error {
@@ -120,13 +120,13 @@ func (r *roll) run(ctx context.Context) error {
 		}
 	}
 	if why := v.blocked(); why != "" {
-		return fault.Errorf(codes.FailedPrecondition, "CLUSTER_NOT_READY", "nothing was restarted: %s", why)
+		return kverror.Errorf(codes.FailedPrecondition, "CLUSTER_NOT_READY", "nothing was restarted: %s", why)
 	}
 	if r.dryRun {
 		return nil
 	}
 	if err := r.wait(ctx, "before the first restart", r.notReady); err != nil {
-		return console.Reworded(err, "nothing was restarted: %s", err)
+		return terminal.Reworded(err, "nothing was restarted: %s", err)
 	}
 	if r.before.IsZero() {
 		r.before = began
@@ -154,7 +154,7 @@ func (r *roll) firstLook(ctx context.Context) (v *rollView, err error) {
 		return "", nil
 	})
 	if ctx.Err() != nil {
-		err = console.InterruptedError{Text: "interrupted; nothing was restarted"}
+		err = terminal.InterruptedError{Text: "interrupted; nothing was restarted"}
 	}
 	return v, err
 }
@@ -171,7 +171,7 @@ func (r *roll) howToContinue(err error) error {
 	for _, name := range r.names {
 		how += " " + name
 	}
-	e := *fault.AsError(err)
+	e := *kverror.AsError(err)
 	e.Message += "; continue with: " + how
 	return e.With("go_on", how)
 }
@@ -184,20 +184,20 @@ func (r *roll) restartAll(ctx context.Context, all []*rolled) error {
 			continue
 		}
 		if ctx.Err() != nil {
-			return fault.Errorf(codes.Canceled, "CANCELED", "interrupted before %s was restarted", p.Name)
+			return kverror.Errorf(codes.Canceled, "CANCELED", "interrupted before %s was restarted", p.Name)
 		}
 		// A restart that has begun is completed, so that the cluster is not left with a node that is down.
 		if err := r.restart(context.WithoutCancel(ctx), ctx, p); err != nil {
 			return err
 		}
-		if r.term.Format != console.OutputTable {
+		if r.term.Format != terminal.OutputTable {
 			continue
 		}
 		columns := 0
 		if r.term.StdoutIsTerminal {
 			columns, _ = r.term.Size()
 		}
-		if err := r.term.Print(nil, func(w io.Writer) { fmt.Fprintln(w, console.Fitted(p.line(), columns)) }); err != nil {
+		if err := r.term.Print(nil, func(w io.Writer) { fmt.Fprintln(w, terminal.Fitted(p.line(), columns)) }); err != nil {
 			return err
 		}
 	}
@@ -223,7 +223,7 @@ func (r *roll) restart(ctx, interrupt context.Context, p *rolled) error {
 		})
 	}
 	err := wait(p.Name+" restarts", func(ctx context.Context) (string, error) {
-		now, err := reach.AskOne(ctx, r.cluster, p.Node, r.cluster.Timeout, askProcess)
+		now, err := connect.AskOne(ctx, r.cluster, p.Node, r.cluster.Timeout, askProcess)
 		switch {
 		case err != nil:
 			return "", err
@@ -235,14 +235,14 @@ func (r *roll) restart(ctx, interrupt context.Context, p *rolled) error {
 		return now.GetNotReady(), nil
 	})
 	if err != nil {
-		return console.Reworded(err, "%s does not serve again %s after it was told to restart: %s; see its log, and start it if it ended",
-			p.Name, console.DurationText(r.patience), err)
+		return terminal.Reworded(err, "%s does not serve again %s after it was told to restart: %s; see its log, and start it if it ended",
+			p.Name, terminal.DurationText(r.patience), err)
 	}
 	served := time.Now()
 	p.doc.DowntimeMs = served.Sub(began).Milliseconds()
 	if err := wait(p.Name+" serves again", r.notReady); err != nil {
-		return console.Reworded(err, "%s serves again, but after %s the cluster is not ready for the next restart: %s",
-			p.Name, console.DurationText(r.patience), err)
+		return terminal.Reworded(err, "%s serves again, but after %s the cluster is not ready for the next restart: %s",
+			p.Name, terminal.DurationText(r.patience), err)
 	}
 	p.doc.ConvergedMs = time.Since(served).Milliseconds()
 	return nil
@@ -256,12 +256,12 @@ const tellTimeout = 40 * time.Second
 func (r *roll) tell(ctx context.Context, p *rolled) error {
 	var refused error
 	err := r.wait(ctx, "telling "+p.Name+" to restart", func(ctx context.Context) (string, error) {
-		_, err := reach.AskOne(ctx, r.cluster, p.Node, tellTimeout, func(ctx context.Context, cc *grpc.ClientConn) (*adminv1.RestartResponse, error) {
+		_, err := connect.AskOne(ctx, r.cluster, p.Node, tellTimeout, func(ctx context.Context, cc *grpc.ClientConn) (*adminv1.RestartResponse, error) {
 			return adminv1.NewProcessServiceClient(cc).Restart(ctx, &adminv1.RestartRequest{RunId: p.Answer.GetRunId()})
 		})
-		e := fault.AsError(err)
+		e := kverror.AsError(err)
 		switch {
-		case err == nil, e.Reason == fault.ReasonLinkBroken, e.Reason == fault.ReasonDeadline:
+		case err == nil, e.Reason == kverror.ReasonLinkBroken, e.Reason == kverror.ReasonDeadline:
 			return "", nil
 		case e.Code == codes.FailedPrecondition, e.Code == codes.Unimplemented:
 			refused = e
@@ -270,7 +270,7 @@ func (r *roll) tell(ctx context.Context, p *rolled) error {
 		return "", err
 	})
 	if err = cmp.Or(refused, err); err != nil {
-		return console.Reworded(err, "%s was not restarted: %s", p.Name, fault.AsError(err).Message)
+		return terminal.Reworded(err, "%s was not restarted: %s", p.Name, kverror.AsError(err).Message)
 	}
 	return nil
 }
@@ -285,7 +285,7 @@ func (r *roll) wait(ctx context.Context, what string, check func(context.Context
 	return r.term.Follow(ctx, rollEvery, began, func() (string, error) {
 		why, err := check(ctx)
 		if err != nil {
-			why = fault.AsError(err).Message
+			why = kverror.AsError(err).Message
 		}
 		switch {
 		case why == "":
@@ -293,9 +293,9 @@ func (r *roll) wait(ctx context.Context, what string, check func(context.Context
 		case ctx.Err() != nil:
 			return "", ctx.Err()
 		case time.Since(began) >= r.patience:
-			return "", fault.Errorf(codes.DeadlineExceeded, fault.ReasonDeadline, "%s", why)
+			return "", kverror.Errorf(codes.DeadlineExceeded, kverror.ReasonDeadline, "%s", why)
 		}
-		return fmt.Sprintf("%s, since %s: %s", what, console.DurationText(time.Since(began).Round(time.Second)), why), nil
+		return fmt.Sprintf("%s, since %s: %s", what, terminal.DurationText(time.Since(began).Round(time.Second)), why), nil
 	})
 }
 
@@ -318,21 +318,21 @@ func (r *roll) processes(ctx context.Context, v *rollView) ([]*rolled, error) {
 	if err != nil {
 		return nil, err
 	}
-	asked := console.Convert(picked, func(p *rolled) reach.Answered[*adminv1.GetProcessResponse] { return p.Answered })
+	asked := terminal.Convert(picked, func(p *rolled) connect.Answered[*adminv1.GetProcessResponse] { return p.Answered })
 	now := time.Now()
-	if err := reach.AskAll(ctx, r.cluster, asked, r.cluster.Timeout, askProcess); err != nil {
+	if err := connect.AskAll(ctx, r.cluster, asked, r.cluster.Timeout, askProcess); err != nil {
 		return nil, err
 	}
 	for i, p := range picked {
 		p.Answered = asked[i]
-		if e := fault.AsError(p.Err); e != nil {
+		if e := kverror.AsError(p.Err); e != nil {
 			if e.Code == codes.Unimplemented {
-				return nil, console.Reworded(e, "nothing was restarted: the version of %s cannot restart itself; restart it in another way", p.Name)
+				return nil, terminal.Reworded(e, "nothing was restarted: the version of %s cannot restart itself; restart it in another way", p.Name)
 			}
-			return nil, fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "nothing was restarted: %s: %s", p.Name, e.Message)
+			return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "nothing was restarted: %s: %s", p.Name, e.Message)
 		}
 		p.doc = rollDoc{Name: p.Name, Role: p.role, UptimeMs: p.Answer.GetUptimeMs(), Software: p.Answer.GetSoftware()}
-		p.spared = !r.before.IsZero() && !now.Add(-console.Millis(p.Answer.GetUptimeMs())).Before(r.before)
+		p.spared = !r.before.IsZero() && !now.Add(-terminal.Millis(p.Answer.GetUptimeMs())).Before(r.before)
 	}
 	return picked, nil
 }
@@ -341,7 +341,7 @@ func (r *roll) processes(ctx context.Context, v *rollView) ([]*rolled, error) {
 func (r *roll) pick(v *rollView) ([]*rolled, error) {
 	var out []*rolled
 	add := func(n *topology.Node, role string) {
-		out = append(out, &rolled{Answered: reach.Answered[*adminv1.GetProcessResponse]{Node: n}, role: role})
+		out = append(out, &rolled{Answered: connect.Answered[*adminv1.GetProcessResponse]{Node: n}, role: role})
 	}
 	if !r.orchestrators {
 		for _, n := range v.Nodes {
@@ -350,7 +350,7 @@ func (r *roll) pick(v *rollView) ([]*rolled, error) {
 	}
 	if !r.nodes {
 		orchs, leader := slices.Clone(v.Topology.Orchestrators), v.leader().GetName()
-		slices.SortFunc(orchs, func(a, b topology.Orchestrator) int { return console.CompareNames(a.Name, b.Name) })
+		slices.SortFunc(orchs, func(a, b topology.Orchestrator) int { return terminal.CompareNames(a.Name, b.Name) })
 		if at := slices.IndexFunc(orchs, func(o topology.Orchestrator) bool { return o.Name == leader }); at >= 0 {
 			last := orchs[at]
 			orchs = append(slices.Delete(orchs, at, at+1), last)
@@ -364,7 +364,7 @@ func (r *roll) pick(v *rollView) ([]*rolled, error) {
 	}
 	for _, name := range r.names {
 		if !slices.ContainsFunc(out, func(p *rolled) bool { return p.named(name) }) {
-			return nil, console.MissingError{What: "process", Name: name}
+			return nil, terminal.MissingError{What: "process", Name: name}
 		}
 	}
 	return slices.DeleteFunc(out, func(p *rolled) bool { return !slices.ContainsFunc(r.names, p.named) }), nil

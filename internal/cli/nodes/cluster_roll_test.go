@@ -11,8 +11,8 @@ import (
 	"github.com/rivo/uniseg"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
 	"github.com/kvasirdb/kvasir/internal/cli/nodes"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -23,7 +23,7 @@ import (
 func TestRoll(t *testing.T) {
 	f := clitest.Rollable(t, 3, 3)
 	began := time.Now().UTC().Format(time.RFC3339)
-	out := f.Run("cluster", "roll").Want(t, console.ExitOK, "6 of 6 restarted in ", ", now v2\n")
+	out := f.Run("cluster", "roll").Want(t, terminal.ExitOK, "6 of 6 restarted in ", ", now v2\n")
 	const order = "node1 node2 node3 orch2 orch3 orch1"
 	f.WantRestarts(order)
 	var told []string
@@ -35,7 +35,7 @@ func TestRoll(t *testing.T) {
 	if got := strings.Join(told, " "); got != order {
 		t.Errorf("told of %q", got)
 	}
-	f.Run("cluster", "roll", "--started-before", began).Want(t, console.ExitOK, "0 of 6 restarted in ", ", 6 left out")
+	f.Run("cluster", "roll", "--started-before", began).Want(t, terminal.ExitOK, "0 of 6 restarted in ", ", 6 left out")
 	f.WantRestarts(order)
 }
 
@@ -50,7 +50,7 @@ func TestRollFitsTheTerminal(t *testing.T) {
 		if len(lines) != 5 {
 			t.Errorf("%d lines, want one for each process and the sum: %q", len(lines), lines)
 		}
-		for _, line := range append(lines, strings.Split(r.Stderr, console.ClearLine)...) {
+		for _, line := range append(lines, strings.Split(r.Stderr, terminal.ClearLine)...) {
 			if uniseg.StringWidth(line) > columns {
 				t.Errorf("a line of more than %d columns: %q", columns, line)
 			}
@@ -68,7 +68,7 @@ func TestRollSome(t *testing.T) {
 		t.Run(tc.args, func(t *testing.T) {
 			t.Parallel()
 			f := clitest.Rollable(t, 2, 3)
-			out := f.Run(append([]string{"cluster", "roll", "-o", "json"}, strings.Fields(tc.args)...)...).Want(t, console.ExitOK)
+			out := f.Run(append([]string{"cluster", "roll", "-o", "json"}, strings.Fields(tc.args)...)...).Want(t, terminal.ExitOK)
 			f.WantRestarts(tc.want)
 			var docs []nodes.RollDoc
 			if err := json.Unmarshal([]byte(out.Stdout), &docs); err != nil {
@@ -103,28 +103,28 @@ func TestRollIsRefused(t *testing.T) {
 	}{
 		{"a node is down", "", func(f *clitest.Fake) {
 			f.Mu.Health[2].State, f.Mu.Health[2].Reason = topologyv1.NodeHealth_STATE_UNHEALTHY, "3 probes failed"
-		}, console.ExitError, "node node2 is down: unhealthy: 3 probes failed"},
-		{"a node says that it stops", "", func(f *clitest.Fake) { f.Mu.Status[2].State = adminv1.NodeStatus_STATE_STOPPING }, console.ExitError, "node node2 is down: stopping"},
-		{"a node does not answer", "", func(f *clitest.Fake) { f.Mu.Topology.Nodes[1].Address = "127.0.0.1:1" }, console.ExitUnavailable, "node2: 127.0.0.1:1 refuses connections"},
-		{"an operation moves slots", "", operation(topologyv1.Operation_STATE_RUNNING), console.ExitError, "operation 4 is in progress (add node4)"},
-		{"an operation is taken back", "", operation(topologyv1.Operation_STATE_ABORTING), console.ExitError, "operation 4 is in progress"},
-		{"an orchestrator is down", "", func(f *clitest.Fake) { f.Mu.Rolling.Silent = "orch3" }, console.ExitError, "orchestrator orch3 does not answer"},
-		{"nobody leads", "", func(f *clitest.Fake) { f.Mu.Rolling.Leader = "nobody" }, console.ExitError, "the orchestrators have no leader"},
-		{"a node answers for them", "", func(f *clitest.Fake) { f.Mu.Controlled = false }, console.ExitError, "no orchestrator answers"},
-		{"the ring has not formed", "", func(f *clitest.Fake) { f.Mu.Topology.Ring = nil }, console.ExitError, "the ring has not formed yet"},
-		{"a dry run says so, too", "--dry-run", operation(topologyv1.Operation_STATE_RUNNING), console.ExitError, "not possible now: operation 4 is in progress"},
+		}, terminal.ExitError, "node node2 is down: unhealthy: 3 probes failed"},
+		{"a node says that it stops", "", func(f *clitest.Fake) { f.Mu.Status[2].State = adminv1.NodeStatus_STATE_STOPPING }, terminal.ExitError, "node node2 is down: stopping"},
+		{"a node does not answer", "", func(f *clitest.Fake) { f.Mu.Topology.Nodes[1].Address = "127.0.0.1:1" }, terminal.ExitUnavailable, "node2: 127.0.0.1:1 refuses connections"},
+		{"an operation moves slots", "", operation(topologyv1.Operation_STATE_RUNNING), terminal.ExitError, "operation 4 is in progress (add node4)"},
+		{"an operation is taken back", "", operation(topologyv1.Operation_STATE_ABORTING), terminal.ExitError, "operation 4 is in progress"},
+		{"an orchestrator is down", "", func(f *clitest.Fake) { f.Mu.Rolling.Silent = "orch3" }, terminal.ExitError, "orchestrator orch3 does not answer"},
+		{"nobody leads", "", func(f *clitest.Fake) { f.Mu.Rolling.Leader = "nobody" }, terminal.ExitError, "the orchestrators have no leader"},
+		{"a node answers for them", "", func(f *clitest.Fake) { f.Mu.Controlled = false }, terminal.ExitError, "no orchestrator answers"},
+		{"the ring has not formed", "", func(f *clitest.Fake) { f.Mu.Topology.Ring = nil }, terminal.ExitError, "the ring has not formed yet"},
+		{"a dry run says so, too", "--dry-run", operation(topologyv1.Operation_STATE_RUNNING), terminal.ExitError, "not possible now: operation 4 is in progress"},
 		{"hints stay", "", func(f *clitest.Fake) {
 			f.Mu.Status[2].Hints = []*adminv1.HintBacklog{{Target: 1, Count: 1 << 40}}
-		}, console.ExitUnavailable, "nothing was restarted: node node2 keeps 1,099,511,62"},
-		{"a node nobody knows of", "", func(f *clitest.Fake) { f.Mu.Health[3].State = topologyv1.NodeHealth_STATE_UNSPECIFIED }, console.ExitUnavailable, "nothing was restarted: node node3 has not been checked by the orchestrators yet"},
-		{"epoch is behind", "", func(f *clitest.Fake) { f.Mu.Status[2].Epoch = 6 }, console.ExitUnavailable, "node node2 has epoch 6 of 7"},
-		{"nodes do not reach each other", "", func(f *clitest.Fake) { f.Mu.Status[2].Unreachable = []uint64{3} }, console.ExitUnavailable, "node node2 cannot reach node3"},
-		{"a node has a new address", "", func(f *clitest.Fake) { f.Mu.Status[2].Connecting = []uint64{3} }, console.ExitUnavailable, "node node2 is connecting to node3"},
-		{"a node is filled", "", func(f *clitest.Fake) { f.Mu.Status[2].Fillings = []*adminv1.Filling{{Vnode: 1}} }, console.ExitUnavailable, "node node2 is being filled"},
-		{"an orchestrator is behind", "", func(f *clitest.Fake) { f.Mu.Rolling.Late = "orch2" }, console.ExitUnavailable, "orchestrator orch2 is catching up"},
-		{"unknown name", "node1 node9", func(*clitest.Fake) {}, console.ExitNotFound, `there is no process "node9"`},
-		{"names and --nodes", "node1 --nodes", func(*clitest.Fake) {}, console.ExitUsage, "cannot be combined"},
-		{"bad time", "--started-before yesterday", func(*clitest.Fake) {}, console.ExitUsage, "want a time such as"},
+		}, terminal.ExitUnavailable, "nothing was restarted: node node2 keeps 1,099,511,62"},
+		{"a node nobody knows of", "", func(f *clitest.Fake) { f.Mu.Health[3].State = topologyv1.NodeHealth_STATE_UNSPECIFIED }, terminal.ExitUnavailable, "nothing was restarted: node node3 has not been checked by the orchestrators yet"},
+		{"epoch is behind", "", func(f *clitest.Fake) { f.Mu.Status[2].Epoch = 6 }, terminal.ExitUnavailable, "node node2 has epoch 6 of 7"},
+		{"nodes do not reach each other", "", func(f *clitest.Fake) { f.Mu.Status[2].Unreachable = []uint64{3} }, terminal.ExitUnavailable, "node node2 cannot reach node3"},
+		{"a node has a new address", "", func(f *clitest.Fake) { f.Mu.Status[2].Connecting = []uint64{3} }, terminal.ExitUnavailable, "node node2 is connecting to node3"},
+		{"a node is filled", "", func(f *clitest.Fake) { f.Mu.Status[2].Fillings = []*adminv1.Filling{{Vnode: 1}} }, terminal.ExitUnavailable, "node node2 is being filled"},
+		{"an orchestrator is behind", "", func(f *clitest.Fake) { f.Mu.Rolling.Late = "orch2" }, terminal.ExitUnavailable, "orchestrator orch2 is catching up"},
+		{"unknown name", "node1 node9", func(*clitest.Fake) {}, terminal.ExitNotFound, `there is no process "node9"`},
+		{"names and --nodes", "node1 --nodes", func(*clitest.Fake) {}, terminal.ExitUsage, "cannot be combined"},
+		{"bad time", "--started-before yesterday", func(*clitest.Fake) {}, terminal.ExitUsage, "want a time such as"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
@@ -157,7 +157,7 @@ func TestRollWaitsForAMoment(t *testing.T) {
 			problem(f, true)
 			f.Mu.Rolling.OnLook = func() { problem(f, false) }
 			f.Mu.Unlock()
-			f.Run("cluster", "roll", "node1").Want(t, console.ExitOK, "1 of 1 restarted")
+			f.Run("cluster", "roll", "node1").Want(t, terminal.ExitOK, "1 of 1 restarted")
 		})
 	}
 }
@@ -168,7 +168,7 @@ func TestRollEndsEarly(t *testing.T) {
 		t.Parallel()
 		f := clitest.Rollable(t, 3, 3)
 		f.Mu.Rolling.Stuck["node1"] = true
-		out := f.Run("cluster", "roll", "--nodes", "--wait-timeout", "1s", "-o", "json").Want(t, console.ExitUnavailable,
+		out := f.Run("cluster", "roll", "--nodes", "--wait-timeout", "1s", "-o", "json").Want(t, terminal.ExitUnavailable,
 			"node1 does not serve again 1 s after it was told to restart: connects to its peers", "continue with: kvctl cluster roll --started-before 20", "Z --nodes")
 		f.WantRestarts("node1")
 		var docs []nodes.RollDoc
@@ -180,7 +180,7 @@ func TestRollEndsEarly(t *testing.T) {
 		t.Parallel()
 		f := clitest.Rollable(t, 3, 3)
 		f.Mu.Rolling.Refuses["node2"] = true
-		f.Run("cluster", "roll", "node2", "node3").Want(t, console.ExitError, "node2 was not restarted: node2 goes on, as it could not start again: bad configuration")
+		f.Run("cluster", "roll", "node2", "node3").Want(t, terminal.ExitError, "node2 was not restarted: node2 goes on, as it could not start again: bad configuration")
 		f.WantRestarts("")
 	})
 	t.Run("interrupted", func(t *testing.T) {
@@ -189,7 +189,7 @@ func TestRollEndsEarly(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		f.Mu.Rolling.OnRestart = cancel
-		f.RunIn(ctx, func(*cli.App) {}, "cluster", "roll").Want(t, console.ExitError, "ends after node1", "node1  serving again after", "interrupted before node2 was restarted")
+		f.RunIn(ctx, func(*cli.App) {}, "cluster", "roll").Want(t, terminal.ExitError, "ends after node1", "node1  serving again after", "interrupted before node2 was restarted")
 		f.WantRestarts("node1")
 	})
 }
@@ -198,7 +198,7 @@ func TestRollEndsEarly(t *testing.T) {
 func TestRollDryRun(t *testing.T) {
 	f := clitest.Rollable(t, 3, 1)
 	f.Mu.Topology.Namespaces = append(f.Mu.Topology.Namespaces, &topologyv1.Namespace{Id: 2, Name: "single", N: 1, WriteQuorum: "one", ReadQuorum: "one", ReadRepair: topologyv1.ReadRepairMode_READ_REPAIR_MODE_BLOCKING, LeastWriteAcks: 1})
-	out := f.Run("cluster", "roll", "--dry-run").Want(t, console.ExitOK, "namespace single: some requests will fail while node1 restarts, because W=1 and R=1 of N=1 need it")
+	out := f.Run("cluster", "roll", "--dry-run").Want(t, terminal.ExitOK, "namespace single: some requests will fail while node1 restarts, because W=1 and R=1 of N=1 need it")
 	f.WantRestarts("")
 	if strings.Contains(out.Stderr, "namespace default") {
 		t.Errorf("warned of the namespace default: %s", out.Stderr)

@@ -10,13 +10,13 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -25,7 +25,7 @@ import (
 type rollView struct {
 	*view.Cluster
 	operations []*adminv1.ObservedOperation
-	reports    []reach.Answered[nodeReport] // in the order of the nodes
+	reports    []connect.Answered[nodeReport] // in the order of the nodes
 }
 
 type nodeReport struct {
@@ -38,14 +38,14 @@ func (r *roll) look(ctx context.Context) (*rollView, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := &rollView{Cluster: v, reports: reach.Unanswered[nodeReport](v.Topology, reach.AnyNode)}
+	out := &rollView{Cluster: v, reports: connect.Unanswered[nodeReport](v.Topology, connect.AnyNode)}
 	if !v.Controlled {
 		return out, nil
 	}
 	if out.operations, err = operation.List(ctx, r.cluster, 0); err != nil {
 		return nil, err
 	}
-	return out, reach.AskAll(ctx, r.cluster, out.reports, min(r.cluster.Timeout, reach.ConnectTimeout), askReport)
+	return out, connect.AskAll(ctx, r.cluster, out.reports, min(r.cluster.Timeout, connect.ConnectTimeout), askReport)
 }
 
 func askReport(ctx context.Context, cc *grpc.ClientConn) (n nodeReport, err error) {
@@ -71,7 +71,7 @@ func (v *rollView) blocked() string {
 	if !v.Controlled {
 		return "no orchestrator answers"
 	}
-	if err := reach.CheckFormed(v.Topology); err != nil {
+	if err := connect.CheckFormed(v.Topology); err != nil {
 		return err.Error()
 	}
 	for _, o := range v.Orchestrators {
@@ -83,7 +83,7 @@ func (v *rollView) blocked() string {
 		return "the orchestrators have no leader"
 	}
 	for i, n := range v.Nodes {
-		if e := fault.AsError(v.reports[i].Err); e != nil {
+		if e := kverror.AsError(v.reports[i].Err); e != nil {
 			return fmt.Sprintf("node %s: %s", n.Name, e.Message)
 		}
 		n.Status = v.reports[i].Answer.status
@@ -94,7 +94,7 @@ func (v *rollView) blocked() string {
 	for _, o := range v.operations {
 		op := o.GetOperation()
 		// A paused operation does not move anything.
-		if s := agreed.OperationState(op.GetState()); !s.Ended() && s != agreed.Paused {
+		if s := clusterstate.OperationState(op.GetState()); !s.Ended() && s != clusterstate.Paused {
 			return fmt.Sprintf("operation %d is in progress (%s): wait for it, or pause it with kvctl operation pause %d",
 				op.GetId(), op.GetTitle(), op.GetId())
 		}
@@ -141,13 +141,13 @@ func (v *rollView) behindOf(r nodeReport) string {
 	case len(st.GetConnecting()) > 0:
 		return "is connecting to " + v.Topology.NodeName(st.GetConnecting()[0])
 	case r.repair.GetDirtyVnodes() > 0:
-		return "is comparing " + console.Plural(r.repair.GetDirtyVnodes(), "vnode") + " whose hints were lost"
+		return "is comparing " + terminal.Plural(r.repair.GetDirtyVnodes(), "vnode") + " whose hints were lost"
 	case slices.ContainsFunc(st.GetFillings(), func(f *adminv1.Filling) bool { return !f.GetComplete() }):
 		return "is being filled"
 	}
 	for _, h := range st.GetHints() {
 		if h.GetCount() > 0 && v.Topology.Node(h.GetTarget()) != nil {
-			return fmt.Sprintf("keeps %s for %s", console.Plural(h.GetCount(), "hint"), v.Topology.NodeName(h.GetTarget()))
+			return fmt.Sprintf("keeps %s for %s", terminal.Plural(h.GetCount(), "hint"), v.Topology.NodeName(h.GetTarget()))
 		}
 	}
 	return ""
@@ -187,7 +187,7 @@ func (v *rollView) withoutOne(all []*rolled) (out []string) {
 // line is the result of a restart.
 func (p *rolled) line() string {
 	text := fmt.Sprintf("%s  serving again after %s, cluster ready after %s more",
-		p.Name, console.MillisText(p.doc.DowntimeMs), console.MillisText(p.doc.ConvergedMs))
+		p.Name, terminal.MillisText(p.doc.DowntimeMs), terminal.MillisText(p.doc.ConvergedMs))
 	if p.Answer.GetSoftware() != p.doc.Software {
 		text += ", now " + p.doc.Software
 	}
@@ -196,13 +196,13 @@ func (p *rolled) line() string {
 
 // writeRollPlan shows what would be restarted, and why that is not possible now, if so.
 func writeRollPlan(w io.Writer, all []*rolled, why string) {
-	tab := console.NewTable("PROCESS", "ROLE", "ADDRESS", ">UPTIME", "RESTART", "VERSION")
+	tab := terminal.NewTable("PROCESS", "ROLE", "ADDRESS", ">UPTIME", "RESTART", "VERSION")
 	for _, p := range all {
 		restart := "yes"
 		if p.spared {
 			restart = "started since"
 		}
-		tab.Add(p.Name, p.role, p.Address, console.MillisText(p.doc.UptimeMs), restart, p.doc.Software)
+		tab.Add(p.Name, p.role, p.Address, terminal.MillisText(p.doc.UptimeMs), restart, p.doc.Software)
 	}
 	tab.Write(w)
 	if why != "" {
@@ -220,7 +220,7 @@ func writeRollSum(w io.Writer, all []*rolled, took time.Duration) {
 			spared++
 		}
 	}
-	fmt.Fprintf(w, "%d of %d restarted in %s", restarted, len(all), console.DurationText(took))
+	fmt.Fprintf(w, "%d of %d restarted in %s", restarted, len(all), terminal.DurationText(took))
 	if spared > 0 {
 		fmt.Fprintf(w, ", %d left out", spared)
 	}

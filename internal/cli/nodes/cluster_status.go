@@ -14,8 +14,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -25,7 +25,7 @@ import (
 // watchEvery is how often --watch asks again.
 const watchEvery = 2 * time.Second
 
-func ClusterStatus(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ClusterStatus(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var watch bool
 	cmd := &cobra.Command{
 		Use:   "status",
@@ -36,8 +36,8 @@ node answers with what it knows. kvctl node status shows more about each node.`,
   kvctl cluster status --watch
   kvctl cluster status -o json`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if watch && term.Format != console.OutputTable {
-				return console.Usagef("--watch cannot be combined with --output %s: a document is written once", term.Format)
+			if watch && term.Format != terminal.OutputTable {
+				return terminal.Usagef("--watch cannot be combined with --output %s: a document is written once", term.Format)
 			}
 			if watch {
 				return watchStatus(cmd.Context(), term, cluster)
@@ -49,23 +49,23 @@ node answers with what it knows. kvctl node status shows more about each node.`,
 			return term.Print(clusterDocOf(v), func(w io.Writer) { writeCluster(w, v) })
 		},
 	}
-	cmd.Flags().BoolVar(&watch, "watch", false, "show it again every "+console.DurationText(watchEvery)+" until interrupted")
+	cmd.Flags().BoolVar(&watch, "watch", false, "show it again every "+terminal.DurationText(watchEvery)+" until interrupted")
 	return cmd
 }
 
 // watchStatus shows the status again and again, and errors in its place: the cluster may come back.
-func watchStatus(ctx context.Context, term *console.Terminal, cluster *reach.Connection) error {
+func watchStatus(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection) error {
 	for {
 		v, err := view.FetchFresh(ctx, cluster)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if _, ok := errors.AsType[console.UsageError](err); ok {
+		if _, ok := errors.AsType[terminal.UsageError](err); ok {
 			return err // it will not go away
 		}
 		var page bytes.Buffer
 		if term.StdoutIsTerminal {
-			page.WriteString(console.Home)
+			page.WriteString(terminal.Home)
 		}
 		if err != nil {
 			fmt.Fprintln(&page, err)
@@ -76,34 +76,34 @@ func watchStatus(ctx context.Context, term *console.Terminal, cluster *reach.Con
 			page.WriteByte('\n')
 		}
 		if _, err := term.Stdout.Write(page.Bytes()); err != nil {
-			return console.WriteError(err)
+			return terminal.WriteError(err)
 		}
-		if !console.Sleep(ctx, watchEvery) {
+		if !terminal.Sleep(ctx, watchEvery) {
 			return nil
 		}
 	}
 }
 
-func clusterDocOf(v *view.Cluster) console.Object {
+func clusterDocOf(v *view.Cluster) terminal.Object {
 	t := v.Topology
-	return console.Object{
+	return terminal.Object{
 		"cluster_id", t.ClusterID, "epoch", t.Epoch, "formed", t.Formed(), "founding_nodes", t.FoundingNodes, "vnodes", t.Vnodes,
 		"answered_by", v.AnsweredBy, "control_plane_available", v.Controlled,
 		"control_problems", v.ControlProblems(), "health", v.Assess().Status, // as in kvctl health
-		"conditions", console.Convert(v.Conditions, func(c *topologyv1.Condition) console.Object {
-			return console.Object{"kind", c.GetKind(), "text", c.GetText(), "since", console.TimeDoc(c.GetSinceMs())}
+		"conditions", terminal.Convert(v.Conditions, func(c *topologyv1.Condition) terminal.Object {
+			return terminal.Object{"kind", c.GetKind(), "text", c.GetText(), "since", terminal.TimeDoc(c.GetSinceMs())}
 		}),
-		"nodes", v.NodeDocs(), "orchestrators", console.Convert(v.Orchestrators, orchestratorDoc), "namespaces", view.NamespaceDocs(t),
-		"losses", console.Convert(v.Losses, view.NewLossDoc), // what was given up as lost, oldest first
+		"nodes", v.NodeDocs(), "orchestrators", terminal.Convert(v.Orchestrators, orchestratorDoc), "namespaces", view.NamespaceDocs(t),
+		"losses", terminal.Convert(v.Losses, view.NewLossDoc), // what was given up as lost, oldest first
 	}
 }
 
-func orchestratorDoc(o *adminv1.ObservedOrchestrator) console.Object {
+func orchestratorDoc(o *adminv1.ObservedOrchestrator) terminal.Object {
 	st, state := o.GetStatus(), "unknown"
 	if o.GetReachable() {
 		state = cmp.Or(st.GetRaftState(), state)
 	}
-	return console.Object{
+	return terminal.Object{
 		"name", o.GetName(), "reachable", o.GetReachable(), "state", state, "leader", st.GetLeader(), "term", st.GetTerm(),
 		"applied_index", st.GetAppliedIndex(), "epoch", st.GetEpoch(), "uptime_ms", st.GetUptimeMs(),
 		"leader_contact_ms", st.GetLeaderContactMs(), "software", st.GetSoftware(),
@@ -116,28 +116,28 @@ const shownNamespaces = 20
 // writeCluster writes the status for people, in at most 80 columns.
 func writeCluster(w io.Writer, v *view.Cluster) {
 	t := v.Topology
-	ring := fmt.Sprintf("%s on %s", console.Plural(int(t.Vnodes), "vnode"), console.Plural(len(t.Members()), "node"))
+	ring := fmt.Sprintf("%s on %s", terminal.Plural(int(t.Vnodes), "vnode"), terminal.Plural(len(t.Members()), "node"))
 	if !t.Formed() {
 		ring = fmt.Sprintf("not formed: %d of %d founding nodes have registered", t.DataNodes(), t.FoundingNodes)
 	}
 	health := v.Assess()
-	console.Fields(w, append([]string{
+	terminal.Fields(w, append([]string{
 		"cluster", t.ClusterID, "epoch", topology.EpochString(t.Epoch), "ring", ring, "answered by", v.AnsweredBy, "health", health.Status,
 	}, versionsOf(v)...)...)
-	console.Paragraph(w, health.ControlProblems)
+	terminal.Paragraph(w, health.ControlProblems)
 	if len(v.Nodes) > 0 {
 		fmt.Fprintln(w)
 		nodeTable(v).Write(w)
 		v.WriteReasons(w)
 	}
-	console.Lines(w, health.Failures())
-	console.Paragraph(w, console.Convert(v.Conditions, (*topologyv1.Condition).GetText))
+	terminal.Lines(w, health.Failures())
+	terminal.Paragraph(w, terminal.Convert(v.Conditions, (*topologyv1.Condition).GetText))
 	orchestratorTable(v).WriteBelow(w)
 	if len(t.Namespaces) > 0 {
 		fmt.Fprintln(w)
 		view.WriteNamespaces(w, t.Namespaces[:min(shownNamespaces, len(t.Namespaces))])
 		if more := len(t.Namespaces) - shownNamespaces; more > 0 {
-			fmt.Fprintf(w, "%s more: kvctl namespace ls\n", console.Plural(more, "namespace"))
+			fmt.Fprintf(w, "%s more: kvctl namespace ls\n", terminal.Plural(more, "namespace"))
 		}
 	}
 	for _, l := range v.Losses {
@@ -172,29 +172,29 @@ func versionsOf(v *view.Cluster) (out []string) {
 	return out
 }
 
-func nodeTable(v *view.Cluster) *console.Table {
-	tab := console.NewTable("NODE", "ROLE", "ZONE", "STATE", "HEALTH", ">SLOTS", ">CPU", ">DISK", ">OPS/S")
+func nodeTable(v *view.Cluster) *terminal.Table {
+	tab := terminal.NewTable("NODE", "ROLE", "ZONE", "STATE", "HEALTH", ">SLOTS", ">CPU", ">DISK", ">OPS/S")
 	for _, n := range v.All() {
 		cells := []any{n.Name, n.Role, n.Zone, n.StateText(), n.HealthText(), v.Slots[n.Incarnation]}
 		if st := n.Status; st != nil {
-			cells = append(cells, CpuText(st), console.SizeText(st.GetDiskUsedBytes()), console.RateText(view.OperationsPerSecond(st)))
+			cells = append(cells, CpuText(st), terminal.SizeText(st.GetDiskUsedBytes()), terminal.RateText(view.OperationsPerSecond(st)))
 		}
 		tab.Add(cells...)
 	}
 	return tab
 }
 
-func orchestratorTable(v *view.Cluster) *console.Table {
-	tab := console.NewTable("ORCHESTRATOR", "STATE", ">TERM", ">EPOCH", ">UPTIME", ">HEARD LEADER")
+func orchestratorTable(v *view.Cluster) *terminal.Table {
+	tab := terminal.NewTable("ORCHESTRATOR", "STATE", ">TERM", ">EPOCH", ">UPTIME", ">HEARD LEADER")
 	for _, o := range v.Orchestrators {
 		st := o.GetStatus()
 		if !o.GetReachable() || st == nil {
 			tab.Add(o.GetName(), "does not answer")
 			continue
 		}
-		cells := []any{o.GetName(), st.GetRaftState(), st.GetTerm(), topology.EpochString(st.GetEpoch()), console.MillisText(st.GetUptimeMs())}
+		cells := []any{o.GetName(), st.GetRaftState(), st.GetTerm(), topology.EpochString(st.GetEpoch()), terminal.MillisText(st.GetUptimeMs())}
 		if st.GetRaftState() != "leader" && st.GetLeader() != "" {
-			cells = append(cells, console.MillisText(st.GetLeaderContactMs())+" ago")
+			cells = append(cells, terminal.MillisText(st.GetLeaderContactMs())+" ago")
 		}
 		tab.Add(cells...)
 	}

@@ -9,13 +9,13 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func HintsLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func HintsLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var target string
 	cmd := &cobra.Command{
 		Use:   "ls [NODE]",
@@ -36,7 +36,7 @@ records to the other nodes.`,
 				if err != nil {
 					return err
 				}
-				n, err := reach.ResolveNode(t, target)
+				n, err := connect.ResolveNode(t, target)
 				if err != nil {
 					return err
 				}
@@ -45,13 +45,13 @@ records to the other nodes.`,
 			list := func(ctx context.Context, cc *grpc.ClientConn) (*adminv1.ListHintsResponse, error) {
 				return adminv1.NewRepairServiceClient(cc).ListHints(ctx, request)
 			}
-			t, nodes, err := reach.AskEach(cmd.Context(), term, cluster, args, list)
+			t, nodes, err := connect.AskEach(cmd.Context(), term, cluster, args, list)
 			if err != nil {
 				return err
 			}
-			hints := console.NewTable("NODE", "FOR", "NAMESPACE", ">VNODE", ">RECORDS", ">SIZE", ">OLDEST")
-			sums := console.NewTable("NODE", ">RECORDS", ">OF", ">SIZE", ">OF", ">MAX AGE", ">DROPPED", ">EXPIRED")
-			docs := console.Convert(nodes, func(n reach.Answered[*adminv1.ListHintsResponse]) console.Object {
+			hints := terminal.NewTable("NODE", "FOR", "NAMESPACE", ">VNODE", ">RECORDS", ">SIZE", ">OLDEST")
+			sums := terminal.NewTable("NODE", ">RECORDS", ">OF", ">SIZE", ">OF", ">MAX AGE", ">DROPPED", ">EXPIRED")
+			docs := terminal.Convert(nodes, func(n connect.Answered[*adminv1.ListHintsResponse]) terminal.Object {
 				return describeHints(t, n.Name, n.Answer, hints, sums)
 			})
 			return term.Print(docs, func(w io.Writer) {
@@ -68,18 +68,18 @@ records to the other nodes.`,
 }
 
 // describeHints returns the hints that a node keeps as a document, and adds them to two tables: one of hints and one of nodes.
-func describeHints(t *topology.Topology, node string, r *adminv1.ListHintsResponse, hints, sums *console.Table) console.Object {
-	sums.Add(node, console.CountText(r.GetCount()), console.CountText(r.GetMaxCount()), console.SizeText(r.GetBytes()), console.SizeText(r.GetMaxBytes()),
-		console.MillisText(r.GetMaxAgeMs()), console.CountText(r.GetDropped()), console.CountText(r.GetExpired()))
-	return console.Object{
+func describeHints(t *topology.Topology, node string, r *adminv1.ListHintsResponse, hints, sums *terminal.Table) terminal.Object {
+	sums.Add(node, terminal.CountText(r.GetCount()), terminal.CountText(r.GetMaxCount()), terminal.SizeText(r.GetBytes()), terminal.SizeText(r.GetMaxBytes()),
+		terminal.MillisText(r.GetMaxAgeMs()), terminal.CountText(r.GetDropped()), terminal.CountText(r.GetExpired()))
+	return terminal.Object{
 		"node", node, "records", r.GetCount(), "size_bytes", r.GetBytes(), "max_hints", r.GetMaxCount(), "max_hint_bytes", r.GetMaxBytes(),
-		"max_hint_age_ms", r.GetMaxAgeMs(), "dropped", r.GetDropped(), "expired", r.GetExpired(), "sampled_at", console.TimeDoc(r.GetSampledAtMs()),
-		"hints", console.Convert(r.GetGroups(), func(g *adminv1.HintGroup) console.Object {
+		"max_hint_age_ms", r.GetMaxAgeMs(), "dropped", r.GetDropped(), "expired", r.GetExpired(), "sampled_at", terminal.TimeDoc(r.GetSampledAtMs()),
+		"hints", terminal.Convert(r.GetGroups(), func(g *adminv1.HintGroup) terminal.Object {
 			target, age := t.NodeName(g.GetTarget()), ageText(r.GetSampledAtMs(), g.GetOldestMs())
-			hints.Add(node, target, cmp.Or(g.GetNamespace(), "(dropped)"), g.GetVnode(), console.CountText(g.GetCount()), console.SizeText(g.GetBytes()), age)
-			return console.Object{
+			hints.Add(node, target, cmp.Or(g.GetNamespace(), "(dropped)"), g.GetVnode(), terminal.CountText(g.GetCount()), terminal.SizeText(g.GetBytes()), age)
+			return terminal.Object{
 				"for", target, "namespace", g.GetNamespace(), "vnode", g.GetVnode(), "records", g.GetCount(), "size_bytes", g.GetBytes(),
-				"oldest_at", console.TimeDoc(g.GetOldestMs()),
+				"oldest_at", terminal.TimeDoc(g.GetOldestMs()),
 			}
 		}),
 	}

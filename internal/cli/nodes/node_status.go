@@ -9,14 +9,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func NodeLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func NodeLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the nodes with their addresses", Example: "  kvctl node ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -25,7 +25,7 @@ func NodeLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 				return err
 			}
 			return term.Print(v.NodeDocs(), func(w io.Writer) {
-				tab := console.NewTable("NODE", "INCARNATION", "ROLE", "ZONE", "ADDRESS", "ADMIN", "HEALTH", ">SLOTS")
+				tab := terminal.NewTable("NODE", "INCARNATION", "ROLE", "ZONE", "ADDRESS", "ADMIN", "HEALTH", ">SLOTS")
 				for _, n := range v.All() {
 					tab.Add(n.Name, fmt.Sprintf("#%d", n.Incarnation), n.Role, n.Zone, n.Address, n.AdminAddress, n.HealthText(),
 						v.Slots[n.Incarnation])
@@ -37,7 +37,7 @@ func NodeLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 	}
 }
 
-func NodeStatus(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func NodeStatus(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status [NODE]",
 		Short: "Show how busy and how healthy nodes are",
@@ -64,7 +64,7 @@ node that is slow, or that only a few others cannot reach, stays healthy, and th
 			if len(args) == 0 {
 				return term.Print(v.NodeDocs(), func(w io.Writer) { writeNodes(w, v) })
 			}
-			asked, err := reach.ResolveNode(v.Topology, args[0])
+			asked, err := connect.ResolveNode(v.Topology, args[0])
 			if err != nil {
 				return err
 			}
@@ -74,7 +74,7 @@ node that is slow, or that only a few others cannot reach, stays healthy, and th
 	}
 }
 
-func CpuText(st *adminv1.NodeStatus) string { return console.PercentText(st.GetCpuUtilization()) }
+func CpuText(st *adminv1.NodeStatus) string { return terminal.PercentText(st.GetCpuUtilization()) }
 
 // clockText compares a node's clock to those of its peers.
 func clockText(st *adminv1.NodeStatus) string {
@@ -91,7 +91,7 @@ func clockText(st *adminv1.NodeStatus) string {
 func clockLine(st *adminv1.NodeStatus) string {
 	against := "no peer's clock is known"
 	if n := st.GetClockOpinions(); n > 0 {
-		against = fmt.Sprintf("%s compared to the median of %s", clockText(st), console.Plural(int(n), "peer"))
+		against = fmt.Sprintf("%s compared to the median of %s", clockText(st), terminal.Plural(int(n), "peer"))
 	}
 	return fmt.Sprintf("%s; versions are %d ms ahead of it", against, st.GetClockLeadMs())
 }
@@ -105,13 +105,13 @@ func hintsText(st *adminv1.NodeStatus) string {
 	if count == 0 {
 		return "none"
 	}
-	return fmt.Sprintf("%s (%s)", console.CountText(count), console.SizeText(size))
+	return fmt.Sprintf("%s (%s)", terminal.CountText(count), terminal.SizeText(size))
 }
 
 // writeNodes writes the state and the load of nodes, in two tables.
 func writeNodes(w io.Writer, v *view.Cluster) {
-	state := console.NewTable("NODE", "STATE", "HEALTH", ">CPU", ">MEMORY", ">DISK", ">FREE", ">CLOCK", ">HINTS", ">AGE")
-	load := console.NewTable("NODE", ">GET/S", ">P50", ">P99", ">PUT/S", ">P50", ">P99", ">SCAN/S", ">P50", ">P99", ">IN FLIGHT", ">BACKLOG", ">AGE")
+	state := terminal.NewTable("NODE", "STATE", "HEALTH", ">CPU", ">MEMORY", ">DISK", ">FREE", ">CLOCK", ">HINTS", ">AGE")
+	load := terminal.NewTable("NODE", ">GET/S", ">P50", ">P99", ">PUT/S", ">P50", ">P99", ">SCAN/S", ">P50", ">P99", ">IN FLIGHT", ">BACKLOG", ">AGE")
 	for _, n := range v.All() {
 		st := n.Status
 		if st == nil {
@@ -119,13 +119,13 @@ func writeNodes(w io.Writer, v *view.Cluster) {
 			load.Add(n.Name)
 			continue
 		}
-		state.Add(n.Name, n.StateText(), n.HealthText(), CpuText(st), console.SizeText(st.GetMemoryBytes()), console.SizeText(st.GetDiskUsedBytes()),
-			console.SizeText(st.GetDiskAvailableBytes()), clockText(st), hintsText(st), console.DurationText(n.Age))
+		state.Add(n.Name, n.StateText(), n.HealthText(), CpuText(st), terminal.SizeText(st.GetMemoryBytes()), terminal.SizeText(st.GetDiskUsedBytes()),
+			terminal.SizeText(st.GetDiskAvailableBytes()), clockText(st), hintsText(st), terminal.DurationText(n.Age))
 		cells := []any{n.Name}
 		for _, o := range []*adminv1.OperationStats{st.GetGet(), st.GetPut(), st.GetScan()} {
-			cells = append(cells, console.RateText(o.GetPerSecond()), console.MicroText(o.GetP50Us()), console.MicroText(o.GetP99Us()))
+			cells = append(cells, terminal.RateText(o.GetPerSecond()), terminal.MicroText(o.GetP50Us()), terminal.MicroText(o.GetP99Us()))
 		}
-		load.Add(append(cells, st.GetRequestsInFlight(), st.GetWriteBacklog(), console.DurationText(n.Age))...)
+		load.Add(append(cells, st.GetRequestsInFlight(), st.GetWriteBacklog(), terminal.DurationText(n.Age))...)
 	}
 	state.Write(w)
 	v.WriteReasons(w)
@@ -147,7 +147,7 @@ func writeNode(w io.Writer, v *view.Cluster, n *view.Node) {
 	pairs = append(pairs, heldBy(v, n)...)
 	st := n.Status
 	if st == nil {
-		console.Fields(w, pairs...)
+		terminal.Fields(w, pairs...)
 		fmt.Fprintln(w, "\nthe node has not reported its status yet")
 		writeChecks(w, n.Checks)
 		return
@@ -159,20 +159,20 @@ func writeNode(w io.Writer, v *view.Cluster, n *view.Node) {
 	if text := view.FillingText(st); text != "" {
 		pairs = append(pairs, "filling", text)
 	}
-	console.Fields(w, append(pairs,
+	terminal.Fields(w, append(pairs,
 		"state", state,
 		"epoch", topology.EpochString(st.GetEpoch()),
-		"version", fmt.Sprintf("%s, up %s", st.GetSoftware(), console.MillisText(st.GetUptimeMs())),
+		"version", fmt.Sprintf("%s, up %s", st.GetSoftware(), terminal.MillisText(st.GetUptimeMs())),
 		"CPU", CpuText(st)+" of what it may use, mean of 60 s",
-		"memory", console.SizeText(st.GetMemoryBytes()),
-		"disk", fmt.Sprintf("%s used, %s free", console.SizeText(st.GetDiskUsedBytes()), console.SizeText(st.GetDiskAvailableBytes())),
+		"memory", terminal.SizeText(st.GetMemoryBytes()),
+		"disk", fmt.Sprintf("%s used, %s free", terminal.SizeText(st.GetDiskUsedBytes()), terminal.SizeText(st.GetDiskAvailableBytes())),
 		"clock", clockLine(st),
 		"requests in flight", fmt.Sprint(st.GetRequestsInFlight()),
-		"write backlog", console.Plural(int(st.GetWriteBacklog()), "record"),
-		"cannot reach", namesText(console.Convert(st.GetUnreachable(), v.Topology.NodeName)),
-		"age of figures", console.DurationText(n.Age),
+		"write backlog", terminal.Plural(int(st.GetWriteBacklog()), "record"),
+		"cannot reach", namesText(terminal.Convert(st.GetUnreachable(), v.Topology.NodeName)),
+		"age of figures", terminal.DurationText(n.Age),
 	)...)
-	console.Paragraph(w, console.Convert(n.Remarks(), func(text string) string { return n.Name + " " + text }))
+	terminal.Paragraph(w, terminal.Convert(n.Remarks(), func(text string) string { return n.Name + " " + text }))
 	writeChecks(w, n.Checks)
 	writeNodeTables(w, v.Topology, st)
 }
@@ -193,46 +193,46 @@ func heldBy(v *view.Cluster, n *view.Node) []string {
 
 // writeChecks writes the last checks of a node by the orchestrators, oldest first.
 func writeChecks(w io.Writer, checks []*adminv1.HealthCheck) {
-	tab := console.NewTable("CHECKED", ">TOOK", "PASSED", "REASON")
+	tab := terminal.NewTable("CHECKED", ">TOOK", "PASSED", "REASON")
 	for _, c := range checks {
-		tab.Add(console.MillisText(c.GetAgeMs())+" ago", console.MillisText(c.GetTookMs()), console.YesNo(c.GetPassed()), c.GetWhat())
+		tab.Add(terminal.MillisText(c.GetAgeMs())+" ago", terminal.MillisText(c.GetTookMs()), terminal.YesNo(c.GetPassed()), c.GetWhat())
 	}
 	tab.WriteBelow(w)
 }
 
 func writeNodeTables(w io.Writer, t *topology.Topology, st *adminv1.NodeStatus) {
-	ops := console.NewTable("OPERATION", ">PER SECOND", ">P50", ">P99", ">TOTAL", ">ERRORS")
+	ops := terminal.NewTable("OPERATION", ">PER SECOND", ">P50", ">P99", ">TOTAL", ">ERRORS")
 	for _, o := range []struct {
 		name string
 		*adminv1.OperationStats
 	}{{"get", st.GetGet()}, {"put", st.GetPut()}, {"scan", st.GetScan()}} {
-		ops.Add(o.name, console.RateText(o.GetPerSecond()), console.MicroText(o.GetP50Us()), console.MicroText(o.GetP99Us()),
-			console.CountText(o.GetTotal()), console.CountText(o.GetErrors()))
+		ops.Add(o.name, terminal.RateText(o.GetPerSecond()), terminal.MicroText(o.GetP50Us()), terminal.MicroText(o.GetP99Us()),
+			terminal.CountText(o.GetTotal()), terminal.CountText(o.GetErrors()))
 	}
 	ops.WriteBelow(w)
-	queues := console.NewTable("QUEUE", ">DEPTH", ">CAPACITY")
+	queues := terminal.NewTable("QUEUE", ">DEPTH", ">CAPACITY")
 	for _, q := range st.GetQueues() {
 		queues.Add(queueCells(q)...)
 	}
 	queues.WriteBelow(w)
-	hints := console.NewTable("HINTS FOR", ">RECORDS", ">SIZE", ">OLDEST")
+	hints := terminal.NewTable("HINTS FOR", ">RECORDS", ">SIZE", ">OLDEST")
 	for _, h := range st.GetHints() {
-		hints.Add(t.NodeName(h.GetTarget()), console.CountText(h.GetCount()), console.SizeText(h.GetBytes()), ageText(st.GetSampledAtMs(), h.GetOldestMs()))
+		hints.Add(t.NodeName(h.GetTarget()), terminal.CountText(h.GetCount()), terminal.SizeText(h.GetBytes()), ageText(st.GetSampledAtMs(), h.GetOldestMs()))
 	}
 	hints.WriteBelow(w)
 }
 
 // ageText is how long ago something was at a moment, both in milliseconds since 1970.
 func ageText(nowMs, thenMs uint64) string {
-	return console.MillisText(max(0, int64(nowMs)-int64(thenMs)))
+	return terminal.MillisText(max(0, int64(nowMs)-int64(thenMs)))
 }
 
 // queueCells are a queue's name, depth and capacity. A queue whose name ends in _bytes counts bytes.
 func queueCells(q *adminv1.QueueDepth) []any {
-	text := console.CountText[uint64]
+	text := terminal.CountText[uint64]
 	name, ofBytes := strings.CutSuffix(q.GetName(), "_bytes")
 	if ofBytes {
-		text = console.SizeText[uint64]
+		text = terminal.SizeText[uint64]
 	}
 	cells := []any{strings.ReplaceAll(name, "_", " "), text(q.GetDepth())}
 	if q.GetCapacity() > 0 {

@@ -9,12 +9,12 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func RepairStatus(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func RepairStatus(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var vnodes bool
 	cmd := &cobra.Command{
 		Use:   "status [NODE]",
@@ -30,13 +30,13 @@ damaged data was found on its disk. Vnodes whose hints were lost are DIRTY, and 
 			ask := func(ctx context.Context, cc *grpc.ClientConn) (*adminv1.GetRepairStatusResponse, error) {
 				return adminv1.NewRepairServiceClient(cc).GetRepairStatus(ctx, &adminv1.GetRepairStatusRequest{Vnodes: vnodes})
 			}
-			_, nodes, err := reach.AskEach(cmd.Context(), term, cluster, args, ask)
+			_, nodes, err := connect.AskEach(cmd.Context(), term, cluster, args, ask)
 			if err != nil {
 				return err
 			}
-			sums := console.NewTable("NODE", "REPAIR", ">ROUNDS", ">LAST", ">TOOK", ">READ", ">SENT", ">RECEIVED", ">DIRTY", "SCRUB", ">ROT")
-			each := console.NewTable("NODE", "NAMESPACE", ">VNODE", "STATE", ">AGE", ">RECORDS", ">REPAIRED", "REASON")
-			docs := console.Convert(nodes, func(n reach.Answered[*adminv1.GetRepairStatusResponse]) console.Object {
+			sums := terminal.NewTable("NODE", "REPAIR", ">ROUNDS", ">LAST", ">TOOK", ">READ", ">SENT", ">RECEIVED", ">DIRTY", "SCRUB", ">ROT")
+			each := terminal.NewTable("NODE", "NAMESPACE", ">VNODE", "STATE", ">AGE", ">RECORDS", ">REPAIRED", "REASON")
+			docs := terminal.Convert(nodes, func(n connect.Answered[*adminv1.GetRepairStatusResponse]) terminal.Object {
 				return describeRepair(n.Name, n.Answer, sums, each)
 			})
 			return term.Print(docs, func(w io.Writer) {
@@ -52,7 +52,7 @@ damaged data was found on its disk. Vnodes whose hints were lost are DIRTY, and 
 	return cmd
 }
 
-func RepairStart(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func RepairStart(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var scrub bool
 	cmd := &cobra.Command{
 		Use:   "start [NODE]",
@@ -76,7 +76,7 @@ they otherwise do once a week.`,
 	return cmd
 }
 
-func RepairPause(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func RepairPause(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "pause [NODE]",
 		Short: "Stop comparing replicas until kvctl repair start",
@@ -93,16 +93,18 @@ node's process starts again. Deleted records stay on disk meanwhile.`,
 }
 
 func steerRepair(
-	ctx context.Context, term *console.Terminal, cluster *reach.Connection, name []string, done string,
+	ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, name []string, done string,
 	steer func(context.Context, adminv1.RepairServiceClient) error,
 ) error {
-	_, nodes, err := reach.AskEach(ctx, term, cluster, name, func(ctx context.Context, cc *grpc.ClientConn) (struct{}, error) {
+	_, nodes, err := connect.AskEach(ctx, term, cluster, name, func(ctx context.Context, cc *grpc.ClientConn) (struct{}, error) {
 		return struct{}{}, steer(ctx, adminv1.NewRepairServiceClient(cc))
 	})
 	if err != nil {
 		return err
 	}
-	docs := console.Convert(nodes, func(n reach.Answered[struct{}]) console.Object { return console.Object{"node", n.Name, "repair", done} })
+	docs := terminal.Convert(nodes, func(n connect.Answered[struct{}]) terminal.Object {
+		return terminal.Object{"node", n.Name, "repair", done}
+	})
 	return term.Print(docs, func(w io.Writer) {
 		for _, n := range nodes {
 			fmt.Fprintf(w, "%s %s\n", n.Name, done)
@@ -112,34 +114,34 @@ func steerRepair(
 
 // describeRepair returns the progress of a node's repair as a document, and adds it to two tables: one of nodes and one of
 // vnodes.
-func describeRepair(node string, r *adminv1.GetRepairStatusResponse, sums, each *console.Table) console.Object {
+func describeRepair(node string, r *adminv1.GetRepairStatusResponse, sums, each *terminal.Table) terminal.Object {
 	state, scrub := "runs", fmt.Sprintf("%d done", r.GetScrubRounds())
 	if r.GetPaused() {
 		state = "paused"
 	}
 	if r.GetScrubProgress() > 0 {
-		scrub = console.PercentText(r.GetScrubProgress())
+		scrub = terminal.PercentText(r.GetScrubProgress())
 	}
 	var ageMs, tookMs *uint64 // null until the first round has ended
 	last, took := "-", "-"
 	if r.GetRounds() > 0 {
 		ageMs, tookMs = new(r.GetLastRoundAgeMs()), new(r.GetLastRoundTookMs())
-		last, took = console.MillisText(*ageMs)+" ago", console.MillisText(*tookMs)
+		last, took = terminal.MillisText(*ageMs)+" ago", terminal.MillisText(*tookMs)
 	}
-	sums.Add(node, state, r.GetRounds(), last, took, console.SizeText(r.GetBytesRead()), console.CountText(r.GetRecordsSent()),
-		console.CountText(r.GetRecordsReceived()),
+	sums.Add(node, state, r.GetRounds(), last, took, terminal.SizeText(r.GetBytesRead()), terminal.CountText(r.GetRecordsSent()),
+		terminal.CountText(r.GetRecordsReceived()),
 		r.GetDirtyVnodes(), scrub, r.GetCorruptions())
-	return console.Object{
+	return terminal.Object{
 		"node", node, "paused", r.GetPaused(), "rounds", r.GetRounds(), "last_round_age_ms", ageMs, "last_round_took_ms", tookMs,
 		"bytes_read", r.GetBytesRead(), "records_sent", r.GetRecordsSent(), "records_received", r.GetRecordsReceived(),
 		"dirty_vnodes", r.GetDirtyVnodes(), "scrub_rounds", r.GetScrubRounds(), "scrub_bytes", r.GetScrubBytes(),
 		"scrub_progress", r.GetScrubProgress(), "corruptions", r.GetCorruptions(),
-		"vnodes,omitempty", console.Convert(r.GetVnodes(), func(v *adminv1.VnodeRepair) console.Object { return describeVnodeRepair(node, v, each) }),
+		"vnodes,omitempty", terminal.Convert(r.GetVnodes(), func(v *adminv1.VnodeRepair) terminal.Object { return describeVnodeRepair(node, v, each) }),
 	}
 }
 
-func describeVnodeRepair(node string, v *adminv1.VnodeRepair, each *console.Table) console.Object {
-	state, age := strings.ToLower(strings.TrimPrefix(v.GetState().String(), "STATE_")), console.MillisText(v.GetAgeMs())
+func describeVnodeRepair(node string, v *adminv1.VnodeRepair, each *terminal.Table) terminal.Object {
+	state, age := strings.ToLower(strings.TrimPrefix(v.GetState().String(), "STATE_")), terminal.MillisText(v.GetAgeMs())
 	shown := state
 	if state == "waiting" { // it has not been compared yet
 		age = "-"
@@ -147,9 +149,9 @@ func describeVnodeRepair(node string, v *adminv1.VnodeRepair, each *console.Tabl
 	if v.GetDirty() {
 		shown += ", dirty"
 	}
-	each.Add(node, v.GetNamespace(), v.GetVnode(), shown, age, console.CountText(v.GetRecords()), console.CountText(v.GetDifferences()), v.GetReason())
-	return console.Object{
+	each.Add(node, v.GetNamespace(), v.GetVnode(), shown, age, terminal.CountText(v.GetRecords()), terminal.CountText(v.GetDifferences()), v.GetReason())
+	return terminal.Object{
 		"namespace", v.GetNamespace(), "vnode", v.GetVnode(), "state", state, "reason,omitempty", v.GetReason(), "age_ms", v.GetAgeMs(),
-		"records", v.GetRecords(), "differences", v.GetDifferences(), "dirty", v.GetDirty(), "certified_at", console.TimestampDoc(v.GetCertificate()),
+		"records", v.GetRecords(), "differences", v.GetDifferences(), "dirty", v.GetDirty(), "certified_at", terminal.TimestampDoc(v.GetCertificate()),
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -45,7 +45,7 @@ func testRepair(t *testing.T, f *clitest.Cluster) {
 	f.Unaltered()
 	// A node that does not do as it is told is named; the others do.
 	clitest.AlterOf(f, "node3", func(*adminv1.PauseRepairResponse) error {
-		return fault.Errorf(codes.Unavailable, fault.ReasonStopping, "node3 is stopping")
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonStopping, "node3 is stopping")
 	})
 	f.Run("repair", "pause").Want(t, 0, "node1 pauses", "node2 pauses", "kvctl: node3: node3 is stopping")
 	f.Run("repair", "status", "node2").Want(t, 0, "paused")

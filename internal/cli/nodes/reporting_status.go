@@ -10,14 +10,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func ReportingStatus(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ReportingStatus(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
 		Short: "Show which copies are in sync, and how far others are behind",
@@ -41,14 +41,14 @@ orchestrators. The recent changes are listed below.`,
 // reportingHistory is how many changes are listed.
 const reportingHistory = 15
 
-func showCopies(ctx context.Context, term *console.Terminal, cluster *reach.Connection) error {
+func showCopies(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection) error {
 	v, err := view.Fetch(ctx, cluster)
 	if err != nil {
 		return err
 	}
 	changes := view.HistoryOrWarning(ctx, term, cluster, &adminv1.ListChangesRequest{Subject: "reporting", Limit: reportingHistory})
-	tab := console.NewTable("NAMESPACE", "POLICY", "NODE", ">IN SYNC", ">OTHERS", ">BEHIND", ">LEASE", "STATE")
-	copies, waits := []console.Object{}, []string{}
+	tab := terminal.NewTable("NAMESPACE", "POLICY", "NODE", ">IN SYNC", ">OTHERS", ">BEHIND", ">LEASE", "STATE")
+	copies, waits := []terminal.Object{}, []string{}
 	for i := range v.Topology.Namespaces {
 		for _, n := range v.All() {
 			if doc, reasons := describeCopies(v.Topology, &v.Topology.Namespaces[i], n, tab); doc != nil {
@@ -57,7 +57,7 @@ func showCopies(ctx context.Context, term *console.Terminal, cluster *reach.Conn
 		}
 	}
 	drained := v.NamesOf(v.IsDrainedReporting)
-	doc := console.Object{"copies", copies, "drained", drained, "history", console.Convert(changes, console.ChangeDoc)}
+	doc := terminal.Object{"copies", copies, "drained", drained, "history", terminal.Convert(changes, terminal.ChangeDoc)}
 	return term.Print(doc, func(w io.Writer) {
 		if len(copies) == 0 {
 			fmt.Fprintln(w, whyNoCopies(v))
@@ -76,7 +76,7 @@ func showCopies(ctx context.Context, term *console.Terminal, cluster *reach.Conn
 
 // describeCopies returns what a node has of a namespace as a document, and adds it to a table. waits says what copies that
 // are not in sync wait for. The document is nil if the node has no copy.
-func describeCopies(t *topology.Topology, ns *topology.Namespace, n *view.Node, tab *console.Table) (doc console.Object, waits []string) {
+func describeCopies(t *topology.Topology, ns *topology.Namespace, n *view.Node, tab *terminal.Table) (doc terminal.Object, waits []string) {
 	progress := map[uint32]*adminv1.CopyProgress{}
 	for _, p := range n.Status.GetCopies() {
 		if p.GetNamespaceId() == ns.ID {
@@ -114,12 +114,12 @@ func describeCopies(t *topology.Topology, ns *topology.Namespace, n *view.Node, 
 	switch {
 	case others == 0:
 	case oldest > 0:
-		completeAt, behind = new(console.TimeDoc(oldest)), console.DurationText(max(0, now.Sub(time.UnixMilli(oldest))).Round(100*time.Millisecond))
+		completeAt, behind = new(terminal.TimeDoc(oldest)), terminal.DurationText(max(0, now.Sub(time.UnixMilli(oldest))).Round(100*time.Millisecond))
 	default:
 		behind = "unknown"
 	}
 	if n.Status.GetLeaseMs() > 0 {
-		lease = console.MillisText(n.Status.GetLeaseMs())
+		lease = terminal.MillisText(n.Status.GetLeaseMs())
 	}
 	for _, s := range slices.Sorted(maps.Keys(count)) { // the one that most copies have
 		if count[s] > count[state] {
@@ -130,7 +130,7 @@ func describeCopies(t *topology.Topology, ns *topology.Namespace, n *view.Node, 
 		state += ", unhealthy"
 	}
 	tab.Add(ns.Name, ns.Reporting.Policy, n.Name, count[topology.InSync.String()], others, behind, lease, state)
-	return console.Object{
+	return terminal.Object{
 		"namespace", ns.Name, "policy", ns.Reporting.Policy.String(), "node", n.Name, "healthy", n.Healthy(), "copies", count,
 		"in_sync", others == 0, "lease_ms", n.Status.GetLeaseMs(), "complete_at", completeAt,
 		"since_epoch", since, // the earliest one since which a copy is not in sync
@@ -152,9 +152,9 @@ func whyNoCopies(v *view.Cluster) string {
 		return "no namespace has copies for reports; create them with: kvctl namespace set NAME --reporting degrade"
 	case nodes == 0:
 		return fmt.Sprintf("there is no reporting node for the copies of %s: start one with kvnode --role reporting",
-			console.Plural(wanted, "namespace"))
+			terminal.Plural(wanted, "namespace"))
 	case nodes == len(v.Pick(v.IsDrainedReporting)):
-		return fmt.Sprintf("every reporting node is drained, so %s wait for their copies", console.Plural(wanted, "namespace"))
+		return fmt.Sprintf("every reporting node is drained, so %s wait for their copies", terminal.Plural(wanted, "namespace"))
 	}
 	return "the first copies have not been started yet"
 }

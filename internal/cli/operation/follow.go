@@ -6,10 +6,10 @@ import (
 	"io"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -19,7 +19,7 @@ const FollowEvery = 500 * time.Millisecond
 
 // Print prints an operation that was started or steered. With wait it shows the progress first, until
 // the operation ends.
-func Print(ctx context.Context, term *console.Terminal, cluster *reach.Connection, op *topologyv1.Operation, wait bool) error {
+func Print(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, op *topologyv1.Operation, wait bool) error {
 	if wait {
 		return Follow(ctx, term, cluster, op.GetId())
 	}
@@ -30,11 +30,11 @@ func Print(ctx context.Context, term *console.Terminal, cluster *reach.Connectio
 	d := NewDoc(t, &adminv1.ObservedOperation{Operation: op})
 	return term.Print(d, func(w io.Writer) {
 		size := fmt.Sprintf("%d %s", d.Moves, d.steps())
-		if agreed.IsBackup(d.Kind) {
+		if clusterstate.IsBackup(d.Kind) {
 			size = d.share()
 		}
 		fmt.Fprintf(w, "operation %d, %s: %s; %s\n", d.ID, d.Title, d.State, size)
-		if !agreed.OperationState(op.GetState()).Ended() {
+		if !clusterstate.OperationState(op.GetState()).Ended() {
 			fmt.Fprintf(w, "follow it with: kvctl operation show %d --wait\n", d.ID)
 		}
 	})
@@ -42,15 +42,15 @@ func Print(ctx context.Context, term *console.Terminal, cluster *reach.Connectio
 
 // Follow shows the progress of an operation until it ends or is paused, and prints it then. Without
 // an orchestrator that answers it waits, and the operation continues once there is one.
-func Follow(ctx context.Context, term *console.Terminal, cluster *reach.Connection, id uint64) error {
+func Follow(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, id uint64) error {
 	speed := pace{}
 	var o *adminv1.ObservedOperation
-	state := func() agreed.OperationState { return agreed.OperationState(o.GetOperation().GetState()) }
+	state := func() clusterstate.OperationState { return clusterstate.OperationState(o.GetOperation().GetState()) }
 	err := term.Follow(ctx, FollowEvery, time.Time{}, func() (progress string, err error) {
 		if o, err = ByID(ctx, cluster, id); err != nil {
 			return WaitingForOrchestrators(ctx, err)
 		}
-		if state().Ended() || state() == agreed.Paused {
+		if state().Ended() || state() == clusterstate.Paused {
 			return "", nil
 		}
 		speed.note(copiedBytes(o), movesDone(o.GetOperation()), time.Now())
@@ -69,25 +69,25 @@ func Follow(ctx context.Context, term *console.Terminal, cluster *reach.Connecti
 	d := NewDoc(t, o)
 	if err := term.Print(d, func(w io.Writer) {
 		copied := ""
-		if !ofNamespace(d.Kind) && !agreed.IsBackup(d.Kind) {
-			copied = fmt.Sprintf(", %s copied", console.SizeText(d.MovedBytes))
+		if !ofNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
+			copied = fmt.Sprintf(", %s copied", terminal.SizeText(d.MovedBytes))
 		}
-		fmt.Fprintf(w, "operation %d, %s: %s after %s; %s%s\n", d.ID, d.Title, d.State, console.MillisText(d.TookMs), d.progress(), copied)
+		fmt.Fprintf(w, "operation %d, %s: %s after %s; %s%s\n", d.ID, d.Title, d.State, terminal.MillisText(d.TookMs), d.progress(), copied)
 	}); err != nil {
 		return err
 	}
-	if state() == agreed.Aborted {
-		return console.ExitCodeError(console.ExitError)
+	if state() == clusterstate.Aborted {
+		return terminal.ExitCodeError(terminal.ExitError)
 	}
 	return nil
 }
 
 // WaitingForOrchestrators turns the error of orchestrators that do not answer into a line of progress.
 func WaitingForOrchestrators(ctx context.Context, err error) (progress string, _ error) {
-	if console.ExitCode(err) != console.ExitUnavailable || ctx.Err() != nil {
+	if terminal.ExitCode(err) != terminal.ExitUnavailable || ctx.Err() != nil {
 		return "", err
 	}
-	return "waiting for the orchestrators: " + fault.AsError(err).Message, nil
+	return "waiting for the orchestrators: " + kverror.AsError(err).Message, nil
 }
 
 // pace is how fast an operation makes progress, measured over the last paceWindow.
@@ -162,22 +162,22 @@ func progressText(o *adminv1.ObservedOperation, speed *pace) string {
 	if all > 0 {
 		share = float64(done) / float64(all)
 	}
-	if agreed.IsBackup(op.GetKind()) {
+	if clusterstate.IsBackup(op.GetKind()) {
 		d := NewDoc(nil, o)
 		return fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), d.share())
 	}
-	text := fmt.Sprintf("operation %d  %s  %d of %d moves  %s", op.GetId(), console.BarOf(share, console.BarWidth), done, all, console.SizeText(bytes))
+	text := fmt.Sprintf("operation %d  %s  %d of %d moves  %s", op.GetId(), terminal.BarOf(share, terminal.BarWidth), done, all, terminal.SizeText(bytes))
 	if ofNamespace(op.GetKind()) {
-		text = fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), console.SizeText(bytes))
+		text = fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), terminal.SizeText(bytes))
 	}
 	if speed.still() && waits != "" {
 		return text + "  waits: " + waits
 	}
 	if rate := speed.bytesPerSecond(); rate > 0 {
-		text += fmt.Sprintf("  %s/s", console.SizeText(uint64(rate)))
+		text += fmt.Sprintf("  %s/s", terminal.SizeText(uint64(rate)))
 	}
 	if elapsed := time.Since(time.UnixMilli(int64(op.GetStartedMs()))); done > 0 && done < all && elapsed > 0 {
-		text += fmt.Sprintf("  about %s left", console.DurationText((elapsed * time.Duration(all-done) / time.Duration(done)).Round(time.Second)))
+		text += fmt.Sprintf("  about %s left", terminal.DurationText((elapsed * time.Duration(all-done) / time.Duration(done)).Round(time.Second)))
 	}
 	return text
 }

@@ -9,9 +9,9 @@ import (
 	"io"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -21,12 +21,12 @@ import (
 const WaitWords = "show the progress until the end"
 
 // List returns the operation with a number, or all if it is 0.
-func List(ctx context.Context, cluster *reach.Connection, id uint64) ([]*adminv1.ObservedOperation, error) {
+func List(ctx context.Context, cluster *connect.Connection, id uint64) ([]*adminv1.ObservedOperation, error) {
 	resp, err := cluster.Leader().ListOperations(ctx, &adminv1.ListOperationsRequest{Id: id})
 	return append(resp.GetOperations(), resp.GetBackups()...), err
 }
 
-func ByID(ctx context.Context, cluster *reach.Connection, id uint64) (*adminv1.ObservedOperation, error) {
+func ByID(ctx context.Context, cluster *connect.Connection, id uint64) (*adminv1.ObservedOperation, error) {
 	all, err := List(ctx, cluster, id)
 	if err != nil {
 		return nil, err
@@ -70,20 +70,20 @@ type progressDoc struct {
 func NewDoc(t *topology.Topology, o *adminv1.ObservedOperation) *Doc {
 	op := o.GetOperation()
 	d := &Doc{
-		ID: op.GetId(), Kind: op.GetKind(), Title: op.GetTitle(), State: agreed.OperationState(op.GetState()).String(),
+		ID: op.GetId(), Kind: op.GetKind(), Title: op.GetTitle(), State: clusterstate.OperationState(op.GetState()).String(),
 		Moves: len(op.GetMoves()), MovesDone: movesDone(op), MovedRecords: op.GetMovedRecords(), MovedBytes: op.GetMovedBytes(),
-		StartedAt: console.TimeDoc(op.GetStartedMs()), EndedAt: console.OptionalTime(op.GetEndedMs()), Moving: []progressDoc{},
+		StartedAt: terminal.TimeDoc(op.GetStartedMs()), EndedAt: terminal.OptionalTime(op.GetEndedMs()), Moving: []progressDoc{},
 		TotalBytes: o.GetTotalBytes(), SentBytes: o.GetSentBytes(),
 	}
 	end := cmp.Or(int64(op.GetEndedMs()), time.Now().UnixMilli())
 	d.TookMs = max(0, end-int64(op.GetStartedMs()))
-	if agreed.OperationState(op.GetState()) == agreed.Running {
-		d.LeftMs = console.TimeLeft(d.MovedBytes, d.TotalBytes, console.Millis(d.TookMs)).Milliseconds()
+	if clusterstate.OperationState(op.GetState()) == clusterstate.Running {
+		d.LeftMs = terminal.TimeLeft(d.MovedBytes, d.TotalBytes, terminal.Millis(d.TookMs)).Milliseconds()
 	}
 	switch op.GetKind() {
-	case agreed.KindReplicas:
+	case clusterstate.KindReplicas:
 		d.Moves, d.MovesDone = replicaSteps(t, op)
-	case agreed.KindQuorums:
+	case clusterstate.KindQuorums:
 		d.Moves, d.MovesDone = quorumSteps(t, op)
 	}
 	for _, p := range o.GetMoving() {
@@ -106,7 +106,7 @@ func replicaSteps(t *topology.Topology, op *topologyv1.Operation) (all, done int
 	all = max(to-from, from-to)
 	ns := t.NamespaceByID(op.GetNamespaceId())
 	switch {
-	case agreed.OperationState(op.GetState()) == agreed.Done:
+	case clusterstate.OperationState(op.GetState()) == clusterstate.Done:
 		return all, all
 	case ns == nil:
 		return all, 0
@@ -119,7 +119,7 @@ func quorumSteps(t *topology.Topology, op *topologyv1.Operation) (all, done int)
 	all = 3
 	ns := t.NamespaceByID(op.GetNamespaceId())
 	switch {
-	case agreed.OperationState(op.GetState()) == agreed.Done:
+	case clusterstate.OperationState(op.GetState()) == clusterstate.Done:
 		return all, all
 	case ns == nil || ns.AlsoN == 0:
 		return all, 0
@@ -132,7 +132,7 @@ func quorumSteps(t *topology.Topology, op *topologyv1.Operation) (all, done int)
 // ofNamespace reports whether operations of a kind change a namespace. The cluster does not record how much
 // these copied.
 func ofNamespace(kind string) bool {
-	return kind == agreed.KindReplicas || kind == agreed.KindQuorums
+	return kind == clusterstate.KindReplicas || kind == clusterstate.KindQuorums
 }
 
 func movesDone(op *topologyv1.Operation) (n int) {
@@ -146,19 +146,19 @@ func movesDone(op *topologyv1.Operation) (n int) {
 
 // share says how much of a backup or restore is done.
 func (d *Doc) share() string {
-	text := console.SizeText(d.MovedBytes)
+	text := terminal.SizeText(d.MovedBytes)
 	if d.TotalBytes > 0 {
-		text += " of about " + console.SizeText(d.TotalBytes)
+		text += " of about " + terminal.SizeText(d.TotalBytes)
 	}
 	if d.LeftMs > 0 {
-		text += fmt.Sprintf(", %s left", console.MillisText(d.LeftMs))
+		text += fmt.Sprintf(", %s left", terminal.MillisText(d.LeftMs))
 	}
 	return text
 }
 
 // progress says how much of an operation is done.
 func (d *Doc) progress() string {
-	if agreed.IsBackup(d.Kind) {
+	if clusterstate.IsBackup(d.Kind) {
 		return d.share()
 	}
 	return fmt.Sprintf("%d of %d %s", d.MovesDone, d.Moves, d.steps())
@@ -167,9 +167,9 @@ func (d *Doc) progress() string {
 // steps names the parts of an operation.
 func (d *Doc) steps() string {
 	switch d.Kind {
-	case agreed.KindReplicas:
+	case clusterstate.KindReplicas:
 		return "replicas"
-	case agreed.KindQuorums:
+	case clusterstate.KindQuorums:
 		return "steps"
 	}
 	return "moves"
@@ -181,22 +181,22 @@ func (d *Doc) Write(w io.Writer) {
 		"what", d.Title,
 		"state", d.State,
 	}
-	if agreed.IsBackup(d.Kind) {
+	if clusterstate.IsBackup(d.Kind) {
 		pairs = append(pairs, "done", d.share())
 	} else {
 		pairs = append(pairs, d.steps(), fmt.Sprintf("%d of %d done", d.MovesDone, d.Moves))
 	}
-	if !ofNamespace(d.Kind) && !agreed.IsBackup(d.Kind) {
-		pairs = append(pairs, "copied", fmt.Sprintf("%s, %s", console.SizeText(d.MovedBytes), console.Plural(d.MovedRecords, "record")))
+	if !ofNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
+		pairs = append(pairs, "copied", fmt.Sprintf("%s, %s", terminal.SizeText(d.MovedBytes), terminal.Plural(d.MovedRecords, "record")))
 	}
-	pairs = append(pairs, "took", console.MillisText(d.TookMs))
+	pairs = append(pairs, "took", terminal.MillisText(d.TookMs))
 	if d.WaitsFor != "" {
 		pairs = append(pairs, "waits for", d.WaitsFor)
 	}
-	console.Fields(w, pairs...)
-	tab := console.NewTable(">VNODE", ">SLOT", "FROM", "TO", "PHASE", ">COPIED", "WAITS FOR")
+	terminal.Fields(w, pairs...)
+	tab := terminal.NewTable(">VNODE", ">SLOT", "FROM", "TO", "PHASE", ">COPIED", "WAITS FOR")
 	for _, p := range d.Moving {
-		tab.Add(p.Vnode, p.Slot, p.From, p.To, p.Phase, console.SizeText(p.Bytes), p.WaitsFor)
+		tab.Add(p.Vnode, p.Slot, p.From, p.To, p.Phase, terminal.SizeText(p.Bytes), p.WaitsFor)
 	}
 	tab.WriteBelow(w)
 }
@@ -206,11 +206,11 @@ func WriteAll(w io.Writer, docs []*Doc) {
 		fmt.Fprintln(w, "no operation has changed the ring yet")
 		return
 	}
-	tab := console.NewTable(">ID", "KIND", "STATE", ">MOVES", ">COPIED", ">TOOK", "WHAT")
+	tab := terminal.NewTable(">ID", "KIND", "STATE", ">MOVES", ">COPIED", ">TOOK", "WHAT")
 	for _, d := range docs {
-		moves, copied, what := fmt.Sprintf("%d/%d", d.MovesDone, d.Moves), console.SizeText(d.MovedBytes), d.Title
+		moves, copied, what := fmt.Sprintf("%d/%d", d.MovesDone, d.Moves), terminal.SizeText(d.MovedBytes), d.Title
 		switch {
-		case agreed.IsBackup(d.Kind):
+		case clusterstate.IsBackup(d.Kind):
 			moves = "-"
 			if d.EndedAt == nil {
 				what += ": " + d.share()
@@ -218,7 +218,7 @@ func WriteAll(w io.Writer, docs []*Doc) {
 		case ofNamespace(d.Kind):
 			copied = "-"
 		}
-		tab.Add(d.ID, d.Kind, d.State, moves, copied, console.MillisText(d.TookMs), what)
+		tab.Add(d.ID, d.Kind, d.State, moves, copied, terminal.MillisText(d.TookMs), what)
 	}
 	tab.Write(w)
 }

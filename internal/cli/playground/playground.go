@@ -13,12 +13,12 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -40,7 +40,7 @@ const (
 
 // Create creates the playground, and waits until the nodes serve it. A namespace of its name stays as it is, unless the cluster was
 // founded with it as database 0: then it gets the feed.
-func Create(ctx context.Context, cluster *reach.Connection, isDatabase0 bool) error {
+func Create(ctx context.Context, cluster *connect.Connection, isDatabase0 bool) error {
 	settings := &adminv1.NamespaceSettings{Conditional: new(true), FeedMs: new(uint64(feed.Milliseconds()))}
 	create := func() (epoch uint64, _ error) {
 		if isDatabase0 {
@@ -52,19 +52,19 @@ func Create(ctx context.Context, cluster *reach.Connection, isDatabase0 bool) er
 	}
 	for attempt := 1; ; attempt++ {
 		epoch, err := create()
-		switch e := fault.AsError(err); {
+		switch e := kverror.AsError(err); {
 		case err == nil:
 			return awaitEpoch(ctx, cluster, epoch)
 		case e.Code == codes.AlreadyExists:
 			return nil
-		case e.Reason != fault.ReasonOlderSoftware || attempt == createAttempts || !console.Sleep(ctx, createPause):
+		case e.Reason != kverror.ReasonOlderSoftware || attempt == createAttempts || !terminal.Sleep(ctx, createPause):
 			return err
 		}
 	}
 }
 
 // awaitEpoch waits until all nodes that run have applied an epoch.
-func awaitEpoch(ctx context.Context, cluster *reach.Connection, epoch uint64) error {
+func awaitEpoch(ctx context.Context, cluster *connect.Connection, epoch uint64) error {
 	behind := func(n *view.Node) bool { return n.Status.GetEpoch() < epoch && n.Down() == "" }
 	v, err := view.Await(ctx, cluster, behind)
 	if late := v.NamesOf(behind); err == nil && len(late) > 0 {
@@ -87,12 +87,12 @@ func Original(t *topology.Topology, ns *topology.Namespace) bool {
 }
 
 // Unused reports whether a namespace is the original playground, and has no records.
-func Unused(ctx context.Context, cluster *reach.Connection, t *topology.Topology, ns *topology.Namespace) bool {
+func Unused(ctx context.Context, cluster *connect.Connection, t *topology.Topology, ns *topology.Namespace) bool {
 	return Original(t, ns) && ns.Name != t.Database0() && isEmpty(ctx, cluster, name)
 }
 
 // isEmpty reports whether a namespace is known to have no records.
-func isEmpty(ctx context.Context, cluster *reach.Connection, namespace string) bool {
+func isEmpty(ctx context.Context, cluster *connect.Connection, namespace string) bool {
 	c, err := cluster.OpenClient(ctx, cluster.Timeout)
 	if err != nil {
 		return false
@@ -106,7 +106,7 @@ func isEmpty(ctx context.Context, cluster *reach.Connection, namespace string) b
 
 // Narrow lowers N of the unused playground to a number of nodes, if no other namespace keeps the cluster from shrinking to them. It
 // reports whether it has done so.
-func Narrow(ctx context.Context, term *console.Terminal, cluster *reach.Connection, t *topology.Topology, nodes int) (bool, error) {
+func Narrow(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, t *topology.Topology, nodes int) (bool, error) {
 	ns := t.Playground()
 	wider := func(other topology.Namespace) bool { return other.Name != name && other.Wide() > nodes }
 	if ns == nil || ns.N <= nodes || ns.AlsoN != 0 || slices.ContainsFunc(t.Namespaces, wider) || !Unused(ctx, cluster, t, ns) {
@@ -115,7 +115,7 @@ func Narrow(ctx context.Context, term *console.Terminal, cluster *reach.Connecti
 	term.Sayf("lowering N of namespace %s, which has no records, from %d to %d", name, ns.N, nodes)
 	_, err := cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: name, Settings: &adminv1.NamespaceSettings{N: new(uint32(nodes))}})
 	for end := time.Now().Add(narrowPatience); err == nil && len(t.Ring[0].Slots) > nodes && time.Now().Before(end); {
-		if !console.Sleep(ctx, createPause) {
+		if !terminal.Sleep(ctx, createPause) {
 			return false, ctx.Err()
 		}
 		t, err = cluster.Topology(ctx)
@@ -128,9 +128,9 @@ func Narrow(ctx context.Context, term *console.Terminal, cluster *reach.Connecti
 //
 // The playground is first renamed, and dropped only if it is still empty once no node writes to it. If take fails, it gets its
 // name back.
-func Claim(ctx context.Context, cluster *reach.Connection, wanted string, take func() error) error {
+func Claim(ctx context.Context, cluster *connect.Connection, wanted string, take func() error) error {
 	refusal := take()
-	if refusal == nil || wanted != name || fault.AsError(refusal).Code != codes.AlreadyExists {
+	if refusal == nil || wanted != name || kverror.AsError(refusal).Code != codes.AlreadyExists {
 		return refusal
 	}
 	if t, err := cluster.Topology(ctx); err != nil || !Unused(ctx, cluster, t, t.Playground()) {

@@ -15,25 +15,25 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // benchFlags are the flags of bench.
 type benchFlags struct {
-	console.RecordFlags
-	bench.Config
+	terminal.RecordFlags
+	ycsb.Config
 	// workload is a letter, or "" with --reads.
 	workload   string
 	fill, keep bool
 }
 
-func Bench(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Bench(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &benchFlags{workload: "a"}
 	var reads float64
-	var distribution bench.Distribution
+	var distribution ycsb.Distribution
 	cmd := &cobra.Command{
 		Use:   "bench",
 		Short: "Measure a cluster with the workloads of YCSB",
@@ -70,7 +70,7 @@ has it on disk.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if cmd.Flags().Changed("reads") {
-				f.Workload, f.workload = bench.Mix(reads, bench.Zipfian), ""
+				f.Workload, f.workload = ycsb.Mix(reads, ycsb.Zipfian), ""
 			}
 			if distribution != "" {
 				f.Workload.Distribution = distribution
@@ -79,7 +79,7 @@ has it on disk.`,
 				return benchAlone(cmd.Context(), term, cluster, f)
 			}
 			if f.keep {
-				return console.Usagef("--keep cannot be combined with -n: the records remain in namespace %s anyway", f.Namespace)
+				return terminal.Usagef("--keep cannot be combined with -n: the records remain in namespace %s anyway", f.Namespace)
 			}
 			return runBench(cmd.Context(), term, cluster, f)
 		},
@@ -87,35 +87,35 @@ has it on disk.`,
 	f.AddWrite(cmd)
 	f.AddRead(cmd)
 	fl := cmd.Flags()
-	fl.VarP(console.NameFlag(&f.Namespace, ""), "namespace", "n",
+	fl.VarP(terminal.NameFlag(&f.Namespace, ""), "namespace", "n",
 		"existing namespace to measure in, which keeps the records (default: a new one, which is dropped at the end)")
 	fl.BoolVar(&f.keep, "keep", false, "do not drop the new namespace at the end")
 	f.Threads, f.Records, f.ValueBytes = 64, 100_000, 1024
-	f.Workload, _ = bench.Core(f.workload)
-	fl.Var(&console.Value[bench.Workload]{Target: &f.Workload, Kind: "letter", Text: f.workload, Parse: func(s string) (bench.Workload, error) {
+	f.Workload, _ = ycsb.Core(f.workload)
+	fl.Var(&terminal.Value[ycsb.Workload]{Target: &f.Workload, Kind: "letter", Text: f.workload, Parse: func(s string) (ycsb.Workload, error) {
 		f.workload = s
-		return bench.Core(s)
+		return ycsb.Core(s)
 	}}, "workload", "a to f")
-	fl.Var(console.ChanceFlag(&reads), "reads", "share of reads, 0 to 1, in place of a workload; the rest are updates")
+	fl.Var(terminal.ChanceFlag(&reads), "reads", "share of reads, 0 to 1, in place of a workload; the rest are updates")
 	cmd.MarkFlagsMutuallyExclusive("workload", "reads")
-	fl.Var(&console.Value[bench.Distribution]{Target: &distribution, Kind: "name", Text: "", Parse: func(s string) (bench.Distribution, error) {
-		if d := bench.Distribution(s); slices.Contains(bench.Distributions, d) {
+	fl.Var(&terminal.Value[ycsb.Distribution]{Target: &distribution, Kind: "name", Text: "", Parse: func(s string) (ycsb.Distribution, error) {
+		if d := ycsb.Distribution(s); slices.Contains(ycsb.Distributions, d) {
 			return d, nil
 		}
 		return "", errors.New("want uniform, zipfian or latest")
 	}}, "distribution", "which records are requested: uniform, zipfian or latest (default the workload's)")
-	fl.Var(console.DurationFlag(&f.Duration, 10*time.Second, time.Millisecond), "duration", "how long to measure")
-	fl.Var(console.CountFlag(&f.Threads, 1, 100_000), "threads", "operations in progress at the same time (default 64)")
+	fl.Var(terminal.DurationFlag(&f.Duration, 10*time.Second, time.Millisecond), "duration", "how long to measure")
+	fl.Var(terminal.CountFlag(&f.Threads, 1, 100_000), "threads", "operations in progress at the same time (default 64)")
 	fl.Var(rateFlag(&f.Target), "target", "operations per second (default as many as are answered)")
-	fl.Var(console.CountFlag(&f.Records, 1, math.MaxInt32), "records", "number of records (default 100000)")
-	fl.Var(console.SizeFlag(&f.ValueBytes, 16<<20), "value-bytes", "size of a value (default 1024)")
+	fl.Var(terminal.CountFlag(&f.Records, 1, math.MaxInt32), "records", "number of records (default 100000)")
+	fl.Var(terminal.SizeFlag(&f.ValueBytes, 16<<20), "value-bytes", "size of a value (default 1024)")
 	fl.BoolVar(&f.fill, "fill", false, "store every record first, so that reads find them; always done without -n")
 	return cmd
 }
 
 // rateFlag is a number greater than 0.
 func rateFlag(target *float64) pflag.Value {
-	return &console.Value[float64]{Target: target, Kind: "rate", Text: "", Parse: func(s string) (float64, error) {
+	return &terminal.Value[float64]{Target: target, Kind: "rate", Text: "", Parse: func(s string) (float64, error) {
 		r, err := strconv.ParseFloat(s, 64)
 		if err != nil || !(r > 0) || math.IsInf(r, 0) {
 			return 0, errors.New("want a number above 0")
@@ -125,7 +125,7 @@ func rateFlag(target *float64) pflag.Value {
 }
 
 // benchAlone measures in a namespace of its own.
-func benchAlone(ctx context.Context, term *console.Terminal, cluster *reach.Connection, f *benchFlags) (err error) {
+func benchAlone(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f *benchFlags) (err error) {
 	// A terminal that is closed ends the bench in order, as Ctrl-C does.
 	ctx, release := signal.NotifyContext(ctx, syscall.SIGHUP)
 	defer release()
@@ -145,7 +145,7 @@ func benchAlone(ctx context.Context, term *console.Terminal, cluster *reach.Conn
 }
 
 // runBench measures in an existing namespace.
-func runBench(ctx context.Context, term *console.Terminal, cluster *reach.Connection, f *benchFlags) error {
+func runBench(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f *benchFlags) error {
 	if t, err := cluster.Topology(ctx); err != nil {
 		return err
 	} else if t.Namespace(f.Namespace) == nil && !t.Partial { // a short run could end before the first operation has failed
@@ -157,22 +157,22 @@ func runBench(ctx context.Context, term *console.Terminal, cluster *reach.Connec
 	}
 	defer c.Close()
 	defer term.ShowProgress("")
-	f.Stores, f.Timeout = []bench.Store{bench.Kvasir(c, f.Options()...)}, cluster.Timeout
+	f.Stores, f.Timeout = []ycsb.Store{ycsb.Kvasir(c, f.Options()...)}, cluster.Timeout
 	if f.fill {
-		term.ShowProgress(fmt.Sprintf("storing %s records first", console.CountText(f.Records)))
-		err := bench.Fill(ctx, f.Config)
+		term.ShowProgress(fmt.Sprintf("storing %s records first", terminal.CountText(f.Records)))
+		err := ycsb.Fill(ctx, f.Config)
 		if ctx.Err() != nil {
-			return console.InterruptedError{Text: "interrupted before all records were stored, so nothing was measured"}
+			return terminal.InterruptedError{Text: "interrupted before all records were stored, so nothing was measured"}
 		}
 		if err != nil {
 			return fmt.Errorf("cannot store the records: %w", err)
 		}
 	}
-	last := bench.Progress{}
-	res, err := bench.Run(ctx, f.Config, func(p bench.Progress) {
-		text := fmt.Sprintf("%s  %s operations/s", console.DurationText(p.Elapsed.Round(time.Second)), console.CountText(p.Done-last.Done))
+	last := ycsb.Progress{}
+	res, err := ycsb.Run(ctx, f.Config, func(p ycsb.Progress) {
+		text := fmt.Sprintf("%s  %s operations/s", terminal.DurationText(p.Elapsed.Round(time.Second)), terminal.CountText(p.Done-last.Done))
 		if p.Failed > 0 {
-			text += fmt.Sprintf(", %s failed so far", console.CountText(p.Failed))
+			text += fmt.Sprintf(", %s failed so far", terminal.CountText(p.Failed))
 		}
 		term.ShowProgress(text)
 		last = p
@@ -185,23 +185,23 @@ func runBench(ctx context.Context, term *console.Terminal, cluster *reach.Connec
 		return err
 	}
 	if res.Errors > 0 {
-		return fmt.Errorf("%s operations failed; the first error: %s", console.CountText(res.Errors), res.FirstError)
+		return fmt.Errorf("%s operations failed; the first error: %s", terminal.CountText(res.Errors), res.FirstError)
 	}
 	return nil
 }
 
-func (f *benchFlags) document(res bench.Result) console.Object {
-	latencies := map[string]console.Object{} // of the kinds of operations that were sent
+func (f *benchFlags) document(res ycsb.Result) terminal.Object {
+	latencies := map[string]terminal.Object{} // of the kinds of operations that were sent
 	ms := func(us int64) float64 { return float64(us) / 1000 }
 	for k, l := range res.Kinds {
 		if l.Count > 0 {
-			latencies[bench.Kind(k).String()] = console.Object{
+			latencies[ycsb.Kind(k).String()] = terminal.Object{
 				"count", l.Count, "mean_ms", math.Round(l.Mean) / 1000, "p50_ms", ms(l.P50), "p90_ms", ms(l.P90),
 				"p99_ms", ms(l.P99), "p999_ms", ms(l.P999), "max_ms", ms(l.Max),
 			}
 		}
 	}
-	return console.Object{
+	return terminal.Object{
 		"namespace", f.Namespace, "workload,omitempty", f.workload, "distribution", f.Workload.Distribution, "threads", f.Threads,
 		"target_per_second,omitempty", f.Target, "value_bytes", f.ValueBytes, "records", f.Records,
 		"elapsed_ms", math.Round(res.Elapsed.Seconds() * 1000), "operations", res.Operations, "per_second", math.Round(res.PerSecond),
@@ -209,29 +209,29 @@ func (f *benchFlags) document(res bench.Result) console.Object {
 	}
 }
 
-func (f *benchFlags) write(w io.Writer, res bench.Result) {
+func (f *benchFlags) write(w io.Writer, res ycsb.Result) {
 	if f.workload != "" {
 		fmt.Fprintf(w, "workload %s: ", f.workload)
 	}
-	fmt.Fprintf(w, "%s operations/s over %s", console.CountText(int64(res.PerSecond)), console.DurationText(res.Elapsed))
+	fmt.Fprintf(w, "%s operations/s over %s", terminal.CountText(int64(res.PerSecond)), terminal.DurationText(res.Elapsed))
 	if f.Target > 0 {
-		fmt.Fprintf(w, ", target %s", console.CountText(int64(f.Target)))
+		fmt.Fprintf(w, ", target %s", terminal.CountText(int64(f.Target)))
 	}
 	fmt.Fprintf(w, "; %d threads, %s records, %s, values of %s\n\n",
-		f.Threads, console.CountText(f.Records), f.Workload.Distribution, console.SizeText(f.ValueBytes))
-	t := console.NewTable("", ">COUNT", ">MEAN", ">P50", ">P90", ">P99", ">P99.9", ">MAX")
+		f.Threads, terminal.CountText(f.Records), f.Workload.Distribution, terminal.SizeText(f.ValueBytes))
+	t := terminal.NewTable("", ">COUNT", ">MEAN", ">P50", ">P90", ">P99", ">P99.9", ">MAX")
 	for k, l := range res.Kinds {
 		if l.Count == 0 {
 			continue
 		}
-		us := func(n int64) string { return console.DurationText(time.Duration(n) * time.Microsecond) }
-		t.Add(bench.Kind(k).String(), console.CountText(l.Count), us(int64(l.Mean)), us(l.P50), us(l.P90), us(l.P99), us(l.P999), us(l.Max))
+		us := func(n int64) string { return terminal.DurationText(time.Duration(n) * time.Microsecond) }
+		t.Add(ycsb.Kind(k).String(), terminal.CountText(l.Count), us(int64(l.Mean)), us(l.P50), us(l.P90), us(l.P99), us(l.P999), us(l.Max))
 	}
 	t.Write(w)
 	if res.Overdue > 0 {
-		fmt.Fprintf(w, "\n%s operations were due and never started: the cluster does not reach the target\n", console.CountText(res.Overdue))
+		fmt.Fprintf(w, "\n%s operations were due and never started: the cluster does not reach the target\n", terminal.CountText(res.Overdue))
 	}
 	if res.NotFound > 0 {
-		fmt.Fprintf(w, "\n%s reads found nothing: --fill stores every record first\n", console.CountText(res.NotFound))
+		fmt.Fprintf(w, "\n%s reads found nothing: --fill stores every record first\n", terminal.CountText(res.NotFound))
 	}
 }

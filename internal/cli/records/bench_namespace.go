@@ -9,11 +9,11 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -22,12 +22,12 @@ const BenchPrefix = "kvctl-bench-"
 
 // createBenchNamespace creates a namespace for one bench, and returns its unique name. It has the settings of the
 // namespace default, so that the results are the same as there.
-func createBenchNamespace(ctx context.Context, cluster *reach.Connection) (string, error) {
+func createBenchNamespace(ctx context.Context, cluster *connect.Connection) (string, error) {
 	t, err := cluster.FormedTopology(ctx)
 	if err != nil {
 		return "", err
 	}
-	model, err := reach.NamespaceOf(t, topology.DefaultNamespace)
+	model, err := connect.NamespaceOf(t, topology.DefaultNamespace)
 	if err != nil {
 		return "", err
 	}
@@ -40,9 +40,9 @@ func createBenchNamespace(ctx context.Context, cluster *reach.Connection) (strin
 	if err == nil {
 		return name, nil
 	}
-	why := console.Reworded(err, "cannot create a namespace for the bench: %s. "+
+	why := terminal.Reworded(err, "cannot create a namespace for the bench: %s. "+
 		"To measure in an existing namespace, which keeps the records, use -n NAME", err)
-	if fault.AsError(err).NothingDone() {
+	if kverror.AsError(err).NothingDone() {
 		return "", why
 	}
 	return "", errors.Join(why, dropBenchNamespace(cluster, name)) // it may have been created in spite of the error
@@ -56,17 +56,17 @@ const (
 )
 
 // dropBenchNamespace drops the namespace of a bench, even after an interrupt, which has ended all other contexts.
-func dropBenchNamespace(cluster *reach.Connection, name string) error {
+func dropBenchNamespace(cluster *connect.Connection, name string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), dropPatience)
 	defer cancel()
 	for {
 		_, err := cluster.Leader().DropNamespace(ctx, &adminv1.DropNamespaceRequest{Name: name})
-		e := fault.AsError(err)
+		e := kverror.AsError(err)
 		if err == nil || e.Code == codes.NotFound { // an earlier attempt, whose answer was lost, has dropped it
 			return nil
 		}
-		if e.Code != codes.Unavailable && e.Code != codes.DeadlineExceeded || !console.Sleep(ctx, dropPause) {
-			return console.Reworded(err, "cannot drop the namespace %s with the records of the bench: %s. Drop it with: kvctl namespace drop %s --yes",
+		if e.Code != codes.Unavailable && e.Code != codes.DeadlineExceeded || !terminal.Sleep(ctx, dropPause) {
+			return terminal.Reworded(err, "cannot drop the namespace %s with the records of the bench: %s. Drop it with: kvctl namespace drop %s --yes",
 				name, err, name)
 		}
 	}

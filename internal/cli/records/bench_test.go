@@ -11,7 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/records"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -71,7 +71,7 @@ func TestBenchDropsItsNamespace(t *testing.T) {
 			f.RunIn(ctx, func(*cli.App) {}, "bench", "--records", "100000", "--threads", "1").Want(t, 1, "nothing was measured")
 		}},
 		{"after an error", func(t *testing.T, f *clitest.Fake) {
-			f.Mu.Refuse = func(*kvv1.BatchRequest) error { return fault.Errorf(codes.InvalidArgument, "NO", "no room") }
+			f.Mu.Refuse = func(*kvv1.BatchRequest) error { return kverror.Errorf(codes.InvalidArgument, "NO", "no room") }
 			r := f.Run(short...).Want(t, 2, "cannot store the records", "no room")
 			if strings.Count(r.Stderr, "no room") != 1 {
 				t.Errorf("said more than once: %s", r.Stderr)

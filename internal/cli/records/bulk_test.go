@@ -19,10 +19,10 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -173,7 +173,7 @@ func TestImportLimits(t *testing.T) {
 	f.Mu.Refuse = func(r *kvv1.BatchRequest) error {
 		for i, op := range r.GetOperations() {
 			if strings.HasPrefix(string(op.GetValue()), "bad") {
-				return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "I do not like it").With("operation", i)
+				return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "I do not like it").With("operation", i)
 			}
 		}
 		return nil
@@ -183,7 +183,7 @@ func TestImportLimits(t *testing.T) {
 
 	f.Mu.Lock()
 	f.Mu.Refuse = func(*kvv1.BatchRequest) error {
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotEnoughReplicas, "1 of 3 slots are live")
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "1 of 3 slots are live")
 	}
 	f.Mu.Unlock()
 	f.Run("import", clitest.File(t, "a\t1\n"), "--format", "tsv", "--timeout", "1s").Want(t, 4, "1 of 3 slots are live", "run it again", "0 keys stored")
@@ -220,7 +220,7 @@ func TestImportOrder(t *testing.T) {
 		want[key] = fmt.Sprint(i)
 		fmt.Fprintf(&in, "%s\t%d\n", key, i)
 	}
-	f.Run("import", clitest.File(t, in.String()), "--format", "tsv").Want(t, 0, fmt.Sprintf("%s stored, %s", console.Plural(len(want), "key"), console.Plural(n-len(want), "duplicate")))
+	f.Run("import", clitest.File(t, in.String()), "--format", "tsv").Want(t, 0, fmt.Sprintf("%s stored, %s", terminal.Plural(len(want), "key"), terminal.Plural(n-len(want), "duplicate")))
 	if got := f.Values("default"); !maps.Equal(got, want) {
 		t.Errorf("seed %d: some key has not its last row", seed)
 	}
@@ -244,7 +244,7 @@ func TestImportStopsAtFailure(t *testing.T) {
 	f.Mu.Lock()
 	f.Mu.Refuse = func(*kvv1.BatchRequest) error {
 		if f.Mu.Batches > 20 {
-			return fault.Errorf(codes.FailedPrecondition, "BROKEN", "the cluster is broken")
+			return kverror.Errorf(codes.FailedPrecondition, "BROKEN", "the cluster is broken")
 		}
 		return nil
 	}
@@ -435,7 +435,7 @@ func TestNeverIsImported(t *testing.T) {
 	f.Mu.Lock()
 	f.Mu.Refuse = func(r *kvv1.BatchRequest) error {
 		if ttl := r.GetOperations()[0].GetTtlMs(); ttl != rpc.NeverExpires {
-			return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the TTL is %d", ttl)
+			return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the TTL is %d", ttl)
 		}
 		return nil
 	}
@@ -612,5 +612,5 @@ func TestImportOfAWorkbook(t *testing.T) {
 	if got := f.Values("default"); got["a"] != `{"price":1234.5,"plz":"01067"}` || got["b"] != `{"price":7,"plz":"80331"}` {
 		t.Errorf("stored %q", got)
 	}
-	f.Run("import", clitest.File(t, "a,1\n"), "--sheet", "x").Want(t, console.ExitUsage, "--sheet needs an Excel workbook")
+	f.Run("import", clitest.File(t, "a,1\n"), "--sheet", "x").Want(t, terminal.ExitUsage, "--sheet needs an Excel workbook")
 }

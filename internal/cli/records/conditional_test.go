@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
@@ -79,13 +79,13 @@ func TestLock(t *testing.T) {
 		t.Errorf("the lock is still held: %q", left)
 	}
 	f.Run("put", "report", "somebody", "-n", "accounts", "--ttl", "1h").Want(t, 0)
-	f.Run("lock", "report", "-n", "accounts", "--wait", "0s", "--", "true").Want(t, console.ExitConflict, "held by \"somebody\" until")
-	f.Run("lock", "report", "-n", "accounts", "--wait", "100ms", "--", "true").Want(t, console.ExitConflict, "waiting: the lock \"report\" is held", "while somebody else held the lock")
-	f.Run("lock", "report", "--", "true").Want(t, console.ExitError, "not conditional")
-	f.Run("lock", "report").Want(t, console.ExitUsage, "COMMAND is missing")
+	f.Run("lock", "report", "-n", "accounts", "--wait", "0s", "--", "true").Want(t, terminal.ExitConflict, "held by \"somebody\" until")
+	f.Run("lock", "report", "-n", "accounts", "--wait", "100ms", "--", "true").Want(t, terminal.ExitConflict, "waiting: the lock \"report\" is held", "while somebody else held the lock")
+	f.Run("lock", "report", "--", "true").Want(t, terminal.ExitError, "not conditional")
+	f.Run("lock", "report").Want(t, terminal.ExitUsage, "COMMAND is missing")
 	f.Run("put", "kept", "somebody", "-n", "accounts").Want(t, 0)
-	f.Run("lock", "kept", "-n", "accounts", "--wait", "0s", "--", "true").Want(t, console.ExitConflict, "held by \"somebody\" and does not end by itself")
-	f.Run("lock", "other", "-n", "accounts", "--", "/no/such/program").Want(t, console.ExitError, "cannot run the command")
+	f.Run("lock", "kept", "-n", "accounts", "--wait", "0s", "--", "true").Want(t, terminal.ExitConflict, "held by \"somebody\" and does not end by itself")
+	f.Run("lock", "other", "-n", "accounts", "--", "/no/such/program").Want(t, terminal.ExitError, "cannot run the command")
 }
 
 // A lock that has ended between its last renewal and the end of the command was lost, too.
@@ -102,7 +102,7 @@ func TestLockEndsBeforeItsRelease(t *testing.T) {
 			running.Close()
 		}
 	}()
-	f.Run("lock", "report", "-n", "accounts", "--ttl", "1h", "--", "cat", pipe).Want(t, console.ExitConflict, `the lock "report" ended before it was released`)
+	f.Run("lock", "report", "-n", "accounts", "--ttl", "1h", "--", "cat", pipe).Want(t, terminal.ExitConflict, `the lock "report" ended before it was released`)
 }
 
 // Values of flags that would be dropped are refused.
@@ -114,7 +114,7 @@ func TestFlagsAreNotIgnored(t *testing.T) {
 		"del --prefix a --prefix b --yes": "given twice", "scan --prefix a --prefix b": "given twice", "export --prefix a --prefix b": "given twice",
 		"scan --start a --start b": "given twice",
 	} {
-		t.Run(command, func(t *testing.T) { f.Run(strings.Fields(command)...).Want(t, console.ExitUsage, says) })
+		t.Run(command, func(t *testing.T) { f.Run(strings.Fields(command)...).Want(t, terminal.ExitUsage, says) })
 	}
 	f.Run("scan", "--prefix", "a", "--prefix", "a", "-n", "nowhere", "-n", "accounts").Want(t, 0)
 }
@@ -130,5 +130,5 @@ func TestLostLock(t *testing.T) {
 		}
 		f.Clear()
 	}()
-	f.Run("lock", "report", "-n", "accounts", "--ttl", "1s", "--", "sh", "-c", "touch "+began+"; exec sleep 60").Want(t, console.ExitConflict, "the lock was lost, so the command was ended")
+	f.Run("lock", "report", "-n", "accounts", "--ttl", "1s", "--", "sh", "-c", "touch "+began+"; exec sleep 60").Want(t, terminal.ExitConflict, "the lock was lost, so the command was ended")
 }

@@ -10,7 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -344,9 +344,9 @@ func testGetSeveral(t *testing.T, f *clitest.Cluster) {
 	if r := f.Run("get", "b", "a").Want(t, 0); r.Stdout != "b\t2\na\t1\n" {
 		t.Errorf("got %q", r.Stdout)
 	}
-	if r := f.Run("get", "x", "a", "y").Want(t, console.ExitNotFound, "there is no key x", "there is no key \"y\""); r.Stdout != "a\t1\n" {
+	if r := f.Run("get", "x", "a", "y").Want(t, terminal.ExitNotFound, "there is no key x", "there is no key \"y\""); r.Stdout != "a\t1\n" {
 		t.Errorf("got %q", r.Stdout)
 	}
-	f.Run("get", "node", "node1").Want(t, console.ExitNotFound, "to see the node, type `kvctl node status node1`")
-	f.Run("get", "a", "b", "--trace").Want(t, console.ExitUsage, "one KEY")
+	f.Run("get", "node", "node1").Want(t, terminal.ExitNotFound, "to see the node, type `kvctl node status node1`")
+	f.Run("get", "a", "b", "--trace").Want(t, terminal.ExitUsage, "one KEY")
 }

@@ -9,21 +9,21 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
 // delFlags say which records del deletes, unless it is given keys.
 type delFlags struct {
-	console.RecordFlags
+	terminal.RecordFlags
 	prefix   string
 	all, yes bool
 }
 
-func Del(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Del(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &delFlags{}
 	cmd := &cobra.Command{
 		Use:     "del KEY...",
@@ -59,7 +59,7 @@ it refuses them if there is such a namespace. After -- they are always keys.`,
 				return fmt.Errorf("KEY is missing: usage: %s", cmd.UseLine())
 			case f.Trace && len(args) != 1:
 				return errors.New("--trace shows a single request: give one KEY")
-			case f.Condition != (console.ConditionFlags{}) && len(args) != 1:
+			case f.Condition != (terminal.ConditionFlags{}) && len(args) != 1:
 				return errors.New("a condition is for a single key: give one KEY")
 			}
 			return nil
@@ -93,7 +93,7 @@ it refuses them if there is such a namespace. After -- they are always keys.`,
 const deletionsAtOnce = 32
 
 // deleteKeys deletes several keys independently.
-func deleteKeys(ctx context.Context, term *console.Terminal, cluster *reach.Connection, f *delFlags, keys []string) error {
+func deleteKeys(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f *delFlags, keys []string) error {
 	c, err := cluster.OpenClient(ctx, cluster.Timeout)
 	if err != nil {
 		return err
@@ -109,34 +109,34 @@ func deleteKeys(ctx context.Context, term *console.Terminal, cluster *reach.Conn
 		})
 	}
 	_ = requests.Wait() // the errors are in failed
-	deleted, failures, code := 0, []console.Object{}, console.ExitOK
+	deleted, failures, code := 0, []terminal.Object{}, terminal.ExitOK
 	for i, err := range failed {
 		if err == nil {
 			deleted++
 			continue
 		}
-		if code == console.ExitOK {
-			code = console.ExitCode(err)
+		if code == terminal.ExitOK {
+			code = terminal.ExitCode(err)
 		}
-		failures = append(failures, append(document.Bytes("key", []byte(keys[i])), "error", console.Describe(err)))
-		if term.Format == console.OutputTable {
-			term.Warn("key %s was not deleted: %s", console.Shortened([]byte(keys[i]), terminalValue), err)
+		failures = append(failures, append(jsondoc.Bytes("key", []byte(keys[i])), "error", terminal.Describe(err)))
+		if term.Format == terminal.OutputTable {
+			term.Warn("key %s was not deleted: %s", terminal.Shortened([]byte(keys[i]), terminalValue), err)
 		}
 	}
-	doc := console.Object{"deleted", deleted, "failed", failures} // or may have been deleted
-	if err := term.PrintLine(doc, "%d of %s now have no value", deleted, console.Plural(len(keys), "key")); err != nil {
+	doc := terminal.Object{"deleted", deleted, "failed", failures} // or may have been deleted
+	if err := term.PrintLine(doc, "%d of %s now have no value", deleted, terminal.Plural(len(keys), "key")); err != nil {
 		return err
 	}
-	if code != console.ExitOK {
-		return console.ExitCodeError(code)
+	if code != terminal.ExitOK {
+		return terminal.ExitCodeError(code)
 	}
 	return nil
 }
 
 // deleteRange deletes all records with a prefix, or of a namespace.
-func deleteRange(ctx context.Context, term *console.Terminal, cluster *reach.Connection, f *delFlags) error {
+func deleteRange(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f *delFlags) error {
 	if !f.yes && !term.CanAsk() {
-		return console.Usagef("--yes is missing: without a terminal nobody can be asked, and nothing was deleted")
+		return terminal.Usagef("--yes is missing: without a terminal nobody can be asked, and nothing was deleted")
 	}
 	c, err := cluster.OpenClient(ctx, cluster.Timeout)
 	if err != nil {
@@ -150,17 +150,17 @@ func deleteRange(ctx context.Context, term *console.Terminal, cluster *reach.Con
 		}
 		if total > 0 {
 			question := fmt.Sprintf("Do you want to delete everything in namespace %s, %s? This cannot be undone.",
-				f.Namespace, console.Plural(total, "record"))
+				f.Namespace, terminal.Plural(total, "record"))
 			if !f.all {
 				question = fmt.Sprintf("Do you want to delete the %s whose keys begin with %s from namespace %s? This cannot be undone.",
-					console.Plural(total, "record"), spelling.Quote(f.prefix), f.Namespace)
+					terminal.Plural(total, "record"), parse.Quote(f.prefix), f.Namespace)
 			}
 			if err := term.Confirm(question); err != nil {
 				return err
 			}
 		}
 	}
-	p := console.StartProgress(term.Stderr, term.StderrIsTerminal, "deleting", int64(total))
+	p := terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "deleting", int64(total))
 	deleted, err := c.DeleteRange(ctx, client.Deletion{Prefix: []byte(f.prefix), All: f.all, Progress: func(deleted int) {
 		p.Rows.Store(int64(deleted))
 		p.Bytes.Store(int64(deleted)) // the total is a number of records as well
@@ -172,12 +172,12 @@ func deleteRange(ctx context.Context, term *console.Terminal, cluster *reach.Con
 	if err != nil {
 		return err
 	}
-	return term.PrintLine(console.Object{"deleted", deleted}, "deleted %s", console.Plural(deleted, "record"))
+	return term.PrintLine(terminal.Object{"deleted", deleted}, "deleted %s", terminal.Plural(deleted, "record"))
 }
 
 // countRange counts the records that deleteRange would delete.
-func countRange(ctx context.Context, term *console.Terminal, c *client.Client, f *delFlags) (n int, err error) {
-	p := console.StartProgress(term.Stderr, term.StderrIsTerminal, "counting", 0)
+func countRange(ctx context.Context, term *terminal.Terminal, c *client.Client, f *delFlags) (n int, err error) {
+	p := terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "counting", 0)
 	defer p.End()
 	for _, err := range c.Scan(ctx, client.Range{Prefix: []byte(f.prefix), KeysOnly: true}, f.Options()...) {
 		if err != nil {

@@ -15,8 +15,8 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/bulk/parquet"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
 // exportFlags are the flags of an export.
@@ -39,7 +39,7 @@ type exportFlags struct {
 	usuallyExpire bool
 }
 
-func Export(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Export(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &exportFlags{}
 	var format, from, valueAs string
 	cmd := &cobra.Command{
@@ -80,13 +80,13 @@ kvctl report).`,
 				return err
 			}
 			if f.parquet && term.StdoutIsTerminal {
-				return console.Usagef("--format parquet cannot be shown on a terminal: redirect the output to a file (> records.parquet)")
+				return terminal.Usagef("--format parquet cannot be shown on a terminal: redirect the output to a file (> records.parquet)")
 			}
 			out, err := exportTo(term, cmd, f)
 			if err != nil {
 				return err
 			}
-			return exportRecords(cmd.Context(), term, cluster, f, out, reach.BulkTimeoutOf(cluster, cmd))
+			return exportRecords(cmd.Context(), term, cluster, f, out, connect.BulkTimeoutOf(cluster, cmd))
 		},
 	}
 	f.AddNamespace(cmd)
@@ -112,26 +112,26 @@ func (f *exportFlags) complete(cmd *cobra.Command, format, from, valueAs string)
 	f.parquet, f.reporting = format == "parquet", from == "reporting"
 	switch {
 	case from != "nodes" && from != "reporting":
-		return console.Usagef("--from %q: want nodes or reporting", from)
+		return terminal.Usagef("--from %q: want nodes or reporting", from)
 	case f.reporting && (changed("r") || changed("read-repair")):
-		return console.Usagef("-r and --read-repair cannot be combined with --from reporting, which reads no quorum")
+		return terminal.Usagef("-r and --read-repair cannot be combined with --from reporting, which reads no quorum")
 	case !f.reporting && changed("max-staleness"):
-		return console.Usagef("--max-staleness needs --from reporting")
+		return terminal.Usagef("--max-staleness needs --from reporting")
 	case f.parquet && (changed("header") || changed("key-column")):
-		return console.Usagef("--header and --key-column cannot be combined with --format parquet")
+		return terminal.Usagef("--header and --key-column cannot be combined with --format parquet")
 	case !f.parquet && f.text:
-		return console.Usagef("--text needs --format parquet")
+		return terminal.Usagef("--text needs --format parquet")
 	case format != "csv" && format != "" && (valueAs != "" || f.expires):
-		return console.Usagef("--value-as and --expires need --format csv")
+		return terminal.Usagef("--value-as and --expires need --format csv")
 	case valueAs != "" && valueAs != "text" && valueAs != "row":
-		return console.Usagef("--value-as %q: want text or row", valueAs)
+		return terminal.Usagef("--value-as %q: want text or row", valueAs)
 	case f.parquet:
 		return nil
 	case format == "":
 		format, f.columns = "csv", !changed("header") && !changed("key-column") && valueAs == ""
 	}
 	if f.format = rows.Format(format); f.format != rows.TSV && f.format != rows.CSV && f.format != rows.JSONL {
-		return console.Usagef("--format %q: want tsv, csv, jsonl or parquet", format)
+		return terminal.Usagef("--format %q: want tsv, csv, jsonl or parquet", format)
 	}
 	f.spread = valueAs == "row"
 	return nil
@@ -150,7 +150,7 @@ type destination interface {
 type refusal struct{ error }
 
 // exportTo returns the destination of an export.
-func exportTo(term *console.Terminal, cmd *cobra.Command, f *exportFlags) (destination, error) {
+func exportTo(term *terminal.Terminal, cmd *cobra.Command, f *exportFlags) (destination, error) {
 	w := bufio.NewWriterSize(term.Stdout, 256<<10)
 	if f.parquet {
 		return &parquetFile{parquet.NewWriter(w, parquet.Config{KeyText: f.text, ValueText: f.text}), w}, nil
@@ -158,7 +158,7 @@ func exportTo(term *console.Terminal, cmd *cobra.Command, f *exportFlags) (desti
 	changed := cmd.Flags().Changed
 	switch {
 	case f.format == rows.JSONL && changed("header"):
-		return nil, console.Usagef("--header cannot be combined with --format jsonl")
+		return nil, terminal.Usagef("--header cannot be combined with --format jsonl")
 	case f.format == rows.JSONL && changed("key-column"):
 		term.Warn("--key-column has no effect with jsonl, whose rows name their key")
 	}
@@ -170,7 +170,7 @@ func exportTo(term *console.Terminal, cmd *cobra.Command, f *exportFlags) (desti
 	if changed("header") {
 		var err error
 		if names, out.table.Separator, err = rows.ReadHeader(f.header, f.format); err != nil {
-			return nil, console.Usagef("--header: %w", err)
+			return nil, terminal.Usagef("--header: %w", err)
 		}
 		w.WriteString(strings.TrimSuffix(f.header, "\r")) // $(head -1 FILE) keeps it
 		w.WriteByte('\n')                                 // a failure is returned when it ends
@@ -179,7 +179,7 @@ func exportTo(term *console.Terminal, cmd *cobra.Command, f *exportFlags) (desti
 	if changed("key-column") {
 		var err error
 		if column, err = names.Column(f.keyColumn); err != nil {
-			return nil, console.Usagef("--key-column %q: %w", f.keyColumn, err)
+			return nil, terminal.Usagef("--key-column %q: %w", f.keyColumn, err)
 		}
 	}
 	out.table.KeyColumn = column
@@ -230,7 +230,7 @@ func (r *rowsFile) add(rec client.Record) (err error) {
 func (r *rowsFile) remark() string {
 	var remarks []string
 	if r.expiring > 0 {
-		remarks = append(remarks, console.Plural(r.expiring, "record")+" will expire, but the file does not say when: "+
+		remarks = append(remarks, terminal.Plural(r.expiring, "record")+" will expire, but the file does not say when: "+
 			"use --format csv --expires, jsonl or parquet to keep that")
 	}
 	objects := r.flags.columns && len(r.table.Names) > 0
@@ -251,7 +251,7 @@ func (r *rowsFile) remark() string {
 			"let the name of the file end with .tsv")
 	}
 	if r.notText > 0 {
-		remarks = append(remarks, console.Plural(r.notText, "record")+" not UTF-8: "+
+		remarks = append(remarks, terminal.Plural(r.notText, "record")+" not UTF-8: "+
 			"import this file with --encoding bytes, or export as jsonl or parquet")
 	}
 	return strings.Join(remarks, "; ")
@@ -287,7 +287,7 @@ func (f *parquetFile) end(complete bool) error {
 }
 
 // export writes the records of a namespace.
-func exportRecords(ctx context.Context, term *console.Terminal, cluster *reach.Connection, f *exportFlags, out destination, timeout time.Duration) error {
+func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f *exportFlags, out destination, timeout time.Duration) error {
 	c, err := cluster.OpenClient(ctx, timeout, client.WithPatience(timeout))
 	if err != nil {
 		return err
@@ -312,7 +312,7 @@ func exportRecords(ctx context.Context, term *console.Terminal, cluster *reach.C
 	if file, ok := out.(*rowsFile); ok && (f.columns || len(file.table.Names) > 2) {
 		records = file.shaped(records)
 	}
-	p := console.StartProgress(term.Stderr, term.StderrIsTerminal && !term.StdoutIsTerminal, "exporting", 0)
+	p := terminal.StartProgress(term.Stderr, term.StderrIsTerminal && !term.StdoutIsTerminal, "exporting", 0)
 	refused := int64(0)
 	for rec, rerr := range records {
 		if err = rerr; err != nil {
@@ -320,24 +320,24 @@ func exportRecords(ctx context.Context, term *console.Terminal, cluster *reach.C
 		}
 		var no refusal
 		if err = out.add(rec); errors.As(err, &no) {
-			p.Say(fmt.Sprintf("key %s: %s", console.Quoted(rec.Key), no.error))
+			p.Say(fmt.Sprintf("key %s: %s", terminal.Quoted(rec.Key), no.error))
 			refused++
 			err = nil
 			continue
 		}
 		if err != nil {
-			err = console.WriteError(err)
+			err = terminal.WriteError(err)
 			break
 		}
 		p.Rows.Add(1)
 	}
 	if werr := out.end(err == nil); werr != nil && err == nil {
-		err = console.WriteError(werr)
+		err = terminal.WriteError(werr)
 	}
 	p.End()
 	elapsed, n := time.Since(p.Start), p.Rows.Load()
 	term.Sayf("exported %s in %s (%s rows/s): %s refused",
-		console.Plural(n, "row"), console.DurationText(elapsed), console.RateText(console.PerSecond(n, elapsed)), console.CountText(refused))
+		terminal.Plural(n, "row"), terminal.DurationText(elapsed), terminal.RateText(terminal.PerSecond(n, elapsed)), terminal.CountText(refused))
 	if remark := out.remark(); remark != "" {
 		term.Warn("%s", remark)
 	}
@@ -346,7 +346,7 @@ func exportRecords(ctx context.Context, term *console.Terminal, cluster *reach.C
 	case err != nil:
 		return fmt.Errorf("the export ended early: %w", err)
 	case refused > 0:
-		return console.ExitCodeError(console.ExitError)
+		return terminal.ExitCodeError(terminal.ExitError)
 	}
 	return nil
 }

@@ -10,15 +10,15 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
-func Get(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	f := &console.RecordFlags{}
+func Get(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	f := &terminal.RecordFlags{}
 	cmd := &cobra.Command{
 		Use:   "get KEY...",
 		Short: "Read the value of a key, or of several",
@@ -37,14 +37,14 @@ really has. A node is named by its name, or by its incarnation as #17.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			for _, other := range []string{"r", "read-repair", "trace"} {
 				if f.Replica != "" && cmd.Flags().Changed(other) {
-					return console.Usagef("--replica cannot be combined with --%s: a node's own copy is read without a quorum", other)
+					return terminal.Usagef("--replica cannot be combined with --%s: a node's own copy is read without a quorum", other)
 				}
 			}
 			if f.Replica == "" && cmd.Flags().Changed("replica") {
-				return console.Usagef("--replica is empty: name a node, or leave the flag out")
+				return terminal.Usagef("--replica is empty: name a node, or leave the flag out")
 			}
 			if f.Trace && len(args) > 1 {
-				return console.Usagef("--trace shows the timeline of one KEY, and there are %d", len(args))
+				return terminal.Usagef("--trace shows the timeline of one KEY, and there are %d", len(args))
 			}
 			c, err := cluster.OpenClient(cmd.Context(), cluster.Timeout)
 			if err != nil {
@@ -64,19 +64,19 @@ really has. A node is named by its name, or by its incarnation as #17.`,
 	return cmd
 }
 
-func printValue(ctx context.Context, term *console.Terminal, c *client.Client, f *console.RecordFlags, key []byte) error {
+func printValue(ctx context.Context, term *terminal.Terminal, c *client.Client, f *terminal.RecordFlags, key []byte) error {
 	v, err := c.Get(ctx, key, f.Options()...)
 	missing := errors.Is(err, client.ErrNotFound)
 	if err != nil && !missing {
 		explainFailure(ctx, term, c, err)
 		return err
 	}
-	if !missing && term.Format == console.OutputTable {
+	if !missing && term.Format == terminal.OutputTable {
 		if err := writeValue(term, v.Value); err != nil {
 			return err
 		}
 	}
-	doc := document.Value(key, v)
+	doc := jsondoc.Value(key, v)
 	if f.Trace {
 		doc = append(doc, showTrace(ctx, term, c, v.Receipt, view.OfRead)...)
 	}
@@ -85,23 +85,23 @@ func printValue(ctx context.Context, term *console.Terminal, c *client.Client, f
 		if f.Replica != "" {
 			what = "record on node " + f.Replica + " of key"
 		}
-		err := console.MissingError{What: what, Name: string(key), Details: map[string]string{"namespace": f.Namespace}}
+		err := terminal.MissingError{What: what, Name: string(key), Details: map[string]string{"namespace": f.Namespace}}
 		if h := habits.Known[string(key)]; strings.HasSuffix(h.Instead, " ls") { // kubectl get nodes
 			return fmt.Errorf("%w: %s, type `%s`", err, h.Purpose, h.Command(nil))
 		}
 		return err
 	}
-	if term.Format == console.OutputTable {
+	if term.Format == terminal.OutputTable {
 		return nil
 	}
 	return term.Print(doc, nil)
 }
 
 // writeValue writes a value unchanged.
-func writeValue(term *console.Terminal, value []byte) error {
+func writeValue(term *terminal.Terminal, value []byte) error {
 	_, err := term.Stdout.Write(value)
 	if err == nil && term.StdoutIsTerminal {
 		_, err = io.WriteString(term.Stdout, "\n")
 	}
-	return console.WriteError(err)
+	return terminal.WriteError(err)
 }

@@ -12,15 +12,15 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 const keyColumnWords = "column of the key in tsv and csv: its number, from 1, or with --header its name"
 
-func Import(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	f := &console.RecordFlags{}
+func Import(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	f := &terminal.RecordFlags{}
 	in := &importFlags{}
 	cmd := &cobra.Command{
 		Use:   "import FILE|-",
@@ -61,7 +61,7 @@ request (default 30s).`,
 			if err := in.check(cmd.Flags().Changed); err != nil {
 				return err
 			}
-			return importFile(cmd.Context(), term, cluster, args[0], f, in, reach.BulkTimeoutOf(cluster, cmd))
+			return importFile(cmd.Context(), term, cluster, args[0], f, in, connect.BulkTimeoutOf(cluster, cmd))
 		},
 	}
 	f.AddNamespace(cmd)
@@ -72,14 +72,14 @@ request (default 30s).`,
 
 // importFile stores the rows of a file.
 func importFile(
-	ctx context.Context, term *console.Terminal, cluster *reach.Connection, file string, f *console.RecordFlags, flags *importFlags, timeout time.Duration,
+	ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, file string, f *terminal.RecordFlags, flags *importFlags, timeout time.Duration,
 ) error {
 	in, err := openRows(ctx, term.Stdin, file, flags)
 	if err != nil {
 		return err
 	}
 	defer in.close()
-	if term.Format == console.OutputTable && in.style != "" {
+	if term.Format == terminal.OutputTable && in.style != "" {
 		term.Say("reading " + in.style)
 	}
 	for _, note := range in.notes {
@@ -97,8 +97,8 @@ func importFile(
 	im := &importer{
 		client: c, options: f.Options(), timeout: timeout,
 		maxValue: t.Settings.MaxValueBytes, maxBatch: min(batchBytes, t.Settings.MaxBatchBytes), maxRows: batchRows,
-		progress: console.StartProgress(term.Stderr, term.StderrIsTerminal, "importing", in.size),
-		refusals: refusals{forPrograms: term.Format != console.OutputTable},
+		progress: terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "importing", in.size),
+		refusals: refusals{forPrograms: term.Format != terminal.OutputTable},
 	}
 	if ns := t.Namespace(cmp.Or(f.Namespace, topology.DefaultNamespace)); ns != nil && ns.Conditional {
 		im.maxRows = conditionalBatchRows
@@ -107,19 +107,19 @@ func importFile(
 	im.refusals.end(im.progress)
 	im.progress.End()
 	elapsed, n, refused := time.Since(im.progress.Start), im.progress.Rows.Load(), im.refusals.count()
-	if term.Format != console.OutputTable {
-		doc := console.Object{
+	if term.Format != terminal.OutputTable {
+		doc := terminal.Object{
 			"rows", n, "stored", im.stored.Load(), "duplicates", im.duplicates.Load(), "refused", refused, "expired", im.expired.Load(),
-			"elapsed_ms", console.MillisDoc(elapsed), "rows_per_second", console.PerSecond(n, elapsed),
+			"elapsed_ms", terminal.MillisDoc(elapsed), "rows_per_second", terminal.PerSecond(n, elapsed),
 		}
 		if perr := term.Print(doc, nil); perr != nil {
 			return errors.Join(err, perr)
 		}
 	}
-	term.Sayf("imported %s in %s (%s rows/s): %s stored, %s, %s refused", console.Plural(n, "row"), console.DurationText(elapsed),
-		console.RateText(console.PerSecond(n, elapsed)), console.Plural(im.stored.Load(), "key"), console.Plural(im.duplicates.Load(), "duplicate"), console.CountText(refused))
+	term.Sayf("imported %s in %s (%s rows/s): %s stored, %s, %s refused", terminal.Plural(n, "row"), terminal.DurationText(elapsed),
+		terminal.RateText(terminal.PerSecond(n, elapsed)), terminal.Plural(im.stored.Load(), "key"), terminal.Plural(im.duplicates.Load(), "duplicate"), terminal.CountText(refused))
 	if expired := im.expired.Load(); expired > 0 {
-		term.Sayf("not stored: %s that had already expired", console.Plural(expired, "row"))
+		term.Sayf("not stored: %s that had already expired", terminal.Plural(expired, "row"))
 	}
 	if err != nil { // the input may still be read, so im.last must not be used
 		return fmt.Errorf("the import ended early; run it again: %w", err)
@@ -131,7 +131,7 @@ func importFile(
 		term.Warn("%s", note)
 	}
 	if refused > 0 {
-		return console.ExitCodeError(console.ExitError)
+		return terminal.ExitCodeError(terminal.ExitError)
 	}
 	return nil
 }
@@ -142,7 +142,7 @@ func refusalLine(line int, why error, forPrograms bool) string {
 	if !forPrograms {
 		return text
 	}
-	f := console.Describe(why)
+	f := terminal.Describe(why)
 	f.Code, f.Message = "InvalidArgument", text
 	f.Details["line"] = strconv.Itoa(line)
 	b, err := json.Marshal(f)

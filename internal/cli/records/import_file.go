@@ -20,7 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bulk/parquet"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/bulk/workbook"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -96,15 +96,15 @@ func openRows(ctx context.Context, stdin io.Reader, file string, f *importFlags)
 		if o.err != nil {
 			o.in.close()
 			var doubt rows.AmbiguousError
-			var usage console.UsageError
+			var usage terminal.UsageError
 			if errors.As(o.err, &doubt) || errors.As(o.err, &usage) {
-				return nil, console.Usagef("nothing was stored: %s: %w", nameOf(file), o.err)
+				return nil, terminal.Usagef("nothing was stored: %s: %w", nameOf(file), o.err)
 			}
 			return nil, fmt.Errorf("cannot read the input: %w", o.err)
 		}
 		return o.in, nil
 	case <-ctx.Done():
-		return nil, console.InterruptedError{Text: "interrupted before anything was stored; run the import again"}
+		return nil, terminal.InterruptedError{Text: "interrupted before anything was stored; run the import again"}
 	}
 }
 
@@ -165,7 +165,7 @@ func (in *rowsInput) open(stdin io.Reader, file string, f *importFlags) error {
 	}
 	text, err := input.Decode(body, f.encoding)
 	if err != nil {
-		return console.Usagef("--encoding: %w", err)
+		return terminal.Usagef("--encoding: %w", err)
 	}
 	kind := cmp.Or(f.kind, kindOf(file, text))
 	if kind == kindParquet {

@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
 // importFlags say how to read the file of an import.
@@ -30,32 +30,32 @@ type importFlags struct {
 
 func (f *importFlags) add(cmd *cobra.Command) {
 	l := cmd.Flags()
-	l.Var(console.Parsed(&f.kind, "format", parseFileKind), "format", "tsv, csv, xlsx, jsonl, json, parquet, or redis for answers of redis-cli --csv "+
+	l.Var(terminal.Parsed(&f.kind, "format", parseFileKind), "format", "tsv, csv, xlsx, jsonl, json, parquet, or redis for answers of redis-cli --csv "+
 		"(default: detected from the file's name or content)")
 	l.BoolVar(&f.header, "header", false, "the first row of tsv or csv names the columns and is not stored; false: it is a record")
 	l.StringVar(&f.keyColumn, "key-column", "1", keyColumnWords)
 	l.StringVar(&f.valueColumn, "value-column", "", "column of the value (default: all columns except that of the key)")
 	l.StringVar(&f.expiresColumn, "expires-column", "",
 		"column with the time at which a record expires, in the format of kvctl export --expires")
-	l.Var(console.Parsed(&f.valueAs, "form", rows.ParseValueForm), "value-as", "how several columns become a value: row, "+
+	l.Var(terminal.Parsed(&f.valueAs, "form", rows.ParseValueForm), "value-as", "how several columns become a value: row, "+
 		"json (an object of strings, with the names of the header) or json-numbers (columns of numbers become numbers)")
 	l.StringVar(&f.keyField, "key-field", "",
 		"field of JSON objects that contains the key, or a path such as user.id; of DynamoDB also PARTITION,SORT")
 	l.StringVar(&f.valueField, "value-field", "", "field of JSON objects that is the value (default: the whole object)")
 	l.StringVar(&f.expiresField, "expires-field", "", "attribute of DynamoDB's items with their time to live")
-	l.Var(console.TTLFlag(&f.leaseTTL), "lease-ttl",
+	l.Var(terminal.TTLFlag(&f.leaseTTL), "lease-ttl",
 		"time to live of etcd's keys with a lease, whose end etcdctl does not write: 60s, 12h, or never")
-	l.Var(console.Parsed(&f.zone, "zone", parseZone), "time-zone",
+	l.Var(terminal.Parsed(&f.zone, "zone", parseZone), "time-zone",
 		"time zone of expiries in parquet that come without one: UTC, +02:00, Europe/Berlin")
-	l.Var(console.Parsed(&f.separator, "character", rows.ParseSeparator), "separator",
+	l.Var(terminal.Parsed(&f.separator, "character", rows.ParseSeparator), "separator",
 		"character between the columns, such as ; or tab (default: detected)")
-	l.Var(console.Parsed(&f.decimal, "character", func(s string) (byte, error) {
+	l.Var(terminal.Parsed(&f.decimal, "character", func(s string) (byte, error) {
 		if s != "." && s != "," {
 			return 0, errors.New("want . or ,")
 		}
 		return s[0], nil
 	}), "decimal", "with --value-as json-numbers: character before the decimals, . or , (default: detected)")
-	l.Var(console.Parsed(&f.quotes, "on|off", func(s string) (string, error) {
+	l.Var(terminal.Parsed(&f.quotes, "on|off", func(s string) (string, error) {
 		if s != "on" && s != "off" {
 			return "", errors.New("want on or off")
 		}
@@ -64,7 +64,7 @@ func (f *importFlags) add(cmd *cobra.Command) {
 	l.StringVar(&f.encoding, "encoding", "",
 		"encoding of a text that is not UTF-8, such as windows-1252 or gbk; bytes stores cells unchanged")
 	l.StringVar(&f.sheet, "sheet", "", "sheet of an Excel workbook (default: the only one with rows)")
-	l.Var(console.CountFlag(&f.skipLines, 0, 1<<20), "skip-lines", "number of lines to skip before the table")
+	l.Var(terminal.CountFlag(&f.skipLines, 0, 1<<20), "skip-lines", "number of lines to skip before the table")
 }
 
 // parseZone reads a time zone: its name, or the difference to UTC.
@@ -84,11 +84,11 @@ func (f *importFlags) check(changed func(string) bool) error {
 	f.keyColumnGiven, f.skipping, f.noHeader = changed("key-column"), changed("skip-lines"), changed("header") && !f.header
 	switch {
 	case f.valueField != "" && f.keyField == "":
-		return console.Usagef("--value-field needs --key-field")
+		return terminal.Usagef("--value-field needs --key-field")
 	case f.decimal != 0 && f.valueAs != rows.AsJSONNumbers:
-		return console.Usagef("--decimal needs --value-as json-numbers")
+		return terminal.Usagef("--decimal needs --value-as json-numbers")
 	case f.makesObjects() && f.valueColumn != "":
-		return console.Usagef("--value-as cannot be combined with --value-column")
+		return terminal.Usagef("--value-as cannot be combined with --value-column")
 	case f.kind == kindGuessed:
 		return nil
 	}
@@ -109,10 +109,10 @@ func (f *importFlags) makesObjects() bool {
 // wants.
 func (f *importFlags) fit(kind fileKind) error {
 	if f.zone != nil && kind != kindParquet {
-		return console.Usagef("--time-zone needs a parquet file: other files have the zone in each time, as in 2026-12-31T23:59:59+02:00")
+		return terminal.Usagef("--time-zone needs a parquet file: other files have the zone in each time, as in 2026-12-31T23:59:59+02:00")
 	}
 	if f.sheet != "" && kind != kindExcel {
-		return console.Usagef("--sheet needs an Excel workbook")
+		return terminal.Usagef("--sheet needs an Excel workbook")
 	}
 	if kind != kindJSON {
 		if err := f.fitOrigin(rows.Unknown); err != nil {
@@ -122,9 +122,9 @@ func (f *importFlags) fit(kind fileKind) error {
 	if kind.isTable() {
 		switch {
 		case f.keyField != "":
-			return console.Usagef("--key-field needs JSON: use --key-column for %s", kind)
+			return terminal.Usagef("--key-field needs JSON: use --key-column for %s", kind)
 		case f.makesObjects() && !f.header:
-			return console.Usagef("--value-as json needs --header, because the fields get the names of the header")
+			return terminal.Usagef("--value-as json needs --header, because the fields get the names of the header")
 		}
 		return nil
 	}
@@ -139,7 +139,7 @@ func (f *importFlags) fit(kind fileKind) error {
 		{"key-field", f.keyField != "" && kind != kindJSON},
 	} {
 		if flag.given {
-			return console.Usagef("--%s cannot be used with %s (see kvctl import --help)", flag.name, kind)
+			return terminal.Usagef("--%s cannot be used with %s (see kvctl import --help)", flag.name, kind)
 		}
 	}
 	return nil
@@ -149,9 +149,9 @@ func (f *importFlags) fit(kind fileKind) error {
 func (f *importFlags) fitOrigin(o rows.Origin) error {
 	switch {
 	case f.expiresField != "" && o != rows.DynamoDB:
-		return console.Usagef("--expires-field needs a file of DynamoDB")
+		return terminal.Usagef("--expires-field needs a file of DynamoDB")
 	case f.leaseTTL != 0 && o != rows.Etcd:
-		return console.Usagef("--lease-ttl needs the output of etcdctl get -w json")
+		return terminal.Usagef("--lease-ttl needs the output of etcdctl get -w json")
 	}
 	return nil
 }
@@ -177,11 +177,11 @@ func (f *importFlags) columns(names rows.Header) (rows.Columns, error) {
 		}
 		var err error
 		if *flag.target, err = names.Column(flag.column); err != nil {
-			return c, console.Usagef("--%s %q: %w", flag.name, flag.column, err)
+			return c, terminal.Usagef("--%s %q: %w", flag.name, flag.column, err)
 		}
 	}
 	if c.Value == c.Key || c.Expires == c.Key || c.Expires > 0 && c.Expires == c.Value {
-		return c, console.Usagef("the key, the value and the expiry must be in different columns")
+		return c, terminal.Usagef("the key, the value and the expiry must be in different columns")
 	}
 	if !f.makesObjects() {
 		return c, nil
@@ -192,7 +192,7 @@ func (f *importFlags) columns(names rows.Header) (rows.Columns, error) {
 			continue
 		}
 		if seen[name] {
-			return c, console.Usagef("several columns are named %q, but a JSON object can have only one field of that name: "+
+			return c, terminal.Usagef("several columns are named %q, but a JSON object can have only one field of that name: "+
 				"rename them in the header row, or use --value-as row", name)
 		}
 		seen[name] = true

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"unicode"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
 // refusals reports refused rows. For people, it summarizes rows with the same cause after the first few; programs
@@ -44,7 +44,7 @@ func (r *refusals) count() int64 {
 }
 
 // add reports a refused row.
-func (r *refusals) add(p *console.Progress, line int, why error) {
+func (r *refusals) add(p *terminal.Progress, line int, why error) {
 	r.mu.Lock()
 	if r.mu.causes == nil {
 		r.mu.causes = map[string]*refusalCause{}
@@ -69,7 +69,7 @@ func (r *refusals) add(p *console.Progress, line int, why error) {
 }
 
 // end reports how many rows of each cause were not shown.
-func (r *refusals) end(p *console.Progress) {
+func (r *refusals) end(p *terminal.Progress) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.forPrograms {
@@ -77,7 +77,7 @@ func (r *refusals) end(p *console.Progress) {
 	}
 	for _, c := range slices.SortedFunc(maps.Values(r.mu.causes), func(a, b *refusalCause) int { return a.seq - b.seq }) {
 		if more := c.rows - shownRefusals; more > 0 {
-			p.Say(fmt.Sprintf("%s up to line %d were refused for the same reason: %s", console.Plural(more, "more row"), c.last, c.first))
+			p.Say(fmt.Sprintf("%s up to line %d were refused for the same reason: %s", terminal.Plural(more, "more row"), c.last, c.first))
 		}
 	}
 }

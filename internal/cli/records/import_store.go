@@ -16,7 +16,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -47,7 +47,7 @@ type importer struct {
 	maxValue int
 	maxBatch int
 	maxRows  int
-	progress *console.Progress
+	progress *terminal.Progress
 	refusals refusals
 
 	room               *semaphore.Weighted

@@ -7,14 +7,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
-func Incr(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	f := &console.RecordFlags{}
+func Incr(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	f := &terminal.RecordFlags{}
 	return f.AddChange(&cobra.Command{
 		Use:   "incr KEY [NUMBER]",
 		Short: "Add to a number, and print the result",
@@ -31,7 +31,7 @@ No increment is lost or made twice, whatever fails. This needs a namespace that 
 			if len(args) == 2 {
 				var err error
 				if by, err = strconv.ParseInt(args[1], 10, 64); err != nil {
-					return console.Usagef("NUMBER %q: want a whole number of at most 64 bits", args[1])
+					return terminal.Usagef("NUMBER %q: want a whole number of at most 64 bits", args[1])
 				}
 			}
 			return printNumber(cmd.Context(), term, cluster, f, func(ctx context.Context, c *client.Client) (client.Number, error) {
@@ -43,7 +43,7 @@ No increment is lost or made twice, whatever fails. This needs a namespace that 
 
 // printNumber changes a stored value and prints the result.
 func printNumber(
-	ctx context.Context, term *console.Terminal, cluster *reach.Connection, f *console.RecordFlags,
+	ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f *terminal.RecordFlags,
 	change func(context.Context, *client.Client) (client.Number, error),
 ) error {
 	c, err := cluster.OpenClient(ctx, cluster.Timeout)
@@ -56,7 +56,7 @@ func printNumber(
 		explainFailure(ctx, term, c, err)
 		return err
 	}
-	doc := console.Object{"value", n.Value, "receipt", document.Receipt(n.Receipt)}
+	doc := terminal.Object{"value", n.Value, "receipt", jsondoc.Receipt(n.Receipt)}
 	if f.Trace {
 		doc = append(doc, showTrace(ctx, term, c, n.Receipt, view.OfWrite)...)
 	}

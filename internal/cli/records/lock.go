@@ -15,13 +15,13 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
-func Lock(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	f := &console.RecordFlags{}
+func Lock(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	f := &terminal.RecordFlags{}
 	var ttl, wait time.Duration
 	cmd := &cobra.Command{
 		Use:   "lock KEY -- COMMAND...",
@@ -64,15 +64,15 @@ Locks need a conditional namespace: kvctl namespace create locks --conditional.`
 		},
 	}
 	f.AddNamespace(cmd)
-	cmd.Flags().Var(console.DurationFlag(&ttl, 15*time.Second, time.Second), "ttl", "how long the lock lasts if it is not renewed, 1s or more")
-	cmd.Flags().Var(console.DurationFlag(&wait, 0, 0), "wait",
+	cmd.Flags().Var(terminal.DurationFlag(&ttl, 15*time.Second, time.Second), "ttl", "how long the lock lasts if it is not renewed, 1s or more")
+	cmd.Flags().Var(terminal.DurationFlag(&wait, 0, 0), "wait",
 		"give up after this time if somebody else holds the lock: 0s, 10s, 5m (default: wait until it is free)")
 	return cmd
 }
 
 // acquire takes a lock, and says who holds it if it has to wait.
 func acquire(
-	ctx context.Context, term *console.Terminal, c *client.Client, key string, ttl, wait time.Duration, in client.CallOption,
+	ctx context.Context, term *terminal.Terminal, c *client.Client, key string, ttl, wait time.Duration, in client.CallOption,
 ) (*client.Lock, error) {
 	lock, err := c.TryLock(ctx, []byte(key), ttl, in)
 	if !errors.Is(err, client.ErrConflict) || wait == 0 {
@@ -95,7 +95,7 @@ const shortWait = time.Second
 const lostPatience = 10 * time.Second
 
 // runLocked runs a command, and releases the lock when it has ended.
-func runLocked(term *console.Terminal, lock *client.Lock, command []string) error {
+func runLocked(term *terminal.Terminal, lock *client.Lock, command []string) error {
 	run, end := context.WithCancel(context.Background()) // the lock is kept until the command has ended, whatever interrupts kvctl
 	defer end()
 	child := exec.Command(command[0], command[1:]...)
@@ -126,11 +126,11 @@ func runLocked(term *console.Terminal, lock *client.Lock, command []string) erro
 			time.AfterFunc(lostPatience, func() { _ = child.Process.Kill() })
 		case err := <-ended:
 			if lostBy != nil {
-				return fault.Errorf(codes.Aborted, "LOCK_LOST", "the lock was lost, so the command was ended: %s", lostBy)
+				return kverror.Errorf(codes.Aborted, "LOCK_LOST", "the lock was lost, so the command was ended: %s", lostBy)
 			}
 			end()
 			if late := release(lock); errors.Is(late, client.ErrConflict) { // kvctl was stopped, or somebody has deleted the key
-				return fault.Errorf(codes.Aborted, "LOCK_LOST", "the lock was lost while the command ran: %s", late)
+				return kverror.Errorf(codes.Aborted, "LOCK_LOST", "the lock was lost while the command ran: %s", late)
 			} else if late != nil {
 				term.Warn("%s", late)
 			}
@@ -141,7 +141,7 @@ func runLocked(term *console.Terminal, lock *client.Lock, command []string) erro
 
 // release ends the lock. If that fails, others have to wait until it ends by itself.
 func release(lock *client.Lock) error {
-	ctx, cancel := context.WithTimeout(context.Background(), console.DefaultTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), terminal.DefaultTimeout)
 	defer cancel()
 	err := lock.Release(ctx)
 	if err != nil && !errors.Is(err, client.ErrConflict) {
@@ -157,7 +157,7 @@ func codeOf(err error) error {
 		return err
 	}
 	if status, ok := failed.Sys().(syscall.WaitStatus); ok && status.Signaled() {
-		return console.ExitCodeError(128 + int(status.Signal()))
+		return terminal.ExitCodeError(128 + int(status.Signal()))
 	}
-	return console.ExitCodeError(failed.ExitCode())
+	return terminal.ExitCodeError(failed.ExitCode())
 }

@@ -11,16 +11,16 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
-func Put(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	f := &console.RecordFlags{}
+func Put(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	f := &terminal.RecordFlags{}
 	var from valueFlags
 	cmd := &cobra.Command{
 		Use:     "put KEY [VALUE]",
@@ -46,13 +46,13 @@ the exit code is 5. This needs a namespace that was created with --conditional.`
   kvctl put name/zoe 4711 -n accounts --if-absent`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 2 && slices.Contains([]string{"ex", "px", "exat", "pxat"}, strings.ToLower(args[2])) {
-				return fmt.Errorf("unexpected argument %s: for a record that expires, use --ttl 60s", spelling.Quote(args[2]))
+				return fmt.Errorf("unexpected argument %s: for a record that expires, use --ttl 60s", parse.Quote(args[2]))
 			}
 			if len(args) > 2 {
 				return fmt.Errorf("unexpected argument %s: a VALUE with spaces needs quotes, as in kvctl put greeting 'hello world'",
-					spelling.Quote(args[2]))
+					parse.Quote(args[2]))
 			}
-			return console.ArgsOf(cmd.Use)(cmd, args)
+			return terminal.ArgsOf(cmd.Use)(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := habits.CheckSetting(cmd, term, args); err != nil {
@@ -73,13 +73,13 @@ the exit code is 5. This needs a namespace that was created with --conditional.`
 	f.AddCondition(cmd)
 	cmd.Flags().StringVarP(&from.file, "file", "f", "", "file that contains the value; - for stdin")
 	cmd.Flags().StringVar(&from.text, "value", "", "the value, even if it is - or begins with @")
-	cmd.Flags().Var(console.TTLFlag(&f.TTL), "ttl", "time to live, 1ms or more: 500ms, 30m, 12h, 7d, or never (default: the namespace's TTL)")
+	cmd.Flags().Var(terminal.TTLFlag(&f.TTL), "ttl", "time to live, 1ms or more: 500ms, 30m, 12h, 7d, or never (default: the namespace's TTL)")
 	return cmd
 }
 
 // printWrite writes something and prints the receipt.
 func printWrite(
-	ctx context.Context, term *console.Terminal, cluster *reach.Connection, f *console.RecordFlags,
+	ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f *terminal.RecordFlags,
 	write func(context.Context, *client.Client) (client.Receipt, error),
 ) error {
 	c, err := cluster.OpenClient(ctx, cluster.Timeout)
@@ -92,14 +92,14 @@ func printWrite(
 		explainFailure(ctx, term, c, err)
 		return err
 	}
-	if !f.Trace || term.Format == console.OutputTable {
+	if !f.Trace || term.Format == terminal.OutputTable {
 		// With --trace people see the receipt before slow replicas are waited for.
-		err := term.PrintLine(document.Receipt(receipt), "version %s  %d of %s acknowledged, %d needed  coordinator %s",
-			receipt.Version, receipt.Acknowledged, console.Plural(receipt.N, "replica"), receipt.Needed, receipt.Coordinator)
+		err := term.PrintLine(jsondoc.Receipt(receipt), "version %s  %d of %s acknowledged, %d needed  coordinator %s",
+			receipt.Version, receipt.Acknowledged, terminal.Plural(receipt.N, "replica"), receipt.Needed, receipt.Coordinator)
 		if err != nil || !f.Trace {
 			return err
 		}
 	}
 	t := fetchTimeline(ctx, term, c, receipt, view.OfWrite)
-	return term.Print(append(document.Receipt(receipt), t.Doc()...), t.Write)
+	return term.Print(append(jsondoc.Receipt(receipt), t.Doc()...), t.Write)
 }

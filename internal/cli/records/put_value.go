@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -23,15 +23,15 @@ type valueFlags struct{ file, text string }
 // Earlier versions stored a VALUE of - or @FILE as a text. This is still so where it can mean nothing else: - on a
 // terminal, and @NAME if there is no such file. A line on stderr then says what was stored, because the user may
 // have meant a file.
-func (f *valueFlags) value(term *console.Terminal, cmd *cobra.Command, args []string) ([]byte, error) {
+func (f *valueFlags) value(term *terminal.Terminal, cmd *cobra.Command, args []string) ([]byte, error) {
 	fromFile, asText := cmd.Flags().Changed("file"), cmd.Flags().Changed("value")
 	switch {
 	case fromFile && asText:
-		return nil, console.Usagef("--file cannot be combined with --value")
+		return nil, terminal.Usagef("--file cannot be combined with --value")
 	case fromFile && len(args) > 1:
-		return nil, console.Usagef("VALUE cannot be combined with --file")
+		return nil, terminal.Usagef("VALUE cannot be combined with --file")
 	case asText && len(args) > 1:
-		return nil, console.Usagef("VALUE is given twice: as an argument and with --value")
+		return nil, terminal.Usagef("VALUE is given twice: as an argument and with --value")
 	case asText:
 		return []byte(f.text), nil
 	case fromFile && f.file == "-":
@@ -58,20 +58,20 @@ func (f *valueFlags) value(term *console.Terminal, cmd *cobra.Command, args []st
 			return readValue(path, "VALUE")
 		}
 		term.Warn("the text %s is stored, because there is no file %s; --value stores it without this message",
-			spelling.Quote(text), spelling.Quote(path))
+			parse.Quote(text), parse.Quote(path))
 	}
 	return []byte(text), nil
 }
 
 // pipedValue reads stdin if somebody has put something there, and fails with the text missing otherwise. An empty
 // file is an empty value. A pipe without a byte is not: its producer failed, or a scheduled job has no input.
-func pipedValue(ctx context.Context, term *console.Terminal, missing string) ([]byte, error) {
+func pipedValue(ctx context.Context, term *terminal.Terminal, missing string) ([]byte, error) {
 	if term.StdinIsTerminal || stdinIsBegun(term) {
-		return nil, console.Usagef("%s", missing)
+		return nil, terminal.Usagef("%s", missing)
 	}
 	value, err := readStdin(ctx, term)
 	if err == nil && len(value) == 0 && !isFile(term.Stdin) {
-		return nil, console.Usagef("%s", missing)
+		return nil, terminal.Usagef("%s", missing)
 	}
 	return value, err
 }
@@ -79,7 +79,7 @@ func pipedValue(ctx context.Context, term *console.Terminal, missing string) ([]
 // stdinIsBegun reports whether stdin is a file that was read in part. It is then the input of a loop, such as
 // while read k v; do kvctl put "$k" "$v"; done < pairs.txt, and reading the rest of it as one value would lose all
 // other lines.
-func stdinIsBegun(term *console.Terminal) bool {
+func stdinIsBegun(term *terminal.Terminal) bool {
 	f, ok := term.Stdin.(*os.File)
 	if !ok || !isFile(f) {
 		return false
@@ -102,7 +102,7 @@ const stdinPatience = 2 * time.Second
 
 // readStdin reads a value from stdin until its end or the end of ctx. A read cannot be interrupted: its goroutine
 // then ends with the process.
-func readStdin(ctx context.Context, term *console.Terminal) ([]byte, error) {
+func readStdin(ctx context.Context, term *terminal.Terminal) ([]byte, error) {
 	type input struct {
 		value []byte
 		err   error
@@ -132,7 +132,7 @@ func readStdin(ctx context.Context, term *console.Terminal) ([]byte, error) {
 func readValue(path, name string) ([]byte, error) {
 	in, err := os.Open(path)
 	if err != nil {
-		return nil, console.Usagef("%s: %w", name, err)
+		return nil, terminal.Usagef("%s: %w", name, err)
 	}
 	defer in.Close()
 	return readLimited(in, name+" "+path)
@@ -141,10 +141,10 @@ func readValue(path, name string) ([]byte, error) {
 func readLimited(in io.Reader, name string) ([]byte, error) {
 	value, err := io.ReadAll(io.LimitReader(in, topology.HardMaxValue+1))
 	if err != nil {
-		return nil, console.Usagef("%s: %w", name, err)
+		return nil, terminal.Usagef("%s: %w", name, err)
 	}
 	if len(value) > topology.HardMaxValue {
-		return nil, console.Usagef("%s: the value is larger than %s, the highest limit that a cluster can have", name, console.SizeText(topology.HardMaxValue))
+		return nil, terminal.Usagef("%s: the value is larger than %s, the highest limit that a cluster can have", name, terminal.SizeText(topology.HardMaxValue))
 	}
 	return value, nil
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
 const ReportHelp = `Reports read the records of a namespace on the reporting nodes, so they do not slow down reads and
@@ -34,7 +34,7 @@ progress, and how long a node may send nothing. It does not bound the whole repo
 
 // reportFlags are the flags of all reports.
 type reportFlags struct {
-	console.RecordFlags
+	terminal.RecordFlags
 	listFlags
 	where     []string
 	staleness time.Duration
@@ -48,7 +48,7 @@ func (f *reportFlags) add(cmd *cobra.Command) {
 }
 
 func (f *reportFlags) addStaleness(cmd *cobra.Command) {
-	cmd.Flags().Var(console.DurationFlag(&f.staleness, 0, 0), "max-staleness",
+	cmd.Flags().Var(terminal.DurationFlag(&f.staleness, 0, 0), "max-staleness",
 		"let copies that are not in sync answer if they miss only newer writes than this: 10s, 5m (default: none)")
 }
 
@@ -61,14 +61,14 @@ func (f *reportFlags) report() client.Report {
 
 // runReport runs a report that measures records, and shows its progress.
 func runReport(
-	ctx context.Context, term *console.Terminal, cluster *reach.Connection, f *reportFlags, by, measures []string,
+	ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f *reportFlags, by, measures []string,
 ) ([]client.Group, client.ReportStats, error) {
 	c, err := cluster.OpenClient(ctx, cluster.Timeout, client.WithPatience(cluster.Timeout)) // copies may be in sync soon
 	if err != nil {
 		return nil, client.ReportStats{}, err
 	}
 	defer c.Close()
-	p := console.StartProgress(term.Stderr, term.StderrIsTerminal, "reading", 0)
+	p := terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "reading", 0)
 	r := f.report()
 	r.Progress = func(s client.ReportStats) { p.Rows.Store(int64(s.Records)) }
 	groups, stats, err := c.ReportGroups(ctx, r, by, measures, f.Options()...)
@@ -81,13 +81,13 @@ func runReport(
 }
 
 // warnStale warns if an answer is not exact.
-func warnStale(term *console.Terminal, s client.ReportStats) {
+func warnStale(term *terminal.Terminal, s client.ReportStats) {
 	if !s.InSync {
-		term.Warn("the answer is not exact: it may miss writes of the last %s", console.DurationText(s.Staleness))
+		term.Warn("the answer is not exact: it may miss writes of the last %s", terminal.DurationText(s.Staleness))
 	}
 }
 
-func ReportCount(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ReportCount(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &reportFlags{}
 	cmd := &cobra.Command{
 		Use:   "count",
@@ -100,7 +100,7 @@ func ReportCount(term *console.Terminal, cluster *reach.Connection) *cobra.Comma
 				return err
 			}
 			count := groups[0].Measures[0].Count
-			return term.PrintLine(console.Object{
+			return term.PrintLine(terminal.Object{
 				"count", count, "in_sync", s.InSync, "staleness_ms", s.Staleness.Milliseconds(),
 				"records_scanned", s.Records, "bytes_scanned", s.Bytes, "reporting_nodes", s.Nodes,
 			}, "%d", count)
@@ -110,7 +110,7 @@ func ReportCount(term *console.Terminal, cluster *reach.Connection) *cobra.Comma
 	return cmd
 }
 
-func ReportScan(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ReportScan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &reportFlags{}
 	cmd := &cobra.Command{
 		Use:   "scan",
@@ -139,7 +139,7 @@ export --from reporting.`,
 	return cmd
 }
 
-func ReportAggregate(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ReportAggregate(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &reportFlags{}
 	var by, measures []string
 	cmd := &cobra.Command{
@@ -154,7 +154,7 @@ conditions see kvctl report --help.`,
   kvctl report aggregate -n orders --by country --by year --measure count --measure 'avg(total)'`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if len(measures) == 0 {
-				return console.Usagef("--measure is missing: want one or more of " +
+				return terminal.Usagef("--measure is missing: want one or more of " +
 					"count, count(FIELD), sum(FIELD), min(FIELD), max(FIELD) and avg(FIELD)")
 			}
 			groups, stats, err := runReport(cmd.Context(), term, cluster, f, by, measures)
@@ -162,10 +162,10 @@ conditions see kvctl report --help.`,
 				return err
 			}
 			if stats.Skipped > 0 {
-				term.Warn("%s of the wrong type left out of the measures", console.Plural(stats.Skipped, "value"))
+				term.Warn("%s of the wrong type left out of the measures", terminal.Plural(stats.Skipped, "value"))
 			}
 			// The values are texts and numbers as they were written. A missing value is null, and so is a measure of no values.
-			docs := console.Convert(groups, func(g client.Group) console.Object {
+			docs := terminal.Convert(groups, func(g client.Group) terminal.Object {
 				group, measured := map[string]any{}, map[string]any{}
 				for i, field := range by {
 					group[field] = fieldDoc(g.Keys[i])
@@ -173,7 +173,7 @@ conditions see kvctl report --help.`,
 				for i, m := range measures {
 					measured[m] = fieldDoc(g.Measures[i].Value)
 				}
-				return console.Object{"group", group, "measures", measured}
+				return terminal.Object{"group", group, "measures", measured}
 			})
 			return term.Print(docs, func(w io.Writer) { writeGroups(w, groups, by, measures) })
 		},
@@ -190,7 +190,7 @@ func writeGroups(w io.Writer, groups []client.Group, by, measures []string) {
 	for _, m := range measures {
 		titles = append(titles, ">"+m)
 	}
-	t := console.NewTable(titles...)
+	t := terminal.NewTable(titles...)
 	for _, g := range groups {
 		var cells []any
 		for _, k := range g.Keys {
@@ -215,7 +215,7 @@ func valueText(v client.FieldValue) string {
 	case client.NullValue:
 		return "null"
 	case client.TextValue:
-		return console.Quoted([]byte(v.Text))
+		return terminal.Quoted([]byte(v.Text))
 	}
 	return v.Text
 }

@@ -5,14 +5,14 @@ import (
 	"slices"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/report"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // warnMissing says if no record has a field that a report uses, because a mistyped name gives results that look right. It
 // asks the cluster again only if the result could come from that.
-func warnMissing(ctx context.Context, term *console.Terminal, c *client.Client, f *reportFlags, by, measures []string, groups []client.Group) {
+func warnMissing(ctx context.Context, term *terminal.Terminal, c *client.Client, f *reportFlags, by, measures []string, groups []client.Group) {
 	var suspects []string
 	suspect := func(field string) {
 		if field != "" && field[0] != '@' && !slices.Contains(suspects, field) {
@@ -55,7 +55,7 @@ func warnMissing(ctx context.Context, term *console.Terminal, c *client.Client, 
 	}
 	for i, field := range suspects {
 		if found[0].Measures[i+1].Count == 0 {
-			term.Warn("no record has a field %s", console.Quoted([]byte(field)))
+			term.Warn("no record has a field %s", terminal.Quoted([]byte(field)))
 		}
 	}
 }

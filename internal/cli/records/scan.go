@@ -12,10 +12,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
 // terminalValue is how many bytes of a value are shown on a terminal.
@@ -35,12 +35,12 @@ func (f *listFlags) addBounds(cmd *cobra.Command) {
 }
 
 func (f *listFlags) addLimit(cmd *cobra.Command) {
-	cmd.Flags().Var(console.CountFlag(&f.limit, 0, math.MaxInt), "limit", "number of records to list at most, 0 for all (default 0)")
+	cmd.Flags().Var(terminal.CountFlag(&f.limit, 0, math.MaxInt), "limit", "number of records to list at most, 0 for all (default 0)")
 	cmd.Flags().BoolVar(&f.keysOnly, "keys-only", false, "do not show the values")
 }
 
-func Scan(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	f := &console.RecordFlags{}
+func Scan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	f := &terminal.RecordFlags{}
 	var l listFlags
 	cmd := &cobra.Command{
 		Use:   "scan [PREFIX]",
@@ -58,13 +58,13 @@ Each key is read with a quorum at some time during the scan; there is no snapsho
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				if cmd.Flags().Changed("prefix") {
-					return console.Usagef("PREFIX is given twice: as the argument %s and with --prefix %s",
-						spelling.Quote(args[0]), spelling.Quote(l.prefix))
+					return terminal.Usagef("PREFIX is given twice: as the argument %s and with --prefix %s",
+						parse.Quote(args[0]), parse.Quote(l.prefix))
 				}
 				l.prefix = args[0]
 			}
 			if l.end != "" && l.start >= l.end {
-				return console.Usagef("--end %s is not after --start %s, so there is no key between them", spelling.Quote(l.end), spelling.Quote(l.start))
+				return terminal.Usagef("--end %s is not after --start %s, so there is no key between them", parse.Quote(l.end), parse.Quote(l.start))
 			}
 			c, err := cluster.OpenClient(cmd.Context(), cluster.Timeout)
 			if err != nil {
@@ -77,7 +77,7 @@ Each key is read with a quorum at some time during the scan; there is no snapsho
 			n, err := printRecords(term, c.Scan(cmd.Context(), r, f.Options()...), l.keysOnly)
 			if n == 0 && err == nil && strings.HasSuffix(l.prefix, "*") {
 				term.Warn("no key begins with %s; a * has no special meaning, so leave it out to list all keys with the prefix",
-					spelling.Quote(l.prefix))
+					parse.Quote(l.prefix))
 			}
 			return err
 		},
@@ -90,13 +90,13 @@ Each key is read with a quorum at some time during the scan; there is no snapsho
 }
 
 // printRecords prints records as they arrive, and returns how many. It keeps no more than a page in memory.
-func printRecords(term *console.Terminal, records iter.Seq2[client.Record, error], keysOnly bool) (n int, err error) {
+func printRecords(term *terminal.Terminal, records iter.Seq2[client.Record, error], keysOnly bool) (n int, err error) {
 	w := bufio.NewWriterSize(term.Stdout, 64<<10)
 	for rec, rerr := range records {
 		if err = rerr; err != nil {
 			break
 		}
-		if term.Format == console.OutputTable {
+		if term.Format == terminal.OutputTable {
 			writeRecordLine(w, rec, keysOnly, term.StdoutIsTerminal)
 		} else if err = writeRecordDoc(w, rec, keysOnly, n == 0, term.Format); err != nil {
 			break
@@ -104,32 +104,32 @@ func printRecords(term *console.Terminal, records iter.Seq2[client.Record, error
 		n++
 	}
 	switch {
-	case term.Format == console.OutputTable || err != nil:
+	case term.Format == terminal.OutputTable || err != nil:
 	case n == 0:
 		w.WriteString("[]\n")
-	case term.Format == console.OutputJSON:
+	case term.Format == terminal.OutputJSON:
 		w.WriteString("\n]\n")
 	}
-	return n, errors.Join(err, console.WriteError(w.Flush()))
+	return n, errors.Join(err, terminal.WriteError(w.Flush()))
 }
 
 func writeRecordLine(w *bufio.Writer, rec client.Record, keysOnly, short bool) {
-	w.WriteString(console.Quoted(rec.Key))
+	w.WriteString(terminal.Quoted(rec.Key))
 	switch {
 	case keysOnly:
 	case short:
-		w.WriteString("\t" + console.Shortened(rec.Value, terminalValue))
+		w.WriteString("\t" + terminal.Shortened(rec.Value, terminalValue))
 	default:
-		w.WriteString("\t" + console.Quoted(rec.Value))
+		w.WriteString("\t" + terminal.Quoted(rec.Value))
 	}
 	w.WriteByte('\n') // Flush returns the first error
 }
 
 // writeRecordDoc writes a record as an element of one array.
 func writeRecordDoc(w *bufio.Writer, rec client.Record, keysOnly, first bool, format string) error {
-	d := document.Record(rec, keysOnly)
-	if format == console.OutputYAML {
-		return console.WriteYAML(w, []console.Object{d})
+	d := jsondoc.Record(rec, keysOnly)
+	if format == terminal.OutputYAML {
+		return terminal.WriteYAML(w, []terminal.Object{d})
 	}
 	before := ",\n  "
 	if first {

@@ -6,12 +6,12 @@ import (
 	"fmt"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 )
 
 // fetchTimeline fetches the timeline of a request. If that fails it only warns, because the request itself succeeded.
-func fetchTimeline(ctx context.Context, term *console.Terminal, c *client.Client, r client.Receipt, kind view.TracedKind) view.Timeline {
+func fetchTimeline(ctx context.Context, term *terminal.Terminal, c *client.Client, r client.Receipt, kind view.TracedKind) view.Timeline {
 	t, err := view.FetchTimeline(ctx, c, r, kind)
 	if err != nil {
 		term.Warn("%s", err)
@@ -20,9 +20,9 @@ func fetchTimeline(ctx context.Context, term *console.Terminal, c *client.Client
 }
 
 // explainFailure shows the timeline of a traced request that failed.
-func explainFailure(ctx context.Context, term *console.Terminal, c *client.Client, err error) {
+func explainFailure(ctx context.Context, term *terminal.Terminal, c *client.Client, err error) {
 	var e *client.Error
-	if term.Format != console.OutputTable || !errors.As(err, &e) || e.Receipt.TraceID == 0 {
+	if term.Format != terminal.OutputTable || !errors.As(err, &e) || e.Receipt.TraceID == 0 {
 		return
 	}
 	if t := fetchTimeline(ctx, term, c, e.Receipt, view.OfWrite); len(t.Events) > 0 {
@@ -32,9 +32,9 @@ func explainFailure(ctx context.Context, term *console.Terminal, c *client.Clien
 }
 
 // showTrace fetches the timeline of a request whose answer goes to stdout. People see it on stderr.
-func showTrace(ctx context.Context, term *console.Terminal, c *client.Client, r client.Receipt, kind view.TracedKind) console.Object {
+func showTrace(ctx context.Context, term *terminal.Terminal, c *client.Client, r client.Receipt, kind view.TracedKind) terminal.Object {
 	t := fetchTimeline(ctx, term, c, r, kind)
-	if term.Format == console.OutputTable {
+	if term.Format == terminal.OutputTable {
 		t.Write(term.Stderr)
 	}
 	return t.Doc()

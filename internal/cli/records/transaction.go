@@ -17,15 +17,15 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/bulk/input"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/core/transaction"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
-func Transaction(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	f := &console.RecordFlags{}
+func Transaction(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	f := &terminal.RecordFlags{}
 	cmd := &cobra.Command{
 		Use:   "transaction [FILE]",
 		Short: "Change several keys at one moment, or none",
@@ -58,7 +58,7 @@ except that a check may precede a write.`,
 				return err
 			}
 			defer c.Close()
-			ops := console.Convert(lines, func(l operationLine) client.Operation { return l.Operation })
+			ops := terminal.Convert(lines, func(l operationLine) client.Operation { return l.Operation })
 			done, err := c.Commit(ctx, ops, f.Options()...)
 			if e, ok := errors.AsType[*client.Error](err); ok && e.Key != nil {
 				i, _ := strconv.Atoi(e.Details["operation"]) // it is a number if there is a key
@@ -68,10 +68,10 @@ except that a check may precede a write.`,
 				explainFailure(ctx, term, c, err)
 				return err
 			}
-			doc, text := document.Committed(ops, done), describeResults(lines, done)
+			doc, text := jsondoc.Committed(ops, done), describeResults(lines, done)
 			if f.Trace {
 				t := fetchTimeline(ctx, term, c, done.Receipt, view.OfWrite)
-				if doc = append(doc, t.Doc()...); term.Format == console.OutputTable {
+				if doc = append(doc, t.Doc()...); term.Format == terminal.OutputTable {
 					t.WriteEvents(term.Stderr, done.Receipt.Coordinator)
 				}
 			}
@@ -100,21 +100,21 @@ func describeResults(lines []operationLine, done client.Committed) string {
 		case l.Increment, l.Append:
 			result = strconv.FormatInt(done.Numbers[i], 10)
 		}
-		fmt.Fprintf(&text, "%s %s: %s\n", l.verb, console.Shortened(l.Key, terminalValue), result)
+		fmt.Fprintf(&text, "%s %s: %s\n", l.verb, terminal.Shortened(l.Key, terminalValue), result)
 	}
 	return text.String()
 }
 
 // maxOperationsBytes leaves room for quoting all bytes of a transaction.
-const maxOperationsBytes = 3 * transaction.MaxBytes
+const maxOperationsBytes = 3 * txn.MaxBytes
 
 // readOperations reads a whole transaction, so that nothing is sent of one that has a mistake.
-func readOperations(term *console.Terminal, file string) (lines []operationLine, _ error) {
+func readOperations(term *terminal.Terminal, file string) (lines []operationLine, _ error) {
 	in := term.Stdin
 	if file != "-" {
 		f, err := os.Open(file)
 		if err != nil {
-			return nil, console.Usagef("cannot read the operations: %w", err)
+			return nil, terminal.Usagef("cannot read the operations: %w", err)
 		}
 		defer f.Close()
 		in = f
@@ -130,19 +130,19 @@ func readOperations(term *console.Terminal, file string) (lines []operationLine,
 		return nil, fmt.Errorf("cannot read the operations: %w", err)
 	}
 	if len(all) > maxOperationsBytes {
-		return nil, console.Usagef("the operations are too long: a transaction can have %d MiB", transaction.MaxBytes>>20)
+		return nil, terminal.Usagef("the operations are too long: a transaction can have %d MiB", txn.MaxBytes>>20)
 	}
 	for i, line := range bytes.Split(all, []byte("\n")) {
 		l, err := parseOperation(line)
 		if err != nil {
-			return nil, console.Usagef("line %d: %w; nothing was written", i+1, err)
+			return nil, terminal.Usagef("line %d: %w; nothing was written", i+1, err)
 		}
 		if l.number = i + 1; l.verb != "" {
 			lines = append(lines, l)
 		}
 	}
 	if len(lines) == 0 {
-		return nil, console.Usagef("there are no operations: give lines such as put KEY VALUE in a file or on stdin")
+		return nil, terminal.Usagef("there are no operations: give lines such as put KEY VALUE in a file or on stdin")
 	}
 	return lines, nil
 }
@@ -186,9 +186,9 @@ func parseOperation(line []byte) (l operationLine, _ error) {
 	l.verb = cmp.Or(map[string]string{"del": "delete"}[words[0]], words[0])
 	usage, known := operationUsage[l.verb]
 	if !known {
-		return l, fmt.Errorf("unknown operation %s: want put, delete, incr, append or check", console.Shortened([]byte(words[0]), terminalValue))
+		return l, fmt.Errorf("unknown operation %s: want put, delete, incr, append or check", terminal.Shortened([]byte(words[0]), terminalValue))
 	}
-	var f console.RecordFlags
+	var f terminal.RecordFlags
 	args, err := f.ParseLine(words[1:], l.verb != "delete" && l.verb != "check")
 	if err != nil {
 		return l, err

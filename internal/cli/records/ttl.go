@@ -7,13 +7,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
-func TTL(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	f := &console.RecordFlags{}
+func TTL(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	f := &terminal.RecordFlags{}
 	cmd := &cobra.Command{
 		Use:   "ttl KEY [TTL]",
 		Short: "Show or change when a value expires",
@@ -29,14 +29,14 @@ TTL it was put with. The exit code is 3 if the key has no value.`,
 			if len(args) == 1 {
 				for _, other := range []string{"w", "trace", "if-absent", "if-present", "if-version"} {
 					if cmd.Flags().Changed(other) {
-						return console.Usagef("--%s needs a new TTL: give it after KEY", other)
+						return terminal.Usagef("--%s needs a new TTL: give it after KEY", other)
 					}
 				}
 				return printTTL(cmd.Context(), term, cluster, f, args[0])
 			}
-			ttl, err := console.ParseTTL(args[1])
+			ttl, err := terminal.ParseTTL(args[1])
 			if err != nil {
-				return console.Usagef("TTL %q: %w", args[1], err)
+				return terminal.Usagef("TTL %q: %w", args[1], err)
 			}
 			return printWrite(cmd.Context(), term, cluster, f, func(ctx context.Context, c *client.Client) (client.Receipt, error) {
 				r, err := c.SetTTL(ctx, []byte(args[0]), ttl, f.Options()...)
@@ -46,14 +46,14 @@ TTL it was put with. The exit code is 3 if the key has no value.`,
 	}
 	f.AddNamespace(cmd)
 	f.AddWrite(cmd)
-	cmd.Flags().VarP(console.QuorumFlag(&f.R), "r", "r",
-		"replicas that must answer when the value is read: "+console.QuorumWords+" (default: the namespace's R)")
+	cmd.Flags().VarP(terminal.QuorumFlag(&f.R), "r", "r",
+		"replicas that must answer when the value is read: "+terminal.QuorumWords+" (default: the namespace's R)")
 	f.AddTrace(cmd)
 	f.AddCondition(cmd)
 	return cmd
 }
 
-func printTTL(ctx context.Context, term *console.Terminal, cluster *reach.Connection, f *console.RecordFlags, key string) error {
+func printTTL(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f *terminal.RecordFlags, key string) error {
 	c, err := cluster.OpenClient(ctx, cluster.Timeout)
 	if err != nil {
 		return err
@@ -63,10 +63,10 @@ func printTTL(ctx context.Context, term *console.Terminal, cluster *reach.Connec
 	if err != nil {
 		return f.Missing(key, err)
 	}
-	doc, text := document.Bytes("key", []byte(key)), "never"
+	doc, text := jsondoc.Bytes("key", []byte(key)), "never"
 	if !v.ExpiresAt.IsZero() {
 		left := max(time.Millisecond, time.Until(v.ExpiresAt)) // by the cluster's clocks it has not expired yet
-		doc, text = append(doc, "ttl_ms", left.Milliseconds(), "expires_at", document.Expiry(v.ExpiresAt)), console.DurationText(left)
+		doc, text = append(doc, "ttl_ms", left.Milliseconds(), "expires_at", jsondoc.Expiry(v.ExpiresAt)), terminal.DurationText(left)
 	}
 	return term.PrintLine(append(doc, "version", v.Receipt.Version.String()), "%s", text)
 }

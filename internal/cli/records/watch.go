@@ -14,16 +14,16 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 type watchFlags struct {
-	console.RecordFlags
+	terminal.RecordFlags
 	listFlags
 	from, until                 moment
 	share                       [2]int
@@ -31,7 +31,7 @@ type watchFlags struct {
 	inOrder, noList, watermarks bool
 }
 
-func Watch(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Watch(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &watchFlags{}
 	cmd := &cobra.Command{
 		Use:   "watch [KEY]",
@@ -78,12 +78,12 @@ With -o json each change is one line. Its kind is put, del, listing, listed or w
 	f.addBounds(cmd)
 	l := cmd.Flags()
 	l.BoolVar(&f.keysOnly, "keys-only", false, "do not show the values")
-	l.Var(console.Parsed(&f.from, "time|start", parseFrom), "from", "begin with the changes of this time, or with all present records (default: now)")
-	l.Var(console.Parsed(&f.until, "time", parseUntil), "until", "end when all changes up to this time have been shown")
+	l.Var(terminal.Parsed(&f.from, "time|start", parseFrom), "from", "begin with the changes of this time, or with all present records (default: now)")
+	l.Var(terminal.Parsed(&f.until, "time", parseUntil), "until", "end when all changes up to this time have been shown")
 	l.BoolVar(&f.inOrder, "in-order", false, "show every write in the order of times, about 5 s after it was made")
 	l.StringVar(&f.save, "save", "", "file that keeps the position, so that the next run continues there")
 	l.BoolVar(&f.noList, "no-list", false, "fail if the log lacks changes, instead of listing all present records")
-	l.Var(console.Parsed(&f.share, "i/n", parseShare), "share", "divide the keys into n shares, and watch one of them: 0/4 to 3/4")
+	l.Var(terminal.Parsed(&f.share, "i/n", parseShare), "share", "divide the keys into n shares, and watch one of them: 0/4 to 3/4")
 	l.BoolVar(&f.watermarks, "watermarks", false, "also show each second up to which time all changes have been shown")
 	cmd.AddCommand(watchLs(term, cluster))
 	return cmd
@@ -94,13 +94,13 @@ func (f *watchFlags) keys(cmd *cobra.Command, args []string) (client.Range, erro
 	r := client.Range{Prefix: []byte(f.prefix), Start: []byte(f.start), End: []byte(f.end), KeysOnly: f.keysOnly}
 	switch changed := cmd.Flags().Changed; {
 	case f.end != "" && f.start >= f.end:
-		return r, console.Usagef("--end %s is not after --start %s, so there is no key between them", spelling.Quote(f.end), spelling.Quote(f.start))
+		return r, terminal.Usagef("--end %s is not after --start %s, so there is no key between them", parse.Quote(f.end), parse.Quote(f.start))
 	case len(args) == 0:
 		return r, nil
 	case changed("prefix") || changed("start") || changed("end") || changed("share"):
-		return r, console.Usagef("KEY cannot be combined with --prefix, --start, --end or --share")
+		return r, terminal.Usagef("KEY cannot be combined with --prefix, --start, --end or --share")
 	case args[0] == "":
-		return r, console.Usagef("KEY is empty: leave it out to watch all keys")
+		return r, terminal.Usagef("KEY is empty: leave it out to watch all keys")
 	}
 	r.Start, r.End = []byte(args[0]), []byte(args[0]+"\x00")
 	return r, nil
@@ -116,11 +116,11 @@ func (f *watchFlags) options() ([]client.CallOption, error) {
 	from, until := f.from.at(now), f.until.at(now)
 	switch {
 	case from.After(now):
-		return nil, console.Usagef("--from is in the future: %s", console.LocalTime(from.UnixMilli()))
+		return nil, terminal.Usagef("--from is in the future: %s", terminal.LocalTime(from.UnixMilli()))
 	case !until.IsZero() && until.Before(from):
-		return nil, console.Usagef("--until is before --from, so there is no change between them")
+		return nil, terminal.Usagef("--until is before --from, so there is no change between them")
 	case !until.IsZero() && !until.After(now) && from.IsZero() && !f.from.start && f.save == "":
-		return nil, console.Usagef("the watch would end before it begins: say with --from where it begins, or end it later, as with --until +30s")
+		return nil, terminal.Usagef("the watch would end before it begins: say with --from where it begins, or end it later, as with --until +30s")
 	}
 	opts := append(f.Options(), client.From(token), client.FromTime(from), client.Until(until))
 	if f.from.start {
@@ -138,10 +138,10 @@ func (f *watchFlags) options() ([]client.CallOption, error) {
 	return opts, nil
 }
 
-func (f *watchFlags) watch(ctx context.Context, term *console.Terminal, c *client.Client, keys client.Range, opts []client.CallOption) error {
+func (f *watchFlags) watch(ctx context.Context, term *terminal.Terminal, c *client.Client, keys client.Range, opts []client.CallOption) error {
 	out := &changePrinter{term: term, keysOnly: f.keysOnly, watermarks: f.watermarks}
 	if key := string(keys.Start) + f.prefix; strings.HasSuffix(key, "*") {
-		term.Warn("a * has no special meaning: to watch all keys that begin with something, use --prefix %s", spelling.Quote(strings.TrimSuffix(key, "*")))
+		term.Warn("a * has no special meaning: to watch all keys that begin with something, use --prefix %s", parse.Quote(strings.TrimSuffix(key, "*")))
 	}
 	saved := ""
 	for change, err := range c.Watch(ctx, keys, append(opts, client.Interrupted(out.interrupted))...) {
@@ -153,7 +153,7 @@ func (f *watchFlags) watch(ctx context.Context, term *console.Terminal, c *clien
 		}
 		// The output is not buffered, so the changes before a token have been written.
 		if f.save != "" && len(change.Token) > 0 && string(change.Token) != saved {
-			if err := atomicfile.Write(f.save, []byte(document.Token(change.Token)+"\n"), 0o644); err != nil {
+			if err := atomicfile.Write(f.save, []byte(jsondoc.Token(change.Token)+"\n"), 0o644); err != nil {
 				return err
 			}
 			saved = string(change.Token)
@@ -169,8 +169,8 @@ func (f *watchFlags) explain(ctx context.Context, err error) error {
 	case ctx.Err() != nil && f.until == moment{}:
 		return nil // it was told to stop
 	case ctx.Err() != nil:
-		return console.InterruptedError{Text: "interrupted before the time of --until: changes may be missing"}
-	case f.save != "" && e != nil && (e.Reason == fault.ReasonTokenForeign || e.Details["field"] == "token"):
+		return terminal.InterruptedError{Text: "interrupted before the time of --until: changes may be missing"}
+	case f.save != "" && e != nil && (e.Reason == kverror.ReasonTokenForeign || e.Details["field"] == "token"):
 		return fmt.Errorf("cannot continue from %s: %w", f.save, err)
 	}
 	return err
@@ -186,7 +186,7 @@ func readPosition(file string) ([]byte, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
 	case err == nil && !info.Mode().IsRegular(): // a device would be replaced by a file
-		return nil, console.Usagef("--save %s is not a regular file", file)
+		return nil, terminal.Usagef("--save %s is not a regular file", file)
 	}
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -194,7 +194,7 @@ func readPosition(file string) ([]byte, error) {
 	}
 	token, err := base64.StdEncoding.DecodeString(strings.TrimSpace(string(text)))
 	if err != nil {
-		return nil, console.Usagef("--save %s does not contain the position of a watch, and is left as it is: name another file", file)
+		return nil, terminal.Usagef("--save %s does not contain the position of a watch, and is left as it is: name another file", file)
 	}
 	return token, nil
 }
@@ -235,13 +235,13 @@ func parseMoment(s string, now time.Time) (moment, bool) {
 	if s == "now" {
 		return moment{relative: true}, true
 	}
-	if d, err := console.ParseDuration(strings.TrimLeft(s, "+-")); err == nil {
+	if d, err := terminal.ParseDuration(strings.TrimLeft(s, "+-")); err == nil {
 		if !strings.HasPrefix(s, "+") {
 			d = -d
 		}
 		return moment{relative: true, offset: d}, true
 	}
-	t, ok := console.ParseTime(s, now)
+	t, ok := terminal.ParseTime(s, now)
 	return moment{fixed: t}, ok
 }
 

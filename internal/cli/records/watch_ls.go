@@ -12,14 +12,14 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-func watchLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func watchLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "ls [NODE]",
 		Short: "List who watches which keys, and how far behind they are",
@@ -32,12 +32,12 @@ that are not connected are not listed: the cluster keeps nothing about them.`,
 			list := func(ctx context.Context, cc *grpc.ClientConn) (*kvv1.ListWatchesResponse, error) {
 				return kvv1.NewFeedServiceClient(cc).ListWatches(ctx, &kvv1.ListWatchesRequest{})
 			}
-			_, nodes, err := reach.AskEach(cmd.Context(), term, cluster, args, list)
+			_, nodes, err := connect.AskEach(cmd.Context(), term, cluster, args, list)
 			if err != nil {
 				return err
 			}
-			table := console.NewTable("NODE", "CLIENT", "USER", "NAMESPACE", "KEYS", "MODE", ">OPEN FOR", ">CHANGES", ">BEHIND")
-			docs := []console.Object{}
+			table := terminal.NewTable("NODE", "CLIENT", "USER", "NAMESPACE", "KEYS", "MODE", ">OPEN FOR", ">CHANGES", ">BEHIND")
+			docs := []terminal.Object{}
 			stalls := map[string]string{} // all watches of a namespace have the same cause
 			for _, n := range nodes {
 				watches := n.Answer.GetWatches()
@@ -60,7 +60,7 @@ func watchedNamespace(w *kvv1.WatchStatus) string {
 }
 
 // describeWatch returns a watch as a document, and adds it to a table.
-func describeWatch(node string, w *kvv1.WatchStatus, table *console.Table) console.Object {
+func describeWatch(node string, w *kvv1.WatchStatus, table *terminal.Table) terminal.Object {
 	r, now := w.GetRequest(), time.Now().UnixMilli()
 	age := func(ms uint64) int64 { return max(0, now-int64(ms)) }
 	mode, behindText, behind := "as it happens", "-", (*int64)(nil)
@@ -72,16 +72,16 @@ func describeWatch(node string, w *kvv1.WatchStatus, table *console.Table) conso
 	}
 	if w.GetWatermarkMs() > 0 {
 		behind = new(age(w.GetWatermarkMs()))
-		behindText = console.MillisText(*behind)
+		behindText = terminal.MillisText(*behind)
 	}
-	table.Add(node, w.GetAddress(), cmp.Or(console.Quoted([]byte(w.GetUser())), "-"), watchedNamespace(w), watchedKeys(r), mode,
-		console.MillisText(age(w.GetBeganMs())), console.CountText(w.GetChanges()), behindText)
+	table.Add(node, w.GetAddress(), cmp.Or(terminal.Quoted([]byte(w.GetUser())), "-"), watchedNamespace(w), watchedKeys(r), mode,
+		terminal.MillisText(age(w.GetBeganMs())), terminal.CountText(w.GetChanges()), behindText)
 	return slices.Concat(
-		console.Object{"node", node, "client", w.GetAddress(), "user", w.GetUser(), "namespace", watchedNamespace(w)},
-		document.Bytes("prefix", r.GetPrefix()), document.Bytes("start", r.GetStart()), document.Bytes("end", r.GetEnd()),
-		console.Object{
+		terminal.Object{"node", node, "client", w.GetAddress(), "user", w.GetUser(), "namespace", watchedNamespace(w)},
+		jsondoc.Bytes("prefix", r.GetPrefix()), jsondoc.Bytes("start", r.GetStart()), jsondoc.Bytes("end", r.GetEnd()),
+		terminal.Object{
 			"share", r.GetShare(), "shares", r.GetShares(), "in_order", r.GetInOrder() || r.GetUntilMs() > 0, "listing", w.GetListing(),
-			"began_at", console.TimeDoc(w.GetBeganMs()), "changes", w.GetChanges(), "watermark_at", console.OptionalTime(w.GetWatermarkMs()),
+			"began_at", terminal.TimeDoc(w.GetBeganMs()), "changes", w.GetChanges(), "watermark_at", terminal.OptionalTime(w.GetWatermarkMs()),
 			"behind_ms", behind, "stalled", w.GetStalled(),
 		})
 }
@@ -91,7 +91,7 @@ func watchedKeys(r *kvv1.WatchRequest) string {
 	var parts []string
 	add := func(word string, key []byte) {
 		if len(key) > 0 {
-			parts = append(parts, word+" "+console.Shortened(key, 40))
+			parts = append(parts, word+" "+terminal.Shortened(key, 40))
 		}
 	}
 	add("prefix", r.GetPrefix())

@@ -8,8 +8,8 @@ import (
 	"unicode"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
 // remindEvery is how often a watch repeats on stderr that it is still held up.
@@ -17,7 +17,7 @@ const remindEvery = 30 * time.Second
 
 // changePrinter writes the changes of a watch to stdout, and what holds it up to stderr.
 type changePrinter struct {
-	term                 *console.Terminal
+	term                 *terminal.Terminal
 	keysOnly, watermarks bool
 	begun                bool
 	// listed counts the records since the last list began.
@@ -66,23 +66,23 @@ func (p *changePrinter) print(c client.Change) error {
 	var line bytes.Buffer
 	var err error
 	switch p.term.Format {
-	case console.OutputJSON:
+	case terminal.OutputJSON:
 		enc := json.NewEncoder(&line)
 		enc.SetEscapeHTML(false)
-		err = enc.Encode(document.Change(c))
-	case console.OutputYAML:
-		err = console.WriteYAML(&line, []console.Object{document.Change(c)})
+		err = enc.Encode(jsondoc.Change(c))
+	case terminal.OutputYAML:
+		err = terminal.WriteYAML(&line, []terminal.Object{jsondoc.Change(c)})
 	default:
 		line.WriteString(p.text(c) + "\n")
 	}
 	out := line.Bytes()
-	if p.term.Format == console.OutputJSON {
+	if p.term.Format == terminal.OutputJSON {
 		out = escapeControls(out)
 	}
 	if err == nil {
 		_, err = p.term.Stdout.Write(out)
 	}
-	return console.WriteError(err)
+	return terminal.WriteError(err)
 }
 
 // escapeControls escapes the characters that JSON allows in a string although a terminal acts on them.
@@ -107,13 +107,13 @@ func (p *changePrinter) text(c client.Change) string {
 	case client.Listing:
 		return "-- all present records follow"
 	case client.Listed:
-		return "-- the list is complete, with " + console.Plural(p.listed, "record") + "; other keys do not exist"
+		return "-- the list is complete, with " + terminal.Plural(p.listed, "record") + "; other keys do not exist"
 	case client.Watermark:
 		return "-- all changes up to " + changeTime(c.Time) + " have been shown"
 	case client.Deleted:
-		return changeTime(c.Time) + "  del  " + console.Quoted(c.Key)
+		return changeTime(c.Time) + "  del  " + terminal.Quoted(c.Key)
 	}
-	line := changeTime(c.Time) + "  put  " + console.Quoted(c.Key)
+	line := changeTime(c.Time) + "  put  " + terminal.Quoted(c.Key)
 	switch {
 	case p.keysOnly:
 	case c.WithoutValue:
@@ -121,9 +121,9 @@ func (p *changePrinter) text(c client.Change) string {
 	case len(c.Value) == 0:
 		line += `  ""`
 	case p.term.StdoutIsTerminal:
-		line += "  " + console.Shortened(c.Value, terminalValue)
+		line += "  " + terminal.Shortened(c.Value, terminalValue)
 	default:
-		line += "  " + console.Quoted(c.Value)
+		line += "  " + terminal.Quoted(c.Value)
 	}
 	if !c.ExpiresAt.IsZero() {
 		line += "  (expires " + changeTime(c.ExpiresAt) + ")"

@@ -22,10 +22,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -88,7 +88,7 @@ type View struct {
 	Seal    *adminv1.Seal
 	Resumed bool
 	// refusal says why the cluster cannot be recovered now.
-	refusal *fault.Error
+	refusal *kverror.Error
 }
 
 // maxAsked bounds the requests in flight.
@@ -111,7 +111,7 @@ func Look(ctx context.Context, o Options) (*View, error) {
 		todo = nil
 		for _, a := range found {
 			if v.Newest != nil && a.Topology.ClusterID != v.Newest.ClusterID {
-				return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the endpoints belong to two clusters, %s and %s: give endpoints of only one", v.Newest.ClusterID, a.Topology.ClusterID)
+				return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the endpoints belong to two clusters, %s and %s: give endpoints of only one", v.Newest.ClusterID, a.Topology.ClusterID)
 			}
 			v.add(a)
 			for _, n := range a.Topology.Nodes {
@@ -122,7 +122,7 @@ func Look(ctx context.Context, o Options) (*View, error) {
 		}
 	}
 	if v.Newest == nil {
-		return nil, fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "none of the nodes answers with a topology: give the addresses of other nodes with --endpoints (%v)", last)
+		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "none of the nodes answers with a topology: give the addresses of other nodes with --endpoints (%v)", last)
 	}
 	if err := v.weigh(); err != nil {
 		return nil, err
@@ -146,7 +146,7 @@ func (v *View) weigh() error {
 	for _, name := range v.opts.Without {
 		n := v.Newest.Resolve(name)
 		if n == nil {
-			return fault.Errorf(codes.NotFound, "NODE_NOT_FOUND", "--without %s: there is no node with this name in the newest topology, which %s has", name, v.NewestAt).With("name", name)
+			return kverror.Errorf(codes.NotFound, "NODE_NOT_FOUND", "--without %s: there is no node with this name in the newest topology, which %s has", name, v.NewestAt).With("name", name)
 		}
 		if !slices.Contains(v.Without, n) {
 			v.Without = append(v.Without, n)
@@ -199,7 +199,7 @@ func (v *View) chooseSeal() {
 	}
 }
 
-func conflict(begun []*adminv1.Seal) *fault.Error {
+func conflict(begun []*adminv1.Seal) *kverror.Error {
 	var what []string
 	for _, s := range begun {
 		without := ""
@@ -209,7 +209,7 @@ func conflict(begun []*adminv1.Seal) *fault.Error {
 		what = append(what, fmt.Sprintf("%s by %s at %s%s", s.GetRecovery(), s.GetBy(), time.UnixMilli(int64(s.GetAtMs())).UTC().Format(time.RFC3339), without))
 	}
 	slices.Sort(what)
-	return fault.Errorf(codes.Aborted, "RECOVERY_BEGUN", "another recovery has begun: %s; continue it by using the same --without, or begin a new one with --take-over, which makes the recovery file of the other one useless", strings.Join(what, "; ")).
+	return kverror.Errorf(codes.Aborted, "RECOVERY_BEGUN", "another recovery has begun: %s; continue it by using the same --without, or begin a new one with --take-over, which makes the recovery file of the other one useless", strings.Join(what, "; ")).
 		With("recoveries", strings.Join(what, "; "))
 }
 
@@ -256,7 +256,7 @@ func (v *View) askOnce(ctx context.Context, address string) (there, older bool, 
 			return nil
 		}
 		_, err = topologyv1.NewTopologyServiceClient(cc).GetTopology(ctx, &topologyv1.GetTopologyRequest{ClusterId: v.Newest.ClusterID})
-		if e := fault.AsError(err); e != nil && e.Reason == fault.ReasonWrongPeer {
+		if e := kverror.AsError(err); e != nil && e.Reason == kverror.ReasonWrongPeer {
 			what = "answers, but belongs to another cluster, because it was started with an empty directory and no recovery file: stop it"
 			return nil
 		}
@@ -271,13 +271,13 @@ func (v *View) askOnce(ctx context.Context, address string) (there, older bool, 
 		return nil
 	})
 	if err != nil {
-		return false, false, "does not answer: " + fault.AsError(err).Message
+		return false, false, "does not answer: " + kverror.AsError(err).Message
 	}
 	return there, older, what
 }
 
 // judge returns why no new generation may begin, or nil.
-func (v *View) judge() *fault.Error {
+func (v *View) judge() *kverror.Error {
 	var there []string
 	for _, o := range v.Orchestrators {
 		if o.There {
@@ -285,23 +285,23 @@ func (v *View) judge() *fault.Error {
 		}
 	}
 	if n := len(v.Orchestrators); n > 0 && len(there) >= quorum.Majority.Need(n) {
-		return fault.Errorf(codes.FailedPrecondition, "ORCHESTRATORS_ANSWER",
+		return kverror.Errorf(codes.FailedPrecondition, "ORCHESTRATORS_ANSWER",
 			"nothing needs to be recovered: %d of %d orchestrators answer (%s), which is a majority; if the cluster still cannot be changed, look at their logs, and only if their data is lost stop them and run this again",
 			len(there), n, strings.Join(there, ", ")).With("orchestrators", strings.Join(there, ","))
 	}
 	for _, n := range v.Without {
 		if _, ok := v.Answers[n.Incarnation]; ok {
-			return fault.Errorf(codes.FailedPrecondition, "NODE_ANSWERS", "--without %s: this node answers; leave out the flag, or stop the node first", n.Name).With("name", n.Name)
+			return kverror.Errorf(codes.FailedPrecondition, "NODE_ANSWERS", "--without %s: this node answers; leave out the flag, or stop the node first", n.Name).With("name", n.Name)
 		}
 	}
 	if len(v.Missing) > 0 {
-		return fault.Errorf(codes.FailedPrecondition, "NODES_MISSING",
+		return kverror.Errorf(codes.FailedPrecondition, "NODES_MISSING",
 			"nodes that do not answer may know a later change than the others: start %s, or continue without those that are lost for good (--without %s)",
 			nodeNames(v.Missing, ", "), nodeNames(v.Missing, ",")).With("missing", nodeNames(v.Missing, ","))
 	}
 	if len(v.Unsealed) > 0 && !v.opts.AcceptLoss {
 		vnodes, namespaces := topology.SortedVnodes(v.Unsealed)
-		return fault.Errorf(codes.FailedPrecondition, "TOO_FEW_NODES",
+		return kverror.Errorf(codes.FailedPrecondition, "TOO_FEW_NODES",
 			"too few nodes answer: without %s, %d vnodes have no majority of the replicas of namespace %s, and acknowledged writes may be missing; start these nodes, or, if they and their disks are lost for good, add --accept-loss",
 			nodeNames(v.Without, ", "), len(vnodes), strings.Join(namespaces, ", ")).With("vnodes", len(vnodes))
 	}
@@ -309,18 +309,18 @@ func (v *View) judge() *fault.Error {
 }
 
 // Refusal returns why no new generation may begin, and what to do, or nil.
-func (v *View) Refusal() *fault.Error { return v.refusal }
+func (v *View) Refusal() *kverror.Error { return v.refusal }
 
 // Loss returns what the recovery would give up. Its list of vnodes is empty if that is nothing.
-func (v *View) Loss() agreed.Loss {
+func (v *View) Loss() clusterstate.Loss {
 	if len(v.Lost) == 0 {
-		return agreed.Loss{}
+		return clusterstate.Loss{}
 	}
-	return agreed.LossOf(v.Newest, v.Lost)
+	return clusterstate.LossOf(v.Newest, v.Lost)
 }
 
 // Recover seals the nodes, and returns the first state of the new generation. It can be repeated after an error.
-func (v *View) Recover(ctx context.Context) (*agreed.State, error) {
+func (v *View) Recover(ctx context.Context) (*clusterstate.State, error) {
 	if v.refusal != nil {
 		return nil, v.refusal
 	}
@@ -335,11 +335,11 @@ func (v *View) Recover(ctx context.Context) (*agreed.State, error) {
 		return node.Seal(ctx, req)
 	})
 	if err != nil {
-		e := fault.AsError(err)
+		e := kverror.AsError(err)
 		if e.Code == codes.Aborted {
-			return nil, fault.Errorf(codes.Aborted, "RECOVERY_BEGUN", "another recovery has begun in the meantime: %s; run this again to see it", e.Message)
+			return nil, kverror.Errorf(codes.Aborted, "RECOVERY_BEGUN", "another recovery has begun in the meantime: %s; run this again to see it", e.Message)
 		}
-		return nil, fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "only %d of %d nodes are sealed: %s; run this again to continue", len(sealed), len(nodes), e.Message)
+		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "only %d of %d nodes are sealed: %s; run this again to continue", len(sealed), len(nodes), e.Message)
 	}
 	// These answers are final, because sealed nodes apply no other topology.
 	now := &View{opts: v.opts, Answers: map[uint64]Answer{}, Seal: v.Seal}
@@ -356,11 +356,11 @@ func (v *View) Recover(ctx context.Context) (*agreed.State, error) {
 }
 
 // state returns the first state of the new generation.
-func (v *View) state() (*agreed.State, error) {
-	r := agreed.Recovery{ID: v.Seal.GetRecovery(), Generation: v.Seal.GetGeneration(), Newest: v.Newest, Lost: v.Lost, AtMillis: int64(v.Seal.GetAtMs())}
+func (v *View) state() (*clusterstate.State, error) {
+	r := clusterstate.Recovery{ID: v.Seal.GetRecovery(), Generation: v.Seal.GetGeneration(), Newest: v.Newest, Lost: v.Lost, AtMillis: int64(v.Seal.GetAtMs())}
 	for inc, a := range v.Answers {
 		if v.Newest.Node(inc) != nil {
-			r.Starts = append(r.Starts, agreed.Start{Incarnation: inc, Boot: a.State.GetBoot(), BootID: a.State.GetBootId()})
+			r.Starts = append(r.Starts, clusterstate.Start{Incarnation: inc, Boot: a.State.GetBoot(), BootID: a.State.GetBootId()})
 		}
 	}
 	r.What = fmt.Sprintf("recovered by %s as generation %d from epoch %s, the newest that %d nodes had", v.Seal.GetBy(), r.Generation, topology.EpochString(v.Newest.Epoch), len(v.Answers))
@@ -407,8 +407,8 @@ func askAll(
 			out = append(out, answers[i])
 			continue
 		}
-		e := fault.AsError(err)
-		e = fault.Errorf(e.Code, e.Reason, "%s: %s", addresses[i], e.Message)
+		e := kverror.AsError(err)
+		e = kverror.Errorf(e.Code, e.Reason, "%s: %s", addresses[i], e.Message)
 		if e.Code == codes.Aborted {
 			return out, e
 		}
@@ -435,7 +435,7 @@ func ask(ctx context.Context, o Options, address string, call func(context.Conte
 	ctx, cancel := context.WithTimeout(ctx, o.Timeout)
 	defer cancel()
 	if err = call(ctx, cc); err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fault.Errorf(codes.DeadlineExceeded, fault.ReasonDeadline, "no answer within %s", o.Timeout)
+		return kverror.Errorf(codes.DeadlineExceeded, kverror.ReasonDeadline, "no answer within %s", o.Timeout)
 	}
 	return err
 }

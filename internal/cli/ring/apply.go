@@ -13,12 +13,12 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -38,7 +38,7 @@ func writePlan(path string, d *planDoc) error {
 }
 
 // readPlan reads what writePlan or -o json has written; "-" is stdin.
-func readPlan(term *console.Terminal, path string) (*planDoc, error) {
+func readPlan(term *terminal.Terminal, path string) (*planDoc, error) {
 	in := term.Stdin
 	if path != "-" {
 		f, err := os.Open(path)
@@ -52,13 +52,13 @@ func readPlan(term *console.Terminal, path string) (*planDoc, error) {
 	dec := json.NewDecoder(in)
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(d); err != nil {
-		return nil, console.Usagef("%s does not contain a plan: %w", path, err)
+		return nil, terminal.Usagef("%s does not contain a plan: %w", path, err)
 	}
 	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
-		return nil, console.Usagef("%s contains more than a plan", path)
+		return nil, terminal.Usagef("%s contains more than a plan", path)
 	}
 	if d.Format != planFormat {
-		return nil, console.Usagef("%s is a plan of format %d, and this kvctl reads format %d: make the plan again", path, d.Format, planFormat)
+		return nil, terminal.Usagef("%s is a plan of format %d, and this kvctl reads format %d: make the plan again", path, d.Format, planFormat)
 	}
 	return d, nil
 }
@@ -90,13 +90,13 @@ func (d *planDoc) missing() string {
 // operation is the plan as the control plane takes it.
 func (d *planDoc) operation() (*topologyv1.Operation, error) {
 	if missing := d.missing(); missing != "" {
-		return nil, console.Usagef("the plan needs nodes that do not exist yet (%s): "+
+		return nil, terminal.Usagef("the plan needs nodes that do not exist yet (%s): "+
 			"start them (kvctl dev add, or kvnode with the cluster's orchestrators), then plan again", missing)
 	}
 	op := &topologyv1.Operation{Kind: d.Kind, Title: d.Title}
 	for _, m := range d.Moves {
 		if m.From == nil {
-			return nil, console.Usagef("this plan only shows where replicas would be, and cannot be applied: " +
+			return nil, terminal.Usagef("this plan only shows where replicas would be, and cannot be applied: " +
 				"to change N, use kvctl namespace set")
 		}
 		op.Moves = append(op.Moves, &topologyv1.Move{
@@ -110,12 +110,12 @@ func (d *planDoc) operation() (*topologyv1.Operation, error) {
 }
 
 // addApplyFlags adds the flags of every command that starts an operation, and returns the command.
-func addApplyFlags(term *console.Terminal, cmd *cobra.Command, wait *bool) *cobra.Command {
+func addApplyFlags(term *terminal.Terminal, cmd *cobra.Command, wait *bool) *cobra.Command {
 	term.AddYes(cmd).Flags().BoolVar(wait, "wait", false, operation.WaitWords)
 	return cmd
 }
 
-func Apply(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Apply(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	r := planRequest{kind: "apply"}
 	var wait bool
 	cmd := &cobra.Command{
@@ -135,7 +135,7 @@ One operation runs at a time: see kvctl operation.`,
 				return planAndStart(cmd.Context(), term, cluster, r, wait)
 			}
 			if slices.ContainsFunc([]string{"add", "remove", "replace", "strategy", "zone"}, cmd.Flags().Changed) {
-				return console.Usagef("a plan file cannot be combined with --add, --remove, --replace, --strategy or --zone")
+				return terminal.Usagef("a plan file cannot be combined with --add, --remove, --replace, --strategy or --zone")
 			}
 			d, err := readPlan(term, args[0])
 			if err != nil {
@@ -146,7 +146,7 @@ One operation runs at a time: see kvctl operation.`,
 				return err
 			}
 			if d.Cluster != t.ClusterID {
-				return fault.Errorf(codes.Aborted, "WRONG_CLUSTER",
+				return kverror.Errorf(codes.Aborted, "WRONG_CLUSTER",
 					"the plan was made for cluster %s, and this is cluster %s: make a plan for this one", d.Cluster, t.ClusterID)
 			}
 			op, err := startOperation(cmd.Context(), cluster, d)
@@ -161,7 +161,7 @@ One operation runs at a time: see kvctl operation.`,
 }
 
 // startOperation asks the orchestrators to begin a plan.
-func startOperation(ctx context.Context, cluster *reach.Connection, d *planDoc) (*topologyv1.Operation, error) {
+func startOperation(ctx context.Context, cluster *connect.Connection, d *planDoc) (*topologyv1.Operation, error) {
 	op, err := d.operation()
 	if err != nil {
 		return nil, err
@@ -176,7 +176,7 @@ const maxReplans = 5
 
 // planAndStart plans a change, shows the plan, asks whether to carry it out, and starts it. If the
 // topology changes in between, it makes a new plan for the same request without asking again.
-func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Connection, r planRequest, wait bool) error {
+func planAndStart(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, r planRequest, wait bool) error {
 	var uses ringUse
 	for try := 0; ; try++ {
 		t, err := cluster.FormedTopology(ctx)
@@ -207,7 +207,7 @@ func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Co
 			if _, err := d.operation(); err != nil {
 				return err
 			}
-			if term.Format == console.OutputTable {
+			if term.Format == terminal.OutputTable {
 				d.write(term.Stderr)
 			}
 			if err := term.Confirm(r.question(d)); err != nil {
@@ -215,7 +215,7 @@ func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Co
 			}
 		}
 		op, err := startOperation(ctx, cluster, d)
-		if e, ok := errors.AsType[*fault.Error](err); ok && e.Reason == topology.ReasonEpochChanged && try < maxReplans {
+		if e, ok := errors.AsType[*kverror.Error](err); ok && e.Reason == topology.ReasonEpochChanged && try < maxReplans {
 			continue
 		}
 		if err != nil {
@@ -225,7 +225,7 @@ func planAndStart(ctx context.Context, term *console.Terminal, cluster *reach.Co
 	}
 }
 
-func NodeDecommission(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func NodeDecommission(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "decommission NODE", Short: "Move a node's slots to the others, and let it leave",
@@ -241,7 +241,7 @@ sync; with the last reporting node, the copies are gone.`,
 	return addApplyFlags(term, cmd, &wait)
 }
 
-func NodeReplace(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func NodeReplace(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "replace OLD [NEW]", Short: "Replace a node by a spare",
@@ -251,7 +251,7 @@ OLD NEW or as OLD=NEW. If the old node is dead, its replicas are rebuilt from th
 		RunE: func(cmd *cobra.Command, args []string) error {
 			pair := strings.Join(args, "=")
 			if strings.Count(pair, "=") != 1 {
-				return console.Usagef("%q: want OLD NEW, or OLD=NEW", strings.Join(args, " "))
+				return terminal.Usagef("%q: want OLD NEW, or OLD=NEW", strings.Join(args, " "))
 			}
 			return planAndStart(cmd.Context(), term, cluster, planRequest{kind: "replace", replace: pair, strategy: "even", leave: true}, wait)
 		},

@@ -7,16 +7,16 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/ring"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
-func Show(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Show(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:     "show",
 		Short:   "List the vnodes with their slots",
@@ -27,10 +27,10 @@ func Show(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			docs, tab := []console.Object{}, console.NewTable(">VNODE", "FIRST TOKEN", ">CHANGED", "SLOTS")
+			docs, tab := []terminal.Object{}, terminal.NewTable(">VNODE", "FIRST TOKEN", ">CHANGED", "SLOTS")
 			for v := range t.Vnodes {
 				first, _ := ring.Range(v, t.Vnodes)
-				slots := console.Convert(t.Ring[v].Slots, func(s topology.Slot) string { return slotText(t, s) })
+				slots := terminal.Convert(t.Ring[v].Slots, func(s topology.Slot) string { return slotText(t, s) })
 				docs = append(docs, vnodeDoc(t, v, quorum.MaxN))
 				tab.Add(v, tokenText(first), topology.EpochString(t.Ring[v].ChangedEpoch), strings.Join(slots, "  "))
 			}
@@ -50,12 +50,12 @@ func slotText(t *topology.Topology, s topology.Slot) string {
 }
 
 // vnodeDoc describes a vnode with the first n of its slots.
-func vnodeDoc(t *topology.Topology, vnode uint32, n int) console.Object {
+func vnodeDoc(t *topology.Topology, vnode uint32, n int) terminal.Object {
 	first, last := ring.Range(vnode, t.Vnodes)
 	slots := t.Ring[vnode].Slots
-	return console.Object{
+	return terminal.Object{
 		"vnode", vnode, "first_token", tokenText(first), "last_token", tokenText(last), "changed_epoch", t.Ring[vnode].ChangedEpoch,
-		"slots", console.Convert(slots[:min(n, len(slots))], func(s topology.Slot) console.Object {
+		"slots", terminal.Convert(slots[:min(n, len(slots))], func(s topology.Slot) terminal.Object {
 			zone, incoming := "", ""
 			if node := t.Node(s.Node); node != nil {
 				zone = node.Zone
@@ -63,15 +63,15 @@ func vnodeDoc(t *topology.Topology, vnode uint32, n int) console.Object {
 			if s.Incoming != 0 {
 				incoming = t.NodeName(s.Incoming)
 			}
-			return console.Object{
+			return terminal.Object{
 				"node", t.NodeName(s.Node), "incarnation", s.Node, "zone", zone, "phase", s.Phase.String(), "incoming,omitempty", incoming,
 			}
 		}),
 	}
 }
 
-func Describe(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	f := &console.RecordFlags{}
+func Describe(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	f := &terminal.RecordFlags{}
 	cmd := &cobra.Command{
 		Use:   "describe KEY",
 		Short: "Show which nodes hold a key",
@@ -83,10 +83,10 @@ key does not need to exist.`,
 			if err != nil {
 				return err
 			}
-			if err := reach.CheckFormed(v.Topology); err != nil {
+			if err := connect.CheckFormed(v.Topology); err != nil {
 				return err
 			}
-			ns, err := reach.NamespaceOf(v.Topology, f.Namespace)
+			ns, err := connect.NamespaceOf(v.Topology, f.Namespace)
 			if err != nil {
 				return err
 			}
@@ -97,19 +97,19 @@ key does not need to exist.`,
 	return cmd
 }
 
-func printPlace(term *console.Terminal, v *view.Cluster, ns *topology.Namespace, key []byte) error {
+func printPlace(term *terminal.Terminal, v *view.Cluster, ns *topology.Namespace, key []byte) error {
 	t := v.Topology
 	vnode, token := t.VnodeOf(key), tokenText(ring.TokenOf(key))
-	doc := append(document.Bytes("key", key), "namespace", ns.Name, "token", token)
+	doc := append(jsondoc.Bytes("key", key), "namespace", ns.Name, "token", token)
 	return term.Print(append(doc, vnodeDoc(t, vnode, ns.N)...), func(w io.Writer) {
 		first, last := ring.Range(vnode, t.Vnodes)
-		console.Fields(w,
-			"key", fmt.Sprintf("%s in namespace %s", console.Quoted(key), ns.Name),
+		terminal.Fields(w,
+			"key", fmt.Sprintf("%s in namespace %s", terminal.Quoted(key), ns.Name),
 			"token", token,
 			"vnode", fmt.Sprintf("%d of %d: tokens %s to %s", vnode, t.Vnodes, tokenText(first), tokenText(last)),
-			"replicas", fmt.Sprintf("N=%d; W=%s must have a write, R=%s must answer a read", ns.N, console.QuorumText(ns.W, ns.N), console.QuorumText(ns.R, ns.N)),
+			"replicas", fmt.Sprintf("N=%d; W=%s must have a write, R=%s must answer a read", ns.N, terminal.QuorumText(ns.W, ns.N), terminal.QuorumText(ns.R, ns.N)),
 		)
-		tab := console.NewTable(">SLOT", "NODE", "ZONE", "ADDRESS", "HEALTH", "PHASE")
+		tab := terminal.NewTable(">SLOT", "NODE", "ZONE", "ADDRESS", "HEALTH", "PHASE")
 		add := func(slot string, incarnation uint64, phase string) {
 			for _, n := range v.Pick(func(n *view.Node) bool { return n.Incarnation == incarnation }) {
 				tab.Add(slot, n.Name, n.Zone, n.Address, n.HealthText(), phase)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -22,7 +22,7 @@ func TestRing(t *testing.T) {
 // silent makes nodes say that they have no GetNodeUse, as older versions do.
 func silent(f *clitest.Cluster) {
 	clitest.Alter(f, func(*adminv1.GetNodeUseResponse) error {
-		return fault.Errorf(codes.Unimplemented, "UNIMPLEMENTED", "unknown method GetNodeUse")
+		return kverror.Errorf(codes.Unimplemented, "UNIMPLEMENTED", "unknown method GetNodeUse")
 	})
 }
 

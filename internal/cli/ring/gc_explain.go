@@ -9,15 +9,15 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func GCExplain(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	f := &console.RecordFlags{}
+func GCExplain(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	f := &terminal.RecordFlags{}
 	var vnode uint32
 	cmd := &cobra.Command{
 		Use:   "explain [KEY]",
@@ -32,7 +32,7 @@ minute ago.`,
 			r := &adminv1.ExplainCollectionRequest{Namespace: f.Namespace}
 			switch byVnode := cmd.Flags().Changed("vnode"); {
 			case byVnode == (len(args) > 0):
-				return console.Usagef("want either a KEY or --vnode")
+				return terminal.Usagef("want either a KEY or --vnode")
 			case byVnode:
 				r.Target = &adminv1.ExplainCollectionRequest_Vnode{Vnode: vnode}
 			default:
@@ -53,13 +53,13 @@ type collectionAnswer struct {
 	hints []*adminv1.HintGroup
 }
 
-func explainCollection(ctx context.Context, term *console.Terminal, cluster *reach.Connection, r *adminv1.ExplainCollectionRequest) error {
+func explainCollection(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, r *adminv1.ExplainCollectionRequest) error {
 	if t, err := cluster.Topology(ctx); err != nil {
 		return err
-	} else if _, err := reach.NamespaceOf(t, r.GetNamespace()); err != nil {
+	} else if _, err := connect.NamespaceOf(t, r.GetNamespace()); err != nil {
 		return err // once, and not from each node
 	}
-	t, nodes, err := reach.AskEach(ctx, term, cluster, nil, func(ctx context.Context, cc *grpc.ClientConn) (out collectionAnswer, err error) {
+	t, nodes, err := connect.AskEach(ctx, term, cluster, nil, func(ctx context.Context, cc *grpc.ClientConn) (out collectionAnswer, err error) {
 		c := adminv1.NewRepairServiceClient(cc)
 		if out.ExplainCollectionResponse, err = c.ExplainCollection(ctx, r); err != nil {
 			return out, err
@@ -75,13 +75,13 @@ func explainCollection(ctx context.Context, term *console.Terminal, cluster *rea
 	}
 	pinnedBy, best := pinsOf(t, r, nodes)
 	res := nodes[best].Answer
-	doc, what, state := console.Object{}, fmt.Sprintf("vnode %d of namespace %s", res.GetVnode(), r.GetNamespace()), ""
+	doc, what, state := terminal.Object{}, fmt.Sprintf("vnode %d of namespace %s", res.GetVnode(), r.GetNamespace()), ""
 	if r.GetKey() != nil {
-		doc, what = document.Bytes("key", r.GetKey()), fmt.Sprintf("%s in %s", console.Quoted(r.GetKey()), what)
+		doc, what = jsondoc.Bytes("key", r.GetKey()), fmt.Sprintf("%s in %s", terminal.Quoted(r.GetKey()), what)
 	}
 	doc = append(doc, "namespace", r.GetNamespace(), "vnode", res.GetVnode())
 	if r.GetKey() != nil {
-		doc = append(doc, "found", res.GetFound(), "dead", res.GetDead(), "dead_since,omitempty", console.TimestampDoc(res.GetDeadSince()))
+		doc = append(doc, "found", res.GetFound(), "dead", res.GetDead(), "dead_since,omitempty", terminal.TimestampDoc(res.GetDeadSince()))
 	}
 	hasDead := func(c *adminv1.CollectionReplica) bool { return c.GetDeadRecords() > 0 }
 	switch {
@@ -96,17 +96,17 @@ func explainCollection(ctx context.Context, term *console.Terminal, cluster *rea
 	case !res.GetDead():
 		state = "it is neither deleted nor expired"
 	default:
-		state = "deleted or expired since " + *console.TimestampDoc(res.GetDeadSince())
+		state = "deleted or expired since " + *terminal.TimestampDoc(res.GetDeadSince())
 	}
-	tab := console.NewTable("REPLICA", ">DELETED", "OLDEST", "PROMISED", "CERTIFIED", "STATE")
-	replicas := console.Convert(res.GetReplicas(), func(c *adminv1.CollectionReplica) console.Object {
-		oldest, promised, certified := console.TimestampDoc(c.GetOldestDead()), console.TimestampDoc(c.GetPromise()), console.TimestampDoc(c.GetCertificate())
+	tab := terminal.NewTable("REPLICA", ">DELETED", "OLDEST", "PROMISED", "CERTIFIED", "STATE")
+	replicas := terminal.Convert(res.GetReplicas(), func(c *adminv1.CollectionReplica) terminal.Object {
+		oldest, promised, certified := terminal.TimestampDoc(c.GetOldestDead()), terminal.TimestampDoc(c.GetPromise()), terminal.TimestampDoc(c.GetCertificate())
 		state := "answers"
 		if !c.GetReachable() {
 			state = c.GetReason()
 		}
-		tab.Add(c.GetName(), console.CountText(c.GetDeadRecords()), console.TextOr(oldest, "-"), console.TextOr(promised, "-"), console.TextOr(certified, "-"), state)
-		return console.Object{
+		tab.Add(c.GetName(), terminal.CountText(c.GetDeadRecords()), terminal.TextOr(oldest, "-"), terminal.TextOr(promised, "-"), terminal.TextOr(certified, "-"), state)
+		return terminal.Object{
 			"node", c.GetName(), "incarnation", c.GetIncarnation(), "reachable", c.GetReachable(), "reason,omitempty", c.GetReason(),
 			"dead_records", c.GetDeadRecords(), "oldest_dead_at", oldest, "promised_at", promised, "certified_at", certified,
 		}
@@ -116,19 +116,19 @@ func explainCollection(ctx context.Context, term *console.Terminal, cluster *rea
 		for i, p := range pinnedBy {
 			lines = append(lines, [...]string{"kept by", ""}[min(i, 1)], p)
 		}
-		console.Fields(w, lines...)
+		terminal.Fields(w, lines...)
 		tab.WriteBelow(w)
 	})
 }
 
 // pinsOf returns what keeps dead records on disk, and the node that knows best: the vnode's leader. The others add the hints
 // that they keep.
-func pinsOf(t *topology.Topology, r *adminv1.ExplainCollectionRequest, nodes []reach.Answered[collectionAnswer]) (pins []string, best int) {
+func pinsOf(t *topology.Topology, r *adminv1.ExplainCollectionRequest, nodes []connect.Answered[collectionAnswer]) (pins []string, best int) {
 	if ns := t.Namespace(r.GetNamespace()); ns != nil && int(nodes[0].Answer.GetVnode()) < len(t.Ring) {
 		vnode := nodes[0].Answer.GetVnode()
 		endpoints, _ := t.Endpoints(vnode, ns)
 		leader := endpoints[int(vnode)%len(endpoints)]
-		best = max(0, slices.IndexFunc(nodes, func(n reach.Answered[collectionAnswer]) bool { return n.Incarnation == leader }))
+		best = max(0, slices.IndexFunc(nodes, func(n connect.Answered[collectionAnswer]) bool { return n.Incarnation == leader }))
 	}
 	pins = nodes[best].Answer.GetPinnedBy()
 	if len(pins) == 0 {
@@ -137,7 +137,7 @@ func pinsOf(t *topology.Topology, r *adminv1.ExplainCollectionRequest, nodes []r
 	for i, n := range nodes {
 		for _, h := range n.Answer.hints {
 			if i != best {
-				pins = append(pins, fmt.Sprintf("%s keeps %s of this vnode for %s", n.Name, console.Plural(h.GetCount(), "hint"), t.NodeName(h.GetTarget())))
+				pins = append(pins, fmt.Sprintf("%s keeps %s of this vnode for %s", n.Name, terminal.Plural(h.GetCount(), "hint"), t.NodeName(h.GetTarget())))
 			}
 		}
 	}

@@ -9,16 +9,16 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func NodeDrain(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func NodeDrain(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var wait, undo bool
 	cmd := &cobra.Command{
 		Use: "drain NODE", Short: "Move the data of a node to the other nodes",
@@ -39,12 +39,12 @@ A drained node is given no data by itself. --undo ends that.`,
 			if err != nil {
 				return err
 			}
-			n, err := reach.ResolveNode(t, args[0])
+			n, err := connect.ResolveNode(t, args[0])
 			switch {
 			case err != nil:
 				return err
 			case undo && (wait || term.Yes):
-				return console.Usagef("--undo cannot be combined with --wait or --yes: it takes effect at once")
+				return terminal.Usagef("--undo cannot be combined with --wait or --yes: it takes effect at once")
 			case undo:
 				return undrain(ctx, term, cluster, n)
 			case n.Role == topology.Reporting:
@@ -59,17 +59,17 @@ A drained node is given no data by itself. --undo ends that.`,
 }
 
 // drainDoc says whether a node is drained, and how many copies for reports it still has.
-func drainDoc(n *topology.Node, drained bool, copies int) console.Object {
-	return console.Object{"node", n.Name, "incarnation", n.Incarnation, "drained", drained, "copies", copies}
+func drainDoc(n *topology.Node, drained bool, copies int) terminal.Object {
+	return terminal.Object{"node", n.Name, "incarnation", n.Incarnation, "drained", drained, "copies", copies}
 }
 
 // holdBack has the orchestrators give a node no more data, or end that.
-func holdBack(ctx context.Context, cluster *reach.Connection, n *topology.Node, held bool) error {
+func holdBack(ctx context.Context, cluster *connect.Connection, n *topology.Node, held bool) error {
 	_, err := cluster.Leader().HoldBack(ctx, &adminv1.HoldBackRequest{ClusterId: cluster.ClusterID, Incarnation: n.Incarnation, Held: held})
 	return err
 }
 
-func undrain(ctx context.Context, term *console.Terminal, cluster *reach.Connection, n *topology.Node) error {
+func undrain(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, n *topology.Node) error {
 	v, err := view.Fetch(ctx, cluster)
 	if err != nil {
 		return err
@@ -94,11 +94,11 @@ func copiesText(n int) string {
 	if n == 1 {
 		return "1 copy"
 	}
-	return console.CountText(n) + " copies"
+	return terminal.CountText(n) + " copies"
 }
 
 // drainCopies has a reporting node give its copies to others.
-func drainCopies(ctx context.Context, term *console.Terminal, cluster *reach.Connection, n *topology.Node, wait bool) error {
+func drainCopies(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, n *topology.Node, wait bool) error {
 	v, err := view.Fetch(ctx, cluster)
 	if err != nil {
 		return err
@@ -136,7 +136,7 @@ func drainCopies(ctx context.Context, term *console.Terminal, cluster *reach.Con
 }
 
 // followDrain shows how many copies a node still has, until it has none.
-func followDrain(ctx context.Context, term *console.Terminal, cluster *reach.Connection, n *topology.Node, had int) (left int, _ error) {
+func followDrain(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, n *topology.Node, had int) (left int, _ error) {
 	left = had
 	err := term.Follow(ctx, operation.FollowEvery, time.Time{}, func() (string, error) {
 		v, err := view.Fetch(ctx, cluster)
@@ -146,7 +146,7 @@ func followDrain(ctx context.Context, term *console.Terminal, cluster *reach.Con
 		case !v.Controlled:
 			return "waiting for the orchestrators", nil
 		case !v.Drained(n.Incarnation):
-			return "", fault.Errorf(codes.Aborted, "NOT_DRAINED", "%s is no longer drained", n.Name)
+			return "", kverror.Errorf(codes.Aborted, "NOT_DRAINED", "%s is no longer drained", n.Name)
 		}
 		if left = view.CopiesOn(v.Topology, n.Incarnation); left == 0 {
 			return "", nil

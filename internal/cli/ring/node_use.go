@@ -7,10 +7,10 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -32,16 +32,16 @@ type ringUse map[uint64]*nodeUse
 const useTimeout = 2 * time.Second
 
 // nodeUses asks all data nodes what they hold. failed says which ones did not report it, and why.
-func nodeUses(ctx context.Context, cluster *reach.Connection, t *topology.Topology) (_ ringUse, failed []string, _ error) {
-	nodes := reach.Unanswered[*nodeUse](t, func(n *topology.Node) bool { return n.Role == topology.Data })
-	if err := reach.AskAll(ctx, cluster, nodes, min(cluster.Timeout, useTimeout), askUse); err != nil {
+func nodeUses(ctx context.Context, cluster *connect.Connection, t *topology.Topology) (_ ringUse, failed []string, _ error) {
+	nodes := connect.Unanswered[*nodeUse](t, func(n *topology.Node) bool { return n.Role == topology.Data })
+	if err := connect.AskAll(ctx, cluster, nodes, min(cluster.Timeout, useTimeout), askUse); err != nil {
 		return nil, nil, err
 	}
 	out := ringUse{}
 	for _, n := range nodes {
 		switch {
 		case n.Err != nil:
-			failed = append(failed, fmt.Sprintf("%s does not report what it holds: %s", n.Name, fault.AsError(n.Err).Message))
+			failed = append(failed, fmt.Sprintf("%s does not report what it holds: %s", n.Name, kverror.AsError(n.Err).Message))
 		case n.Answer.incarnation != n.Incarnation:
 			failed = append(failed, fmt.Sprintf("%s, #%d, does not report what it holds: #%d answers at %s",
 				n.Name, n.Incarnation, n.Answer.incarnation, n.Address))

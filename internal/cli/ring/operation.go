@@ -6,15 +6,15 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-func OperationLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func OperationLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the operations",
 		Long: `Lists the operation in progress, and the last ones that ended. Backups and restores under way come
@@ -29,13 +29,13 @@ last, also those that kvctl carries out on other machines.`,
 			if err != nil {
 				return err
 			}
-			docs := console.Convert(all, func(o *adminv1.ObservedOperation) *operation.Doc { return operation.NewDoc(t, o) })
+			docs := terminal.Convert(all, func(o *adminv1.ObservedOperation) *operation.Doc { return operation.NewDoc(t, o) })
 			return term.Print(docs, func(w io.Writer) { operation.WriteAll(w, docs) })
 		},
 	}
 }
 
-func OperationShow(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func OperationShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
 		Use:   "show ID",
@@ -69,21 +69,21 @@ what it waits for.`,
 	return cmd
 }
 
-func OperationPause(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	return steerCommand(term, cluster, agreed.Paused, &cobra.Command{
+func OperationPause(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	return steerCommand(term, cluster, clusterstate.Paused, &cobra.Command{
 		Use: "pause ID", Short: "Start no further moves",
 		Long: "Pauses an operation: it starts no further moves, and completes those in progress. A backup or\nrestore waits.",
 	})
 }
 
-func OperationResume(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	return steerCommand(term, cluster, agreed.Running, &cobra.Command{
+func OperationResume(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	return steerCommand(term, cluster, clusterstate.Running, &cobra.Command{
 		Use: "resume ID", Short: "Continue a paused operation", Long: "Continues an operation that was paused.",
 	})
 }
 
-func OperationAbort(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
-	return steerCommand(term, cluster, agreed.Aborting, &cobra.Command{
+func OperationAbort(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	return steerCommand(term, cluster, clusterstate.Aborting, &cobra.Command{
 		Use: "abort ID", Short: "End an operation, and undo the moves in progress",
 		Long: `Ends an operation. Moves in progress are undone without loss of data, and completed moves stay. The
 ring may be uneven afterwards: kvctl ring plan shows the moves that would correct this. A backup or
@@ -92,9 +92,9 @@ restore continues when the command that began it is run again.`,
 }
 
 // steerCommand completes a command that changes the state of an operation.
-func steerCommand(term *console.Terminal, cluster *reach.Connection, state agreed.OperationState, cmd *cobra.Command) *cobra.Command {
+func steerCommand(term *terminal.Terminal, cluster *connect.Connection, state clusterstate.OperationState, cmd *cobra.Command) *cobra.Command {
 	var wait bool
-	if state != agreed.Paused {
+	if state != clusterstate.Paused {
 		cmd.Flags().BoolVar(&wait, "wait", false, operation.WaitWords)
 	}
 	cmd.Example = "  kvctl operation " + cmd.Name() + " 3"
@@ -116,7 +116,7 @@ func steerCommand(term *console.Terminal, cluster *reach.Connection, state agree
 func operationID(s string) (uint64, error) {
 	id, err := strconv.ParseUint(s, 10, 64)
 	if err != nil || id == 0 {
-		return 0, console.Usagef("%q is not the number of an operation: list them with kvctl operation ls", s)
+		return 0, terminal.Usagef("%q is not the number of an operation: list them with kvctl operation ls", s)
 	}
 	return id, nil
 }

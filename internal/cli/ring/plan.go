@@ -13,12 +13,12 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // planRequest is the change that the flags ask for.
@@ -35,7 +35,7 @@ type planRequest struct {
 	leave bool
 }
 
-func Plan(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Plan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	r := planRequest{kind: "apply"}
 	var out, replicas string
 	var verbose bool
@@ -104,7 +104,7 @@ slots: it moves least, but a fourth node leaves the shares at 33, 17, 33 and 17%
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also show statistics of how even the ring is")
 	cmd.Flags().BoolVar(&r.steps, "steps", false, "show the stages in which the moves would be made")
 	cmd.Flags().StringVar(&replicas, "replicas", "", "NAMESPACE=N: plan another number of replicas")
-	console.Excludes(cmd, "replicas", "out", "add", "zone", "remove", "replace", "strategy", "steps")
+	terminal.Excludes(cmd, "replicas", "out", "add", "zone", "remove", "replace", "strategy", "steps")
 	return cmd
 }
 
@@ -114,7 +114,7 @@ func (r *planRequest) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringSliceVar(&r.remove, "remove", nil, "nodes to take all slots from, by name")
 	cmd.Flags().StringVar(&r.replace, "replace", "", "OLD=NEW: give all slots of a node to a spare")
 	cmd.Flags().StringVar(&r.strategy, "strategy", "even", "even, weighted or split")
-	console.Excludes(cmd, "replace", "add", "remove", "strategy")
+	terminal.Excludes(cmd, "replace", "add", "remove", "strategy")
 }
 
 // planFormat is the version of the document that a plan is.
@@ -189,7 +189,7 @@ func newPlanDoc(t *topology.Topology, p *placement.Plan, holds ringUse, violatio
 		d.EstimatedMs = new(p.Takes.Milliseconds())
 	}
 	refs := map[uint64]nodeRef{}
-	slices.SortFunc(d.Nodes, func(a, b placement.PlannedNode) int { return console.CompareNames(a.Name, b.Name) })
+	slices.SortFunc(d.Nodes, func(a, b placement.PlannedNode) int { return terminal.CompareNames(a.Name, b.Name) })
 	for _, n := range d.Nodes {
 		refs[n.ID] = nodeRef{Node: n.Name}
 		if n.Exists {
@@ -207,8 +207,8 @@ func newPlanDoc(t *topology.Topology, p *placement.Plan, holds ringUse, violatio
 			d.Vnodes++
 		}
 	}
-	slices.SortFunc(d.Forced, console.CompareNames)
-	slices.SortStableFunc(d.Nodes, func(a, b placement.PlannedNode) int { return console.CompareNames(a.Zone, b.Zone) })
+	slices.SortFunc(d.Forced, terminal.CompareNames)
+	slices.SortStableFunc(d.Nodes, func(a, b placement.PlannedNode) int { return terminal.CompareNames(a.Zone, b.Zone) })
 	for _, n := range d.Nodes {
 		if len(d.Zones) == 0 || d.Zones[len(d.Zones)-1].Zone != n.Zone {
 			d.Zones = append(d.Zones, zoneDoc{Zone: n.Zone})
@@ -231,7 +231,7 @@ func (u ringUse) strained(n placement.PlannedNode) []string {
 		return []string{fmt.Sprintf("%s does not answer: what moves there waits until it does", n.Name)}
 	case use.available > 0 && n.ReceivesBytes > use.available:
 		return []string{fmt.Sprintf("%s would take in about %s, and its disk has %s free",
-			n.Name, console.SizeText(n.ReceivesBytes), console.SizeText(use.available))}
+			n.Name, terminal.SizeText(n.ReceivesBytes), terminal.SizeText(use.available))}
 	}
 	return nil
 }
@@ -265,9 +265,9 @@ func (u ringUse) weighable(t *topology.Topology) error {
 			silent = append(silent, t.NodeName(n))
 		}
 	}
-	slices.SortFunc(silent, console.CompareNames)
-	return fault.Errorf(codes.Unavailable, "USE_UNKNOWN", "--strategy weighted needs to know what every vnode holds, "+
-		"and no node says so for %s: start %s, or use --strategy even", console.Plural(unknown, "vnode"), strings.Join(silent, ", "))
+	slices.SortFunc(silent, terminal.CompareNames)
+	return kverror.Errorf(codes.Unavailable, "USE_UNKNOWN", "--strategy weighted needs to know what every vnode holds, "+
+		"and no node says so for %s: start %s, or use --strategy even", terminal.Plural(unknown, "vnode"), strings.Join(silent, ", "))
 }
 
 // tooFewNodesError is the error of a plan that would leave fewer nodes than a namespace needs.
@@ -293,7 +293,7 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 		return nil, tooFewNodesError{tooFewNodes(t, few.Nodes), few.Nodes}
 	}
 	if err != nil {
-		return nil, console.UsageError{Err: err}
+		return nil, terminal.UsageError{Err: err}
 	}
 	worse, better := crowded(t, p)
 	d := newPlanDoc(t, p, holds, worse)
@@ -312,14 +312,14 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 // change returns what the flags ask for.
 func (r *planRequest) change(t *topology.Topology) (*placement.Change, error) {
 	if !slices.Contains([]string{placement.StrategyEven, placement.StrategyWeighted, placement.StrategySplit}, r.strategy) {
-		return nil, console.Usagef("there is no strategy %q: use even, weighted or split", r.strategy)
+		return nil, terminal.Usagef("there is no strategy %q: use even, weighted or split", r.strategy)
 	}
 	c := &placement.Change{Strategy: r.strategy, Zone: r.zone, Leave: r.leave}
 	remove, add := r.remove, r.add
 	if r.replace != "" {
 		old, spare, ok := strings.Cut(r.replace, "=")
 		if !ok {
-			return nil, console.Usagef("--replace %s: want OLD=NEW", r.replace)
+			return nil, terminal.Usagef("--replace %s: want OLD=NEW", r.replace)
 		}
 		remove, add = []string{old}, spare
 		c.Strategy = placement.StrategyReplace
@@ -334,7 +334,7 @@ func (r *planRequest) change(t *topology.Topology) (*placement.Change, error) {
 		return c, err
 	}
 	if c.More < 0 || c.More > maxAdded {
-		return nil, console.Usagef("--add %d: want names, or a number up to %d", c.More, maxAdded)
+		return nil, terminal.Usagef("--add %d: want names, or a number up to %d", c.More, maxAdded)
 	}
 	return c, nil
 }
@@ -345,12 +345,12 @@ const maxAdded = 1000
 // find returns the incarnations of nodes by their names.
 func (r *planRequest) find(t *topology.Topology, names []string) (out []uint64, _ error) {
 	for _, name := range names {
-		n, err := reach.ResolveNode(t, strings.TrimSpace(name))
+		n, err := connect.ResolveNode(t, strings.TrimSpace(name))
 		if err != nil {
 			return nil, err
 		}
 		if n.Role == topology.Reporting && r.kind != "decommission" {
-			return nil, console.Usagef("%[1]s is a reporting node and has no slots: to move its copies to other reporting nodes, "+
+			return nil, terminal.Usagef("%[1]s is a reporting node and has no slots: to move its copies to other reporting nodes, "+
 				"use kvctl node drain %[1]s or kvctl node decommission %[1]s", n.Name)
 		}
 		out = append(out, n.Incarnation)

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -65,7 +65,7 @@ func TestPlanStages(t *testing.T) {
 				t.Errorf("stage %+v", s)
 			}
 		}
-		if most := agreed.MovesPerNode; moves != len(d.Moves) || len(d.Stages) < 192/most/2 || d.Stages[0].Moves < most {
+		if most := clusterstate.MovesPerNode; moves != len(d.Moves) || len(d.Stages) < 192/most/2 || d.Stages[0].Moves < most {
 			t.Errorf("--add %s: %d moves in %d stages", r.add, moves, len(d.Stages))
 		}
 		var b strings.Builder

@@ -7,9 +7,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -30,20 +30,20 @@ func planReplicas(t *topology.Topology, asked string, holds ringUse) (*replicasD
 	name, text, _ := strings.Cut(asked, "=")
 	n, err := strconv.Atoi(text)
 	if err != nil || n < 1 || n > quorum.MaxN {
-		return nil, console.Usagef("--replicas %s: want NAMESPACE=N, N from 1 to %d", asked, quorum.MaxN)
+		return nil, terminal.Usagef("--replicas %s: want NAMESPACE=N, N from 1 to %d", asked, quorum.MaxN)
 	}
-	ns, err := reach.NamespaceOf(t, name)
+	ns, err := connect.NamespaceOf(t, name)
 	switch {
 	case err != nil:
 		return nil, err
 	case ns.AlsoN != 0:
 		return nil, fmt.Errorf("namespace %s is being changed: see kvctl operation ls", name)
 	case n == ns.N:
-		return nil, console.Usagef("--replicas %s: namespace %s has N=%d already", asked, name, n)
+		return nil, terminal.Usagef("--replicas %s: namespace %s has N=%d already", asked, name, n)
 	}
 	p, err := placement.PlanReplicas(t, ns, n, holds.holdings(t))
 	if few, ok := errors.AsType[*placement.TooFewNodesError](err); ok {
-		return nil, console.Usagef("N=%d needs %d nodes with slots, there are %d: start some, and give them slots with kvctl ring apply --add",
+		return nil, terminal.Usagef("N=%d needs %d nodes with slots, there are %d: start some, and give them slots with kvctl ring apply --add",
 			n, n, few.Nodes)
 	}
 	if err != nil {
@@ -52,16 +52,16 @@ func planReplicas(t *topology.Topology, asked string, holds ringUse) (*replicasD
 	var worse []string
 	if c := p.Crowded[0]; c.After > c.Before {
 		worse = append(worse, fmt.Sprintf("two replicas would share a zone in %d of %s, now in %d",
-			c.After, console.Plural(len(t.Ring), "vnode"), c.Before))
+			c.After, terminal.Plural(len(t.Ring), "vnode"), c.Before))
 	}
 	d := &replicasDoc{newPlanDoc(t, p, holds, worse), name, ns.N, n}
-	d.Kind, d.Strategy = agreed.KindReplicas, "widen"
+	d.Kind, d.Strategy = clusterstate.KindReplicas, "widen"
 	d.Title = fmt.Sprintf("N of namespace %s from %d to %d", name, ns.N, n)
 	return d, nil
 }
 
 func (d *replicasDoc) write(w io.Writer) {
-	tab := console.NewTable("NODE", "ZONE", ">SLOTS", ">THEN", ">COPIES")
+	tab := terminal.NewTable("NODE", "ZONE", ">SLOTS", ">THEN", ">COPIES")
 	copies := map[string]int{}
 	for _, m := range d.Moves {
 		copies[m.To.Node]++
@@ -72,7 +72,7 @@ func (d *replicasDoc) write(w io.Writer) {
 	tab.Write(w)
 	fmt.Fprintf(w, "\nmax/mean %.2f, then %.2f\n", d.Before.MaxOverMean, d.After.MaxOverMean)
 	if d.N > d.FromN {
-		fmt.Fprintf(w, "%s: %s of vnodes would be made\n", d.Title, console.Plural(len(d.Moves), "replica"))
+		fmt.Fprintf(w, "%s: %s of vnodes would be made\n", d.Title, terminal.Plural(len(d.Moves), "replica"))
 		d.writeCost(w)
 	} else {
 		fmt.Fprintf(w, "%s: nothing is copied but what a remaining replica lacks\n", d.Title)

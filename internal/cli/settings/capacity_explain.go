@@ -5,14 +5,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-func CapacityExplain(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func CapacityExplain(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "explain", Short: "Say how many nodes are wanted, and why",
 		Long: `Says how many nodes the orchestrators want, which load is the reason, and what delays the launch or
@@ -28,7 +28,7 @@ the end of nodes.`,
 	}
 }
 
-func CapacityHistory(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func CapacityHistory(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var limit int
 	cmd := &cobra.Command{
 		Use: "history", Short: "Show decisions on the number of nodes, and their results",

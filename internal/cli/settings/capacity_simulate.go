@@ -13,11 +13,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -41,7 +41,7 @@ var ruleFlags = []struct{ flag, rule string }{
 	{"scale-down-cooldown", "scale_down_cooldown"},
 }
 
-func CapacitySimulate(term *console.Terminal, _ *reach.Connection) *cobra.Command {
+func CapacitySimulate(term *terminal.Terminal, _ *connect.Connection) *cobra.Command {
 	var f simulateFlags
 	cmd := &cobra.Command{
 		Use:   "simulate",
@@ -71,10 +71,10 @@ the mean. A node takes --launch-time to register, and --move-time to join or lea
 			}
 			run, err := capacity.Simulate(rules, curve, f.Options)
 			if err != nil {
-				return console.UsageError{Err: err}
+				return terminal.UsageError{Err: err}
 			}
 			return term.Print(struct {
-				Rules console.Object `json:"auto_scaling_group"`
+				Rules terminal.Object `json:"auto_scaling_group"`
 				*capacity.Run
 			}{view.RulesDoc(rules), run}, func(w io.Writer) { fmt.Fprint(w, run.Draw(rules, f.width)) })
 		},
@@ -90,16 +90,16 @@ the mean. A node takes --launch-time to register, and --move-time to join or lea
 		l.String(r.flag, defaults[groupSetting(r.rule)], r.rule)
 	}
 	l.IntVar(&f.Nodes, "nodes", 0, "nodes at the start (default: as many as the load needs)")
-	l.Var(&console.Value[time.Duration]{Target: &f.LaunchTime, Kind: "duration", Text: f.LaunchTime.String(), Parse: spelling.Duration},
+	l.Var(&terminal.Value[time.Duration]{Target: &f.LaunchTime, Kind: "duration", Text: f.LaunchTime.String(), Parse: parse.Duration},
 		"launch-time", "time until a launched node registers")
-	l.Var(&console.Value[time.Duration]{Target: &f.MoveTime, Kind: "duration", Text: f.MoveTime.String(), Parse: spelling.Duration},
+	l.Var(&terminal.Value[time.Duration]{Target: &f.MoveTime, Kind: "duration", Text: f.MoveTime.String(), Parse: parse.Duration},
 		"move-time", "time until a node has joined the ring, or left it")
 	l.Float64Var(&f.Skew, "skew", f.Skew, "load of the busiest node over the mean, 1 or more")
 	l.Float64Var(&f.HotSpot, "hot-spot", 0, "load that stays on one node, however many there are")
-	l.Var(&console.Value[float64]{Target: &f.DiskBytes, Kind: "float", Text: fmt.Sprint(f.DiskBytes), Parse: simulatedBytes},
+	l.Var(&terminal.Value[float64]{Target: &f.DiskBytes, Kind: "float", Text: fmt.Sprint(f.DiskBytes), Parse: simulatedBytes},
 		"disk-bytes", "size of a node's disk, in bytes or as 2TB")
-	l.Var(&console.Value[float64]{Target: &f.DataBytes, Kind: "float", Text: "", Parse: simulatedBytes}, "data-bytes", "what all nodes hold at the start, replicas included")
-	l.Var(&console.Value[float64]{Target: &f.GrowthBytesPerSecond, Kind: "float", Text: "", Parse: simulatedBytes}, "growth-bytes", "by how much that grows each second")
+	l.Var(&terminal.Value[float64]{Target: &f.DataBytes, Kind: "float", Text: "", Parse: simulatedBytes}, "data-bytes", "what all nodes hold at the start, replicas included")
+	l.Var(&terminal.Value[float64]{Target: &f.GrowthBytesPerSecond, Kind: "float", Text: "", Parse: simulatedBytes}, "growth-bytes", "by how much that grows each second")
 	l.Uint32Var(&f.vnodes, "vnodes", 256, "vnodes of the ring, which limit max_capacity")
 	l.IntVar(&f.replicas, "replicas", 3, "the largest N in use, which limits min_capacity")
 	l.IntVar(&f.width, "width", 80, "columns of the drawing, 40 or more")
@@ -111,16 +111,16 @@ func simulatedBytes(s string) (float64, error) {
 	if f, err := strconv.ParseFloat(s, 64); err == nil {
 		return f, nil
 	}
-	n, err := spelling.Size(s)
+	n, err := parse.Size(s)
 	return float64(n), err
 }
 
 func groupSetting(rule string) string { return topology.SettingGroup + "." + rule }
 
 // simulatedRules returns what the file and the flags ask for, checked as the cluster would.
-func simulatedRules(term *console.Terminal, cmd *cobra.Command, f simulateFlags) (capacity.Rules, error) {
+func simulatedRules(term *terminal.Terminal, cmd *cobra.Command, f simulateFlags) (capacity.Rules, error) {
 	if f.vnodes < 1 || f.replicas < 1 {
-		return capacity.Rules{}, console.Usagef("--vnodes %d, --replicas %d: want 1 or more", f.vnodes, f.replicas)
+		return capacity.Rules{}, terminal.Usagef("--vnodes %d, --replicas %d: want 1 or more", f.vnodes, f.replicas)
 	}
 	values := map[string]string{groupSetting("min_capacity"): fmt.Sprint(topology.DefaultGroup().MinCapacity)}
 	if f.file != "" {
@@ -129,7 +129,7 @@ func simulatedRules(term *console.Terminal, cmd *cobra.Command, f simulateFlags)
 			return capacity.Rules{}, err
 		}
 		if file[topology.SettingGroup] == topology.NoGroup {
-			return capacity.Rules{}, console.Usagef("%s: there are no rules in it, as %s is %s", f.file, topology.SettingGroup, topology.NoGroup)
+			return capacity.Rules{}, terminal.Usagef("%s: there are no rules in it, as %s is %s", f.file, topology.SettingGroup, topology.NoGroup)
 		}
 		maps.Copy(values, file)
 	}
@@ -140,11 +140,11 @@ func simulatedRules(term *console.Terminal, cmd *cobra.Command, f simulateFlags)
 	}
 	settings, err := topology.DefaultSettings().With(values)
 	if err != nil {
-		return capacity.Rules{}, console.UsageError{Err: err}
+		return capacity.Rules{}, terminal.UsageError{Err: err}
 	}
 	rules := capacity.Rules(settings.AutoScalingGroup)
 	if err := rules.ValidateFor(f.vnodes, f.replicas); err != nil {
-		return rules, console.UsageError{Err: err}
+		return rules, terminal.UsageError{Err: err}
 	}
 	return rules, nil
 }
@@ -157,12 +157,12 @@ func (f *simulateFlags) load() (capacity.Curve, error) {
 	}
 	file, err := os.Open(f.curve)
 	if err != nil {
-		return nil, console.Usagef("--curve: %v; want a CSV file, or one of %s", err, strings.Join(capacity.Names(), ", "))
+		return nil, terminal.Usagef("--curve: %v; want a CSV file, or one of %s", err, strings.Join(capacity.Names(), ", "))
 	}
 	defer file.Close()
 	curve, err := capacity.ParseCurve(file)
 	if err != nil {
-		return nil, console.Usagef("--curve %s: %v", f.curve, err)
+		return nil, terminal.Usagef("--curve %s: %v", f.curve, err)
 	}
 	if f.peak > 0 {
 		most := slices.MaxFunc(curve, func(a, b capacity.Point) int { return cmp.Compare(a.Load, b.Load) }).Load

@@ -5,13 +5,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func CapacityStatus(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func CapacityStatus(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "Show the load of the nodes, and the rules for their number",
 		Long:    "Shows the rules for the number of nodes, the load of each node, and nodes that are being launched.",
@@ -26,7 +26,7 @@ func CapacityStatus(term *console.Terminal, cluster *reach.Connection) *cobra.Co
 	}
 }
 
-func viewCapacity(ctx context.Context, cluster *reach.Connection) (*view.Capacity, error) {
+func viewCapacity(ctx context.Context, cluster *connect.Connection) (*view.Capacity, error) {
 	t, err := cluster.Topology(ctx)
 	if err != nil {
 		return nil, err

@@ -10,8 +10,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -19,12 +19,12 @@ import (
 const maxSettingsFile = 1 << 20
 
 // readSettings reads a YAML file of settings; - is stdin.
-func readSettings(term *console.Terminal, path string) (map[string]string, error) {
+func readSettings(term *terminal.Terminal, path string) (map[string]string, error) {
 	in, name := term.Stdin, "stdin"
 	if path != "-" {
 		f, err := os.Open(path)
 		if err != nil {
-			return nil, console.UsageError{Err: err}
+			return nil, terminal.UsageError{Err: err}
 		}
 		defer f.Close()
 		in, name = f, path
@@ -34,11 +34,11 @@ func readSettings(term *console.Terminal, path string) (map[string]string, error
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
 	if len(b) > maxSettingsFile {
-		return nil, console.Usagef("%s: the file is larger than 1 MiB, the limit for settings", name)
+		return nil, terminal.Usagef("%s: the file is larger than 1 MiB, the limit for settings", name)
 	}
 	values, err := parseSettings(b)
 	if err != nil {
-		return nil, console.Usagef("%s: %w", name, err)
+		return nil, terminal.Usagef("%s: %w", name, err)
 	}
 	return values, nil
 }
@@ -53,9 +53,9 @@ func parseSettings(b []byte) (map[string]string, error) {
 		err = flatten(doc.Content[0], "", values)
 	}
 	if err != nil {
-		return nil, spelling.ExplainYAML(b, err)
+		return nil, parse.ExplainYAML(b, err)
 	}
-	if line := spelling.SecondYAMLDocument(b); line > 0 {
+	if line := parse.SecondYAMLDocument(b); line > 0 {
 		return nil, fmt.Errorf("line %d: settings after a line --- would be ignored: delete that line", line)
 	}
 	if len(values) == 0 {

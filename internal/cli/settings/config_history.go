@@ -10,23 +10,23 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // settingsVersions returns the stored versions of the settings, at least one, oldest first.
-func settingsVersions(ctx context.Context, cluster *reach.Connection) ([]agreed.SettingsVersion, error) {
+func settingsVersions(ctx context.Context, cluster *connect.Connection) ([]clusterstate.SettingsVersion, error) {
 	resp, err := cluster.Leader().ListSettings(ctx, &adminv1.ListSettingsRequest{})
 	if err == nil && len(resp.GetVersions()) == 0 {
 		err = fmt.Errorf("the orchestrators have stored no settings")
 	}
-	return console.Convert(resp.GetVersions(), agreed.SettingsVersionFromProto), err
+	return terminal.Convert(resp.GetVersions(), clusterstate.SettingsVersionFromProto), err
 }
 
-func ConfigHistory(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ConfigHistory(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "history",
 		Short: "Show how the settings changed",
@@ -38,10 +38,10 @@ also shows when the orchestrators corrected the settings of a node.`,
 			if err != nil {
 				return err
 			}
-			docs, tab := []console.Object{}, console.NewTable(">VERSION", ">EPOCH", "WHEN", "WHAT")
+			docs, tab := []terminal.Object{}, terminal.NewTable(">VERSION", ">EPOCH", "WHEN", "WHAT")
 			for _, v := range versions {
-				docs = append(docs, console.Object{
-					"version", v.Settings.Version, "epoch", v.Epoch, "at", console.TimeDoc(v.AtMillis), "what", v.What, "settings", settingsDocOf(v.Settings),
+				docs = append(docs, terminal.Object{
+					"version", v.Settings.Version, "epoch", v.Epoch, "at", terminal.TimeDoc(v.AtMillis), "what", v.What, "settings", settingsDocOf(v.Settings),
 				})
 				tab.Add(v.Settings.Version, topology.EpochString(v.Epoch), time.UnixMilli(v.AtMillis).UTC().Format(time.RFC3339), v.What)
 			}
@@ -50,7 +50,7 @@ also shows when the orchestrators corrected the settings of a node.`,
 	}
 }
 
-func ConfigDiff(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ConfigDiff(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use:   "diff [VERSION [VERSION]]",
@@ -67,7 +67,7 @@ would change with that file.`,
 				return diffVersions(cmd.Context(), term, cluster, args)
 			}
 			if len(args) > 0 {
-				return console.Usagef("VERSION cannot be combined with --file")
+				return terminal.Usagef("VERSION cannot be combined with --file")
 			}
 			values, err := settingValues(term, file, nil)
 			if err != nil {
@@ -84,7 +84,7 @@ would change with that file.`,
 	return cmd
 }
 
-func diffVersions(ctx context.Context, term *console.Terminal, cluster *reach.Connection, args []string) error {
+func diffVersions(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, args []string) error {
 	versions, err := settingsVersions(ctx, cluster)
 	if err != nil {
 		return err
@@ -96,9 +96,9 @@ func diffVersions(ctx context.Context, term *console.Terminal, cluster *reach.Co
 		if err != nil {
 			return err
 		}
-		at := slices.IndexFunc(versions, func(v agreed.SettingsVersion) bool { return v.Settings.Version == asked })
+		at := slices.IndexFunc(versions, func(v clusterstate.SettingsVersion) bool { return v.Settings.Version == asked })
 		if at < 0 {
-			return console.MissingError{What: "settings version", Name: strconv.FormatUint(asked, 10)}
+			return terminal.MissingError{What: "settings version", Name: strconv.FormatUint(asked, 10)}
 		}
 		*side = versions[at].Settings
 	}
@@ -106,9 +106,9 @@ func diffVersions(ctx context.Context, term *console.Terminal, cluster *reach.Co
 }
 
 // printDiff prints the difference between settings. toVersion is 0 for those of a file.
-func printDiff(term *console.Terminal, from, to topology.Settings, toVersion uint64) error {
+func printDiff(term *terminal.Terminal, from, to topology.Settings, toVersion uint64) error {
 	changes := topology.DiffSettings(from, to)
-	return term.Print(console.Object{"from", from.Version, "to", toVersion, "changes", console.Convert(changes, settingChangeDoc)}, func(w io.Writer) {
+	return term.Print(terminal.Object{"from", from.Version, "to", toVersion, "changes", terminal.Convert(changes, settingChangeDoc)}, func(w io.Writer) {
 		name := fmt.Sprintf("version %d", toVersion)
 		if toVersion == 0 {
 			name = "the file"
@@ -123,12 +123,12 @@ func printDiff(term *console.Terminal, from, to topology.Settings, toVersion uin
 }
 
 // settingChangeDoc is a setting before and after a change, as people write it.
-func settingChangeDoc(c topology.SettingChange) console.Object {
-	return console.Object{"key", c.Name, "from", c.From, "to", c.To, "takes_effect", c.Effect}
+func settingChangeDoc(c topology.SettingChange) terminal.Object {
+	return terminal.Object{"key", c.Name, "from", c.From, "to", c.To, "takes_effect", c.Effect}
 }
 
 func writeSettingChanges(w io.Writer, changes []topology.SettingChange) {
-	tab := console.NewTable("SETTING", ">FROM", ">TO", "TAKES EFFECT")
+	tab := terminal.NewTable("SETTING", ">FROM", ">TO", "TAKES EFFECT")
 	for _, c := range changes {
 		tab.Add(c.Name, c.From, c.To, c.Effect)
 	}

@@ -13,10 +13,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -33,7 +33,7 @@ func (f *settingsFlags) add(cmd *cobra.Command) {
 	cmd.Flags().Uint64Var(&f.ifVersion, "if-version", 0, "refuse the change unless the settings are at this version; 0 for any")
 }
 
-func ConfigSet(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ConfigSet(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var f settingsFlags
 	var file string
 	cmd := &cobra.Command{
@@ -80,7 +80,7 @@ force.`,
 	return cmd
 }
 
-func ConfigRollback(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ConfigRollback(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var f settingsFlags
 	cmd := &cobra.Command{
 		Use:     "rollback VERSION",
@@ -100,7 +100,7 @@ func ConfigRollback(term *console.Terminal, cluster *reach.Connection) *cobra.Co
 }
 
 func parseSettingsVersion(s string) (uint64, error) {
-	return console.ParseVersion(s, "the settings", "kvctl config history")
+	return terminal.ParseVersion(s, "the settings", "kvctl config history")
 }
 
 // settingPairs returns keys and values in turn. On the command line they may also be joined, as KEY=VALUE.
@@ -117,7 +117,7 @@ func settingPairs(args []string) (out []string) {
 }
 
 // settingValues returns the values to set by key, from a file and from the command line.
-func settingValues(term *console.Terminal, file string, args []string) (map[string]string, error) {
+func settingValues(term *terminal.Terminal, file string, args []string) (map[string]string, error) {
 	values := map[string]string{}
 	if file != "" {
 		var err error
@@ -127,13 +127,13 @@ func settingValues(term *console.Terminal, file string, args []string) (map[stri
 	}
 	for i := 0; i < len(args); i += 2 {
 		if _, twice := values[args[i]]; twice {
-			return nil, console.Usagef("%s is given twice", args[i])
+			return nil, terminal.Usagef("%s is given twice", args[i])
 		}
 		values[args[i]] = args[i+1]
 	}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		if program := processSettingOf(key); program != "" {
-			return nil, console.Usagef("%s is a setting of each process, not of the cluster: change it in the configuration of %s, and restart that process", key, program)
+			return nil, terminal.Usagef("%s is a setting of each process, not of the cluster: change it in the configuration of %s, and restart that process", key, program)
 		}
 	}
 	return values, nil
@@ -141,17 +141,17 @@ func settingValues(term *console.Terminal, file string, args []string) (map[stri
 
 // settingsUpdate is the answer to a change of the settings.
 type settingsUpdate struct {
-	before, after agreed.SettingsVersion
+	before, after clusterstate.SettingsVersion
 	warnings      []string
 }
 
 // updateSettings has the orchestrators change the settings.
-func updateSettings(ctx context.Context, cluster *reach.Connection, r *adminv1.UpdateSettingsRequest) (settingsUpdate, error) {
+func updateSettings(ctx context.Context, cluster *connect.Connection, r *adminv1.UpdateSettingsRequest) (settingsUpdate, error) {
 	resp, err := cluster.Leader().UpdateSettings(ctx, r)
-	return settingsUpdate{agreed.SettingsVersionFromProto(resp.GetBefore()), agreed.SettingsVersionFromProto(resp.GetAfter()), resp.GetWarnings()}, err
+	return settingsUpdate{clusterstate.SettingsVersionFromProto(resp.GetBefore()), clusterstate.SettingsVersionFromProto(resp.GetAfter()), resp.GetWarnings()}, err
 }
 
-func changeSettings(ctx context.Context, term *console.Terminal, cluster *reach.Connection, r *adminv1.UpdateSettingsRequest, f settingsFlags) error {
+func changeSettings(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, r *adminv1.UpdateSettingsRequest, f settingsFlags) error {
 	r.DryRun, r.IfVersion = f.dryRun, f.ifVersion
 	u, err := updateSettings(ctx, cluster, r)
 	if err != nil {
@@ -171,10 +171,10 @@ func changeSettings(ctx context.Context, term *console.Terminal, cluster *reach.
 	}
 	version, acknowledged, waiting := u.after.Settings.Version, v.NamesOf(follows), v.Pick(late)
 	reason := func(n *view.Node) string { return settingsReason(n, settingsState(n, u.after)) }
-	doc := console.Object{
+	doc := terminal.Object{
 		"version", version, "epoch", u.after.Epoch, "dry_run", f.dryRun, // the epoch is 0 with dry_run
-		"changes", console.Convert(changes, settingChangeDoc), "warnings", u.warnings, "acknowledged", acknowledged,
-		"waiting_for", console.Convert(waiting, func(n *view.Node) console.Object { return console.Object{"name", n.Name, "reason", reason(n)} }),
+		"changes", terminal.Convert(changes, settingChangeDoc), "warnings", u.warnings, "acknowledged", acknowledged,
+		"waiting_for", terminal.Convert(waiting, func(n *view.Node) terminal.Object { return terminal.Object{"name", n.Name, "reason", reason(n)} }),
 	}
 	write := func(w io.Writer) {
 		if len(changes) == 0 {
@@ -198,7 +198,7 @@ func changeSettings(ctx context.Context, term *console.Terminal, cluster *reach.
 		return err
 	}
 	if len(waiting) > 0 || err != nil {
-		return console.ExitCodeError(console.ExitUnavailable)
+		return terminal.ExitCodeError(terminal.ExitUnavailable)
 	}
 	return nil
 }

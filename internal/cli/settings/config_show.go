@@ -6,12 +6,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
-func ConfigShow(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ConfigShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "show", Short: "Show the cluster's settings", Example: "  kvctl config show -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -26,8 +26,8 @@ func ConfigShow(term *console.Terminal, cluster *reach.Connection) *cobra.Comman
 
 // settingsDocOf returns the cluster's settings as a document. The names are those in files, with _ms
 // for durations. auto_scaling_group is null if there is none.
-func settingsDocOf(s topology.Settings) console.Object {
-	doc := console.Object{"version", s.Version}
+func settingsDocOf(s topology.Settings) terminal.Object {
+	doc := terminal.Object{"version", s.Version}
 	for _, k := range topology.SettingKeys() {
 		name, value := k.Name, k.Value(s)
 		if d, ok := value.(time.Duration); ok {
@@ -47,16 +47,16 @@ func settingsDocOf(s topology.Settings) console.Object {
 		case last[0] != group && k.Get(s) == topology.NoGroup:
 			doc = append(doc, group, nil)
 		case last[0] != group:
-			doc = append(doc, group, console.Object{rest, value})
+			doc = append(doc, group, terminal.Object{rest, value})
 		case last[1] != nil:
-			last[1] = append(last[1].(console.Object), rest, value)
+			last[1] = append(last[1].(terminal.Object), rest, value)
 		}
 	}
 	return doc
 }
 
-func settingsTable(s topology.Settings) *console.Table {
-	tab := console.NewTable("SETTING", ">VALUE", "MEANING")
+func settingsTable(s topology.Settings) *terminal.Table {
+	tab := terminal.NewTable("SETTING", ">VALUE", "MEANING")
 	groupSaid := false
 	for _, k := range topology.SettingKeys() {
 		value := k.Get(s)

@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -27,7 +27,7 @@ const (
 
 // settingsState says how a node follows a version of the settings. A node uses them once it has applied
 // their epoch and reports their hash.
-func settingsState(n *view.Node, v agreed.SettingsVersion) string {
+func settingsState(n *view.Node, v clusterstate.SettingsVersion) string {
 	switch {
 	case n.Status.GetSettingsHash() == 0:
 		return unknownSettings // it never answered, or runs an older version
@@ -55,7 +55,7 @@ func settingsReason(n *view.Node, state string) string {
 	return ""
 }
 
-func ConfigStatus(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func ConfigStatus(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
 		Short: "Show which settings each process uses",
@@ -74,12 +74,12 @@ have the same hash.`,
 }
 
 // showSettingsStatus says which process uses which settings.
-func showSettingsStatus(ctx context.Context, term *console.Terminal, cluster *reach.Connection) error {
+func showSettingsStatus(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection) error {
 	v, err := view.Fetch(ctx, cluster)
 	if err != nil {
 		return err
 	}
-	versions := []agreed.SettingsVersion{{Settings: v.Topology.Settings}}
+	versions := []clusterstate.SettingsVersion{{Settings: v.Topology.Settings}}
 	if v.Controlled {
 		if versions, err = settingsVersions(ctx, cluster); err != nil {
 			return err
@@ -90,11 +90,11 @@ func showSettingsStatus(ctx context.Context, term *console.Terminal, cluster *re
 		return err
 	}
 	current, usual := versions[len(versions)-1], usualProcess(nodes)
-	hash, tab := hashText(current.Settings.Hash()), console.NewTable("NAME", ">VERSION", "HASH", "STATE", "PROCESS", "NOTE")
-	doc := console.Object{
+	hash, tab := hashText(current.Settings.Hash()), terminal.NewTable("NAME", ">VERSION", "HASH", "STATE", "PROCESS", "NOTE")
+	doc := terminal.Object{
 		"version", current.Settings.Version, "epoch", current.Epoch, "hash", hash,
-		"nodes", console.Convert(nodes, func(n *view.Node) console.Object { return describeNodeSettings(n, versions, usual, tab) }),
-		"orchestrators", console.Convert(v.Orchestrators, func(o *adminv1.ObservedOrchestrator) console.Object {
+		"nodes", terminal.Convert(nodes, func(n *view.Node) terminal.Object { return describeNodeSettings(n, versions, usual, tab) }),
+		"orchestrators", terminal.Convert(v.Orchestrators, func(o *adminv1.ObservedOrchestrator) terminal.Object {
 			return describeOrchestratorSettings(o, versions, tab)
 		}),
 	}
@@ -105,7 +105,7 @@ func showSettingsStatus(ctx context.Context, term *console.Terminal, cluster *re
 }
 
 // describeNodeSettings returns which settings a node uses as a document, and adds it to a table.
-func describeNodeSettings(n *view.Node, versions []agreed.SettingsVersion, usual uint64, tab *console.Table) console.Object {
+func describeNodeSettings(n *view.Node, versions []clusterstate.SettingsVersion, usual uint64, tab *terminal.Table) terminal.Object {
 	version := uint64(0) // if no stored version has the hash
 	for _, v := range versions {
 		if v.Settings.Hash() == n.Status.GetSettingsHash() {
@@ -123,14 +123,14 @@ func describeNodeSettings(n *view.Node, versions []agreed.SettingsVersion, usual
 		notes = append(notes, "its process is configured in another way than most")
 	}
 	tab.Add(n.Name, versionText(version), cmp.Or(hash, "-"), state, cmp.Or(hashText(process), "-"), strings.Join(notes, "; "))
-	return console.Object{
+	return terminal.Object{
 		"name", n.Name, "incarnation", n.Incarnation, "state", state, "reason", reason, "version", version, "epoch", n.Status.GetEpoch(),
 		"hash", hash, "process_settings_hash", hashText(process), "process_settings_differ", differs,
 	}
 }
 
 // describeOrchestratorSettings is describeNodeSettings for an orchestrator.
-func describeOrchestratorSettings(o *adminv1.ObservedOrchestrator, versions []agreed.SettingsVersion, tab *console.Table) console.Object {
+func describeOrchestratorSettings(o *adminv1.ObservedOrchestrator, versions []clusterstate.SettingsVersion, tab *terminal.Table) terminal.Object {
 	state, epoch, version, hash := unknownSettings, o.GetStatus().GetEpoch(), uint64(0), ""
 	if o.GetReachable() {
 		for _, v := range versions { // the last one that it has applied
@@ -144,7 +144,7 @@ func describeOrchestratorSettings(o *adminv1.ObservedOrchestrator, versions []ag
 		}
 	}
 	tab.Add(o.GetName(), versionText(version), cmp.Or(hash, "-"), state, "-", "")
-	return console.Object{"name", o.GetName(), "state", state, "version", version, "epoch", epoch, "hash", hash}
+	return terminal.Object{"name", o.GetName(), "state", state, "version", version, "epoch", epoch, "hash", hash}
 }
 
 // usualProcess returns the hash of the process configuration that most nodes have, in a tie that of the first

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
@@ -39,12 +39,12 @@ func rulesFile(t *testing.T, text string) string {
 }
 
 // versions returns all versions of the cluster's settings.
-func versions(f *clitest.Cluster) []agreed.SettingsVersion {
+func versions(f *clitest.Cluster) []clusterstate.SettingsVersion {
 	resp, err := f.Control("node1").ListSettings(context.Background(), &adminv1.ListSettingsRequest{})
 	if err != nil {
 		panic(err)
 	}
-	return console.Convert(resp.GetVersions(), agreed.SettingsVersionFromProto)
+	return terminal.Convert(resp.GetVersions(), clusterstate.SettingsVersionFromProto)
 }
 
 func TestConfigSet(t *testing.T) {

@@ -3,14 +3,14 @@ package settings
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func NamespaceCreate(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func NamespaceCreate(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &namespaceFlags{}
 	var conditional, database0 bool
 	cmd := &cobra.Command{
@@ -51,7 +51,7 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
 			if database0 {
 				values := map[string]string{topology.KeyDatabase0: args[0]}
 				if _, err := cluster.Leader().UpdateSettings(cmd.Context(), &adminv1.UpdateSettingsRequest{Values: values}); err != nil {
-					return console.Reworded(err, "namespace %s was created, but is not database 0: %s. Then run kvctl config set %s %[1]s",
+					return terminal.Reworded(err, "namespace %s was created, but is not database 0: %s. Then run kvctl config set %s %[1]s",
 						args[0], err, topology.KeyDatabase0)
 				}
 			}

@@ -5,13 +5,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func NamespaceDrop(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func NamespaceDrop(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return term.AddYes(&cobra.Command{
 		Use:   "drop NAME",
 		Short: "Delete a namespace with all its records",
@@ -29,15 +29,15 @@ first; elsewhere --yes is required. The namespace default cannot be dropped.`,
 				return err
 			}
 			epoch := resp.GetEpoch()
-			return term.PrintLine(console.Object{"name", args[0], "epoch", epoch}, "dropped namespace %s in epoch %s", args[0], topology.EpochString(epoch))
+			return term.PrintLine(terminal.Object{"name", args[0], "epoch", epoch}, "dropped namespace %s in epoch %s", args[0], topology.EpochString(epoch))
 		},
 	})
 }
 
 // confirmDrop has a person type the name of a namespace before it is dropped.
-func confirmDrop(term *console.Terminal, name string) error {
+func confirmDrop(term *terminal.Terminal, name string) error {
 	if !term.CanAsk() {
-		return console.Usagef("--yes is missing: without a terminal nobody can be asked, and namespace %s was not dropped", name)
+		return terminal.Usagef("--yes is missing: without a terminal nobody can be asked, and namespace %s was not dropped", name)
 	}
 	typed, err := term.Ask(fmt.Sprintf("This deletes namespace %s with all its records, and cannot be undone. "+
 		"To confirm, type the name of the namespace: ", name))

@@ -7,14 +7,14 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func NamespaceSet(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func NamespaceSet(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &namespaceFlags{}
 	var ifEpoch uint64
 	var allowEventual, wait bool
@@ -59,7 +59,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 				Name: args[0], Settings: f.settings(cmd), IfChangedEpoch: ifEpoch, AllowEventual: allowEventual,
 			}
 			if proto.Size(r.GetSettings()) == 0 {
-				return console.Usagef("no setting is given: want at least one of --n, --w, --r, --read-repair, --repair-chance, --hints, --ttl, " +
+				return terminal.Usagef("no setting is given: want at least one of --n, --w, --r, --read-repair, --repair-chance, --hints, --ttl, " +
 					"--reporting, --reporting-copies, --reporting-timeout, --audit, --feed, --feed-values")
 			}
 			resp, err := cluster.Leader().UpdateNamespace(cmd.Context(), r)
@@ -83,7 +83,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 }
 
 // warnNoReporting says how to get a reporting node if there is none.
-func warnNoReporting(ctx context.Context, term *console.Terminal, cluster *reach.Connection) {
+func warnNoReporting(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection) {
 	t, err := cluster.Topology(ctx)
 	if err == nil && !slices.ContainsFunc(t.Nodes, func(n topology.Node) bool { return n.Role == topology.Reporting }) {
 		term.Warn("there is no reporting node for the copies yet: " +

@@ -8,9 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -38,24 +38,24 @@ type namespaceFlags struct {
 
 func (f *namespaceFlags) add(cmd *cobra.Command) {
 	l := cmd.Flags()
-	l.Var(console.CountFlag(&f.n, 1, quorum.MaxN), "n",
+	l.Var(terminal.CountFlag(&f.n, 1, quorum.MaxN), "n",
 		fmt.Sprintf("replicas of each key, 1 to %d, and not more than there are data nodes in the ring", quorum.MaxN))
-	l.Var(console.QuorumFlag(&f.w), "w", "default write quorum: "+console.QuorumWords)
-	l.Var(console.QuorumFlag(&f.r), "r", "default read quorum: "+console.QuorumWords)
-	l.Var(console.RepairFlag(&f.repair), "read-repair", "what reads do about stale replicas: blocking, async or off")
-	l.Var(console.ChanceFlag(&f.chance), "repair-chance", "chance that a read also compares the replicas beyond R, as 10% or 0.1")
-	l.Var(console.OnOffFlag(&f.hints), "hints", "keep records for replicas that are down: on or off")
-	l.Var(console.DurationFlag(&f.ttl, 0, 0), "ttl", "default time to live: 500ms, 30m, 12h, 7d; 0 for no limit")
-	l.Var(console.Parsed(&f.reporting, "policy", topology.ParseReportingPolicy), "reporting",
+	l.Var(terminal.QuorumFlag(&f.w), "w", "default write quorum: "+terminal.QuorumWords)
+	l.Var(terminal.QuorumFlag(&f.r), "r", "default read quorum: "+terminal.QuorumWords)
+	l.Var(terminal.RepairFlag(&f.repair), "read-repair", "what reads do about stale replicas: blocking, async or off")
+	l.Var(terminal.ChanceFlag(&f.chance), "repair-chance", "chance that a read also compares the replicas beyond R, as 10% or 0.1")
+	l.Var(terminal.OnOffFlag(&f.hints), "hints", "keep records for replicas that are down: on or off")
+	l.Var(terminal.DurationFlag(&f.ttl, 0, 0), "ttl", "default time to live: 500ms, 30m, 12h, 7d; 0 for no limit")
+	l.Var(terminal.Parsed(&f.reporting, "policy", topology.ParseReportingPolicy), "reporting",
 		"copies for reports, and whether writes wait for them: block, degrade, best_effort or off")
-	l.Var(console.CountFlag(&f.reportingCopies, 1, topology.MaxReportingCopies), "reporting-copies",
+	l.Var(terminal.CountFlag(&f.reportingCopies, 1, topology.MaxReportingCopies), "reporting-copies",
 		fmt.Sprintf("copies of each key for reports, 1 to %d, each on another reporting node", topology.MaxReportingCopies))
-	l.Var(console.DurationFlag(&f.reportingTimeout, 0, topology.MinReportingTimeout), "reporting-timeout",
+	l.Var(terminal.DurationFlag(&f.reportingTimeout, 0, topology.MinReportingTimeout), "reporting-timeout",
 		fmt.Sprintf("how long a write waits for a copy before degrade evicts it, %s to %s",
 			topology.MinReportingTimeout, topology.MaxReportingTimeout))
-	l.Var(console.Parsed(&f.audit, "mode", topology.ParseAuditMode), "audit",
+	l.Var(terminal.Parsed(&f.audit, "mode", topology.ParseAuditMode), "audit",
 		"requests for records that the audit logs of the nodes contain: off, writes or all")
-	l.Var(console.Parsed(&f.feed, "duration|off", parseFeed), "feed", "how long changes are kept for kvctl watch: 30m, 24h, 7d, or off")
+	l.Var(terminal.Parsed(&f.feed, "duration|off", parseFeed), "feed", "how long changes are kept for kvctl watch: 30m, 24h, 7d, or off")
 	l.BoolVar(&f.feedValues, "feed-values", true, "keep the values of changes; with --feed-values=false only their keys")
 }
 
@@ -64,7 +64,7 @@ func parseFeed(s string) (time.Duration, error) {
 	if s == "off" {
 		return 0, nil
 	}
-	d, err := console.ParseDuration(s)
+	d, err := terminal.ParseDuration(s)
 	if err != nil || d < 0 {
 		return 0, errors.New("want how long changes are kept, such as 24h or 7d, or off")
 	}
@@ -98,7 +98,7 @@ func (f *namespaceFlags) settings(cmd *cobra.Command) *adminv1.NamespaceSettings
 
 // printChanged prints a namespace after a change, and the operation that the change started, if any. Warnings
 // go to stderr.
-func printChanged(term *console.Terminal, done string, pb *topologyv1.Namespace, epoch uint64, warnings []string, op *topologyv1.Operation) error {
+func printChanged(term *terminal.Terminal, done string, pb *topologyv1.Namespace, epoch uint64, warnings []string, op *topologyv1.Operation) error {
 	ns, err := topology.NamespaceFromProto(pb)
 	if err != nil {
 		return err
@@ -109,12 +109,12 @@ func printChanged(term *console.Terminal, done string, pb *topologyv1.Namespace,
 	doc := append(view.NamespaceDoc(&ns), "epoch", epoch, "warnings", warnings, "operation,omitempty", op.GetId())
 	return term.Print(doc, func(w io.Writer) {
 		fmt.Fprintf(w, "%s namespace %s in epoch %s\n\n", done, ns.Name, topology.EpochString(epoch))
-		console.Fields(w, namespaceFields(&ns)...)
+		terminal.Fields(w, namespaceFields(&ns)...)
 		if op == nil {
 			return
 		}
 		what := fmt.Sprintf("N from %d to %d", op.GetFromN(), op.GetTargetN())
-		if op.GetKind() == agreed.KindQuorums {
+		if op.GetKind() == clusterstate.KindQuorums {
 			what = fmt.Sprintf("W and R from %s and %s to %s and %s",
 				op.GetFromWriteQuorum(), op.GetFromReadQuorum(), op.GetTargetWriteQuorum(), op.GetTargetReadQuorum())
 		}

@@ -6,14 +6,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func NamespaceLs(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func NamespaceLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the namespaces", Example: "  kvctl namespace ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -26,7 +26,7 @@ func NamespaceLs(term *console.Terminal, cluster *reach.Connection) *cobra.Comma
 	}
 }
 
-func NamespaceShow(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func NamespaceShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "show NAME", Short: "Show the settings of a namespace, and how they changed", Example: "  kvctl namespace show orders",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -34,14 +34,14 @@ func NamespaceShow(term *console.Terminal, cluster *reach.Connection) *cobra.Com
 			if err != nil {
 				return err
 			}
-			ns, err := reach.NamespaceOf(t, args[0])
+			ns, err := connect.NamespaceOf(t, args[0])
 			if err != nil {
 				return err
 			}
 			changes := view.HistoryOrWarning(cmd.Context(), term, cluster, &adminv1.ListChangesRequest{Subject: "namespace", Name: args[0]})
-			doc := append(view.NamespaceDoc(ns), "history", console.Convert(changes, console.ChangeDoc))
+			doc := append(view.NamespaceDoc(ns), "history", terminal.Convert(changes, terminal.ChangeDoc))
 			return term.Print(doc, func(w io.Writer) {
-				console.Fields(w, namespaceFields(ns)...)
+				terminal.Fields(w, namespaceFields(ns)...)
 				view.WriteHistory(w, changes)
 			})
 		},
@@ -50,22 +50,22 @@ func NamespaceShow(term *console.Terminal, cluster *reach.Connection) *cobra.Com
 
 // namespaceFields are a namespace's settings, for fields.
 func namespaceFields(ns *topology.Namespace) []string {
-	replicas := console.Plural(ns.N, "replica") + " of each key"
+	replicas := terminal.Plural(ns.N, "replica") + " of each key"
 	if ns.AlsoN > 0 && ns.AlsoN != ns.N {
 		replicas += fmt.Sprintf("; N is changing, and writes also need the quorums of N=%d", ns.AlsoN)
 	}
-	writes := console.QuorumText(ns.W, ns.N) + " must have a write before it is acknowledged"
+	writes := terminal.QuorumText(ns.W, ns.N) + " must have a write before it is acknowledged"
 	if !ns.AlsoW.IsZero() {
-		writes += fmt.Sprintf("; W and R are changing, and writes also need W=%s", console.QuorumText(ns.AlsoW, ns.N))
+		writes += fmt.Sprintf("; W and R are changing, and writes also need W=%s", terminal.QuorumText(ns.AlsoW, ns.N))
 	}
 	out := []string{
 		"name", ns.Name,
 		"N", replicas,
 		"W", writes,
-		"R", console.QuorumText(ns.R, ns.N) + " must answer a read",
+		"R", terminal.QuorumText(ns.R, ns.N) + " must answer a read",
 		"reads are", view.ReadsText(ns),
 		"read repair", fmt.Sprintf("%s, chance %s", ns.ReadRepair, view.ChanceText(ns.RepairChance)),
-		"hints", console.OnOff(ns.Hints),
+		"hints", terminal.OnOff(ns.Hints),
 		"TTL", view.TTLText(ns.TTL),
 		"reporting", ns.Reporting.String(),
 		"audit", ns.Audit.String(),
@@ -83,7 +83,7 @@ func feedText(f topology.Feed) string {
 	case !f.On():
 		return "off"
 	case f.KeysOnly:
-		return "changes are kept for " + console.DurationText(f.Keep) + ", without their values"
+		return "changes are kept for " + terminal.DurationText(f.Keep) + ", without their values"
 	}
-	return "changes are kept for " + console.DurationText(f.Keep) + ", with their values"
+	return "changes are kept for " + terminal.DurationText(f.Keep) + ", with their values"
 }

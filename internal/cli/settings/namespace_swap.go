@@ -3,13 +3,13 @@ package settings
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func NamespaceSwap(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func NamespaceSwap(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "swap NAME OTHER",
 		Short: "Have two namespaces change places",
@@ -22,7 +22,7 @@ and settings of OTHER. The rights of users stay with the names. Do it again to g
 				return err
 			}
 			epoch := resp.GetEpoch()
-			return term.PrintLine(console.Object{"names", args, "epoch", epoch},
+			return term.PrintLine(terminal.Object{"names", args, "epoch", epoch},
 				"%s and %s have changed places in epoch %s", args[0], args[1], topology.EpochString(epoch))
 		},
 	}

@@ -15,9 +15,9 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -39,7 +39,7 @@ type Cluster struct {
 	Controlled bool
 	// Conditions are what the orchestrators report as long as it holds, such as missing redundancy.
 	Conditions []*topologyv1.Condition
-	Losses     []agreed.Loss
+	Losses     []clusterstate.Loss
 	heldBack   []uint64
 }
 
@@ -91,23 +91,23 @@ func (v *Cluster) Pick(keep func(*Node) bool) (out []*Node) {
 
 // NamesOf returns the names of the nodes that keep accepts.
 func (v *Cluster) NamesOf(keep func(*Node) bool) []string {
-	return console.Convert(v.Pick(keep), func(n *Node) string { return n.Name })
+	return terminal.Convert(v.Pick(keep), func(n *Node) string { return n.Name })
 }
 
 func (v *Cluster) All() []*Node { return v.Pick(func(*Node) bool { return true }) }
 
-// AskNodes asks nodes directly for their status, all in parallel. Unlike reach.AskAll, it notices addresses that refuse
+// AskNodes asks nodes directly for their status, all in parallel. Unlike connect.AskAll, it notices addresses that refuse
 // connections, because those nodes are down. A node that does not answer proves nothing: its address may not be
 // reachable from here.
-func AskNodes(ctx context.Context, c *reach.Connection, nodes []*Node) error {
-	return c.AtOnce(ctx, min(c.Timeout, reach.ConnectTimeout), len(nodes), func(ctx context.Context, ways *rpc.Ways, i int) {
+func AskNodes(ctx context.Context, c *connect.Connection, nodes []*Node) error {
+	return c.AtOnce(ctx, min(c.Timeout, connect.ConnectTimeout), len(nodes), func(ctx context.Context, ways *rpc.Ways, i int) {
 		nodes[i].ask(ctx, ways, c.ClusterID)
 	})
 }
 
 func (n *Node) ask(ctx context.Context, ways *rpc.Ways, clusterID string) {
 	if n.Knock(ctx, ways.Transport().Dial) {
-		s, _ := reach.AskAt(ctx, ways, clusterID, n.Address, AskStatus)
+		s, _ := connect.AskAt(ctx, ways, clusterID, n.Address, AskStatus)
 		n.Told(s)
 	}
 }
@@ -244,7 +244,7 @@ func FillingText(st *adminv1.NodeStatus) string {
 
 // FetchFresh is Fetch, but asks nodes directly that were starting when the orchestrators last checked them: they may be
 // serving by now.
-func FetchFresh(ctx context.Context, c *reach.Connection) (*Cluster, error) {
+func FetchFresh(ctx context.Context, c *connect.Connection) (*Cluster, error) {
 	v, err := Fetch(ctx, c)
 	if err != nil {
 		return nil, err
@@ -253,7 +253,7 @@ func FetchFresh(ctx context.Context, c *reach.Connection) (*Cluster, error) {
 }
 
 // Fetch asks the cluster for its state.
-func Fetch(ctx context.Context, c *reach.Connection) (*Cluster, error) {
+func Fetch(ctx context.Context, c *connect.Connection) (*Cluster, error) {
 	resp, err := c.Leader().GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{})
 	if err != nil {
 		return nil, err
@@ -271,7 +271,7 @@ func ClusterOf(resp *adminv1.GetClusterStatusResponse) (*Cluster, error) {
 	v := &Cluster{
 		Topology: t, Slots: t.SlotCounts(quorum.MaxN), Orchestrators: resp.GetOrchestrators(),
 		AnsweredBy: resp.GetAnsweredBy(), Controlled: resp.GetControlPlaneAvailable(),
-		Conditions: resp.GetConditions(), Losses: console.Convert(resp.GetLosses(), agreed.LossFromProto), heldBack: resp.GetHeldBack(),
+		Conditions: resp.GetConditions(), Losses: terminal.Convert(resp.GetLosses(), clusterstate.LossFromProto), heldBack: resp.GetHeldBack(),
 	}
 	observed := map[uint64]*adminv1.ObservedNode{}
 	for _, o := range resp.GetNodes() {
@@ -283,11 +283,11 @@ func ClusterOf(resp *adminv1.GetClusterStatusResponse) (*Cluster, error) {
 		v.Nodes = append(v.Nodes, Node{
 			Node: n, health: o.GetHealth().GetState(), reason: o.GetHealth().GetReason(),
 			sinceMs: sinceMillis(o.GetHealth(), resp.GetFound()), Gossip: o.GetGossip(), Checks: o.GetChecks(),
-			Status: o.GetStatus(), Age: console.Millis(o.GetAgeMs()),
+			Status: o.GetStatus(), Age: terminal.Millis(o.GetAgeMs()),
 		})
 	}
 	slices.SortFunc(v.Nodes, func(a, b Node) int {
-		return cmp.Or(console.CompareNames(a.Name, b.Name), cmp.Compare(a.Incarnation, b.Incarnation))
+		return cmp.Or(terminal.CompareNames(a.Name, b.Name), cmp.Compare(a.Incarnation, b.Incarnation))
 	})
 	return v, nil
 }
@@ -308,7 +308,7 @@ func CopiesOn(t *topology.Topology, incarnation uint64) (n int) {
 func (n *Node) HealthLine() string {
 	text := n.HealthText()
 	if n.sinceMs > 0 {
-		text += " since " + console.LocalTime(n.sinceMs)
+		text += " since " + terminal.LocalTime(n.sinceMs)
 	}
 	if n.reason != "" {
 		text += ": " + n.reason

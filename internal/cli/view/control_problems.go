@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -29,7 +29,7 @@ func (v *Cluster) ControlProblems() []string {
 	if !v.someOrchestrator() {
 		return append(out, noOrchestrator)
 	}
-	out = append(out, reach.NoLeader+" with their data. If a majority of them is lost with its disks, run kvctl recover")
+	out = append(out, connect.NoLeader+" with their data. If a majority of them is lost with its disks, run kvctl recover")
 	for _, o := range v.Orchestrators {
 		switch {
 		case !o.GetReachable():
@@ -54,10 +54,10 @@ const ElectionTime = 5 * time.Second
 func (v *Cluster) Electing() bool { return !v.Controlled && v.someOrchestrator() }
 
 // FetchSettled is Fetch, but waits for the end of an election.
-func FetchSettled(ctx context.Context, c *reach.Connection) (*Cluster, error) {
+func FetchSettled(ctx context.Context, c *connect.Connection) (*Cluster, error) {
 	for deadline := time.Now().Add(min(ElectionTime, c.Timeout)); ; {
 		v, err := Fetch(ctx, c)
-		if err != nil || !v.Electing() || time.Now().After(deadline) || !console.Sleep(ctx, 500*time.Millisecond) {
+		if err != nil || !v.Electing() || time.Now().After(deadline) || !terminal.Sleep(ctx, 500*time.Millisecond) {
 			return v, err
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -19,13 +19,13 @@ const LimitWords = "number of events to show, the newest ones; 0 for all that ar
 
 func CheckLimit(limit int) error {
 	if limit < 0 {
-		return console.Usagef("--limit %d: want 0 (all) or more", limit)
+		return terminal.Usagef("--limit %d: want 0 (all) or more", limit)
 	}
 	return nil
 }
 
 // History returns the changes that the orchestrators recorded, oldest first.
-func History(ctx context.Context, cluster *reach.Connection, r *adminv1.ListChangesRequest) ([]*topologyv1.Change, error) {
+func History(ctx context.Context, cluster *connect.Connection, r *adminv1.ListChangesRequest) ([]*topologyv1.Change, error) {
 	resp, err := cluster.Leader().ListChanges(ctx, r)
 	return resp.GetChanges(), err
 }
@@ -38,9 +38,9 @@ func Newest(all []*topologyv1.Change, limit int) []*topologyv1.Change {
 	return all
 }
 
-func eventDoc(c *topologyv1.Change) console.Object {
-	return console.Object{
-		"number", c.GetNumber(), "at", console.TimeDoc(c.GetAtMs()), "epoch", c.GetEpoch(), "subject", c.GetSubject(), "name", c.GetName(),
+func eventDoc(c *topologyv1.Change) terminal.Object {
+	return terminal.Object{
+		"number", c.GetNumber(), "at", terminal.TimeDoc(c.GetAtMs()), "epoch", c.GetEpoch(), "subject", c.GetSubject(), "name", c.GetName(),
 		"what", c.GetWhat(), "by", c.GetBy(), // "" if the orchestrators decided it
 	}
 }
@@ -50,14 +50,14 @@ func writeEvent(w io.Writer, c *topologyv1.Change) {
 	if c.GetBy() != "" {
 		by = " (" + c.GetBy() + ")"
 	}
-	fmt.Fprintf(w, "%s  %-18s  %s%s\n", console.LocalTime(c.GetAtMs()), strings.TrimSpace(c.GetSubject()+" "+c.GetName()), c.GetWhat(), by)
+	fmt.Fprintf(w, "%s  %-18s  %s%s\n", terminal.LocalTime(c.GetAtMs()), strings.TrimSpace(c.GetSubject()+" "+c.GetName()), c.GetWhat(), by)
 }
 
-func PrintEvents(term *console.Terminal, all []*topologyv1.Change) error {
-	if len(all) == 0 && term.Format == console.OutputTable {
+func PrintEvents(term *terminal.Terminal, all []*topologyv1.Change) error {
+	if len(all) == 0 && term.Format == terminal.OutputTable {
 		term.Say("no events were found")
 	}
-	return term.Print(console.Convert(all, eventDoc), func(w io.Writer) {
+	return term.Print(terminal.Convert(all, eventDoc), func(w io.Writer) {
 		for _, c := range all {
 			writeEvent(w, c)
 		}
@@ -65,16 +65,16 @@ func PrintEvents(term *console.Terminal, all []*topologyv1.Change) error {
 }
 
 // PrintEvent prints one event while others may follow.
-func PrintEvent(term *console.Terminal, c *topologyv1.Change) error {
-	if term.Format != console.OutputJSON {
+func PrintEvent(term *terminal.Terminal, c *topologyv1.Change) error {
+	if term.Format != terminal.OutputJSON {
 		return term.Print(eventDoc(c), func(w io.Writer) { writeEvent(w, c) })
 	}
-	return console.WriteError(json.NewEncoder(term.Stdout).Encode(eventDoc(c)))
+	return terminal.WriteError(json.NewEncoder(term.Stdout).Encode(eventDoc(c)))
 }
 
 // HistoryOrWarning is history, without which a command still has something to show: every node knows the
 // topology, but only orchestrators know the history.
-func HistoryOrWarning(ctx context.Context, term *console.Terminal, cluster *reach.Connection, r *adminv1.ListChangesRequest) []*topologyv1.Change {
+func HistoryOrWarning(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, r *adminv1.ListChangesRequest) []*topologyv1.Change {
 	changes, err := History(ctx, cluster, r)
 	if err != nil {
 		term.Warn("the history is not available: %s", err)
@@ -84,7 +84,7 @@ func HistoryOrWarning(ctx context.Context, term *console.Terminal, cluster *reac
 
 // WriteHistory writes changes below something else, if there are any.
 func WriteHistory(w io.Writer, changes []*topologyv1.Change) {
-	t := console.NewTable(">EPOCH", "WHEN", "WHAT")
+	t := terminal.NewTable(">EPOCH", "WHEN", "WHAT")
 	for _, c := range changes {
 		t.Add(topology.EpochString(c.GetEpoch()), time.UnixMilli(int64(c.GetAtMs())).UTC().Format(time.RFC3339), c.GetWhat())
 	}

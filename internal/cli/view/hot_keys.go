@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -17,8 +17,8 @@ import (
 const hotKeyWidth = 40
 
 // HotKeys adds up what the nodes report about each key, and returns the keys with the most requests as a table, and as documents.
-func HotKeys(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit int) (*console.Table, []console.Object) {
-	tab := console.NewTable("HOT KEY", "NAMESPACE", ">READS/S", ">WRITES/S", ">SHARE")
+func HotKeys(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit int) (*terminal.Table, []terminal.Object) {
+	tab := terminal.NewTable("HOT KEY", "NAMESPACE", ">READS/S", ">WRITES/S", ">SHARE")
 	type hotKey struct {
 		namespace uint32
 		key       string
@@ -36,17 +36,17 @@ func HotKeys(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit 
 	keys := slices.SortedFunc(maps.Keys(sum), func(a, b hotKey) int {
 		return cmp.Or(cmp.Compare(sum[b].reads+sum[b].writes, sum[a].reads+sum[a].writes), strings.Compare(a.key, b.key))
 	})
-	return tab, console.Convert(keys[:min(limit, len(keys))], func(k hotKey) console.Object {
+	return tab, terminal.Convert(keys[:min(limit, len(keys))], func(k hotKey) terminal.Object {
 		key, r, name := []byte(k.key), sum[k], fmt.Sprintf("#%d", k.namespace) // dropped
 		if ns := t.NamespaceByID(k.namespace); ns != nil {
 			name = ns.Name
 		}
-		text, share := console.Shortened(key, hotKeyWidth), (r.reads+r.writes)/max(total, 1)
+		text, share := terminal.Shortened(key, hotKeyWidth), (r.reads+r.writes)/max(total, 1)
 		if int(k.bytes) > len(key) {
-			text = fmt.Sprintf("%s… (%s)", console.Quoted(key[:console.WholeCharacters(key, hotKeyWidth)]), console.SizeText(int(k.bytes)))
+			text = fmt.Sprintf("%s… (%s)", terminal.Quoted(key[:terminal.WholeCharacters(key, hotKeyWidth)]), terminal.SizeText(int(k.bytes)))
 		}
-		tab.Add(text, name, console.RateText(r.reads), console.RateText(r.writes), fmt.Sprintf("%.1f%%", share*100))
-		return append(append(console.Object{"namespace", name}, document.Bytes("key", key)...), "key_bytes", k.bytes,
-			"reads_per_second", console.Number(r.reads), "writes_per_second", console.Number(r.writes), "share", console.Number(share)) // of all requests
+		tab.Add(text, name, terminal.RateText(r.reads), terminal.RateText(r.writes), fmt.Sprintf("%.1f%%", share*100))
+		return append(append(terminal.Object{"namespace", name}, jsondoc.Bytes("key", key)...), "key_bytes", k.bytes,
+			"reads_per_second", terminal.Number(r.reads), "writes_per_second", terminal.Number(r.writes), "share", terminal.Number(share)) // of all requests
 	})
 }

@@ -5,8 +5,8 @@ import (
 	"io"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -21,9 +21,9 @@ type LossDoc struct {
 	Epoch string  `json:"epoch"`
 }
 
-func NewLossDoc(l agreed.Loss) *LossDoc {
+func NewLossDoc(l clusterstate.Loss) *LossDoc {
 	d := &LossDoc{
-		Nodes: l.Nodes, Vnodes: l.Vnodes, Namespaces: l.Namespaces, Since: console.OptionalTime(l.SinceMillis), At: console.OptionalTime(l.AtMillis),
+		Nodes: l.Nodes, Vnodes: l.Vnodes, Namespaces: l.Namespaces, Since: terminal.OptionalTime(l.SinceMillis), At: terminal.OptionalTime(l.AtMillis),
 	}
 	if l.Epoch != 0 {
 		d.Epoch = topology.EpochString(l.Epoch)
@@ -37,5 +37,5 @@ func (d *LossDoc) Write(w io.Writer) {
 		since = ", unhealthy since " + *d.Since
 	}
 	fmt.Fprintf(w, "given up: %s%s\n%s of %s may lose acknowledged writes\n",
-		strings.Join(d.Nodes, ", "), since, console.Plural(len(d.Vnodes), "vnode"), strings.Join(d.Namespaces, ", "))
+		strings.Join(d.Nodes, ", "), since, terminal.Plural(len(d.Vnodes), "vnode"), strings.Join(d.Namespaces, ", "))
 }

@@ -5,13 +5,13 @@ import (
 	"context"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 )
 
 // Await waits until no node is late, or until the time is over. It returns the last state that it saw, also with an error:
 // the caller finds the nodes that are still late in it.
-func Await(ctx context.Context, c *reach.Connection, late func(*Node) bool) (*Cluster, error) {
+func Await(ctx context.Context, c *connect.Connection, late func(*Node) bool) (*Cluster, error) {
 	last, deadline := &Cluster{}, time.Now().Add(cmp.Or(c.Settle, SettleTimeout))
 	for {
 		v, err := Fetch(ctx, c)
@@ -21,7 +21,7 @@ func Await(ctx context.Context, c *reach.Connection, late func(*Node) bool) (*Cl
 		if err != nil {
 			return last, err
 		}
-		if len(v.Pick(late)) == 0 || !time.Now().Before(deadline) || !console.Sleep(ctx, settlePause) {
+		if len(v.Pick(late)) == 0 || !time.Now().Before(deadline) || !terminal.Sleep(ctx, settlePause) {
 			return v, nil
 		}
 		last = v

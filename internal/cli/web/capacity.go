@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -24,7 +24,7 @@ type capacityData struct {
 	Headline    string
 	Explanation []string
 	Rules       string
-	Signals     *console.Table
+	Signals     *terminal.Table
 	Charts      []chart
 	NoCharts    error
 	Grafana     string
@@ -38,7 +38,7 @@ func drawCapacity(l *look) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	nodes := console.Plural(s.Topology.DataNodes(), "data node")
+	nodes := terminal.Plural(s.Topology.DataNodes(), "data node")
 	d := &capacityData{Headline: "the cluster has " + nodes, Grafana: l.cfg.Grafana}
 	if resp, err := l.session.capacity.get(l.ctx); err != nil {
 		d.Explanation = []string{"what the orchestrators want is not known: " + err.Error()}
@@ -94,13 +94,13 @@ func drawWhatIf(l *look) (any, error) {
 		{"peak", "Highest load", "50000"}, {"load-per-node", "Load that fills a node", "10000"},
 		{"min", "Fewest nodes", rule("min_capacity")}, {"max", "Most nodes", rule("max_capacity")}, {"target-cpu", "Target CPU", rule("target_cpu_utilization")},
 	}}
-	w.Command = "kvctl capacity simulate --curve " + spelling.ShellWord(w.Curve)
+	w.Command = "kvctl capacity simulate --curve " + parse.ShellWord(w.Curve)
 	values := map[string]string{}
 	for i := range w.Fields {
 		f := &w.Fields[i]
 		f.Value = cmp.Or(strings.TrimSpace(l.form.Get(f.Name)), f.Value)
 		values[f.Name] = f.Value
-		w.Command += fmt.Sprintf(" --%s %s", f.Name, spelling.ShellWord(f.Value))
+		w.Command += fmt.Sprintf(" --%s %s", f.Name, parse.ShellWord(f.Value))
 	}
 	w.Command += fmt.Sprintf(" --scale-up-cooldown %s --scale-down-cooldown %s", rule("scale_up_cooldown"), rule("scale_down_cooldown"))
 	vnodes, replicas := s.Topology.Vnodes, max(1, s.Topology.LargestN())
@@ -152,11 +152,11 @@ func (w *whatIf) describe(run *capacity.Run) {
 		load, nodes = append(load, point{peak.AtMillis, peak.Load}), append(nodes, point{peak.AtMillis, float64(peak.Nodes)})
 	}
 	end := run.Steps[len(run.Steps)-1].AtMillis
-	w.Charts = []chart{newChart("Load", load, 0, end, console.Millis(end)), newChart("Nodes", nodes, 0, end, console.Millis(end))}
+	w.Charts = []chart{newChart("Load", load, 0, end, terminal.Millis(end)), newChart("Nodes", nodes, 0, end, terminal.Millis(end))}
 	for i := range w.Charts {
-		w.Charts[i].From, w.Charts[i].To = "start", console.DurationText(console.Millis(end).Round(time.Minute))
+		w.Charts[i].From, w.Charts[i].To = "start", terminal.DurationText(terminal.Millis(end).Round(time.Minute))
 	}
 	s := run.Summary
 	w.Summary = fmt.Sprintf("The cluster would have %d to %s, for %.0f node hours. The load would be above the target for %s, and need at most %s of the CPU.",
-		s.LeastNodes, console.Plural(s.MostNodes, "node"), s.NodeHours, console.MillisText(s.AboveMillis), console.PercentText(s.MaxCPU))
+		s.LeastNodes, terminal.Plural(s.MostNodes, "node"), s.NodeHours, terminal.MillisText(s.AboveMillis), terminal.PercentText(s.MaxCPU))
 }

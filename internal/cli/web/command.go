@@ -17,15 +17,15 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // Command is kvctl console.
-func Command(term *console.Terminal, cluster *reach.Connection) *cobra.Command {
+func Command(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	port, noBrowser := 0, false
 	cmd := &cobra.Command{
 		Use:   "console",
@@ -52,7 +52,7 @@ read and write keys in your name while the command runs.`,
 			// Other users of this machine can reach the port. The secret is in the path, because a cookie would go to all ports.
 			secret := "/" + rand.Text()
 			address := fmt.Sprintf("http://%s%s/", l.Addr(), secret)
-			if err := term.Print(console.Object{"url", address}, func(w io.Writer) { fmt.Fprintln(w, address) }); err != nil {
+			if err := term.Print(terminal.Object{"url", address}, func(w io.Writer) { fmt.Fprintln(w, address) }); err != nil {
 				return err
 			}
 			term.Say("the console is served until Ctrl-C")
@@ -71,13 +71,13 @@ read and write keys in your name while the command runs.`,
 			return nil
 		},
 	}
-	cmd.Flags().Var(console.CountFlag(&port, 0, 65535), "port", "port on 127.0.0.1 (default: any free one)")
+	cmd.Flags().Var(terminal.CountFlag(&port, 0, 65535), "port", "port on 127.0.0.1 (default: any free one)")
 	cmd.Flags().BoolVar(&noBrowser, "no-browser", false, "only print the address")
 	return cmd
 }
 
 // configOf returns the configuration of a console that uses the connection of kvctl. It fails if no cluster answers.
-func configOf(ctx context.Context, cluster *reach.Connection) (Config, error) {
+func configOf(ctx context.Context, cluster *connect.Connection) (Config, error) {
 	if _, err := cluster.Topology(ctx); err != nil {
 		return Config{}, err
 	}

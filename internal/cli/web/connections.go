@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
@@ -99,7 +99,7 @@ func (c *connections) Invoke(ctx context.Context, method string, request, respon
 		if err == nil {
 			return nil
 		}
-		if e := fault.AsError(err); e.Reason == fault.ReasonNoLeader || e.Code != codes.Unavailable && e.Code != codes.DeadlineExceeded {
+		if e := kverror.AsError(err); e.Reason == kverror.ReasonNoLeader || e.Code != codes.Unavailable && e.Code != codes.DeadlineExceeded {
 			return e
 		}
 		i = (i + 1) % len(c.endpoints)
@@ -108,7 +108,7 @@ func (c *connections) Invoke(ctx context.Context, method string, request, respon
 	if err == nil {
 		return errNoAnswer
 	}
-	return fault.AsError(err)
+	return kverror.AsError(err)
 }
 
 // NewStream implements grpc.ClientConnInterface.

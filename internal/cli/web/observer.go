@@ -13,7 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -104,7 +104,7 @@ func (o *observer) newSession() *session {
 
 func (s *session) askState(ctx context.Context) (*state, error) {
 	resp, err := adminv1.NewControlServiceClient(s.connections).GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{})
-	if err != nil && fault.AsError(err).Reason == fault.ReasonNoLeader {
+	if err != nil && kverror.AsError(err).Reason == kverror.ReasonNoLeader {
 		resp, err = s.askAnyNode(ctx, err)
 	}
 	if err != nil {

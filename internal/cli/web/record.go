@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
@@ -99,7 +99,7 @@ func drawRecord(l *look, failed *change) (any, error) {
 		d.Found = foundOf(present, d.Editor == nil || d.Editor.Digest != editorOf(present).Digest)
 	}
 	if d.Key != "" && d.Key == string(key) {
-		d.Command = "kvctl get -n " + spelling.ShellWord(name) + " -- " + spelling.ShellWord(d.Key)
+		d.Command = "kvctl get -n " + parse.ShellWord(name) + " -- " + parse.ShellWord(d.Key)
 	}
 	return d, nil
 }
@@ -107,7 +107,7 @@ func drawRecord(l *look, failed *change) (any, error) {
 // read returns the record, or nil. saved is the version that the viewer has just written, or "".
 func (d *recordData) read(s *store, key []byte, saved string) (*client.Value, error) {
 	if d.Conditional = s.Conditional; s.TTL > 0 {
-		d.DefaultTTL = "after " + console.DurationText(s.TTL)
+		d.DefaultTTL = "after " + terminal.DurationText(s.TTL)
 	}
 	if len(key) == 0 {
 		return nil, nil
@@ -130,7 +130,7 @@ func (d *recordData) read(s *store, key []byte, saved string) (*client.Value, er
 
 func foundOf(v *client.Value, withValue bool) *foundRecord {
 	f := &foundRecord{
-		Size: console.SizeText(len(v.Value)), Version: v.Receipt.Version.String(), Expires: expiryText(v.ExpiresAt),
+		Size: terminal.SizeText(len(v.Value)), Version: v.Receipt.Version.String(), Expires: expiryText(v.ExpiresAt),
 		WrittenMillis: uint64(v.Receipt.Version.Time().UnixMilli()),
 	}
 	if !v.ExpiresAt.IsZero() {

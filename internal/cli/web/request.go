@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -140,7 +140,7 @@ func (q *request) carryOut(l *look, t *topology.Topology) (err error) {
 	}
 	ns := t.Namespace(q.Namespace)
 	if ns == nil {
-		return console.MissingError{What: "namespace", Name: q.Namespace}
+		return terminal.MissingError{What: "namespace", Name: q.Namespace}
 	}
 	ctx, cancel := context.WithTimeout(l.request.Context(), traceTimeout)
 	defer cancel()
@@ -156,14 +156,14 @@ func (q *request) carryOut(l *look, t *topology.Topology) (err error) {
 }
 
 func (q *request) command() string {
-	command, letter, operands := "kvctl get --read-repair off", "r", " "+spelling.ShellWord(q.Key)
+	command, letter, operands := "kvctl get --read-repair off", "r", " "+parse.ShellWord(q.Key)
 	if q.Write {
-		command, letter, operands = "kvctl put", "w", operands+" "+spelling.ShellWord(q.Value)
+		command, letter, operands = "kvctl put", "w", operands+" "+parse.ShellWord(q.Value)
 	}
 	if q.Quorum != "" {
-		command += fmt.Sprintf(" --%s %s", letter, spelling.ShellWord(q.Quorum))
+		command += fmt.Sprintf(" --%s %s", letter, parse.ShellWord(q.Quorum))
 	}
-	return command + " -n " + spelling.ShellWord(q.Namespace) + " --trace --" + operands
+	return command + " -n " + parse.ShellWord(q.Namespace) + " --trace --" + operands
 }
 
 // options returns those of the request. An empty quorum is that of the namespace.
@@ -247,7 +247,7 @@ func (q *request) get(ctx context.Context, l *look, c *client.Client, t *topolog
 				timeline, _ := view.FetchTimeline(ctx, c, v.Receipt, view.OfRead)
 				next.Took = newLanes(timeline.Events).Took
 			} else if ctx.Err() != nil {
-				next.Took = "over " + console.DurationText(replicaTimeout)
+				next.Took = "over " + terminal.DurationText(replicaTimeout)
 			}
 			cancel()
 		}
@@ -272,7 +272,7 @@ func (q *request) trace(ctx context.Context, c *client.Client, receipt client.Re
 		return failed // it was refused, so it says nothing about the replicas
 	}
 	q.Timeline, q.Lanes = &timeline, newLanes(timeline.Events)
-	if key := console.Shortened([]byte(q.Key), valueWidth); failed == nil && q.Write {
+	if key := terminal.Shortened([]byte(q.Key), valueWidth); failed == nil && q.Write {
 		q.Headline = fmt.Sprintf("the put of %s was answered after %s, when %d of %d replicas had it", key, q.Lanes.Took, receipt.Needed, receipt.N)
 	} else if failed == nil {
 		q.Headline = fmt.Sprintf("the get of %s was answered after %s, when %d of %d replicas had replied", key, q.Lanes.Took, receipt.Needed, receipt.N)
@@ -307,9 +307,9 @@ func (q *request) records(ctx context.Context, c *client.Client, t *topology.Top
 			case err != nil:
 				r.text, r.known = "its record is not known", false
 			case q.NoValues != "":
-				r.text = fmt.Sprintf("%s, version %s", console.SizeText(len(v.Value)), r.version)
+				r.text = fmt.Sprintf("%s, version %s", terminal.SizeText(len(v.Value)), r.version)
 			default:
-				r.text = fmt.Sprintf("%s, version %s", console.Shortened(v.Value, valueWidth), r.version)
+				r.text = fmt.Sprintf("%s, version %s", terminal.Shortened(v.Value, valueWidth), r.version)
 			}
 			out[i] = r
 		})

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -54,7 +54,7 @@ type ringNode struct {
 func drawRing(l *look) (any, error) {
 	s, err := l.state()
 	if err == nil {
-		err = reach.CheckFormed(s.Topology)
+		err = connect.CheckFormed(s.Topology)
 	}
 	if err != nil {
 		return nil, err
@@ -118,7 +118,7 @@ func (d *ringData) addNodes(s *state, nodesOff, zonesOff []string) map[uint64]*r
 			supposed = append(supposed, "zone "+z.Name)
 		}
 	}
-	d.Supposed = console.Enumeration(supposed, "and")
+	d.Supposed = terminal.Enumeration(supposed, "and")
 	return nodes
 }
 
@@ -140,7 +140,7 @@ func (d *ringData) judge(judge *topology.ServiceJudge) {
 // lookUp finds the vnode and the replicas of the key.
 func (d *ringData) lookUp(judge *topology.ServiceJudge, nodes map[uint64]*ringNode) {
 	d.Vnode = d.VnodeOf([]byte(d.Key))
-	d.Command = fmt.Sprintf("kvctl ring describe -n %s -- %s", d.Namespace.Name, spelling.ShellWord(d.Key))
+	d.Command = fmt.Sprintf("kvctl ring describe -n %s -- %s", d.Namespace.Name, parse.ShellWord(d.Key))
 	slots := d.Ring[d.Vnode].Slots
 	for _, slot := range slots[:min(len(slots), d.Namespace.N)] {
 		name := d.NodeName(slot.Node)

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 const (
@@ -74,7 +74,7 @@ func (s *source[T]) round() {
 	if now := time.Now(); s.mu.due.Before(now) {
 		s.mu.due = now
 	}
-	if err != nil && fault.AsError(err).Refused() {
+	if err != nil && kverror.AsError(err).Refused() {
 		s.mu.due = began.Add(refusalRest)
 	}
 	s.mu.value, s.mu.err = value, err

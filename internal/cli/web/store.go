@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/console"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -66,7 +66,7 @@ func (l *look) readable(ctx context.Context) (t *topology.Topology, names []stri
 			names = append(names, name)
 		}
 	}
-	slices.SortFunc(names, console.CompareNames)
+	slices.SortFunc(names, terminal.CompareNames)
 	return t, names, nil
 }
 
@@ -120,7 +120,7 @@ func (l *look) withStore(namespace string, use func(*store) error) error {
 	}
 	s := &store{Namespace: t.Namespace(namespace), ctx: ctx, viewer: l.viewer}
 	if s.Namespace == nil {
-		return console.MissingError{What: "namespace", Name: namespace}
+		return terminal.MissingError{What: "namespace", Name: namespace}
 	}
 	if s.db, err = l.cfg.OpenClient(ctx); err != nil {
 		return err
@@ -136,7 +136,7 @@ func (s *store) audited(call *kvv1.SessionCall, do func() error) error {
 		return err
 	}
 	if err = do(); done != nil {
-		done(document.Fault(err))
+		done(jsondoc.Fault(err))
 	}
 	return err
 }

@@ -8,16 +8,16 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
 // keyText writes a key for pages, forms and addresses: unchanged if people can see and type all of it, else as a quoted string.
 func keyText(key []byte) string {
 	if s := string(key); s != strings.TrimSpace(s) {
-		return spelling.Quote(s)
+		return parse.Quote(s)
 	}
-	return console.Quoted(key)
+	return terminal.Quoted(key)
 }
 
 // parseKey reads what keyText writes.
@@ -49,7 +49,7 @@ func valueText(value []byte) (string, textFormat) {
 	text := string(value)
 	legible := func(lineEnd string) bool {
 		for line := range strings.SplitSeq(text, lineEnd) {
-			if !spelling.Legible(strings.ReplaceAll(line, "\t", " ")) {
+			if !parse.Legible(strings.ReplaceAll(line, "\t", " ")) {
 				return false
 			}
 		}
@@ -61,7 +61,7 @@ func valueText(value []byte) (string, textFormat) {
 	case legible("\r\n"):
 		return strings.ReplaceAll(text, "\r\n", "\n"), textCRLF
 	}
-	quoted := spelling.Quote(text)
+	quoted := parse.Quote(text)
 	return strings.NewReplacer(`\\`, `\\`, `\"`, `"`, `\n`, "\n").Replace(quoted[1 : len(quoted)-1]), textEscaped
 }
 

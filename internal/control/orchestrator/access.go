@@ -11,12 +11,12 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -30,7 +30,7 @@ func (s controlService) GetAccess(context.Context, *adminv1.GetAccessRequest) (*
 	if state == nil {
 		return nil, noLeader()
 	}
-	resp := &adminv1.GetAccessResponse{Access: &topologyv1.Access{}, Versions: topology.Convert(state.AccessVersions, agreed.AccessVersion.Shown)}
+	resp := &adminv1.GetAccessResponse{Access: &topologyv1.Access{}, Versions: topology.Convert(state.AccessVersions, clusterstate.AccessVersion.Shown)}
 	if a := state.Topology.Access; a != nil {
 		resp.Access = a.Shown()
 		for _, u := range resp.Access.Users {
@@ -55,7 +55,7 @@ func (s controlService) ChangeAccess(ctx context.Context, r *adminv1.ChangeAcces
 	for _, e := range r.GetEdits() {
 		if hash := e.GetPasswordHash(); hash != "" {
 			if err := secure.CheckPasswordHash(hash); err != nil {
-				return nil, fault.Errorf(codes.InvalidArgument, "BAD_PASSWORD_HASH", "%s", err.Error())
+				return nil, kverror.Errorf(codes.InvalidArgument, "BAD_PASSWORD_HASH", "%s", err.Error())
 			}
 		}
 	}
@@ -73,7 +73,7 @@ func (s controlService) ChangeAccess(ctx context.Context, r *adminv1.ChangeAcces
 		if old := s.o.olderProcesses(ctx, t); len(old) > 0 {
 			return nil, errOlderProcesses(old)
 		}
-		a, err := s.o.changeFor(ctx, func(state *agreed.State) (*topologyv1.Command, error) {
+		a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 			var err error
 			t = state.Topology
 			if u, err = state.UpdateAccess(r, s.o.cfg.Seams.WallClock()); err != nil {
@@ -105,9 +105,9 @@ func (s controlService) ChangeAccess(ctx context.Context, r *adminv1.ChangeAcces
 }
 
 // changeFor is change for the request of a person or an application, whom the history names.
-func (o *Orchestrator) changeFor(ctx context.Context, decide func(*agreed.State) (*topologyv1.Command, error)) (applied, error) {
+func (o *Orchestrator) changeFor(ctx context.Context, decide func(*clusterstate.State) (*topologyv1.Command, error)) (applied, error) {
 	by := access.From(ctx)
-	return o.change(ctx, func(s *agreed.State) (*topologyv1.Command, error) {
+	return o.change(ctx, func(s *clusterstate.State) (*topologyv1.Command, error) {
 		cmd, err := decide(s)
 		if c := cmd.GetChange(); c != nil {
 			if c.By = by.User; by.Process {
@@ -248,7 +248,7 @@ func (c census) older() (names []string) {
 }
 
 func errOlderProcesses(names []string) error {
-	return fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware,
+	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 		"users and rights cannot change yet: %s would not know of them, being of an older version; upgrade all nodes and orchestrators first", strings.Join(names, ", "))
 }
 
@@ -293,10 +293,10 @@ func (c census) allSupport(what string, supports func(processStatus) bool) error
 	slices.Sort(silent)
 	switch {
 	case len(older) > 0:
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware,
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 			"%s newer software on every node and orchestrator: upgrade %s first", what, strings.Join(older, ", "))
 	case len(silent) > 0:
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware,
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 			"%s newer software on every node and orchestrator, and %s does not answer: start or replace it first", what, strings.Join(silent, ", "))
 	}
 	return nil
@@ -341,7 +341,7 @@ func (o *Orchestrator) checkMode(ctx context.Context, t *topology.Topology, next
 		return nil
 	}
 	if out := c.lockedOut(o.transport.AccessStatus().GetCluster()); len(out) > 0 {
-		return fault.Errorf(codes.FailedPrecondition, "PROCESSES_LOCKED_OUT", "access cannot be on yet, because the cluster would lock out some of its own processes: %s", strings.Join(out, "; "))
+		return kverror.Errorf(codes.FailedPrecondition, "PROCESSES_LOCKED_OUT", "access cannot be on yet, because the cluster would lock out some of its own processes: %s", strings.Join(out, "; "))
 	}
 	return nil
 }
@@ -352,11 +352,11 @@ func keepsOut(t *topology.Topology, next topology.AccessMode, who access.Who) er
 		return nil
 	}
 	if who.User == "" {
-		return fault.Errorf(codes.FailedPrecondition, "LOCKED_OUT",
+		return kverror.Errorf(codes.FailedPrecondition, "LOCKED_OUT",
 			"access cannot be on yet, because you would lock yourself out: your connection does not say who you are; use a certificate, a token or a password of a user who may operate the cluster")
 	}
-	return fault.Errorf(codes.FailedPrecondition, "LOCKED_OUT",
-		"access cannot be on yet, because you would lock yourself out: user %[1]s may not operate the cluster; allow it with kvctl user add %[2]s and kvctl user grant %[2]s operate", who.User, spelling.ShellWord(who.User)).With("user", who.User)
+	return kverror.Errorf(codes.FailedPrecondition, "LOCKED_OUT",
+		"access cannot be on yet, because you would lock yourself out: user %[1]s may not operate the cluster; allow it with kvctl user add %[2]s and kvctl user grant %[2]s operate", who.User, parse.ShellWord(who.User)).With("user", who.User)
 }
 
 // modeWarnings returns what people should know when the setting access has changed.

@@ -13,7 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/sim/simnet"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -159,7 +159,7 @@ func TestWhoMayTurnAccessOn(t *testing.T) {
 		{access.Who{}, "does not say who you are"},
 	} {
 		err := keepsOut(s.Topology, topology.AccessOn, tc.who)
-		if (err == nil) != (tc.want == "") || err != nil && (fault.AsError(err).Reason != "LOCKED_OUT" || !strings.Contains(err.Error(), tc.want)) {
+		if (err == nil) != (tc.want == "") || err != nil && (kverror.AsError(err).Reason != "LOCKED_OUT" || !strings.Contains(err.Error(), tc.want)) {
 			t.Errorf("%+v turns access on: %v, want %q", tc.who, err, tc.want)
 		}
 		for _, mode := range []topology.AccessMode{topology.AccessOff, topology.AccessWarn} {

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -168,7 +168,7 @@ func (a *archive) ended(t *topology.Topology, n *topology.Node, err error) bool 
 	if errors.Is(err, errNotWanted) || errors.Is(err, context.Canceled) {
 		return false
 	}
-	a.mu.status.Failure = fmt.Sprintf("on %s: %s", n.Name, fault.AsError(err).Message)
+	a.mu.status.Failure = fmt.Sprintf("on %s: %s", n.Name, kverror.AsError(err).Message)
 	a.o.cfg.Logger.Warn("a node has stopped archiving changes", "node", n.Name, "target", a.mu.target, "err", err)
 	return true
 }

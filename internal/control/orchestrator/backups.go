@@ -13,10 +13,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -129,7 +129,7 @@ func (b *backups) make(ctx context.Context, t *topology.Topology) {
 	} else if n := b.node(t); n == nil {
 		return
 	} else if err = b.ask(ctx, t, n); err != nil {
-		err = fmt.Errorf("on %s: %s", n.Name, fault.AsError(err).Message)
+		err = fmt.Errorf("on %s: %s", n.Name, kverror.AsError(err).Message)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -195,11 +195,11 @@ func (b *backups) haveRead(ctx context.Context, t *topology.Topology, unread *ad
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		if fault.AsError(err).Code == codes.Unimplemented {
+		if kverror.AsError(err).Code == codes.Unimplemented {
 			continue
 		}
 		b.o.cfg.Logger.Warn("a node cannot read the newest backup", "node", n.Name, "target", unread.GetTarget(), "err", err)
-		if failures = append(failures, fmt.Errorf("%s: %s", n.Name, fault.AsError(err).Message)); len(failures) == maxReaders {
+		if failures = append(failures, fmt.Errorf("%s: %s", n.Name, kverror.AsError(err).Message)); len(failures) == maxReaders {
 			break
 		}
 	}
@@ -210,14 +210,14 @@ func (b *backups) haveRead(ctx context.Context, t *topology.Topology, unread *ad
 		return fmt.Errorf("%s has made the newest backup and left the cluster, and no other node can read it back", unread.GetUnreadNode())
 	}
 	err := b.askToRead(ctx, t, maker, unread, maker.Name)
-	if err != nil && fault.AsError(err).Code == codes.Unimplemented { // all nodes have earlier versions
+	if err != nil && kverror.AsError(err).Code == codes.Unimplemented { // all nodes have earlier versions
 		if unread.GetUnreadMs() != 0 {
 			b.count(unread, maker.Name)
 		}
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("on %s, which has made the newest backup: %s", maker.Name, fault.AsError(err).Message)
+		return fmt.Errorf("on %s, which has made the newest backup: %s", maker.Name, kverror.AsError(err).Message)
 	}
 	return nil
 }
@@ -263,7 +263,7 @@ func (b *backups) askToRead(ctx context.Context, t *topology.Topology, n *topolo
 	}
 	b.update(func(s *adminv1.BackupStatus) {
 		if s.CleanupFailure = last.GetCleanupFailure(); err != nil {
-			s.CleanupFailure = fmt.Sprintf("on %s: %s", n.Name, fault.AsError(err).Message)
+			s.CleanupFailure = fmt.Sprintf("on %s: %s", n.Name, kverror.AsError(err).Message)
 		}
 	})
 	return nil
@@ -276,7 +276,7 @@ func (b *backups) look(ctx context.Context, t *topology.Topology, maker string) 
 	defer cancel()
 	err := b.haveRead(ctx, t, &adminv1.BackupStatus{Target: t.Settings.Backup.Target, UnreadNode: maker})
 	if err != nil && !errors.Is(err, context.Canceled) {
-		b.update(func(s *adminv1.BackupStatus) { s.Failure = fault.AsError(err).Message })
+		b.update(func(s *adminv1.BackupStatus) { s.Failure = kverror.AsError(err).Message })
 	}
 }
 
@@ -324,7 +324,7 @@ func (b *backups) ask(ctx context.Context, t *topology.Topology, n *topology.Nod
 	stream, err := adminv1.NewBackupServiceClient(cc).Run(ctx, &adminv1.RunRequest{Epoch: t.Epoch, ReadBack: true, Known: known})
 	since := uint64(time.Now().UnixMilli())
 	b.mu.Lock()
-	b.mu.id = agreed.NewBackupID()
+	b.mu.id = clusterstate.NewBackupID()
 	b.mu.Unlock()
 	for looked := false; err == nil; {
 		var r *adminv1.RunResponse
@@ -369,7 +369,7 @@ func (b *backups) operation() *adminv1.ObservedOperation {
 	}
 	p := s.GetProgress()
 	return &adminv1.ObservedOperation{TotalBytes: p.GetTotalBytes(), SentBytes: p.GetSentBytes(), Operation: &topologyv1.Operation{
-		Id: b.mu.id, Kind: agreed.KindBackup, Title: fmt.Sprintf("to %s by the schedule, on %s", s.GetTarget(), s.GetNode()), State: topologyv1.Operation_STATE_RUNNING,
+		Id: b.mu.id, Kind: clusterstate.KindBackup, Title: fmt.Sprintf("to %s by the schedule, on %s", s.GetTarget(), s.GetNode()), State: topologyv1.Operation_STATE_RUNNING,
 		StartedMs: s.GetSinceMs(), MovedRecords: p.GetRecords(), MovedBytes: p.GetBytes(),
 	}}
 }

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -35,7 +35,7 @@ func lookEvery(r capacity.Rules) time.Duration {
 
 // next returns the command that brings the number of nodes closer to what the rules and the load
 // need, or nil.
-func (c *scaling) next(s *agreed.State, v view) *topologyv1.Command {
+func (c *scaling) next(s *clusterstate.State, v view) *topologyv1.Command {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	group := s.Topology.Settings.AutoScalingGroup
@@ -43,7 +43,7 @@ func (c *scaling) next(s *agreed.State, v view) *topologyv1.Command {
 		c.mu.rules, c.mu.state, c.mu.seen, c.mu.decision = rules, capacity.State{}, capacity.Observation{}, capacity.Decision{}
 	}
 	if !group.On() || !s.Topology.Formed() || !v.knows(s.Topology) {
-		return condition(s, agreed.ConditionCapacity, "capacity", "", "no change is recommended any longer")
+		return condition(s, clusterstate.ConditionCapacity, "capacity", "", "no change is recommended any longer")
 	}
 	if v.nowMillis-c.mu.seen.AtMillis < lookEvery(c.mu.rules).Milliseconds() {
 		return nil
@@ -56,7 +56,7 @@ func (c *scaling) next(s *agreed.State, v view) *topologyv1.Command {
 }
 
 // carryOut returns the command that carries out the last decision.
-func (c *scaling) carryOut(s *agreed.State, v view) *topologyv1.Command {
+func (c *scaling) carryOut(s *clusterstate.State, v view) *topologyv1.Command {
 	d := &c.mu.decision
 	advice := ""
 	switch {
@@ -72,12 +72,12 @@ func (c *scaling) carryOut(s *agreed.State, v view) *topologyv1.Command {
 			return cmd
 		}
 	}
-	return condition(s, agreed.ConditionCapacity, "capacity", advice, "no change is recommended any longer")
+	return condition(s, clusterstate.ConditionCapacity, "capacity", advice, "no change is recommended any longer")
 }
 
 // observeLoad returns the nodes, and the changes in progress, in the form that capacity.Decide
 // needs.
-func observeLoad(s *agreed.State, v view) capacity.Observation {
+func observeLoad(s *clusterstate.State, v view) capacity.Observation {
 	t := s.Topology
 	o := capacity.Observation{
 		AtMillis: v.nowMillis, Frozen: frozen(t, v) != "", Moving: changing(s), Whole: degraded(t, v) == "", LargestN: t.Width(),
@@ -98,7 +98,7 @@ func observeLoad(s *agreed.State, v view) capacity.Observation {
 		})
 	}
 	for _, p := range s.Provisions {
-		if p.Kind == agreed.Launch && !p.State.Ended() {
+		if p.Kind == clusterstate.Launch && !p.State.Ended() {
 			o.Launching = append(o.Launching, p.Zone)
 		}
 	}
@@ -106,10 +106,10 @@ func observeLoad(s *agreed.State, v view) capacity.Observation {
 }
 
 // launchAll returns the command that requests the nodes of a decision.
-func launchAll(s *agreed.State, d *capacity.Decision) *topologyv1.Command {
+func launchAll(s *clusterstate.State, d *capacity.Decision) *topologyv1.Command {
 	ms := []*topologyv1.Mutation{noteScaling(true)}
 	for _, zone := range d.Zones {
-		ms = append(ms, askProvision(agreed.Provision{Kind: agreed.Launch, Zone: zone, Why: d.Why}))
+		ms = append(ms, askProvision(clusterstate.Provision{Kind: clusterstate.Launch, Zone: zone, Why: d.Why}))
 	}
 	return command(s.Topology, "capacity", "", fmt.Sprintf("%s: %d to be launched, for %d nodes", d.Why, len(d.Zones), d.Desired), ms...)
 }
@@ -120,7 +120,7 @@ func noteScaling(up bool) *topologyv1.Mutation {
 
 // shrink returns the command that begins to drain the nodes that leave by a decision, or nil if the
 // others cannot take their slots.
-func shrink(s *agreed.State, d *capacity.Decision, v view) *topologyv1.Command {
+func shrink(s *clusterstate.State, d *capacity.Decision, v view) *topologyv1.Command {
 	t := s.Topology
 	stay := slices.DeleteFunc(placement.Members(t), func(n placement.Node) bool { return slices.Contains(d.Leave, n.ID) })
 	held, known := v.holdings(t)
@@ -138,7 +138,7 @@ func shrink(s *agreed.State, d *capacity.Decision, v view) *topologyv1.Command {
 	if len(names) == 1 {
 		leave = "leaves"
 	}
-	op := agreed.Operation{Kind: kindShrink, Remove: d.Leave, Moves: placement.Moves(placement.Of(t), next),
+	op := clusterstate.Operation{Kind: kindShrink, Remove: d.Leave, Moves: placement.Moves(placement.Of(t), next),
 		Title: strings.Join(names, ", ") + " " + leave + ", as fewer nodes are enough"}
 	cmd := startOperation(s, op, "capacity", eventName(names), fmt.Sprintf("%s: %s (%d moves)", d.Why, op.Title, len(op.Moves)))
 	cmd.Mutations = append(cmd.Mutations, noteScaling(false))
@@ -169,7 +169,7 @@ func (s controlService) GetCapacity(_ context.Context, r *adminv1.GetCapacityReq
 		resp.Change = -int32(d.Count)
 	}
 	for _, p := range state.Provisions {
-		if p.Kind == agreed.Launch && !p.State.Ended() {
+		if p.Kind == clusterstate.Launch && !p.State.Ended() {
 			resp.Launching = append(resp.Launching, p.Proto())
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/raft"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/provision"
 	"github.com/kvasirdb/kvasir/internal/core/ring"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -88,7 +88,7 @@ type Config struct {
 	Logger   *slog.Logger `yaml:"-"`
 	Software string       `yaml:"-"`
 	// Recovery is the content of the file Recover, or nil.
-	Recovery *agreed.State `yaml:"-"`
+	Recovery *clusterstate.State `yaml:"-"`
 	// Provisioner launches and ends nodes. If it is nil, the orchestrators only recommend.
 	Provisioner Provisioner `yaml:"-"`
 	// Fatal is called when the disk fails. It must not return in production.

@@ -12,10 +12,10 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
-	"github.com/kvasirdb/kvasir/internal/control/consensus"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
+	"github.com/kvasirdb/kvasir/internal/control/raftgroup"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -48,26 +48,26 @@ func (o *Orchestrator) propose(ctx context.Context, cmd *topologyv1.Command) (ap
 // consensusError turns an error of Raft into one that says what it means for the request.
 func consensusError(err error) error {
 	switch {
-	case errors.Is(err, consensus.ErrNotLeader):
+	case errors.Is(err, raftgroup.ErrNotLeader):
 		return noLeader()
-	case errors.Is(err, consensus.ErrLeadershipLost), errors.Is(err, consensus.ErrTimeout), errors.Is(err, consensus.ErrClosed):
+	case errors.Is(err, raftgroup.ErrLeadershipLost), errors.Is(err, raftgroup.ErrTimeout), errors.Is(err, raftgroup.ErrClosed):
 		return outcomeUnknown()
 	}
 	return err
 }
 
 func outcomeUnknown() error {
-	return fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "outcome unknown: the orchestrators' leader changed, stopped or lost its majority, so the change may or may not have been made")
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "outcome unknown: the orchestrators' leader changed, stopped or lost its majority, so the change may or may not have been made")
 }
 
 func noLeader() error {
-	e := fault.Errorf(codes.Unavailable, fault.ReasonNoLeader, "the orchestrators have no leader: less than a majority of them is running, or an election is in progress")
+	e := kverror.Errorf(codes.Unavailable, kverror.ReasonNoLeader, "the orchestrators have no leader: less than a majority of them is running, or an election is in progress")
 	e.RetryAfter = 200 * time.Millisecond
 	return e
 }
 
 // change decides on a command and proposes it, again if another change came in between.
-func (o *Orchestrator) change(ctx context.Context, decide func(*agreed.State) (*topologyv1.Command, error)) (applied, error) {
+func (o *Orchestrator) change(ctx context.Context, decide func(*clusterstate.State) (*topologyv1.Command, error)) (applied, error) {
 	if err := o.behind(ctx); err != nil {
 		return applied{}, err
 	}
@@ -139,7 +139,7 @@ func askLeader(ctx context.Context, transport rpc.Transport, address, method str
 	defer cc.Close()
 	var sentTo peer.Peer // stays empty when the request never left
 	err = cc.Invoke(ctx, method, request, response, grpc.Peer(&sentTo))
-	if e := fault.AsError(err); e != nil && (e.Reason == fault.ReasonLinkBroken || e.Reason == fault.ReasonDeadline) {
+	if e := kverror.AsError(err); e != nil && (e.Reason == kverror.ReasonLinkBroken || e.Reason == kverror.ReasonDeadline) {
 		if !rpc.Repeatable(method, request) && sentTo.Addr != nil {
 			return outcomeUnknown()
 		}
@@ -197,7 +197,7 @@ func (s controlService) HoldBack(ctx context.Context, r *adminv1.HoldBackRequest
 		what = "no longer drained"
 	}
 	name := t.NodeName(r.GetIncarnation())
-	_, err = s.o.changeFor(ctx, func(*agreed.State) (*topologyv1.Command, error) {
+	_, err = s.o.changeFor(ctx, func(*clusterstate.State) (*topologyv1.Command, error) {
 		return &topologyv1.Command{
 			Change:    &topologyv1.Change{Subject: subject, Name: name, What: fmt.Sprintf("%s, #%d, is %s", name, r.GetIncarnation(), what)},
 			Mutations: []*topologyv1.Mutation{{Kind: &topologyv1.Mutation_HoldBack{HoldBack: &topologyv1.HoldBack{Incarnation: r.GetIncarnation(), Held: r.GetHeld()}}}},
@@ -214,5 +214,5 @@ func (s controlService) ListProvisions(context.Context, *adminv1.ListProvisionsR
 	if state == nil {
 		return nil, noLeader()
 	}
-	return &adminv1.ListProvisionsResponse{Provisions: topology.Convert(state.Provisions, agreed.Provision.Proto)}, nil
+	return &adminv1.ListProvisionsResponse{Provisions: topology.Convert(state.Provisions, clusterstate.Provision.Proto)}, nil
 }

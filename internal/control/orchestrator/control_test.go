@@ -9,8 +9,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"google.golang.org/grpc"
 
-	"github.com/kvasirdb/kvasir/internal/control/consensus"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/control/raftgroup"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -41,9 +41,9 @@ func TestForwardToDyingLeader(t *testing.T) {
 		request any
 		want    string
 	}{
-		{"change, sent", true, adminv1.ControlService_CreateNamespace_FullMethodName, &adminv1.CreateNamespaceRequest{}, fault.ReasonOutcomeUnknown},
-		{"repeatable, sent", true, adminv1.ControlService_HoldBack_FullMethodName, &adminv1.HoldBackRequest{}, fault.ReasonNoLeader},
-		{"change, not sent", false, adminv1.ControlService_CreateNamespace_FullMethodName, &adminv1.CreateNamespaceRequest{}, fault.ReasonNoLeader},
+		{"change, sent", true, adminv1.ControlService_CreateNamespace_FullMethodName, &adminv1.CreateNamespaceRequest{}, kverror.ReasonOutcomeUnknown},
+		{"repeatable, sent", true, adminv1.ControlService_HoldBack_FullMethodName, &adminv1.HoldBackRequest{}, kverror.ReasonNoLeader},
+		{"change, not sent", false, adminv1.ControlService_CreateNamespace_FullMethodName, &adminv1.CreateNamespaceRequest{}, kverror.ReasonNoLeader},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -59,7 +59,7 @@ func TestForwardToDyingLeader(t *testing.T) {
 				l.Close()
 			}
 			err = askLeader(t.Context(), rpc.Transport{Dial: rpc.NetDialer}, l.Addr().String(), tc.method, tc.request, rpc.ControlResponse(tc.method))
-			if e := fault.AsError(err); e == nil || e.Reason != tc.want {
+			if e := kverror.AsError(err); e == nil || e.Reason != tc.want {
 				t.Errorf("error %v, want %s", e, tc.want)
 			}
 		})
@@ -68,12 +68,12 @@ func TestForwardToDyingLeader(t *testing.T) {
 
 func TestConsensusErrors(t *testing.T) {
 	for err, want := range map[error]string{
-		consensus.ErrNotLeader:      fault.ReasonNoLeader,
-		consensus.ErrLeadershipLost: fault.ReasonOutcomeUnknown,
-		consensus.ErrTimeout:        fault.ReasonOutcomeUnknown,
-		consensus.ErrClosed:         fault.ReasonOutcomeUnknown,
+		raftgroup.ErrNotLeader:      kverror.ReasonNoLeader,
+		raftgroup.ErrLeadershipLost: kverror.ReasonOutcomeUnknown,
+		raftgroup.ErrTimeout:        kverror.ReasonOutcomeUnknown,
+		raftgroup.ErrClosed:         kverror.ReasonOutcomeUnknown,
 	} {
-		if e := fault.AsError(consensusError(err)); e.Reason != want {
+		if e := kverror.AsError(consensusError(err)); e.Reason != want {
 			t.Errorf("%v becomes %s, want %s", err, e.Reason, want)
 		}
 	}
@@ -82,13 +82,13 @@ func TestConsensusErrors(t *testing.T) {
 // leadingAlone returns an orchestrator that leads itself.
 func leadingAlone(t *testing.T) *Orchestrator {
 	t.Helper()
-	streams, err := consensus.NewTCPStreamLayer("127.0.0.1:0", "")
+	streams, err := raftgroup.NewTCPStreamLayer("127.0.0.1:0", "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	servers := []consensus.Server{{Name: "a", Address: streams.Addr().String()}}
+	servers := []raftgroup.Server{{Name: "a", Address: streams.Addr().String()}}
 	o := &Orchestrator{machine: new(machine)}
-	if o.raft, err = consensus.Open(consensus.Config{Name: "a", Servers: servers, FS: vfs.NewMem(), Dir: "raft", Streams: streams}, new(machine)); err != nil {
+	if o.raft, err = raftgroup.Open(raftgroup.Config{Name: "a", Servers: servers, FS: vfs.NewMem(), Dir: "raft", Streams: streams}, new(machine)); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { o.raft.Close() })

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -44,7 +44,7 @@ var dayCurve = capacity.Curve{
 type day struct {
 	t     *testing.T
 	cfg   *Config
-	s     *agreed.State
+	s     *clusterstate.State
 	loops scaling
 	rng   *rand.Rand
 	most  int
@@ -224,7 +224,7 @@ func (d *day) apply(cmd *topologyv1.Command) {
 func (d *day) at() time.Duration { return d.now - d.began }
 
 // scaled judges that a decision to scale waited for its cooldown, and counts turns.
-func (d *day) scaled(up bool, before *agreed.State) {
+func (d *day) scaled(up bool, before *clusterstate.State) {
 	g := d.s.Topology.Settings.AutoScalingGroup
 	since := func(last int64) time.Duration { return time.Duration(d.now.Milliseconds()-last) * time.Millisecond }
 	if up {
@@ -247,7 +247,7 @@ func (d *day) scaled(up bool, before *agreed.State) {
 }
 
 // begun judges an operation: it takes few nodes out, and moves little more than it must.
-func (d *day) begun(before *agreed.State, op *agreed.Operation) {
+func (d *day) begun(before *clusterstate.State, op *clusterstate.Operation) {
 	t := before.Topology
 	d.operations++
 	if d.split {
@@ -293,7 +293,7 @@ func (d *day) distinct(m *topologyv1.SetVnodes) {
 
 // even checks invariant DistinctReplicas and what placement promises once an operation is done:
 // zones are distinct, and nodes have as many slots as the others of their zone, within one.
-func (d *day) even(op *agreed.Operation) {
+func (d *day) even(op *clusterstate.Operation) {
 	t := d.s.Topology
 	zone := map[uint64]string{}
 	for i := range t.Nodes {
@@ -349,7 +349,7 @@ func (d *day) bounds() {
 	}
 	d.least, d.peak = min(d.least, have), max(d.peak, have)
 	for i := range d.s.Provisions {
-		if p := &d.s.Provisions[i]; p.Kind == agreed.Launch && !p.State.Ended() {
+		if p := &d.s.Provisions[i]; p.Kind == clusterstate.Launch && !p.State.Ended() {
 			have++
 		}
 	}
@@ -406,15 +406,15 @@ func (d *day) provide() {
 		}
 		due, known := d.due[p.ID]
 		if !known {
-			if due = d.now + time.Duration(40+d.rng.IntN(60))*time.Second; d.rng.IntN(40) == 0 && p.Kind == agreed.Launch {
+			if due = d.now + time.Duration(40+d.rng.IntN(60))*time.Second; d.rng.IntN(40) == 0 && p.Kind == clusterstate.Launch {
 				due = math.MaxInt64
 				d.stillborn++
 			}
 			d.due[p.ID] = due
 		}
 		switch {
-		case p.Kind == agreed.End:
-			d.apply(steered(d.s, &p, agreed.Provided, p.Incarnation, p.Node+" has ended"))
+		case p.Kind == clusterstate.End:
+			d.apply(steered(d.s, &p, clusterstate.Provided, p.Incarnation, p.Node+" has ended"))
 		case d.now >= due:
 			d.s = registerNode(d.t, d.s, p.Node, p.Zone)
 			d.due[p.ID] = math.MaxInt64

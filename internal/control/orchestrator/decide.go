@@ -8,17 +8,17 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // decide returns the next command that brings the agreed state closer to what it should be, or nil.
 // The result depends on nothing but the arguments. newID is the identifier of the cluster if this
 // command founds it.
-func decide(s *agreed.State, cfg *Config, v view, newID string) (*topologyv1.Command, error) {
+func decide(s *clusterstate.State, cfg *Config, v view, newID string) (*topologyv1.Command, error) {
 	switch {
 	case s == nil && cfg.Recovery != nil:
 		return &topologyv1.Command{Mutations: []*topologyv1.Mutation{{Kind: &topologyv1.Mutation_Recover{Recover: &topologyv1.Recover{State: cfg.Recovery.Proto()}}}}}, nil
@@ -33,7 +33,7 @@ func decide(s *agreed.State, cfg *Config, v view, newID string) (*topologyv1.Com
 		return nil, nil
 	}
 	v.grace = grace(s, v)
-	for _, loop := range []func(*agreed.State, view) *topologyv1.Command{
+	for _, loop := range []func(*clusterstate.State, view) *topologyv1.Command{
 		noteHealth, noteConditions, noteProvisions, correctSettings, keepTime, changeCopies, unblock, changeRing, recoverNodes, joinSpares, rebalance,
 	} {
 		if cmd := loop(s, v); cmd != nil {
@@ -122,7 +122,7 @@ func widen(t *topology.Topology, nodes []placement.Node, width int) (*topologyv1
 
 // createNamespace returns the command that creates a namespace, and gives vnodes more slots if its
 // N needs them.
-func createNamespace(s *agreed.State, name string, set topology.NamespaceSettings) (*topologyv1.Command, []string, error) {
+func createNamespace(s *clusterstate.State, name string, set topology.NamespaceSettings) (*topologyv1.Command, []string, error) {
 	t := s.Topology
 	ns, warnings, err := t.NewNamespace(name, set)
 	if err != nil {
@@ -132,7 +132,7 @@ func createNamespace(s *agreed.State, name string, set topology.NamespaceSetting
 	cmd.Level = levelOf(&ns)
 	if len(t.Ring[0].Slots) < ns.N {
 		if changing(s) {
-			return nil, nil, fault.Errorf(codes.FailedPrecondition, "RING_CHANGING", "N=%d needs more slots than the vnodes have, and the ring is changing: try again when that has ended (see kvctl operation ls)", ns.N)
+			return nil, nil, kverror.Errorf(codes.FailedPrecondition, "RING_CHANGING", "N=%d needs more slots than the vnodes have, and the ring is changing: try again when that has ended (see kvctl operation ls)", ns.N)
 		}
 		ring, err := widen(t, placement.Members(t), ns.N)
 		if err != nil {
@@ -171,11 +171,11 @@ func updateNamespace(t *topology.Topology, name string, set topology.NamespaceSe
 	op := &topologyv1.Operation{NamespaceId: ns.ID}
 	switch {
 	case wanted.N != ns.N:
-		op.Kind, op.TargetN = agreed.KindReplicas, uint32(wanted.N)
+		op.Kind, op.TargetN = clusterstate.KindReplicas, uint32(wanted.N)
 		op.Title = fmt.Sprintf("N of namespace %s from %d to %d", name, ns.N, wanted.N)
 	case wanted.W != ns.W || wanted.R != ns.R:
 		cmd.Change.What += "; an operation changes the quorums"
-		op.Kind, op.TargetWriteQuorum, op.TargetReadQuorum = agreed.KindQuorums, wanted.W.String(), wanted.R.String()
+		op.Kind, op.TargetWriteQuorum, op.TargetReadQuorum = clusterstate.KindQuorums, wanted.W.String(), wanted.R.String()
 		op.Title = fmt.Sprintf("W and R of namespace %s from %s and %s to %s and %s", name, ns.W, ns.R, wanted.W, wanted.R)
 	default:
 		return cmd, warnings, nil
@@ -214,7 +214,7 @@ func renameNamespace(t *topology.Topology, name, to string, swap bool) (*topolog
 }
 
 // trim returns the command that removes slots which no namespace uses any longer.
-func trim(s *agreed.State, _ view) *topologyv1.Command {
+func trim(s *clusterstate.State, _ view) *topologyv1.Command {
 	t := s.Topology
 	width := t.Width()
 	if len(t.Ring[0].Slots) <= width || changing(s) {

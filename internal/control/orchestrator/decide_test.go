@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
@@ -25,7 +25,7 @@ func testConfig(orchestrators int) Config {
 	return cfg
 }
 
-func registerNode(t *testing.T, s *agreed.State, name, zone string) *agreed.State {
+func registerNode(t *testing.T, s *clusterstate.State, name, zone string) *clusterstate.State {
 	t.Helper()
 	next, _, err := s.Apply(&topologyv1.Command{Mutations: []*topologyv1.Mutation{{Kind: &topologyv1.Mutation_Register{Register: &topologyv1.Register{
 		Node: &topologyv1.Node{Name: name, Zone: zone, Role: topologyv1.Role_ROLE_DATA, Address: name + ":1", DataId: name + zone}, Boot: 1,
@@ -38,7 +38,7 @@ func registerNode(t *testing.T, s *agreed.State, name, zone string) *agreed.Stat
 
 // settle applies what decide says until it has nothing to say. What is only noted is no
 // step.
-func settle(t *testing.T, s *agreed.State, cfg *Config, dead ...uint64) (_ *agreed.State, steps []string) {
+func settle(t *testing.T, s *clusterstate.State, cfg *Config, dead ...uint64) (_ *clusterstate.State, steps []string) {
 	t.Helper()
 	for range 20 {
 		cmd, err := decide(s, cfg, alive(s, dead...), "c1")
@@ -97,17 +97,17 @@ func TestNameFree(t *testing.T) {
 		{"n1", "n1b", unhealthy, unhealthy, ""},
 		{"n1", "n1a", unhealthy, healthy, "NAME_IN_USE"}, // replaced
 		{"n1", "x", unhealthy, healthy, "NAME_IN_USE"},
-		{"n1", "x", unhealthy, unknown, fault.ReasonNotReady},
+		{"n1", "x", unhealthy, unknown, kverror.ReasonNotReady},
 		{"n1", "x", unhealthy, unhealthy, ""},
 		// At the address of the one before, whose end may not have been noticed.
-		{"n1", "at n1:1", unhealthy, healthy, fault.ReasonNotReady},
+		{"n1", "at n1:1", unhealthy, healthy, kverror.ReasonNotReady},
 		{"n1", "at n1:1", unhealthy, unhealthy, ""},
 	} {
 		address, _ := strings.CutPrefix(tc.dataID, "at ")
 		err := nameFree(s.Topology, &topologyv1.Node{Name: tc.name, DataId: tc.dataID, Address: address}, func(incarnation uint64) topologyv1.NodeHealth_State {
 			return []topologyv1.NodeHealth_State{tc.first, tc.second}[incarnation-1]
 		})
-		if err == nil && tc.want != "" || err != nil && fault.AsError(err).Reason != tc.want {
+		if err == nil && tc.want != "" || err != nil && kverror.AsError(err).Reason != tc.want {
 			t.Errorf("%+v: %v", tc, err)
 		}
 	}
@@ -127,13 +127,13 @@ func TestNodesAreLaunchedOnce(t *testing.T) {
 		}
 		s = next
 	}
-	apply(&topologyv1.Command{Mutations: []*topologyv1.Mutation{askProvision(agreed.Provision{Kind: agreed.Launch, Zone: "z"})}})
+	apply(&topologyv1.Command{Mutations: []*topologyv1.Mutation{askProvision(clusterstate.Provision{Kind: clusterstate.Launch, Zone: "z"})}})
 	name := s.Provisions[0].Node
 	at := s.Provisions[0].AtMillis
 	check := func(when string, now int64, dataID, address, want string) {
 		t.Helper()
 		err := launchedOnce(s, &topologyv1.Node{Name: name, DataId: dataID, Address: address}, now, within)
-		if err == nil && want != "" || err != nil && fault.AsError(err).Reason != want {
+		if err == nil && want != "" || err != nil && kverror.AsError(err).Reason != want {
 			t.Errorf("%s: %v, want %q", when, err, want)
 		}
 	}
@@ -142,7 +142,7 @@ func TestNodesAreLaunchedOnce(t *testing.T) {
 	address := s.Topology.Resolve(name).Address
 	check("the first, started again elsewhere", at, name+"a", "other:1", "")
 	check("a second, before the first was noted", at, "x", "other:1", "NAME_IN_USE")
-	apply(steered(s, &s.Provisions[0], agreed.Provided, s.Topology.Resolve(name).Incarnation, "registered"))
+	apply(steered(s, &s.Provisions[0], clusterstate.Provided, s.Topology.Resolve(name).Incarnation, "registered"))
 	at = s.Provisions[0].ChangedMillis
 	check("a second", at+within.Milliseconds()-1, "x", "other:1", "NAME_IN_USE")
 	check("the first, wiped", at, "x", address, "")

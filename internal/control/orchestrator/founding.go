@@ -5,7 +5,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // If the data directories of all orchestrators are empty, the orchestrators cannot tell whether the
@@ -48,7 +48,7 @@ func (o *Orchestrator) orphaned() error {
 	case t != nil && (t.Formed() || t.ClusterID == older.id):
 		return nil
 	}
-	return fault.Errorf(codes.Unavailable, fault.ReasonWrongPeer,
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonWrongPeer,
 		"the orchestrators have empty data directories, but nodes of cluster %s ask for them: no new cluster is founded. "+
 			"Reads and writes still work. If the orchestrators' data directories still exist, start them with those. If they are lost, run kvctl recover (see docs/recovery.md). "+
 			"To found a new cluster, start its nodes with empty data directories, too",

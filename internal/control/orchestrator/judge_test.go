@@ -13,7 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
@@ -262,19 +262,19 @@ func TestSomeNodesStay(t *testing.T) {
 
 // What an error of the call leaves open, the dialer tells.
 func TestFailedProbes(t *testing.T) {
-	late := fault.Errorf(codes.DeadlineExceeded, fault.ReasonDeadline, "late")
-	broken := fault.AsError(status.Error(codes.Unavailable, `connection error: desc = "transport: authentication handshake failed: it shows no certificate"`))
+	late := kverror.Errorf(codes.DeadlineExceeded, kverror.ReasonDeadline, "late")
+	broken := kverror.AsError(status.Error(codes.Unavailable, `connection error: desc = "transport: authentication handshake failed: it shows no certificate"`))
 	for _, tc := range []struct {
-		err               *fault.Error
+		err               *kverror.Error
 		connected, nobody bool
 		want              reply
 	}{
 		{late, false, false, reply{answer: unconnected}},
 		{late, true, false, reply{answer: silent}},
-		{fault.AsError(context.Canceled), false, true, reply{answer: refused}},
-		{fault.AsError(context.Canceled), true, true, reply{answer: refused}}, // it ended between two attempts
+		{kverror.AsError(context.Canceled), false, true, reply{answer: refused}},
+		{kverror.AsError(context.Canceled), true, true, reply{answer: refused}}, // it ended between two attempts
 		{broken, true, false, reply{silent, "it shows no certificate"}},
-		{fault.Errorf(codes.Unimplemented, "", "unknown service"), true, false, reply{strange, "unknown service"}},
+		{kverror.Errorf(codes.Unimplemented, "", "unknown service"), true, false, reply{strange, "unknown service"}},
 	} {
 		if got := failed(tc.err, tc.connected, tc.nobody); got != tc.want {
 			t.Errorf("%v, connected %v, nobody %v: %+v, want %+v", tc.err, tc.connected, tc.nobody, got, tc.want)

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -66,7 +66,7 @@ func TestLargeRing(t *testing.T) {
 		}
 	}
 	lap(fmt.Sprintf("moves begun: applied to %d vnodes", moving))
-	if moving != 100*agreed.MovesPerNode {
+	if moving != 100*clusterstate.MovesPerNode {
 		t.Errorf("%d vnodes are moving", moving)
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // leads reports whether this orchestrator leads, and has applied everything that was agreed on
@@ -106,7 +106,7 @@ func (o *Orchestrator) noteEpoch(epoch uint64) {
 // could use epochs, incarnations and namespace identifiers a second time.
 func (o *Orchestrator) behind(ctx context.Context) error {
 	if err := o.orphaned(); err != nil {
-		e := fault.AsError(err)
+		e := kverror.AsError(err)
 		e.Code = codes.FailedPrecondition // nothing was changed, and trying again does not help
 		return e
 	}
@@ -133,7 +133,7 @@ func (o *Orchestrator) superseded(known uint64) error {
 	if t == nil || known <= topology.Generation(t.Epoch) {
 		return nil
 	}
-	return fault.Errorf(codes.Unavailable, fault.ReasonNoLeader,
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNoLeader,
 		"the cluster was recovered with new orchestrators and is in generation %[2]d, and this orchestrator is of generation %[1]d: stop it; if it is also one of the new ones, start it with an empty data directory and the recovery file",
 		topology.Generation(t.Epoch), known)
 }
@@ -157,7 +157,7 @@ func (o *Orchestrator) step(run context.Context) {
 		return
 	}
 	if err := o.behind(run); err != nil {
-		if (fault.AsError(err).Code == codes.DataLoss || o.superseded(0) != nil || o.orphaned() != nil) && !o.saidBehind {
+		if (kverror.AsError(err).Code == codes.DataLoss || o.superseded(0) != nil || o.orphaned() != nil) && !o.saidBehind {
 			o.saidBehind = true
 			o.cfg.Logger.Error("refusing all changes", "err", err)
 		}

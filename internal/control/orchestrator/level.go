@@ -6,9 +6,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -22,9 +22,9 @@ func (s controlService) RaiseLevel(ctx context.Context, r *adminv1.RaiseLevelReq
 	}
 	level, epoch := topology.Level(r.GetLevel()), uint64(0)
 	if level > topology.Supported {
-		return nil, fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware, "this needs newer software on every node and orchestrator: upgrade %s first", s.o.cfg.Name)
+		return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "this needs newer software on every node and orchestrator: upgrade %s first", s.o.cfg.Name)
 	}
-	a, err := s.o.change(ctx, func(state *agreed.State) (*topologyv1.Command, error) {
+	a, err := s.o.change(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 		t := state.Topology
 		if epoch = t.Epoch; t.Level >= level {
 			return nil, errHasLevel

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -15,7 +15,7 @@ import (
 // machine is the state machine to which Raft applies commands. The states are immutable, so readers
 // need no lock.
 type machine struct {
-	state  atomic.Pointer[agreed.State] // nil until the cluster is founded
+	state  atomic.Pointer[clusterstate.State] // nil until the cluster is founded
 	recent topology.Recent
 	changes
 }
@@ -50,8 +50,8 @@ func (c *changes) announce() {
 
 // applied is the result of Apply, which the proposer gets.
 type applied struct {
-	state  *agreed.State
-	result agreed.Result
+	state  *clusterstate.State
+	result clusterstate.Result
 	err    error
 }
 
@@ -87,7 +87,7 @@ func (m *machine) Restore(snapshot []byte) error {
 	if err := proto.Unmarshal(snapshot, &pb); err != nil {
 		return fmt.Errorf("the snapshot cannot be decoded: %w", err)
 	}
-	s, err := agreed.StateFromProto(&pb)
+	s, err := clusterstate.StateFromProto(&pb)
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (m *machine) Restore(snapshot []byte) error {
 	return nil
 }
 
-func (m *machine) set(s *agreed.State) {
+func (m *machine) set(s *clusterstate.State) {
 	m.state.Store(s)
 	if s != nil {
 		m.recent.Add(s.Topology)

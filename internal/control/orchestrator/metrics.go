@@ -5,7 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -85,7 +85,7 @@ func oneIf(yes bool) float64 {
 }
 
 // ofState makes a gauge of the agreed state. It is 0 before the cluster is founded.
-func (o *Orchestrator) ofState(value func(*agreed.State) float64) func() float64 {
+func (o *Orchestrator) ofState(value func(*clusterstate.State) float64) func() float64 {
 	return func() float64 {
 		if s := o.machine.state.Load(); s != nil {
 			return value(s)
@@ -100,39 +100,39 @@ func (o *Orchestrator) describe(reg prometheus.Registerer) {
 	gauge("leader", "1 while this orchestrator leads.", func() float64 { return oneIf(o.leads()) })
 	gauge("term", "Raft term.", func() float64 { return float64(o.raft.Status().Term) })
 	gauge("applied_index", "Last entry of the Raft log that was applied.", func() float64 { return float64(o.raft.Status().Applied) })
-	gauge("epoch", "Epoch of the agreed topology.", o.ofState(func(s *agreed.State) float64 { return float64(s.Topology.Epoch) }))
-	gauge("nodes", "Registered nodes.", o.ofState(func(s *agreed.State) float64 { return float64(len(s.Topology.Nodes)) }))
-	gauge("unhealthy_nodes", "Nodes that this orchestrator considers unhealthy.", o.ofState(func(s *agreed.State) float64 {
+	gauge("epoch", "Epoch of the agreed topology.", o.ofState(func(s *clusterstate.State) float64 { return float64(s.Topology.Epoch) }))
+	gauge("nodes", "Registered nodes.", o.ofState(func(s *clusterstate.State) float64 { return float64(len(s.Topology.Nodes)) }))
+	gauge("unhealthy_nodes", "Nodes that this orchestrator considers unhealthy.", o.ofState(func(s *clusterstate.State) float64 {
 		return float64(len(s.Topology.NodesWhere(func(n *topology.Node) bool { return !o.health.healthy(n.Incarnation) })))
 	}))
 }
 
 // describeRing registers the gauges of the agreed ring.
 func (o *Orchestrator) describeRing(reg prometheus.Registerer) {
-	gauge := func(name, help string, f func(*agreed.State) float64) {
+	gauge := func(name, help string, f func(*clusterstate.State) float64) {
 		registerGauge(reg, "ring", name, help, o.ofState(f))
 	}
-	gauge("imbalance_ratio", "Slots of the node that has most over the mean of the nodes that have some; 1 is even, 0 no ring.", func(s *agreed.State) float64 {
+	gauge("imbalance_ratio", "Slots of the node that has most over the mean of the nodes that have some; 1 is even, 0 no ring.", func(s *clusterstate.State) float64 {
 		return s.Topology.Imbalance()
 	})
-	gauge("losses", "How often nodes were given up for lost with too few replicas left of some vnodes.", func(s *agreed.State) float64 {
+	gauge("losses", "How often nodes were given up for lost with too few replicas left of some vnodes.", func(s *clusterstate.State) float64 {
 		return float64(len(s.Losses))
 	})
-	gauge("last_loss_timestamp_seconds", "When nodes were last given up for lost with too few replicas left, in seconds since 1970; 0: never.", func(s *agreed.State) float64 {
+	gauge("last_loss_timestamp_seconds", "When nodes were last given up for lost with too few replicas left, in seconds since 1970; 0: never.", func(s *clusterstate.State) float64 {
 		if n := len(s.Losses); n > 0 {
 			return float64(s.Losses[n-1].AtMillis) / 1000
 		}
 		return 0
 	})
-	gauge("copies_in_sync", "Copies of vnodes on reporting nodes that are in sync.", func(s *agreed.State) float64 {
+	gauge("copies_in_sync", "Copies of vnodes on reporting nodes that are in sync.", func(s *clusterstate.State) float64 {
 		inSync, _ := countCopies(s.Topology)
 		return float64(inSync)
 	})
-	gauge("copies_out_of_sync", "Copies of vnodes on reporting nodes that are not in sync, of namespaces whose writes wait for them.", func(s *agreed.State) float64 {
+	gauge("copies_out_of_sync", "Copies of vnodes on reporting nodes that are not in sync, of namespaces whose writes wait for them.", func(s *clusterstate.State) float64 {
 		_, out := countCopies(s.Topology)
 		return float64(out)
 	})
-	gauge("moves_left", "Moves of the operation under way that are not done.", func(s *agreed.State) float64 {
+	gauge("moves_left", "Moves of the operation under way that are not done.", func(s *clusterstate.State) float64 {
 		if op := s.Active(); op != nil {
 			return float64(op.Left())
 		}

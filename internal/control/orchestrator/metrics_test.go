@@ -11,14 +11,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // knowing returns an orchestrator that knows a state, and of which nodes are healthy.
-func knowing(s *agreed.State, healthy ...uint64) *Orchestrator {
+func knowing(s *clusterstate.State, healthy ...uint64) *Orchestrator {
 	o := &Orchestrator{machine: new(machine)}
 	o.machine.set(s)
 	o.health = newProbes(o)

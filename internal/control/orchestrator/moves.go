@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -16,8 +16,8 @@ import (
 
 // changeRing returns the next command for the moving slots and the active operation, or nil. The
 // topology and the nodes' status show how far everything is, so any leader can continue.
-func changeRing(s *agreed.State, v view) *topologyv1.Command {
-	for _, step := range []func(*agreed.State, view) *topologyv1.Command{advance, beginReplacing, refillStranded, beginMoves, changeNamespace, endOperation, removeReplaced, trim} {
+func changeRing(s *clusterstate.State, v view) *topologyv1.Command {
+	for _, step := range []func(*clusterstate.State, view) *topologyv1.Command{advance, beginReplacing, refillStranded, beginMoves, changeNamespace, endOperation, removeReplaced, trim} {
 		if cmd := step(s, v); cmd != nil {
 			return cmd
 		}
@@ -26,12 +26,12 @@ func changeRing(s *agreed.State, v view) *topologyv1.Command {
 }
 
 // changing reports whether a slot moves or is about to.
-func changing(s *agreed.State) bool {
+func changing(s *clusterstate.State) bool {
 	return s != nil && (s.Active() != nil || replacing(s.Topology))
 }
 
 // advance returns the command that puts every moving slot into its next phase that can go there.
-func advance(s *agreed.State, v view) *topologyv1.Command {
+func advance(s *clusterstate.State, v view) *topologyv1.Command {
 	t := s.Topology
 	b := batch{t: t}
 	for i := range t.Ring {
@@ -62,7 +62,7 @@ func advance(s *agreed.State, v view) *topologyv1.Command {
 
 // nextPhase returns a moving slot in its next phase. If the slot stays as it is, it returns what it
 // waits for.
-func nextPhase(s *agreed.State, vnode uint32, slot int, v view) (_ topology.Slot, waitsFor string) {
+func nextPhase(s *clusterstate.State, vnode uint32, slot int, v view) (_ topology.Slot, waitsFor string) {
 	t := s.Topology
 	cur := t.Ring[vnode].Slots[slot]
 	in := func(phase topology.Phase) topology.Slot {
@@ -124,9 +124,9 @@ func nextPhase(s *agreed.State, vnode uint32, slot int, v view) (_ topology.Slot
 }
 
 // aborted reports whether the move of a slot is being undone.
-func aborted(s *agreed.State, vnode uint32, slot int) bool {
+func aborted(s *clusterstate.State, vnode uint32, slot int) bool {
 	op := s.Active()
-	return op != nil && op.State == agreed.Aborting && slices.ContainsFunc(op.Moves, func(m agreed.Move) bool {
+	return op != nil && op.State == clusterstate.Aborting && slices.ContainsFunc(op.Moves, func(m clusterstate.Move) bool {
 		return m.Vnode == vnode && m.Slot == slot && !m.Done
 	})
 }
@@ -232,9 +232,9 @@ func fillingWaits(t *topology.Topology, vnode uint32, slot int, v view) string {
 
 // beginMoves returns the command that begins the next moves of the active operation, one slot of a
 // vnode at a time.
-func beginMoves(s *agreed.State, v view) *topologyv1.Command {
+func beginMoves(s *clusterstate.State, v view) *topologyv1.Command {
 	op := s.Active()
-	if op == nil || op.State != agreed.Running {
+	if op == nil || op.State != clusterstate.Running {
 		return nil
 	}
 	t := s.Topology
@@ -246,7 +246,7 @@ func beginMoves(s *agreed.State, v view) *topologyv1.Command {
 		}
 	}
 	b := batch{t: t}
-	agreed.Begin(op.Moves, busy, func(m agreed.Move) (topology.Slot, bool) {
+	clusterstate.Begin(op.Moves, busy, func(m clusterstate.Move) (topology.Slot, bool) {
 		next, why := firstPhase(op, t, m, v)
 		return next, why == ""
 	}, func(i int, next topology.Slot) {
@@ -257,7 +257,7 @@ func beginMoves(s *agreed.State, v view) *topologyv1.Command {
 }
 
 // firstPhase returns a slot in the first phase of its move, or what the move waits for.
-func firstPhase(op *agreed.Operation, t *topology.Topology, m agreed.Move, v view) (_ topology.Slot, waitsFor string) {
+func firstPhase(op *clusterstate.Operation, t *topology.Topology, m clusterstate.Move, v view) (_ topology.Slot, waitsFor string) {
 	vnode := &t.Ring[m.Vnode]
 	cur := vnode.Slots[m.Slot]
 	stranded := v.stranded(t, cur)
@@ -288,7 +288,7 @@ const kindReplace = "replace"
 
 // endOperation returns the command that ends the active operation once all its moves are done, or
 // undone.
-func endOperation(s *agreed.State, v view) *topologyv1.Command {
+func endOperation(s *clusterstate.State, v view) *topologyv1.Command {
 	op := s.Active()
 	if op == nil {
 		return nil
@@ -300,13 +300,13 @@ func endOperation(s *agreed.State, v view) *topologyv1.Command {
 	case op.OfNamespace():
 		ns := s.Topology.NamespaceByID(op.Namespace)
 		switch {
-		case ns != nil && (ns.AlsoN != 0 || op.State == agreed.Paused || op.State == agreed.Running && !op.Reached(ns)):
+		case ns != nil && (ns.AlsoN != 0 || op.State == clusterstate.Paused || op.State == clusterstate.Running && !op.Reached(ns)):
 			return nil
-		case op.State == agreed.Aborting:
+		case op.State == clusterstate.Aborting:
 			end.State = topologyv1.Operation_STATE_ABORTED
 			what[0] = fmt.Sprintf("operation %d is aborted: %s", op.ID, op.Title)
 		}
-	case op.State == agreed.Running && op.Left() == 0 && !reports(s.Topology, op):
+	case op.State == clusterstate.Running && op.Left() == 0 && !reports(s.Topology, op):
 		remove := &topologyv1.RemoveNodes{}
 		for _, inc := range op.Remove {
 			// A node that has got slots since is not removed.
@@ -321,7 +321,7 @@ func endOperation(s *agreed.State, v view) *topologyv1.Command {
 				mutations = append(mutations, endRemoved(s, op, remove.Incarnations)...)
 			}
 		}
-	case op.State == agreed.Aborting && !slices.ContainsFunc(op.Moves, func(m agreed.Move) bool {
+	case op.State == clusterstate.Aborting && !slices.ContainsFunc(op.Moves, func(m clusterstate.Move) bool {
 		slot := s.Topology.Ring[m.Vnode].Slots[m.Slot]
 		return !m.Done && slot.Phase != topology.Stable && !v.stranded(s.Topology, slot)
 	}):
@@ -334,7 +334,7 @@ func endOperation(s *agreed.State, v view) *topologyv1.Command {
 }
 
 // reports returns whether a node that an operation removes still has copies for reports.
-func reports(t *topology.Topology, op *agreed.Operation) bool {
+func reports(t *topology.Topology, op *clusterstate.Operation) bool {
 	return slices.ContainsFunc(op.Remove, func(inc uint64) bool {
 		n := t.Node(inc)
 		return n != nil && n.Role == topology.Reporting && t.HasDataOn(inc)
@@ -342,7 +342,7 @@ func reports(t *topology.Topology, op *agreed.Operation) bool {
 }
 
 // observeOperation returns an operation with the progress of its moves.
-func observeOperation(s *agreed.State, op *agreed.Operation, v view) *adminv1.ObservedOperation {
+func observeOperation(s *clusterstate.State, op *clusterstate.Operation, v view) *adminv1.ObservedOperation {
 	out := &adminv1.ObservedOperation{Operation: op.Proto()}
 	if op.State.Ended() {
 		return out

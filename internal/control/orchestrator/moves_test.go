@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -15,7 +15,7 @@ import (
 )
 
 // movesTo plans an even ring over some nodes.
-func movesTo(t *testing.T, s *agreed.State, nodes ...uint64) []*topologyv1.Move {
+func movesTo(t *testing.T, s *clusterstate.State, nodes ...uint64) []*topologyv1.Move {
 	t.Helper()
 	var current placement.Assignment
 	for _, v := range s.Topology.Ring {
@@ -45,7 +45,7 @@ func movesTo(t *testing.T, s *agreed.State, nodes ...uint64) []*topologyv1.Move 
 }
 
 // start begins an operation.
-func start(t *testing.T, s *agreed.State, kind string, moves []*topologyv1.Move, remove ...uint64) *agreed.State {
+func start(t *testing.T, s *clusterstate.State, kind string, moves []*topologyv1.Move, remove ...uint64) *clusterstate.State {
 	t.Helper()
 	s, _, err := s.Apply(&topologyv1.Command{Mutations: []*topologyv1.Mutation{{Kind: &topologyv1.Mutation_StartOperation{
 		StartOperation: &topologyv1.StartOperation{Operation: &topologyv1.Operation{Kind: kind, Title: "test", Moves: moves, Remove: remove}},
@@ -56,7 +56,7 @@ func start(t *testing.T, s *agreed.State, kind string, moves []*topologyv1.Move,
 	return s
 }
 
-func steer(t *testing.T, s *agreed.State, state agreed.OperationState) *agreed.State {
+func steer(t *testing.T, s *clusterstate.State, state clusterstate.OperationState) *clusterstate.State {
 	t.Helper()
 	s, _, err := s.Apply(&topologyv1.Command{Mutations: []*topologyv1.Mutation{{Kind: &topologyv1.Mutation_SteerOperation{
 		SteerOperation: &topologyv1.SteerOperation{Id: s.Active().ID, State: topologyv1.Operation_State(state)},
@@ -68,7 +68,7 @@ func steer(t *testing.T, s *agreed.State, state agreed.OperationState) *agreed.S
 }
 
 // four returns a ring of three nodes, a spare, and the moves that even it out.
-func four(t *testing.T) (*agreed.State, *Config, []*topologyv1.Move) {
+func four(t *testing.T) (*clusterstate.State, *Config, []*topologyv1.Move) {
 	s, cfg := ringOfVnodes(t, 3, 64)
 	s = registerNode(t, s, "n4", "z")
 	return s, cfg, movesTo(t, s, 1, 2, 3, 4)
@@ -76,7 +76,7 @@ func four(t *testing.T) (*agreed.State, *Config, []*topologyv1.Move) {
 
 // runOn lets the leader decide until it has nothing more to do, with all nodes up to
 // date and all that is assigned filled.
-func runOn(t *testing.T, s *agreed.State, cfg *Config, change func(*observed)) *agreed.State {
+func runOn(t *testing.T, s *clusterstate.State, cfg *Config, change func(*observed)) *clusterstate.State {
 	t.Helper()
 	for range 1000 {
 		o := everywhere(s)
@@ -103,7 +103,7 @@ func TestAnOperationFromBeginningToEnd(t *testing.T) {
 	}
 	s = start(t, s, "apply", moves)
 	s, what := next(t, s, cfg, alive(s))
-	if want := "operation 1 moves n"; !strings.Contains(what, want) || len(s.Topology.Incoming(4)) != agreed.MovesPerNode {
+	if want := "operation 1 moves n"; !strings.Contains(what, want) || len(s.Topology.Incoming(4)) != clusterstate.MovesPerNode {
 		t.Fatalf("it begins with %q, incoming on %v", what, s.Topology.Incoming(4))
 	}
 	if _, what := next(t, s, cfg, alive(s)); what != "" {
@@ -113,7 +113,7 @@ func TestAnOperationFromBeginningToEnd(t *testing.T) {
 	if counts := s.Topology.SlotCounts(3); counts[1] != 48 || counts[4] != 48 {
 		t.Errorf("slots %v", counts)
 	}
-	if op := s.Operation(1); op.State != agreed.Done || op.Left() != 0 || s.Active() != nil {
+	if op := s.Operation(1); op.State != clusterstate.Done || op.Left() != 0 || s.Active() != nil {
 		t.Errorf("operation %+v", op)
 	}
 	// And away again, with a node that leaves.
@@ -141,11 +141,11 @@ func TestAPausedOperationBeginsNothing(t *testing.T) {
 	s, cfg, moves := four(t)
 	s = start(t, s, "apply", moves)
 	s, _ = next(t, s, cfg, alive(s))
-	s = runOn(t, steer(t, s, agreed.Paused), cfg, nil)
-	if got := s.Topology.SlotCounts(3)[4]; got != agreed.MovesPerNode || s.Active().State != agreed.Paused {
+	s = runOn(t, steer(t, s, clusterstate.Paused), cfg, nil)
+	if got := s.Topology.SlotCounts(3)[4]; got != clusterstate.MovesPerNode || s.Active().State != clusterstate.Paused {
 		t.Fatalf("%d slots moved, operation %+v", got, s.Active())
 	}
-	if s = runOn(t, steer(t, s, agreed.Running), cfg, nil); s.Topology.SlotCounts(3)[4] != 48 {
+	if s = runOn(t, steer(t, s, clusterstate.Running), cfg, nil); s.Topology.SlotCounts(3)[4] != 48 {
 		t.Errorf("slots %v", s.Topology.SlotCounts(3))
 	}
 }
@@ -162,9 +162,9 @@ func TestAnAbortWalksBack(t *testing.T) {
 			s, _ = next(t, s, cfg, o.view())
 		}
 		done := len(moves) - s.Active().Left()
-		s = steer(t, s, agreed.Aborting)
+		s = steer(t, s, clusterstate.Aborting)
 		s = runOn(t, s, cfg, nil)
-		if op := s.Operation(1); op.State != agreed.Aborted || s.Topology.SlotCounts(3)[4] != done {
+		if op := s.Operation(1); op.State != clusterstate.Aborted || s.Topology.SlotCounts(3)[4] != done {
 			t.Errorf("after %d steps: operation %+v, slots %v", steps, op, s.Topology.SlotCounts(3))
 		}
 		if done == 0 && !slices.Equal(before, slots(s)) {
@@ -173,7 +173,7 @@ func TestAnAbortWalksBack(t *testing.T) {
 	}
 }
 
-func slots(s *agreed.State) (out []uint64) {
+func slots(s *clusterstate.State) (out []uint64) {
 	for _, v := range s.Topology.Ring {
 		for _, slot := range v.Slots {
 			out = append(out, slot.Node)
@@ -191,7 +191,7 @@ func TestNextPhase(t *testing.T) {
 	o.fillings[4] = filled(first.Topology, 4, true)
 	second, _ := next(t, first, cfg, o.view())
 	m := moves[0]
-	slot := func(s *agreed.State) topology.Slot { return s.Topology.Ring[m.GetVnode()].Slots[m.GetSlot()] }
+	slot := func(s *clusterstate.State) topology.Slot { return s.Topology.Ring[m.GetVnode()].Slots[m.GetSlot()] }
 	if a, b := slot(first).Phase, slot(second).Phase; a != topology.WriteBothReadOld || b != topology.WriteBothReadNew {
 		t.Fatalf("phases %v, %v", a, b)
 	}
@@ -205,16 +205,16 @@ func TestNextPhase(t *testing.T) {
 	behind := func(inc uint64) func(*observed) { return func(o *observed) { o.epochs[inc]-- } }
 	dead := func(incs ...uint64) func(*observed) { return func(o *observed) { o.dead = append(o.dead, incs...) } }
 	unfilled := func(o *observed) { o.fillings[4] = nil }
-	aborting := steer(t, first, agreed.Aborting)
-	abortingLate := steer(t, second, agreed.Aborting)
+	aborting := steer(t, first, clusterstate.Aborting)
+	abortingLate := steer(t, second, clusterstate.Aborting)
 	takenForDead := everywhere(first)
 	takenForDead.dead, takenForDead.lost = []uint64{old}, []uint64{old}
 	without, _ := next(t, first, cfg, takenForDead.view())
-	abortingWithout := steer(t, without, agreed.Aborting)
+	abortingWithout := steer(t, without, clusterstate.Aborting)
 	lateBack, _ := next(t, abortingLate, cfg, alive(abortingLate))
 	for _, tc := range []struct {
 		name    string
-		s       *agreed.State
+		s       *clusterstate.State
 		changes []func(*observed)
 		want    topology.Phase
 		node    uint64
@@ -275,7 +275,7 @@ func TestADeadNodeIsReplaced(t *testing.T) {
 			t.Errorf("%s: the leader decides on %q", kind, what)
 		}
 		s = runOn(t, s, cfg, func(o *observed) { o.dead, o.lost = []uint64{2}, []uint64{2} })
-		if s.Topology.Node(2) != nil || s.Topology.SlotCounts(3)[4] != 64 || s.Operation(1).State != agreed.Done {
+		if s.Topology.Node(2) != nil || s.Topology.SlotCounts(3)[4] != 64 || s.Operation(1).State != clusterstate.Done {
 			t.Errorf("%s: %+v, slots %v", kind, s.Operation(1), s.Topology.SlotCounts(3))
 		}
 	}
@@ -294,7 +294,7 @@ func TestANewcomerThatLosesItsDisk(t *testing.T) {
 	}
 	s = registerNode(t, s, "n4", "again")
 	s = runOn(t, s, cfg, func(o *observed) { o.dead = []uint64{4}; o.fillings[4] = nil })
-	if op := s.Operation(1); op.State != agreed.Done || s.Topology.SlotCounts(3)[5] != 48 || s.Topology.Node(4) != nil {
+	if op := s.Operation(1); op.State != clusterstate.Done || s.Topology.SlotCounts(3)[5] != 48 || s.Topology.Node(4) != nil {
 		t.Errorf("operation %+v, slots %v, nodes %+v", op, s.Topology.SlotCounts(3), s.Topology.Nodes)
 	}
 }
@@ -308,7 +308,7 @@ func TestADonorThatLosesItsDisk(t *testing.T) {
 	last := moves[len(moves)-1].GetFrom()
 	s = registerNode(t, s, s.Topology.NodeName(last), "again")
 	s = runOn(t, s, cfg, func(o *observed) { o.dead = []uint64{last} })
-	if op := s.Operation(1); op.State != agreed.Done || s.Topology.SlotCounts(3)[4] != 48 || s.Topology.Node(last) != nil {
+	if op := s.Operation(1); op.State != clusterstate.Done || s.Topology.SlotCounts(3)[4] != 48 || s.Topology.Node(last) != nil {
 		t.Errorf("operation %+v, slots %v", op, s.Topology.SlotCounts(3))
 	}
 }
@@ -353,19 +353,19 @@ func TestOperationsEnd(t *testing.T) {
 				t.Fatalf("seed %d: no end: %+v", seed, observeOperation(s, s.Active(), observe().view()))
 			}
 			switch op := s.Active(); {
-			case rng.IntN(150) == 0 && op.State == agreed.Running:
-				s = steer(t, s, agreed.Paused)
-			case rng.IntN(10) == 0 && op.State == agreed.Paused:
-				s = steer(t, s, agreed.Running)
-			case rng.IntN(400) == 0 && op.State != agreed.Aborting:
-				s = steer(t, s, agreed.Aborting)
+			case rng.IntN(150) == 0 && op.State == clusterstate.Running:
+				s = steer(t, s, clusterstate.Paused)
+			case rng.IntN(10) == 0 && op.State == clusterstate.Paused:
+				s = steer(t, s, clusterstate.Running)
+			case rng.IntN(400) == 0 && op.State != clusterstate.Aborting:
+				s = steer(t, s, clusterstate.Aborting)
 			}
 			s, _ = next(t, s, cfg, observe().view())
 		}
 		now := slots(s)
 		for i := range now {
 			m := slices.IndexFunc(moves, func(m *topologyv1.Move) bool { return int(m.GetVnode())*3+int(m.GetSlot()) == i })
-			if now[i] != before[i] && (m < 0 || now[i] != 4) || s.Operation(1).State == agreed.Done && m >= 0 && now[i] != 4 {
+			if now[i] != before[i] && (m < 0 || now[i] != 4) || s.Operation(1).State == clusterstate.Done && m >= 0 && now[i] != 4 {
 				t.Fatalf("seed %d: slot %d of the ring was at %d and is at %d: %+v", seed, i, before[i], now[i], s.Operation(1))
 			}
 		}
@@ -379,14 +379,14 @@ func TestWhatAnOperationWaitsFor(t *testing.T) {
 	o := everywhere(s)
 	o.fillings[4] = []*adminv1.Filling{{Vnode: moves[0].GetVnode(), AssignedEpoch: s.Topology.Epoch, Records: 7, Bytes: 70, WaitsFor: "n1 is down"}}
 	got := observeOperation(s, s.Active(), o.view())
-	if len(got.GetMoving()) != agreed.MovesPerNode {
+	if len(got.GetMoving()) != clusterstate.MovesPerNode {
 		t.Fatalf("%d moves under way", len(got.GetMoving()))
 	}
 	i := slices.IndexFunc(got.GetMoving(), func(p *adminv1.MoveProgress) bool { return p.GetMove().GetVnode() == moves[0].GetVnode() })
 	if p := got.GetMoving()[i]; p.GetRecords() != 7 || p.GetBytes() != 70 || p.GetWaitsFor() != "n1 is down" {
 		t.Errorf("progress %v", p)
 	}
-	if p := got.GetMoving()[(i+1)%agreed.MovesPerNode]; p.GetWaitsFor() != "it is being filled" {
+	if p := got.GetMoving()[(i+1)%clusterstate.MovesPerNode]; p.GetWaitsFor() != "it is being filled" {
 		t.Errorf("progress %v", p)
 	}
 }

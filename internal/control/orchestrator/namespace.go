@@ -9,25 +9,25 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // changeNamespace returns the next step of the active operation if that changes a namespace's N, or
 // its W and R. N changes by one at a time.
-func changeNamespace(s *agreed.State, v view) *topologyv1.Command {
+func changeNamespace(s *clusterstate.State, v view) *topologyv1.Command {
 	op := s.Active()
 	if op == nil || !op.OfNamespace() {
 		return nil
 	}
 	t := s.Topology
 	ns := t.NamespaceByID(op.Namespace)
-	if ns == nil || ns.AlsoN == 0 && (op.State != agreed.Running || op.Reached(ns)) {
+	if ns == nil || ns.AlsoN == 0 && (op.State != clusterstate.Running || op.Reached(ns)) {
 		return nil // endOperation ends it
 	}
 	if why := namespaceWait(t, ns, op, v); why != "" {
@@ -36,7 +36,7 @@ func changeNamespace(s *agreed.State, v view) *topologyv1.Command {
 	next := op.Step(ns)
 	cmd := command(t, "namespace", ns.Name, fmt.Sprintf("operation %d: N=%d", op.ID, next.N))
 	switch {
-	case op.Kind == agreed.KindQuorums:
+	case op.Kind == clusterstate.KindQuorums:
 		cmd.Change.What = fmt.Sprintf("operation %d: W=%s R=%s", op.ID, next.W, next.R)
 		if next.AlsoN != 0 {
 			cmd.Change.What += fmt.Sprintf(", and writes need W=%s too", next.AlsoW)
@@ -56,7 +56,7 @@ func changeNamespace(s *agreed.State, v view) *topologyv1.Command {
 }
 
 // namespaceWait returns what the next step waits for, or "".
-func namespaceWait(t *topology.Topology, ns *topology.Namespace, op *agreed.Operation, v view) string {
+func namespaceWait(t *topology.Topology, ns *topology.Namespace, op *clusterstate.Operation, v view) string {
 	if moving(t) || slices.ContainsFunc(t.Nodes, func(n topology.Node) bool { return t.HasDataOn(n.Incarnation) && successor(t, n.Incarnation, v) != nil }) {
 		return "a node is being replaced"
 	}
@@ -79,13 +79,13 @@ func namespaceWait(t *topology.Topology, ns *topology.Namespace, op *agreed.Oper
 
 // namespaceBarrier returns the reason why too few nodes have applied the last change of a namespace
 // for the next one, or "".
-func namespaceBarrier(t *topology.Topology, ns *topology.Namespace, op *agreed.Operation, v view) string {
+func namespaceBarrier(t *topology.Topology, ns *topology.Namespace, op *clusterstate.Operation, v view) string {
 	q := majority
-	if op.Kind == agreed.KindQuorums {
-		if op.State == agreed.Aborting && ns.ChangedEpoch == ns.Since {
+	if op.Kind == clusterstate.KindQuorums {
+		if op.State == clusterstate.Aborting && ns.ChangedEpoch == ns.Since {
 			return "" // no read has used the other quorum yet
 		}
-		if q = leaving(op); op.State == agreed.Aborting && len(deadNodes(t, v)) > 0 {
+		if q = leaving(op); op.State == clusterstate.Aborting && len(deadNodes(t, v)) > 0 {
 			q = majority // a dead node is about to be replaced, and smaller quorums are strong only while no node is
 		}
 	}
@@ -103,9 +103,9 @@ func namespaceBarrier(t *topology.Topology, ns *topology.Namespace, op *agreed.O
 // leaving returns the smallest quorum that matters while requests may still use the quorums from
 // which an operation changes. It can be less than a majority: with W=all and R=one, a read from a
 // single node is correct even if that node is cut off from the others.
-func leaving(op *agreed.Operation) func(n int) int {
+func leaving(op *clusterstate.Operation) func(n int) int {
 	w, r := op.FromW, op.FromR
-	if op.State == agreed.Aborting {
+	if op.State == clusterstate.Aborting {
 		w, r = op.TargetW, op.TargetR
 	}
 	return func(n int) int {
@@ -118,9 +118,9 @@ func leaving(op *agreed.Operation) func(n int) int {
 
 // awaitsFilling reports whether slots have to be filled before the next step. While a change is
 // undone, no slot has to be filled, because they were complete before.
-func awaitsFilling(ns *topology.Namespace, op *agreed.Operation) bool {
-	if op.Kind == agreed.KindQuorums {
-		return op.State != agreed.Aborting && ns.AlsoW == op.TargetW && ns.AlsoR == op.TargetR
+func awaitsFilling(ns *topology.Namespace, op *clusterstate.Operation) bool {
+	if op.Kind == clusterstate.KindQuorums {
+		return op.State != clusterstate.Aborting && ns.AlsoW == op.TargetW && ns.AlsoR == op.TargetR
 	}
 	forward := (ns.Change == topology.Widening) == (op.AimN() > min(ns.N, ns.AlsoN))
 	return forward && ns.N != ns.TowardsN(op.AimN())
@@ -170,7 +170,7 @@ func joining(t *topology.Topology, ns *topology.Namespace, v view) (out []*admin
 const maxObserved = 32
 
 // observeNamespace returns what a change of a namespace waits for.
-func observeNamespace(t *topology.Topology, op *agreed.Operation, v view) (out []*adminv1.MoveProgress) {
+func observeNamespace(t *topology.Topology, op *clusterstate.Operation, v view) (out []*adminv1.MoveProgress) {
 	ns := t.NamespaceByID(op.Namespace)
 	if ns == nil {
 		return nil
@@ -230,7 +230,7 @@ func (s controlService) CreateNamespace(ctx context.Context, r *adminv1.CreateNa
 		}
 	}
 	var warnings []string
-	a, err := s.o.changeFor(ctx, func(state *agreed.State) (cmd *topologyv1.Command, err error) {
+	a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
 		cmd, warnings, err = createNamespace(state, r.GetName(), settings(r.GetSettings()))
 		return cmd, err
 	})
@@ -242,10 +242,10 @@ func (s controlService) CreateNamespace(ctx context.Context, r *adminv1.CreateNa
 
 func (s controlService) UpdateNamespace(ctx context.Context, r *adminv1.UpdateNamespaceRequest) (*adminv1.UpdateNamespaceResponse, error) {
 	var warnings []string
-	a, err := s.o.changeFor(ctx, func(state *agreed.State) (cmd *topologyv1.Command, err error) {
+	a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
 		t := state.Topology
 		if ns := t.Namespace(r.GetName()); ns != nil && r.GetIfChangedEpoch() != 0 && r.GetIfChangedEpoch() != ns.ChangedEpoch {
-			return nil, fault.Errorf(codes.Aborted, "NAMESPACE_CHANGED", "namespace %s has changed since you read it, in epoch %s", ns.Name, topology.EpochString(ns.ChangedEpoch)).
+			return nil, kverror.Errorf(codes.Aborted, "NAMESPACE_CHANGED", "namespace %s has changed since you read it, in epoch %s", ns.Name, topology.EpochString(ns.ChangedEpoch)).
 				With("namespace", ns.Name).With("changed_epoch", ns.ChangedEpoch)
 		}
 		cmd, warnings, err = updateNamespace(t, r.GetName(), settings(r.GetSettings()), r.GetAllowEventual())
@@ -262,7 +262,7 @@ func (s controlService) UpdateNamespace(ctx context.Context, r *adminv1.UpdateNa
 }
 
 func (s controlService) DropNamespace(ctx context.Context, r *adminv1.DropNamespaceRequest) (*adminv1.DropNamespaceResponse, error) {
-	a, err := s.o.changeFor(ctx, func(state *agreed.State) (*topologyv1.Command, error) {
+	a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 		return dropNamespace(state.Topology, r.GetName())
 	})
 	if err != nil {
@@ -272,7 +272,7 @@ func (s controlService) DropNamespace(ctx context.Context, r *adminv1.DropNamesp
 }
 
 func (s controlService) RenameNamespace(ctx context.Context, r *adminv1.RenameNamespaceRequest) (*adminv1.RenameNamespaceResponse, error) {
-	a, err := s.o.changeFor(ctx, func(state *agreed.State) (*topologyv1.Command, error) {
+	a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 		return renameNamespace(state.Topology, r.GetName(), r.GetTo(), r.GetSwap())
 	})
 	if err != nil {

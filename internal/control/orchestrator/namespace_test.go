@@ -5,14 +5,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // setQuorums has the operation begin that gives the namespace default other quorums.
-func setQuorums(t *testing.T, s *agreed.State, w, r string) *agreed.State {
+func setQuorums(t *testing.T, s *clusterstate.State, w, r string) *clusterstate.State {
 	t.Helper()
 	cmd, _, err := updateNamespace(s.Topology, "default", topology.NamespaceSettings{W: &w, R: &r}, false)
 	if err != nil {
@@ -33,7 +33,7 @@ func leveled(t *topology.Topology) (out []*adminv1.Filling) {
 }
 
 // quorumSteps lets the leader decide until it has nothing more to do.
-func quorumSteps(t *testing.T, s *agreed.State, cfg *Config, o func(*agreed.State) observed) (*agreed.State, []string) {
+func quorumSteps(t *testing.T, s *clusterstate.State, cfg *Config, o func(*clusterstate.State) observed) (*clusterstate.State, []string) {
 	t.Helper()
 	var steps []string
 	for range 10 {
@@ -46,7 +46,7 @@ func quorumSteps(t *testing.T, s *agreed.State, cfg *Config, o func(*agreed.Stat
 	return s, steps
 }
 
-func everyone(s *agreed.State) observed { return everywhere(s) }
+func everyone(s *clusterstate.State) observed { return everywhere(s) }
 
 func TestQuorumsChangeByAnOperation(t *testing.T) {
 	s, cfg := ringOf(t, 3)
@@ -59,20 +59,20 @@ func TestQuorumsChangeByAnOperation(t *testing.T) {
 	if n := len(op.GetMoving()); n != maxObserved || op.GetMoving()[0].GetWaitsFor() == "" {
 		t.Errorf("%d vnodes wait: %v", n, op)
 	}
-	s, steps = quorumSteps(t, s, cfg, func(s *agreed.State) observed {
+	s, steps = quorumSteps(t, s, cfg, func(s *clusterstate.State) observed {
 		o := everywhere(s)
 		for _, n := range s.Topology.Nodes {
 			o.fillings[n.Incarnation] = leveled(s.Topology)
 		}
 		return o
 	})
-	if len(steps) != 3 || !strings.Contains(steps[0], "W=all R=one, and writes need W=quorum too") || s.Operation(1).State != agreed.Done {
+	if len(steps) != 3 || !strings.Contains(steps[0], "W=all R=one, and writes need W=quorum too") || s.Operation(1).State != clusterstate.Done {
 		t.Errorf("then %q", steps)
 	}
 	// Back, which needs no copies: what was written lies on all slots.
 	s = setQuorums(t, s, "quorum", "quorum")
 	s, steps = quorumSteps(t, s, cfg, everyone)
-	if ns := s.Topology.Namespace("default"); len(steps) != 4 || ns.W.String() != "quorum" || ns.LeastWriteAcks != 2 || s.Operation(2).State != agreed.Done {
+	if ns := s.Topology.Namespace("default"); len(steps) != 4 || ns.W.String() != "quorum" || ns.LeastWriteAcks != 2 || s.Operation(2).State != clusterstate.Done {
 		t.Errorf("back by %q: %+v", steps, ns)
 	}
 	// What asks for as much is no operation.
@@ -86,7 +86,7 @@ func TestQuorumsChangeByAnOperation(t *testing.T) {
 // dead; a majority of the slots is enough where none counts for anything below it.
 func TestQuorumsWaitForWhoMayServeTheOld(t *testing.T) {
 	s, cfg := ringOf(t, 3)
-	late := func(s *agreed.State) observed {
+	late := func(s *clusterstate.State) observed {
 		o := everywhere(s, 3)
 		for _, n := range s.Topology.Nodes {
 			o.fillings[n.Incarnation] = leveled(s.Topology)
@@ -108,8 +108,8 @@ func TestQuorumsWaitForWhoMayServeTheOld(t *testing.T) {
 		t.Errorf("it waits for %q", why)
 	}
 	// It can be aborted meanwhile: no read has gone by the new quorum.
-	aborted, steps := quorumSteps(t, steer(t, s, agreed.Aborting), cfg, late)
-	if ns := aborted.Topology.Namespace("default"); len(steps) != 2 || ns.W.String() != "all" || aborted.Operation(2).State != agreed.Aborted {
+	aborted, steps := quorumSteps(t, steer(t, s, clusterstate.Aborting), cfg, late)
+	if ns := aborted.Topology.Namespace("default"); len(steps) != 2 || ns.W.String() != "all" || aborted.Operation(2).State != clusterstate.Aborted {
 		t.Errorf("aborted by %q: %+v", steps, ns)
 	}
 	// Once reads do, it goes back by the same steps: who is late reads two slots at least,
@@ -118,7 +118,7 @@ func TestQuorumsWaitForWhoMayServeTheOld(t *testing.T) {
 	if !strings.Contains(what, "W=quorum R=quorum, and writes need W=all too") {
 		t.Fatalf("then %q", what)
 	}
-	s, steps = quorumSteps(t, steer(t, s, agreed.Aborting), cfg, late)
+	s, steps = quorumSteps(t, steer(t, s, clusterstate.Aborting), cfg, late)
 	if len(steps) != 3 {
 		t.Errorf("back by %q", steps)
 	}
@@ -151,7 +151,7 @@ func TestANodeChangesItsZone(t *testing.T) {
 		}
 	}
 	s = runOn(t, s, cfg, nil)
-	if op := s.Operation(1); op.State != agreed.Done || s.Topology.SlotCounts(3)[4] != 12 {
+	if op := s.Operation(1); op.State != clusterstate.Done || s.Topology.SlotCounts(3)[4] != 12 {
 		t.Errorf("the operation that was under way: %+v", op)
 	}
 }

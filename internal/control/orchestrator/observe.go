@@ -7,15 +7,15 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // noteHealth returns the command that records which nodes have become healthy or unhealthy.
-func noteHealth(s *agreed.State, v view) *topologyv1.Command {
-	found := make(map[uint64]agreed.FoundHealth, len(s.Health))
+func noteHealth(s *clusterstate.State, v view) *topologyv1.Command {
+	found := make(map[uint64]clusterstate.FoundHealth, len(s.Health))
 	for _, h := range s.Health {
 		found[h.Incarnation] = h
 	}
@@ -28,7 +28,7 @@ func noteHealth(s *agreed.State, v view) *topologyv1.Command {
 			continue
 		}
 		was, known := found[n.Incarnation]
-		now := agreed.FoundHealth{Incarnation: n.Incarnation, Healthy: state == topologyv1.NodeHealth_STATE_HEALTHY, Reason: v.reason(n.Incarnation)}
+		now := clusterstate.FoundHealth{Incarnation: n.Incarnation, Healthy: state == topologyv1.NodeHealth_STATE_HEALTHY, Reason: v.reason(n.Incarnation)}
 		if known && was.Healthy == now.Healthy && (was.Reason == "") == (now.Reason == "") {
 			continue // reasons contain the number of failures, which is not worth a record
 		}
@@ -52,7 +52,7 @@ func unambiguous(t *topology.Topology, n *topology.Node) string {
 }
 
 // became describes how a node's health has changed.
-func became(was, now agreed.FoundHealth, known bool, nowMillis int64) string {
+func became(was, now clusterstate.FoundHealth, known bool, nowMillis int64) string {
 	after := (time.Duration(nowMillis-was.SinceMillis) * time.Millisecond).Round(100 * time.Millisecond)
 	switch {
 	case !now.Healthy:
@@ -76,15 +76,15 @@ func eventName(names []string) string {
 }
 
 // noteConditions returns the command that begins or ends a condition, if one has changed.
-func noteConditions(s *agreed.State, v view) *topologyv1.Command {
+func noteConditions(s *clusterstate.State, v view) *topologyv1.Command {
 	if !s.Topology.Formed() || !v.knows(s.Topology) {
 		return nil
 	}
 	for _, c := range []struct{ kind, subject, text, over string }{
 		// This comes before frozen, because it begins when frozen ends.
-		{agreed.ConditionThaw, "recovery", thawing(s, v), "the extra time for unhealthy nodes is over"},
-		{agreed.ConditionFrozen, "recovery", frozen(s.Topology, v), "few enough nodes are unhealthy: the orchestrators replace, launch and rebalance nodes again"},
-		{agreed.ConditionRedundancy, "recovery", degraded(s.Topology, v), "every key has all its replicas again"},
+		{clusterstate.ConditionThaw, "recovery", thawing(s, v), "the extra time for unhealthy nodes is over"},
+		{clusterstate.ConditionFrozen, "recovery", frozen(s.Topology, v), "few enough nodes are unhealthy: the orchestrators replace, launch and rebalance nodes again"},
+		{clusterstate.ConditionRedundancy, "recovery", degraded(s.Topology, v), "every key has all its replicas again"},
 	} {
 		if cmd := condition(s, c.kind, c.subject, c.text, c.over); cmd != nil {
 			return cmd
@@ -95,7 +95,7 @@ func noteConditions(s *agreed.State, v view) *topologyv1.Command {
 
 // condition returns the command that sets the text of a condition, or ends the condition if the
 // text is empty. It returns nil if nothing changes.
-func condition(s *agreed.State, kind, subject, text, over string) *topologyv1.Command {
+func condition(s *clusterstate.State, kind, subject, text, over string) *topologyv1.Command {
 	if s.Condition(kind) == text {
 		return nil
 	}
@@ -134,22 +134,22 @@ func frozen(t *topology.Topology, v view) string {
 // thawing returns the condition that unhealthy nodes get more time because many more were unhealthy
 // until recently, or "". When a network recovers, the nodes return one after the other. The last
 // ones have been away for long, but are about to return.
-func thawing(s *agreed.State, v view) string {
+func thawing(s *clusterstate.State, v view) string {
 	t := s.Topology
 	unhealthy := slices.ContainsFunc(t.Members(), func(n *topology.Node) bool { return v.unhealthy(n.Incarnation) })
 	switch {
 	case !unhealthy || t.Settings.ReplaceAfter == 0 || frozen(t, v) != "":
-	case s.Condition(agreed.ConditionFrozen) != "":
+	case s.Condition(clusterstate.ConditionFrozen) != "":
 		return fmt.Sprintf("many nodes were unhealthy until now: the remaining ones have another %s before they are replaced", t.Settings.ReplaceAfter)
 	case grace(s, v) > 0:
-		return s.Condition(agreed.ConditionThaw)
+		return s.Condition(clusterstate.ConditionThaw)
 	}
 	return ""
 }
 
 // grace is how much longer no node is considered dead, because many were unhealthy until recently.
-func grace(s *agreed.State, v view) time.Duration {
-	since, ok := s.ConditionSince(agreed.ConditionThaw)
+func grace(s *clusterstate.State, v view) time.Duration {
+	since, ok := s.ConditionSince(clusterstate.ConditionThaw)
 	if !ok {
 		return 0
 	}

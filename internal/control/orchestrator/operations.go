@@ -8,9 +8,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -21,11 +21,11 @@ var kinds = []string{"apply", "drain", "decommission", kindReplace}
 func (s controlService) StartOperation(ctx context.Context, r *adminv1.StartOperationRequest) (*adminv1.StartOperationResponse, error) {
 	op := r.GetOperation()
 	if !slices.Contains(kinds, op.GetKind()) {
-		return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "unknown kind of operation %q", op.GetKind())
+		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "unknown kind of operation %q", op.GetKind())
 	}
-	a, err := s.o.changeFor(ctx, func(state *agreed.State) (*topologyv1.Command, error) {
+	a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 		if t := state.Topology; t.Epoch != r.GetEpoch() {
-			return nil, fault.Errorf(codes.Aborted, topology.ReasonEpochChanged, "the topology has changed: the plan was made for epoch %s, and the topology is at epoch %s; make a new plan",
+			return nil, kverror.Errorf(codes.Aborted, topology.ReasonEpochChanged, "the topology has changed: the plan was made for epoch %s, and the topology is at epoch %s; make a new plan",
 				topology.EpochString(r.GetEpoch()), topology.EpochString(t.Epoch)).With("epoch", t.Epoch).With("expected_epoch", r.GetEpoch())
 		}
 		return &topologyv1.Command{
@@ -41,9 +41,9 @@ func (s controlService) StartOperation(ctx context.Context, r *adminv1.StartOper
 }
 
 func (s controlService) SteerOperation(ctx context.Context, r *adminv1.SteerOperationRequest) (*adminv1.SteerOperationResponse, error) {
-	next := agreed.OperationState(r.GetState())
-	if next != agreed.Running && next != agreed.Paused && next != agreed.Aborting {
-		return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "an operation can be paused, resumed or aborted, but not set to %s", next)
+	next := clusterstate.OperationState(r.GetState())
+	if next != clusterstate.Running && next != clusterstate.Paused && next != clusterstate.Aborting {
+		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "an operation can be paused, resumed or aborted, but not set to %s", next)
 	}
 	if op, err := s.o.reported.steer(r.GetId(), r.GetState(), time.Now()); err != nil {
 		return nil, err
@@ -51,9 +51,9 @@ func (s controlService) SteerOperation(ctx context.Context, r *adminv1.SteerOper
 		return &adminv1.SteerOperationResponse{Operation: op}, nil
 	}
 	if b := s.o.backups.operation(); b != nil && b.GetOperation().GetId() == r.GetId() {
-		return nil, fault.Errorf(codes.FailedPrecondition, "BACKUP_SCHEDULED", "operation %d is a backup of the schedule: interrupt it with kvctl backup schedule --pause, and continue with --resume", r.GetId())
+		return nil, kverror.Errorf(codes.FailedPrecondition, "BACKUP_SCHEDULED", "operation %d is a backup of the schedule: interrupt it with kvctl backup schedule --pause, and continue with --resume", r.GetId())
 	}
-	a, err := s.o.changeFor(ctx, func(state *agreed.State) (*topologyv1.Command, error) {
+	a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 		return command(state.Topology, "operation", fmt.Sprint(r.GetId()), next.String(),
 			&topologyv1.Mutation{Kind: &topologyv1.Mutation_SteerOperation{SteerOperation: &topologyv1.SteerOperation{
 				Id: r.GetId(), State: r.GetState(),
@@ -85,7 +85,7 @@ func (s controlService) ListOperations(_ context.Context, r *adminv1.ListOperati
 		}
 	}
 	if r.GetId() != 0 && len(resp.Operations)+len(resp.Backups) == 0 {
-		return nil, fault.Errorf(codes.NotFound, "OPERATION_NOT_FOUND", "operation %d does not exist, or ended long ago", r.GetId()).With("operation", r.GetId())
+		return nil, kverror.Errorf(codes.NotFound, "OPERATION_NOT_FOUND", "operation %d does not exist, or ended long ago", r.GetId()).With("operation", r.GetId())
 	}
 	return resp, nil
 }

@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/kvasirdb/kvasir/internal/control/consensus"
+	"github.com/kvasirdb/kvasir/internal/control/raftgroup"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/boottime"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
@@ -29,9 +29,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
-	"github.com/kvasirdb/kvasir/internal/transport/position"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
+	"github.com/kvasirdb/kvasir/internal/transport/witness"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -42,7 +42,7 @@ type Orchestrator struct {
 	transport rpc.Transport
 	started   time.Time
 	machine   *machine
-	raft      *consensus.Raft
+	raft      *raftgroup.Raft
 	health    *probes
 	load      loadHistory
 	scaling   scaling
@@ -50,7 +50,7 @@ type Orchestrator struct {
 	copies    copyWatch
 	backups   backups
 	archive   archive
-	positions *position.Keeper
+	positions *witness.Keeper
 	reported  reported
 	gossip    *gossip.Gossip
 
@@ -129,11 +129,11 @@ func (s *Seams) setDefaults(security *secure.TLS) {
 	}
 	if s.Raft == nil {
 		s.Raft = func(bind, advertise string) (raft.StreamLayer, error) {
-			streams, err := consensus.NewTCPStreamLayer(bind, advertise)
+			streams, err := raftgroup.NewTCPStreamLayer(bind, advertise)
 			if err != nil {
 				return nil, err
 			}
-			return consensus.Secured(streams, security), nil
+			return raftgroup.Secured(streams, security), nil
 		}
 	}
 	if s.WallClock == nil {
@@ -157,7 +157,7 @@ func (o *Orchestrator) open(run context.Context) error {
 	if err := o.openRaft(); err != nil {
 		return err
 	}
-	if o.positions, err = position.OpenKeeper(position.KeeperConfig{
+	if o.positions, err = witness.OpenKeeper(witness.KeeperConfig{
 		FS: o.cfg.Seams.FS, Dir: o.cfg.DataDir, Cluster: o.clusterID, Removed: func(node uint64) bool { return o.machine.topology().Removed(node) }, Logger: o.cfg.Logger,
 	}); err != nil {
 		return err
@@ -203,17 +203,17 @@ func (o *Orchestrator) openRaft() error {
 	if err != nil {
 		return err
 	}
-	servers := topology.Convert(o.cfg.Peers, func(p Peer) consensus.Server { return consensus.Server{Name: p.Name, Address: p.RaftAddress} })
+	servers := topology.Convert(o.cfg.Peers, func(p Peer) raftgroup.Server { return raftgroup.Server{Name: p.Name, Address: p.RaftAddress} })
 	group := ""
 	if r := o.cfg.Recovery; r != nil {
 		group = r.Topology.Recovery
 	}
-	o.raft, err = consensus.Open(consensus.Config{
+	o.raft, err = raftgroup.Open(raftgroup.Config{
 		Name: o.cfg.Name, Servers: servers, Group: group, FS: o.cfg.Seams.FS, Dir: o.cfg.DataDir, Streams: streams,
 		HeartbeatTimeout: o.cfg.ElectionTimeout, ElectionTimeout: o.cfg.ElectionTimeout, LeaderLease: o.cfg.ElectionTimeout / 2,
 		Logger: o.cfg.Logger, Fatal: o.cfg.Fatal,
 	}, o.machine)
-	if errors.Is(err, consensus.ErrOtherGroup) {
+	if errors.Is(err, raftgroup.ErrOtherGroup) {
 		return fmt.Errorf("recover: %s belongs to an orchestrator of another generation: give this one an empty data_dir, and make sure that the other one is not started again: %w", o.cfg.DataDir, err)
 	}
 	return err

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -178,7 +178,7 @@ func (h *probes) ask(ctx context.Context, n *topology.Node, timeout time.Duratio
 	over.Store(true)
 	if err != nil {
 		cc.Close()
-		return failed(fault.AsError(err), connected.Load(), nobody.Load())
+		return failed(kverror.AsError(err), connected.Load(), nobody.Load())
 	}
 	status := resp.GetStatus()
 	if got := status.GetIncarnation(); got != n.Incarnation {
@@ -197,7 +197,7 @@ func (h *probes) answered(n *topology.Node, status *adminv1.NodeStatus) reply {
 }
 
 // failed classifies the error of a call.
-func failed(err *fault.Error, connected, nobody bool) reply {
+func failed(err *kverror.Error, connected, nobody bool) reply {
 	// If the handshake of a connection fails, only the error of TLS says why.
 	said := ""
 	if err.Handshake {

@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/sim/simnet"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -43,7 +43,7 @@ func TestProbesKeepTheirLine(t *testing.T) {
 			dials++
 			return dial(ctx, address)
 		}}}
-		o.machine.state.Store(&agreed.State{Topology: &topology.Topology{}})
+		o.machine.state.Store(&clusterstate.State{Topology: &topology.Topology{}})
 		h := newProbes(o)
 		h.mu.nodes[7] = &observation{}
 

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/provision"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -26,13 +26,13 @@ type Provisioner interface {
 // launchFor returns the command that requests a node to replace a dead one. wait is true if one is
 // already on its way, even for another reason, or has registered and is not known to be healthy
 // yet. If launches have failed recently, it returns neither.
-func launchFor(s *agreed.State, d *topology.Node, v view) (_ *topologyv1.Command, wait bool) {
+func launchFor(s *clusterstate.State, d *topology.Node, v view) (_ *topologyv1.Command, wait bool) {
 	failed := false
 	for _, p := range s.Provisions {
-		if p.Kind == agreed.Launch && p.Replaces == 0 && !p.State.Ended() {
+		if p.Kind == clusterstate.Launch && p.Replaces == 0 && !p.State.Ended() {
 			return nil, true
 		}
-		if p.Kind != agreed.Launch || p.Replaces != d.Incarnation {
+		if p.Kind != clusterstate.Launch || p.Replaces != d.Incarnation {
 			continue
 		}
 		// A launched node that has slots serves elsewhere: the dead node had returned for a while.
@@ -40,21 +40,21 @@ func launchFor(s *agreed.State, d *topology.Node, v view) (_ *topologyv1.Command
 		if !p.State.Ended() || came {
 			return nil, true
 		}
-		failed = failed || p.State == agreed.Failed
+		failed = failed || p.State == clusterstate.Failed
 	}
 	if failed && !mayLaunch(s, v) {
 		return nil, false
 	}
-	return askLaunch(s, agreed.Provision{Zone: d.Zone, Replaces: d.Incarnation, Why: fmt.Sprintf("in the place of %s, which is dead", d.Name)}, "recovery"), false
+	return askLaunch(s, clusterstate.Provision{Zone: d.Zone, Replaces: d.Incarnation, Why: fmt.Sprintf("in the place of %s, which is dead", d.Name)}, "recovery"), false
 }
 
 // askLaunch returns the command that requests the launch of a node.
-func askLaunch(s *agreed.State, p agreed.Provision, subject string) *topologyv1.Command {
-	p.Kind = agreed.Launch
+func askLaunch(s *clusterstate.State, p clusterstate.Provision, subject string) *topologyv1.Command {
+	p.Kind = clusterstate.Launch
 	return command(s.Topology, subject, "", fmt.Sprintf("a node is to be launched in zone %s: %s", p.Zone, p.Why), askProvision(p))
 }
 
-func askProvision(p agreed.Provision) *topologyv1.Mutation {
+func askProvision(p clusterstate.Provision) *topologyv1.Mutation {
 	return &topologyv1.Mutation{Kind: &topologyv1.Mutation_AskProvision{AskProvision: &topologyv1.AskProvision{Provision: p.Proto()}}}
 }
 
@@ -65,14 +65,14 @@ const (
 )
 
 // mayLaunch reports whether the last failed launches are long enough ago for another one.
-func mayLaunch(s *agreed.State, v view) bool {
+func mayLaunch(s *clusterstate.State, v view) bool {
 	wait, last := time.Duration(0), int64(0)
 	for _, p := range s.Provisions {
 		switch {
-		case p.Kind != agreed.Launch:
-		case p.State == agreed.Failed:
+		case p.Kind != clusterstate.Launch:
+		case p.State == clusterstate.Failed:
 			wait, last = min(max(2*wait, firstBackoff), lastBackoff), p.ChangedMillis
-		case p.State == agreed.Provided:
+		case p.State == clusterstate.Provided:
 			wait = 0
 		}
 	}
@@ -81,18 +81,18 @@ func mayLaunch(s *agreed.State, v view) bool {
 
 // noteProvisions returns the command that records a launched node which has registered, or has not
 // registered in time. The latter is ended.
-func noteProvisions(s *agreed.State, v view) *topologyv1.Command {
+func noteProvisions(s *clusterstate.State, v view) *topologyv1.Command {
 	for i := range s.Provisions {
 		p := &s.Provisions[i]
-		if p.Kind != agreed.Launch || p.State.Ended() {
+		if p.Kind != clusterstate.Launch || p.State.Ended() {
 			continue
 		}
 		if n := s.Topology.Resolve(p.Node); n != nil {
-			return steered(s, p, agreed.Provided, n.Incarnation, fmt.Sprintf("%s has registered, %s after it was requested", p.Node, v.age(p)))
+			return steered(s, p, clusterstate.Provided, n.Incarnation, fmt.Sprintf("%s has registered, %s after it was requested", p.Node, v.age(p)))
 		}
 		if v.provisions && v.nowMillis-p.AtMillis > v.launchTimeout.Milliseconds() {
-			cmd := steered(s, p, agreed.Failed, 0, fmt.Sprintf("%s did not register within %s, and is ended in case it was launched; %s", p.Node, v.launchTimeout, said(p)))
-			cmd.Mutations = append(cmd.Mutations, askProvision(agreed.Provision{Kind: agreed.End, Node: p.Node, Zone: p.Zone, Why: "it did not register"}))
+			cmd := steered(s, p, clusterstate.Failed, 0, fmt.Sprintf("%s did not register within %s, and is ended in case it was launched; %s", p.Node, v.launchTimeout, said(p)))
+			cmd.Mutations = append(cmd.Mutations, askProvision(clusterstate.Provision{Kind: clusterstate.End, Node: p.Node, Zone: p.Zone, Why: "it did not register"}))
 			return cmd
 		}
 	}
@@ -100,23 +100,23 @@ func noteProvisions(s *agreed.State, v view) *topologyv1.Command {
 }
 
 // age is how long ago a provision was requested.
-func (v view) age(p *agreed.Provision) time.Duration {
+func (v view) age(p *clusterstate.Provision) time.Duration {
 	return (time.Duration(v.nowMillis-p.AtMillis) * time.Millisecond).Round(100 * time.Millisecond)
 }
 
 // said describes the provisioner's answer to a launch.
-func said(p *agreed.Provision) string {
+func said(p *clusterstate.Provision) string {
 	switch {
 	case p.Problem != "":
 		return "the provisioner said: " + p.Problem
-	case p.State == agreed.Launched:
+	case p.State == clusterstate.Launched:
 		return "the provisioner launched it: see its log"
 	}
 	return "the provisioner has not answered"
 }
 
 // steered returns the command that records the progress of a provision.
-func steered(s *agreed.State, p *agreed.Provision, state agreed.ProvisionState, incarnation uint64, what string) *topologyv1.Command {
+func steered(s *clusterstate.State, p *clusterstate.Provision, state clusterstate.ProvisionState, incarnation uint64, what string) *topologyv1.Command {
 	return command(s.Topology, "provision", p.Node, what,
 		&topologyv1.Mutation{Kind: &topologyv1.Mutation_SteerProvision{SteerProvision: &topologyv1.SteerProvision{
 			Id: p.ID, State: topologyv1.Provision_State(state), Incarnation: incarnation, Failures: uint32(p.Failures), Problem: p.Problem,
@@ -125,13 +125,13 @@ func steered(s *agreed.State, p *agreed.Provision, state agreed.ProvisionState, 
 
 // endRemoved returns the mutations that request the end of nodes which one of the leader's own
 // operations has removed.
-func endRemoved(s *agreed.State, op *agreed.Operation, removed []uint64) (ms []*topologyv1.Mutation) {
+func endRemoved(s *clusterstate.State, op *clusterstate.Operation, removed []uint64) (ms []*topologyv1.Mutation) {
 	if op.Kind != kindRecover && op.Kind != kindShrink {
 		return nil
 	}
 	for _, inc := range removed {
 		n := s.Topology.Node(inc)
-		ms = append(ms, askProvision(agreed.Provision{Kind: agreed.End, Node: n.Name, Zone: n.Zone, Incarnation: inc, Why: op.Title}))
+		ms = append(ms, askProvision(clusterstate.Provision{Kind: clusterstate.End, Node: n.Name, Zone: n.Zone, Incarnation: inc, Why: op.Title}))
 	}
 	return ms
 }
@@ -208,7 +208,7 @@ func (o *Orchestrator) informed() bool {
 
 // due returns the provisions for which the provisioner has to be called now. A node is not ended
 // while a call is launching it, because the launch could take effect last.
-func (p *provisioning) due() (due []agreed.Provision) {
+func (p *provisioning) due() (due []clusterstate.Provision) {
 	s := p.o.machine.state.Load()
 	if s == nil {
 		return nil // no ring was founded yet
@@ -221,12 +221,12 @@ func (p *provisioning) due() (due []agreed.Provision) {
 	}
 	maps.DeleteFunc(p.mu.again, func(id uint64, _ time.Time) bool {
 		now := s.Provision(id)
-		return now == nil || now.State != agreed.Wanted
+		return now == nil || now.State != clusterstate.Wanted
 	})
 	for _, now := range s.Provisions {
 		_, called := p.mu.calls[now.ID]
-		if now.State == agreed.Wanted && !called && !time.Now().Before(p.mu.again[now.ID]) &&
-			!(now.Kind == agreed.End && launching[now.Node]) && len(p.mu.calls)+len(due) < maxProvisionCalls {
+		if now.State == clusterstate.Wanted && !called && !time.Now().Before(p.mu.again[now.ID]) &&
+			!(now.Kind == clusterstate.End && launching[now.Node]) && len(p.mu.calls)+len(due) < maxProvisionCalls {
 			due = append(due, now)
 		}
 	}
@@ -243,10 +243,10 @@ func (p *provisioning) cancel() {
 	clear(p.mu.again)
 }
 
-func (p *provisioning) start(ctx context.Context, calls *sync.WaitGroup, was agreed.Provision) {
+func (p *provisioning) start(ctx context.Context, calls *sync.WaitGroup, was clusterstate.Provision) {
 	ctx, cancel := context.WithCancel(ctx)
 	under := provisionCall{cancel: cancel}
-	if was.Kind == agreed.Launch {
+	if was.Kind == clusterstate.Launch {
 		under.launches = was.Node
 	}
 	p.mu.Lock()
@@ -301,17 +301,17 @@ func (p *provisioning) endStrays(ctx context.Context, before []uint64) (now []ui
 }
 
 // strays returns the launches that were given up and ended although their nodes run.
-func strays(s *agreed.State, all []provision.Instance) (launches []agreed.Provision) {
+func strays(s *clusterstate.State, all []provision.Instance) (launches []clusterstate.Provision) {
 	if s == nil {
 		return nil
 	}
 	ended := func(name string) bool {
-		return slices.ContainsFunc(s.Provisions, func(p agreed.Provision) bool {
-			return p.Kind == agreed.End && p.State == agreed.Provided && p.Node == name
+		return slices.ContainsFunc(s.Provisions, func(p clusterstate.Provision) bool {
+			return p.Kind == clusterstate.End && p.State == clusterstate.Provided && p.Node == name
 		})
 	}
 	for _, p := range s.Provisions {
-		if p.Kind == agreed.Launch && p.State == agreed.Failed && ended(p.Node) && s.Topology.Resolve(p.Node) == nil &&
+		if p.Kind == clusterstate.Launch && p.State == clusterstate.Failed && ended(p.Node) && s.Topology.Resolve(p.Node) == nil &&
 			slices.ContainsFunc(all, func(i provision.Instance) bool { return i.Name == p.Node }) {
 			launches = append(launches, p)
 		}
@@ -320,11 +320,11 @@ func strays(s *agreed.State, all []provision.Instance) (launches []agreed.Provis
 }
 
 // call makes one call and records the result.
-func (p *provisioning) call(ctx context.Context, was agreed.Provision) {
+func (p *provisioning) call(ctx context.Context, was clusterstate.Provision) {
 	node := provision.Node{Name: was.Node, Zone: was.Zone, Incarnation: was.Incarnation}
-	call, done := p.o.cfg.Provisioner.Launch, agreed.Launched
-	if was.Kind == agreed.End {
-		call, done = p.o.cfg.Provisioner.End, agreed.Provided
+	call, done := p.o.cfg.Provisioner.Launch, clusterstate.Launched
+	if was.Kind == clusterstate.End {
+		call, done = p.o.cfg.Provisioner.End, clusterstate.Provided
 	}
 	bounded, cancel := context.WithTimeout(ctx, p.o.cfg.Provision.Timeout)
 	defer cancel()
@@ -333,9 +333,9 @@ func (p *provisioning) call(ctx context.Context, was agreed.Provision) {
 		return // the next leader calls again
 	}
 	if err == nil {
-		p.note(ctx, was.ID, func(now *agreed.Provision) (agreed.ProvisionState, string) {
+		p.note(ctx, was.ID, func(now *clusterstate.Provision) (clusterstate.ProvisionState, string) {
 			now.Problem = ""
-			if now.Kind == agreed.End {
+			if now.Kind == clusterstate.End {
 				return done, fmt.Sprintf("%s has ended", now.Node)
 			}
 			return done, fmt.Sprintf("%s is launched", now.Node)
@@ -346,18 +346,18 @@ func (p *provisioning) call(ctx context.Context, was agreed.Provision) {
 	p.mu.Lock()
 	p.mu.again[was.ID] = time.Now().Add(wait)
 	p.mu.Unlock()
-	p.note(ctx, was.ID, func(now *agreed.Provision) (agreed.ProvisionState, string) {
+	p.note(ctx, was.ID, func(now *clusterstate.Provision) (clusterstate.ProvisionState, string) {
 		now.Failures++
 		now.Problem = err.Error()
-		return agreed.Wanted, fmt.Sprintf("the provisioner failed to %s %s, and is asked again in %s: %v", now.Kind, now.Node, wait, err)
+		return clusterstate.Wanted, fmt.Sprintf("the provisioner failed to %s %s, and is asked again in %s: %v", now.Kind, now.Node, wait, err)
 	})
 }
 
 // note proposes the result of a call, unless the provision has ended meanwhile.
-func (p *provisioning) note(ctx context.Context, id uint64, outcome func(*agreed.Provision) (agreed.ProvisionState, string)) {
+func (p *provisioning) note(ctx context.Context, id uint64, outcome func(*clusterstate.Provision) (clusterstate.ProvisionState, string)) {
 	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
 	defer cancel()
-	_, err := p.o.change(ctx, func(s *agreed.State) (*topologyv1.Command, error) {
+	_, err := p.o.change(ctx, func(s *clusterstate.State) (*topologyv1.Command, error) {
 		now := s.Provision(id)
 		if now == nil || now.State.Ended() {
 			return nil, errEnded

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/provision"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
@@ -41,7 +41,7 @@ func TestWhatIsDueOfTheProvisioner(t *testing.T) {
 		p.o.machine.state.Store(s)
 	}
 	launch := func() *topologyv1.Mutation {
-		return askProvision(agreed.Provision{Kind: agreed.Launch, Zone: "z"})
+		return askProvision(clusterstate.Provision{Kind: clusterstate.Launch, Zone: "z"})
 	}
 	apply(launch())
 	first := s.Provisions[0]
@@ -49,8 +49,8 @@ func TestWhatIsDueOfTheProvisioner(t *testing.T) {
 	p.mu.calls[first.ID] = provisionCall{cancel: func() {}, launches: first.Node}
 	check("the call is under way")
 
-	apply(steered(s, &first, agreed.Failed, 0, "it did not register").Mutations...)
-	apply(askProvision(agreed.Provision{Kind: agreed.End, Node: first.Node, Zone: "z"}))
+	apply(steered(s, &first, clusterstate.Failed, 0, "it did not register").Mutations...)
+	apply(askProvision(clusterstate.Provision{Kind: clusterstate.End, Node: first.Node, Zone: "z"}))
 	check("the launch was in vain, and its call is still under way")
 	delete(p.mu.calls, first.ID)
 	check("the call has returned", "end "+first.Node)
@@ -91,20 +91,20 @@ func TestStraysAreEnded(t *testing.T) {
 		}
 		s = next
 	}
-	launch := askProvision(agreed.Provision{Kind: agreed.Launch, Zone: "z"})
+	launch := askProvision(clusterstate.Provision{Kind: clusterstate.Launch, Zone: "z"})
 	apply(launch, launch)
 	late, wanted := s.Provisions[0], s.Provisions[1]
 	all := []provision.Instance{{Name: late.Node}, {Name: wanted.Node}, {Name: "n1"}, {Name: "stranger"}}
 	if got := strays(s, all); len(got) != 0 {
 		t.Errorf("while both are awaited, strays are %+v", got)
 	}
-	apply(steered(s, &late, agreed.Failed, 0, "it did not register").Mutations...)
-	apply(askProvision(agreed.Provision{Kind: agreed.End, Node: late.Node, Zone: "z"}))
+	apply(steered(s, &late, clusterstate.Failed, 0, "it did not register").Mutations...)
+	apply(askProvision(clusterstate.Provision{Kind: clusterstate.End, Node: late.Node, Zone: "z"}))
 	if got := strays(s, all); len(got) != 0 {
 		t.Errorf("before it has ended, strays are %+v", got)
 	}
 	end := s.Provisions[len(s.Provisions)-1]
-	apply(steered(s, &end, agreed.Provided, 0, "it has ended").Mutations...)
+	apply(steered(s, &end, clusterstate.Provided, 0, "it has ended").Mutations...)
 
 	o := leadingAlone(t)
 	o.machine.state.Store(s)
@@ -129,12 +129,12 @@ func TestStraysAreEnded(t *testing.T) {
 // has it. One that has registered stays.
 func TestANameThatEndsIsNotFree(t *testing.T) {
 	s, _ := ringOf(t, 3)
-	end := askProvision(agreed.Provision{Kind: agreed.End, Node: "n9", Zone: "z"})
+	end := askProvision(clusterstate.Provision{Kind: clusterstate.End, Node: "n9", Zone: "z"})
 	s, _, err := s.Apply(&topologyv1.Command{Mutations: []*topologyv1.Mutation{end}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := nameEnds(s, &topologyv1.Node{Name: "n9", DataId: "new"}); err == nil || fault.AsError(err).RetryAfter == 0 {
+	if err := nameEnds(s, &topologyv1.Node{Name: "n9", DataId: "new"}); err == nil || kverror.AsError(err).RetryAfter == 0 {
 		t.Errorf("while it is to be ended: %v", err)
 	}
 	if err := nameEnds(s, &topologyv1.Node{Name: "n8", DataId: "new"}); err != nil {
@@ -143,7 +143,7 @@ func TestANameThatEndsIsNotFree(t *testing.T) {
 	if n := s.Topology.Node(1); nameEnds(s, &topologyv1.Node{Name: "n9", DataId: n.DataID}) != nil {
 		t.Error("a data directory that is known waits")
 	}
-	s, _, err = s.Apply(steered(s, provisionOf(s, agreed.End), agreed.Provided, 0, "it has ended"))
+	s, _, err = s.Apply(steered(s, provisionOf(s, clusterstate.End), clusterstate.Provided, 0, "it has ended"))
 	if err != nil {
 		t.Fatal(err)
 	}

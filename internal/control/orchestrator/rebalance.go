@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -98,7 +98,7 @@ func (v view) holdings(t *topology.Topology) (_ placement.Holdings, known bool) 
 
 // rebalance returns the command that begins to spread slots more evenly, if that is worth the moves
 // and nothing else is in progress, or nil.
-func rebalance(s *agreed.State, v view) *topologyv1.Command {
+func rebalance(s *clusterstate.State, v view) *topologyv1.Command {
 	t := s.Topology
 	r := t.Settings.Rebalance
 	if r.Policy != topology.RebalanceAuto || !quiet(s, v) {
@@ -133,7 +133,7 @@ func rebalance(s *agreed.State, v view) *topologyv1.Command {
 	}
 	after, left := measure(next)
 	moves := placement.Moves(current, next)
-	op := agreed.Operation{Kind: kindRebalance, Title: "slots are spread better", Moves: moves}
+	op := clusterstate.Operation{Kind: kindRebalance, Title: "slots are spread better", Moves: moves}
 	if left < crowded { // an aborted operation can leave such vnodes
 		op.Title = "replicas are spread over zones"
 		return startOperation(s, op, "rebalance", "", fmt.Sprintf("%d vnodes have replicas in fewer zones than they could, and %d after %d moves: %s", crowded, left, len(moves), op.Title))
@@ -148,12 +148,12 @@ func rebalance(s *agreed.State, v view) *topologyv1.Command {
 
 // quiet reports whether no other change is in progress, all members are healthy, and the busiest
 // one has CPU left for moves.
-func quiet(s *agreed.State, v view) bool {
+func quiet(s *clusterstate.State, v view) bool {
 	t := s.Topology
 	if changing(s) || !v.knows(t) || degraded(t, v) != "" {
 		return false
 	}
-	if slices.ContainsFunc(s.Provisions, func(p agreed.Provision) bool { return !p.State.Ended() }) {
+	if slices.ContainsFunc(s.Provisions, func(p clusterstate.Provision) bool { return !p.State.Ended() }) {
 		return false
 	}
 	for _, n := range t.Members() {

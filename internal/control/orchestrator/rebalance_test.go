@@ -6,14 +6,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // uneven returns a ring of which n4 has far less than the others.
-func uneven(t *testing.T) (*agreed.State, *Config) {
+func uneven(t *testing.T) (*clusterstate.State, *Config) {
 	s, cfg, moves := four(t)
 	s = start(t, s, "apply", moves[:8])
 	s = runOn(t, s, cfg, nil)

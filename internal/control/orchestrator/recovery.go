@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -21,7 +21,7 @@ const kindRecover = "recover"
 // replace_after. A spare replaces it, or else a node that the provisioner launches, or else the
 // other nodes take its slots. The dead node's data is kept until all its vnodes are complete
 // without it.
-func recoverNodes(s *agreed.State, v view) *topologyv1.Command {
+func recoverNodes(s *clusterstate.State, v view) *topologyv1.Command {
 	t := s.Topology
 	if s.Active() != nil || !v.knows(t) || frozen(t, v) != "" {
 		return nil
@@ -31,7 +31,7 @@ func recoverNodes(s *agreed.State, v view) *topologyv1.Command {
 		if d := deadSpare(s, v); d != nil {
 			return startRecovery(s, []*topology.Node{d}, fmt.Sprintf("%s, without slots, is dead and leaves", d.Name), placement.Of(t), v)
 		}
-		return condition(s, agreed.ConditionRecovery, "recovery", "", "no dead node has to be replaced any longer")
+		return condition(s, clusterstate.ConditionRecovery, "recovery", "", "no dead node has to be replaced any longer")
 	}
 	d := dead[0]
 	if spare := spareFor(s, d, v); spare != nil {
@@ -47,7 +47,7 @@ func recoverNodes(s *agreed.State, v view) *topologyv1.Command {
 	if err == nil {
 		return startRecovery(s, dead, fmt.Sprintf("the other nodes take over from %s, which is dead", nodeNames(dead)), next, v)
 	}
-	return condition(s, agreed.ConditionRecovery, "recovery",
+	return condition(s, clusterstate.ConditionRecovery, "recovery",
 		fmt.Sprintf("%s is dead, and there is no node to replace it: add one, which is used as soon as it registers, or start %s again", d.Name, d.Name), "")
 }
 
@@ -82,15 +82,15 @@ func deadNodes(t *topology.Topology, v view) []*topology.Node {
 //   - has another data directory of the same name.
 //
 // Other nodes without slots were started or drained by people, who remove them.
-func deadSpare(s *agreed.State, v view) *topology.Node {
+func deadSpare(s *clusterstate.State, v view) *topology.Node {
 	t := s.Topology
 	for i := range t.Nodes {
 		n := &t.Nodes[i]
-		launched := v.provisions && slices.ContainsFunc(s.Provisions, func(p agreed.Provision) bool {
-			return p.Kind == agreed.Launch && (p.Incarnation == n.Incarnation || p.Replaces == n.Incarnation && p.State == agreed.Provided)
+		launched := v.provisions && slices.ContainsFunc(s.Provisions, func(p clusterstate.Provision) bool {
+			return p.Kind == clusterstate.Launch && (p.Incarnation == n.Incarnation || p.Replaces == n.Incarnation && p.State == clusterstate.Provided)
 		})
-		bereft := slices.ContainsFunc(s.Operations, func(op agreed.Operation) bool {
-			return op.Kind == kindRecover && (slices.Contains(op.Remove, n.Incarnation) || slices.ContainsFunc(op.Moves, func(m agreed.Move) bool { return m.To == n.Incarnation }))
+		bereft := slices.ContainsFunc(s.Operations, func(op clusterstate.Operation) bool {
+			return op.Kind == kindRecover && (slices.Contains(op.Remove, n.Incarnation) || slices.ContainsFunc(op.Moves, func(m clusterstate.Move) bool { return m.To == n.Incarnation }))
 		}) || slices.ContainsFunc(t.Nodes, func(o topology.Node) bool { return o.Name == n.Name && o.Incarnation != n.Incarnation })
 		if (launched || bereft) && !t.HasDataOn(n.Incarnation) && v.dead(t, n.Incarnation) {
 			return n
@@ -102,9 +102,9 @@ func deadSpare(s *agreed.State, v view) *topology.Node {
 // unblock returns the command that aborts the active operation if it cannot end, or need not: it
 // moves slots to a dead node, or it changes a namespace and waits for a dead node, which cannot be
 // replaced before the operation ends, or it replaces a dead node that has returned.
-func unblock(s *agreed.State, v view) *topologyv1.Command {
+func unblock(s *clusterstate.State, v view) *topologyv1.Command {
 	op := s.Active()
-	if op == nil || op.State != agreed.Running && op.State != agreed.Paused {
+	if op == nil || op.State != clusterstate.Running && op.State != clusterstate.Paused {
 		return nil
 	}
 	t := s.Topology
@@ -112,7 +112,7 @@ func unblock(s *agreed.State, v view) *topologyv1.Command {
 	if op.Kind == kindRecover && op.Left() > 0 && slices.ContainsFunc(op.Remove, v.healthy) {
 		why = "the node that was considered dead has returned"
 	}
-	if i := slices.IndexFunc(op.Moves, func(m agreed.Move) bool { return !m.Done && v.dead(t, m.To) }); i >= 0 {
+	if i := slices.IndexFunc(op.Moves, func(m clusterstate.Move) bool { return !m.Done && v.dead(t, m.To) }); i >= 0 {
 		why = fmt.Sprintf("%s is dead, and slots were to move to it", t.NodeName(op.Moves[i].To))
 	}
 	if op.OfNamespace() {
@@ -140,9 +140,9 @@ func spares(t *topology.Topology, v view) []*topology.Node {
 // spareFor returns the best spare to replace a dead node, or nil. It prefers the one that was
 // launched for that, then one in the same zone, then one in another zone if that puts no two
 // replicas into one zone needlessly.
-func spareFor(s *agreed.State, d *topology.Node, v view) *topology.Node {
+func spareFor(s *clusterstate.State, d *topology.Node, v view) *topology.Node {
 	rank := func(n *topology.Node) int {
-		launched := slices.IndexFunc(s.Provisions, func(p agreed.Provision) bool { return p.Kind == agreed.Launch && p.Node == n.Name })
+		launched := slices.IndexFunc(s.Provisions, func(p clusterstate.Provision) bool { return p.Kind == clusterstate.Launch && p.Node == n.Name })
 		switch {
 		case launched >= 0 && s.Provisions[launched].Replaces == d.Incarnation:
 			return 0
@@ -191,11 +191,11 @@ func survivors(t *topology.Topology, v view) []placement.Node {
 
 // startRecovery returns the command that begins the moves to another assignment. Vnodes with the
 // fewest live replicas come first. Dead nodes that have no slots in the end leave the cluster.
-func startRecovery(s *agreed.State, dead []*topology.Node, title string, next placement.Assignment, v view) *topologyv1.Command {
+func startRecovery(s *clusterstate.State, dead []*topology.Node, title string, next placement.Assignment, v view) *topologyv1.Command {
 	t := s.Topology
 	live := t.LiveReplicas(t.LargestN(), v.healthy)
-	op := agreed.Operation{Kind: kindRecover, Title: title, Moves: placement.Moves(placement.Of(t), next)}
-	slices.SortStableFunc(op.Moves, func(a, b agreed.Move) int { return cmp.Compare(live[a.Vnode], live[b.Vnode]) })
+	op := clusterstate.Operation{Kind: kindRecover, Title: title, Moves: placement.Moves(placement.Of(t), next)}
+	slices.SortStableFunc(op.Moves, func(a, b clusterstate.Move) int { return cmp.Compare(live[a.Vnode], live[b.Vnode]) })
 	for i := range t.Nodes {
 		n := &t.Nodes[i]
 		named := slices.ContainsFunc(dead, func(d *topology.Node) bool { return d.Name == n.Name }) // the node, or an earlier data directory of it
@@ -219,7 +219,7 @@ func nodeNames(nodes []*topology.Node) string {
 }
 
 // startOperation returns the command that begins one of the leader's own operations.
-func startOperation(s *agreed.State, op agreed.Operation, subject, name, what string) *topologyv1.Command {
+func startOperation(s *clusterstate.State, op clusterstate.Operation, subject, name, what string) *topologyv1.Command {
 	return command(s.Topology, subject, name, what,
 		&topologyv1.Mutation{Kind: &topologyv1.Mutation_StartOperation{StartOperation: &topologyv1.StartOperation{Operation: op.Proto()}}})
 }
@@ -229,13 +229,13 @@ const kindJoin = "join"
 
 // joinSpares returns the command that gives slots to spares, if the settings say so. It waits for
 // nodes that are being launched, so that all join together.
-func joinSpares(s *agreed.State, v view) *topologyv1.Command {
+func joinSpares(s *clusterstate.State, v view) *topologyv1.Command {
 	t := s.Topology
 	if !t.Settings.JoinsAuto() || s.Active() != nil || !v.knows(t) || frozen(t, v) != "" || len(deadNodes(t, v)) > 0 {
 		return nil
 	}
-	if slices.ContainsFunc(s.Provisions, func(p agreed.Provision) bool {
-		return p.Kind == agreed.Launch && !p.State.Ended() && p.Replaces == 0
+	if slices.ContainsFunc(s.Provisions, func(p clusterstate.Provision) bool {
+		return p.Kind == clusterstate.Launch && !p.State.Ended() && p.Replaces == 0
 	}) {
 		return nil
 	}
@@ -266,5 +266,5 @@ func joinSpares(s *agreed.State, v view) *topologyv1.Command {
 	if len(names) == 1 {
 		title += "s"
 	}
-	return startOperation(s, agreed.Operation{Kind: kindJoin, Title: title, Moves: moves}, "capacity", eventName(names), fmt.Sprintf("%s (%d moves)", title, len(moves)))
+	return startOperation(s, clusterstate.Operation{Kind: kindJoin, Title: title, Moves: moves}, "capacity", eventName(names), fmt.Sprintf("%s (%d moves)", title, len(moves)))
 }

@@ -6,16 +6,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // newLeader returns a state as the next leader has it.
-func newLeader(t *testing.T, s *agreed.State) *agreed.State {
+func newLeader(t *testing.T, s *clusterstate.State) *clusterstate.State {
 	t.Helper()
-	restored, err := agreed.StateFromProto(s.Proto())
+	restored, err := clusterstate.StateFromProto(s.Proto())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,7 +24,7 @@ func newLeader(t *testing.T, s *agreed.State) *agreed.State {
 
 // play lets one leader after the other decide until there is nothing more to do, and
 // returns what was done. Nodes are up to date, and filled with what they are assigned.
-func play(t *testing.T, s *agreed.State, cfg *Config, change func(*observed)) (*agreed.State, []string) {
+func play(t *testing.T, s *clusterstate.State, cfg *Config, change func(*observed)) (*clusterstate.State, []string) {
 	t.Helper()
 	var did []string
 	for range 1000 {
@@ -61,7 +61,7 @@ func lose(incarnations ...uint64) func(*observed) {
 	return func(o *observed) { o.dead, o.lost = incarnations, incarnations }
 }
 
-func provisionOf(s *agreed.State, kind agreed.ProvisionKind) *agreed.Provision {
+func provisionOf(s *clusterstate.State, kind clusterstate.ProvisionKind) *clusterstate.Provision {
 	for i := range s.Provisions {
 		if p := &s.Provisions[i]; p.Kind == kind {
 			return p
@@ -74,16 +74,16 @@ func TestASpareTakesTheDeadNodesPlace(t *testing.T) {
 	s, cfg := ringOf(t, 3)
 	s = registerNode(t, s, "n4", "z")
 	short := func(o *observed) { o.dead = []uint64{2} }
-	if s, did := play(t, s, cfg, short); len(did) != 0 || s.Condition(agreed.ConditionRedundancy) != "some keys have only 2 of 3 replicas alive" {
-		t.Fatalf("a node that is dead for a moment: %q, %q", did, s.Condition(agreed.ConditionRedundancy))
+	if s, did := play(t, s, cfg, short); len(did) != 0 || s.Condition(clusterstate.ConditionRedundancy) != "some keys have only 2 of 3 replicas alive" {
+		t.Fatalf("a node that is dead for a moment: %q, %q", did, s.Condition(clusterstate.ConditionRedundancy))
 	}
 	s, did := play(t, s, cfg, func(o *observed) { lose(2)(o); o.provisions = true })
 	happened(t, did, "n4 takes the place of n2, which is dead (16 moves)", "n2, #2, has left")
-	if s.Topology.Node(2) != nil || s.Topology.SlotCounts(3)[4] != 16 || s.Condition(agreed.ConditionRedundancy) != "" {
-		t.Errorf("after all: %+v, %q", s.Topology.SlotCounts(3), s.Condition(agreed.ConditionRedundancy))
+	if s.Topology.Node(2) != nil || s.Topology.SlotCounts(3)[4] != 16 || s.Condition(clusterstate.ConditionRedundancy) != "" {
+		t.Errorf("after all: %+v, %q", s.Topology.SlotCounts(3), s.Condition(clusterstate.ConditionRedundancy))
 	}
 	// Its process is ended once its data is not needed any more, not before.
-	if end := provisionOf(s, agreed.End); end == nil || end.Node != "n2" || end.Incarnation != 2 || len(s.Provisions) != 1 {
+	if end := provisionOf(s, clusterstate.End); end == nil || end.Node != "n2" || end.Incarnation != 2 || len(s.Provisions) != 1 {
 		t.Errorf("provisions %+v", s.Provisions)
 	}
 }
@@ -91,9 +91,9 @@ func TestASpareTakesTheDeadNodesPlace(t *testing.T) {
 // The node that takes a dead one's place dies before it has been filled, a spare or the same
 // node with an empty disk: another one is filled from the other replicas.
 func TestTheReplacementDiesToo(t *testing.T) {
-	for name, begin := range map[string]func(*agreed.State) *agreed.State{
-		"a spare":      func(s *agreed.State) *agreed.State { return registerNode(t, s, "n6", "z") },
-		"a wiped node": func(s *agreed.State) *agreed.State { return registerNode(t, s, "n2", "again") },
+	for name, begin := range map[string]func(*clusterstate.State) *clusterstate.State{
+		"a spare":      func(s *clusterstate.State) *clusterstate.State { return registerNode(t, s, "n6", "z") },
+		"a wiped node": func(s *clusterstate.State) *clusterstate.State { return registerNode(t, s, "n2", "again") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, cfg := ringOf(t, 5)
@@ -118,7 +118,7 @@ func TestTheReplacementDiesToo(t *testing.T) {
 }
 
 // settled fails unless every slot is stable and no operation is under way.
-func settled(t *testing.T, s *agreed.State, did []string) {
+func settled(t *testing.T, s *clusterstate.State, did []string) {
 	t.Helper()
 	moving := slices.IndexFunc(s.Topology.Ring, func(v topology.Vnode) bool { return v.Moving() >= 0 })
 	if moving >= 0 || s.Active() != nil {
@@ -128,12 +128,12 @@ func settled(t *testing.T, s *agreed.State, did []string) {
 
 // The same while an operation waits for the slot: neither keeps the other from its end.
 func TestAReplacementDiesDuringAnOperation(t *testing.T) {
-	for name, begin := range map[string]func(*agreed.State) *agreed.State{
-		"a join": func(s *agreed.State) *agreed.State {
+	for name, begin := range map[string]func(*clusterstate.State) *clusterstate.State{
+		"a join": func(s *clusterstate.State) *clusterstate.State {
 			s = registerNode(t, s, "n6", "z")
 			return start(t, s, kindJoin, movesTo(t, s, 1, 2, 3, 4, 5, 6))
 		},
-		"quorums": func(s *agreed.State) *agreed.State { return setQuorums(t, s, "all", "one") },
+		"quorums": func(s *clusterstate.State) *clusterstate.State { return setQuorums(t, s, "all", "one") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, cfg := ringOf(t, 5)
@@ -214,15 +214,15 @@ func TestQuorumsChangeWithoutADeadNode(t *testing.T) {
 // A change of N or of quorums that waits for a dead node gives way to its replacement.
 func TestANamespaceWaitsForTheDead(t *testing.T) {
 	for name, op := range map[string]*topologyv1.Operation{
-		"n":       {Kind: agreed.KindReplicas, Title: "N", TargetN: 4},
-		"quorums": {Kind: agreed.KindQuorums, Title: "W and R", TargetWriteQuorum: "all", TargetReadQuorum: "one"},
-		"back":    {Kind: agreed.KindQuorums, Title: "W and R", TargetWriteQuorum: "quorum", TargetReadQuorum: "quorum"},
+		"n":       {Kind: clusterstate.KindReplicas, Title: "N", TargetN: 4},
+		"quorums": {Kind: clusterstate.KindQuorums, Title: "W and R", TargetWriteQuorum: "all", TargetReadQuorum: "one"},
+		"back":    {Kind: clusterstate.KindQuorums, Title: "W and R", TargetWriteQuorum: "quorum", TargetReadQuorum: "quorum"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, cfg := ringOf(t, 5)
 			if name == "back" {
 				s = setQuorums(t, s, "all", "one")
-				s, _ = quorumSteps(t, s, cfg, func(s *agreed.State) observed {
+				s, _ = quorumSteps(t, s, cfg, func(s *clusterstate.State) observed {
 					o := everywhere(s)
 					for _, n := range s.Topology.Nodes {
 						o.fillings[n.Incarnation] = leveled(s.Topology)
@@ -289,8 +289,8 @@ func TestTheProvisionerIsAskedForANode(t *testing.T) {
 	world := func(o *observed) { lose(2)(o); o.provisions, o.now = true, time.Hour }
 	s, did := play(t, s, cfg, world)
 	happened(t, did, "a node is to be launched in zone z: in the place of n2, which is dead")
-	launch := provisionOf(s, agreed.Launch)
-	if launch == nil || launch.Replaces != 2 || launch.State != agreed.Wanted || len(s.Provisions) != 1 {
+	launch := provisionOf(s, clusterstate.Launch)
+	if launch == nil || launch.Replaces != 2 || launch.State != clusterstate.Wanted || len(s.Provisions) != 1 {
 		t.Fatalf("provisions %+v", s.Provisions)
 	}
 	s = registerNode(t, s, launch.Node, "z")
@@ -300,7 +300,7 @@ func TestTheProvisionerIsAskedForANode(t *testing.T) {
 	}
 	s, did = play(t, s, cfg, world)
 	happened(t, did, launch.Node+" takes the place of n2", "n2, #2, has left")
-	if end := provisionOf(s, agreed.End); end == nil || end.Incarnation != 2 || len(s.Provisions) != 2 {
+	if end := provisionOf(s, clusterstate.End); end == nil || end.Incarnation != 2 || len(s.Provisions) != 2 {
 		t.Errorf("provisions %+v", s.Provisions)
 	}
 }
@@ -308,12 +308,12 @@ func TestTheProvisionerIsAskedForANode(t *testing.T) {
 // What is being launched for more load takes the place of a node that dies meanwhile.
 func TestALaunchForLoadIsWaitedFor(t *testing.T) {
 	s, cfg := ringOf(t, 3)
-	launch := askProvision(agreed.Provision{Kind: agreed.Launch, Zone: "z"})
+	launch := askProvision(clusterstate.Provision{Kind: clusterstate.Launch, Zone: "z"})
 	s, _, err := s.Apply(&topologyv1.Command{Mutations: []*topologyv1.Mutation{launch}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	launched := provisionOf(s, agreed.Launch).Node
+	launched := provisionOf(s, clusterstate.Launch).Node
 	world := func(o *observed) { lose(2)(o); o.provisions, o.now = true, time.Second }
 	if s, _ = play(t, s, cfg, world); len(s.Provisions) != 1 {
 		t.Fatalf("while a node is on its way, another is asked for: %+v", s.Provisions)
@@ -331,19 +331,19 @@ func TestALaunchForLoadIsWaitedFor(t *testing.T) {
 func TestADeadSpareThatWasLaunchedLeaves(t *testing.T) {
 	s, cfg := ringOf(t, 3)
 	s = setSettings(t, s, func(set *topology.Settings) { set.Join = topology.JoinManual })
-	launch := askProvision(agreed.Provision{Kind: agreed.Launch, Zone: "z"})
+	launch := askProvision(clusterstate.Provision{Kind: clusterstate.Launch, Zone: "z"})
 	s, _, err := s.Apply(&topologyv1.Command{Mutations: []*topologyv1.Mutation{launch}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	name := provisionOf(s, agreed.Launch).Node
+	name := provisionOf(s, clusterstate.Launch).Node
 	s = registerNode(t, s, name, "z")
 	s = registerNode(t, s, "theirs", "z")
 	s, did := play(t, s, cfg, func(o *observed) { o.provisions = true })
 	happened(t, did, name+" has registered")
 	s, did = play(t, s, cfg, func(o *observed) { lose(4)(o); o.provisions, o.now = true, time.Hour })
 	happened(t, did, name+", without slots, is dead and leaves", name+", #4, has left")
-	if p := provisionOf(s, agreed.End); p.Node != name || p.Incarnation != 4 {
+	if p := provisionOf(s, clusterstate.End); p.Node != name || p.Incarnation != 4 {
 		t.Errorf("ended is %+v", p)
 	}
 	if _, did = play(t, s, cfg, func(o *observed) { lose(5)(o); o.provisions, o.now = true, 2*time.Hour }); len(did) != 0 {
@@ -357,13 +357,13 @@ func TestADeadNodeThatWasReplacedLeaves(t *testing.T) {
 	s, cfg := ringOf(t, 3)
 	world := func(o *observed) { lose(2)(o); o.provisions, o.now = true, time.Hour }
 	s, _ = play(t, s, cfg, world)
-	s = registerNode(t, s, provisionOf(s, agreed.Launch).Node, "z")
+	s = registerNode(t, s, provisionOf(s, clusterstate.Launch).Node, "z")
 	s, _ = play(t, s, cfg, func(o *observed) { world(o); o.unknown = []uint64{4} })
-	theirs := agreed.Operation{Kind: "apply", Title: "theirs", Moves: placement.Moves(placement.Of(s.Topology), placement.Substitute(placement.Of(s.Topology), 2, 4))}
+	theirs := clusterstate.Operation{Kind: "apply", Title: "theirs", Moves: placement.Moves(placement.Of(s.Topology), placement.Substitute(placement.Of(s.Topology), 2, 4))}
 	s = mustApply(t, s, startOperation(s, theirs, "operation", "", "theirs"), 0)
 	s, did := play(t, s, cfg, world)
 	happened(t, did, "n2, without slots, is dead and leaves", "n2, #2, has left")
-	if end := provisionOf(s, agreed.End); end == nil || end.Incarnation != 2 {
+	if end := provisionOf(s, clusterstate.End); end == nil || end.Incarnation != 2 {
 		t.Errorf("provisions %+v", s.Provisions)
 	}
 }
@@ -373,7 +373,7 @@ func TestADeadNodeThatWasReplacedLeaves(t *testing.T) {
 func TestADeadNodeLeavesAfterAnAbortedRecovery(t *testing.T) {
 	s, cfg := ringOf(t, 3)
 	s = registerNode(t, s, "n4", "z")
-	for _, step := range []func(*agreed.State, view) *topologyv1.Command{recoverNodes, beginMoves} {
+	for _, step := range []func(*clusterstate.State, view) *topologyv1.Command{recoverNodes, beginMoves} {
 		o := everywhere(s, 2)
 		o.lost = []uint64{2}
 		s = mustApply(t, s, step(s, o.view()), 0)
@@ -396,13 +396,13 @@ func TestANodeThatWasLaunchedInVainServes(t *testing.T) {
 	s = setSettings(t, s, func(set *topology.Settings) { set.Join = topology.JoinAuto })
 	dead := func(o *observed) { lose(2)(o); o.provisions, o.now = true, time.Hour }
 	s, _ = play(t, s, cfg, dead)
-	name := provisionOf(s, agreed.Launch).Node
+	name := provisionOf(s, clusterstate.Launch).Node
 	s = registerNode(t, s, name, "z")
 	s, did := play(t, s, cfg, func(o *observed) { o.provisions, o.now = true, time.Hour })
 	happened(t, did, name+" joins")
 	s, did = play(t, s, cfg, dead)
 	happened(t, did, "a node is to be launched in zone z: in the place of n2, which is dead")
-	if n := len(s.Provisions); n != 2 || s.Provisions[1].State != agreed.Wanted {
+	if n := len(s.Provisions); n != 2 || s.Provisions[1].State != clusterstate.Wanted {
 		t.Errorf("provisions %+v", s.Provisions)
 	}
 }
@@ -416,17 +416,17 @@ func TestALaunchInVain(t *testing.T) {
 			return func(o *observed) { lose(2)(o); o.provisions, o.now = true, now }
 		}
 		s, _ = play(t, s, cfg, at(time.Hour))
-		name := provisionOf(s, agreed.Launch).Node
+		name := provisionOf(s, clusterstate.Launch).Node
 		s, did := play(t, s, cfg, at(time.Hour+61*time.Second))
 		happened(t, did, name+" did not register within 1m0s")
-		if end := provisionOf(s, agreed.End); end == nil || end.Node != name || end.Incarnation != 0 {
+		if end := provisionOf(s, clusterstate.End); end == nil || end.Node != name || end.Incarnation != 0 {
 			t.Fatalf("%d nodes: what was launched in vain is not ended: %+v", nodes, s.Provisions)
 		}
 		if nodes == 4 {
 			happened(t, did, "did not register", "the other nodes take over from n2", "n2, #2, has left")
 			continue
 		}
-		if why := s.Condition(agreed.ConditionRecovery); !strings.Contains(why, "there is no node to replace it") {
+		if why := s.Condition(clusterstate.ConditionRecovery); !strings.Contains(why, "there is no node to replace it") {
 			t.Errorf("nothing says what it waits for, but %q", why)
 		}
 		s, did = play(t, s, cfg, at(time.Hour+3*time.Minute))
@@ -441,7 +441,7 @@ func TestNothingIsReplacedWhileManyAreSuspect(t *testing.T) {
 	s, cfg := ringOf(t, 5)
 	s = registerNode(t, s, "n6", "z")
 	s, did := play(t, s, cfg, func(o *observed) { lose(2, 3)(o); o.provisions = true })
-	if why := s.Condition(agreed.ConditionFrozen); len(did) != 0 || !strings.Contains(why, "2 of 5 nodes are unhealthy (n2, n3)") || !strings.Contains(why, "while more than 1 are") {
+	if why := s.Condition(clusterstate.ConditionFrozen); len(did) != 0 || !strings.Contains(why, "2 of 5 nodes are unhealthy (n2, n3)") || !strings.Contains(why, "while more than 1 are") {
 		t.Fatalf("%q, %q", did, why)
 	}
 	// One is well again. The other may be about to be, and is given the whole time.
@@ -450,8 +450,8 @@ func TestNothingIsReplacedWhileManyAreSuspect(t *testing.T) {
 		return func(o *observed) { lose(lost...)(o); o.provisions, o.now = true, time.Hour+now }
 	}
 	s, did = play(t, s, cfg, at(0, 2))
-	if why := s.Condition(agreed.ConditionFrozen); why != "" || len(did) != 0 || !strings.Contains(s.Condition(agreed.ConditionThaw), "have another 10m0s") {
-		t.Fatalf("%q, frozen %q, thaw %q", did, why, s.Condition(agreed.ConditionThaw))
+	if why := s.Condition(clusterstate.ConditionFrozen); why != "" || len(did) != 0 || !strings.Contains(s.Condition(clusterstate.ConditionThaw), "have another 10m0s") {
+		t.Fatalf("%q, frozen %q, thaw %q", did, why, s.Condition(clusterstate.ConditionThaw))
 	}
 	if s, did = play(t, s, cfg, at(after-time.Second, 2)); len(did) != 0 {
 		t.Fatalf("before its time is over: %q", did)
@@ -460,10 +460,10 @@ func TestNothingIsReplacedWhileManyAreSuspect(t *testing.T) {
 		t.Errorf("all are well again: %q, %+v", did, well.Conditions)
 	}
 	again, did := play(t, s, cfg, at(after-time.Second, 2, 3))
-	if again.Condition(agreed.ConditionFrozen) == "" || again.Condition(agreed.ConditionThaw) != "" || len(did) != 0 {
+	if again.Condition(clusterstate.ConditionFrozen) == "" || again.Condition(clusterstate.ConditionThaw) != "" || len(did) != 0 {
 		t.Errorf("many are unhealthy again: %q, %+v", did, again.Conditions)
 	}
-	if again, did = play(t, again, cfg, at(2*after-2*time.Second, 2)); len(did) != 0 || again.Condition(agreed.ConditionThaw) == "" {
+	if again, did = play(t, again, cfg, at(2*after-2*time.Second, 2)); len(did) != 0 || again.Condition(clusterstate.ConditionThaw) == "" {
 		t.Errorf("after the second time: %q, %+v", did, again.Conditions)
 	}
 	s, did = play(t, s, cfg, at(after, 2))
@@ -481,7 +481,7 @@ func TestANewLeaderKeepsConditions(t *testing.T) {
 	if len(did) != 0 {
 		t.Errorf("it does not know yet how many are suspect, and does %q", did)
 	}
-	if s.Condition(agreed.ConditionFrozen) == "" || s.Condition(agreed.ConditionRedundancy) == "" {
+	if s.Condition(clusterstate.ConditionFrozen) == "" || s.Condition(clusterstate.ConditionRedundancy) == "" {
 		t.Errorf("conditions %+v", s.Conditions)
 	}
 }
@@ -541,7 +541,7 @@ func TestSparesJoin(t *testing.T) {
 	// Several that are launched join together.
 	world := func(o *observed) { o.provisions, o.now = true, time.Hour }
 	for range 2 {
-		s = mustApply(t, s, askLaunch(s, agreed.Provision{Zone: "z", Why: "test", AtMillis: time.Hour.Milliseconds()}, "capacity"), time.Hour)
+		s = mustApply(t, s, askLaunch(s, clusterstate.Provision{Zone: "z", Why: "test", AtMillis: time.Hour.Milliseconds()}, "capacity"), time.Hour)
 	}
 	s = registerNode(t, s, "node1", "z")
 	s, did = play(t, s, cfg, world)
@@ -557,7 +557,7 @@ func TestSparesJoin(t *testing.T) {
 	}
 }
 
-func mustApply(t *testing.T, s *agreed.State, cmd *topologyv1.Command, at time.Duration) *agreed.State {
+func mustApply(t *testing.T, s *clusterstate.State, cmd *topologyv1.Command, at time.Duration) *clusterstate.State {
 	t.Helper()
 	cmd.Change.AtMs = uint64(at.Milliseconds())
 	s, _, err := s.Apply(cmd)
@@ -567,7 +567,7 @@ func mustApply(t *testing.T, s *agreed.State, cmd *topologyv1.Command, at time.D
 	return s
 }
 
-func setSettings(t *testing.T, s *agreed.State, change func(*topology.Settings)) *agreed.State {
+func setSettings(t *testing.T, s *clusterstate.State, change func(*topology.Settings)) *clusterstate.State {
 	t.Helper()
 	set := s.Topology.Settings
 	change(&set)

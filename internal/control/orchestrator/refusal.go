@@ -8,9 +8,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/consensus"
+	"github.com/kvasirdb/kvasir/internal/control/raftgroup"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // refusal returns why the cluster cannot be changed through this orchestrator now, and what to do, or nil. It asks nobody
@@ -47,7 +47,7 @@ func (o *Orchestrator) refusal() error {
 }
 
 // absent says what an orchestrator with an empty data directory waits for.
-func absent(a *consensus.Absence) error {
+func absent(a *raftgroup.Absence) error {
 	names := func(names []string, does, do string) string {
 		switch len(names) {
 		case 0:
@@ -76,7 +76,7 @@ func (o *Orchestrator) late() bool {
 
 // regression is the error of a leader whose state is older than that of the nodes.
 func (o *Orchestrator) regression() error {
-	return fault.Errorf(codes.DataLoss, "EPOCH_REGRESSION",
+	return kverror.Errorf(codes.DataLoss, "EPOCH_REGRESSION",
 		"refusing all changes: the orchestrators are at epoch %s, but a node has epoch %s, so their data directories are older copies; restore newer ones, or run kvctl recover, which continues with what the nodes have",
 		topology.EpochString(o.machine.topology().Epoch), topology.EpochString(o.seen.Load()))
 }

@@ -8,10 +8,10 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
-	"github.com/kvasirdb/kvasir/internal/transport/position"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/witness"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -22,31 +22,31 @@ func (s controlService) RegisterNode(ctx context.Context, r *adminv1.RegisterNod
 		return nil, noLeader()
 	}
 	if id := r.GetClusterId(); id != "" && id != t.ClusterID {
-		return nil, fault.Errorf(codes.FailedPrecondition, "CLUSTER_MISMATCH",
+		return nil, kverror.Errorf(codes.FailedPrecondition, "CLUSTER_MISMATCH",
 			"the data directory of node %s belongs to cluster %s, and this is cluster %s: check the node's data_dir and orchestrators", r.GetName(), id, t.ClusterID).
 			With("cluster_id", t.ClusterID).With("data_cluster_id", id)
 	}
 	if r.GetFound() != nil {
-		if why := s.o.positions.Objection(r.GetIncarnation(), position.FromProto(r.GetFound()), r.GetBootId()); why != "" {
-			return nil, fault.Errorf(codes.FailedPrecondition, "BOOT_REGRESSION", "the data directory of node %s is an old copy: %s", r.GetName(), why)
+		if why := s.o.positions.Objection(r.GetIncarnation(), witness.FromProto(r.GetFound()), r.GetBootId()); why != "" {
+			return nil, kverror.Errorf(codes.FailedPrecondition, "BOOT_REGRESSION", "the data directory of node %s is an old copy: %s", r.GetName(), why)
 		}
 	}
 	n := &topologyv1.Node{
 		Incarnation: r.GetIncarnation(), Name: r.GetName(), Zone: r.GetZone(), Role: r.GetRole(),
 		Address: r.GetAddress(), AdminAddress: r.GetAdminAddress(), GossipAddress: r.GetGossipAddress(), DataId: r.GetDataId(),
 	}
-	a, err := s.o.change(ctx, func(state *agreed.State) (*topologyv1.Command, error) {
+	a, err := s.o.change(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 		t := state.Topology
 		if t.Settings.Access == topology.AccessOn && r.GetAccess() == nil {
-			return nil, fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware,
+			return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 				"node %s is of an older version that does not check who may do what, and access is on: upgrade it, or run kvctl config set access off first", r.GetName())
 		}
 		if i := slices.IndexFunc(t.Namespaces, func(ns topology.Namespace) bool { return ns.Conditional }); i >= 0 && !r.GetSupportsConditional() {
-			return nil, fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware,
+			return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 				"node %s is of an older version that does not support conditional namespaces, such as %s: upgrade it", r.GetName(), t.Namespaces[i].Name)
 		}
 		if topology.Level(r.GetLevel()) < t.Level {
-			return nil, fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware,
+			return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 				"node %s is of an older version that does not understand all that the cluster uses: upgrade it", r.GetName())
 		}
 		if err := launchedOnce(state, n, s.o.cfg.Seams.WallClock(), s.o.cfg.Provision.LaunchTimeout); err != nil {
@@ -102,7 +102,7 @@ func nameFree(t *topology.Topology, n *topologyv1.Node, state func(uint64) topol
 		return nil // it was removed, and the registration returns an error that says so
 	}
 	if known && t.HasDataOn(newest.Incarnation) {
-		return fault.Errorf(codes.FailedPrecondition, "NODE_REMOVED",
+		return kverror.Errorf(codes.FailedPrecondition, "NODE_REMOVED",
 			"#%d has replaced this data directory of node %s: to join again, start the node with an empty data directory", newest.Incarnation, n.GetName())
 	}
 	for _, o := range t.Nodes {
@@ -110,14 +110,14 @@ func nameFree(t *topology.Topology, n *topologyv1.Node, state func(uint64) topol
 			continue
 		}
 		s := state(o.Incarnation)
-		var e *fault.Error
+		var e *kverror.Error
 		switch {
 		case s == topologyv1.NodeHealth_STATE_UNHEALTHY:
 			continue
 		case s == topologyv1.NodeHealth_STATE_HEALTHY && (known || o.Address != n.GetAddress()):
-			e = fault.Errorf(codes.AlreadyExists, "NAME_IN_USE", "node name in use: there is a healthy node %s, #%d at %s; give this one another name", o.Name, o.Incarnation, o.Address)
+			e = kverror.Errorf(codes.AlreadyExists, "NAME_IN_USE", "node name in use: there is a healthy node %s, #%d at %s; give this one another name", o.Name, o.Incarnation, o.Address)
 		default:
-			e = fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "another node is named %s, #%d at %s, and the orchestrators do not know yet whether it is alive", o.Name, o.Incarnation, o.Address)
+			e = kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "another node is named %s, #%d at %s, and the orchestrators do not know yet whether it is alive", o.Name, o.Incarnation, o.Address)
 			e.RetryAfter = 200 * time.Millisecond
 		}
 		return e.With("incarnation", o.Incarnation)
@@ -130,15 +130,15 @@ func nameFree(t *topology.Topology, n *topologyv1.Node, state func(uint64) topol
 // unreachable for a moment, both would be admitted otherwise, and the provisioner would never end
 // the other one, since it knows nodes by their names. A new data directory at the address of the
 // first is the same node after its disk was wiped.
-func launchedOnce(s *agreed.State, n *topologyv1.Node, nowMillis int64, within time.Duration) error {
+func launchedOnce(s *clusterstate.State, n *topologyv1.Node, nowMillis int64, within time.Duration) error {
 	t := s.Topology
 	first := t.Resolve(n.GetName())
 	if first == nil || first.Address == n.GetAddress() || slices.ContainsFunc(t.Nodes, func(o topology.Node) bool { return o.DataID == n.GetDataId() }) {
 		return nil
 	}
 	for _, p := range s.Provisions {
-		if p.Kind == agreed.Launch && p.Node == first.Name && (!p.State.Ended() || nowMillis-p.ChangedMillis < within.Milliseconds()) {
-			return fault.Errorf(codes.AlreadyExists, "NAME_IN_USE",
+		if p.Kind == clusterstate.Launch && p.Node == first.Name && (!p.State.Ended() || nowMillis-p.ChangedMillis < within.Milliseconds()) {
+			return kverror.Errorf(codes.AlreadyExists, "NAME_IN_USE",
 				"node name in use: %s was launched less than %s ago and has registered, #%d at %s, so this node seems to be a second launch; give it another name", first.Name, within, first.Incarnation, first.Address).
 				With("incarnation", first.Incarnation)
 		}
@@ -148,13 +148,13 @@ func launchedOnce(s *agreed.State, n *topologyv1.Node, nowMillis int64, within t
 
 // nameEnds returns an error if a new data directory has a name that the provisioner is about to
 // end. That would end the new node, too, and delete its disk.
-func nameEnds(s *agreed.State, n *topologyv1.Node) error {
+func nameEnds(s *clusterstate.State, n *topologyv1.Node) error {
 	if n.GetIncarnation() != 0 || slices.ContainsFunc(s.Topology.Nodes, func(o topology.Node) bool { return o.DataID == n.GetDataId() }) {
 		return nil
 	}
 	for _, p := range s.Provisions {
-		if p.Kind == agreed.End && !p.State.Ended() && p.Node == n.GetName() {
-			e := fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "the provisioner has not ended an earlier node named %s yet, and would end this one, too: give it another name, or wait (see kvctl events --subject provision)", p.Node)
+		if p.Kind == clusterstate.End && !p.State.Ended() && p.Node == n.GetName() {
+			e := kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the provisioner has not ended an earlier node named %s yet, and would end this one, too: give it another name, or wait (see kvctl events --subject provision)", p.Node)
 			e.RetryAfter = time.Second
 			return e
 		}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -77,7 +77,7 @@ func successor(t *topology.Topology, incarnation uint64, v view) *topology.Node 
 
 // beginReplacing returns the command that begins to move slots from nodes to their successors, one
 // slot of a vnode at a time.
-func beginReplacing(s *agreed.State, v view) *topologyv1.Command {
+func beginReplacing(s *clusterstate.State, v view) *topologyv1.Command {
 	t := s.Topology
 	b := batch{t: t}
 	for i := range t.Ring {
@@ -115,7 +115,7 @@ func hasSlot(v *topology.Vnode, incarnation uint64) bool {
 
 // removeReplaced returns the command that removes data directories which a newer one of their name
 // has replaced on all their slots.
-func removeReplaced(s *agreed.State, v view) *topologyv1.Command {
+func removeReplaced(s *clusterstate.State, v view) *topologyv1.Command {
 	t := s.Topology
 	m := &topologyv1.RemoveNodes{}
 	var what []string
@@ -138,9 +138,9 @@ func removeReplaced(s *agreed.State, v view) *topologyv1.Command {
 }
 
 // awaited reports whether the active operation still has a move to a node.
-func awaited(s *agreed.State, incarnation uint64) bool {
+func awaited(s *clusterstate.State, incarnation uint64) bool {
 	op := s.Active()
-	return op != nil && slices.ContainsFunc(op.Moves, func(m agreed.Move) bool { return !m.Done && m.To == incarnation })
+	return op != nil && slices.ContainsFunc(op.Moves, func(m clusterstate.Move) bool { return !m.Done && m.To == incarnation })
 }
 
 // batch collects changes of many vnodes for one command.
@@ -177,7 +177,7 @@ func (b *batch) command(format string) *topologyv1.Command {
 	if len(b.m.GetVnodes()) == 0 {
 		return nil
 	}
-	return command(b.t, agreed.SubjectMove, b.name, fmt.Sprintf(format, strings.Join(b.what, ", "), len(b.m.GetVnodes())),
+	return command(b.t, clusterstate.SubjectMove, b.name, fmt.Sprintf(format, strings.Join(b.what, ", "), len(b.m.GetVnodes())),
 		&topologyv1.Mutation{Kind: &topologyv1.Mutation_SetVnodes{SetVnodes: &b.m}})
 }
 

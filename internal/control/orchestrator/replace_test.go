@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -66,11 +66,11 @@ func (o observed) view() view {
 
 // alive returns a view in which all nodes but the dead ones are healthy and have the
 // present epoch.
-func alive(s *agreed.State, dead ...uint64) view {
+func alive(s *clusterstate.State, dead ...uint64) view {
 	return everywhere(s, dead...).view()
 }
 
-func everywhere(s *agreed.State, dead ...uint64) observed {
+func everywhere(s *clusterstate.State, dead ...uint64) observed {
 	o := observed{dead: dead, epochs: map[uint64]uint64{}, fillings: map[uint64][]*adminv1.Filling{}}
 	if s == nil {
 		return o
@@ -94,12 +94,12 @@ func filled(t *topology.Topology, incarnation uint64, complete bool) []*adminv1.
 }
 
 // ringOf returns a formed cluster of nodes n1, n2, ….
-func ringOf(t *testing.T, nodes int) (*agreed.State, *Config) {
+func ringOf(t *testing.T, nodes int) (*clusterstate.State, *Config) {
 	t.Helper()
 	return ringOfVnodes(t, nodes, 16)
 }
 
-func ringOfVnodes(t *testing.T, nodes, vnodes int) (*agreed.State, *Config) {
+func ringOfVnodes(t *testing.T, nodes, vnodes int) (*clusterstate.State, *Config) {
 	t.Helper()
 	cfg := testConfig(1)
 	cfg.Bootstrap.FoundingNodes, cfg.Bootstrap.Vnodes = nodes, vnodes
@@ -115,7 +115,7 @@ func ringOfVnodes(t *testing.T, nodes, vnodes int) (*agreed.State, *Config) {
 }
 
 // next applies what is decided next, and before that all that is only noted.
-func next(t *testing.T, s *agreed.State, cfg *Config, v view) (*agreed.State, string) {
+func next(t *testing.T, s *clusterstate.State, cfg *Config, v view) (*clusterstate.State, string) {
 	t.Helper()
 	for {
 		cmd, err := decide(s, cfg, v, "x")
@@ -285,7 +285,7 @@ func TestReplacedDirectoryIsTurnedAway(t *testing.T) {
 		t.Fatalf("before its slots went to another: %v", err)
 	}
 	s, _ = next(t, s, cfg, alive(s, 1))
-	if err := nameFree(s.Topology, old, unhealthy); err == nil || fault.AsError(err).Reason != "NODE_REMOVED" {
+	if err := nameFree(s.Topology, old, unhealthy); err == nil || kverror.AsError(err).Reason != "NODE_REMOVED" {
 		t.Errorf("error = %v", err)
 	}
 	// Once it is removed, its registration says so at once, whether its successor at the

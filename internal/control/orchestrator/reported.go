@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -42,8 +42,8 @@ const (
 
 func (s controlService) ReportOperation(_ context.Context, r *adminv1.ReportOperationRequest) (*adminv1.ReportOperationResponse, error) {
 	op := r.GetOperation().GetOperation()
-	if id := op.GetId(); id < agreed.MinBackupID || id > agreed.MaxBackupID || !agreed.IsBackup(op.GetKind()) {
-		return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "operation %d of kind %q cannot be reported: want a backup or a restore, and a number from %d to %d", id, op.GetKind(), agreed.MinBackupID, agreed.MaxBackupID)
+	if id := op.GetId(); id < clusterstate.MinBackupID || id > clusterstate.MaxBackupID || !clusterstate.IsBackup(op.GetKind()) {
+		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "operation %d of kind %q cannot be reported: want a backup or a restore, and a number from %d to %d", id, op.GetKind(), clusterstate.MinBackupID, clusterstate.MaxBackupID)
 	}
 	state, err := s.o.reported.report(r.GetOperation(), time.Now())
 	return &adminv1.ReportOperationResponse{State: state}, err
@@ -54,10 +54,10 @@ func (r *reported) report(o *adminv1.ObservedOperation, now time.Time) (topology
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.forget(now)
-	id, ended := o.GetOperation().GetId(), agreed.OperationState(o.GetOperation().GetState()).Ended()
+	id, ended := o.GetOperation().GetId(), clusterstate.OperationState(o.GetOperation().GetState()).Ended()
 	known, ok := r.mu.operations[id]
 	if !ok && len(r.mu.operations) >= maxReported {
-		return 0, fault.Errorf(codes.ResourceExhausted, "TOO_MANY_OPERATIONS", "more than %d backups and restores are under way", maxReported)
+		return 0, kverror.Errorf(codes.ResourceExhausted, "TOO_MANY_OPERATIONS", "more than %d backups and restores are under way", maxReported)
 	}
 	until := now.Add(reportedFor)
 	if ended {
@@ -81,10 +81,10 @@ func (r *reported) steer(id uint64, state topologyv1.Operation_State, now time.T
 	if !ok {
 		return nil, nil
 	}
-	was := agreed.OperationState(known.observed.GetOperation().GetState())
-	next := agreed.OperationState(state)
-	if was != next && (was.Ended() || was == agreed.Aborting) {
-		return nil, fault.Errorf(codes.FailedPrecondition, "OPERATION_STATE", "operation %d is %s and cannot become %s", id, was, next).With("operation", id).With("state", was)
+	was := clusterstate.OperationState(known.observed.GetOperation().GetState())
+	next := clusterstate.OperationState(state)
+	if was != next && (was.Ended() || was == clusterstate.Aborting) {
+		return nil, kverror.Errorf(codes.FailedPrecondition, "OPERATION_STATE", "operation %d is %s and cannot become %s", id, was, next).With("operation", id).With("state", was)
 	}
 	known.observed = withState(known.observed, state)
 	r.mu.operations[id] = known

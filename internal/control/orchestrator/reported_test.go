@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -22,7 +22,7 @@ func TestReportedOperations(t *testing.T) {
 	steer := func(r *reported, id uint64, state topologyv1.Operation_State, reason string) {
 		t.Helper()
 		op, err := r.steer(id, state, now)
-		if got := fault.AsError(err); (got != nil || reason != "") && (got == nil || got.Reason != reason) || err == nil && op.GetState() != state {
+		if got := kverror.AsError(err); (got != nil || reason != "") && (got == nil || got.Reason != reason) || err == nil && op.GetState() != state {
 			t.Errorf("steered to %s, operation %d is %v: %v", state, id, op, err)
 		}
 	}

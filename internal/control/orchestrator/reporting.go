@@ -12,11 +12,11 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -38,7 +38,7 @@ const (
 
 // changeCopies returns the next command that brings the copies on reporting nodes closer to the
 // namespaces' rules, or nil.
-func changeCopies(s *agreed.State, v view) *topologyv1.Command {
+func changeCopies(s *clusterstate.State, v view) *topologyv1.Command {
 	t := s.Topology
 	nodes := reportingNodes(s, v)
 	steps := copySteps{t: t}
@@ -87,7 +87,7 @@ func (v view) placed(t *topology.Topology, ns *topology.Namespace, nodes []place
 
 // reportingNodes returns the reporting nodes that may have copies: those that are not dead, drained
 // or leaving.
-func reportingNodes(s *agreed.State, v view) (out []placement.Node) {
+func reportingNodes(s *clusterstate.State, v view) (out []placement.Node) {
 	t := s.Topology
 	for i := range t.Nodes {
 		if n := &t.Nodes[i]; n.Role == topology.Reporting && !v.lacksFor(t, n.Incarnation) && !leaves(s, n.Incarnation) {
@@ -105,9 +105,9 @@ func (v view) lacksFor(t *topology.Topology, incarnation uint64) bool {
 }
 
 // leaves reports whether people have drained a node or are removing it.
-func leaves(s *agreed.State, incarnation uint64) bool {
+func leaves(s *clusterstate.State, incarnation uint64) bool {
 	op := s.Active()
-	return s.HeldBack(incarnation) || op != nil && op.State == agreed.Running && slices.Contains(op.Remove, incarnation)
+	return s.HeldBack(incarnation) || op != nil && op.State == clusterstate.Running && slices.Contains(op.Remove, incarnation)
 }
 
 // copySteps collects changes of copies for one command.
@@ -119,7 +119,7 @@ type copySteps struct {
 }
 
 // vnode adds the next steps of a vnode's copies. wanted are the nodes that should have one.
-func (b *copySteps) vnode(s *agreed.State, ns *topology.Namespace, vnode uint32, wanted []uint64, v view) {
+func (b *copySteps) vnode(s *clusterstate.State, ns *topology.Namespace, vnode uint32, wanted []uint64, v view) {
 	copies := b.t.Copies(vnode, ns.ID)
 	covered := len(wanted) > 0
 	for _, w := range wanted {
@@ -142,7 +142,7 @@ func (b *copySteps) vnode(s *agreed.State, ns *topology.Namespace, vnode uint32,
 
 // mayGo reports whether a copy on a node that should not have one can be given up: other copies
 // have replaced it, or it is lost and writes should not wait until others have replaced it.
-func mayGo(s *agreed.State, ns *topology.Namespace, c topology.Copy, others, covered bool, v view) bool {
+func mayGo(s *clusterstate.State, ns *topology.Namespace, c topology.Copy, others, covered bool, v view) bool {
 	switch {
 	case ns.Reporting.Policy == topology.ReportingOff, covered:
 		return true
@@ -235,7 +235,7 @@ func (b *copySteps) command() *topologyv1.Command {
 }
 
 // copiesChange reports whether a copy is about to change its state.
-func copiesChange(s *agreed.State) bool {
+func copiesChange(s *clusterstate.State) bool {
 	return s != nil && slices.ContainsFunc(s.Topology.Ring, func(v topology.Vnode) bool {
 		return slices.ContainsFunc(v.Copies, func(c topology.Copy) bool { return c.State != topology.InSync && c.State != topology.Behind })
 	})
@@ -371,7 +371,7 @@ func (s controlService) GrantLease(ctx context.Context, r *adminv1.GrantLeaseReq
 		return nil, err
 	}
 	if n := t.Node(r.GetIncarnation()); n == nil || n.Role != topology.Reporting || t.Lost(n.Incarnation) {
-		return nil, fault.Errorf(codes.FailedPrecondition, "NO_REPORTING_NODE", "#%d is not a reporting node of this cluster", r.GetIncarnation())
+		return nil, kverror.Errorf(codes.FailedPrecondition, "NO_REPORTING_NODE", "#%d is not a reporting node of this cluster", r.GetIncarnation())
 	}
 	if err := s.o.raft.VerifyLeader(ctx); err != nil {
 		return nil, noLeader()
@@ -386,7 +386,7 @@ func (s controlService) ofCluster(id string) (*topology.Topology, error) {
 		return nil, noLeader()
 	}
 	if id != t.ClusterID {
-		return nil, fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "this is cluster %s, not %s", t.ClusterID, id)
+		return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this is cluster %s, not %s", t.ClusterID, id)
 	}
 	return t, nil
 }
@@ -396,7 +396,7 @@ func (s controlService) EvictCopies(ctx context.Context, r *adminv1.EvictCopiesR
 		return nil, err
 	}
 	epoch := uint64(0)
-	a, err := s.o.change(ctx, func(state *agreed.State) (*topologyv1.Command, error) {
+	a, err := s.o.change(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 		epoch = state.Topology.Epoch
 		return evict(state.Topology, r)
 	})
@@ -420,7 +420,7 @@ func evict(t *topology.Topology, r *adminv1.EvictCopiesRequest) (*topologyv1.Com
 		return nil, errNothingToEvict
 	}
 	if ns.Reporting.Policy != topology.ReportingDegrade {
-		return nil, fault.Errorf(codes.FailedPrecondition, "REPORTING_BLOCKS", "the reporting policy of namespace %s is %s, so copies that delay writes are not evicted", ns.Name, ns.Reporting.Policy)
+		return nil, kverror.Errorf(codes.FailedPrecondition, "REPORTING_BLOCKS", "the reporting policy of namespace %s is %s, so copies that delay writes are not evicted", ns.Name, ns.Reporting.Policy)
 	}
 	steps := copySteps{t: t}
 	for i := range t.Ring {

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -19,7 +19,7 @@ import (
 // leader sees it.
 type reportingRig struct {
 	t     *testing.T
-	s     *agreed.State
+	s     *clusterstate.State
 	cfg   *Config
 	clock time.Duration
 	watch copyWatch
@@ -229,7 +229,7 @@ func TestBlockNeverEvictsWhatHoldsWritesUp(t *testing.T) {
 	r.clock += time.Hour
 	r.run()
 	r.wants(4, topology.InSync, 16)
-	var e *fault.Error
+	var e *kverror.Error
 	if _, err := evict(r.s.Topology, &adminv1.EvictCopiesRequest{NamespaceId: r.ns().ID, Incarnation: 4}); !errors.As(err, &e) || e.Reason != "REPORTING_BLOCKS" {
 		t.Errorf("%v", err)
 	}

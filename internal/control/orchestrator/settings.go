@@ -8,17 +8,17 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 func (s controlService) UpdateSettings(ctx context.Context, r *adminv1.UpdateSettingsRequest) (*adminv1.UpdateSettingsResponse, error) {
 	var u settingsUpdate
-	decide := func(state *agreed.State) (_ *topologyv1.Command, err error) {
+	decide := func(state *clusterstate.State) (_ *topologyv1.Command, err error) {
 		u, err = updateSettings(state, r)
 		return u.cmd, err
 	}
@@ -40,7 +40,7 @@ func (s controlService) UpdateSettings(ctx context.Context, r *adminv1.UpdateSet
 			return nil, err
 		}
 	} else {
-		a, err := s.o.changeFor(ctx, func(state *agreed.State) (*topologyv1.Command, error) {
+		a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 			cmd, err := decide(state)
 			if err == nil {
 				err = keepsOut(state.Topology, u.after.Settings.Access, access.From(ctx)) // rights may have changed since
@@ -62,16 +62,16 @@ func (s controlService) UpdateSettings(ctx context.Context, r *adminv1.UpdateSet
 // orchestrators have agreed.
 type settingsUpdate struct {
 	cmd           *topologyv1.Command
-	before, after agreed.SettingsVersion
+	before, after clusterstate.SettingsVersion
 	warnings      []string
 }
 
 // updateSettings returns the command that changes the settings.
-func updateSettings(s *agreed.State, r *adminv1.UpdateSettingsRequest) (settingsUpdate, error) {
+func updateSettings(s *clusterstate.State, r *adminv1.UpdateSettingsRequest) (settingsUpdate, error) {
 	t := s.Topology
 	u := settingsUpdate{before: s.SettingsInUse()}
 	if v := r.GetIfVersion(); v != 0 && v != t.Settings.Version {
-		return u, fault.Errorf(codes.Aborted, "SETTINGS_CHANGED", "the settings have changed: the request was made for version %[2]d, and they are at version %[1]d; see the difference with kvctl config diff %[2]d, then try again", t.Settings.Version, v).
+		return u, kverror.Errorf(codes.Aborted, "SETTINGS_CHANGED", "the settings have changed: the request was made for version %[2]d, and they are at version %[1]d; see the difference with kvctl config diff %[2]d, then try again", t.Settings.Version, v).
 			With("version", t.Settings.Version).With("expected_version", v)
 	}
 	next, back, err := wantedSettings(s, r)
@@ -83,9 +83,9 @@ func updateSettings(s *agreed.State, r *adminv1.UpdateSettingsRequest) (settings
 	}
 	what := topology.DescribeChanges(topology.DiffSettings(t.Settings, next))
 	u.after = u.before
-	mutations, version := agreed.SettingsMutations(t.Settings, next)
+	mutations, version := clusterstate.SettingsMutations(t.Settings, next)
 	if next.Version = version; next != t.Settings {
-		u.after = agreed.SettingsVersion{Settings: next, What: back + what}
+		u.after = clusterstate.SettingsVersion{Settings: next, What: back + what}
 	}
 	u.cmd = command(t, subjectSettings, "", back+what, mutations...)
 	u.cmd.Level = uint32(next.Level())
@@ -101,17 +101,17 @@ const subjectSettings = "settings"
 
 // wantedSettings returns the requested settings. If they are those of an earlier version, back says
 // so for the history.
-func wantedSettings(s *agreed.State, r *adminv1.UpdateSettingsRequest) (next topology.Settings, back string, err error) {
+func wantedSettings(s *clusterstate.State, r *adminv1.UpdateSettingsRequest) (next topology.Settings, back string, err error) {
 	v := r.GetRollbackTo()
 	switch {
 	case v != 0 && len(r.GetValues()) > 0:
-		return next, "", fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "a request can either restore a version or set values, not both")
+		return next, "", kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "a request can either restore a version or set values, not both")
 	case v != 0:
 		next, err = s.SettingsOf(v)
 		next.TimeAhead = s.Topology.Settings.TimeAhead // time does not go back
 		return next, fmt.Sprintf("back to version %d: ", v), err
 	case len(r.GetValues()) == 0:
-		return next, "", fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the request contains no settings")
+		return next, "", kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the request contains no settings")
 	}
 	if next, err = s.Topology.SettingsWith(r.GetValues()); err != nil {
 		err = badSettings(err)
@@ -120,7 +120,7 @@ func wantedSettings(s *agreed.State, r *adminv1.UpdateSettingsRequest) (next top
 }
 
 func badSettings(err error) error {
-	return fault.Errorf(codes.InvalidArgument, "BAD_SETTINGS", "%s", err.Error())
+	return kverror.Errorf(codes.InvalidArgument, "BAD_SETTINGS", "%s", err.Error())
 }
 
 func (s controlService) ListSettings(context.Context, *adminv1.ListSettingsRequest) (*adminv1.ListSettingsResponse, error) {
@@ -128,7 +128,7 @@ func (s controlService) ListSettings(context.Context, *adminv1.ListSettingsReque
 	if state == nil {
 		return nil, noLeader()
 	}
-	resp := &adminv1.ListSettingsResponse{Versions: topology.Convert(state.SettingsVersions, agreed.SettingsVersion.Proto)}
+	resp := &adminv1.ListSettingsResponse{Versions: topology.Convert(state.SettingsVersions, clusterstate.SettingsVersion.Proto)}
 	if len(resp.Versions) == 0 {
 		resp.Versions = append(resp.Versions, state.SettingsInUse().Proto())
 	}
@@ -141,7 +141,7 @@ const settleTime = 10 * time.Second
 
 // settling reports whether settings have changed recently and a healthy node has not applied them
 // yet, as far as is known.
-func settling(s *agreed.State, v view) bool {
+func settling(s *clusterstate.State, v view) bool {
 	if s == nil {
 		return false
 	}
@@ -163,7 +163,7 @@ const driftPause = 10 * time.Minute
 // checksum of the whole topology, so a node that has something else asks for all of it. That also
 // corrects others that have got the wrong topology from this node, and no epoch ever stands for two
 // topologies.
-func correctSettings(s *agreed.State, v view) *topologyv1.Command {
+func correctSettings(s *clusterstate.State, v view) *topologyv1.Command {
 	t := s.Topology
 	want := t.Settings.Hash()
 	for i := range t.Nodes {
@@ -182,7 +182,7 @@ func correctSettings(s *agreed.State, v view) *topologyv1.Command {
 }
 
 // saidLately reports whether the last correction of a node was the same, and was made recently.
-func saidLately(s *agreed.State, name, what string, nowMillis int64) bool {
+func saidLately(s *clusterstate.State, name, what string, nowMillis int64) bool {
 	for i := len(s.History) - 1; i >= 0; i-- {
 		if c := &s.History[i]; c.Subject == subjectSettings && c.Name == name {
 			return c.What == what && nowMillis-c.AtMillis < driftPause.Milliseconds()

@@ -6,14 +6,14 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // update applies a change of settings, which must be made.
-func update(t *testing.T, s *agreed.State, r *adminv1.UpdateSettingsRequest) (*agreed.State, settingsUpdate) {
+func update(t *testing.T, s *clusterstate.State, r *adminv1.UpdateSettingsRequest) (*clusterstate.State, settingsUpdate) {
 	t.Helper()
 	u, err := updateSettings(s, r)
 	if err != nil {
@@ -115,14 +115,14 @@ func TestUpdateSettings(t *testing.T) {
 	}{
 		{back, codes.Aborted, "SETTINGS_CHANGED"},
 		{&adminv1.UpdateSettingsRequest{RollbackTo: 9}, codes.NotFound, "SETTINGS_VERSION_NOT_FOUND"},
-		{&adminv1.UpdateSettingsRequest{}, codes.InvalidArgument, fault.ReasonBadRequest},
-		{&adminv1.UpdateSettingsRequest{RollbackTo: 1, Values: map[string]string{"join": "auto"}}, codes.InvalidArgument, fault.ReasonBadRequest},
+		{&adminv1.UpdateSettingsRequest{}, codes.InvalidArgument, kverror.ReasonBadRequest},
+		{&adminv1.UpdateSettingsRequest{RollbackTo: 1, Values: map[string]string{"join": "auto"}}, codes.InvalidArgument, kverror.ReasonBadRequest},
 		{set("join", "auto", "replace_after", "soon"), codes.InvalidArgument, "BAD_SETTINGS"},
 		{set("auto_scaling_group.max_capacity", "13"), codes.InvalidArgument, "BAD_SETTINGS"}, // of 16 vnodes
 		{set("listen", ":1"), codes.InvalidArgument, "BAD_SETTINGS"},
 	} {
 		u, err := updateSettings(s, tc.r)
-		if e := fault.AsError(err); e == nil || e.Code != tc.code || e.Reason != tc.reason || u.cmd != nil {
+		if e := kverror.AsError(err); e == nil || e.Code != tc.code || e.Reason != tc.reason || u.cmd != nil {
 			t.Errorf("%v: %+v, %v", tc.r, u.cmd, err)
 		}
 	}

@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -22,9 +22,9 @@ func (s controlService) GetClusterStatus(ctx context.Context, _ *adminv1.GetClus
 	t := state.Topology
 	resp := &adminv1.GetClusterStatusResponse{
 		Topology: t.WithoutAccess().Proto(), AnsweredBy: s.o.cfg.Name, ControlPlaneAvailable: true, HeldBack: state.DrainedNodes(),
-		Conditions: topology.Convert(state.Conditions, agreed.Condition.Proto),
-		Losses:     topology.Convert(state.Losses, agreed.Loss.Proto),
-		Found:      topology.Convert(state.Health, agreed.FoundHealth.Proto),
+		Conditions: topology.Convert(state.Conditions, clusterstate.Condition.Proto),
+		Losses:     topology.Convert(state.Losses, clusterstate.Loss.Proto),
+		Found:      topology.Convert(state.Health, clusterstate.FoundHealth.Proto),
 	}
 	for _, n := range t.Nodes {
 		resp.Nodes = append(resp.Nodes, s.o.health.observed(n.Incarnation))
@@ -83,7 +83,7 @@ func (o *Orchestrator) status() *adminv1.OrchestratorStatus {
 		Access: o.transport.AccessStatus(), SupportsConditional: true, Level: uint32(topology.Supported),
 	}
 	if err := o.refusal(); err != nil {
-		s.Refusal = fault.AsError(err).Message
+		s.Refusal = kverror.AsError(err).Message
 	}
 	if t := o.machine.topology(); t != nil {
 		s.Epoch = t.Epoch

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -65,7 +65,7 @@ func (v view) tooFew(t *topology.Topology, vnode uint32, slot int, givenUp bool)
 
 // refillStranded returns the command that gives stranded slots to other nodes. It does not wait for
 // the active operation, because that may wait for these slots.
-func refillStranded(s *agreed.State, v view) *topologyv1.Command {
+func refillStranded(s *clusterstate.State, v view) *topologyv1.Command {
 	t := s.Topology
 	if frozen(t, v) != "" {
 		return nil
@@ -99,7 +99,7 @@ func refillStranded(s *agreed.State, v view) *topologyv1.Command {
 
 // heir returns the best node for a stranded slot, or nil. It prefers zones without another slot of
 // the vnode, and then nodes with few slots.
-func heir(s *agreed.State, vnode uint32, slot int, slots map[uint64]int, v view) (best *topology.Node) {
+func heir(s *clusterstate.State, vnode uint32, slot int, slots map[uint64]int, v view) (best *topology.Node) {
 	t := s.Topology
 	others := slices.Delete(slices.Clone(t.Ring[vnode].Slots), slot, slot+1)
 	rank := func(n *topology.Node) int {

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -31,7 +31,7 @@ const (
 //
 // A majority of the members has to be in this state, with clocks that agree. The time continues from the greatest
 // version that two nodes know. A single node may have had a wrong clock, and must not take the others along.
-func keepTime(s *agreed.State, v view) *topologyv1.Command {
+func keepTime(s *clusterstate.State, v view) *topologyv1.Command {
 	type ahead struct{ wall, version int64 }
 	var found []ahead
 	t := s.Topology
@@ -61,7 +61,7 @@ func keepTime(s *agreed.State, v view) *topologyv1.Command {
 	}
 	next := t.Settings
 	next.TimeAhead = hlc.SlewFrom(from.wall, by.Milliseconds())
-	mutations, _ := agreed.SettingsMutations(t.Settings, next)
+	mutations, _ := clusterstate.SettingsMutations(t.Settings, next)
 	return command(t, subjectSettings, "", fmt.Sprintf("the nodes' clocks were set back: the cluster's time continues %s ahead of them, and meets them at %s",
 		by.Round(time.Second), time.UnixMilli(next.TimeAhead.Until).UTC().Format(time.RFC3339)), mutations...)
 }

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -42,7 +42,7 @@ func TestTimeContinues(t *testing.T) {
 			if tc.max > 0 {
 				next := *s.Topology
 				next.Settings.MaxTimeAhead = tc.max
-				s = &agreed.State{Topology: &next}
+				s = &clusterstate.State{Topology: &next}
 			}
 			v := alive(s)
 			v.status = func(incarnation uint64) *adminv1.NodeStatus { return tc.statuses[incarnation-1] }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
@@ -40,7 +40,7 @@ func (s topologyService) check(clusterID string, known uint64) (*topology.Topolo
 		return nil, err
 	}
 	if clusterID != "" && clusterID != t.ClusterID {
-		return nil, fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "this is cluster %s, not cluster %s", t.ClusterID, clusterID)
+		return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this is cluster %s, not cluster %s", t.ClusterID, clusterID)
 	}
 	return t, nil
 }
@@ -88,7 +88,7 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 		case <-stream.Context().Done():
 			return stream.Context().Err()
 		case <-s.o.stopping:
-			return fault.Errorf(codes.Unavailable, fault.ReasonStopping, "the orchestrator is stopping")
+			return kverror.Errorf(codes.Unavailable, kverror.ReasonStopping, "the orchestrator is stopping")
 		case <-changed:
 		case <-health:
 		case <-tick.C:

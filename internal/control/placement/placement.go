@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -84,10 +84,10 @@ func Substitute(current Assignment, old, next uint64) Assignment {
 
 // Moves returns the moves that lead from one assignment to another, in an order in which each
 // can be made after those before it.
-func Moves(current, next Assignment) (out []agreed.Move) {
+func Moves(current, next Assignment) (out []clusterstate.Move) {
 	for v := range next {
 		for _, s := range Turns(current[v], next[v]) {
-			out = append(out, agreed.Move{Vnode: uint32(v), Slot: s, From: current[v][s], To: next[v][s]})
+			out = append(out, clusterstate.Move{Vnode: uint32(v), Slot: s, From: current[v][s], To: next[v][s]})
 		}
 	}
 	return out

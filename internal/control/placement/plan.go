@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -29,7 +29,7 @@ type Change struct {
 // Plan is a change of the ring, and what it makes of the nodes.
 type Plan struct {
 	// Moves have no From where a slot is new.
-	Moves         []agreed.Move
+	Moves         []clusterstate.Move
 	Slots         int
 	Nodes         []PlannedNode // that have slots before or after
 	Before, After Evenness
@@ -43,7 +43,7 @@ type Plan struct {
 	Bytes *uint64
 	Takes time.Duration
 
-	size func(agreed.Move) uint64
+	size func(clusterstate.Move) uint64
 }
 
 // PlannedNode is what a node has before and after a plan.
@@ -105,7 +105,7 @@ func (c *Change) Plan(t *topology.Topology, held Holdings) (*Plan, error) {
 	}
 	p := newPlan(t, nodes, current, next, held)
 	p.Moves = Moves(current, next)
-	p.size = func(m agreed.Move) uint64 { return held.slot(t, int(m.Vnode), m.Slot) }
+	p.size = func(m clusterstate.Move) uint64 { return held.slot(t, int(m.Vnode), m.Slot) }
 	p.estimate(held != nil)
 	uses := append(Uses(t), len(next[0])) // what nobody uses yet counts for the shares, too
 	forced := map[string]bool{}
@@ -145,11 +145,11 @@ func PlanReplicas(t *topology.Topology, ns *topology.Namespace, n int, held Hold
 	p := newPlan(t, nodes, current, next, nil)
 	for v := range next {
 		for s := ns.N; s < n; s++ {
-			p.Moves = append(p.Moves, agreed.Move{Vnode: uint32(v), Slot: s, To: next[v][s]})
+			p.Moves = append(p.Moves, clusterstate.Move{Vnode: uint32(v), Slot: s, To: next[v][s]})
 		}
 	}
 	own := slices.IndexFunc(t.Namespaces, func(o topology.Namespace) bool { return o.ID == ns.ID })
-	p.size = func(m agreed.Move) uint64 {
+	p.size = func(m clusterstate.Move) uint64 {
 		if held == nil {
 			return 0
 		}
@@ -303,7 +303,7 @@ func (p *Plan) estimate(known bool) {
 	}
 	p.Bytes = &sum
 	for _, n := range nodes {
-		rounds := time.Duration((n.moves + agreed.MovesPerNode - 1) / agreed.MovesPerNode)
+		rounds := time.Duration((n.moves + clusterstate.MovesPerNode - 1) / clusterstate.MovesPerNode)
 		copies := time.Duration((n.Receives + copiesPerNode - 1) / copiesPerNode)
 		p.Takes = max(p.Takes, rounds*moveRound, copies*copyRound, time.Duration(float64(n.ReceivesBytes)/moveBandwidth*float64(time.Second)))
 	}
@@ -330,7 +330,7 @@ func (p *Plan) Stages() []Stage {
 		}
 	}
 	out := []Stage{}
-	for i, moves := range agreed.Stages(p.Moves) {
+	for i, moves := range clusterstate.Stages(p.Moves) {
 		s, sum := Stage{Stage: i + 1, Moves: len(moves)}, uint64(0)
 		for _, m := range moves {
 			size, from, to := p.size(m), has[m.From], has[m.To]

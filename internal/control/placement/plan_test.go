@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -220,7 +220,7 @@ func TestPlanCost(t *testing.T) {
 	}
 	most := time.Duration(0)
 	for n, moves := range touched {
-		most = max(most, time.Duration(in[n]/(64<<20))*time.Second, time.Duration((moves+agreed.MovesPerNode-1)/agreed.MovesPerNode)*2*time.Second)
+		most = max(most, time.Duration(in[n]/(64<<20))*time.Second, time.Duration((moves+clusterstate.MovesPerNode-1)/clusterstate.MovesPerNode)*2*time.Second)
 	}
 	if p.Takes < most || p.Takes > most+time.Second {
 		t.Errorf("it takes %s, want %s", p.Takes, most)

@@ -9,7 +9,7 @@ import (
 )
 
 // This file has what a transaction does to one of its keys. The numbers of rules are those of
-// internal/core/transaction/DESIGN.md.
+// internal/core/txn/DESIGN.md.
 
 // Step says what a change is in a transaction.
 type Step uint8

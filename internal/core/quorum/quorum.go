@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
 // MaxN bounds the number of replicas of a namespace.
@@ -79,7 +79,7 @@ func Parse(s string) (Spec, error) {
 
 // parsePercent reads a percent of given, which is text without spaces around it.
 func parsePercent(given, text string) (Spec, error) {
-	part, err := spelling.Share(text)
+	part, err := parse.Share(text)
 	if err != nil {
 		return Spec{}, errNoQuorum(given)
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/shopspring/decimal"
 
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -70,7 +70,7 @@ func (c *condition) compilePresence(s source) error {
 		return fmt.Errorf("every record has this field: exists and missing are for fields of the value")
 	}
 	if c.text != "" {
-		return fmt.Errorf("literal %s: exists and missing take no literal", spelling.Quote(c.text))
+		return fmt.Errorf("literal %s: exists and missing take no literal", parse.Quote(c.text))
 	}
 	return nil
 }
@@ -85,7 +85,7 @@ func (c *condition) compileLiteral(s source, quoted bool) error {
 		}
 		isNumber = true
 	case s == fromSize && !isNumber:
-		return fmt.Errorf("literal %s: want a number of bytes", spelling.Quote(c.text))
+		return fmt.Errorf("literal %s: want a number of bytes", parse.Quote(c.text))
 	case s.isNumber():
 	case s == fromKey || quoted:
 		return nil
@@ -106,7 +106,7 @@ func (c *condition) compileLiteral(s source, quoted bool) error {
 func parseTime(text string) (number, error) {
 	t, err := time.Parse(time.RFC3339Nano, text)
 	if err != nil {
-		return number{}, fmt.Errorf("literal %s: want milliseconds since 1970 or a time such as 2026-01-31T12:00:00Z", spelling.Quote(text))
+		return number{}, fmt.Errorf("literal %s: want milliseconds since 1970 or a time such as 2026-01-31T12:00:00Z", parse.Quote(text))
 	}
 	millis := decimal.New(t.Unix(), 3).Add(decimal.New(int64(t.Nanosecond()), -6))
 	return fromDecimal(millis), nil

@@ -10,8 +10,8 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/record"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
 )
 
 // source is the part of a record that a field is read from.
@@ -53,7 +53,7 @@ func parseField(name string) (field, error) {
 	case len(name) > MaxFieldBytes:
 		return field{}, fmt.Errorf("the field has %d bytes: the limit is %d", len(name), MaxFieldBytes)
 	case !utf8.ValidString(name):
-		return field{}, fmt.Errorf("field %s: want UTF-8", spelling.Quote(name))
+		return field{}, fmt.Errorf("field %s: want UTF-8", parse.Quote(name))
 	case name[0] == '@':
 		s, ok := sources[name]
 		if !ok {
@@ -73,10 +73,10 @@ func checkPath(path string) error {
 		if i == len(path) || path[i] == '.' {
 			name := path[start:i]
 			if name == "" {
-				return fmt.Errorf("field %s: want names joined by dots, and one name is empty", spelling.Quote(path))
+				return fmt.Errorf("field %s: want names joined by dots, and one name is empty", parse.Quote(path))
 			}
 			if strings.Contains(name, "#") && name != "#" {
-				return fmt.Errorf("field %s: # stands for all elements of an array: want it alone between dots, or \\# in a name", spelling.Quote(path))
+				return fmt.Errorf("field %s: # stands for all elements of an array: want it alone between dots, or \\# in a name", parse.Quote(path))
 			}
 			start = i + 1
 			continue
@@ -85,7 +85,7 @@ func checkPath(path string) error {
 		case c == '\\':
 			i++
 		case strings.IndexByte("|!{}[]()", c) >= 0 || c == '@' && i == start:
-			return fmt.Errorf("field %s: want \\%c where %c is part of a name", spelling.Quote(path), c, c)
+			return fmt.Errorf("field %s: want \\%c where %c is part of a name", parse.Quote(path), c, c)
 		}
 	}
 	return nil

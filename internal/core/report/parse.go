@@ -7,7 +7,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -45,7 +45,7 @@ func ParseCondition(s string) (*kvv1.ReportCondition, error) {
 	}
 	field, rest, err := cutField(s)
 	if err != nil {
-		return nil, fmt.Errorf("condition %s: %w", spelling.Quote(s), err)
+		return nil, fmt.Errorf("condition %s: %w", parse.Quote(s), err)
 	}
 	for _, op := range operators {
 		literal, ok := strings.CutPrefix(rest, op.text)
@@ -54,11 +54,11 @@ func ParseCondition(s string) (*kvv1.ReportCondition, error) {
 		}
 		text, quoted, err := unquote(strings.TrimSpace(literal))
 		if err != nil {
-			return nil, fmt.Errorf("condition %s: literal: %w", spelling.Quote(s), err)
+			return nil, fmt.Errorf("condition %s: literal: %w", parse.Quote(s), err)
 		}
 		return &kvv1.ReportCondition{Field: field, Comparison: op.comparison, Literal: []byte(text), Quoted: quoted}, nil
 	}
-	return nil, fmt.Errorf("condition %s: want FIELD OPERATOR LITERAL with one of == != < <= > >= ~ ^= after the field, exists(FIELD) or missing(FIELD)", spelling.Quote(s))
+	return nil, fmt.Errorf("condition %s: want FIELD OPERATOR LITERAL with one of == != < <= > >= ~ ^= after the field, exists(FIELD) or missing(FIELD)", parse.Quote(s))
 }
 
 // FormatCondition writes a condition as ParseCondition reads it.
@@ -91,7 +91,7 @@ func ParseMeasure(s string) (*kvv1.ReportMeasure, error) {
 	}
 	function, known := functions[strings.ToLower(name)]
 	if !known {
-		return nil, fmt.Errorf("measure %s: want count, count(FIELD), sum(FIELD), min(FIELD), max(FIELD) or avg(FIELD)", spelling.Quote(s))
+		return nil, fmt.Errorf("measure %s: want count, count(FIELD), sum(FIELD), min(FIELD), max(FIELD) or avg(FIELD)", parse.Quote(s))
 	}
 	if arg = strings.TrimSpace(arg); function == funcCount && (arg == "" || arg == "*") {
 		return &kvv1.ReportMeasure{Function: function}, nil
@@ -127,10 +127,10 @@ func parseArgument(whole, arg string) (string, error) {
 	if quoted, err := quotedPrefix(field); err == nil && quoted == field {
 		field, _, _ = unquote(field)
 	} else if !isPlainField(field) {
-		return "", fmt.Errorf("%s: want a field in the brackets, quoted if it holds spaces, brackets or operators", spelling.Quote(whole))
+		return "", fmt.Errorf("%s: want a field in the brackets, quoted if it holds spaces, brackets or operators", parse.Quote(whole))
 	}
 	if _, err := parseField(field); err != nil {
-		return "", fmt.Errorf("%s: %w", spelling.Quote(whole), err)
+		return "", fmt.Errorf("%s: %w", parse.Quote(whole), err)
 	}
 	return field, nil
 }
@@ -149,7 +149,7 @@ func cutField(s string) (field, rest string, err error) {
 		}
 		field, rest = strings.TrimSpace(s[:at]), s[at:]
 		if field != "" && !isPlainField(field) {
-			return "", "", fmt.Errorf("field %s: want a field before the operator, quoted if it holds spaces, brackets or operators", spelling.Quote(field))
+			return "", "", fmt.Errorf("field %s: want a field before the operator, quoted if it holds spaces, brackets or operators", parse.Quote(field))
 		}
 	}
 	_, err = parseField(field)
@@ -182,7 +182,7 @@ func unquote(s string) (text string, quoted bool, err error) {
 		return text, true, err
 	}
 	if !isPlainLiteral(s) {
-		return "", false, fmt.Errorf("%s: want a number, true, false, null or text, quoted if it is empty or holds spaces", spelling.Quote(s))
+		return "", false, fmt.Errorf("%s: want a number, true, false, null or text, quoted if it is empty or holds spaces", parse.Quote(s))
 	}
 	return s, false, nil
 }

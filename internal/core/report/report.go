@@ -15,8 +15,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/record"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -64,7 +64,7 @@ func Compile(in *kvv1.ReportQuery) (*Query, error) {
 func (q *Query) compileBounds(in *kvv1.ReportQuery) error {
 	start, end := in.GetStart(), in.GetEnd()
 	if len(end) > 0 && bytes.Compare(start, end) >= 0 {
-		return fmt.Errorf("end %s: want a key after start %s", spelling.Quote(string(end)), spelling.Quote(string(start)))
+		return fmt.Errorf("end %s: want a key after start %s", parse.Quote(string(end)), parse.Quote(string(start)))
 	}
 	q.atLeast(start)
 	if len(end) > 0 {

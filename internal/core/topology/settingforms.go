@@ -12,7 +12,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
 // form is how the values of a setting are written as text, and which values are possible.
@@ -48,7 +48,7 @@ func anything[T any](T) bool { return true }
 var (
 	anySpan  = formOf(writeSpan, readSpan, anything, "")
 	anyCount = formOf(writeCount, readCount, anything, "")
-	anySize  = formOf(writeSize, spelling.Size, anything, "")
+	anySize  = formOf(writeSize, parse.Size, anything, "")
 	words    = formOf(writeWords, readWords, anything, "")
 )
 
@@ -64,11 +64,11 @@ func count(least int64, want string) form {
 }
 
 func size(least, most int64, want string) form {
-	return formOf(writeSize, spelling.Size, func(n int64) bool { return n >= least && n <= most }, want)
+	return formOf(writeSize, parse.Size, func(n int64) bool { return n >= least && n <= most }, want)
 }
 
 func share(least, most float64, want string) form {
-	return formOf(writePart, spelling.Share, func(f float64) bool { return f >= least && f <= most }, want)
+	return formOf(writePart, parse.Share, func(f float64) bool { return f >= least && f <= most }, want)
 }
 
 // target is a number above 0, or 0 if it is off.
@@ -123,7 +123,7 @@ func writeSpan(d time.Duration) string {
 const longest = 10 * 365 * 24 * time.Hour
 
 func readSpan(s string) (time.Duration, error) {
-	d, err := spelling.Duration(s)
+	d, err := parse.Duration(s)
 	if err == nil && (d%time.Millisecond != 0 || d < 0 || d > longest) {
 		err = fmt.Errorf("write whole milliseconds, at most %s", writeSpan(longest))
 	}

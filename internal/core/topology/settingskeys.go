@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
 // Setting is a setting of the cluster. A new one is a row in settingKeys and a field in Settings.
@@ -64,8 +64,8 @@ var settingKeys = []Setting{
 	{"replace_after", "10m", span(0, "0 (never) or more"), func(s *Settings) any { return &s.ReplaceAfter }, "how long a node is unhealthy before it is replaced; 0s means never", effectLeader},
 	{"auto_scaling_group.min_capacity", "3", anyCount, func(s *Settings) any { return &s.AutoScalingGroup.MinCapacity }, "data nodes there are at least; in bootstrap, 0 with a max_capacity of 0: no group", effectLeader},
 	{"auto_scaling_group.max_capacity", "12", anyCount, func(s *Settings) any { return &s.AutoScalingGroup.MaxCapacity }, "data nodes there are at most", effectLeader},
-	{"auto_scaling_group.target_cpu_utilization", "70%", target(writePart, spelling.Share), func(s *Settings) any { return &s.AutoScalingGroup.TargetCPU }, "CPU that nodes are to use, as 70%, or off", effectLeader},
-	{"auto_scaling_group.target_disk_utilization", off, target(writePart, spelling.Share), func(s *Settings) any { return &s.AutoScalingGroup.TargetDisk }, "disk that nodes are to use, as 60%, or off", effectLeader},
+	{"auto_scaling_group.target_cpu_utilization", "70%", target(writePart, parse.Share), func(s *Settings) any { return &s.AutoScalingGroup.TargetCPU }, "CPU that nodes are to use, as 70%, or off", effectLeader},
+	{"auto_scaling_group.target_disk_utilization", off, target(writePart, parse.Share), func(s *Settings) any { return &s.AutoScalingGroup.TargetDisk }, "disk that nodes are to use, as 60%, or off", effectLeader},
 	{"auto_scaling_group.target_operations", off, target(writeNumber, readNumber), func(s *Settings) any { return &s.AutoScalingGroup.TargetOperations }, "operations a second that a node is to do, or off", effectLeader},
 	{"auto_scaling_group.scale_up_cooldown", "5m", anySpan, func(s *Settings) any { return &s.AutoScalingGroup.ScaleUpCooldown }, "least time between two scale-ups", effectLeader},
 	{"auto_scaling_group.scale_down_cooldown", "5m", anySpan, func(s *Settings) any { return &s.AutoScalingGroup.ScaleDownCooldown }, "least time from any scaling to a scale-down", effectLeader},
@@ -223,11 +223,11 @@ func unknownSetting(name string) error {
 	var like []string
 	for _, k := range settingKeys {
 		last := k.Name[strings.LastIndexByte(k.Name, '.')+1:]
-		if spelling.Distance(k.Name, name) <= 2+len(name)/6 || spelling.Distance(last, name) <= 2 || strings.HasPrefix(k.Name, group+".") {
+		if parse.Distance(k.Name, name) <= 2+len(name)/6 || parse.Distance(last, name) <= 2 || strings.HasPrefix(k.Name, group+".") {
 			like = append(like, k.Name)
 		}
 	}
-	slices.SortStableFunc(like, func(a, b string) int { return cmp.Compare(spelling.Distance(a, name), spelling.Distance(b, name)) })
+	slices.SortStableFunc(like, func(a, b string) int { return cmp.Compare(parse.Distance(a, name), parse.Distance(b, name)) })
 	if len(like) == 0 {
 		return fmt.Errorf("there is no setting %q: list them with kvctl config show", name)
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -32,7 +32,7 @@ func (x *exchange) readArguments() (a arguments, err error) {
 			a.ttl, err = parseTTL(text)
 			a.options = append(a.options, client.TTL(a.ttl))
 		case "timeout":
-			if a.timeout, err = spelling.Duration(text); err != nil || a.timeout <= 0 {
+			if a.timeout, err = parse.Duration(text); err != nil || a.timeout <= 0 {
 				err = badRequest("timeout", "timeout %.32q: want a time above 0 with its unit, such as 500ms or 10s", text)
 			}
 		}
@@ -44,7 +44,7 @@ func (x *exchange) readArguments() (a arguments, err error) {
 }
 
 func parseTTL(text string) (time.Duration, error) {
-	switch d, err := spelling.Duration(text); {
+	switch d, err := parse.Duration(text); {
 	case text == "never":
 		return client.Never, nil
 	case text == "keep":

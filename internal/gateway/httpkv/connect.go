@@ -19,8 +19,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -45,7 +45,7 @@ func (x *exchange) connect() error {
 	methods := kvv1.KVService_ServiceDesc.Methods
 	i := slices.IndexFunc(methods, func(m grpc.MethodDesc) bool { return connectPath+m.MethodName == x.r.URL.Path })
 	if i < 0 {
-		return fault.Errorf(codes.Unimplemented, fault.ReasonUnknownOperation, "KVService has no unary method of this name")
+		return kverror.Errorf(codes.Unimplemented, kverror.ReasonUnknownOperation, "KVService has no unary method of this name")
 	}
 	for _, name := range []string{"If-Match", "If-None-Match", startByHeader, requestIDHeader, idempotencyHeader} {
 		if reads := strings.HasPrefix(methods[i].MethodName, "Get") || methods[i].MethodName == "Scan"; !reads && x.r.Header.Get(name) != "" {
@@ -111,7 +111,7 @@ func (x *exchange) decompressBody() error {
 		return nil
 	}
 	x.w.Header().Set("Accept-Encoding", "gzip")
-	return fault.Errorf(codes.Unimplemented, fault.ReasonBadRequest, "this Content-Encoding is not supported: want gzip or identity")
+	return kverror.Errorf(codes.Unimplemented, kverror.ReasonBadRequest, "this Content-Encoding is not supported: want gzip or identity")
 }
 
 // connectStatus has the statuses that the protocol prescribes. All other codes have 500.
@@ -123,15 +123,15 @@ var connectStatus = map[codes.Code]int{
 
 // failConnect sends an error in the form of the protocol, with the reason beside it for people and scripts.
 func (x *exchange) failConnect(err error) {
-	e := fault.AsError(err)
-	var details []document.Object
+	e := kverror.AsError(err)
+	var details []jsondoc.Object
 	for _, d := range e.GRPCStatus().Proto().GetDetails() {
-		details = append(details, document.Object{"type", path.Base(d.GetTypeUrl()), "value", base64.RawStdEncoding.EncodeToString(d.GetValue())})
+		details = append(details, jsondoc.Object{"type", path.Base(d.GetTypeUrl()), "value", base64.RawStdEncoding.EncodeToString(d.GetValue())})
 	}
 	name := strings.Replace(strings.ToLower(code.Code(e.Code).String()), "cancelled", "canceled", 1)
 	status := cmp.Or(connectStatus[e.Code], http.StatusInternalServerError)
 	if own, ok := err.(statusError); ok {
 		status = own.status
 	}
-	_ = x.sendJSON(status, document.Object{"code", name, "reason", e.Reason, "message", e.Message, "details", details}) // as in fail
+	_ = x.sendJSON(status, jsondoc.Object{"code", name, "reason", e.Reason, "message", e.Message, "details", details}) // as in fail
 }

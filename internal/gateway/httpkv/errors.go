@@ -9,12 +9,12 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
-func badRequest(field, format string, args ...any) *fault.Error {
-	return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, format, args...).With("field", field[:min(len(field), 32)])
+func badRequest(field, format string, args ...any) *kverror.Error {
+	return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, format, args...).With("field", field[:min(len(field), 32)])
 }
 
 // statusError is an error with a status that no code of gRPC has.
@@ -35,9 +35,9 @@ type failure struct {
 // Statuses by reason go before those by code. What has neither is a defect.
 var (
 	statusByReason = map[string]int{
-		fault.ReasonConditionFailed: http.StatusPreconditionFailed,
-		fault.ReasonDiskFull:        http.StatusInsufficientStorage,
-		fault.ReasonOlderSoftware:   http.StatusServiceUnavailable,
+		kverror.ReasonConditionFailed: http.StatusPreconditionFailed,
+		kverror.ReasonDiskFull:        http.StatusInsufficientStorage,
+		kverror.ReasonOlderSoftware:   http.StatusServiceUnavailable,
 	}
 	statusByCode = map[string]int{
 		codes.InvalidArgument.String():    http.StatusBadRequest,
@@ -60,13 +60,13 @@ func describe(err error) failure {
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		f.Error = *e
 	} else {
-		e := fault.AsError(document.Fault(err))
+		e := kverror.AsError(jsondoc.Fault(err))
 		f.Error = client.Error{Code: e.Code.String(), Reason: e.Reason, Message: e.Message, Details: e.Details, RetryAfter: e.RetryAfter}
 	}
 	own, hasOwn := errors.AsType[statusError](err)
 	switch {
 	case errors.Is(err, client.ErrOutcomeUnknown):
-		f.status, f.Reason = http.StatusGatewayTimeout, fault.ReasonOutcomeUnknown
+		f.status, f.Reason = http.StatusGatewayTimeout, kverror.ReasonOutcomeUnknown
 	case hasOwn:
 		f.status = own.status
 	case statusByReason[f.Reason] != 0:
@@ -79,16 +79,16 @@ func describe(err error) failure {
 	return f
 }
 
-func (f failure) doc() document.Object {
-	doc := document.Object{"reason", f.Reason, "message", f.Message}
+func (f failure) doc() jsondoc.Object {
+	doc := jsondoc.Object{"reason", f.Reason, "message", f.Message}
 	if len(f.Details) > 0 {
 		doc = append(doc, "details", f.Details)
 	}
 	if f.Key != nil {
-		doc = append(doc, document.Bytes("key", f.Key)...)
+		doc = append(doc, jsondoc.Bytes("key", f.Key)...)
 	}
 	if f.Present != nil {
-		doc = append(doc, "present", document.Record(*f.Present, false))
+		doc = append(doc, "present", jsondoc.Record(*f.Present, false))
 	}
 	return doc
 }

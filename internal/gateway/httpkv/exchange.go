@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -58,7 +58,7 @@ func (x *exchange) allowed(call *kvv1.SessionCall) (done func(error), err error)
 	if note == nil {
 		return func(error) {}, err
 	}
-	return func(err error) { note(document.Fault(err)) }, nil
+	return func(err error) { note(jsondoc.Fault(err)) }, nil
 }
 
 // mostJSONBytes is how many bytes a body in JSON may have. What its values may have is checked later.
@@ -136,10 +136,10 @@ func (x *exchange) send(status int, contentType string, body []byte) error {
 }
 
 func errNoRoom() error {
-	return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "too many replies wait for clients to read them").RetryIn(50 * time.Millisecond)
+	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "too many replies wait for clients to read them").RetryIn(50 * time.Millisecond)
 }
 
-func (x *exchange) sendJSON(status int, doc document.Object) error {
+func (x *exchange) sendJSON(status int, doc jsondoc.Object) error {
 	return x.send(status, jsonType, appendLine(nil, doc))
 }
 

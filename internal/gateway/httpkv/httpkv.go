@@ -20,7 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -156,12 +156,12 @@ func (x *exchange) admit() (err error) {
 	secured := x.cfg.Transport.Security.Encrypts()
 	switch {
 	case x.conn.plain:
-		return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "this port wants TLS: use https://")
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "this port wants TLS: use https://")
 	case !secured && !x.op.anybody && !rpc.IsOwnName(x.r.Host, x.cfg.Hosts...) && !x.namesUpstream():
-		return statusError{http.StatusMisdirectedRequest, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest,
+		return statusError{http.StatusMisdirectedRequest, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest,
 			"this port does not answer to the name %q without TLS: use the IP address, or add the name to the setting http_hosts", x.r.Host)}
 	case x.origins.Check(x.r) != nil: // browsers send a POST of any web page without asking first
-		return fault.Errorf(codes.PermissionDenied, fault.ReasonNotAllowed, "scripts and forms of web pages may not use this port")
+		return kverror.Errorf(codes.PermissionDenied, kverror.ReasonNotAllowed, "scripts and forms of web pages may not use this port")
 	case x.clockError != nil: // clients would compute their limits by it
 		return x.clockError
 	case x.op.anybody:
@@ -171,7 +171,7 @@ func (x *exchange) admit() (err error) {
 		return err
 	}
 	if x.db = x.cfg.Client(); x.db == nil {
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this node is starting").RetryIn(time.Second)
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "this node is starting").RetryIn(time.Second)
 	}
 	return nil
 }
@@ -185,7 +185,7 @@ func (x *exchange) namesUpstream() bool {
 // ready serves load balancers, and clients that need to know the clock.
 func (x *exchange) ready() error {
 	if err := x.cfg.Ready(); err != nil {
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this node does not serve: %v", err)
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "this node does not serve: %v", err)
 	}
 	return x.send(http.StatusOK, jsonType, []byte("{}\n"))
 }

@@ -28,7 +28,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/gateway/httpkv"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // The parts share two clusters, because starting one takes longer than most of them.
@@ -63,18 +63,18 @@ func TestPort(t *testing.T) {
 
 // failures are those that a healthy cluster does not have.
 var failures = map[string]error{
-	"429": fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "busy"),
+	"429": kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "busy"),
 	"500": errors.New("a defect"),
 	"503": context.DeadlineExceeded,
 	"504": fmt.Errorf("%w: %w", client.ErrClosed, client.ErrOutcomeUnknown),
-	"507": &client.Error{Code: "ResourceExhausted", Reason: fault.ReasonDiskFull},
+	"507": &client.Error{Code: "ResourceExhausted", Reason: kverror.ReasonDiskFull},
 }
 
 func TestStatusesOfFailures(t *testing.T) {
 	put := described()["PUT /v1/kv/{namespace}/{key}"]
 	for want, err := range failures {
 		status, reason := httpkv.StatusOf(err)
-		if strconv.Itoa(status) != want || at(put, "responses", want) == nil || (reason == fault.ReasonOutcomeUnknown) != (status == 504) {
+		if strconv.Itoa(status) != want || at(put, "responses", want) == nil || (reason == kverror.ReasonOutcomeUnknown) != (status == 504) {
 			t.Errorf("%v has status %d and reason %s: want %s, which docs/openapi.yaml must describe", err, status, reason, want)
 		}
 	}

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -37,21 +37,21 @@ func (x *exchange) get() error {
 		return err
 	}
 	tag := x.setTag(v.Receipt.Version)
-	if at := document.Expiry(v.ExpiresAt); at != nil {
+	if at := jsondoc.Expiry(v.ExpiresAt); at != nil {
 		x.w.Header().Set("Kvasir-Expires-At", *at)
 	}
 	match, noneMatch := x.r.Header.Values("If-Match"), x.r.Header.Values("If-None-Match")
 	switch {
 	case match != nil && !hasTag(match, tag):
 		return &client.Error{
-			Reason: fault.ReasonConditionFailed, Message: "get refused: the key has version " + v.Receipt.Version.String(),
+			Reason: kverror.ReasonConditionFailed, Message: "get refused: the key has version " + v.Receipt.Version.String(),
 			Present: &client.Record{Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt},
 		}
 	case hasTag(noneMatch, "*"), output == "value" && hasTag(noneMatch, tag): // the document may have another expiry under the same version
 		x.begin(http.StatusNotModified, "")
 		return nil
 	case output == "json":
-		return x.sendJSON(http.StatusOK, document.Value(x.key, v))
+		return x.sendJSON(http.StatusOK, jsondoc.Value(x.key, v))
 	}
 	return x.send(http.StatusOK, "application/octet-stream", v.Value)
 }
@@ -73,7 +73,7 @@ func (x *exchange) setTag(v client.Version) string {
 }
 
 // write checks the right to a write that call describes, carries it out, and sends its document.
-func (x *exchange) write(a arguments, call *kvv1.SessionCall, do func(context.Context) (client.Receipt, document.Object, error)) error {
+func (x *exchange) write(a arguments, call *kvv1.SessionCall, do func(context.Context) (client.Receipt, jsondoc.Object, error)) error {
 	done, err := x.allowed(call)
 	if err != nil {
 		return err
@@ -86,12 +86,12 @@ func (x *exchange) write(a arguments, call *kvv1.SessionCall, do func(context.Co
 	return x.sendJSON(http.StatusOK, doc)
 }
 
-func withReceipt(r client.Receipt, err error) (client.Receipt, document.Object, error) {
-	return r, document.Receipt(r), err
+func withReceipt(r client.Receipt, err error) (client.Receipt, jsondoc.Object, error) {
+	return r, jsondoc.Receipt(r), err
 }
 
-func withNumber(n client.Number, err error) (client.Receipt, document.Object, error) {
-	return n.Receipt, document.Object{"value", n.Value, "receipt", document.Receipt(n.Receipt)}, err
+func withNumber(n client.Number, err error) (client.Receipt, jsondoc.Object, error) {
+	return n.Receipt, jsondoc.Object{"value", n.Value, "receipt", jsondoc.Receipt(n.Receipt)}, err
 }
 
 // readValue reads a write whose body is a value.
@@ -119,7 +119,7 @@ func (x *exchange) put() error {
 		return err
 	}
 	call := &kvv1.SessionCall_Put{Put: &kvv1.PutRequest{Namespace: x.namespace, Key: x.key, Value: value, Condition: a.condition}}
-	return x.write(a, &kvv1.SessionCall{Request: call}, func(ctx context.Context) (client.Receipt, document.Object, error) {
+	return x.write(a, &kvv1.SessionCall{Request: call}, func(ctx context.Context) (client.Receipt, jsondoc.Object, error) {
 		return withReceipt(x.db.Put(ctx, x.key, value, a.options...))
 	})
 }
@@ -130,7 +130,7 @@ func (x *exchange) delete() error {
 		return err
 	}
 	call := &kvv1.SessionCall_Delete{Delete: &kvv1.DeleteRequest{Namespace: x.namespace, Key: x.key, Condition: a.condition}}
-	return x.write(a, &kvv1.SessionCall{Request: call}, func(ctx context.Context) (client.Receipt, document.Object, error) {
+	return x.write(a, &kvv1.SessionCall{Request: call}, func(ctx context.Context) (client.Receipt, jsondoc.Object, error) {
 		return withReceipt(x.db.Delete(ctx, x.key, a.options...))
 	})
 }
@@ -144,7 +144,7 @@ func (x *exchange) setTTL() error {
 		return badRequest("ttl", "the parameter ttl is missing: want a time such as ttl=30s, or ttl=never")
 	}
 	call := &kvv1.SessionCall_SetTtl{SetTtl: &kvv1.SetTTLRequest{Namespace: x.namespace, Key: x.key, Condition: a.condition}}
-	return x.write(a, &kvv1.SessionCall{Request: call}, func(ctx context.Context) (client.Receipt, document.Object, error) {
+	return x.write(a, &kvv1.SessionCall{Request: call}, func(ctx context.Context) (client.Receipt, jsondoc.Object, error) {
 		return withReceipt(x.db.SetTTL(ctx, x.key, a.ttl, a.options...))
 	})
 }
@@ -162,7 +162,7 @@ func (x *exchange) increment() error {
 		}
 	}
 	call := &kvv1.SessionCall_Increment{Increment: &kvv1.IncrementRequest{Namespace: x.namespace, Key: x.key, By: by}}
-	return x.write(a, &kvv1.SessionCall{Request: call}, func(ctx context.Context) (client.Receipt, document.Object, error) {
+	return x.write(a, &kvv1.SessionCall{Request: call}, func(ctx context.Context) (client.Receipt, jsondoc.Object, error) {
 		return withNumber(x.db.Increment(ctx, x.key, by, a.options...))
 	})
 }
@@ -173,7 +173,7 @@ func (x *exchange) append() error {
 		return err
 	}
 	call := &kvv1.SessionCall_Append{Append: &kvv1.AppendRequest{Namespace: x.namespace, Key: x.key, Suffix: suffix}}
-	return x.write(a, &kvv1.SessionCall{Request: call}, func(ctx context.Context) (client.Receipt, document.Object, error) {
+	return x.write(a, &kvv1.SessionCall{Request: call}, func(ctx context.Context) (client.Receipt, jsondoc.Object, error) {
 		return withNumber(x.db.Append(ctx, x.key, suffix, a.options...))
 	})
 }

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Headers by which clients repeat writes safely: see DESIGN.md.
@@ -39,7 +39,7 @@ func (x *exchange) readRepetition() (client.CallOption, error) {
 		case id == "" && x.op.name == "transaction":
 			return nil, badRequest(startByHeader, "a transaction cannot be limited by %s: repeat it with a %s", startByHeader, requestIDHeader)
 		case int64(by) < x.cfg.Wall():
-			return nil, fault.Errorf(codes.Unavailable, fault.ReasonTooLate, "the write arrived after the time in %s, and nothing was written", startByHeader)
+			return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonTooLate, "the write arrived after the time in %s, and nothing was written", startByHeader)
 		case id == "" || ns != nil && !ns.Conditional:
 			return client.BeginWithinNode(now.Add(left)), nil
 		default:
@@ -75,8 +75,8 @@ func timeOfRequestID(id string) (time.Time, bool) {
 // retriable returns the error of a write for its client. If the namespace is so new that this node did not know it, the write had
 // the identifier for conditional ones. At the client's next attempt the node knows better.
 func (x *exchange) retriable(err error) error {
-	if e, ok := errors.AsType[*client.Error](err); ok && x.unsureOfNamespace && e.Reason == fault.ReasonNotConditional {
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this node has just learned of the namespace, and nothing was written").RetryIn(50 * time.Millisecond)
+	if e, ok := errors.AsType[*client.Error](err); ok && x.unsureOfNamespace && e.Reason == kverror.ReasonNotConditional {
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "this node has just learned of the namespace, and nothing was written").RetryIn(50 * time.Millisecond)
 	}
 	return err
 }
@@ -85,7 +85,7 @@ func (x *exchange) retriable(err error) error {
 // request of another client. HTTP/1.0 is the sign of nginx with its defaults, which repeats a PUT or DELETE.
 func (x *exchange) warnOfRepetition(err error) error {
 	e, ok := errors.AsType[*client.Error](err)
-	if !ok || e.Reason != fault.ReasonConditionFailed || x.r.Method == http.MethodPost || x.r.ProtoAtLeast(1, 1) || x.requestID() != "" {
+	if !ok || e.Reason != kverror.ReasonConditionFailed || x.r.Method == http.MethodPost || x.r.ProtoAtLeast(1, 1) || x.requestID() != "" {
 		return err
 	}
 	warned := *e

@@ -8,8 +8,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // operation is a method of a path. docs/openapi.yaml describes each one, and a test compares the two.
@@ -77,10 +77,10 @@ func (x *exchange) route() error {
 		}
 	}
 	if others == nil || path == "/" {
-		return fault.Errorf(codes.NotFound, fault.ReasonUnknownOperation, "there is no such path: a key is at /v1/kv/NAMESPACE/KEY, as in /v1/kv/default/greeting")
+		return kverror.Errorf(codes.NotFound, kverror.ReasonUnknownOperation, "there is no such path: a key is at /v1/kv/NAMESPACE/KEY, as in /v1/kv/default/greeting")
 	}
 	x.w.Header().Set("Allow", strings.Join(others, ", "))
-	return statusError{http.StatusMethodNotAllowed, fault.Errorf(codes.InvalidArgument, fault.ReasonUnknownOperation,
+	return statusError{http.StatusMethodNotAllowed, kverror.Errorf(codes.InvalidArgument, kverror.ReasonUnknownOperation,
 		"this path does not have the method %.20s: use %s, as in curl -X %s", method, strings.Join(others, " or "), others[len(others)/2])}
 }
 
@@ -91,7 +91,7 @@ func (x *exchange) readTarget(rest string) (err error) {
 	}
 	for name, values := range x.query {
 		known := slices.Contains(x.op.parameters, name) || name == "key" && x.op.shape == aKey
-		switch near := spelling.Nearest(name[:min(len(name), 32)], x.op.parameters); {
+		switch near := parse.Nearest(name[:min(len(name), 32)], x.op.parameters); {
 		case !known && near != "":
 			return badRequest(name, "unknown parameter %.32q: did you mean %s?", name, near)
 		case !known:

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -71,12 +71,12 @@ func (x *exchange) sendRecords(a arguments, keys client.Range) error {
 		}
 		var lines []byte
 		for _, r := range records {
-			lines = appendLine(lines, document.Record(r, keys.KeysOnly))
+			lines = appendLine(lines, jsondoc.Record(r, keys.KeysOnly))
 		}
 		sent += len(records)
 		last = len(resume) == 0 || preference == preferPage || x.r.Method == http.MethodHead
 		if last && preference != "" {
-			lines = appendLine(lines, document.Object{
+			lines = appendLine(lines, jsondoc.Object{
 				"end", true, "records", sent, "more", limited || len(resume) > 0, "resume,omitempty", base64.RawURLEncoding.EncodeToString(resume),
 			})
 		}

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/kvasirdb/kvasir/internal/gateway/httpkv"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
@@ -57,7 +57,7 @@ func TestWrongClockIsNotTold(t *testing.T) {
 	if reply := talk(t, nil, readyRequest+"\r\n"); !strings.Contains(reply, "Kvasir-Clock: 1\r\n") {
 		t.Errorf("with a good clock: %s", reply)
 	}
-	off := fault.Errorf(codes.Unavailable, fault.ReasonClockSkew, "it is off")
+	off := kverror.Errorf(codes.Unavailable, kverror.ReasonClockSkew, "it is off")
 	if reply := talk(t, off, readyRequest+"\r\n"); strings.Contains(reply, "Kvasir-Clock") || !strings.Contains(reply, " 503 ") {
 		t.Errorf("with a clock that is off: %s", reply)
 	}
@@ -66,7 +66,7 @@ func TestWrongClockIsNotTold(t *testing.T) {
 // An EventSource gives up for good at any status other than 200.
 func TestEventSourceIsAskedToComeAgain(t *testing.T) {
 	const watch = "GET /v1/watch/shop HTTP/1.1\r\nHost: localhost\r\n"
-	off := fault.Errorf(codes.Unavailable, fault.ReasonClockSkew, "it is off")
+	off := kverror.Errorf(codes.Unavailable, kverror.ReasonClockSkew, "it is off")
 	reply := talk(t, off, watch+"Accept: text/event-stream\r\n\r\n")
 	if !strings.Contains(reply, " 200 ") || !strings.Contains(reply, "\r\n\r\nretry: 1000\ndata: "+`{"kind":"error","reason":"CLOCK_SKEW"`) {
 		t.Errorf("an EventSource gets %s", reply)

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // This file has what scans and watches share.
@@ -42,5 +42,5 @@ func (x *exchange) sendPart(contentType string, part []byte) error {
 }
 
 func errStopping() error {
-	return fault.Errorf(codes.Unavailable, fault.ReasonStopping, "the node is stopping: continue at another one")
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonStopping, "the node is stopping: continue at another one")
 }

@@ -13,8 +13,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/core/transaction"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -65,12 +65,12 @@ func (x *exchange) transaction() error {
 		commit.Operations = append(commit.Operations, &kvv1.BatchOperation{Key: op.Key, Value: op.Value, Delete: op.Delete, Check: op.Check})
 	}
 	call := &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: commit}}
-	return x.write(a, call, func(ctx context.Context) (client.Receipt, document.Object, error) {
+	return x.write(a, call, func(ctx context.Context) (client.Receipt, jsondoc.Object, error) {
 		done, err := x.db.Commit(ctx, ops, a.options...)
 		if err != nil {
 			return client.Receipt{}, nil, err
 		}
-		return done.Receipt, document.Committed(ops, done), nil
+		return done.Receipt, jsondoc.Committed(ops, done), nil
 	})
 }
 
@@ -80,7 +80,7 @@ func (x *exchange) getAll() error {
 	if err != nil {
 		return err
 	}
-	keys, err := parseList(body, transaction.MaxKeys, `[{"key":"a"},{"key":"b"}]`, keyFields.key)
+	keys, err := parseList(body, txn.MaxKeys, `[{"key":"a"},{"key":"b"}]`, keyFields.key)
 	if err != nil {
 		return err
 	}
@@ -99,14 +99,14 @@ func (x *exchange) getAll() error {
 	records := make([]any, len(values))
 	for i, v := range values {
 		if v.Value != nil {
-			records[i] = document.Record(client.Record{Key: keys[i], Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt}, false)
+			records[i] = jsondoc.Record(client.Record{Key: keys[i], Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt}, false)
 		}
 	}
-	return x.sendJSON(http.StatusOK, document.Object{"records", records})
+	return x.sendJSON(http.StatusOK, jsondoc.Object{"records", records})
 }
 
 // maxSteps allows a check and a write of each key.
-const maxSteps = 2 * transaction.MaxKeys
+const maxSteps = 2 * txn.MaxKeys
 
 // parseTransaction reads a list of operations.
 func parseTransaction(body []byte) ([]client.Operation, error) {
@@ -125,7 +125,7 @@ func parseList[In, Out any](body []byte, most int, example string, convert func(
 	}
 	for in.More() {
 		if len(list) == most {
-			return nil, badRequest("operations", "a request can have %d keys", transaction.MaxKeys).With("limit", transaction.MaxKeys)
+			return nil, badRequest("operations", "a request can have %d keys", txn.MaxKeys).With("limit", txn.MaxKeys)
 		}
 		var object In
 		var converted Out
@@ -158,7 +158,7 @@ func (s step) operation() (op client.Operation, err error) {
 	}
 	writes := !op.Delete && !op.Check
 	switch hasValue := s.Value != nil || s.ValueBase64 != nil; {
-	case document.Verb(op) != s.Operation:
+	case jsondoc.Verb(op) != s.Operation:
 		return op, errors.New("operation must be put, delete, incr, append or check")
 	case s.Value != nil && s.ValueBase64 != nil, hasValue != (writes && !op.Increment):
 		return op, errors.New("put and append need value or value_base64, and the others have neither")

@@ -12,8 +12,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
@@ -54,7 +54,7 @@ func (x *exchange) watch() error {
 	// Each watch has a connection to a node as well, which may be this one.
 	defer x.watches.Add(-1)
 	if most := int64(rpc.MostGuests() / 4); x.watches.Add(1) > most {
-		return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "this node serves %d watches over HTTP already: use another node", most)
+		return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "this node serves %d watches over HTTP already: use another node", most)
 	}
 	ctx, cancel := context.WithCancel(x.conn.ctx)
 	defer cancel()
@@ -66,7 +66,7 @@ func (x *exchange) watch() error {
 			err = x.caller.Keeps(x.cfg.Topology(), "Watch", x.namespace, topology.Read)
 		}
 		if err == nil {
-			err = x.sendEvent(change.Token, document.Change(change))
+			err = x.sendEvent(change.Token, jsondoc.Change(change))
 		}
 		if err != nil {
 			break
@@ -81,14 +81,14 @@ func (x *exchange) watch() error {
 	if x.status == 0 {
 		return err
 	}
-	_ = x.sendEvent(nil, append(document.Object{"kind", "error"}, describe(err).doc()...)) // the client may have left
+	_ = x.sendEvent(nil, append(jsondoc.Object{"kind", "error"}, describe(err).doc()...)) // the client may have left
 	return nil
 }
 
-func (x *exchange) sendEvent(token []byte, doc document.Object) error {
+func (x *exchange) sendEvent(token []byte, doc jsondoc.Object) error {
 	var event []byte
 	if len(token) > 0 {
-		event = []byte("id: " + document.Token(token) + "\n")
+		event = []byte("id: " + jsondoc.Token(token) + "\n")
 	}
 	return x.sendPart(eventsType, append(appendLine(append(event, "data: "...), doc), '\n'))
 }
@@ -100,7 +100,7 @@ func (x *exchange) asksEventSourceAgain(f failure) bool {
 	if !passes || x.op.name != "watch" || !strings.Contains(x.r.Header.Get("Accept"), eventsType) {
 		return false
 	}
-	event := appendLine([]byte("retry: 1000\ndata: "), append(document.Object{"kind", "error"}, f.doc()...))
+	event := appendLine([]byte("retry: 1000\ndata: "), append(jsondoc.Object{"kind", "error"}, f.doc()...))
 	_ = x.send(http.StatusOK, eventsType, append(event, '\n')) // as in fail
 	return true
 }

@@ -8,8 +8,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/document"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -46,7 +46,7 @@ func (c *call) allowed(message func() *kvv1.SessionCall) (done func(error), _ er
 	if note == nil {
 		return func(error) {}, err
 	}
-	return func(err error) { note(document.Fault(err)) }, nil
+	return func(err error) { note(jsondoc.Fault(err)) }, nil
 }
 
 func (c *call) db() *client.Client { return c.cfg.Client() }
@@ -344,4 +344,4 @@ func (c *call) edit(key []byte, decide func(old *client.Record) (edit, error)) e
 	return err
 }
 
-var errAlwaysAhead = &fault.Error{Reason: fault.ReasonContended, Message: "other writes of the key were always ahead: nothing was written"}
+var errAlwaysAhead = &kverror.Error{Reason: kverror.ReasonContended, Message: "other writes of the key were always ahead: nothing was written"}

@@ -9,7 +9,7 @@ import (
 	"github.com/tidwall/redcon"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // reply is the encoded answer to a command, in version 2 or 3 of the protocol.
@@ -137,31 +137,31 @@ func errorText(err error) string {
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		reason, message = e.Reason, e.Message
 	} else {
-		known := fault.AsError(err)
+		known := kverror.AsError(err)
 		reason, message = known.Reason, known.Message
 	}
 	if errors.Is(err, client.ErrOutcomeUnknown) {
 		return "UNCERTAIN the write may have taken effect or not: " + message
 	}
 	switch reason {
-	case fault.ReasonNotKnown:
+	case kverror.ReasonNotKnown:
 		return errNoAuth
-	case fault.ReasonBadCredentials:
+	case kverror.ReasonBadCredentials:
 		if strings.HasPrefix(message, "the token or password is not valid") {
 			return errWrongPass
 		}
 		return "WRONGPASS " + message
-	case fault.ReasonNotAllowed:
+	case kverror.ReasonNotAllowed:
 		return "NOPERM " + message
-	case fault.ReasonNotANumber:
+	case kverror.ReasonNotANumber:
 		return errNotAnInteger
-	case fault.ReasonNumberOverflow:
+	case kverror.ReasonNumberOverflow:
 		return errOverflow
-	case fault.ReasonNotEnoughReplicas:
+	case kverror.ReasonNotEnoughReplicas:
 		return "NOREPLICAS " + message
-	case fault.ReasonDiskFull:
+	case kverror.ReasonDiskFull:
 		return "OOM " + message
-	case fault.ReasonOverloaded, fault.ReasonNotReady, fault.ReasonStopping, fault.ReasonContended:
+	case kverror.ReasonOverloaded, kverror.ReasonNotReady, kverror.ReasonStopping, kverror.ReasonContended:
 		return "TRYAGAIN " + message
 	}
 	return "ERR " + message

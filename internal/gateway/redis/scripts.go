@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
-	"github.com/kvasirdb/kvasir/internal/core/transaction"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
 )
 
@@ -47,8 +47,8 @@ func eval(c *call) {
 		c.refuse("NOSCRIPT No matching script. Please use EVAL.")
 	case s.HasFlags && !s.NoWrites && !c.def.writes:
 		c.refuse("ERR Can not execute a script with write flag using *_ro command.")
-	case len(distinct(keys)) > transaction.MaxKeys:
-		c.refuse(fmt.Sprintf("ERR a script can have at most %d keys", transaction.MaxKeys))
+	case len(distinct(keys)) > txn.MaxKeys:
+		c.refuse(fmt.Sprintf("ERR a script can have at most %d keys", txn.MaxKeys))
 	case c.step != nil:
 		c.abort = c.runScript(c.step, s, keys, &c.reply)
 	case len(keys) == 0 || c.transactional():
@@ -78,7 +78,7 @@ func (c *call) runScript(st *step, s *script.Script, keys [][]byte, to *reply) e
 		default:
 			for _, key := range def.keys(args) {
 				if !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) {
-					return nil, refusal("the script uses the key %s, which is not among its KEYS: name it there; nothing was written", spelling.Quote(string(key[:min(len(key), 128)])))
+					return nil, refusal("the script uses the key %s, which is not among its KEYS: name it there; nothing was written", parse.Quote(string(key[:min(len(key), 128)])))
 				}
 			}
 			err := st.do(def, args, &r)

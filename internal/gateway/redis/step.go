@@ -15,8 +15,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/core/transaction"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -144,7 +144,7 @@ func (s *step) do(def *command, args [][]byte, to *reply) error {
 
 // refusal returns the error of a step that can never succeed.
 func refusal(format string, args ...any) error {
-	return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, format, args...)
+	return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, format, args...)
 }
 
 // These are the methods of records.go for the commands of a step. A read that fails ends the transaction, whatever the command does.
@@ -202,9 +202,9 @@ func (s *step) add(key []byte, by int64) (int64, error) {
 	case err != nil:
 		return 0, err
 	case !ok:
-		return 0, &fault.Error{Reason: fault.ReasonNotANumber}
+		return 0, &kverror.Error{Reason: kverror.ReasonNotANumber}
 	case by > 0 && n+by < n, by < 0 && n+by > n:
-		return 0, &fault.Error{Reason: fault.ReasonNumberOverflow}
+		return 0, &kverror.Error{Reason: kverror.ReasonNumberOverflow}
 	}
 	return n + by, s.put(key, strconv.AppendInt(nil, n+by, 10), client.TTL(client.KeepTTL), condition{})
 }
@@ -227,7 +227,7 @@ func (s *step) extend(key, suffix []byte) (int64, error) {
 // namespaces that are not conditional: programs that work with the versions before transactions must go on working.
 func (c *call) oneStep(keys [][]byte) bool {
 	t, size, all := c.cfg.Topology(), 0, 0
-	if ns := t.Namespace(c.namespace); c.step != nil || ns == nil || !ns.Conditional || len(keys) < 2 || len(keys) > transaction.MaxKeys {
+	if ns := t.Namespace(c.namespace); c.step != nil || ns == nil || !ns.Conditional || len(keys) < 2 || len(keys) > txn.MaxKeys {
 		return false
 	}
 	for _, key := range keys {
@@ -237,7 +237,7 @@ func (c *call) oneStep(keys [][]byte) bool {
 		all += len(a)
 	}
 	// A read needs no step before the first transaction, since nothing is written in one.
-	return size <= transaction.MaxKeyBytes && all <= transaction.MaxBytes && (c.def.writes || t.Level >= topology.LevelTransactions)
+	return size <= txn.MaxKeyBytes && all <= txn.MaxBytes && (c.def.writes || t.Level >= topology.LevelTransactions)
 }
 
 // hasTransactions reports whether the cluster has transactions, and lets it begin if it can.
@@ -246,7 +246,7 @@ func (c *call) hasTransactions() bool {
 	return c.cfg.RaiseLevel(c.ctx, topology.LevelTransactions) == nil
 }
 
-var errKeyByKey = &fault.Error{Reason: fault.ReasonOlderSoftware, Message: "the cluster has no transactions yet: the command is served key by key"}
+var errKeyByKey = &kverror.Error{Reason: kverror.ReasonOlderSoftware, Message: "the cluster has no transactions yet: the command is served key by key"}
 
 // inStepOfItsOwn serves a command for several keys in one step, and reports whether it has answered. It has not if the values are too
 // large for one, or the disks too full for locks: deletions must still free them.
@@ -255,7 +255,7 @@ func (c *call) inStepOfItsOwn(keys [][]byte) bool {
 		return false
 	}
 	err := c.inOneStep(needs{read: keys, writes: c.def.writes, optional: true}, func(s *step) error { return s.do(c.def, c.args, &s.reply) })
-	if e, ok := errors.AsType[*client.Error](err); err == errKeyByKey || ok && !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == fault.ReasonDiskFull) {
+	if e, ok := errors.AsType[*client.Error](err); err == errKeyByKey || ok && !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == kverror.ReasonDiskFull) {
 		return false
 	}
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/core/transaction"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
 )
 
 // queue has the commands between MULTI and EXEC.
@@ -33,7 +33,7 @@ func (w watch) holds(now client.Value) bool {
 
 // maxQueuedBytes bounds the commands of a transaction. Each counts commandBytes besides its words.
 const (
-	maxQueuedBytes = 2 * transaction.MaxBytes
+	maxQueuedBytes = 2 * txn.MaxBytes
 	commandBytes   = 64
 )
 
@@ -69,7 +69,7 @@ func (c *call) enqueue() {
 			q.keys[string(key)] = true
 		}
 		q.commands = append(q.commands, args)
-		if len(q.keys) > transaction.MaxKeys || q.bytes > maxQueuedBytes {
+		if len(q.keys) > txn.MaxKeys || q.bytes > maxQueuedBytes {
 			c.refuse(errTooMuch)
 			return
 		}
@@ -77,7 +77,7 @@ func (c *call) enqueue() {
 	c.status("QUEUED")
 }
 
-var errTooMuch = fmt.Sprintf("ERR a transaction can have at most %d keys and %d MiB: split it, or send the commands without MULTI", transaction.MaxKeys, transaction.MaxBytes>>20)
+var errTooMuch = fmt.Sprintf("ERR a transaction can have at most %d keys and %d MiB: split it, or send the commands without MULTI", txn.MaxKeys, txn.MaxBytes>>20)
 
 // transactional refuses a command unless the namespace has transactions.
 func (c *call) transactional() bool {
@@ -159,7 +159,7 @@ func watchKeys(c *call) {
 			keys, known[string(key)] = append(keys, bytes.Clone(key)), true
 		}
 	}
-	if len(c.watches)+len(keys) > transaction.MaxKeys {
+	if len(c.watches)+len(keys) > txn.MaxKeys {
 		c.refuse(errTooMuch)
 		return
 	}

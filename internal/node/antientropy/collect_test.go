@@ -20,7 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -161,7 +161,7 @@ func (n *collectNode) Go(id uint64, call *replicav1.Call, _ time.Time, done func
 	}
 	go handle(n.c.nodes[id-1].rep, call, func(reply *replicav1.Reply) {
 		if e := reply.GetError(); e != nil {
-			done(nil, fault.FromProto(e))
+			done(nil, kverror.FromProto(e))
 			return
 		}
 		done(reply, nil)
@@ -177,14 +177,14 @@ func handle(r *replica.Replica, call *replicav1.Call, reply func(*replicav1.Repl
 }
 
 // send sends a record to a node, and returns the node's refusal.
-func (c *collecting) send(to uint64, source replicav1.Source, key string, rec record.Record) *fault.Error {
+func (c *collecting) send(to uint64, source replicav1.Source, key string, rec record.Record) *kverror.Error {
 	c.t.Helper()
-	var err *fault.Error
+	var err *kverror.Error
 	handle(c.nodes[to-1].rep, &replicav1.Call{
 		Epoch: c.epoch, Operation: &replicav1.Call_Apply{Apply: &replicav1.Apply{
 			Namespace: 1, Source: source, Entries: []*replicav1.Entry{{Key: []byte(key), Record: record.Encode(rec)}},
 		}},
-	}, func(reply *replicav1.Reply) { err = fault.FromProto(reply.GetError()) })
+	}, func(reply *replicav1.Reply) { err = kverror.FromProto(reply.GetError()) })
 	return err
 }
 
@@ -324,7 +324,7 @@ func TestAReplicaThatIsDownBlocksTheCollection(t *testing.T) {
 		for id := uint64(1); id <= 3; id++ {
 			for _, source := range []replicav1.Source{replicav1.Source_SOURCE_HINT, replicav1.Source_SOURCE_FIRST_HAND} {
 				for _, rec := range []record.Record{old, hint} {
-					if err := c.send(id, source, "k", rec); err == nil || err.Reason != fault.ReasonBelowPromise {
+					if err := c.send(id, source, "k", rec); err == nil || err.Reason != kverror.ReasonBelowPromise {
 						t.Errorf("%s of %v: %v", source, rec, err)
 					}
 				}
@@ -537,7 +537,7 @@ func TestExplainCollection(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		want(explain(""))
 		want(explain("k"))
-		if _, err := c.nodes[0].collector.Explain(context.Background(), &adminv1.ExplainCollectionRequest{Namespace: "no"}, nil); fault.AsError(err).Reason != "NAMESPACE_NOT_FOUND" {
+		if _, err := c.nodes[0].collector.Explain(context.Background(), &adminv1.ExplainCollectionRequest{Namespace: "no"}, nil); kverror.AsError(err).Reason != "NAMESPACE_NOT_FOUND" {
 			t.Error(err)
 		}
 	})

@@ -13,7 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -30,11 +30,11 @@ func (c *Collector) Explain(ctx context.Context, r *adminv1.ExplainCollectionReq
 	vnode := r.GetVnode()
 	switch {
 	case ns == nil:
-		return nil, fault.AsError(topology.ErrNamespaceNotFound(name))
+		return nil, kverror.AsError(topology.ErrNamespaceNotFound(name))
 	case r.GetKey() != nil:
 		vnode = t.VnodeOf(r.GetKey())
 	case int(vnode) >= len(t.Ring):
-		return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "vnode numbers are below %d", len(t.Ring)).
+		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "vnode numbers are below %d", len(t.Ring)).
 			With("field", "vnode").With("limit", len(t.Ring)-1)
 	}
 	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
@@ -104,7 +104,7 @@ func (e *explanation) describe(alive func(uint64) bool) {
 			r.Promise, r.Certificate = s.GetPromise(), s.GetCertificate()
 			r.DeadRecords, r.OldestDead = s.GetDeadRecords(), s.GetOldestDead()
 		} else {
-			r.Reason = fault.AsError(e.errs[i]).Message
+			r.Reason = kverror.AsError(e.errs[i]).Message
 			if !alive(n) {
 				r.Reason = "down: " + r.Reason
 			}

@@ -15,7 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -189,7 +189,7 @@ func (c *comparison) repairHeaders(ctx context.Context, s span) (found int, err 
 		}
 		d, err := compare(mine, theirs, c.certificate)
 		if err != nil {
-			return found, fault.Errorf(codes.DataLoss, fault.ReasonCorrupt, "record header of vnode %d: %s", c.place.Vnode, err)
+			return found, kverror.Errorf(codes.DataLoss, kverror.ReasonCorrupt, "record header of vnode %d: %s", c.place.Vnode, err)
 		}
 		found += len(d.pull) + len(d.push)
 		if err := c.exchange(ctx, d); err != nil {

@@ -24,7 +24,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/antientropy"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -202,7 +202,7 @@ func (m *member) Go(id uint64, call *replicav1.Call, _ time.Time, done func(*rep
 			g.traffic.bytes += call.SizeVT() + reply.SizeVT()
 			g.mu.Unlock()
 			if e := reply.GetError(); e != nil {
-				done(nil, fault.FromProto(e))
+				done(nil, kverror.FromProto(e))
 				return
 			}
 			done(reply, nil)

@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // How long requests may wait within this node on average. Above that it accepts fewer.
@@ -163,7 +163,7 @@ func (c *Coordinator) inTime(deadline time.Time, op operation, now time.Time) er
 		wait += c.commits.wait(now)
 	}
 	if left := deadline.Sub(now); left < wait/2 {
-		return fault.Errorf(codes.DeadlineExceeded, fault.ReasonTooShort, "the deadline is in %s, but requests wait %s at this node: nothing was done",
+		return kverror.Errorf(codes.DeadlineExceeded, kverror.ReasonTooShort, "the deadline is in %s, but requests wait %s at this node: nothing was done",
 			left.Round(time.Microsecond), wait.Round(time.Microsecond))
 	}
 	return nil
@@ -171,7 +171,7 @@ func (c *Coordinator) inTime(deadline time.Time, op operation, now time.Time) er
 
 // overloaded is the error of a request that is refused because limit is reached.
 func overloaded(limit int64, format string, args ...any) error {
-	return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "the node is overloaded: "+format, args...).With("limit", limit).RetryIn(50 * time.Millisecond)
+	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "the node is overloaded: "+format, args...).With("limit", limit).RetryIn(50 * time.Millisecond)
 }
 
 // describeLimits registers the limiters' metrics.

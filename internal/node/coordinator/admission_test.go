@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -31,7 +31,7 @@ func TestStalledStoreTakesFewWrites(t *testing.T) {
 				defer mu.Unlock()
 				if err == nil {
 					taken++
-				} else if e := wantError(t, err, codes.ResourceExhausted, fault.ReasonOverloaded); e.RetryAfter <= 0 || e.Details["limit"] != "64" {
+				} else if e := wantError(t, err, codes.ResourceExhausted, kverror.ReasonOverloaded); e.RetryAfter <= 0 || e.Details["limit"] != "64" {
 					t.Errorf("error %+v", e)
 				}
 			})
@@ -70,7 +70,7 @@ func TestDeadlinesThatCannotBeMet(t *testing.T) {
 			return err
 		}
 		began := time.Now()
-		if e := wantError(t, put(30*time.Millisecond), codes.DeadlineExceeded, fault.ReasonTooShort); !e.NothingDone() {
+		if e := wantError(t, put(30*time.Millisecond), codes.DeadlineExceeded, kverror.ReasonTooShort); !e.NothingDone() {
 			t.Error("the refusal leaves open what was done")
 		}
 		if took := time.Since(began); took > 0 {
@@ -109,7 +109,7 @@ func TestOverloadedNodeServesFewer(t *testing.T) {
 						if err == nil {
 							continue
 						}
-						e := wantError(t, err, codes.ResourceExhausted, fault.ReasonOverloaded)
+						e := wantError(t, err, codes.ResourceExhausted, kverror.ReasonOverloaded)
 						mu.Lock()
 						refused++
 						mu.Unlock()

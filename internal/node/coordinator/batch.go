@@ -10,7 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -46,7 +46,7 @@ func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		return op.GetCondition() != nil || wantsOnce(op.GetAttempt(), r.GetEpoch(), ns)
 	}
 	if i := slices.IndexFunc(r.GetOperations(), needsRounds); i >= 0 {
-		return nil, fault.AsError(t.ErrNotConditional(ns.Name)).With("operation", i)
+		return nil, kverror.AsError(t.ErrNotConditional(ns.Name)).With("operation", i)
 	}
 	parts := map[uint32]*batchPart{}
 	var first record.Version
@@ -82,7 +82,7 @@ func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 			p.err = p.finish()
 		}
 		for i, index := range p.indexes {
-			resp.Results[index] = &kvv1.BatchResult{Error: fault.AsError(p.err).Proto()}
+			resp.Results[index] = &kvv1.BatchResult{Error: kverror.AsError(p.err).Proto()}
 			if p.err == nil {
 				resp.Results[index].Version = versionProto(p.versions[i])
 			}
@@ -100,18 +100,18 @@ func checkBatch(r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespa
 	seen := make(map[string]int, len(ops))
 	for i, op := range ops {
 		if op.GetCheck() || op.Increment != nil || op.GetAppend() || op.GetExpiresAtMs() != 0 {
-			return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "a batch has only puts and deletes, and no expires_at_ms: use Commit").With("field", "operations").With("operation", i)
+			return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "a batch has only puts and deletes, and no expires_at_ms: use Commit").With("field", "operations").With("operation", i)
 		}
 		ttl := op.GetTtlMs()
 		if ns.Conditional && ttl == rpc.KeepsExpiry && !op.GetDelete() {
 			ttl = 0
 		}
 		if err := checkWrite(op.GetKey(), op.GetValue(), ttl, t); err != nil {
-			return fault.AsError(err).With("operation", i)
+			return kverror.AsError(err).With("operation", i)
 		}
 		size += len(op.GetKey()) + len(op.GetValue())
 		if first, ok := seen[string(op.GetKey())]; ok {
-			return fault.Errorf(codes.InvalidArgument, "DUPLICATE_KEY", "operations %d and %d of the batch have the same key", first, i).
+			return kverror.Errorf(codes.InvalidArgument, "DUPLICATE_KEY", "operations %d and %d of the batch have the same key", first, i).
 				With("field", "operations").With("operation", i)
 		}
 		seen[string(op.GetKey())] = i

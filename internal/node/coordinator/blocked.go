@@ -10,7 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // blocked are the changes of a key that wait for the end of a lock. They wait beside the line of the key, or they would keep
@@ -129,7 +129,7 @@ func (c *Coordinator) lookAfter(r *run, ns *topology.Namespace, at placeKey, mom
 // errBlocked is the error of a change that has waited for a lock in vain. failure, unless it is nil, is why the lock stays.
 func errBlocked(failure error) error {
 	if failure == nil {
-		return fault.Errorf(codes.Aborted, fault.ReasonContended, "transactions had locked the key all the time: nothing was written, try again").RetryIn(20 * time.Millisecond)
+		return kverror.Errorf(codes.Aborted, kverror.ReasonContended, "transactions had locked the key all the time: nothing was written, try again").RetryIn(20 * time.Millisecond)
 	}
-	return fault.Errorf(codes.Unavailable, fault.ReasonNotEnoughReplicas, "%s: nothing was written", fault.AsError(errLocked(failure)).Message)
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "%s: nothing was written", kverror.AsError(errLocked(failure)).Message)
 }

@@ -15,13 +15,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -37,7 +37,7 @@ type cluster struct {
 	t     *testing.T
 	nodes []*node // nodes[i] has incarnation i+1
 	mu    sync.Mutex
-	state *agreed.State
+	state *clusterstate.State
 	// ways says how a path from one node to another behaves.
 	ways map[[2]uint64]way
 	// token is the greatest timestamp put has seen; as in a client, it orders writes.
@@ -328,10 +328,10 @@ func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func
 		}
 	}
 	target := n.c.nodes[id-1].loop
-	broken := fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "the connection broke")
+	broken := kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "the connection broke")
 	switch n.c.way(n.id, id) {
 	case down, refusing:
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "not reachable")
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "not reachable")
 	case hanging:
 		time.AfterFunc(1500*time.Millisecond, func() { done(nil, broken) })
 		return nil
@@ -469,9 +469,9 @@ func (c *cluster) holders(key, value string) int {
 	return n
 }
 
-func wantError(t *testing.T, err error, code codes.Code, reason string) *fault.Error {
+func wantError(t *testing.T, err error, code codes.Code, reason string) *kverror.Error {
 	t.Helper()
-	var e *fault.Error
+	var e *kverror.Error
 	if !errors.As(err, &e) || e.Code != code || e.Reason != reason {
 		t.Fatalf("error = %v (%+v), want %s %s", err, e, code, reason)
 	}

@@ -12,12 +12,12 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/core/transaction"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -154,30 +154,30 @@ func (q *commitRequest) group() (keys [][]byte, _ error) {
 		case earlier.GetCheck():
 			return nil, aboutKey(errEmptyCheck, op.GetKey(), q.operations[at])
 		}
-		return nil, aboutKey(fault.Errorf(codes.InvalidArgument, "DUPLICATE_KEY", "it is named twice: %s", why).With("field", "operations"), op.GetKey(), i)
+		return nil, aboutKey(kverror.Errorf(codes.InvalidArgument, "DUPLICATE_KEY", "it is named twice: %s", why).With("field", "operations"), op.GetKey(), i)
 	}
 	if err := checkKeys("operations", keys); err != nil {
 		return nil, err
 	}
-	if size > transaction.MaxBytes {
-		return nil, badRequest("operations", size, transaction.MaxBytes, "the keys and values have %d bytes together: the limit of a transaction is %d MiB", size, transaction.MaxBytes>>20)
+	if size > txn.MaxBytes {
+		return nil, badRequest("operations", size, txn.MaxBytes, "the keys and values have %d bytes together: the limit of a transaction is %d MiB", size, txn.MaxBytes>>20)
 	}
 	return keys, nil
 }
 
-var errEmptyCheck = fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the check has no condition").With("field", "condition")
+var errEmptyCheck = kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the check has no condition").With("field", "condition")
 
 // checkKeys checks how many keys a transaction has, and how long they are together.
 func checkKeys(field string, keys [][]byte) error {
-	if n := len(keys); n == 0 || n > transaction.MaxKeys {
-		return badRequest(field, n, transaction.MaxKeys, "there are %d keys: want 1 to %d", n, transaction.MaxKeys)
+	if n := len(keys); n == 0 || n > txn.MaxKeys {
+		return badRequest(field, n, txn.MaxKeys, "there are %d keys: want 1 to %d", n, txn.MaxKeys)
 	}
 	size := 0
 	for _, key := range keys {
 		size += len(key)
 	}
-	if size > transaction.MaxKeyBytes {
-		return badRequest(field, size, transaction.MaxKeyBytes, "the keys have %d bytes together: the limit is %d KiB", size, transaction.MaxKeyBytes>>10)
+	if size > txn.MaxKeyBytes {
+		return badRequest(field, size, txn.MaxKeyBytes, "the keys have %d bytes together: the limit is %d KiB", size, txn.MaxKeyBytes>>10)
 	}
 	return nil
 }
@@ -193,9 +193,9 @@ func (c *Coordinator) changeOfOperation(op *kvv1.BatchOperation, t *topology.Top
 	}
 	switch {
 	case verbs > 1 || len(of.value) > 0 && of.verb != caspaxos.Put && of.verb != caspaxos.Append:
-		return of, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the operation is more than one of put, delete, increment, append and check").With("field", "operations")
+		return of, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the operation is more than one of put, delete, increment, append and check").With("field", "operations")
 	case op.GetAttempt() != nil:
-		return of, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the operation has an attempt: set that of the transaction").With("field", "attempt")
+		return of, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the operation has an attempt: set that of the transaction").With("field", "attempt")
 	case op.GetCheck() && op.GetCondition() == nil:
 		return of, errEmptyCheck
 	}
@@ -215,9 +215,9 @@ func (q *commitRequest) explain(l *locking, err error) error {
 			return aboutKey(why, l.keys[i], q.operations[i])
 		}
 	}
-	e := fault.Errorf(codes.Aborted, fault.ReasonContended, "the transaction was given up, because others that need its keys were ahead or it took too long: nothing was written, try again")
+	e := kverror.Errorf(codes.Aborted, kverror.ReasonContended, "the transaction was given up, because others that need its keys were ahead or it took too long: nothing was written, try again")
 	if l.failure != nil {
-		e.Message += " (last failure: " + fault.AsError(l.failure).Message + ")"
+		e.Message += " (last failure: " + kverror.AsError(l.failure).Message + ")"
 	}
 	return e.With("now", uint64(q.c.cfg.Clock.Last())).RetryIn(time.Millisecond + rand.N(time.Millisecond))
 }
@@ -227,7 +227,7 @@ func (q *commitRequest) response(l *locking) (*kvv1.CommitResponse, error) {
 	resp := &kvv1.CommitResponse{Numbers: make([]int64, len(q.GetOperations()))}
 	for i, v := range l.votes {
 		if verb := l.changes[i].Verb; (verb == caspaxos.Add || verb == caspaxos.Append) && v.Verdict != caspaxos.Locked && v.Verdict != caspaxos.Done {
-			lost := fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "the transaction is done, but the result of this operation is no longer known: read the key")
+			lost := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "the transaction is done, but the result of this operation is no longer known: read the key")
 			return nil, aboutKey(lost.With("final", true), l.keys[i], q.operations[i])
 		}
 		resp.Numbers[q.operations[i]] = v.Number
@@ -248,8 +248,8 @@ func aboutKey(err error, key []byte, operation int) error {
 	return withKey(err, key).With("operation", operation)
 }
 
-func withKey(err error, key []byte) *fault.Error {
-	e := *fault.AsError(err)
+func withKey(err error, key []byte) *kverror.Error {
+	e := *kverror.AsError(err)
 	e.Message = fmt.Sprintf("key %s: %s", shown(key), e.Message)
 	return &e
 }
@@ -257,16 +257,16 @@ func withKey(err error, key []byte) *fault.Error {
 // shown returns a key for messages.
 func shown(key []byte) string {
 	if short := clipped(key); len(short) < len(key) {
-		return spelling.Quote(string(short)) + "…"
+		return parse.Quote(string(short)) + "…"
 	}
-	return spelling.Quote(string(key))
+	return parse.Quote(string(key))
 }
 
 // conditionalNamespace is namespaceRetry for requests that only conditional namespaces support.
 func (c *Coordinator) conditionalNamespace(r *run, name string) (*topology.Topology, *topology.Namespace, error) {
 	t, ns, err := c.namespaceRetry(r, name)
 	if err == nil && !ns.Conditional {
-		err = fault.AsError(t.ErrNotConditional(ns.Name))
+		err = kverror.AsError(t.ErrNotConditional(ns.Name))
 	}
 	return t, ns, err
 }

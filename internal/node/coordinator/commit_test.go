@@ -19,7 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -64,7 +64,7 @@ func (c *cluster) raiseLevel(_ context.Context, level topology.Level) (err error
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.older) > 0 {
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware, "a node is older")
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "a node is older")
 	}
 	if c.state.Topology.Level < level {
 		c.state, _, err = c.state.Apply(&topologyv1.Command{Level: uint32(level)})
@@ -125,11 +125,11 @@ func TestAllOrNothing(t *testing.T) {
 			}
 		}
 		_, err := other.commit(addOf("n", 1), checkOf("a", ifAbsent), putOf("a", "2"))
-		if e := wantError(t, err, codes.FailedPrecondition, fault.ReasonConditionFailed); string(e.Present.GetValue()) != "1" || e.Details["operation"] != "1" || !strings.Contains(e.Message, `"a"`) {
+		if e := wantError(t, err, codes.FailedPrecondition, kverror.ReasonConditionFailed); string(e.Present.GetValue()) != "1" || e.Details["operation"] != "1" || !strings.Contains(e.Message, `"a"`) {
 			t.Errorf("the error is %+v", e)
 		}
 		_, err = other.commit(addOf("n", 1), addOf("log", 1))
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonNotANumber)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotANumber)
 		n.mustCommit(&operation{Key: []byte("a"), Delete: true, Condition: ifVersion(r.GetReceipt().GetVersion())}, addOf("n", 1))
 		if got, err := other.getAll("a", "n", "z", "n"); fmt.Sprintf("%q", got) != `["" "6" "" "6"]` {
 			t.Errorf("%q, %v", got, err)
@@ -179,16 +179,16 @@ func TestRefusedTransactions(t *testing.T) {
 			"a transaction is 4 MiB":  many(5, 1, 1<<20),
 			"value has 1048577 bytes": many(2, 1, 1<<20+1),
 		} {
-			if _, err := n.commit(ops...); err == nil || fault.AsError(err).Code != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
+			if _, err := n.commit(ops...); err == nil || kverror.AsError(err).Code != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
 				t.Errorf("%v, want %q", err, want)
 			}
 		}
 		c.older = []uint64{2}
 		_, err := n.commit(putOf("a", "1"), putOf("b", "1"))
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonOlderSoftware)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonOlderSoftware)
 		c.older = nil
 		_, err = n.coord.Batch(context.Background(), &kvv1.BatchRequest{Operations: []*operation{checkOf("a", ifAbsent)}})
-		wantError(t, err, codes.InvalidArgument, fault.ReasonBadRequest)
+		wantError(t, err, codes.InvalidArgument, kverror.ReasonBadRequest)
 		if n.own("a") != nil {
 			t.Error("something was written")
 		}
@@ -196,14 +196,14 @@ func TestRefusedTransactions(t *testing.T) {
 	})
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		_, err := c.nodes[0].commit(putOf("a", "1"), putOf("b", "1"))
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonNotConditional)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotConditional)
 		_, err = c.nodes[0].getAll("a", "b")
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonNotConditional)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotConditional)
 	})
 	onSixNodes(t, func(t *testing.T, c *cluster, here, there string) {
 		c.set(down, 4, 5)
 		_, err := c.nodes[0].commit(putOf(here, "1"), putOf(there, "1"))
-		if wantError(t, err, codes.Unavailable, fault.ReasonNotEnoughReplicas); c.nodes[0].own(here) != nil {
+		if wantError(t, err, codes.Unavailable, kverror.ReasonNotEnoughReplicas); c.nodes[0].own(here) != nil {
 			t.Error("a key was locked although the other one is known to be out of reach")
 		}
 	})
@@ -223,7 +223,7 @@ func TestTransactionIsRepeatedElsewhere(t *testing.T) {
 		}
 		attempts.Wait()
 		_, err := c.nodes[0].commitAs(&kvv1.Attempt{RequestId: []byte("id"), Since: since}, addOf("a", -1), addOf("c", 1))
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonRequestReused)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonRequestReused)
 		if got, err := c.nodes[1].getAll("a", "b", "c"); fmt.Sprint(got) != "[-1 1 ]" {
 			t.Errorf("%q, %v", got, err)
 		}
@@ -295,7 +295,7 @@ func TestTransfersMeet(t *testing.T) {
 						switch _, err := wait(context.Background(), coordinator.Limits{}, r, n.coord.Commit); {
 						case err == nil:
 							done, age = done+1, 0
-						case fault.AsError(err).Reason != fault.ReasonContended || tries > 1000:
+						case kverror.AsError(err).Reason != kverror.ReasonContended || tries > 1000:
 							t.Errorf("try %d: %v", tries, err)
 							return
 						}
@@ -345,7 +345,7 @@ func TestForgottenMeanwhile(t *testing.T) {
 			c.plantAll(there, "1", record.Ledger{Forgotten: ago(0)}, nil)
 		})
 		_, err := c.nodes[0].commitAs(&kvv1.Attempt{RequestId: []byte("id"), Since: uint64(ago(0)), Again: true}, addOf(here, 1), addOf(there, 1))
-		wantError(t, err, codes.Unavailable, fault.ReasonOutcomeUnknown)
+		wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown)
 	})
 }
 
@@ -355,7 +355,7 @@ func TestForgottenWhileItWaits(t *testing.T) {
 		c.abandon("b")
 		time.AfterFunc(50*time.Millisecond, func() { c.plantAll("b", "old", record.Ledger{Forgotten: ago(5 * time.Second)}, nil) })
 		_, err := c.nodes[0].commitAs(&kvv1.Attempt{RequestId: []byte("id"), Since: uint64(ago(10 * time.Second))}, putOf("d", "1"), putOf("b", "1"))
-		wantError(t, err, codes.Aborted, fault.ReasonContended)
+		wantError(t, err, codes.Aborted, kverror.ReasonContended)
 		c.nodes[1].wantValue("d", "")
 	})
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -119,7 +119,7 @@ func (q *changeRequest) prepare(r *run) error {
 		err = checkWrite(q.GetKey(), q.of.value, q.of.ttlMillis, t)
 	}
 	if err == nil && !ns.Conditional {
-		err = fault.AsError(t.ErrNotConditional(ns.Name))
+		err = kverror.AsError(t.ErrNotConditional(ns.Name))
 	}
 	if err != nil {
 		return err
@@ -190,7 +190,7 @@ func (c *Coordinator) newChange(r *run, of changeOf, when *kvv1.Condition, attem
 	case len(id) == 0 || len(id) > maxRequestID:
 		return nil, badRequest("attempt.request_id", len(id), maxRequestID, "request_id has %d bytes: want 1 to %d", len(id), maxRequestID)
 	case since == 0:
-		return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "since is 0: want the latest timestamp that you know, or your clock in milliseconds times 65536").With("field", "attempt.since")
+		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "since is 0: want the latest timestamp that you know, or your clock in milliseconds times 65536").With("field", "attempt.since")
 	}
 	if err := c.checkClient(since, "attempt.since", "the time of the first attempt is in the future, so the clock of the client may be wrong"); err != nil {
 		return nil, err
@@ -206,7 +206,7 @@ func (c *Coordinator) newChange(r *run, of changeOf, when *kvv1.Condition, attem
 // setCondition sets the condition of a change. nil is none.
 func (k *keyChange) setCondition(when *kvv1.Condition) error {
 	refuse := func(text string) error {
-		return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "%s", text).With("field", "condition")
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s", text).With("field", "condition")
 	}
 	switch w := when.GetWhen().(type) {
 	case *kvv1.Condition_Absent:
@@ -259,7 +259,7 @@ func contents(of changeOf, c caspaxos.Change) uint32 {
 func (c *Coordinator) refusal(d decision, name string) error {
 	now := c.presentRecord(d.Present)
 	refuse := func(reason, format string, args ...any) error {
-		e := fault.Errorf(codes.FailedPrecondition, reason, format, args...)
+		e := kverror.Errorf(codes.FailedPrecondition, reason, format, args...)
 		e.Present = now
 		return e
 	}
@@ -270,19 +270,19 @@ func (c *Coordinator) refusal(d decision, name string) error {
 			has = "has version " + d.Present.Written().String()
 		}
 		if d.Before { // the answer to an earlier attempt was lost
-			return refuse(fault.ReasonConditionFailed, "%s refused when it was first sent; now the key %s", name, has)
+			return refuse(kverror.ReasonConditionFailed, "%s refused when it was first sent; now the key %s", name, has)
 		}
-		return refuse(fault.ReasonConditionFailed, "%s refused: the key %s", name, has)
+		return refuse(kverror.ReasonConditionFailed, "%s refused: the key %s", name, has)
 	case caspaxos.NoValue:
-		return fault.Errorf(codes.NotFound, fault.ReasonKeyNotFound, "the key has no value, so there is no TTL to change")
+		return kverror.Errorf(codes.NotFound, kverror.ReasonKeyNotFound, "the key has no value, so there is no TTL to change")
 	case caspaxos.NotANumber:
-		return refuse(fault.ReasonNotANumber, "%s refused: the value is not a whole number: %s", name, strconv.Quote(string(clipped(d.Present.Payload))))
+		return refuse(kverror.ReasonNotANumber, "%s refused: the value is not a whole number: %s", name, strconv.Quote(string(clipped(d.Present.Payload))))
 	case caspaxos.Overflow:
-		return refuse(fault.ReasonNumberOverflow, "%s refused: the result would be outside the range of 64 bits; the value is %s", name, clipped(d.Present.Payload))
+		return refuse(kverror.ReasonNumberOverflow, "%s refused: the result would be outside the range of 64 bits; the value is %s", name, clipped(d.Present.Payload))
 	case caspaxos.TooLong:
-		return refuse(fault.ReasonValueTooLong, "%s refused: the value would be longer than the limit (kvctl config show max_value_bytes)", name)
+		return refuse(kverror.ReasonValueTooLong, "%s refused: the value would be longer than the limit (kvctl config show max_value_bytes)", name)
 	case caspaxos.RequestReused:
-		return refuse(fault.ReasonRequestReused, "%s refused: another request with other contents had the same request_id", name)
+		return refuse(kverror.ReasonRequestReused, "%s refused: another request with other contents had the same request_id", name)
 	}
 	return nil
 }
@@ -290,11 +290,11 @@ func (c *Coordinator) refusal(d decision, name string) error {
 // forgotten is the error of a request that an earlier attempt may have carried out, or not.
 func (c *Coordinator) forgotten(again bool) error {
 	if again {
-		return fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown,
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown,
 			"write outcome unknown: the key was written often since the first attempt, or that was long ago, so nothing tells whether it took effect; read the key to find out").
 			With("final", true)
 	}
-	return fault.Errorf(codes.Aborted, fault.ReasonRequestForgotten,
+	return kverror.Errorf(codes.Aborted, kverror.ReasonRequestForgotten,
 		"the request is too old: an earlier attempt could have been forgotten, so nothing was written; send it with another request_id, and with attempt.since from the detail now").
 		With("now", uint64(c.cfg.Clock.Last()))
 }
@@ -314,15 +314,15 @@ func (c *Coordinator) presentRecord(rec record.Record) *kvv1.PresentRecord {
 
 // outcomeLabel names what became of a change, for the metrics.
 func outcomeLabel(err error) string {
-	e := fault.AsError(err)
+	e := kverror.AsError(err)
 	switch {
 	case err == nil:
 		return "done"
-	case e.Decided() || e.Reason == fault.ReasonKeyNotFound:
+	case e.Decided() || e.Reason == kverror.ReasonKeyNotFound:
 		return "refused"
-	case e.Reason == fault.ReasonContended:
+	case e.Reason == kverror.ReasonContended:
 		return "contended"
-	case e.Reason == fault.ReasonOutcomeUnknown:
+	case e.Reason == kverror.ReasonOutcomeUnknown:
 		return "unknown"
 	}
 	return "failed"
@@ -341,7 +341,7 @@ func (c *Coordinator) batchInRounds(run *run, startBy time.Time, r *kvv1.BatchRe
 		}
 		var err error
 		if changes[i], err = c.newChange(run, of.withExpiry(), op.GetCondition(), op.GetAttempt(), t, ns); err != nil {
-			return nil, fault.AsError(err).With("operation", i)
+			return nil, kverror.AsError(err).With("operation", i)
 		}
 		changes[i].deadline, changes[i].startBy = run.deadline, startBy
 	}
@@ -354,7 +354,7 @@ func (c *Coordinator) batchInRounds(run *run, startBy time.Time, r *kvv1.BatchRe
 				err = c.refusal(d, name)
 			}
 			c.rounds.requests.WithLabelValues(outcomeLabel(err)).Inc()
-			resp.Results[i] = &kvv1.BatchResult{Error: fault.AsError(err).Proto()}
+			resp.Results[i] = &kvv1.BatchResult{Error: kverror.AsError(err).Proto()}
 			if err == nil {
 				resp.Results[i].Version = versionProto(d.Version)
 			}

@@ -19,7 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -58,7 +58,7 @@ func TestConditions(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = b.putIf("k", "two", ifAbsent)
-		e := wantError(t, err, codes.FailedPrecondition, fault.ReasonConditionFailed)
+		e := wantError(t, err, codes.FailedPrecondition, kverror.ReasonConditionFailed)
 		if string(e.Present.GetValue()) != "one" || e.Present.GetTimestamp() != first.GetVersion().GetTimestamp() {
 			t.Fatalf("the error has %v, want the present record", e.Present)
 		}
@@ -67,7 +67,7 @@ func TestConditions(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = a.putIf("k", "three", ifVersion(first.GetVersion()))
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonConditionFailed)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonConditionFailed)
 		if r := a.wantValue("k", "two"); r.GetVersion().GetTimestamp() != second.GetVersion().GetTimestamp() {
 			t.Fatalf("get tells version %v, the put told %v", r.GetVersion(), second.GetVersion())
 		}
@@ -76,7 +76,7 @@ func TestConditions(t *testing.T) {
 		}
 		b.wantValue("k", "")
 		_, err = a.putIf("k", "four", ifPresent)
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonConditionFailed)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonConditionFailed)
 		for _, when := range []*kvv1.Condition{
 			{},
 			{When: &kvv1.Condition_Absent{}}, // absent=false
@@ -85,7 +85,7 @@ func TestConditions(t *testing.T) {
 			{When: &kvv1.Condition_Unchanged{}},
 		} {
 			_, err = a.putIf("k", "four", when)
-			wantError(t, err, codes.InvalidArgument, fault.ReasonBadRequest)
+			wantError(t, err, codes.InvalidArgument, kverror.ReasonBadRequest)
 		}
 		a.wantValue("k", "")
 	})
@@ -121,7 +121,7 @@ func TestPutsThatKeepTheExpiry(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = put(n, "three", 0, same)
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonConditionFailed)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonConditionFailed)
 		same.GetUnchanged().ExpiresAtMs = get().GetExpiresAtMs()
 		b, err := n.coord.Batch(context.Background(), &kvv1.BatchRequest{Operations: []*kvv1.BatchOperation{
 			{Key: []byte("k"), Value: []byte("three"), TtlMs: rpc.KeepsExpiry, Condition: same},
@@ -132,27 +132,27 @@ func TestPutsThatKeepTheExpiry(t *testing.T) {
 	})
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		_, err := put(c.nodes[0], "one", rpc.KeepsExpiry, nil)
-		wantError(t, err, codes.InvalidArgument, fault.ReasonBadRequest)
+		wantError(t, err, codes.InvalidArgument, kverror.ReasonBadRequest)
 	})
 }
 
 func TestConditionsNeedAConditionalNamespace(t *testing.T) {
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		_, err := c.nodes[0].putIf("k", "one", ifAbsent)
-		e := wantError(t, err, codes.FailedPrecondition, fault.ReasonNotConditional)
+		e := wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotConditional)
 		if !strings.Contains(e.Message, "kvctl namespace create NAME --conditional") {
 			t.Errorf("%q does not name the command", e.Message)
 		}
 		_, err = c.nodes[0].coord.Increment(context.Background(), &kvv1.IncrementRequest{Key: []byte("k"), By: 1})
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonNotConditional)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotConditional)
 		_, err = c.nodes[0].coord.Batch(context.Background(), &kvv1.BatchRequest{Operations: []*kvv1.BatchOperation{{Key: []byte("k"), Condition: ifAbsent}}})
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonNotConditional)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotConditional)
 		// A repeated put would be written again, and could replace what others have written since.
 		once := &kvv1.Attempt{RequestId: []byte("once"), Since: uint64(hlc.At(time.Now().UnixMilli()))}
 		_, err = c.nodes[0].coord.Put(context.Background(), &kvv1.PutRequest{Key: []byte("k"), Attempt: once})
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonNotConditional)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotConditional)
 		_, err = c.nodes[0].coord.Batch(context.Background(), &kvv1.BatchRequest{Operations: []*kvv1.BatchOperation{{Key: []byte("k"), Attempt: once}}})
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonNotConditional)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotConditional)
 		c.nodes[0].wantValue("k", "")
 		// The client knows an older topology, in which the namespace may have been conditional.
 		if _, err = c.nodes[0].coord.Put(context.Background(), &kvv1.PutRequest{Key: []byte("k"), Attempt: once, Epoch: 1}); err != nil {
@@ -174,11 +174,11 @@ func TestNumbersAndAppends(t *testing.T) {
 			}
 		}
 		_, err := add("n", 3)
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonNumberOverflow)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonNumberOverflow)
 		a.wantValue("n", "9223372036854775805")
 		a.mustPut("text", "12 apples", "")
 		_, err = add("text", 1)
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonNotANumber)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotANumber)
 		for i, want := range []uint64{3, 6} {
 			r, err := c.nodes[i].coord.Append(context.Background(), &kvv1.AppendRequest{Key: []byte("log"), Suffix: []byte("ab,")})
 			if r.GetSize() != want || err != nil {
@@ -208,7 +208,7 @@ func TestExpiryInRounds(t *testing.T) {
 		}
 		time.Sleep(800 * time.Millisecond)
 		_, err = lock(b, "b")
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonConditionFailed)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonConditionFailed)
 		time.Sleep(300 * time.Millisecond)
 		b.wantValue("lock", "")
 		next, err := lock(b, "b")
@@ -219,9 +219,9 @@ func TestExpiryInRounds(t *testing.T) {
 			t.Errorf("the token %v is not above the former one, %v", next.GetVersion(), held.GetVersion())
 		}
 		_, err = a.coord.SetTTL(context.Background(), &kvv1.SetTTLRequest{Key: []byte("lock"), TtlMs: 1000, Condition: ifVersion(held.GetVersion())})
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonConditionFailed)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonConditionFailed)
 		_, err = a.coord.SetTTL(context.Background(), &kvv1.SetTTLRequest{Key: []byte("nothing"), TtlMs: 1000})
-		wantError(t, err, codes.NotFound, fault.ReasonKeyNotFound)
+		wantError(t, err, codes.NotFound, kverror.ReasonKeyNotFound)
 	})
 }
 
@@ -244,7 +244,7 @@ func TestRepeatedRequests(t *testing.T) {
 			t.Fatalf("another request = %d, %v, want 10", got, err)
 		}
 		_, err := add(c.nodes[2], "second", 6, true)
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonRequestReused)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonRequestReused)
 		// A put that keeps the expiry asks for something else than one with the default time to live.
 		put := func(ttl uint64) error {
 			_, err := c.nodes[0].coord.Put(context.Background(), &kvv1.PutRequest{
@@ -255,7 +255,7 @@ func TestRepeatedRequests(t *testing.T) {
 		if err := errors.Join(put(rpc.KeepsExpiry), put(rpc.KeepsExpiry)); err != nil {
 			t.Fatal(err)
 		}
-		wantError(t, put(0), codes.FailedPrecondition, fault.ReasonRequestReused)
+		wantError(t, put(0), codes.FailedPrecondition, kverror.ReasonRequestReused)
 		// The first one is forgotten after 30 s, with the next write.
 		time.Sleep(31 * time.Second)
 		for range 2 {
@@ -264,11 +264,11 @@ func TestRepeatedRequests(t *testing.T) {
 			}
 		}
 		_, err = add(c.nodes[0], "first", 5, true)
-		if e := wantError(t, err, codes.Unavailable, fault.ReasonOutcomeUnknown); e.Details["final"] != "true" {
+		if e := wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown); e.Details["final"] != "true" {
 			t.Errorf("details are %v, want final", e.Details)
 		}
 		_, err = add(c.nodes[0], "third", 5, false)
-		if e := wantError(t, err, codes.Aborted, fault.ReasonRequestForgotten); e.Details["now"] == "" {
+		if e := wantError(t, err, codes.Aborted, kverror.ReasonRequestForgotten); e.Details["now"] == "" {
 			t.Errorf("details are %v, want the present time", e.Details)
 		}
 		c.nodes[0].wantValue("n", "12")
@@ -302,7 +302,7 @@ func TestForgottenRequestsInOneRound(t *testing.T) {
 					return
 				}
 				err := add(&kvv1.Attempt{RequestId: fmt.Append(nil, i), Since: 1})
-				if e := fault.AsError(err); err == nil || e.Reason != fault.ReasonRequestForgotten {
+				if e := kverror.AsError(err); err == nil || e.Reason != kverror.ReasonRequestForgotten {
 					t.Errorf("request %d: %v, want that it begins again", i, err)
 				}
 			})
@@ -349,7 +349,7 @@ func TestBatchInRounds(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i, res := range r.GetResults() {
-			if reason := res.GetError().GetReason(); (i == 1) != (reason == fault.ReasonConditionFailed) || i != 1 && reason != "" {
+			if reason := res.GetError().GetReason(); (i == 1) != (reason == kverror.ReasonConditionFailed) || i != 1 && reason != "" {
 				t.Fatalf("result %d: %v", i, res)
 			}
 		}
@@ -412,7 +412,7 @@ func roundsUnderFaults(t *testing.T, c *cluster, seed uint64) {
 				for try := range 4 {
 					attempt.Again = try > 0
 					_, err := n.coord.Append(ctx, &kvv1.AppendRequest{Key: []byte(key), Suffix: []byte(name), Attempt: attempt})
-					var e *fault.Error
+					var e *kverror.Error
 					mu.Lock()
 					if err == nil {
 						done[key] = append(done[key], name)
@@ -420,7 +420,7 @@ func roundsUnderFaults(t *testing.T, c *cluster, seed uint64) {
 						refused[name] = true
 					}
 					mu.Unlock()
-					if err == nil || !errors.As(err, &e) || e.Reason != fault.ReasonOutcomeUnknown {
+					if err == nil || !errors.As(err, &e) || e.Reason != kverror.ReasonOutcomeUnknown {
 						break
 					}
 					n = c.nodes[rng.IntN(len(c.nodes))]
@@ -524,13 +524,13 @@ func TestConditionsInQuarantine(t *testing.T) {
 		}
 		c.nodes[1].quarantine(key)
 		_, err := a.putIf(key, "two", ifAbsent)
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonConditionFailed)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonConditionFailed)
 		a.wantValue(key, "one")
 		c.nodes[2].quarantine(key)
 		began := time.Now()
 		for _, when := range []*kvv1.Condition{ifAbsent, ifPresent, nil} {
 			_, err = a.putIf(key, "two", when)
-			e := wantError(t, err, codes.Unavailable, fault.ReasonNotEnoughReplicas)
+			e := wantError(t, err, codes.Unavailable, kverror.ReasonNotEnoughReplicas)
 			if !strings.Contains(e.Message, "bit rot") {
 				t.Errorf("the error does not tell the cause: %s", e)
 			}
@@ -555,7 +555,7 @@ func TestGetOfWhatCannotBeSettled(t *testing.T) {
 		c.set(down, 3)
 		c.nodes[1].fill(true)
 		_, err := c.nodes[0].get("k", nil)
-		wantError(t, err, codes.Unavailable, fault.ReasonReadFailed)
+		wantError(t, err, codes.Unavailable, kverror.ReasonReadFailed)
 		c.nodes[1].fill(false)
 		c.nodes[0].wantValue("k", "v")
 	})

@@ -20,7 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -148,7 +148,7 @@ func (c *Coordinator) chance(p float64) bool { return p > 0 && rand.Float64() < 
 func (c *Coordinator) Trace(ctx context.Context, r *kvv1.TraceRequest) (*kvv1.TraceResponse, error) {
 	tr := c.traces.get(r.GetTraceId())
 	if tr == nil || !access.MaySee(ctx, tr.user) {
-		return nil, fault.Errorf(codes.NotFound, "TRACE_NOT_FOUND", "trace %x not found: this node keeps only the newest %d traces", r.GetTraceId(), maxTraces)
+		return nil, kverror.Errorf(codes.NotFound, "TRACE_NOT_FOUND", "trace %x not found: this node keeps only the newest %d traces", r.GetTraceId(), maxTraces)
 	}
 	wait := min(time.Duration(r.GetWaitMs())*time.Millisecond, maxTraceWait)
 	select {

@@ -7,7 +7,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Current returns the record of a key for a watch, dead or not, once a majority holds it. Its kind is 0 if there is none. It is not
@@ -29,7 +29,7 @@ func (c *Coordinator) Current(ctx context.Context, ns *topology.Namespace, key [
 		return record.Record{}, err
 	}
 	if k.namespace.ID != ns.ID {
-		return record.Record{}, fault.AsError(topology.ErrNamespaceNotFound(ns.Name))
+		return record.Record{}, kverror.AsError(topology.ErrNamespaceNotFound(ns.Name))
 	}
 	return k.winner, nil
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // expiryWindow is how near a time and an expiry may be for nodes to disagree on which is later, in milliseconds. Their
@@ -35,7 +35,7 @@ func (c *Coordinator) judgeExpiry(r *run, res *keyRead, now int64) (*keyRead, in
 		f, err := c.moveClocks(r, res, now)
 		if err != nil {
 			majority := quorum.Majority.Need(res.namespace.N)
-			if res.need < majority || fault.AsError(err).Reason == fault.ReasonClockSkew {
+			if res.need < majority || kverror.AsError(err).Reason == kverror.ReasonClockSkew {
 				break // such a read promises less, and needs no majority; or the clocks are off by more than the window
 			}
 			return nil, 0, err

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -45,7 +45,7 @@ func TestExpiredForOneIsExpiredForAll(t *testing.T) {
 			t.Errorf("a scan finds %v", keys)
 		}
 		_, err := other.setTTL("d", time.Hour)
-		wantError(t, err, codes.NotFound, fault.ReasonKeyNotFound)
+		wantError(t, err, codes.NotFound, kverror.ReasonKeyNotFound)
 	})
 	apart(t, func(t *testing.T, _ *cluster, ahead, behind, other *node) {
 		other.expiring("a", "b")

@@ -10,7 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -39,7 +39,7 @@ func (c *Coordinator) SetTTL(ctx context.Context, limits Limits, r *kvv1.SetTTLR
 		ttlMillis: r.GetTtlMs(), moment: c.momentOf(r), newRecord: change.newRecord,
 		done: func(receipt *kvv1.Receipt, err error) {
 			if err != nil {
-				if e := *fault.AsError(err); e.Reason == fault.ReasonKeyNotFound {
+				if e := *kverror.AsError(err); e.Reason == kverror.ReasonKeyNotFound {
 					e.Code = codes.NotFound // also if the value expired on its way to the replicas, which all refused it
 					err = &e
 				}
@@ -97,7 +97,7 @@ func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record,
 		}
 	}
 	if !old.IsLive(judgedAt) {
-		return none, fault.Errorf(codes.NotFound, fault.ReasonKeyNotFound, "the key has no value, so there is no TTL to change").With("namespace", w.ns.Name)
+		return none, kverror.Errorf(codes.NotFound, kverror.ReasonKeyNotFound, "the key has no value, so there is no TTL to change").With("namespace", w.ns.Name)
 	}
 	at := max(now.Time.Millis(), old.Version.Changed)
 	rec, fits := old.Expiring(expiresAt(at, w.ttlMillis, w.moment, w.ns), at)
@@ -111,7 +111,7 @@ func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record,
 		}
 	}
 	if !fits {
-		return none, fault.Errorf(codes.FailedPrecondition, fault.ReasonInternal, "the TTL of version %s cannot be changed: write the value again with the new one", old.Version)
+		return none, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonInternal, "the TTL of version %s cannot be changed: write the value again with the new one", old.Version)
 	}
 	change.found = res.receipt(c.cfg.Self)
 	return rec, nil
@@ -130,7 +130,7 @@ func (w *writeRequest) refuseForOlderNodes() error {
 	if len(names) == 0 {
 		return nil
 	}
-	return fault.Errorf(codes.FailedPrecondition, fault.ReasonOlderSoftware,
+	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 		"the TTL of a stored value cannot be changed yet, because some nodes run an older version of Kvasir that would ignore the change: upgrade %s first", strings.Join(names, ", ")).
 		With("nodes", strings.Join(names, ","))
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -114,7 +114,7 @@ func TestSetTTLOfNothing(t *testing.T) {
 		time.Sleep(time.Second)
 		for _, key := range []string{"absent", "deleted", "expired"} {
 			_, err := n.setTTL(key, never)
-			if e := wantError(t, err, codes.NotFound, fault.ReasonKeyNotFound); e.NothingDone() {
+			if e := wantError(t, err, codes.NotFound, kverror.ReasonKeyNotFound); e.NothingDone() {
 				t.Errorf("%s: the error says that another attempt may succeed", key)
 			}
 			for _, o := range c.nodes {
@@ -133,7 +133,7 @@ func TestSetTTLArrivesTooLate(t *testing.T) {
 		c.nodes[1].mustSetTTL("k", 150*time.Millisecond)
 		c.set(slowly, 2, 3, 4) // the read ends after 100 ms
 		_, err := c.nodes[0].setTTL("k", time.Hour)
-		wantError(t, err, codes.NotFound, fault.ReasonKeyNotFound)
+		wantError(t, err, codes.NotFound, kverror.ReasonKeyNotFound)
 		c.set(open, 2, 3, 4)
 		c.nodes[1].wantValue("k", "")
 	})
@@ -194,7 +194,7 @@ func TestLaterChangeWins(t *testing.T) {
 		defer cancel()
 		time.AfterFunc(99*time.Millisecond, func() { c.set(hanging, 2, 3) })
 		_, err := c.nodes[0].coord.SetTTL(ctx, &kvv1.SetTTLRequest{Key: []byte("k"), TtlMs: rpc.NeverExpires})
-		wantError(t, err, codes.Unavailable, fault.ReasonOutcomeUnknown)
+		wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown)
 		if v := c.nodes[0].own("k").Version; v.Changed == 0 {
 			t.Fatalf("the first change did not reach its own node: version %s", v)
 		}
@@ -225,7 +225,7 @@ func TestLateSetTTLIsRefused(t *testing.T) {
 		})
 		limits := coordinator.Limits{StartBy: time.Now().Add(10 * time.Millisecond)}
 		_, err := wait(t.Context(), limits, &kvv1.SetTTLRequest{Key: []byte("k"), TtlMs: 1000, ReadQuorum: "all"}, c.nodes[0].coord.Coordinator.SetTTL)
-		if e := wantError(t, err, codes.Unavailable, fault.ReasonTooLate); !e.NothingDone() {
+		if e := wantError(t, err, codes.Unavailable, kverror.ReasonTooLate); !e.NothingDone() {
 			t.Errorf("error %+v", e)
 		}
 		c.nodes[2].wantExpiry("k", "new", time.Time{}, never)
@@ -238,7 +238,7 @@ func TestSetTTLWaitsForUpgrades(t *testing.T) {
 		c.nodes[0].mustPut("k", "v", "all")
 		c.older = []uint64{2, 9} // 9 has left the cluster
 		_, err := c.nodes[0].setTTL("k", time.Second)
-		if e := wantError(t, err, codes.FailedPrecondition, fault.ReasonOlderSoftware); !e.NothingDone() || e.Details["nodes"] != "n2" {
+		if e := wantError(t, err, codes.FailedPrecondition, kverror.ReasonOlderSoftware); !e.NothingDone() || e.Details["nodes"] != "n2" {
 			t.Errorf("error %+v", e)
 		}
 		c.older = []uint64{9}

@@ -13,8 +13,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/core/transaction"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -37,13 +37,13 @@ func (c *Coordinator) readThroughLock(r *run, namespace string, key []byte, now 
 		if err != nil || lock == nil {
 			return p, d, err
 		}
-		fate := transaction.Fate{State: transaction.Open}
+		fate := txn.Fate{State: txn.Open}
 		if lock.Kind != 0 && !mutant.On("lock-not-looked-at") {
 			if tr != nil {
 				tr.add(kvv1.TraceEvent_KIND_LOCKED, "", "by a transaction, at version %s: its other keys tell whether it is done", lock.Version)
 			}
 			c.resting.met(lock.Transaction, false)
-			if fate, err = transaction.Look(key, lock, c.reading(r, p.namespace, lock.Transaction)); err != nil {
+			if fate, err = txn.Look(key, lock, c.reading(r, p.namespace, lock.Transaction)); err != nil {
 				return nil, d, errLocked(err)
 			}
 		}
@@ -51,9 +51,9 @@ func (c *Coordinator) readThroughLock(r *run, namespace string, key []byte, now 
 			c.finishLater(p.namespace, key)
 		}
 		switch fate.State {
-		case transaction.Open, transaction.Refused:
+		case txn.Open, txn.Refused:
 			return p, d, nil
-		case transaction.Done:
+		case txn.Done:
 			d.record = lock.After(d.record, fate.Version)
 			d.record.Version.Time = max(d.record.Version.Time, fate.Version.Time)
 			if now = p.Found().Clock; d.record.IsLive(now.Millis()) || !d.record.IsLive(p.now.Millis()) { // else as in readDecided
@@ -68,15 +68,15 @@ func (c *Coordinator) readThroughLock(r *run, namespace string, key []byte, now 
 
 // errLocked is the error of a request for a key whose transaction cannot be looked at.
 func errLocked(cause error) error {
-	e := *fault.AsError(cause)
+	e := *kverror.AsError(cause)
 	e.Message = "the key is part of a transaction that is under way, and another of its keys is not available: " + e.Message
 	return &e
 }
 
 // reading returns a way to ask keys for their votes without writing.
-func (c *Coordinator) reading(r *run, ns *topology.Namespace, t record.Transaction) transaction.Ask {
-	return func(keys ...[]byte) []transaction.Vote {
-		votes := make([]transaction.Vote, len(keys))
+func (c *Coordinator) reading(r *run, ns *topology.Namespace, t record.Transaction) txn.Ask {
+	return func(keys ...[]byte) []txn.Vote {
+		votes := make([]txn.Vote, len(keys))
 		r.each(len(keys), func(r *run, i int) {
 			d, err := c.readIn(r, ns, keys[i])
 			if votes[i].Err = err; err == nil {
@@ -92,25 +92,25 @@ func (c *Coordinator) reading(r *run, ns *topology.Namespace, t record.Transacti
 func (c *Coordinator) readIn(r *run, ns *topology.Namespace, key []byte) (decision, error) {
 	p, d, err := c.readDecided(r, ns.Name, key, 0, nil)
 	if err == nil && p.namespace.ID != ns.ID {
-		err = fault.AsError(topology.ErrNamespaceNotFound(ns.Name))
+		err = kverror.AsError(topology.ErrNamespaceNotFound(ns.Name))
 	}
 	return d, err
 }
 
 // stepping returns a way to make the same step of a transaction at several keys.
-func (c *Coordinator) stepping(r *run, ns *topology.Namespace, step caspaxos.Change, tr *trace) transaction.Ask {
-	return func(keys ...[]byte) []transaction.Vote {
+func (c *Coordinator) stepping(r *run, ns *topology.Namespace, step caspaxos.Change, tr *trace) txn.Ask {
+	return func(keys ...[]byte) []txn.Vote {
 		return c.changeAll(r, ns, keys, func(i int) *keyChange { return &keyChange{Change: step, named: true, trace: tr.about(keys[i])} })
 	}
 }
 
 // changeAll changes several keys, each in a round of its own, and returns what came of that.
-func (c *Coordinator) changeAll(r *run, ns *topology.Namespace, keys [][]byte, changeOf func(i int) *keyChange) []transaction.Vote {
+func (c *Coordinator) changeAll(r *run, ns *topology.Namespace, keys [][]byte, changeOf func(i int) *keyChange) []txn.Vote {
 	type answer struct {
 		i int
-		transaction.Vote
+		txn.Vote
 	}
-	votes, answers, submitted := make([]transaction.Vote, len(keys)), make(chan answer, min(len(keys), batchRounds)), 0
+	votes, answers, submitted := make([]txn.Vote, len(keys)), make(chan answer, min(len(keys), batchRounds)), 0
 	for i := range votes {
 		votes[i].Err = context.DeadlineExceeded
 	}
@@ -119,7 +119,7 @@ func (c *Coordinator) changeAll(r *run, ns *topology.Namespace, keys [][]byte, c
 			i, change := submitted, changeOf(submitted)
 			change.deadline = r.deadline
 			change.answer = func(d decision, err error) {
-				answers <- answer{i, transaction.Vote{Outcome: d.Outcome, Err: err}}
+				answers <- answer{i, txn.Vote{Outcome: d.Outcome, Err: err}}
 				r.wake()
 			}
 			if err := c.see(r, change.Floor()); err != nil { // else the first round would be in vain
@@ -137,7 +137,7 @@ func (c *Coordinator) changeAll(r *run, ns *topology.Namespace, keys [][]byte, c
 	return votes
 }
 
-func firstFailure(votes []transaction.Vote) (err error) {
+func firstFailure(votes []txn.Vote) (err error) {
 	for _, v := range votes {
 		err = cmp.Or(err, v.Err)
 	}
@@ -153,20 +153,20 @@ func (c *Coordinator) carryOut(r *run, ns *topology.Namespace, t record.Transact
 // leave the transaction open. The other keys are left to those who need them.
 func (c *Coordinator) endLock(r *run, ns *topology.Namespace, key []byte, lock *record.Lock, giveUp bool) (gone bool, _ error) {
 	read := c.reading(r, ns, lock.Transaction)
-	step := func(s caspaxos.Step) transaction.Ask {
+	step := func(s caspaxos.Step) txn.Ask {
 		return c.stepping(r, ns, caspaxos.Change{Transaction: lock.Transaction, Step: s}, nil)
 	}
-	fate, err := transaction.Look(key, lock, read)
-	if err == nil && fate.State == transaction.Open && giveUp {
-		fate, err = transaction.GiveUp(key, lock, step(caspaxos.GiveUp), read)
+	fate, err := txn.Look(key, lock, read)
+	if err == nil && fate.State == txn.Open && giveUp {
+		fate, err = txn.GiveUp(key, lock, step(caspaxos.GiveUp), read)
 	}
 	switch {
-	case err != nil || fate.State == transaction.Open:
+	case err != nil || fate.State == txn.Open:
 		return false, err
-	case fate.State == transaction.Refused:
+	case fate.State == txn.Refused:
 		c.rounds.ended.WithLabelValues("removed").Inc()
 		err = firstFailure(step(caspaxos.Unlock)(key))
-	case fate.State == transaction.Done:
+	case fate.State == txn.Done:
 		c.rounds.ended.WithLabelValues("carried_out").Inc()
 		if lock.First != nil && !fate.CarriedOut && !mutant.On("first-key-last") {
 			err = c.carryOut(r, ns, lock.Transaction, fate.Version, nil, lock.First)

@@ -10,7 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -151,11 +151,11 @@ func repairMode(r kvv1.ReadRepair, ns *topology.Namespace) topology.ReadRepair {
 func (g *getRequest) readOwnCopy(r *run, t *topology.Topology, ns *topology.Namespace) error {
 	node := t.Resolve(g.GetReplica())
 	if node == nil {
-		return fault.Errorf(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", g.GetReplica()).With("node", g.GetReplica())
+		return kverror.Errorf(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", g.GetReplica()).With("node", g.GetReplica())
 	}
 	v := t.VnodeOf(g.GetKey())
 	if !t.Owns(node.Incarnation, v, ns.Wide()) {
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonNotOwner, "node %s holds no replica of the key, which is in vnode %d", node.Name, v).
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotOwner, "node %s holds no replica of the key, which is in vnode %d", node.Name, v).
 			With("node", node.Name).With("vnode", v)
 	}
 	k := g.c.readOf(r, t, ns, readJob{key: g.GetKey()})

@@ -11,8 +11,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/core/transaction"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -88,10 +88,10 @@ func (g *getAllRequest) carryOut(r *run) (err error) {
 func (g *getAllRequest) answer(err error) { g.done(g.resp, err) }
 
 func (g *getAllRequest) checkSize(size int) error {
-	if size <= transaction.MaxBytes || len(g.GetKeys()) == 1 {
+	if size <= txn.MaxBytes || len(g.GetKeys()) == 1 {
 		return nil
 	}
-	return badRequest("keys", size, transaction.MaxBytes, "the values have more than %d MiB together: read fewer keys at once", transaction.MaxBytes>>20)
+	return badRequest("keys", size, txn.MaxBytes, "the values have more than %d MiB together: read fewer keys at once", txn.MaxBytes>>20)
 }
 
 // atOneMoment reads the keys until two reads in a row find the same (rule 8). If they change all the time, it locks them if it can.
@@ -156,7 +156,7 @@ func (g *getAllRequest) readKey(r *run, key []byte) (s sight, _ error) {
 		return s, err
 	}
 	if p.namespace.ID != g.ns.ID {
-		return s, fault.AsError(topology.ErrNamespaceNotFound(g.ns.Name))
+		return s, kverror.AsError(topology.ErrNamespaceNotFound(g.ns.Name))
 	}
 	if s.receipt = p.receipt(d.record.Written()); d.record.Kind == 0 {
 		s.forgotten = d.forgotten
@@ -173,9 +173,9 @@ func (g *getAllRequest) lock(r *run, l *locking) ([]sight, error) {
 	err := l.decide(r)
 	r.deadline = deadline
 	switch reason := reasonOf(err); {
-	case err == errRefused, reason == fault.ReasonRequestForgotten:
+	case err == errRefused, reason == kverror.ReasonRequestForgotten:
 		return nil, nil
-	case reason == fault.ReasonOutcomeUnknown: // the client has asked for no write
+	case reason == kverror.ReasonOutcomeUnknown: // the client has asked for no write
 		return nil, readFailed(0, len(g.keys), g.ns.N, err)
 	case err != nil:
 		return nil, err

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -70,7 +70,7 @@ func TestJoinedRequestsWithOtherQuorums(t *testing.T) {
 					return
 				}
 				err := put("all")
-				if e := fault.AsError(err); err == nil || e.Reason != fault.ReasonNotEnoughReplicas {
+				if e := kverror.AsError(err); err == nil || e.Reason != kverror.ReasonNotEnoughReplicas {
 					t.Errorf("put %d to all replicas: %v", i, err)
 				}
 			})
@@ -92,7 +92,7 @@ func TestRefusalsThatFollowEachOther(t *testing.T) {
 		put = func(left int) {
 			r := &kvv1.PutRequest{Key: []byte("k"), Condition: ifAbsent}
 			n.coord.Coordinator.Put(context.Background(), coordinator.Limits{}, r, func(_ *kvv1.PutResponse, err error) {
-				if e := fault.AsError(err); err == nil || e.Reason != fault.ReasonConditionFailed {
+				if e := kverror.AsError(err); err == nil || e.Reason != kverror.ReasonConditionFailed {
 					t.Error(err)
 				}
 				deepest = max(deepest, runtime.Callers(0, make([]uintptr, requests)))

@@ -16,13 +16,13 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/core/transaction"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // locking is one attempt of a transaction at its coordinator: it locks the keys, and ends the locks. The rules are those of
-// internal/core/transaction/DESIGN.md. A transaction over one key needs no lock, and is a write like any other.
+// internal/core/txn/DESIGN.md. A transaction over one key needs no lock, and is a write like any other.
 type locking struct {
 	c         *Coordinator
 	namespace *topology.Namespace
@@ -32,7 +32,7 @@ type locking struct {
 	changes   []*keyChange
 
 	// votes and receipts are those of the keys, as decide has seen them. failure is why one of them was missing.
-	votes    []transaction.Vote
+	votes    []txn.Vote
 	receipts []*kvv1.Receipt
 	failure  error
 	// version is that of all writes, once the transaction is done.
@@ -49,7 +49,7 @@ type locking struct {
 
 // lockAnswer is what came of the attempt to lock a key.
 type lockAnswer struct {
-	transaction.Vote
+	txn.Vote
 	receipt *kvv1.Receipt
 	// sent is set if this attempt or an earlier one may have written the key.
 	sent, here bool
@@ -59,7 +59,7 @@ type lockAnswer struct {
 var errRefused = errors.New("refused")
 
 func errUnknown(what string, cause error) error {
-	return fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "transaction outcome unknown: %s: %s", what, fault.AsError(cause).Message)
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "transaction outcome unknown: %s: %s", what, kverror.AsError(cause).Message)
 }
 
 // prepare makes the changes steps of one transaction. It refuses one that cannot lock all its keys: the locks that it got would
@@ -101,8 +101,8 @@ func (l *locking) decide(r *run) error {
 	for _, a := range answers {
 		l.votes, l.receipts = append(l.votes, a.Vote), append(l.receipts, a.receipt)
 	}
-	fate, err := transaction.Count(l.votes)
-	if len(l.keys) > 1 && (err != nil || fate.State == transaction.Forgotten) {
+	fate, err := txn.Count(l.votes)
+	if len(l.keys) > 1 && (err != nil || fate.State == txn.Forgotten) {
 		if err != nil && !slices.ContainsFunc(answers, func(a lockAnswer) bool { return a.sent || a.Err == nil }) {
 			return err // nothing was written
 		}
@@ -111,9 +111,9 @@ func (l *locking) decide(r *run) error {
 	switch {
 	case err != nil:
 		return err
-	case fate.State == transaction.Forgotten:
+	case fate.State == txn.Forgotten:
 		return l.c.forgotten(!slices.ContainsFunc(answers, func(a lockAnswer) bool { return a.Verdict == caspaxos.RequestForgotten && !a.sent }))
-	case fate.State == transaction.Refused:
+	case fate.State == txn.Refused:
 		l.unlock()
 		return errRefused
 	}
@@ -128,11 +128,11 @@ func (l *locking) lock(r *run) []lockAnswer {
 	l.mu.answers, l.mu.missing = make([]lockAnswer, len(l.keys)), len(l.keys)
 	enough := make(chan struct{}, len(l.keys))
 	for i := range l.keys {
-		l.mu.answers[i] = lockAnswer{Vote: transaction.Vote{Err: context.DeadlineExceeded}, sent: true}
+		l.mu.answers[i] = lockAnswer{Vote: txn.Vote{Err: context.DeadlineExceeded}, sent: true}
 	}
 	for i, change := range l.changes {
 		change.answer = func(d decision, err error) {
-			if l.answered(i, lockAnswer{transaction.Vote{Outcome: d.Outcome, Err: err}, d.receipt, change.Sent, true}) {
+			if l.answered(i, lockAnswer{txn.Vote{Outcome: d.Outcome, Err: err}, d.receipt, change.Sent, true}) {
 				enough <- struct{}{}
 				r.wake()
 			}
@@ -160,7 +160,7 @@ func (l *locking) answered(i int, a lockAnswer) bool {
 
 // giveUp finds out what became of a transaction whose votes do not tell, and refuses it if it can. failure is why votes are
 // missing, if any are.
-func (l *locking) giveUp(r *run, failure error) (fate transaction.Fate, err error) {
+func (l *locking) giveUp(r *run, failure error) (fate txn.Fate, err error) {
 	r.deadline, l.failure = time.Now().Add(requestTimeout), failure
 	giveUp := l.c.stepping(r, l.namespace, caspaxos.Change{Transaction: l.id, Step: caspaxos.GiveUp}, l.trace)
 	var missing [][]byte
@@ -175,17 +175,17 @@ func (l *locking) giveUp(r *run, failure error) (fate transaction.Fate, err erro
 			l.votes[i], late = late[0], late[1:]
 		}
 	}
-	fate, err = transaction.Count(l.votes)
-	i := slices.IndexFunc(l.votes, func(v transaction.Vote) bool { return v.Verdict == caspaxos.Locked })
-	if err == nil && fate.State == transaction.Forgotten && i >= 0 { // an attempt at another node may have succeeded (rule 6)
+	fate, err = txn.Count(l.votes)
+	i := slices.IndexFunc(l.votes, func(v txn.Vote) bool { return v.Verdict == caspaxos.Locked })
+	if err == nil && fate.State == txn.Forgotten && i >= 0 { // an attempt at another node may have succeeded (rule 6)
 		if mutant.On("hasty-unlock") {
-			return transaction.Fate{State: transaction.Refused}, nil
+			return txn.Fate{State: txn.Refused}, nil
 		}
 		lock := &record.Lock{Transaction: l.id, Version: l.votes[i].Version, Others: l.keys[1:]}
 		if i > 0 {
 			lock.First, lock.Others = l.keys[0], nil
 		}
-		fate, err = transaction.GiveUp(l.keys[i], lock, giveUp, l.c.reading(r, l.namespace, l.id))
+		fate, err = txn.GiveUp(l.keys[i], lock, giveUp, l.c.reading(r, l.namespace, l.id))
 	}
 	if err != nil {
 		return fate, errUnknown("it may or may not take effect", err)

@@ -13,7 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -83,9 +83,9 @@ func (p *keyPoll) take() (replied, failed int, _ error) {
 		switch {
 		case r.err == nil:
 			p.Add(r.node, r.Reply)
-		case fault.NewerEpoch(r.err) > 0:
-			return 0, 0, &staleError{r.err, fault.NewerEpoch(r.err), r.node}
-		case fault.AsError(r.err).Reason == fault.ReasonBelowPromise:
+		case kverror.NewerEpoch(r.err) > 0:
+			return 0, 0, &staleError{r.err, kverror.NewerEpoch(r.err), r.node}
+		case kverror.AsError(r.err).Reason == kverror.ReasonBelowPromise:
 			return 0, 0, r.err
 		default:
 			p.failed, p.lastErr = append(p.failed, r.node), r.err
@@ -130,7 +130,7 @@ func (p *keyPoll) fetch(f caspaxos.Found) (record.Record, error) {
 		case record.CompareHeaders(r.Record, f.Record) == 0:
 			return r.Record, nil
 		default:
-			e := fault.Errorf(codes.Aborted, fault.ReasonBelowPromise, "%s has a newer record by now", p.name(n))
+			e := kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "%s has a newer record by now", p.name(n))
 			e.Promise = uint64(r.Record.Version.Time)
 			lastErr = e
 		}

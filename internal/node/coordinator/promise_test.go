@@ -10,7 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -85,7 +85,7 @@ func TestRefusedVersionWithoutAnother(t *testing.T) {
 		c.promise(time.Minute, 3)
 		c.set(slowly, 3)
 		_, err := c.nodes[0].put("k", "v", "all")
-		wantError(t, err, codes.Unavailable, fault.ReasonOutcomeUnknown)
+		wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown)
 		if n := c.holders("k", "v"); n != 2 {
 			t.Errorf("%d nodes hold the first version", n)
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -81,7 +81,7 @@ func (w *writeRequest) carryOut(r *run) error {
 		return err
 	}
 	if ns.Conditional { // this node has only just heard of it
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "namespace %s was created a moment ago: try again", ns.Name)
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "namespace %s was created a moment ago: try again", ns.Name)
 	}
 	if err := checkWrite(w.GetKey(), w.value, w.ttlMillis, t); err != nil {
 		return err
@@ -151,10 +151,10 @@ func checkWrite(key, value []byte, ttlMillis uint64, t *topology.Topology) error
 		return err
 	}
 	if ttlMillis == rpc.KeepsExpiry {
-		return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "only a put to a conditional namespace can leave the expiry of a key as it is: create one with kvctl namespace create NAME --conditional").With("field", "ttl_ms")
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "only a put to a conditional namespace can leave the expiry of a key as it is: create one with kvctl namespace create NAME --conditional").With("field", "ttl_ms")
 	}
 	if ttlMillis > uint64(maxTTL.Milliseconds()) && ttlMillis != rpc.NeverExpires {
-		return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "TTL of %d ms is above %s", ttlMillis, maxTTL).
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "TTL of %d ms is above %s", ttlMillis, maxTTL).
 			With("field", "ttl_ms").With("limit", maxTTL.Milliseconds())
 	}
 	if limit := t.Settings.MaxValueBytes; len(value) > limit {
@@ -185,7 +185,7 @@ func tooLate(startBy time.Time) error {
 	if startBy.IsZero() || late <= 0 {
 		return nil
 	}
-	return fault.Errorf(codes.Unavailable, fault.ReasonTooLate, "the write arrived %s after the time by which it had to start", late.Round(time.Millisecond))
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonTooLate, "the write arrived %s after the time by which it had to start", late.Round(time.Millisecond))
 }
 
 // valueRecord returns the record of a value that is stored in a namespace.

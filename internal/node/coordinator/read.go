@@ -13,7 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -133,7 +133,7 @@ func (k *keyRead) conclude() error {
 		// The client knows of a newer record: ask all replicas.
 		k.collectAll()
 		if k.decide(); k.winner.Written().Compare(k.job.least) < 0 {
-			err := fault.Errorf(codes.Unavailable, fault.ReasonReadFailed, "no replica that answered has version %s or a newer one", k.job.least)
+			err := kverror.Errorf(codes.Unavailable, kverror.ReasonReadFailed, "no replica that answered has version %s or a newer one", k.job.least)
 			if k.stale != nil {
 				return &staleError{err, k.stale.epoch, k.stale.node}
 			}
@@ -196,7 +196,7 @@ func (k *keyRead) take() {
 		k.failed++
 		k.lastErr = r.err
 		k.fullAsked = k.fullAsked && !r.Whole
-		if epoch := fault.NewerEpoch(r.err); epoch > 0 && (k.stale == nil || epoch > k.stale.epoch) {
+		if epoch := kverror.NewerEpoch(r.err); epoch > 0 && (k.stale == nil || epoch > k.stale.epoch) {
 			k.stale = &staleError{r.err, epoch, r.node}
 		}
 	}
@@ -244,9 +244,9 @@ func (k *keyRead) fetch() error {
 
 // readFailed is the error of a read that too few slots have replied to.
 func readFailed(got, want, n int, cause error) error {
-	e := fault.Errorf(codes.Unavailable, fault.ReasonReadFailed, "%d of the %d required replicas answered", got, want)
+	e := kverror.Errorf(codes.Unavailable, kverror.ReasonReadFailed, "%d of the %d required replicas answered", got, want)
 	if cause != nil {
-		e.Message += ": " + fault.AsError(cause).Message
+		e.Message += ": " + kverror.AsError(cause).Message
 	}
 	return e.With("answered", got).With("needed", want).With("n", n)
 }

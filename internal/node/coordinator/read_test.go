@@ -11,12 +11,12 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -108,7 +108,7 @@ func TestBlockingRepairThatFails(t *testing.T) {
 			n.fill(true)
 		}
 		_, err := c.nodes[0].get("k", nil)
-		wantError(t, err, codes.Unavailable, fault.ReasonRepairFailed)
+		wantError(t, err, codes.Unavailable, kverror.ReasonRepairFailed)
 		resp, err := c.nodes[0].get("k", func(r *kvv1.GetRequest) { r.ReadRepair = kvv1.ReadRepair_READ_REPAIR_ASYNC })
 		if err != nil || string(resp.GetValue()) != "new" {
 			t.Errorf("without blocking: %v, %v", resp, err)
@@ -258,7 +258,7 @@ func TestMinVersion(t *testing.T) {
 		c.set(down, 3)
 		c.nodes[1].plant("k2", recordAt(now-1, "old"))
 		_, err = c.nodes[0].get("k2", func(r *kvv1.GetRequest) { r.ReadQuorum, r.MinVersion = "one", least })
-		wantError(t, err, codes.Unavailable, fault.ReasonReadFailed)
+		wantError(t, err, codes.Unavailable, kverror.ReasonReadFailed)
 	})
 }
 
@@ -296,7 +296,7 @@ func TestOwnCopy(t *testing.T) {
 			t.Errorf("%v, %v", resp, err)
 		}
 		_, err := own("n4")
-		wantError(t, err, codes.FailedPrecondition, fault.ReasonNotOwner)
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotOwner)
 		if c.nodes[0].own("k") != nil {
 			t.Error("reading a copy mended another")
 		}
@@ -504,7 +504,7 @@ func TestReadAllThenQuorum(t *testing.T) {
 			n.fill(true) // repairs fail
 		}
 		_, err := c.nodes[0].get("k", func(r *kvv1.GetRequest) { r.ReadQuorum = "all" })
-		wantError(t, err, codes.Unavailable, fault.ReasonRepairFailed)
+		wantError(t, err, codes.Unavailable, kverror.ReasonRepairFailed)
 	})
 }
 
@@ -512,7 +512,7 @@ func TestReadAllThenQuorum(t *testing.T) {
 // on enough replicas for reads with the smaller R.
 func TestQuorumsWhileTheyChange(t *testing.T) {
 	run(t, 5, nil, func(t *testing.T, c *cluster) {
-		op := agreed.Operation{Kind: agreed.KindQuorums, State: agreed.Running}
+		op := clusterstate.Operation{Kind: clusterstate.KindQuorums, State: clusterstate.Running}
 		op.TargetW, _ = quorum.Parse("4")
 		op.TargetR, _ = quorum.Parse("2")
 		step := func() {

@@ -11,7 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -73,7 +73,7 @@ func (k *keyRead) repair() error {
 			return slices.Contains(holders, n) || !late && slices.Contains(tried, n)
 		})
 		if len(rest) == 0 || k.run.over() != nil {
-			return fault.Errorf(codes.Unavailable, fault.ReasonRepairFailed,
+			return kverror.Errorf(codes.Unavailable, kverror.ReasonRepairFailed,
 				"replicas are stale and too few of them could be repaired: %s; read again, or with read repair off", err).
 				With("needed", w.need()).With("n", w.goals[0].N)
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -126,7 +126,7 @@ func (w *replicatedWrite) check() error {
 				message += "; down: " + strings.Join(down, ", ")
 			}
 			nearlyFull := strings.Join(names(slots, w.topology, func(n uint64) bool { return full[n] }), ", ")
-			return fault.Errorf(codes.ResourceExhausted, fault.ReasonDiskFull, "%s; disk is nearly full: %s (delete data, free space, or add nodes)", message, nearlyFull).
+			return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonDiskFull, "%s; disk is nearly full: %s (delete data, free space, or add nodes)", message, nearlyFull).
 				With("live", live).With("needed", goal.Need).With("full", nearlyFull).RetryIn(time.Second) // a disk that has space again is known by then
 		}
 	}
@@ -149,7 +149,7 @@ var anyValue = []*replicav1.Entry{{Record: record.Encode(record.Record{Kind: rec
 // notEnough is the error of a request that too few live replicas can serve.
 func notEnough(live, need int, slots []quorum.Slot, t *topology.Topology, alive func(uint64) bool) error {
 	down := names(slots, t, func(n uint64) bool { return !alive(n) })
-	return fault.Errorf(codes.Unavailable, fault.ReasonNotEnoughReplicas, "%d of %d replicas are live, %d are needed; down: %s",
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "%d of %d replicas are live, %d are needed; down: %s",
 		live, len(slots), need, strings.Join(down, ", ")).
 		With("live", live).With("needed", need).With("n", len(slots)).With("down", strings.Join(down, ","))
 }
@@ -268,7 +268,7 @@ func (d *delivery) answered(reply *replicav1.Reply, err error) {
 		now := time.Now()
 		d.c.commits.observe(now, now.Sub(d.sent))
 	}
-	if err != nil && fault.AsError(err).Reason == fault.ReasonNotReady && d.pause <= maxOpeningPause {
+	if err != nil && kverror.AsError(err).Reason == kverror.ReasonNotReady && d.pause <= maxOpeningPause {
 		time.AfterFunc(d.pause, func() { d.sendTo(d.node, time.Now(), d.deadline, 2*d.pause) })
 		return
 	}
@@ -320,7 +320,7 @@ func (w *replicatedWrite) acknowledged(node uint64) {
 // REQUIRES: w.mu is held.
 func (w *replicatedWrite) failed(node uint64, err error) {
 	w.mu.Fail(node, err)
-	if e := fault.AsError(err); e.Reason != fault.ReasonBelowPromise && e.Code != codes.InvalidArgument && !w.isCopy(node) {
+	if e := kverror.AsError(err); e.Reason != kverror.ReasonBelowPromise && e.Code != codes.InvalidArgument && !w.isCopy(node) {
 		w.mu.unhinted = append(w.mu.unhinted, node)
 	}
 	w.trace.add(kvv1.TraceEvent_KIND_FAILED, w.name(node), "%s", err)
@@ -439,7 +439,7 @@ func (w *replicatedWrite) waitAll() error {
 		w.mu.Unlock()
 		switch {
 		case len(failed) > 0 && err == nil:
-			return fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "%s is down", w.name(failed[0]))
+			return kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "%s is down", w.name(failed[0]))
 		case len(failed) > 0:
 			return err
 		case waiting == 0:
@@ -510,7 +510,7 @@ func (w *replicatedWrite) unknownOutcome(sentence string) error {
 	if mutant.On("unknown-called-failed") {
 		return notEnough(acked, w.need(), w.slots, w.topology, w.c.cfg.Peers.Alive)
 	}
-	e := fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, sentence, acked, w.need())
+	e := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, sentence, acked, w.need())
 	if w.mu.LastErr != nil {
 		e.Message += fmt.Sprintf(" (last failure: %s)", w.mu.LastErr)
 	}

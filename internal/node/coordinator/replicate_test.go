@@ -7,7 +7,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // A write that has succeeded once remains so: later replies change nothing.
@@ -26,7 +26,7 @@ func TestSuccessIsFinal(t *testing.T) {
 	if settled, err := w.judge(); !settled || err != nil {
 		t.Fatal("two acknowledgements were not enough")
 	}
-	w.mu.Fail(3, fault.Errorf(codes.FailedPrecondition, fault.ReasonBelowPromise, "promised"))
+	w.mu.Fail(3, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonBelowPromise, "promised"))
 	if err := w.wait(); err != nil {
 		t.Error(err)
 	}

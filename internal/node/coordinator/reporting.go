@@ -8,7 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Copies for reports get every write, and count in no quorum. No write is acknowledged while a copy lacks
@@ -29,7 +29,7 @@ func (w *replicatedWrite) checkCopies() error {
 	if len(down) == 0 {
 		return nil
 	}
-	return fault.Errorf(codes.Unavailable, fault.ReasonNotEnoughReplicas,
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas,
 		"writes to namespace %s wait for its copies on reporting nodes, and %s is down: start it, or let writes continue without it with kvctl namespace set %s --reporting degrade",
 		w.namespace.Name, strings.Join(down, ", "), w.namespace.Name).
 		With("down", strings.Join(down, ",")).With("reporting", true)
@@ -102,7 +102,7 @@ const (
 func (w *replicatedWrite) withoutCopies(lacking []uint64, sentence string) error {
 	names := topology.Convert(lacking, w.name)
 	acked := w.mu.AckedSlots()
-	return fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, sentence, acked, w.need(), strings.Join(names, ", ")).
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, sentence, acked, w.need(), strings.Join(names, ", ")).
 		With("acknowledged", acked).With("needed", w.need()).With("n", w.goals[0].N).With("reporting", strings.Join(names, ","))
 }
 

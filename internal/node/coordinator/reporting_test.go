@@ -12,7 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -116,7 +116,7 @@ func TestBlockedWritesSayWhy(t *testing.T) {
 	runReporting(t, topology.ReportingBlock, topology.InSync, func(t *testing.T, c *cluster) {
 		c.set(down, reportingTo)
 		_, err := c.nodes[0].put("k", "v", "1")
-		if e := fault.AsError(err); e.Reason != fault.ReasonNotEnoughReplicas || !strings.Contains(e.Message, "r1 is down") || !strings.Contains(e.Message, "--reporting degrade") {
+		if e := kverror.AsError(err); e.Reason != kverror.ReasonNotEnoughReplicas || !strings.Contains(e.Message, "r1 is down") || !strings.Contains(e.Message, "--reporting degrade") {
 			t.Errorf("error %v", err)
 		}
 		time.Sleep(time.Second)
@@ -127,7 +127,7 @@ func TestBlockedWritesSayWhy(t *testing.T) {
 		}
 		c.set(hanging, reportingTo)
 		_, err = c.nodes[0].put("k", "v", "1")
-		if e := fault.AsError(err); e.Reason != fault.ReasonOutcomeUnknown || !strings.Contains(e.Message, "the copy for reports on r1 failed") {
+		if e := kverror.AsError(err); e.Reason != kverror.ReasonOutcomeUnknown || !strings.Contains(e.Message, "the copy for reports on r1 failed") {
 			t.Errorf("error %v", err)
 		}
 		c.set(open, reportingTo)
@@ -191,7 +191,7 @@ func TestWritesFailWhereNobodyEvicts(t *testing.T) {
 	runReporting(t, topology.ReportingDegrade, topology.InSync, func(t *testing.T, c *cluster) {
 		c.set(hanging, reportingTo)
 		_, err := c.nodes[0].put("k", "v", "")
-		if e := fault.AsError(err); e.Reason != fault.ReasonOutcomeUnknown || !strings.Contains(e.Message, "the copy for reports on r1 did not in time") {
+		if e := kverror.AsError(err); e.Reason != kverror.ReasonOutcomeUnknown || !strings.Contains(e.Message, "the copy for reports on r1 did not in time") {
 			t.Errorf("error %v", err)
 		}
 	})
@@ -216,13 +216,13 @@ func TestReportingReplicasDoNotVote(t *testing.T) {
 	runReporting(t, topology.ReportingBlock, topology.InSync, func(t *testing.T, c *cluster) {
 		c.nodes[0].mustPut("k", "v", "")
 		c.set(down, 2, 3)
-		if _, err := c.nodes[0].put("k", "w", "2"); fault.AsError(err).Reason != fault.ReasonNotEnoughReplicas {
+		if _, err := c.nodes[0].put("k", "w", "2"); kverror.AsError(err).Reason != kverror.ReasonNotEnoughReplicas {
 			t.Errorf("one data node and a reporting node take a write: %v", err)
 		}
-		if r, err := c.nodes[0].coord.Get(context.Background(), &kvv1.GetRequest{Key: []byte("k"), ReadQuorum: "2"}); fault.AsError(err).Reason != fault.ReasonNotEnoughReplicas {
+		if r, err := c.nodes[0].coord.Get(context.Background(), &kvv1.GetRequest{Key: []byte("k"), ReadQuorum: "2"}); kverror.AsError(err).Reason != kverror.ReasonNotEnoughReplicas {
 			t.Errorf("they answer a read: %v, %v", r, err)
 		}
-		if r, err := c.nodes[0].coord.Get(context.Background(), &kvv1.GetRequest{Key: []byte("k"), Replica: "r1"}); fault.AsError(err).Reason != fault.ReasonNotOwner {
+		if r, err := c.nodes[0].coord.Get(context.Background(), &kvv1.GetRequest{Key: []byte("k"), Replica: "r1"}); kverror.AsError(err).Reason != kverror.ReasonNotOwner {
 			t.Errorf("the reporting node's own copy: %v, %v", r, err)
 		}
 	})

@@ -9,7 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // maxEpochRetries bounds how often one request follows a changing topology.
@@ -69,7 +69,7 @@ func (a admission) count(err error) {
 func (c *Coordinator) arrive(r *run, op operation, m message) error {
 	if have := c.cfg.Fence.Topology().Epoch; m.GetEpoch() > have {
 		if err := r.refresh(m.GetEpoch(), 0); err != nil {
-			return fault.Errorf(codes.Unavailable, fault.ReasonEpochAhead, "this node has epoch %s and cannot fetch the client's epoch %s: %s",
+			return kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this node has epoch %s and cannot fetch the client's epoch %s: %s",
 				topology.EpochString(have), topology.EpochString(m.GetEpoch()), err)
 		}
 	}
@@ -96,7 +96,7 @@ func (c *Coordinator) checkClient(ts hlc.Timestamp, field, why string) error {
 	if own := c.cfg.Clock.MayCoordinate(); own != nil {
 		return own
 	}
-	e := fault.AsError(err).With("field", field)
+	e := kverror.AsError(err).With("field", field)
 	e.Code, e.Message = codes.InvalidArgument, why+": "+e.Message
 	return e
 }
@@ -105,7 +105,7 @@ func (c *Coordinator) checkClient(ts hlc.Timestamp, field, why string) error {
 func (c *Coordinator) namespace(name string) (*topology.Topology, *topology.Namespace, error) {
 	t := c.cfg.Fence.Topology()
 	if !t.Formed() {
-		return nil, nil, fault.Errorf(codes.Unavailable, fault.ReasonNotReady,
+		return nil, nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady,
 			"the ring has not formed yet: %d of %d founding nodes have registered", t.DataNodes(), t.FoundingNodes)
 	}
 	if name == "" {
@@ -113,7 +113,7 @@ func (c *Coordinator) namespace(name string) (*topology.Topology, *topology.Name
 	}
 	ns := t.Namespace(name)
 	if ns == nil {
-		return nil, nil, fault.AsError(topology.ErrNamespaceNotFound(name))
+		return nil, nil, kverror.AsError(topology.ErrNamespaceNotFound(name))
 	}
 	return t, ns, nil
 }
@@ -122,7 +122,7 @@ func (c *Coordinator) namespace(name string) (*topology.Topology, *topology.Name
 // created the namespace a moment ago.
 func (c *Coordinator) namespaceRetry(r *run, name string) (*topology.Topology, *topology.Namespace, error) {
 	t, ns, err := c.namespace(name)
-	if err == nil || fault.AsError(err).Code != codes.NotFound {
+	if err == nil || kverror.AsError(err).Code != codes.NotFound {
 		return t, ns, err
 	}
 	if r.within(200*time.Millisecond, func() error { return r.refresh(c.cfg.Fence.Topology().Epoch+1, 0) }) != nil {
@@ -138,7 +138,7 @@ func quorumOf(field, q string, ns *topology.Namespace) (quorum.Spec, error) {
 		err = spec.Check(ns.N)
 	}
 	if err != nil {
-		return quorum.Spec{}, fault.Errorf(codes.InvalidArgument, "BAD_QUORUM", "%s", err).
+		return quorum.Spec{}, kverror.Errorf(codes.InvalidArgument, "BAD_QUORUM", "%s", err).
 			With("field", field).With("value", q).With("n", ns.N).With("namespace", ns.Name)
 	}
 	return spec, nil
@@ -152,7 +152,7 @@ func checkKey(key []byte) error {
 }
 
 func badRequest(field string, size, limit int, format string, args ...any) error {
-	return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, format, args...).
+	return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, format, args...).
 		With("field", field).With("size", size).With("limit", limit)
 }
 
@@ -169,5 +169,5 @@ func reasonOf(err error) string {
 	if err == nil {
 		return ""
 	}
-	return fault.AsError(err).Reason
+	return kverror.AsError(err).Reason
 }

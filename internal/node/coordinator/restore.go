@@ -13,7 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -56,13 +56,13 @@ func (c *Coordinator) restored(t *topology.Topology, ns *topology.Namespace, rec
 			err = badRequest("value", size, limit, "value has %d bytes: the limit is %d; %s", size, limit, topology.RaiseValues(size))
 		}
 		if err == nil && rec.Version.IsZero() {
-			err = fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the record has no version")
+			err = kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the record has no version")
 		}
 		if err == nil {
 			err = c.cfg.Clock.CheckAhead(rec.Version.Time)
 		}
 		if err != nil {
-			return nil, fault.AsError(err).With("record", i)
+			return nil, kverror.AsError(err).With("record", i)
 		}
 		if ns.Conditional {
 			// Requests from before the backup could have been carried out then. In the versions that clients of such a

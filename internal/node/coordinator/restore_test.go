@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -49,7 +49,7 @@ func TestConditionOnARestoredVersion(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err = c.nodes[0].putIf("k", "new", ifAbsent)
-		e := wantError(t, err, codes.FailedPrecondition, fault.ReasonConditionFailed)
+		e := wantError(t, err, codes.FailedPrecondition, kverror.ReasonConditionFailed)
 		v := &kvv1.Version{Timestamp: e.Present.GetTimestamp(), Incarnation: e.Present.GetIncarnation()}
 		if _, err = c.nodes[0].putIf("k", "new", ifVersion(v)); err != nil {
 			t.Error(err)

@@ -18,7 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -149,11 +149,11 @@ func (r *keyRounds) expire() {
 func (c *keyChange) fail(err error) {
 	switch {
 	case c.Sent && c.Verb == caspaxos.Settle && c.Step == caspaxos.Alone: // for a read, whose client wants to write nothing
-		err = fault.Errorf(codes.Unavailable, fault.ReasonReadFailed, "the replicas differ, and too few of them accepted the same record: %s", fault.AsError(err).Message)
+		err = kverror.Errorf(codes.Unavailable, kverror.ReasonReadFailed, "the replicas differ, and too few of them accepted the same record: %s", kverror.AsError(err).Message)
 	case c.Sent:
-		e := fault.Errorf(codes.Unavailable, fault.ReasonOutcomeUnknown, "write outcome unknown: a majority has not confirmed it in time; the write may or may not have taken effect")
+		e := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown: a majority has not confirmed it in time; the write may or may not have taken effect")
 		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
-			e.Message += " (last failure: " + fault.AsError(err).Message + ")"
+			e.Message += " (last failure: " + kverror.AsError(err).Message + ")"
 		}
 		err = e
 	}
@@ -164,17 +164,17 @@ func (c *keyChange) fail(err error) {
 const maxRefused = 64
 
 func errContended(refused int) error {
-	return fault.Errorf(codes.Aborted, fault.ReasonContended, "other writes of the key were ahead in %d rounds: nothing was written, try again", refused).RetryIn(20 * time.Millisecond)
+	return kverror.Errorf(codes.Aborted, kverror.ReasonContended, "other writes of the key were ahead in %d rounds: nothing was written, try again", refused).RetryIn(20 * time.Millisecond)
 }
 
 // recover decides what to do after a round without a result: another one follows, unless the changes are answered.
 func (r *keyRounds) recover(err error) {
 	c := r.c
-	e := fault.AsError(err)
+	e := kverror.AsError(err)
 	switch {
-	case fault.NewerEpoch(err) > 0:
-		err = fault.Errorf(codes.Unavailable, fault.ReasonEpochAhead, "this node cannot fetch epoch %s: %s", topology.EpochString(fault.NewerEpoch(err)), err)
-	case e.Reason == fault.ReasonBelowPromise:
+	case kverror.NewerEpoch(err) > 0:
+		err = kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this node cannot fetch epoch %s: %s", topology.EpochString(kverror.NewerEpoch(err)), err)
+	case e.Reason == kverror.ReasonBelowPromise:
 		c.rounds.refusals.WithLabelValues("promise").Inc()
 		r.refused++
 		r.rivals = expectRivals
@@ -192,7 +192,7 @@ func (r *keyRounds) recover(err error) {
 		}
 		r.pause(min(r.refused/3, retryShift))
 		return
-	case e.Reason == fault.ReasonOutcomeUnknown:
+	case e.Reason == kverror.ReasonOutcomeUnknown:
 		// The next round finds out.
 		r.failed++
 		if r.failed < 4 {
@@ -200,8 +200,8 @@ func (r *keyRounds) recover(err error) {
 			return
 		}
 	}
-	if e.Reason == fault.ReasonReadFailed { // in the terms of a write: none was begun
-		err = fault.Errorf(codes.Unavailable, fault.ReasonNotEnoughReplicas, "%s: nothing was written", e.Message)
+	if e.Reason == kverror.ReasonReadFailed { // in the terms of a write: none was begun
+		err = kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "%s: nothing was written", e.Message)
 	}
 	r.failIf(func(*keyChange) bool { return true }, err)
 }
@@ -285,7 +285,7 @@ func (r *keyRounds) newRound() (*keyRound, error) {
 		return nil, err
 	}
 	if ns.ID != r.at.namespace {
-		return nil, fault.AsError(topology.ErrNamespaceNotFound(r.namespace)) // it was dropped, and is another one now
+		return nil, kverror.AsError(topology.ErrNamespaceNotFound(r.namespace)) // it was dropped, and is another one now
 	}
 	o := &keyRound{keyRounds: r, asked: make([]caspaxos.Change, len(r.changes)), versions: make([]record.Version, len(r.changes))}
 	var tr *trace
@@ -421,7 +421,7 @@ func (o *keyRound) decided() decision {
 
 // tooLow is the error of a round whose ballot is not above a timestamp.
 func tooLow(than hlc.Timestamp) error {
-	e := fault.Errorf(codes.Aborted, fault.ReasonBelowPromise, "the ballot has to be above %s", than)
+	e := kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "the ballot has to be above %s", than)
 	e.Promise = uint64(than)
 	return e
 }

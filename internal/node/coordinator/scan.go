@@ -17,7 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -127,7 +127,7 @@ func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namesp
 	if len(r.GetResumeToken()) > 0 {
 		last, returned, err := decodeResume(r.GetResumeToken())
 		if err != nil {
-			return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "%s", err).With("field", "resume_token")
+			return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s", err).With("field", "resume_token")
 		}
 		s.returned = returned
 		if next := append(last, 0); bytes.Compare(next, s.start) > 0 {
@@ -292,7 +292,7 @@ func (s *scan) ask(t *topology.Topology, ns *topology.Namespace, parts []*part) 
 		return readFailed(0, len(parts), ns.N, err)
 	}
 	for _, p := range parts {
-		if epoch := fault.NewerEpoch(p.err); epoch > 0 {
+		if epoch := kverror.NewerEpoch(p.err); epoch > 0 {
 			return &staleError{p.err, epoch, p.node}
 		}
 	}

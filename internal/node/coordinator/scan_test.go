@@ -13,7 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -180,7 +180,7 @@ func TestScanWithDeadReplicas(t *testing.T) {
 		}
 		c.set(down, 2, 3)
 		_, err := c.nodes[0].coord.Scan(context.Background(), &kvv1.ScanRequest{})
-		wantError(t, err, codes.Unavailable, fault.ReasonNotEnoughReplicas)
+		wantError(t, err, codes.Unavailable, kverror.ReasonNotEnoughReplicas)
 		resp, err := c.nodes[0].coord.Scan(context.Background(), &kvv1.ScanRequest{ReadQuorum: "one"})
 		if err != nil || len(resp.GetRecords()) != 100 {
 			t.Errorf("at R=one: %d records, %v", len(resp.GetRecords()), err)

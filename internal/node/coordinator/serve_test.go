@@ -10,7 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -31,8 +31,8 @@ func TestRequestsDoNotBlock(t *testing.T) {
 		if took := time.Since(began); took > 0 {
 			t.Errorf("they blocked for %s", took)
 		}
-		wantError(t, <-gets, codes.Unavailable, fault.ReasonReadFailed)
-		wantError(t, <-puts, codes.Unavailable, fault.ReasonOutcomeUnknown)
+		wantError(t, <-gets, codes.Unavailable, kverror.ReasonReadFailed)
+		wantError(t, <-puts, codes.Unavailable, kverror.ReasonOutcomeUnknown)
 		if took := time.Since(began); took != time.Second {
 			t.Errorf("given up after %s, want 1s", took)
 		}
@@ -63,7 +63,7 @@ func TestLostBeforeItWasAsked(t *testing.T) {
 		c.set(dying, 3)
 		began := time.Now()
 		_, err := n.put("k", "w", "all")
-		wantError(t, err, codes.Unavailable, fault.ReasonOutcomeUnknown)
+		wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown)
 		if took := time.Since(began); took > 100*time.Millisecond {
 			t.Errorf("answered after %s", took)
 		}
@@ -119,7 +119,7 @@ func TestNoVersionAfterStartBy(t *testing.T) {
 				t.Fatal(err)
 			}
 			c.createNamespace(ns) // its client knows of it, and this node does not
-			wantError(t, write(time.Now().Add(400*time.Millisecond)), codes.Unavailable, fault.ReasonTooLate)
+			wantError(t, write(time.Now().Add(400*time.Millisecond)), codes.Unavailable, kverror.ReasonTooLate)
 			n.wantValue("k", "v")
 		}
 	})

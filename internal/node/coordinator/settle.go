@@ -14,7 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // readDecided returns the record of a key that a majority of its slots holds, with the poll that found it. If a write
@@ -75,7 +75,7 @@ func (c *Coordinator) readAgreed(r *run, namespace string, key []byte, now hlc.T
 	d := decision{record: f.Record, whole: f.Whole, holders: f.Holders, forgotten: f.Forgotten}
 	if !f.Whole {
 		if d.record, err = p.fetch(f); err != nil {
-			if fault.AsError(err).Reason == fault.ReasonBelowPromise {
+			if kverror.AsError(err).Reason == kverror.ReasonBelowPromise {
 				return p, decision{}, nil // there is a newer record by now
 			}
 			return nil, decision{}, err
@@ -140,7 +140,7 @@ func (c *Coordinator) settleOn(ctx context.Context, namespace uint32, key []byte
 	t := c.cfg.Fence.Topology()
 	ns := t.NamespaceByID(namespace)
 	if ns == nil {
-		return fault.Errorf(codes.NotFound, "NAMESPACE_NOT_FOUND", "the namespace was dropped")
+		return kverror.Errorf(codes.NotFound, "NAMESPACE_NOT_FOUND", "the namespace was dropped")
 	}
 	r := c.ownGoroutine(ctx)
 	p, err := c.newKeyPoll(r, t, ns, key, record.Version{}, hlc.At(c.cfg.Clock.Now()), nil)

@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // window is how long a latency counts. Percentiles are over the last one to two windows.
@@ -209,5 +209,5 @@ func (m *metrics) observe(op operation, took time.Duration, err error) {
 		m.succeeded[op].Observe(took.Seconds())
 		return
 	}
-	m.requests.WithLabelValues(op.String(), fault.AsError(err).Code.String()).Observe(took.Seconds())
+	m.requests.WithLabelValues(op.String(), kverror.AsError(err).Code.String()).Observe(took.Seconds())
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -109,7 +109,7 @@ func (tr *trace) failed(err error) error {
 	if tr == nil {
 		return err
 	}
-	e := *fault.AsError(err)
+	e := *kverror.AsError(err)
 	tr.add(kvv1.TraceEvent_KIND_ANSWERED, "", "error: %s", e.Message)
 	e.TraceID = tr.id
 	return &e

@@ -6,7 +6,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -64,11 +64,11 @@ func (v *vnodeWrite) finish() error {
 			v.c.metrics.overtaken.Inc()
 			err = v.renew(by, only)
 			continue
-		case reasonOf(err) == fault.ReasonBelowPromise && tries < maxPromiseRetries && v.run.over() == nil:
+		case reasonOf(err) == kverror.ReasonBelowPromise && tries < maxPromiseRetries && v.run.over() == nil:
 			// The refused versions are never acknowledged, however many replicas have accepted them.
 			tries++
 			v.c.metrics.belowPromise.Inc()
-			err = v.renew(hlc.Timestamp(fault.AsError(err).Promise), nil)
+			err = v.renew(hlc.Timestamp(kverror.AsError(err).Promise), nil)
 			continue
 		}
 		break
@@ -77,11 +77,11 @@ func (v *vnodeWrite) finish() error {
 		return nil
 	}
 	for _, w := range v.attempts { // the last attempt may have done nothing, but an earlier one something
-		if reasonOf(err) != fault.ReasonOutcomeUnknown {
+		if reasonOf(err) != kverror.ReasonOutcomeUnknown {
 			err = w.orUnknown(err)
 		}
 	}
-	if reasonOf(err) == fault.ReasonOutcomeUnknown {
+	if reasonOf(err) == kverror.ReasonOutcomeUnknown {
 		v.c.metrics.unknown.Inc()
 	}
 	return err

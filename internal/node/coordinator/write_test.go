@@ -14,7 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -69,7 +69,7 @@ func TestTooFewLiveReplicas(t *testing.T) {
 		c.set(down, 2, 3)
 		start := time.Now()
 		_, err := c.nodes[0].put("k", "v", "")
-		e := wantError(t, err, codes.Unavailable, fault.ReasonNotEnoughReplicas)
+		e := wantError(t, err, codes.Unavailable, kverror.ReasonNotEnoughReplicas)
 		if !e.NothingDone() || e.Details["live"] != "1" || e.Details["needed"] != "2" || e.Details["down"] != "n2,n3" || !strings.Contains(e.Message, "1 of 3") {
 			t.Errorf("error %+v", e)
 		}
@@ -82,7 +82,7 @@ func TestTooFewLiveReplicas(t *testing.T) {
 		// W=1 still works.
 		c.nodes[0].mustPut("k", "v", "one")
 		_, err = c.nodes[0].get("k", nil)
-		wantError(t, err, codes.Unavailable, fault.ReasonNotEnoughReplicas)
+		wantError(t, err, codes.Unavailable, kverror.ReasonNotEnoughReplicas)
 	})
 }
 
@@ -94,7 +94,7 @@ func TestTooLittleRoom(t *testing.T) {
 		c.set(down, 2)
 		c.sayFull(map[uint64]bool{3: true})
 		_, err := c.nodes[0].put("k", "v", "")
-		e := wantError(t, err, codes.ResourceExhausted, fault.ReasonDiskFull)
+		e := wantError(t, err, codes.ResourceExhausted, kverror.ReasonDiskFull)
 		if !e.NothingDone() || e.Details["live"] != "1" || e.Details["needed"] != "2" || e.Details["full"] != "n3" {
 			t.Errorf("error %+v", e)
 		}
@@ -116,7 +116,7 @@ func TestOutcomeUnknown(t *testing.T) {
 				ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 				defer cancel()
 				_, err := c.nodes[0].coord.Put(ctx, &kvv1.PutRequest{Key: []byte("k"), Value: []byte("v")})
-				e := wantError(t, err, codes.Unavailable, fault.ReasonOutcomeUnknown)
+				e := wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown)
 				if e.NothingDone() || e.Details["acknowledged"] > "1" || e.Details["needed"] != "2" {
 					t.Errorf("error %+v", e)
 				}
@@ -132,7 +132,7 @@ func TestRefusedByAll(t *testing.T) {
 			n.fill(true)
 		}
 		_, err := c.nodes[0].put("k", "v", "")
-		if e := wantError(t, err, codes.ResourceExhausted, fault.ReasonDiskFull); e.RetryAfter <= 0 {
+		if e := wantError(t, err, codes.ResourceExhausted, kverror.ReasonDiskFull); e.RetryAfter <= 0 {
 			t.Errorf("error %+v", e)
 		}
 	})
@@ -237,7 +237,7 @@ func TestWriteDuringAMove(t *testing.T) {
 				}
 				receipt, err := c.nodes[1].put("k", "v", "")
 				if !tc.ok {
-					wantError(t, err, codes.Unavailable, fault.ReasonNotEnoughReplicas)
+					wantError(t, err, codes.Unavailable, kverror.ReasonNotEnoughReplicas)
 					return
 				}
 				if err != nil {
@@ -269,7 +269,7 @@ func TestWriteWaitsForANewcomer(t *testing.T) {
 		}
 		c.nodes[3].closed.Store(true)
 		_, err := c.nodes[1].put("k", "w", "")
-		wantError(t, err, codes.Unavailable, fault.ReasonOutcomeUnknown)
+		wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown)
 	})
 }
 
@@ -367,7 +367,7 @@ func TestBatchResultsArePerKey(t *testing.T) {
 			}
 			if r.GetError() == nil {
 				good++
-			} else if bad++; r.GetError().GetReason() != fault.ReasonNotEnoughReplicas {
+			} else if bad++; r.GetError().GetReason() != kverror.ReasonNotEnoughReplicas {
 				t.Errorf("operation %d: %v", i, r)
 			}
 		}
@@ -404,9 +404,9 @@ func TestBadInput(t *testing.T) {
 			detail string
 			value  string
 		}{
-			{"empty key", put(&kvv1.PutRequest{}), codes.InvalidArgument, fault.ReasonBadRequest, "limit", "4096"},
-			{"long key", put(&kvv1.PutRequest{Key: long}), codes.InvalidArgument, fault.ReasonBadRequest, "size", "4097"},
-			{"large value", put(&kvv1.PutRequest{Key: k, Value: big}), codes.InvalidArgument, fault.ReasonBadRequest, "limit", "1048576"},
+			{"empty key", put(&kvv1.PutRequest{}), codes.InvalidArgument, kverror.ReasonBadRequest, "limit", "4096"},
+			{"long key", put(&kvv1.PutRequest{Key: long}), codes.InvalidArgument, kverror.ReasonBadRequest, "size", "4097"},
+			{"large value", put(&kvv1.PutRequest{Key: k, Value: big}), codes.InvalidArgument, kverror.ReasonBadRequest, "limit", "1048576"},
 			{"W 0%", put(&kvv1.PutRequest{Key: k, WriteQuorum: "0%"}), codes.InvalidArgument, "BAD_QUORUM", "value", "0%"},
 			{"W 101%", put(&kvv1.PutRequest{Key: k, WriteQuorum: "101%"}), codes.InvalidArgument, "BAD_QUORUM", "field", "write_quorum"},
 			{"W -1", put(&kvv1.PutRequest{Key: k, WriteQuorum: "-1"}), codes.InvalidArgument, "BAD_QUORUM", "value", "-1"},
@@ -414,17 +414,17 @@ func TestBadInput(t *testing.T) {
 			{"W above N", put(&kvv1.PutRequest{Key: k, WriteQuorum: "4"}), codes.InvalidArgument, "BAD_QUORUM", "n", "3"},
 			{"R above N", get(&kvv1.GetRequest{Key: k, ReadQuorum: "4"}), codes.InvalidArgument, "BAD_QUORUM", "field", "read_quorum"},
 			{"unknown namespace", put(&kvv1.PutRequest{Key: k, Namespace: "nope"}), codes.NotFound, "NAMESPACE_NOT_FOUND", "namespace", "nope"},
-			{"endless TTL", put(&kvv1.PutRequest{Key: k, TtlMs: 1 << 60}), codes.InvalidArgument, fault.ReasonBadRequest, "field", "ttl_ms"},
-			{"TTL of never less 1 ms", put(&kvv1.PutRequest{Key: k, TtlMs: rpc.NeverExpires - 1}), codes.InvalidArgument, fault.ReasonBadRequest, "field", "ttl_ms"},
-			{"token from the future", put(&kvv1.PutRequest{Key: k, Token: uint64(time.Now().Add(time.Hour).UnixMilli()) << 16}), codes.InvalidArgument, fault.ReasonClockSkew, "field", "token"},
-			{"epoch from the future", put(&kvv1.PutRequest{Key: k, Epoch: 999}), codes.Unavailable, fault.ReasonEpochAhead, "", ""},
+			{"endless TTL", put(&kvv1.PutRequest{Key: k, TtlMs: 1 << 60}), codes.InvalidArgument, kverror.ReasonBadRequest, "field", "ttl_ms"},
+			{"TTL of never less 1 ms", put(&kvv1.PutRequest{Key: k, TtlMs: rpc.NeverExpires - 1}), codes.InvalidArgument, kverror.ReasonBadRequest, "field", "ttl_ms"},
+			{"token from the future", put(&kvv1.PutRequest{Key: k, Token: uint64(time.Now().Add(time.Hour).UnixMilli()) << 16}), codes.InvalidArgument, kverror.ReasonClockSkew, "field", "token"},
+			{"epoch from the future", put(&kvv1.PutRequest{Key: k, Epoch: 999}), codes.Unavailable, kverror.ReasonEpochAhead, "", ""},
 			{"unknown node", get(&kvv1.GetRequest{Key: k, Replica: "n9"}), codes.NotFound, "NODE_NOT_FOUND", "node", "n9"},
-			{"empty batch", batch(), codes.InvalidArgument, fault.ReasonBadRequest, "limit", "10000"},
+			{"empty batch", batch(), codes.InvalidArgument, kverror.ReasonBadRequest, "limit", "10000"},
 			{"duplicate key", batch(&kvv1.BatchOperation{Key: k}, &kvv1.BatchOperation{Key: k, Delete: true}), codes.InvalidArgument, "DUPLICATE_KEY", "operation", "1"},
-			{"empty key in a batch", batch(&kvv1.BatchOperation{Key: k}, &kvv1.BatchOperation{}), codes.InvalidArgument, fault.ReasonBadRequest, "operation", "1"},
-			{"large batch", batch(many...), codes.InvalidArgument, fault.ReasonBadRequest, "limit", "8388608"},
-			{"long prefix", scan(&kvv1.ScanRequest{Prefix: long}), codes.InvalidArgument, fault.ReasonBadRequest, "field", "prefix"},
-			{"strange resume token", scan(&kvv1.ScanRequest{ResumeToken: []byte("junk")}), codes.InvalidArgument, fault.ReasonBadRequest, "field", "resume_token"},
+			{"empty key in a batch", batch(&kvv1.BatchOperation{Key: k}, &kvv1.BatchOperation{}), codes.InvalidArgument, kverror.ReasonBadRequest, "operation", "1"},
+			{"large batch", batch(many...), codes.InvalidArgument, kverror.ReasonBadRequest, "limit", "8388608"},
+			{"long prefix", scan(&kvv1.ScanRequest{Prefix: long}), codes.InvalidArgument, kverror.ReasonBadRequest, "field", "prefix"},
+			{"strange resume token", scan(&kvv1.ScanRequest{ResumeToken: []byte("junk")}), codes.InvalidArgument, kverror.ReasonBadRequest, "field", "resume_token"},
 		} {
 			e := wantError(t, tc.err, tc.code, tc.reason)
 			if tc.detail != "" && e.Details[tc.detail] != tc.value {
@@ -497,14 +497,14 @@ func TestClockSkewStopsCoordination(t *testing.T) {
 		}
 		n.clock.Observe(4, -10*time.Minute)
 		_, err := n.put("k", "ahead", "")
-		if e := wantError(t, err, codes.Unavailable, fault.ReasonClockSkew); !e.NothingDone() || e.Details["offset_ms"] != "600000" {
+		if e := wantError(t, err, codes.Unavailable, kverror.ReasonClockSkew); !e.NothingDone() || e.Details["offset_ms"] != "600000" {
 			t.Errorf("error %+v", e)
 		}
 		// It would treat live values as expired. Its own copy can still be read.
 		_, err = n.get("k", nil)
-		wantError(t, err, codes.Unavailable, fault.ReasonClockSkew)
+		wantError(t, err, codes.Unavailable, kverror.ReasonClockSkew)
 		_, err = n.coord.Scan(context.Background(), &kvv1.ScanRequest{})
-		wantError(t, err, codes.Unavailable, fault.ReasonClockSkew)
+		wantError(t, err, codes.Unavailable, kverror.ReasonClockSkew)
 		if _, err := n.get("k", func(r *kvv1.GetRequest) { r.Replica = "n1" }); err != nil {
 			t.Error(err)
 		}
@@ -513,7 +513,7 @@ func TestClockSkewStopsCoordination(t *testing.T) {
 		n.clock.Observe(3, 0)
 		n.clock.Observe(4, 0)
 		_, err = n.put("k", "ahead", "")
-		wantError(t, err, codes.Unavailable, fault.ReasonOutcomeUnknown) // its own replica took it
+		wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown) // its own replica took it
 		if got := c.nodes[1].own("k"); string(got.Payload) != "v" {
 			t.Errorf("a write 10 minutes ahead reached another replica: %+v", got)
 		}
@@ -524,7 +524,7 @@ func TestClockSkewStopsCoordination(t *testing.T) {
 		}
 		c.token = 0
 		_, err = n.put("k", "back", "")
-		wantError(t, err, codes.Unavailable, fault.ReasonClockSkew)
+		wantError(t, err, codes.Unavailable, kverror.ReasonClockSkew)
 		time.Sleep(10 * time.Minute)
 		second := n.mustPut("k", "back", "")
 		if second.GetVersion().GetTimestamp() <= first.GetVersion().GetTimestamp() {
@@ -592,7 +592,7 @@ func TestInFlightWritesAreBounded(t *testing.T) {
 		for i := range 400 {
 			_, err := c.nodes[0].coord.Put(context.Background(), &kvv1.PutRequest{Key: fmt.Append(nil, i), Value: make([]byte, 1<<20)})
 			if err != nil {
-				if e := wantError(t, err, codes.ResourceExhausted, fault.ReasonOverloaded); e.RetryAfter <= 0 {
+				if e := wantError(t, err, codes.ResourceExhausted, kverror.ReasonOverloaded); e.RetryAfter <= 0 {
 					t.Fatalf("error %+v", e)
 				}
 				refused++
@@ -647,7 +647,7 @@ func TestAnOlderAttemptIsNotForgotten(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			return fault.FromProto(r.GetResults()[0].GetError())
+			return kverror.FromProto(r.GetResults()[0].GetError())
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -660,7 +660,7 @@ func TestAnOlderAttemptIsNotForgotten(t *testing.T) {
 				if c.nodes[0].own("k") == nil {
 					t.Fatal("the first attempt was to be applied by node 1")
 				}
-				wantError(t, err, codes.Unavailable, fault.ReasonOutcomeUnknown)
+				wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown)
 			})
 		})
 	}
@@ -676,7 +676,7 @@ func TestHalfASlotIsNotNothing(t *testing.T) {
 		c.publish()
 		c.set(refusing, 2)
 		_, err := c.nodes[0].put("k", "v", "")
-		wantError(t, err, codes.Unavailable, fault.ReasonOutcomeUnknown)
+		wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown)
 	})
 }
 
@@ -690,7 +690,7 @@ func TestDefiniteFailureLeavesNoHints(t *testing.T) {
 			n.fill(true)
 		}
 		_, err := c.nodes[3].put("k", "v", "")
-		wantError(t, err, codes.ResourceExhausted, fault.ReasonDiskFull)
+		wantError(t, err, codes.ResourceExhausted, kverror.ReasonDiskFull)
 		time.Sleep(time.Second)
 		if n := hintCount(c.nodes[3]); n != 0 {
 			t.Errorf("%d hints", n)
@@ -698,7 +698,7 @@ func TestDefiniteFailureLeavesNoHints(t *testing.T) {
 		// If one replica stored it, the others get hints.
 		c.nodes[0].fill(false)
 		_, err = c.nodes[3].put("k", "v", "")
-		wantError(t, err, codes.Unavailable, fault.ReasonOutcomeUnknown)
+		wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown)
 		time.Sleep(time.Second)
 		if n := hintCount(c.nodes[3]); n != 2 {
 			t.Errorf("%d hints, want 2", n)

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -26,7 +26,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -47,7 +47,7 @@ type cluster struct {
 	*testing.T
 	began time.Time
 	mu    sync.Mutex
-	state *agreed.State
+	state *clusterstate.State
 	nodes map[uint64]*node
 	down  []uint64
 	// calls counts those for logs.
@@ -243,7 +243,7 @@ func (n *node) Alive(id uint64) bool {
 
 func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func(*replicav1.Reply, error)) error {
 	if !n.Alive(id) {
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "not reachable")
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "not reachable")
 	}
 	n.c.mu.Lock()
 	target := n.c.nodes[id]
@@ -253,7 +253,7 @@ func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func
 	n.c.mu.Unlock()
 	return target.loop.Go(call, deadline, func(r *replicav1.Reply, err error) {
 		if !n.Alive(id) {
-			r, err = nil, fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "the connection broke")
+			r, err = nil, kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "the connection broke")
 		}
 		done(r, err)
 	})
@@ -407,7 +407,7 @@ func (s *stream) passed(t time.Time) bool { return int64(s.watermark().GetTimeMs
 
 func (c *cluster) wantReason(err error, reason string) {
 	c.Helper()
-	if err == nil || fault.AsError(err).Reason != reason {
+	if err == nil || kverror.AsError(err).Reason != reason {
 		c.Fatalf("error is %v, want %s", err, reason)
 	}
 }

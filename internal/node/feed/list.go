@@ -9,7 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -84,8 +84,8 @@ func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topol
 			return replaced
 		}
 		if err != nil { // a long list must not begin again for each node that restarts
-			e := fault.AsError(err)
-			if e.Reason == fault.ReasonBadRequest {
+			e := kverror.AsError(err)
+			if e.Reason == kverror.ReasonBadRequest {
 				return err
 			}
 			if err := w.wait(ctx, nil); err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -253,7 +253,7 @@ func (r *reader) take(ctx context.Context, a reply) {
 
 // catchUp fetches the topology if a node has failed because it has a newer one.
 func (r *reader) catchUp(ctx context.Context, err error, node uint64) {
-	if epoch := fault.NewerEpoch(err); epoch > r.cfg.Fence.Topology().Epoch {
+	if epoch := kverror.NewerEpoch(err); epoch > r.cfg.Fence.Topology().Epoch {
 		ctx, cancel := context.WithTimeout(ctx, step)
 		defer cancel()
 		_ = r.cfg.Refresh(ctx, epoch, node) // the next call fails again
@@ -317,7 +317,7 @@ func (r *reader) stalled() string {
 		return why
 	}
 	if r.failure != nil {
-		return fault.AsError(r.failure).Message
+		return kverror.AsError(r.failure).Message
 	}
 	return ""
 }

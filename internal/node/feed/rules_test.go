@@ -11,7 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -43,9 +43,9 @@ func TestClosedTimeIsRefused(t *testing.T) {
 		s := c.watch(&kvv1.WatchRequest{})
 		time.Sleep(settle)
 		s.stop()
-		c.wantReason(c.send(1, firstHand, "k", value("1", settle)), fault.ReasonBelowPromise)
+		c.wantReason(c.send(1, firstHand, "k", value("1", settle)), kverror.ReasonBelowPromise)
 		c.crash(1)
-		c.wantReason(c.send(1, firstHand, "k", value("1", settle)), fault.ReasonBelowPromise)
+		c.wantReason(c.send(1, firstHand, "k", value("1", settle)), kverror.ReasonBelowPromise)
 		c.must(c.send(1, firstHand, "k", value("1", time.Second)))
 	})
 }
@@ -221,7 +221,7 @@ func TestNewcomersGetLogs(t *testing.T) {
 						c.cut(uint64(slot + 1))
 					}
 					c.replace(slot, uint64(slot+4))
-					c.wantReason(c.send(uint64(slot+4), firstHand, "k", closed), fault.ReasonBelowPromise)
+					c.wantReason(c.send(uint64(slot+4), firstHand, "k", closed), kverror.ReasonBelowPromise)
 				}
 				c.cut(1, 2, 3)
 				c.watch(&kvv1.WatchRequest{Token: token, InOrder: true}).want(settle, "a=2 b=1 a=deleted")
@@ -252,7 +252,7 @@ func TestShortLogsAreListed(t *testing.T) {
 		token := s.stop()
 		c.put("a", "", "c", "1")
 		time.Sleep(2 * time.Minute)
-		c.watch(&kvv1.WatchRequest{Token: token, NoList: true}).fails(fault.ReasonTokenTooOld)
+		c.watch(&kvv1.WatchRequest{Token: token, NoList: true}).fails(kverror.ReasonTokenTooOld)
 		s = c.watch(&kvv1.WatchRequest{Token: token})
 		s.want(time.Second, "[ b=1 c=1 ]")
 		c.put("d", "1")

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -113,5 +113,5 @@ func (w *watch) giveUp(stalled string) error {
 	if stalled == "" || time.Since(w.moved) < maxStall {
 		return nil
 	}
-	return fault.Errorf(codes.Unavailable, fault.ReasonNotEnoughReplicas, "the watermark does not advance: %s", stalled)
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "the watermark does not advance: %s", stalled)
 }

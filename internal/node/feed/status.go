@@ -13,7 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -28,7 +28,7 @@ func (s *Service) enter(ctx context.Context, w *watch) (leave func(), _ error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.mu.watches) >= maxWatches {
-		return nil, fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "this node serves %d watches, the most that it accepts: watch a prefix instead of many keys, or add nodes", maxWatches)
+		return nil, kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "this node serves %d watches, the most that it accepts: watch a prefix instead of many keys, or add nodes", maxWatches)
 	}
 	s.mu.watches[w] = struct{}{}
 	return func() {

@@ -12,7 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -64,7 +64,7 @@ func (t token) encode() []byte {
 }
 
 func decodeToken(b []byte) (token, error) {
-	bad := fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the token is damaged, or is no token of a watch: begin again without it").With("field", "token")
+	bad := kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the token is damaged, or is no token of a watch: begin again without it").With("field", "token")
 	end := len(b) - 4
 	if end < 17 || b[0] != tokenFormat || crc32.ChecksumIEEE(b[:end]) != binary.BigEndian.Uint32(b[end:]) {
 		return token{}, bad

@@ -15,7 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -81,7 +81,7 @@ func (s *Service) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[
 			if _, _, err := w.lookUp(); err != nil {
 				return err
 			}
-			return fault.Errorf(codes.FailedPrecondition, fault.ReasonTokenTooOld,
+			return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonTokenTooOld,
 				"namespace %s has been replaced or recovered, or its feed was off meanwhile. Without --no-list, all present records are sent first", w.namespace)
 		case err == errReplaced:
 			err = w.list(ctx, "replaced")
@@ -95,13 +95,13 @@ func (w *watch) tooOld(gap *gapError) error {
 	text := func(t hlc.Timestamp) string {
 		return time.UnixMilli(w.cfg.Clock.ForClients(t.Millis())).UTC().Format("Jan 2 15:04:05 MST")
 	}
-	return fault.Errorf(codes.FailedPrecondition, fault.ReasonTokenTooOld,
+	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonTokenTooOld,
 		"the log reaches back to %s, and the watch needs the changes since %s. Without --no-list, all present records are sent first", text(gap.begins), text(gap.needed)).
 		With("begins_ms", w.cfg.Clock.ForClients(gap.begins.Millis()))
 }
 
 func badField(field, format string, args ...any) error {
-	return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, format, args...).With("field", field)
+	return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, format, args...).With("field", field)
 }
 
 // check checks the request, and notes what it asks for.
@@ -139,7 +139,7 @@ func (w *watch) check(ctx context.Context) error {
 	short, cancel := context.WithTimeout(ctx, step)
 	defer cancel()
 	if err := w.cfg.Refresh(short, r.GetEpoch(), 0); err != nil {
-		return fault.Errorf(codes.Unavailable, fault.ReasonEpochAhead, "this node cannot fetch the client's epoch %s: %s", topology.EpochString(r.GetEpoch()), err)
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this node cannot fetch the client's epoch %s: %s", topology.EpochString(r.GetEpoch()), err)
 	}
 	if _, _, err := w.lookUp(); err != nil {
 		_ = w.cfg.Refresh(short, w.cfg.Fence.Topology().Epoch+1, 0) // begin says what is missing
@@ -159,11 +159,11 @@ func (w *watch) lookUp() (*topology.Topology, *topology.Namespace, error) {
 	t := w.cfg.Fence.Topology()
 	switch ns := t.Namespace(w.namespace); {
 	case !t.Formed():
-		return nil, nil, fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "the ring has not formed yet")
+		return nil, nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the ring has not formed yet")
 	case ns == nil:
-		return nil, nil, fault.AsError(topology.ErrNamespaceNotFound(w.namespace))
+		return nil, nil, kverror.AsError(topology.ErrNamespaceNotFound(w.namespace))
 	case !ns.Feed.On():
-		return nil, nil, fault.AsError(t.ErrFeedOff(w.namespace))
+		return nil, nil, kverror.AsError(t.ErrFeedOff(w.namespace))
 	default:
 		return t, ns, nil
 	}
@@ -200,9 +200,9 @@ func (w *watch) begin(ctx context.Context) error {
 	case err != nil:
 		return err
 	case given.owner != w.owner:
-		return fault.Errorf(codes.InvalidArgument, fault.ReasonTokenForeign, "the token belongs to another cluster, or to other keys: watch the keys that it was made for, or begin again without it")
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonTokenForeign, "the token belongs to another cluster, or to other keys: watch the keys that it was made for, or begin again without it")
 	case given.since > t.Epoch || given.mark > ahead:
-		return fault.Errorf(codes.Unavailable, fault.ReasonEpochAhead, "the token is newer than the topology or the clock of this node")
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "the token is newer than the topology or the clock of this node")
 	}
 	w.token = given
 	return nil

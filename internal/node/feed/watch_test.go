@@ -11,7 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -188,7 +188,7 @@ func TestFeedTurnedOnAndOff(t *testing.T) {
 	off := topology.NamespaceSettings{Feed: new(time.Duration(0))}
 	run(t, off, func(c *cluster) {
 		c.put("a", "1")
-		c.watch(&kvv1.WatchRequest{}).fails(fault.ReasonFeedOff)
+		c.watch(&kvv1.WatchRequest{}).fails(kverror.ReasonFeedOff)
 		if logs := c.nodes[1].store.Logs.All(); len(logs) > 0 {
 			t.Errorf("without a feed there are logs: %v", logs)
 		}
@@ -200,14 +200,14 @@ func TestFeedTurnedOnAndOff(t *testing.T) {
 		s.want(settle, "")
 		c.watch(c.all()).want(time.Second, "[ a=1 b=1 ]")
 		c.update(off)
-		s.fails(fault.ReasonFeedOff)
+		s.fails(kverror.ReasonFeedOff)
 		c.put("a", "")
 		time.Sleep(settle)
 		if logs := c.nodes[1].store.Logs.All(); len(logs) > 0 {
 			t.Errorf("logs are left: %v", logs)
 		}
 		c.update(on)
-		c.watch(&kvv1.WatchRequest{Token: s.stop(), NoList: true}).fails(fault.ReasonTokenTooOld)
+		c.watch(&kvv1.WatchRequest{Token: s.stop(), NoList: true}).fails(kverror.ReasonTokenTooOld)
 		c.watch(&kvv1.WatchRequest{Token: s.stop()}).want(time.Second, "[ b=1 ]")
 	})
 }
@@ -222,9 +222,9 @@ func TestBadRequests(t *testing.T) {
 			{Prefix: []byte("a"), Token: damaged}, {Token: []byte("x")}, {Token: token, FromStart: true}, {Share: 2, Shares: 2}, {Share: 1},
 			{FromMs: now, UntilMs: now - 1}, {FromMs: 1 << 63}, {Prefix: make([]byte, 5000)},
 		} {
-			c.watch(r).fails(fault.ReasonBadRequest)
+			c.watch(r).fails(kverror.ReasonBadRequest)
 		}
-		c.watch(&kvv1.WatchRequest{Prefix: []byte("b"), Token: token}).fails(fault.ReasonTokenForeign)
+		c.watch(&kvv1.WatchRequest{Prefix: []byte("b"), Token: token}).fails(kverror.ReasonTokenForeign)
 		c.watch(&kvv1.WatchRequest{Namespace: "none"}).fails("NAMESPACE_NOT_FOUND")
 	})
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -292,7 +292,7 @@ func TestPartOfARoundIsForgotten(t *testing.T) {
 			b.alive[2] = true
 			b.refuse = func(a *replicav1.Apply) error {
 				if a.GetVnode() == 0 {
-					return fault.Errorf(codes.FailedPrecondition, fault.ReasonStaleEpoch, "not now")
+					return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonStaleEpoch, "not now")
 				}
 				return nil
 			}
@@ -321,11 +321,11 @@ func TestPartOfARoundIsForgotten(t *testing.T) {
 // Hints that their target will never accept are discarded at once, counted, and left to repair.
 func TestRefusedForGood(t *testing.T) {
 	for reason, tc := range map[string]struct {
-		err  *fault.Error
+		err  *kverror.Error
 		loss replica.HintLoss
 	}{
-		"below promise": {fault.Errorf(codes.FailedPrecondition, fault.ReasonBelowPromise, "too old"), replica.LossBelowPromise},
-		"damaged":       {fault.Errorf(codes.InvalidArgument, fault.ReasonCorrupt, "junk"), replica.LossRefused},
+		"below promise": {kverror.Errorf(codes.FailedPrecondition, kverror.ReasonBelowPromise, "too old"), replica.LossBelowPromise},
+		"damaged":       {kverror.Errorf(codes.InvalidArgument, kverror.ReasonCorrupt, "junk"), replica.LossRefused},
 	} {
 		t.Run(reason, func(t *testing.T) {
 			run(t, func(b *bench) {

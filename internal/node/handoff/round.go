@@ -11,7 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -91,10 +91,10 @@ func (r *Replayer) send(ctx context.Context, t *topology.Topology, target uint64
 
 // refused reports whether a target will never accept hints that it refused with err, and why.
 func refused(err error) (replica.HintLoss, bool) {
-	var e *fault.Error
+	var e *kverror.Error
 	switch {
 	case !errors.As(err, &e):
-	case e.Reason == fault.ReasonBelowPromise:
+	case e.Reason == kverror.ReasonBelowPromise:
 		return replica.LossBelowPromise, true
 	case e.Code == codes.InvalidArgument:
 		return replica.LossRefused, true
@@ -104,6 +104,6 @@ func refused(err error) (replica.HintLoss, bool) {
 
 // ofVnode reports whether an error concerns only the vnode of its call, so that calls for others may succeed.
 func ofVnode(err error) bool {
-	e, ok := errors.AsType[*fault.Error](err)
-	return ok && (e.Reason == fault.ReasonStaleEpoch || e.Reason == fault.ReasonNotOwner || e.Reason == fault.ReasonCorrupt)
+	e, ok := errors.AsType[*kverror.Error](err)
+	return ok && (e.Reason == kverror.ReasonStaleEpoch || e.Reason == kverror.ReasonNotOwner || e.Reason == kverror.ReasonCorrupt)
 }

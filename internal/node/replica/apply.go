@@ -8,7 +8,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -114,13 +114,13 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ 
 	for _, e := range op.GetEntries() {
 		rec, err := record.Decode(e.GetRecord())
 		if err != nil {
-			return writes, 0, fault.Errorf(codes.InvalidArgument, fault.ReasonCorrupt, "record of key %q: %s", e.GetKey(), err)
+			return writes, 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonCorrupt, "record of key %q: %s", e.GetKey(), err)
 		}
 		if f.topology.VnodeOf(e.GetKey()) != op.GetVnode() {
-			return writes, 0, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "key %q is not in vnode %d", e.GetKey(), op.GetVnode())
+			return writes, 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "key %q is not in vnode %d", e.GetKey(), op.GetVnode())
 		}
 		if conditional := f.topology.NamespaceByID(op.GetNamespace()).Conditional; conditional != (rec.Ledger != nil) {
-			return writes, 0, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the record of key %q does not fit its namespace, which is conditional: %t", e.GetKey(), conditional)
+			return writes, 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the record of key %q does not fit its namespace, which is conditional: %t", e.GetKey(), conditional)
 		}
 		w := storage.Write{
 			Namespace: op.GetNamespace(), Vnode: op.GetVnode(), Key: e.GetKey(), Record: e.GetRecord(), Decoded: rec,
@@ -138,7 +138,7 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ 
 				if op.GetSource() == replicav1.Source_SOURCE_HINT {
 					continue // if other replicas got it in time, repair brings it
 				}
-				return writes, 0, fault.Errorf(codes.InvalidArgument, fault.ReasonKeyNotFound, "the value expired before the change of its TTL arrived")
+				return writes, 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonKeyNotFound, "the value expired before the change of its TTL arrived")
 			}
 		}
 		if err := f.addRow(&w, op); err != nil {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Limits of clocks, in milliseconds.
@@ -224,7 +224,7 @@ func (c *Clock) CheckAhead(ts hlc.Timestamp) error {
 	if ahead > setBack {
 		hint = ": one of the clocks is wrong, or those of the cluster were set back"
 	}
-	return fault.Errorf(codes.FailedPrecondition, fault.ReasonClockSkew,
+	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonClockSkew,
 		"timestamp is %d ms ahead of this node's clock, the limit is %d ms%s", ahead, MaxFirstHandAhead, hint).
 		With("ahead_ms", ahead).With("limit_ms", MaxFirstHandAhead)
 }
@@ -233,12 +233,12 @@ func (c *Clock) CheckAhead(ts hlc.Timestamp) error {
 func (c *Clock) MayCoordinate() error {
 	if lead := c.hlc.Lead(c.time()); lead > MaxLead {
 		if offset, _ := c.Offset(); lead > setBack && !beyond(offset) {
-			return fault.Errorf(codes.Unavailable, fault.ReasonClockSkew,
+			return kverror.Errorf(codes.Unavailable, kverror.ReasonClockSkew,
 				"the clocks of the cluster were set back, and stored versions are %s ahead of them, so no writes are accepted: check that the clocks are right now; writes then resume by themselves within minutes, or once the setting max_time_ahead is above that",
 				(time.Duration(lead)*time.Millisecond).Round(time.Second)).
 				With("lead_ms", lead).With("limit_ms", MaxLead)
 		}
-		return fault.Errorf(codes.Unavailable, fault.ReasonClockSkew,
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonClockSkew,
 			"this node's clock is %d ms behind versions it has seen, the limit is %d ms: check its time synchronisation", lead, MaxLead).
 			With("lead_ms", lead).With("limit_ms", MaxLead)
 	}
@@ -252,7 +252,7 @@ func (c *Clock) MayJudge() error {
 		return nil
 	}
 	if offset, opinions := c.Offset(); opinions >= minOpinions && beyond(offset) {
-		return fault.Errorf(codes.Unavailable, fault.ReasonClockSkew,
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonClockSkew,
 			"this node's clock is off by %s against the median of %d peers, the limit is %d ms: check its time synchronisation", offset.Round(time.Millisecond), opinions, MaxOffset).
 			With("offset_ms", offset.Milliseconds()).With("limit_ms", MaxOffset)
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -23,7 +23,7 @@ func (f *frame) promised(op *replicav1.Apply, oldest hlc.Timestamp) error {
 		return nil
 	}
 	f.refused.Add(1)
-	e := fault.Errorf(codes.Aborted, fault.ReasonBelowPromise, "%s no longer accepts writes of vnode %d with a version up to %s, and this one has %s",
+	e := kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "%s no longer accepts writes of vnode %d with a version up to %s, and this one has %s",
 		f.topology.NodeName(f.cfg.Self), op.GetVnode(), promise, oldest)
 	e.Promise = uint64(promise)
 	return e
@@ -64,7 +64,7 @@ func (f *frame) collect(ctx context.Context, c *replicav1.Call, op *replicav1.Co
 			err = f.cfg.Store.GC.Certify(place, ts, op.GetEndpoints())
 		}
 	default:
-		err = fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "unknown step %d", op.GetStep())
+		err = kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "unknown step %d", op.GetStep())
 	}
 	if err != nil {
 		return nil, err
@@ -91,7 +91,7 @@ func (f *frame) checkCertificate(op *replicav1.Collect) error {
 }
 
 func (f *frame) void(format string, args ...any) error {
-	return fault.Errorf(codes.FailedPrecondition, "CERTIFICATE_VOID", format, args...)
+	return kverror.Errorf(codes.FailedPrecondition, "CERTIFICATE_VOID", format, args...)
 }
 
 // collectionState returns how far the garbage collection of a vnode has come on this node. A void

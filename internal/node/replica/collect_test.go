@@ -18,7 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -110,10 +110,10 @@ func TestCollectSteps(t *testing.T) {
 	if e := call(r, collectCall(replicav1.Collect_STEP_CERTIFY, 55, 1, 2, 3)).GetError(); e.GetReason() != "CERTIFICATE_VOID" {
 		t.Errorf("a certificate above the promise: %+v", e)
 	}
-	if e := call(r, collectCall(replicav1.Collect_STEP_PROMISE, hlc.At(wall+10_000))).GetError(); e.GetReason() != fault.ReasonClockSkew {
+	if e := call(r, collectCall(replicav1.Collect_STEP_PROMISE, hlc.At(wall+10_000))).GetError(); e.GetReason() != kverror.ReasonClockSkew {
 		t.Errorf("a promise of the future: %+v", e)
 	}
-	if e := call(r, collectCall(replicav1.Collect_STEP_UNSPECIFIED, 0)).GetError(); e.GetReason() != fault.ReasonBadRequest {
+	if e := call(r, collectCall(replicav1.Collect_STEP_UNSPECIFIED, 0)).GetError(); e.GetReason() != kverror.ReasonBadRequest {
 		t.Errorf("no step: %+v", e)
 	}
 	promised := call(r, collectCall(replicav1.Collect_STEP_PROMISE, 55, 1, 2, 3)).GetCollect()
@@ -124,7 +124,7 @@ func TestCollectSteps(t *testing.T) {
 		replicav1.Source_SOURCE_FIRST_HAND: true, replicav1.Source_SOURCE_HINT: true, replicav1.Source_SOURCE_REPAIR: false,
 	} {
 		e := call(r, applyCall(source, "late", tombstone(55))).GetError()
-		if (e.GetReason() == fault.ReasonBelowPromise) != refused || refused && e.GetDetails()["promise"] != "55" {
+		if (e.GetReason() == kverror.ReasonBelowPromise) != refused || refused && e.GetDetails()["promise"] != "55" {
 			t.Errorf("%s at the promise: %+v", source, e)
 		}
 		if e := call(r, applyCall(source, "new", tombstone(56))).GetError(); e != nil {
@@ -276,7 +276,7 @@ func TestChangedExpiriesAndPromises(t *testing.T) {
 			if n, err := r.cfg.Store.RemoveDead(t.Context(), storage.Place{Namespace: 1}, func(int) error { return nil }); n != 1 || err != nil {
 				t.Fatalf("%d tombstones were removed, %v", n, err)
 			}
-			if e := call(r, applyCall(source, "kept", changed(promise-1))).GetError(); e.GetReason() != fault.ReasonBelowPromise {
+			if e := call(r, applyCall(source, "kept", changed(promise-1))).GetError(); e.GetReason() != kverror.ReasonBelowPromise {
 				t.Errorf("a change from before the promise: %+v", e)
 			}
 			want("kept", &value)
@@ -288,7 +288,7 @@ func TestChangedExpiriesAndPromises(t *testing.T) {
 			}
 			want("kept", &after)
 			want("deleted", nil)
-			if e := call(r, applyCall(source, "expired", after)).GetError(); (e.GetReason() == fault.ReasonKeyNotFound) != (source == replicav1.Source_SOURCE_FIRST_HAND) {
+			if e := call(r, applyCall(source, "expired", after)).GetError(); (e.GetReason() == kverror.ReasonKeyNotFound) != (source == replicav1.Source_SOURCE_FIRST_HAND) {
 				t.Errorf("a change of what has expired: %+v", e)
 			}
 			want("expired", &expired)
@@ -296,7 +296,7 @@ func TestChangedExpiriesAndPromises(t *testing.T) {
 				t.Errorf("a change that another replica took in time: %+v", e)
 			}
 			want("expired", &after)
-			if e := call(r, applyCall(source, "kept", changed(wall+MaxFirstHandAhead+1))).GetError(); source == replicav1.Source_SOURCE_FIRST_HAND && e.GetReason() != fault.ReasonClockSkew {
+			if e := call(r, applyCall(source, "kept", changed(wall+MaxFirstHandAhead+1))).GetError(); source == replicav1.Source_SOURCE_FIRST_HAND && e.GetReason() != kverror.ReasonClockSkew {
 				t.Errorf("a change from the future: %+v", e)
 			}
 		})

@@ -9,7 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -36,7 +36,7 @@ func (f *frame) digest(ctx context.Context, c *replicav1.Call, op *replicav1.Dig
 		return nil, err
 	}
 	if op.GetLevel() > storage.Root {
-		return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "hash trees have no level %d", op.GetLevel())
+		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "hash trees have no level %d", op.GetLevel())
 	}
 	certificate := max(hlc.Timestamp(op.GetCertificate()), f.cfg.Store.GC.State(storage.Place{Namespace: op.GetNamespace(), Vnode: op.GetVnode()}).Certificate)
 	quarantines := f.cfg.Store.Quarantines.Version()

@@ -7,7 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -41,8 +41,8 @@ func TestDeletesBesidePutsOnAFullDisk(t *testing.T) {
 	if rest := r.Handle(context.Background(), "", []*replicav1.Call{put, remove}, func(reply *replicav1.Reply) { replies[reply.GetId()] = reply }); rest != nil {
 		rest()
 	}
-	if e := replies[1].GetError(); e.GetReason() != fault.ReasonDiskFull {
-		t.Errorf("the put is answered with %v, want %s", e, fault.ReasonDiskFull)
+	if e := replies[1].GetError(); e.GetReason() != kverror.ReasonDiskFull {
+		t.Errorf("the put is answered with %v, want %s", e, kverror.ReasonDiskFull)
 	}
 	if e := replies[2].GetError(); e != nil {
 		t.Errorf("the delete is refused: %v", e)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -45,7 +45,7 @@ func AskHoldings(ctx context.Context, question *replicav1.Held, call func(contex
 		reply, err := call(ctx, &replicav1.Call{Operation: &replicav1.Call_Held{Held: &replicav1.Held{
 			Namespace: next.Namespace, Vnode: next.Vnode, Promised: question.GetPromised(), OneVnode: question.GetOneVnode(),
 		}}})
-		if err != nil && fault.AsError(err).Code == codes.Unimplemented {
+		if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
 			return &Holdings{Unknown: true}, nil
 		}
 		if err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -52,7 +52,7 @@ func (f *frame) addRow(w *storage.Write, op *replicav1.Apply) error {
 		return nil
 	case !w.IfNew && !mutant.On("feed-refuse"):
 		f.refusedClosed.Add(1)
-		e := fault.Errorf(codes.Aborted, fault.ReasonBelowPromise, "%s has told watches of all writes up to %s, and this one has %s",
+		e := kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "%s has told watches of all writes up to %s, and this one has %s",
 			f.topology.NodeName(f.cfg.Self), closed, row.Time)
 		e.Promise = uint64(closed)
 		return e
@@ -79,7 +79,7 @@ func (r *Replica) Log(ns *topology.Namespace) (*storage.Log, error) {
 	case ns.Feed.FromCreation:
 		return log, log.Begin(ns.Feed.Since, 0)
 	case r.cfg.Applied() < ns.Feed.Since:
-		return nil, fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "%s has not begun the log of namespace %s yet", r.cfg.Fence.Topology().NodeName(r.cfg.Self), ns.Name)
+		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "%s has not begun the log of namespace %s yet", r.cfg.Fence.Topology().NodeName(r.cfg.Self), ns.Name)
 	}
 	return log, log.Begin(ns.Feed.Since, r.cfg.Clock.Last())
 }
@@ -127,7 +127,7 @@ func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Re
 	}
 	ns := f.topology.NamespaceByID(op.GetNamespace())
 	if ns == nil || !ns.Feed.On() {
-		return nil, f.refuse(fault.ReasonStaleEpoch, "the namespace has no feed in epoch %s", topology.EpochString(f.topology.Epoch))
+		return nil, f.refuse(kverror.ReasonStaleEpoch, "the namespace has no feed in epoch %s", topology.EpochString(f.topology.Epoch))
 	}
 	log, err := f.Log(ns)
 	if err != nil {

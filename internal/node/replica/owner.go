@@ -7,7 +7,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -24,19 +24,19 @@ const (
 // check returns why a call must not be served under the frame's topology, or nil.
 func (f *frame) check(c *replicav1.Call, namespace uint32, vnode uint32, want access) error {
 	if t := c.GetTimeoutMs(); t > 0 && time.Since(f.arrived) > time.Duration(t)*time.Millisecond {
-		return fault.Errorf(codes.DeadlineExceeded, fault.ReasonDeadline, "the deadline passed before the call was begun")
+		return kverror.Errorf(codes.DeadlineExceeded, kverror.ReasonDeadline, "the deadline passed before the call was begun")
 	}
 	t := f.topology
 	ns := t.NamespaceByID(namespace)
 	if ns == nil || int(vnode) >= len(t.Ring) {
-		return f.refuse(fault.ReasonStaleEpoch, "the namespace or vnode is not in the topology of epoch %s", topology.EpochString(t.Epoch))
+		return f.refuse(kverror.ReasonStaleEpoch, "the namespace or vnode is not in the topology of epoch %s", topology.EpochString(t.Epoch))
 	}
 	changed := max(ns.ChangedEpoch, t.Ring[vnode].ChangedEpoch)
 	if mutant.On("not-owner-accepted") {
 		changed = ns.ChangedEpoch
 	}
 	if c.GetEpoch() < changed && !mutant.On("stale-epoch-accepted") {
-		return f.refuse(fault.ReasonStaleEpoch, "namespace %s or vnode %d changed in epoch %s, but the call was made for epoch %s",
+		return f.refuse(kverror.ReasonStaleEpoch, "namespace %s or vnode %d changed in epoch %s, but the call was made for epoch %s",
 			ns.Name, vnode, topology.EpochString(changed), topology.EpochString(c.GetEpoch()))
 	}
 	for i, s := range t.Slots(vnode, ns.Wide()) {
@@ -69,18 +69,18 @@ func (f *frame) check(c *replicav1.Call, namespace uint32, vnode uint32, want ac
 	if mutant.On("not-owner-accepted") {
 		return nil
 	}
-	return f.refuse(fault.ReasonNotOwner, "%s is no replica of vnode %d in epoch %s", t.NodeName(f.cfg.Self), vnode, topology.EpochString(t.Epoch))
+	return f.refuse(kverror.ReasonNotOwner, "%s is no replica of vnode %d in epoch %s", t.NodeName(f.cfg.Self), vnode, topology.EpochString(t.Epoch))
 }
 
 func (f *frame) notReady(vnode uint32) error {
 	t := f.topology
-	return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "%s is not accepting records for vnode %d yet: the other replicas must apply epoch %s first",
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "%s is not accepting records for vnode %d yet: the other replicas must apply epoch %s first",
 		t.NodeName(f.cfg.Self), vnode, topology.EpochString(t.Ring[vnode].ChangedEpoch))
 }
 
 // refuse returns the error of a call that does not fit the topology of this node.
 func (f *frame) refuse(reason, format string, args ...any) error {
-	e := fault.Errorf(codes.FailedPrecondition, reason, format, args...)
+	e := kverror.Errorf(codes.FailedPrecondition, reason, format, args...)
 	e.Epoch = f.topology.Epoch
 	return e
 }

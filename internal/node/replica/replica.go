@@ -17,7 +17,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -175,7 +175,7 @@ func (f *frame) pin(ctx context.Context, calls []*replicav1.Call) (*pinned, erro
 		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		defer cancel()
 		if err := f.cfg.CatchUp(ctx, want, f.sender); err != nil {
-			return nil, fault.Errorf(codes.Unavailable, fault.ReasonEpochAhead,
+			return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead,
 				"this node has epoch %s and cannot fetch epoch %s: %s", topology.EpochString(have), topology.EpochString(want), err)
 		}
 	}
@@ -222,7 +222,7 @@ func (f *frame) serve(ctx context.Context, calls []*replicav1.Call) {
 // serveOne answers a call that writes no records.
 func (f *frame) serveOne(ctx context.Context, c *replicav1.Call) {
 	var reply *replicav1.Reply
-	err := error(fault.Errorf(codes.Unimplemented, fault.ReasonUnknownOperation, "this node does not know the operation: upgrade it"))
+	err := error(kverror.Errorf(codes.Unimplemented, kverror.ReasonUnknownOperation, "this node does not know the operation: upgrade it"))
 	switch op := c.GetOperation().(type) {
 	case *replicav1.Call_Read:
 		reply, err = f.read(c, op.Read)
@@ -254,20 +254,20 @@ func (f *frame) answer(c *replicav1.Call, reply *replicav1.Reply, err error) {
 }
 
 // asError says what a failure, mostly one of the store, means for the caller.
-func (r *Replica) asError(err error) *fault.Error {
-	var e *fault.Error
+func (r *Replica) asError(err error) *kverror.Error {
+	var e *kverror.Error
 	if errors.As(err, &e) {
 		return e
 	}
-	code, reason := codes.Internal, fault.ReasonInternal
+	code, reason := codes.Internal, kverror.ReasonInternal
 	switch {
 	case errors.Is(err, storage.ErrDiskFull):
-		code, reason = codes.ResourceExhausted, fault.ReasonDiskFull
+		code, reason = codes.ResourceExhausted, kverror.ReasonDiskFull
 	case errors.Is(err, storage.ErrCorrupt):
-		code, reason = codes.DataLoss, fault.ReasonCorrupt
+		code, reason = codes.DataLoss, kverror.ReasonCorrupt
 	}
-	e = fault.Errorf(code, reason, "%s: %s", r.cfg.Fence.Topology().NodeName(r.cfg.Self), err)
-	if reason == fault.ReasonDiskFull {
+	e = kverror.Errorf(code, reason, "%s: %s", r.cfg.Fence.Topology().NodeName(r.cfg.Self), err)
+	if reason == kverror.ReasonDiskFull {
 		e.RetryAfter = 5 * time.Second
 	}
 	return e

@@ -19,7 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -142,7 +142,7 @@ func TestClockSkewLimits(t *testing.T) {
 		t.Error(err)
 	}
 	c.Join(hlc.At(wall + 251))
-	if err := c.MayCoordinate(); err == nil || fault.AsError(err).Details["lead_ms"] != "251" || c.Problem() == "" {
+	if err := c.MayCoordinate(); err == nil || kverror.AsError(err).Details["lead_ms"] != "251" || c.Problem() == "" {
 		t.Errorf("a lead of 251 ms: %v", err)
 	}
 	if err := c.MayJudge(); err != nil {
@@ -307,9 +307,9 @@ func TestFenceUnderRaces(t *testing.T) {
 func TestStoreErrors(t *testing.T) {
 	r := newReplica(t)
 	for err, reason := range map[error]string{
-		storage.ErrDiskFull:                            fault.ReasonDiskFull,
-		fmt.Errorf("x: %w", storage.ErrCorrupt):        fault.ReasonCorrupt,
-		errors.New("something the disk said just now"): fault.ReasonInternal,
+		storage.ErrDiskFull:                            kverror.ReasonDiskFull,
+		fmt.Errorf("x: %w", storage.ErrCorrupt):        kverror.ReasonCorrupt,
+		errors.New("something the disk said just now"): kverror.ReasonInternal,
 	} {
 		if e := r.asError(err); e.Reason != reason || !strings.Contains(e.Message, err.Error()) {
 			t.Errorf("%v becomes %+v", err, e)

@@ -8,7 +8,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -100,7 +100,7 @@ func (f *frame) refusedBy(err error) error {
 
 // refusedBallot is the error of a round whose ballot is too low.
 func (f *frame) refusedBallot(promised record.Version) error {
-	e := fault.Errorf(codes.Aborted, fault.ReasonBelowPromise, "%s has promised ballot %s to another round", f.topology.NodeName(f.cfg.Self), promised)
+	e := kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "%s has promised ballot %s to another round", f.topology.NodeName(f.cfg.Self), promised)
 	e.Promise = uint64(promised.Time)
 	return e
 }

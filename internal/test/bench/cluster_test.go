@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
@@ -92,8 +92,8 @@ func cpu(b *testing.B) time.Duration {
 // values of 1 KiB, and a sync of each acknowledgement.
 func BenchmarkCluster(b *testing.B) {
 	c := cluster(b)
-	cfg := bench.Config{Stores: []bench.Store{bench.Kvasir(c)}, Threads: 64, Operations: 1, Records: 20_000, ValueBytes: 1024, Workload: bench.Mix(1, bench.Zipfian), Timeout: 10 * time.Second}
-	if err := bench.Fill(context.Background(), cfg); err != nil {
+	cfg := ycsb.Config{Stores: []ycsb.Store{ycsb.Kvasir(c)}, Threads: 64, Operations: 1, Records: 20_000, ValueBytes: 1024, Workload: ycsb.Mix(1, ycsb.Zipfian), Timeout: 10 * time.Second}
+	if err := ycsb.Fill(context.Background(), cfg); err != nil {
 		b.Fatal(err)
 	}
 	for _, kind := range []struct {
@@ -104,9 +104,9 @@ func BenchmarkCluster(b *testing.B) {
 			b.Run(fmt.Sprintf("%s/threads=%d", kind.name, threads), func(b *testing.B) {
 				b.ReportAllocs()
 				cfg := cfg
-				cfg.Threads, cfg.Operations, cfg.Workload = threads, int64(b.N), bench.Mix(kind.reads, bench.Zipfian)
+				cfg.Threads, cfg.Operations, cfg.Workload = threads, int64(b.N), ycsb.Mix(kind.reads, ycsb.Zipfian)
 				before := cpu(b)
-				res, err := bench.Run(context.Background(), cfg, nil)
+				res, err := ycsb.Run(context.Background(), cfg, nil)
 				if err != nil || res.Errors > 0 {
 					b.Fatalf("%s, %v", res.FirstError, err)
 				}

@@ -20,8 +20,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -240,7 +240,7 @@ func newSimulated(t *testing.T, orchs []string) *simulated {
 func (n *simulated) GetNodeStatus(context.Context, *adminv1.GetNodeStatusRequest) (*adminv1.GetNodeStatusResponse, error) {
 	t := n.topology.Load()
 	if t == nil {
-		return nil, fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "not registered yet")
+		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "not registered yet")
 	}
 	return &adminv1.GetNodeStatusResponse{Status: &adminv1.NodeStatus{
 		Incarnation: n.incarnation, State: adminv1.NodeStatus_STATE_SERVING, Epoch: t.Epoch, ClockOk: true, SettingsHash: t.Settings.Hash(),

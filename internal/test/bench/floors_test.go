@@ -28,7 +28,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -108,15 +108,15 @@ func TestFloors(t *testing.T) {
 // measure adds a round.
 func (f *floor) measure(t *testing.T, d time.Duration) {
 	t.Helper()
-	cfg := bench.Config{Stores: []bench.Store{operation(f.do)}, Threads: f.threads, Duration: d, Records: 2, Workload: bench.Mix(1, bench.Uniform), Timeout: 10 * time.Second}
+	cfg := ycsb.Config{Stores: []ycsb.Store{operation(f.do)}, Threads: f.threads, Duration: d, Records: 2, Workload: ycsb.Mix(1, ycsb.Uniform), Timeout: 10 * time.Second}
 	before, flushed := cpuOf(t, f.processes), diskFlushes(t)
-	res, err := bench.Run(context.Background(), cfg, nil)
+	res, err := ycsb.Run(context.Background(), cfg, nil)
 	if err != nil || res.Errors > 0 {
 		t.Fatalf("%s: %s, %v", f.name, res.FirstError, err)
 	}
 	used := cpuOf(t, f.processes) - before
 	f.flushes = append(f.flushes, float64(diskFlushes(t)-flushed)/float64(res.Operations))
-	f.p50 = append(f.p50, float64(res.Kinds[bench.Read].P50))
+	f.p50 = append(f.p50, float64(res.Kinds[ycsb.Read].P50))
 	f.perSecond = append(f.perSecond, res.PerSecond)
 	f.cpu = append(f.cpu, float64(used.Microseconds())/float64(res.Operations))
 }

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 const (
@@ -64,9 +64,9 @@ func sizeOfNodes(t *testing.T, w *tables, dir string, each time.Duration) {
 	for range floorRounds {
 		for _, c := range []*processes{three, nine} {
 			before := cpuOf(t, c.pids())
-			res, err := bench.Run(context.Background(), bench.Config{
-				Stores:  []bench.Store{mixed{c.Client}},
-				Threads: 64, Duration: each, Records: floorRecords, ValueBytes: floorValue, Workload: bench.Mix(0.5, bench.Uniform), Target: sizeRate,
+			res, err := ycsb.Run(context.Background(), ycsb.Config{
+				Stores:  []ycsb.Store{mixed{c.Client}},
+				Threads: 64, Duration: each, Records: floorRecords, ValueBytes: floorValue, Workload: ycsb.Mix(0.5, ycsb.Uniform), Target: sizeRate,
 			}, nil)
 			if err != nil || res.Errors > 0 {
 				t.Fatalf("%s, %v", res.FirstError, err)
@@ -125,17 +125,17 @@ func sizeOfData(t *testing.T, w *tables, dir string, each time.Duration) {
 	for _, records := range []int{fewKeys, 10 * fewKeys} {
 		t.Run(fmt.Sprint(records), func(t *testing.T) {
 			c := startCluster(t, filepath.Join(dir, fmt.Sprint("data", records)), 3)
-			cfg := bench.Config{
-				Stores: []bench.Store{bench.Kvasir(c.Client)}, Threads: 64, Duration: each, Records: records, ValueBytes: floorValue,
-				Workload: bench.Mix(1, bench.Zipfian),
+			cfg := ycsb.Config{
+				Stores: []ycsb.Store{ycsb.Kvasir(c.Client)}, Threads: 64, Duration: each, Records: records, ValueBytes: floorValue,
+				Workload: ycsb.Mix(1, ycsb.Zipfian),
 			}
-			if err := bench.Fill(t.Context(), cfg); err != nil {
+			if err := ycsb.Fill(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
 			var rates []float64
 			for round := range max(2, warming*records/(10*fewKeys)) + floorRounds {
 				cfg.Seed = uint64(round)
-				res, err := bench.Run(t.Context(), cfg, nil)
+				res, err := ycsb.Run(t.Context(), cfg, nil)
 				if err != nil || res.Errors > 0 || res.NotFound > 0 {
 					t.Fatalf("%d records were not found; %s, %v", res.NotFound, res.FirstError, err)
 				}

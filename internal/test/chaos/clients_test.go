@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -171,7 +171,7 @@ func fillByRecords(w *world, rng *rand.Rand) (string, func() error, error) {
 	}
 	value, ctx := randomBytes(rng, fillValue), context.Background()
 	written, refusal := 0, (*client.Error)(nil)
-	for ; refusal == nil || refusal.Reason != fault.ReasonDiskFull; written++ {
+	for ; refusal == nil || refusal.Reason != kverror.ReasonDiskFull; written++ {
 		if written > nodeCount*diskBytes/fillValue {
 			return "", nil, fmt.Errorf("%d values did not fill the disks, and the last error was: %v", written, refusal)
 		}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -279,7 +279,7 @@ func (r *run) noHints(ctx context.Context) string {
 	for _, m := range r.world.nodes {
 		s, err := m.nodeStatus(ctx)
 		if err != nil {
-			return m.name + ": " + fault.AsError(err).Message
+			return m.name + ": " + kverror.AsError(err).Message
 		}
 		for _, h := range s.GetHints() {
 			if h.GetCount() > 0 {
@@ -296,7 +296,7 @@ func (r *run) repaired(ctx context.Context) (bool, error) {
 	before, mended := map[*machine]uint64{}, uint64(0)
 	for _, m := range r.world.nodes {
 		s, err := m.repair.GetRepairStatus(ctx, &adminv1.GetRepairStatusRequest{})
-		if err != nil && fault.AsError(err).Code == codes.Unimplemented {
+		if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
 			return false, nil
 		}
 		if err != nil {
@@ -313,7 +313,7 @@ func (r *run) repaired(ctx context.Context) (bool, error) {
 		for _, m := range r.world.nodes {
 			s, err := m.repair.GetRepairStatus(ctx, &adminv1.GetRepairStatusRequest{})
 			if err != nil {
-				return m.name + ": " + fault.AsError(err).Message
+				return m.name + ": " + kverror.AsError(err).Message
 			}
 			mended += s.GetRecordsReceived() + s.GetRecordsSent()
 			if s.GetRounds() < before[m]+2 {

@@ -19,7 +19,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -312,7 +312,7 @@ func (w *world) whole(ctx context.Context) string {
 		s, err := m.nodeStatus(ctx)
 		switch {
 		case err != nil:
-			return fmt.Sprintf("%s does not answer: %s", m.name, fault.AsError(err).Message)
+			return fmt.Sprintf("%s does not answer: %s", m.name, kverror.AsError(err).Message)
 		case s.GetState() != adminv1.NodeStatus_STATE_SERVING:
 			return fmt.Sprintf("%s does not serve: %s %s", m.name, s.GetState(), s.GetReason())
 		case len(s.GetUnreachable()) > 0:
@@ -323,7 +323,7 @@ func (w *world) whole(ctx context.Context) string {
 	defer cancel()
 	c, err := w.nodes[0].control.GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{})
 	if err != nil {
-		return "no status of the cluster: " + fault.AsError(err).Message
+		return "no status of the cluster: " + kverror.AsError(err).Message
 	}
 	if !c.GetControlPlaneAvailable() {
 		return "the orchestrators have no leader"

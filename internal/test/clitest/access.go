@@ -3,7 +3,7 @@ package clitest
 import (
 	"context"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -47,7 +47,7 @@ func (n *Node) ChangeAccess(_ context.Context, r *adminv1.ChangeAccessRequest) (
 		return nil, err
 	}
 	const now = 1772366400000
-	u, err := (&agreed.State{Topology: t}).UpdateAccess(r, now)
+	u, err := (&clusterstate.State{Topology: t}).UpdateAccess(r, now)
 	if err != nil {
 		return nil, err
 	}

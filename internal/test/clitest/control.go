@@ -8,10 +8,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/kvasirdb/kvasir/internal/cli/console"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -20,7 +20,7 @@ import (
 
 func (f *Fake) led() error {
 	if !f.Mu.Controlled {
-		return fault.Errorf(codes.Unavailable, fault.ReasonNoLeader, "no orchestrator can be reached")
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNoLeader, "no orchestrator can be reached")
 	}
 	return nil
 }
@@ -58,7 +58,7 @@ func settingsOf(s *adminv1.NamespaceSettings) (out topology.NamespaceSettings) {
 		out.ReadRepair = new(topology.ReadRepair(s.GetReadRepair()))
 	}
 	if s.TtlMs != nil {
-		out.TTL = new(console.Millis(s.GetTtlMs()))
+		out.TTL = new(terminal.Millis(s.GetTtlMs()))
 	}
 	return out
 }
@@ -127,7 +127,7 @@ func (n *Node) UpdateSettings(_ context.Context, r *adminv1.UpdateSettingsReques
 		if v > uint64(len(f.Mu.Settings)) {
 			return nil, &topology.Refusal{Kind: topology.NotFound, Reason: "SETTINGS_VERSION_NOT_FOUND", Message: "there is no such version of the settings"}
 		}
-		next = agreed.SettingsVersionFromProto(f.Mu.Settings[v-1]).Settings
+		next = clusterstate.SettingsVersionFromProto(f.Mu.Settings[v-1]).Settings
 	}
 	var warnings []string
 	if err == nil {
@@ -204,7 +204,7 @@ func (n *Node) ListOperations(_ context.Context, r *adminv1.ListOperationsReques
 		}
 	}
 	if r.GetId() != 0 && len(resp.Operations)+len(resp.Backups) == 0 {
-		return nil, fault.Errorf(codes.NotFound, "OPERATION_NOT_FOUND", "there is no operation %d, or it ended long ago", r.GetId())
+		return nil, kverror.Errorf(codes.NotFound, "OPERATION_NOT_FOUND", "there is no operation %d, or it ended long ago", r.GetId())
 	}
 	return resp, nil
 }

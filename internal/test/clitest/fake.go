@@ -23,7 +23,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -253,7 +253,7 @@ func (n *Node) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, kvv1
 				go func() {
 					r, err := n.serve(c)
 					if err != nil {
-						r = &kvv1.SessionReply{Error: fault.AsError(err).Proto()}
+						r = &kvv1.SessionReply{Error: kverror.AsError(err).Proto()}
 					}
 					r.Id = c.GetId()
 					reply(r)
@@ -278,7 +278,7 @@ func (n *Node) serve(c *kvv1.SessionCall) (*kvv1.SessionReply, error) {
 	case *kvv1.SessionCall_SetTtl:
 		rec := f.Mu.Records[r.SetTtl.GetNamespace()][string(r.SetTtl.GetKey())]
 		if rec == nil {
-			return nil, fault.Errorf(codes.NotFound, fault.ReasonKeyNotFound, "the key has no value")
+			return nil, kverror.Errorf(codes.NotFound, kverror.ReasonKeyNotFound, "the key has no value")
 		}
 		receipt, err := f.store(r.SetTtl.GetNamespace(), &kvv1.BatchOperation{Key: rec.GetKey(), Value: rec.GetValue(), TtlMs: r.SetTtl.GetTtlMs()}, r.SetTtl.GetWriteQuorum(), r.SetTtl.GetTrace())
 		return &kvv1.SessionReply{Response: &kvv1.SessionReply_SetTtl{SetTtl: &kvv1.SetTTLResponse{Receipt: receipt}}}, err
@@ -298,7 +298,7 @@ func (n *Node) serve(c *kvv1.SessionCall) (*kvv1.SessionReply, error) {
 	case *kvv1.SessionCall_Ping:
 		return &kvv1.SessionReply{Response: &kvv1.SessionReply_Ping{Ping: &kvv1.PingResponse{Epoch: f.Mu.Topology.GetEpoch()}}}, nil
 	}
-	return nil, fault.Errorf(codes.Unimplemented, "UNKNOWN_OPERATION", "what?")
+	return nil, kverror.Errorf(codes.Unimplemented, "UNKNOWN_OPERATION", "what?")
 }
 
 func (f *Fake) namespace(name string) (*topologyv1.Namespace, error) {
@@ -307,7 +307,7 @@ func (f *Fake) namespace(name string) (*topologyv1.Namespace, error) {
 			return ns, nil
 		}
 	}
-	return nil, fault.AsError(topology.ErrNamespaceNotFound(name))
+	return nil, kverror.AsError(topology.ErrNamespaceNotFound(name))
 }
 
 // up counts the nodes that are healthy.
@@ -327,10 +327,10 @@ func (f *Fake) meets(ns *topologyv1.Namespace, op *kvv1.BatchOperation) error {
 		return nil
 	}
 	if !ns.GetConditional() {
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonNotConditional, "namespace %s is not conditional", ns.GetName())
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotConditional, "namespace %s is not conditional", ns.GetName())
 	}
 	rec := f.Mu.Records[ns.GetName()][string(op.GetKey())]
-	e := fault.Errorf(codes.FailedPrecondition, fault.ReasonConditionFailed, "put refused: the key has another version")
+	e := kverror.Errorf(codes.FailedPrecondition, kverror.ReasonConditionFailed, "put refused: the key has another version")
 	e.Present = &kvv1.PresentRecord{Found: rec != nil, Value: rec.GetValue(), Timestamp: rec.GetVersion().GetTimestamp(), Incarnation: rec.GetVersion().GetIncarnation(), ExpiresAtMs: rec.GetExpiresAtMs()}
 	switch w := op.GetCondition().GetWhen().(type) {
 	case *kvv1.Condition_Absent:
@@ -356,7 +356,7 @@ func (f *Fake) store(namespace string, op *kvv1.BatchOperation, w string, trace 
 	}
 	spec, err := quorum.Parse(w)
 	if err != nil {
-		return nil, fault.Errorf(codes.InvalidArgument, "BAD_QUORUM", "%s", err)
+		return nil, kverror.Errorf(codes.InvalidArgument, "BAD_QUORUM", "%s", err)
 	}
 	if err := f.meets(ns, op); err != nil {
 		return nil, err
@@ -364,13 +364,13 @@ func (f *Fake) store(namespace string, op *kvv1.BatchOperation, w string, trace 
 	own, _ := quorum.Parse(ns.GetWriteQuorum())
 	need := spec.Or(own).Need(int(ns.GetN()))
 	if up := f.up(); up < need {
-		return nil, fault.Errorf(codes.Unavailable, fault.ReasonNotEnoughReplicas, "%d of %d slots are live, %d are needed", up, ns.GetN(), need).With("needed", need)
+		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "%d of %d slots are live, %d are needed", up, ns.GetN(), need).With("needed", need)
 	}
 	if limit := int(f.Mu.Topology.GetSettings().GetMaxValueBytes()); len(op.GetValue()) > limit {
-		return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "value has %d bytes: the limit is %d", len(op.GetValue()), limit).With("field", "value").With("limit", limit)
+		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "value has %d bytes: the limit is %d", len(op.GetValue()), limit).With("field", "value").With("limit", limit)
 	}
 	if n := len(op.GetKey()); n == 0 || n > topology.MaxKeyBytes {
-		return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "key has %d bytes: want 1 to %d", n, topology.MaxKeyBytes).With("field", "key")
+		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "key has %d bytes: want 1 to %d", n, topology.MaxKeyBytes).With("field", "key")
 	}
 	f.Mu.last++
 	if f.Mu.Records[namespace] == nil {
@@ -409,7 +409,7 @@ func (f *Fake) get(r *kvv1.GetRequest) (*kvv1.GetResponse, error) {
 		return nil, err
 	}
 	if r.GetReplica() == "nobody" {
-		return nil, fault.Errorf(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", r.GetReplica())
+		return nil, kverror.Errorf(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", r.GetReplica())
 	}
 	rec := f.Mu.Records[r.GetNamespace()][string(r.GetKey())]
 	resp := &kvv1.GetResponse{Found: rec != nil, Value: rec.GetValue(), ExpiresAtMs: rec.GetExpiresAtMs(), Receipt: f.receipt(ns, 2, rec.GetVersion(), r.GetTrace())}
@@ -438,24 +438,24 @@ func (f *Fake) batch(r *kvv1.BatchRequest) (*kvv1.BatchResponse, error) {
 	size := 0
 	for i, op := range r.GetOperations() {
 		if seen[string(op.GetKey())] {
-			return nil, fault.Errorf(codes.InvalidArgument, "DUPLICATE_KEY", "operation %d has the key of an earlier one", i).With("operation", i)
+			return nil, kverror.Errorf(codes.InvalidArgument, "DUPLICATE_KEY", "operation %d has the key of an earlier one", i).With("operation", i)
 		}
 		seen[string(op.GetKey())] = true
 		size += len(op.GetKey()) + len(op.GetValue())
 	}
 	if limit := int(f.Mu.Topology.GetSettings().GetMaxBatchBytes()); size > limit {
-		return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "batch has %d bytes: the limit is %d", size, limit).With("field", "operations")
+		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "batch has %d bytes: the limit is %d", size, limit).With("field", "operations")
 	}
 	resp := &kvv1.BatchResponse{Epoch: f.Mu.Topology.GetEpoch()}
 	for i, op := range r.GetOperations() {
 		receipt, err := f.store(r.GetNamespace(), op, r.GetWriteQuorum(), false)
-		if e := fault.AsError(err); e != nil && e.Code == codes.InvalidArgument {
+		if e := kverror.AsError(err); e != nil && e.Code == codes.InvalidArgument {
 			return nil, e.With("operation", i)
 		}
 		if err != nil && i == 0 {
 			return nil, err
 		}
-		resp.Results = append(resp.Results, &kvv1.BatchResult{Error: fault.AsError(err).Proto(), Version: receipt.GetVersion()})
+		resp.Results = append(resp.Results, &kvv1.BatchResult{Error: kverror.AsError(err).Proto(), Version: receipt.GetVersion()})
 	}
 	return resp, nil
 }

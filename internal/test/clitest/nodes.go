@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -41,5 +41,5 @@ func (f *Fake) find(address string) (string, error) {
 	if at, ok := f.Mu.hidden[address]; ok {
 		return at, nil
 	}
-	return "", fault.Errorf(codes.NotFound, fault.ReasonNoWay, "no process of the cluster has the address %q", address)
+	return "", kverror.Errorf(codes.NotFound, kverror.ReasonNoWay, "no process of the cluster has the address %q", address)
 }

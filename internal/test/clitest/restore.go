@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -17,7 +17,7 @@ func (f *Fake) restore(r *kvv1.RestoreRequest) error {
 	}
 	if f.Mu.Restores != nil {
 		if *f.Mu.Restores == 0 {
-			return fault.Errorf(codes.FailedPrecondition, "LOST", "the connection is lost")
+			return kverror.Errorf(codes.FailedPrecondition, "LOST", "the connection is lost")
 		}
 		*f.Mu.Restores--
 	}

@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -101,7 +101,7 @@ func (n *Node) Restart(_ context.Context, q *adminv1.RestartRequest) (*adminv1.R
 		f.t.Errorf("run %q of %s is to restart", q.GetRunId(), n.name)
 	}
 	if r.Refuses[n.name] {
-		return nil, fault.Errorf(codes.FailedPrecondition, fault.ReasonCannotRestart, "%s goes on, as it could not start again: bad configuration", n.name)
+		return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonCannotRestart, "%s goes on, as it could not start again: bad configuration", n.name)
 	}
 	for name, left := range r.unready {
 		if left > 0 {

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/cli/reach"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 )
 
 // File writes an input file.
@@ -20,9 +20,9 @@ func File(t *testing.T, content string) string {
 }
 
 // SaveContext adds a context to the file in a directory and makes it the current one.
-func SaveContext(t *testing.T, dir, name string, c reach.Context) {
+func SaveContext(t *testing.T, dir, name string, c connect.Context) {
 	t.Helper()
-	err := reach.ConfigDir(dir).ChangeContexts(func(all *reach.Contexts) error {
+	err := connect.ConfigDir(dir).ChangeContexts(func(all *connect.Contexts) error {
 		all.ByName[name], all.Current = c, name
 		return nil
 	})

@@ -21,7 +21,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -93,14 +93,14 @@ type answer struct {
 
 // answerOf returns the answer of a process.
 func (g *guarded) answerOf(message proto.Message, err error) answer {
-	e := fault.AsError(err)
+	e := kverror.AsError(err)
 	if e == nil {
 		return answer{heard: prototext.Format(message)}
 	}
 	if e.Code == codes.DeadlineExceeded || strings.Contains(e.Message, "unknown service") {
 		g.t.Errorf("no answer: %v", err)
 	}
-	return answer{slices.Contains([]string{fault.ReasonNotAllowed, fault.ReasonNotKnown, fault.ReasonBadCredentials}, e.Reason), fmt.Sprint(e.Message, e.Details)}
+	return answer{slices.Contains([]string{kverror.ReasonNotAllowed, kverror.ReasonNotKnown, kverror.ReasonBadCredentials}, e.Reason), fmt.Sprint(e.Message, e.Details)}
 }
 
 // attempt has a caller try an action in every way there is. The answers must agree.
@@ -205,7 +205,7 @@ func replyIn(frame *kvv1.SessionResponse, err error) (proto.Message, error) {
 		return nil, err
 	}
 	reply := frame.GetReplies()[0]
-	if e := fault.FromProto(reply.GetError()); e != nil {
+	if e := kverror.FromProto(reply.GetError()); e != nil {
 		return nil, e
 	}
 	return reply, nil

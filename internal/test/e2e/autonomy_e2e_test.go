@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -111,7 +111,7 @@ func (r *rig) timeline(after uint64, began time.Time) string {
 	}
 	var b strings.Builder
 	for _, c := range resp.GetChanges() {
-		if c.GetSubject() != agreed.SubjectMove {
+		if c.GetSubject() != clusterstate.SubjectMove {
 			fmt.Fprintf(&b, "%6.1f s  %-10s %s\n", time.UnixMilli(int64(c.GetAtMs())).Sub(began).Seconds(), c.GetSubject(), c.GetWhat())
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -211,7 +211,7 @@ func TestE2ENoOrchestratorForAWhile(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range resp.GetChanges() {
-		if s := c.GetSubject(); s == "recovery" || s == "provision" || s == agreed.SubjectMove || strings.Contains(c.GetWhat(), "unhealthy") {
+		if s := c.GetSubject(); s == "recovery" || s == "provision" || s == clusterstate.SubjectMove || strings.Contains(c.GetWhat(), "unhealthy") {
 			t.Errorf("%s: %s", s, c.GetWhat())
 		}
 	}

@@ -17,7 +17,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -350,7 +350,7 @@ func TestE2ELeaderKilledUnderChanges(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
 		_, err := ctl.CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: name})
-		if err == nil || fault.AsError(err).Reason == "NAMESPACE_EXISTS" {
+		if err == nil || kverror.AsError(err).Reason == "NAMESPACE_EXISTS" {
 			made[name] = true
 			return nil
 		}

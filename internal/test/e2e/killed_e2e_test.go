@@ -8,12 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 // timed keeps how long each operation took and when it ended.
 type timed struct {
-	bench.Store
+	ycsb.Store
 	mu    sync.Mutex
 	began time.Time
 	took  [][]time.Duration // by tenths of a second
@@ -34,7 +34,7 @@ func (s *timed) Write(ctx context.Context, key, value []byte) error {
 }
 
 func (s *timed) note(began time.Time, err error) {
-	if err != nil && !errors.Is(err, bench.ErrNotFound) {
+	if err != nil && !errors.Is(err, ycsb.ErrNotFound) {
 		return // bench counts it
 	}
 	now := time.Now()
@@ -68,13 +68,13 @@ func TestE2EKilledUnderLoad(t *testing.T) {
 		t.Skip("measures; in make e2e")
 	}
 	r := start(t, 3, 1)
-	workload, err := bench.Core("a")
+	workload, err := ycsb.Core("a")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &timed{Store: bench.Kvasir(r.client())}
-	cfg := bench.Config{Stores: []bench.Store{s}, Threads: 16, Duration: 40 * time.Second, Workload: workload, Records: 20_000, ValueBytes: 1024, Timeout: 5 * time.Second}
-	if err := bench.Fill(context.Background(), cfg); err != nil {
+	s := &timed{Store: ycsb.Kvasir(r.client())}
+	cfg := ycsb.Config{Stores: []ycsb.Store{s}, Threads: 16, Duration: 40 * time.Second, Workload: workload, Records: 20_000, ValueBytes: 1024, Timeout: 5 * time.Second}
+	if err := ycsb.Fill(context.Background(), cfg); err != nil {
 		t.Fatal(err)
 	}
 	s.began = time.Now()
@@ -86,7 +86,7 @@ func TestE2EKilledUnderLoad(t *testing.T) {
 		killed = time.Since(s.began)
 		r.kill("node2")
 	}()
-	res, err := bench.Run(context.Background(), cfg, nil)
+	res, err := ycsb.Run(context.Background(), cfg, nil)
 	<-done
 	if err != nil {
 		t.Fatal(err)

@@ -17,14 +17,14 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // counted counts what becomes of operations.
 type counted struct {
-	bench.Store
+	ycsb.Store
 	overloaded, late, other atomic.Int64
 	// others are the first few of the other failures.
 	others sync.Map
@@ -40,10 +40,10 @@ func (c *counted) Write(ctx context.Context, key, value []byte) error {
 
 func (c *counted) count(err error) error {
 	switch {
-	case err == nil, errors.Is(err, bench.ErrNotFound):
+	case err == nil, errors.Is(err, ycsb.ErrNotFound):
 	case errors.Is(err, client.ErrOverloaded):
 		c.overloaded.Add(1)
-	case errors.Is(err, client.ErrTimeout), reason(err) == fault.ReasonTooLate: // by the caller's deadline, or for a write to begin
+	case errors.Is(err, client.ErrTimeout), reason(err) == kverror.ReasonTooLate: // by the caller's deadline, or for a write to begin
 		c.late.Add(1)
 	default:
 		if c.other.Add(1) <= 20 {
@@ -84,38 +84,38 @@ func TestE2EOverload(t *testing.T) {
 	holdTo(t, 0.25, nodes)
 	setCores(t, os.Getpid(), last)
 	defer func() { setCores(t, os.Getpid(), allCores(t)) }()
-	workload, err := bench.Core("a")
+	workload, err := ycsb.Core("a")
 	if err != nil {
 		t.Fatal(err)
 	}
-	run := func(threads int, target float64, d time.Duration) (bench.Result, *counted) {
+	run := func(threads int, target float64, d time.Duration) (ycsb.Result, *counted) {
 		t.Helper()
-		s := &counted{Store: bench.Kvasir(r.client())}
-		cfg := bench.Config{
-			Stores: []bench.Store{s}, Threads: threads, Duration: d, Workload: workload, Target: target, Records: 20_000, ValueBytes: 1024, Timeout: time.Second,
+		s := &counted{Store: ycsb.Kvasir(r.client())}
+		cfg := ycsb.Config{
+			Stores: []ycsb.Store{s}, Threads: threads, Duration: d, Workload: workload, Target: target, Records: 20_000, ValueBytes: 1024, Timeout: time.Second,
 		}
-		res, err := bench.Run(context.Background(), cfg, nil)
+		res, err := ycsb.Run(context.Background(), cfg, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return res, s
 	}
-	fill := bench.Config{Stores: []bench.Store{bench.Kvasir(r.client())}, Threads: 8, Operations: 1, Workload: workload, Records: 20_000, ValueBytes: 1024}
-	if err := bench.Fill(context.Background(), fill); err != nil {
+	fill := ycsb.Config{Stores: []ycsb.Store{ycsb.Kvasir(r.client())}, Threads: 8, Operations: 1, Workload: workload, Records: 20_000, ValueBytes: 1024}
+	if err := ycsb.Fill(context.Background(), fill); err != nil {
 		t.Fatal(err)
 	}
 	// The peak is the most that is done with no operation failing, and as a median, for what a
 	// machine that others share can do changes by the second.
-	var peak bench.Result
+	var peak ycsb.Result
 	most := 0 // threads
 	for _, threads := range []int{32, 64, 128, 256} {
-		var tries []bench.Result
+		var tries []ycsb.Result
 		failed := int64(0)
 		for range 3 {
 			res, _ := run(threads, 0, 4*time.Second)
 			tries, failed = append(tries, res), failed+int64(res.Errors)
 		}
-		slices.SortFunc(tries, func(a, b bench.Result) int { return cmp.Compare(a.PerSecond, b.PerSecond) })
+		slices.SortFunc(tries, func(a, b ycsb.Result) int { return cmp.Compare(a.PerSecond, b.PerSecond) })
 		t.Logf("%d threads: %.0f, %.0f, %.0f operations/s, %d failed", threads, tries[0].PerSecond, tries[1].PerSecond, tries[2].PerSecond, failed)
 		if failed == 0 && tries[1].PerSecond > peak.PerSecond {
 			peak, most = tries[1], threads
@@ -138,7 +138,7 @@ func TestE2EOverload(t *testing.T) {
 	cancel()
 	<-watched
 	ended := time.Now()
-	var after bench.Result
+	var after ycsb.Result
 	for after.PerSecond < 0.9*peak.PerSecond || after.Errors > 0 {
 		if time.Since(ended) > 30*time.Second {
 			t.Fatalf("30 s after the overload %.0f operations/s succeed and %d failed (%s)", after.PerSecond, after.Errors, after.FirstError)
@@ -148,11 +148,11 @@ func TestE2EOverload(t *testing.T) {
 	asked := float64(over.Operations+over.Errors) / over.Elapsed.Seconds()
 	var table strings.Builder
 	fmt.Fprintln(&table, "| | operations/s | read p50, p99 | update p50, p99 | refused as overloaded | too late | failed otherwise | largest node |\n|---|---|---|---|---|---|---|---|")
-	row := func(what string, res bench.Result, s *counted, bytes int64) {
-		ms := func(k bench.Kind) string {
+	row := func(what string, res ycsb.Result, s *counted, bytes int64) {
+		ms := func(k ycsb.Kind) string {
 			return fmt.Sprintf("%.0f, %.0f ms", float64(res.Kinds[k].P50)/1e3, float64(res.Kinds[k].P99)/1e3)
 		}
-		fmt.Fprintf(&table, "| %s | %.0f | %s | %s | %d | %d | %d | %d MiB |\n", what, res.PerSecond, ms(bench.Read), ms(bench.Update), s.overloaded.Load(), s.late.Load(), s.other.Load(), bytes>>20)
+		fmt.Fprintf(&table, "| %s | %.0f | %s | %s | %d | %d | %d | %d MiB |\n", what, res.PerSecond, ms(ycsb.Read), ms(ycsb.Update), s.overloaded.Load(), s.late.Load(), s.other.Load(), bytes>>20)
 	}
 	row(fmt.Sprintf("as much as %d threads get done", most), peak, &counted{}, before)
 	row(fmt.Sprintf("%.1f times as much asked", asked/peak.PerSecond), over, s, largest)

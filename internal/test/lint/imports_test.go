@@ -17,43 +17,43 @@ const module = "github.com/kvasirdb/kvasir"
 // levels are the packages below internal, from the bottom up. A package imports those of lower levels
 // only, and those of its own level only where siblings allows it.
 var levels = [][]string{
-	{"hlc", "record", "changelog", "caspaxos", "transaction", "ring", "topology", "agreed", "placement", "capacity", "quorum", "invariant", "report", "mutant", "spelling", "glob"},
-	{"fault"},
+	{"hlc", "record", "changelog", "caspaxos", "txn", "ring", "topology", "clusterstate", "placement", "capacity", "quorum", "invariant", "report", "mutant", "parse", "glob"},
+	{"kverror"},
 	{"request"},
-	{"storage", "secure", "rpc", "access", "gossip", "consensus", "boottime", "cgroup", "follower", "atomicfile", "authority", "backup", "names", "position", "admin", "script", "pubsub", "port"},
-	{"replica", "coordinator", "handoff", "antientropy", "feed", "keyspace", "redis", "document", "httpkv"},
+	{"storage", "secure", "rpc", "access", "gossip", "raftgroup", "boottime", "cgroup", "topowatch", "atomicfile", "authority", "backup", "resolver", "witness", "admin", "script", "pubsub", "port"},
+	{"replica", "coordinator", "handoff", "antientropy", "feed", "keyspace", "redis", "jsondoc", "httpkv"},
 	{"node", "orchestrator", "provision"},
 	{"cli", "devcluster", "bench"},
 }
 
 // siblings are the imports allowed within a level.
 var siblings = map[string][]string{
-	"topology":     {"hlc", "quorum", "ring", "capacity", "mutant", "spelling"},
-	"agreed":       {"topology", "quorum", "mutant"},
-	"placement":    {"topology", "agreed"},
+	"topology":     {"hlc", "quorum", "ring", "capacity", "mutant", "parse"},
+	"clusterstate": {"topology", "quorum", "mutant"},
+	"placement":    {"topology", "clusterstate"},
 	"record":       {"hlc", "mutant"},
 	"caspaxos":     {"hlc", "quorum", "record", "changelog", "mutant"},
 	"changelog":    {"hlc", "record", "mutant"},
-	"transaction":  {"caspaxos", "record", "mutant"},
-	"quorum":       {"mutant", "spelling"},
-	"report":       {"record", "hlc", "spelling"},
+	"txn":          {"caspaxos", "record", "mutant"},
+	"quorum":       {"mutant", "parse"},
+	"report":       {"record", "hlc", "parse"},
 	"access":       {"rpc", "secure"},
 	"admin":        {"rpc", "secure", "port"},
 	"port":         {"secure"},
-	"secure":       {"names"},
-	"rpc":          {"names", "secure", "port"},
-	"gossip":       {"names"},
-	"consensus":    {"names"},
-	"follower":     {"rpc"},
+	"secure":       {"resolver"},
+	"rpc":          {"resolver", "secure", "port"},
+	"gossip":       {"resolver"},
+	"raftgroup":    {"resolver"},
+	"topowatch":    {"rpc"},
 	"pubsub":       {"rpc"},
 	"script":       {"rpc"},
-	"position":     {"rpc"},
+	"witness":      {"rpc"},
 	"authority":    {"atomicfile", "secure"},
 	"backup":       {"atomicfile"},
 	"coordinator":  {"replica"},
 	"orchestrator": {"provision"},
-	"redis":        {"keyspace", "document"},
-	"httpkv":       {"document"},
+	"redis":        {"keyspace", "jsondoc"},
+	"httpkv":       {"jsondoc"},
 	"feed":         {"replica"},
 	"handoff":      {"replica"},
 	"antientropy":  {"replica"},
@@ -63,8 +63,8 @@ var siblings = map[string][]string{
 // kvctl are the packages below internal/cli that know commands, from the bottom up. A package imports those of lower
 // levels only.
 var kvctl = [][]string{
-	{"console"},
-	{"reach"},
+	{"terminal"},
+	{"connect"},
 	{"view", "habits"},
 	{"operation", "playground"},
 	{"records", "ring", "nodes", "access", "settings", "backups", "dev", "web"},
@@ -76,10 +76,10 @@ const forTests = module + "/internal/test/clitest"
 // unreachable are packages that a package must not depend on, directly or indirectly.
 var unreachable = map[string][]string{
 	// Programs that use the client library get no paths on their HTTP servers, metrics or profiles from it. gRPC links net/http itself.
-	module + "/client":                        {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist", "github.com/prometheus/client_golang/prometheus", "net/http/pprof", "expvar", module + "/internal/transport/admin", module + "/internal/control/agreed"},
+	module + "/client":                        {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist", "github.com/prometheus/client_golang/prometheus", "net/http/pprof", "expvar", module + "/internal/transport/admin", module + "/internal/control/clusterstate"},
 	module + "/cmd/kvctl":                     {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist"},
 	module + "/internal/control/orchestrator": {module + "/internal/node/storage", module + "/internal/node/replica", module + "/internal/node/coordinator"},
-	module + "/internal/node":                 {"github.com/hashicorp/raft", module + "/internal/control/consensus", module + "/internal/control/agreed"},
+	module + "/internal/node":                 {"github.com/hashicorp/raft", module + "/internal/control/raftgroup", module + "/internal/control/clusterstate"},
 }
 
 type pkg struct {
@@ -115,7 +115,7 @@ func below(path string) string {
 	switch names[0] {
 	case "sim", "test":
 		return "sim"
-	case "cli", "console", "bulk":
+	case "cli", "terminal", "bulk":
 		return "cli"
 	}
 	for _, name := range slices.Backward(names) {

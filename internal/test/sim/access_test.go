@@ -15,7 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -39,7 +39,7 @@ func access(t *testing.T, ctl adminv1.ControlServiceClient, edits ...*adminv1.Ac
 		if err == nil {
 			return resp
 		}
-		if fault.AsError(err).Code != codes.Unavailable || time.Now().After(end) { // else a process has crashed
+		if kverror.AsError(err).Code != codes.Unavailable || time.Now().After(end) { // else a process has crashed
 			t.Fatal(err)
 		}
 	}

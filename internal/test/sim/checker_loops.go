@@ -14,7 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -177,7 +177,7 @@ func (l *loops) registering() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, p := range l.mu.provisions {
-		if agreed.ProvisionState(p.GetState()) == agreed.Launched {
+		if clusterstate.ProvisionState(p.GetState()) == clusterstate.Launched {
 			return true
 		}
 	}
@@ -272,9 +272,9 @@ func (l *loops) provision(p *topologyv1.Provision) {
 			continue
 		}
 		if o.GetNode() == p.GetNode() && o.GetIncarnation() == p.GetIncarnation() || p.GetKind() == topologyv1.Provision_KIND_LAUNCH && o.GetNode() == p.GetNode() {
-			l.broke("provisions %d and %d are both to %s %s", o.GetId(), p.GetId(), agreed.ProvisionKind(p.GetKind()), p.GetNode())
+			l.broke("provisions %d and %d are both to %s %s", o.GetId(), p.GetId(), clusterstate.ProvisionKind(p.GetKind()), p.GetNode())
 		}
-		ended := agreed.ProvisionState(o.GetState()).Ended()
+		ended := clusterstate.ProvisionState(o.GetState()).Ended()
 		if dead := p.GetReplaces(); dead != 0 && o.GetReplaces() == dead && o.GetId() < p.GetId() && (!ended || o.GetChangedMs() > p.GetAtMs()) {
 			l.broke("provisions %d and %d are under way at once in the place of #%d", o.GetId(), p.GetId(), dead)
 		}
@@ -298,7 +298,7 @@ func (l *loops) change(c *topologyv1.Change) {
 	l.mu.changes[c.GetNumber()] = c
 	l.mu.last = max(l.mu.last, c.GetNumber())
 	at := time.UnixMilli(int64(c.GetAtMs()))
-	if c.GetSubject() != agreed.SubjectMove {
+	if c.GetSubject() != clusterstate.SubjectMove {
 		l.h.Note("agreed at %s: %s %s: %s", at.Sub(l.h.began), c.GetSubject(), c.GetName(), c.GetWhat())
 	}
 	l.mu.recent = append(l.mu.recent, c)
@@ -376,7 +376,7 @@ func (l *loops) launched(t *topology.Topology, c *topologyv1.Change, wanted stri
 		}
 	}
 	for _, p := range l.mu.provisions {
-		under := p.GetAtMs() <= c.GetAtMs() && (!agreed.ProvisionState(p.GetState()).Ended() || p.GetChangedMs() > c.GetAtMs())
+		under := p.GetAtMs() <= c.GetAtMs() && (!clusterstate.ProvisionState(p.GetState()).Ended() || p.GetChangedMs() > c.GetAtMs())
 		if p.GetKind() == topologyv1.Provision_KIND_LAUNCH && under {
 			n++
 		}
@@ -395,7 +395,7 @@ func (l *loops) call(c *call, before []call, asked time.Time) {
 	}
 	var p *topologyv1.Provision
 	for _, o := range l.mu.provisions {
-		if agreed.ProvisionKind(o.GetKind()) == c.kind && o.GetNode() == c.node.Name && (c.kind == agreed.Launch || o.GetIncarnation() == c.node.Incarnation) {
+		if clusterstate.ProvisionKind(o.GetKind()) == c.kind && o.GetNode() == c.node.Name && (c.kind == clusterstate.Launch || o.GetIncarnation() == c.node.Incarnation) {
 			p = o
 		}
 	}
@@ -405,8 +405,8 @@ func (l *loops) call(c *call, before []call, asked time.Time) {
 		}
 		return
 	}
-	if ended := time.UnixMilli(int64(p.GetChangedMs())); agreed.ProvisionState(p.GetState()).Ended() && c.began.After(ended.Add(callsEnd)) {
-		l.h.violate(invariant.MajorityDecides, "the %s began %s after provision %d was %s", c, c.began.Sub(ended), p.GetId(), agreed.ProvisionState(p.GetState()))
+	if ended := time.UnixMilli(int64(p.GetChangedMs())); clusterstate.ProvisionState(p.GetState()).Ended() && c.began.After(ended.Add(callsEnd)) {
+		l.h.violate(invariant.MajorityDecides, "the %s began %s after provision %d was %s", c, c.began.Sub(ended), p.GetId(), clusterstate.ProvisionState(p.GetState()))
 	}
 	ends := 0
 	for i := range before {
@@ -418,7 +418,7 @@ func (l *loops) call(c *call, before []call, asked time.Time) {
 		if b.kind == c.kind && b.node == c.node && b.by != c.by && (!b.returned.IsZero() || time.Since(c.began) > callsEnd) {
 			l.h.violate(invariant.MajorityDecides, "the %s began while another went on: the %s", c, b)
 		}
-		if b.kind == agreed.End && c.kind == agreed.End {
+		if b.kind == clusterstate.End && c.kind == clusterstate.End {
 			ends++
 		}
 	}
@@ -474,8 +474,8 @@ func (l *loops) unrest() string {
 		return err.Error()
 	}
 	for _, p := range provisions.GetProvisions() {
-		if state := agreed.ProvisionState(p.GetState()); !state.Ended() {
-			return fmt.Sprintf("provision %d, the %s of %s, is %s: %s", p.GetId(), agreed.ProvisionKind(p.GetKind()), p.GetNode(), state, p.GetProblem())
+		if state := clusterstate.ProvisionState(p.GetState()); !state.Ended() {
+			return fmt.Sprintf("provision %d, the %s of %s, is %s: %s", p.GetId(), clusterstate.ProvisionKind(p.GetKind()), p.GetNode(), state, p.GetProblem())
 		}
 	}
 	s, err := clusterStatus(ctx, control)

@@ -15,7 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -65,7 +65,7 @@ func (c *clocks) mustPut(names ...string) {
 
 func (c *clocks) wantStopped(name string) {
 	c.Helper()
-	if e := wantReason(c.T, c.put(name), codes.Unavailable, fault.ReasonClockSkew); !e.NothingDone() {
+	if e := wantReason(c.T, c.put(name), codes.Unavailable, kverror.ReasonClockSkew); !e.NothingDone() {
 		c.Errorf("the refusal leaves it open whether anything was done: %+v", e)
 	}
 }
@@ -104,7 +104,7 @@ func TestClockJumps(t *testing.T) {
 				c.w.SetClock("node2", jump)
 				c.wantStopped("node2")
 				_, err := kvv1.NewKVServiceClient(c.w.Conn("node2")).Get(timeout(c.T, time.Second), &kvv1.GetRequest{Key: []byte("k1")})
-				wantReason(c.T, err, codes.Unavailable, fault.ReasonClockSkew)
+				wantReason(c.T, err, codes.Unavailable, kverror.ReasonClockSkew)
 				c.mustPut(others...)
 				time.Sleep(3 * time.Second)
 				c.wantNamed("node2", false)
@@ -139,7 +139,7 @@ func TestClockDrifts(t *testing.T) {
 					case ahead.Abs() <= 230*time.Millisecond && err != nil:
 						c.Fatalf("%s off: %v", ahead, err)
 					case ahead.Abs() >= 270*time.Millisecond:
-						wantReason(c.T, err, codes.Unavailable, fault.ReasonClockSkew)
+						wantReason(c.T, err, codes.Unavailable, kverror.ReasonClockSkew)
 					}
 				}
 				time.Sleep(3 * time.Second)
@@ -158,7 +158,7 @@ func TestClockAheadAmongThree(t *testing.T) {
 		c.w.SetClock("node2", 10*time.Minute)
 		time.Sleep(3 * time.Second)
 		c.wantNamed("node2", true)
-		if e := wantReason(c.T, c.put("node2"), codes.FailedPrecondition, fault.ReasonClockSkew); !e.NothingDone() {
+		if e := wantReason(c.T, c.put("node2"), codes.FailedPrecondition, kverror.ReasonClockSkew); !e.NothingDone() {
 			c.Errorf("error %+v", e)
 		}
 		user := c.w.Client()
@@ -248,11 +248,11 @@ func TestClocksSetBack(t *testing.T) {
 		seen := c.newest["node2"] // as a client remembers it
 		c.each(0, all...)
 		time.Sleep(3 * time.Second)
-		if e := wantReason(t, c.put("node1"), codes.Unavailable, fault.ReasonClockSkew); !strings.Contains(e.Message, "clocks of the cluster were set back") {
+		if e := wantReason(t, c.put("node1"), codes.Unavailable, kverror.ReasonClockSkew); !strings.Contains(e.Message, "clocks of the cluster were set back") {
 			t.Errorf("the error is %q", e.Message)
 		}
 		_, err := kvv1.NewKVServiceClient(c.w.Conn("node1")).Put(timeout(t, time.Second), &kvv1.PutRequest{Key: []byte("k1"), Value: []byte("v"), Token: seen + 1<<30})
-		if e := wantReason(t, err, codes.Unavailable, fault.ReasonClockSkew); !strings.Contains(e.Message, "clocks of the cluster were set back") {
+		if e := wantReason(t, err, codes.Unavailable, kverror.ReasonClockSkew); !strings.Contains(e.Message, "clocks of the cluster were set back") {
 			t.Errorf("to a client that has seen a later version the error is %q", e.Message)
 		}
 		time.Sleep(2 * time.Minute) // the orchestrators wait until machines that have just started may have the right time
@@ -317,7 +317,7 @@ func TestNewcomerAfterClocksWereSetBack(t *testing.T) {
 		c.w.Start("node4")
 		time.Sleep(time.Second)
 		for range 10 {
-			if err := c.put("node4"); fault.AsError(err) == nil {
+			if err := c.put("node4"); kverror.AsError(err) == nil {
 				t.Error("node4 acknowledges a write that is below the stored one")
 			}
 		}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -292,8 +292,8 @@ func TestLateWritesDoNotBegin(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			e := fault.FromProto(resp.GetReplies()[0].GetError())
-			if (e == nil) != ok || e != nil && (e.Reason != fault.ReasonTooLate || !e.NothingDone()) {
+			e := kverror.FromProto(resp.GetReplies()[0].GetError())
+			if (e == nil) != ok || e != nil && (e.Reason != kverror.ReasonTooLate || !e.NothingDone()) {
 				t.Errorf("a write to begin by %d at uptime %d: %+v", late, uptime+1000, e)
 			}
 			if !ok {

@@ -23,7 +23,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -56,9 +56,9 @@ func agreedTopology(t *testing.T, ctl adminv1.ControlServiceClient) *topology.To
 	return top
 }
 
-func wantReason(t *testing.T, err error, code codes.Code, reason string) *fault.Error {
+func wantReason(t *testing.T, err error, code codes.Code, reason string) *kverror.Error {
 	t.Helper()
-	e := fault.AsError(err)
+	e := kverror.AsError(err)
 	if e == nil || e.Code != code || e.Reason != reason {
 		t.Fatalf("error = %v (%+v), want %s %s", err, e, code, reason)
 	}
@@ -183,7 +183,7 @@ func TestLeaderKilledUnderChanges(t *testing.T) {
 			name := fmt.Sprintf("after-%d", round)
 			for {
 				_, err := create(ctl, name, nil)
-				if err == nil || fault.AsError(err).Reason == "NAMESPACE_EXISTS" {
+				if err == nil || kverror.AsError(err).Reason == "NAMESPACE_EXISTS" {
 					break
 				}
 				time.Sleep(50 * time.Millisecond)
@@ -214,7 +214,7 @@ func TestMinorityOfOrchestratorsChangesNothing(t *testing.T) {
 		w.Crash("orch2", sim.Kill)
 		time.Sleep(5 * time.Second)
 		_, err := create(w.Control("node1"), "x", nil)
-		wantReason(t, err, codes.Unavailable, fault.ReasonNoLeader)
+		wantReason(t, err, codes.Unavailable, kverror.ReasonNoLeader)
 		s := status(t, w.Control("node1"))
 		if s.GetControlPlaneAvailable() || s.GetAnsweredBy() != "node1" || len(s.GetNodes()) != 3 || s.GetNodes()[2].GetStatus().GetName() != "node3" {
 			t.Errorf("status without a leader: %v", s)
@@ -490,7 +490,7 @@ func TestSpare(t *testing.T) {
 		if len(top.Nodes) != 4 || len(top.Members()) != 3 {
 			t.Fatalf("%d nodes, %d members", len(top.Nodes), len(top.Members()))
 		}
-		if _, err := create(w.Control("node4"), "x", &adminv1.NamespaceSettings{N: ptr(uint32(4))}); fault.AsError(err).Reason != "N_ABOVE_NODES" {
+		if _, err := create(w.Control("node4"), "x", &adminv1.NamespaceSettings{N: ptr(uint32(4))}); kverror.AsError(err).Reason != "N_ABOVE_NODES" {
 			t.Errorf("a spare counts toward N: %v", err)
 		}
 		spare, err := client.New(context.Background(), []string{w.Host("node4") + ":7400"}, client.WithDialer(w.Net.Dialer("10.0.2.99")))
@@ -622,7 +622,7 @@ func TestOneNameAtOnce(t *testing.T) {
 		if (first == nil) == (second == nil) {
 			t.Fatalf("the two got %v and %v", first, second)
 		}
-		wantReason(t, errors.Join(first, second), codes.Unavailable, fault.ReasonNotReady)
+		wantReason(t, errors.Join(first, second), codes.Unavailable, kverror.ReasonNotReady)
 		time.Sleep(5 * time.Second) // nobody answers at its address
 		if err := register("orch3", "c"); err != nil {
 			t.Errorf("the name of a dead node: %v", err)

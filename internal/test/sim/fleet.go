@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/control/provision"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -62,7 +62,7 @@ type machine struct {
 
 // call is a call of the provisioner, with its result.
 type call struct {
-	kind agreed.ProvisionKind
+	kind clusterstate.ProvisionKind
 	node provision.Node
 	by   string // orchestrator
 	how  callFault
@@ -134,11 +134,11 @@ type provisioner struct {
 }
 
 func (p provisioner) Launch(ctx context.Context, n provision.Node) error {
-	return p.fleet.ask(ctx, p.in, agreed.Launch, n)
+	return p.fleet.ask(ctx, p.in, clusterstate.Launch, n)
 }
 
 func (p provisioner) End(ctx context.Context, n provision.Node) error {
-	return p.fleet.ask(ctx, p.in, agreed.End, n)
+	return p.fleet.ask(ctx, p.in, clusterstate.End, n)
 }
 
 // List implements orchestrator.Provisioner.
@@ -159,9 +159,9 @@ func (p provisioner) List(ctx context.Context) (all []provision.Instance, _ erro
 
 var errFleet = errors.New("the provisioner failed")
 
-func (fl *fleet) ask(ctx context.Context, by *instance, kind agreed.ProvisionKind, n provision.Node) error {
+func (fl *fleet) ask(ctx context.Context, by *instance, kind clusterstate.ProvisionKind, n provision.Node) error {
 	c, wait := fl.begin(by, kind, n)
-	if kind == agreed.End {
+	if kind == clusterstate.End {
 		fl.r.loops.ending(c)
 	}
 	err := fl.carryOut(ctx, c, wait)
@@ -173,7 +173,7 @@ func (fl *fleet) ask(ctx context.Context, by *instance, kind agreed.ProvisionKin
 }
 
 // begin records a call, and draws its fault.
-func (fl *fleet) begin(by *instance, kind agreed.ProvisionKind, n provision.Node) (c *call, wait time.Duration) {
+func (fl *fleet) begin(by *instance, kind clusterstate.ProvisionKind, n provision.Node) (c *call, wait time.Duration) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
 	c = &call{kind: kind, node: n, by: by.p.name, began: time.Now()}
@@ -181,7 +181,7 @@ func (fl *fleet) begin(by *instance, kind agreed.ProvisionKind, n provision.Node
 	wait = time.Duration(100+fl.mu.rng.IntN(2500)) * time.Millisecond
 	if how := fl.mu.rng.IntN(20); fl.errs && time.Now().Before(fl.mu.until) {
 		faults := []callFault{callHangs, callFails, callFails, callLies, callLies, callLate}
-		if kind == agreed.Launch {
+		if kind == clusterstate.Launch {
 			faults = append(faults, callStillborn, callTwice, callTwice)
 		}
 		if how < len(faults) {
@@ -242,7 +242,7 @@ func (fl *fleet) take(ctx context.Context, c *call) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if c.kind == agreed.End {
+	if c.kind == clusterstate.End {
 		fl.remove(m)
 		return nil
 	}
@@ -376,7 +376,7 @@ func (fl *fleet) err(until time.Time) {
 	fl.mu.until = until
 }
 
-func (fl *fleet) underWay(kind agreed.ProvisionKind) (n int) {
+func (fl *fleet) underWay(kind clusterstate.ProvisionKind) (n int) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
 	for _, c := range fl.mu.calls {

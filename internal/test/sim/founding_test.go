@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -32,7 +32,7 @@ func TestLostOrchestratorsFoundNoNewCluster(t *testing.T) {
 				w.Start("node2")
 				time.Sleep(10 * time.Second)
 				_, err := w.Control("node1").CreateNamespace(context.Background(), &adminv1.CreateNamespaceRequest{Name: "new"})
-				e := fault.AsError(err)
+				e := kverror.AsError(err)
 				if e == nil || e.Code != codes.FailedPrecondition || !strings.Contains(e.Message, "kvctl recover") {
 					t.Errorf("error = %v, want one that names kvctl recover", err)
 				}
@@ -74,7 +74,7 @@ func TestEmptiedOrchestratorDoesNotVote(t *testing.T) {
 		w.Start("orch3")
 		time.Sleep(20 * time.Second)
 		_, err := create(w.Control("node1"), "other", nil)
-		wantReason(t, err, codes.Unavailable, fault.ReasonNoLeader)
+		wantReason(t, err, codes.Unavailable, kverror.ReasonNoLeader)
 		for _, name := range []string{"orch1", "orch3"} {
 			if s := orchestratorStatus(t, w, name); s.GetLeader() != "" || !strings.Contains(s.GetRefusal(), "kvctl recover") {
 				t.Errorf("%s says of itself: %v", name, s)
@@ -107,7 +107,7 @@ func TestTwoEmptiedOrchestrators(t *testing.T) {
 		w.Start("orch2")
 		time.Sleep(20 * time.Second)
 		_, err := create(w.Control("node1"), "new", nil)
-		wantReason(t, err, codes.Unavailable, fault.ReasonNoLeader)
+		wantReason(t, err, codes.Unavailable, kverror.ReasonNoLeader)
 		s := recoverState(t, operator(w, nil))
 		for i := range 3 {
 			name := fmt.Sprint("orch", i+1)

@@ -12,7 +12,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -165,17 +165,17 @@ func (l *linear) attempt(rng *rand.Rand) *kvv1.Attempt {
 func (l *linear) doAs(at *kvv1.Attempt, rng *rand.Rand, nodes []string, key string, w linearWrite) linearAnswer {
 	op := porcupine.Operation{Input: w, Call: l.events.Add(1)}
 	a := linearAnswer{verdict: "unknown"}
-	var failure *fault.Error
+	var failure *kverror.Error
 	for try := range 4 {
 		ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
 		var err error
 		a, err = l.ask(ctx, kvv1.NewKVServiceClient(l.r.conns[nodes[rng.IntN(len(nodes))]]), key, w, at)
 		cancel()
-		if failure = fault.AsError(err); failure == nil {
+		if failure = kverror.AsError(err); failure == nil {
 			break
 		}
 		a.verdict = "unknown"
-		if !at.GetAgain() && (w.verb == "get" || failure.NothingDone() || failure.Reason == fault.ReasonRequestForgotten) {
+		if !at.GetAgain() && (w.verb == "get" || failure.NothingDone() || failure.Reason == kverror.ReasonRequestForgotten) {
 			a.verdict = "failed"
 			break
 		}
@@ -240,7 +240,7 @@ func (l *linear) ask(ctx context.Context, c kvv1.KVServiceClient, key string, w 
 		a.size = int(r.GetSize())
 	}
 	version := receipt.GetVersion()
-	if e := fault.AsError(err); e != nil && e.Reason == fault.ReasonConditionFailed {
+	if e := kverror.AsError(err); e != nil && e.Reason == kverror.ReasonConditionFailed {
 		p := e.Present
 		a, err = linearAnswer{verdict: "refused", found: p.GetFound(), value: string(p.GetValue())}, nil
 		version = &kvv1.Version{Timestamp: p.GetTimestamp(), Incarnation: p.GetIncarnation()}

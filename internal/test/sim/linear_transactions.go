@@ -12,7 +12,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -91,7 +91,7 @@ func (l *linear) transact(rng *rand.Rand, client string) {
 func (l *linear) doInGroup(rng *rand.Rand, group string, q groupRequest) (a groupAnswer) {
 	op, at, order := porcupine.Operation{Input: q, Call: l.events.Add(1)}, l.attempt(rng), rng.Perm(groupKeys)
 	nodes, writes := l.r.linearNodes(), slices.ContainsFunc(q[:], func(w linearWrite) bool { return w.verb != "" && w.verb != "get" })
-	var failure *fault.Error
+	var failure *kverror.Error
 	for try := range 4 {
 		timeout := opTimeout
 		if try == 0 && writes && rng.IntN(8) == 0 {
@@ -103,11 +103,11 @@ func (l *linear) doInGroup(rng *rand.Rand, group string, q groupRequest) (a grou
 		a, err = l.askGroup(ctx, kvv1.NewKVServiceClient(l.r.conns[nodes[rng.IntN(len(nodes))]]), group, q, order, at)
 		impatient.Stop()
 		cancel()
-		if failure = fault.AsError(err); failure == nil {
+		if failure = kverror.AsError(err); failure == nil {
 			break
 		}
 		a.verdict = "unknown"
-		if !writes || failure.Reason == fault.ReasonContended || !at.GetAgain() && (failure.NothingDone() || failure.Reason == fault.ReasonRequestForgotten) {
+		if !writes || failure.Reason == kverror.ReasonContended || !at.GetAgain() && (failure.NothingDone() || failure.Reason == kverror.ReasonRequestForgotten) {
 			a.verdict = "failed"
 			break
 		}
@@ -157,7 +157,7 @@ func (l *linear) askGroup(ctx context.Context, c kvv1.KVServiceClient, group str
 	for j, size := range r.GetNumbers() {
 		a.keys[order[j]].size = int(size)
 	}
-	if e := fault.AsError(err); e != nil && e.Reason == fault.ReasonConditionFailed {
+	if e := kverror.AsError(err); e != nil && e.Reason == kverror.ReasonConditionFailed {
 		return groupAnswer{verdict: "refused", failed: order[e.Details["operation"][0]-'0']}, nil
 	}
 	l.told("", linearAnswer{}, r.GetReceipt().GetVersion())

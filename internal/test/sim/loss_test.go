@@ -13,7 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/recovery"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -84,7 +84,7 @@ func TestLossIsAccepted(t *testing.T) {
 			t.Fatalf("while all is well: %v, %v", none, err)
 		}
 		loseTwo(t, w)
-		if _, err := ctl().AcceptLoss(timeout(t, 5*time.Second), &adminv1.AcceptLossRequest{Vnodes: []uint32{99}}); fault.AsError(err).Code != codes.InvalidArgument {
+		if _, err := ctl().AcceptLoss(timeout(t, 5*time.Second), &adminv1.AcceptLossRequest{Vnodes: []uint32{99}}); kverror.AsError(err).Code != codes.InvalidArgument {
 			t.Errorf("of a vnode that there is not: %v", err)
 		}
 		w.Start("node2")

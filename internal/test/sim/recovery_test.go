@@ -10,10 +10,10 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli/recovery"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -40,7 +40,7 @@ func look(t *testing.T, o recovery.Options) *recovery.View {
 }
 
 // recoverState seals the nodes, and returns the state of the new generation.
-func recoverState(t *testing.T, o recovery.Options) *agreed.State {
+func recoverState(t *testing.T, o recovery.Options) *clusterstate.State {
 	t.Helper()
 	s, err := look(t, o).Recover(context.Background())
 	if err != nil {
@@ -216,11 +216,11 @@ func TestOldOrchestratorsComeBack(t *testing.T) {
 		began(t, w, 1, "node1", "node2", "node3")
 		time.Sleep(10 * time.Second)
 		_, err := create(w.Control("orch2"), "stray2", nil)
-		if e := wantReason(t, err, codes.Unavailable, fault.ReasonNoLeader); !strings.Contains(e.Message, "generation 1") {
+		if e := wantReason(t, err, codes.Unavailable, kverror.ReasonNoLeader); !strings.Contains(e.Message, "generation 1") {
 			t.Errorf("an old orchestrator says %q", e.Message)
 		}
 		_, err = topologyv1.NewTopologyServiceClient(w.Conn("orch3")).GetTopology(timeout(t, time.Second), &topologyv1.GetTopologyRequest{})
-		wantReason(t, err, codes.Unavailable, fault.ReasonNoLeader)
+		wantReason(t, err, codes.Unavailable, kverror.ReasonNoLeader)
 		// Nodes pass changes on to the new leader.
 		if _, err := create(w.Control("node1"), "third", nil); err != nil {
 			t.Error(err)
@@ -296,7 +296,7 @@ func TestNodeIsLeftBehind(t *testing.T) {
 		if e := look(t, operator(w, without("node4", "node1"))).Refusal(); e == nil || e.Reason != "NODE_ANSWERS" {
 			t.Errorf("without a node that answers: %v", e)
 		}
-		if _, err := recovery.Look(context.Background(), operator(w, without("node9"))); fault.AsError(err).Reason != "NODE_NOT_FOUND" {
+		if _, err := recovery.Look(context.Background(), operator(w, without("node9"))); kverror.AsError(err).Reason != "NODE_NOT_FOUND" {
 			t.Errorf("without a node that there is not: %v", err)
 		}
 		s := recoverState(t, operator(w, without("node4")))

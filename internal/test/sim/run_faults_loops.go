@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -173,11 +173,11 @@ func (f *faults) loseLeader(rng *rand.Rand) {
 func (f *faults) inTheMiddle(moment string) bool {
 	switch moment {
 	case "a launch":
-		return f.r.fleet.underWay(agreed.Launch) > 0
+		return f.r.fleet.underWay(clusterstate.Launch) > 0
 	case "an end":
-		return f.r.fleet.underWay(agreed.End) > 0
+		return f.r.fleet.underWay(clusterstate.End) > 0
 	case "a call":
-		return f.r.fleet.underWay(agreed.Launch)+f.r.fleet.underWay(agreed.End) > 0
+		return f.r.fleet.underWay(clusterstate.Launch)+f.r.fleet.underWay(clusterstate.End) > 0
 	case "a registration":
 		return f.r.loops.registering()
 	}
@@ -194,7 +194,7 @@ func (f *faults) killWrong(rng *rand.Rand) {
 		if time.Now().After(f.until) {
 			return
 		}
-		if f.r.fleet.underWay(agreed.Launch)+f.r.fleet.underWay(agreed.End) == 0 {
+		if f.r.fleet.underWay(clusterstate.Launch)+f.r.fleet.underWay(clusterstate.End) == 0 {
 			continue
 		}
 		name := f.claim(rng)

@@ -9,11 +9,11 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -109,7 +109,7 @@ func (f *faults) cutNewcomer(rng *rand.Rand, name, old string) {
 func activeOperation(ctx context.Context, by adminv1.ControlServiceClient) (*topologyv1.Operation, error) {
 	resp, err := by.ListOperations(ctx, &adminv1.ListOperationsRequest{})
 	for _, o := range resp.GetOperations() {
-		if !agreed.OperationState(o.GetOperation().GetState()).Ended() {
+		if !clusterstate.OperationState(o.GetOperation().GetState()).Ended() {
 			return o.GetOperation(), nil
 		}
 	}
@@ -127,7 +127,7 @@ func (f *faults) begin(ctx context.Context, by adminv1.ControlServiceClient, t *
 	resp, err := by.StartOperation(ctx, &adminv1.StartOperationRequest{Epoch: t.Epoch, Operation: op})
 	if err != nil {
 		f.r.history.Note("operation refused: %s: %v", op.GetTitle(), err)
-		code := fault.AsError(err).Code
+		code := kverror.AsError(err).Code
 		return code == codes.Unavailable || code == codes.DeadlineExceeded
 	}
 	f.note("operation "+op.GetKind(), "%d, %s, %d moves", resp.GetOperation().GetId(), op.GetTitle(), len(op.GetMoves()))
@@ -187,14 +187,14 @@ func (f *faults) changeQuorums(ctx context.Context, rng *rand.Rand, by adminv1.C
 
 // steer pauses, resumes or aborts an operation, or does nothing.
 func (f *faults) steer(ctx context.Context, rng *rand.Rand, by adminv1.ControlServiceClient, op *topologyv1.Operation) {
-	next := agreed.OperationState(0)
-	switch state := agreed.OperationState(op.GetState()); {
-	case state == agreed.Paused && rng.IntN(2) == 0:
-		next = agreed.Running
-	case state == agreed.Running && rng.IntN(4) == 0:
-		next = agreed.Paused
-	case state != agreed.Aborting && rng.IntN(3) == 0:
-		next = agreed.Aborting
+	next := clusterstate.OperationState(0)
+	switch state := clusterstate.OperationState(op.GetState()); {
+	case state == clusterstate.Paused && rng.IntN(2) == 0:
+		next = clusterstate.Running
+	case state == clusterstate.Running && rng.IntN(4) == 0:
+		next = clusterstate.Paused
+	case state != clusterstate.Aborting && rng.IntN(3) == 0:
+		next = clusterstate.Aborting
 	default:
 		return
 	}
@@ -418,13 +418,13 @@ func (r *run) finishOperation() bool {
 			cancel()
 			return true
 		default:
-			last = fmt.Sprintf("operation %d is %s", op.GetId(), agreed.OperationState(op.GetState()))
+			last = fmt.Sprintf("operation %d is %s", op.GetId(), clusterstate.OperationState(op.GetState()))
 			if resp, err := r.control().ListOperations(ctx, &adminv1.ListOperationsRequest{Id: op.GetId()}); err == nil {
 				for _, p := range resp.GetOperations()[0].GetMoving() {
 					last += fmt.Sprintf("; vnode %d to #%d: %s", p.GetMove().GetVnode(), p.GetMove().GetTo(), p.GetWaitsFor())
 				}
 			}
-			if agreed.OperationState(op.GetState()) == agreed.Paused {
+			if clusterstate.OperationState(op.GetState()) == clusterstate.Paused {
 				_, _ = r.control().SteerOperation(ctx, &adminv1.SteerOperationRequest{Id: op.GetId(), State: topologyv1.Operation_STATE_RUNNING})
 			}
 		}

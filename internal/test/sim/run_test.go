@@ -20,7 +20,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
@@ -325,7 +325,7 @@ func (s *totals) changes(b *strings.Builder) (began int) {
 		kinds = append(kinds, fmt.Sprintf("%d %s", n, k))
 	}
 	fmt.Fprintf(b, "%d operations that change the ring began: %s; %d were paused, %d aborted\n", began, strings.Join(kinds, ", "),
-		s.faults["operation "+agreed.Paused.String()], s.faults["operation "+agreed.Aborting.String()])
+		s.faults["operation "+clusterstate.Paused.String()], s.faults["operation "+clusterstate.Aborting.String()])
 	phases := []topology.Phase{topology.WriteBothReadOld, topology.WriteBothReadNew, topology.WriteNewReadNone}
 	fmt.Fprintf(b, "  %-33s", "ended or stopped while a slot was")
 	for _, p := range phases {

@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
@@ -21,7 +21,7 @@ import (
 func TestSettingsReachAllNodes(t *testing.T) {
 	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 3}, func(t *testing.T, w *sim.World) {
 		ctl := w.Control("node1")
-		update := func(r *adminv1.UpdateSettingsRequest) agreed.SettingsVersion {
+		update := func(r *adminv1.UpdateSettingsRequest) clusterstate.SettingsVersion {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			defer cancel()
@@ -29,9 +29,9 @@ func TestSettingsReachAllNodes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			return agreed.SettingsVersionFromProto(resp.GetAfter())
+			return clusterstate.SettingsVersionFromProto(resp.GetAfter())
 		}
-		all := func(v agreed.SettingsVersion) {
+		all := func(v clusterstate.SettingsVersion) {
 			t.Helper()
 			for _, n := range status(t, ctl).GetNodes() {
 				if s := n.GetStatus(); s.GetEpoch() < v.Epoch || s.GetSettingsHash() != v.Settings.Hash() {

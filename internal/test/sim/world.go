@@ -24,7 +24,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node"
@@ -104,7 +104,7 @@ type process struct {
 	// deafTo reports whether gossip with a host is lost. Nil: with none.
 	deafTo atomic.Pointer[func(host string) bool]
 	// recovery is given to an orchestrator at each start, or nil.
-	recovery *agreed.State
+	recovery *clusterstate.State
 }
 
 // instance is one run of a process. What it still does after its end has no effect.
@@ -213,7 +213,7 @@ func (w *World) AddOrchestrator(name string) {
 }
 
 // Recover makes an orchestrator start with a recovery.
-func (w *World) Recover(name string, s *agreed.State) { w.process(name).recovery = s }
+func (w *World) Recover(name string, s *clusterstate.State) { w.process(name).recovery = s }
 
 // AddNode adds a node, and does not start it.
 func (w *World) AddNode(name, zone string) {

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // auditLine is a line of the audit log. docs/monitoring.md describes its fields.
@@ -88,7 +88,7 @@ func resultOf(err error) string {
 	if err == nil {
 		return "ok"
 	}
-	return fault.AsError(err).Reason
+	return kverror.AsError(err).Reason
 }
 
 // encode returns the line with its end. JSON escapes line breaks. Other characters that a terminal would not show, or would

@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -69,7 +69,7 @@ var alice = access.Who{User: "alice", By: access.ByCertificate, Address: "10.0.0
 func refused(who access.Who) access.Event {
 	return access.Event{
 		Kind: access.Refusal, Who: who, Method: "Get", Namespace: "payroll", Right: "read",
-		Err: fault.Errorf(codes.PermissionDenied, "NOT_ALLOWED", "user %s may not read namespace payroll", who.User),
+		Err: kverror.Errorf(codes.PermissionDenied, "NOT_ALLOWED", "user %s may not read namespace payroll", who.User),
 	}
 }
 

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
-	"github.com/kvasirdb/kvasir/internal/core/spelling"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -92,7 +92,7 @@ func (c *Caller) logIn(ctx context.Context, a *topology.Access, peer secure.Peer
 		who.By = ByToken
 	}
 	if !peer.Encrypted {
-		return who, fault.Errorf(codes.Unauthenticated, fault.ReasonBadCredentials,
+		return who, kverror.Errorf(codes.Unauthenticated, kverror.ReasonBadCredentials,
 			"a token or password came in plain text, where others can read it: use TLS, and replace the token or password")
 	}
 	if login.Token != "" {
@@ -142,7 +142,7 @@ func (c *Caller) judge(a *topology.Access, s *standing) error {
 	case c.badLogin != nil:
 		return c.badLogin
 	case a.Revoked(c.certificate):
-		return fault.Errorf(codes.Unauthenticated, fault.ReasonBadCredentials, "the certificate of %s was revoked: use another one", s.who)
+		return kverror.Errorf(codes.Unauthenticated, kverror.ReasonBadCredentials, "the certificate of %s was revoked: use another one", s.who)
 	case s.who.Process:
 		return nil
 	}
@@ -298,7 +298,7 @@ func (c *Caller) sees(t *topology.Topology) *topology.Topology {
 
 // Reworded returns the message of a refusal as it is for the caller: see topology.Topology.Reworded.
 func (c *Caller) Reworded(reason, namespace, message string) string {
-	if reason != fault.ReasonNotConditional && reason != fault.ReasonFeedOff {
+	if reason != kverror.ReasonNotConditional && reason != kverror.ReasonFeedOff {
 		return message
 	}
 	return c.sees(c.guard.cfg.Topology()).Reworded(reason, namespace, message)
@@ -306,7 +306,7 @@ func (c *Caller) Reworded(reason, namespace, message string) string {
 
 // worded returns the error of a call as it is for the caller.
 func (c *Caller) worded(err error) error {
-	if e, ok := err.(*fault.Error); ok && e != nil && e.Code == codes.FailedPrecondition {
+	if e, ok := err.(*kverror.Error); ok && e != nil && e.Code == codes.FailedPrecondition {
 		worded := *e
 		worded.Message = c.Reworded(e.Reason, e.Details["namespace"], e.Message)
 		return &worded
@@ -358,25 +358,25 @@ func clip(name string) string {
 
 func errNotKnown(user string) error {
 	if user == "" {
-		return fault.Errorf(codes.Unauthenticated, fault.ReasonNotKnown, "the cluster does not know who you are: use a certificate, a token or a password")
+		return kverror.Errorf(codes.Unauthenticated, kverror.ReasonNotKnown, "the cluster does not know who you are: use a certificate, a token or a password")
 	}
 	user = clip(user)
-	return fault.Errorf(codes.Unauthenticated, fault.ReasonNotKnown, "the cluster does not know user %s: an operator can add the user with kvctl user add %s", user, spelling.ShellWord(user))
+	return kverror.Errorf(codes.Unauthenticated, kverror.ReasonNotKnown, "the cluster does not know user %s: an operator can add the user with kvctl user add %s", user, parse.ShellWord(user))
 }
 
 func errEpochAhead(have, wanted uint64) error {
-	return fault.Errorf(codes.Unavailable, fault.ReasonEpochAhead, "this process has epoch %s and cannot fetch the client's epoch %s", topology.EpochString(have), topology.EpochString(wanted))
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this process has epoch %s and cannot fetch the client's epoch %s", topology.EpochString(have), topology.EpochString(wanted))
 }
 
 func errNotAProcess(w Who) error {
-	return fault.Errorf(codes.PermissionDenied, fault.ReasonNotAllowed,
+	return kverror.Errorf(codes.PermissionDenied, kverror.ReasonNotAllowed,
 		"only nodes and orchestrators may do this, and %s is none: if it should be one, issue its certificate with kvctl tls issue node", clip(w.String()))
 }
 
 // errNotAllowed is the same whether the namespace exists or not.
 func errNotAllowed(user string, want topology.Rights, namespace string) error {
 	user, namespace = clip(user), clip(orDefault(namespace))
-	does, where := fmt.Sprintf("%s namespace %s", want, namespace), " -n "+spelling.ShellWord(namespace)
+	does, where := fmt.Sprintf("%s namespace %s", want, namespace), " -n "+parse.ShellWord(namespace)
 	switch want {
 	case topology.Write:
 		does = "write to namespace " + namespace
@@ -385,7 +385,7 @@ func errNotAllowed(user string, want topology.Rights, namespace string) error {
 	case topology.Operate:
 		does, where, namespace = "operate the cluster", "", ""
 	}
-	e := fault.Errorf(codes.PermissionDenied, fault.ReasonNotAllowed, "user %s may not %s: an operator can allow it with kvctl user grant %s %s%s", user, does, spelling.ShellWord(user), want, where)
+	e := kverror.Errorf(codes.PermissionDenied, kverror.ReasonNotAllowed, "user %s may not %s: an operator can allow it with kvctl user grant %s %s%s", user, does, parse.ShellWord(user), want, where)
 	e.Details = map[string]string{"user": user, "right": want.String()}
 	if namespace != "" {
 		e.Details["namespace"] = namespace

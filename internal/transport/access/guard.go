@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -143,13 +143,13 @@ func (g *Guard) check(c *Caller, t *topology.Topology, n need, u use) error {
 
 // refuse notes a refusal.
 func (g *Guard) refuse(c *Caller, n need, u use, err error) {
-	e, who := fault.AsError(err), c.Who()
+	e, who := kverror.AsError(err), c.Who()
 	g.refused.WithLabelValues(e.Reason).Inc()
 	if repeated, ok := g.refusals.Due(e.Message, time.Now()); ok {
 		g.cfg.Logger.Warn("refused a call", "method", u.method, "user", clip(who.User), "address", who.Address, "reason", e.Message, "repeated", repeated)
 	}
 	kind := Refusal
-	if e.Reason == fault.ReasonBadCredentials {
+	if e.Reason == kverror.ReasonBadCredentials {
 		kind = Login
 	}
 	g.note(Event{Kind: kind, Who: who, Method: u.method, Namespace: u.namespace, Right: rightName(n), Request: u.request, Err: err})
@@ -231,7 +231,7 @@ func (g *Guard) Unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 		return nil, err
 	}
 	err := g.check(c, t, n, u)
-	if err != nil && fault.AsError(err).Reason == fault.ReasonEpochAhead && g.cfg.Refresh != nil {
+	if err != nil && kverror.AsError(err).Reason == kverror.ReasonEpochAhead && g.cfg.Refresh != nil {
 		_ = g.cfg.Refresh(ctx, u.epoch()) // the next check says what is missing
 		t = g.cfg.Topology()
 		err = g.check(c, t, n, u)

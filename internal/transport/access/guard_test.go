@@ -18,11 +18,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/kvasirdb/kvasir/internal/control/agreed"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -140,7 +140,7 @@ func reasonOf(err error) string {
 	if err == nil {
 		return ""
 	}
-	return fault.AsError(err).Reason
+	return kverror.AsError(err).Reason
 }
 
 func TestRights(t *testing.T) {
@@ -151,20 +151,20 @@ func TestRights(t *testing.T) {
 		reason          string
 	}{
 		{"reader", "shop", topology.Read, ""},
-		{"reader", "shop", topology.Write, fault.ReasonNotAllowed},
-		{"reader", "payroll", topology.Read, fault.ReasonNotAllowed},
-		{"reader", "", topology.Read, fault.ReasonNotAllowed},
-		{"reader", "", topology.Operate, fault.ReasonNotAllowed},
+		{"reader", "shop", topology.Write, kverror.ReasonNotAllowed},
+		{"reader", "payroll", topology.Read, kverror.ReasonNotAllowed},
+		{"reader", "", topology.Read, kverror.ReasonNotAllowed},
+		{"reader", "", topology.Operate, kverror.ReasonNotAllowed},
 		{"writer", "shop", topology.Write, ""},
 		{"writer", "", topology.Write, ""},
 		{"writer", "made later", topology.Write, ""},
-		{"writer", "shop", topology.Report, fault.ReasonNotAllowed},
+		{"writer", "shop", topology.Report, kverror.ReasonNotAllowed},
 		{"manager", "shop", topology.Manage, ""},
 		{"operator", "", topology.Operate, ""},
-		{"operator", "shop", topology.Read, fault.ReasonNotAllowed},
-		{"nothing", "shop", topology.Read, fault.ReasonNotAllowed},
-		{"stranger", "shop", topology.Read, fault.ReasonNotKnown},
-		{"", "shop", topology.Read, fault.ReasonNotKnown},
+		{"operator", "shop", topology.Read, kverror.ReasonNotAllowed},
+		{"nothing", "shop", topology.Read, kverror.ReasonNotAllowed},
+		{"stranger", "shop", topology.Read, kverror.ReasonNotKnown},
+		{"", "shop", topology.Read, kverror.ReasonNotKnown},
 	} {
 		p := certified(tc.user)
 		if tc.user == "" {
@@ -226,28 +226,28 @@ func TestCredentials(t *testing.T) {
 	}{
 		{"a token", bare, secure.Login{Token: "t1"}, "reader", ""},
 		{"one that expires later", bare, secure.Login{Token: "young"}, "reader", ""},
-		{"one that has expired", bare, secure.Login{Token: "old"}, "reader", fault.ReasonBadCredentials},
-		{"a wrong one", bare, secure.Login{Token: "t"}, "", fault.ReasonBadCredentials},
+		{"one that has expired", bare, secure.Login{Token: "old"}, "reader", kverror.ReasonBadCredentials},
+		{"a wrong one", bare, secure.Login{Token: "t"}, "", kverror.ReasonBadCredentials},
 		{"a password", bare, secure.Login{User: "operator", Password: "right"}, "operator", ""},
-		{"a wrong password", bare, secure.Login{User: "operator", Password: "wrong"}, "operator", fault.ReasonBadCredentials},
-		{"a user without a password", bare, secure.Login{User: "reader"}, "reader", fault.ReasonBadCredentials},
-		{"a user who does not exist", bare, secure.Login{User: "x", Password: "right"}, "x", fault.ReasonBadCredentials},
-		{"a token in plain text", plain, secure.Login{Token: "t1"}, "", fault.ReasonBadCredentials},
-		{"a certificate", certified("writer2"), secure.Login{}, "writer2", fault.ReasonNotKnown},
-		{"a revoked one", revoked, secure.Login{}, "writer", fault.ReasonBadCredentials},
-		{"a revoked one with a token", revoked, secure.Login{Token: "t1"}, "reader", fault.ReasonBadCredentials},
+		{"a wrong password", bare, secure.Login{User: "operator", Password: "wrong"}, "operator", kverror.ReasonBadCredentials},
+		{"a user without a password", bare, secure.Login{User: "reader"}, "reader", kverror.ReasonBadCredentials},
+		{"a user who does not exist", bare, secure.Login{User: "x", Password: "right"}, "x", kverror.ReasonBadCredentials},
+		{"a token in plain text", plain, secure.Login{Token: "t1"}, "", kverror.ReasonBadCredentials},
+		{"a certificate", certified("writer2"), secure.Login{}, "writer2", kverror.ReasonNotKnown},
+		{"a revoked one", revoked, secure.Login{}, "writer", kverror.ReasonBadCredentials},
+		{"a revoked one with a token", revoked, secure.Login{Token: "t1"}, "reader", kverror.ReasonBadCredentials},
 		{"a token beside a certificate", certified("stranger"), secure.Login{Token: "t1"}, "reader", ""},
-		{"nothing", bare, secure.Login{}, "", fault.ReasonNotKnown},
+		{"nothing", bare, secure.Login{}, "", kverror.ReasonNotKnown},
 	} {
 		caller := c.identify(tc.peer, tc.login)
 		err := caller.May(c.now.Load(), "", topology.Operate)
-		if tc.reason == "" && reasonOf(err) == fault.ReasonNotAllowed {
+		if tc.reason == "" && reasonOf(err) == kverror.ReasonNotAllowed {
 			err = nil // the user is known
 		}
 		if caller.Who().User != tc.user || reasonOf(err) != tc.reason {
 			t.Errorf("%s: %s, %v; want user %q and the reason %q", tc.name, caller.Who(), err, tc.user, tc.reason)
 		}
-		if tc.peer == bare && reasonOf(err) == fault.ReasonBadCredentials {
+		if tc.peer == bare && reasonOf(err) == kverror.ReasonBadCredentials {
 			words = append(words, err.Error())
 		}
 	}
@@ -273,7 +273,7 @@ func TestLenience(t *testing.T) {
 			}
 		}
 		// Without a certificate, nobody gets in while access is off. Tokens do not give more than they are for.
-		if err := c.identify(bare, secure.Login{Token: "t1"}).May(c.now.Load(), "payroll", topology.Read); reasonOf(err) != fault.ReasonNotAllowed {
+		if err := c.identify(bare, secure.Login{Token: "t1"}).May(c.now.Load(), "payroll", topology.Read); reasonOf(err) != kverror.ReasonNotAllowed {
 			t.Errorf("%s: a token lets through: %v", mode, err)
 		}
 		counted := 0.0
@@ -359,7 +359,7 @@ func (s *service) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, k
 		case frame := <-received:
 			reply := &kvv1.SessionReply{}
 			if _, err := caller.Begin(s.now(), frame.GetCalls()[0]); err != nil {
-				reply.Error = fault.AsError(err).Proto()
+				reply.Error = kverror.AsError(err).Proto()
 			}
 			if err := stream.Send(&kvv1.SessionResponse{Replies: []*kvv1.SessionReply{reply}}); err != nil {
 				return err
@@ -438,7 +438,7 @@ func TestOpenSessionFollowsChanges(t *testing.T) {
 	}
 	c.user("reader").Grants = grants(2, topologyv1.Right_RIGHT_REPORT)
 	c.publish()
-	if got := get(); got != fault.ReasonNotAllowed {
+	if got := get(); got != kverror.ReasonNotAllowed {
 		t.Errorf("after the right was revoked: %q", got)
 	}
 	c.user("reader").Grants = grants(2, topologyv1.Right_RIGHT_READ)
@@ -448,7 +448,7 @@ func TestOpenSessionFollowsChanges(t *testing.T) {
 	}
 	c.user("reader").Name = "reader2"
 	c.publish()
-	if _, err := stream.Recv(); reasonOf(err) != fault.ReasonNotKnown {
+	if _, err := stream.Recv(); reasonOf(err) != kverror.ReasonNotKnown {
 		t.Errorf("the session of a removed user: %v", err)
 	}
 }
@@ -467,7 +467,7 @@ func TestUnaryCalls(t *testing.T) {
 		t.Errorf("an audited put: %v, and %+v", err, c.notes.all)
 	}
 	drop := adminv1.NewControlServiceClient(cc).DropNamespace
-	if _, err := drop(t.Context(), &adminv1.DropNamespaceRequest{Name: "shop"}); reasonOf(err) != fault.ReasonNotAllowed || c.notes.of(access.Refusal) != 1 {
+	if _, err := drop(t.Context(), &adminv1.DropNamespaceRequest{Name: "shop"}); reasonOf(err) != kverror.ReasonNotAllowed || c.notes.of(access.Refusal) != 1 {
 		t.Errorf("a writer drops a namespace: %v, and %+v", err, c.notes.all)
 	}
 	cc, s := c.serve(as("manager"))
@@ -480,7 +480,7 @@ func TestUnaryCalls(t *testing.T) {
 	if w := <-s.who; w.User != "manager" || w.Process {
 		t.Errorf("it was %+v", w)
 	}
-	if _, err := drop(t.Context(), &adminv1.DropNamespaceRequest{Name: "payroll"}); reasonOf(err) != fault.ReasonNotAllowed {
+	if _, err := drop(t.Context(), &adminv1.DropNamespaceRequest{Name: "payroll"}); reasonOf(err) != kverror.ReasonNotAllowed {
 		t.Errorf("a manager drops another namespace: %v", err)
 	}
 }
@@ -501,7 +501,7 @@ func TestRightIsLostWhileWaiting(t *testing.T) {
 		c.user("operator").Grants = nil
 		c.publish()
 	}
-	if err := list(); reasonOf(err) != fault.ReasonNotAllowed {
+	if err := list(); reasonOf(err) != kverror.ReasonNotAllowed {
 		t.Errorf("the response comes all the same: %v", err)
 	}
 }
@@ -529,7 +529,7 @@ func TestRequestsThatArePassedOn(t *testing.T) {
 	}
 	c.user("manager").Grants = nil
 	c.publish()
-	if _, err := drop(ctx, &adminv1.DropNamespaceRequest{Name: "shop"}); reasonOf(err) != fault.ReasonNotAllowed {
+	if _, err := drop(ctx, &adminv1.DropNamespaceRequest{Name: "shop"}); reasonOf(err) != kverror.ReasonNotAllowed {
 		t.Errorf("a user who has lost the right: %v", err)
 	}
 	if _, err := drop(t.Context(), &adminv1.DropNamespaceRequest{Name: "shop"}); err != nil {
@@ -568,7 +568,7 @@ func TestTokenExpiresDuringStream(t *testing.T) {
 	if _, err := stream.Header(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := stream.Recv(); reasonOf(err) != fault.ReasonBadCredentials {
+	if _, err := stream.Recv(); reasonOf(err) != kverror.ReasonBadCredentials {
 		t.Errorf("the stream ended with %v", err)
 	}
 }
@@ -623,7 +623,7 @@ func TestOwnLogin(t *testing.T) {
 	} {
 		_, err := adminv1.NewControlServiceClient(c.serveTo(tc.token)).ChangeAccess(t.Context(), &adminv1.ChangeAccessRequest{Edits: tc.edits})
 		// The server of this test does not know the method, but the guard decides first.
-		if refused := reasonOf(err) == fault.ReasonNotAllowed; refused == tc.ok {
+		if refused := reasonOf(err) == kverror.ReasonNotAllowed; refused == tc.ok {
 			t.Errorf("token %s, %v: %v", tc.token, tc.edits, err)
 		}
 	}
@@ -650,7 +650,7 @@ func TestHomeStays(t *testing.T) {
 		if got, _ := reader.Home(c.now.Load()); got != "shop" {
 			t.Errorf("%s: a reader of shop begins in %s", mode, got)
 		}
-		u, err := (&agreed.State{Topology: c.now.Load()}).UpdateAccess(&adminv1.ChangeAccessRequest{Edits: []*adminv1.AccessEdit{{
+		u, err := (&clusterstate.State{Topology: c.now.Load()}).UpdateAccess(&adminv1.ChangeAccessRequest{Edits: []*adminv1.AccessEdit{{
 			Of:   &adminv1.AccessEdit_User{User: "reader"},
 			Edit: &adminv1.AccessEdit_Grant{Grant: &adminv1.NamedGrant{Namespace: "payroll", Rights: []topologyv1.Right{topologyv1.Right_RIGHT_READ}}},
 		}}}, 1000)

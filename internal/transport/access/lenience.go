@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 const (
@@ -60,7 +60,7 @@ func (l *lenience) note(w Who, n need, u use, err error) {
 	m.counter.Inc()
 	now := time.Now().UnixNano()
 	if last := m.logged.Load(); now-last >= int64(warnInterval) && m.logged.CompareAndSwap(last, now) {
-		l.logger.Warn("this call will be refused once access is on", "method", u.method, "user", clip(w.User), "address", w.Address, "reason", fault.AsError(err).Message)
+		l.logger.Warn("this call will be refused once access is on", "method", u.method, "user", clip(w.User), "address", w.Address, "reason", kverror.AsError(err).Message)
 	}
 }
 

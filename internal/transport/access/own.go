@@ -4,7 +4,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -36,7 +36,7 @@ func (c *Caller) changesOwnLogin(t *topology.Topology, request any) (bool, error
 	for _, e := range r.GetEdits() {
 		token := e.GetAddToken()
 		if e.GetPasswordHash() != "" || token != nil && (token.GetExpiresMs() == 0 || token.GetExpiresMs() > uint64(own.At.UnixMilli())) {
-			return false, fault.Errorf(codes.PermissionDenied, fault.ReasonNotAllowed,
+			return false, kverror.Errorf(codes.PermissionDenied, kverror.ReasonNotAllowed,
 				"your token expires at %s, so you can only add tokens that expire before: use another token, a certificate or a password, or ask an operator", own.At.UTC().Format("2006-01-02 15:04 MST"))
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -37,11 +37,11 @@ func (v Visitor) Name() string { return v.caller.Who().User }
 func (v Visitor) May(namespace string, want topology.Rights) error {
 	switch t := v.caller.guard.cfg.Topology(); {
 	case t == nil:
-		return fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this process has no topology yet: it waits for an orchestrator")
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "this process has no topology yet: it waits for an orchestrator")
 	case !v.caller.enforced(t):
 		return nil
 	case v.unknown:
-		return fault.Errorf(codes.Unauthenticated, fault.ReasonNotKnown,
+		return kverror.Errorf(codes.Unauthenticated, kverror.ReasonNotKnown,
 			"the cluster checks rights, but this port does not ask who you are: run kvctl console, or set admin_tls to on")
 	case want == 0:
 		return v.caller.allowed(t, need{callers: knownUsers}, "")

@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -24,11 +24,11 @@ func (g *Guard) Service() Service { return Service{guard: g} }
 func (s Service) WhoAmI(ctx context.Context, _ *adminv1.WhoAmIRequest) (*adminv1.WhoAmIResponse, error) {
 	t := s.guard.cfg.Topology()
 	if t == nil {
-		return nil, fault.Errorf(codes.Unavailable, fault.ReasonNotReady, "this process has no topology yet")
+		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "this process has no topology yet")
 	}
 	c := s.guard.caller(ctx, adminv1.AccessService_WhoAmI_FullMethodName)
 	now := c.standing(t)
-	if now.err != nil && fault.AsError(now.err).Reason != fault.ReasonNotKnown {
+	if now.err != nil && kverror.AsError(now.err).Reason != kverror.ReasonNotKnown {
 		return nil, now.err
 	}
 	resp := &adminv1.WhoAmIResponse{User: now.who.User, Process: now.who.Process, Known: now.err == nil, Mode: topologyv1.AccessMode(t.Settings.Access)}

@@ -20,7 +20,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -142,14 +142,14 @@ func (a Server) admit(operate bool, next func(http.ResponseWriter, *http.Request
 		}
 		see, err := a.Admit(ctx, r.URL.Path, operate)
 		if err != nil {
-			refuseVisitor(w, fault.AsError(err))
+			refuseVisitor(w, kverror.AsError(err))
 			return
 		}
 		next(w, r.WithContext(ctx), see)
 	}
 }
 
-func refuseVisitor(w http.ResponseWriter, e *fault.Error) {
+func refuseVisitor(w http.ResponseWriter, e *kverror.Error) {
 	code := http.StatusServiceUnavailable
 	switch e.Code {
 	case codes.Unauthenticated:

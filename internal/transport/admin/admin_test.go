@@ -19,7 +19,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
@@ -116,11 +116,11 @@ func TestSecuredAdminServer(t *testing.T) {
 			}
 			switch {
 			case who == "":
-				return nil, fault.Errorf(codes.Unauthenticated, "", "who are you?")
+				return nil, kverror.Errorf(codes.Unauthenticated, "", "who are you?")
 			case who == "operator":
 				return nil, nil
 			case operate:
-				return nil, fault.Errorf(codes.PermissionDenied, "", "%s may not see %s", who, path)
+				return nil, kverror.Errorf(codes.PermissionDenied, "", "%s may not see %s", who, path)
 			}
 			return func(label, value string) bool { return label == "namespace" && value == "shop" }, nil
 		},

@@ -18,7 +18,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/kvasirdb/kvasir/internal/transport/names"
+	"github.com/kvasirdb/kvasir/internal/transport/resolver"
 )
 
 // ErrClosed is the error of a call after Close.
@@ -65,7 +65,7 @@ type Config struct {
 	// for the port of Bind, empty for the address of Bind. If it is a name that does not resolve yet,
 	// no other process is contacted until it does. If it is a name of a loopback address, see reachableHost.
 	Advertise string
-	// Lookup returns the addresses of a host name. Default: names.Lookup.
+	// Lookup returns the addresses of a host name. Default: resolver.Lookup.
 	Lookup func(ctx context.Context, host string) ([]string, error)
 	// Seeds returns gossip addresses, host:port, of processes that may be members. One goroutine
 	// calls it again and again; it must not block. nil is none.
@@ -85,7 +85,7 @@ type Config struct {
 func (c Config) withDefaults() Config {
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Lookup == nil {
-		c.Lookup = names.Lookup
+		c.Lookup = resolver.Lookup
 	}
 	if c.Seeds == nil {
 		c.Seeds = func() []string { return nil }

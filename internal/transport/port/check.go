@@ -9,7 +9,7 @@ import (
 	"regexp"
 	"slices"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
@@ -101,7 +101,7 @@ func (c *Conn) Check(conn net.Conn) (net.Conn, error) {
 
 // WrongPort returns the answer of a port to a client that wants another one. s may be nil.
 func (s *Set) WrongPort(at, wanted Kind) Refusal {
-	r := Refusal{status: http.StatusMisdirectedRequest, Reason: fault.ReasonWrongPort}
+	r := Refusal{status: http.StatusMisdirectedRequest, Reason: kverror.ReasonWrongPort}
 	switch setting := kinds[wanted].setting; {
 	case s != nil && s.Addresses[wanted] != "":
 		r.Message = fmt.Sprintf("this is the %s port: %s is at %s", at, wanted, s.Addresses[wanted])
@@ -114,7 +114,7 @@ func (s *Set) WrongPort(at, wanted Kind) Refusal {
 }
 
 func (l *Listener) noRoom() Refusal {
-	r := Refusal{status: http.StatusServiceUnavailable, Reason: fault.ReasonOverloaded,
+	r := Refusal{status: http.StatusServiceUnavailable, Reason: kverror.ReasonOverloaded,
 		Message: fmt.Sprintf("too many connections: all %d that the %s port may have are in use; try again later, or at another node", l.most, l.kind)}
 	if l.kind == Redis {
 		r.Message = "max number of clients reached" // client libraries know the words of Redis

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 )
 
@@ -294,8 +294,8 @@ func (r *ReadAhead) Done() {
 	}
 }
 
-func errNoRoom(bytes int) *fault.Error {
-	return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "too many replies wait for clients to read them: there is no room for one of %d KiB", bytes>>10).RetryIn(50 * time.Millisecond)
+func errNoRoom(bytes int) *kverror.Error {
+	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "too many replies wait for clients to read them: there is no room for one of %d KiB", bytes>>10).RetryIn(50 * time.Millisecond)
 }
 
 // patience returns how long the caller may read nothing.
@@ -340,8 +340,8 @@ func (c *caller) check() {
 	time.AfterFunc(callerInterval, c.check)
 }
 
-func errNotRead(owed int64, silent time.Duration) *fault.Error {
-	return fault.Errorf(codes.ResourceExhausted, fault.ReasonRepliesNotRead,
+func errNotRead(owed int64, silent time.Duration) *kverror.Error {
+	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonRepliesNotRead,
 		"this client has read none of its replies for %s, and %d KiB of them wait: the server closes the connection; read replies while sending requests",
 		silent.Round(time.Second), owed>>10).With("waiting_bytes", owed)
 }

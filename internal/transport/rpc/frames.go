@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
@@ -121,17 +121,17 @@ func (c *frameConn) receive(message any) error {
 	}
 	c.largest = max(c.largest, min(size, maxFrameBytes+headerBytes))
 	if err := message.(fast).UnmarshalVTUnsafe(data); err != nil {
-		return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "a frame cannot be decoded: %s", err)
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "a frame cannot be decoded: %s", err)
 	}
 	return nil
 }
 
-func errFrameSize(size int) *fault.Error {
-	return fault.Errorf(codes.ResourceExhausted, fault.ReasonBadRequest, "a frame has %d bytes: the limit is %d", size, maxMessageBytes)
+func errFrameSize(size int) *kverror.Error {
+	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonBadRequest, "a frame has %d bytes: the limit is %d", size, maxMessageBytes)
 }
 
-func errFramesBroken(cause error) *fault.Error {
-	return fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "the connection for frames has ended: %s", cause)
+func errFramesBroken(cause error) *kverror.Error {
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "the connection for frames has ended: %s", cause)
 }
 
 // framedServer and framedClient are gRPC streams whose messages travel on another connection.

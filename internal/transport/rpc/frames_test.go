@@ -20,7 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -287,7 +287,7 @@ func TestBadFrames(t *testing.T) {
 					time.Sleep(time.Second)
 					conn.Close()
 				}
-				if _, err := s.Recv(); fault.AsError(err).Code != c.want {
+				if _, err := s.Recv(); kverror.AsError(err).Code != c.want {
 					t.Errorf("the stream ended with %v, want %s", err, c.want)
 				}
 			})
@@ -316,7 +316,7 @@ func TestSilentReadersOfFramesAreEnded(t *testing.T) {
 			}
 		}()
 		begun := time.Now()
-		if _, err := s.Recv(); fault.AsError(err).Reason != fault.ReasonRepliesNotRead {
+		if _, err := s.Recv(); kverror.AsError(err).Reason != kverror.ReasonRepliesNotRead {
 			t.Errorf("the stream ended with %v", err)
 		}
 		if took := time.Since(begun); took < 9*time.Second || took > 20*time.Second {
@@ -332,7 +332,7 @@ func TestSilentReadersOfFramesAreEnded(t *testing.T) {
 func TestLinkWhoseFramesAreCut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
-		w.serve(&echo{handle: func(ctx context.Context, c call) *fault.Error {
+		w.serve(&echo{handle: func(ctx context.Context, c call) *kverror.Error {
 			if string(c.GetGet().GetKey()) == "hang" {
 				<-ctx.Done()
 			}
@@ -350,7 +350,7 @@ func TestLinkWhoseFramesAreCut(t *testing.T) {
 		time.Sleep(time.Second)
 		cut := time.Now()
 		d.conn(1).Close()
-		wantReason(t, <-done, fault.ReasonLinkBroken)
+		wantReason(t, <-done, kverror.ReasonLinkBroken)
 		if took := time.Since(cut); took > 300*time.Millisecond {
 			t.Errorf("the call failed after %s", took)
 		}

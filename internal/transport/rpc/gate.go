@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Bounds of the large calls that a server receives at once. They hold for clients and, separately, for
@@ -44,7 +44,7 @@ func announced(ctx context.Context) (int64, error) {
 	}
 	size, err := strconv.ParseInt(v[0], 10, 64)
 	if err != nil || size < 1 || size > maxMessageBytes {
-		return 0, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "%s is %q: want 1 to %d", MDCallBytes, v[0], maxMessageBytes)
+		return 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s is %q: want 1 to %d", MDCallBytes, v[0], maxMessageBytes)
 	}
 	return min(size, gateBytes), nil
 }
@@ -95,6 +95,6 @@ func (g *gate) count(n int64) {
 	}
 }
 
-func (g *gate) full(limit int64, format string, args ...any) *fault.Error {
-	return fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "the node is overloaded: "+format, args...).With("limit", limit).RetryIn(250 * time.Millisecond)
+func (g *gate) full(limit int64, format string, args ...any) *kverror.Error {
+	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "the node is overloaded: "+format, args...).With("limit", limit).RetryIn(250 * time.Millisecond)
 }

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // A large call, or one with a large reply, has a stream of its own, on a connection that only such calls
@@ -93,7 +93,7 @@ func (l *Link[C, R]) sendLarge(ctx context.Context, lane *largeLane, p *pending[
 		p.answered(reply, l.proto.ReplyError(reply))
 		return
 	}
-	if e := fault.AsError(err); p.sentAt.IsZero() && e.NothingDone() {
+	if e := kverror.AsError(err); p.sentAt.IsZero() && e.NothingDone() {
 		p.done(reply, e) // the peer refused the call
 		return
 	}
@@ -144,7 +144,7 @@ func (l *Link[C, R]) exchange(stream ClientStream[C, R], p *pending[C, R]) (repl
 	}
 	replies, err := stream.RecvFrame()
 	if err == nil && len(replies) != 1 {
-		err = fault.Errorf(codes.Internal, fault.ReasonInternal, "the peer sent %d replies to one call", len(replies))
+		err = kverror.Errorf(codes.Internal, kverror.ReasonInternal, "the peer sent %d replies to one call", len(replies))
 	}
 	if err != nil {
 		return reply, err

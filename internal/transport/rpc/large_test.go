@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -77,7 +77,7 @@ func TestLargeCallIsGivenUp(t *testing.T) {
 		<-l.Ready()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := l.Do(ctx, put(32<<20)); fault.AsError(err).Reason != fault.ReasonDeadline {
+		if _, err := l.Do(ctx, put(32<<20)); kverror.AsError(err).Reason != kverror.ReasonDeadline {
 			t.Fatalf("32 MiB in a second: %v", err)
 		}
 		time.Sleep(time.Minute)
@@ -112,7 +112,7 @@ func TestLargeWriteOutlivesSilence(t *testing.T) {
 		began := time.Now()
 		time.AfterFunc(time.Second, func() { w.net.Cut("server", "client") })
 		_, err := l.Do(ctx, put(8<<20))
-		wantReason(t, err, fault.ReasonLinkBroken)
+		wantReason(t, err, kverror.ReasonLinkBroken)
 		if took, least := time.Since(began), 8*time.Second+600*time.Millisecond; took < least || took > least+2*time.Second {
 			t.Errorf("it failed after %s, want %s and little more", took, least)
 		}
@@ -133,7 +133,7 @@ func TestLargeCallWaitsForTheConnection(t *testing.T) {
 		l.Close()
 		nobody := newWorld(t).link(nil)
 		_, err := nobody.Do(t.Context(), put(1<<20))
-		wantReason(t, err, fault.ReasonNotSent)
+		wantReason(t, err, kverror.ReasonNotSent)
 		nobody.Close()
 		w.end()
 	})
@@ -144,7 +144,7 @@ func TestLargeCallsWaitForRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		release := make(chan struct{})
-		e := &echo{handle: func(context.Context, call) *fault.Error { <-release; return nil }}
+		e := &echo{handle: func(context.Context, call) *kverror.Error { <-release; return nil }}
 		listener, err := w.net.Listen("server:1")
 		if err != nil {
 			t.Fatal(err)
@@ -167,7 +167,7 @@ func TestLargeCallsWaitForRoom(t *testing.T) {
 		defer cancel()
 		began := time.Now()
 		_, err = l.Do(ctx, put(10<<20))
-		if e := wantReason(t, err, fault.ReasonOverloaded); !e.NothingDone() || e.RetryAfter == 0 {
+		if e := wantReason(t, err, kverror.ReasonOverloaded); !e.NothingDone() || e.RetryAfter == 0 {
 			t.Errorf("refused with %+v", e)
 		}
 		if waited := time.Since(began); waited < 900*time.Millisecond || waited > 1200*time.Millisecond {

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // LinkConfig configures a Link.
@@ -186,7 +186,7 @@ func (l *Link[C, R]) Start(call C, deadline time.Time, done func(R, error)) (uin
 	p := &pending[C, R]{call: call, size: l.proto.Size(call), deadline: deadline, done: done}
 	p.large = p.size > LargeBytes || l.proto.Bulk(call)
 	if p.size > maxCallBytes { // it would end the stream for all calls
-		return 0, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the request has %d bytes: the limit is %d", p.size, maxCallBytes).
+		return 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the request has %d bytes: the limit is %d", p.size, maxCallBytes).
 			With("size", p.size).With("limit", maxCallBytes)
 	}
 	l.mu.Lock()
@@ -198,7 +198,7 @@ func (l *Link[C, R]) Start(call C, deadline time.Time, done func(R, error)) (uin
 		return 0, l.notSent(err)
 	case len(l.mu.pending) >= l.cfg.MaxPending:
 		l.mu.Unlock()
-		return 0, fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "%d calls to %s already wait for replies, and no more are allowed", l.cfg.MaxPending, l.cfg.Peer).
+		return 0, kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "%d calls to %s already wait for replies, and no more are allowed", l.cfg.MaxPending, l.cfg.Peer).
 			With("limit", l.cfg.MaxPending).With("peer", l.cfg.Peer).RetryIn(50 * time.Millisecond)
 	}
 	l.mu.nextID++
@@ -259,7 +259,7 @@ func (l *Link[C, R]) Do(ctx context.Context, call C) (R, error) {
 		return r.reply, r.err
 	case <-ctx.Done():
 		l.Forget(id)
-		return zero, fault.AsError(ctx.Err())
+		return zero, kverror.AsError(ctx.Err())
 	}
 }
 
@@ -267,12 +267,12 @@ func (l *Link[C, R]) Do(ctx context.Context, call C) (R, error) {
 const defaultTimeout = 10 * time.Second
 
 func (l *Link[C, R]) notSent(cause error) error {
-	if e := fault.AsError(cause); e != nil && e.Refused() {
+	if e := kverror.AsError(cause); e != nil && e.Refused() {
 		return e
 	}
-	e := fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "%s at %s is not reachable", l.cfg.Peer, l.cfg.Address)
+	e := kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "%s at %s is not reachable", l.cfg.Peer, l.cfg.Address)
 	if cause != nil {
-		e.Message += ": " + fault.AsError(cause).Message
+		e.Message += ": " + kverror.AsError(cause).Message
 	}
 	return e.With("peer", l.cfg.Peer)
 }
@@ -370,9 +370,9 @@ func (l *Link[C, R]) fail(p *pending[C, R], cause error) {
 		p.done(zero, l.notSent(cause))
 		return
 	}
-	e := fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "the connection to %s at %s broke before it replied", l.cfg.Peer, l.cfg.Address)
+	e := kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "the connection to %s at %s broke before it replied", l.cfg.Peer, l.cfg.Address)
 	if cause != nil {
-		e.Message += ": " + fault.AsError(cause).Message
+		e.Message += ": " + kverror.AsError(cause).Message
 	}
 	p.done(zero, e.With("peer", l.cfg.Peer))
 }

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -343,7 +343,7 @@ func (l *Link[C, R]) receive(stream ClientStream[C, R]) error {
 // REQUIRES: p is no longer pending.
 func (p *pending[C, R]) answered(reply R, failure *kvv1.Error) {
 	if failure != nil {
-		p.done(reply, fault.FromProto(failure))
+		p.done(reply, kverror.FromProto(failure))
 	} else {
 		p.done(reply, nil)
 	}
@@ -430,7 +430,7 @@ func (l *Link[C, R]) check(now, ping, heard time.Time) (next time.Time, silent b
 	l.tooLate(unsent) // prepare leaves them out, so they will never be sent
 	var zero R
 	for _, p := range late {
-		p.done(zero, fault.Errorf(codes.DeadlineExceeded, fault.ReasonDeadline, "%s did not reply in time", l.cfg.Peer).With("peer", l.cfg.Peer))
+		p.done(zero, kverror.Errorf(codes.DeadlineExceeded, kverror.ReasonDeadline, "%s did not reply in time", l.cfg.Peer).With("peer", l.cfg.Peer))
 	}
 	return next, silent
 }

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // maxFrames bounds the frames of a loop that are handled at once.
@@ -35,7 +35,7 @@ func NewLoop[C, R any](proto Protocol[C, R], pool *Pool, handle FrameHandler[C, 
 func (l *Loop[C, R]) Go(call C, deadline time.Time, done func(R, error)) error {
 	p := &pending[C, R]{call: call, size: l.proto.Size(call), deadline: deadline, done: done}
 	if !l.queue.push(p) {
-		return fault.AsError(context.Canceled)
+		return kverror.AsError(context.Canceled)
 	}
 	return nil
 }
@@ -81,6 +81,6 @@ func (l *Loop[C, R]) Close() {
 	l.stopped.Wait()
 	var zero R
 	for _, p := range rest {
-		p.done(zero, fault.AsError(context.Canceled))
+		p.done(zero, kverror.AsError(context.Canceled))
 	}
 }

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -39,19 +39,19 @@ func (p Process) GetProcess(context.Context, *adminv1.GetProcessRequest) (*admin
 // what is wrong.
 func (p Process) Restart(ctx context.Context, r *adminv1.RestartRequest) (*adminv1.RestartResponse, error) {
 	refuse := func(reason, format string, args ...any) error {
-		return fault.Errorf(codes.FailedPrecondition, reason, format, args...)
+		return kverror.Errorf(codes.FailedPrecondition, reason, format, args...)
 	}
 	if p.BeginRestart == nil {
-		return nil, fault.Errorf(codes.Unimplemented, fault.ReasonCannotRestart, "%s cannot restart by itself", p.Name)
+		return nil, kverror.Errorf(codes.Unimplemented, kverror.ReasonCannotRestart, "%s cannot restart by itself", p.Name)
 	}
 	if r.GetRunId() != p.RunID {
-		return nil, refuse(fault.ReasonOtherRun, "%s has been restarted meanwhile", p.Name)
+		return nil, refuse(kverror.ReasonOtherRun, "%s has been restarted meanwhile", p.Name)
 	}
 	if err := p.Ready(); err != nil {
-		return nil, refuse(fault.ReasonNotReady, "%s does not serve: %s", p.Name, err)
+		return nil, refuse(kverror.ReasonNotReady, "%s does not serve: %s", p.Name, err)
 	}
 	if err := p.BeginRestart(ctx); err != nil {
-		return nil, refuse(fault.ReasonCannotRestart, "%s goes on, as it could not start again: %s", p.Name, err)
+		return nil, refuse(kverror.ReasonCannotRestart, "%s goes on, as it could not start again: %s", p.Name, err)
 	}
 	return &adminv1.RestartResponse{}, nil
 }

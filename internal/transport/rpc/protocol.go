@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -34,7 +34,7 @@ type Protocol[C, R any] struct {
 	ReplyError func(reply R) *kvv1.Error
 	// Refusal returns a reply with err instead of what was read. It returns false if the reply is not one to
 	// a read.
-	Refusal func(reply R, err *fault.Error) (R, bool)
+	Refusal func(reply R, err *kverror.Error) (R, bool)
 	// Writes reports whether a call is a client's write, which must not begin late.
 	Writes func(call C) bool
 	// Bulk reports whether the reply will be so large that others must not wait for it.
@@ -70,7 +70,7 @@ var KV = Protocol[*kvv1.SessionCall, *kvv1.SessionReply]{
 	ReplySize:  (*kvv1.SessionReply).SizeVT,
 	ReplyID:    (*kvv1.SessionReply).GetId,
 	ReplyError: (*kvv1.SessionReply).GetError,
-	Refusal: func(r *kvv1.SessionReply, err *fault.Error) (*kvv1.SessionReply, bool) {
+	Refusal: func(r *kvv1.SessionReply, err *kverror.Error) (*kvv1.SessionReply, bool) {
 		switch r.GetResponse().(type) {
 		case *kvv1.SessionReply_Get, *kvv1.SessionReply_GetAll, *kvv1.SessionReply_Scan, *kvv1.SessionReply_Trace:
 			return &kvv1.SessionReply{Id: r.GetId(), Error: err.Proto()}, true
@@ -124,7 +124,7 @@ var Replica = Protocol[*replicav1.Call, *replicav1.Reply]{
 	ReplySize:  (*replicav1.Reply).SizeVT,
 	ReplyID:    (*replicav1.Reply).GetId,
 	ReplyError: (*replicav1.Reply).GetError,
-	Refusal: func(r *replicav1.Reply, err *fault.Error) (*replicav1.Reply, bool) {
+	Refusal: func(r *replicav1.Reply, err *kverror.Error) (*replicav1.Reply, bool) {
 		switch r.GetResult().(type) {
 		case *replicav1.Reply_Read, *replicav1.Reply_Scan:
 			return &replicav1.Reply{Id: r.GetId(), Error: err.Proto()}, true

@@ -21,7 +21,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/sim/simnet"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -34,14 +34,14 @@ type (
 // echo is a node that answers gets with their key, after handle has had its way.
 type echo struct {
 	kvv1.UnimplementedKVServiceServer
-	handle func(ctx context.Context, c call) *fault.Error
+	handle func(ctx context.Context, c call) *kverror.Error
 	frames atomic.Int64
 	calls  atomic.Int64
 }
 
 func (e *echo) Session(s grpc.BidiStreamingServer[kvv1.SessionRequest, kvv1.SessionResponse]) error {
 	if md, _ := metadata.FromIncomingContext(s.Context()); len(md["stranger"]) > 0 {
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "go away").With("name", "echo")
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "go away").With("name", "echo")
 	}
 	return rpc.Serve(rpc.KVServerStream(s), metadata.Pairs("name", "echo"), rpc.KV, nil, e.frame)
 }
@@ -111,9 +111,9 @@ func (w *world) end() {
 	time.Sleep(time.Minute) // lets transports finish in virtual time
 }
 
-func wantReason(t *testing.T, err error, reason string) *fault.Error {
+func wantReason(t *testing.T, err error, reason string) *kverror.Error {
 	t.Helper()
-	var e *fault.Error
+	var e *kverror.Error
 	if !errors.As(err, &e) || e.Reason != reason {
 		t.Fatalf("error = %v (%+v), want reason %s", err, e, reason)
 	}
@@ -158,10 +158,10 @@ func TestLinkErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		block := make(chan struct{})
-		e := &echo{handle: func(ctx context.Context, c call) *fault.Error {
+		e := &echo{handle: func(ctx context.Context, c call) *kverror.Error {
 			switch string(c.GetGet().GetKey()) {
 			case "refuse":
-				return fault.Errorf(codes.NotFound, "NAMESPACE_NOT_FOUND", "no such thing").With("namespace", "x")
+				return kverror.Errorf(codes.NotFound, "NAMESPACE_NOT_FOUND", "no such thing").With("namespace", "x")
 			case "hang":
 				<-block
 			}
@@ -186,7 +186,7 @@ func TestLinkErrors(t *testing.T) {
 			t.Fatal(err)
 		}
 		start := time.Now()
-		wantReason(t, <-done, fault.ReasonDeadline)
+		wantReason(t, <-done, kverror.ReasonDeadline)
 		if waited := time.Since(start); waited > 2*time.Second {
 			t.Errorf("the deadline of 1s was noticed after %s", waited)
 		}
@@ -201,12 +201,12 @@ func TestLinkErrors(t *testing.T) {
 		synctest.Wait()
 		time.Sleep(time.Second)
 		w.net.Crash("server")
-		if re := wantReason(t, <-done, fault.ReasonLinkBroken); re.NothingDone() {
+		if re := wantReason(t, <-done, kverror.ReasonLinkBroken); re.NothingDone() {
 			t.Error("an unknown outcome is reported as nothing done")
 		}
 		time.Sleep(10 * time.Millisecond)
 		_, err = l.Do(t.Context(), get("a"))
-		if re := wantReason(t, err, fault.ReasonNotSent); !re.NothingDone() {
+		if re := wantReason(t, err, kverror.ReasonNotSent); !re.NothingDone() {
 			t.Error("a call that was not sent must count as not done")
 		}
 		close(block)
@@ -227,7 +227,7 @@ func TestLinkToNobody(t *testing.T) {
 		l := w.link(nil)
 		// Calls made while the first attempt runs wait for it.
 		_, err := l.Do(t.Context(), get("a"))
-		wantReason(t, err, fault.ReasonNotSent)
+		wantReason(t, err, kverror.ReasonNotSent)
 		<-l.Ready()
 		l.Close()
 		w.end()
@@ -266,7 +266,7 @@ func TestLinkNoticesASilentPeer(t *testing.T) {
 		w.net.Cut("server", "client") // the server hears us and is not heard
 		start := time.Now()
 		_, err := l.Do(t.Context(), get("b"))
-		wantReason(t, err, fault.ReasonLinkBroken)
+		wantReason(t, err, kverror.ReasonLinkBroken)
 		if took := time.Since(start); took < time.Second || took > 3*time.Second {
 			t.Errorf("silence noticed after %s", took)
 		}
@@ -299,7 +299,7 @@ func TestYoungWritesOutliveSilence(t *testing.T) {
 			began := time.Now()
 			calls.Go(func() {
 				_, err := l.Do(t.Context(), &kvv1.SessionCall{Request: &kvv1.SessionCall_Put{Put: &kvv1.PutRequest{Key: []byte("b")}}})
-				if took := time.Since(began); err == nil || fault.AsError(err).Reason != fault.ReasonNotSent && (took < 600*time.Millisecond || took > 3*time.Second) {
+				if took := time.Since(began); err == nil || kverror.AsError(err).Reason != kverror.ReasonNotSent && (took < 600*time.Millisecond || took > 3*time.Second) {
 					t.Errorf("a write failed after %s: %v", took, err)
 				}
 			})
@@ -325,7 +325,7 @@ func TestTooLargeCall(t *testing.T) {
 		l := w.link(nil)
 		<-l.Ready()
 		_, err := l.Do(t.Context(), &kvv1.SessionCall{Request: &kvv1.SessionCall_Put{Put: &kvv1.PutRequest{Value: make([]byte, 48<<20)}}})
-		if e := fault.AsError(err); e.Code != codes.InvalidArgument || e.Details["limit"] == "" {
+		if e := kverror.AsError(err); e.Code != codes.InvalidArgument || e.Details["limit"] == "" {
 			t.Errorf("error %v", err)
 		}
 		if _, err := l.Do(t.Context(), get("a")); err != nil || !l.Up() {
@@ -378,7 +378,7 @@ func TestCallsAreGivenUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		block := make(chan struct{})
-		w.serve(&echo{handle: func(context.Context, call) *fault.Error { <-block; return nil }})
+		w.serve(&echo{handle: func(context.Context, call) *kverror.Error { <-block; return nil }})
 		l := w.link(nil)
 		<-l.Ready()
 		time.Sleep(10*time.Second + 10*time.Millisecond) // just after a ping
@@ -398,7 +398,7 @@ func TestCallsAreGivenUp(t *testing.T) {
 		}
 		for d, c := range ends {
 			e := <-c
-			wantReason(t, e.err, fault.ReasonDeadline)
+			wantReason(t, e.err, kverror.ReasonDeadline)
 			if e.after < d || e.after > d+250*time.Millisecond {
 				t.Errorf("a call with a deadline after %s was given up after %s", d, e.after)
 			}
@@ -420,14 +420,14 @@ func TestLinkRefusal(t *testing.T) {
 			c.Metadata = func() metadata.MD { return metadata.Pairs("stranger", "yes") }
 		})
 		_, err := stranger.Do(t.Context(), get("a"))
-		if e := wantReason(t, err, fault.ReasonNotSent); !strings.Contains(e.Message, "go away") {
+		if e := wantReason(t, err, kverror.ReasonNotSent); !strings.Contains(e.Message, "go away") {
 			t.Errorf("message %q does not say why", e.Message)
 		}
 		picky := w.link(func(c *rpc.LinkConfig) {
 			c.Greeted = func(md metadata.MD) error { return fmt.Errorf("I wanted another than %s", md["name"]) }
 		})
 		_, err = picky.Do(t.Context(), get("a"))
-		if e := wantReason(t, err, fault.ReasonNotSent); !strings.Contains(e.Message, "another than [echo]") {
+		if e := wantReason(t, err, kverror.ReasonNotSent); !strings.Contains(e.Message, "another than [echo]") {
 			t.Errorf("message %q does not say why", e.Message)
 		}
 		stranger.Close()
@@ -441,13 +441,13 @@ func TestLinkIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		block := make(chan struct{})
-		w.serve(&echo{handle: func(context.Context, call) *fault.Error { <-block; return nil }})
+		w.serve(&echo{handle: func(context.Context, call) *kverror.Error { <-block; return nil }})
 		l := w.link(func(c *rpc.LinkConfig) { c.MaxPending = 100 })
 		var done atomic.Int64
 		refused := 0
 		for range 150 {
 			if err := l.Go(get("x"), time.Now().Add(time.Hour), func(reply, error) { done.Add(1) }); err != nil {
-				if e := wantReason(t, err, fault.ReasonOverloaded); e.Code != codes.ResourceExhausted || e.RetryAfter <= 0 || !e.NothingDone() {
+				if e := wantReason(t, err, kverror.ReasonOverloaded); e.Code != codes.ResourceExhausted || e.RetryAfter <= 0 || !e.NothingDone() {
 					t.Fatalf("error = %+v", e)
 				}
 				refused++
@@ -477,7 +477,7 @@ func TestLateCallsAreNotSent(t *testing.T) {
 		if err := l.Go(get("late"), time.Now().Add(-time.Millisecond), func(_ reply, err error) { done <- err }); err != nil {
 			t.Fatal(err)
 		}
-		wantReason(t, <-done, fault.ReasonNotSent)
+		wantReason(t, <-done, kverror.ReasonNotSent)
 		if e.calls.Load() != 0 {
 			t.Error("the late call was sent")
 		}
@@ -506,7 +506,7 @@ func TestTooLateIsToldLater(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if e := fault.AsError(<-told); e.Reason != fault.ReasonNotSent {
+		if e := kverror.AsError(<-told); e.Reason != kverror.ReasonNotSent {
 			t.Errorf("the end is %v", e)
 		}
 		l.Close()
@@ -537,9 +537,9 @@ func TestClockOffset(t *testing.T) {
 
 func TestLoop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := &echo{handle: func(_ context.Context, c call) *fault.Error {
+		e := &echo{handle: func(_ context.Context, c call) *kverror.Error {
 			if string(c.GetGet().GetKey()) == "refuse" {
-				return fault.Errorf(codes.NotFound, "X", "no")
+				return kverror.Errorf(codes.NotFound, "X", "no")
 			}
 			return nil
 		}}
@@ -574,11 +574,11 @@ func TestLoop(t *testing.T) {
 }
 
 func TestErrorsSurviveTheWire(t *testing.T) {
-	want := fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "key is too long").With("field", "key").With("limit", 4096)
+	want := kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "key is too long").With("field", "key").With("limit", 4096)
 	want.RetryAfter = 50 * time.Millisecond
 
 	st := want.GRPCStatus()
-	if diff := cmp.Diff(want, fault.AsError(st.Err())); diff != "" {
+	if diff := cmp.Diff(want, kverror.AsError(st.Err())); diff != "" {
 		t.Errorf("over a status (-want +got):\n%s", diff)
 	}
 	var bad bool
@@ -590,23 +590,23 @@ func TestErrorsSurviveTheWire(t *testing.T) {
 	if !bad {
 		t.Error("no BadRequest names the field")
 	}
-	if diff := cmp.Diff(want, fault.FromProto(want.Proto())); diff != "" {
+	if diff := cmp.Diff(want, kverror.FromProto(want.Proto())); diff != "" {
 		t.Errorf("inside a stream (-want +got):\n%s", diff)
 	}
-	if fault.AsError(nil) != nil || fault.FromProto(nil) != nil || (*fault.Error)(nil).Proto() != nil {
+	if kverror.AsError(nil) != nil || kverror.FromProto(nil) != nil || (*kverror.Error)(nil).Proto() != nil {
 		t.Error("nil does not stay nil")
 	}
 }
 
 // Every released version writes and reads these numbers as details with these names.
 func TestErrorNumbersTravelAsDetails(t *testing.T) {
-	sent := fault.Errorf(codes.Aborted, fault.ReasonBelowPromise, "too old")
+	sent := kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "too old")
 	sent.Epoch, sent.Promise, sent.TraceID = 7, 1<<63, 9
 	want := map[string]string{"epoch": "7", "promise": "9223372036854775808", "trace_id": "9"}
 	if got := sent.Proto().GetDetails(); !maps.Equal(got, want) {
 		t.Errorf("details %v, want %v", got, want)
 	}
-	for _, got := range []*fault.Error{fault.FromProto(sent.Proto()), fault.AsError(sent.GRPCStatus().Err())} {
+	for _, got := range []*kverror.Error{kverror.FromProto(sent.Proto()), kverror.AsError(sent.GRPCStatus().Err())} {
 		if got.Epoch != 7 || got.Promise != 1<<63 || got.TraceID != 9 || !maps.Equal(got.Details, want) {
 			t.Errorf("received %+v", got)
 		}
@@ -624,12 +624,12 @@ func TestAsError(t *testing.T) {
 		{&topology.Refusal{Kind: topology.Precondition, Reason: "X"}, codes.FailedPrecondition, "X"},
 		{&topology.Refusal{Kind: topology.Exists, Reason: "X"}, codes.AlreadyExists, "X"},
 		{&topology.Refusal{Kind: topology.Invalid, Reason: "X"}, codes.InvalidArgument, "X"},
-		{context.DeadlineExceeded, codes.DeadlineExceeded, fault.ReasonDeadline},
+		{context.DeadlineExceeded, codes.DeadlineExceeded, kverror.ReasonDeadline},
 		{context.Canceled, codes.Canceled, "CANCELED"},
-		{status.Error(codes.Unavailable, "connection refused"), codes.Unavailable, fault.ReasonLinkBroken},
-		{errors.New("what?"), codes.Internal, fault.ReasonInternal},
+		{status.Error(codes.Unavailable, "connection refused"), codes.Unavailable, kverror.ReasonLinkBroken},
+		{errors.New("what?"), codes.Internal, kverror.ReasonInternal},
 	} {
-		if e := fault.AsError(tc.in); e.Code != tc.code || e.Reason != tc.reason {
+		if e := kverror.AsError(tc.in); e.Code != tc.code || e.Reason != tc.reason {
 			t.Errorf("%v becomes %s %s, want %s %s", tc.in, e.Code, e.Reason, tc.code, tc.reason)
 		}
 	}

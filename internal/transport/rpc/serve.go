@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -173,7 +173,7 @@ func (o *outbox[C, R]) receive(ctx context.Context, stream ServerStream[C, R], p
 			return err
 		}
 		if len(frame) > maxFrameCalls {
-			return fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "the frame has %d calls: the limit is %d", len(frame), maxFrameCalls)
+			return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the frame has %d calls: the limit is %d", len(frame), maxFrameCalls)
 		}
 		for now := time.Now(); len(frame) > 0; {
 			n := o.admit(len(frame))

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -56,7 +56,7 @@ func TestServeOddFrames(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := s.Recv()
-		if e := fault.AsError(err); e.Code != codes.InvalidArgument {
+		if e := kverror.AsError(err); e.Code != codes.InvalidArgument {
 			t.Errorf("a frame of 5000 calls: %v", err)
 		}
 	})
@@ -66,12 +66,12 @@ func TestServeOddFrames(t *testing.T) {
 func TestServeHalfClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
-		w.serve(&echo{handle: func(ctx context.Context, _ call) *fault.Error {
+		w.serve(&echo{handle: func(ctx context.Context, _ call) *kverror.Error {
 			select {
 			case <-time.After(time.Second):
 				return nil
 			case <-ctx.Done():
-				return fault.AsError(ctx.Err())
+				return kverror.AsError(ctx.Err())
 			}
 		}})
 		defer w.end()
@@ -158,7 +158,7 @@ func (b *busy) Session(s grpc.BidiStreamingServer[kvv1.SessionRequest, kvv1.Sess
 	return rpc.Serve(rpc.KVServerStream(s), nil, rpc.KV, nil, func(_ context.Context, _ time.Time, calls []call, answer func(reply)) func() {
 		for _, c := range calls {
 			if b.refused.Add(1) <= 200 {
-				answer(&kvv1.SessionReply{Id: c.GetId(), Error: fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "as many as it takes").Proto()})
+				answer(&kvv1.SessionReply{Id: c.GetId(), Error: kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "as many as it takes").Proto()})
 				continue
 			}
 			b.read.Add(1)
@@ -195,7 +195,7 @@ func TestServeBoundsReplies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		release := make(chan struct{})
-		e := &echo{handle: func(context.Context, call) *fault.Error { <-release; return nil }}
+		e := &echo{handle: func(context.Context, call) *kverror.Error { <-release; return nil }}
 		w.serve(e)
 		defer w.end()
 		s := w.session()
@@ -215,7 +215,7 @@ func TestServeBoundsReplies(t *testing.T) {
 			for _, r := range f.GetReplies() {
 				if r.GetError() == nil {
 					kept++
-				} else if e := fault.FromProto(r.GetError()); e.Reason == fault.ReasonOverloaded && e.RetryAfter > 0 {
+				} else if e := kverror.FromProto(r.GetError()); e.Reason == kverror.ReasonOverloaded && e.RetryAfter > 0 {
 					refused++
 				} else {
 					t.Fatalf("reply: %v", e)
@@ -293,7 +293,7 @@ func TestSilentCallersAreEnded(t *testing.T) {
 		for err == nil {
 			_, err = silent[0].Recv()
 		}
-		if e := fault.AsError(err); e.Reason != fault.ReasonRepliesNotRead {
+		if e := kverror.AsError(err); e.Reason != kverror.ReasonRepliesNotRead {
 			t.Errorf("a caller that did not read was told: %v", err)
 		}
 		if n := strings.Count(log.String(), "does not read its replies"); n != len(silent) || !strings.Contains(log.String(), "address=client:") {
@@ -303,7 +303,7 @@ func TestSilentCallersAreEnded(t *testing.T) {
 		for err = nil; err == nil; {
 			_, err = silent[1].Recv()
 		}
-		if e := fault.AsError(err); e.Code != codes.Unavailable {
+		if e := kverror.AsError(err); e.Code != codes.Unavailable {
 			t.Errorf("a minute later the connection is not closed: %v", err)
 		}
 	})
@@ -383,7 +383,7 @@ func TestUnaryCallersAreBounded(t *testing.T) {
 func TestServeHasNoHeadOfLine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
-		w.serve(&echo{handle: func(ctx context.Context, c call) *fault.Error {
+		w.serve(&echo{handle: func(ctx context.Context, c call) *kverror.Error {
 			if string(c.GetGet().GetKey()) == "slow" {
 				<-ctx.Done()
 			}
@@ -432,7 +432,7 @@ func (y *young) Session(s grpc.BidiStreamingServer[kvv1.SessionRequest, kvv1.Ses
 		for _, c := range calls {
 			r := &kvv1.SessionReply{Id: c.GetId(), Response: &kvv1.SessionReply_Ping{Ping: &kvv1.PingResponse{UptimeMs: uptime()}}}
 			if c.GetPing() == nil && c.GetStartByMs() < uptime() {
-				r.Error = fault.Errorf(codes.Unavailable, fault.ReasonTooLate, "too late").Proto()
+				r.Error = kverror.Errorf(codes.Unavailable, kverror.ReasonTooLate, "too late").Proto()
 			}
 			answer(r)
 		}
@@ -485,7 +485,7 @@ func TestStopWaitsForHandlers(t *testing.T) {
 		w := newWorld(t)
 		var left atomic.Bool
 		entered := make(chan struct{})
-		w.serve(&echo{handle: func(ctx context.Context, _ call) *fault.Error {
+		w.serve(&echo{handle: func(ctx context.Context, _ call) *kverror.Error {
 			close(entered)
 			<-ctx.Done()
 			time.Sleep(time.Second)
@@ -510,7 +510,7 @@ func TestStopWaitsForHandlers(t *testing.T) {
 func TestAbandonedCallsMakeRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
-		w.serve(&echo{handle: func(ctx context.Context, _ call) *fault.Error { <-ctx.Done(); return nil }})
+		w.serve(&echo{handle: func(ctx context.Context, _ call) *kverror.Error { <-ctx.Done(); return nil }})
 		defer w.end()
 		l := w.link(nil)
 		defer l.Close()

@@ -23,9 +23,9 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
-	"github.com/kvasirdb/kvasir/internal/transport/names"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
+	"github.com/kvasirdb/kvasir/internal/transport/resolver"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -47,7 +47,7 @@ type Dialer func(ctx context.Context, address string) (net.Conn, error)
 
 // NetDialer dials TCP. It gives up 2 s after the name was looked up.
 func NetDialer(ctx context.Context, address string) (net.Conn, error) {
-	return names.Dial(ctx, address)
+	return resolver.Dial(ctx, address)
 }
 
 const (
@@ -159,7 +159,7 @@ func (t Transport) checkMeant(ctx context.Context) error {
 		return nil
 	}
 	if own := t.Cluster(); own != "" && meant[0] != own {
-		return fault.Errorf(codes.FailedPrecondition, fault.ReasonWrongPeer, "this process is of cluster %s, and the call is meant for cluster %s", own, meant[0])
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this process is of cluster %s, and the call is meant for cluster %s", own, meant[0])
 	}
 	return nil
 }
@@ -190,7 +190,7 @@ func (t Transport) NewServer(more ...grpc.ServerOption) *grpc.Server {
 			}
 			resp, err := next(ctx, req)
 			if err != nil {
-				return nil, fault.AsError(err)
+				return nil, kverror.AsError(err)
 			}
 			return resp, nil
 		}),
@@ -199,7 +199,7 @@ func (t Transport) NewServer(more ...grpc.ServerOption) *grpc.Server {
 				return err
 			}
 			if err := next(srv, ss); err != nil {
-				return fault.AsError(err)
+				return kverror.AsError(err)
 			}
 			return nil
 		}),
@@ -215,7 +215,7 @@ func (t Transport) NewServer(more ...grpc.ServerOption) *grpc.Server {
 func (t Transport) NewConn(address string, more ...grpc.DialOption) (*grpc.ClientConn, error) {
 	if t.Login != (secure.Login{}) {
 		if !cmp.Or(t.Security, &secure.TLS{}).Encrypts() {
-			return nil, fault.Errorf(codes.InvalidArgument, fault.ReasonBadRequest, "%s would get the token or password in plain text: use TLS, with the cluster's authority at least", address)
+			return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s would get the token or password in plain text: use TLS, with the cluster's authority at least", address)
 		}
 		more = append(more, grpc.WithPerRPCCredentials(t.Login))
 	}
@@ -223,7 +223,7 @@ func (t Transport) NewConn(address string, more ...grpc.DialOption) (*grpc.Clien
 		grpc.WithTransportCredentials(t.credentials(address)),
 		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 			conn, err := t.Dial(ctx, address)
-			return conn, fault.DialError(address, err)
+			return conn, kverror.DialError(address, err)
 		}),
 		grpc.WithDefaultCallOptions(
 			grpc.ForceCodecV2(codec{}),

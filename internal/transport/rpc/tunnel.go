@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
-	"github.com/kvasirdb/kvasir/internal/transport/names"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/resolver"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -116,7 +116,7 @@ func (s *Tunnel) enter(ctx context.Context) (leave func(), _ error) {
 	if s.waiting.Add(1) <= tunnelQueue && s.room.Acquire(ctx, 1) == nil {
 		return leave, nil
 	}
-	return nil, fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "this node leads as many clients to other processes as it can (%d)", maxTunnels).With("limit", maxTunnels).RetryIn(time.Second)
+	return nil, kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "this node leads as many clients to other processes as it can (%d)", maxTunnels).With("limit", maxTunnels).RetryIn(time.Second)
 }
 
 func (s *Tunnel) connect(ctx context.Context, address string) (net.Conn, error) {
@@ -128,7 +128,7 @@ func (s *Tunnel) connect(ctx context.Context, address string) (net.Conn, error) 
 	defer cancel()
 	conn, err := s.Dial(ctx, at)
 	if err != nil {
-		return nil, fault.Errorf(codes.Unavailable, fault.ReasonNoWay, "%s", fault.DialError(at, err))
+		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNoWay, "%s", kverror.DialError(at, err))
 	}
 	return conn, nil
 }
@@ -162,7 +162,7 @@ func (w *Ways) Transport() Transport {
 // happens on a machine where two clusters use the same ports. The next connection goes through an endpoint,
 // so the caller should try again.
 func (w *Ways) Misled(address string, err error) bool {
-	if err == nil || fault.AsError(err).Reason != fault.ReasonWrongPeer || slices.Contains(w.endpoints, address) {
+	if err == nil || kverror.AsError(err).Reason != kverror.ReasonWrongPeer || slices.Contains(w.endpoints, address) {
 		return false
 	}
 	_, known := w.foreign.LoadOrStore(address, true)
@@ -184,28 +184,28 @@ func (w *Ways) dial(ctx context.Context, address string) (net.Conn, error) {
 // an endpoint to go through, or "" for none.
 func (t Transport) try(ctx context.Context, address string, ways []string) (net.Conn, error) {
 	var direct, through, other error
-	conn := names.First(ctx, len(ways), nextWay, func(ctx context.Context, i int) (net.Conn, error) {
+	conn := resolver.First(ctx, len(ways), nextWay, func(ctx context.Context, i int) (net.Conn, error) {
 		if ways[i] == "" {
 			return t.Dial(ctx, address)
 		}
 		return t.tunnel(ctx, ways[i], address)
 	}, func(i int, err error) {
-		switch e := fault.AsError(err); {
+		switch e := kverror.AsError(err); {
 		case ways[i] == "":
 			direct = err
-		case e.Reason == fault.ReasonNoWay:
-			through = &fault.ConnectError{Sentence: e.Message, Cause: err}
+		case e.Reason == kverror.ReasonNoWay:
+			through = &kverror.ConnectError{Sentence: e.Message, Cause: err}
 		case e.Code == codes.Unimplemented:
-			other = &fault.ConnectError{Sentence: fmt.Sprintf("%s cannot be reached from here, and %s leads nobody there: it is an orchestrator, or of an older version", address, ways[i]), Cause: err}
+			other = &kverror.ConnectError{Sentence: fmt.Sprintf("%s cannot be reached from here, and %s leads nobody there: it is an orchestrator, or of an older version", address, ways[i]), Cause: err}
 		default:
-			other = &fault.ConnectError{Sentence: e.Message, Cause: err}
+			other = &kverror.ConnectError{Sentence: e.Message, Cause: err}
 		}
 	})
 	if conn != nil {
 		return conn, nil
 	}
 	// The error of a node that knows the process says more than that a name does not resolve here.
-	if through != nil && !fault.IsRefused(direct) {
+	if through != nil && !kverror.IsRefused(direct) {
 		return nil, through
 	}
 	return nil, cmp.Or(direct, other)

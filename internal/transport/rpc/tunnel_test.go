@@ -19,7 +19,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -70,7 +70,7 @@ func newInside(t *testing.T, node1, node2 *secure.TLS, cluster string) *inside {
 	i.endpoint = serve(rpc.Transport{Security: node1}, func(s *grpc.Server) {
 		adminv1.RegisterTunnelServiceServer(s, rpc.NewTunnel(i.dial, func(address string) (string, error) {
 			if address == "node3:7400" {
-				return "", fault.Errorf(codes.Unavailable, fault.ReasonNoWay, "node node3 does not answer node node1")
+				return "", kverror.Errorf(codes.Unavailable, kverror.ReasonNoWay, "node node3 does not answer node node1")
 			}
 			return address, nil
 		}))
@@ -116,7 +116,7 @@ func TestTunnel(t *testing.T) {
 			var server peer.Peer
 			_, err = healthv1.NewHealthClient(cc).Check(ctx, &healthv1.HealthCheckRequest{}, grpc.Peer(&server))
 			if tc.why != "" {
-				if err == nil || !strings.Contains(fault.AsError(err).Message, tc.why) {
+				if err == nil || !strings.Contains(kverror.AsError(err).Message, tc.why) {
 					t.Fatalf("got %v, want %q", err, tc.why)
 				}
 				return
@@ -133,7 +133,7 @@ func TestTunnel(t *testing.T) {
 			// Large messages pass whole.
 			big := strings.Repeat("x", 5<<20)
 			_, err = healthv1.NewHealthClient(cc).Check(t.Context(), &healthv1.HealthCheckRequest{Service: big})
-			if fault.AsError(err).Code != codes.NotFound {
+			if kverror.AsError(err).Code != codes.NotFound {
 				t.Errorf("a large request: %v, want that there is no such service", err)
 			}
 		})
@@ -158,7 +158,7 @@ func TestTunnelPastAnotherCluster(t *testing.T) {
 		return err
 	}
 	err := ask()
-	if fault.AsError(err).Reason != fault.ReasonWrongPeer || !ways.Misled(address, err) {
+	if kverror.AsError(err).Reason != kverror.ReasonWrongPeer || !ways.Misled(address, err) {
 		t.Fatalf("the other cluster's process says %v, want that it is of another cluster", err)
 	}
 	if err := ask(); err != nil {
@@ -247,7 +247,7 @@ func TestTunnelsAreBounded(t *testing.T) {
 			}
 		}
 		began := time.Now()
-		if _, err := s.Enter(t.Context()); fault.AsError(err).Reason != fault.ReasonOverloaded || time.Since(began) > time.Minute {
+		if _, err := s.Enter(t.Context()); kverror.AsError(err).Reason != kverror.ReasonOverloaded || time.Since(began) > time.Minute {
 			t.Errorf("one more: %v after %s", err, time.Since(began))
 		}
 		time.AfterFunc(time.Second, leave[0])

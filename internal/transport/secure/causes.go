@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // tlsError returns why the TLS handshake with a peer failed. The peer is named by its address or host.
@@ -17,7 +17,7 @@ func (s *TLS) tlsError(peer string, err error) error {
 	if err == nil {
 		return nil
 	}
-	return &fault.ConnectError{Sentence: s.tlsCause(peer, err), Cause: err}
+	return &kverror.ConnectError{Sentence: s.tlsCause(peer, err), Cause: err}
 }
 
 func (s *TLS) tlsCause(peer string, err error) string {
@@ -35,9 +35,9 @@ func (s *TLS) tlsCause(peer string, err error) string {
 		return fmt.Sprintf("%s speaks plain text, and this process TLS: give both the same kind of `tls` settings", peer)
 	case strings.Contains(err.Error(), "didn't provide a certificate"):
 		return fmt.Sprintf("%s shows no certificate: give it one in its `tls` settings", peer)
-	case fault.IsTimeout(err), errors.Is(err, net.ErrClosed):
-		return fault.Silence(peer)
-	case fault.IsHangUp(err):
+	case kverror.IsTimeout(err), errors.Is(err, net.ErrClosed):
+		return kverror.Silence(peer)
+	case kverror.IsHangUp(err):
 		return fmt.Sprintf("%s ended the connection during the TLS handshake: it may have no TLS, or be stopping", peer)
 	}
 	return fmt.Sprintf("%s and this process do not agree on TLS: %v", peer, err)

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
@@ -57,7 +57,7 @@ func TestRefusedHandshakesAreExplained(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, err = greet(t, client, address)
-			e := fault.AsError(err)
+			e := kverror.AsError(err)
 			if e == nil || e.Code != codes.Unavailable || !e.Handshake || !strings.HasPrefix(e.Message, address+" ") || !strings.Contains(e.Message, tc.told) {
 				t.Errorf("the client is told %+v, want %s and %q", e, address, tc.told)
 			}
@@ -77,7 +77,7 @@ func TestNoCertificateIsExplained(t *testing.T) {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(authority.PEM)
 	_, err := greet(t, secure.FixedTLS(&tls.Config{RootCAs: roots}), address)
-	if e := fault.AsError(err); e == nil || !strings.Contains(e.Message, "wants a certificate, and this process has none") {
+	if e := kverror.AsError(err); e == nil || !strings.Contains(e.Message, "wants a certificate, and this process has none") {
 		t.Errorf("%v", err)
 	}
 	eventually(t, "the log is silent", func() bool { return log.count("127.0.0.1 shows no certificate") == 1 })
@@ -108,7 +108,7 @@ func TestNoConnectionIsExplained(t *testing.T) {
 		"nowhere.invalid:7400":       "",
 	} {
 		_, err := greet(t, nil, address)
-		if e := fault.AsError(err); e == nil || e.Handshake || !strings.HasPrefix(e.Message, address+" ") || !strings.Contains(e.Message, want) {
+		if e := kverror.AsError(err); e == nil || e.Handshake || !strings.HasPrefix(e.Message, address+" ") || !strings.Contains(e.Message, want) {
 			t.Errorf("%s: %v, want %q", address, err, want)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/transport/names"
+	"github.com/kvasirdb/kvasir/internal/transport/resolver"
 )
 
 // FindExposure finds out whether other machines can connect to a server without TLS, given its listener and the host:port at
@@ -73,7 +73,7 @@ func addressesOf(ctx context.Context, address string) (out []netip.Addr) {
 	if err != nil {
 		return nil
 	}
-	found, err := names.Lookup(ctx, host)
+	found, err := resolver.Lookup(ctx, host)
 	if err != nil {
 		return nil
 	}

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // handshakeTimeout bounds how long a server waits for the handshake of a connection.
@@ -60,10 +60,10 @@ func (s *TLS) client(ctx context.Context, conn net.Conn, address, name string, c
 		return secure, s.tlsError(address, err)
 	}
 	if _, kind := s.nameOf(secure.ConnectionState()); s.accessOn() && kind != ofProcess {
-		return secure, &fault.ConnectError{Sentence: notAProcess(address)}
+		return secure, &kverror.ConnectError{Sentence: notAProcess(address)}
 	}
 	if s.isRevoked(secure.ConnectionState()) {
-		return secure, &fault.ConnectError{Sentence: wasRevoked(address)}
+		return secure, &kverror.ConnectError{Sentence: wasRevoked(address)}
 	}
 	return secure, nil
 }
@@ -122,7 +122,7 @@ func (c *acceptedConn) Read(p []byte) (int, error) {
 	}
 	if cause != "" {
 		c.security.refusals.logRefusal(c.security.logger, peer, cause)
-		return 0, errors.Join(&fault.ConnectError{Sentence: cause}, c.Close())
+		return 0, errors.Join(&kverror.ConnectError{Sentence: cause}, c.Close())
 	}
 	return n, err
 }
@@ -164,7 +164,7 @@ func (s *TLS) accept(ctx context.Context, secure *tls.Conn, raw net.Conn) error 
 		_, _ = raw.Write(wantsTLS)
 	}
 	explained := s.tlsError(hostOf(raw.RemoteAddr()), err)
-	if !fault.IsHangUp(err) && !fault.IsTimeout(err) && !errors.Is(err, net.ErrClosed) {
+	if !kverror.IsHangUp(err) && !kverror.IsTimeout(err) && !errors.Is(err, net.ErrClosed) {
 		s.refusals.logRefusal(s.logger, raw.RemoteAddr(), explained.Error())
 	}
 	return explained
@@ -302,7 +302,7 @@ func (c *greetedConn) Read(p []byte) (int, error) {
 // found.
 func (c *greetedConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
-	if err != nil && fault.IsHangUp(err) {
+	if err != nil && kverror.IsHangUp(err) {
 		<-c.heard // at once: there is nothing to wait for on a connection that has ended
 		if c.err != nil {
 			err = c.err
@@ -320,26 +320,26 @@ func (c *greetedConn) cause(first []byte, err error) error {
 	conn, secure := c.Conn.(*tls.Conn)
 	var remote *net.OpError
 	switch m := refusal.FindSubmatch(first); {
-	case m != nil && string(m[1]) == fault.ReasonWrongPort:
-		return fmt.Errorf("%s%s%w", fault.GreetingMarker, fault.WrongPortMarker, &fault.ConnectError{Sentence: fmt.Sprintf("%s %s", c.address, bytes.TrimPrefix(m[2], []byte("this ")))})
-	case m != nil && string(m[1]) == fault.ReasonOverloaded:
-		return fmt.Errorf("%s%w", fault.GreetingMarker, &fault.ConnectError{Sentence: fmt.Sprintf("%s has %s", c.address, m[2])})
+	case m != nil && string(m[1]) == kverror.ReasonWrongPort:
+		return fmt.Errorf("%s%s%w", kverror.GreetingMarker, kverror.WrongPortMarker, &kverror.ConnectError{Sentence: fmt.Sprintf("%s %s", c.address, bytes.TrimPrefix(m[2], []byte("this ")))})
+	case m != nil && string(m[1]) == kverror.ReasonOverloaded:
+		return fmt.Errorf("%s%w", kverror.GreetingMarker, &kverror.ConnectError{Sentence: fmt.Sprintf("%s has %s", c.address, m[2])})
 	case secure && conn.ConnectionState().NegotiatedProtocol == "":
-		return fmt.Errorf("%s%w", fault.HandshakeMarker, &fault.ConnectError{Sentence: fmt.Sprintf("%s has TLS and does not serve gRPC: it may be another port of the process, or another program", c.address)})
+		return fmt.Errorf("%s%w", kverror.HandshakeMarker, &kverror.ConnectError{Sentence: fmt.Sprintf("%s has TLS and does not serve gRPC: it may be another port of the process, or another program", c.address)})
 	case !secure && len(first) > 0 && first[0] == alertRecord:
-		return fmt.Errorf("%s%w", fault.HandshakeMarker, &fault.ConnectError{Sentence: fmt.Sprintf("%s wants TLS, and this process speaks plain text: it needs a certificate", c.address)})
+		return fmt.Errorf("%s%w", kverror.HandshakeMarker, &kverror.ConnectError{Sentence: fmt.Sprintf("%s wants TLS, and this process speaks plain text: it needs a certificate", c.address)})
 	case len(first) > frameType && first[frameType] != settingsFrame:
-		return fmt.Errorf("%s%w", fault.GreetingMarker, &fault.ConnectError{Sentence: fmt.Sprintf("%s does not speak gRPC: it may be the admin port of the process, or another program", c.address)})
+		return fmt.Errorf("%s%w", kverror.GreetingMarker, &kverror.ConnectError{Sentence: fmt.Sprintf("%s does not speak gRPC: it may be the admin port of the process, or another program", c.address)})
 	case err == nil:
 		return nil
 	case errors.As(err, &remote) && remote.Op == "remote error":
-		return fmt.Errorf("%s%w", fault.HandshakeMarker, c.security.tlsError(c.address, err))
-	case fault.IsHangUp(err) && !secure:
-		return fmt.Errorf("%s%w", fault.GreetingMarker, &fault.ConnectError{Sentence: fmt.Sprintf("%s ended the connection without an answer: it may want TLS, be stopping, or be no process of Kvasir", c.address), Cause: err})
-	case fault.IsHangUp(err):
-		return fmt.Errorf("%s%w", fault.GreetingMarker, &fault.ConnectError{Sentence: fmt.Sprintf("%s ended the connection without an answer: it may be stopping", c.address), Cause: err})
-	case fault.IsTimeout(err), errors.Is(err, net.ErrClosed):
-		return fmt.Errorf("%s%w", fault.GreetingMarker, &fault.ConnectError{Sentence: fault.Silence(c.address), Cause: err})
+		return fmt.Errorf("%s%w", kverror.HandshakeMarker, c.security.tlsError(c.address, err))
+	case kverror.IsHangUp(err) && !secure:
+		return fmt.Errorf("%s%w", kverror.GreetingMarker, &kverror.ConnectError{Sentence: fmt.Sprintf("%s ended the connection without an answer: it may want TLS, be stopping, or be no process of Kvasir", c.address), Cause: err})
+	case kverror.IsHangUp(err):
+		return fmt.Errorf("%s%w", kverror.GreetingMarker, &kverror.ConnectError{Sentence: fmt.Sprintf("%s ended the connection without an answer: it may be stopping", c.address), Cause: err})
+	case kverror.IsTimeout(err), errors.Is(err, net.ErrClosed):
+		return fmt.Errorf("%s%w", kverror.GreetingMarker, &kverror.ConnectError{Sentence: kverror.Silence(c.address), Cause: err})
 	}
 	return nil
 }

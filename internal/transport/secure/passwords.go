@@ -17,7 +17,7 @@ import (
 	"golang.org/x/crypto/argon2"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // hashCost is what a hash by argon2id costs: memory in KiB, and how often the memory is passed over.
@@ -149,7 +149,7 @@ func NewPasswords() *Passwords {
 // ErrBadLogin is the error for a token or password that is wrong, has expired or was removed. It is the same for all of
 // these, so that it does not tell which part is wrong.
 func ErrBadLogin() error {
-	return fault.Errorf(codes.Unauthenticated, fault.ReasonBadCredentials,
+	return kverror.Errorf(codes.Unauthenticated, kverror.ReasonBadCredentials,
 		"the token or password is not valid: it may be mistyped, expired, removed, or of another cluster; an operator can issue a new one with kvctl user token or kvctl user password")
 }
 
@@ -208,7 +208,7 @@ func (p *Passwords) paused(at userAt) error {
 	if left <= 0 {
 		return nil
 	}
-	e := fault.Errorf(codes.Unauthenticated, fault.ReasonBadCredentials, "too many wrong passwords for user %q from %s: try again in %s", at.user, at.host, left.Round(time.Second)+time.Second)
+	e := kverror.Errorf(codes.Unauthenticated, kverror.ReasonBadCredentials, "too many wrong passwords for user %q from %s: try again in %s", at.user, at.host, left.Round(time.Second)+time.Second)
 	e.RetryAfter = left
 	return e
 }
@@ -272,7 +272,7 @@ func (p *Passwords) enter(ctx context.Context, host string) (leave func(), _ err
 	}
 	p.mu.Unlock()
 	if full {
-		e := fault.Errorf(codes.ResourceExhausted, fault.ReasonOverloaded, "too many passwords are being checked: try again")
+		e := kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "too many passwords are being checked: try again")
 		e.RetryAfter = time.Second
 		return nil, e
 	}

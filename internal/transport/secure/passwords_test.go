@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
@@ -25,8 +25,8 @@ func TestWrongPasswordsAreSlowed(t *testing.T) {
 		var wrong, slowed int
 		for i := range 1000 {
 			err := check("10.0.0.1:1", "alice", fmt.Sprint(i), hash)
-			switch e := fault.AsError(err); {
-			case err == nil || e.Reason != fault.ReasonBadCredentials:
+			switch e := kverror.AsError(err); {
+			case err == nil || e.Reason != kverror.ReasonBadCredentials:
 				t.Fatalf("a wrong password: %v", err)
 			case e.RetryAfter > 0:
 				slowed++
@@ -51,7 +51,7 @@ func TestWrongPasswordsAreSlowed(t *testing.T) {
 		if known.Error() != unknown.Error() {
 			t.Errorf("the errors differ: %q, %q", known, unknown)
 		}
-		if err := check("10.0.0.3:1", strings.Repeat("x", 1<<20), "x", ""); fault.AsError(err).Reason != fault.ReasonBadCredentials || len(err.Error()) > 1000 {
+		if err := check("10.0.0.3:1", strings.Repeat("x", 1<<20), "x", ""); kverror.AsError(err).Reason != kverror.ReasonBadCredentials || len(err.Error()) > 1000 {
 			t.Errorf("a name of 1 MiB: %.1000s", err)
 		}
 		time.Sleep(2 * time.Minute)

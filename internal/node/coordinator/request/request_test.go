@@ -12,7 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // The files in testdata are schedules: what happens, and after each arrow what follows from that. go test -rewrite replaces the
@@ -103,16 +103,16 @@ func write(t *testing.T, d *datadriven.TestData) func(string) string {
 		case what == "has it":
 			w.Ack(node)
 		case what == "has promised":
-			w.Fail(node, fault.Errorf(codes.FailedPrecondition, fault.ReasonBelowPromise, "promised"))
+			w.Fail(node, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonBelowPromise, "promised"))
 		case what == "is down":
-			w.Fail(node, fault.Errorf(codes.Unavailable, fault.ReasonNotSent, "down"))
+			w.Fail(node, kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "down"))
 		case what == "is silent":
-			w.Fail(node, fault.Errorf(codes.Unavailable, fault.ReasonLinkBroken, "silent"))
+			w.Fail(node, kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "silent"))
 		default:
 			if _, err := fmt.Sscanf(what, "has epoch %d", &epoch); err != nil {
 				t.Fatalf("%s: %v", line, err)
 			}
-			e := fault.Errorf(codes.FailedPrecondition, fault.ReasonStaleEpoch, "newer")
+			e := kverror.Errorf(codes.FailedPrecondition, kverror.ReasonStaleEpoch, "newer")
 			e.Epoch = epoch
 			w.Fail(node, e)
 		}

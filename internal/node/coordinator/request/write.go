@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
-	"github.com/kvasirdb/kvasir/internal/transport/fault"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Write has what became of records that were sent to the nodes of a vnode, and judges by that. A node that refuses them
@@ -28,7 +28,7 @@ type Write struct {
 	// LastErr is why a node has failed. Below is the last refusal because of a promise. Stale is the newest epoch because of
 	// which a node refused, StaleBy that node.
 	LastErr        error
-	Below          *fault.Error
+	Below          *kverror.Error
 	Stale, StaleBy uint64
 	counter        quorum.Counter
 }
@@ -67,14 +67,14 @@ func (w *Write) Ack(node uint64) bool {
 // Fail notes why a node may not have the records.
 func (w *Write) Fail(node uint64, err error) {
 	w.Failed, w.LastErr = append(w.Failed, node), err
-	e := fault.AsError(err)
+	e := kverror.AsError(err)
 	if !e.NothingDone() && e.Code != codes.InvalidArgument {
 		w.Unknown = true
 	}
-	if e.Reason == fault.ReasonBelowPromise {
+	if e.Reason == kverror.ReasonBelowPromise {
 		w.Below = e
 	}
-	if epoch := fault.NewerEpoch(err); epoch > w.Stale {
+	if epoch := kverror.NewerEpoch(err); epoch > w.Stale {
 		w.Stale, w.StaleBy = epoch, node
 	}
 }

@@ -10,7 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
@@ -71,7 +71,7 @@ func (e *etcd) start(ctx context.Context) error {
 	})
 }
 
-func (e *etcd) stores() []bench.Store { return []bench.Store{etcdStore{e.client}} }
+func (e *etcd) stores() []ycsb.Store { return []ycsb.Store{etcdStore{e.client}} }
 
 func (e *etcd) stop() error {
 	if e.client != nil {
@@ -85,7 +85,7 @@ type etcdStore struct{ client *clientv3.Client }
 func (s etcdStore) Read(ctx context.Context, key []byte) error {
 	res, err := s.client.Get(ctx, string(key))
 	if err == nil && len(res.Kvs) == 0 {
-		return bench.ErrNotFound
+		return ycsb.ErrNotFound
 	}
 	return err
 }

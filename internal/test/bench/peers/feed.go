@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 // feedCommand is the first argument that makes this program measure feeds and watches instead.
@@ -157,13 +157,13 @@ func (b *feedBench) cpuOfAPut(ctx context.Context, k *kvasir, namespace []string
 	if err := k.command(ctx, append([]string{"namespace", "create"}, namespace...)...); err != nil {
 		return 0, err
 	}
-	cfg := bench.Config{
-		Stores: []bench.Store{bench.Kvasir(k.client, client.Namespace(namespace[0]))}, Workload: bench.Mix(0, bench.Uniform),
+	cfg := ycsb.Config{
+		Stores: []ycsb.Store{ycsb.Kvasir(k.client, client.Namespace(namespace[0]))}, Workload: ycsb.Mix(0, ycsb.Uniform),
 		Threads: putThreads, Duration: 2 * b.duration, ValueBytes: size, Timeout: opTimeout,
 	}
-	var res bench.Result
+	var res ycsb.Result
 	cpu, err := cpuDuring(k.nodes(), func() (err error) {
-		if res, err = bench.Run(ctx, cfg, nil); err == nil && res.Errors > 0 {
+		if res, err = ycsb.Run(ctx, cfg, nil); err == nil && res.Errors > 0 {
 			err = fmt.Errorf("%d puts failed; the first: %s", res.Errors, res.FirstError)
 		}
 		return errors.Join(err, rest(ctx, time.Second)) // flushes and compactions that the puts have caused count, too

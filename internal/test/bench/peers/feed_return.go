@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 const (
@@ -100,7 +100,7 @@ func change(ctx context.Context, c *client.Client, n, keys int) error {
 				var ops []client.Operation
 				from := int(next.Add(changesInBatch)) - changesInBatch
 				for j := from; j < min(from+changesInBatch, n); j++ {
-					op := client.Operation{Key: bench.Key(int64(j % keys)), Delete: random.Uint64()%10 == 0}
+					op := client.Operation{Key: ycsb.Key(int64(j % keys)), Delete: random.Uint64()%10 == 0}
 					if !op.Delete {
 						op.Value = make([]byte, watchedValueBytes)
 						_, _ = random.Read(op.Value) // it never fails

@@ -14,7 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 const (
@@ -101,14 +101,14 @@ func (l watchedLoad) run(ctx context.Context, s watchable) (cores float64, puts 
 }
 
 // put begins each put when it is due, however long the others take, and notes its duration.
-func (l watchedLoad) put(ctx context.Context, store bench.Store, took []time.Duration, fail func(error)) {
+func (l watchedLoad) put(ctx context.Context, store ycsb.Store, took []time.Duration, fail func(error)) {
 	var puts sync.WaitGroup
 	defer puts.Wait()
 	began := time.Now()
 	for i := 0; i < len(took) && ctx.Err() == nil; i++ {
 		time.Sleep(time.Until(began.Add(time.Duration(i) * time.Second / time.Duration(l.perSecond))))
 		puts.Go(func() {
-			key, value, at := bench.Key(int64(i)), make([]byte, watchedValueBytes), time.Now()
+			key, value, at := ycsb.Key(int64(i)), make([]byte, watchedValueBytes), time.Now()
 			if i%l.every == 0 {
 				key = append([]byte(watchedPrefix), key...)
 			}

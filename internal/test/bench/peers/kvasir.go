@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
@@ -107,7 +107,7 @@ func (k *kvasir) readProcesses() error {
 	return nil
 }
 
-func (k *kvasir) stores() []bench.Store { return []bench.Store{bench.Kvasir(k.client)} }
+func (k *kvasir) stores() []ycsb.Store { return []ycsb.Store{ycsb.Kvasir(k.client)} }
 
 // conditional makes a conditional namespace, in which writes are rounds of consensus.
 func (k *kvasir) conditional(ctx context.Context) (transactions, error) {
@@ -115,7 +115,7 @@ func (k *kvasir) conditional(ctx context.Context) (transactions, error) {
 	if err := k.command(ctx, "namespace", "create", name, "--conditional"); err != nil {
 		return nil, err
 	}
-	return kvasirTransactions{bench.Conditional(k.client, client.Namespace(name)), k.client, client.Namespace(name)}, nil
+	return kvasirTransactions{ycsb.Conditional(k.client, client.Namespace(name)), k.client, client.Namespace(name)}, nil
 }
 
 func (k *kvasir) servers() []server { return k.procs }

@@ -23,7 +23,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 func main() {
@@ -151,7 +151,7 @@ func (c *settings) validate(rest []string) error {
 		}
 	}
 	for _, letter := range c.workloads {
-		if w, err := workload(letter); err != nil || w.Shares[bench.Scan] > 0 {
+		if w, err := workload(letter); err != nil || w.Shares[ycsb.Scan] > 0 {
 			return fmt.Errorf("workload %q: want a, b, c, d, f, u, t, t1, t2, t10 or m", letter)
 		}
 	}
@@ -168,11 +168,11 @@ func (c *settings) validate(rest []string) error {
 
 // workload returns a workload by its name. u is updates only; t and t1 are updates on the condition that there is a record;
 // the others with conditions are in storeFor.
-func workload(name string) (bench.Workload, error) {
+func workload(name string) (ycsb.Workload, error) {
 	if name == "u" || isConditional(name) {
-		return bench.Mix(0, bench.Uniform), nil
+		return ycsb.Mix(0, ycsb.Uniform), nil
 	}
-	return bench.Core(name)
+	return ycsb.Core(name)
 }
 
 func isConditional(workload string) bool {

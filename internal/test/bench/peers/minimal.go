@@ -16,7 +16,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
@@ -69,12 +69,12 @@ func (m *minimal) start(ctx context.Context) error {
 	return nil
 }
 
-func (m *minimal) stores() []bench.Store { return []bench.Store{m} }
+func (m *minimal) stores() []ycsb.Store { return []ycsb.Store{m} }
 
 func (m *minimal) Read(ctx context.Context, key []byte) error {
 	reply, err := m.do(ctx, message{op: opGet, key: key})
 	if err == nil && reply.version == 0 {
-		return bench.ErrNotFound
+		return ycsb.ErrNotFound
 	}
 	return err
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
@@ -31,7 +31,7 @@ type natsKV struct {
 	place
 	fleet
 	conns   []*nats.Conn
-	buckets []bench.Store
+	buckets []ycsb.Store
 }
 
 const natsBucket = "bench"
@@ -78,7 +78,7 @@ func (n *natsKV) start(ctx context.Context) error {
 
 // open creates the bucket, opens it on each connection, and checks that all replicas are up to date.
 func (n *natsKV) open(ctx context.Context) error {
-	var stores []bench.Store
+	var stores []ycsb.Store
 	for i, c := range n.conns {
 		js, err := jetstream.New(c)
 		if err != nil {
@@ -115,7 +115,7 @@ func (n *natsKV) open(ctx context.Context) error {
 	return nil
 }
 
-func (n *natsKV) stores() []bench.Store { return n.buckets }
+func (n *natsKV) stores() []ycsb.Store { return n.buckets }
 
 func (n *natsKV) stop() error {
 	for _, c := range n.conns {
@@ -132,7 +132,7 @@ type natsStore struct {
 func (s natsStore) Read(ctx context.Context, key []byte) error {
 	_, err := s.kv.Get(ctx, string(key))
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
-		return bench.ErrNotFound
+		return ycsb.ErrNotFound
 	}
 	return err
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/buraksezer/olric"
 	"github.com/buraksezer/olric/config"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
@@ -119,7 +119,7 @@ func (o *olricMap) open(ctx context.Context, endpoints []string) error {
 	return o.dmap.Put(ctx, "probe", []byte("probe"))
 }
 
-func (o *olricMap) stores() []bench.Store { return []bench.Store{olricStore{dmap: o.dmap}} }
+func (o *olricMap) stores() []ycsb.Store { return []ycsb.Store{olricStore{dmap: o.dmap}} }
 
 func (o *olricMap) stop() error {
 	if o.client != nil {
@@ -136,7 +136,7 @@ type olricStore struct {
 func (s olricStore) Read(ctx context.Context, key []byte) error {
 	res, err := s.dmap.Get(ctx, string(key))
 	if errors.Is(err, olric.ErrKeyNotFound) {
-		return bench.ErrNotFound
+		return ycsb.ErrNotFound
 	}
 	if err == nil {
 		_, err = res.Byte()

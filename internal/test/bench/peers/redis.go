@@ -14,7 +14,7 @@ import (
 	"github.com/redis/go-redis/v9"
 	"github.com/redis/go-redis/v9/maintnotifications"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
@@ -90,7 +90,7 @@ func (r *redisPrimary) start(ctx context.Context) error {
 	})
 }
 
-func (r *redisPrimary) stores() []bench.Store { return []bench.Store{redisStore{client: r.client}} }
+func (r *redisPrimary) stores() []ycsb.Store { return []ycsb.Store{redisStore{client: r.client}} }
 
 func (r *redisPrimary) stop() error {
 	if r.client != nil {
@@ -107,7 +107,7 @@ type redisStore struct {
 func (s redisStore) Read(ctx context.Context, key []byte) error {
 	_, err := s.client.Get(ctx, string(key)).Bytes()
 	if errors.Is(err, redis.Nil) {
-		return bench.ErrNotFound
+		return ycsb.ErrNotFound
 	}
 	return err
 }

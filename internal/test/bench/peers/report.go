@@ -8,7 +8,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 // report prints a table for each workload, and what the systems promise. Tables are in Markdown, which people can
@@ -76,7 +76,7 @@ func (h *harness) workloadTable(letter string, l load) *table {
 		slowest := slices.MinFunc(runs, func(a, b result) int { return cmp.Compare(a.PerSecond, b.PerSecond) })
 		fastest := slices.MaxFunc(runs, func(a, b result) int { return cmp.Compare(a.PerSecond, b.PerSecond) })
 		row := []string{k.name, number(median(perSecond)), number(slowest.PerSecond) + "–" + number(fastest.PerSecond), ratio(k, kvasirs, median(perSecond))}
-		for _, group := range [][]bench.Kind{{bench.Read}, {bench.Update, bench.Insert, bench.ReadModifyWrite}} {
+		for _, group := range [][]ycsb.Kind{{ycsb.Read}, {ycsb.Update, ycsb.Insert, ycsb.ReadModifyWrite}} {
 			row = append(row, latencies(runs, group)...)
 		}
 		row = append(row,
@@ -116,7 +116,7 @@ func (h *harness) loadTable(letter string) *table {
 }
 
 // latencies returns the medians of p50 and p99 of the kind of a group that was measured.
-func latencies(runs []result, group []bench.Kind) []string {
+func latencies(runs []result, group []ycsb.Kind) []string {
 	for _, kind := range group {
 		name := kind.String()
 		if runs[0].Kinds[name].Count > 0 {

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 // settle is the pause before idle memory is measured, and before each load, so that all systems have the same time
@@ -185,13 +185,13 @@ func (h *harness) measure(ctx context.Context, round int, k kind) error {
 	stored := 0 // the size of the values that the system holds
 	var conditional transactions
 	for _, l := range h.loads {
-		cfg := bench.Config{
+		cfg := ycsb.Config{
 			Stores: s.stores(), Threads: l.Threads, Duration: h.duration, Records: h.recordsOf(l.ValueBytes),
 			ValueBytes: l.ValueBytes, Timeout: opTimeout, Seed: uint64(round),
 		}
-		cfg.Workload, _ = bench.Core("c") // not used by Fill, but it has to be valid
+		cfg.Workload, _ = ycsb.Core("c") // not used by Fill, but it has to be valid
 		if l.ValueBytes != stored {
-			if err := bench.Fill(ctx, cfg); err != nil {
+			if err := ycsb.Fill(ctx, cfg); err != nil {
 				first, _, _ := strings.Cut(err.Error(), "\n") // there is one for each thread
 				return errors.Join(s.check(), fmt.Errorf("cannot store the records: %s", first))
 			}
@@ -208,7 +208,7 @@ func (h *harness) measure(ctx context.Context, round int, k kind) error {
 						return errors.Join(s.check(), err)
 					}
 				}
-				if cfg.Stores = []bench.Store{storeFor(letter, conditional, int(cfg.Records))}; letter == "t1" {
+				if cfg.Stores = []ycsb.Store{storeFor(letter, conditional, int(cfg.Records))}; letter == "t1" {
 					cfg.Records = 1
 				}
 			}
@@ -227,15 +227,15 @@ func (h *harness) measure(ctx context.Context, round int, k kind) error {
 }
 
 // transactions returns a system's store for conditional writes, with all records.
-func (h *harness) transactions(ctx context.Context, s system, cfg bench.Config) (transactions, error) {
+func (h *harness) transactions(ctx context.Context, s system, cfg ycsb.Config) (transactions, error) {
 	t, ok := s.(transactional)
 	if !ok {
 		return nil, errors.New("the workloads t, t1, t2, t10 and m need a system with transactions: kvasir or etcd")
 	}
 	store, err := t.conditional(ctx)
 	if err == nil {
-		cfg.Stores = []bench.Store{store}
-		err = bench.Fill(ctx, cfg)
+		cfg.Stores = []ycsb.Store{store}
+		err = ycsb.Fill(ctx, cfg)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot store the records for transactions: %w", err)
@@ -261,12 +261,12 @@ func (h *harness) clean(s system, name, dir string) {
 }
 
 // runOne runs a workload, and measures what the servers and the disk use.
-func (h *harness) runOne(ctx context.Context, s system, load bench.Config) (result, error) {
+func (h *harness) runOne(ctx context.Context, s system, load ycsb.Config) (result, error) {
 	before, err := h.usage(s)
 	if err != nil {
 		return result{}, err
 	}
-	res, err := bench.Run(ctx, load, nil)
+	res, err := ycsb.Run(ctx, load, nil)
 	if err != nil {
 		return result{}, err
 	}
@@ -285,7 +285,7 @@ func (h *harness) runOne(ctx context.Context, s system, load bench.Config) (resu
 	}
 	for k, l := range res.Kinds {
 		if l.Count > 0 {
-			out.Kinds[bench.Kind(k).String()] = latency(l)
+			out.Kinds[ycsb.Kind(k).String()] = latency(l)
 		}
 	}
 	return out, s.check()
@@ -319,7 +319,7 @@ func (h *harness) take(r result) {
 	}
 	if r.NotFound > 0 {
 		why := ""
-		if r.Kinds[bench.Insert.String()].Count > 0 {
+		if r.Kinds[ycsb.Insert.String()].Count > 0 {
 			why = ", because the newest records may be read before they are stored"
 		}
 		h.trouble("%s: %d reads found nothing%s", where, r.NotFound, why)

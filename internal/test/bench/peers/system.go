@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 // system is a store with three replicas on this machine, for one round.
@@ -17,7 +17,7 @@ type system interface {
 	start(context.Context) error
 	// stores returns the stores that the threads use in turn.
 	// REQUIRES: start has succeeded.
-	stores() []bench.Store
+	stores() []ycsb.Store
 	// servers returns the processes.
 	servers() []server
 	// check returns an error if a server has ended.

@@ -9,12 +9,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 // transactions is a store that can write several keys at one moment.
 type transactions interface {
-	bench.Store
+	ycsb.Store
 	// writeAll writes a value to keys on the condition that each has a record.
 	writeAll(ctx context.Context, keys [][]byte, value []byte) error
 	// transfer reads two accounts and moves 1 from the first to the second, again until nobody else was faster.
@@ -25,14 +25,14 @@ type transactions interface {
 const accounts = 10
 
 // storeFor returns the store of a workload with conditions.
-func storeFor(workload string, t transactions, records int) bench.Store {
+func storeFor(workload string, t transactions, records int) ycsb.Store {
 	switch workload {
 	case "t2", "t10":
 		n, _ := strconv.Atoi(workload[1:])
 		return writing{t, func(ctx context.Context, key, value []byte) error {
 			keys := [][]byte{key}
 			for len(keys) < min(n, records) {
-				if other := bench.Key(rand.Int64N(int64(records))); !slices.ContainsFunc(keys, func(k []byte) bool { return slices.Equal(k, other) }) {
+				if other := ycsb.Key(rand.Int64N(int64(records))); !slices.ContainsFunc(keys, func(k []byte) bool { return slices.Equal(k, other) }) {
 					keys = append(keys, other)
 				}
 			}
@@ -49,7 +49,7 @@ func storeFor(workload string, t transactions, records int) bench.Store {
 
 // writing is a store with another way to write.
 type writing struct {
-	bench.Store
+	ycsb.Store
 	write func(ctx context.Context, key, value []byte) error
 }
 
@@ -62,7 +62,7 @@ func plus(balance []byte, amount int) []byte {
 }
 
 type kvasirTransactions struct {
-	bench.Store
+	ycsb.Store
 	client    *client.Client
 	namespace client.CallOption
 }
@@ -101,7 +101,7 @@ func (s etcdTransactions) writeAll(ctx context.Context, keys [][]byte, value []b
 	}
 	r, err := s.client.Txn(ctx).If(conditions...).Then(puts...).Commit()
 	if err == nil && !r.Succeeded {
-		return bench.ErrNotFound
+		return ycsb.ErrNotFound
 	}
 	return err
 }

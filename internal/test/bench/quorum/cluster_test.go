@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -167,10 +167,10 @@ type load struct {
 }
 
 // measure makes a load for a while and returns the latencies of the one kind of operation.
-func measure(ctx context.Context, t *testing.T, l load, cfg bench.Config) bench.Latency {
+func measure(ctx context.Context, t *testing.T, l load, cfg ycsb.Config) ycsb.Latency {
 	t.Helper()
 	cfg.Threads, cfg.Target, cfg.Records, cfg.ValueBytes, cfg.Timeout = l.threads, l.rate, records, valueBytes, 10*time.Second
-	res, err := bench.Run(ctx, cfg, nil)
+	res, err := ycsb.Run(ctx, cfg, nil)
 	switch {
 	case err != nil:
 		t.Fatal(err)
@@ -179,7 +179,7 @@ func measure(ctx context.Context, t *testing.T, l load, cfg bench.Config) bench.
 	case res.Errors > 0 || res.NotFound > 0:
 		t.Fatalf("%d operations failed, the first with: %s; %d reads found nothing", res.Errors, res.FirstError, res.NotFound)
 	}
-	return slices.MaxFunc(res.Kinds[:], func(a, b bench.Latency) int { return int(a.Count - b.Count) })
+	return slices.MaxFunc(res.Kinds[:], func(a, b ycsb.Latency) int { return int(a.Count - b.Count) })
 }
 
 // host says what all ran on.

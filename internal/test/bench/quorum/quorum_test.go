@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 // Environment variables that steer the test.
@@ -152,11 +152,11 @@ func compare(ctx context.Context, t *testing.T, c *cluster, p plan, out *results
 	t.Helper()
 	for _, s := range settings {
 		c.namespace(ctx, t, s.namespace, s.w, s.r)
-		fill := bench.Config{
-			Stores: []bench.Store{bench.Kvasir(callers[0].client, client.Namespace(s.namespace))}, Threads: 4, Operations: 1,
-			Workload: bench.Mix(1, bench.Uniform), Records: records, ValueBytes: valueBytes,
+		fill := ycsb.Config{
+			Stores: []ycsb.Store{ycsb.Kvasir(callers[0].client, client.Namespace(s.namespace))}, Threads: 4, Operations: 1,
+			Workload: ycsb.Mix(1, ycsb.Uniform), Records: records, ValueBytes: valueBytes,
 		}
-		if err := bench.Fill(ctx, fill); err != nil {
+		if err := ycsb.Fill(ctx, fill); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -170,9 +170,9 @@ func compare(ctx context.Context, t *testing.T, c *cluster, p plan, out *results
 				for _, l := range loads {
 					for _, from := range callers {
 						progress("round %d of %d: %s, %s, %s, %s", round+1, p.Rounds, from.part.title, s.name, operation, l.name)
-						took := measure(ctx, t, l, bench.Config{
-							Stores: []bench.Store{bench.Kvasir(from.client, client.Namespace(s.namespace))}, Duration: p.Duration,
-							Workload: bench.Mix(reads, bench.Uniform), Seed: uint64(round),
+						took := measure(ctx, t, l, ycsb.Config{
+							Stores: []ycsb.Store{ycsb.Kvasir(from.client, client.Namespace(s.namespace))}, Duration: p.Duration,
+							Workload: ycsb.Mix(reads, ycsb.Uniform), Seed: uint64(round),
 						})
 						out.add(from.part, s.name, operation, l, took)
 					}

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 // sample returns results of three rounds, of which the second is the median.
@@ -19,7 +19,7 @@ func sample() *results {
 		add := func(in *part, row string, us int64) {
 			for _, s := range in.series {
 				for _, l := range loads {
-					rs.add(in, row, s, l, bench.Latency{Count: 100, P50: factor * us, P99: 5 * factor * us}).Mended += 10
+					rs.add(in, row, s, l, ycsb.Latency{Count: 100, P50: factor * us, P99: 5 * factor * us}).Mended += 10
 				}
 			}
 		}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 )
 
 // result is what was measured of a cell of a table, by round.
@@ -31,7 +31,7 @@ type results struct {
 	Results []*result `json:"results"`
 }
 
-func (rs *results) add(in *part, row, series string, l load, took bench.Latency) *result {
+func (rs *results) add(in *part, row, series string, l load, took ycsb.Latency) *result {
 	r := rs.find(in, row, series, l)
 	if r == nil {
 		r = &result{Part: in.title, Row: row, Series: series, Load: l.name}

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/bench"
+	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -149,7 +149,7 @@ func stale(ctx context.Context, t *testing.T, c *cluster, p plan, out *results) 
 						t.Fatal(err)
 					}
 					store := &once{client: cl, opts: []client.CallOption{client.Namespace(namespace), client.Repair(repairs[how])}}
-					took := measure(ctx, t, l, bench.Config{Stores: []bench.Store{store}, Workload: bench.Mix(1, bench.Uniform), Duration: p.Duration, Operations: records})
+					took := measure(ctx, t, l, ycsb.Config{Stores: []ycsb.Store{store}, Workload: ycsb.Mix(1, ycsb.Uniform), Duration: p.Duration, Operations: records})
 					out.add(staleGets, row, how, l, took).Mended += store.mended.Load()
 				}
 			}

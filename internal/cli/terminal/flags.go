@@ -1,0 +1,208 @@
+package terminal
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+)
+
+// Value is the value of a flag that is checked when it is set, so that an error names the flag.
+type Value[T any] struct {
+	Target *T
+	Kind   string
+	Text   string
+	Parse  func(string) (T, error)
+}
+
+func (v *Value[T]) String() string { return v.Text }
+func (v *Value[T]) Type() string   { return v.Kind }
+func (v *Value[T]) Set(s string) error {
+	parsed, err := v.Parse(s)
+	if err != nil {
+		return err
+	}
+	*v.Target, v.Text = parsed, s
+	return nil
+}
+
+// Parsed is the value of a flag that a function reads.
+func Parsed[T any](target *T, kind string, parse func(string) (T, error)) pflag.Value {
+	return &Value[T]{target, kind, "", parse}
+}
+
+// EndpointsFlag is a list of addresses, as in $KVCTL_ENDPOINTS. It may be repeated.
+type EndpointsFlag struct{ Target *[]string }
+
+func (f *EndpointsFlag) String() string { return strings.Join(*f.Target, ",") }
+func (f *EndpointsFlag) Type() string   { return "strings" }
+func (f *EndpointsFlag) Set(s string) error {
+	*f.Target = append(*f.Target, SplitEndpoints(s)...)
+	return nil
+}
+
+// QuorumFlag is a count, a percentage, one, quorum or all.
+func QuorumFlag(target *string) pflag.Value {
+	return Parsed(target, "quorum", func(s string) (string, error) {
+		spec, err := quorum.Parse(s)
+		if err == nil && spec.IsZero() {
+			err = errors.New("want a count (2), a percentage (40%), one, quorum or all")
+		}
+		return spec.String(), err // earlier versions of the cluster read only this form
+	})
+}
+
+// DurationFlag is a duration in whole milliseconds, at least least.
+func DurationFlag(target *time.Duration, initial, least time.Duration) pflag.Value {
+	*target = initial
+	text := ""
+	if initial > 0 {
+		text = initial.String()
+	}
+	return &Value[time.Duration]{target, "duration", text, func(s string) (time.Duration, error) {
+		d, err := ParseDuration(s)
+		if err == nil && d < least {
+			err = fmt.Errorf("want %s or more", least)
+		}
+		return d, err
+	}}
+}
+
+// ParseDuration reads a duration in whole milliseconds.
+func ParseDuration(s string) (time.Duration, error) {
+	d, err := parse.Duration(s)
+	if err == nil && d%time.Millisecond != 0 {
+		err = errors.New("want whole milliseconds")
+	}
+	return d, err
+}
+
+// TimeFlag is a point in time.
+func TimeFlag(target *time.Time) pflag.Value {
+	return Parsed(target, "time", func(s string) (time.Time, error) {
+		t, err := time.Parse(time.RFC3339, s)
+		if err != nil {
+			return t, errors.New("want a time such as 2026-11-20T09:30:00Z")
+		}
+		return t, nil
+	})
+}
+
+// OnOffFlag is on or off.
+func OnOffFlag(target *bool) pflag.Value {
+	return Parsed(target, "on|off", func(s string) (bool, error) {
+		if s != "on" && s != "off" {
+			return false, errors.New("want on or off")
+		}
+		return s == "on", nil
+	})
+}
+
+// RepairFlag is a setting of read repair. The client library and the topology use the same numbers.
+func RepairFlag[T client.ReadRepair | topology.ReadRepair](target *T) pflag.Value {
+	return Parsed(target, "mode", func(s string) (T, error) {
+		r, err := topology.ParseReadRepair(s)
+		return T(r), err
+	})
+}
+
+// ChanceFlag is a share, at most 100%.
+func ChanceFlag(target *float64) pflag.Value {
+	return Parsed(target, "chance", func(s string) (float64, error) {
+		p, err := parse.Share(s)
+		if err == nil && p > 1 {
+			err = errors.New("want 100% or less")
+		}
+		return p, err
+	})
+}
+
+// SizeFlag is a number of bytes, at most most.
+func SizeFlag(target *int, most int) pflag.Value {
+	return Parsed(target, "count", func(s string) (int, error) {
+		n, err := parse.Size(s)
+		if err == nil && n > int64(most) {
+			err = fmt.Errorf("want at most %s", SizeText(most))
+		}
+		return int(n), err
+	})
+}
+
+// CountFlag is a whole number between two limits.
+func CountFlag(target *int, least, most int) pflag.Value {
+	return Parsed(target, "count", func(s string) (int, error) {
+		n, err := strconv.Atoi(s)
+		switch {
+		case err != nil && most < math.MaxInt:
+			return 0, fmt.Errorf("want a whole number from %d to %d", least, most)
+		case err != nil || n < least && most == math.MaxInt:
+			return 0, fmt.Errorf("want a whole number, %d or more", least)
+		case n < least || n > most:
+			return 0, fmt.Errorf("want %d to %d", least, most)
+		}
+		return n, nil
+	})
+}
+
+// Excludes refuses a flag together with any of others.
+func Excludes(cmd *cobra.Command, flag string, others ...string) {
+	for _, other := range others {
+		cmd.MarkFlagsMutuallyExclusive(flag, other)
+	}
+}
+
+// NameFlag is the name of a namespace.
+func NameFlag(target *string, initial string) pflag.Value {
+	*target = initial
+	return &Value[string]{target, "name", initial, func(s string) (string, error) {
+		return s, topology.CheckName("namespace", s)
+	}}
+}
+
+// DefaultTimeout bounds one request.
+const DefaultTimeout = 5 * time.Second
+
+// ParseVersion reads the number of a version, which another command lists.
+func ParseVersion(s, of, lister string) (uint64, error) {
+	v, err := strconv.ParseUint(s, 10, 64)
+	if err != nil || v == 0 {
+		return 0, Usagef("%q is not a version of %s: want a number, 1 or more (see %s)", s, of, lister)
+	}
+	return v, nil
+}
+
+// SplitEndpoints reads addresses that are separated by commas or spaces.
+func SplitEndpoints(s string) []string {
+	return strings.FieldsFunc(s, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+}
+
+// TTLFlag is the time to live of a record.
+func TTLFlag(target *time.Duration) pflag.Value {
+	return Parsed(target, "duration", ParseTTL)
+}
+
+// ParseTTL reads a time to live: a duration, or never.
+func ParseTTL(s string) (time.Duration, error) {
+	if s == "never" {
+		return client.Never, nil
+	}
+	d, err := ParseDuration(s)
+	switch {
+	case err != nil:
+		return 0, fmt.Errorf("%w, or never", err)
+	case d < time.Millisecond:
+		return 0, fmt.Errorf("want %s or more, or never", time.Millisecond)
+	}
+	return d, nil
+}
