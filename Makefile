@@ -131,15 +131,15 @@ compose-down: ## Stop the compose cluster, with what it launched, and delete its
 test-compose: ## Test the compose cluster; skipped where no Docker engine answers
 	@deploy/compose/test.sh
 
-test-kubernetes: build ## Follow docs/kubernetes.md on a real API server, with Pods as containers, under load (needs root and Docker)
+test-kubernetes: build ## Follow docs/operate/kubernetes.md on a real API server, with Pods as containers, under load (needs root and Docker)
 	@deploy/helm/test/test.sh cluster
 
 test-packages: ## Check packages and units, and install, upgrade and remove the deb in a fresh Debian (needs root)
 	@deploy/packages/test.sh installation
 
-test-console: ## Test the console in Chromium (root fetches it from Debian), and draw docs/pictures/console-*.png (PICTURES=dir: all pages in all sizes)
+test-console: ## Test the console in Chromium (root fetches it from Debian), and draw docs/operate/pictures/console-*.png (PICTURES=dir: all pages in all sizes)
 	@command -v chromium >/dev/null || { apt-get update >/dev/null && apt-get install -y --no-install-recommends chromium fonts-dejavu-core >/dev/null; }
-	KVASIR_CONSOLE_DOCS=$(CURDIR)/docs/pictures KVASIR_CONSOLE_PICTURES=$(abspath $(PICTURES)) $(GO) test -tags $(TAGS) -count=1 -parallel 3 -v -run '^TestBrowser' ./internal/cli/web
+	KVASIR_CONSOLE_DOCS=$(CURDIR)/docs/operate/pictures KVASIR_CONSOLE_PICTURES=$(abspath $(PICTURES)) $(GO) test -tags $(TAGS) -count=1 -parallel 3 -v -run '^TestBrowser' ./internal/cli/web
 
 test-redis: ## Compare the port for clients of Redis with a redis-server, by SEEDS sets of random commands and scripts from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
 	@for p in redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis php-nrk-predis nodejs node-redis python3-django-redis python3-dogpile.cache python3-flask-limiter; do \
@@ -187,7 +187,7 @@ bench-namespaces: build ## Measure what NAMESPACES=10000 empty namespaces cost t
 
 bench-quorum: build ## Measure what callers wait for by quorum, two of five replicas far, and by read repair; draw it (DURATION=4s of each load, ROUNDS=3 DELAY=20ms JSON=file)
 	KVASIR_QUORUM=$(or $(DURATION),4s) KVASIR_QUORUM_ROUNDS=$(ROUNDS) KVASIR_QUORUM_DELAY=$(DELAY) KVASIR_BIN=$(CURDIR)/$(BIN) \
-		KVASIR_QUORUM_PICTURES=$(CURDIR)/docs/pictures KVASIR_QUORUM_JSON=$(abspath $(JSON)) \
+		KVASIR_QUORUM_PICTURES=$(CURDIR)/docs/reference/pictures KVASIR_QUORUM_JSON=$(abspath $(JSON)) \
 		sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestQuorum$$' ./internal/test/bench/quorum
 
 clean: ## Delete what was built

@@ -12,9 +12,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 )
 
-// The unit lets a node write to the directory that docs/backup.md proposes for regular backups.
+// The unit lets a node write to the directory that docs/operate/backup.md proposes for regular backups.
 func TestBackupDirectory(t *testing.T) {
-	page, err := os.ReadFile("../docs/backup.md")
+	page, err := os.ReadFile("../docs/operate/backup.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,7 +24,7 @@ func TestBackupDirectory(t *testing.T) {
 	}
 	proposed := regexp.MustCompile(`kvctl backup schedule (/\S+)`).FindAllSubmatch(page, -1)
 	if len(proposed) == 0 {
-		t.Fatal("docs/backup.md proposes no directory")
+		t.Fatal("docs/operate/backup.md proposes no directory")
 	}
 	for _, p := range proposed {
 		if !strings.Contains(string(unit), "\nReadWritePaths=-"+string(p[1])+"\n") {
@@ -33,7 +33,7 @@ func TestBackupDirectory(t *testing.T) {
 	}
 }
 
-// The settings and units of docs/production.md start today's programs, with certificates made as it says.
+// The settings and units of docs/operate/production.md start today's programs, with certificates made as it says.
 func TestProduction(t *testing.T) {
 	bin, err := programs.Today()
 	if err != nil {
@@ -63,11 +63,11 @@ func TestProduction(t *testing.T) {
 		t.Fatal(err)
 	}
 	onThisMachine := strings.NewReplacer("/etc/kvasir", filepath.Join(dir, "kv1"), "/usr/local/bin", bin, "GOSSIP_KEY", "MDEyMzQ1Njc4OWFiY2RlZg==")
-	page := read("../docs/production.md")
+	page := read("../docs/operate/production.md")
 	for _, program := range []string{"kvnode", "kvorch"} {
 		settings, unit := read("systemd/"+program+".yaml"), read("systemd/"+program+".service")
 		if !strings.Contains(page, "```yaml\n"+settings+"```") {
-			t.Errorf("docs/production.md does not show %s.yaml as it is", program)
+			t.Errorf("docs/operate/production.md does not show %s.yaml as it is", program)
 		}
 		if err := os.WriteFile(filepath.Join(dir, "kv1", program+".yaml"), []byte(onThisMachine.Replace(settings)), 0o600); err != nil {
 			t.Fatal(err)
@@ -108,13 +108,13 @@ func TestStopIsNotCutShort(t *testing.T) {
 
 // After=time-sync.target waits for nothing by itself, so the manual names the units that make it wait.
 func TestWaitingForTheClock(t *testing.T) {
-	page, err := os.ReadFile("../docs/production.md")
+	page, err := os.ReadFile("../docs/operate/production.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, unit := range []string{"chrony-wait", "systemd-time-wait-sync"} {
 		if !strings.Contains(string(page), "`"+unit+"`") {
-			t.Errorf("docs/production.md does not name %s", unit)
+			t.Errorf("docs/operate/production.md does not name %s", unit)
 		}
 		if text, err := os.ReadFile("/lib/systemd/system/" + unit + ".service"); err == nil && !regexp.MustCompile(`\nBefore=.*time-sync.target`).Match(text) {
 			t.Errorf("%s does not delay time-sync.target", unit)

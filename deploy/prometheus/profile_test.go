@@ -104,7 +104,7 @@ func TestCommandsExist(t *testing.T) {
 	for _, a := range alerts(t) {
 		texts = append(texts, a.Annotations["description"])
 	}
-	doc, err := os.ReadFile("../../docs/monitoring.md")
+	doc, err := os.ReadFile("../../docs/operate/monitoring.md")
 	if err != nil {
 		t.Fatal(err)
 	}

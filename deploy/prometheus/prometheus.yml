@@ -1,4 +1,4 @@
-# Scrapes a Kvasir cluster: docs/monitoring.md.
+# Scrapes a Kvasir cluster: docs/operate/monitoring.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -18,4 +18,4 @@ scrape_configs:
     # targets.
     #
     # With admin_tls, the addresses above begin with https, and this job and each address need
-    # the lines that docs/monitoring.md shows.
+    # the lines that docs/operate/monitoring.md shows.

@@ -76,7 +76,7 @@ const (
 
 // copyGuard keeps a node from voting with an old copy of its data directory. It asks the witnesses of the directory what
 // they have noted about it: the orchestrators, and the nodes that topology.Witnesses returns. Once the node votes, it tells
-// them how far the directory gets. See docs/adr/0034-old-copies.md.
+// them how far the directory gets. See docs/internals/adr/0034-old-copies.md.
 //
 // Invariant NoRegression: a node serves records only while no witness that it has reached knows a later position of its
 // directory. Before the first one, every witness was asked, and one of these held: the orchestrators have registered the

@@ -22,7 +22,7 @@ tls:
   gossipSecret: ""
 
 nodes:
-  # Raise it at any time. To lower it, see docs/kubernetes.md.
+  # Raise it at any time. To lower it, see docs/operate/kubernetes.md.
   replicas: 3
   # The zones that nodes and orchestrators must spread over: their names, or their number, which must divide replicas. With 0 they only try to.
   zones: 0
@@ -30,7 +30,7 @@ nodes:
   cpu: 1
   # Request and limit; at least 512Mi. The caches follow it.
   memory: 2Gi
-  # The size of each disk. It cannot be changed by an upgrade alone: see docs/kubernetes.md.
+  # The size of each disk. It cannot be changed by an upgrade alone: see docs/operate/kubernetes.md.
   storage: 20Gi
   # The class of the disks; empty for the default.
   storageClass: ""

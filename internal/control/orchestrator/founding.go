@@ -50,7 +50,7 @@ func (o *Orchestrator) orphaned() error {
 	}
 	return kverror.Errorf(codes.Unavailable, kverror.ReasonWrongPeer,
 		"the orchestrators have empty data directories, but nodes of cluster %s ask for them: no new cluster is founded. "+
-			"Reads and writes still work. If the orchestrators' data directories still exist, start them with those. If they are lost, run kvctl recover (see docs/recovery.md). "+
+			"Reads and writes still work. If the orchestrators' data directories still exist, start them with those. If they are lost, run kvctl recover (see docs/operate/recovery.md). "+
 			"To found a new cluster, start its nodes with empty data directories, too",
 		older.id).With("cluster_id", older.id)
 }

@@ -29,7 +29,7 @@ const (
 	outputDelay = time.Second
 )
 
-// Exec is a provisioner that runs a hook. docs/provisioners.md has the contract.
+// Exec is a provisioner that runs a hook. docs/operate/provisioners.md has the contract.
 type Exec struct {
 	command       []string
 	timeout       time.Duration

@@ -207,11 +207,11 @@ func FuzzParseInstances(f *testing.F) {
 	})
 }
 
-// documented returns the example of docs/provisioners.md, whose nodes are kept below
+// documented returns the example of docs/operate/provisioners.md, whose nodes are kept below
 // home, with an executable of the given shell script for kvnode.
 func documented(t *testing.T, home, kvnode string) *Exec {
 	t.Helper()
-	doc, err := os.ReadFile("../../../docs/provisioners.md")
+	doc, err := os.ReadFile("../../../docs/operate/provisioners.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -219,7 +219,7 @@ func documented(t *testing.T, home, kvnode string) *Exec {
 	_, rest, _ := strings.Cut(string(doc), "```sh\n"+first)
 	script, _, ok := strings.Cut(first+rest, "```")
 	if !ok {
-		t.Fatal("docs/provisioners.md has no example")
+		t.Fatal("docs/operate/provisioners.md has no example")
 	}
 	bin := t.TempDir()
 	if err := os.WriteFile(filepath.Join(bin, "kvnode"), []byte(kvnode), 0o755); err != nil {

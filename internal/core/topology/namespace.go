@@ -210,7 +210,7 @@ func (t *Topology) NewNamespace(name string, set NamespaceSettings) (ns Namespac
 	return ns, ns.Warnings(), nil
 }
 
-// defaultsOf returns a namespace with default settings. README.md, docs/choosing.md, docs/moving.md and the help of
+// defaultsOf returns a namespace with default settings. README.md, docs/use/consistency.md, docs/use/import-export.md and the help of
 // `kvctl namespace create` name these, too. Conditional namespaces begin with them, and need majorities.
 func defaultsOf(name string, n int) Namespace {
 	return Namespace{Name: name, N: n, W: quorum.Majority, R: quorum.Majority, ReadRepair: RepairBlocking, Hints: true, LeastWriteAcks: quorum.Majority.Need(n)}

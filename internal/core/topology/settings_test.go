@@ -234,7 +234,7 @@ func TestNewSettingsOnTheWire(t *testing.T) {
 
 // The documentation lists all settings as they are.
 func TestSettingsAreDocumented(t *testing.T) {
-	b, err := os.ReadFile("../../../docs/configuration.md")
+	b, err := os.ReadFile("../../../docs/operate/configuration.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -243,7 +243,7 @@ func TestSettingsAreDocumented(t *testing.T) {
 		fmt.Fprintf(&want, "| `%s` | %s | %s | %s |\n", k.Name, k.Get(topology.DefaultSettings()), k.Help, k.Effect)
 	}
 	if !strings.Contains(string(b), "|---|---|---|---|\n"+want.String()+"\n") {
-		t.Errorf("docs/configuration.md does not have the table\n%s", want.String())
+		t.Errorf("docs/operate/configuration.md does not have the table\n%s", want.String())
 	}
 }
 

@@ -127,7 +127,7 @@ func (c *cluster) open(t *testing.T, request string, body io.Reader, headers ...
 	return resp
 }
 
-// want makes a request, and fails unless the reply has a status, contains a text, and is as docs/openapi.yaml describes it.
+// want makes a request, and fails unless the reply has a status, contains a text, and is as docs/reference/openapi.yaml describes it.
 func (c *cluster) want(t *testing.T, status int, text, request, body string, headers ...string) reply {
 	t.Helper()
 	r := reply{Response: c.open(t, request, strings.NewReader(body), headers...)}

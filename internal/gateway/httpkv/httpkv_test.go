@@ -55,7 +55,7 @@ func TestPort(t *testing.T) {
 		for status := range at(op, "responses") {
 			_, seen := statusesSeen.Load(status)
 			if ran == len(parts) && !seen && status != "default" && failures[status] == nil {
-				t.Errorf("%s: docs/openapi.yaml has the status %s, which no test has seen", name, status)
+				t.Errorf("%s: docs/reference/openapi.yaml has the status %s, which no test has seen", name, status)
 			}
 		}
 	}
@@ -75,7 +75,7 @@ func TestStatusesOfFailures(t *testing.T) {
 	for want, err := range failures {
 		status, reason := httpkv.StatusOf(err)
 		if strconv.Itoa(status) != want || at(put, "responses", want) == nil || (reason == kverror.ReasonOutcomeUnknown) != (status == 504) {
-			t.Errorf("%v has status %d and reason %s: want %s, which docs/openapi.yaml must describe", err, status, reason, want)
+			t.Errorf("%v has status %d and reason %s: want %s, which docs/reference/openapi.yaml must describe", err, status, reason, want)
 		}
 	}
 }

@@ -17,11 +17,11 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/httpkv"
 )
 
-// object is a part of docs/openapi.yaml.
+// object is a part of docs/reference/openapi.yaml.
 type object = map[string]any
 
 var description = sync.OnceValue(func() (all object) {
-	text, err := os.ReadFile("../../../docs/openapi.yaml")
+	text, err := os.ReadFile("../../../docs/reference/openapi.yaml")
 	if err == nil {
 		err = yaml.Unmarshal(text, &all)
 	}
@@ -74,7 +74,7 @@ func TestOpenAPIHasThePathsAndParameters(t *testing.T) {
 		got[name] = append([]string{id}, slices.Sorted(slices.Values(query))...)
 	}
 	if diff := cmp.Diff(httpkv.Described(), got); diff != "" {
-		t.Errorf("the handler (-) and docs/openapi.yaml (+) differ:\n%s", diff)
+		t.Errorf("the handler (-) and docs/reference/openapi.yaml (+) differ:\n%s", diff)
 	}
 }
 
@@ -117,7 +117,7 @@ func checkJSON(t *testing.T, text string, schema object) {
 	var doc any
 	must(t, json.Unmarshal([]byte(text), &doc))
 	if err := conforms(doc, schema); err != nil {
-		t.Errorf("%.300s is not as docs/openapi.yaml describes it: %v", text, err)
+		t.Errorf("%.300s is not as docs/reference/openapi.yaml describes it: %v", text, err)
 	}
 }
 

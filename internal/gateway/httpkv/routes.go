@@ -12,7 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
-// operation is a method of a path. docs/openapi.yaml describes each one, and a test compares the two.
+// operation is a method of a path. docs/reference/openapi.yaml describes each one, and a test compares the two.
 type operation struct {
 	name, method string
 	// path is what the path begins with, and shape what follows it.

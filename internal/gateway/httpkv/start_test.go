@@ -82,7 +82,7 @@ func TestFirstTenMinutes(t *testing.T) {
 // Each line of the manual installs a package that works, and whose types reach the type checker of a project.
 func TestPackages(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../../../docs/clients.md")
+	text, err := os.ReadFile("../../../docs/use/http-clients.md")
 	must(t, err)
 	lines := strings.FieldsFunc(block.FindStringSubmatch(string(text))[3], func(r rune) bool { return r == '\n' })
 	lines = append(lines, `(cd ../kvasir/client/python; python3 -Bc 'import build_backend as b; b.build_sdist("../../../project")'); pip install kvasirdb-*.tar.gz`)

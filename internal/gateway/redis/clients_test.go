@@ -170,7 +170,7 @@ func TestClients(t *testing.T) {
 	})
 }
 
-// With the options that docs/redis.md names, libraries do not send a command again when its connection breaks.
+// With the options that docs/use/redis.md names, libraries do not send a command again when its connection breaks.
 func TestRepetitionTurnedOff(t *testing.T) {
 	t.Parallel()
 	for program, args := range map[string][]string{

@@ -251,7 +251,7 @@ func same(args []string, a, b string) bool {
 	return unit > 0 && errX == nil && errY == nil && x > 0 && y > 0 && max(x-y, y-x) <= 5*unit
 }
 
-// differs says why a reply may differ, as docs/redis.md does, or returns "".
+// differs says why a reply may differ, as docs/use/redis.md does, or returns "".
 func differs(args []string, reply string) string {
 	switch {
 	case strings.HasPrefix(reply, "-TRYAGAIN"), strings.HasPrefix(reply, "-ERR TTL of"):

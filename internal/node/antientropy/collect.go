@@ -19,7 +19,7 @@ import (
 )
 
 // Dead records (tombstones and expired values) are removed only under a certificate.
-// docs/adr/0013-certificates.md explains the steps, and TestCollectionModel shows what breaks without them.
+// docs/internals/adr/0013-certificates.md explains the steps, and TestCollectionModel shows what breaks without them.
 const (
 	// collectAge is how far a certificate stays behind the replicas' clocks. Younger records may not have
 	// reached all replicas yet.

@@ -64,7 +64,7 @@ func TestFloors(t *testing.T) {
 	if err != nil {
 		t.Skip("KVASIR_FLOORS says for how long to measure, as 2s; it asserts nothing")
 	}
-	// Three logs are synced in this process: see docs/performance.md.
+	// Three logs are synced in this process: see docs/reference/performance.md.
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 3))
 	dir, err := os.MkdirTemp("/var/tmp", "kvasir-floors-") // on a disk
 	if err != nil {

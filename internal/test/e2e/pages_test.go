@@ -17,19 +17,19 @@ import (
 // pages have the commands that a reader has run before, or the files that the page takes for granted. Pages that are missing have only
 // blocks that cannot run.
 var pages = map[string]string{
-	"README.md":             "kvctl dev --detach",
-	"docs/access.md":        "kvctl dev --secure --nodes 1 --detach; ln -s .cache/kvasir-dev/tls tls; kvctl namespace create shop; kvctl namespace create payroll",
-	"docs/backup.md":        "kvctl dev --nodes 1 --detach; kvctl namespace create orders; kvctl put o/1 x -n orders; mkdir mnt",
-	"docs/conditional.md":   "kvctl dev --nodes 1 --detach",
-	"docs/configuration.md": "kvctl dev --nodes 1 --detach; echo 'replace_after: 7m' > rules.yaml; for i in 1 2 3 4; do kvctl config set replace_after=${i}0m; done; kvctl tls init; kvctl tls issue client me; cp tls/client/me/kvasir.pem me.pem; cp tls/client/me/kvasir.key me.key; cp tls/ca.pem .",
-	"docs/http.md":          "kvctl dev --nodes 1 --detach; curl() { command curl --fail-with-body -sS \"$@\"; }",
-	"docs/moving.md":        "kvctl dev --nodes 1 --detach; printf 'id,email,name\\n1,a@x,Ann\\n' > users.csv",
-	"docs/monitoring.md":    "kvctl dev --nodes 1 --detach; kvctl namespace create payroll",
-	"docs/redis.md":         "",
-	"docs/reporting.md":     "kvctl dev --nodes 1 --detach; kvctl namespace create bank; kvctl namespace create orders --reporting degrade; for n in bank orders; do kvctl put 2026/1 '{\"country\":\"Peru\",\"total\":1200,\"balance\":5}' -n $n; done",
-	"docs/tour.md":          "printf 'email,name\\na@x,Ann\\n' > people.csv",
-	"docs/watch.md":         "kvctl dev --nodes 1 --detach",
-	"docs/upgrades.md":      "kvctl dev --detach",
+	"README.md":                      "kvctl dev --detach",
+	"docs/operate/access.md":         "kvctl dev --secure --nodes 1 --detach; ln -s .cache/kvasir-dev/tls tls; kvctl namespace create shop; kvctl namespace create payroll",
+	"docs/operate/backup.md":         "kvctl dev --nodes 1 --detach; kvctl namespace create orders; kvctl put o/1 x -n orders; mkdir mnt",
+	"docs/use/conditional-writes.md": "kvctl dev --nodes 1 --detach",
+	"docs/operate/configuration.md":  "kvctl dev --nodes 1 --detach; echo 'replace_after: 7m' > rules.yaml; for i in 1 2 3 4; do kvctl config set replace_after=${i}0m; done; kvctl tls init; kvctl tls issue client me; cp tls/client/me/kvasir.pem me.pem; cp tls/client/me/kvasir.key me.key; cp tls/ca.pem .",
+	"docs/use/http.md":               "kvctl dev --nodes 1 --detach; curl() { command curl --fail-with-body -sS \"$@\"; }",
+	"docs/use/import-export.md":      "kvctl dev --nodes 1 --detach; printf 'id,email,name\\n1,a@x,Ann\\n' > users.csv",
+	"docs/operate/monitoring.md":     "kvctl dev --nodes 1 --detach; kvctl namespace create payroll",
+	"docs/use/redis.md":              "",
+	"docs/use/reports.md":            "kvctl dev --nodes 1 --detach; kvctl namespace create bank; kvctl namespace create orders --reporting degrade; for n in bank orders; do kvctl put 2026/1 '{\"country\":\"Peru\",\"total\":1200,\"balance\":5}' -n $n; done",
+	"docs/start/tour.md":             "printf 'email,name\\na@x,Ann\\n' > people.csv",
+	"docs/use/watch.md":              "kvctl dev --nodes 1 --detach",
+	"docs/operate/upgrades.md":       "kvctl dev --detach",
 }
 
 // block is a block of commands. A comment before it says why a test cannot run it.
@@ -41,11 +41,11 @@ func TestPages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, err := filepath.Glob("../../../docs/*.md")
+	all, err := filepath.Glob("../../../docs/*/*.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, path := range append(all, "../../../README.md") {
+	for _, path := range append(all, "../../../README.md", "../../../docs/CONTRIBUTING.md", "../../../docs/SECURITY.md") {
 		name, err := filepath.Rel("../../..", path)
 		if err != nil {
 			t.Fatal(err)
@@ -60,7 +60,7 @@ func TestPages(t *testing.T) {
 				commands = append(commands, m[2])
 			}
 		}
-		if len(commands) == 0 {
+		if len(commands) == 0 || strings.HasPrefix(name, "docs/start/") && name != "docs/start/tour.md" { // TestFirstTenMinutes runs those
 			continue
 		}
 		before, known := pages[name]

@@ -1,5 +1,5 @@
 // Package invariant lists what Kvasir guarantees, whatever fails. Comments, errors, tests, docs and
-// the simulation refer to a guarantee by its name here; docs/testing.md says how each one is checked.
+// the simulation refer to a guarantee by its name here; docs/internals/testing.md says how each one is checked.
 package invariant
 
 // Name is the name of an invariant.

@@ -19,7 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
-// auditLine is a line of the audit log. docs/monitoring.md describes its fields.
+// auditLine is a line of the audit log. docs/operate/monitoring.md describes its fields.
 type auditLine struct {
 	Time stamp `json:"time"`
 	// Server is the process that writes the log.

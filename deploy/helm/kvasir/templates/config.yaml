@@ -1,6 +1,6 @@
 {{- $v := .Values }}
 {{- if and $v.tls.enabled (not (and $v.tls.secret $v.tls.gossipSecret)) }}
-{{- fail "set tls.secret and tls.gossipSecret (see docs/kubernetes.md), or for a trial: --set tls.enabled=false" }}
+{{- fail "set tls.secret and tls.gossipSecret (see docs/operate/kubernetes.md), or for a trial: --set tls.enabled=false" }}
 {{- end }}
 {{- $zones := include "kvasir.zones" . | int }}
 {{- if and $zones (mod $v.nodes.replicas (max 1 $zones)) }}

@@ -39,6 +39,6 @@ spec:
           expr: count by (cluster) (up{job="kvasir", role="orchestrator", cluster="{{ $.Release.Namespace }}/{{ $.Release.Name }}"}) < {{ int $.Values.orchestrators.replicas }}
           for: 10m
           labels: {severity: warning}
-          annotations: {summary: The Pod of an orchestrator does not run., description: kubectl describe pod says why. See docs/kubernetes.md if its machine or disk is lost.}
+          annotations: {summary: The Pod of an orchestrator does not run., description: kubectl describe pod says why. See docs/operate/kubernetes.md if its machine or disk is lost.}
     {{- (fromYaml .).groups | toYaml | nindent 4 }}
 {{- end }}

@@ -15,7 +15,7 @@ import (
 
 // The tests of this file check what other software and the manual rely on.
 
-const manual = "../../../../docs/kubernetes.md"
+const manual = "../../../../docs/operate/kubernetes.md"
 
 // secure renders the chart with TLS and further values.
 func secure(t *testing.T, given, kubernetes string) (manifests, notes string) {

@@ -23,7 +23,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// TestCluster follows docs/kubernetes.md with its own commands, under load.
+// TestCluster follows docs/operate/kubernetes.md with its own commands, under load.
 func TestCluster(t *testing.T) {
 	w := start(t)
 	w.sameAsGolden()
@@ -74,7 +74,7 @@ func TestCluster(t *testing.T) {
 // commands returns the commands under a heading of the manual.
 func (w *world) commands(heading string) string {
 	w.t.Helper()
-	_, section, _ := strings.Cut(string(must(os.ReadFile("../../../../docs/kubernetes.md"))), "# "+heading+"\n")
+	_, section, _ := strings.Cut(string(must(os.ReadFile("../../../../docs/operate/kubernetes.md"))), "# "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n#")
 	block := regexp.MustCompile("(?s)```sh\n(.*?)```").FindStringSubmatch(section)
 	if block == nil {

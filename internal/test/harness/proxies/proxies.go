@@ -1,4 +1,4 @@
-// Package proxies runs nginx and HAProxy for tests, with the blocks of docs/proxies.md or with other configurations. They listen
+// Package proxies runs nginx and HAProxy for tests, with the blocks of docs/operate/proxies.md or with other configurations. They listen
 // on loopback, and reach only the servers that a test names.
 package proxies
 
@@ -27,12 +27,12 @@ const (
 	HAProxy Program = "haproxy"
 )
 
-// Blocks returns the blocks for a program below the heading "## section" of docs/proxies.md. There is at least one.
+// Blocks returns the blocks for a program below the heading "## section" of docs/operate/proxies.md. There is at least one.
 func Blocks(t testing.TB, section string, program Program) (blocks []string) {
 	t.Helper()
 	root, err := programs.Root()
 	must(t, err)
-	page, err := os.ReadFile(filepath.Join(root, "docs", "proxies.md"))
+	page, err := os.ReadFile(filepath.Join(root, "docs", "operate", "proxies.md"))
 	must(t, err)
 	_, text, _ := strings.Cut(string(page), "\n## "+section+"\n")
 	text, _, _ = strings.Cut(text, "\n## ")
@@ -40,7 +40,7 @@ func Blocks(t testing.TB, section string, program Program) (blocks []string) {
 		blocks = append(blocks, m[1])
 	}
 	if len(blocks) == 0 {
-		t.Fatalf("docs/proxies.md has no block for %s in the section %s", program, section)
+		t.Fatalf("docs/operate/proxies.md has no block for %s in the section %s", program, section)
 	}
 	return blocks
 }

@@ -71,7 +71,7 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 }
 
 // Phase is how far the move of a slot to another node is: see "A ring that changes" in
-// docs/architecture.md.
+// docs/internals/architecture.md.
 type Phase int32
 
 const (
