@@ -282,7 +282,7 @@ func TestBackupIsAnOperation(t *testing.T) {
 	f.Run("backup", "create", target, "--rate", "1").Want(t, 1, "aborted with kvctl operation abort: there is no new backup")
 	f.Run("backup", "create", target).Want(t, 0, "has 3 records")
 
-	var docs []operation.Doc
+	var docs []operation.OperationDoc
 	if err := json.Unmarshal([]byte(f.Run("operation", "ls", "-o", "json").Want(t, 0).Stdout), &docs); err != nil {
 		t.Fatal(err)
 	}

@@ -27,11 +27,11 @@ func Print(ctx context.Context, term *terminal.Terminal, cluster *connect.Connec
 	if err != nil {
 		return err
 	}
-	d := NewDoc(t, &adminv1.ObservedOperation{Operation: op})
+	d := NewOperationDoc(t, &adminv1.ObservedOperation{Operation: op})
 	return term.Print(d, func(w io.Writer) {
-		size := fmt.Sprintf("%d %s", d.Moves, d.steps())
+		size := fmt.Sprintf("%d %s", d.Moves, d.Steps())
 		if clusterstate.IsBackup(d.Kind) {
-			size = d.share()
+			size = d.Share()
 		}
 		fmt.Fprintf(w, "operation %d, %s: %s; %s\n", d.ID, d.Title, d.State, size)
 		if !clusterstate.OperationState(op.GetState()).Ended() {
@@ -53,7 +53,7 @@ func Follow(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 		if state().Ended() || state() == clusterstate.Paused {
 			return "", nil
 		}
-		speed.note(copiedBytes(o), movesDone(o.GetOperation()), time.Now())
+		speed.note(copiedBytes(o), MovesDone(o.GetOperation()), time.Now())
 		return progressText(o, &speed), nil
 	})
 	if err != nil {
@@ -66,13 +66,13 @@ func Follow(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 	if err != nil {
 		return err
 	}
-	d := NewDoc(t, o)
+	d := NewOperationDoc(t, o)
 	if err := term.Print(d, func(w io.Writer) {
 		copied := ""
-		if !ofNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
+		if !ChangesNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
 			copied = fmt.Sprintf(", %s copied", terminal.SizeText(d.MovedBytes))
 		}
-		fmt.Fprintf(w, "operation %d, %s: %s after %s; %s%s\n", d.ID, d.Title, d.State, terminal.MillisText(d.TookMs), d.progress(), copied)
+		fmt.Fprintf(w, "operation %d, %s: %s after %s; %s%s\n", d.ID, d.Title, d.State, terminal.MillisText(d.TookMs), d.Progress(), copied)
 	}); err != nil {
 		return err
 	}
@@ -151,7 +151,7 @@ func copiedBytes(o *adminv1.ObservedOperation) uint64 {
 // progressText is the progress of an operation, on one line.
 func progressText(o *adminv1.ObservedOperation, speed *pace) string {
 	op := o.GetOperation()
-	done, all, bytes := movesDone(op), len(op.GetMoves()), copiedBytes(o)
+	done, all, bytes := MovesDone(op), len(op.GetMoves()), copiedBytes(o)
 	waits, filling := "", true // the reason of a move that is held up says most
 	for _, p := range o.GetMoving() {
 		if w := p.GetWaitsFor(); w != "" && filling {
@@ -163,11 +163,11 @@ func progressText(o *adminv1.ObservedOperation, speed *pace) string {
 		share = float64(done) / float64(all)
 	}
 	if clusterstate.IsBackup(op.GetKind()) {
-		d := NewDoc(nil, o)
-		return fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), d.share())
+		d := NewOperationDoc(nil, o)
+		return fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), d.Share())
 	}
 	text := fmt.Sprintf("operation %d  %s  %d of %d moves  %s", op.GetId(), terminal.BarOf(share, terminal.BarWidth), done, all, terminal.SizeText(bytes))
-	if ofNamespace(op.GetKind()) {
+	if ChangesNamespace(op.GetKind()) {
 		text = fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), terminal.SizeText(bytes))
 	}
 	if speed.still() && waits != "" {

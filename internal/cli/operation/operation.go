@@ -34,8 +34,8 @@ func ByID(ctx context.Context, cluster *connect.Connection, id uint64) (*adminv1
 	return all[0], nil
 }
 
-// Doc is an operation as a document.
-type Doc struct {
+// OperationDoc is an operation as a document.
+type OperationDoc struct {
 	ID           uint64  `json:"id"`
 	Kind         string  `json:"kind"`
 	Title        string  `json:"title"`
@@ -67,11 +67,11 @@ type progressDoc struct {
 	WaitsFor string `json:"waits_for"`
 }
 
-func NewDoc(t *topology.Topology, o *adminv1.ObservedOperation) *Doc {
+func NewOperationDoc(t *topology.Topology, o *adminv1.ObservedOperation) *OperationDoc {
 	op := o.GetOperation()
-	d := &Doc{
+	d := &OperationDoc{
 		ID: op.GetId(), Kind: op.GetKind(), Title: op.GetTitle(), State: clusterstate.OperationState(op.GetState()).String(),
-		Moves: len(op.GetMoves()), MovesDone: movesDone(op), MovedRecords: op.GetMovedRecords(), MovedBytes: op.GetMovedBytes(),
+		Moves: len(op.GetMoves()), MovesDone: MovesDone(op), MovedRecords: op.GetMovedRecords(), MovedBytes: op.GetMovedBytes(),
 		StartedAt: terminal.TimeDoc(op.GetStartedMs()), EndedAt: terminal.OptionalTime(op.GetEndedMs()), Moving: []progressDoc{},
 		TotalBytes: o.GetTotalBytes(), SentBytes: o.GetSentBytes(),
 	}
@@ -129,13 +129,13 @@ func quorumSteps(t *topology.Topology, op *topologyv1.Operation) (all, done int)
 	return all, 1
 }
 
-// ofNamespace reports whether operations of a kind change a namespace. The cluster does not record how much
+// ChangesNamespace reports whether operations of a kind change a namespace. The cluster does not record how much
 // these copied.
-func ofNamespace(kind string) bool {
+func ChangesNamespace(kind string) bool {
 	return kind == clusterstate.KindReplicas || kind == clusterstate.KindQuorums
 }
 
-func movesDone(op *topologyv1.Operation) (n int) {
+func MovesDone(op *topologyv1.Operation) (n int) {
 	for _, m := range op.GetMoves() {
 		if m.GetDone() {
 			n++
@@ -144,8 +144,8 @@ func movesDone(op *topologyv1.Operation) (n int) {
 	return n
 }
 
-// share says how much of a backup or restore is done.
-func (d *Doc) share() string {
+// Share says how much of a backup or restore is done.
+func (d *OperationDoc) Share() string {
 	text := terminal.SizeText(d.MovedBytes)
 	if d.TotalBytes > 0 {
 		text += " of about " + terminal.SizeText(d.TotalBytes)
@@ -156,16 +156,16 @@ func (d *Doc) share() string {
 	return text
 }
 
-// progress says how much of an operation is done.
-func (d *Doc) progress() string {
+// Progress says how much of an operation is done.
+func (d *OperationDoc) Progress() string {
 	if clusterstate.IsBackup(d.Kind) {
-		return d.share()
+		return d.Share()
 	}
-	return fmt.Sprintf("%d of %d %s", d.MovesDone, d.Moves, d.steps())
+	return fmt.Sprintf("%d of %d %s", d.MovesDone, d.Moves, d.Steps())
 }
 
-// steps names the parts of an operation.
-func (d *Doc) steps() string {
+// Steps names the parts of an operation.
+func (d *OperationDoc) Steps() string {
 	switch d.Kind {
 	case clusterstate.KindReplicas:
 		return "replicas"
@@ -175,18 +175,18 @@ func (d *Doc) steps() string {
 	return "moves"
 }
 
-func (d *Doc) Write(w io.Writer) {
+func (d *OperationDoc) Write(w io.Writer) {
 	pairs := []string{
 		"operation", fmt.Sprintf("%d, %s", d.ID, d.Kind),
 		"what", d.Title,
 		"state", d.State,
 	}
 	if clusterstate.IsBackup(d.Kind) {
-		pairs = append(pairs, "done", d.share())
+		pairs = append(pairs, "done", d.Share())
 	} else {
-		pairs = append(pairs, d.steps(), fmt.Sprintf("%d of %d done", d.MovesDone, d.Moves))
+		pairs = append(pairs, d.Steps(), fmt.Sprintf("%d of %d done", d.MovesDone, d.Moves))
 	}
-	if !ofNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
+	if !ChangesNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
 		pairs = append(pairs, "copied", fmt.Sprintf("%s, %s", terminal.SizeText(d.MovedBytes), terminal.Plural(d.MovedRecords, "record")))
 	}
 	pairs = append(pairs, "took", terminal.MillisText(d.TookMs))
@@ -201,7 +201,7 @@ func (d *Doc) Write(w io.Writer) {
 	tab.WriteBelow(w)
 }
 
-func WriteAll(w io.Writer, docs []*Doc) {
+func WriteOperations(w io.Writer, docs []*OperationDoc) {
 	if len(docs) == 0 {
 		fmt.Fprintln(w, "no operation has changed the ring yet")
 		return
@@ -213,9 +213,9 @@ func WriteAll(w io.Writer, docs []*Doc) {
 		case clusterstate.IsBackup(d.Kind):
 			moves = "-"
 			if d.EndedAt == nil {
-				what += ": " + d.share()
+				what += ": " + d.Share()
 			}
-		case ofNamespace(d.Kind):
+		case ChangesNamespace(d.Kind):
 			copied = "-"
 		}
 		tab.Add(d.ID, d.Kind, d.State, moves, copied, terminal.MillisText(d.TookMs), what)

@@ -120,7 +120,7 @@ func deleteKeys(ctx context.Context, term *terminal.Terminal, cluster *connect.C
 		}
 		failures = append(failures, append(jsondoc.Bytes("key", []byte(keys[i])), "error", terminal.Describe(err)))
 		if term.Format == terminal.OutputTable {
-			term.Warn("key %s was not deleted: %s", terminal.Shortened([]byte(keys[i]), terminalValue), err)
+			term.Warn("key %s was not deleted: %s", terminal.Shortened([]byte(keys[i]), ShownValueBytes), err)
 		}
 	}
 	doc := terminal.Object{"deleted", deleted, "failed", failures} // or may have been deleted

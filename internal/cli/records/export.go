@@ -21,7 +21,7 @@ import (
 
 // exportFlags are the flags of an export.
 type exportFlags struct {
-	reportFlags
+	ReportFlags
 	// format is empty for parquet.
 	format rows.Format
 	// columns is set if the records themselves decide how they are written.
@@ -101,8 +101,8 @@ kvctl report).`,
 		"(default: depends on --header and --key-column)")
 	l.BoolVar(&f.expires, "expires", false, "with csv: add a column with the time at which each record expires")
 	l.BoolVar(&f.text, "text", false, "with parquet: columns of text instead of bytes; records that are not UTF-8 are refused")
-	l.StringVar(&f.prefix, "prefix", "", "only keys that begin with this")
-	f.addStaleness(cmd)
+	l.StringVar(&f.Prefix, "prefix", "", "only keys that begin with this")
+	f.AddStaleness(cmd)
 	return cmd
 }
 
@@ -303,11 +303,11 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 	var records iter.Seq2[client.Record, error]
 	stats := client.ReportStats{InSync: true}
 	if f.reporting {
-		r := f.report()
+		r := f.Report()
 		r.Progress = func(s client.ReportStats) { stats = s }
 		records = c.ReportRows(ctx, r, client.RowOptions{}, f.Options()...)
 	} else {
-		records = c.Scan(ctx, client.Range{Prefix: []byte(f.prefix)}, f.Options()...)
+		records = c.Scan(ctx, client.Range{Prefix: []byte(f.Prefix)}, f.Options()...)
 	}
 	if file, ok := out.(*rowsFile); ok && (f.columns || len(file.table.Names) > 2) {
 		records = file.shaped(records)
@@ -341,7 +341,7 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 	if remark := out.remark(); remark != "" {
 		term.Warn("%s", remark)
 	}
-	warnStale(term, stats)
+	WarnStale(term, stats)
 	switch {
 	case err != nil:
 		return fmt.Errorf("the export ended early: %w", err)

@@ -16,7 +16,7 @@ import (
 // printValues writes the records of several keys, as kvctl scan does. The error names the keys that have no value.
 func printValues(cmd *cobra.Command, term *terminal.Terminal, c *client.Client, f *terminal.RecordFlags, keys []string) error {
 	var missing []string
-	n, err := printRecords(term, valuesOf(cmd.Context(), c, f, keys, &missing), false)
+	n, err := PrintRecords(term, valuesOf(cmd.Context(), c, f, keys, &missing), false)
 	if err != nil || len(missing) == 0 {
 		return err
 	}

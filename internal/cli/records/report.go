@@ -32,36 +32,36 @@ JSON: balance, address.city, tags.0. Literals with spaces need quotes.
 A report waits while copies are coming into sync. --timeout bounds how long it waits without any
 progress, and how long a node may send nothing. It does not bound the whole report.`
 
-// reportFlags are the flags of all reports.
-type reportFlags struct {
+// ReportFlags are the flags of all reports.
+type ReportFlags struct {
 	terminal.RecordFlags
-	listFlags
+	ListFlags
 	where     []string
 	staleness time.Duration
 }
 
-func (f *reportFlags) add(cmd *cobra.Command) {
+func (f *ReportFlags) add(cmd *cobra.Command) {
 	f.AddNamespace(cmd)
-	f.addBounds(cmd)
+	f.AddBounds(cmd)
 	cmd.Flags().StringArrayVar(&f.where, "where", nil, "condition that records must meet, see kvctl report --help; may be repeated")
-	f.addStaleness(cmd)
+	f.AddStaleness(cmd)
 }
 
-func (f *reportFlags) addStaleness(cmd *cobra.Command) {
+func (f *ReportFlags) AddStaleness(cmd *cobra.Command) {
 	cmd.Flags().Var(terminal.DurationFlag(&f.staleness, 0, 0), "max-staleness",
 		"let copies that are not in sync answer if they miss only newer writes than this: 10s, 5m (default: none)")
 }
 
-// report returns the report that the flags ask for.
-func (f *reportFlags) report() client.Report {
+// Report returns the report that the flags ask for.
+func (f *ReportFlags) Report() client.Report {
 	return client.Report{
-		Prefix: []byte(f.prefix), Start: []byte(f.start), End: []byte(f.end), Where: f.where, MaxStaleness: f.staleness,
+		Prefix: []byte(f.Prefix), Start: []byte(f.Start), End: []byte(f.End), Where: f.where, MaxStaleness: f.staleness,
 	}
 }
 
 // runReport runs a report that measures records, and shows its progress.
 func runReport(
-	ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f *reportFlags, by, measures []string,
+	ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f *ReportFlags, by, measures []string,
 ) ([]client.Group, client.ReportStats, error) {
 	c, err := cluster.OpenClient(ctx, cluster.Timeout, client.WithPatience(cluster.Timeout)) // copies may be in sync soon
 	if err != nil {
@@ -69,26 +69,26 @@ func runReport(
 	}
 	defer c.Close()
 	p := terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "reading", 0)
-	r := f.report()
+	r := f.Report()
 	r.Progress = func(s client.ReportStats) { p.Rows.Store(int64(s.Records)) }
 	groups, stats, err := c.ReportGroups(ctx, r, by, measures, f.Options()...)
 	p.End()
 	if err == nil {
-		warnStale(term, stats)
+		WarnStale(term, stats)
 		warnMissing(ctx, term, c, f, by, measures, groups)
 	}
 	return groups, stats, err
 }
 
-// warnStale warns if an answer is not exact.
-func warnStale(term *terminal.Terminal, s client.ReportStats) {
+// WarnStale warns if an answer is not exact.
+func WarnStale(term *terminal.Terminal, s client.ReportStats) {
 	if !s.InSync {
 		term.Warn("the answer is not exact: it may miss writes of the last %s", terminal.DurationText(s.Staleness))
 	}
 }
 
 func ReportCount(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
-	f := &reportFlags{}
+	f := &ReportFlags{}
 	cmd := &cobra.Command{
 		Use:   "count",
 		Short: "Count records",
@@ -111,7 +111,7 @@ func ReportCount(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 }
 
 func ReportScan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
-	f := &reportFlags{}
+	f := &ReportFlags{}
 	cmd := &cobra.Command{
 		Use:   "scan",
 		Short: "List records in key order",
@@ -126,21 +126,21 @@ export --from reporting.`,
 				return err
 			}
 			defer c.Close()
-			r, stats := f.report(), client.ReportStats{InSync: true}
+			r, stats := f.Report(), client.ReportStats{InSync: true}
 			r.Progress = func(s client.ReportStats) { stats = s }
-			rows := c.ReportRows(cmd.Context(), r, client.RowOptions{KeysOnly: f.keysOnly, Limit: f.limit}, f.Options()...)
-			_, err = printRecords(term, rows, f.keysOnly)
-			warnStale(term, stats)
+			rows := c.ReportRows(cmd.Context(), r, client.RowOptions{KeysOnly: f.KeysOnly, Limit: f.Limit}, f.Options()...)
+			_, err = PrintRecords(term, rows, f.KeysOnly)
+			WarnStale(term, stats)
 			return err
 		},
 	}
 	f.add(cmd)
-	f.addLimit(cmd)
+	f.AddLimit(cmd)
 	return cmd
 }
 
 func ReportAggregate(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
-	f := &reportFlags{}
+	f := &ReportFlags{}
 	var by, measures []string
 	cmd := &cobra.Command{
 		Use:   "aggregate",

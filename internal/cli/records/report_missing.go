@@ -12,7 +12,7 @@ import (
 
 // warnMissing says if no record has a field that a report uses, because a mistyped name gives results that look right. It
 // asks the cluster again only if the result could come from that.
-func warnMissing(ctx context.Context, term *terminal.Terminal, c *client.Client, f *reportFlags, by, measures []string, groups []client.Group) {
+func warnMissing(ctx context.Context, term *terminal.Terminal, c *client.Client, f *ReportFlags, by, measures []string, groups []client.Group) {
 	var suspects []string
 	suspect := func(field string) {
 		if field != "" && field[0] != '@' && !slices.Contains(suspects, field) {
@@ -43,7 +43,7 @@ func warnMissing(ctx context.Context, term *terminal.Terminal, c *client.Client,
 	if len(suspects) == 0 {
 		return
 	}
-	all := f.report()
+	all := f.Report()
 	all.Where = nil
 	counts := []string{"count"}
 	for _, field := range suspects {

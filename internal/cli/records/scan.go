@@ -18,30 +18,30 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
-// terminalValue is how many bytes of a value are shown on a terminal.
-const terminalValue = 200
+// ShownValueBytes is how many bytes of a value are shown on a terminal.
+const ShownValueBytes = 200
 
-// listFlags are the flags of commands that list records.
-type listFlags struct {
-	prefix, start, end string
-	limit              int
-	keysOnly           bool
+// ListFlags are the flags of commands that list records.
+type ListFlags struct {
+	Prefix, Start, End string
+	Limit              int
+	KeysOnly           bool
 }
 
-func (f *listFlags) addBounds(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.prefix, "prefix", "", "only keys that begin with this")
-	cmd.Flags().StringVar(&f.start, "start", "", "only keys from this one on")
-	cmd.Flags().StringVar(&f.end, "end", "", "only keys before this one")
+func (f *ListFlags) AddBounds(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.Prefix, "prefix", "", "only keys that begin with this")
+	cmd.Flags().StringVar(&f.Start, "start", "", "only keys from this one on")
+	cmd.Flags().StringVar(&f.End, "end", "", "only keys before this one")
 }
 
-func (f *listFlags) addLimit(cmd *cobra.Command) {
-	cmd.Flags().Var(terminal.CountFlag(&f.limit, 0, math.MaxInt), "limit", "number of records to list at most, 0 for all (default 0)")
-	cmd.Flags().BoolVar(&f.keysOnly, "keys-only", false, "do not show the values")
+func (f *ListFlags) AddLimit(cmd *cobra.Command) {
+	cmd.Flags().Var(terminal.CountFlag(&f.Limit, 0, math.MaxInt), "limit", "number of records to list at most, 0 for all (default 0)")
+	cmd.Flags().BoolVar(&f.KeysOnly, "keys-only", false, "do not show the values")
 }
 
 func Scan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &terminal.RecordFlags{}
-	var l listFlags
+	var l ListFlags
 	cmd := &cobra.Command{
 		Use:   "scan [PREFIX]",
 		Short: "List records in key order",
@@ -59,12 +59,12 @@ Each key is read with a quorum at some time during the scan; there is no snapsho
 			if len(args) > 0 {
 				if cmd.Flags().Changed("prefix") {
 					return terminal.Usagef("PREFIX is given twice: as the argument %s and with --prefix %s",
-						parse.Quote(args[0]), parse.Quote(l.prefix))
+						parse.Quote(args[0]), parse.Quote(l.Prefix))
 				}
-				l.prefix = args[0]
+				l.Prefix = args[0]
 			}
-			if l.end != "" && l.start >= l.end {
-				return terminal.Usagef("--end %s is not after --start %s, so there is no key between them", parse.Quote(l.end), parse.Quote(l.start))
+			if l.End != "" && l.Start >= l.End {
+				return terminal.Usagef("--end %s is not after --start %s, so there is no key between them", parse.Quote(l.End), parse.Quote(l.Start))
 			}
 			c, err := cluster.OpenClient(cmd.Context(), cluster.Timeout)
 			if err != nil {
@@ -72,25 +72,25 @@ Each key is read with a quorum at some time during the scan; there is no snapsho
 			}
 			defer c.Close()
 			r := client.Range{
-				Prefix: []byte(l.prefix), Start: []byte(l.start), End: []byte(l.end), Limit: l.limit, KeysOnly: l.keysOnly,
+				Prefix: []byte(l.Prefix), Start: []byte(l.Start), End: []byte(l.End), Limit: l.Limit, KeysOnly: l.KeysOnly,
 			}
-			n, err := printRecords(term, c.Scan(cmd.Context(), r, f.Options()...), l.keysOnly)
-			if n == 0 && err == nil && strings.HasSuffix(l.prefix, "*") {
+			n, err := PrintRecords(term, c.Scan(cmd.Context(), r, f.Options()...), l.KeysOnly)
+			if n == 0 && err == nil && strings.HasSuffix(l.Prefix, "*") {
 				term.Warn("no key begins with %s; a * has no special meaning, so leave it out to list all keys with the prefix",
-					parse.Quote(l.prefix))
+					parse.Quote(l.Prefix))
 			}
 			return err
 		},
 	}
 	f.AddNamespace(cmd)
 	f.AddRead(cmd)
-	l.addBounds(cmd)
-	l.addLimit(cmd)
+	l.AddBounds(cmd)
+	l.AddLimit(cmd)
 	return cmd
 }
 
-// printRecords prints records as they arrive, and returns how many. It keeps no more than a page in memory.
-func printRecords(term *terminal.Terminal, records iter.Seq2[client.Record, error], keysOnly bool) (n int, err error) {
+// PrintRecords prints records as they arrive, and returns how many. It keeps no more than a page in memory.
+func PrintRecords(term *terminal.Terminal, records iter.Seq2[client.Record, error], keysOnly bool) (n int, err error) {
 	w := bufio.NewWriterSize(term.Stdout, 64<<10)
 	for rec, rerr := range records {
 		if err = rerr; err != nil {
@@ -118,7 +118,7 @@ func writeRecordLine(w *bufio.Writer, rec client.Record, keysOnly, short bool) {
 	switch {
 	case keysOnly:
 	case short:
-		w.WriteString("\t" + terminal.Shortened(rec.Value, terminalValue))
+		w.WriteString("\t" + terminal.Shortened(rec.Value, ShownValueBytes))
 	default:
 		w.WriteString("\t" + terminal.Quoted(rec.Value))
 	}

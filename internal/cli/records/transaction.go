@@ -100,7 +100,7 @@ func describeResults(lines []operationLine, done client.Committed) string {
 		case l.Increment, l.Append:
 			result = strconv.FormatInt(done.Numbers[i], 10)
 		}
-		fmt.Fprintf(&text, "%s %s: %s\n", l.verb, terminal.Shortened(l.Key, terminalValue), result)
+		fmt.Fprintf(&text, "%s %s: %s\n", l.verb, terminal.Shortened(l.Key, ShownValueBytes), result)
 	}
 	return text.String()
 }
@@ -186,7 +186,7 @@ func parseOperation(line []byte) (l operationLine, _ error) {
 	l.verb = cmp.Or(map[string]string{"del": "delete"}[words[0]], words[0])
 	usage, known := operationUsage[l.verb]
 	if !known {
-		return l, fmt.Errorf("unknown operation %s: want put, delete, incr, append or check", terminal.Shortened([]byte(words[0]), terminalValue))
+		return l, fmt.Errorf("unknown operation %s: want put, delete, incr, append or check", terminal.Shortened([]byte(words[0]), ShownValueBytes))
 	}
 	var f terminal.RecordFlags
 	args, err := f.ParseLine(words[1:], l.verb != "delete" && l.verb != "check")

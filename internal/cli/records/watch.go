@@ -24,7 +24,7 @@ import (
 
 type watchFlags struct {
 	terminal.RecordFlags
-	listFlags
+	ListFlags
 	from, until                 moment
 	share                       [2]int
 	save                        string
@@ -75,9 +75,9 @@ With -o json each change is one line. Its kind is put, del, listing, listed or w
 		},
 	}
 	f.AddNamespace(cmd)
-	f.addBounds(cmd)
+	f.AddBounds(cmd)
 	l := cmd.Flags()
-	l.BoolVar(&f.keysOnly, "keys-only", false, "do not show the values")
+	l.BoolVar(&f.KeysOnly, "keys-only", false, "do not show the values")
 	l.Var(terminal.Parsed(&f.from, "time|start", parseFrom), "from", "begin with the changes of this time, or with all present records (default: now)")
 	l.Var(terminal.Parsed(&f.until, "time", parseUntil), "until", "end when all changes up to this time have been shown")
 	l.BoolVar(&f.inOrder, "in-order", false, "show every write in the order of times, about 5 s after it was made")
@@ -91,10 +91,10 @@ With -o json each change is one line. Its kind is put, del, listing, listed or w
 
 // keys returns the range that the arguments select.
 func (f *watchFlags) keys(cmd *cobra.Command, args []string) (client.Range, error) {
-	r := client.Range{Prefix: []byte(f.prefix), Start: []byte(f.start), End: []byte(f.end), KeysOnly: f.keysOnly}
+	r := client.Range{Prefix: []byte(f.Prefix), Start: []byte(f.Start), End: []byte(f.End), KeysOnly: f.KeysOnly}
 	switch changed := cmd.Flags().Changed; {
-	case f.end != "" && f.start >= f.end:
-		return r, terminal.Usagef("--end %s is not after --start %s, so there is no key between them", parse.Quote(f.end), parse.Quote(f.start))
+	case f.End != "" && f.Start >= f.End:
+		return r, terminal.Usagef("--end %s is not after --start %s, so there is no key between them", parse.Quote(f.End), parse.Quote(f.Start))
 	case len(args) == 0:
 		return r, nil
 	case changed("prefix") || changed("start") || changed("end") || changed("share"):
@@ -139,8 +139,8 @@ func (f *watchFlags) options() ([]client.CallOption, error) {
 }
 
 func (f *watchFlags) watch(ctx context.Context, term *terminal.Terminal, c *client.Client, keys client.Range, opts []client.CallOption) error {
-	out := &changePrinter{term: term, keysOnly: f.keysOnly, watermarks: f.watermarks}
-	if key := string(keys.Start) + f.prefix; strings.HasSuffix(key, "*") {
+	out := &changePrinter{term: term, keysOnly: f.KeysOnly, watermarks: f.watermarks}
+	if key := string(keys.Start) + f.Prefix; strings.HasSuffix(key, "*") {
 		term.Warn("a * has no special meaning: to watch all keys that begin with something, use --prefix %s", parse.Quote(strings.TrimSuffix(key, "*")))
 	}
 	saved := ""

@@ -121,7 +121,7 @@ func (p *changePrinter) text(c client.Change) string {
 	case len(c.Value) == 0:
 		line += `  ""`
 	case p.term.StdoutIsTerminal:
-		line += "  " + terminal.Shortened(c.Value, terminalValue)
+		line += "  " + terminal.Shortened(c.Value, ShownValueBytes)
 	default:
 		line += "  " + terminal.Quoted(c.Value)
 	}

@@ -29,8 +29,8 @@ last, also those that kvctl carries out on other machines.`,
 			if err != nil {
 				return err
 			}
-			docs := terminal.Convert(all, func(o *adminv1.ObservedOperation) *operation.Doc { return operation.NewDoc(t, o) })
-			return term.Print(docs, func(w io.Writer) { operation.WriteAll(w, docs) })
+			docs := terminal.Convert(all, func(o *adminv1.ObservedOperation) *operation.OperationDoc { return operation.NewOperationDoc(t, o) })
+			return term.Print(docs, func(w io.Writer) { operation.WriteOperations(w, docs) })
 		},
 	}
 }
@@ -61,7 +61,7 @@ what it waits for.`,
 			if err != nil {
 				return err
 			}
-			d := operation.NewDoc(t, o)
+			d := operation.NewOperationDoc(t, o)
 			return term.Print(d, d.Write)
 		},
 	}

@@ -101,15 +101,11 @@ func (v *Cluster) All() []*Node { return v.Pick(func(*Node) bool { return true }
 // reachable from here.
 func AskNodes(ctx context.Context, c *connect.Connection, nodes []*Node) error {
 	return c.AtOnce(ctx, min(c.Timeout, connect.ConnectTimeout), len(nodes), func(ctx context.Context, ways *rpc.Ways, i int) {
-		nodes[i].ask(ctx, ways, c.ClusterID)
+		if n := nodes[i]; n.Knock(ctx, ways.Transport().Dial) {
+			s, _ := connect.AskAt(ctx, ways, c.ClusterID, n.Address, AskStatus)
+			n.Told(s)
+		}
 	})
-}
-
-func (n *Node) ask(ctx context.Context, ways *rpc.Ways, clusterID string) {
-	if n.Knock(ctx, ways.Transport().Dial) {
-		s, _ := connect.AskAt(ctx, ways, clusterID, n.Address, AskStatus)
-		n.Told(s)
-	}
 }
 
 // Knock reports whether the node's address accepts a connection. If it refuses one, the node counts as down.

@@ -30,7 +30,7 @@ type nowData struct {
 	Status, Summary string
 	// Findings say what is wrong, Advice what to do, and Course what the cluster does by itself.
 	Findings, Advice, Course []string
-	Operations               []*operation.Doc
+	Operations               []*operation.OperationDoc
 	// Nodes are those that get a row, of Count. Zones are set if some do not.
 	Nodes []nodeRow
 	Count int
@@ -99,10 +99,10 @@ func few(lines []string) []string {
 	return append(slices.Clone(lines[:fewLines-1]), fmt.Sprintf("and %d more like these", len(lines)-fewLines+1))
 }
 
-func underWay(t *topology.Topology, all []*adminv1.ObservedOperation) (out []*operation.Doc) {
+func underWay(t *topology.Topology, all []*adminv1.ObservedOperation) (out []*operation.OperationDoc) {
 	for _, o := range all {
 		if o.GetOperation().GetEndedMs() == 0 {
-			out = append(out, operation.NewDoc(t, o))
+			out = append(out, operation.NewOperationDoc(t, o))
 		}
 	}
 	return out

@@ -32,7 +32,7 @@ type ringData struct {
 	Key, Fate, Command string
 	Vnode              uint32
 	Replicas           []string
-	Operations         []*operation.Doc
+	Operations         []*operation.OperationDoc
 	// Moving counts the vnodes of which a slot moves. Problem is why their progress is not known.
 	Moving  int
 	Problem error
