@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 )
 
@@ -49,7 +50,7 @@ func TestHelp(t *testing.T) {
 	}
 	clitest.Run(t, func(*cli.App) {}, "clustr").Want(t, 2, `did you mean "cluster"?`)
 	clitest.Run(t, func(*cli.App) {}, "pt").Want(t, 2, `did you mean "gc", "get", "put" or "ttl"?`)
-	if got := terminal.Alternatives([]string{"a", "b", "c"}); got != `"a", "b" or "c"` {
+	if got := display.Alternatives([]string{"a", "b", "c"}); got != `"a", "b" or "c"` {
 		t.Errorf("alternatives are written %s", got)
 	}
 	clitest.Run(t, func(*cli.App) {}, "node", "stats").Want(t, 2, `did you mean "status"?`)

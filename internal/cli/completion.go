@@ -9,16 +9,17 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 func namespaceNames(t *topology.Topology) []string {
-	return terminal.Convert(t.Namespaces, func(ns topology.Namespace) string { return ns.Name })
+	return display.Convert(t.Namespaces, func(ns topology.Namespace) string { return ns.Name })
 }
 
 func nodeNames(t *topology.Topology) []string {
-	return terminal.Convert(t.Nodes, func(n topology.Node) string {
+	return display.Convert(t.Nodes, func(n topology.Node) string {
 		return cobra.CompletionWithDesc(n.Name, n.Role.String()+", zone "+n.Zone)
 	})
 }
@@ -32,7 +33,7 @@ func processNames(t *topology.Topology) []string {
 }
 
 func settingNames(*cobra.Command) []string {
-	return terminal.Convert(topology.SettingKeys(), func(k topology.Setting) string { return cobra.CompletionWithDesc(k.Name, k.Help) })
+	return display.Convert(topology.SettingKeys(), func(k topology.Setting) string { return cobra.CompletionWithDesc(k.Name, k.Help) })
 }
 
 // flagCompletions are the values of flags, by the type of the flag or by its name.

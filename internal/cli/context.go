@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -23,10 +24,10 @@ func contextLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comm
 			if err != nil {
 				return err
 			}
-			docs, t := []terminal.Object{}, terminal.NewTable("CURRENT", "NAME", "ENDPOINTS")
+			docs, t := []display.Object{}, display.NewTable("CURRENT", "NAME", "ENDPOINTS")
 			for _, name := range all.Names() {
 				c, mark := all.ByName[name], map[bool]string{true: "*"}[name == all.Current]
-				docs = append(docs, terminal.Object{
+				docs = append(docs, display.Object{
 					"name", name, "current", name == all.Current, "endpoints", c.Endpoints, "tls", c.TLS != (secure.TLSFiles{}), "token", c.Token != "",
 				})
 				t.Add(mark, name, strings.Join(c.Endpoints, ", "))

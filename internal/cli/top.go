@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/nodes"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -127,41 +128,41 @@ func takeSample(ctx context.Context, cluster *connect.Connection) (*topSample, e
 
 // topView is what top shows, as a document and in tables.
 type topView struct {
-	doc            terminal.Object
+	doc            display.Object
 	perSecond      float64
-	nodes, hotKeys *terminal.Table
+	nodes, hotKeys *display.Table
 	problems       []string
 }
 
 func newTopView(now, before *topSample, keys int) *topView {
-	v := &topView{nodes: terminal.NewTable("NODE", "STATE", ">CPU", ">MEMORY", ">IN FLIGHT", ">GETS/S", ">P50", ">P99", ">PUTS/S", ">P50", ">P99", ">SCANS/S")}
-	reports := terminal.Convert(now.nodes, func(n connect.Answered[topAnswer]) *adminv1.GetHotKeysResponse { return n.Answer.hot })
-	var hotKeys []terminal.Object
+	v := &topView{nodes: display.NewTable("NODE", "STATE", ">CPU", ">MEMORY", ">IN FLIGHT", ">GETS/S", ">P50", ">P99", ">PUTS/S", ">P50", ">P99", ">SCANS/S")}
+	reports := display.Convert(now.nodes, func(n connect.Answered[topAnswer]) *adminv1.GetHotKeysResponse { return n.Answer.hot })
+	var hotKeys []display.Object
 	v.hotKeys, hotKeys = view.HotKeys(now.topology, reports, keys)
 	earlier := map[uint64]*adminv1.NodeStatus{}
 	for _, n := range before.nodes {
 		earlier[n.Incarnation] = n.Answer.status
 	}
-	nodes := terminal.Convert(now.nodes, func(n connect.Answered[topAnswer]) terminal.Object { return v.add(n, earlier[n.Incarnation]) })
-	v.doc = terminal.Object{"per_second", terminal.Number(v.perSecond), "nodes", nodes, "hot_keys", hotKeys}
+	nodes := display.Convert(now.nodes, func(n connect.Answered[topAnswer]) display.Object { return v.add(n, earlier[n.Incarnation]) })
+	v.doc = display.Object{"per_second", display.Number(v.perSecond), "nodes", nodes, "hot_keys", hotKeys}
 	return v
 }
 
 // add returns a node as a document, and adds it to the table. was is its status in the sample before.
-func (v *topView) add(n connect.Answered[topAnswer], was *adminv1.NodeStatus) terminal.Object {
+func (v *topView) add(n connect.Answered[topAnswer], was *adminv1.NodeStatus) display.Object {
 	st, state, problem := n.Answer.status, "unknown", ""
 	cells := []any{n.Name, state}
 	if n.Err != nil {
 		st, problem = nil, kverror.AsError(n.Err).Message
 	} else {
 		state, problem = topology.StateText(st.GetState()), st.GetReason()
-		cells = []any{n.Name, state, nodes.CpuText(st), terminal.SizeText(st.GetMemoryBytes()), st.GetRequestsInFlight()}
+		cells = []any{n.Name, state, nodes.CpuText(st), display.SizeText(st.GetMemoryBytes()), st.GetRequestsInFlight()}
 	}
 	if problem != "" {
 		v.problems = append(v.problems, n.Name+": "+problem)
 	}
-	between := terminal.Millis(int64(st.GetSampledAtMs() - was.GetSampledAtMs())) // by the node's clock
-	rate := func(now, was *adminv1.OperationStats) terminal.Object {
+	between := display.Millis(int64(st.GetSampledAtMs() - was.GetSampledAtMs())) // by the node's clock
+	rate := func(now, was *adminv1.OperationStats) display.Object {
 		perSecond := now.GetPerSecond()
 		// Otherwise the node was restarted, or its clock was set.
 		if was != nil && now.GetTotal() >= was.GetTotal() && between > 0 {
@@ -169,13 +170,13 @@ func (v *topView) add(n connect.Answered[topAnswer], was *adminv1.NodeStatus) te
 		}
 		v.perSecond += perSecond
 		if n.Err == nil {
-			cells = append(cells, terminal.RateText(perSecond), terminal.MicroText(now.GetP50Us()), terminal.MicroText(now.GetP99Us()))
+			cells = append(cells, display.RateText(perSecond), display.MicroText(now.GetP50Us()), display.MicroText(now.GetP99Us()))
 		}
-		return terminal.Object{"per_second", terminal.Number(perSecond), "p50_ms", float64(now.GetP50Us()) / 1000, "p99_ms", float64(now.GetP99Us()) / 1000}
+		return display.Object{"per_second", display.Number(perSecond), "p50_ms", float64(now.GetP50Us()) / 1000, "p99_ms", float64(now.GetP99Us()) / 1000}
 	}
-	doc := terminal.Object{
+	doc := display.Object{
 		"name", n.Name, "incarnation", n.Incarnation, "state", state, "problem,omitempty", problem,
-		"cpu_utilization", terminal.Number(st.GetCpuUtilization()),
+		"cpu_utilization", display.Number(st.GetCpuUtilization()),
 		"memory_bytes", st.GetMemoryBytes(), "requests_in_flight", st.GetRequestsInFlight(),
 		"gets", rate(st.GetGet(), was.GetGet()), "puts", rate(st.GetPut(), was.GetPut()), "scans", rate(st.GetScan(), was.GetScan()),
 	}
@@ -184,9 +185,9 @@ func (v *topView) add(n connect.Answered[topAnswer], was *adminv1.NodeStatus) te
 }
 
 func (v *topView) write(w io.Writer) {
-	fmt.Fprintf(w, "%s, %s operations/s\n\n", terminal.Plural(len(v.nodes.Rows), "node"), terminal.RateText(v.perSecond))
+	fmt.Fprintf(w, "%s, %s operations/s\n\n", display.Plural(len(v.nodes.Rows), "node"), display.RateText(v.perSecond))
 	v.nodes.Write(w)
-	terminal.Lines(w, v.problems)
+	display.Lines(w, v.problems)
 	if len(v.hotKeys.Rows) == 0 {
 		fmt.Fprintf(w, "\nno hot keys\n")
 	}

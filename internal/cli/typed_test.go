@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
@@ -60,7 +61,7 @@ func testTextAsItIsWritten(t *testing.T, f *clitest.Cluster) {
 	f.Run("get", persian+"?").Want(t, 3, `there is no key "`+persian+`?"`)
 
 	var out strings.Builder
-	table := terminal.NewTable("KEY", ">N")
+	table := display.NewTable("KEY", ">N")
 	for _, k := range []string{family, "日本語", hindi, accent, "abcdef"} {
 		table.Add(k, 1)
 	}
@@ -69,7 +70,7 @@ func testTextAsItIsWritten(t *testing.T, f *clitest.Cluster) {
 	if out.String() != want {
 		t.Errorf("a table is\n%swant\n%s", &out, want)
 	}
-	if got := terminal.Shortened([]byte("ab"+family+"cd"), 10); got != "ab… (22 B)" {
+	if got := display.Shortened([]byte("ab"+family+"cd"), 10); got != "ab… (22 B)" {
 		t.Errorf("a joined emoji is cut: %s", got)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 func versionCommand(term *terminal.Terminal, software string) *cobra.Command {
@@ -21,6 +22,6 @@ func versionCommand(term *terminal.Terminal, software string) *cobra.Command {
 
 func printVersion(term *terminal.Terminal, software string) error {
 	system := runtime.GOOS + "/" + runtime.GOARCH
-	return term.PrintLine(terminal.Object{"software", software, "go", runtime.Version(), "platform", system},
+	return term.PrintLine(display.Object{"software", software, "go", runtime.Version(), "platform", system},
 		"kvctl %s (%s, %s)", strings.TrimSuffix(software, " "+runtime.Version()), runtime.Version(), system)
 }

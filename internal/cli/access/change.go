@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -55,7 +56,7 @@ func (c *accessChange) print(ctx context.Context, r *adminv1.ChangeAccessRequest
 	if err != nil {
 		return err
 	}
-	doc := terminal.Object{
+	doc := display.Object{
 		"version", resp.GetVersion(), "epoch", resp.GetEpoch(), "dry_run", c.dryRun, "what", resp.GetWhat(),
 		"behind", resp.GetBehind(), // nodes that act on the change when they are reached again
 		"warnings", resp.GetWarnings(),

@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -63,7 +64,7 @@ func haveIt(users int) string {
 	case 1:
 		return "1 user has"
 	}
-	return terminal.Plural(users, "user") + " have"
+	return display.Plural(users, "user") + " have"
 }
 
 func RoleGrant(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -82,8 +83,8 @@ func RoleRevoke(term *terminal.Terminal, cluster *connect.Connection) *cobra.Com
 	}, connect.OfRole, setRevoke)
 }
 
-func (v *accessView) roleDoc(r *topologyv1.AccessRole) terminal.Object {
-	return terminal.Object{"name", r.GetName(), "grants", v.grants(r.GetGrants()), "users", v.usersWith(r.GetName())}
+func (v *accessView) roleDoc(r *topologyv1.AccessRole) display.Object {
+	return display.Object{"name", r.GetName(), "grants", v.grants(r.GetGrants()), "users", v.usersWith(r.GetName())}
 }
 
 func RoleLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -94,11 +95,11 @@ func RoleLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 			if err != nil {
 				return err
 			}
-			t := terminal.NewTable("NAME", "RIGHTS", ">USERS")
+			t := display.NewTable("NAME", "RIGHTS", ">USERS")
 			for _, r := range v.GetRoles() {
 				t.Add(r.GetName(), grantsText(v.grants(r.GetGrants())), len(v.usersWith(r.GetName())))
 			}
-			return term.PrintList(terminal.Convert(v.GetRoles(), v.roleDoc), t, "there are no roles yet: add one with kvctl role add")
+			return term.PrintList(display.Convert(v.GetRoles(), v.roleDoc), t, "there are no roles yet: add one with kvctl role add")
 		},
 	}
 }
@@ -117,7 +118,7 @@ func RoleShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comma
 			}
 			return term.Print(v.roleDoc(r), func(w io.Writer) {
 				users := cmp.Or(strings.Join(v.usersWith(r.GetName()), ", "), "-")
-				terminal.Fields(w, "name", r.GetName(), "rights", grantsText(v.grants(r.GetGrants())), "users", users)
+				display.Fields(w, "name", r.GetName(), "rights", grantsText(v.grants(r.GetGrants())), "users", users)
 			})
 		},
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/transport/authority"
 )
@@ -40,7 +41,7 @@ copy in a safe place. An authority is valid for ten years, and is never replaced
 			if err != nil {
 				return err
 			}
-			d := terminal.Object{"cluster", a.Cluster, "ca", a.CertFile(), "key", a.KeyFile(), "expires_at", terminal.TimeDoc(a.Expires.UnixMilli())}
+			d := display.Object{"cluster", a.Cluster, "ca", a.CertFile(), "key", a.KeyFile(), "expires_at", display.TimeDoc(a.Expires.UnixMilli())}
 			return term.Print(d, func(w io.Writer) {
 				fmt.Fprintf(w, `created an authority for cluster %s, valid until %s
 
@@ -129,7 +130,7 @@ such as that of kvctl dev --secure.`,
 				return err
 			}
 			d := certificateDoc{
-				string(c.Kind), c.Name, c.URI, append([]string{}, c.Hosts...), terminal.TimeDoc(c.Expires.UnixMilli()), c.Renewed,
+				string(c.Kind), c.Name, c.URI, append([]string{}, c.Hosts...), display.TimeDoc(c.Expires.UnixMilli()), c.Renewed,
 				c.Files.Cert, c.Files.Key, c.Files.CA,
 			}
 			return term.Print(d, func(w io.Writer) { writeCertificate(w, c) })
@@ -139,7 +140,7 @@ such as that of kvctl dev --secure.`,
 	cmd.Flags().StringSliceVar(&hosts, "host", nil, "names and addresses at which others reach the node")
 	valid = 365 * 24 * time.Hour
 	cmd.Flags().Var(&terminal.Value[time.Duration]{Target: &valid, Kind: "duration", Text: "365d", Parse: func(s string) (time.Duration, error) {
-		d, err := terminal.ParseDuration(s)
+		d, err := display.ParseDuration(s)
 		if err == nil && d < time.Minute {
 			err = errors.New("want 1m or more")
 		}

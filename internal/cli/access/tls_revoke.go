@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/transport/authority"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -85,7 +86,7 @@ func revokedFingerprint(cmd *cobra.Command, cluster *connect.Connection, arg str
 	}
 	switch len(found) {
 	case 0:
-		return nil, terminal.MissingError{What: "file or revoked certificate", Name: arg}
+		return nil, display.MissingError{What: "file or revoked certificate", Name: arg}
 	case 1:
 		return found[0], nil
 	}
@@ -105,10 +106,10 @@ func TLSRevoked(term *terminal.Terminal, cluster *connect.Connection) *cobra.Com
 			if err != nil {
 				return err
 			}
-			docs, t := []terminal.Object{}, terminal.NewTable("FINGERPRINT", "NAME", "REVOKED")
+			docs, t := []display.Object{}, display.NewTable("FINGERPRINT", "NAME", "REVOKED")
 			for _, r := range all {
-				fingerprint, at := hex.EncodeToString(r.GetFingerprint()), terminal.TimeDoc(r.GetAtMs())
-				docs = append(docs, terminal.Object{"fingerprint", fingerprint, "name", r.GetName(), "at", at})
+				fingerprint, at := hex.EncodeToString(r.GetFingerprint()), display.TimeDoc(r.GetAtMs())
+				docs = append(docs, display.Object{"fingerprint", fingerprint, "name", r.GetName(), "at", at})
 				t.Add(fingerprint[:16], cmp.Or(r.GetName(), "-"), at)
 			}
 			return term.PrintList(docs, t, "no certificate was revoked")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/authority"
@@ -113,12 +114,12 @@ func UserRoleTake(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 	})
 }
 
-func (v *accessView) userDoc(u *topologyv1.User) terminal.Object {
-	return terminal.Object{
+func (v *accessView) userDoc(u *topologyv1.User) display.Object {
+	return display.Object{
 		"name", u.GetName(), "roles", u.GetRoles(),
 		"grants", v.grants(u.GetGrants()), // without those of the roles
-		"tokens", terminal.Convert(u.GetTokens(), func(t *topologyv1.Token) terminal.Object {
-			return terminal.Object{"id", t.GetId(), "created_at", terminal.TimeDoc(t.GetCreatedMs()), "expires_at", terminal.OptionalTime(t.GetExpiresMs())}
+		"tokens", display.Convert(u.GetTokens(), func(t *topologyv1.Token) display.Object {
+			return display.Object{"id", t.GetId(), "created_at", display.TimeDoc(t.GetCreatedMs()), "expires_at", display.OptionalTime(t.GetExpiresMs())}
 		}),
 		"password", u.GetPasswordHash() != "",
 		"home", v.namespace(u.GetHome()), // for clients of Redis that select none, or "" if the user may not use any records
@@ -133,12 +134,12 @@ func UserLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 			if err != nil {
 				return err
 			}
-			t := terminal.NewTable("NAME", "ROLES", "OWN RIGHTS", ">TOKENS", "PASSWORD")
+			t := display.NewTable("NAME", "ROLES", "OWN RIGHTS", ">TOKENS", "PASSWORD")
 			for _, u := range v.GetUsers() {
 				roles, rights := cmp.Or(strings.Join(u.GetRoles(), ", "), "-"), grantsText(v.grants(u.GetGrants()))
-				t.Add(u.GetName(), roles, rights, len(u.GetTokens()), terminal.YesNo(u.GetPasswordHash() != ""))
+				t.Add(u.GetName(), roles, rights, len(u.GetTokens()), display.YesNo(u.GetPasswordHash() != ""))
 			}
-			return term.PrintList(terminal.Convert(v.GetUsers(), v.userDoc), t, "there are no users yet: add one with kvctl user add")
+			return term.PrintList(display.Convert(v.GetUsers(), v.userDoc), t, "there are no users yet: add one with kvctl user add")
 		},
 	}
 }
@@ -165,9 +166,9 @@ namespace for clients of Redis that select none.`,
 }
 
 func (v *accessView) writeUser(w io.Writer, u *topologyv1.User) {
-	terminal.Fields(w, "name", u.GetName(), "roles", cmp.Or(strings.Join(u.GetRoles(), ", "), "-"), "password", terminal.YesNo(u.GetPasswordHash() != ""),
+	display.Fields(w, "name", u.GetName(), "roles", cmp.Or(strings.Join(u.GetRoles(), ", "), "-"), "password", display.YesNo(u.GetPasswordHash() != ""),
 		"home", cmp.Or(v.namespace(u.GetHome()), "-"))
-	rights := terminal.NewTable("RIGHTS", "NAMESPACE", "THROUGH")
+	rights := display.NewTable("RIGHTS", "NAMESPACE", "THROUGH")
 	add := func(grants []*topologyv1.Grant, through string) {
 		for _, g := range v.grants(grants) {
 			rights.Add(strings.Join(g.Rights, ","), g.Namespace, through)
@@ -183,9 +184,9 @@ func (v *accessView) writeUser(w io.Writer, u *topologyv1.User) {
 		fmt.Fprintf(w, "\n%s has no rights yet: kvctl user grant %s read -n NAMESPACE\n", u.GetName(), parse.ShellWord(u.GetName()))
 	}
 	rights.WriteBelow(w)
-	tokens := terminal.NewTable("TOKEN", "CREATED", "EXPIRES")
+	tokens := display.NewTable("TOKEN", "CREATED", "EXPIRES")
 	for _, t := range u.GetTokens() {
-		tokens.Add(t.GetId(), terminal.TimeDoc(t.GetCreatedMs()), terminal.TextOr(terminal.OptionalTime(t.GetExpiresMs()), "never"))
+		tokens.Add(t.GetId(), display.TimeDoc(t.GetCreatedMs()), display.TextOr(display.OptionalTime(t.GetExpiresMs()), "never"))
 	}
 	tokens.WriteBelow(w)
 }
@@ -198,10 +199,10 @@ func UserHistory(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 			if err != nil {
 				return err
 			}
-			docs, t := []terminal.Object{}, terminal.NewTable(">VERSION", ">EPOCH", "WHEN", "BY", "WHAT")
+			docs, t := []display.Object{}, display.NewTable(">VERSION", ">EPOCH", "WHEN", "BY", "WHAT")
 			for _, v := range resp.GetVersions() {
-				at := terminal.TimeDoc(v.GetAtMs())
-				docs = append(docs, terminal.Object{"version", v.GetVersion(), "epoch", v.GetEpoch(), "at", at, "by", v.GetBy(), "what", v.GetWhat()})
+				at := display.TimeDoc(v.GetAtMs())
+				docs = append(docs, display.Object{"version", v.GetVersion(), "epoch", v.GetEpoch(), "at", at, "by", v.GetBy(), "what", v.GetWhat()})
 				t.Add(v.GetVersion(), topology.EpochString(v.GetEpoch()), at, cmp.Or(v.GetBy(), "-"), v.GetWhat())
 			}
 			return term.Print(docs, t.Write)

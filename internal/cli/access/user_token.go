@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -71,7 +72,7 @@ Without USER it is a token of your own, for which you need no right.`,
 				}
 				return err
 			}
-			d := newTokenDoc{User: user, ID: id, File: out, ExpiresAt: terminal.OptionalTime(token.GetExpiresMs())}
+			d := newTokenDoc{User: user, ID: id, File: out, ExpiresAt: display.OptionalTime(token.GetExpiresMs())}
 			if out == "" {
 				d.Token = secret
 			}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -24,7 +25,7 @@ Everybody may ask this.`,
 			if err != nil {
 				return err
 			}
-			grants := terminal.Convert(resp.GetGrants(), func(g *adminv1.NamedGrant) grantDoc { return grantDocOf(g.GetNamespace(), g.GetRights()) })
+			grants := display.Convert(resp.GetGrants(), func(g *adminv1.NamedGrant) grantDoc { return grantDocOf(g.GetNamespace(), g.GetRights()) })
 			access, explained := topology.AccessMode(resp.GetMode()).String(), ""
 			switch access {
 			case topology.AccessOff.String():
@@ -32,11 +33,11 @@ Everybody may ask this.`,
 			case topology.AccessWarn.String():
 				explained = ": the cluster only logs what it would refuse"
 			}
-			doc := terminal.Object{
+			doc := display.Object{
 				"user", resp.GetUser(), "process", resp.GetProcess(), "known", resp.GetKnown(), "access", access, "grants", grants,
 			}
 			return term.Print(doc, func(w io.Writer) {
-				terminal.Fields(w, "user", cmp.Or(resp.GetUser(), "-"), "rights", ownRights(resp, grants), "access", access+explained)
+				display.Fields(w, "user", cmp.Or(resp.GetUser(), "-"), "rights", ownRights(resp, grants), "access", access+explained)
 			})
 		},
 	}

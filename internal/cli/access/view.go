@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -36,7 +36,7 @@ func named[T interface{ GetName() string }](all []T, kind, name string) (found T
 			return x, nil
 		}
 	}
-	return found, terminal.MissingError{What: kind, Name: name}
+	return found, display.MissingError{What: kind, Name: name}
 }
 
 // usersWith returns the names of the users who have a role.
@@ -61,7 +61,7 @@ func grantDocOf(namespace string, rights []topologyv1.Right) grantDoc {
 }
 
 func (v *accessView) grants(all []*topologyv1.Grant) []grantDoc {
-	return terminal.Convert(all, func(g *topologyv1.Grant) grantDoc {
+	return display.Convert(all, func(g *topologyv1.Grant) grantDoc {
 		return grantDocOf(cmp.Or(v.namespace(g.GetNamespace()), topology.AllNamespaces), g.GetRights())
 	})
 }
@@ -81,7 +81,7 @@ func grantsText(all []grantDoc) string {
 	if len(all) == 0 {
 		return "-"
 	}
-	return strings.Join(terminal.Convert(all, func(g grantDoc) string {
+	return strings.Join(display.Convert(all, func(g grantDoc) string {
 		if slices.Equal(g.Rights, []string{topology.Operate.String()}) {
 			return g.Rights[0]
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 const Help = `A backup has all records of some namespaces, with their versions and expiry, and the settings of the
@@ -99,9 +100,9 @@ func backupDocOf(m *backup.Manifest) backupDoc {
 // describeBackups returns documents of backups that say who has read them back.
 func describeBackups(ctx context.Context, r *backup.Repository, all ...*backup.Manifest) ([]backupDoc, error) {
 	readers, err := r.Readers(ctx)
-	docs := terminal.Convert(all, backupDocOf)
+	docs := display.Convert(all, backupDocOf)
 	for i := range docs {
-		docs[i].ReadBackBy = terminal.Convert(readers[docs[i].ID], func(node string) string { return cmp.Or(node, "kvctl") })
+		docs[i].ReadBackBy = display.Convert(readers[docs[i].ID], func(node string) string { return cmp.Or(node, "kvctl") })
 	}
 	return docs, err
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -120,9 +121,9 @@ func runBackup(
 	bar := terminal.StartBackupProgress(term, "reading", total, nil)
 	source.Say = bar.Say
 	var p backup.Progress
-	what := strings.Join(terminal.Convert(namespaces, func(ns backup.Namespace) string { return ns.Name }), ", ")
+	what := strings.Join(display.Convert(namespaces, func(ns backup.Namespace) string { return ns.Name }), ", ")
 	if len(namespaces) > 3 {
-		what = terminal.Plural(len(namespaces), "namespace")
+		what = display.Plural(len(namespaces), "namespace")
 	}
 	own := beginOperation(ctx, cluster, clusterstate.KindBackup, fmt.Sprintf("%s to %s", what, r), bar, &p.Sent)
 	m, err := r.Create(own.ctx, namespaces, state, own.records(source.Read), &p)
@@ -144,6 +145,6 @@ func runBackup(
 		term.Warn("%s", err)
 	}
 	doc := backupDocOf(m)
-	return term.PrintLine(doc, "backup %s has %s (%s) of %s; %s were sent in %s", doc.ID, terminal.Plural(doc.Records, "record"), terminal.SizeText(doc.Bytes),
-		terminal.Plural(len(doc.Namespaces), "namespace"), terminal.SizeText(m.Sent), terminal.DurationText(time.Since(bar.Start)))
+	return term.PrintLine(doc, "backup %s has %s (%s) of %s; %s were sent in %s", doc.ID, display.Plural(doc.Records, "record"), display.SizeText(doc.Bytes),
+		display.Plural(len(doc.Namespaces), "namespace"), display.SizeText(m.Sent), display.DurationText(time.Since(bar.Start)))
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 func Delete(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -50,8 +51,8 @@ may go on with it. The command needs no cluster.`,
 			if err != nil {
 				return err
 			}
-			return term.PrintLine(terminal.Object{"deleted", ids, "freed_bytes", freed},
-				"deleted %s and freed %s", terminal.Plural(len(ids), "backup"), terminal.SizeText(freed))
+			return term.PrintLine(display.Object{"deleted", ids, "freed_bytes", freed},
+				"deleted %s and freed %s", display.Plural(len(ids), "backup"), display.SizeText(freed))
 		},
 	}
 	f.add(cmd)

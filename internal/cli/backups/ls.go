@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 func Ls(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -37,10 +38,10 @@ command needs no cluster.`,
 				return err
 			}
 			addWindows(docs, windows)
-			t := terminal.NewTable("BACKUP", "BEGAN", ">RECORDS", ">SIZE", ">SENT", "NAMESPACES")
+			t := display.NewTable("BACKUP", "BEGAN", ">RECORDS", ">SIZE", ">SENT", "NAMESPACES")
 			for _, d := range docs {
-				names := terminal.Convert(d.Namespaces, func(n backupNamespaceDoc) string { return n.Name })
-				t.Add(d.ID, terminal.LocalTime(d.Began.UnixMilli()), terminal.CountText(d.Records), terminal.SizeText(d.Bytes), terminal.SizeText(d.Sent), strings.Join(names, ", "))
+				names := display.Convert(d.Namespaces, func(n backupNamespaceDoc) string { return n.Name })
+				t.Add(d.ID, display.LocalTime(d.Began.UnixMilli()), display.CountText(d.Records), display.SizeText(d.Bytes), display.SizeText(d.Sent), strings.Join(names, ", "))
 			}
 			if err := term.Print(docs, func(w io.Writer) {
 				t.Write(w)
@@ -71,12 +72,12 @@ func Show(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 			}
 			doc := docs[0]
 			return term.Print(doc, func(w io.Writer) {
-				terminal.Fields(w, "backup", doc.ID, "cluster", r.Cluster(), "began", terminal.LocalTime(doc.Began.UnixMilli()),
-					"took", terminal.DurationText(doc.Ended.Sub(doc.Began)), "sent", terminal.SizeText(doc.Sent),
+				display.Fields(w, "backup", doc.ID, "cluster", r.Cluster(), "began", display.LocalTime(doc.Began.UnixMilli()),
+					"took", display.DurationText(doc.Ended.Sub(doc.Began)), "sent", display.SizeText(doc.Sent),
 					"read back by", cmp.Or(strings.Join(doc.ReadBackBy, ", "), "nobody yet"))
-				t := terminal.NewTable("NAMESPACE", ">RECORDS", ">SIZE")
+				t := display.NewTable("NAMESPACE", ">RECORDS", ">SIZE")
 				for _, ns := range doc.Namespaces {
-					t.Add(ns.Name, terminal.CountText(ns.Records), terminal.SizeText(ns.Bytes))
+					t.Add(ns.Name, display.CountText(ns.Records), display.SizeText(ns.Bytes))
 				}
 				t.Write(w)
 				for _, ns := range doc.Namespaces {

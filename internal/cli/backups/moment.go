@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 // parseMoment reads the value of --at. The zero time stands for latest.
@@ -64,7 +65,7 @@ func (f *restoreFlags) findPoint(ctx context.Context, term *terminal.Terminal, g
 func momentText(t time.Time) string { return t.Local().Format("2006-01-02 15:04:05.999") }
 
 // fromText writes the beginning of a window as its first whole second. To cut the fraction off would name a moment before it.
-func fromText(ms int64) string { return terminal.LocalTime(ms + 999) }
+func fromText(ms int64) string { return display.LocalTime(ms + 999) }
 
 // addWindows notes in documents of backups up to when the archive continues them.
 func addWindows(docs []backupDoc, windows []backup.Window) {
@@ -85,9 +86,9 @@ func writeWindows(w io.Writer, windows []backup.Window) {
 		return
 	}
 	fmt.Fprintln(w, "\nmoments for kvctl backup restore --at:")
-	t := terminal.NewTable("NAMESPACE", "FROM", "UNTIL", "GAP AFTER IT")
+	t := display.NewTable("NAMESPACE", "FROM", "UNTIL", "GAP AFTER IT")
 	for _, window := range windows {
-		from, until, gap := fromText(window.From.UnixMilli()), terminal.LocalTime(window.Until.UnixMilli()), window.Gap
+		from, until, gap := fromText(window.From.UnixMilli()), display.LocalTime(window.Until.UnixMilli()), window.Gap
 		if from > until { // within one second
 			from, until = momentText(window.From), momentText(window.Until)
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/recovery"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
@@ -82,21 +83,21 @@ with running orchestrators, and together with the recovery of lost ones.`,
 
 // recoverDoc is a recovery as a document.
 type recoverDoc struct {
-	Cluster       string            `json:"cluster"`
-	Recovery      string            `json:"recovery"`
-	Generation    uint64            `json:"generation"`
-	Resumed       bool              `json:"resumed"`
-	Epoch         string            `json:"epoch"`
-	NewestAt      string            `json:"newest_at"`
-	Nodes         []terminal.Object `json:"nodes"`
-	Without       []string          `json:"without"`
-	Orchestrators []terminal.Object `json:"orchestrators"`
-	Loss          *view.LossDoc     `json:"loss"`
-	File          string            `json:"file"`
-	Done          bool              `json:"done"`
+	Cluster       string           `json:"cluster"`
+	Recovery      string           `json:"recovery"`
+	Generation    uint64           `json:"generation"`
+	Resumed       bool             `json:"resumed"`
+	Epoch         string           `json:"epoch"`
+	NewestAt      string           `json:"newest_at"`
+	Nodes         []display.Object `json:"nodes"`
+	Without       []string         `json:"without"`
+	Orchestrators []display.Object `json:"orchestrators"`
+	Loss          *view.LossDoc    `json:"loss"`
+	File          string           `json:"file"`
+	Done          bool             `json:"done"`
 
 	refusal              *kverror.Error
-	nodes, orchestrators *terminal.Table
+	nodes, orchestrators *display.Table
 }
 
 // recoverCluster starts a new generation of orchestrators, or has running ones give up what is lost.
@@ -179,12 +180,12 @@ func newRecoverDoc(v *recovery.View, f recoverFlags) *recoverDoc {
 	d := &recoverDoc{
 		Cluster: v.Newest.ClusterID, Recovery: v.Seal.GetRecovery(), Generation: v.Seal.GetGeneration(), Resumed: v.Resumed,
 		Epoch: topology.EpochString(v.Newest.Epoch), NewestAt: v.NewestAt, File: f.file, refusal: v.Refusal(),
-		Without: terminal.Convert(v.Without, func(n *topology.Node) string { return n.Name }),
-		nodes:   terminal.NewTable("NODE", ">#", "EPOCH", ""), orchestrators: terminal.NewTable("ORCHESTRATOR", "ADDRESS", ""),
+		Without: display.Convert(v.Without, func(n *topology.Node) string { return n.Name }),
+		nodes:   display.NewTable("NODE", ">#", "EPOCH", ""), orchestrators: display.NewTable("ORCHESTRATOR", "ADDRESS", ""),
 	}
 	nodes := slices.Clone(v.Newest.Nodes)
-	slices.SortFunc(nodes, func(a, b topology.Node) int { return terminal.CompareNames(a.Name, b.Name) })
-	d.Nodes = terminal.Convert(nodes, func(n topology.Node) terminal.Object {
+	slices.SortFunc(nodes, func(a, b topology.Node) int { return display.CompareNames(a.Name, b.Name) })
+	d.Nodes = display.Convert(nodes, func(n topology.Node) display.Object {
 		got, answers := v.Answers[n.Incarnation]
 		epoch, sealedFor, what := "", "", ""
 		if answers {
@@ -199,11 +200,11 @@ func newRecoverDoc(v *recovery.View, f recoverFlags) *recoverDoc {
 			what = "sealed for " + sealedFor
 		}
 		d.nodes.Add(n.Name, n.Incarnation, epoch, what)
-		return terminal.Object{"name", n.Name, "incarnation", n.Incarnation, "answers", answers, "epoch", epoch, "sealed_for", sealedFor}
+		return display.Object{"name", n.Name, "incarnation", n.Incarnation, "answers", answers, "epoch", epoch, "sealed_for", sealedFor}
 	})
-	d.Orchestrators = terminal.Convert(v.Orchestrators, func(o recovery.Orchestrator) terminal.Object {
+	d.Orchestrators = display.Convert(v.Orchestrators, func(o recovery.Orchestrator) display.Object {
 		d.orchestrators.Add(o.Name, o.Address, o.What)
-		return terminal.Object{"name", o.Name, "address", o.Address, "answers", o.There, "what", o.What}
+		return display.Object{"name", o.Name, "address", o.Address, "answers", o.There, "what", o.What}
 	})
 	d.File = cmp.Or(d.File, fmt.Sprintf("kvasir-recovery-g%d.json", d.Generation))
 	if path, err := filepath.Abs(d.File); err == nil {
@@ -247,7 +248,7 @@ Then check the result with: kvctl cluster status
 
 // acceptLoss has running orchestrators give up what is lost.
 func acceptLoss(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f recoverFlags) error {
-	r := &adminv1.AcceptLossRequest{DryRun: true, Vnodes: terminal.Convert(f.vnodes, func(v uint) uint32 { return uint32(v) })}
+	r := &adminv1.AcceptLossRequest{DryRun: true, Vnodes: display.Convert(f.vnodes, func(v uint) uint32 { return uint32(v) })}
 	found, err := cluster.Leader().AcceptLoss(ctx, r)
 	if err != nil {
 		return err

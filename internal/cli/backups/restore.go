@@ -24,6 +24,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -174,7 +175,7 @@ func restoreToFile(term *terminal.Terminal, records iter.Seq2[backup.Record, err
 		if err != nil {
 			return fmt.Errorf("the output is not complete: %w", err)
 		}
-		term.Sayf("wrote %s", terminal.Plural(n, "record"))
+		term.Sayf("wrote %s", display.Plural(n, "record"))
 		return nil
 	}
 	if _, err := os.Lstat(f.file); err == nil {
@@ -193,7 +194,7 @@ func restoreToFile(term *terminal.Terminal, records iter.Seq2[backup.Record, err
 	if err != nil {
 		return fmt.Errorf("%s was not written: %w", f.file, err)
 	}
-	term.Sayf("wrote %s", terminal.Plural(n, "record"))
+	term.Sayf("wrote %s", display.Plural(n, "record"))
 	return nil
 }
 
@@ -275,7 +276,7 @@ func (r *restore) sayPlan(plan *backup.Plan, order backup.Order) {
 	case plan.Continues() && order == backup.ByKeys:
 		r.term.Sayf("continuing from key %q: what comes before it was restored earlier", plan.Start())
 	case plan.Continues():
-		r.term.Sayf("continuing: about %s were restored earlier", terminal.SizeText(plan.StoredBytes()))
+		r.term.Sayf("continuing: about %s were restored earlier", display.SizeText(plan.StoredBytes()))
 	}
 	if order == backup.ByRing {
 		r.term.Sayf("sorting the records in a temporary file: it may take a while until the first ones are stored")
@@ -364,12 +365,12 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	}
 	var moment *string
 	if r.point != nil {
-		format, moment = "restored namespace %s from backup %s and the changes after it: %s (%s) in %s", terminal.OptionalTime(r.point.At.UnixMilli())
+		format, moment = "restored namespace %s from backup %s and the changes after it: %s (%s) in %s", display.OptionalTime(r.point.At.UnixMilli())
 	}
-	return r.term.PrintLine(terminal.Object{
+	return r.term.PrintLine(display.Object{
 		"namespace", name, "backup", r.backup.ID, "records", p.Records.Load(), "bytes", p.Bytes.Load(), "epoch", resp.GetEpoch(),
 		"continued,omitempty", plan.Continues(), "at,omitempty", moment,
-	}, format, name, r.backup.ID, terminal.Plural(p.Records.Load(), "record"), terminal.SizeText(p.Bytes.Load()), terminal.DurationText(time.Since(began)))
+	}, format, name, r.backup.ID, display.Plural(p.Records.Load(), "record"), display.SizeText(p.Bytes.Load()), display.DurationText(time.Since(began)))
 }
 
 // restoreOvertaken returns what to do if a restore failed because of what somebody else did with its namespaces, or nil if

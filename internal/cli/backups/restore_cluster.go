@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -210,8 +211,8 @@ func restoreAccess(ctx context.Context, term *terminal.Terminal, cluster *connec
 	if err != nil {
 		return err
 	}
-	users := terminal.Convert(now.GetAccess().GetUsers(), (*topologyv1.User).GetName)
-	roles := terminal.Convert(now.GetAccess().GetRoles(), (*topologyv1.AccessRole).GetName)
+	users := display.Convert(now.GetAccess().GetUsers(), (*topologyv1.User).GetName)
+	roles := display.Convert(now.GetAccess().GetRoles(), (*topologyv1.AccessRole).GetName)
 	r := &adminv1.ChangeAccessRequest{}
 	for _, b := range s.Access {
 		e := &adminv1.AccessEdit{}

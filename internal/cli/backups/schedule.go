@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -124,18 +125,18 @@ func scheduleOf(s topology.BackupSchedule, b *adminv1.BackupStatus) *scheduledBa
 	return &scheduledBackups{s, view.BackupsOf(s, b)}
 }
 
-func (d *scheduledBackups) doc() terminal.Object {
+func (d *scheduledBackups) doc() display.Object {
 	b, p := d.status, d.status.GetProgress()
 	var except any // null for none
 	if d.Except != "" {
 		except = strings.Split(d.Except, ",")
 	}
-	doc := terminal.Object{
+	doc := display.Object{
 		"target", d.Target, "every_ms", d.Every.Milliseconds(), "keep", d.Keep, "keep_for_ms", d.KeepFor.Milliseconds(), "except", except,
-		"paused", d.Paused == topology.On, "newest", terminal.OptionalTime(b.GetNewestMs()), "failure,omitempty", b.GetFailure(),
+		"paused", d.Paused == topology.On, "newest", display.OptionalTime(b.GetNewestMs()), "failure,omitempty", b.GetFailure(),
 		"cleanup_failure,omitempty", b.GetCleanupFailure(), // why old backups were not deleted
 		// When a newer backup began that no other node has read back yet, and the node that made it.
-		"unread,omitempty", terminal.OptionalTime(b.GetUnreadMs()), "unread_node,omitempty", b.GetUnreadNode(),
+		"unread,omitempty", display.OptionalTime(b.GetUnreadMs()), "unread_node,omitempty", b.GetUnreadNode(),
 		"alone,omitempty", b.GetAlone(), // the node that made the newest backup and read it back itself, because no other node can
 	}
 	if d.Continuous == topology.On {
@@ -144,7 +145,7 @@ func (d *scheduledBackups) doc() terminal.Object {
 	if b.GetNode() == "" {
 		return doc
 	}
-	return append(doc, "running", terminal.Object{
+	return append(doc, "running", display.Object{
 		"node", b.GetNode(), "records", p.GetRecords(), "bytes", p.GetBytes(), "total_bytes", p.GetTotalBytes(), "sent_bytes", p.GetSentBytes(),
 		"left_ms", leftMs(b),
 	})
@@ -166,27 +167,27 @@ func (d *scheduledBackups) write(w io.Writer) {
 	}
 	keep := "all are kept"
 	if d.Keep > 0 {
-		if keep = terminal.Plural(d.Keep, "backup") + " are kept"; d.Keep == 1 {
+		if keep = display.Plural(d.Keep, "backup") + " are kept"; d.Keep == 1 {
 			keep = "1 backup is kept"
 		}
 		if d.KeepFor > 0 {
-			keep += ", and all of the last " + terminal.DurationText(d.KeepFor)
+			keep += ", and all of the last " + display.DurationText(d.KeepFor)
 		}
 	}
 	b := d.status
-	fmt.Fprintf(w, "a backup to %s every %s; %s\n", d.Target, terminal.DurationText(d.Every), keep)
+	fmt.Fprintf(w, "a backup to %s every %s; %s\n", d.Target, display.DurationText(d.Every), keep)
 	if d.Except != "" {
 		fmt.Fprintf(w, "without %s\n", strings.ReplaceAll(d.Except, ",", ", "))
 	}
 	if b.GetNewestMs() != 0 {
-		fmt.Fprintf(w, "the newest one began at %s\n", terminal.LocalTime(b.GetNewestMs()))
+		fmt.Fprintf(w, "the newest one began at %s\n", display.LocalTime(b.GetNewestMs()))
 	}
 	if b.GetAlone() != "" {
 		fmt.Fprintln(w, view.AloneText(b))
 	}
 	if b.GetUnreadMs() != 0 {
 		fmt.Fprintf(w, "%s began the newest backup at %s; it does not count until another node has read it back\n",
-			b.GetUnreadNode(), terminal.LocalTime(b.GetUnreadMs()))
+			b.GetUnreadNode(), display.LocalTime(b.GetUnreadMs()))
 	}
 	if why := b.GetCleanupFailure(); why != "" {
 		fmt.Fprintf(w, "the last backup could not delete all old ones and free their space: %s\n", why)
@@ -198,9 +199,9 @@ func (d *scheduledBackups) write(w io.Writer) {
 	case b.GetNode() != "":
 		p, of := b.GetProgress(), ""
 		if p.GetTotalBytes() > 0 {
-			of = fmt.Sprintf(" of about %s, %s left", terminal.SizeText(p.GetTotalBytes()), terminal.MillisText(leftMs(b)))
+			of = fmt.Sprintf(" of about %s, %s left", display.SizeText(p.GetTotalBytes()), display.MillisText(leftMs(b)))
 		}
-		fmt.Fprintf(w, "%s is making a backup: %s read%s; %s sent\n", b.GetNode(), terminal.SizeText(p.GetBytes()), of, terminal.SizeText(p.GetSentBytes()))
+		fmt.Fprintf(w, "%s is making a backup: %s read%s; %s sent\n", b.GetNode(), display.SizeText(p.GetBytes()), of, display.SizeText(p.GetSentBytes()))
 	}
 	if b.GetFailure() != "" {
 		fmt.Fprintf(w, "the last attempt failed: %s\n", b.GetFailure())

@@ -6,6 +6,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -25,12 +26,12 @@ func warnOfFeeds(term *terminal.Terminal, t *topology.Topology) {
 	}
 }
 
-func archiveDoc(a *adminv1.ArchiveStatus) terminal.Object {
-	return terminal.Object{
+func archiveDoc(a *adminv1.ArchiveStatus) display.Object {
+	return display.Object{
 		"node,omitempty", a.GetNode(), "failure,omitempty", a.GetFailure(), "lag_ms", a.GetLagMs(),
-		"namespaces", terminal.Convert(a.GetNamespaces(), func(ns *adminv1.ArchivedNamespace) terminal.Object {
-			return terminal.Object{
-				"name", ns.GetName(), "from", terminal.OptionalTime(ns.GetFromMs()), "until", terminal.OptionalTime(ns.GetUntilMs()),
+		"namespaces", display.Convert(a.GetNamespaces(), func(ns *adminv1.ArchivedNamespace) display.Object {
+			return display.Object{
+				"name", ns.GetName(), "from", display.OptionalTime(ns.GetFromMs()), "until", display.OptionalTime(ns.GetUntilMs()),
 				"gap,omitempty", ns.GetGap(), "failure,omitempty", ns.GetFailure(),
 			}
 		}),
@@ -54,7 +55,7 @@ func (d *scheduledBackups) writeArchive(w io.Writer) {
 			fmt.Fprintf(w, "namespace %s cannot be restored to a recent moment yet\n", ns.GetName())
 		} else {
 			fmt.Fprintf(w, "namespace %s can be restored to any moment from %s until %s\n",
-				ns.GetName(), fromText(int64(ns.GetFromMs())), terminal.LocalTime(ns.GetUntilMs()))
+				ns.GetName(), fromText(int64(ns.GetFromMs())), display.LocalTime(ns.GetUntilMs()))
 		}
 		if ns.GetGap() != "" {
 			fmt.Fprintf(w, "  its archive has a gap, because %s: kvctl backup ls shows the moments before it\n", ns.GetGap())

@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 func Verify(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -45,10 +46,10 @@ It also reads the archived changes that follow the backup. The command needs no 
 				return fmt.Errorf("backup %s is whole, but not all moments after it can be restored: %w", m.ID, err)
 			}
 			if changes > 0 {
-				term.Sayf("read %s that followed the backup, and found no damage", terminal.Plural(changes, "archived change"))
+				term.Sayf("read %s that followed the backup, and found no damage", display.Plural(changes, "archived change"))
 			}
 			return term.PrintLine(doc, "backup %s is whole: %s (%s), read in %s",
-				m.ID, terminal.Plural(doc.Records, "record"), terminal.SizeText(doc.Bytes), terminal.DurationText(time.Since(bar.Start)))
+				m.ID, display.Plural(doc.Records, "record"), display.SizeText(doc.Bytes), display.DurationText(time.Since(bar.Start)))
 		},
 	})
 }

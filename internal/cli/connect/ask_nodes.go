@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -32,7 +33,7 @@ func Unanswered[T any](t *topology.Topology, keep func(*topology.Node) bool) (no
 			nodes = append(nodes, Answered[T]{Node: n})
 		}
 	}
-	slices.SortStableFunc(nodes, func(a, b Answered[T]) int { return terminal.CompareNames(a.Name, b.Name) })
+	slices.SortStableFunc(nodes, func(a, b Answered[T]) int { return display.CompareNames(a.Name, b.Name) })
 	return nodes
 }
 

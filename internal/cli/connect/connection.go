@@ -21,6 +21,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/resolver"
@@ -375,7 +376,7 @@ func ResolveNode(t *topology.Topology, name string) (*topology.Node, error) {
 	if n := t.Resolve(name); n != nil {
 		return n, nil
 	}
-	return nil, terminal.MissingError{What: "node", Name: name}
+	return nil, display.MissingError{What: "node", Name: name}
 }
 
 // bulkTimeout bounds one request of an import or export. It is long, because waiting for a node to come back costs

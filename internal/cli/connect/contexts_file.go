@@ -14,7 +14,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -146,7 +146,7 @@ func (d ConfigDir) lock() (unlock func(), _ error) {
 
 // ChangeContext applies f to the contexts if one of them has a name.
 func (d ConfigDir) ChangeContext(name string, f func(*Contexts)) error {
-	missing := terminal.MissingError{What: "context", Name: name, Details: map[string]string{"file": d.contextsFile()}}
+	missing := display.MissingError{What: "context", Name: name, Details: map[string]string{"file": d.contextsFile()}}
 	if d == "" {
 		return missing
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -55,11 +55,11 @@ func (c *Connection) Completed(names func(*topology.Topology) []string) Completi
 
 // Users and Roles return names that only those who may operate the cluster can get.
 func (c *Connection) Users(cmd *cobra.Command) []string {
-	return terminal.Convert(c.access(cmd).GetUsers(), (*topologyv1.User).GetName)
+	return display.Convert(c.access(cmd).GetUsers(), (*topologyv1.User).GetName)
 }
 
 func (c *Connection) Roles(cmd *cobra.Command) []string {
-	return terminal.Convert(c.access(cmd).GetRoles(), (*topologyv1.AccessRole).GetName)
+	return display.Convert(c.access(cmd).GetRoles(), (*topologyv1.AccessRole).GetName)
 }
 
 func (c *Connection) access(cmd *cobra.Command) *topologyv1.Access {
@@ -107,9 +107,9 @@ func (c *Connection) Has(ctx context.Context, kind, name string) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		names := terminal.Convert(resp.GetAccess().GetUsers(), (*topologyv1.User).GetName)
+		names := display.Convert(resp.GetAccess().GetUsers(), (*topologyv1.User).GetName)
 		if kind == "role" {
-			names = terminal.Convert(resp.GetAccess().GetRoles(), (*topologyv1.AccessRole).GetName)
+			names = display.Convert(resp.GetAccess().GetRoles(), (*topologyv1.AccessRole).GetName)
 		}
 		return slices.Contains(names, name), nil
 	case "context":

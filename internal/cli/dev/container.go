@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
@@ -120,7 +120,7 @@ func littleMemory(bytes uint64) string {
 		return ""
 	}
 	return fmt.Sprintf("warning: requests may time out, because a node needs %s of memory and this container may use %s: "+
-		"give it more (docker run --memory 512m)", terminal.SizeText(nodeNeeds), terminal.SizeText(bytes))
+		"give it more (docker run --memory 512m)", display.SizeText(nodeNeeds), display.SizeText(bytes))
 }
 
 // lockVolume makes this container the only one that uses a volume.
@@ -162,7 +162,7 @@ func (d *Commands) containerWelcome(data string, hasPlayground bool) error {
 		more = fmt.Sprintf("Counters, locks, transactions and watches work in the namespace %s:\n  docker exec %s kvctl incr clicks -n %[1]s\n",
 			topology.PlaygroundNamespace, name)
 	}
-	return d.Term.Print(terminal.Object{"endpoint", connect.DefaultEndpoint, "data", data}, func(w io.Writer) {
+	return d.Term.Print(display.Object{"endpoint", connect.DefaultEndpoint, "data", data}, func(w io.Writer) {
 		fmt.Fprintf(w, `Kvasir is ready: one node with its orchestrator, to try it and to develop against it.
 
 From the host, if the port is published (docker run -p 127.0.0.1:7400:7400 ...):

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -51,7 +51,7 @@ func (d *Commands) printStatus(cluster *devcluster.Cluster, names ...string) err
 }
 
 func writeDevStatus(w io.Writer, status []devcluster.Status) {
-	t := terminal.NewTable("NAME", "ROLE", "ZONE", "STATE", ">PID", "CLIENT", "ADMIN", "HTTP", "REDIS")
+	t := display.NewTable("NAME", "ROLE", "ZONE", "STATE", ">PID", "CLIENT", "ADMIN", "HTTP", "REDIS")
 	for _, s := range status {
 		state, pid := s.State, "-"
 		if s.Removed && state == devcluster.Stopped {

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
@@ -125,7 +126,7 @@ func UnknownCommand(cmd *cobra.Command, word string, rest []string) error {
 	// Nobody should delete something by a guess.
 	like := slices.DeleteFunc(cmd.SuggestionsFor(word), func(name string) bool { return name == "del" })
 	if len(like) > 0 {
-		return terminal.Usagef("there is no command %s: did you mean %s?", parse.Quote(typed), terminal.Alternatives(like))
+		return terminal.Usagef("there is no command %s: did you mean %s?", parse.Quote(typed), display.Alternatives(like))
 	}
 	return terminal.Usagef("there is no command %s: see `%s --help`", parse.Quote(typed), cmd.CommandPath())
 }

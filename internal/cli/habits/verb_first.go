@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
@@ -82,5 +83,5 @@ func CheckSetting(cmd *cobra.Command, term *terminal.Terminal, args []string) er
 }
 
 func quotedList(words []string) string {
-	return strings.Join(terminal.Convert(words, parse.Quote), ", ")
+	return strings.Join(display.Convert(words, parse.Quote), ", ")
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -98,7 +99,7 @@ type rollDoc struct {
 }
 
 func rollDocs(all []*rolled) []rollDoc {
-	return terminal.Convert(all, func(p *rolled) rollDoc { return p.doc })
+	return display.Convert(all, func(p *rolled) rollDoc { return p.doc })
 }
 
 func (r *roll) run(ctx context.Context) error {
@@ -197,7 +198,7 @@ func (r *roll) restartAll(ctx context.Context, all []*rolled) error {
 		if r.term.StdoutIsTerminal {
 			columns, _ = r.term.Size()
 		}
-		if err := r.term.Print(nil, func(w io.Writer) { fmt.Fprintln(w, terminal.Fitted(p.line(), columns)) }); err != nil {
+		if err := r.term.Print(nil, func(w io.Writer) { fmt.Fprintln(w, display.Fitted(p.line(), columns)) }); err != nil {
 			return err
 		}
 	}
@@ -236,13 +237,13 @@ func (r *roll) restart(ctx, interrupt context.Context, p *rolled) error {
 	})
 	if err != nil {
 		return terminal.Reworded(err, "%s does not serve again %s after it was told to restart: %s; see its log, and start it if it ended",
-			p.Name, terminal.DurationText(r.patience), err)
+			p.Name, display.DurationText(r.patience), err)
 	}
 	served := time.Now()
 	p.doc.DowntimeMs = served.Sub(began).Milliseconds()
 	if err := wait(p.Name+" serves again", r.notReady); err != nil {
 		return terminal.Reworded(err, "%s serves again, but after %s the cluster is not ready for the next restart: %s",
-			p.Name, terminal.DurationText(r.patience), err)
+			p.Name, display.DurationText(r.patience), err)
 	}
 	p.doc.ConvergedMs = time.Since(served).Milliseconds()
 	return nil
@@ -295,7 +296,7 @@ func (r *roll) wait(ctx context.Context, what string, check func(context.Context
 		case time.Since(began) >= r.patience:
 			return "", kverror.Errorf(codes.DeadlineExceeded, kverror.ReasonDeadline, "%s", why)
 		}
-		return fmt.Sprintf("%s, since %s: %s", what, terminal.DurationText(time.Since(began).Round(time.Second)), why), nil
+		return fmt.Sprintf("%s, since %s: %s", what, display.DurationText(time.Since(began).Round(time.Second)), why), nil
 	})
 }
 
@@ -318,7 +319,7 @@ func (r *roll) processes(ctx context.Context, v *rollView) ([]*rolled, error) {
 	if err != nil {
 		return nil, err
 	}
-	asked := terminal.Convert(picked, func(p *rolled) connect.Answered[*adminv1.GetProcessResponse] { return p.Answered })
+	asked := display.Convert(picked, func(p *rolled) connect.Answered[*adminv1.GetProcessResponse] { return p.Answered })
 	now := time.Now()
 	if err := connect.AskAll(ctx, r.cluster, asked, r.cluster.Timeout, askProcess); err != nil {
 		return nil, err
@@ -332,7 +333,7 @@ func (r *roll) processes(ctx context.Context, v *rollView) ([]*rolled, error) {
 			return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "nothing was restarted: %s: %s", p.Name, e.Message)
 		}
 		p.doc = rollDoc{Name: p.Name, Role: p.role, UptimeMs: p.Answer.GetUptimeMs(), Software: p.Answer.GetSoftware()}
-		p.spared = !r.before.IsZero() && !now.Add(-terminal.Millis(p.Answer.GetUptimeMs())).Before(r.before)
+		p.spared = !r.before.IsZero() && !now.Add(-display.Millis(p.Answer.GetUptimeMs())).Before(r.before)
 	}
 	return picked, nil
 }
@@ -350,7 +351,7 @@ func (r *roll) pick(v *rollView) ([]*rolled, error) {
 	}
 	if !r.nodes {
 		orchs, leader := slices.Clone(v.Topology.Orchestrators), v.leader().GetName()
-		slices.SortFunc(orchs, func(a, b topology.Orchestrator) int { return terminal.CompareNames(a.Name, b.Name) })
+		slices.SortFunc(orchs, func(a, b topology.Orchestrator) int { return display.CompareNames(a.Name, b.Name) })
 		if at := slices.IndexFunc(orchs, func(o topology.Orchestrator) bool { return o.Name == leader }); at >= 0 {
 			last := orchs[at]
 			orchs = append(slices.Delete(orchs, at, at+1), last)
@@ -364,7 +365,7 @@ func (r *roll) pick(v *rollView) ([]*rolled, error) {
 	}
 	for _, name := range r.names {
 		if !slices.ContainsFunc(out, func(p *rolled) bool { return p.named(name) }) {
-			return nil, terminal.MissingError{What: "process", Name: name}
+			return nil, display.MissingError{What: "process", Name: name}
 		}
 	}
 	return slices.DeleteFunc(out, func(p *rolled) bool { return !slices.ContainsFunc(r.names, p.named) }), nil

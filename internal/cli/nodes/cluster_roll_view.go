@@ -12,8 +12,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -141,13 +141,13 @@ func (v *rollView) behindOf(r nodeReport) string {
 	case len(st.GetConnecting()) > 0:
 		return "is connecting to " + v.Topology.NodeName(st.GetConnecting()[0])
 	case r.repair.GetDirtyVnodes() > 0:
-		return "is comparing " + terminal.Plural(r.repair.GetDirtyVnodes(), "vnode") + " whose hints were lost"
+		return "is comparing " + display.Plural(r.repair.GetDirtyVnodes(), "vnode") + " whose hints were lost"
 	case slices.ContainsFunc(st.GetFillings(), func(f *adminv1.Filling) bool { return !f.GetComplete() }):
 		return "is being filled"
 	}
 	for _, h := range st.GetHints() {
 		if h.GetCount() > 0 && v.Topology.Node(h.GetTarget()) != nil {
-			return fmt.Sprintf("keeps %s for %s", terminal.Plural(h.GetCount(), "hint"), v.Topology.NodeName(h.GetTarget()))
+			return fmt.Sprintf("keeps %s for %s", display.Plural(h.GetCount(), "hint"), v.Topology.NodeName(h.GetTarget()))
 		}
 	}
 	return ""
@@ -187,7 +187,7 @@ func (v *rollView) withoutOne(all []*rolled) (out []string) {
 // line is the result of a restart.
 func (p *rolled) line() string {
 	text := fmt.Sprintf("%s  serving again after %s, cluster ready after %s more",
-		p.Name, terminal.MillisText(p.doc.DowntimeMs), terminal.MillisText(p.doc.ConvergedMs))
+		p.Name, display.MillisText(p.doc.DowntimeMs), display.MillisText(p.doc.ConvergedMs))
 	if p.Answer.GetSoftware() != p.doc.Software {
 		text += ", now " + p.doc.Software
 	}
@@ -196,13 +196,13 @@ func (p *rolled) line() string {
 
 // writeRollPlan shows what would be restarted, and why that is not possible now, if so.
 func writeRollPlan(w io.Writer, all []*rolled, why string) {
-	tab := terminal.NewTable("PROCESS", "ROLE", "ADDRESS", ">UPTIME", "RESTART", "VERSION")
+	tab := display.NewTable("PROCESS", "ROLE", "ADDRESS", ">UPTIME", "RESTART", "VERSION")
 	for _, p := range all {
 		restart := "yes"
 		if p.spared {
 			restart = "started since"
 		}
-		tab.Add(p.Name, p.role, p.Address, terminal.MillisText(p.doc.UptimeMs), restart, p.doc.Software)
+		tab.Add(p.Name, p.role, p.Address, display.MillisText(p.doc.UptimeMs), restart, p.doc.Software)
 	}
 	tab.Write(w)
 	if why != "" {
@@ -220,7 +220,7 @@ func writeRollSum(w io.Writer, all []*rolled, took time.Duration) {
 			spared++
 		}
 	}
-	fmt.Fprintf(w, "%d of %d restarted in %s", restarted, len(all), terminal.DurationText(took))
+	fmt.Fprintf(w, "%d of %d restarted in %s", restarted, len(all), display.DurationText(took))
 	if spared > 0 {
 		fmt.Fprintf(w, ", %d left out", spared)
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -49,7 +50,7 @@ node answers with what it knows. kvctl node status shows more about each node.`,
 			return term.Print(clusterDocOf(v), func(w io.Writer) { writeCluster(w, v) })
 		},
 	}
-	cmd.Flags().BoolVar(&watch, "watch", false, "show it again every "+terminal.DurationText(watchEvery)+" until interrupted")
+	cmd.Flags().BoolVar(&watch, "watch", false, "show it again every "+display.DurationText(watchEvery)+" until interrupted")
 	return cmd
 }
 
@@ -84,26 +85,26 @@ func watchStatus(ctx context.Context, term *terminal.Terminal, cluster *connect.
 	}
 }
 
-func clusterDocOf(v *view.Cluster) terminal.Object {
+func clusterDocOf(v *view.Cluster) display.Object {
 	t := v.Topology
-	return terminal.Object{
+	return display.Object{
 		"cluster_id", t.ClusterID, "epoch", t.Epoch, "formed", t.Formed(), "founding_nodes", t.FoundingNodes, "vnodes", t.Vnodes,
 		"answered_by", v.AnsweredBy, "control_plane_available", v.Controlled,
 		"control_problems", v.ControlProblems(), "health", v.Assess().Status, // as in kvctl health
-		"conditions", terminal.Convert(v.Conditions, func(c *topologyv1.Condition) terminal.Object {
-			return terminal.Object{"kind", c.GetKind(), "text", c.GetText(), "since", terminal.TimeDoc(c.GetSinceMs())}
+		"conditions", display.Convert(v.Conditions, func(c *topologyv1.Condition) display.Object {
+			return display.Object{"kind", c.GetKind(), "text", c.GetText(), "since", display.TimeDoc(c.GetSinceMs())}
 		}),
-		"nodes", v.NodeDocs(), "orchestrators", terminal.Convert(v.Orchestrators, orchestratorDoc), "namespaces", view.NamespaceDocs(t),
-		"losses", terminal.Convert(v.Losses, view.NewLossDoc), // what was given up as lost, oldest first
+		"nodes", v.NodeDocs(), "orchestrators", display.Convert(v.Orchestrators, orchestratorDoc), "namespaces", view.NamespaceDocs(t),
+		"losses", display.Convert(v.Losses, view.NewLossDoc), // what was given up as lost, oldest first
 	}
 }
 
-func orchestratorDoc(o *adminv1.ObservedOrchestrator) terminal.Object {
+func orchestratorDoc(o *adminv1.ObservedOrchestrator) display.Object {
 	st, state := o.GetStatus(), "unknown"
 	if o.GetReachable() {
 		state = cmp.Or(st.GetRaftState(), state)
 	}
-	return terminal.Object{
+	return display.Object{
 		"name", o.GetName(), "reachable", o.GetReachable(), "state", state, "leader", st.GetLeader(), "term", st.GetTerm(),
 		"applied_index", st.GetAppliedIndex(), "epoch", st.GetEpoch(), "uptime_ms", st.GetUptimeMs(),
 		"leader_contact_ms", st.GetLeaderContactMs(), "software", st.GetSoftware(),
@@ -116,28 +117,28 @@ const shownNamespaces = 20
 // writeCluster writes the status for people, in at most 80 columns.
 func writeCluster(w io.Writer, v *view.Cluster) {
 	t := v.Topology
-	ring := fmt.Sprintf("%s on %s", terminal.Plural(int(t.Vnodes), "vnode"), terminal.Plural(len(t.Members()), "node"))
+	ring := fmt.Sprintf("%s on %s", display.Plural(int(t.Vnodes), "vnode"), display.Plural(len(t.Members()), "node"))
 	if !t.Formed() {
 		ring = fmt.Sprintf("not formed: %d of %d founding nodes have registered", t.DataNodes(), t.FoundingNodes)
 	}
 	health := v.Assess()
-	terminal.Fields(w, append([]string{
+	display.Fields(w, append([]string{
 		"cluster", t.ClusterID, "epoch", topology.EpochString(t.Epoch), "ring", ring, "answered by", v.AnsweredBy, "health", health.Status,
 	}, versionsOf(v)...)...)
-	terminal.Paragraph(w, health.ControlProblems)
+	display.Paragraph(w, health.ControlProblems)
 	if len(v.Nodes) > 0 {
 		fmt.Fprintln(w)
 		nodeTable(v).Write(w)
 		v.WriteReasons(w)
 	}
-	terminal.Lines(w, health.Failures())
-	terminal.Paragraph(w, terminal.Convert(v.Conditions, (*topologyv1.Condition).GetText))
+	display.Lines(w, health.Failures())
+	display.Paragraph(w, display.Convert(v.Conditions, (*topologyv1.Condition).GetText))
 	orchestratorTable(v).WriteBelow(w)
 	if len(t.Namespaces) > 0 {
 		fmt.Fprintln(w)
 		view.WriteNamespaces(w, t.Namespaces[:min(shownNamespaces, len(t.Namespaces))])
 		if more := len(t.Namespaces) - shownNamespaces; more > 0 {
-			fmt.Fprintf(w, "%s more: kvctl namespace ls\n", terminal.Plural(more, "namespace"))
+			fmt.Fprintf(w, "%s more: kvctl namespace ls\n", display.Plural(more, "namespace"))
 		}
 	}
 	for _, l := range v.Losses {
@@ -172,29 +173,29 @@ func versionsOf(v *view.Cluster) (out []string) {
 	return out
 }
 
-func nodeTable(v *view.Cluster) *terminal.Table {
-	tab := terminal.NewTable("NODE", "ROLE", "ZONE", "STATE", "HEALTH", ">SLOTS", ">CPU", ">DISK", ">OPS/S")
+func nodeTable(v *view.Cluster) *display.Table {
+	tab := display.NewTable("NODE", "ROLE", "ZONE", "STATE", "HEALTH", ">SLOTS", ">CPU", ">DISK", ">OPS/S")
 	for _, n := range v.All() {
 		cells := []any{n.Name, n.Role, n.Zone, n.StateText(), n.HealthText(), v.Slots[n.Incarnation]}
 		if st := n.Status; st != nil {
-			cells = append(cells, CpuText(st), terminal.SizeText(st.GetDiskUsedBytes()), terminal.RateText(view.OperationsPerSecond(st)))
+			cells = append(cells, CpuText(st), display.SizeText(st.GetDiskUsedBytes()), display.RateText(view.OperationsPerSecond(st)))
 		}
 		tab.Add(cells...)
 	}
 	return tab
 }
 
-func orchestratorTable(v *view.Cluster) *terminal.Table {
-	tab := terminal.NewTable("ORCHESTRATOR", "STATE", ">TERM", ">EPOCH", ">UPTIME", ">HEARD LEADER")
+func orchestratorTable(v *view.Cluster) *display.Table {
+	tab := display.NewTable("ORCHESTRATOR", "STATE", ">TERM", ">EPOCH", ">UPTIME", ">HEARD LEADER")
 	for _, o := range v.Orchestrators {
 		st := o.GetStatus()
 		if !o.GetReachable() || st == nil {
 			tab.Add(o.GetName(), "does not answer")
 			continue
 		}
-		cells := []any{o.GetName(), st.GetRaftState(), st.GetTerm(), topology.EpochString(st.GetEpoch()), terminal.MillisText(st.GetUptimeMs())}
+		cells := []any{o.GetName(), st.GetRaftState(), st.GetTerm(), topology.EpochString(st.GetEpoch()), display.MillisText(st.GetUptimeMs())}
 		if st.GetRaftState() != "leader" && st.GetLeader() != "" {
-			cells = append(cells, terminal.MillisText(st.GetLeaderContactMs())+" ago")
+			cells = append(cells, display.MillisText(st.GetLeaderContactMs())+" ago")
 		}
 		tab.Add(cells...)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -49,9 +50,9 @@ records to the other nodes.`,
 			if err != nil {
 				return err
 			}
-			hints := terminal.NewTable("NODE", "FOR", "NAMESPACE", ">VNODE", ">RECORDS", ">SIZE", ">OLDEST")
-			sums := terminal.NewTable("NODE", ">RECORDS", ">OF", ">SIZE", ">OF", ">MAX AGE", ">DROPPED", ">EXPIRED")
-			docs := terminal.Convert(nodes, func(n connect.Answered[*adminv1.ListHintsResponse]) terminal.Object {
+			hints := display.NewTable("NODE", "FOR", "NAMESPACE", ">VNODE", ">RECORDS", ">SIZE", ">OLDEST")
+			sums := display.NewTable("NODE", ">RECORDS", ">OF", ">SIZE", ">OF", ">MAX AGE", ">DROPPED", ">EXPIRED")
+			docs := display.Convert(nodes, func(n connect.Answered[*adminv1.ListHintsResponse]) display.Object {
 				return describeHints(t, n.Name, n.Answer, hints, sums)
 			})
 			return term.Print(docs, func(w io.Writer) {
@@ -68,18 +69,18 @@ records to the other nodes.`,
 }
 
 // describeHints returns the hints that a node keeps as a document, and adds them to two tables: one of hints and one of nodes.
-func describeHints(t *topology.Topology, node string, r *adminv1.ListHintsResponse, hints, sums *terminal.Table) terminal.Object {
-	sums.Add(node, terminal.CountText(r.GetCount()), terminal.CountText(r.GetMaxCount()), terminal.SizeText(r.GetBytes()), terminal.SizeText(r.GetMaxBytes()),
-		terminal.MillisText(r.GetMaxAgeMs()), terminal.CountText(r.GetDropped()), terminal.CountText(r.GetExpired()))
-	return terminal.Object{
+func describeHints(t *topology.Topology, node string, r *adminv1.ListHintsResponse, hints, sums *display.Table) display.Object {
+	sums.Add(node, display.CountText(r.GetCount()), display.CountText(r.GetMaxCount()), display.SizeText(r.GetBytes()), display.SizeText(r.GetMaxBytes()),
+		display.MillisText(r.GetMaxAgeMs()), display.CountText(r.GetDropped()), display.CountText(r.GetExpired()))
+	return display.Object{
 		"node", node, "records", r.GetCount(), "size_bytes", r.GetBytes(), "max_hints", r.GetMaxCount(), "max_hint_bytes", r.GetMaxBytes(),
-		"max_hint_age_ms", r.GetMaxAgeMs(), "dropped", r.GetDropped(), "expired", r.GetExpired(), "sampled_at", terminal.TimeDoc(r.GetSampledAtMs()),
-		"hints", terminal.Convert(r.GetGroups(), func(g *adminv1.HintGroup) terminal.Object {
+		"max_hint_age_ms", r.GetMaxAgeMs(), "dropped", r.GetDropped(), "expired", r.GetExpired(), "sampled_at", display.TimeDoc(r.GetSampledAtMs()),
+		"hints", display.Convert(r.GetGroups(), func(g *adminv1.HintGroup) display.Object {
 			target, age := t.NodeName(g.GetTarget()), ageText(r.GetSampledAtMs(), g.GetOldestMs())
-			hints.Add(node, target, cmp.Or(g.GetNamespace(), "(dropped)"), g.GetVnode(), terminal.CountText(g.GetCount()), terminal.SizeText(g.GetBytes()), age)
-			return terminal.Object{
+			hints.Add(node, target, cmp.Or(g.GetNamespace(), "(dropped)"), g.GetVnode(), display.CountText(g.GetCount()), display.SizeText(g.GetBytes()), age)
+			return display.Object{
 				"for", target, "namespace", g.GetNamespace(), "vnode", g.GetVnode(), "records", g.GetCount(), "size_bytes", g.GetBytes(),
-				"oldest_at", terminal.TimeDoc(g.GetOldestMs()),
+				"oldest_at", display.TimeDoc(g.GetOldestMs()),
 			}
 		}),
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -25,7 +26,7 @@ func NodeLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 				return err
 			}
 			return term.Print(v.NodeDocs(), func(w io.Writer) {
-				tab := terminal.NewTable("NODE", "INCARNATION", "ROLE", "ZONE", "ADDRESS", "ADMIN", "HEALTH", ">SLOTS")
+				tab := display.NewTable("NODE", "INCARNATION", "ROLE", "ZONE", "ADDRESS", "ADMIN", "HEALTH", ">SLOTS")
 				for _, n := range v.All() {
 					tab.Add(n.Name, fmt.Sprintf("#%d", n.Incarnation), n.Role, n.Zone, n.Address, n.AdminAddress, n.HealthText(),
 						v.Slots[n.Incarnation])
@@ -74,7 +75,7 @@ node that is slow, or that only a few others cannot reach, stays healthy, and th
 	}
 }
 
-func CpuText(st *adminv1.NodeStatus) string { return terminal.PercentText(st.GetCpuUtilization()) }
+func CpuText(st *adminv1.NodeStatus) string { return display.PercentText(st.GetCpuUtilization()) }
 
 // clockText compares a node's clock to those of its peers.
 func clockText(st *adminv1.NodeStatus) string {
@@ -91,7 +92,7 @@ func clockText(st *adminv1.NodeStatus) string {
 func clockLine(st *adminv1.NodeStatus) string {
 	against := "no peer's clock is known"
 	if n := st.GetClockOpinions(); n > 0 {
-		against = fmt.Sprintf("%s compared to the median of %s", clockText(st), terminal.Plural(int(n), "peer"))
+		against = fmt.Sprintf("%s compared to the median of %s", clockText(st), display.Plural(int(n), "peer"))
 	}
 	return fmt.Sprintf("%s; versions are %d ms ahead of it", against, st.GetClockLeadMs())
 }
@@ -105,13 +106,13 @@ func hintsText(st *adminv1.NodeStatus) string {
 	if count == 0 {
 		return "none"
 	}
-	return fmt.Sprintf("%s (%s)", terminal.CountText(count), terminal.SizeText(size))
+	return fmt.Sprintf("%s (%s)", display.CountText(count), display.SizeText(size))
 }
 
 // writeNodes writes the state and the load of nodes, in two tables.
 func writeNodes(w io.Writer, v *view.Cluster) {
-	state := terminal.NewTable("NODE", "STATE", "HEALTH", ">CPU", ">MEMORY", ">DISK", ">FREE", ">CLOCK", ">HINTS", ">AGE")
-	load := terminal.NewTable("NODE", ">GET/S", ">P50", ">P99", ">PUT/S", ">P50", ">P99", ">SCAN/S", ">P50", ">P99", ">IN FLIGHT", ">BACKLOG", ">AGE")
+	state := display.NewTable("NODE", "STATE", "HEALTH", ">CPU", ">MEMORY", ">DISK", ">FREE", ">CLOCK", ">HINTS", ">AGE")
+	load := display.NewTable("NODE", ">GET/S", ">P50", ">P99", ">PUT/S", ">P50", ">P99", ">SCAN/S", ">P50", ">P99", ">IN FLIGHT", ">BACKLOG", ">AGE")
 	for _, n := range v.All() {
 		st := n.Status
 		if st == nil {
@@ -119,13 +120,13 @@ func writeNodes(w io.Writer, v *view.Cluster) {
 			load.Add(n.Name)
 			continue
 		}
-		state.Add(n.Name, n.StateText(), n.HealthText(), CpuText(st), terminal.SizeText(st.GetMemoryBytes()), terminal.SizeText(st.GetDiskUsedBytes()),
-			terminal.SizeText(st.GetDiskAvailableBytes()), clockText(st), hintsText(st), terminal.DurationText(n.Age))
+		state.Add(n.Name, n.StateText(), n.HealthText(), CpuText(st), display.SizeText(st.GetMemoryBytes()), display.SizeText(st.GetDiskUsedBytes()),
+			display.SizeText(st.GetDiskAvailableBytes()), clockText(st), hintsText(st), display.DurationText(n.Age))
 		cells := []any{n.Name}
 		for _, o := range []*adminv1.OperationStats{st.GetGet(), st.GetPut(), st.GetScan()} {
-			cells = append(cells, terminal.RateText(o.GetPerSecond()), terminal.MicroText(o.GetP50Us()), terminal.MicroText(o.GetP99Us()))
+			cells = append(cells, display.RateText(o.GetPerSecond()), display.MicroText(o.GetP50Us()), display.MicroText(o.GetP99Us()))
 		}
-		load.Add(append(cells, st.GetRequestsInFlight(), st.GetWriteBacklog(), terminal.DurationText(n.Age))...)
+		load.Add(append(cells, st.GetRequestsInFlight(), st.GetWriteBacklog(), display.DurationText(n.Age))...)
 	}
 	state.Write(w)
 	v.WriteReasons(w)
@@ -147,7 +148,7 @@ func writeNode(w io.Writer, v *view.Cluster, n *view.Node) {
 	pairs = append(pairs, heldBy(v, n)...)
 	st := n.Status
 	if st == nil {
-		terminal.Fields(w, pairs...)
+		display.Fields(w, pairs...)
 		fmt.Fprintln(w, "\nthe node has not reported its status yet")
 		writeChecks(w, n.Checks)
 		return
@@ -159,20 +160,20 @@ func writeNode(w io.Writer, v *view.Cluster, n *view.Node) {
 	if text := view.FillingText(st); text != "" {
 		pairs = append(pairs, "filling", text)
 	}
-	terminal.Fields(w, append(pairs,
+	display.Fields(w, append(pairs,
 		"state", state,
 		"epoch", topology.EpochString(st.GetEpoch()),
-		"version", fmt.Sprintf("%s, up %s", st.GetSoftware(), terminal.MillisText(st.GetUptimeMs())),
+		"version", fmt.Sprintf("%s, up %s", st.GetSoftware(), display.MillisText(st.GetUptimeMs())),
 		"CPU", CpuText(st)+" of what it may use, mean of 60 s",
-		"memory", terminal.SizeText(st.GetMemoryBytes()),
-		"disk", fmt.Sprintf("%s used, %s free", terminal.SizeText(st.GetDiskUsedBytes()), terminal.SizeText(st.GetDiskAvailableBytes())),
+		"memory", display.SizeText(st.GetMemoryBytes()),
+		"disk", fmt.Sprintf("%s used, %s free", display.SizeText(st.GetDiskUsedBytes()), display.SizeText(st.GetDiskAvailableBytes())),
 		"clock", clockLine(st),
 		"requests in flight", fmt.Sprint(st.GetRequestsInFlight()),
-		"write backlog", terminal.Plural(int(st.GetWriteBacklog()), "record"),
-		"cannot reach", namesText(terminal.Convert(st.GetUnreachable(), v.Topology.NodeName)),
-		"age of figures", terminal.DurationText(n.Age),
+		"write backlog", display.Plural(int(st.GetWriteBacklog()), "record"),
+		"cannot reach", namesText(display.Convert(st.GetUnreachable(), v.Topology.NodeName)),
+		"age of figures", display.DurationText(n.Age),
 	)...)
-	terminal.Paragraph(w, terminal.Convert(n.Remarks(), func(text string) string { return n.Name + " " + text }))
+	display.Paragraph(w, display.Convert(n.Remarks(), func(text string) string { return n.Name + " " + text }))
 	writeChecks(w, n.Checks)
 	writeNodeTables(w, v.Topology, st)
 }
@@ -193,46 +194,46 @@ func heldBy(v *view.Cluster, n *view.Node) []string {
 
 // writeChecks writes the last checks of a node by the orchestrators, oldest first.
 func writeChecks(w io.Writer, checks []*adminv1.HealthCheck) {
-	tab := terminal.NewTable("CHECKED", ">TOOK", "PASSED", "REASON")
+	tab := display.NewTable("CHECKED", ">TOOK", "PASSED", "REASON")
 	for _, c := range checks {
-		tab.Add(terminal.MillisText(c.GetAgeMs())+" ago", terminal.MillisText(c.GetTookMs()), terminal.YesNo(c.GetPassed()), c.GetWhat())
+		tab.Add(display.MillisText(c.GetAgeMs())+" ago", display.MillisText(c.GetTookMs()), display.YesNo(c.GetPassed()), c.GetWhat())
 	}
 	tab.WriteBelow(w)
 }
 
 func writeNodeTables(w io.Writer, t *topology.Topology, st *adminv1.NodeStatus) {
-	ops := terminal.NewTable("OPERATION", ">PER SECOND", ">P50", ">P99", ">TOTAL", ">ERRORS")
+	ops := display.NewTable("OPERATION", ">PER SECOND", ">P50", ">P99", ">TOTAL", ">ERRORS")
 	for _, o := range []struct {
 		name string
 		*adminv1.OperationStats
 	}{{"get", st.GetGet()}, {"put", st.GetPut()}, {"scan", st.GetScan()}} {
-		ops.Add(o.name, terminal.RateText(o.GetPerSecond()), terminal.MicroText(o.GetP50Us()), terminal.MicroText(o.GetP99Us()),
-			terminal.CountText(o.GetTotal()), terminal.CountText(o.GetErrors()))
+		ops.Add(o.name, display.RateText(o.GetPerSecond()), display.MicroText(o.GetP50Us()), display.MicroText(o.GetP99Us()),
+			display.CountText(o.GetTotal()), display.CountText(o.GetErrors()))
 	}
 	ops.WriteBelow(w)
-	queues := terminal.NewTable("QUEUE", ">DEPTH", ">CAPACITY")
+	queues := display.NewTable("QUEUE", ">DEPTH", ">CAPACITY")
 	for _, q := range st.GetQueues() {
 		queues.Add(queueCells(q)...)
 	}
 	queues.WriteBelow(w)
-	hints := terminal.NewTable("HINTS FOR", ">RECORDS", ">SIZE", ">OLDEST")
+	hints := display.NewTable("HINTS FOR", ">RECORDS", ">SIZE", ">OLDEST")
 	for _, h := range st.GetHints() {
-		hints.Add(t.NodeName(h.GetTarget()), terminal.CountText(h.GetCount()), terminal.SizeText(h.GetBytes()), ageText(st.GetSampledAtMs(), h.GetOldestMs()))
+		hints.Add(t.NodeName(h.GetTarget()), display.CountText(h.GetCount()), display.SizeText(h.GetBytes()), ageText(st.GetSampledAtMs(), h.GetOldestMs()))
 	}
 	hints.WriteBelow(w)
 }
 
 // ageText is how long ago something was at a moment, both in milliseconds since 1970.
 func ageText(nowMs, thenMs uint64) string {
-	return terminal.MillisText(max(0, int64(nowMs)-int64(thenMs)))
+	return display.MillisText(max(0, int64(nowMs)-int64(thenMs)))
 }
 
 // queueCells are a queue's name, depth and capacity. A queue whose name ends in _bytes counts bytes.
 func queueCells(q *adminv1.QueueDepth) []any {
-	text := terminal.CountText[uint64]
+	text := display.CountText[uint64]
 	name, ofBytes := strings.CutSuffix(q.GetName(), "_bytes")
 	if ofBytes {
-		text = terminal.SizeText[uint64]
+		text = display.SizeText[uint64]
 	}
 	cells := []any{strings.ReplaceAll(name, "_", " "), text(q.GetDepth())}
 	if q.GetCapacity() > 0 {

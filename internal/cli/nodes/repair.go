@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -34,9 +35,9 @@ damaged data was found on its disk. Vnodes whose hints were lost are DIRTY, and 
 			if err != nil {
 				return err
 			}
-			sums := terminal.NewTable("NODE", "REPAIR", ">ROUNDS", ">LAST", ">TOOK", ">READ", ">SENT", ">RECEIVED", ">DIRTY", "SCRUB", ">ROT")
-			each := terminal.NewTable("NODE", "NAMESPACE", ">VNODE", "STATE", ">AGE", ">RECORDS", ">REPAIRED", "REASON")
-			docs := terminal.Convert(nodes, func(n connect.Answered[*adminv1.GetRepairStatusResponse]) terminal.Object {
+			sums := display.NewTable("NODE", "REPAIR", ">ROUNDS", ">LAST", ">TOOK", ">READ", ">SENT", ">RECEIVED", ">DIRTY", "SCRUB", ">ROT")
+			each := display.NewTable("NODE", "NAMESPACE", ">VNODE", "STATE", ">AGE", ">RECORDS", ">REPAIRED", "REASON")
+			docs := display.Convert(nodes, func(n connect.Answered[*adminv1.GetRepairStatusResponse]) display.Object {
 				return describeRepair(n.Name, n.Answer, sums, each)
 			})
 			return term.Print(docs, func(w io.Writer) {
@@ -102,8 +103,8 @@ func steerRepair(
 	if err != nil {
 		return err
 	}
-	docs := terminal.Convert(nodes, func(n connect.Answered[struct{}]) terminal.Object {
-		return terminal.Object{"node", n.Name, "repair", done}
+	docs := display.Convert(nodes, func(n connect.Answered[struct{}]) display.Object {
+		return display.Object{"node", n.Name, "repair", done}
 	})
 	return term.Print(docs, func(w io.Writer) {
 		for _, n := range nodes {
@@ -114,34 +115,34 @@ func steerRepair(
 
 // describeRepair returns the progress of a node's repair as a document, and adds it to two tables: one of nodes and one of
 // vnodes.
-func describeRepair(node string, r *adminv1.GetRepairStatusResponse, sums, each *terminal.Table) terminal.Object {
+func describeRepair(node string, r *adminv1.GetRepairStatusResponse, sums, each *display.Table) display.Object {
 	state, scrub := "runs", fmt.Sprintf("%d done", r.GetScrubRounds())
 	if r.GetPaused() {
 		state = "paused"
 	}
 	if r.GetScrubProgress() > 0 {
-		scrub = terminal.PercentText(r.GetScrubProgress())
+		scrub = display.PercentText(r.GetScrubProgress())
 	}
 	var ageMs, tookMs *uint64 // null until the first round has ended
 	last, took := "-", "-"
 	if r.GetRounds() > 0 {
 		ageMs, tookMs = new(r.GetLastRoundAgeMs()), new(r.GetLastRoundTookMs())
-		last, took = terminal.MillisText(*ageMs)+" ago", terminal.MillisText(*tookMs)
+		last, took = display.MillisText(*ageMs)+" ago", display.MillisText(*tookMs)
 	}
-	sums.Add(node, state, r.GetRounds(), last, took, terminal.SizeText(r.GetBytesRead()), terminal.CountText(r.GetRecordsSent()),
-		terminal.CountText(r.GetRecordsReceived()),
+	sums.Add(node, state, r.GetRounds(), last, took, display.SizeText(r.GetBytesRead()), display.CountText(r.GetRecordsSent()),
+		display.CountText(r.GetRecordsReceived()),
 		r.GetDirtyVnodes(), scrub, r.GetCorruptions())
-	return terminal.Object{
+	return display.Object{
 		"node", node, "paused", r.GetPaused(), "rounds", r.GetRounds(), "last_round_age_ms", ageMs, "last_round_took_ms", tookMs,
 		"bytes_read", r.GetBytesRead(), "records_sent", r.GetRecordsSent(), "records_received", r.GetRecordsReceived(),
 		"dirty_vnodes", r.GetDirtyVnodes(), "scrub_rounds", r.GetScrubRounds(), "scrub_bytes", r.GetScrubBytes(),
 		"scrub_progress", r.GetScrubProgress(), "corruptions", r.GetCorruptions(),
-		"vnodes,omitempty", terminal.Convert(r.GetVnodes(), func(v *adminv1.VnodeRepair) terminal.Object { return describeVnodeRepair(node, v, each) }),
+		"vnodes,omitempty", display.Convert(r.GetVnodes(), func(v *adminv1.VnodeRepair) display.Object { return describeVnodeRepair(node, v, each) }),
 	}
 }
 
-func describeVnodeRepair(node string, v *adminv1.VnodeRepair, each *terminal.Table) terminal.Object {
-	state, age := strings.ToLower(strings.TrimPrefix(v.GetState().String(), "STATE_")), terminal.MillisText(v.GetAgeMs())
+func describeVnodeRepair(node string, v *adminv1.VnodeRepair, each *display.Table) display.Object {
+	state, age := strings.ToLower(strings.TrimPrefix(v.GetState().String(), "STATE_")), display.MillisText(v.GetAgeMs())
 	shown := state
 	if state == "waiting" { // it has not been compared yet
 		age = "-"
@@ -149,9 +150,9 @@ func describeVnodeRepair(node string, v *adminv1.VnodeRepair, each *terminal.Tab
 	if v.GetDirty() {
 		shown += ", dirty"
 	}
-	each.Add(node, v.GetNamespace(), v.GetVnode(), shown, age, terminal.CountText(v.GetRecords()), terminal.CountText(v.GetDifferences()), v.GetReason())
-	return terminal.Object{
+	each.Add(node, v.GetNamespace(), v.GetVnode(), shown, age, display.CountText(v.GetRecords()), display.CountText(v.GetDifferences()), v.GetReason())
+	return display.Object{
 		"namespace", v.GetNamespace(), "vnode", v.GetVnode(), "state", state, "reason,omitempty", v.GetReason(), "age_ms", v.GetAgeMs(),
-		"records", v.GetRecords(), "differences", v.GetDifferences(), "dirty", v.GetDirty(), "certified_at", terminal.TimestampDoc(v.GetCertificate()),
+		"records", v.GetRecords(), "differences", v.GetDifferences(), "dirty", v.GetDirty(), "certified_at", display.TimestampDoc(v.GetCertificate()),
 	}
 }

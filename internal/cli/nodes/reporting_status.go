@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -47,8 +48,8 @@ func showCopies(ctx context.Context, term *terminal.Terminal, cluster *connect.C
 		return err
 	}
 	changes := view.HistoryOrWarning(ctx, term, cluster, &adminv1.ListChangesRequest{Subject: "reporting", Limit: reportingHistory})
-	tab := terminal.NewTable("NAMESPACE", "POLICY", "NODE", ">IN SYNC", ">OTHERS", ">BEHIND", ">LEASE", "STATE")
-	copies, waits := []terminal.Object{}, []string{}
+	tab := display.NewTable("NAMESPACE", "POLICY", "NODE", ">IN SYNC", ">OTHERS", ">BEHIND", ">LEASE", "STATE")
+	copies, waits := []display.Object{}, []string{}
 	for i := range v.Topology.Namespaces {
 		for _, n := range v.All() {
 			if doc, reasons := describeCopies(v.Topology, &v.Topology.Namespaces[i], n, tab); doc != nil {
@@ -57,7 +58,7 @@ func showCopies(ctx context.Context, term *terminal.Terminal, cluster *connect.C
 		}
 	}
 	drained := v.NamesOf(v.IsDrainedReporting)
-	doc := terminal.Object{"copies", copies, "drained", drained, "history", terminal.Convert(changes, terminal.ChangeDoc)}
+	doc := display.Object{"copies", copies, "drained", drained, "history", display.Convert(changes, display.ChangeDoc)}
 	return term.Print(doc, func(w io.Writer) {
 		if len(copies) == 0 {
 			fmt.Fprintln(w, whyNoCopies(v))
@@ -76,7 +77,7 @@ func showCopies(ctx context.Context, term *terminal.Terminal, cluster *connect.C
 
 // describeCopies returns what a node has of a namespace as a document, and adds it to a table. waits says what copies that
 // are not in sync wait for. The document is nil if the node has no copy.
-func describeCopies(t *topology.Topology, ns *topology.Namespace, n *view.Node, tab *terminal.Table) (doc terminal.Object, waits []string) {
+func describeCopies(t *topology.Topology, ns *topology.Namespace, n *view.Node, tab *display.Table) (doc display.Object, waits []string) {
 	progress := map[uint32]*adminv1.CopyProgress{}
 	for _, p := range n.Status.GetCopies() {
 		if p.GetNamespaceId() == ns.ID {
@@ -114,12 +115,12 @@ func describeCopies(t *topology.Topology, ns *topology.Namespace, n *view.Node, 
 	switch {
 	case others == 0:
 	case oldest > 0:
-		completeAt, behind = new(terminal.TimeDoc(oldest)), terminal.DurationText(max(0, now.Sub(time.UnixMilli(oldest))).Round(100*time.Millisecond))
+		completeAt, behind = new(display.TimeDoc(oldest)), display.DurationText(max(0, now.Sub(time.UnixMilli(oldest))).Round(100*time.Millisecond))
 	default:
 		behind = "unknown"
 	}
 	if n.Status.GetLeaseMs() > 0 {
-		lease = terminal.MillisText(n.Status.GetLeaseMs())
+		lease = display.MillisText(n.Status.GetLeaseMs())
 	}
 	for _, s := range slices.Sorted(maps.Keys(count)) { // the one that most copies have
 		if count[s] > count[state] {
@@ -130,7 +131,7 @@ func describeCopies(t *topology.Topology, ns *topology.Namespace, n *view.Node, 
 		state += ", unhealthy"
 	}
 	tab.Add(ns.Name, ns.Reporting.Policy, n.Name, count[topology.InSync.String()], others, behind, lease, state)
-	return terminal.Object{
+	return display.Object{
 		"namespace", ns.Name, "policy", ns.Reporting.Policy.String(), "node", n.Name, "healthy", n.Healthy(), "copies", count,
 		"in_sync", others == 0, "lease_ms", n.Status.GetLeaseMs(), "complete_at", completeAt,
 		"since_epoch", since, // the earliest one since which a copy is not in sync
@@ -152,9 +153,9 @@ func whyNoCopies(v *view.Cluster) string {
 		return "no namespace has copies for reports; create them with: kvctl namespace set NAME --reporting degrade"
 	case nodes == 0:
 		return fmt.Sprintf("there is no reporting node for the copies of %s: start one with kvnode --role reporting",
-			terminal.Plural(wanted, "namespace"))
+			display.Plural(wanted, "namespace"))
 	case nodes == len(v.Pick(v.IsDrainedReporting)):
-		return fmt.Sprintf("every reporting node is drained, so %s wait for their copies", terminal.Plural(wanted, "namespace"))
+		return fmt.Sprintf("every reporting node is drained, so %s wait for their copies", display.Plural(wanted, "namespace"))
 	}
 	return "the first copies have not been started yet"
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -70,9 +71,9 @@ func Follow(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 	if err := term.Print(d, func(w io.Writer) {
 		copied := ""
 		if !ChangesNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
-			copied = fmt.Sprintf(", %s copied", terminal.SizeText(d.MovedBytes))
+			copied = fmt.Sprintf(", %s copied", display.SizeText(d.MovedBytes))
 		}
-		fmt.Fprintf(w, "operation %d, %s: %s after %s; %s%s\n", d.ID, d.Title, d.State, terminal.MillisText(d.TookMs), d.Progress(), copied)
+		fmt.Fprintf(w, "operation %d, %s: %s after %s; %s%s\n", d.ID, d.Title, d.State, display.MillisText(d.TookMs), d.Progress(), copied)
 	}); err != nil {
 		return err
 	}
@@ -166,18 +167,18 @@ func progressText(o *adminv1.ObservedOperation, speed *pace) string {
 		d := NewOperationDoc(nil, o)
 		return fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), d.Share())
 	}
-	text := fmt.Sprintf("operation %d  %s  %d of %d moves  %s", op.GetId(), terminal.BarOf(share, terminal.BarWidth), done, all, terminal.SizeText(bytes))
+	text := fmt.Sprintf("operation %d  %s  %d of %d moves  %s", op.GetId(), terminal.BarOf(share, terminal.BarWidth), done, all, display.SizeText(bytes))
 	if ChangesNamespace(op.GetKind()) {
-		text = fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), terminal.SizeText(bytes))
+		text = fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), display.SizeText(bytes))
 	}
 	if speed.still() && waits != "" {
 		return text + "  waits: " + waits
 	}
 	if rate := speed.bytesPerSecond(); rate > 0 {
-		text += fmt.Sprintf("  %s/s", terminal.SizeText(uint64(rate)))
+		text += fmt.Sprintf("  %s/s", display.SizeText(uint64(rate)))
 	}
 	if elapsed := time.Since(time.UnixMilli(int64(op.GetStartedMs()))); done > 0 && done < all && elapsed > 0 {
-		text += fmt.Sprintf("  about %s left", terminal.DurationText((elapsed * time.Duration(all-done) / time.Duration(done)).Round(time.Second)))
+		text += fmt.Sprintf("  about %s left", display.DurationText((elapsed * time.Duration(all-done) / time.Duration(done)).Round(time.Second)))
 	}
 	return text
 }

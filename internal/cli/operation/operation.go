@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -72,13 +72,13 @@ func NewOperationDoc(t *topology.Topology, o *adminv1.ObservedOperation) *Operat
 	d := &OperationDoc{
 		ID: op.GetId(), Kind: op.GetKind(), Title: op.GetTitle(), State: clusterstate.OperationState(op.GetState()).String(),
 		Moves: len(op.GetMoves()), MovesDone: MovesDone(op), MovedRecords: op.GetMovedRecords(), MovedBytes: op.GetMovedBytes(),
-		StartedAt: terminal.TimeDoc(op.GetStartedMs()), EndedAt: terminal.OptionalTime(op.GetEndedMs()), Moving: []progressDoc{},
+		StartedAt: display.TimeDoc(op.GetStartedMs()), EndedAt: display.OptionalTime(op.GetEndedMs()), Moving: []progressDoc{},
 		TotalBytes: o.GetTotalBytes(), SentBytes: o.GetSentBytes(),
 	}
 	end := cmp.Or(int64(op.GetEndedMs()), time.Now().UnixMilli())
 	d.TookMs = max(0, end-int64(op.GetStartedMs()))
 	if clusterstate.OperationState(op.GetState()) == clusterstate.Running {
-		d.LeftMs = terminal.TimeLeft(d.MovedBytes, d.TotalBytes, terminal.Millis(d.TookMs)).Milliseconds()
+		d.LeftMs = display.TimeLeft(d.MovedBytes, d.TotalBytes, display.Millis(d.TookMs)).Milliseconds()
 	}
 	switch op.GetKind() {
 	case clusterstate.KindReplicas:
@@ -146,12 +146,12 @@ func MovesDone(op *topologyv1.Operation) (n int) {
 
 // Share says how much of a backup or restore is done.
 func (d *OperationDoc) Share() string {
-	text := terminal.SizeText(d.MovedBytes)
+	text := display.SizeText(d.MovedBytes)
 	if d.TotalBytes > 0 {
-		text += " of about " + terminal.SizeText(d.TotalBytes)
+		text += " of about " + display.SizeText(d.TotalBytes)
 	}
 	if d.LeftMs > 0 {
-		text += fmt.Sprintf(", %s left", terminal.MillisText(d.LeftMs))
+		text += fmt.Sprintf(", %s left", display.MillisText(d.LeftMs))
 	}
 	return text
 }
@@ -187,16 +187,16 @@ func (d *OperationDoc) Write(w io.Writer) {
 		pairs = append(pairs, d.Steps(), fmt.Sprintf("%d of %d done", d.MovesDone, d.Moves))
 	}
 	if !ChangesNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
-		pairs = append(pairs, "copied", fmt.Sprintf("%s, %s", terminal.SizeText(d.MovedBytes), terminal.Plural(d.MovedRecords, "record")))
+		pairs = append(pairs, "copied", fmt.Sprintf("%s, %s", display.SizeText(d.MovedBytes), display.Plural(d.MovedRecords, "record")))
 	}
-	pairs = append(pairs, "took", terminal.MillisText(d.TookMs))
+	pairs = append(pairs, "took", display.MillisText(d.TookMs))
 	if d.WaitsFor != "" {
 		pairs = append(pairs, "waits for", d.WaitsFor)
 	}
-	terminal.Fields(w, pairs...)
-	tab := terminal.NewTable(">VNODE", ">SLOT", "FROM", "TO", "PHASE", ">COPIED", "WAITS FOR")
+	display.Fields(w, pairs...)
+	tab := display.NewTable(">VNODE", ">SLOT", "FROM", "TO", "PHASE", ">COPIED", "WAITS FOR")
 	for _, p := range d.Moving {
-		tab.Add(p.Vnode, p.Slot, p.From, p.To, p.Phase, terminal.SizeText(p.Bytes), p.WaitsFor)
+		tab.Add(p.Vnode, p.Slot, p.From, p.To, p.Phase, display.SizeText(p.Bytes), p.WaitsFor)
 	}
 	tab.WriteBelow(w)
 }
@@ -206,9 +206,9 @@ func WriteOperations(w io.Writer, docs []*OperationDoc) {
 		fmt.Fprintln(w, "no operation has changed the ring yet")
 		return
 	}
-	tab := terminal.NewTable(">ID", "KIND", "STATE", ">MOVES", ">COPIED", ">TOOK", "WHAT")
+	tab := display.NewTable(">ID", "KIND", "STATE", ">MOVES", ">COPIED", ">TOOK", "WHAT")
 	for _, d := range docs {
-		moves, copied, what := fmt.Sprintf("%d/%d", d.MovesDone, d.Moves), terminal.SizeText(d.MovedBytes), d.Title
+		moves, copied, what := fmt.Sprintf("%d/%d", d.MovesDone, d.Moves), display.SizeText(d.MovedBytes), d.Title
 		switch {
 		case clusterstate.IsBackup(d.Kind):
 			moves = "-"
@@ -218,7 +218,7 @@ func WriteOperations(w io.Writer, docs []*OperationDoc) {
 		case ChangesNamespace(d.Kind):
 			copied = "-"
 		}
-		tab.Add(d.ID, d.Kind, d.State, moves, copied, terminal.MillisText(d.TookMs), what)
+		tab.Add(d.ID, d.Kind, d.State, moves, copied, display.MillisText(d.TookMs), what)
 	}
 	tab.Write(w)
 }

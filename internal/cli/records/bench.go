@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -159,7 +160,7 @@ func runBench(ctx context.Context, term *terminal.Terminal, cluster *connect.Con
 	defer term.ShowProgress("")
 	f.Stores, f.Timeout = []ycsb.Store{ycsb.Kvasir(c, f.Options()...)}, cluster.Timeout
 	if f.fill {
-		term.ShowProgress(fmt.Sprintf("storing %s records first", terminal.CountText(f.Records)))
+		term.ShowProgress(fmt.Sprintf("storing %s records first", display.CountText(f.Records)))
 		err := ycsb.Fill(ctx, f.Config)
 		if ctx.Err() != nil {
 			return terminal.InterruptedError{Text: "interrupted before all records were stored, so nothing was measured"}
@@ -170,9 +171,9 @@ func runBench(ctx context.Context, term *terminal.Terminal, cluster *connect.Con
 	}
 	last := ycsb.Progress{}
 	res, err := ycsb.Run(ctx, f.Config, func(p ycsb.Progress) {
-		text := fmt.Sprintf("%s  %s operations/s", terminal.DurationText(p.Elapsed.Round(time.Second)), terminal.CountText(p.Done-last.Done))
+		text := fmt.Sprintf("%s  %s operations/s", display.DurationText(p.Elapsed.Round(time.Second)), display.CountText(p.Done-last.Done))
 		if p.Failed > 0 {
-			text += fmt.Sprintf(", %s failed so far", terminal.CountText(p.Failed))
+			text += fmt.Sprintf(", %s failed so far", display.CountText(p.Failed))
 		}
 		term.ShowProgress(text)
 		last = p
@@ -185,23 +186,23 @@ func runBench(ctx context.Context, term *terminal.Terminal, cluster *connect.Con
 		return err
 	}
 	if res.Errors > 0 {
-		return fmt.Errorf("%s operations failed; the first error: %s", terminal.CountText(res.Errors), res.FirstError)
+		return fmt.Errorf("%s operations failed; the first error: %s", display.CountText(res.Errors), res.FirstError)
 	}
 	return nil
 }
 
-func (f *benchFlags) document(res ycsb.Result) terminal.Object {
-	latencies := map[string]terminal.Object{} // of the kinds of operations that were sent
+func (f *benchFlags) document(res ycsb.Result) display.Object {
+	latencies := map[string]display.Object{} // of the kinds of operations that were sent
 	ms := func(us int64) float64 { return float64(us) / 1000 }
 	for k, l := range res.Kinds {
 		if l.Count > 0 {
-			latencies[ycsb.Kind(k).String()] = terminal.Object{
+			latencies[ycsb.Kind(k).String()] = display.Object{
 				"count", l.Count, "mean_ms", math.Round(l.Mean) / 1000, "p50_ms", ms(l.P50), "p90_ms", ms(l.P90),
 				"p99_ms", ms(l.P99), "p999_ms", ms(l.P999), "max_ms", ms(l.Max),
 			}
 		}
 	}
-	return terminal.Object{
+	return display.Object{
 		"namespace", f.Namespace, "workload,omitempty", f.workload, "distribution", f.Workload.Distribution, "threads", f.Threads,
 		"target_per_second,omitempty", f.Target, "value_bytes", f.ValueBytes, "records", f.Records,
 		"elapsed_ms", math.Round(res.Elapsed.Seconds() * 1000), "operations", res.Operations, "per_second", math.Round(res.PerSecond),
@@ -213,25 +214,25 @@ func (f *benchFlags) write(w io.Writer, res ycsb.Result) {
 	if f.workload != "" {
 		fmt.Fprintf(w, "workload %s: ", f.workload)
 	}
-	fmt.Fprintf(w, "%s operations/s over %s", terminal.CountText(int64(res.PerSecond)), terminal.DurationText(res.Elapsed))
+	fmt.Fprintf(w, "%s operations/s over %s", display.CountText(int64(res.PerSecond)), display.DurationText(res.Elapsed))
 	if f.Target > 0 {
-		fmt.Fprintf(w, ", target %s", terminal.CountText(int64(f.Target)))
+		fmt.Fprintf(w, ", target %s", display.CountText(int64(f.Target)))
 	}
 	fmt.Fprintf(w, "; %d threads, %s records, %s, values of %s\n\n",
-		f.Threads, terminal.CountText(f.Records), f.Workload.Distribution, terminal.SizeText(f.ValueBytes))
-	t := terminal.NewTable("", ">COUNT", ">MEAN", ">P50", ">P90", ">P99", ">P99.9", ">MAX")
+		f.Threads, display.CountText(f.Records), f.Workload.Distribution, display.SizeText(f.ValueBytes))
+	t := display.NewTable("", ">COUNT", ">MEAN", ">P50", ">P90", ">P99", ">P99.9", ">MAX")
 	for k, l := range res.Kinds {
 		if l.Count == 0 {
 			continue
 		}
-		us := func(n int64) string { return terminal.DurationText(time.Duration(n) * time.Microsecond) }
-		t.Add(ycsb.Kind(k).String(), terminal.CountText(l.Count), us(int64(l.Mean)), us(l.P50), us(l.P90), us(l.P99), us(l.P999), us(l.Max))
+		us := func(n int64) string { return display.DurationText(time.Duration(n) * time.Microsecond) }
+		t.Add(ycsb.Kind(k).String(), display.CountText(l.Count), us(int64(l.Mean)), us(l.P50), us(l.P90), us(l.P99), us(l.P999), us(l.Max))
 	}
 	t.Write(w)
 	if res.Overdue > 0 {
-		fmt.Fprintf(w, "\n%s operations were due and never started: the cluster does not reach the target\n", terminal.CountText(res.Overdue))
+		fmt.Fprintf(w, "\n%s operations were due and never started: the cluster does not reach the target\n", display.CountText(res.Overdue))
 	}
 	if res.NotFound > 0 {
-		fmt.Fprintf(w, "\n%s reads found nothing: --fill stores every record first\n", terminal.CountText(res.NotFound))
+		fmt.Fprintf(w, "\n%s reads found nothing: --fill stores every record first\n", display.CountText(res.NotFound))
 	}
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -220,7 +221,7 @@ func TestImportOrder(t *testing.T) {
 		want[key] = fmt.Sprint(i)
 		fmt.Fprintf(&in, "%s\t%d\n", key, i)
 	}
-	f.Run("import", clitest.File(t, in.String()), "--format", "tsv").Want(t, 0, fmt.Sprintf("%s stored, %s", terminal.Plural(len(want), "key"), terminal.Plural(n-len(want), "duplicate")))
+	f.Run("import", clitest.File(t, in.String()), "--format", "tsv").Want(t, 0, fmt.Sprintf("%s stored, %s", display.Plural(len(want), "key"), display.Plural(n-len(want), "duplicate")))
 	if got := f.Values("default"); !maps.Equal(got, want) {
 		t.Errorf("seed %d: some key has not its last row", seed)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
@@ -109,7 +110,7 @@ func deleteKeys(ctx context.Context, term *terminal.Terminal, cluster *connect.C
 		})
 	}
 	_ = requests.Wait() // the errors are in failed
-	deleted, failures, code := 0, []terminal.Object{}, terminal.ExitOK
+	deleted, failures, code := 0, []display.Object{}, terminal.ExitOK
 	for i, err := range failed {
 		if err == nil {
 			deleted++
@@ -120,11 +121,11 @@ func deleteKeys(ctx context.Context, term *terminal.Terminal, cluster *connect.C
 		}
 		failures = append(failures, append(jsondoc.Bytes("key", []byte(keys[i])), "error", terminal.Describe(err)))
 		if term.Format == terminal.OutputTable {
-			term.Warn("key %s was not deleted: %s", terminal.Shortened([]byte(keys[i]), ShownValueBytes), err)
+			term.Warn("key %s was not deleted: %s", display.Shortened([]byte(keys[i]), terminal.ShownValueBytes), err)
 		}
 	}
-	doc := terminal.Object{"deleted", deleted, "failed", failures} // or may have been deleted
-	if err := term.PrintLine(doc, "%d of %s now have no value", deleted, terminal.Plural(len(keys), "key")); err != nil {
+	doc := display.Object{"deleted", deleted, "failed", failures} // or may have been deleted
+	if err := term.PrintLine(doc, "%d of %s now have no value", deleted, display.Plural(len(keys), "key")); err != nil {
 		return err
 	}
 	if code != terminal.ExitOK {
@@ -150,10 +151,10 @@ func deleteRange(ctx context.Context, term *terminal.Terminal, cluster *connect.
 		}
 		if total > 0 {
 			question := fmt.Sprintf("Do you want to delete everything in namespace %s, %s? This cannot be undone.",
-				f.Namespace, terminal.Plural(total, "record"))
+				f.Namespace, display.Plural(total, "record"))
 			if !f.all {
 				question = fmt.Sprintf("Do you want to delete the %s whose keys begin with %s from namespace %s? This cannot be undone.",
-					terminal.Plural(total, "record"), parse.Quote(f.prefix), f.Namespace)
+					display.Plural(total, "record"), parse.Quote(f.prefix), f.Namespace)
 			}
 			if err := term.Confirm(question); err != nil {
 				return err
@@ -172,7 +173,7 @@ func deleteRange(ctx context.Context, term *terminal.Terminal, cluster *connect.
 	if err != nil {
 		return err
 	}
-	return term.PrintLine(terminal.Object{"deleted", deleted}, "deleted %s", terminal.Plural(deleted, "record"))
+	return term.PrintLine(display.Object{"deleted", deleted}, "deleted %s", display.Plural(deleted, "record"))
 }
 
 // countRange counts the records that deleteRange would delete.

@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 // exportFlags are the flags of an export.
@@ -230,7 +231,7 @@ func (r *rowsFile) add(rec client.Record) (err error) {
 func (r *rowsFile) remark() string {
 	var remarks []string
 	if r.expiring > 0 {
-		remarks = append(remarks, terminal.Plural(r.expiring, "record")+" will expire, but the file does not say when: "+
+		remarks = append(remarks, display.Plural(r.expiring, "record")+" will expire, but the file does not say when: "+
 			"use --format csv --expires, jsonl or parquet to keep that")
 	}
 	objects := r.flags.columns && len(r.table.Names) > 0
@@ -251,7 +252,7 @@ func (r *rowsFile) remark() string {
 			"let the name of the file end with .tsv")
 	}
 	if r.notText > 0 {
-		remarks = append(remarks, terminal.Plural(r.notText, "record")+" not UTF-8: "+
+		remarks = append(remarks, display.Plural(r.notText, "record")+" not UTF-8: "+
 			"import this file with --encoding bytes, or export as jsonl or parquet")
 	}
 	return strings.Join(remarks, "; ")
@@ -320,7 +321,7 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 		}
 		var no refusal
 		if err = out.add(rec); errors.As(err, &no) {
-			p.Say(fmt.Sprintf("key %s: %s", terminal.Quoted(rec.Key), no.error))
+			p.Say(fmt.Sprintf("key %s: %s", display.Quoted(rec.Key), no.error))
 			refused++
 			err = nil
 			continue
@@ -337,7 +338,7 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 	p.End()
 	elapsed, n := time.Since(p.Start), p.Rows.Load()
 	term.Sayf("exported %s in %s (%s rows/s): %s refused",
-		terminal.Plural(n, "row"), terminal.DurationText(elapsed), terminal.RateText(terminal.PerSecond(n, elapsed)), terminal.CountText(refused))
+		display.Plural(n, "row"), display.DurationText(elapsed), display.RateText(terminal.PerSecond(n, elapsed)), display.CountText(refused))
 	if remark := out.remark(); remark != "" {
 		term.Warn("%s", remark)
 	}

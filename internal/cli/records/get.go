@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
@@ -85,7 +86,7 @@ func printValue(ctx context.Context, term *terminal.Terminal, c *client.Client, 
 		if f.Replica != "" {
 			what = "record on node " + f.Replica + " of key"
 		}
-		err := terminal.MissingError{What: what, Name: string(key), Details: map[string]string{"namespace": f.Namespace}}
+		err := display.MissingError{What: what, Name: string(key), Details: map[string]string{"namespace": f.Namespace}}
 		if h := habits.Known[string(key)]; strings.HasSuffix(h.Instead, " ls") { // kubectl get nodes
 			return fmt.Errorf("%w: %s, type `%s`", err, h.Purpose, h.Command(nil))
 		}

@@ -11,20 +11,21 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 // printValues writes the records of several keys, as kvctl scan does. The error names the keys that have no value.
 func printValues(cmd *cobra.Command, term *terminal.Terminal, c *client.Client, f *terminal.RecordFlags, keys []string) error {
 	var missing []string
-	n, err := PrintRecords(term, valuesOf(cmd.Context(), c, f, keys, &missing), false)
+	n, err := terminal.PrintRecords(term, valuesOf(cmd.Context(), c, f, keys, &missing), false)
 	if err != nil || len(missing) == 0 {
 		return err
 	}
 	last := len(missing) - 1
 	for _, key := range missing[:last] {
-		term.Warn("there is no key %s", terminal.Quoted([]byte(key)))
+		term.Warn("there is no key %s", display.Quoted([]byte(key)))
 	}
-	none := terminal.MissingError{What: "key", Name: missing[last], Details: map[string]string{"namespace": f.Namespace}}
+	none := display.MissingError{What: "key", Name: missing[last], Details: map[string]string{"namespace": f.Namespace}}
 	if kind, command := habits.VerbFirst(cmd.Root(), "get", keys[0], keys[1:]); kind != "" && n == 0 { // kubectl get node node1
 		return fmt.Errorf("%w: to see the %s, type `%s`", none, kind, command)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -108,18 +109,18 @@ func importFile(
 	im.progress.End()
 	elapsed, n, refused := time.Since(im.progress.Start), im.progress.Rows.Load(), im.refusals.count()
 	if term.Format != terminal.OutputTable {
-		doc := terminal.Object{
+		doc := display.Object{
 			"rows", n, "stored", im.stored.Load(), "duplicates", im.duplicates.Load(), "refused", refused, "expired", im.expired.Load(),
-			"elapsed_ms", terminal.MillisDoc(elapsed), "rows_per_second", terminal.PerSecond(n, elapsed),
+			"elapsed_ms", display.MillisDoc(elapsed), "rows_per_second", terminal.PerSecond(n, elapsed),
 		}
 		if perr := term.Print(doc, nil); perr != nil {
 			return errors.Join(err, perr)
 		}
 	}
-	term.Sayf("imported %s in %s (%s rows/s): %s stored, %s, %s refused", terminal.Plural(n, "row"), terminal.DurationText(elapsed),
-		terminal.RateText(terminal.PerSecond(n, elapsed)), terminal.Plural(im.stored.Load(), "key"), terminal.Plural(im.duplicates.Load(), "duplicate"), terminal.CountText(refused))
+	term.Sayf("imported %s in %s (%s rows/s): %s stored, %s, %s refused", display.Plural(n, "row"), display.DurationText(elapsed),
+		display.RateText(terminal.PerSecond(n, elapsed)), display.Plural(im.stored.Load(), "key"), display.Plural(im.duplicates.Load(), "duplicate"), display.CountText(refused))
 	if expired := im.expired.Load(); expired > 0 {
-		term.Sayf("not stored: %s that had already expired", terminal.Plural(expired, "row"))
+		term.Sayf("not stored: %s that had already expired", display.Plural(expired, "row"))
 	}
 	if err != nil { // the input may still be read, so im.last must not be used
 		return fmt.Errorf("the import ended early; run it again: %w", err)

@@ -9,6 +9,7 @@ import (
 	"unicode"
 
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 // refusals reports refused rows. For people, it summarizes rows with the same cause after the first few; programs
@@ -77,7 +78,7 @@ func (r *refusals) end(p *terminal.Progress) {
 	}
 	for _, c := range slices.SortedFunc(maps.Values(r.mu.causes), func(a, b *refusalCause) int { return a.seq - b.seq }) {
 		if more := c.rows - shownRefusals; more > 0 {
-			p.Say(fmt.Sprintf("%s up to line %d were refused for the same reason: %s", terminal.Plural(more, "more row"), c.last, c.first))
+			p.Say(fmt.Sprintf("%s up to line %d were refused for the same reason: %s", display.Plural(more, "more row"), c.last, c.first))
 		}
 	}
 }

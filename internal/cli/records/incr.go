@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
@@ -56,7 +57,7 @@ func printNumber(
 		explainFailure(ctx, term, c, err)
 		return err
 	}
-	doc := terminal.Object{"value", n.Value, "receipt", jsondoc.Receipt(n.Receipt)}
+	doc := display.Object{"value", n.Value, "receipt", jsondoc.Receipt(n.Receipt)}
 	if f.Trace {
 		doc = append(doc, showTrace(ctx, term, c, n.Receipt, view.OfWrite)...)
 	}

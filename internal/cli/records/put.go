@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
@@ -95,7 +96,7 @@ func printWrite(
 	if !f.Trace || term.Format == terminal.OutputTable {
 		// With --trace people see the receipt before slow replicas are waited for.
 		err := term.PrintLine(jsondoc.Receipt(receipt), "version %s  %d of %s acknowledged, %d needed  coordinator %s",
-			receipt.Version, receipt.Acknowledged, terminal.Plural(receipt.N, "replica"), receipt.Needed, receipt.Coordinator)
+			receipt.Version, receipt.Acknowledged, display.Plural(receipt.N, "replica"), receipt.Needed, receipt.Coordinator)
 		if err != nil || !f.Trace {
 			return err
 		}

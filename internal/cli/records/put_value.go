@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
@@ -144,7 +145,7 @@ func readLimited(in io.Reader, name string) ([]byte, error) {
 		return nil, terminal.Usagef("%s: %w", name, err)
 	}
 	if len(value) > topology.HardMaxValue {
-		return nil, terminal.Usagef("%s: the value is larger than %s, the highest limit that a cluster can have", name, terminal.SizeText(topology.HardMaxValue))
+		return nil, terminal.Usagef("%s: the value is larger than %s, the highest limit that a cluster can have", name, display.SizeText(topology.HardMaxValue))
 	}
 	return value, nil
 }

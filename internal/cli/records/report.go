@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 const ReportHelp = `Reports read the records of a namespace on the reporting nodes, so they do not slow down reads and
@@ -35,7 +36,7 @@ progress, and how long a node may send nothing. It does not bound the whole repo
 // ReportFlags are the flags of all reports.
 type ReportFlags struct {
 	terminal.RecordFlags
-	ListFlags
+	terminal.ListFlags
 	where     []string
 	staleness time.Duration
 }
@@ -83,7 +84,7 @@ func runReport(
 // WarnStale warns if an answer is not exact.
 func WarnStale(term *terminal.Terminal, s client.ReportStats) {
 	if !s.InSync {
-		term.Warn("the answer is not exact: it may miss writes of the last %s", terminal.DurationText(s.Staleness))
+		term.Warn("the answer is not exact: it may miss writes of the last %s", display.DurationText(s.Staleness))
 	}
 }
 
@@ -100,7 +101,7 @@ func ReportCount(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 				return err
 			}
 			count := groups[0].Measures[0].Count
-			return term.PrintLine(terminal.Object{
+			return term.PrintLine(display.Object{
 				"count", count, "in_sync", s.InSync, "staleness_ms", s.Staleness.Milliseconds(),
 				"records_scanned", s.Records, "bytes_scanned", s.Bytes, "reporting_nodes", s.Nodes,
 			}, "%d", count)
@@ -129,7 +130,7 @@ export --from reporting.`,
 			r, stats := f.Report(), client.ReportStats{InSync: true}
 			r.Progress = func(s client.ReportStats) { stats = s }
 			rows := c.ReportRows(cmd.Context(), r, client.RowOptions{KeysOnly: f.KeysOnly, Limit: f.Limit}, f.Options()...)
-			_, err = PrintRecords(term, rows, f.KeysOnly)
+			_, err = terminal.PrintRecords(term, rows, f.KeysOnly)
 			WarnStale(term, stats)
 			return err
 		},
@@ -162,10 +163,10 @@ conditions see kvctl report --help.`,
 				return err
 			}
 			if stats.Skipped > 0 {
-				term.Warn("%s of the wrong type left out of the measures", terminal.Plural(stats.Skipped, "value"))
+				term.Warn("%s of the wrong type left out of the measures", display.Plural(stats.Skipped, "value"))
 			}
 			// The values are texts and numbers as they were written. A missing value is null, and so is a measure of no values.
-			docs := terminal.Convert(groups, func(g client.Group) terminal.Object {
+			docs := display.Convert(groups, func(g client.Group) display.Object {
 				group, measured := map[string]any{}, map[string]any{}
 				for i, field := range by {
 					group[field] = fieldDoc(g.Keys[i])
@@ -173,7 +174,7 @@ conditions see kvctl report --help.`,
 				for i, m := range measures {
 					measured[m] = fieldDoc(g.Measures[i].Value)
 				}
-				return terminal.Object{"group", group, "measures", measured}
+				return display.Object{"group", group, "measures", measured}
 			})
 			return term.Print(docs, func(w io.Writer) { writeGroups(w, groups, by, measures) })
 		},
@@ -190,7 +191,7 @@ func writeGroups(w io.Writer, groups []client.Group, by, measures []string) {
 	for _, m := range measures {
 		titles = append(titles, ">"+m)
 	}
-	t := terminal.NewTable(titles...)
+	t := display.NewTable(titles...)
 	for _, g := range groups {
 		var cells []any
 		for _, k := range g.Keys {
@@ -215,7 +216,7 @@ func valueText(v client.FieldValue) string {
 	case client.NullValue:
 		return "null"
 	case client.TextValue:
-		return terminal.Quoted([]byte(v.Text))
+		return display.Quoted([]byte(v.Text))
 	}
 	return v.Text
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/report"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -55,7 +56,7 @@ func warnMissing(ctx context.Context, term *terminal.Terminal, c *client.Client,
 	}
 	for i, field := range suspects {
 		if found[0].Measures[i+1].Count == 0 {
-			term.Warn("no record has a field %s", terminal.Quoted([]byte(field)))
+			term.Warn("no record has a field %s", display.Quoted([]byte(field)))
 		}
 	}
 }

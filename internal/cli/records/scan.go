@@ -1,12 +1,6 @@
 package records
 
 import (
-	"bufio"
-	"bytes"
-	"encoding/json"
-	"errors"
-	"iter"
-	"math"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -15,33 +9,11 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
-	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
-
-// ShownValueBytes is how many bytes of a value are shown on a terminal.
-const ShownValueBytes = 200
-
-// ListFlags are the flags of commands that list records.
-type ListFlags struct {
-	Prefix, Start, End string
-	Limit              int
-	KeysOnly           bool
-}
-
-func (f *ListFlags) AddBounds(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.Prefix, "prefix", "", "only keys that begin with this")
-	cmd.Flags().StringVar(&f.Start, "start", "", "only keys from this one on")
-	cmd.Flags().StringVar(&f.End, "end", "", "only keys before this one")
-}
-
-func (f *ListFlags) AddLimit(cmd *cobra.Command) {
-	cmd.Flags().Var(terminal.CountFlag(&f.Limit, 0, math.MaxInt), "limit", "number of records to list at most, 0 for all (default 0)")
-	cmd.Flags().BoolVar(&f.KeysOnly, "keys-only", false, "do not show the values")
-}
 
 func Scan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &terminal.RecordFlags{}
-	var l ListFlags
+	var l terminal.ListFlags
 	cmd := &cobra.Command{
 		Use:   "scan [PREFIX]",
 		Short: "List records in key order",
@@ -74,7 +46,7 @@ Each key is read with a quorum at some time during the scan; there is no snapsho
 			r := client.Range{
 				Prefix: []byte(l.Prefix), Start: []byte(l.Start), End: []byte(l.End), Limit: l.Limit, KeysOnly: l.KeysOnly,
 			}
-			n, err := PrintRecords(term, c.Scan(cmd.Context(), r, f.Options()...), l.KeysOnly)
+			n, err := terminal.PrintRecords(term, c.Scan(cmd.Context(), r, f.Options()...), l.KeysOnly)
 			if n == 0 && err == nil && strings.HasSuffix(l.Prefix, "*") {
 				term.Warn("no key begins with %s; a * has no special meaning, so leave it out to list all keys with the prefix",
 					parse.Quote(l.Prefix))
@@ -87,59 +59,4 @@ Each key is read with a quorum at some time during the scan; there is no snapsho
 	l.AddBounds(cmd)
 	l.AddLimit(cmd)
 	return cmd
-}
-
-// PrintRecords prints records as they arrive, and returns how many. It keeps no more than a page in memory.
-func PrintRecords(term *terminal.Terminal, records iter.Seq2[client.Record, error], keysOnly bool) (n int, err error) {
-	w := bufio.NewWriterSize(term.Stdout, 64<<10)
-	for rec, rerr := range records {
-		if err = rerr; err != nil {
-			break
-		}
-		if term.Format == terminal.OutputTable {
-			writeRecordLine(w, rec, keysOnly, term.StdoutIsTerminal)
-		} else if err = writeRecordDoc(w, rec, keysOnly, n == 0, term.Format); err != nil {
-			break
-		}
-		n++
-	}
-	switch {
-	case term.Format == terminal.OutputTable || err != nil:
-	case n == 0:
-		w.WriteString("[]\n")
-	case term.Format == terminal.OutputJSON:
-		w.WriteString("\n]\n")
-	}
-	return n, errors.Join(err, terminal.WriteError(w.Flush()))
-}
-
-func writeRecordLine(w *bufio.Writer, rec client.Record, keysOnly, short bool) {
-	w.WriteString(terminal.Quoted(rec.Key))
-	switch {
-	case keysOnly:
-	case short:
-		w.WriteString("\t" + terminal.Shortened(rec.Value, ShownValueBytes))
-	default:
-		w.WriteString("\t" + terminal.Quoted(rec.Value))
-	}
-	w.WriteByte('\n') // Flush returns the first error
-}
-
-// writeRecordDoc writes a record as an element of one array.
-func writeRecordDoc(w *bufio.Writer, rec client.Record, keysOnly, first bool, format string) error {
-	d := jsondoc.Record(rec, keysOnly)
-	if format == terminal.OutputYAML {
-		return terminal.WriteYAML(w, []terminal.Object{d})
-	}
-	before := ",\n  "
-	if first {
-		before = "[\n  "
-	}
-	var b bytes.Buffer
-	enc := json.NewEncoder(&b)
-	enc.SetEscapeHTML(false)
-	err := enc.Encode(d)
-	w.WriteString(before)
-	w.Write(bytes.TrimSuffix(b.Bytes(), []byte("\n")))
-	return err
 }

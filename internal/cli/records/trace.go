@@ -8,6 +8,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 // fetchTimeline fetches the timeline of a request. If that fails it only warns, because the request itself succeeded.
@@ -32,7 +33,7 @@ func explainFailure(ctx context.Context, term *terminal.Terminal, c *client.Clie
 }
 
 // showTrace fetches the timeline of a request whose answer goes to stdout. People see it on stderr.
-func showTrace(ctx context.Context, term *terminal.Terminal, c *client.Client, r client.Receipt, kind view.TracedKind) terminal.Object {
+func showTrace(ctx context.Context, term *terminal.Terminal, c *client.Client, r client.Receipt, kind view.TracedKind) display.Object {
 	t := fetchTimeline(ctx, term, c, r, kind)
 	if term.Format == terminal.OutputTable {
 		t.Write(term.Stderr)

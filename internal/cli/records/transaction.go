@@ -20,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
@@ -58,7 +59,7 @@ except that a check may precede a write.`,
 				return err
 			}
 			defer c.Close()
-			ops := terminal.Convert(lines, func(l operationLine) client.Operation { return l.Operation })
+			ops := display.Convert(lines, func(l operationLine) client.Operation { return l.Operation })
 			done, err := c.Commit(ctx, ops, f.Options()...)
 			if e, ok := errors.AsType[*client.Error](err); ok && e.Key != nil {
 				i, _ := strconv.Atoi(e.Details["operation"]) // it is a number if there is a key
@@ -100,7 +101,7 @@ func describeResults(lines []operationLine, done client.Committed) string {
 		case l.Increment, l.Append:
 			result = strconv.FormatInt(done.Numbers[i], 10)
 		}
-		fmt.Fprintf(&text, "%s %s: %s\n", l.verb, terminal.Shortened(l.Key, ShownValueBytes), result)
+		fmt.Fprintf(&text, "%s %s: %s\n", l.verb, display.Shortened(l.Key, terminal.ShownValueBytes), result)
 	}
 	return text.String()
 }
@@ -186,7 +187,7 @@ func parseOperation(line []byte) (l operationLine, _ error) {
 	l.verb = cmp.Or(map[string]string{"del": "delete"}[words[0]], words[0])
 	usage, known := operationUsage[l.verb]
 	if !known {
-		return l, fmt.Errorf("unknown operation %s: want put, delete, incr, append or check", terminal.Shortened([]byte(words[0]), ShownValueBytes))
+		return l, fmt.Errorf("unknown operation %s: want put, delete, incr, append or check", display.Shortened([]byte(words[0]), terminal.ShownValueBytes))
 	}
 	var f terminal.RecordFlags
 	args, err := f.ParseLine(words[1:], l.verb != "delete" && l.verb != "check")

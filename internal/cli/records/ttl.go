@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
@@ -34,7 +35,7 @@ TTL it was put with. The exit code is 3 if the key has no value.`,
 				}
 				return printTTL(cmd.Context(), term, cluster, f, args[0])
 			}
-			ttl, err := terminal.ParseTTL(args[1])
+			ttl, err := display.ParseTTL(args[1])
 			if err != nil {
 				return terminal.Usagef("TTL %q: %w", args[1], err)
 			}
@@ -66,7 +67,7 @@ func printTTL(ctx context.Context, term *terminal.Terminal, cluster *connect.Con
 	doc, text := jsondoc.Bytes("key", []byte(key)), "never"
 	if !v.ExpiresAt.IsZero() {
 		left := max(time.Millisecond, time.Until(v.ExpiresAt)) // by the cluster's clocks it has not expired yet
-		doc, text = append(doc, "ttl_ms", left.Milliseconds(), "expires_at", jsondoc.Expiry(v.ExpiresAt)), terminal.DurationText(left)
+		doc, text = append(doc, "ttl_ms", left.Milliseconds(), "expires_at", jsondoc.Expiry(v.ExpiresAt)), display.DurationText(left)
 	}
 	return term.PrintLine(append(doc, "version", v.Receipt.Version.String()), "%s", text)
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
@@ -21,7 +21,7 @@ func testTTL(t *testing.T, f *clitest.Cluster) {
 	}
 	f.Run("ttl", "k", "2h", "-w", "all").Want(t, 0, "3 of 3 replicas acknowledged")
 	left := strings.TrimSpace(f.Run("ttl", "k").Want(t, 0).Stdout)
-	if d, err := terminal.ParseTTL(left); err != nil || d < time.Hour || d > 2*time.Hour {
+	if d, err := display.ParseTTL(left); err != nil || d < time.Hour || d > 2*time.Hour {
 		t.Errorf("2h after a moment are %q, read as %s, %v", left, d, err)
 	}
 	doc := clitest.Decode(t, f.Run("ttl", "k", "-o", "json").Want(t, 0).Stdout)

@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
@@ -24,7 +25,7 @@ import (
 
 type watchFlags struct {
 	terminal.RecordFlags
-	ListFlags
+	terminal.ListFlags
 	from, until                 moment
 	share                       [2]int
 	save                        string
@@ -116,7 +117,7 @@ func (f *watchFlags) options() ([]client.CallOption, error) {
 	from, until := f.from.at(now), f.until.at(now)
 	switch {
 	case from.After(now):
-		return nil, terminal.Usagef("--from is in the future: %s", terminal.LocalTime(from.UnixMilli()))
+		return nil, terminal.Usagef("--from is in the future: %s", display.LocalTime(from.UnixMilli()))
 	case !until.IsZero() && until.Before(from):
 		return nil, terminal.Usagef("--until is before --from, so there is no change between them")
 	case !until.IsZero() && !until.After(now) && from.IsZero() && !f.from.start && f.save == "":
@@ -235,7 +236,7 @@ func parseMoment(s string, now time.Time) (moment, bool) {
 	if s == "now" {
 		return moment{relative: true}, true
 	}
-	if d, err := terminal.ParseDuration(strings.TrimLeft(s, "+-")); err == nil {
+	if d, err := display.ParseDuration(strings.TrimLeft(s, "+-")); err == nil {
 		if !strings.HasPrefix(s, "+") {
 			d = -d
 		}

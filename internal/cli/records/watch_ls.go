@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -36,8 +37,8 @@ that are not connected are not listed: the cluster keeps nothing about them.`,
 			if err != nil {
 				return err
 			}
-			table := terminal.NewTable("NODE", "CLIENT", "USER", "NAMESPACE", "KEYS", "MODE", ">OPEN FOR", ">CHANGES", ">BEHIND")
-			docs := []terminal.Object{}
+			table := display.NewTable("NODE", "CLIENT", "USER", "NAMESPACE", "KEYS", "MODE", ">OPEN FOR", ">CHANGES", ">BEHIND")
+			docs := []display.Object{}
 			stalls := map[string]string{} // all watches of a namespace have the same cause
 			for _, n := range nodes {
 				watches := n.Answer.GetWatches()
@@ -60,7 +61,7 @@ func watchedNamespace(w *kvv1.WatchStatus) string {
 }
 
 // describeWatch returns a watch as a document, and adds it to a table.
-func describeWatch(node string, w *kvv1.WatchStatus, table *terminal.Table) terminal.Object {
+func describeWatch(node string, w *kvv1.WatchStatus, table *display.Table) display.Object {
 	r, now := w.GetRequest(), time.Now().UnixMilli()
 	age := func(ms uint64) int64 { return max(0, now-int64(ms)) }
 	mode, behindText, behind := "as it happens", "-", (*int64)(nil)
@@ -72,16 +73,16 @@ func describeWatch(node string, w *kvv1.WatchStatus, table *terminal.Table) term
 	}
 	if w.GetWatermarkMs() > 0 {
 		behind = new(age(w.GetWatermarkMs()))
-		behindText = terminal.MillisText(*behind)
+		behindText = display.MillisText(*behind)
 	}
-	table.Add(node, w.GetAddress(), cmp.Or(terminal.Quoted([]byte(w.GetUser())), "-"), watchedNamespace(w), watchedKeys(r), mode,
-		terminal.MillisText(age(w.GetBeganMs())), terminal.CountText(w.GetChanges()), behindText)
+	table.Add(node, w.GetAddress(), cmp.Or(display.Quoted([]byte(w.GetUser())), "-"), watchedNamespace(w), watchedKeys(r), mode,
+		display.MillisText(age(w.GetBeganMs())), display.CountText(w.GetChanges()), behindText)
 	return slices.Concat(
-		terminal.Object{"node", node, "client", w.GetAddress(), "user", w.GetUser(), "namespace", watchedNamespace(w)},
+		display.Object{"node", node, "client", w.GetAddress(), "user", w.GetUser(), "namespace", watchedNamespace(w)},
 		jsondoc.Bytes("prefix", r.GetPrefix()), jsondoc.Bytes("start", r.GetStart()), jsondoc.Bytes("end", r.GetEnd()),
-		terminal.Object{
+		display.Object{
 			"share", r.GetShare(), "shares", r.GetShares(), "in_order", r.GetInOrder() || r.GetUntilMs() > 0, "listing", w.GetListing(),
-			"began_at", terminal.TimeDoc(w.GetBeganMs()), "changes", w.GetChanges(), "watermark_at", terminal.OptionalTime(w.GetWatermarkMs()),
+			"began_at", display.TimeDoc(w.GetBeganMs()), "changes", w.GetChanges(), "watermark_at", display.OptionalTime(w.GetWatermarkMs()),
 			"behind_ms", behind, "stalled", w.GetStalled(),
 		})
 }
@@ -91,7 +92,7 @@ func watchedKeys(r *kvv1.WatchRequest) string {
 	var parts []string
 	add := func(word string, key []byte) {
 		if len(key) > 0 {
-			parts = append(parts, word+" "+terminal.Shortened(key, 40))
+			parts = append(parts, word+" "+display.Shortened(key, 40))
 		}
 	}
 	add("prefix", r.GetPrefix())

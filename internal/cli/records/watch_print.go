@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
@@ -71,7 +72,7 @@ func (p *changePrinter) print(c client.Change) error {
 		enc.SetEscapeHTML(false)
 		err = enc.Encode(jsondoc.Change(c))
 	case terminal.OutputYAML:
-		err = terminal.WriteYAML(&line, []terminal.Object{jsondoc.Change(c)})
+		err = terminal.WriteYAML(&line, []display.Object{jsondoc.Change(c)})
 	default:
 		line.WriteString(p.text(c) + "\n")
 	}
@@ -107,13 +108,13 @@ func (p *changePrinter) text(c client.Change) string {
 	case client.Listing:
 		return "-- all present records follow"
 	case client.Listed:
-		return "-- the list is complete, with " + terminal.Plural(p.listed, "record") + "; other keys do not exist"
+		return "-- the list is complete, with " + display.Plural(p.listed, "record") + "; other keys do not exist"
 	case client.Watermark:
 		return "-- all changes up to " + changeTime(c.Time) + " have been shown"
 	case client.Deleted:
-		return changeTime(c.Time) + "  del  " + terminal.Quoted(c.Key)
+		return changeTime(c.Time) + "  del  " + display.Quoted(c.Key)
 	}
-	line := changeTime(c.Time) + "  put  " + terminal.Quoted(c.Key)
+	line := changeTime(c.Time) + "  put  " + display.Quoted(c.Key)
 	switch {
 	case p.keysOnly:
 	case c.WithoutValue:
@@ -121,9 +122,9 @@ func (p *changePrinter) text(c client.Change) string {
 	case len(c.Value) == 0:
 		line += `  ""`
 	case p.term.StdoutIsTerminal:
-		line += "  " + terminal.Shortened(c.Value, ShownValueBytes)
+		line += "  " + display.Shortened(c.Value, terminal.ShownValueBytes)
 	default:
-		line += "  " + terminal.Quoted(c.Value)
+		line += "  " + display.Quoted(c.Value)
 	}
 	if !c.ExpiresAt.IsZero() {
 		line += "  (expires " + changeTime(c.ExpiresAt) + ")"

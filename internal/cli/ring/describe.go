@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/ring"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -27,10 +28,10 @@ func Show(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			docs, tab := []terminal.Object{}, terminal.NewTable(">VNODE", "FIRST TOKEN", ">CHANGED", "SLOTS")
+			docs, tab := []display.Object{}, display.NewTable(">VNODE", "FIRST TOKEN", ">CHANGED", "SLOTS")
 			for v := range t.Vnodes {
 				first, _ := ring.Range(v, t.Vnodes)
-				slots := terminal.Convert(t.Ring[v].Slots, func(s topology.Slot) string { return slotText(t, s) })
+				slots := display.Convert(t.Ring[v].Slots, func(s topology.Slot) string { return slotText(t, s) })
 				docs = append(docs, vnodeDoc(t, v, quorum.MaxN))
 				tab.Add(v, tokenText(first), topology.EpochString(t.Ring[v].ChangedEpoch), strings.Join(slots, "  "))
 			}
@@ -50,12 +51,12 @@ func slotText(t *topology.Topology, s topology.Slot) string {
 }
 
 // vnodeDoc describes a vnode with the first n of its slots.
-func vnodeDoc(t *topology.Topology, vnode uint32, n int) terminal.Object {
+func vnodeDoc(t *topology.Topology, vnode uint32, n int) display.Object {
 	first, last := ring.Range(vnode, t.Vnodes)
 	slots := t.Ring[vnode].Slots
-	return terminal.Object{
+	return display.Object{
 		"vnode", vnode, "first_token", tokenText(first), "last_token", tokenText(last), "changed_epoch", t.Ring[vnode].ChangedEpoch,
-		"slots", terminal.Convert(slots[:min(n, len(slots))], func(s topology.Slot) terminal.Object {
+		"slots", display.Convert(slots[:min(n, len(slots))], func(s topology.Slot) display.Object {
 			zone, incoming := "", ""
 			if node := t.Node(s.Node); node != nil {
 				zone = node.Zone
@@ -63,7 +64,7 @@ func vnodeDoc(t *topology.Topology, vnode uint32, n int) terminal.Object {
 			if s.Incoming != 0 {
 				incoming = t.NodeName(s.Incoming)
 			}
-			return terminal.Object{
+			return display.Object{
 				"node", t.NodeName(s.Node), "incarnation", s.Node, "zone", zone, "phase", s.Phase.String(), "incoming,omitempty", incoming,
 			}
 		}),
@@ -103,13 +104,13 @@ func printPlace(term *terminal.Terminal, v *view.Cluster, ns *topology.Namespace
 	doc := append(jsondoc.Bytes("key", key), "namespace", ns.Name, "token", token)
 	return term.Print(append(doc, vnodeDoc(t, vnode, ns.N)...), func(w io.Writer) {
 		first, last := ring.Range(vnode, t.Vnodes)
-		terminal.Fields(w,
-			"key", fmt.Sprintf("%s in namespace %s", terminal.Quoted(key), ns.Name),
+		display.Fields(w,
+			"key", fmt.Sprintf("%s in namespace %s", display.Quoted(key), ns.Name),
 			"token", token,
 			"vnode", fmt.Sprintf("%d of %d: tokens %s to %s", vnode, t.Vnodes, tokenText(first), tokenText(last)),
-			"replicas", fmt.Sprintf("N=%d; W=%s must have a write, R=%s must answer a read", ns.N, terminal.QuorumText(ns.W, ns.N), terminal.QuorumText(ns.R, ns.N)),
+			"replicas", fmt.Sprintf("N=%d; W=%s must have a write, R=%s must answer a read", ns.N, display.QuorumText(ns.W, ns.N), display.QuorumText(ns.R, ns.N)),
 		)
-		tab := terminal.NewTable(">SLOT", "NODE", "ZONE", "ADDRESS", "HEALTH", "PHASE")
+		tab := display.NewTable(">SLOT", "NODE", "ZONE", "ADDRESS", "HEALTH", "PHASE")
 		add := func(slot string, incarnation uint64, phase string) {
 			for _, n := range v.Pick(func(n *view.Node) bool { return n.Incarnation == incarnation }) {
 				tab.Add(slot, n.Name, n.Zone, n.Address, n.HealthText(), phase)

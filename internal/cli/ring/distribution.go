@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
@@ -47,25 +48,25 @@ max/mean compares the fullest node to the mean of all nodes with slots: 1.00 is 
 
 // describeDistribution returns how slots, and the data in them, are distributed over the data nodes, for programs and for
 // people. Spares, which have no slots, do not count for the mean.
-func describeDistribution(t *topology.Topology, uses ringUse) (doc terminal.Object, write func(io.Writer)) {
+func describeDistribution(t *topology.Topology, uses ringUse) (doc display.Object, write func(io.Writer)) {
 	counts, sum, most := t.SlotCounts(quorum.MaxN), 0, 0
 	for _, n := range counts {
 		sum, most = sum+n, max(most, n)
 	}
 	nodes := slices.DeleteFunc(slices.Clone(t.Nodes), func(n topology.Node) bool { return n.Role != topology.Data })
 	slices.SortStableFunc(nodes, func(a, b topology.Node) int {
-		return cmp.Or(terminal.CompareNames(a.Zone, b.Zone), terminal.CompareNames(a.Name, b.Name))
+		return cmp.Or(display.CompareNames(a.Zone, b.Zone), display.CompareNames(a.Name, b.Name))
 	})
-	tab := terminal.NewTable("NODE", "ZONE", ">SLOTS", ">SHARE", ">RECORDS", ">DATA", ">OPS/S", "")
+	tab := display.NewTable("NODE", "ZONE", ">SLOTS", ">SHARE", ">RECORDS", ">DATA", ">OPS/S", "")
 	var ofSlots, ofRecords, ofBytes, ofOperations []float64 // of the nodes with slots
-	docs := terminal.Convert(nodes, func(n topology.Node) terminal.Object {
+	docs := display.Convert(nodes, func(n topology.Node) display.Object {
 		slots, bar := counts[n.Incarnation], "spare"
 		share := float64(slots) / float64(sum)
 		if slots > 0 {
 			bar = strings.Repeat("█", int(float64(slots)/float64(most)*terminal.BarWidth+0.5))
 			ofSlots = append(ofSlots, float64(slots))
 		}
-		doc := terminal.Object{"node", n.Name, "incarnation", n.Incarnation, "zone", n.Zone, "slots", slots, "share", share}
+		doc := display.Object{"node", n.Name, "incarnation", n.Incarnation, "zone", n.Zone, "slots", slots, "share", share}
 		u := uses[n.Incarnation]
 		if u == nil {
 			tab.Add(n.Name, n.Zone, slots, fmt.Sprintf("%.1f%%", share*100), "-", "-", "-", bar)
@@ -75,19 +76,19 @@ func describeDistribution(t *topology.Topology, uses ringUse) (doc terminal.Obje
 			ofRecords, ofBytes = append(ofRecords, float64(u.records)), append(ofBytes, float64(u.bytes))
 			ofOperations = append(ofOperations, u.perSecond)
 		}
-		tab.Add(n.Name, n.Zone, slots, fmt.Sprintf("%.1f%%", share*100), terminal.CountText(u.records), terminal.SizeText(u.bytes), terminal.RateText(u.perSecond), bar)
-		return append(doc, "records", u.records, "bytes", u.bytes, "operations_per_second", terminal.Number(u.perSecond))
+		tab.Add(n.Name, n.Zone, slots, fmt.Sprintf("%.1f%%", share*100), display.CountText(u.records), display.SizeText(u.bytes), display.RateText(u.perSecond), bar)
+		return append(doc, "records", u.records, "bytes", u.bytes, "operations_per_second", display.Number(u.perSecond))
 	})
 	mean := float64(sum) / float64(len(counts))
 	ratio, records, bytes, operations := float64(most)/mean, maxOverMean(ofRecords), maxOverMean(ofBytes), maxOverMean(ofOperations)
-	doc = terminal.Object{
-		"nodes", docs, "slots", sum, "max", most, "mean", mean, "max_over_mean", ratio, "imbalance", terminal.Object{
+	doc = display.Object{
+		"nodes", docs, "slots", sum, "max", most, "mean", mean, "max_over_mean", ratio, "imbalance", display.Object{
 			"slots", maxOverMean(ofSlots), "records", records, "bytes", bytes, "operations_per_second", operations,
 		},
 	}
 	return doc, func(w io.Writer) {
 		tab.Write(w)
-		fmt.Fprintf(w, "\n%s, mean %.1f, max %d, max/mean %.2f\n", terminal.Plural(sum, "slot"), mean, most, ratio)
+		fmt.Fprintf(w, "\n%s, mean %.1f, max %d, max/mean %.2f\n", display.Plural(sum, "slot"), mean, most, ratio)
 		var also []string
 		for _, m := range []struct {
 			name string

@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -75,13 +76,13 @@ func explainCollection(ctx context.Context, term *terminal.Terminal, cluster *co
 	}
 	pinnedBy, best := pinsOf(t, r, nodes)
 	res := nodes[best].Answer
-	doc, what, state := terminal.Object{}, fmt.Sprintf("vnode %d of namespace %s", res.GetVnode(), r.GetNamespace()), ""
+	doc, what, state := display.Object{}, fmt.Sprintf("vnode %d of namespace %s", res.GetVnode(), r.GetNamespace()), ""
 	if r.GetKey() != nil {
-		doc, what = jsondoc.Bytes("key", r.GetKey()), fmt.Sprintf("%s in %s", terminal.Quoted(r.GetKey()), what)
+		doc, what = jsondoc.Bytes("key", r.GetKey()), fmt.Sprintf("%s in %s", display.Quoted(r.GetKey()), what)
 	}
 	doc = append(doc, "namespace", r.GetNamespace(), "vnode", res.GetVnode())
 	if r.GetKey() != nil {
-		doc = append(doc, "found", res.GetFound(), "dead", res.GetDead(), "dead_since,omitempty", terminal.TimestampDoc(res.GetDeadSince()))
+		doc = append(doc, "found", res.GetFound(), "dead", res.GetDead(), "dead_since,omitempty", display.TimestampDoc(res.GetDeadSince()))
 	}
 	hasDead := func(c *adminv1.CollectionReplica) bool { return c.GetDeadRecords() > 0 }
 	switch {
@@ -96,17 +97,17 @@ func explainCollection(ctx context.Context, term *terminal.Terminal, cluster *co
 	case !res.GetDead():
 		state = "it is neither deleted nor expired"
 	default:
-		state = "deleted or expired since " + *terminal.TimestampDoc(res.GetDeadSince())
+		state = "deleted or expired since " + *display.TimestampDoc(res.GetDeadSince())
 	}
-	tab := terminal.NewTable("REPLICA", ">DELETED", "OLDEST", "PROMISED", "CERTIFIED", "STATE")
-	replicas := terminal.Convert(res.GetReplicas(), func(c *adminv1.CollectionReplica) terminal.Object {
-		oldest, promised, certified := terminal.TimestampDoc(c.GetOldestDead()), terminal.TimestampDoc(c.GetPromise()), terminal.TimestampDoc(c.GetCertificate())
+	tab := display.NewTable("REPLICA", ">DELETED", "OLDEST", "PROMISED", "CERTIFIED", "STATE")
+	replicas := display.Convert(res.GetReplicas(), func(c *adminv1.CollectionReplica) display.Object {
+		oldest, promised, certified := display.TimestampDoc(c.GetOldestDead()), display.TimestampDoc(c.GetPromise()), display.TimestampDoc(c.GetCertificate())
 		state := "answers"
 		if !c.GetReachable() {
 			state = c.GetReason()
 		}
-		tab.Add(c.GetName(), terminal.CountText(c.GetDeadRecords()), terminal.TextOr(oldest, "-"), terminal.TextOr(promised, "-"), terminal.TextOr(certified, "-"), state)
-		return terminal.Object{
+		tab.Add(c.GetName(), display.CountText(c.GetDeadRecords()), display.TextOr(oldest, "-"), display.TextOr(promised, "-"), display.TextOr(certified, "-"), state)
+		return display.Object{
 			"node", c.GetName(), "incarnation", c.GetIncarnation(), "reachable", c.GetReachable(), "reason,omitempty", c.GetReason(),
 			"dead_records", c.GetDeadRecords(), "oldest_dead_at", oldest, "promised_at", promised, "certified_at", certified,
 		}
@@ -116,7 +117,7 @@ func explainCollection(ctx context.Context, term *terminal.Terminal, cluster *co
 		for i, p := range pinnedBy {
 			lines = append(lines, [...]string{"kept by", ""}[min(i, 1)], p)
 		}
-		terminal.Fields(w, lines...)
+		display.Fields(w, lines...)
 		tab.WriteBelow(w)
 	})
 }
@@ -137,7 +138,7 @@ func pinsOf(t *topology.Topology, r *adminv1.ExplainCollectionRequest, nodes []c
 	for i, n := range nodes {
 		for _, h := range n.Answer.hints {
 			if i != best {
-				pins = append(pins, fmt.Sprintf("%s keeps %s of this vnode for %s", n.Name, terminal.Plural(h.GetCount(), "hint"), t.NodeName(h.GetTarget())))
+				pins = append(pins, fmt.Sprintf("%s keeps %s of this vnode for %s", n.Name, display.Plural(h.GetCount(), "hint"), t.NodeName(h.GetTarget())))
 			}
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -59,8 +60,8 @@ A drained node is given no data by itself. --undo ends that.`,
 }
 
 // drainDoc says whether a node is drained, and how many copies for reports it still has.
-func drainDoc(n *topology.Node, drained bool, copies int) terminal.Object {
-	return terminal.Object{"node", n.Name, "incarnation", n.Incarnation, "drained", drained, "copies", copies}
+func drainDoc(n *topology.Node, drained bool, copies int) display.Object {
+	return display.Object{"node", n.Name, "incarnation", n.Incarnation, "drained", drained, "copies", copies}
 }
 
 // holdBack has the orchestrators give a node no more data, or end that.
@@ -94,7 +95,7 @@ func copiesText(n int) string {
 	if n == 1 {
 		return "1 copy"
 	}
-	return terminal.CountText(n) + " copies"
+	return display.CountText(n) + " copies"
 }
 
 // drainCopies has a reporting node give its copies to others.

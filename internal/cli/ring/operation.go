@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -29,7 +30,7 @@ last, also those that kvctl carries out on other machines.`,
 			if err != nil {
 				return err
 			}
-			docs := terminal.Convert(all, func(o *adminv1.ObservedOperation) *operation.OperationDoc { return operation.NewOperationDoc(t, o) })
+			docs := display.Convert(all, func(o *adminv1.ObservedOperation) *operation.OperationDoc { return operation.NewOperationDoc(t, o) })
 			return term.Print(docs, func(w io.Writer) { operation.WriteOperations(w, docs) })
 		},
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -189,7 +190,7 @@ func newPlanDoc(t *topology.Topology, p *placement.Plan, holds ringUse, violatio
 		d.EstimatedMs = new(p.Takes.Milliseconds())
 	}
 	refs := map[uint64]nodeRef{}
-	slices.SortFunc(d.Nodes, func(a, b placement.PlannedNode) int { return terminal.CompareNames(a.Name, b.Name) })
+	slices.SortFunc(d.Nodes, func(a, b placement.PlannedNode) int { return display.CompareNames(a.Name, b.Name) })
 	for _, n := range d.Nodes {
 		refs[n.ID] = nodeRef{Node: n.Name}
 		if n.Exists {
@@ -207,8 +208,8 @@ func newPlanDoc(t *topology.Topology, p *placement.Plan, holds ringUse, violatio
 			d.Vnodes++
 		}
 	}
-	slices.SortFunc(d.Forced, terminal.CompareNames)
-	slices.SortStableFunc(d.Nodes, func(a, b placement.PlannedNode) int { return terminal.CompareNames(a.Zone, b.Zone) })
+	slices.SortFunc(d.Forced, display.CompareNames)
+	slices.SortStableFunc(d.Nodes, func(a, b placement.PlannedNode) int { return display.CompareNames(a.Zone, b.Zone) })
 	for _, n := range d.Nodes {
 		if len(d.Zones) == 0 || d.Zones[len(d.Zones)-1].Zone != n.Zone {
 			d.Zones = append(d.Zones, zoneDoc{Zone: n.Zone})
@@ -231,7 +232,7 @@ func (u ringUse) strained(n placement.PlannedNode) []string {
 		return []string{fmt.Sprintf("%s does not answer: what moves there waits until it does", n.Name)}
 	case use.available > 0 && n.ReceivesBytes > use.available:
 		return []string{fmt.Sprintf("%s would take in about %s, and its disk has %s free",
-			n.Name, terminal.SizeText(n.ReceivesBytes), terminal.SizeText(use.available))}
+			n.Name, display.SizeText(n.ReceivesBytes), display.SizeText(use.available))}
 	}
 	return nil
 }
@@ -265,9 +266,9 @@ func (u ringUse) weighable(t *topology.Topology) error {
 			silent = append(silent, t.NodeName(n))
 		}
 	}
-	slices.SortFunc(silent, terminal.CompareNames)
+	slices.SortFunc(silent, display.CompareNames)
 	return kverror.Errorf(codes.Unavailable, "USE_UNKNOWN", "--strategy weighted needs to know what every vnode holds, "+
-		"and no node says so for %s: start %s, or use --strategy even", terminal.Plural(unknown, "vnode"), strings.Join(silent, ", "))
+		"and no node says so for %s: start %s, or use --strategy even", display.Plural(unknown, "vnode"), strings.Join(silent, ", "))
 }
 
 // tooFewNodesError is the error of a plan that would leave fewer nodes than a namespace needs.

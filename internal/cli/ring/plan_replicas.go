@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
@@ -52,7 +53,7 @@ func planReplicas(t *topology.Topology, asked string, holds ringUse) (*replicasD
 	var worse []string
 	if c := p.Crowded[0]; c.After > c.Before {
 		worse = append(worse, fmt.Sprintf("two replicas would share a zone in %d of %s, now in %d",
-			c.After, terminal.Plural(len(t.Ring), "vnode"), c.Before))
+			c.After, display.Plural(len(t.Ring), "vnode"), c.Before))
 	}
 	d := &replicasDoc{newPlanDoc(t, p, holds, worse), name, ns.N, n}
 	d.Kind, d.Strategy = clusterstate.KindReplicas, "widen"
@@ -61,7 +62,7 @@ func planReplicas(t *topology.Topology, asked string, holds ringUse) (*replicasD
 }
 
 func (d *replicasDoc) write(w io.Writer) {
-	tab := terminal.NewTable("NODE", "ZONE", ">SLOTS", ">THEN", ">COPIES")
+	tab := display.NewTable("NODE", "ZONE", ">SLOTS", ">THEN", ">COPIES")
 	copies := map[string]int{}
 	for _, m := range d.Moves {
 		copies[m.To.Node]++
@@ -72,7 +73,7 @@ func (d *replicasDoc) write(w io.Writer) {
 	tab.Write(w)
 	fmt.Fprintf(w, "\nmax/mean %.2f, then %.2f\n", d.Before.MaxOverMean, d.After.MaxOverMean)
 	if d.N > d.FromN {
-		fmt.Fprintf(w, "%s: %s of vnodes would be made\n", d.Title, terminal.Plural(len(d.Moves), "replica"))
+		fmt.Fprintf(w, "%s: %s of vnodes would be made\n", d.Title, display.Plural(len(d.Moves), "replica"))
 		d.writeCost(w)
 	} else {
 		fmt.Fprintf(w, "%s: nothing is copied but what a remaining replica lacks\n", d.Title)

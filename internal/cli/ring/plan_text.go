@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -37,7 +38,7 @@ func (d *planDoc) write(w io.Writer) {
 	}
 	bar := func(part float64) string { return strings.Repeat("█", int(part/most*width+0.5)) }
 	percent := func(part float64) string { return fmt.Sprintf("%.1f%%", 100*part) }
-	tab := terminal.NewTable(headers...)
+	tab := display.NewTable(headers...)
 	for _, n := range d.Nodes {
 		name := n.Name
 		if !n.Exists {
@@ -45,7 +46,7 @@ func (d *planDoc) write(w io.Writer) {
 		}
 		row := []any{name, n.Zone, percent(before(n)), bar(before(n)), percent(after(n)), bar(after(n))}
 		if d.Data != nil {
-			row = append(row, terminal.SizeText(*n.BytesBefore), terminal.SizeText(*n.BytesAfter))
+			row = append(row, display.SizeText(*n.BytesBefore), display.SizeText(*n.BytesAfter))
 		}
 		tab.Add(row...)
 	}
@@ -61,7 +62,7 @@ func (d *planDoc) write(w io.Writer) {
 			share = percent(float64(*d.Bytes) / float64(d.Data.Bytes))
 		}
 		fmt.Fprintf(w, "%d of %s would move, %s of the data, in %s: strategy %s, epoch %s\n",
-			len(d.Moves), terminal.Plural(d.Slots, "slot"), share, terminal.Plural(d.Vnodes, "vnode"), d.Strategy, topology.EpochString(d.Epoch))
+			len(d.Moves), display.Plural(d.Slots, "slot"), share, display.Plural(d.Vnodes, "vnode"), d.Strategy, topology.EpochString(d.Epoch))
 		d.writeCost(w)
 	}
 	d.writeStages(w)
@@ -84,7 +85,7 @@ func (d *planDoc) writeStatistics(w io.Writer) {
 		d.Before.MaxOverMean, d.After.MaxOverMean, d.Before.Deviation, d.After.Deviation)
 	if d.Data != nil {
 		fmt.Fprintf(w, "of data max/mean %.2f, then %.2f; standard deviation %s, then %s\n", d.Data.Before.MaxOverMean, d.Data.After.MaxOverMean,
-			terminal.SizeText(uint64(d.Data.Before.Deviation)), terminal.SizeText(uint64(d.Data.After.Deviation)))
+			display.SizeText(uint64(d.Data.Before.Deviation)), display.SizeText(uint64(d.Data.After.Deviation)))
 	}
 }
 
@@ -101,18 +102,18 @@ func zonesText(zones []string) string {
 	if len(zones) == 1 {
 		return "zone " + zones[0]
 	}
-	return "zones " + terminal.Enumeration(zones, "and")
+	return "zones " + display.Enumeration(zones, "and")
 }
 
 // tooFewNodes says which namespace needs more nodes than would be left.
 func tooFewNodes(t *topology.Topology, left int) error {
 	most := slices.MaxFunc(t.Namespaces, func(a, b topology.Namespace) int { return a.Wide() - b.Wide() })
 	if most.Wide() <= left { // the ring still has slots that no namespace uses any longer
-		return terminal.Usagef("%s would be left with slots, and vnodes have %d: try again in a moment", terminal.Plural(left, "node"), len(t.Ring[0].Slots))
+		return terminal.Usagef("%s would be left with slots, and vnodes have %d: try again in a moment", display.Plural(left, "node"), len(t.Ring[0].Slots))
 	}
 	return terminal.Usagef("%s would be left with slots, and namespace %s has N=%d: "+
 		"add a node, take fewer away, or lower its N with kvctl namespace set %s --n %d",
-		terminal.Plural(left, "node"), most.Name, most.Wide(), most.Name, max(left, 1))
+		display.Plural(left, "node"), most.Name, most.Wide(), most.Name, max(left, 1))
 }
 
 // crowded says of which namespaces two replicas would share a zone in more vnodes than now, and of which in fewer.
@@ -121,9 +122,9 @@ func crowded(t *topology.Topology, p *placement.Plan) (worse, better []string) {
 		ns := &t.Namespaces[i]
 		c := p.Crowded[slices.IndexFunc(p.Crowded, func(c placement.Crowding) bool { return c.N == ns.N })]
 		text := fmt.Sprintf("namespace %s, N=%d: two replicas would share a zone in %d of %s, now in %d",
-			ns.Name, ns.N, c.After, terminal.Plural(len(t.Ring), "vnode"), c.Before)
+			ns.Name, ns.N, c.After, display.Plural(len(t.Ring), "vnode"), c.Before)
 		if c.Zones < ns.N {
-			text += ": there would be nodes with slots in " + terminal.Plural(c.Zones, "zone")
+			text += ": there would be nodes with slots in " + display.Plural(c.Zones, "zone")
 		}
 		switch {
 		case c.After > c.Before:
@@ -140,7 +141,7 @@ func (d *planDoc) writeZones(w io.Writer) {
 	if len(d.Zones) < 2 {
 		return
 	}
-	tab := terminal.NewTable("ZONE", ">NODES", ">THEN", ">BEFORE", ">AFTER")
+	tab := display.NewTable("ZONE", ">NODES", ">THEN", ">BEFORE", ">AFTER")
 	for _, z := range d.Zones {
 		tab.Add(z.Zone, z.NodesBefore, z.NodesAfter, d.share(z.SlotsBefore), d.share(z.SlotsAfter))
 	}
@@ -153,7 +154,7 @@ func (d *planDoc) writeCost(w io.Writer) {
 		fmt.Fprintln(w, "no node says how much it holds, so bytes and time are not known")
 		return
 	}
-	fmt.Fprintf(w, "about %s would be copied, in about %s\n", terminal.SizeText(*d.Bytes), terminal.MillisText(*d.EstimatedMs))
+	fmt.Fprintf(w, "about %s would be copied, in about %s\n", display.SizeText(*d.Bytes), display.MillisText(*d.EstimatedMs))
 }
 
 // stageLines is how many lines stages take at most.
@@ -165,7 +166,7 @@ func (d *planDoc) writeStages(w io.Writer) {
 		return
 	}
 	fmt.Fprintln(w)
-	tab := terminal.NewTable("STAGE", ">MOVES", ">BYTES", ">MAX/MEAN", ">OF DATA")
+	tab := display.NewTable("STAGE", ">MOVES", ">BYTES", ">MAX/MEAN", ">OF DATA")
 	for lines := range slices.Chunk(d.Stages, (len(d.Stages)+stageLines-1)/stageLines) {
 		first, last := lines[0], lines[len(lines)-1]
 		name, moves, bytes := fmt.Sprint(first.Stage), 0, uint64(0)
@@ -180,7 +181,7 @@ func (d *planDoc) writeStages(w io.Writer) {
 		}
 		size, ofData := "-", "-"
 		if first.Bytes != nil {
-			size = terminal.SizeText(bytes)
+			size = display.SizeText(bytes)
 		}
 		if last.DataMaxOverMean != nil {
 			ofData = fmt.Sprintf("%.2f", *last.DataMaxOverMean)

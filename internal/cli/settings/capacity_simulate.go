@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -74,7 +75,7 @@ the mean. A node takes --launch-time to register, and --move-time to join or lea
 				return terminal.UsageError{Err: err}
 			}
 			return term.Print(struct {
-				Rules terminal.Object `json:"auto_scaling_group"`
+				Rules display.Object `json:"auto_scaling_group"`
 				*capacity.Run
 			}{view.RulesDoc(rules), run}, func(w io.Writer) { fmt.Fprint(w, run.Draw(rules, f.width)) })
 		},

@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -23,7 +24,7 @@ func settingsVersions(ctx context.Context, cluster *connect.Connection) ([]clust
 	if err == nil && len(resp.GetVersions()) == 0 {
 		err = fmt.Errorf("the orchestrators have stored no settings")
 	}
-	return terminal.Convert(resp.GetVersions(), clusterstate.SettingsVersionFromProto), err
+	return display.Convert(resp.GetVersions(), clusterstate.SettingsVersionFromProto), err
 }
 
 func ConfigHistory(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -38,10 +39,10 @@ also shows when the orchestrators corrected the settings of a node.`,
 			if err != nil {
 				return err
 			}
-			docs, tab := []terminal.Object{}, terminal.NewTable(">VERSION", ">EPOCH", "WHEN", "WHAT")
+			docs, tab := []display.Object{}, display.NewTable(">VERSION", ">EPOCH", "WHEN", "WHAT")
 			for _, v := range versions {
-				docs = append(docs, terminal.Object{
-					"version", v.Settings.Version, "epoch", v.Epoch, "at", terminal.TimeDoc(v.AtMillis), "what", v.What, "settings", settingsDocOf(v.Settings),
+				docs = append(docs, display.Object{
+					"version", v.Settings.Version, "epoch", v.Epoch, "at", display.TimeDoc(v.AtMillis), "what", v.What, "settings", settingsDocOf(v.Settings),
 				})
 				tab.Add(v.Settings.Version, topology.EpochString(v.Epoch), time.UnixMilli(v.AtMillis).UTC().Format(time.RFC3339), v.What)
 			}
@@ -98,7 +99,7 @@ func diffVersions(ctx context.Context, term *terminal.Terminal, cluster *connect
 		}
 		at := slices.IndexFunc(versions, func(v clusterstate.SettingsVersion) bool { return v.Settings.Version == asked })
 		if at < 0 {
-			return terminal.MissingError{What: "settings version", Name: strconv.FormatUint(asked, 10)}
+			return display.MissingError{What: "settings version", Name: strconv.FormatUint(asked, 10)}
 		}
 		*side = versions[at].Settings
 	}
@@ -108,7 +109,7 @@ func diffVersions(ctx context.Context, term *terminal.Terminal, cluster *connect
 // printDiff prints the difference between settings. toVersion is 0 for those of a file.
 func printDiff(term *terminal.Terminal, from, to topology.Settings, toVersion uint64) error {
 	changes := topology.DiffSettings(from, to)
-	return term.Print(terminal.Object{"from", from.Version, "to", toVersion, "changes", terminal.Convert(changes, settingChangeDoc)}, func(w io.Writer) {
+	return term.Print(display.Object{"from", from.Version, "to", toVersion, "changes", display.Convert(changes, settingChangeDoc)}, func(w io.Writer) {
 		name := fmt.Sprintf("version %d", toVersion)
 		if toVersion == 0 {
 			name = "the file"
@@ -123,12 +124,12 @@ func printDiff(term *terminal.Terminal, from, to topology.Settings, toVersion ui
 }
 
 // settingChangeDoc is a setting before and after a change, as people write it.
-func settingChangeDoc(c topology.SettingChange) terminal.Object {
-	return terminal.Object{"key", c.Name, "from", c.From, "to", c.To, "takes_effect", c.Effect}
+func settingChangeDoc(c topology.SettingChange) display.Object {
+	return display.Object{"key", c.Name, "from", c.From, "to", c.To, "takes_effect", c.Effect}
 }
 
 func writeSettingChanges(w io.Writer, changes []topology.SettingChange) {
-	tab := terminal.NewTable("SETTING", ">FROM", ">TO", "TAKES EFFECT")
+	tab := display.NewTable("SETTING", ">FROM", ">TO", "TAKES EFFECT")
 	for _, c := range changes {
 		tab.Add(c.Name, c.From, c.To, c.Effect)
 	}

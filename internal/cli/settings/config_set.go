@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -171,10 +172,10 @@ func changeSettings(ctx context.Context, term *terminal.Terminal, cluster *conne
 	}
 	version, acknowledged, waiting := u.after.Settings.Version, v.NamesOf(follows), v.Pick(late)
 	reason := func(n *view.Node) string { return settingsReason(n, settingsState(n, u.after)) }
-	doc := terminal.Object{
+	doc := display.Object{
 		"version", version, "epoch", u.after.Epoch, "dry_run", f.dryRun, // the epoch is 0 with dry_run
-		"changes", terminal.Convert(changes, settingChangeDoc), "warnings", u.warnings, "acknowledged", acknowledged,
-		"waiting_for", terminal.Convert(waiting, func(n *view.Node) terminal.Object { return terminal.Object{"name", n.Name, "reason", reason(n)} }),
+		"changes", display.Convert(changes, settingChangeDoc), "warnings", u.warnings, "acknowledged", acknowledged,
+		"waiting_for", display.Convert(waiting, func(n *view.Node) display.Object { return display.Object{"name", n.Name, "reason", reason(n)} }),
 	}
 	write := func(w io.Writer) {
 		if len(changes) == 0 {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -26,8 +27,8 @@ func ConfigShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Com
 
 // settingsDocOf returns the cluster's settings as a document. The names are those in files, with _ms
 // for durations. auto_scaling_group is null if there is none.
-func settingsDocOf(s topology.Settings) terminal.Object {
-	doc := terminal.Object{"version", s.Version}
+func settingsDocOf(s topology.Settings) display.Object {
+	doc := display.Object{"version", s.Version}
 	for _, k := range topology.SettingKeys() {
 		name, value := k.Name, k.Value(s)
 		if d, ok := value.(time.Duration); ok {
@@ -47,16 +48,16 @@ func settingsDocOf(s topology.Settings) terminal.Object {
 		case last[0] != group && k.Get(s) == topology.NoGroup:
 			doc = append(doc, group, nil)
 		case last[0] != group:
-			doc = append(doc, group, terminal.Object{rest, value})
+			doc = append(doc, group, display.Object{rest, value})
 		case last[1] != nil:
-			last[1] = append(last[1].(terminal.Object), rest, value)
+			last[1] = append(last[1].(display.Object), rest, value)
 		}
 	}
 	return doc
 }
 
-func settingsTable(s topology.Settings) *terminal.Table {
-	tab := terminal.NewTable("SETTING", ">VALUE", "MEANING")
+func settingsTable(s topology.Settings) *display.Table {
+	tab := display.NewTable("SETTING", ">VALUE", "MEANING")
 	groupSaid := false
 	for _, k := range topology.SettingKeys() {
 		value := k.Get(s)

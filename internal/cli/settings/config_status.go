@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -90,11 +91,11 @@ func showSettingsStatus(ctx context.Context, term *terminal.Terminal, cluster *c
 		return err
 	}
 	current, usual := versions[len(versions)-1], usualProcess(nodes)
-	hash, tab := hashText(current.Settings.Hash()), terminal.NewTable("NAME", ">VERSION", "HASH", "STATE", "PROCESS", "NOTE")
-	doc := terminal.Object{
+	hash, tab := hashText(current.Settings.Hash()), display.NewTable("NAME", ">VERSION", "HASH", "STATE", "PROCESS", "NOTE")
+	doc := display.Object{
 		"version", current.Settings.Version, "epoch", current.Epoch, "hash", hash,
-		"nodes", terminal.Convert(nodes, func(n *view.Node) terminal.Object { return describeNodeSettings(n, versions, usual, tab) }),
-		"orchestrators", terminal.Convert(v.Orchestrators, func(o *adminv1.ObservedOrchestrator) terminal.Object {
+		"nodes", display.Convert(nodes, func(n *view.Node) display.Object { return describeNodeSettings(n, versions, usual, tab) }),
+		"orchestrators", display.Convert(v.Orchestrators, func(o *adminv1.ObservedOrchestrator) display.Object {
 			return describeOrchestratorSettings(o, versions, tab)
 		}),
 	}
@@ -105,7 +106,7 @@ func showSettingsStatus(ctx context.Context, term *terminal.Terminal, cluster *c
 }
 
 // describeNodeSettings returns which settings a node uses as a document, and adds it to a table.
-func describeNodeSettings(n *view.Node, versions []clusterstate.SettingsVersion, usual uint64, tab *terminal.Table) terminal.Object {
+func describeNodeSettings(n *view.Node, versions []clusterstate.SettingsVersion, usual uint64, tab *display.Table) display.Object {
 	version := uint64(0) // if no stored version has the hash
 	for _, v := range versions {
 		if v.Settings.Hash() == n.Status.GetSettingsHash() {
@@ -123,14 +124,14 @@ func describeNodeSettings(n *view.Node, versions []clusterstate.SettingsVersion,
 		notes = append(notes, "its process is configured in another way than most")
 	}
 	tab.Add(n.Name, versionText(version), cmp.Or(hash, "-"), state, cmp.Or(hashText(process), "-"), strings.Join(notes, "; "))
-	return terminal.Object{
+	return display.Object{
 		"name", n.Name, "incarnation", n.Incarnation, "state", state, "reason", reason, "version", version, "epoch", n.Status.GetEpoch(),
 		"hash", hash, "process_settings_hash", hashText(process), "process_settings_differ", differs,
 	}
 }
 
 // describeOrchestratorSettings is describeNodeSettings for an orchestrator.
-func describeOrchestratorSettings(o *adminv1.ObservedOrchestrator, versions []clusterstate.SettingsVersion, tab *terminal.Table) terminal.Object {
+func describeOrchestratorSettings(o *adminv1.ObservedOrchestrator, versions []clusterstate.SettingsVersion, tab *display.Table) display.Object {
 	state, epoch, version, hash := unknownSettings, o.GetStatus().GetEpoch(), uint64(0), ""
 	if o.GetReachable() {
 		for _, v := range versions { // the last one that it has applied
@@ -144,7 +145,7 @@ func describeOrchestratorSettings(o *adminv1.ObservedOrchestrator, versions []cl
 		}
 	}
 	tab.Add(o.GetName(), versionText(version), cmp.Or(hash, "-"), state, "-", "")
-	return terminal.Object{"name", o.GetName(), "state", state, "version", version, "epoch", epoch, "hash", hash}
+	return display.Object{"name", o.GetName(), "state", state, "version", version, "epoch", epoch, "hash", hash}
 }
 
 // usualProcess returns the hash of the process configuration that most nodes have, in a tie that of the first

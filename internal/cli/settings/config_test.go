@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
@@ -44,7 +44,7 @@ func versions(f *clitest.Cluster) []clusterstate.SettingsVersion {
 	if err != nil {
 		panic(err)
 	}
-	return terminal.Convert(resp.GetVersions(), clusterstate.SettingsVersionFromProto)
+	return display.Convert(resp.GetVersions(), clusterstate.SettingsVersionFromProto)
 }
 
 func TestConfigSet(t *testing.T) {

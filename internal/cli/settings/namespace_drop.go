@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -29,7 +30,7 @@ first; elsewhere --yes is required. The namespace default cannot be dropped.`,
 				return err
 			}
 			epoch := resp.GetEpoch()
-			return term.PrintLine(terminal.Object{"name", args[0], "epoch", epoch}, "dropped namespace %s in epoch %s", args[0], topology.EpochString(epoch))
+			return term.PrintLine(display.Object{"name", args[0], "epoch", epoch}, "dropped namespace %s in epoch %s", args[0], topology.EpochString(epoch))
 		},
 	})
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -64,7 +65,7 @@ func parseFeed(s string) (time.Duration, error) {
 	if s == "off" {
 		return 0, nil
 	}
-	d, err := terminal.ParseDuration(s)
+	d, err := display.ParseDuration(s)
 	if err != nil || d < 0 {
 		return 0, errors.New("want how long changes are kept, such as 24h or 7d, or off")
 	}
@@ -109,7 +110,7 @@ func printChanged(term *terminal.Terminal, done string, pb *topologyv1.Namespace
 	doc := append(view.NamespaceDoc(&ns), "epoch", epoch, "warnings", warnings, "operation,omitempty", op.GetId())
 	return term.Print(doc, func(w io.Writer) {
 		fmt.Fprintf(w, "%s namespace %s in epoch %s\n\n", done, ns.Name, topology.EpochString(epoch))
-		terminal.Fields(w, namespaceFields(&ns)...)
+		display.Fields(w, namespaceFields(&ns)...)
 		if op == nil {
 			return
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -39,9 +40,9 @@ func NamespaceShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.
 				return err
 			}
 			changes := view.HistoryOrWarning(cmd.Context(), term, cluster, &adminv1.ListChangesRequest{Subject: "namespace", Name: args[0]})
-			doc := append(view.NamespaceDoc(ns), "history", terminal.Convert(changes, terminal.ChangeDoc))
+			doc := append(view.NamespaceDoc(ns), "history", display.Convert(changes, display.ChangeDoc))
 			return term.Print(doc, func(w io.Writer) {
-				terminal.Fields(w, namespaceFields(ns)...)
+				display.Fields(w, namespaceFields(ns)...)
 				view.WriteHistory(w, changes)
 			})
 		},
@@ -50,22 +51,22 @@ func NamespaceShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.
 
 // namespaceFields are a namespace's settings, for fields.
 func namespaceFields(ns *topology.Namespace) []string {
-	replicas := terminal.Plural(ns.N, "replica") + " of each key"
+	replicas := display.Plural(ns.N, "replica") + " of each key"
 	if ns.AlsoN > 0 && ns.AlsoN != ns.N {
 		replicas += fmt.Sprintf("; N is changing, and writes also need the quorums of N=%d", ns.AlsoN)
 	}
-	writes := terminal.QuorumText(ns.W, ns.N) + " must have a write before it is acknowledged"
+	writes := display.QuorumText(ns.W, ns.N) + " must have a write before it is acknowledged"
 	if !ns.AlsoW.IsZero() {
-		writes += fmt.Sprintf("; W and R are changing, and writes also need W=%s", terminal.QuorumText(ns.AlsoW, ns.N))
+		writes += fmt.Sprintf("; W and R are changing, and writes also need W=%s", display.QuorumText(ns.AlsoW, ns.N))
 	}
 	out := []string{
 		"name", ns.Name,
 		"N", replicas,
 		"W", writes,
-		"R", terminal.QuorumText(ns.R, ns.N) + " must answer a read",
+		"R", display.QuorumText(ns.R, ns.N) + " must answer a read",
 		"reads are", view.ReadsText(ns),
 		"read repair", fmt.Sprintf("%s, chance %s", ns.ReadRepair, view.ChanceText(ns.RepairChance)),
-		"hints", terminal.OnOff(ns.Hints),
+		"hints", display.OnOff(ns.Hints),
 		"TTL", view.TTLText(ns.TTL),
 		"reporting", ns.Reporting.String(),
 		"audit", ns.Audit.String(),
@@ -83,7 +84,7 @@ func feedText(f topology.Feed) string {
 	case !f.On():
 		return "off"
 	case f.KeysOnly:
-		return "changes are kept for " + terminal.DurationText(f.Keep) + ", without their values"
+		return "changes are kept for " + display.DurationText(f.Keep) + ", without their values"
 	}
-	return "changes are kept for " + terminal.DurationText(f.Keep) + ", with their values"
+	return "changes are kept for " + display.DurationText(f.Keep) + ", with their values"
 }

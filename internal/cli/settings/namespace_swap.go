@@ -5,6 +5,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -22,7 +23,7 @@ and settings of OTHER. The rights of users stay with the names. Do it again to g
 				return err
 			}
 			epoch := resp.GetEpoch()
-			return term.PrintLine(terminal.Object{"names", args, "epoch", epoch},
+			return term.PrintLine(display.Object{"names", args, "epoch", epoch},
 				"%s and %s have changed places in epoch %s", args[0], args[1], topology.EpochString(epoch))
 		},
 	}

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -76,24 +76,10 @@ func (e NoClusterError) Error() string {
 
 // cause returns why each endpoint did not answer.
 func (e NoClusterError) cause(separator string) string {
-	return strings.Join(Convert(e.Causes, error.Error), separator)
+	return strings.Join(display.Convert(e.Causes, error.Error), separator)
 }
 
 func (e NoClusterError) Unwrap() []error { return append([]error{client.ErrNoCluster}, e.Causes...) }
-
-// MissingError says that something that a command names does not exist.
-type MissingError struct {
-	What, Name string
-	Details    map[string]string
-}
-
-func (e MissingError) Error() string {
-	text := fmt.Sprintf("there is no %s %s", e.What, parse.Quote(e.Name))
-	if e.What == "node" || e.What == "context" {
-		text += fmt.Sprintf(": list them with kvctl %s ls", e.What)
-	}
-	return text
-}
 
 // Fail reports an error, unless it has already been reported, and returns its exit code.
 func (t *Terminal) Fail(err error) int {
@@ -133,7 +119,7 @@ func Describe(err error) Failure {
 		re *kverror.Error
 		ue UsageError
 		nc NoClusterError
-		me MissingError
+		me display.MissingError
 	)
 	switch {
 	case errors.As(err, &ue):

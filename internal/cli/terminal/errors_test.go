@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -20,7 +21,7 @@ func TestExitCodes(t *testing.T) {
 		{Usagef("x"), 2},
 		{fmt.Errorf("x: %w", client.ErrInvalidArgument), 2},
 		{&client.Error{Code: "InvalidArgument"}, 2},
-		{MissingError{"key", "k", nil}, 3},
+		{display.MissingError{"key", "k", nil}, 3},
 		{client.ErrNotFound, 3},
 		{&client.Error{Code: "NotFound"}, 3},
 		{kverror.Errorf(codes.Unavailable, "X", "x"), 4},

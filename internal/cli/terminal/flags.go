@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -71,21 +72,12 @@ func DurationFlag(target *time.Duration, initial, least time.Duration) pflag.Val
 		text = initial.String()
 	}
 	return &Value[time.Duration]{target, "duration", text, func(s string) (time.Duration, error) {
-		d, err := ParseDuration(s)
+		d, err := display.ParseDuration(s)
 		if err == nil && d < least {
 			err = fmt.Errorf("want %s or more", least)
 		}
 		return d, err
 	}}
-}
-
-// ParseDuration reads a duration in whole milliseconds.
-func ParseDuration(s string) (time.Duration, error) {
-	d, err := parse.Duration(s)
-	if err == nil && d%time.Millisecond != 0 {
-		err = errors.New("want whole milliseconds")
-	}
-	return d, err
 }
 
 // TimeFlag is a point in time.
@@ -133,7 +125,7 @@ func SizeFlag(target *int, most int) pflag.Value {
 	return Parsed(target, "count", func(s string) (int, error) {
 		n, err := parse.Size(s)
 		if err == nil && n > int64(most) {
-			err = fmt.Errorf("want at most %s", SizeText(most))
+			err = fmt.Errorf("want at most %s", display.SizeText(most))
 		}
 		return int(n), err
 	})
@@ -189,20 +181,5 @@ func SplitEndpoints(s string) []string {
 
 // TTLFlag is the time to live of a record.
 func TTLFlag(target *time.Duration) pflag.Value {
-	return Parsed(target, "duration", ParseTTL)
-}
-
-// ParseTTL reads a time to live: a duration, or never.
-func ParseTTL(s string) (time.Duration, error) {
-	if s == "never" {
-		return client.Never, nil
-	}
-	d, err := ParseDuration(s)
-	switch {
-	case err != nil:
-		return 0, fmt.Errorf("%w, or never", err)
-	case d < time.Millisecond:
-		return 0, fmt.Errorf("want %s or more, or never", time.Millisecond)
-	}
-	return d, nil
+	return Parsed(target, "duration", display.ParseTTL)
 }

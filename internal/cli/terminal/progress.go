@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 // Progress shows the progress of a long command on stderr. While it runs only its goroutine writes there, so that
@@ -108,26 +109,18 @@ func (p *Progress) status(elapsed time.Duration) string {
 	if p.of != nil {
 		rows, bytes = p.of.Records.Load(), p.of.Bytes.Load()
 	}
-	text := fmt.Sprintf("%s rows  %s rows/s", CountText(rows), RateText(PerSecond(rows, elapsed)))
+	text := fmt.Sprintf("%s rows  %s rows/s", display.CountText(rows), display.RateText(PerSecond(rows, elapsed)))
 	if p.sizes {
-		text = SizeText(bytes) + "  " + text
+		text = display.SizeText(bytes) + "  " + text
 	}
 	if p.Total <= 0 {
 		return p.verb + "  " + text
 	}
 	share := min(float64(bytes)/float64(p.Total), 1)
-	if left := TimeLeft(uint64(bytes), uint64(p.Total), elapsed); left > 0 {
-		text += fmt.Sprintf("  about %s left", DurationText(left))
+	if left := display.TimeLeft(uint64(bytes), uint64(p.Total), elapsed); left > 0 {
+		text += fmt.Sprintf("  about %s left", display.DurationText(left))
 	}
 	return fmt.Sprintf("%s  %s %3.0f%%  %s", p.verb, BarOf(share, BarWidth), share*100, text)
-}
-
-// TimeLeft returns how long the rest takes at the pace so far, in whole seconds, or 0 if that is not known.
-func TimeLeft(done, total uint64, elapsed time.Duration) time.Duration {
-	if done == 0 || done >= total {
-		return 0
-	}
-	return time.Duration(float64(elapsed) * float64(total-done) / float64(done)).Round(time.Second)
 }
 
 // BarOf draws a bar that is filled to a share, 0 to 1.

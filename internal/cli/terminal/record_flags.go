@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -126,13 +127,13 @@ func (f *RecordFlags) ParseLine(words []string, withTTL bool) (args []string, _ 
 	if err := cmp.Or(cmd.ParseFlags(words), cmd.ValidateFlagGroups()); err != nil {
 		return nil, err
 	}
-	return Convert(cmd.Flags().Args(), func(w string) string { return strings.TrimPrefix(w, plain) }), nil
+	return display.Convert(cmd.Flags().Args(), func(w string) string { return strings.TrimPrefix(w, plain) }), nil
 }
 
 // Missing names the key and its namespace in the error of a key that has no value.
 func (f *RecordFlags) Missing(key string, err error) error {
 	if errors.Is(err, client.ErrNotFound) {
-		return MissingError{"key", key, map[string]string{"namespace": f.Namespace}}
+		return display.MissingError{"key", key, map[string]string{"namespace": f.Namespace}}
 	}
 	return err
 }

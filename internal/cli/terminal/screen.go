@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"strings"
+
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 // Sequences that control a terminal. The other screen leaves what was shown before untouched.
@@ -75,7 +77,7 @@ func (s *Screen) Show(page []byte) error {
 	if rows > 1 && len(lines) > rows {
 		lines = append(lines[:rows-1], fmt.Sprintf("... %d more lines", len(lines)-rows+1))
 	}
-	lines = Convert(lines, func(line string) string { return Fitted(line, columns) })
+	lines = display.Convert(lines, func(line string) string { return display.Fitted(line, columns) })
 	_, err := fmt.Fprint(s.term.Stdout, Home+strings.Join(lines, "\r\n")) // the terminal itself does not return to the first column now
 	return WriteError(err)
 }

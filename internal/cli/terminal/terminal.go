@@ -14,6 +14,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
+
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 // Terminal is where a command reads and writes, and the format that it writes.
@@ -66,10 +68,10 @@ func (t *Terminal) PrintLine(doc any, format string, args ...any) error {
 }
 
 // PrintList prints a list, for people as a table. If it is empty, a line on stderr says so.
-func (t *Terminal) PrintList(docs []Object, tab *Table, none string) error {
+func (t *Terminal) PrintList(docs []display.Object, tab *display.Table, none string) error {
 	if len(docs) == 0 {
 		t.Say(none)
-		tab = &Table{}
+		tab = &display.Table{}
 	}
 	return t.Print(docs, tab.Write)
 }
@@ -188,7 +190,7 @@ func (t *Terminal) Follow(ctx context.Context, every time.Duration, said time.Ti
 func (t *Terminal) ShowProgress(line string) {
 	if t.StderrIsTerminal {
 		columns, _ := t.Size()
-		fmt.Fprint(t.Stderr, ClearLine, Fitted(line, columns-1)) // a full line would begin the next one
+		fmt.Fprint(t.Stderr, ClearLine, display.Fitted(line, columns-1)) // a full line would begin the next one
 	}
 }
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -38,13 +38,13 @@ func BackupProblems(s topology.BackupSchedule, b *adminv1.BackupStatus, now time
 		out = append(out, "the last regular backup failed: "+b.GetFailure())
 	case b.GetNewestMs() != 0 && age > 2*s.Every:
 		out = append(out, fmt.Sprintf("the newest backup began %s ago, and one is due every %s: kvctl backup schedule shows the progress",
-			terminal.DurationText(age), terminal.DurationText(s.Every)))
+			display.DurationText(age), display.DurationText(s.Every)))
 	}
 	if b.GetAlone() != "" {
 		out = append(out, AloneText(b))
 	}
-	if lag := terminal.Millis(b.GetArchive().GetLagMs()); s.Paused != topology.On && lag > maxArchiveLag {
-		out = append(out, fmt.Sprintf("the archive of changes is %s behind: kvctl backup schedule shows the reason", terminal.DurationText(lag)))
+	if lag := display.Millis(b.GetArchive().GetLagMs()); s.Paused != topology.On && lag > maxArchiveLag {
+		out = append(out, fmt.Sprintf("the archive of changes is %s behind: kvctl backup schedule shows the reason", display.DurationText(lag)))
 	}
 	return out
 }

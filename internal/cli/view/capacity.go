@@ -5,7 +5,7 @@ import (
 	"io"
 	"slices"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -14,8 +14,8 @@ import (
 )
 
 // RulesDoc is an auto-scaling group. Utilizations are 0 to 1; a target of 0 does not count.
-func RulesDoc(r capacity.Rules) terminal.Object {
-	return terminal.Object{
+func RulesDoc(r capacity.Rules) display.Object {
+	return display.Object{
 		"min_capacity", r.MinCapacity, "max_capacity", r.MaxCapacity,
 		"target_cpu_utilization", r.TargetCPU, "target_disk_utilization", r.TargetDisk, "target_operations", r.TargetOperations,
 		"scale_up_cooldown_ms", r.ScaleUpCooldown.Milliseconds(), "scale_down_cooldown_ms", r.ScaleDownCooldown.Milliseconds(),
@@ -26,8 +26,8 @@ func RulesDoc(r capacity.Rules) terminal.Object {
 type Capacity struct {
 	*adminv1.GetCapacityResponse
 	Rules          topology.AutoScalingGroup
-	Doc            terminal.Object
-	nodes, Signals *terminal.Table
+	Doc            display.Object
+	nodes, Signals *display.Table
 }
 
 func CapacityOf(t *topology.Topology, resp *adminv1.GetCapacityResponse) *Capacity {
@@ -37,19 +37,19 @@ func CapacityOf(t *topology.Topology, resp *adminv1.GetCapacityResponse) *Capaci
 	if v.Rules.On() {
 		rules = RulesDoc(capacity.Rules(v.Rules))
 	}
-	v.Doc = terminal.Object{
+	v.Doc = display.Object{
 		"provisioner", resp.GetProvisioner(), "auto_scaling_group", rules,
-		"looked_at", terminal.OptionalTime(resp.GetLookedMs()), // null until the leader has judged it for the first time
+		"looked_at", display.OptionalTime(resp.GetLookedMs()), // null until the leader has judged it for the first time
 		"nodes", v.addNodes(t), "launching", v.addLaunching(),
 		"change", resp.GetChange(), "desired", resp.GetDesired(), "why", resp.GetWhy(), "waits", resp.GetWaits(), "signals", v.addSignals(t),
-		"scaled_up_at", terminal.OptionalTime(resp.GetScaledUpMs()), "scaled_down_at", terminal.OptionalTime(resp.GetScaledDownMs()),
+		"scaled_up_at", display.OptionalTime(resp.GetScaledUpMs()), "scaled_down_at", display.OptionalTime(resp.GetScaledDownMs()),
 	}
 	return v
 }
 
-func (v *Capacity) addNodes(t *topology.Topology) []terminal.Object {
-	v.nodes = terminal.NewTable("NODE", "ZONE", "STATE", ">CPU", ">DISK", ">OPS/S")
-	return terminal.Convert(v.GetNodes(), func(n *adminv1.CapacityNode) terminal.Object {
+func (v *Capacity) addNodes(t *topology.Topology) []display.Object {
+	v.nodes = display.NewTable("NODE", "ZONE", "STATE", ">CPU", ">DISK", ">OPS/S")
+	return display.Convert(v.GetNodes(), func(n *adminv1.CapacityNode) display.Object {
 		name, state, zone := t.NodeName(n.GetIncarnation()), "spare", ""
 		switch {
 		case n.GetLeaving():
@@ -62,11 +62,11 @@ func (v *Capacity) addNodes(t *topology.Topology) []terminal.Object {
 		}
 		if n.GetKnown() {
 			disk := float64(n.GetDiskUsedBytes()) / float64(max(n.GetDiskTotalBytes(), 1))
-			v.nodes.Add(name, zone, state, terminal.PercentText(n.GetCpuUtilization()), terminal.PercentText(disk), fmt.Sprintf("%.0f", n.GetOperations()))
+			v.nodes.Add(name, zone, state, display.PercentText(n.GetCpuUtilization()), display.PercentText(disk), fmt.Sprintf("%.0f", n.GetOperations()))
 		} else {
 			v.nodes.Add(name, zone, state, "unknown", "unknown", "unknown")
 		}
-		return terminal.Object{
+		return display.Object{
 			"node", name, "incarnation", n.GetIncarnation(), "zone", zone, "state", state,
 			"known", n.GetKnown(), // false for a node that does not report its load; the following are then 0
 			"cpu_utilization", n.GetCpuUtilization(), "disk_used_bytes", n.GetDiskUsedBytes(), "disk_total_bytes", n.GetDiskTotalBytes(),
@@ -76,20 +76,20 @@ func (v *Capacity) addNodes(t *topology.Topology) []terminal.Object {
 }
 
 // REQUIRES: addNodes was called.
-func (v *Capacity) addLaunching() []terminal.Object {
-	return terminal.Convert(v.GetLaunching(), func(p *topologyv1.Provision) terminal.Object {
+func (v *Capacity) addLaunching() []display.Object {
+	return display.Convert(v.GetLaunching(), func(p *topologyv1.Provision) display.Object {
 		state := clusterstate.ProvisionState(p.GetState()).String()
 		v.nodes.Add(p.GetNode(), p.GetZone(), "launching: "+state, "", "", "")
-		return terminal.Object{
-			"node", p.GetNode(), "zone", p.GetZone(), "state", state, "why", p.GetWhy(), "asked_at", terminal.TimeDoc(p.GetAtMs()),
+		return display.Object{
+			"node", p.GetNode(), "zone", p.GetZone(), "state", state, "why", p.GetWhy(), "asked_at", display.TimeDoc(p.GetAtMs()),
 			"failures", p.GetFailures(), "problem", p.GetProblem(),
 		}
 	})
 }
 
-func (v *Capacity) addSignals(t *topology.Topology) []terminal.Object {
-	v.Signals = terminal.NewTable("LOAD", ">MEAN", ">HIGHEST", "ON", ">TARGET", ">NODES AT TARGET", ">ENOUGH")
-	return terminal.Convert(v.GetSignals(), func(s *adminv1.CapacitySignal) terminal.Object {
+func (v *Capacity) addSignals(t *topology.Topology) []display.Object {
+	v.Signals = display.NewTable("LOAD", ">MEAN", ">HIGHEST", "ON", ">TARGET", ">NODES AT TARGET", ">ENOUGH")
+	return display.Convert(v.GetSignals(), func(s *adminv1.CapacitySignal) display.Object {
 		name, node, target := s.GetName(), "", "none"
 		if s.GetPeakNode() != 0 {
 			node = t.NodeName(s.GetPeakNode())
@@ -102,7 +102,7 @@ func (v *Capacity) addSignals(t *topology.Topology) []terminal.Object {
 			on += " (a hot spot)"
 		}
 		v.Signals.Add(name, loadText(name, s.GetMean()), loadText(name, s.GetPeak()), on, target, s.GetWants(), s.GetEnough())
-		return terminal.Object{
+		return display.Object{
 			"name", name, "mean", s.GetMean(), "peak", s.GetPeak(), "peak_node", node, "target", s.GetTarget(), "peak_limit", s.GetPeakLimit(),
 			"wants", s.GetWants(), "enough", s.GetEnough(), "hot_spot", s.GetHotSpot(),
 		}
@@ -121,8 +121,8 @@ func (v *Capacity) WriteStatus(w io.Writer) {
 	if provisioner == "recommend" {
 		provisioner = "recommend: only people launch and stop nodes"
 	}
-	terminal.Fields(w, "rules", capacity.Rules(v.Rules).String(), "provisioner", provisioner, "nodes wanted", fmt.Sprint(v.GetDesired()),
-		"last scale-up", terminal.TextOr(terminal.OptionalTime(v.GetScaledUpMs()), "never"), "last scale-down", terminal.TextOr(terminal.OptionalTime(v.GetScaledDownMs()), "never"))
+	display.Fields(w, "rules", capacity.Rules(v.Rules).String(), "provisioner", provisioner, "nodes wanted", fmt.Sprint(v.GetDesired()),
+		"last scale-up", display.TextOr(display.OptionalTime(v.GetScaledUpMs()), "never"), "last scale-down", display.TextOr(display.OptionalTime(v.GetScaledDownMs()), "never"))
 	fmt.Fprintln(w)
 	v.nodes.Write(w)
 }
@@ -137,7 +137,7 @@ func (v *Capacity) Explanation() []string {
 	}
 	out := []string{v.GetWhy()}
 	say := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
-	more, fewer := terminal.Plural(int(v.GetChange()), "node"), terminal.Plural(int(-v.GetChange()), "node")
+	more, fewer := display.Plural(int(v.GetChange()), "node"), display.Plural(int(-v.GetChange()), "node")
 	switch recommends := v.GetProvisioner() == "recommend"; {
 	case v.GetChange() > 0 && recommends:
 		say("recommended: add %s, to have %d", more, v.GetDesired())
@@ -153,16 +153,16 @@ func (v *Capacity) Explanation() []string {
 	}
 	for _, l := range v.GetLaunching() {
 		say("%s in zone %s is %s since %s: %s",
-			l.GetNode(), l.GetZone(), clusterstate.ProvisionState(l.GetState()), terminal.TimeDoc(l.GetAtMs()), l.GetWhy())
+			l.GetNode(), l.GetZone(), clusterstate.ProvisionState(l.GetState()), display.TimeDoc(l.GetAtMs()), l.GetWhy())
 		if l.GetProblem() != "" {
-			say("  the provisioner failed %s; the last error: %s", terminal.Plural(int(l.GetFailures()), "time"), l.GetProblem())
+			say("  the provisioner failed %s; the last error: %s", display.Plural(int(l.GetFailures()), "time"), l.GetProblem())
 		}
 	}
 	return out
 }
 
 func (v *Capacity) WriteExplanation(w io.Writer) {
-	terminal.Lines(w, v.Explanation())
+	display.Lines(w, v.Explanation())
 	if v.Rules.On() && v.GetLookedMs() != 0 {
 		fmt.Fprintln(w)
 		v.Signals.Write(w)
@@ -175,9 +175,9 @@ func loadText(signal string, v float64) string {
 	case capacity.Operations:
 		return fmt.Sprintf("%.0f/s", v)
 	case capacity.TimeToFull:
-		return terminal.Millis(int64(min(v, 1e9)) * 1000).String()
+		return display.Millis(int64(min(v, 1e9)) * 1000).String()
 	}
-	return terminal.PercentText(v)
+	return display.PercentText(v)
 }
 
 // AboutCapacity reports whether an event tells how the number of nodes changed.

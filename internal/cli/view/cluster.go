@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -91,7 +91,7 @@ func (v *Cluster) Pick(keep func(*Node) bool) (out []*Node) {
 
 // NamesOf returns the names of the nodes that keep accepts.
 func (v *Cluster) NamesOf(keep func(*Node) bool) []string {
-	return terminal.Convert(v.Pick(keep), func(n *Node) string { return n.Name })
+	return display.Convert(v.Pick(keep), func(n *Node) string { return n.Name })
 }
 
 func (v *Cluster) All() []*Node { return v.Pick(func(*Node) bool { return true }) }
@@ -267,7 +267,7 @@ func ClusterOf(resp *adminv1.GetClusterStatusResponse) (*Cluster, error) {
 	v := &Cluster{
 		Topology: t, Slots: t.SlotCounts(quorum.MaxN), Orchestrators: resp.GetOrchestrators(),
 		AnsweredBy: resp.GetAnsweredBy(), Controlled: resp.GetControlPlaneAvailable(),
-		Conditions: resp.GetConditions(), Losses: terminal.Convert(resp.GetLosses(), clusterstate.LossFromProto), heldBack: resp.GetHeldBack(),
+		Conditions: resp.GetConditions(), Losses: display.Convert(resp.GetLosses(), clusterstate.LossFromProto), heldBack: resp.GetHeldBack(),
 	}
 	observed := map[uint64]*adminv1.ObservedNode{}
 	for _, o := range resp.GetNodes() {
@@ -279,11 +279,11 @@ func ClusterOf(resp *adminv1.GetClusterStatusResponse) (*Cluster, error) {
 		v.Nodes = append(v.Nodes, Node{
 			Node: n, health: o.GetHealth().GetState(), reason: o.GetHealth().GetReason(),
 			sinceMs: sinceMillis(o.GetHealth(), resp.GetFound()), Gossip: o.GetGossip(), Checks: o.GetChecks(),
-			Status: o.GetStatus(), Age: terminal.Millis(o.GetAgeMs()),
+			Status: o.GetStatus(), Age: display.Millis(o.GetAgeMs()),
 		})
 	}
 	slices.SortFunc(v.Nodes, func(a, b Node) int {
-		return cmp.Or(terminal.CompareNames(a.Name, b.Name), cmp.Compare(a.Incarnation, b.Incarnation))
+		return cmp.Or(display.CompareNames(a.Name, b.Name), cmp.Compare(a.Incarnation, b.Incarnation))
 	})
 	return v, nil
 }
@@ -304,7 +304,7 @@ func CopiesOn(t *topology.Topology, incarnation uint64) (n int) {
 func (n *Node) HealthLine() string {
 	text := n.HealthText()
 	if n.sinceMs > 0 {
-		text += " since " + terminal.LocalTime(n.sinceMs)
+		text += " since " + display.LocalTime(n.sinceMs)
 	}
 	if n.reason != "" {
 		text += ": " + n.reason

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -24,13 +24,13 @@ type HealthDoc struct {
 	Summary               string `json:"summary"`
 	ControlPlaneAvailable bool   `json:"control_plane_available"`
 	// ControlProblems say why the cluster cannot be changed, and what to do.
-	ControlProblems []string          `json:"control_problems"`
-	NodesDown       []terminal.Object `json:"nodes_down"`
-	ClocksOff       []terminal.Object `json:"clocks_off"`
+	ControlProblems []string         `json:"control_problems"`
+	NodesDown       []display.Object `json:"nodes_down"`
+	ClocksOff       []display.Object `json:"clocks_off"`
 	// Limitations are what nodes that are up cannot do, such as storing values on a full disk.
-	Limitations []terminal.Object `json:"limitations"`
+	Limitations []display.Object `json:"limitations"`
 	// Disconnected are nodes that are up and cannot reach others that are up.
-	Disconnected []terminal.Object `json:"disconnected"`
+	Disconnected []display.Object `json:"disconnected"`
 	// Spares are the data nodes that hold no data.
 	Spares []string `json:"spares"`
 	// PlainText are the processes to which other machines can connect without TLS.
@@ -49,7 +49,7 @@ type HealthDoc struct {
 func (v *Cluster) Assess() HealthDoc {
 	d := HealthDoc{
 		Status: HealthOK, ControlPlaneAvailable: v.Controlled, ControlProblems: v.ControlProblems(),
-		NodesDown: []terminal.Object{}, ClocksOff: []terminal.Object{}, Limitations: []terminal.Object{}, Disconnected: []terminal.Object{},
+		NodesDown: []display.Object{}, ClocksOff: []display.Object{}, Limitations: []display.Object{}, Disconnected: []display.Object{},
 		Spares: v.spares(), PlainText: v.plainText(), ExpiringLogins: v.expiring(), BackupProblems: []string{},
 		joins: v.Topology.Settings.JoinsAuto(),
 	}
@@ -58,9 +58,9 @@ func (v *Cluster) Assess() HealthDoc {
 	}
 	judge := v.Judge(func(*Node) bool { return true })
 	for _, c := range judge.Cuts() {
-		node, from := v.Topology.NodeName(c.Node), terminal.Convert(c.From, v.Topology.NodeName)
-		slices.SortFunc(from, terminal.CompareNames)
-		d.Disconnected = append(d.Disconnected, terminal.Object{"node", node, "from", from})
+		node, from := v.Topology.NodeName(c.Node), display.Convert(c.From, v.Topology.NodeName)
+		slices.SortFunc(from, display.CompareNames)
+		d.Disconnected = append(d.Disconnected, display.Object{"node", node, "from", from})
 		d.remarks = append(d.remarks, fmt.Sprintf("node %s has no connection to %s", node, strings.Join(from, ", ")))
 	}
 	d.Namespaces = NamespaceHealth(v.Topology, judge)
@@ -95,9 +95,9 @@ func (v *Cluster) summary(d *HealthDoc) string {
 	case len(down) == 1:
 		return down[0] + " is down; " + service
 	case len(down) > maxNamed:
-		return terminal.Plural(len(down), "node") + " are down; " + service
+		return display.Plural(len(down), "node") + " are down; " + service
 	case len(down) > 1:
-		return terminal.Enumeration(down, "and") + " are down; " + service
+		return display.Enumeration(down, "and") + " are down; " + service
 	case len(d.ControlProblems) > 0:
 		return "the cluster cannot be changed; " + service
 	case len(d.Disconnected) > 0:
@@ -111,16 +111,16 @@ func (v *Cluster) summary(d *HealthDoc) string {
 // addNode adds the problems of a node.
 func (d *HealthDoc) addNode(n *Node, s topology.Standing) {
 	if s.Down != "" {
-		d.NodesDown = append(d.NodesDown, terminal.Object{"node", n.Name, "reason", s.Down})
+		d.NodesDown = append(d.NodesDown, display.Object{"node", n.Name, "reason", s.Down})
 		d.down = append(d.down, fmt.Sprintf("node %s is down: %s", n.Name, s.Down))
 		return
 	}
 	if why := n.Status.GetClockProblem(); why != "" { // it may still coordinate requests
-		d.ClocksOff = append(d.ClocksOff, terminal.Object{"node", n.Name, "coordinates", n.Status.GetClockOk(), "reason", why})
+		d.ClocksOff = append(d.ClocksOff, display.Object{"node", n.Name, "coordinates", n.Status.GetClockOk(), "reason", why})
 	}
 	for _, l := range s.Limitations {
 		kind := strings.ToLower(strings.TrimPrefix(l.GetKind().String(), "KIND_")) // such as stores_no_values
-		d.Limitations = append(d.Limitations, terminal.Object{"node", n.Name, "kind", kind, "reason", l.GetReason()})
+		d.Limitations = append(d.Limitations, display.Object{"node", n.Name, "kind", kind, "reason", l.GetReason()})
 	}
 	for _, text := range n.Remarks() {
 		d.remarks = append(d.remarks, fmt.Sprintf("node %s %s", n.Name, text))
@@ -158,7 +158,7 @@ func (d *HealthDoc) Write(w io.Writer, forPeople bool) {
 	if forPeople {
 		first, namespaces = d.Status+": "+d.Summary, Shortfalls(d.Namespaces)
 	}
-	terminal.Lines(w, slices.Concat([]string{first}, d.down, d.remarks, namespaces, d.Advice()))
+	display.Lines(w, slices.Concat([]string{first}, d.down, d.remarks, namespaces, d.Advice()))
 }
 
 // Remarks says what is wrong with nodes that are up.
@@ -171,7 +171,7 @@ func (d *HealthDoc) served() []string {
 			return nil
 		}
 		return []string{fmt.Sprintf("all %s meet W=%d and R=%d of N=%d, with %d live slots at least",
-			terminal.Plural(ns.Vnodes, "vnode"), ns.W, ns.R, ns.N, ns.fewestWriting)}
+			display.Plural(ns.Vnodes, "vnode"), ns.W, ns.R, ns.N, ns.fewestWriting)}
 	})
 }
 
@@ -183,7 +183,7 @@ func (d *HealthDoc) Advice() []string {
 		}
 		return []string{fmt.Sprintf("%d of %s have their replicas in fewer zones than possible: "+
 			"kvctl ring plan shows the moves that correct this",
-			ns.SharingZones, terminal.Plural(ns.Vnodes, "vnode"))}
+			ns.SharingZones, display.Plural(ns.Vnodes, "vnode"))}
 	})
 	if len(d.Spares) > 0 {
 		how := "to change that: kvctl ring apply --add " + strings.Join(d.Spares, ",")
@@ -196,5 +196,5 @@ func (d *HealthDoc) Advice() []string {
 		out = append(out, fmt.Sprintf("other machines can connect without TLS to %s: "+
 			"set tls.cert, tls.key and tls.ca there, or let only trusted machines reach them", strings.Join(d.PlainText, ", ")))
 	}
-	return slices.Concat(out, terminal.Convert(d.ExpiringLogins, expiringDoc.String), d.BackupProblems, d.ControlProblems)
+	return slices.Concat(out, display.Convert(d.ExpiringLogins, expiringDoc.String), d.BackupProblems, d.ControlProblems)
 }

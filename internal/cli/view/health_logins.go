@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 )
 
@@ -24,7 +24,7 @@ func (v *Cluster) expiring() []expiringDoc {
 	out := []expiringDoc{}
 	for _, n := range v.All() {
 		for _, e := range n.Status.GetExpiring() {
-			doc := expiringDoc{e.GetUser(), e.GetBy(), terminal.TimeDoc(e.GetExpiresMs()), e.GetExpiresMs()}
+			doc := expiringDoc{e.GetUser(), e.GetBy(), display.TimeDoc(e.GetExpiresMs()), e.GetExpiresMs()}
 			same := slices.IndexFunc(out, func(o expiringDoc) bool { return o.User == doc.User && o.By == doc.By })
 			switch {
 			case same < 0:
@@ -48,5 +48,5 @@ func (e expiringDoc) String() string {
 		verb = "expired"
 	}
 	return fmt.Sprintf("a %s of user %s %s at %s: after that, programs cannot connect with it. Make another one with %s %s",
-		e.By, e.User, verb, terminal.LocalTime(e.expires), how, terminal.Quoted([]byte(e.User)))
+		e.By, e.User, verb, display.LocalTime(e.expires), how, display.Quoted([]byte(e.User)))
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -56,7 +56,7 @@ func (d *NamespaceHealthDoc) failures() (out []string) {
 	}{{"written", "W", d.NotWritable, d.W}, {"read", "R", d.NotReadable, d.R}} {
 		if f.vnodes > 0 {
 			out = append(out, fmt.Sprintf("%d of %s cannot be %s with %s=%d of N=%d",
-				f.vnodes, terminal.Plural(d.Vnodes, "vnode"), f.what, f.quorum, f.need, d.N))
+				f.vnodes, display.Plural(d.Vnodes, "vnode"), f.what, f.quorum, f.need, d.N))
 		}
 	}
 	if d.NotWritable > 0 && d.NotReadable == 0 {
@@ -66,7 +66,7 @@ func (d *NamespaceHealthDoc) failures() (out []string) {
 		}
 	}
 	if d.HeldUp > 0 {
-		out = append(out, fmt.Sprintf("writes to %d of %s "+heldUpWords, d.HeldUp, terminal.Plural(d.Vnodes, "vnode")))
+		out = append(out, fmt.Sprintf("writes to %d of %s "+heldUpWords, d.HeldUp, display.Plural(d.Vnodes, "vnode")))
 	}
 	return out
 }
@@ -139,7 +139,7 @@ func Alike(docs []NamespaceHealthDoc, say func(*NamespaceHealthDoc) []string) []
 			byText[text] = append(byText[text], docs[i].Name)
 		}
 	}
-	return terminal.Convert(texts, func(text string) string {
+	return display.Convert(texts, func(text string) string {
 		names := byText[text]
 		switch {
 		case len(names) == 1:
@@ -147,6 +147,6 @@ func Alike(docs []NamespaceHealthDoc, say func(*NamespaceHealthDoc) []string) []
 		case len(names) <= maxNamed:
 			return fmt.Sprintf("namespaces %s: %s", strings.Join(names, ", "), text)
 		}
-		return fmt.Sprintf("%s (%s, ...): %s", terminal.Plural(len(names), "namespace"), strings.Join(names[:maxNamed], ", "), text)
+		return fmt.Sprintf("%s (%s, ...): %s", display.Plural(len(names), "namespace"), strings.Join(names[:maxNamed], ", "), text)
 	})
 }

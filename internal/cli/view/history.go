@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -38,9 +39,9 @@ func Newest(all []*topologyv1.Change, limit int) []*topologyv1.Change {
 	return all
 }
 
-func eventDoc(c *topologyv1.Change) terminal.Object {
-	return terminal.Object{
-		"number", c.GetNumber(), "at", terminal.TimeDoc(c.GetAtMs()), "epoch", c.GetEpoch(), "subject", c.GetSubject(), "name", c.GetName(),
+func eventDoc(c *topologyv1.Change) display.Object {
+	return display.Object{
+		"number", c.GetNumber(), "at", display.TimeDoc(c.GetAtMs()), "epoch", c.GetEpoch(), "subject", c.GetSubject(), "name", c.GetName(),
 		"what", c.GetWhat(), "by", c.GetBy(), // "" if the orchestrators decided it
 	}
 }
@@ -50,14 +51,14 @@ func writeEvent(w io.Writer, c *topologyv1.Change) {
 	if c.GetBy() != "" {
 		by = " (" + c.GetBy() + ")"
 	}
-	fmt.Fprintf(w, "%s  %-18s  %s%s\n", terminal.LocalTime(c.GetAtMs()), strings.TrimSpace(c.GetSubject()+" "+c.GetName()), c.GetWhat(), by)
+	fmt.Fprintf(w, "%s  %-18s  %s%s\n", display.LocalTime(c.GetAtMs()), strings.TrimSpace(c.GetSubject()+" "+c.GetName()), c.GetWhat(), by)
 }
 
 func PrintEvents(term *terminal.Terminal, all []*topologyv1.Change) error {
 	if len(all) == 0 && term.Format == terminal.OutputTable {
 		term.Say("no events were found")
 	}
-	return term.Print(terminal.Convert(all, eventDoc), func(w io.Writer) {
+	return term.Print(display.Convert(all, eventDoc), func(w io.Writer) {
 		for _, c := range all {
 			writeEvent(w, c)
 		}
@@ -84,7 +85,7 @@ func HistoryOrWarning(ctx context.Context, term *terminal.Terminal, cluster *con
 
 // WriteHistory writes changes below something else, if there are any.
 func WriteHistory(w io.Writer, changes []*topologyv1.Change) {
-	t := terminal.NewTable(">EPOCH", "WHEN", "WHAT")
+	t := display.NewTable(">EPOCH", "WHEN", "WHAT")
 	for _, c := range changes {
 		t.Add(topology.EpochString(c.GetEpoch()), time.UnixMilli(int64(c.GetAtMs())).UTC().Format(time.RFC3339), c.GetWhat())
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -17,8 +17,8 @@ import (
 const hotKeyWidth = 40
 
 // HotKeys adds up what the nodes report about each key, and returns the keys with the most requests as a table, and as documents.
-func HotKeys(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit int) (*terminal.Table, []terminal.Object) {
-	tab := terminal.NewTable("HOT KEY", "NAMESPACE", ">READS/S", ">WRITES/S", ">SHARE")
+func HotKeys(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit int) (*display.Table, []display.Object) {
+	tab := display.NewTable("HOT KEY", "NAMESPACE", ">READS/S", ">WRITES/S", ">SHARE")
 	type hotKey struct {
 		namespace uint32
 		key       string
@@ -36,17 +36,17 @@ func HotKeys(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit 
 	keys := slices.SortedFunc(maps.Keys(sum), func(a, b hotKey) int {
 		return cmp.Or(cmp.Compare(sum[b].reads+sum[b].writes, sum[a].reads+sum[a].writes), strings.Compare(a.key, b.key))
 	})
-	return tab, terminal.Convert(keys[:min(limit, len(keys))], func(k hotKey) terminal.Object {
+	return tab, display.Convert(keys[:min(limit, len(keys))], func(k hotKey) display.Object {
 		key, r, name := []byte(k.key), sum[k], fmt.Sprintf("#%d", k.namespace) // dropped
 		if ns := t.NamespaceByID(k.namespace); ns != nil {
 			name = ns.Name
 		}
-		text, share := terminal.Shortened(key, hotKeyWidth), (r.reads+r.writes)/max(total, 1)
+		text, share := display.Shortened(key, hotKeyWidth), (r.reads+r.writes)/max(total, 1)
 		if int(k.bytes) > len(key) {
-			text = fmt.Sprintf("%s… (%s)", terminal.Quoted(key[:terminal.WholeCharacters(key, hotKeyWidth)]), terminal.SizeText(int(k.bytes)))
+			text = fmt.Sprintf("%s… (%s)", display.Quoted(key[:display.WholeCharacters(key, hotKeyWidth)]), display.SizeText(int(k.bytes)))
 		}
-		tab.Add(text, name, terminal.RateText(r.reads), terminal.RateText(r.writes), fmt.Sprintf("%.1f%%", share*100))
-		return append(append(terminal.Object{"namespace", name}, jsondoc.Bytes("key", key)...), "key_bytes", k.bytes,
-			"reads_per_second", terminal.Number(r.reads), "writes_per_second", terminal.Number(r.writes), "share", terminal.Number(share)) // of all requests
+		tab.Add(text, name, display.RateText(r.reads), display.RateText(r.writes), fmt.Sprintf("%.1f%%", share*100))
+		return append(append(display.Object{"namespace", name}, jsondoc.Bytes("key", key)...), "key_bytes", k.bytes,
+			"reads_per_second", display.Number(r.reads), "writes_per_second", display.Number(r.writes), "share", display.Number(share)) // of all requests
 	})
 }

@@ -5,7 +5,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
@@ -23,7 +23,7 @@ type LossDoc struct {
 
 func NewLossDoc(l clusterstate.Loss) *LossDoc {
 	d := &LossDoc{
-		Nodes: l.Nodes, Vnodes: l.Vnodes, Namespaces: l.Namespaces, Since: terminal.OptionalTime(l.SinceMillis), At: terminal.OptionalTime(l.AtMillis),
+		Nodes: l.Nodes, Vnodes: l.Vnodes, Namespaces: l.Namespaces, Since: display.OptionalTime(l.SinceMillis), At: display.OptionalTime(l.AtMillis),
 	}
 	if l.Epoch != 0 {
 		d.Epoch = topology.EpochString(l.Epoch)
@@ -37,5 +37,5 @@ func (d *LossDoc) Write(w io.Writer) {
 		since = ", unhealthy since " + *d.Since
 	}
 	fmt.Fprintf(w, "given up: %s%s\n%s of %s may lose acknowledged writes\n",
-		strings.Join(d.Nodes, ", "), since, terminal.Plural(len(d.Vnodes), "vnode"), strings.Join(d.Namespaces, ", "))
+		strings.Join(d.Nodes, ", "), since, display.Plural(len(d.Vnodes), "vnode"), strings.Join(d.Namespaces, ", "))
 }

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -28,12 +28,12 @@ func SettingsLike(ns *topologyv1.Namespace) *adminv1.NamespaceSettings {
 	return s
 }
 
-func NamespaceDocs(t *topology.Topology) []terminal.Object {
-	return terminal.Convert(t.Namespaces, func(ns topology.Namespace) terminal.Object { return NamespaceDoc(&ns) })
+func NamespaceDocs(t *topology.Topology) []display.Object {
+	return display.Convert(t.Namespaces, func(ns topology.Namespace) display.Object { return NamespaceDoc(&ns) })
 }
 
-func NamespaceDoc(ns *topology.Namespace) terminal.Object {
-	return terminal.Object{
+func NamespaceDoc(ns *topology.Namespace) display.Object {
+	return display.Object{
 		"name", ns.Name, "id", ns.ID, "n", ns.N, "w", ns.W.String(), "r", ns.R.String(), "w_needs", ns.W.Need(ns.N), "r_needs", ns.R.Need(ns.N),
 		"strength", ns.Strength().String(), "read_repair", ns.ReadRepair.String(), "repair_chance", ns.RepairChance,
 		"hints", ns.Hints, "ttl_ms", ns.TTL.Milliseconds(), "changed_epoch", ns.ChangedEpoch,
@@ -56,7 +56,7 @@ func ReadsText(ns *topology.Namespace) string {
 }
 
 func WriteNamespaces(w io.Writer, all []topology.Namespace) {
-	t := terminal.NewTable("NAME", ">N", "W", "R", "READS", "READ REPAIR", "HINTS", "TTL", "REPORTING")
+	t := display.NewTable("NAME", ">N", "W", "R", "READS", "READ REPAIR", "HINTS", "TTL", "REPORTING")
 	starred := false
 	for i := range all {
 		ns := &all[i]
@@ -68,8 +68,8 @@ func WriteNamespaces(w io.Writer, all []topology.Namespace) {
 		if ns.RepairChance > 0 {
 			repair += " " + ChanceText(ns.RepairChance)
 		}
-		t.Add(ns.Name, ns.N, terminal.QuorumText(ns.W, ns.N), terminal.QuorumText(ns.R, ns.N), reads,
-			repair, terminal.OnOff(ns.Hints), TTLText(ns.TTL), ns.Reporting.Policy)
+		t.Add(ns.Name, ns.N, display.QuorumText(ns.W, ns.N), display.QuorumText(ns.R, ns.N), reads,
+			repair, display.OnOff(ns.Hints), TTLText(ns.TTL), ns.Reporting.Policy)
 	}
 	t.Write(w)
 	if starred {
@@ -83,5 +83,5 @@ func TTLText(d time.Duration) string {
 	if d == 0 {
 		return "none"
 	}
-	return terminal.DurationText(d)
+	return display.DurationText(d)
 }

@@ -1,19 +1,19 @@
 package view
 
 import (
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func (v *Cluster) NodeDocs() []terminal.Object { return terminal.Convert(v.All(), v.NodeDoc) }
+func (v *Cluster) NodeDocs() []display.Object { return display.Convert(v.All(), v.NodeDoc) }
 
-func (v *Cluster) NodeDoc(n *Node) terminal.Object {
+func (v *Cluster) NodeDoc(n *Node) display.Object {
 	since := ""
 	if n.sinceMs > 0 {
-		since = terminal.TimeDoc(n.sinceMs)
+		since = display.TimeDoc(n.sinceMs)
 	}
-	return terminal.Object{
+	return display.Object{
 		"name", n.Name, "incarnation", n.Incarnation, "role", n.Role.String(), "zone", n.Zone, "address", n.Address,
 		"admin_address", n.AdminAddress, "slots", v.Slots[n.Incarnation],
 		"drained", v.Drained(n.Incarnation), // it is given no data until somebody asks for it; only orchestrators know
@@ -21,8 +21,8 @@ func (v *Cluster) NodeDoc(n *Node) terminal.Object {
 		"health", n.HealthText(), "health_reason", n.reason,
 		"health_since", since, "gossip", n.Gossip, // "" where they are not known
 		"unreachable_by", v.UnreachableBy(n.Incarnation),
-		"checks", terminal.Convert(n.Checks, func(c *adminv1.HealthCheck) terminal.Object {
-			return terminal.Object{"age_ms", c.GetAgeMs(), "took_ms", c.GetTookMs(), "passed", c.GetPassed(), "what", c.GetWhat()}
+		"checks", display.Convert(n.Checks, func(c *adminv1.HealthCheck) display.Object {
+			return display.Object{"age_ms", c.GetAgeMs(), "took_ms", c.GetTookMs(), "passed", c.GetPassed(), "what", c.GetWhat()}
 		}),
 		"status", v.statusDoc(n),
 	}
@@ -34,32 +34,32 @@ func (v *Cluster) statusDoc(n *Node) any {
 	if st == nil {
 		return nil
 	}
-	return terminal.Object{
-		"age_ms", n.Age.Milliseconds(), "sampled_at", terminal.TimeDoc(st.GetSampledAtMs()), "epoch", st.GetEpoch(), "software", st.GetSoftware(),
-		"uptime_ms", st.GetUptimeMs(), "cpu_utilization", terminal.Number(st.GetCpuUtilization()), "memory_bytes", st.GetMemoryBytes(),
+	return display.Object{
+		"age_ms", n.Age.Milliseconds(), "sampled_at", display.TimeDoc(st.GetSampledAtMs()), "epoch", st.GetEpoch(), "software", st.GetSoftware(),
+		"uptime_ms", st.GetUptimeMs(), "cpu_utilization", display.Number(st.GetCpuUtilization()), "memory_bytes", st.GetMemoryBytes(),
 		"disk_used_bytes", st.GetDiskUsedBytes(), "disk_available_bytes", st.GetDiskAvailableBytes(),
-		"operations_per_second", terminal.Number(OperationsPerSecond(st)),
+		"operations_per_second", display.Number(OperationsPerSecond(st)),
 		"get", operationsDoc(st.GetGet()), "put", operationsDoc(st.GetPut()), "scan", operationsDoc(st.GetScan()),
 		"requests_in_flight", st.GetRequestsInFlight(), "write_backlog", st.GetWriteBacklog(),
-		"queues", terminal.Convert(st.GetQueues(), func(q *adminv1.QueueDepth) terminal.Object {
-			return terminal.Object{"name", q.GetName(), "depth", q.GetDepth(), "capacity", q.GetCapacity()} // 0 if it is bounded elsewhere
+		"queues", display.Convert(st.GetQueues(), func(q *adminv1.QueueDepth) display.Object {
+			return display.Object{"name", q.GetName(), "depth", q.GetDepth(), "capacity", q.GetCapacity()} // 0 if it is bounded elsewhere
 		}),
-		"clock", terminal.Object{
+		"clock", display.Object{
 			"ok", st.GetClockOk(), "offset_ms", st.GetClockOffsetMs(), "opinions", st.GetClockOpinions(), "lead_ms", st.GetClockLeadMs(),
 			"problem", st.GetClockProblem(),
 		},
-		"hints", terminal.Convert(st.GetHints(), func(h *adminv1.HintBacklog) terminal.Object {
-			return terminal.Object{
-				"for", v.Topology.NodeName(h.GetTarget()), "records", h.GetCount(), "size_bytes", h.GetBytes(), "oldest_at", terminal.TimeDoc(h.GetOldestMs()),
+		"hints", display.Convert(st.GetHints(), func(h *adminv1.HintBacklog) display.Object {
+			return display.Object{
+				"for", v.Topology.NodeName(h.GetTarget()), "records", h.GetCount(), "size_bytes", h.GetBytes(), "oldest_at", display.TimeDoc(h.GetOldestMs()),
 			}
 		}),
-		"unreachable", terminal.Convert(st.GetUnreachable(), v.Topology.NodeName), "oldest_sync_ms", st.GetOldestSyncMs(),
+		"unreachable", display.Convert(st.GetUnreachable(), v.Topology.NodeName), "oldest_sync_ms", st.GetOldestSyncMs(),
 	}
 }
 
-func operationsDoc(o *adminv1.OperationStats) terminal.Object {
-	return terminal.Object{
-		"per_second", terminal.Number(o.GetPerSecond()), "p50_ms", float64(o.GetP50Us()) / 1000, "p99_ms", float64(o.GetP99Us()) / 1000,
+func operationsDoc(o *adminv1.OperationStats) display.Object {
+	return display.Object{
+		"per_second", display.Number(o.GetPerSecond()), "p50_ms", float64(o.GetP50Us()) / 1000, "p99_ms", float64(o.GetP99Us()) / 1000,
 		"total", o.GetTotal(), "errors", o.GetErrors(),
 	}
 }

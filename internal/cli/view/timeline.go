@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 // traceWait is how long the coordinator waits for slow replicas, and traceSlack the time that its answer may take in
@@ -47,10 +47,10 @@ func FetchTimeline(ctx context.Context, c *client.Client, r client.Receipt, kind
 }
 
 // Doc is the timeline in the document of the request. It is complete if every replica has answered or failed.
-func (t Timeline) Doc() terminal.Object {
-	return terminal.Object{"trace,omitempty", terminal.Convert(t.Events, func(e client.Event) terminal.Object {
-		return terminal.Object{
-			"at_ms", terminal.MillisDoc(e.At), "node", cmp.Or(e.Node, t.Receipt.Coordinator), "kind", strings.ReplaceAll(e.Kind, " ", "_"), "detail", e.Detail,
+func (t Timeline) Doc() display.Object {
+	return display.Object{"trace,omitempty", display.Convert(t.Events, func(e client.Event) display.Object {
+		return display.Object{
+			"at_ms", display.MillisDoc(e.At), "node", cmp.Or(e.Node, t.Receipt.Coordinator), "kind", strings.ReplaceAll(e.Kind, " ", "_"), "detail", e.Detail,
 		}
 	}), "trace_complete", t.complete}
 }
@@ -61,9 +61,9 @@ func (t Timeline) Write(w io.Writer) {
 		t.WriteEvents(w, t.Receipt.Coordinator)
 	}
 	fmt.Fprintln(w)
-	terminal.Fields(w, t.Facts()...)
+	display.Fields(w, t.Facts()...)
 	if !t.complete && len(t.Events) > 0 {
-		fmt.Fprintf(w, "\nsome replicas had not answered after %s\n", terminal.DurationText(traceWait))
+		fmt.Fprintf(w, "\nsome replicas had not answered after %s\n", display.DurationText(traceWait))
 	}
 }
 
@@ -79,7 +79,7 @@ func (t Timeline) Facts() []string {
 		version = "none"
 	}
 	return []string{
-		"quorum", fmt.Sprintf("%s=%d of N=%d: the answer was sent as soon as %s %s", letter, r.Needed, r.N, terminal.Plural(r.Needed, "replica"), verb),
+		"quorum", fmt.Sprintf("%s=%d of N=%d: the answer was sent as soon as %s %s", letter, r.Needed, r.N, display.Plural(r.Needed, "replica"), verb),
 		others, fate,
 		"strength", strengthLine(t.kind, r.Strength),
 		"version", fmt.Sprintf("%s, in vnode %d, epoch %d", version, r.Vnode, r.Epoch),
@@ -93,10 +93,10 @@ func (t Timeline) WriteEvents(w io.Writer, coordinator string) {
 }
 
 // Table has a row for each event.
-func (t Timeline) Table() *terminal.Table {
-	tab := terminal.NewTable(">TIME", "NODE", "WHAT", "DETAIL")
+func (t Timeline) Table() *display.Table {
+	tab := display.NewTable(">TIME", "NODE", "WHAT", "DETAIL")
 	for _, e := range t.Events {
-		tab.Add(fmt.Sprintf("%.2f ms", terminal.MillisDoc(e.At)), cmp.Or(e.Node, "(coordinator)"), e.Kind, e.Detail)
+		tab.Add(fmt.Sprintf("%.2f ms", display.MillisDoc(e.At)), cmp.Or(e.Node, "(coordinator)"), e.Kind, e.Detail)
 	}
 	return tab
 }

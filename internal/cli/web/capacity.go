@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -24,7 +24,7 @@ type capacityData struct {
 	Headline    string
 	Explanation []string
 	Rules       string
-	Signals     *terminal.Table
+	Signals     *display.Table
 	Charts      []chart
 	NoCharts    error
 	Grafana     string
@@ -38,7 +38,7 @@ func drawCapacity(l *look) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	nodes := terminal.Plural(s.Topology.DataNodes(), "data node")
+	nodes := display.Plural(s.Topology.DataNodes(), "data node")
 	d := &capacityData{Headline: "the cluster has " + nodes, Grafana: l.cfg.Grafana}
 	if resp, err := l.session.capacity.get(l.ctx); err != nil {
 		d.Explanation = []string{"what the orchestrators want is not known: " + err.Error()}
@@ -152,11 +152,11 @@ func (w *whatIf) describe(run *capacity.Run) {
 		load, nodes = append(load, point{peak.AtMillis, peak.Load}), append(nodes, point{peak.AtMillis, float64(peak.Nodes)})
 	}
 	end := run.Steps[len(run.Steps)-1].AtMillis
-	w.Charts = []chart{newChart("Load", load, 0, end, terminal.Millis(end)), newChart("Nodes", nodes, 0, end, terminal.Millis(end))}
+	w.Charts = []chart{newChart("Load", load, 0, end, display.Millis(end)), newChart("Nodes", nodes, 0, end, display.Millis(end))}
 	for i := range w.Charts {
-		w.Charts[i].From, w.Charts[i].To = "start", terminal.DurationText(terminal.Millis(end).Round(time.Minute))
+		w.Charts[i].From, w.Charts[i].To = "start", display.DurationText(display.Millis(end).Round(time.Minute))
 	}
 	s := run.Summary
 	w.Summary = fmt.Sprintf("The cluster would have %d to %s, for %.0f node hours. The load would be above the target for %s, and need at most %s of the CPU.",
-		s.LeastNodes, terminal.Plural(s.MostNodes, "node"), s.NodeHours, terminal.MillisText(s.AboveMillis), terminal.PercentText(s.MaxCPU))
+		s.LeastNodes, display.Plural(s.MostNodes, "node"), s.NodeHours, display.MillisText(s.AboveMillis), display.PercentText(s.MaxCPU))
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -144,7 +144,7 @@ func (c *change) save(s *store) error {
 	}
 	var ttl time.Duration
 	if text := strings.TrimSpace(c.form.TTL); text != "" {
-		if ttl, err = terminal.ParseTTL(text); err != nil {
+		if ttl, err = display.ParseTTL(text); err != nil {
 			return fmt.Errorf("expiry %q: %w", text, err)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 // point is a value at a time, in milliseconds.
@@ -31,7 +31,7 @@ func newChart(title string, points []point, from, to int64, gap time.Duration) c
 	}
 	top := roundTop(most)
 	last := linePath(points[max(len(points)-1, 0):], from, to, gap, top)
-	return chart{Title: title, Path: linePath(points, from, to, gap, top), Last: last, Top: terminal.CountText(int64(top))}
+	return chart{Title: title, Path: linePath(points, from, to, gap, top), Last: last, Top: display.CountText(int64(top))}
 }
 
 func linePath(points []point, from, to int64, gap time.Duration, top float64) string {

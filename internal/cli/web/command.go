@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -52,7 +53,7 @@ read and write keys in your name while the command runs.`,
 			// Other users of this machine can reach the port. The secret is in the path, because a cookie would go to all ports.
 			secret := "/" + rand.Text()
 			address := fmt.Sprintf("http://%s%s/", l.Addr(), secret)
-			if err := term.Print(terminal.Object{"url", address}, func(w io.Writer) { fmt.Fprintln(w, address) }); err != nil {
+			if err := term.Print(display.Object{"url", address}, func(w io.Writer) { fmt.Fprintln(w, address) }); err != nil {
 				return err
 			}
 			term.Say("the console is served until Ctrl-C")

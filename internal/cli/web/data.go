@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
@@ -64,7 +64,7 @@ func (l *look) withheld(path string) *withheld {
 			w.Nodes = append(w.Nodes, nodeLink{n.Name, address.String()})
 		}
 	}
-	slices.SortFunc(w.Nodes, func(a, b nodeLink) int { return terminal.CompareNames(a.Name, b.Name) })
+	slices.SortFunc(w.Nodes, func(a, b nodeLink) int { return display.CompareNames(a.Name, b.Name) })
 	w.Nodes = w.Nodes[:min(len(w.Nodes), fewNodes)]
 	return w
 }
@@ -157,14 +157,14 @@ func (d *listing) read(s *store, keys client.Range) error {
 func rowOf(r client.Record, keyOnly bool) recordRow {
 	row := recordRow{Key: keyText(r.Key), Shown: shortKey(r.Key), Expires: expiryText(r.ExpiresAt)}
 	if !keyOnly {
-		row.Value, row.Size = excerptOf(r.Value, previewBytes), terminal.SizeText(len(r.Value))
+		row.Value, row.Size = excerptOf(r.Value, previewBytes), display.SizeText(len(r.Value))
 	}
 	return row
 }
 
 func shortKey(key []byte) string {
 	if len(key) > previewBytes {
-		return terminal.Shortened(key, previewBytes)
+		return display.Shortened(key, previewBytes)
 	}
 	return keyText(key)
 }
@@ -173,5 +173,5 @@ func expiryText(at time.Time) string {
 	if at.IsZero() {
 		return "never"
 	}
-	return "in " + terminal.DurationText(max(time.Until(at).Round(time.Second), time.Second))
+	return "in " + display.DurationText(max(time.Until(at).Round(time.Second), time.Second))
 }

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
@@ -102,11 +102,11 @@ func readEditor(w http.ResponseWriter, r *http.Request, maxValueBytes int) (*edi
 		case err != nil:
 			return nil, errDamagedForm
 		case isFile && content.Len() > limit:
-			tooLarge = fmt.Errorf("the file is larger than %s, which is the setting max_value_bytes", terminal.SizeText(limit))
+			tooLarge = fmt.Errorf("the file is larger than %s, which is the setting max_value_bytes", display.SizeText(limit))
 		case isFile:
 			e.file = content.Bytes()
 		case content.Len() > limit:
-			tooLong = fmt.Errorf("a field has more than %s of text: for a large value, choose a file instead", terminal.SizeText(limit))
+			tooLong = fmt.Errorf("a field has more than %s of text: for a large value, choose a file instead", display.SizeText(limit))
 		case fields[name] != nil:
 			*fields[name] = strings.ReplaceAll(content.String(), "\r\n", "\n") // browsers send every line ending so
 		}

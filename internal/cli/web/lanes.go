@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -28,7 +28,7 @@ type lane struct {
 	sent, ended  time.Duration
 }
 
-func millisText(d time.Duration) string { return fmt.Sprintf("%.2f ms", terminal.MillisDoc(d)) }
+func millisText(d time.Duration) string { return fmt.Sprintf("%.2f ms", display.MillisDoc(d)) }
 
 func newLanes(events []client.Event) lanes {
 	out, answered, end := lanes{Took: unknown}, time.Duration(0), time.Microsecond
@@ -70,7 +70,7 @@ func newLanes(events []client.Event) lanes {
 
 // of returns the lane of a node, and adds it if it is missing.
 func (ls *lanes) of(node string) *lane {
-	i, found := slices.BinarySearchFunc(ls.Lanes, node, func(l *lane, node string) int { return terminal.CompareNames(l.Node, node) })
+	i, found := slices.BinarySearchFunc(ls.Lanes, node, func(l *lane, node string) int { return display.CompareNames(l.Node, node) })
 	if !found {
 		ls.Lanes = slices.Insert(ls.Lanes, i, &lane{Node: node, Kind: "idle", Text: "not asked"})
 	}
@@ -87,7 +87,7 @@ func (ls *lanes) addRecords(records []record) {
 
 // acknowledged returns when the slots of a vnode had a write, earliest first. A slot that moves has it when both of its nodes have.
 func (ls *lanes) acknowledged(t *topology.Topology, ns *topology.Namespace, vnode uint32) (times []time.Duration) {
-	ends := terminal.Convert(ls.Lanes, func(l *lane) time.Duration { return l.ended })
+	ends := display.Convert(ls.Lanes, func(l *lane) time.Duration { return l.ended })
 	slices.Sort(ends)
 	for _, slot := range t.Slots(vnode, ns.N) {
 		if i := slices.IndexFunc(ends, func(at time.Duration) bool {

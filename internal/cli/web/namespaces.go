@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
@@ -32,7 +32,7 @@ type namespacesData struct {
 	// Remarks say what is not known.
 	Remarks []string
 	// HotKeys is nil if NoKeys says why.
-	HotKeys *terminal.Table
+	HotKeys *display.Table
 	NoKeys  string
 }
 
@@ -50,7 +50,7 @@ func drawNamespaces(l *look) (any, error) {
 	}
 	d := &namespacesData{Filter: l.form.Get("name"), Count: len(seen), Backups: t.Settings.Backup.Target != "", NoKeys: l.cfg.NoKeys}
 	seen = slices.DeleteFunc(seen, func(ns *topology.Namespace) bool { return !strings.Contains(ns.Name, d.Filter) })
-	slices.SortFunc(seen, func(a, b *topology.Namespace) int { return terminal.CompareNames(a.Name, b.Name) })
+	slices.SortFunc(seen, func(a, b *topology.Namespace) int { return display.CompareNames(a.Name, b.Name) })
 	d.Matching, seen = len(seen), seen[:min(len(seen), maxRows)]
 	for _, ns := range seen {
 		settings := ns.Unusual()
@@ -84,21 +84,21 @@ func drawNamespaces(l *look) (any, error) {
 		return d, nil
 	}
 	if d.addUsage(t, seen, u); l.now.Sub(u.at) > 2*l.session.usage.every {
-		d.Remarks = append(d.Remarks, fmt.Sprintf("Sizes, watches and hot keys are %s old, because the nodes are slow to count.", terminal.DurationText(l.now.Sub(u.at).Round(time.Second))))
+		d.Remarks = append(d.Remarks, fmt.Sprintf("Sizes, watches and hot keys are %s old, because the nodes are slow to count.", display.DurationText(l.now.Sub(u.at).Round(time.Second))))
 	}
 	return d, nil
 }
 
 func (d *namespacesData) addUsage(t *topology.Topology, seen []*topology.Namespace, u *usage) {
 	for i, ns := range seen {
-		d.Rows[i].Size, d.Rows[i].Records = terminal.SizeText(u.sizes[ns.ID].bytes), terminal.CountText(u.sizes[ns.ID].records)
+		d.Rows[i].Size, d.Rows[i].Records = display.SizeText(u.sizes[ns.ID].bytes), display.CountText(u.sizes[ns.ID].records)
 		if ns.Feed.On() {
-			d.Rows[i].Watches = terminal.CountText(u.watches[ns.Name])
+			d.Rows[i].Watches = display.CountText(u.watches[ns.Name])
 		}
 	}
 	if len(u.silent) > 0 {
 		d.Remarks = append(d.Remarks, fmt.Sprintf("The figures may be too small, because %d of %s did not answer: %s.",
-			len(u.silent), terminal.Plural(u.nodes, "node"), strings.Join(few(u.silent), ", ")))
+			len(u.silent), display.Plural(u.nodes, "node"), strings.Join(few(u.silent), ", ")))
 	}
 	if d.NoKeys == "" {
 		d.HotKeys, _ = view.HotKeys(t, u.hotKeys, 10)
@@ -124,7 +124,7 @@ func (l *look) backupAges(t *topology.Topology) func(*topology.Namespace) string
 		}
 	}
 	return func(ns *topology.Namespace) string {
-		age := terminal.DurationText(l.now.Sub(time.UnixMilli(int64(began))).Round(time.Second)) + " ago"
+		age := display.DurationText(l.now.Sub(time.UnixMilli(int64(began))).Round(time.Second)) + " ago"
 		switch {
 		case slices.Contains(strings.Split(schedule.Except, ","), ns.Name):
 			return "left out"

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -81,7 +81,7 @@ func drawNow(l *look) (any, error) {
 		}
 	}
 	d.addNodes(l, s)
-	d.Orchestrators = terminal.Convert(s.Orchestrators, func(o *adminv1.ObservedOrchestrator) mark {
+	d.Orchestrators = display.Convert(s.Orchestrators, func(o *adminv1.ObservedOrchestrator) mark {
 		if !o.GetReachable() {
 			return mark{o.GetName(), view.HealthUnavailable, "does not answer"}
 		}
@@ -136,9 +136,9 @@ func replacements(s *state, now time.Time) (out []string) {
 			names = append(names, n.Name)
 		case left > 0 && out == nil:
 			out = append(out, fmt.Sprintf("unless %s returns within %s, the orchestrators replace it if another node can take its data (replace_after is %s)",
-				n.Name, terminal.DurationText(left), terminal.DurationText(after)))
+				n.Name, display.DurationText(left), display.DurationText(after)))
 		case left > 0:
-			others = append(others, n.Name+" has "+terminal.DurationText(left))
+			others = append(others, n.Name+" has "+display.DurationText(left))
 		}
 	}
 	if names != nil {
@@ -170,7 +170,7 @@ func (d *nowData) addNodes(l *look, s *state) {
 	nodes := s.All()
 	if len(nodes) > fewNodes && !l.form.Has("all") {
 		d.Zones = zonesOf(nodes)
-		well := func(n *view.Node) string { return terminal.YesNo(markOf(n).Status == view.HealthOK) }
+		well := func(n *view.Node) string { return display.YesNo(markOf(n).Status == view.HealthOK) }
 		slices.SortStableFunc(nodes, func(a, b *view.Node) int { return cmp.Compare(well(a), well(b)) })
 		nodes = nodes[:fewNodes]
 	}
@@ -178,26 +178,26 @@ func (d *nowData) addNodes(l *look, s *state) {
 	if err == nil {
 		d.Span = load.spanText()
 	}
-	paths, oldest := load.sparklines(terminal.Convert(nodes, func(n *view.Node) uint64 { return n.Incarnation })), time.Duration(0)
+	paths, oldest := load.sparklines(display.Convert(nodes, func(n *view.Node) uint64 { return n.Incarnation })), time.Duration(0)
 	for i, n := range nodes {
 		row, st := nodeRow{mark: markOf(n), Zone: n.Zone, Path: paths[i]}, n.Status
 		if row.Figures = st != nil && n.Down() == ""; row.Figures {
 			oldest = max(oldest, n.Age)
-			row.CPU = terminal.PercentText(st.GetCpuUtilization())
-			row.Disk = terminal.PercentText(float64(st.GetDiskUsedBytes()) / float64(max(1, st.GetDiskUsedBytes()+st.GetDiskAvailableBytes())))
-			row.Load = terminal.RateText(view.OperationsPerSecond(st))
-			row.P99 = terminal.MicroText(max(st.GetGet().GetP99Us(), st.GetPut().GetP99Us()))
+			row.CPU = display.PercentText(st.GetCpuUtilization())
+			row.Disk = display.PercentText(float64(st.GetDiskUsedBytes()) / float64(max(1, st.GetDiskUsedBytes()+st.GetDiskAvailableBytes())))
+			row.Load = display.RateText(view.OperationsPerSecond(st))
+			row.P99 = display.MicroText(max(st.GetGet().GetP99Us(), st.GetPut().GetP99Us()))
 		}
 		d.Nodes = append(d.Nodes, row)
 	}
 	if oldest >= view.OldStatus {
-		d.Oldest = terminal.DurationText(oldest.Round(time.Second))
+		d.Oldest = display.DurationText(oldest.Round(time.Second))
 	}
 }
 
 func zonesOf(nodes []*view.Node) (zones []zoneMarks) {
 	for _, n := range nodes {
-		i, found := slices.BinarySearchFunc(zones, n.Zone, func(z zoneMarks, name string) int { return terminal.CompareNames(z.Name, name) })
+		i, found := slices.BinarySearchFunc(zones, n.Zone, func(z zoneMarks, name string) int { return display.CompareNames(z.Name, name) })
 		if !found {
 			zones = slices.Insert(zones, i, zoneMarks{Name: n.Zone})
 		}

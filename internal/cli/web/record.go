@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -107,7 +107,7 @@ func drawRecord(l *look, failed *change) (any, error) {
 // read returns the record, or nil. saved is the version that the viewer has just written, or "".
 func (d *recordData) read(s *store, key []byte, saved string) (*client.Value, error) {
 	if d.Conditional = s.Conditional; s.TTL > 0 {
-		d.DefaultTTL = "after " + terminal.DurationText(s.TTL)
+		d.DefaultTTL = "after " + display.DurationText(s.TTL)
 	}
 	if len(key) == 0 {
 		return nil, nil
@@ -130,7 +130,7 @@ func (d *recordData) read(s *store, key []byte, saved string) (*client.Value, er
 
 func foundOf(v *client.Value, withValue bool) *foundRecord {
 	f := &foundRecord{
-		Size: terminal.SizeText(len(v.Value)), Version: v.Receipt.Version.String(), Expires: expiryText(v.ExpiresAt),
+		Size: display.SizeText(len(v.Value)), Version: v.Receipt.Version.String(), Expires: expiryText(v.ExpiresAt),
 		WrittenMillis: uint64(v.Receipt.Version.Time().UnixMilli()),
 	}
 	if !v.ExpiresAt.IsZero() {

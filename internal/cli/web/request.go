@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -140,7 +140,7 @@ func (q *request) carryOut(l *look, t *topology.Topology) (err error) {
 	}
 	ns := t.Namespace(q.Namespace)
 	if ns == nil {
-		return terminal.MissingError{What: "namespace", Name: q.Namespace}
+		return display.MissingError{What: "namespace", Name: q.Namespace}
 	}
 	ctx, cancel := context.WithTimeout(l.request.Context(), traceTimeout)
 	defer cancel()
@@ -247,7 +247,7 @@ func (q *request) get(ctx context.Context, l *look, c *client.Client, t *topolog
 				timeline, _ := view.FetchTimeline(ctx, c, v.Receipt, view.OfRead)
 				next.Took = newLanes(timeline.Events).Took
 			} else if ctx.Err() != nil {
-				next.Took = "over " + terminal.DurationText(replicaTimeout)
+				next.Took = "over " + display.DurationText(replicaTimeout)
 			}
 			cancel()
 		}
@@ -272,7 +272,7 @@ func (q *request) trace(ctx context.Context, c *client.Client, receipt client.Re
 		return failed // it was refused, so it says nothing about the replicas
 	}
 	q.Timeline, q.Lanes = &timeline, newLanes(timeline.Events)
-	if key := terminal.Shortened([]byte(q.Key), valueWidth); failed == nil && q.Write {
+	if key := display.Shortened([]byte(q.Key), valueWidth); failed == nil && q.Write {
 		q.Headline = fmt.Sprintf("the put of %s was answered after %s, when %d of %d replicas had it", key, q.Lanes.Took, receipt.Needed, receipt.N)
 	} else if failed == nil {
 		q.Headline = fmt.Sprintf("the get of %s was answered after %s, when %d of %d replicas had replied", key, q.Lanes.Took, receipt.Needed, receipt.N)
@@ -307,9 +307,9 @@ func (q *request) records(ctx context.Context, c *client.Client, t *topology.Top
 			case err != nil:
 				r.text, r.known = "its record is not known", false
 			case q.NoValues != "":
-				r.text = fmt.Sprintf("%s, version %s", terminal.SizeText(len(v.Value)), r.version)
+				r.text = fmt.Sprintf("%s, version %s", display.SizeText(len(v.Value)), r.version)
 			default:
-				r.text = fmt.Sprintf("%s, version %s", terminal.Shortened(v.Value, valueWidth), r.version)
+				r.text = fmt.Sprintf("%s, version %s", display.Shortened(v.Value, valueWidth), r.version)
 			}
 			out[i] = r
 		})

@@ -8,8 +8,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
@@ -118,7 +118,7 @@ func (d *ringData) addNodes(s *state, nodesOff, zonesOff []string) map[uint64]*r
 			supposed = append(supposed, "zone "+z.Name)
 		}
 	}
-	d.Supposed = terminal.Enumeration(supposed, "and")
+	d.Supposed = display.Enumeration(supposed, "and")
 	return nodes
 }
 

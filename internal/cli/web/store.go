@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -66,7 +66,7 @@ func (l *look) readable(ctx context.Context) (t *topology.Topology, names []stri
 			names = append(names, name)
 		}
 	}
-	slices.SortFunc(names, terminal.CompareNames)
+	slices.SortFunc(names, display.CompareNames)
 	return t, names, nil
 }
 
@@ -120,7 +120,7 @@ func (l *look) withStore(namespace string, use func(*store) error) error {
 	}
 	s := &store{Namespace: t.Namespace(namespace), ctx: ctx, viewer: l.viewer}
 	if s.Namespace == nil {
-		return terminal.MissingError{What: "namespace", Name: namespace}
+		return display.MissingError{What: "namespace", Name: namespace}
 	}
 	if s.db, err = l.cfg.OpenClient(ctx); err != nil {
 		return err

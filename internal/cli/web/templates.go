@@ -8,14 +8,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // templates are parsed for the first viewer, so that a process which nobody looks at does not hold them.
 var templates = sync.OnceValue(func() *template.Template {
 	return template.Must(template.New("").Funcs(template.FuncMap{
-		"time": func(ms uint64) time.Time { return time.UnixMilli(int64(ms)).UTC() }, "table": tableOf, "words": wordsOf, "size": terminal.SizeText[uint64],
+		"time": func(ms uint64) time.Time { return time.UnixMilli(int64(ms)).UTC() }, "table": tableOf, "words": wordsOf, "size": display.SizeText[uint64],
 		"odd": func(i int) bool { return i%2 == 1 },
 	}).ParseFS(files, "templates/*.html"))
 })
@@ -27,7 +27,7 @@ type cell struct {
 }
 
 // tableOf returns the titles and the rows of a table.
-func tableOf(t *terminal.Table) (out struct {
+func tableOf(t *display.Table) (out struct {
 	Titles []cell
 	Rows   [][]cell
 }) {
@@ -38,7 +38,7 @@ func tableOf(t *terminal.Table) (out struct {
 		}
 		return row
 	}
-	out.Titles, out.Rows = cells(titles), terminal.Convert(t.Rows, cells)
+	out.Titles, out.Rows = cells(titles), display.Convert(t.Rows, cells)
 	return out
 }
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
@@ -17,7 +17,7 @@ func keyText(key []byte) string {
 	if s := string(key); s != strings.TrimSpace(s) {
 		return parse.Quote(s)
 	}
-	return terminal.Quoted(key)
+	return display.Quoted(key)
 }
 
 // parseKey reads what keyText writes.

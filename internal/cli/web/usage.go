@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -68,7 +68,7 @@ func (s *session) askUsage(ctx context.Context) (*usage, error) {
 		sum := u.sizes[place[0]]
 		u.sizes[place[0]] = size{sum.records + s.records, sum.bytes + s.bytes}
 	}
-	slices.SortFunc(u.silent, terminal.CompareNames)
+	slices.SortFunc(u.silent, display.CompareNames)
 	return u, nil
 }
 

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -58,7 +58,7 @@ func settingsOf(s *adminv1.NamespaceSettings) (out topology.NamespaceSettings) {
 		out.ReadRepair = new(topology.ReadRepair(s.GetReadRepair()))
 	}
 	if s.TtlMs != nil {
-		out.TTL = new(terminal.Millis(s.GetTtlMs()))
+		out.TTL = new(display.Millis(s.GetTtlMs()))
 	}
 	return out
 }

@@ -1,4 +1,6 @@
-package terminal
+// Package display writes sizes, durations, tables and JSON documents in the one form that kvctl and the console share, and reads the
+// durations that people type into both. It knows no terminal and no cluster.
+package display
 
 import (
 	"cmp"
@@ -182,7 +184,9 @@ func CompareNames(a, b string) int {
 }
 
 // Alternatives writes names as "a", "b" or "c".
-func Alternatives(names []string) string { return Enumeration(Convert(names, strconv.Quote), "or") }
+func Alternatives(names []string) string {
+	return Enumeration(Convert(names, strconv.Quote), "or")
+}
 
 // Enumeration writes words with commas between them, and a conjunction before the last one.
 func Enumeration(words []string, conjunction string) string {
@@ -207,4 +211,12 @@ func YesNo(b bool) string {
 		return "yes"
 	}
 	return "no"
+}
+
+// TimeLeft returns how long the rest takes at the pace so far, in whole seconds, or 0 if that is not known.
+func TimeLeft(done, total uint64, elapsed time.Duration) time.Duration {
+	if done == 0 || done >= total {
+		return 0
+	}
+	return time.Duration(float64(elapsed) * float64(total-done) / float64(done)).Round(time.Second)
 }
