@@ -5,7 +5,7 @@ GO       ?= go
 TAGS     := pebblegozstd
 BIN      := bin
 # The packages whose tests take longest or mostly wait come first, so that the others fill the time in which they wait.
-PACKAGES := $(addprefix ./internal/,test/e2e test/sim test/released node gateway/httpkv gateway/redis cli/nodes test/nameservers control/provision cli/web cli node/storage) ./...
+PACKAGES := $(addprefix ./internal/,test/e2e test/sim test/released node gateway/httpkv gateway/redis cli/nodes test/nameservers control/provision console cli node/storage) ./...
 PEERS    := internal/test/bench/peers
 BUF      := $(GO) tool -modfile=proto/buf.mod buf
 FUZZTIME ?= 20s
@@ -139,7 +139,7 @@ test-packages: ## Check packages and units, and install, upgrade and remove the 
 
 test-console: ## Test the console in Chromium (root fetches it from Debian), and draw docs/operate/pictures/console-*.png (PICTURES=dir: all pages in all sizes)
 	@command -v chromium >/dev/null || { apt-get update >/dev/null && apt-get install -y --no-install-recommends chromium fonts-dejavu-core >/dev/null; }
-	KVASIR_CONSOLE_DOCS=$(CURDIR)/docs/operate/pictures KVASIR_CONSOLE_PICTURES=$(abspath $(PICTURES)) $(GO) test -tags $(TAGS) -count=1 -parallel 3 -v -run '^TestBrowser' ./internal/cli/web
+	KVASIR_CONSOLE_DOCS=$(CURDIR)/docs/operate/pictures KVASIR_CONSOLE_PICTURES=$(abspath $(PICTURES)) $(GO) test -tags $(TAGS) -count=1 -parallel 3 -v -run '^TestBrowser' ./internal/console
 
 test-redis: ## Compare the port for clients of Redis with a redis-server, by SEEDS sets of random commands and scripts from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
 	@for p in redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis php-nrk-predis nodejs node-redis python3-django-redis python3-dogpile.cache python3-flask-limiter; do \
@@ -164,7 +164,7 @@ bench-feed: build ## Measure what feeds and watches cost, the delay of a change 
 	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers feed $(foreach o,PARTS DURATION ROUNDS WATCHES CHANGES AWAY DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
 
 bench-console: ## Measure what the console costs idle processes, while nobody looks and with all pages open (DURATION=30s for each)
-	KVASIR_CONSOLE_COST=$(or $(DURATION),30s) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestCost$$' ./internal/cli/web
+	KVASIR_CONSOLE_COST=$(or $(DURATION),30s) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestCost$$' ./internal/console
 
 bench-floors: build ## Measure what operations are made of, alone, and how far above that Kvasir is (DURATION=2s for each, three times)
 	KVASIR_FLOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestFloors$$' ./internal/test/bench

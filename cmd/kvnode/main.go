@@ -9,7 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/cmd/internal/process"
 	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
-	"github.com/kvasirdb/kvasir/internal/cli/web"
+	"github.com/kvasirdb/kvasir/internal/console"
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
@@ -20,7 +20,7 @@ type config struct {
 	node.Config           `yaml:",inline"`
 	Log                   process.Log          `yaml:"log"`
 	Audit                 access.AuditSettings `yaml:"audit"`
-	web.Settings          `yaml:",inline"`
+	console.Settings      `yaml:",inline"`
 	shutdown.StopSettings `yaml:",inline"`
 }
 
@@ -30,7 +30,7 @@ func main() {
 		Short:     "A node of a Kvasir cluster: it stores records and serves clients",
 		EnvPrefix: "KVNODE_",
 		Defaults: func() config {
-			return config{node.DefaultsFor(cgroup.Read().MemoryBytes), process.DefaultLog, access.DefaultAudit, web.Defaults, shutdown.StopSettings{}}
+			return config{node.DefaultsFor(cgroup.Read().MemoryBytes), process.DefaultLog, access.DefaultAudit, console.Defaults, shutdown.StopSettings{}}
 		},
 		Validate: func(c *config) error {
 			c.Complete()
@@ -55,7 +55,7 @@ func main() {
 		Run: func(ctx context.Context, c config, h process.Host) error {
 			c.Logger, c.Software, c.Fatal, c.Restart = h.Logger, h.Software, h.Fatal, h.Restart
 			c.LongReads, c.DiskWaits = h.LongReads, h.DiskWaits
-			c.Config.Console = h.AdminPages(c.Settings.For(web.Process{
+			c.Config.Console = h.AdminPages(c.Settings.For(console.Process{
 				Name: c.Name, Listen: c.Listen, Address: c.Advertise, AdminListen: c.AdminListen, AdminAddress: c.AdminAdvertise, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
 			}))
 			c.AuditLog = access.OpenAuditLog(c.Audit, c.DataDir, c.Name, h.Logger)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/cmd/internal/process"
 	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
-	"github.com/kvasirdb/kvasir/internal/cli/web"
+	"github.com/kvasirdb/kvasir/internal/console"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
@@ -25,7 +25,7 @@ type config struct {
 	orchestrator.Config   `yaml:",inline"`
 	Log                   process.Log          `yaml:"log"`
 	Audit                 access.AuditSettings `yaml:"audit"`
-	web.Settings          `yaml:",inline"`
+	console.Settings      `yaml:",inline"`
 	shutdown.StopSettings `yaml:",inline"`
 }
 
@@ -35,7 +35,7 @@ func main() {
 		Short:     "An orchestrator of a Kvasir cluster: it agrees on the topology and watches the nodes",
 		EnvPrefix: "KVORCH_",
 		Defaults: func() config {
-			return config{orchestrator.Defaults(), process.DefaultLog, access.DefaultAudit, web.Defaults, shutdown.StopSettings{}}
+			return config{orchestrator.Defaults(), process.DefaultLog, access.DefaultAudit, console.Defaults, shutdown.StopSettings{}}
 		},
 		Validate: func(c *config) error {
 			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate(), c.StopSettings.Validate())
@@ -63,7 +63,7 @@ func main() {
 				return err
 			}
 			self, _ := c.Self()
-			c.Config.Console = h.AdminPages(c.Settings.For(web.Process{
+			c.Config.Console = h.AdminPages(c.Settings.For(console.Process{
 				Name: c.Name, Address: self.Address, AdminListen: c.AdminListen, AdminAddress: self.AdminAddress, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
 				Orchestrator: true,
 			}))

@@ -12,7 +12,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/ring"
 	"github.com/kvasirdb/kvasir/internal/cli/settings"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/web"
 )
 
 // commandGroup is what --help lists under one title.
@@ -79,7 +78,7 @@ configuration: see kvnode config and kvorch config.`, `  kvctl config show
   kvctl config set -f rules.yaml --dry-run
   kvctl config rollback 3`,
 			settings.ConfigShow, settings.ConfigSet, settings.ConfigDiff, settings.ConfigHistory, settings.ConfigRollback, settings.ConfigStatus),
-		healthCommand, web.Command, topCommand, eventsCommand,
+		healthCommand, consoleCommand, topCommand, eventsCommand,
 		connect.Parent("capacity", "Show how many nodes the cluster needs, and why",
 			`Shows how many data nodes the orchestrators want, and why. They keep the number between min_capacity
 and max_capacity of the setting auto_scaling_group, according to the load that the nodes report.

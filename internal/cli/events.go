@@ -9,8 +9,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/events"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -49,7 +50,7 @@ json each event is then one line.`,
 	cmd.Flags().BoolVar(&f.moves, "moves", false, "also show the steps of moves")
 	cmd.Flags().StringVar(&f.subject, "subject", "", "only events about this: "+strings.Join(subjects, ", "))
 	cmd.Flags().StringVar(&f.name, "name", "", "only events of this node, namespace or operation")
-	cmd.Flags().IntVar(&f.limit, "limit", 50, view.LimitWords)
+	cmd.Flags().IntVar(&f.limit, "limit", 50, events.LimitWords)
 	return cmd
 }
 
@@ -60,28 +61,28 @@ func showEvents(ctx context.Context, term *terminal.Terminal, cluster *connect.C
 	if f.subject != "" && !slices.Contains(subjects, f.subject) {
 		return terminal.Usagef("there are no events about %q: use one of %s", f.subject, strings.Join(subjects, ", "))
 	}
-	if err := view.CheckLimit(f.limit); err != nil {
+	if err := events.CheckLimit(f.limit); err != nil {
 		return err
 	}
 	request := &adminv1.ListChangesRequest{Subject: f.subject, Name: f.name}
-	all, err := view.History(ctx, cluster, request)
+	all, err := events.History(ctx, cluster, request)
 	if err != nil {
 		return err
 	}
 	request.After = lastNumber(all, 0)
 	all = view.Newest(f.shown(all), f.limit)
 	if !f.follow {
-		return view.PrintEvents(term, all)
+		return events.PrintEvents(term, all)
 	}
 	request.WaitMs = uint32(cluster.Timeout.Milliseconds() / 2)
 	warned := false // that no endpoint answers
 	for {
 		for _, c := range all {
-			if err := view.PrintEvent(term, c); err != nil {
+			if err := events.PrintEvent(term, c); err != nil {
 				return err
 			}
 		}
-		all, err = view.History(ctx, cluster, request)
+		all, err = events.History(ctx, cluster, request)
 		if ctx.Err() != nil {
 			return nil // it was told to stop
 		}

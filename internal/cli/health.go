@@ -11,7 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -43,11 +43,11 @@ The command works even if no orchestrator is running.`,
 }
 
 func checkHealth(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection) error {
-	v, err := view.FetchSettled(ctx, cluster)
+	v, err := connect.FetchSettled(ctx, cluster)
 	if err != nil {
 		return err
 	}
-	if err := view.AskNodes(ctx, cluster, v.All()); err != nil {
+	if err := connect.AskNodes(ctx, cluster, v.All()); err != nil {
 		return err
 	}
 	d := v.Assess()
@@ -62,7 +62,7 @@ func checkHealth(ctx context.Context, term *terminal.Terminal, cluster *connect.
 	default:
 		return nil
 	}
-	if err := connect.CheckFormed(v.Topology); err != nil {
+	if err := view.CheckFormed(v.Topology); err != nil {
 		e := kverror.AsError(err)
 		return kverror.Errorf(codes.Unavailable, e.Reason, "%s", e.Message)
 	}

@@ -16,8 +16,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/backups"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
-	"github.com/kvasirdb/kvasir/internal/cli/operation"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
@@ -282,7 +282,7 @@ func TestBackupIsAnOperation(t *testing.T) {
 	f.Run("backup", "create", target, "--rate", "1").Want(t, 1, "aborted with kvctl operation abort: there is no new backup")
 	f.Run("backup", "create", target).Want(t, 0, "has 3 records")
 
-	var docs []operation.OperationDoc
+	var docs []view.OperationDoc
 	if err := json.Unmarshal([]byte(f.Run("operation", "ls", "-o", "json").Want(t, 0).Stdout), &docs); err != nil {
 		t.Fatal(err)
 	}

@@ -23,8 +23,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -380,7 +380,7 @@ func restoreOvertaken(ctx context.Context, cluster *connect.Connection, failure 
 	if !terminal.LacksNamespace(failure, partial) && (failure == nil || kverror.AsError(failure).Reason != "NAMESPACE_EXISTS") {
 		return nil
 	}
-	v, err := view.Fetch(ctx, cluster)
+	v, err := connect.Fetch(ctx, cluster)
 	if err != nil {
 		return nil
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -169,7 +169,7 @@ func (r *restore) dropReplaced(ctx context.Context, id uint32, was string) error
 	// A node that has not applied the change of names may still write to this namespace for a client that means the other one,
 	// and would look for records in the other one here.
 	behind := func(n *view.Node) bool { return n.Status.GetEpoch() < ns.ChangedEpoch }
-	v, err := view.Await(ctx, cluster, behind)
+	v, err := connect.Await(ctx, cluster, behind)
 	if err != nil {
 		return keep("the cluster does not answer: %s", unless)
 	}

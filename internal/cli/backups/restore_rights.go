@@ -10,7 +10,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -44,7 +43,7 @@ const rightsAreMissing = "When the backup was made, users or roles had rights fo
 
 // missingRights returns the commands that grant the rights.
 func missingRights(ctx context.Context, cluster *connect.Connection, s *backup.State, was, name string) (commands []string, _ error) {
-	v, err := view.Fetch(ctx, cluster)
+	v, err := connect.Fetch(ctx, cluster)
 	if err != nil {
 		return nil, err
 	}

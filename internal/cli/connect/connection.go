@@ -22,6 +22,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/resolver"
@@ -186,13 +187,9 @@ func (c *Connection) invoke(ctx context.Context, method string, request, respons
 	return c.noCluster(at, causes)
 }
 
-// NoLeader is what people are told while the orchestrators cannot decide anything.
-const NoLeader = "the orchestrators have no leader: reads and writes still work, " +
-	"but the cluster cannot be changed until a majority of orchestrators is running"
-
 // lateLeader is what people are told if the timeout ends a request that kvctl repeats because there was no leader. It does not
 // claim that the last repetition had no effect, because a new leader may have received it.
-const lateLeader = "the deadline passed while " + NoLeader
+const lateLeader = "the deadline passed while " + view.NoLeader
 
 // leaderless explains the error of orchestrators that have no leader.
 func leaderless(e *kverror.Error) error {
@@ -200,7 +197,7 @@ func leaderless(e *kverror.Error) error {
 		return e
 	}
 	e = e.With("cause", e.Message)
-	e.Message = NoLeader
+	e.Message = view.NoLeader
 	return e
 }
 
@@ -359,16 +356,7 @@ func (c *Connection) FormedTopology(ctx context.Context) (*topology.Topology, er
 	if err != nil {
 		return nil, err
 	}
-	return t, CheckFormed(t)
-}
-
-func CheckFormed(t *topology.Topology) error {
-	if t.Formed() {
-		return nil
-	}
-	return kverror.Errorf(codes.FailedPrecondition, "RING_NOT_FORMED",
-		"the ring has not formed yet: %d of %d founding nodes have registered", t.DataNodes(), t.FoundingNodes).
-		With("data_nodes", t.DataNodes()).With("founding_nodes", t.FoundingNodes)
+	return t, view.CheckFormed(t)
 }
 
 // ResolveNode finds a node by name, or by incarnation as #17.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -34,7 +34,7 @@ type nodeReport struct {
 }
 
 func (r *roll) look(ctx context.Context) (*rollView, error) {
-	v, err := view.Fetch(ctx, r.cluster)
+	v, err := connect.Fetch(ctx, r.cluster)
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +71,7 @@ func (v *rollView) blocked() string {
 	if !v.Controlled {
 		return "no orchestrator answers"
 	}
-	if err := connect.CheckFormed(v.Topology); err != nil {
+	if err := view.CheckFormed(v.Topology); err != nil {
 		return err.Error()
 	}
 	for _, o := range v.Orchestrators {

@@ -16,8 +16,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -43,7 +43,7 @@ node answers with what it knows. kvctl node status shows more about each node.`,
 			if watch {
 				return watchStatus(cmd.Context(), term, cluster)
 			}
-			v, err := view.FetchFresh(cmd.Context(), cluster)
+			v, err := connect.FetchFresh(cmd.Context(), cluster)
 			if err != nil {
 				return err
 			}
@@ -57,7 +57,7 @@ node answers with what it knows. kvctl node status shows more about each node.`,
 // watchStatus shows the status again and again, and errors in its place: the cluster may come back.
 func watchStatus(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection) error {
 	for {
-		v, err := view.FetchFresh(ctx, cluster)
+		v, err := connect.FetchFresh(ctx, cluster)
 		if ctx.Err() != nil {
 			return nil
 		}

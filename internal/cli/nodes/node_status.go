@@ -11,8 +11,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -21,7 +21,7 @@ func NodeLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 	return &cobra.Command{
 		Use: "ls", Short: "List the nodes with their addresses", Example: "  kvctl node ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			v, err := view.Fetch(cmd.Context(), cluster)
+			v, err := connect.Fetch(cmd.Context(), cluster)
 			if err != nil {
 				return err
 			}
@@ -54,12 +54,12 @@ node that is slow, or that only a few others cannot reach, stays healthy, and th
   kvctl node status node2
   kvctl node status '#17' -o json`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			v, err := view.Fetch(cmd.Context(), cluster)
+			v, err := connect.Fetch(cmd.Context(), cluster)
 			if err != nil {
 				return err
 			}
 			old := v.Pick(func(n *view.Node) bool { return n.Status == nil || n.Age > view.OldStatus })
-			if err := view.AskNodes(cmd.Context(), cluster, old); err != nil {
+			if err := connect.AskNodes(cmd.Context(), cluster, old); err != nil {
 				return err
 			}
 			if len(args) == 0 {

@@ -11,9 +11,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/events"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -43,11 +44,11 @@ orchestrators. The recent changes are listed below.`,
 const reportingHistory = 15
 
 func showCopies(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection) error {
-	v, err := view.Fetch(ctx, cluster)
+	v, err := connect.Fetch(ctx, cluster)
 	if err != nil {
 		return err
 	}
-	changes := view.HistoryOrWarning(ctx, term, cluster, &adminv1.ListChangesRequest{Subject: "reporting", Limit: reportingHistory})
+	changes := events.HistoryOrWarning(ctx, term, cluster, &adminv1.ListChangesRequest{Subject: "reporting", Limit: reportingHistory})
 	tab := display.NewTable("NAMESPACE", "POLICY", "NODE", ">IN SYNC", ">OTHERS", ">BEHIND", ">LEASE", "STATE")
 	copies, waits := []display.Object{}, []string{}
 	for i := range v.Topology.Namespaces {
@@ -71,7 +72,7 @@ func showCopies(ctx context.Context, term *terminal.Terminal, cluster *connect.C
 		for _, name := range drained {
 			fmt.Fprintf(w, "\n%s is drained; to give it copies again: kvctl node drain %s --undo\n", name, name)
 		}
-		view.WriteHistory(w, changes)
+		events.WriteHistory(w, changes)
 	})
 }
 

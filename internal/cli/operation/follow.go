@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -28,7 +29,7 @@ func Print(ctx context.Context, term *terminal.Terminal, cluster *connect.Connec
 	if err != nil {
 		return err
 	}
-	d := NewOperationDoc(t, &adminv1.ObservedOperation{Operation: op})
+	d := view.NewOperationDoc(t, &adminv1.ObservedOperation{Operation: op})
 	return term.Print(d, func(w io.Writer) {
 		size := fmt.Sprintf("%d %s", d.Moves, d.Steps())
 		if clusterstate.IsBackup(d.Kind) {
@@ -54,7 +55,7 @@ func Follow(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 		if state().Ended() || state() == clusterstate.Paused {
 			return "", nil
 		}
-		speed.note(copiedBytes(o), MovesDone(o.GetOperation()), time.Now())
+		speed.note(copiedBytes(o), view.MovesDone(o.GetOperation()), time.Now())
 		return progressText(o, &speed), nil
 	})
 	if err != nil {
@@ -67,10 +68,10 @@ func Follow(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 	if err != nil {
 		return err
 	}
-	d := NewOperationDoc(t, o)
+	d := view.NewOperationDoc(t, o)
 	if err := term.Print(d, func(w io.Writer) {
 		copied := ""
-		if !ChangesNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
+		if !view.ChangesNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
 			copied = fmt.Sprintf(", %s copied", display.SizeText(d.MovedBytes))
 		}
 		fmt.Fprintf(w, "operation %d, %s: %s after %s; %s%s\n", d.ID, d.Title, d.State, display.MillisText(d.TookMs), d.Progress(), copied)
@@ -152,7 +153,7 @@ func copiedBytes(o *adminv1.ObservedOperation) uint64 {
 // progressText is the progress of an operation, on one line.
 func progressText(o *adminv1.ObservedOperation, speed *pace) string {
 	op := o.GetOperation()
-	done, all, bytes := MovesDone(op), len(op.GetMoves()), copiedBytes(o)
+	done, all, bytes := view.MovesDone(op), len(op.GetMoves()), copiedBytes(o)
 	waits, filling := "", true // the reason of a move that is held up says most
 	for _, p := range o.GetMoving() {
 		if w := p.GetWaitsFor(); w != "" && filling {
@@ -164,11 +165,11 @@ func progressText(o *adminv1.ObservedOperation, speed *pace) string {
 		share = float64(done) / float64(all)
 	}
 	if clusterstate.IsBackup(op.GetKind()) {
-		d := NewOperationDoc(nil, o)
+		d := view.NewOperationDoc(nil, o)
 		return fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), d.Share())
 	}
 	text := fmt.Sprintf("operation %d  %s  %d of %d moves  %s", op.GetId(), terminal.BarOf(share, terminal.BarWidth), done, all, display.SizeText(bytes))
-	if ChangesNamespace(op.GetKind()) {
+	if view.ChangesNamespace(op.GetKind()) {
 		text = fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), display.SizeText(bytes))
 	}
 	if speed.still() && waits != "" {

@@ -15,7 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -66,7 +66,7 @@ func Create(ctx context.Context, cluster *connect.Connection, isDatabase0 bool) 
 // awaitEpoch waits until all nodes that run have applied an epoch.
 func awaitEpoch(ctx context.Context, cluster *connect.Connection, epoch uint64) error {
 	behind := func(n *view.Node) bool { return n.Status.GetEpoch() < epoch && n.Down() == "" }
-	v, err := view.Await(ctx, cluster, behind)
+	v, err := connect.Await(ctx, cluster, behind)
 	if late := v.NamesOf(behind); err == nil && len(late) > 0 {
 		return fmt.Errorf("%s has not applied epoch %s", late[0], topology.EpochString(epoch))
 	}

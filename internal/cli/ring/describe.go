@@ -9,8 +9,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/ring"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -80,11 +80,11 @@ func Describe(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comma
 key does not need to exist.`,
 		Example: "  kvctl ring describe greeting\n  kvctl ring describe greeting -n orders -o json",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			v, err := view.Fetch(cmd.Context(), cluster)
+			v, err := connect.Fetch(cmd.Context(), cluster)
 			if err != nil {
 				return err
 			}
-			if err := connect.CheckFormed(v.Topology); err != nil {
+			if err := view.CheckFormed(v.Topology); err != nil {
 				return err
 			}
 			ns, err := connect.NamespaceOf(v.Topology, f.Namespace)

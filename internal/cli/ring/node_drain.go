@@ -12,8 +12,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -71,7 +71,7 @@ func holdBack(ctx context.Context, cluster *connect.Connection, n *topology.Node
 }
 
 func undrain(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, n *topology.Node) error {
-	v, err := view.Fetch(ctx, cluster)
+	v, err := connect.Fetch(ctx, cluster)
 	if err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func copiesText(n int) string {
 
 // drainCopies has a reporting node give its copies to others.
 func drainCopies(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, n *topology.Node, wait bool) error {
-	v, err := view.Fetch(ctx, cluster)
+	v, err := connect.Fetch(ctx, cluster)
 	if err != nil {
 		return err
 	}
@@ -140,7 +140,7 @@ func drainCopies(ctx context.Context, term *terminal.Terminal, cluster *connect.
 func followDrain(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, n *topology.Node, had int) (left int, _ error) {
 	left = had
 	err := term.Follow(ctx, operation.FollowEvery, time.Time{}, func() (string, error) {
-		v, err := view.Fetch(ctx, cluster)
+		v, err := connect.Fetch(ctx, cluster)
 		switch {
 		case err != nil:
 			return operation.WaitingForOrchestrators(ctx, err)

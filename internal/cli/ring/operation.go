@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -30,8 +31,8 @@ last, also those that kvctl carries out on other machines.`,
 			if err != nil {
 				return err
 			}
-			docs := display.Convert(all, func(o *adminv1.ObservedOperation) *operation.OperationDoc { return operation.NewOperationDoc(t, o) })
-			return term.Print(docs, func(w io.Writer) { operation.WriteOperations(w, docs) })
+			docs := display.Convert(all, func(o *adminv1.ObservedOperation) *view.OperationDoc { return view.NewOperationDoc(t, o) })
+			return term.Print(docs, func(w io.Writer) { view.WriteOperations(w, docs) })
 		},
 	}
 }
@@ -62,7 +63,7 @@ what it waits for.`,
 			if err != nil {
 				return err
 			}
-			d := operation.NewOperationDoc(t, o)
+			d := view.NewOperationDoc(t, o)
 			return term.Print(d, d.Write)
 		},
 	}

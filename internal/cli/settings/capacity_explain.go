@@ -6,8 +6,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/events"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -37,17 +38,17 @@ to do and its results, and rebalancing, oldest first. kvctl events shows them am
 events.`,
 		Example: "  kvctl capacity history\n  kvctl capacity history --limit 0 -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := view.CheckLimit(limit); err != nil {
+			if err := events.CheckLimit(limit); err != nil {
 				return err
 			}
-			all, err := view.History(cmd.Context(), cluster, &adminv1.ListChangesRequest{})
+			all, err := events.History(cmd.Context(), cluster, &adminv1.ListChangesRequest{})
 			if err != nil {
 				return err
 			}
 			all = slices.DeleteFunc(all, func(c *topologyv1.Change) bool { return !view.AboutCapacity(c) })
-			return view.PrintEvents(term, view.Newest(all, limit))
+			return events.PrintEvents(term, view.Newest(all, limit))
 		},
 	}
-	cmd.Flags().IntVar(&limit, "limit", 50, view.LimitWords)
+	cmd.Flags().IntVar(&limit, "limit", 50, events.LimitWords)
 	return cmd
 }

@@ -15,8 +15,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -166,7 +166,7 @@ func changeSettings(ctx context.Context, term *terminal.Terminal, cluster *conne
 	late := func(n *view.Node) bool { return !follows(n) && n.Down() == "" }
 	v := &view.Cluster{} // without nodes if the command does not wait
 	if f.wait && !f.dryRun && len(changes) > 0 {
-		if v, err = view.Await(ctx, cluster, late); err != nil {
+		if v, err = connect.Await(ctx, cluster, late); err != nil {
 			term.Warn("the settings were changed, but it is not known which nodes use them: %s", err)
 		}
 	}

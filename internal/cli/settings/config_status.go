@@ -11,8 +11,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -76,7 +76,7 @@ have the same hash.`,
 
 // showSettingsStatus says which process uses which settings.
 func showSettingsStatus(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection) error {
-	v, err := view.Fetch(ctx, cluster)
+	v, err := connect.Fetch(ctx, cluster)
 	if err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func showSettingsStatus(ctx context.Context, term *terminal.Terminal, cluster *c
 		}
 	}
 	nodes := v.All()
-	if err := view.AskNodes(ctx, cluster, nodes); err != nil { // what the orchestrators know may be old
+	if err := connect.AskNodes(ctx, cluster, nodes); err != nil { // what the orchestrators know may be old
 		return err
 	}
 	current, usual := versions[len(versions)-1], usualProcess(nodes)

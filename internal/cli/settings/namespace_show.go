@@ -7,9 +7,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/events"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/cli/view"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -39,11 +40,11 @@ func NamespaceShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.
 			if err != nil {
 				return err
 			}
-			changes := view.HistoryOrWarning(cmd.Context(), term, cluster, &adminv1.ListChangesRequest{Subject: "namespace", Name: args[0]})
+			changes := events.HistoryOrWarning(cmd.Context(), term, cluster, &adminv1.ListChangesRequest{Subject: "namespace", Name: args[0]})
 			doc := append(view.NamespaceDoc(ns), "history", display.Convert(changes, display.ChangeDoc))
 			return term.Print(doc, func(w io.Writer) {
 				display.Fields(w, namespaceFields(ns)...)
-				view.WriteHistory(w, changes)
+				events.WriteHistory(w, changes)
 			})
 		},
 	}

@@ -65,9 +65,9 @@ var siblings = map[string][]string{
 var kvctl = [][]string{
 	{"terminal"},
 	{"connect"},
-	{"view", "habits"},
-	{"operation", "playground"},
-	{"records", "ring", "nodes", "access", "settings", "backups", "dev", "web"},
+	{"habits", "events"},
+	{"operation", "playground", "recovery"},
+	{"records", "ring", "nodes", "access", "settings", "backups", "dev"},
 }
 
 // forTests is a package that only tests import.
@@ -187,7 +187,7 @@ func TestRoomsOfKvctl(t *testing.T) {
 			if to < 0 || p.ImportPath == module+"/internal/cli" || p.ImportPath == forTests || p.ImportPath == module+"/cmd/kvctl" {
 				continue
 			}
-			if mountsConsole := strings.HasPrefix(p.ImportPath, module+"/cmd/") && imp == module+"/internal/cli/web"; from <= to && !mountsConsole {
+			if mountsConsole := strings.HasPrefix(p.ImportPath, module+"/cmd/") && imp == module+"/internal/console"; from <= to && !mountsConsole {
 				t.Errorf("%s imports %s: imports point downward", p.ImportPath, imp)
 			}
 		}

@@ -20,9 +20,9 @@ out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 
 export NODE_PATH=/usr/share/nodejs # a node that is not Debian's does not look there
-eslint --no-eslintrc --config internal/test/lint/eslint.json --format unix internal/cli/web/static/*.js client/javascript/*.mjs
+eslint --no-eslintrc --config internal/test/lint/eslint.json --format unix internal/console/static/*.js client/javascript/*.mjs
 tsc --allowJs --checkJs --strict --target es2020 --lib es2020,dom,dom.iterable --typeRoots none --skipLibCheck \
-	--declaration --emitDeclarationOnly --rootDir . --outDir "$out" internal/cli/web/static/*.js client/javascript/kvasir.mjs
+	--declaration --emitDeclarationOnly --rootDir . --outDir "$out" internal/console/static/*.js client/javascript/kvasir.mjs
 if ! cmp -s "$out/client/javascript/kvasir.d.mts" client/javascript/kvasir.d.mts; then
 	cp "$out/client/javascript/kvasir.d.mts" client/javascript/
 	echo "lint: client/javascript/kvasir.d.mts did not match kvasir.mjs, and was written again: commit it"

@@ -1,0 +1,142 @@
+package console
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+)
+
+var namespacesPage = &page{name: "namespaces", Title: "Namespaces", Link: "namespaces", live: []string{"table", "keys"}, update: drawNamespaces}
+
+// maxRows bounds the namespaces of a table or a list.
+const maxRows = 100
+
+const unknown = "unknown"
+
+var errNoNamespace = errors.New("there is no namespace that you may use; an operator can create one with kvctl namespace create NAME")
+
+type namespacesData struct {
+	// Rows are the first of Matching namespaces with the Filter in their names, of Count.
+	Rows            []namespaceRow
+	Filter          string
+	Count, Matching int
+	// Backups and Feeds are set if the table needs their columns.
+	Backups, Feeds bool
+	// Remarks say what is not known.
+	Remarks []string
+	// HotKeys is nil if NoKeys says why.
+	HotKeys *display.Table
+	NoKeys  string
+}
+
+type namespaceRow struct {
+	Name, Status, Size, Records, Backup, Watches string
+	N                                            int
+	// Settings are those that differ from the defaults.
+	Settings string
+}
+
+func drawNamespaces(l *look) (any, error) {
+	t, seen, err := l.namespaces()
+	if err != nil {
+		return nil, err
+	}
+	d := &namespacesData{Filter: l.form.Get("name"), Count: len(seen), Backups: t.Settings.Backup.Target != "", NoKeys: l.cfg.NoKeys}
+	seen = slices.DeleteFunc(seen, func(ns *topology.Namespace) bool { return !strings.Contains(ns.Name, d.Filter) })
+	slices.SortFunc(seen, func(a, b *topology.Namespace) int { return display.CompareNames(a.Name, b.Name) })
+	d.Matching, seen = len(seen), seen[:min(len(seen), maxRows)]
+	for _, ns := range seen {
+		settings := ns.Unusual()
+		if ns.Strength() == quorum.Eventual {
+			settings = append(settings, "a read may miss recent writes")
+		}
+		row := namespaceRow{Name: ns.Name, Status: unknown, N: ns.N, Settings: strings.Join(settings, ", "), Size: unknown, Records: unknown, Backup: unknown}
+		if ns.Feed.On() {
+			row.Watches, d.Feeds = unknown, true
+		}
+		d.Rows = append(d.Rows, row)
+	}
+	s, err := l.state()
+	if err != nil {
+		d.Remarks, d.NoKeys = []string{"Sizes, backups and watches are not known: " + err.Error()}, err.Error()
+		return d, nil
+	}
+	backup := l.backupAges(t)
+	for i, ns := range seen {
+		d.Rows[i].Status, d.Rows[i].Backup = view.HealthUnavailable, backup(ns)
+		if slices.ContainsFunc(s.health.Namespaces, func(h view.NamespaceHealthDoc) bool { return h.Name == ns.Name && h.Served() }) {
+			d.Rows[i].Status = view.HealthOK
+		}
+	}
+	u, err := l.session.usage.get(l.ctx)
+	if err == nil && len(u.silent) >= u.nodes {
+		err = errors.New("no node answers")
+	}
+	if err != nil {
+		d.Remarks, d.NoKeys = []string{"Sizes and watches are not known: " + err.Error()}, err.Error()
+		return d, nil
+	}
+	if d.addUsage(t, seen, u); l.now.Sub(u.at) > 2*l.session.usage.every {
+		d.Remarks = append(d.Remarks, fmt.Sprintf("Sizes, watches and hot keys are %s old, because the nodes are slow to count.", display.DurationText(l.now.Sub(u.at).Round(time.Second))))
+	}
+	return d, nil
+}
+
+func (d *namespacesData) addUsage(t *topology.Topology, seen []*topology.Namespace, u *usage) {
+	for i, ns := range seen {
+		d.Rows[i].Size, d.Rows[i].Records = display.SizeText(u.sizes[ns.ID].bytes), display.CountText(u.sizes[ns.ID].records)
+		if ns.Feed.On() {
+			d.Rows[i].Watches = display.CountText(u.watches[ns.Name])
+		}
+	}
+	if len(u.silent) > 0 {
+		d.Remarks = append(d.Remarks, fmt.Sprintf("The figures may be too small, because %d of %s did not answer: %s.",
+			len(u.silent), display.Plural(u.nodes, "node"), strings.Join(few(u.silent), ", ")))
+	}
+	if d.NoKeys == "" {
+		d.HotKeys, _ = view.HotKeys(t, u.hotKeys, 10)
+	}
+}
+
+// backupAges returns a function that says how old the last regular backup of a namespace is.
+func (l *look) backupAges(t *topology.Topology) func(*topology.Namespace) string {
+	schedule := t.Settings.Backup
+	if schedule.Target == "" {
+		return func(*topology.Namespace) string { return "" }
+	}
+	operations, err := l.session.operations.get(l.ctx)
+	began := view.BackupsOf(schedule, operations.GetBackup()).GetNewestMs()
+	// The leader only knows when the backup began. A namespace that has not changed since the epoch of that time is in it.
+	changes, _ := l.session.changes.get(l.ctx)
+	epoch, otherExceptions := uint64(0), false
+	for _, c := range changes {
+		if c.GetAtMs() < began {
+			epoch = max(epoch, c.GetEpoch())
+		} else if strings.Contains(c.GetWhat(), "backup.except") {
+			otherExceptions = true
+		}
+	}
+	return func(ns *topology.Namespace) string {
+		age := display.DurationText(l.now.Sub(time.UnixMilli(int64(began))).Round(time.Second)) + " ago"
+		switch {
+		case slices.Contains(strings.Split(schedule.Except, ","), ns.Name):
+			return "left out"
+		case err != nil:
+			return unknown
+		case began == 0:
+			return "none known"
+		case ns.ChangedEpoch > epoch:
+			return age + ", if it existed then"
+		case otherExceptions:
+			return age + ", unless it was left out then"
+		}
+		return age
+	}
+}

@@ -1,0 +1,95 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/console/view"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// usageTimeout is how long a node may take to count what it holds.
+const usageTimeout = 2 * time.Second
+
+// usage is what the data nodes hold and do.
+type usage struct {
+	at time.Time
+	// sizes are by the ID of the namespace, and watches by its name.
+	sizes   map[uint32]size
+	watches map[string]int
+	hotKeys []*adminv1.GetHotKeysResponse
+	// silent are the nodes that did not answer, of so many.
+	silent []string
+	nodes  int
+}
+
+// size is that of one replica.
+type size struct{ records, bytes uint64 }
+
+func (s *session) askUsage(ctx context.Context) (*usage, error) {
+	now, err := s.state.get(ctx)
+	if err != nil {
+		return nil, err
+	}
+	u := &usage{at: time.Now(), sizes: map[uint32]size{}, watches: map[string]int{}, nodes: now.Topology.DataNodes()}
+	nodes := now.Pick(func(n *view.Node) bool { return n.Role == topology.Data && n.Down() == "" })
+	u.silent = now.NamesOf(func(n *view.Node) bool { return n.Role == topology.Data && n.Down() != "" })
+	largest := map[[2]uint32]size{} // the replica that counts, by namespace and vnode
+	var mu sync.Mutex
+	inParallel(ctx, now.Topology, len(nodes), usageTimeout, func(ctx context.Context, i int) {
+		var of nodeUsage
+		err := s.connections.with(nodes[i].Address, func(cc *grpc.ClientConn) error { return of.ask(ctx, cc) })
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil {
+			u.silent = append(u.silent, nodes[i].Name)
+			return
+		}
+		for _, v := range of.use.GetVnodes() {
+			place := [2]uint32{v.GetNamespaceId(), v.GetVnode()}
+			largest[place] = size{max(largest[place].records, v.GetRecords()), max(largest[place].bytes, v.GetBytes())}
+		}
+		for _, w := range of.watches.GetWatches() {
+			u.watches[cmp.Or(w.GetRequest().GetNamespace(), topology.DefaultNamespace)]++
+		}
+		u.hotKeys = append(u.hotKeys, of.hotKeys)
+	})
+	for place, s := range largest {
+		sum := u.sizes[place[0]]
+		u.sizes[place[0]] = size{sum.records + s.records, sum.bytes + s.bytes}
+	}
+	slices.SortFunc(u.silent, display.CompareNames)
+	return u, nil
+}
+
+type nodeUsage struct {
+	use     *adminv1.GetNodeUseResponse
+	hotKeys *adminv1.GetHotKeysResponse
+	watches *kvv1.ListWatchesResponse
+}
+
+func (u *nodeUsage) ask(ctx context.Context, cc *grpc.ClientConn) (err error) {
+	// A node of an older version serves no watches, or counts no hot keys.
+	failed := func(err error) bool { return err != nil && status.Code(err) != codes.Unimplemented }
+	node := adminv1.NewStatusServiceClient(cc)
+	if u.use, err = node.GetNodeUse(ctx, &adminv1.GetNodeUseRequest{}); err != nil {
+		return err
+	}
+	if u.hotKeys, err = node.GetHotKeys(ctx, &adminv1.GetHotKeysRequest{}); failed(err) {
+		return err
+	}
+	if u.watches, err = kvv1.NewFeedServiceClient(cc).ListWatches(ctx, &kvv1.ListWatchesRequest{}); failed(err) {
+		return err
+	}
+	return nil
+}
