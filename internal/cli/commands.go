@@ -5,13 +5,18 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/access"
 	"github.com/kvasirdb/kvasir/internal/cli/backups"
+	"github.com/kvasirdb/kvasir/internal/cli/bench"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/dev"
+	"github.com/kvasirdb/kvasir/internal/cli/importexport"
 	"github.com/kvasirdb/kvasir/internal/cli/nodes"
 	"github.com/kvasirdb/kvasir/internal/cli/records"
+	"github.com/kvasirdb/kvasir/internal/cli/recovery"
+	"github.com/kvasirdb/kvasir/internal/cli/reports"
 	"github.com/kvasirdb/kvasir/internal/cli/ring"
 	"github.com/kvasirdb/kvasir/internal/cli/settings"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/cli/watch"
 )
 
 // commandGroup is what --help lists under one title.
@@ -32,11 +37,11 @@ func (a *App) commands() []commandGroup {
 	}
 	return []commandGroup{{"Records", []connect.NewCommand{
 		records.Put, records.Get, records.Del, records.TTL, records.Incr,
-		records.Append, records.Transaction, records.Lock, records.Scan, records.Watch, records.Import, records.Export,
-		connect.Parent("report", "Count, list and sum records on the reporting nodes", records.ReportHelp, `  kvctl report count -n orders
+		records.Append, records.Transaction, records.Lock, records.Scan, watch.Watch, importexport.Import, importexport.Export,
+		connect.Parent("report", "Count, list and sum records on the reporting nodes", reports.ReportHelp, `  kvctl report count -n orders
   kvctl report scan -n orders --prefix 2026/ --where 'total > 1000' --limit 20
   kvctl report aggregate -n orders --by country --measure count --measure 'sum(total)'`,
-			records.ReportCount, records.ReportScan, records.ReportAggregate),
+			reports.ReportCount, reports.ReportScan, reports.ReportAggregate),
 	}}, {"Cluster", []connect.NewCommand{
 		connect.Parent("cluster", "Show the cluster as a whole, or restart it", "", "  kvctl cluster status --watch\n  kvctl cluster roll --dry-run",
 			nodes.ClusterStatus, nodes.ClusterRoll),
@@ -124,9 +129,9 @@ machine, and has the cluster refuse them before they expire.`, `  kvctl tls init
   kvctl tls issue node kv1 --host kv1
   kvctl tls issue client alice`,
 			access.TLSInit, access.TLSIssue, access.TLSRevoke, access.TLSRevoked),
-		backups.Recover, backups.RestoreCommand,
+		recovery.Recover, backups.RestoreCommand,
 	}}, {"This machine", []connect.NewCommand{
-		dev, records.Bench,
+		dev, bench.Bench,
 		connect.Parent("context", "Choose which cluster kvctl talks to",
 			`A context is a cluster's endpoints and TLS files under a name. Commands use the current context, or
 the one that --context names. kvctl dev adds a context for each cluster that it runs: dev, or a name

@@ -1,5 +1,4 @@
-// Package backups has the commands that back up and restore namespaces, and that recover a cluster that has lost its
-// orchestrators.
+// Package backups has the commands that back up and restore namespaces.
 package backups
 
 import (

@@ -1,5 +1,4 @@
-// Package records has the commands that read, write, import, export, report and measure records. They use the client
-// library.
+// Package records has the commands that read and write records, with the client library.
 package records
 
 import (

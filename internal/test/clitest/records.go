@@ -3,7 +3,7 @@ package clitest
 import (
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/records"
+	"github.com/kvasirdb/kvasir/internal/cli/bench"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
@@ -13,12 +13,12 @@ func (f *Fake) Benched() (left []*topologyv1.Namespace, stored, inDefault int) {
 	f.Mu.Lock()
 	defer f.Mu.Unlock()
 	for _, ns := range f.Mu.Topology.GetNamespaces() {
-		if strings.HasPrefix(ns.GetName(), records.BenchPrefix) {
+		if strings.HasPrefix(ns.GetName(), bench.BenchPrefix) {
 			left = append(left, ns)
 		}
 	}
 	for name := range f.Mu.Records {
-		if strings.HasPrefix(name, records.BenchPrefix) {
+		if strings.HasPrefix(name, bench.BenchPrefix) {
 			stored++
 		}
 	}

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
+	"github.com/kvasirdb/kvasir/internal/cli/bench/ycsb"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )

@@ -66,8 +66,8 @@ var kvctl = [][]string{
 	{"terminal"},
 	{"connect"},
 	{"habits", "events"},
-	{"operation", "playground", "recovery"},
-	{"records", "ring", "nodes", "access", "settings", "backups", "dev"},
+	{"operation", "playground", "reports"},
+	{"records", "ring", "nodes", "access", "settings", "backups", "dev", "recovery", "watch", "importexport", "bench"},
 }
 
 // forTests is a package that only tests import.

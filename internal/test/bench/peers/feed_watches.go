@@ -14,7 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
+	"github.com/kvasirdb/kvasir/internal/cli/bench/ycsb"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/cli/ycsb"
+	"github.com/kvasirdb/kvasir/internal/cli/bench/ycsb"
 )
 
 // system is a store with three replicas on this machine, for one round.

@@ -1,4 +1,5 @@
-package records
+// Package watch has the commands that follow the changes of keys.
+package watch
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package backups
+package recovery
 
 import (
 	"cmp"
@@ -15,7 +15,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
-	"github.com/kvasirdb/kvasir/internal/cli/recovery"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/console/view"
@@ -29,7 +28,7 @@ import (
 
 // recoverFlags are the flags of recover.
 type recoverFlags struct {
-	recovery.Options
+	Options
 	vnodes []uint
 	file   string
 	dryRun bool
@@ -118,7 +117,7 @@ func recoverCluster(ctx context.Context, term *terminal.Terminal, cluster *conne
 		return err
 	}
 	f.Endpoints, f.Timeout, f.By, f.Now = at.Endpoints, cluster.Timeout, operator(), time.Now().UnixMilli()
-	v, err := recovery.Look(ctx, f.Options)
+	v, err := Look(ctx, f.Options)
 	if err != nil {
 		return err
 	}
@@ -176,7 +175,7 @@ func operator() string {
 	return name + "@" + host
 }
 
-func newRecoverDoc(v *recovery.View, f recoverFlags) *recoverDoc {
+func newRecoverDoc(v *View, f recoverFlags) *recoverDoc {
 	d := &recoverDoc{
 		Cluster: v.Newest.ClusterID, Recovery: v.Seal.GetRecovery(), Generation: v.Seal.GetGeneration(), Resumed: v.Resumed,
 		Epoch: topology.EpochString(v.Newest.Epoch), NewestAt: v.NewestAt, File: f.file, refusal: v.Refusal(),
@@ -202,7 +201,7 @@ func newRecoverDoc(v *recovery.View, f recoverFlags) *recoverDoc {
 		d.nodes.Add(n.Name, n.Incarnation, epoch, what)
 		return display.Object{"name", n.Name, "incarnation", n.Incarnation, "answers", answers, "epoch", epoch, "sealed_for", sealedFor}
 	})
-	d.Orchestrators = display.Convert(v.Orchestrators, func(o recovery.Orchestrator) display.Object {
+	d.Orchestrators = display.Convert(v.Orchestrators, func(o Orchestrator) display.Object {
 		d.orchestrators.Add(o.Name, o.Address, o.What)
 		return display.Object{"name", o.Name, "address", o.Address, "answers", o.There, "what", o.What}
 	})

@@ -1,4 +1,4 @@
-package records_test
+package importexport_test
 
 import (
 	"bytes"
@@ -13,7 +13,7 @@ import (
 	"github.com/parquet-go/parquet-go"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/records"
+	"github.com/kvasirdb/kvasir/internal/cli/importexport"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 )
 
@@ -79,7 +79,7 @@ func TestImportOfOtherDatabases(t *testing.T) {
 func TestImportOfKeysInTurn(t *testing.T) {
 	f := clitest.New(t, 3)
 	for _, in := range []string{"user/1\nZoe, Rome\nuser/2\nAnn\n", "/a/1\n{\"x\": 1, \"y\": 2}\n/a/2\n\n/b/1\nv\n"} {
-		if !records.KeysInTurn([]byte(in)) {
+		if !importexport.KeysInTurn([]byte(in)) {
 			t.Errorf("%q is not recognised", in)
 		}
 	}
@@ -90,7 +90,7 @@ func TestImportOfKeysInTurn(t *testing.T) {
 	}
 	f.Run("import", clitest.File(t, dump), "--format", "csv").Want(t, 0, "4 keys stored")
 	for _, list := range []string{"user/1\nuser/2\nuser/3\nuser/4\n", "user/1,Zoe\nuser/2,Ann\n", "a\nb\na/1\nc\n", "a/1\nb\n", "\n\n\n\n", ""} {
-		if records.KeysInTurn([]byte(list)) {
+		if importexport.KeysInTurn([]byte(list)) {
 			t.Errorf("%q is taken for keys and values in turn", list)
 		}
 	}

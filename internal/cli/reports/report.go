@@ -1,4 +1,5 @@
-package records
+// Package reports has the commands that count, list and sum records on the reporting nodes.
+package reports
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package records_test
+package watch_test
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package backups_test
+package recovery_test
 
 import (
 	"testing"

@@ -1,4 +1,4 @@
-package records
+package importexport
 
 import (
 	"bufio"
@@ -16,13 +16,14 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bulk/parquet"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/reports"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
 )
 
 // exportFlags are the flags of an export.
 type exportFlags struct {
-	ReportFlags
+	reports.ReportFlags
 	// format is empty for parquet.
 	format rows.Format
 	// columns is set if the records themselves decide how they are written.
@@ -342,7 +343,7 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 	if remark := out.remark(); remark != "" {
 		term.Warn("%s", remark)
 	}
-	WarnStale(term, stats)
+	reports.WarnStale(term, stats)
 	switch {
 	case err != nil:
 		return fmt.Errorf("the export ended early: %w", err)

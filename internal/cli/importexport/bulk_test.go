@@ -1,4 +1,4 @@
-package records_test
+package importexport_test
 
 import (
 	"bytes"

@@ -1,4 +1,5 @@
-package records
+// Package importexport has kvctl import and kvctl export. The formats of the files are in internal/bulk.
+package importexport
 
 import (
 	"cmp"

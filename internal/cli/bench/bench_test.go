@@ -1,4 +1,4 @@
-package records_test
+package bench_test
 
 import (
 	"context"
@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/cli/records"
+	"github.com/kvasirdb/kvasir/internal/cli/bench"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -101,7 +101,7 @@ func TestBenchNamespace(t *testing.T) {
 	f := clitest.New(t, 3)
 	f.Run("namespace", "set", "default", "--w", "all", "--r", "one", "--read-repair", "async", "--ttl", "7d").Want(t, 0)
 	short := []string{"bench", "--records", "50", "--duration", "100ms"}
-	r := f.Run(append(short, "--keep")...).Want(t, 0, "kvctl namespace drop "+records.BenchPrefix)
+	r := f.Run(append(short, "--keep")...).Want(t, 0, "kvctl namespace drop "+bench.BenchPrefix)
 	left, _, _ := f.Benched()
 	if len(left) != 1 {
 		t.Fatalf("namespaces %v, want one", left)

@@ -1,4 +1,0 @@
-package records
-
-// What the tests in package records_test use.
-var KeysInTurn = keysInTurn
