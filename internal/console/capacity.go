@@ -33,7 +33,7 @@ type capacityData struct {
 	BackupMillis uint64
 }
 
-func drawCapacity(l *look) (any, error) {
+func drawCapacity(l *pageView) (any, error) {
 	s, err := l.state()
 	if err != nil {
 		return nil, err
@@ -80,7 +80,7 @@ type whatIf struct {
 
 type field struct{ Name, Label, Value string }
 
-func drawWhatIf(l *look) (any, error) {
+func drawWhatIf(l *pageView) (any, error) {
 	s, err := l.state()
 	if err != nil {
 		return nil, err

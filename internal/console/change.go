@@ -33,14 +33,14 @@ type change struct {
 // serveChange sends the browser on to another address after a change, so that loading the page again does not repeat it. After a
 // failure it shows the record with what the viewer typed.
 func (s *server) serveChange(w http.ResponseWriter, r *http.Request, deletes bool) {
-	l, c := s.lookAt(r), &change{deletes: deletes}
+	l, c := s.newPageView(r), &change{deletes: deletes}
 	name, err := l.namespace()
 	if c.err = err; err == nil {
-		c.err = c.carryOut(w, l, name)
+		c.err = c.execute(w, l, name)
 	}
 	if c.err != nil {
 		p := *recordPage
-		p.once = func(l *look) (any, error) { return drawRecord(l, c) }
+		p.once = func(l *pageView) (any, error) { return drawRecord(l, c) }
 		s.writePage(w, l, &p)
 		return
 	}
@@ -55,7 +55,7 @@ func (s *server) serveChange(w http.ResponseWriter, r *http.Request, deletes boo
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-func (c *change) carryOut(w http.ResponseWriter, l *look, namespace string) (err error) {
+func (c *change) execute(w http.ResponseWriter, l *pageView, namespace string) (err error) {
 	if c.key, err = parseKey(l.form.Get("key")); err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (c *change) carryOut(w http.ResponseWriter, l *look, namespace string) (err
 }
 
 // maxValueBytes returns the cluster's limit. If the cluster does not answer, the form is still read, so that it can be shown again.
-func (l *look) maxValueBytes() int {
+func (l *pageView) maxValueBytes() int {
 	ctx, cancel := context.WithTimeout(l.request.Context(), firstPatience)
 	defer cancel()
 	if t, err := l.session.topology.get(ctx); err == nil {

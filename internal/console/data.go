@@ -17,7 +17,7 @@ import (
 // The list is read once. An open page only follows the right to it.
 var dataPage = &page{
 	name: "data", Title: "Data", Link: "data", holdsValues: true, still: []string{"list"}, once: drawData,
-	update: func(l *look) (any, error) {
+	update: func(l *pageView) (any, error) {
 		name, err := l.namespace()
 		if err != nil {
 			return nil, err
@@ -43,7 +43,7 @@ type withheld struct {
 type nodeLink struct{ Name, Address string }
 
 // withheld returns nil if this port shows records.
-func (l *look) withheld(path string) *withheld {
+func (l *pageView) withheld(path string) *withheld {
 	w := &withheld{Why: l.noRecords()}
 	if w.Why == "" {
 		return nil
@@ -91,7 +91,7 @@ type recordRow struct {
 	Size, Expires string
 }
 
-func drawData(l *look) (any, error) {
+func drawData(l *pageView) (any, error) {
 	name, err := l.namespace()
 	if err != nil {
 		return nil, err

@@ -43,7 +43,7 @@ type namespaceRow struct {
 	Settings string
 }
 
-func drawNamespaces(l *look) (any, error) {
+func drawNamespaces(l *pageView) (any, error) {
 	t, seen, err := l.namespaces()
 	if err != nil {
 		return nil, err
@@ -106,7 +106,7 @@ func (d *namespacesData) addUsage(t *topology.Topology, seen []*topology.Namespa
 }
 
 // backupAges returns a function that says how old the last regular backup of a namespace is.
-func (l *look) backupAges(t *topology.Topology) func(*topology.Namespace) string {
+func (l *pageView) backupAges(t *topology.Topology) func(*topology.Namespace) string {
 	schedule := t.Settings.Backup
 	if schedule.Target == "" {
 		return func(*topology.Namespace) string { return "" }

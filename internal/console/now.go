@@ -58,7 +58,7 @@ type nodeRow struct {
 	CPU, Disk, Load, P99, Path string
 }
 
-func drawNow(l *look) (any, error) {
+func drawNow(l *pageView) (any, error) {
 	s, err := l.state()
 	if err != nil {
 		return nil, err
@@ -165,7 +165,7 @@ func markOf(n *view.Node) mark {
 	return mark{Name: n.Name, Status: view.HealthOK}
 }
 
-func (d *nowData) addNodes(l *look, s *state) {
+func (d *nowData) addNodes(l *pageView, s *state) {
 	nodes := s.All()
 	if len(nodes) > fewNodes && !l.form.Has("all") {
 		d.Zones = zonesOf(nodes)

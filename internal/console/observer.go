@@ -59,8 +59,8 @@ type state struct {
 	health view.HealthDoc
 }
 
-// look returns the session, and keeps it for a while.
-func (o *observer) look() *session {
+// observe returns the session, and keeps it for a while.
+func (o *observer) observe() *session {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.mu.session != nil && o.mu.end.Stop() {
@@ -98,7 +98,7 @@ func (o *observer) newSession() *session {
 		return control.GetCapacity(ctx, &adminv1.GetCapacityRequest{})
 	}
 	s.load.every, s.load.ask = sampleEvery, func(ctx context.Context) (loadHistory, error) { return askLoad(ctx, control) }
-	s.usage.every, s.usage.restShare, s.usage.ask = 10*tick, 10, s.askUsage
+	s.usage.every, s.usage.slowFactor, s.usage.ask = 10*tick, 10, s.askUsage
 	return s
 }
 
@@ -184,10 +184,10 @@ func (s *session) askNodes(ctx context.Context, v *view.Cluster) {
 		n := nodes[i]
 		if s.connections.with(n.Address, func(cc *grpc.ClientConn) error {
 			status, err := view.AskStatus(ctx, cc)
-			n.Told(status)
+			n.SetStatus(status)
 			return err
 		}) != nil {
-			n.Knock(ctx, s.connections.transport.Dial)
+			n.Probe(ctx, s.connections.transport.Dial)
 		}
 	})
 }

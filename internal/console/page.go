@@ -33,15 +33,15 @@ type page struct {
 	Title, Link string
 	// live sections are drawn from what update returns, again and again. Still ones follow, and are drawn once.
 	live, still  []string
-	update, once func(*look) (any, error)
+	update, once func(*pageView) (any, error)
 	// holdsValues is set if drawing the page reads values, which may be large.
 	holdsValues bool
 }
 
 var pages = []*page{nowPage, dataPage, requestPage, ringPage, capacityPage, namespacesPage}
 
-// look is one look of a viewer at a page.
-type look struct {
+// pageView is one rendering of a page for one viewer.
+type pageView struct {
 	*server
 	session *session
 	viewer  Viewer
@@ -54,9 +54,9 @@ type look struct {
 	update bool
 }
 
-// lookAt begins a look. The form is that of the address, unless readForm has read one.
-func (s *server) lookAt(r *http.Request) *look {
-	l := &look{server: s, session: s.observer.look(), viewer: s.cfg.Viewer(r), request: r, form: r.Form, ctx: r.Context()}
+// newPageView begins a page view. The form is that of the address, unless readForm has read one.
+func (s *server) newPageView(r *http.Request) *pageView {
+	l := &pageView{server: s, session: s.observer.observe(), viewer: s.cfg.Viewer(r), request: r, form: r.Form, ctx: r.Context()}
 	if l.form == nil {
 		l.form = r.URL.Query()
 	}
@@ -64,7 +64,7 @@ func (s *server) lookAt(r *http.Request) *look {
 }
 
 // state returns the cluster, if the viewer may operate it.
-func (l *look) state() (*state, error) {
+func (l *pageView) state() (*state, error) {
 	if err := l.viewer.May("", topology.Operate); err != nil {
 		return nil, err
 	}
@@ -72,7 +72,7 @@ func (l *look) state() (*state, error) {
 }
 
 // namespaces returns the topology, with the namespaces that the viewer may know of. It needs no right to operate the cluster.
-func (l *look) namespaces() (t *topology.Topology, seen []*topology.Namespace, err error) {
+func (l *pageView) namespaces() (t *topology.Topology, seen []*topology.Namespace, err error) {
 	if err := l.viewer.May("", 0); err != nil {
 		return nil, nil, err
 	}
@@ -97,10 +97,10 @@ type section struct {
 
 // draw returns the sections of a page, beginning with the header and the notice. If the data is missing, the notice says why and
 // the other sections are empty, also the still ones.
-func (l *look) draw(p *page, patience time.Duration) (out []section) {
-	ctx, cancel := context.WithTimeout(l.request.Context(), patience)
+func (l *pageView) draw(p *page, timeout time.Duration) (out []section) {
+	ctx, cancel := context.WithTimeout(l.request.Context(), timeout)
 	defer cancel()
-	l.session, l.ctx, l.now = l.observer.look(), ctx, time.Now()
+	l.session, l.ctx, l.now = l.observer.observe(), ctx, time.Now()
 	header := struct {
 		Status, User, Name, Problem string
 		ForOperators                bool
@@ -109,7 +109,7 @@ func (l *look) draw(p *page, patience time.Duration) (out []section) {
 		header.Status = now.health.Status
 	}
 	var body []section
-	add := func(names []string, from func(*look) (any, error)) {
+	add := func(names []string, from func(*pageView) (any, error)) {
 		if from == nil {
 			return
 		}
@@ -127,7 +127,7 @@ func (l *look) draw(p *page, patience time.Duration) (out []section) {
 	}
 	add(p.live, p.update)
 	if problem := header.Problem; problem != "" {
-		add(p.still, func(*look) (any, error) { return nil, errors.New(problem) })
+		add(p.still, func(*pageView) (any, error) { return nil, errors.New(problem) })
 	} else if !l.update {
 		add(p.still, p.once)
 	}
@@ -153,11 +153,11 @@ func readForm(w http.ResponseWriter, r *http.Request) bool {
 
 func (s *server) servePage(w http.ResponseWriter, r *http.Request, p *page) {
 	if readForm(w, r) {
-		s.writePage(w, s.lookAt(r), p)
+		s.writePage(w, s.newPageView(r), p)
 	}
 }
 
-func (s *server) writePage(w http.ResponseWriter, l *look, p *page) {
+func (s *server) writePage(w http.ResponseWriter, l *pageView, p *page) {
 	all := l.draw(p, firstPatience)
 	frame := drawSection("frame", struct {
 		Name, Server string
@@ -192,7 +192,7 @@ func (s *server) serveUpdates(w http.ResponseWriter, r *http.Request, p *page) {
 	}
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // for proxies
-	l, stream, sent := s.lookAt(r), http.NewResponseController(w), map[string]template.HTML{}
+	l, stream, sent := s.newPageView(r), http.NewResponseController(w), map[string]template.HTML{}
 	l.update = true
 	events := json.NewEncoder(w)
 	events.SetEscapeHTML(false)

@@ -18,8 +18,8 @@ import (
 // recordPage is a part of Data. Its updates do not ask the cluster, so that a failure there takes nobody's typing away.
 var recordPage = &page{
 	name: "record", Title: dataPage.Title, Link: "record", holdsValues: true,
-	still: []string{"view"}, once: func(l *look) (any, error) { return drawRecord(l, nil) },
-	update: func(l *look) (any, error) {
+	still: []string{"view"}, once: func(l *pageView) (any, error) { return drawRecord(l, nil) },
+	update: func(l *pageView) (any, error) {
 		_, err := l.mayReadRecord()
 		return nil, err
 	},
@@ -32,7 +32,7 @@ const (
 )
 
 // mayReadRecord returns the namespace of the address, if the viewer may read it.
-func (l *look) mayReadRecord() (string, error) {
+func (l *pageView) mayReadRecord() (string, error) {
 	name, err := l.namespace()
 	if err != nil {
 		return "", err
@@ -68,7 +68,7 @@ type foundRecord struct {
 }
 
 // drawRecord draws the record of the address, or that of a change which has failed.
-func drawRecord(l *look, failed *change) (any, error) {
+func drawRecord(l *pageView, failed *change) (any, error) {
 	name, err := l.namespace()
 	if err != nil {
 		return nil, err
@@ -148,7 +148,7 @@ var notInFileNames = regexp.MustCompile(`[^\w.-]+`)
 
 // serveValue sends a value as a file. Its type and name never make a browser show or run it.
 func (s *server) serveValue(w http.ResponseWriter, r *http.Request) {
-	l := s.lookAt(r)
+	l := s.newPageView(r)
 	key, err := parseKey(l.form.Get("key"))
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)

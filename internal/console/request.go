@@ -21,7 +21,7 @@ import (
 
 var requestPage = &page{
 	name: "request", Title: "Request", Link: "request",
-	update: func(l *look) (any, error) { // only the notice changes
+	update: func(l *pageView) (any, error) { // only the notice changes
 		_, _, err := l.usableNamespaces()
 		return nil, err
 	},
@@ -72,7 +72,7 @@ type choice struct {
 	Chosen              bool
 }
 
-func (l *look) usableNamespaces() (*topology.Topology, []*topology.Namespace, error) {
+func (l *pageView) usableNamespaces() (*topology.Topology, []*topology.Namespace, error) {
 	t, seen, err := l.namespaces()
 	if err == nil && len(seen) == 0 {
 		err = errNoNamespace
@@ -80,7 +80,7 @@ func (l *look) usableNamespaces() (*topology.Topology, []*topology.Namespace, er
 	return t, seen, err
 }
 
-func drawRequest(l *look) (any, error) {
+func drawRequest(l *pageView) (any, error) {
 	t, seen, err := l.usableNamespaces()
 	if err != nil {
 		return nil, err
@@ -101,7 +101,7 @@ func drawRequest(l *look) (any, error) {
 	// A link must not read or write, so the action only counts in the body of a POST.
 	action := l.request.PostForm.Get("action")
 	if q.Done, q.Write = l.request.Method == http.MethodPost && action != "", action == "put"; q.Done {
-		q.Problem = l.limited(func() error { return q.carryOut(l, t) })
+		q.Problem = l.limited(func() error { return q.execute(l, t) })
 	}
 	return q, nil
 }
@@ -115,8 +115,8 @@ func (s *server) limited(job func() error) error {
 	return job()
 }
 
-// carryOut makes the request with the rights of the viewer, in whose name audit logs note it.
-func (q *request) carryOut(l *look, t *topology.Topology) (err error) {
+// execute makes the request with the rights of the viewer, in whose name audit logs note it.
+func (q *request) execute(l *pageView, t *topology.Topology) (err error) {
 	if q.NoKeys != "" {
 		return errors.New(q.NoKeys)
 	}
@@ -175,7 +175,7 @@ func (q *request) options(option func(string) client.CallOption, quorum string, 
 }
 
 // put writes once. Its timeline has the time of each acknowledgement, and so answers for every W.
-func (q *request) put(ctx context.Context, l *look, c *client.Client, t *topology.Topology, ns *topology.Namespace) error {
+func (q *request) put(ctx context.Context, l *pageView, c *client.Client, t *topology.Topology, ns *topology.Namespace) error {
 	receipt, err := c.Put(ctx, []byte(q.Key), []byte(q.Value), q.options(client.W, q.Quorum, client.WithoutRetries())...)
 	err = q.trace(ctx, c, receipt, view.OfWrite, err)
 	if q.Timeline == nil {
@@ -207,7 +207,7 @@ func (q *request) put(ctx context.Context, l *look, c *client.Client, t *topolog
 }
 
 // get reads without repair, and then once more with each other R: a read asks only as many replicas as it needs.
-func (q *request) get(ctx context.Context, l *look, c *client.Client, t *topology.Topology, ns *topology.Namespace) error {
+func (q *request) get(ctx context.Context, l *pageView, c *client.Client, t *topology.Topology, ns *topology.Namespace) error {
 	records := q.records(ctx, c, t, ns)
 	if q.Caveat = "These gets repair nothing."; ns.Conditional {
 		q.Caveat = "In a conditional namespace, a get of a majority makes replicas agree that differ."

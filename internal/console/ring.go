@@ -49,7 +49,7 @@ type ringNode struct {
 	Off, Down bool
 }
 
-func drawRing(l *look) (any, error) {
+func drawRing(l *pageView) (any, error) {
 	s, err := l.state()
 	if err == nil {
 		err = view.CheckFormed(s.Topology)
@@ -69,14 +69,14 @@ func drawRing(l *look) (any, error) {
 		}
 	}
 	nodes := d.addNodes(s, l.form["off"], l.form["zone"])
-	judge := s.Judge(func(n *view.Node) bool { return nodes[n.Incarnation] == nil || !nodes[n.Incarnation].Down })
-	d.judge(judge)
+	availability := s.Evaluate(func(n *view.Node) bool { return nodes[n.Incarnation] == nil || !nodes[n.Incarnation].Down })
+	d.evaluate(availability)
 	lit := -1
 	if d.Key != "" {
-		d.lookUp(judge, nodes)
+		d.lookUp(availability, nodes)
 		lit = int(d.Vnode)
 	}
-	d.Picture = newRingPicture(t, d.Namespace, nodes, judge, lit)
+	d.Picture = newRingPicture(t, d.Namespace, nodes, availability, lit)
 	for i := range t.Ring {
 		if t.Ring[i].Moving() >= 0 {
 			d.Moving++
@@ -120,8 +120,8 @@ func (d *ringData) addNodes(s *state, nodesOff, zonesOff []string) map[uint64]*r
 	return nodes
 }
 
-func (d *ringData) judge(judge *topology.ServiceJudge) {
-	health := view.HealthDoc{Namespaces: view.NamespaceHealth(d.Topology, judge)}
+func (d *ringData) evaluate(availability *topology.ServiceJudge) {
+	health := view.HealthDoc{Namespaces: view.NamespaceHealth(d.Topology, availability)}
 	d.Details = few(view.Shortfalls(health.Namespaces))
 	switch failing := len(health.Failures()) > 0; {
 	case failing && d.Supposed != "":
@@ -136,7 +136,7 @@ func (d *ringData) judge(judge *topology.ServiceJudge) {
 }
 
 // lookUp finds the vnode and the replicas of the key.
-func (d *ringData) lookUp(judge *topology.ServiceJudge, nodes map[uint64]*ringNode) {
+func (d *ringData) lookUp(availability *topology.ServiceJudge, nodes map[uint64]*ringNode) {
 	d.Vnode = d.VnodeOf([]byte(d.Key))
 	d.Command = fmt.Sprintf("kvctl ring describe -n %s -- %s", d.Namespace.Name, parse.ShellWord(d.Key))
 	slots := d.Ring[d.Vnode].Slots
@@ -150,7 +150,7 @@ func (d *ringData) lookUp(judge *topology.ServiceJudge, nodes map[uint64]*ringNo
 		}
 		d.Replicas = append(d.Replicas, name)
 	}
-	switch s := judge.Vnode(d.Namespace, d.Vnode); {
+	switch s := availability.Vnode(d.Namespace, d.Vnode); {
 	case s.Serves():
 	case s.NotReadable == 0:
 		d.Fate = "It can be read, but not written."

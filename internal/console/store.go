@@ -23,8 +23,8 @@ const (
 	storeTimeout = 20 * time.Second
 )
 
-// fewAtOnce returns a handler that waits until fewer than maxTransfers requests are under way.
-func (s *server) fewAtOnce(next http.HandlerFunc) http.HandlerFunc {
+// limitConcurrency returns a handler that waits until fewer than maxTransfers requests are under way.
+func (s *server) limitConcurrency(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		select {
 		case s.transfers <- struct{}{}:
@@ -38,7 +38,7 @@ func (s *server) fewAtOnce(next http.HandlerFunc) http.HandlerFunc {
 }
 
 // noValues returns why the viewer gets no values from this port, whatever the rights are, or "".
-func (l *look) noValues() string {
+func (l *pageView) noValues() string {
 	if l.cfg.OnlyDirect && slices.ContainsFunc([]string{"Forwarded", "Via", "X-Forwarded-For", "X-Real-Ip"}, func(name string) bool { return l.request.Header.Get(name) != "" }) {
 		return "your request came through a proxy, and this port does not ask who you are: " + waysToValues
 	}
@@ -46,7 +46,7 @@ func (l *look) noValues() string {
 }
 
 // noRecords is noValues for the data browser, which an orchestrator never serves.
-func (l *look) noRecords() string {
+func (l *pageView) noRecords() string {
 	if l.cfg.Orchestrator {
 		return atNodes
 	}
@@ -54,7 +54,7 @@ func (l *look) noRecords() string {
 }
 
 // readable returns the topology, and the namespaces that the viewer may read. It needs no orchestrator.
-func (l *look) readable(ctx context.Context) (t *topology.Topology, names []string, err error) {
+func (l *pageView) readable(ctx context.Context) (t *topology.Topology, names []string, err error) {
 	if err := l.viewer.May("", 0); err != nil {
 		return nil, nil, err
 	}
@@ -71,7 +71,7 @@ func (l *look) readable(ctx context.Context) (t *topology.Topology, names []stri
 }
 
 // namespace returns the namespace that the address names. If it names none, that is default, or else the first that the viewer may read.
-func (l *look) namespace() (string, error) {
+func (l *pageView) namespace() (string, error) {
 	if name := l.form.Get("namespace"); name != "" {
 		return name, l.viewer.May("", 0)
 	}
@@ -90,7 +90,7 @@ func (l *look) namespace() (string, error) {
 }
 
 // require returns why the viewer lacks a right that a call needs, or nil. The audit log notes a refusal, unless only an open page asks.
-func (l *look) require(namespace string, want topology.Rights, call *kvv1.SessionCall) error {
+func (l *pageView) require(namespace string, want topology.Rights, call *kvv1.SessionCall) error {
 	err := l.viewer.May(namespace, want)
 	if err != nil && !l.update {
 		_, _ = l.viewer.Begin(call) // it refuses, too
@@ -108,7 +108,7 @@ type store struct {
 
 // withStore calls a function with a namespace. It is the only way of the data browser to records.
 // REQUIRES: the viewer may read the namespace, so that an error may tell whether it exists.
-func (l *look) withStore(namespace string, use func(*store) error) error {
+func (l *pageView) withStore(namespace string, use func(*store) error) error {
 	if why := l.noRecords(); why != "" {
 		return errors.New(why)
 	}

@@ -62,7 +62,7 @@ type events struct {
 	Problem error
 }
 
-func (l *look) events(limit int, keep func(*topologyv1.Change) bool) (out events) {
+func (l *pageView) events(limit int, keep func(*topologyv1.Change) bool) (out events) {
 	all, err := l.session.changes.get(l.ctx)
 	for _, c := range slices.Backward(all) {
 		if len(out.Changes) < limit && keep(c) {

@@ -58,9 +58,9 @@ const (
 	ConnectTimeout = time.Second
 	// openTimeout is how long the client library looks for a cluster that is near.
 	openTimeout = 2 * time.Second
-	// headStart is how long an endpoint may take before the next one is tried as well, so that endpoints
+	// dialStagger is how long an endpoint may take before the next one is tried as well, so that endpoints
 	// that do not answer cost little time.
-	headStart = 100 * time.Millisecond
+	dialStagger = 100 * time.Millisecond
 )
 
 // OpenClient connects the client library to the cluster. timeout bounds each request.
@@ -109,10 +109,10 @@ func (c *Connection) NewStream(context.Context, *grpc.StreamDesc, string, ...grp
 	return nil, errors.New("streams need a connection to one process")
 }
 
-// An election among the orchestrators takes less than electionPatience, unless too few of them are running.
+// An election among the orchestrators takes less than electionTimeout, unless too few of them are running.
 const (
-	electionPatience = 3 * time.Second
-	electionPause    = 200 * time.Millisecond
+	electionTimeout = 3 * time.Second
+	electionPause   = 200 * time.Millisecond
 )
 
 // Invoke implements grpc.ClientConnInterface. While the orchestrators elect a leader, it repeats the request.
@@ -135,7 +135,7 @@ func (c *Connection) Invoke(ctx context.Context, method string, request, respons
 			e.Message = lateLeader
 			return e
 		}
-		if err == nil || kverror.AsError(err).Reason != kverror.ReasonNoLeader || time.Since(began) >= electionPatience {
+		if err == nil || kverror.AsError(err).Reason != kverror.ReasonNoLeader || time.Since(began) >= electionTimeout {
 			return err
 		}
 		if !terminal.Sleep(ctx, electionPause) {
@@ -157,7 +157,7 @@ func (c *Connection) invoke(ctx context.Context, method string, request, respons
 	}
 	var answer *kverror.Error // of an endpoint that could be reached
 	var causes []error        // of the others
-	for r := range reach(ctx, transport, at.Endpoints) {
+	for r := range dialEndpoints(ctx, transport, at.Endpoints) {
 		if r.err != nil {
 			causes = append(causes, r.err)
 			continue
@@ -173,7 +173,7 @@ func (c *Connection) invoke(ctx context.Context, method string, request, respons
 		}
 		// Another node would take as long to find out that there is no leader.
 		slow := e.Reason == kverror.ReasonNoLeader && time.Since(asked) >= ConnectTimeout
-		if slow || !elsewhere(e, rpc.Repeatable(method, request)) {
+		if slow || !mayFailOver(e, rpc.Repeatable(method, request)) {
 			return leaderless(e)
 		}
 		answer = e
@@ -201,20 +201,20 @@ func leaderless(e *kverror.Error) error {
 	return e
 }
 
-// reached is a connection to an endpoint, or why there is none.
-type reached struct {
+// dialResult is a connection to an endpoint, or why there is none.
+type dialResult struct {
 	endpoint string
 	cc       *grpc.ClientConn
 	err      error
 }
 
-// reach connects to endpoints in their order, and yields each one when its connection has been made or has
+// dialEndpoints connects to endpoints in their order, and yields each one when its connection has been made or has
 // failed. It starts with the next endpoint when the earlier ones have been yielded or take longer than
-// headStart. A connection is closed when the loop body that it was yielded to returns.
-func reach(ctx context.Context, transport rpc.Transport, endpoints []string) iter.Seq[reached] {
-	return func(yield func(reached) bool) {
+// dialStagger. A connection is closed when the loop body that it was yielded to returns.
+func dialEndpoints(ctx context.Context, transport rpc.Transport, endpoints []string) iter.Seq[dialResult] {
+	return func(yield func(dialResult) bool) {
 		ctx, cancel := context.WithCancel(ctx)
-		known := make(chan reached, len(endpoints))
+		known := make(chan dialResult, len(endpoints))
 		var dials sync.WaitGroup
 		defer func() {
 			cancel()
@@ -235,12 +235,12 @@ func reach(ctx context.Context, transport rpc.Transport, endpoints []string) ite
 				open++
 				dials.Go(func() {
 					cc, err := dial(ctx, transport, endpoint)
-					known <- reached{endpoint, cc, err}
+					known <- dialResult{endpoint, cc, err}
 				})
 			}
 			var late <-chan time.Time
 			if next < len(endpoints) {
-				late = time.After(headStart)
+				late = time.After(dialStagger)
 			}
 			select {
 			case <-late:
@@ -256,14 +256,14 @@ func reach(ctx context.Context, transport rpc.Transport, endpoints []string) ite
 	}
 }
 
-func (r reached) close() {
+func (r dialResult) close() {
 	if r.cc != nil {
 		r.cc.Close()
 	}
 }
 
-// elsewhere reports whether another endpoint may be asked after a failure.
-func elsewhere(e *kverror.Error, repeatable bool) bool {
+// mayFailOver reports whether another endpoint may be asked after a failure.
+func mayFailOver(e *kverror.Error, repeatable bool) bool {
 	switch e.Code {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Unimplemented, codes.ResourceExhausted:
 		return repeatable || e.NothingDone() || e.Code == codes.Unimplemented

@@ -36,9 +36,9 @@ func FetchFresh(ctx context.Context, c *Connection) (*view.Cluster, error) {
 // reachable from here.
 func AskNodes(ctx context.Context, c *Connection, nodes []*view.Node) error {
 	return c.AtOnce(ctx, min(c.Timeout, ConnectTimeout), len(nodes), func(ctx context.Context, ways *rpc.Ways, i int) {
-		if n := nodes[i]; n.Knock(ctx, ways.Transport().Dial) {
+		if n := nodes[i]; n.Probe(ctx, ways.Transport().Dial) {
 			s, _ := AskAt(ctx, ways, c.ClusterID, n.Address, view.AskStatus)
-			n.Told(s)
+			n.SetStatus(s)
 		}
 	})
 }

@@ -158,7 +158,7 @@ func (d *Commands) run(cmd *cobra.Command, f devFlags) error {
 	if f.detach {
 		return nil
 	}
-	return d.attend(ctx, cluster)
+	return d.supervise(ctx, cluster)
 }
 
 // openOrCreate returns the cluster in the directory that --data names, and creates one if there is none.
@@ -247,8 +247,8 @@ func (d *Commands) stopStarted(ctx context.Context, cluster *devcluster.Cluster,
 	return errors.Join(why, err)
 }
 
-// attend stays with the cluster until a signal arrives, and stops it then.
-func (d *Commands) attend(ctx context.Context, cluster *devcluster.Cluster) error {
+// supervise stays with the cluster until a signal arrives, and stops it then.
+func (d *Commands) supervise(ctx context.Context, cluster *devcluster.Cluster) error {
 	err := cluster.Watch(ctx)
 	// This comes before anything else, so that a second signal does not end this process too early.
 	hurry, release := untilEndSignal(context.Background())

@@ -31,8 +31,8 @@ type roll struct {
 	// before, if it is set, leaves out processes that were started at or after it.
 	before time.Time
 	dryRun bool
-	// patience bounds each wait.
-	patience time.Duration
+	// timeout bounds each wait.
+	timeout time.Duration
 }
 
 func ClusterRoll(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -67,7 +67,7 @@ interrupt ends it after the process that is being restarted, a second one at onc
 	f := cmd.Flags()
 	f.BoolVar(&r.nodes, "nodes", false, "only the nodes")
 	f.BoolVar(&r.orchestrators, "orchestrators", false, "only the orchestrators")
-	f.Var(terminal.DurationFlag(&r.patience, 5*time.Minute, time.Second), "wait-timeout",
+	f.Var(terminal.DurationFlag(&r.timeout, 5*time.Minute, time.Second), "wait-timeout",
 		"how long a process may take to serve again, and the cluster then to be ready for the next restart")
 	f.Var(terminal.TimeFlag(&r.before), "started-before",
 		"leave out processes that were started since this time, such as 2026-11-20T09:30:00Z, to continue an earlier roll")
@@ -104,7 +104,7 @@ func rollDocs(all []*rolled) []rollDoc {
 
 func (r *roll) run(ctx context.Context) error {
 	began := time.Now()
-	v, err := r.firstLook(ctx)
+	v, err := r.precheck(ctx)
 	if err != nil {
 		return err
 	}
@@ -138,18 +138,18 @@ func (r *roll) run(ctx context.Context) error {
 	return errors.Join(err, r.term.Print(rollDocs(all), func(w io.Writer) { writeRollSum(w, all, time.Since(began)) }))
 }
 
-// problemPatience is how long a problem may last before a roll is refused because of it. On a busy machine an election, or the
+// problemTimeout is how long a problem may last before a roll is refused because of it. On a busy machine an election, or the
 // answer of a process, takes some seconds, and to refuse the roll because of that would only make people try again.
-const problemPatience = 10 * time.Second
+const problemTimeout = 10 * time.Second
 
-// firstLook is look, but waits for the end of a problem that prevents the roll.
-func (r *roll) firstLook(ctx context.Context) (v *rollView, err error) {
+// precheck is look, but waits for the end of a problem that prevents the roll.
+func (r *roll) precheck(ctx context.Context) (v *rollView, err error) {
 	began := time.Now()
 	err = r.term.Follow(ctx, rollEvery, began, func() (string, error) {
-		if v, err = r.look(ctx); err != nil {
+		if v, err = r.observe(ctx); err != nil {
 			return "", err
 		}
-		if why := v.blocked(); why != "" && time.Since(began) < min(r.patience, problemPatience) {
+		if why := v.blocked(); why != "" && time.Since(began) < min(r.timeout, problemTimeout) {
 			return "before the first restart: " + why, nil
 		}
 		return "", nil
@@ -209,7 +209,7 @@ func (r *roll) restartAll(ctx context.Context, all []*rolled) error {
 // of interrupt.
 func (r *roll) restart(ctx, interrupt context.Context, p *rolled) error {
 	began := time.Now()
-	if err := r.tell(ctx, p); err != nil {
+	if err := r.requestRestart(ctx, p); err != nil {
 		return err
 	}
 	said := false
@@ -237,27 +237,27 @@ func (r *roll) restart(ctx, interrupt context.Context, p *rolled) error {
 	})
 	if err != nil {
 		return terminal.Reworded(err, "%s does not serve again %s after it was told to restart: %s; see its log, and start it if it ended",
-			p.Name, display.DurationText(r.patience), err)
+			p.Name, display.DurationText(r.timeout), err)
 	}
 	served := time.Now()
 	p.doc.DowntimeMs = served.Sub(began).Milliseconds()
 	if err := wait(p.Name+" serves again", r.notReady); err != nil {
 		return terminal.Reworded(err, "%s serves again, but after %s the cluster is not ready for the next restart: %s",
-			p.Name, display.DurationText(r.patience), err)
+			p.Name, display.DurationText(r.timeout), err)
 	}
 	p.doc.ConvergedMs = time.Since(served).Milliseconds()
 	return nil
 }
 
-// tellTimeout bounds the request for a restart: the process first checks whether it could start again.
-const tellTimeout = 40 * time.Second
+// restartTimeout bounds the request for a restart: the process first checks whether it could start again.
+const restartTimeout = 40 * time.Second
 
-// tell has a process restart, as soon as it can be reached. A missing answer is no error, because the process may
+// requestRestart has a process restart, as soon as it can be reached. A missing answer is no error, because the process may
 // have ended before it could answer.
-func (r *roll) tell(ctx context.Context, p *rolled) error {
+func (r *roll) requestRestart(ctx context.Context, p *rolled) error {
 	var refused error
 	err := r.wait(ctx, "telling "+p.Name+" to restart", func(ctx context.Context) (string, error) {
-		_, err := connect.AskOne(ctx, r.cluster, p.Node, tellTimeout, func(ctx context.Context, cc *grpc.ClientConn) (*adminv1.RestartResponse, error) {
+		_, err := connect.AskOne(ctx, r.cluster, p.Node, restartTimeout, func(ctx context.Context, cc *grpc.ClientConn) (*adminv1.RestartResponse, error) {
 			return adminv1.NewProcessServiceClient(cc).Restart(ctx, &adminv1.RestartRequest{RunId: p.Answer.GetRunId()})
 		})
 		e := kverror.AsError(err)
@@ -280,7 +280,7 @@ func (r *roll) tell(ctx context.Context, p *rolled) error {
 const rollEvery = 200 * time.Millisecond
 
 // wait checks until the reason to wait is "". Errors of a check are such reasons, too. It returns the last reason
-// when patience is over.
+// when timeout is over.
 func (r *roll) wait(ctx context.Context, what string, check func(context.Context) (why string, _ error)) error {
 	began := time.Now()
 	return r.term.Follow(ctx, rollEvery, began, func() (string, error) {
@@ -293,7 +293,7 @@ func (r *roll) wait(ctx context.Context, what string, check func(context.Context
 			return "", nil
 		case ctx.Err() != nil:
 			return "", ctx.Err()
-		case time.Since(began) >= r.patience:
+		case time.Since(began) >= r.timeout:
 			return "", kverror.Errorf(codes.DeadlineExceeded, kverror.ReasonDeadline, "%s", why)
 		}
 		return fmt.Sprintf("%s, since %s: %s", what, display.DurationText(time.Since(began).Round(time.Second)), why), nil
@@ -302,7 +302,7 @@ func (r *roll) wait(ctx context.Context, what string, check func(context.Context
 
 // notReady returns why nothing may be restarted now, or "".
 func (r *roll) notReady(ctx context.Context) (string, error) {
-	v, err := r.look(ctx)
+	v, err := r.observe(ctx)
 	if err != nil {
 		return "", err
 	}

@@ -33,7 +33,7 @@ type nodeReport struct {
 	repair *adminv1.GetRepairStatusResponse
 }
 
-func (r *roll) look(ctx context.Context) (*rollView, error) {
+func (r *roll) observe(ctx context.Context) (*rollView, error) {
 	v, err := connect.Fetch(ctx, r.cluster)
 	if err != nil {
 		return nil, err

@@ -45,7 +45,7 @@ func Print(ctx context.Context, term *terminal.Terminal, cluster *connect.Connec
 // Follow shows the progress of an operation until it ends or is paused, and prints it then. Without
 // an orchestrator that answers it waits, and the operation continues once there is one.
 func Follow(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, id uint64) error {
-	speed := pace{}
+	speed := rateEstimator{}
 	var o *adminv1.ObservedOperation
 	state := func() clusterstate.OperationState { return clusterstate.OperationState(o.GetOperation().GetState()) }
 	err := term.Follow(ctx, FollowEvery, time.Time{}, func() (progress string, err error) {
@@ -92,8 +92,8 @@ func WaitingForOrchestrators(ctx context.Context, err error) (progress string, _
 	return "waiting for the orchestrators: " + kverror.AsError(err).Message, nil
 }
 
-// pace is how fast an operation makes progress, measured over the last paceWindow.
-type pace struct {
+// rateEstimator is how fast an operation makes progress, measured over the last paceWindow.
+type rateEstimator struct {
 	seen []copiedAt
 	// changed is when something was last seen to change.
 	changed time.Time
@@ -113,7 +113,7 @@ const (
 )
 
 // note records the progress of an operation at a moment.
-func (p *pace) note(bytes uint64, done int, now time.Time) {
+func (p *rateEstimator) note(bytes uint64, done int, now time.Time) {
 	last := copiedAt{at: now}
 	if n := len(p.seen); n > 0 {
 		last = p.seen[n-1]
@@ -131,7 +131,7 @@ func (p *pace) note(bytes uint64, done int, now time.Time) {
 }
 
 // bytesPerSecond is 0 while it is not known.
-func (p *pace) bytesPerSecond() float64 {
+func (p *rateEstimator) bytesPerSecond() float64 {
 	first, last := p.seen[0], p.seen[len(p.seen)-1]
 	if span := last.at.Sub(first.at); span > 0 {
 		return float64(last.bytes-first.bytes) / span.Seconds()
@@ -139,7 +139,7 @@ func (p *pace) bytesPerSecond() float64 {
 	return 0
 }
 
-func (p *pace) still() bool { return p.seen[len(p.seen)-1].at.Sub(p.changed) >= stillAfter }
+func (p *rateEstimator) still() bool { return p.seen[len(p.seen)-1].at.Sub(p.changed) >= stillAfter }
 
 // copiedBytes is how much an operation has copied, including the moves in progress.
 func copiedBytes(o *adminv1.ObservedOperation) uint64 {
@@ -151,7 +151,7 @@ func copiedBytes(o *adminv1.ObservedOperation) uint64 {
 }
 
 // progressText is the progress of an operation, on one line.
-func progressText(o *adminv1.ObservedOperation, speed *pace) string {
+func progressText(o *adminv1.ObservedOperation, speed *rateEstimator) string {
 	op := o.GetOperation()
 	done, all, bytes := view.MovesDone(op), len(op.GetMoves()), copiedBytes(o)
 	waits, filling := "", true // the reason of a move that is held up says most

@@ -11,7 +11,7 @@ import (
 
 func TestPace(t *testing.T) {
 	start := time.Unix(1000, 0)
-	var p pace
+	var p rateEstimator
 	for _, c := range []struct {
 		after time.Duration
 		bytes uint64

@@ -91,8 +91,8 @@ func acquire(
 // shortWait is how long a busy cluster may take to answer. If a shorter wait ends without an answer, the one before it counts.
 const shortWait = time.Second
 
-// lostPatience is how long a command may take to end after the lock was lost.
-const lostPatience = 10 * time.Second
+// killGrace is how long a command may take to end after the lock was lost.
+const killGrace = 10 * time.Second
 
 // runLocked runs a command, and releases the lock when it has ended.
 func runLocked(term *terminal.Terminal, lock *client.Lock, command []string) error {
@@ -123,7 +123,7 @@ func runLocked(term *terminal.Terminal, lock *client.Lock, command []string) err
 			}
 		case lostBy = <-lost:
 			_ = child.Process.Signal(syscall.SIGTERM)
-			time.AfterFunc(lostPatience, func() { _ = child.Process.Kill() })
+			time.AfterFunc(killGrace, func() { _ = child.Process.Kill() })
 		case err := <-ended:
 			if lostBy != nil {
 				return kverror.Errorf(codes.Aborted, "LOCK_LOST", "the lock was lost, so the command was ended: %s", lostBy)

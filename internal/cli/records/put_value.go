@@ -98,8 +98,8 @@ func isFile(in io.Reader) bool {
 	return err == nil && info.Mode().IsRegular()
 }
 
-// stdinPatience is how long stdin may deliver nothing before people are told what the command waits for.
-const stdinPatience = 2 * time.Second
+// stdinNoticeDelay is how long stdin may deliver nothing before people are told what the command waits for.
+const stdinNoticeDelay = 2 * time.Second
 
 // readStdin reads a value from stdin until its end or the end of ctx. A read cannot be interrupted: its goroutine
 // then ends with the process.
@@ -113,7 +113,7 @@ func readStdin(ctx context.Context, term *terminal.Terminal) ([]byte, error) {
 		value, err := readLimited(term.Stdin, "stdin")
 		read <- input{value, err}
 	}()
-	late := time.NewTimer(stdinPatience)
+	late := time.NewTimer(stdinNoticeDelay)
 	defer late.Stop()
 	for {
 		select {

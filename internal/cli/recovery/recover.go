@@ -117,7 +117,7 @@ func recoverCluster(ctx context.Context, term *terminal.Terminal, cluster *conne
 		return err
 	}
 	f.Endpoints, f.Timeout, f.By, f.Now = at.Endpoints, cluster.Timeout, operator(), time.Now().UnixMilli()
-	v, err := Look(ctx, f.Options)
+	v, err := Inspect(ctx, f.Options)
 	if err != nil {
 		return err
 	}

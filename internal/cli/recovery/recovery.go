@@ -94,9 +94,9 @@ type View struct {
 // maxAsked bounds the requests in flight.
 const maxAsked = 32
 
-// Look asks all nodes and orchestrators. It returns an error if the cluster is not found. Refusal says why a
+// Inspect asks all nodes and orchestrators. It returns an error if the cluster is not found. Refusal says why a
 // cluster cannot be recovered.
-func Look(ctx context.Context, o Options) (*View, error) {
+func Inspect(ctx context.Context, o Options) (*View, error) {
 	v := &View{opts: o, Answers: map[uint64]Answer{}}
 	asked := map[string]bool{}
 	var last error
@@ -129,7 +129,7 @@ func Look(ctx context.Context, o Options) (*View, error) {
 	}
 	v.chooseSeal()
 	v.askOrchestrators(ctx)
-	v.refusal = cmp.Or(v.judge(), v.refusal)
+	v.refusal = cmp.Or(v.evaluate(), v.refusal)
 	return v, nil
 }
 
@@ -276,8 +276,8 @@ func (v *View) askOnce(ctx context.Context, address string) (there, older bool, 
 	return there, older, what
 }
 
-// judge returns why no new generation may begin, or nil.
-func (v *View) judge() *kverror.Error {
+// evaluate returns why no new generation may begin, or nil.
+func (v *View) evaluate() *kverror.Error {
 	var there []string
 	for _, o := range v.Orchestrators {
 		if o.There {
@@ -349,7 +349,7 @@ func (v *View) Recover(ctx context.Context) (*clusterstate.State, error) {
 	if err := now.weigh(); err != nil {
 		return nil, err
 	}
-	if refusal := now.judge(); refusal != nil {
+	if refusal := now.evaluate(); refusal != nil {
 		return nil, refusal
 	}
 	return now.state()

@@ -64,8 +64,8 @@ func drainDoc(n *topology.Node, drained bool, copies int) display.Object {
 	return display.Object{"node", n.Name, "incarnation", n.Incarnation, "drained", drained, "copies", copies}
 }
 
-// holdBack has the orchestrators give a node no more data, or end that.
-func holdBack(ctx context.Context, cluster *connect.Connection, n *topology.Node, held bool) error {
+// cordon has the orchestrators give a node no more data, or end that.
+func cordon(ctx context.Context, cluster *connect.Connection, n *topology.Node, held bool) error {
 	_, err := cluster.Leader().HoldBack(ctx, &adminv1.HoldBackRequest{ClusterId: cluster.ClusterID, Incarnation: n.Incarnation, Held: held})
 	return err
 }
@@ -79,7 +79,7 @@ func undrain(ctx context.Context, term *terminal.Terminal, cluster *connect.Conn
 		term.Warn("%s is not drained", n.Name)
 		return nil
 	}
-	if err := holdBack(ctx, cluster, n, false); err != nil {
+	if err := cordon(ctx, cluster, n, false); err != nil {
 		return err
 	}
 	return term.Print(drainDoc(n, false, view.CopiesOn(v.Topology, n.Incarnation)), func(w io.Writer) {
@@ -119,7 +119,7 @@ func drainCopies(ctx context.Context, term *terminal.Terminal, cluster *connect.
 	if err := term.Confirm(question); err != nil {
 		return err
 	}
-	if err := holdBack(ctx, cluster, n, true); err != nil {
+	if err := cordon(ctx, cluster, n, true); err != nil {
 		return err
 	}
 	if wait {

@@ -166,12 +166,12 @@ func (t *Terminal) AskSecret(question string) (string, error) {
 // sayEvery is how often progress is reported where stderr is not a terminal.
 const sayEvery = 5 * time.Second
 
-// Follow shows the line of progress that look returns until that is empty, look fails, or ctx ends: in place
+// Follow shows the line of progress that poll returns until that is empty, poll fails, or ctx ends: in place
 // on a terminal, else as a line now and then. said is when the last such line was written.
-func (t *Terminal) Follow(ctx context.Context, every time.Duration, said time.Time, look func() (progress string, _ error)) error {
+func (t *Terminal) Follow(ctx context.Context, every time.Duration, said time.Time, poll func() (progress string, _ error)) error {
 	defer t.ShowProgress("")
 	for {
-		progress, err := look()
+		progress, err := poll()
 		if err != nil || progress == "" {
 			return err
 		}

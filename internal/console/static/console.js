@@ -1,7 +1,7 @@
 // Keeps a page of the console up to date. The server draws and escapes everything; this only puts it in place.
 
 /** How long the server may be silent before the page says that it is old, in milliseconds. */
-const patience = 5000;
+const timeout = 5000;
 
 const { page, server } = document.body.dataset;
 /** @type {EventSource | undefined} */
@@ -110,11 +110,11 @@ function update(event) {
     after(pause, follow);
   } else {
     announce("", false);
-    after(patience, giveUp);
+    after(timeout, markStale);
   }
 }
 
-function giveUp() {
+function markStale() {
   announce(`${server} does not answer, or no longer lets you in. This page shows what was true at ${heard.toLocaleTimeString()}.`, true);
   follow();
 }
@@ -127,9 +127,9 @@ function follow() {
   stream.onmessage = update;
   stream.onerror = () => {
     stop();
-    after(1000, giveUp);
+    after(1000, markStale);
   };
-  after(patience, giveUp);
+  after(timeout, markStale);
 }
 
 /** @param {HTMLFormElement} form */
@@ -186,7 +186,7 @@ document.addEventListener("click", (event) => {
 });
 document.addEventListener("keydown", (event) => event.key === "Enter" && copy(event));
 document.addEventListener("visibilitychange", () => {
-  if (Date.now() - heard.getTime() > patience) document.body.classList.add("old");
+  if (Date.now() - heard.getTime() > timeout) document.body.classList.add("old");
   follow();
 });
 

@@ -95,8 +95,8 @@ func (v *Cluster) NamesOf(keep func(*Node) bool) []string {
 
 func (v *Cluster) All() []*Node { return v.Pick(func(*Node) bool { return true }) }
 
-// Knock reports whether the node's address accepts a connection. If it refuses one, the node counts as down.
-func (n *Node) Knock(ctx context.Context, dial rpc.Dialer) bool {
+// Probe reports whether the node's address accepts a connection. If it refuses one, the node counts as down.
+func (n *Node) Probe(ctx context.Context, dial rpc.Dialer) bool {
 	conn, err := dial(ctx, n.Address)
 	if n.refuses = errors.Is(err, syscall.ECONNREFUSED); err == nil {
 		conn.Close()
@@ -104,8 +104,8 @@ func (n *Node) Knock(ctx context.Context, dial rpc.Dialer) bool {
 	return err == nil
 }
 
-// Told takes the status that the node's address has answered with just now, or nil. Another node may have the address by now.
-func (n *Node) Told(s *adminv1.NodeStatus) {
+// SetStatus takes the status that the node's address has answered with just now, or nil. Another node may have the address by now.
+func (n *Node) SetStatus(s *adminv1.NodeStatus) {
 	if s.GetIncarnation() == n.Incarnation {
 		n.Status, n.Age = s, 0
 	}

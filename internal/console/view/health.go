@@ -56,14 +56,14 @@ func (v *Cluster) Assess() HealthDoc {
 	for _, n := range v.All() {
 		d.addNode(n, n.Standing())
 	}
-	judge := v.Judge(func(*Node) bool { return true })
-	for _, c := range judge.Cuts() {
+	availability := v.Evaluate(func(*Node) bool { return true })
+	for _, c := range availability.Cuts() {
 		node, from := v.Topology.NodeName(c.Node), display.Convert(c.From, v.Topology.NodeName)
 		slices.SortFunc(from, display.CompareNames)
 		d.Disconnected = append(d.Disconnected, display.Object{"node", node, "from", from})
 		d.remarks = append(d.remarks, fmt.Sprintf("node %s has no connection to %s", node, strings.Join(from, ", ")))
 	}
-	d.Namespaces = NamespaceHealth(v.Topology, judge)
+	d.Namespaces = NamespaceHealth(v.Topology, availability)
 	if len(d.NodesDown)+len(d.Limitations)+len(d.Disconnected)+len(d.ControlProblems) > 0 {
 		d.Status = HealthDegraded
 	}
@@ -74,8 +74,8 @@ func (v *Cluster) Assess() HealthDoc {
 	return d
 }
 
-// Judge returns a judge for the nodes as they are now, except that those count as down that keep refuses.
-func (v *Cluster) Judge(keep func(*Node) bool) *topology.ServiceJudge {
+// Evaluate returns a judge for the nodes as they are now, except that those count as down that keep refuses.
+func (v *Cluster) Evaluate(keep func(*Node) bool) *topology.ServiceJudge {
 	standings := make(map[uint64]topology.Standing, len(v.Nodes))
 	for _, n := range v.Pick(keep) {
 		standings[n.Incarnation] = n.Standing()

@@ -27,7 +27,7 @@ type NamespaceHealthDoc struct {
 }
 
 // NamespaceHealth judges every namespace of a topology.
-func NamespaceHealth(t *topology.Topology, judge *topology.ServiceJudge) []NamespaceHealthDoc {
+func NamespaceHealth(t *topology.Topology, availability *topology.ServiceJudge) []NamespaceHealthDoc {
 	docs := make([]NamespaceHealthDoc, 0, len(t.Namespaces))
 	crowded := map[int]int{} // vnodes, by N
 	for i := range t.Namespaces {
@@ -35,7 +35,7 @@ func NamespaceHealth(t *topology.Topology, judge *topology.ServiceJudge) []Names
 		if _, ok := crowded[ns.N]; !ok {
 			crowded[ns.N] = placement.Crowded(placement.Of(t), placement.Members(t), ns.N)
 		}
-		s := judge.Service(ns)
+		s := availability.Service(ns)
 		docs = append(docs, NamespaceHealthDoc{
 			Name: ns.Name, Vnodes: len(t.Ring), NotWritable: s.NotWritable, NotReadable: s.NotReadable, HeldUp: s.HeldUp,
 			SharingZones: crowded[ns.N], N: ns.N, W: ns.Writes(quorum.Spec{})[0].Need, R: ns.R.Need(ns.N),

@@ -164,7 +164,7 @@ func (fl *fleet) ask(ctx context.Context, by *instance, kind clusterstate.Provis
 	if kind == clusterstate.End {
 		fl.r.loops.ending(c)
 	}
-	err := fl.carryOut(ctx, c, wait)
+	err := fl.execute(ctx, c, wait)
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
 	c.returned, c.err = time.Now(), err
@@ -199,7 +199,7 @@ func (fl *fleet) begin(by *instance, kind clusterstate.ProvisionKind, n provisio
 	return c, wait
 }
 
-func (fl *fleet) carryOut(ctx context.Context, c *call, wait time.Duration) error {
+func (fl *fleet) execute(ctx context.Context, c *call, wait time.Duration) error {
 	switch c.how {
 	case callHangs:
 		<-ctx.Done()

@@ -32,7 +32,7 @@ func operator(w *sim.World, change func(*recovery.Options)) recovery.Options {
 
 func look(t *testing.T, o recovery.Options) *recovery.View {
 	t.Helper()
-	v, err := recovery.Look(context.Background(), o)
+	v, err := recovery.Inspect(context.Background(), o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -296,7 +296,7 @@ func TestNodeIsLeftBehind(t *testing.T) {
 		if e := look(t, operator(w, without("node4", "node1"))).Refusal(); e == nil || e.Reason != "NODE_ANSWERS" {
 			t.Errorf("without a node that answers: %v", e)
 		}
-		if _, err := recovery.Look(context.Background(), operator(w, without("node9"))); kverror.AsError(err).Reason != "NODE_NOT_FOUND" {
+		if _, err := recovery.Inspect(context.Background(), operator(w, without("node9"))); kverror.AsError(err).Reason != "NODE_NOT_FOUND" {
 			t.Errorf("without a node that there is not: %v", err)
 		}
 		s := recoverState(t, operator(w, without("node4")))

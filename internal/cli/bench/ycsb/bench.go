@@ -197,14 +197,14 @@ func Run(ctx context.Context, cfg Config, progress func(Progress)) (Result, erro
 	for _, t := range threads {
 		wg.Go(func() { t.loop(running, ctx) })
 	}
-	stopProgress := r.tell(progress)
+	stopProgress := r.reportProgress(progress)
 	wg.Wait()
 	elapsed := time.Since(r.start)
 	stopProgress()
 	return r.summarize(threads, elapsed), nil
 }
 
-func (r *run) tell(progress func(Progress)) (stop func()) {
+func (r *run) reportProgress(progress func(Progress)) (stop func()) {
 	if progress == nil {
 		return func() {}
 	}

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// patience is how long a command may take. None of Kvasir's takes longer, but for WAIT.
-const patience = 20 * time.Second
+// timeout is how long a command may take. None of Kvasir's takes longer, but for WAIT.
+const timeout = 20 * time.Second
 
 // Conn is a connection.
 type Conn struct {
@@ -41,7 +41,7 @@ func (c *Conn) Do(args ...string) (string, error) {
 
 // Send sends bytes, within 20 s.
 func (c *Conn) Send(b []byte) error {
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return err
 	}
 	_, err := c.Write(b)
@@ -51,7 +51,7 @@ func (c *Conn) Send(b []byte) error {
 // Receive returns the next reply, of version 2 or 3 of the protocol. With an error, it returns what there was of it.
 // Each reply has 20 s, so that a long pipeline may take as long as a busy machine needs.
 func (c *Conn) Receive() (string, error) {
-	_ = c.SetDeadline(time.Now().Add(patience)) // if the connection is closed, what has come is still read
+	_ = c.SetDeadline(time.Now().Add(timeout)) // if the connection is closed, what has come is still read
 	line, err := c.r.ReadString('\n')
 	if err != nil || len(line) < 3 {
 		return line, err

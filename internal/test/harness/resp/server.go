@@ -34,7 +34,7 @@ func StartRedis(t *testing.T) string {
 			conn.Close()
 			return address
 		}
-		if time.Since(began) > patience {
+		if time.Since(began) > timeout {
 			t.Fatalf("redis-server does not answer: %v", err)
 		}
 	}

@@ -1,4 +1,4 @@
-// Package console is the console: what kvctl says about a cluster, as web pages. Every process serves it on its admin port, and
+// Package console shows what kvctl says about a cluster as web pages. Every process serves it on its admin port, and
 // kvctl console on this machine. It changes records, one at a time, but never the cluster, and asks nobody while nobody looks.
 // See DESIGN.md.
 package console
@@ -69,17 +69,17 @@ func New(cfg Config) http.Handler {
 	for _, p := range append([]*page{recordPage}, pages...) {
 		serve := func(w http.ResponseWriter, r *http.Request) { s.servePage(w, r, p) }
 		if p.holdsValues {
-			serve = s.fewAtOnce(serve)
+			serve = s.limitConcurrency(serve)
 		}
 		mux.HandleFunc("GET /"+strings.Replace(p.Link, "./", "{$}", 1), serve)
 		mux.HandleFunc("GET /live/"+p.name, func(w http.ResponseWriter, r *http.Request) { s.serveUpdates(w, r, p) })
 	}
 	mux.HandleFunc("POST /request", func(w http.ResponseWriter, r *http.Request) { s.servePage(w, r, requestPage) })
-	mux.HandleFunc("POST /record", s.fewAtOnce(func(w http.ResponseWriter, r *http.Request) { s.serveChange(w, r, false) }))
-	mux.HandleFunc("POST /delete", s.fewAtOnce(func(w http.ResponseWriter, r *http.Request) { s.serveChange(w, r, true) }))
+	mux.HandleFunc("POST /record", s.limitConcurrency(func(w http.ResponseWriter, r *http.Request) { s.serveChange(w, r, false) }))
+	mux.HandleFunc("POST /delete", s.limitConcurrency(func(w http.ResponseWriter, r *http.Request) { s.serveChange(w, r, true) }))
 	// A delete that has failed leaves the browser at this address.
-	mux.HandleFunc("GET /delete", s.fewAtOnce(func(w http.ResponseWriter, r *http.Request) { s.servePage(w, r, recordPage) }))
-	mux.HandleFunc("GET /value", s.fewAtOnce(s.serveValue))
+	mux.HandleFunc("GET /delete", s.limitConcurrency(func(w http.ResponseWriter, r *http.Request) { s.servePage(w, r, recordPage) }))
+	mux.HandleFunc("GET /value", s.limitConcurrency(s.serveValue))
 	mux.Handle("GET /static/{file}", http.FileServerFS(files))
 	// Browsers send passwords by themselves, also with a form of another site.
 	return s.guarded(http.NewCrossOriginProtection().Handler(mux))
