@@ -28,6 +28,7 @@ var pages = map[string]string{
 	"docs/use/redis.md":              "",
 	"docs/use/reports.md":            "kvctl dev --nodes 1 --detach; kvctl namespace create bank; kvctl namespace create orders --reporting degrade; for n in bank orders; do kvctl put 2026/1 '{\"country\":\"Peru\",\"total\":1200,\"balance\":5}' -n $n; done",
 	"docs/start/tour.md":             "printf 'email,name\\na@x,Ann\\n' > people.csv",
+	"docs/use/transactions.md":       "kvctl dev --nodes 1 --detach",
 	"docs/use/watch.md":              "kvctl dev --nodes 1 --detach",
 	"docs/operate/upgrades.md":       "kvctl dev --detach",
 }
