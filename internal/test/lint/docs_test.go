@@ -95,7 +95,7 @@ func pages(t *testing.T, patterns ...string) (paths []string) {
 // The functions and types that the pages on the architecture name are in the source.
 func TestNamesInDocs(t *testing.T) {
 	known := names(t)
-	for _, page := range pages(t, "*DESIGN.md", "docs/internals/architecture.md") {
+	for _, page := range pages(t, "*DESIGN.md", ":(glob)docs/internals/*.md") {
 		text, err := os.ReadFile(page)
 		if err != nil {
 			t.Fatal(err)

@@ -70,8 +70,8 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{0}
 }
 
-// Phase is how far the move of a slot to another node is: see "A ring that changes" in
-// docs/internals/architecture.md.
+// Phase is how far the move of a slot to another node is: see "How the ring changes" in
+// docs/internals/control-plane.md.
 type Phase int32
 
 const (
