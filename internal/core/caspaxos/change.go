@@ -48,7 +48,7 @@ type Verdict uint8
 
 // The verdicts.
 const (
-	Done Verdict = iota + 1
+	Applied Verdict = iota + 1
 	ConditionFailed
 	// NoValue: the change needs a value, and there is none.
 	NoValue
@@ -62,8 +62,8 @@ const (
 	// RequestReused: the identifier of the request belongs to another one.
 	RequestReused
 
-	// GivenUp: the transaction was refused for another reason than what it asks of this key.
-	GivenUp
+	// Aborted: the transaction was refused for another reason than what it asks of this key.
+	Aborted
 	// Locked: the transaction has locked the key.
 	Locked
 	// Blocked: another transaction has locked the key, so the change has to wait.
@@ -76,7 +76,7 @@ const (
 type Change struct {
 	Verb Verb
 	When When
-	// Version is for IfVersion and IfUnchanged, ExpiresAt for the latter. For Restore and CarryOut, Version is the one that the
+	// Version is for IfVersion and IfUnchanged, ExpiresAt for the latter. For Restore and Resolve, Version is the one that the
 	// value gets.
 	Version   record.Version
 	ExpiresAt int64
@@ -98,17 +98,17 @@ type Change struct {
 
 	Step Step
 	// Age, First and Others are as in record.Lock.
-	Age    hlc.Timestamp
-	First  []byte
-	Others [][]byte
+	Age         hlc.Timestamp
+	Primary     []byte
+	Secondaries [][]byte
 }
 
 // Floor returns the time that the version of a change has to be above.
 func (c *Change) Floor() hlc.Timestamp {
 	switch {
-	case c.Verb == Restore, c.Step == CarryOut:
+	case c.Verb == Restore, c.Step == Resolve:
 		return c.Version.Time
-	case c.Step != Alone:
+	case c.Step != NoStep:
 		return c.Since // or the key would not refuse the transaction once it has dropped the refusal
 	}
 	return 0
@@ -123,12 +123,12 @@ type Outcome struct {
 	Number int64
 	// Present is the record by which a change was judged. Its kind is not record.Value if the key had no value.
 	Present record.Record
-	// Before is set if an earlier attempt had this outcome. Present is then later than that.
-	Before bool
+	// Repeated is set if an earlier attempt had this outcome. Present is then later than that.
+	Repeated bool
 	// Lock is the one by which the change is blocked.
 	Lock *record.Lock
-	// Others are the other keys of a transaction, if its first key has a lock or a mark.
-	Others [][]byte
+	// Secondaries are the other keys of a transaction, if its first key has a lock or a mark.
+	Secondaries [][]byte
 	// Wrote is what the change has written, if anything. It is set only with Found.Logged.
 	Wrote *changelog.Write
 }
@@ -136,14 +136,14 @@ type Outcome struct {
 // state is a key between two changes of one round.
 type state struct {
 	// rec has neither the lock nor the marks.
-	rec   record.Record
-	live  bool
-	lock  *record.Lock
-	marks []record.Mark
+	rec     record.Record
+	live    bool
+	lock    *record.Lock
+	commits []record.CommitRecord
 }
 
-// note has the key remember what became of a request.
-func (s *state) note(t record.Transaction, v Verdict, version record.Version, number int64) {
+// remember has the key remember what became of a request.
+func (s *state) remember(t record.Transaction, v Verdict, version record.Version, number int64) {
 	l := s.rec.Ledger
 	l.Requests = l.Requests.With(record.Request{ID: t.ID, Contents: t.Contents, Verdict: uint8(v), Version: version, Number: number})
 }
@@ -192,7 +192,7 @@ func (s *state) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 	next := record.Record{Kind: record.Value}
 	switch c.Verb {
 	case Check:
-		return Done, 0
+		return Applied, 0
 	case Put:
 		next.Payload, next.ExpiresAt = c.Value, s.rec.ExpiresAt
 		if !s.live || !c.KeepExpiry {
@@ -206,7 +206,7 @@ func (s *state) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 		}
 		s.rec.ExpiresAt = c.Expiry(at)
 		s.live = s.rec.IsLive(at)
-		return Done, 0
+		return Applied, 0
 	case Add, Append:
 		next.ExpiresAt = s.rec.ExpiresAt
 		if !s.live {
@@ -234,7 +234,7 @@ func (s *state) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 	ledger := *s.rec.Ledger
 	ledger.Written, next.Ledger = version, &ledger
 	s.rec, s.live = next, next.IsLive(at)
-	return Done, number
+	return Applied, number
 }
 
 // sum adds to a number in decimal digits.

@@ -19,10 +19,10 @@ func TestExpiryStays(t *testing.T) {
 		verdict Verdict
 		expires int64
 	}{
-		{"a put of a present value", present, Change{Verb: Put, Expiry: fresh}, Done, at + 100},
-		{"a put that keeps the expiry", present, Change{Verb: Put, Expiry: fresh, KeepExpiry: true}, Done, expiry},
-		{"the same without a value", state{rec: record.Record{Ledger: &record.Ledger{}}}, Change{Verb: Put, Expiry: fresh, KeepExpiry: true}, Done, at + 100},
-		{"unchanged", present, Change{Verb: Put, When: IfUnchanged, Version: version, ExpiresAt: expiry, Expiry: fresh}, Done, at + 100},
+		{"a put of a present value", present, Change{Verb: Put, Expiry: fresh}, Applied, at + 100},
+		{"a put that keeps the expiry", present, Change{Verb: Put, Expiry: fresh, KeepExpiry: true}, Applied, expiry},
+		{"the same without a value", state{rec: record.Record{Ledger: &record.Ledger{}}}, Change{Verb: Put, Expiry: fresh, KeepExpiry: true}, Applied, at + 100},
+		{"unchanged", present, Change{Verb: Put, When: IfUnchanged, Version: version, ExpiresAt: expiry, Expiry: fresh}, Applied, at + 100},
 		{"another expiry", present, Change{Verb: Put, When: IfUnchanged, Version: version, ExpiresAt: expiry + 1, Expiry: fresh}, ConditionFailed, expiry},
 		{"another version", present, Change{Verb: Put, When: IfUnchanged, ExpiresAt: expiry, Expiry: fresh}, ConditionFailed, expiry},
 	} {

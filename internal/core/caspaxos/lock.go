@@ -16,22 +16,22 @@ type Step uint8
 
 // The steps.
 const (
-	// Alone: the change is no part of a transaction.
-	Alone Step = iota
+	// NoStep: the change is no part of a transaction.
+	NoStep Step = iota
 	// Lock judges the condition and locks the key, with the result of the verb as what the key becomes.
 	Lock
-	// GiveUp refuses the transaction unless the key has voted.
-	GiveUp
-	// CarryOut and Unlock end a lock, of a transaction that is done and of one that was refused.
-	CarryOut
+	// Abort refuses the transaction unless the key has voted.
+	Abort
+	// Resolve and Unlock end a lock, of a transaction that is done and of one that was refused.
+	Resolve
 	Unlock
 )
 
-// Ends reports whether the step removes a lock.
-func (s Step) Ends() bool { return s == CarryOut || s == Unlock }
+// ReleasesLock reports whether the step removes a lock.
+func (s Step) ReleasesLock() bool { return s == Resolve || s == Unlock }
 
-// MaxMarkBytes is how much room marks may take before the key refuses to be the first one of further transactions.
-const MaxMarkBytes = 64 << 10
+// MaxCommitRecordBytes is how much room marks may take before the key refuses to be the first one of further transactions.
+const MaxCommitRecordBytes = 64 << 10
 
 // VoteOf returns what a decided record says of a transaction: Locked, Done, a refusal, RequestForgotten, or 0 if the key has not
 // voted. forgotten is as in Found.
@@ -41,22 +41,22 @@ func VoteOf(rec record.Record, forgotten hlc.Timestamp, t record.Transaction) Ou
 		ledger = *rec.Ledger
 	}
 	ledger.Forgotten = max(ledger.Forgotten, forgotten)
-	s := state{rec: record.Record{Ledger: &ledger}, lock: rec.Lock(), marks: rec.Marks()}
+	s := state{rec: record.Record{Ledger: &ledger}, lock: rec.Lock(), commits: rec.CommitRecords()}
 	return s.vote(t)
 }
 
 func (s *state) vote(t record.Transaction) Outcome {
 	if l := s.lock; l != nil && l.ID == t.ID && l.Contents == t.Contents {
-		return Outcome{Verdict: Locked, Version: l.Version, Number: l.Number, Others: l.Others, Present: s.rec, Before: true}
+		return Outcome{Verdict: Locked, Version: l.Version, Number: l.Number, Secondaries: l.Secondaries, Present: s.rec, Repeated: true}
 	}
-	for _, m := range s.marks {
+	for _, m := range s.commits {
 		if m.ID == t.ID && m.Contents == t.Contents {
-			return Outcome{Verdict: Done, Version: m.Version, Number: m.Number, Others: m.Others, Before: true}
+			return Outcome{Verdict: Applied, Version: m.Version, Number: m.Number, Secondaries: m.Secondaries, Repeated: true}
 		}
 	}
 	for r := range s.rec.Ledger.Requests.All() {
 		if r.ID == t.ID && r.Contents == t.Contents {
-			return Outcome{Verdict: Verdict(r.Verdict), Version: r.Version, Number: r.Number, Present: s.present(), Before: true}
+			return Outcome{Verdict: Verdict(r.Verdict), Version: r.Version, Number: r.Number, Present: s.present(), Repeated: true}
 		}
 	}
 	if s.rec.Ledger.Forgotten >= t.Since && !mutant.On("transaction-forgotten-without-trace") {
@@ -69,23 +69,23 @@ func (s *state) vote(t record.Transaction) Outcome {
 func (s *state) step(c *Change, version record.Version, at int64) (o Outcome, changed bool) {
 	o = s.vote(c.Transaction)
 	switch {
-	case c.Step == CarryOut && o.Verdict == Locked:
-		s.carryOut(c.Version, at)
-		return Outcome{Verdict: Done, Version: c.Version}, true
-	case c.Step == CarryOut: // somebody else was faster
-		return Outcome{Verdict: Done, Version: c.Version}, false
+	case c.Step == Resolve && o.Verdict == Locked:
+		s.resolve(c.Version, at)
+		return Outcome{Verdict: Applied, Version: c.Version}, true
+	case c.Step == Resolve: // somebody else was faster
+		return Outcome{Verdict: Applied, Version: c.Version}, false
 	case c.Step == Unlock && o.Verdict == Locked:
 		s.lock, s.live = nil, s.rec.IsLive(at)
-		return s.refuse(c, GivenUp, version), true
+		return s.refuse(c, Aborted, version), true
 	case o.Verdict != 0:
 		// Without a record, only a promise says what is forgotten, and other replicas may not have made it yet (rule 6).
 		return o, o.Verdict == RequestForgotten && s.rec.Kind == 0 && !mutant.On("forgotten-undecided")
 	case c.Step == Lock:
 		return s.lockFor(c, version, at)
 	case mutant.On("given-up-unmarked"):
-		return Outcome{Verdict: GivenUp}, false
+		return Outcome{Verdict: Aborted}, false
 	}
-	return s.refuse(c, GivenUp, version), true
+	return s.refuse(c, Aborted, version), true
 }
 
 // lockFor locks a key that has not voted, or refuses to (rules 1 and 2).
@@ -96,15 +96,15 @@ func (s *state) lockFor(c *Change, version record.Version, at int64) (_ Outcome,
 	if s.lock != nil {
 		return Outcome{Verdict: Blocked, Lock: s.lock}, false
 	}
-	if c.First == nil && (record.Record{}).WithMarks(s.marks).MarkBytes() >= MaxMarkBytes {
-		return s.refuse(c, GivenUp, version), true
+	if c.Primary == nil && (record.Record{}).WithCommitRecords(s.commits).CommitRecordBytes() >= MaxCommitRecordBytes {
+		return s.refuse(c, Aborted, version), true
 	}
 	after := *s
 	verdict, number := after.apply(c, version, at)
 	switch {
-	case verdict != Done && mutant.On("refused-lock-unmarked"):
+	case verdict != Applied && mutant.On("refused-lock-unmarked"):
 		return Outcome{Verdict: verdict, Present: s.present()}, false
-	case verdict != Done:
+	case verdict != Applied:
 		return s.refuse(c, verdict, version), true
 	case c.Verb == Check && mutant.On("condition-not-locked"):
 		return Outcome{Verdict: Locked, Version: version, Present: s.rec}, false
@@ -112,26 +112,26 @@ func (s *state) lockFor(c *Change, version record.Version, at int64) (_ Outcome,
 	if !s.live { // a locked value does not expire, so one that has must not come back
 		s.rec = record.Record{Kind: record.Tombstone, Ledger: s.rec.Ledger}
 	}
-	s.lock = &record.Lock{Transaction: c.Transaction, Age: c.Age, Version: version, Number: number, First: c.First, Others: c.Others}
+	s.lock = &record.Lock{Transaction: c.Transaction, Age: c.Age, Version: version, Number: number, Primary: c.Primary, Secondaries: c.Secondaries}
 	if c.Verb != Check {
 		s.lock.Kind, s.lock.ExpiresAt, s.lock.Payload = after.rec.Kind, after.rec.ExpiresAt, after.rec.Payload
 	}
-	return Outcome{Verdict: Locked, Version: version, Number: number, Others: c.Others, Present: s.rec}, true
+	return Outcome{Verdict: Locked, Version: version, Number: number, Secondaries: c.Secondaries, Present: s.rec}, true
 }
 
 // refuse notes that the key refuses a transaction.
 func (s *state) refuse(c *Change, why Verdict, version record.Version) Outcome {
-	s.note(c.Transaction, why, version, 0)
+	s.remember(c.Transaction, why, version, 0)
 	return Outcome{Verdict: why, Present: s.present()}
 }
 
-// carryOut replaces the lock by the new value (rules 3 and 5).
-func (s *state) carryOut(written record.Version, at int64) {
+// resolve replaces the lock by the new value (rules 3 and 5).
+func (s *state) resolve(written record.Version, at int64) {
 	l := s.lock
-	s.rec, s.lock = l.After(s.rec, written), nil
+	s.rec, s.lock = l.Resolved(s.rec, written), nil
 	s.live = s.rec.IsLive(at)
-	s.note(l.Transaction, Done, written, l.Number)
-	if l.First == nil && !mutant.On("mark-not-kept") {
-		s.marks = append(slices.Clip(s.marks), record.Mark{Transaction: l.Transaction, Version: written, Number: l.Number, Others: l.Others})
+	s.remember(l.Transaction, Applied, written, l.Number)
+	if l.Primary == nil && !mutant.On("mark-not-kept") {
+		s.commits = append(slices.Clip(s.commits), record.CommitRecord{Transaction: l.Transaction, Version: written, Number: l.Number, Secondaries: l.Secondaries})
 	}
 }

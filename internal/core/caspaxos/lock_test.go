@@ -13,7 +13,7 @@ import (
 // Each step is a round of a key that has the value "old", and is the first one of the transactions T and U.
 func TestSteps(t *testing.T) {
 	verdicts := map[caspaxos.Verdict]string{
-		caspaxos.Done: "done", caspaxos.Locked: "locked", caspaxos.Blocked: "blocked", caspaxos.GivenUp: "given-up",
+		caspaxos.Applied: "done", caspaxos.Locked: "locked", caspaxos.Blocked: "blocked", caspaxos.Aborted: "given-up",
 		caspaxos.ConditionFailed: "failed", caspaxos.RequestForgotten: "forgotten", caspaxos.RequestReused: "reused",
 	}
 	for _, tc := range []struct{ name, steps, value string }{
@@ -35,9 +35,9 @@ func TestSteps(t *testing.T) {
 			for i, step := range strings.Split(tc.steps, ", ") {
 				words := strings.Fields(step)
 				ballot.Time++
-				f := caspaxos.Found{Record: rec, Whole: true, Held: true, Forgotten: rec.Ledger.Forgotten}
+				f := caspaxos.Found{Record: rec, Full: true, Decided: true, Forgotten: rec.Ledger.Forgotten}
 				c := caspaxos.Change{
-					Transaction: record.Transaction{ID: uint64(words[0][0]), Since: at(1).Time}, Step: caspaxos.Lock, Others: [][]byte{[]byte("other")},
+					Transaction: record.Transaction{ID: uint64(words[0][0]), Since: at(1).Time}, Step: caspaxos.Lock, Secondaries: [][]byte{[]byte("other")},
 					Verb: caspaxos.Append, Value: []byte("+" + words[0]), Expiry: never, MaxValue: 100,
 				}
 				if words[0] == "-" {
@@ -51,9 +51,9 @@ func TestSteps(t *testing.T) {
 				case "other":
 					c.Contents++
 				case "carry":
-					c.Step, c.Version = caspaxos.CarryOut, rec.Version
+					c.Step, c.Version = caspaxos.Resolve, rec.Version
 				case "give-up":
-					c.Step = caspaxos.GiveUp
+					c.Step = caspaxos.Abort
 				case "unlock":
 					c.Step = caspaxos.Unlock
 				case "put":
@@ -63,7 +63,7 @@ func TestSteps(t *testing.T) {
 				case "later":
 					ballot.Time = hlc.At(ballot.Time.Millis() + 2*caspaxos.KeepRequests.Milliseconds())
 				case "finished":
-					f.Finished = func(record.Transaction) bool { return true }
+					f.Resolved = func(record.Transaction) bool { return true }
 				}
 				next, outcomes := f.Propose([]record.Version{ballot}, []caspaxos.Change{c})
 				if got := verdicts[outcomes[0].Verdict]; got != words[2] {
@@ -82,8 +82,8 @@ func TestSteps(t *testing.T) {
 
 // Only one replica may have the promise by which a key without a record has forgotten. Others could still lock the key.
 func TestForgottenWithoutARecord(t *testing.T) {
-	f := caspaxos.Found{Whole: true, Held: true, Forgotten: at(5).Time}
-	next, outcomes := f.Propose([]record.Version{at(9)}, []caspaxos.Change{{Step: caspaxos.GiveUp, Transaction: record.Transaction{ID: 1, Since: at(2).Time}}})
+	f := caspaxos.Found{Full: true, Decided: true, Forgotten: at(5).Time}
+	next, outcomes := f.Propose([]record.Version{at(9)}, []caspaxos.Change{{Step: caspaxos.Abort, Transaction: record.Transaction{ID: 1, Since: at(2).Time}}})
 	if outcomes[0].Verdict != caspaxos.RequestForgotten || next.Kind == 0 || next.Ledger.Forgotten != at(5).Time {
 		t.Errorf("%+v is written for %+v", next, outcomes[0])
 	}
@@ -92,7 +92,7 @@ func TestForgottenWithoutARecord(t *testing.T) {
 func TestExpiredValuesAreNotLocked(t *testing.T) {
 	old := value("old", at(1))
 	old.ExpiresAt = now
-	f := caspaxos.Found{Record: old, Whole: true, Held: true}
+	f := caspaxos.Found{Record: old, Full: true, Decided: true}
 	next, _ := f.Propose([]record.Version{at(9)}, []caspaxos.Change{{Step: caspaxos.Lock, Verb: caspaxos.Check, Transaction: record.Transaction{ID: 1, Since: 1}}})
 	if !next.Locked() || next.IsLive(now) {
 		t.Errorf("the record is %+v", next)
@@ -103,10 +103,10 @@ func TestMarksAreBounded(t *testing.T) {
 	rec := value("", at(1))
 	for i := range 100 {
 		id := record.Transaction{ID: uint64(i + 1), Since: rec.Version.Time}
-		lock := caspaxos.Change{Transaction: id, Step: caspaxos.Lock, Verb: caspaxos.Delete, Others: [][]byte{fmt.Appendf(nil, "%4000d", i)}}
-		rec, _ = caspaxos.Found{Record: rec, Whole: true}.Propose([]record.Version{at(2*i + 2), at(2*i + 3)}, []caspaxos.Change{lock, {Transaction: id, Step: caspaxos.CarryOut, Version: at(2*i + 2)}})
+		lock := caspaxos.Change{Transaction: id, Step: caspaxos.Lock, Verb: caspaxos.Delete, Secondaries: [][]byte{fmt.Appendf(nil, "%4000d", i)}}
+		rec, _ = caspaxos.Found{Record: rec, Full: true}.Propose([]record.Version{at(2*i + 2), at(2*i + 3)}, []caspaxos.Change{lock, {Transaction: id, Step: caspaxos.Resolve, Version: at(2*i + 2)}})
 	}
-	if n := rec.MarkBytes(); n < caspaxos.MaxMarkBytes || n > caspaxos.MaxMarkBytes+4100 {
+	if n := rec.CommitRecordBytes(); n < caspaxos.MaxCommitRecordBytes || n > caspaxos.MaxCommitRecordBytes+4100 {
 		t.Errorf("marks take %d bytes", n)
 	}
 }

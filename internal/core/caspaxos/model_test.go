@@ -158,7 +158,7 @@ func (m *model) decide(s state, j int) {
 	p := caspaxos.NewPoll(slots, 2)
 	for i, told := range w.told {
 		if told > 0 {
-			p.Add(uint64(i+1), caspaxos.Reply{Record: decode(s.records[told-1]), Whole: true})
+			p.Add(uint64(i+1), caspaxos.Reply{Record: decode(s.records[told-1]), Full: true})
 		}
 	}
 	if !p.Reached() {
@@ -175,9 +175,9 @@ func (m *model) decide(s state, j int) {
 		ledger.Requests = nil
 		found.Record.Ledger = &ledger
 	}
-	found.Held = found.Held || m.refuseEarly
+	found.Decided = found.Decided || m.refuseEarly
 	next, outcomes := found.Propose([]record.Version{version(w.ballot)}, []caspaxos.Change{change})
-	if outcomes[0].Verdict != caspaxos.Done {
+	if outcomes[0].Verdict != caspaxos.Applied {
 		m.wrong = "an append is refused"
 		return
 	}

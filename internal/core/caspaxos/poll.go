@@ -16,7 +16,7 @@ import (
 type Reply struct {
 	// Record has kind 0 if the node has none. Its payload is missing unless Whole is set.
 	Record record.Record
-	Whole  bool
+	Full   bool
 	// Certificate and Promise are those of the vnode, and Clock is the node's hybrid clock.
 	Certificate, Promise, Clock hlc.Timestamp
 }
@@ -49,10 +49,10 @@ func (p *Poll) of(node uint64) *Reply {
 	return nil
 }
 
-// told returns the replies of a slot. It counts only if all nodes that must have a write have replied,
+// slotReplies returns the replies of a slot. It counts only if all nodes that must have a write have replied,
 // and one of them has everything that the slot has accepted: a node that is still being filled cannot
 // speak for the slot.
-func (p *Poll) told(s quorum.Slot) (_ [2]*Reply, ok bool) {
+func (p *Poll) slotReplies(s quorum.Slot) (_ [2]*Reply, ok bool) {
 	var out [2]*Reply
 	if s.Read == 0 && !mutant.On("unfilled-votes") {
 		return out, false
@@ -68,10 +68,10 @@ func (p *Poll) told(s quorum.Slot) (_ [2]*Reply, ok bool) {
 	return out, true
 }
 
-// Told returns how many slots have replied.
-func (p *Poll) Told() (n int) {
+// Replied returns how many slots have replied.
+func (p *Poll) Replied() (n int) {
 	for _, s := range p.slots {
-		if _, ok := p.told(s); ok {
+		if _, ok := p.slotReplies(s); ok {
 			n++
 		}
 	}
@@ -79,17 +79,17 @@ func (p *Poll) Told() (n int) {
 }
 
 // Reached reports whether enough slots have replied.
-func (p *Poll) Reached() bool { return p.Told() >= p.need }
+func (p *Poll) Reached() bool { return p.Replied() >= p.need }
 
 // Found is what the slots of a poll that have replied hold together.
 type Found struct {
 	// Record is the greatest one. Its kind is 0 if there is none, or if it is dead and may have been
 	// removed. Its payload is missing unless Whole is set.
 	Record record.Record
-	Whole  bool
-	// Held is set if a majority of slots holds Record, each with all its nodes. Then it is decided:
+	Full   bool
+	// Decided is set if a majority of slots holds Record, each with all its nodes. Then it is decided:
 	// every later round finds it.
-	Held bool
+	Decided bool
 	// Holders are the nodes that hold Record, Stale those that replied and do not.
 	Holders, Stale []uint64
 	// Forgotten is the latest version of a request that may have written the key without a trace in
@@ -99,8 +99,8 @@ type Found struct {
 	Clock hlc.Timestamp
 	// Logged says that the namespace has a log of changes, for which Propose sets Outcome.Wrote.
 	Logged bool
-	// Finished, unless it is nil, reports whether a transaction is known to lock no key, so that Propose may drop its mark.
-	Finished func(record.Transaction) bool
+	// Resolved, unless it is nil, reports whether a transaction is known to lock no key, so that Propose may drop its mark.
+	Resolved func(record.Transaction) bool
 }
 
 // certificate returns the greatest certificate of all replies. All replicas held equal records up to it,
@@ -112,7 +112,7 @@ func (p *Poll) certificate() (c hlc.Timestamp) {
 	return c
 }
 
-func lasting(r record.Record, certificate hlc.Timestamp) record.Record {
+func uncollected(r record.Record, certificate hlc.Timestamp) record.Record {
 	if at, dies := r.DeadAt(); dies && at <= certificate {
 		return record.Record{}
 	}
@@ -124,7 +124,7 @@ func (p *Poll) Found() Found {
 	certificate := p.certificate()
 	var top record.Record
 	for _, s := range p.slots {
-		replies, ok := p.told(s)
+		replies, ok := p.slotReplies(s)
 		if !ok {
 			continue
 		}
@@ -132,7 +132,7 @@ func (p *Poll) Found() Found {
 			if r == nil {
 				continue
 			}
-			if rec := lasting(r.Record, certificate); record.CompareHeaders(rec, top) > 0 {
+			if rec := uncollected(r.Record, certificate); record.CompareHeaders(rec, top) > 0 {
 				top = rec
 			}
 		}
@@ -148,7 +148,7 @@ func (p *Poll) Agreed() (Found, bool) {
 	}
 	certificate := p.certificate()
 	for _, s := range p.slots {
-		replies, ok := p.told(s)
+		replies, ok := p.slotReplies(s)
 		if !ok {
 			continue
 		}
@@ -156,7 +156,7 @@ func (p *Poll) Agreed() (Found, bool) {
 			if r == nil {
 				continue
 			}
-			if f := p.found(lasting(r.Record, certificate), certificate); f.Held {
+			if f := p.found(uncollected(r.Record, certificate), certificate); f.Decided {
 				return f, true
 			}
 		}
@@ -170,35 +170,35 @@ func (p *Poll) found(rec record.Record, certificate hlc.Timestamp) Found {
 	for i := range p.replies {
 		r := &p.replies[i]
 		f.Clock = max(f.Clock, r.Clock)
-		if has := lasting(r.Record, certificate); record.CompareHeaders(has, rec) != 0 {
+		if has := uncollected(r.Record, certificate); record.CompareHeaders(has, rec) != 0 {
 			f.Stale = append(f.Stale, p.nodes[i])
 			continue
 		}
 		f.Holders = append(f.Holders, p.nodes[i])
-		if r.Whole && !f.Whole {
-			f.Record, f.Whole = lasting(r.Record, certificate), true
+		if r.Full && !f.Full {
+			f.Record, f.Full = uncollected(r.Record, certificate), true
 		}
 		if rec.Kind == 0 && !mutant.On("collected-without-trace") {
 			f.Forgotten = max(f.Forgotten, r.Promise)
 		}
 	}
-	f.Whole = f.Whole || rec.Kind != record.Value
+	f.Full = f.Full || rec.Kind != record.Value
 	if rec.Ledger != nil {
 		f.Forgotten = max(f.Forgotten, rec.Ledger.Forgotten)
 	}
 	held := 0
 	for _, s := range p.slots {
-		if replies, ok := p.told(s); ok && holds(replies, rec, certificate) {
+		if replies, ok := p.slotReplies(s); ok && holds(replies, rec, certificate) {
 			held++
 		}
 	}
-	f.Held = held >= p.need
+	f.Decided = held >= p.need
 	return f
 }
 
 func holds(replies [2]*Reply, rec record.Record, certificate hlc.Timestamp) bool {
 	for _, r := range replies {
-		if r != nil && record.CompareHeaders(lasting(r.Record, certificate), rec) != 0 {
+		if r != nil && record.CompareHeaders(uncollected(r.Record, certificate), rec) != 0 {
 			return false
 		}
 	}

@@ -19,7 +19,7 @@ const (
 // NeedsValue reports whether Propose needs the payload of what was found.
 func (f Found) NeedsValue(changes []Change) bool {
 	c := &changes[0]
-	if c.When != Always || c.Verb != Put && c.Verb != Delete || f.Forgotten >= c.Since || c.Step != Alone || f.Record.Locked() {
+	if c.When != Always || c.Verb != Put && c.Verb != Delete || f.Forgotten >= c.Since || c.Step != NoStep || f.Record.Locked() {
 		return true
 	}
 	_, known := f.requests().Find(c.ID)
@@ -54,24 +54,24 @@ func (f Found) Propose(versions []record.Version, changes []Change) (next record
 		}
 		var wrote bool
 		before := changelog.WriteOf(s.rec)
-		if c := &changes[i]; c.Step == Alone {
+		if c := &changes[i]; c.Step == NoStep {
 			outcomes[i], wrote = s.change(c, versions[i], at)
 		} else {
 			outcomes[i], wrote = s.step(c, versions[i], at)
 		}
 		changed = changed || wrote
-		if f.Logged && wrote && outcomes[i].Verdict == Done && !before.ShownBy(s.rec) {
+		if f.Logged && wrote && outcomes[i].Verdict == Applied && !before.ShownBy(s.rec) {
 			w := changelog.WriteOf(s.rec)
-			if changes[i].Step != CarryOut {
+			if changes[i].Step != Resolve {
 				w.At = versions[i].Time
 			}
 			outcomes[i].Wrote, logged = &w, logged+len(w.Value)
 		}
 	}
-	if !changed && (f.Held || mutant.On("refused-by-undecided")) {
+	if !changed && (f.Decided || mutant.On("refused-by-undecided")) {
 		return record.Record{}, outcomes
 	}
-	next = s.rec.WithLock(s.lock).WithMarks(s.marks)
+	next = s.rec.WithLock(s.lock).WithCommitRecords(s.commits)
 	if next.Kind == 0 {
 		next.Kind = record.Tombstone // nobody has written the key, and that has to be decided, too
 	}
@@ -87,9 +87,9 @@ const maxLoggedBytes = 1 << 20
 
 // state returns the key as it is at a time, with a ledger of its own.
 func (f Found) state(at int64) state {
-	s := state{rec: f.Record.WithLock(nil).WithMarks(nil), live: f.Record.IsLive(at), lock: f.Record.Lock(), marks: f.Record.Marks()}
-	if f.Finished != nil {
-		s.marks = slices.DeleteFunc(s.marks, func(m record.Mark) bool { return f.Finished(m.Transaction) })
+	s := state{rec: f.Record.WithLock(nil).WithCommitRecords(nil), live: f.Record.IsLive(at), lock: f.Record.Lock(), commits: f.Record.CommitRecords()}
+	if f.Resolved != nil {
+		s.commits = slices.DeleteFunc(s.commits, func(m record.CommitRecord) bool { return f.Resolved(m.Transaction) })
 	}
 	ledger := record.Ledger{}
 	if f.Record.Ledger != nil {
@@ -106,10 +106,10 @@ func (s *state) change(c *Change, version record.Version, at int64) (o Outcome, 
 		if mutant.On("settled-by-its-ballot") {
 			s.rec.Ledger.Written = version
 		}
-		return Outcome{Verdict: Done, Version: s.rec.Written()}, true
+		return Outcome{Verdict: Applied, Version: s.rec.Written()}, true
 	}
 	if r, ok := s.rec.Ledger.Requests.Find(c.ID); ok && !mutant.On("requests-not-kept") {
-		o = Outcome{Verdict: Verdict(r.Verdict), Version: r.Version, Number: r.Number, Present: s.present(), Before: true}
+		o = Outcome{Verdict: Verdict(r.Verdict), Version: r.Version, Number: r.Number, Present: s.present(), Repeated: true}
 		if c.Verb == SetExpiry {
 			o.Version = s.rec.Written()
 		}
@@ -124,20 +124,20 @@ func (s *state) change(c *Change, version record.Version, at int64) (o Outcome, 
 	case s.lock != nil && !mutant.On("lock-ignored"):
 		return Outcome{Verdict: Blocked, Lock: s.lock}, false
 	case c.Verb == Restore: // doing it twice does no harm
-		return Outcome{Verdict: Done, Version: c.Version}, s.restore(c, at)
+		return Outcome{Verdict: Applied, Version: c.Version}, s.restore(c, at)
 	}
 	o.Present = s.present()
 	o.Verdict, o.Number = s.apply(c, version, at)
 	switch {
-	case o.Verdict == Done && c.Verb == SetExpiry:
+	case o.Verdict == Applied && c.Verb == SetExpiry:
 		o.Version = s.rec.Written()
-	case o.Verdict == Done:
+	case o.Verdict == Applied:
 		o.Version = version
 	case !c.Sent || mutant.On("refusal-unmarked"):
 		return o, false
 	}
 	// A refused change that a replica may have accepted is noted as well. Otherwise that replica's record
 	// could win later, and the change would be done after its client was told that it is not.
-	s.note(c.Transaction, o.Verdict, version, o.Number)
+	s.remember(c.Transaction, o.Verdict, version, o.Number)
 	return o, true
 }

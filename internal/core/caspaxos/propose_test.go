@@ -37,32 +37,32 @@ func TestChanges(t *testing.T) {
 		want    string // the value afterwards, - for none
 		number  int64
 	}{
-		{"put", old, caspaxos.Change{Verb: caspaxos.Put, Value: []byte("x")}, caspaxos.Done, "x", 0},
-		{"put if absent", record.Record{}, caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfAbsent, Value: []byte("x")}, caspaxos.Done, "x", 0},
+		{"put", old, caspaxos.Change{Verb: caspaxos.Put, Value: []byte("x")}, caspaxos.Applied, "x", 0},
+		{"put if absent", record.Record{}, caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfAbsent, Value: []byte("x")}, caspaxos.Applied, "x", 0},
 		{"put if absent, refused", old, caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfAbsent, Value: []byte("x")}, caspaxos.ConditionFailed, "7", 0},
-		{"put if absent, after the value expired", expired, caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfAbsent, Value: []byte("x")}, caspaxos.Done, "x", 0},
+		{"put if absent, after the value expired", expired, caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfAbsent, Value: []byte("x")}, caspaxos.Applied, "x", 0},
 		{"put if present, refused", record.Record{}, caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfPresent, Value: []byte("x")}, caspaxos.ConditionFailed, "-", 0},
-		{"put if version", old, caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfVersion, Version: at(1), Value: []byte("x")}, caspaxos.Done, "x", 0},
+		{"put if version", old, caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfVersion, Version: at(1), Value: []byte("x")}, caspaxos.Applied, "x", 0},
 		{"put if version, refused", old, caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfVersion, Version: at(2), Value: []byte("x")}, caspaxos.ConditionFailed, "7", 0},
-		{"delete", old, caspaxos.Change{Verb: caspaxos.Delete}, caspaxos.Done, "-", 0},
-		{"add", old, caspaxos.Change{Verb: caspaxos.Add, By: -9}, caspaxos.Done, "-2", -2},
-		{"add to nothing", record.Record{}, caspaxos.Change{Verb: caspaxos.Add, By: 5}, caspaxos.Done, "5", 5},
+		{"delete", old, caspaxos.Change{Verb: caspaxos.Delete}, caspaxos.Applied, "-", 0},
+		{"add", old, caspaxos.Change{Verb: caspaxos.Add, By: -9}, caspaxos.Applied, "-2", -2},
+		{"add to nothing", record.Record{}, caspaxos.Change{Verb: caspaxos.Add, By: 5}, caspaxos.Applied, "5", 5},
 		{"add to text", value("7 apples", at(1)), caspaxos.Change{Verb: caspaxos.Add, By: 5}, caspaxos.NotANumber, "7 apples", 0},
 		{"add to a padded number", value("07", at(1)), caspaxos.Change{Verb: caspaxos.Add, By: 5}, caspaxos.NotANumber, "07", 0},
 		{"add too much", old, caspaxos.Change{Verb: caspaxos.Add, By: math.MaxInt64}, caspaxos.Overflow, "7", 0},
 		{"subtract too much", value("-7", at(1)), caspaxos.Change{Verb: caspaxos.Add, By: math.MinInt64}, caspaxos.Overflow, "-7", 0},
-		{"append", old, caspaxos.Change{Verb: caspaxos.Append, Value: []byte("89")}, caspaxos.Done, "789", 3},
+		{"append", old, caspaxos.Change{Verb: caspaxos.Append, Value: []byte("89")}, caspaxos.Applied, "789", 3},
 		{"append too much", old, caspaxos.Change{Verb: caspaxos.Append, Value: []byte("8901")}, caspaxos.TooLong, "7", 0},
 		{"expiry of nothing", record.Record{}, caspaxos.Change{Verb: caspaxos.SetExpiry}, caspaxos.NoValue, "-", 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			tc.change.Expiry, tc.change.MaxValue, tc.change.ID, tc.change.Since = never, 4, 1, 1
-			f := caspaxos.Found{Record: tc.found, Whole: true, Held: true}
+			f := caspaxos.Found{Record: tc.found, Full: true, Decided: true}
 			next, out := f.Propose([]record.Version{at(9)}, []caspaxos.Change{tc.change})
 			if out[0].Verdict != tc.verdict || out[0].Number != tc.number {
 				t.Errorf("outcome = %+v, want verdict %d and number %d", out[0], tc.verdict, tc.number)
 			}
-			if refused := tc.verdict != caspaxos.Done; refused != (next.Kind == 0) {
+			if refused := tc.verdict != caspaxos.Applied; refused != (next.Kind == 0) {
 				t.Errorf("a refusal by a decided record writes %v", next)
 			} else if refused {
 				next = tc.found
@@ -85,7 +85,7 @@ func TestJoinedChanges(t *testing.T) {
 	put := func(id int, when caspaxos.When, text string) caspaxos.Change {
 		return caspaxos.Change{Verb: caspaxos.Put, When: when, Value: []byte(text), Expiry: never, Transaction: record.Transaction{ID: uint64(id), Since: 1}}
 	}
-	next, out := caspaxos.Found{Whole: true, Held: true}.Propose([]record.Version{at(1), at(2), at(3)},
+	next, out := caspaxos.Found{Full: true, Decided: true}.Propose([]record.Version{at(1), at(2), at(3)},
 		[]caspaxos.Change{put(1, caspaxos.IfAbsent, "a"), put(2, caspaxos.IfAbsent, "b"), put(3, caspaxos.IfPresent, "c")})
 	var got []string
 	for _, o := range out {
@@ -100,16 +100,16 @@ func TestJoinedChanges(t *testing.T) {
 }
 
 func TestRequestsAreForgotten(t *testing.T) {
-	f := caspaxos.Found{Whole: true, Held: true}
+	f := caspaxos.Found{Full: true, Decided: true}
 	for i := range caspaxos.MaxRequests + 5 {
 		next, _ := f.Propose([]record.Version{at(i + 1)}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Expiry: never, Transaction: record.Transaction{ID: uint64(i + 1), Since: at(i+1).Time - 1}}})
-		f = caspaxos.Found{Record: next, Whole: true, Held: true, Forgotten: next.Ledger.Forgotten}
+		f = caspaxos.Found{Record: next, Full: true, Decided: true, Forgotten: next.Ledger.Forgotten}
 	}
 	if n := f.Record.Ledger.Requests.Len(); n != caspaxos.MaxRequests || f.Forgotten != at(5).Time {
 		t.Fatalf("%d requests are kept, forgotten up to %s; want %d and %s", n, f.Forgotten, caspaxos.MaxRequests, at(5).Time)
 	}
 	again := caspaxos.Change{Verb: caspaxos.Add, By: 1, Expiry: never, Sent: true}
-	for id, want := range map[int]caspaxos.Verdict{3: caspaxos.RequestForgotten, 6: caspaxos.Done} {
+	for id, want := range map[int]caspaxos.Verdict{3: caspaxos.RequestForgotten, 6: caspaxos.Applied} {
 		again.ID, again.Since = uint64(id), at(id).Time-1
 		if next, out := f.Propose([]record.Version{at(900)}, []caspaxos.Change{again}); out[0].Verdict != want || next.Kind != 0 {
 			t.Errorf("request %d again: %+v, writes %v", id, out[0], next)
@@ -124,7 +124,7 @@ func TestRequestsAreForgotten(t *testing.T) {
 
 // TestSettle: to write a key again does not change the version that clients know.
 func TestSettle(t *testing.T) {
-	f := caspaxos.Found{Record: value("a", at(1)), Whole: true}
+	f := caspaxos.Found{Record: value("a", at(1)), Full: true}
 	next, out := f.Propose([]record.Version{at(9)}, []caspaxos.Change{{Verb: caspaxos.Settle}})
 	if next.Version != at(9) || next.Written() != at(1) || out[0].Version != at(1) || string(next.Payload) != "a" {
 		t.Errorf("the record is %v, written as %s; outcome %+v", next, next.Written(), out[0])
@@ -134,14 +134,14 @@ func TestSettle(t *testing.T) {
 // TestRefusalOfASentRequest: a replica may have accepted the request, so the refusal is written. If that replica's record is
 // found later, the request is not carried out after all.
 func TestRefusalOfASentRequest(t *testing.T) {
-	f := caspaxos.Found{Record: value("a", at(5)), Whole: true, Held: true}
+	f := caspaxos.Found{Record: value("a", at(5)), Full: true, Decided: true}
 	put := caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfAbsent, Value: []byte("b"), Expiry: never, Transaction: record.Transaction{ID: 1, Since: 1}, Sent: true}
 	next, out := f.Propose([]record.Version{at(9)}, []caspaxos.Change{put})
 	if out[0].Verdict != caspaxos.ConditionFailed || next.Version != at(9) || next.Ledger.Requests.Len() != 1 || next.Written() != at(5) {
 		t.Fatalf("outcome %+v, writes %v", out[0], next)
 	}
 	f.Record = next
-	if _, out := f.Propose([]record.Version{at(10)}, []caspaxos.Change{put}); out[0].Verdict != caspaxos.ConditionFailed || !out[0].Before {
+	if _, out := f.Propose([]record.Version{at(10)}, []caspaxos.Change{put}); out[0].Verdict != caspaxos.ConditionFailed || !out[0].Repeated {
 		t.Errorf("the request once more: %+v", out[0])
 	}
 }
@@ -179,8 +179,8 @@ func TestPoll(t *testing.T) {
 			if f, ok := p.Agreed(); ok {
 				agreed = text(f)
 			}
-			if p.Told() != tc.told || text(p.Found()) != tc.found || agreed != tc.agreed {
-				t.Errorf("%d slots told, found %s, agreed %s; want %d, %s, %s", p.Told(), text(p.Found()), agreed, tc.told, tc.found, tc.agreed)
+			if p.Replied() != tc.told || text(p.Found()) != tc.found || agreed != tc.agreed {
+				t.Errorf("%d slots told, found %s, agreed %s; want %d, %s, %s", p.Replied(), text(p.Found()), agreed, tc.told, tc.found, tc.agreed)
 			}
 			if tc.agreed == "none" && p.Found().Forgotten != at(6).Time {
 				t.Errorf("forgotten up to %s", p.Found().Forgotten)

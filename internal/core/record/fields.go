@@ -18,8 +18,8 @@ type Fields []byte
 
 // The fields of transactions: see package transaction.
 const (
-	fieldLock  = 1
-	fieldMarks = 2
+	fieldLock          = 1
+	fieldCommitRecords = 2
 )
 
 // checkField returns an error if the content of a known field cannot be decoded.
@@ -28,10 +28,10 @@ func checkField(number uint64, content []byte) error {
 	switch number {
 	case fieldLock:
 		_, ok = decodeLock(content)
-	case fieldMarks:
+	case fieldCommitRecords:
 		in := reader{b: content}
 		for len(in.b) > 0 {
-			in.mark()
+			in.commitRecord()
 		}
 		ok = len(content) > 0 && !in.bad
 	}

@@ -23,22 +23,22 @@ type Lock struct {
 	// Version is that at which the key was locked. Number is the result of the operation, if it has one.
 	Version Version
 	Number  int64
-	// First is the first key of the transaction. The first key itself has Others instead.
-	First  []byte
-	Others [][]byte
+	// Primary is the first key of the transaction. The first key itself has Others instead.
+	Primary     []byte
+	Secondaries [][]byte
 	// Kind, ExpiresAt and Payload are what the key becomes. Kind is 0 if the key only has a condition.
 	Kind      Kind
 	ExpiresAt int64
 	Payload   []byte
 }
 
-// Before reports whether a write of some age goes before the transaction that holds the lock.
-func (l *Lock) Before(age hlc.Timestamp, id uint64) bool {
+// YoungerThan reports whether a write of some age goes before the transaction that holds the lock.
+func (l *Lock) YoungerThan(age hlc.Timestamp, id uint64) bool {
 	return age < l.Age || age == l.Age && id < l.ID
 }
 
-// After returns a record as it is once its lock has been carried out, with the version that clients see.
-func (l *Lock) After(r Record, written Version) Record {
+// Resolved returns a record as it is once its lock has been carried out, with the version that clients see.
+func (l *Lock) Resolved(r Record, written Version) Record {
 	r.Fields = r.Fields.With(fieldLock, nil)
 	if l.Kind == 0 {
 		return r
@@ -49,25 +49,25 @@ func (l *Lock) After(r Record, written Version) Record {
 	return r
 }
 
-// Mark says that a transaction was carried out at its first key. It stays until none of the other keys is locked.
-type Mark struct {
+// CommitRecord says that a transaction was carried out at its first key. It stays until none of the other keys is locked.
+type CommitRecord struct {
 	Transaction
 	// Version is that of all writes of the transaction, Number as in Lock.
-	Version Version
-	Number  int64
-	Others  [][]byte
+	Version     Version
+	Number      int64
+	Secondaries [][]byte
 }
 
 // Locked reports whether a transaction has locked the key.
 func (r Record) Locked() bool { return len(r.Fields) > 0 && r.Fields.Get(fieldLock) != nil }
 
-// MarkBytes returns how much room the marks take.
-func (r Record) MarkBytes() int { return len(r.Fields.Get(fieldMarks)) }
+// CommitRecordBytes returns how much room the marks take.
+func (r Record) CommitRecordBytes() int { return len(r.Fields.Get(fieldCommitRecords)) }
 
 // Unfinished reports whether a transaction has left something that must not stay for ever: a lock, or a mark that keeps a dead
 // record from being removed.
 func (r Record) Unfinished() bool {
-	return r.Locked() || r.MarkBytes() > 0 && (r.Kind == Tombstone || r.ExpiresAt != 0)
+	return r.Locked() || r.CommitRecordBytes() > 0 && (r.Kind == Tombstone || r.ExpiresAt != 0)
 }
 
 // Lock returns the lock of the key, or nil. It aliases the record.
@@ -80,12 +80,12 @@ func (r Record) Lock() *Lock {
 	return &l
 }
 
-// Marks returns the marks of the key, the oldest first. They alias the record.
-func (r Record) Marks() (marks []Mark) {
-	for in := (reader{b: r.Fields.Get(fieldMarks)}); len(in.b) > 0; {
-		marks = append(marks, in.mark())
+// CommitRecords returns the marks of the key, the oldest first. They alias the record.
+func (r Record) CommitRecords() (commits []CommitRecord) {
+	for in := (reader{b: r.Fields.Get(fieldCommitRecords)}); len(in.b) > 0; {
+		commits = append(commits, in.commitRecord())
 	}
-	return marks
+	return commits
 }
 
 // Both are encoded from these parts, with all fixed numbers big-endian:
@@ -100,30 +100,30 @@ func (r Record) Marks() (marks []Mark) {
 func (r Record) WithLock(l *Lock) Record {
 	var b []byte
 	if l != nil {
-		b = appendMark(make([]byte, 0, 96+len(l.First)+len(l.Payload)), Mark{l.Transaction, l.Version, l.Number, l.Others})
-		b = appendKey(binary.BigEndian.AppendUint64(b, uint64(l.Age)), l.First)
+		b = appendCommitRecord(make([]byte, 0, 96+len(l.Primary)+len(l.Payload)), CommitRecord{l.Transaction, l.Version, l.Number, l.Secondaries})
+		b = appendKey(binary.BigEndian.AppendUint64(b, uint64(l.Age)), l.Primary)
 		b = append(binary.AppendUvarint(append(b, byte(l.Kind)), uint64(l.ExpiresAt)), l.Payload...)
 	}
 	r.Fields = r.Fields.With(fieldLock, b)
 	return r
 }
 
-// WithMarks returns the record with other marks.
-func (r Record) WithMarks(marks []Mark) Record {
+// WithCommitRecords returns the record with other marks.
+func (r Record) WithCommitRecords(commits []CommitRecord) Record {
 	var b []byte
-	for _, m := range marks {
-		b = appendMark(b, m)
+	for _, m := range commits {
+		b = appendCommitRecord(b, m)
 	}
-	r.Fields = r.Fields.With(fieldMarks, b)
+	r.Fields = r.Fields.With(fieldCommitRecords, b)
 	return r
 }
 
-func appendMark(b []byte, m Mark) []byte {
+func appendCommitRecord(b []byte, m CommitRecord) []byte {
 	b = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(b, m.ID), m.Contents)
 	b = binary.BigEndian.AppendUint64(b, uint64(m.Since))
 	b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, uint64(m.Version.Time)), m.Version.Incarnation)
-	b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, uint64(m.Number)), uint64(len(m.Others)))
-	for _, key := range m.Others {
+	b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, uint64(m.Number)), uint64(len(m.Secondaries)))
+	for _, key := range m.Secondaries {
 		b = appendKey(b, key)
 	}
 	return b
@@ -135,9 +135,9 @@ func appendKey(b, key []byte) []byte {
 
 func decodeLock(b []byte) (_ Lock, ok bool) {
 	in := reader{b: b}
-	m := in.mark()
-	l := Lock{Transaction: m.Transaction, Version: m.Version, Number: m.Number, Others: m.Others}
-	l.Age, l.First = hlc.Timestamp(in.fixed(8)), in.key()
+	m := in.commitRecord()
+	l := Lock{Transaction: m.Transaction, Version: m.Version, Number: m.Number, Secondaries: m.Secondaries}
+	l.Age, l.Primary = hlc.Timestamp(in.fixed(8)), in.key()
 	l.Kind, l.ExpiresAt = Kind(in.fixed(1)), int64(in.uvarint())
 	l.Payload = in.b
 	return l, !in.bad && l.ExpiresAt >= 0 && (l.Kind == Value || l.Kind <= Tombstone && l.ExpiresAt == 0 && len(l.Payload) == 0)
@@ -173,11 +173,11 @@ func (r *reader) uvarint() uint64 {
 
 func (r *reader) key() []byte { return r.take(r.uvarint()) }
 
-func (r *reader) mark() (m Mark) {
+func (r *reader) commitRecord() (m CommitRecord) {
 	m.ID, m.Contents, m.Since = r.fixed(8), uint32(r.fixed(4)), hlc.Timestamp(r.fixed(8))
 	m.Version.Time, m.Version.Incarnation, m.Number = hlc.Timestamp(r.fixed(8)), r.uvarint(), int64(r.fixed(8))
 	for n := r.uvarint(); n > 0 && !r.bad; n-- {
-		m.Others = append(m.Others, r.key())
+		m.Secondaries = append(m.Secondaries, r.key())
 	}
 	return m
 }

@@ -12,17 +12,17 @@ var (
 	aTransaction = record.Transaction{ID: 1, Contents: 2, Since: 3}
 	aLock        = &record.Lock{
 		Transaction: aTransaction, Age: 4, Version: record.Version{Time: 5, Incarnation: 6}, Number: -7,
-		First: []byte("f"), Kind: record.Value, ExpiresAt: 8, Payload: []byte("new"),
+		Primary: []byte("f"), Kind: record.Value, ExpiresAt: 8, Payload: []byte("new"),
 	}
-	aMark = record.Mark{Transaction: aTransaction, Version: record.Version{Time: 5, Incarnation: 6}, Others: [][]byte{[]byte("a"), []byte("bc")}}
+	aMark = record.CommitRecord{Transaction: aTransaction, Version: record.Version{Time: 5, Incarnation: 6}, Secondaries: [][]byte{[]byte("a"), []byte("bc")}}
 )
 
 func TestLocksAndMarksAreDecoded(t *testing.T) {
-	rec, err := record.Decode(record.Encode(record.Record{Kind: record.Tombstone}.WithMarks([]record.Mark{aMark, aMark}).WithLock(aLock)))
-	if err != nil || !reflect.DeepEqual(rec.Lock(), aLock) || !reflect.DeepEqual(rec.Marks(), []record.Mark{aMark, aMark}) {
-		t.Fatalf("%+v and %+v, %v", rec.Lock(), rec.Marks(), err)
+	rec, err := record.Decode(record.Encode(record.Record{Kind: record.Tombstone}.WithCommitRecords([]record.CommitRecord{aMark, aMark}).WithLock(aLock)))
+	if err != nil || !reflect.DeepEqual(rec.Lock(), aLock) || !reflect.DeepEqual(rec.CommitRecords(), []record.CommitRecord{aMark, aMark}) {
+		t.Fatalf("%+v and %+v, %v", rec.Lock(), rec.CommitRecords(), err)
 	}
-	if rest := rec.WithLock(nil).WithMarks(nil).Fields; rest != nil {
+	if rest := rec.WithLock(nil).WithCommitRecords(nil).Fields; rest != nil {
 		t.Errorf("without them, the fields are %x", rest)
 	}
 	for number, content := range rec.Fields.All() {
@@ -36,18 +36,18 @@ func TestLocksAndMarksAreDecoded(t *testing.T) {
 }
 
 func TestLockedRecordsLast(t *testing.T) {
-	expiring, marks := record.Record{Kind: record.Value, ExpiresAt: 10}, []record.Mark{aMark}
+	expiring, marks := record.Record{Kind: record.Value, ExpiresAt: 10}, []record.CommitRecord{aMark}
 	for _, rec := range []record.Record{expiring, {Kind: record.Tombstone}} {
-		for _, needed := range []record.Record{rec.WithLock(aLock), rec.WithMarks(marks)} {
+		for _, needed := range []record.Record{rec.WithLock(aLock), rec.WithCommitRecords(marks)} {
 			if _, dies := needed.DeadAt(); dies || !needed.Unfinished() {
 				t.Errorf("%+v can be removed", needed)
 			}
 		}
 	}
-	if !expiring.WithLock(aLock).IsLive(20) || expiring.WithMarks(marks).IsLive(20) {
+	if !expiring.WithLock(aLock).IsLive(20) || expiring.WithCommitRecords(marks).IsLive(20) {
 		t.Error("a value must outlast its expiry if it is locked, and only then")
 	}
-	if (record.Record{Kind: record.Value}).WithMarks(marks).Unfinished() {
+	if (record.Record{Kind: record.Value}).WithCommitRecords(marks).Unfinished() {
 		t.Error("a mark of a value that lasts needs nobody")
 	}
 }

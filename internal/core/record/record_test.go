@@ -81,7 +81,7 @@ var golden = []struct {
 	},
 	{
 		"tombstone with a lock and a mark",
-		record.Record{Version: record.Version{Time: 1, Incarnation: 1}, Kind: record.Tombstone}.WithLock(aLock).WithMarks([]record.Mark{aMark}),
+		record.Record{Version: record.Version{Time: 1, Incarnation: 1}, Kind: record.Tombstone}.WithLock(aLock).WithCommitRecords([]record.CommitRecord{aMark}),
 		"0202" + "0000000000000001" + "01" + "64" +
 			"0135" + "0000000000000001" + "00000002" + "0000000000000003" + "000000000000000506" + "fffffffffffffff9" + "00" + "0000000000000004" + "0166" + "01" + "08" + "6e6577" +
 			"022b" + "0000000000000001" + "00000002" + "0000000000000003" + "000000000000000506" + "0000000000000000" + "02" + "0161" + "026263",

@@ -30,7 +30,7 @@ type Vote struct {
 // Refuses reports whether the key has refused the transaction for good.
 func (v Vote) Refuses() bool {
 	switch v.Verdict {
-	case 0, caspaxos.Locked, caspaxos.Done, caspaxos.RequestForgotten:
+	case 0, caspaxos.Locked, caspaxos.Applied, caspaxos.RequestForgotten:
 		return false
 	}
 	return true
@@ -41,98 +41,98 @@ type State uint8
 
 // The states. Done and Refused are final.
 const (
-	// Open: it was not done when the question was asked.
-	Open State = iota + 1
-	Done
-	Refused
+	// Pending: it was not done when the question was asked.
+	Pending State = iota + 1
+	Committed
+	Aborted
 	// Forgotten: a key has forgotten it, and the others do not tell.
 	Forgotten
 )
 
-// Fate is the state of a transaction.
-type Fate struct {
+// Status is the state of a transaction.
+type Status struct {
 	State State
 	// Version is that of all its writes, if it is done.
 	Version record.Version
-	// CarriedOut is set if its first key is known to be carried out.
-	CarriedOut bool
+	// PrimaryResolved is set if its first key is known to be carried out.
+	PrimaryResolved bool
 }
 
 // Count returns what the votes of all keys mean. The error is that of a missing vote, unless the others suffice.
-func Count(votes []Vote) (Fate, error) {
-	fate, failure := Fate{State: Done}, error(nil)
+func Count(votes []Vote) (Status, error) {
+	status, failure := Status{State: Committed}, error(nil)
 	for _, v := range votes {
 		switch {
 		case v.Err != nil:
 			failure = v.Err
-		case v.Verdict == caspaxos.Done: // the first key comes first
-			return Fate{Done, v.Version, true}, nil
+		case v.Verdict == caspaxos.Applied: // the primary key comes primary
+			return Status{Committed, v.Version, true}, nil
 		case v.Refuses():
-			return Fate{State: Refused}, nil
+			return Status{State: Aborted}, nil
 		case v.Verdict == 0:
-			fate.State = Open
-		case v.Verdict == caspaxos.RequestForgotten && fate.State != Open:
-			fate.State = Forgotten
-		case v.Version.Compare(fate.Version) > 0:
-			fate.Version = v.Version
+			status.State = Pending
+		case v.Verdict == caspaxos.RequestForgotten && status.State != Pending:
+			status.State = Forgotten
+		case v.Version.Compare(status.Version) > 0:
+			status.Version = v.Version
 		}
 	}
-	if fate.State == Done && failure != nil {
-		return Fate{}, failure
+	if status.State == Committed && failure != nil {
+		return Status{}, failure
 	}
-	return fate, nil
+	return status, nil
 }
 
 // Ask returns the votes of keys, in their order.
 type Ask func(keys ...[]byte) []Vote
 
-// Look finds out, by reads alone, what has become of the transaction that has locked a key (rule 7). The state is Forgotten only
+// CheckStatus finds out, by reads alone, what has become of the transaction that has locked a key (rule 7). The state is Forgotten only
 // if the key is no longer locked by it.
-func Look(key []byte, lock *record.Lock, read Ask) (Fate, error) {
+func CheckStatus(key []byte, lock *record.Lock, read Ask) (Status, error) {
 	// A read may take a key without a record for one that has forgotten, although it can still be locked. So nobody may remove
 	// locks because of that.
-	return find(key, lock, read, read, Open)
+	return queryStatus(key, lock, read, read, Pending)
 }
 
-// GiveUp is Look, but it asks by rounds that refuse the transaction at keys that have not voted (rule 4). So the state is never
+// Abort is Look, but it asks by rounds that refuse the transaction at keys that have not voted (rule 4). So the state is never
 // Open.
-func GiveUp(key []byte, lock *record.Lock, giveUp, read Ask) (Fate, error) {
-	return find(key, lock, giveUp, read, Refused)
+func Abort(key []byte, lock *record.Lock, abort, read Ask) (Status, error) {
+	return queryStatus(key, lock, abort, read, Aborted)
 }
 
-// find asks the first key, and then the others. notDone is the state of a transaction that a key has forgotten before it was done.
-func find(key []byte, lock *record.Lock, ask, read Ask, notDone State) (Fate, error) {
+// queryStatus asks the first key, and then the others. ifForgotten is the state of a transaction that a key has forgotten before it was done.
+func queryStatus(key []byte, lock *record.Lock, ask, read Ask, ifForgotten State) (Status, error) {
 	votes := []Vote{{Outcome: caspaxos.Outcome{Verdict: caspaxos.Locked, Version: lock.Version}}}
-	others, first := lock.Others, key
-	if lock.First != nil {
-		first = lock.First
-		votes = append(votes, ask(first)...)
-		others = slices.DeleteFunc(slices.Clone(votes[1].Others), func(k []byte) bool { return bytes.Equal(k, key) })
+	secondaries, primary := lock.Secondaries, key
+	if lock.Primary != nil {
+		primary = lock.Primary
+		votes = append(votes, ask(primary)...)
+		secondaries = slices.DeleteFunc(slices.Clone(votes[1].Secondaries), func(k []byte) bool { return bytes.Equal(k, key) })
 	}
-	firstLocked := votes[len(votes)-1].Verdict == caspaxos.Locked
-	if firstLocked && len(others) > 0 {
-		votes = append(votes, ask(others...)...)
+	primaryLocked := votes[len(votes)-1].Verdict == caspaxos.Locked
+	if primaryLocked && len(secondaries) > 0 {
+		votes = append(votes, ask(secondaries...)...)
 	}
-	fate, err := Count(votes)
+	status, err := Count(votes)
 	switch {
-	case err != nil || fate.State != Forgotten:
-		return fate, err
+	case err != nil || status.State != Forgotten:
+		return status, err
 	case mutant.On("forgotten-taken-for-refused"):
-		return Fate{State: notDone}, nil
+		return Status{State: ifForgotten}, nil
 	}
 	// Had it been done, the first key would have been carried out before any other, and would know it while any is locked.
 	witnesses := [][]byte{key}
-	if firstLocked && lock.First != nil && !mutant.On("first-key-not-read-again") {
-		witnesses = [][]byte{first, key}
+	if primaryLocked && lock.Primary != nil && !mutant.On("first-key-not-read-again") {
+		witnesses = [][]byte{primary, key}
 	}
 	for _, witness := range witnesses {
 		v := read(witness)[0]
 		switch {
 		case v.Verdict == caspaxos.Locked:
-			return Fate{State: notDone}, nil
-		case v.Err != nil, v.Verdict == caspaxos.Done, v.Refuses():
+			return Status{State: ifForgotten}, nil
+		case v.Err != nil, v.Verdict == caspaxos.Applied, v.Refuses():
 			return Count([]Vote{v})
 		}
 	}
-	return Fate{State: Forgotten}, nil
+	return Status{State: Forgotten}, nil
 }

@@ -14,11 +14,11 @@ import (
 // A transaction has locked a, b and c, at the versions 1, 2 and 3, or some of them. a is its first key. Somebody has met one of the
 // locks, and gets these votes in this order.
 func TestFates(t *testing.T) {
-	verdicts := map[string]caspaxos.Verdict{"locked": caspaxos.Locked, "done": caspaxos.Done, "refused": caspaxos.ConditionFailed, "forgotten": caspaxos.RequestForgotten}
-	const done, refused, open, gone, fails = txn.Done, txn.Refused, txn.Open, txn.Forgotten, 0
+	verdicts := map[string]caspaxos.Verdict{"locked": caspaxos.Locked, "done": caspaxos.Applied, "refused": caspaxos.ConditionFailed, "forgotten": caspaxos.RequestForgotten}
+	const done, refused, open, gone, fails = txn.Committed, txn.Aborted, txn.Pending, txn.Forgotten, 0
 	for _, tc := range []struct {
-		met, votes     string
-		look, givingUp txn.State
+		met, votes         string
+		checking, aborting txn.State
 	}{
 		{"b", "a=done", done, done},
 		{"b", "a=locked c=locked", done, done},
@@ -40,9 +40,9 @@ func TestFates(t *testing.T) {
 		{"a", "b=forgotten c=down a=locked", open, refused},
 	} {
 		others := [][]byte{[]byte("b"), []byte("c")}
-		lock := &record.Lock{Version: record.Version{Time: 1}, Others: others}
+		lock := &record.Lock{Version: record.Version{Time: 1}, Secondaries: others}
 		if tc.met == "b" {
-			lock = &record.Lock{Version: record.Version{Time: 2}, First: []byte("a")}
+			lock = &record.Lock{Version: record.Version{Time: 2}, Primary: []byte("a")}
 		}
 		var left []string
 		ask := func(keys ...[]byte) (votes []txn.Vote) {
@@ -50,8 +50,8 @@ func TestFates(t *testing.T) {
 				if len(left) == 0 || left[0][0] != key[0] {
 					t.Fatalf("%s: %s is asked before %v", tc.votes, key, left)
 				}
-				v := txn.Vote{Outcome: caspaxos.Outcome{Verdict: verdicts[left[0][2:]], Version: record.Version{Time: hlc.Timestamp(key[0] - 'a' + 1)}, Others: others}}
-				if v.Verdict == caspaxos.Done {
+				v := txn.Vote{Outcome: caspaxos.Outcome{Verdict: verdicts[left[0][2:]], Version: record.Version{Time: hlc.Timestamp(key[0] - 'a' + 1)}, Secondaries: others}}
+				if v.Verdict == caspaxos.Applied {
 					v.Version.Time = 3
 				}
 				if left[0][2:] == "down" {
@@ -61,13 +61,13 @@ func TestFates(t *testing.T) {
 			}
 			return votes
 		}
-		check := func(want txn.State, find func() (txn.Fate, error)) {
+		check := func(want txn.State, find func() (txn.Status, error)) {
 			left = strings.Fields(tc.votes)
-			if fate, err := find(); fate.State != want || (err != nil) != (want == fails) || len(left) > 0 || want == done && fate.Version.Time != 3 {
-				t.Errorf("%s: %+v, %v, without %v; want state %d", tc.votes, fate, err, left, want)
+			if status, err := find(); status.State != want || (err != nil) != (want == fails) || len(left) > 0 || want == done && status.Version.Time != 3 {
+				t.Errorf("%s: %+v, %v, without %v; want state %d", tc.votes, status, err, left, want)
 			}
 		}
-		check(tc.look, func() (txn.Fate, error) { return txn.Look([]byte(tc.met), lock, ask) })
-		check(tc.givingUp, func() (txn.Fate, error) { return txn.GiveUp([]byte(tc.met), lock, ask, ask) })
+		check(tc.checking, func() (txn.Status, error) { return txn.CheckStatus([]byte(tc.met), lock, ask) })
+		check(tc.aborting, func() (txn.Status, error) { return txn.Abort([]byte(tc.met), lock, ask, ask) })
 	}
 }

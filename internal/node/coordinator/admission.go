@@ -42,11 +42,11 @@ type limiter struct {
 	busy   atomic.Int64
 	mu     struct {
 		sync.Mutex
-		began   time.Time
-		sum     time.Duration
-		n, peak int64
-		mean    time.Duration // of the last window that was judged
-		judged  time.Time
+		began     time.Time
+		sum       time.Duration
+		n, peak   int64
+		mean      time.Duration // of the last window that was judged
+		evaluated time.Time
 	}
 }
 
@@ -82,7 +82,7 @@ func (l *limiter) observe(now time.Time, waited time.Duration) {
 	if age < limitWindow || m.n < limitSamples {
 		return
 	}
-	m.mean, m.judged = m.sum/time.Duration(m.n), now
+	m.mean, m.evaluated = m.sum/time.Duration(m.n), now
 	limit := l.limit.Load()
 	if m.mean > l.target {
 		l.limit.Store(max(min(limit, m.peak)*4/5, min(leastLimit, l.most)))
@@ -96,7 +96,7 @@ func (l *limiter) observe(now time.Time, waited time.Duration) {
 func (l *limiter) wait(now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if now.Sub(l.mu.judged) > forgetAfter {
+	if now.Sub(l.mu.evaluated) > forgetAfter {
 		return 0
 	}
 	return l.mu.mean

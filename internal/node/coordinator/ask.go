@@ -14,8 +14,8 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// inquiry asks the nodes of a key what they hold, by one topology. It is part of a read and of a poll.
-type inquiry struct {
+// replicaQuery asks the nodes of a key what they hold, by one topology. It is part of a read and of a poll.
+type replicaQuery struct {
 	c         *Coordinator
 	run       *run
 	topology  *topology.Topology
@@ -49,14 +49,14 @@ type reply struct {
 	err  error
 }
 
-// among prepares to ask the slots of order, of which each has at most so many nodes that are asked.
-func (i *inquiry) among(order []int, nodes int) {
+// setCandidates prepares to ask the slots of order, of which each has at most so many nodes that are asked.
+func (i *replicaQuery) setCandidates(order []int, nodes int) {
 	i.order, i.asked, i.began, i.replies = order, 0, time.Now(), make(chan *reply, len(order)*nodes)
 	i.gathering = request.Gathering{Candidates: len(order), Slow: slowRead, Spare: i.c.spare}
 }
 
 // next returns the next slot to ask, and the time.
-func (i *inquiry) next() (slot int, now time.Time) {
+func (i *replicaQuery) next() (slot int, now time.Time) {
 	if now = i.began; i.asked >= i.gathering.Want {
 		now = time.Now()
 	}
@@ -64,12 +64,12 @@ func (i *inquiry) next() (slot int, now time.Time) {
 	return i.order[i.asked-1], now
 }
 
-func (i *inquiry) name(node uint64) string { return i.topology.NodeName(node) }
+func (i *replicaQuery) name(node uint64) string { return i.topology.NodeName(node) }
 
-// question is a call that asks a node. Everything that it needs is in one place, since two or three are made for each
+// replicaCall is a call that asks a node. Everything that it needs is in one place, since two or three are made for each
 // read.
-type question struct {
-	*inquiry
+type replicaCall struct {
+	*replicaQuery
 	reply reply
 	sent  time.Time
 	to    chan<- *reply
@@ -80,7 +80,7 @@ type question struct {
 
 // ask asks the node of a reply for the rest of it, which is sent to a channel from any goroutine. The channel must have room
 // for it.
-func (i *inquiry) ask(r reply, now time.Time, to chan<- *reply) {
+func (i *replicaQuery) ask(r reply, now time.Time, to chan<- *reply) {
 	if i.trace != nil {
 		what := "asks for its header"
 		switch {
@@ -88,13 +88,13 @@ func (i *inquiry) ask(r reply, now time.Time, to chan<- *reply) {
 			what = "asks what it holds, and for a promise to ballot " + i.ballot.String()
 		case i.now != 0:
 			what = "asks what it holds"
-		case r.Whole:
+		case r.Full:
 			what = "asks for its record"
 		}
 		i.trace.add(kvv1.TraceEvent_KIND_SENT, i.name(r.node), "%s", what)
 	}
-	q := &question{inquiry: i, reply: r, sent: now, to: to, read: replicav1.Read{
-		Namespace: i.namespace.ID, Vnode: i.vnode, Key: i.key, HeaderOnly: !r.Whole, Now: uint64(i.now),
+	q := &replicaCall{replicaQuery: i, reply: r, sent: now, to: to, read: replicav1.Read{
+		Namespace: i.namespace.ID, Vnode: i.vnode, Key: i.key, HeaderOnly: !r.Full, Now: uint64(i.now),
 		BallotTime: uint64(i.ballot.Time), BallotIncarnation: i.ballot.Incarnation,
 	}}
 	q.op.Read = &q.read
@@ -105,10 +105,10 @@ func (i *inquiry) ask(r reply, now time.Time, to chan<- *reply) {
 }
 
 // askOne asks a node for the whole record, and waits for that. It makes no promise.
-func (i *inquiry) askOne(slot int, node uint64) (*reply, error) {
+func (i *replicaQuery) askOne(slot int, node uint64) (*reply, error) {
 	got, asker := make(chan *reply, 1), *i
 	asker.ballot = record.Version{}
-	asker.ask(reply{slot: slot, node: node, Reply: caspaxos.Reply{Whole: true}}, time.Now(), got)
+	asker.ask(reply{slot: slot, node: node, Reply: caspaxos.Reply{Full: true}}, time.Now(), got)
 	r, err := receive(i.run, got)
 	if err == nil {
 		err = r.err
@@ -117,7 +117,7 @@ func (i *inquiry) askOne(slot int, node uint64) (*reply, error) {
 }
 
 // answered is called once, and does not block.
-func (q *question) answered(answer *replicav1.Reply, err error) {
+func (q *replicaCall) answered(answer *replicav1.Reply, err error) {
 	r, res := &q.reply, answer.GetRead()
 	if r.err = err; err == nil {
 		r.Certificate, r.Promise, r.Clock = hlc.Timestamp(res.GetCertificate()), hlc.Timestamp(res.GetPromise()), hlc.Timestamp(res.GetClock())

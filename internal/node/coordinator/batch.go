@@ -40,7 +40,7 @@ func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		return nil, err
 	}
 	if ns.Conditional {
-		return c.batchInRounds(own, startBy, r, t, ns)
+		return c.conditionalBatch(own, startBy, r, t, ns)
 	}
 	needsRounds := func(op *kvv1.BatchOperation) bool {
 		return op.GetCondition() != nil || wantsOnce(op.GetAttempt(), r.GetEpoch(), ns)
@@ -79,7 +79,7 @@ func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 	resp := &kvv1.BatchResponse{Results: make([]*kvv1.BatchResult, len(r.GetOperations())), Epoch: t.Epoch}
 	for _, p := range parts {
 		if p.err == nil {
-			p.err = p.finish()
+			p.err = p.awaitQuorum()
 		}
 		for i, index := range p.indexes {
 			resp.Results[index] = &kvv1.BatchResult{Error: kverror.AsError(p.err).Proto()}

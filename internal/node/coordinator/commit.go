@@ -60,22 +60,22 @@ func (q *commitRequest) serve(r *run) {
 		q.trace.add(kvv1.TraceEvent_KIND_ANSWERED, "", "version %s", versionOf(resp.GetReceipt().GetVersion()))
 		q.done(resp, nil)
 	}
-	l, err := q.prepare(r)
+	l, err := q.check(r)
 	if err == nil {
 		r.ctx = context.Background() // locks must not stay because the client has gone
 		err = l.decide(r)
 	}
 	switch {
 	case err != nil:
-		answer(nil, q.explain(l, err))
+		answer(nil, q.abortError(l, err))
 	case !l.hasCopies():
 		answer(q.response(l))
 		if len(l.keys) > 1 {
-			r.c.resting.rest(r, l.id)
+			r.c.resolveBatcher.wait(r, l.id)
 		}
-		_ = l.carryOut(r) // whoever meets a lock does the rest
+		_ = l.resolveLocks(r) // whoever meets a lock does the rest
 	default:
-		if err := l.carryOut(r); err != nil {
+		if err := l.resolveLocks(r); err != nil {
 			answer(nil, errUnknown("it is done, but not all copies for reports may have it", err))
 			return
 		}
@@ -89,21 +89,21 @@ func (q *commitRequest) answered() { q.c.background.Done() }
 // by one of them costs far more.
 const staleSince = caspaxos.KeepRequests / 2
 
-// prepare checks the request, and returns what it does to its keys.
-func (q *commitRequest) prepare(r *run) (*locking, error) {
+// check checks the request, and returns what it does to its keys.
+func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	c := r.c
 	t, ns, err := c.conditionalNamespace(r, q.GetNamespace())
 	if err != nil {
 		return nil, err
 	}
-	l := &locking{c: c, namespace: ns, trace: q.trace}
+	l := &txnAttempt{c: c, namespace: ns, trace: q.trace}
 	if l.keys, err = q.group(); err != nil {
 		return nil, err
 	}
 	all := xxhash.New()
 	all.Write(binary.BigEndian.AppendUint32(nil, ns.ID)) // the same request in another namespace is another transaction
 	for i, key := range l.keys {
-		of, err := c.changeOfOperation(q.GetOperations()[q.operations[i]], t)
+		of, err := c.mutationOf(q.GetOperations()[q.operations[i]], t)
 		var change *keyChange
 		if err == nil {
 			change, err = c.newChange(r, of, q.GetOperations()[q.conditions[i]].GetCondition(), q.GetAttempt(), t, ns)
@@ -128,7 +128,7 @@ func (q *commitRequest) prepare(r *run) (*locking, error) {
 		return nil, err
 	}
 	q.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "transaction over %d keys of the conditional namespace %s: a majority of N=%d for each", len(l.keys), ns.Name, ns.N)
-	return l, l.prepare(r, id, hlc.Timestamp(q.GetAge()))
+	return l, l.init(r, id, hlc.Timestamp(q.GetAge()))
 }
 
 // group checks the limits, and returns the keys in the order in which they are first named.
@@ -182,9 +182,9 @@ func checkKeys(field string, keys [][]byte) error {
 	return nil
 }
 
-// changeOfOperation checks an operation, and returns what it asks for.
-func (c *Coordinator) changeOfOperation(op *kvv1.BatchOperation, t *topology.Topology) (changeOf, error) {
-	of := changeOf{verb: caspaxos.Put, value: op.GetValue(), by: op.GetIncrement(), ttlMillis: op.GetTtlMs(), moment: c.momentOf(op)}
+// mutationOf checks an operation, and returns what it asks for.
+func (c *Coordinator) mutationOf(op *kvv1.BatchOperation, t *topology.Topology) (mutation, error) {
+	of := mutation{verb: caspaxos.Put, value: op.GetValue(), by: op.GetIncrement(), ttlMillis: op.GetTtlMs(), moment: c.momentOf(op)}
 	verbs := 0
 	for verb, is := range [...]bool{caspaxos.Delete: op.GetDelete(), caspaxos.Add: op.Increment != nil, caspaxos.Append: op.GetAppend(), caspaxos.Check: op.GetCheck()} {
 		if is {
@@ -203,9 +203,9 @@ func (c *Coordinator) changeOfOperation(op *kvv1.BatchOperation, t *topology.Top
 	return of, checkWrite(op.GetKey(), of.value, of.ttlMillis, t)
 }
 
-// explain returns the error for the client of a transaction that is not done.
-func (q *commitRequest) explain(l *locking, err error) error {
-	if err != errRefused {
+// abortError returns the error for the client of a transaction that is not done.
+func (q *commitRequest) abortError(l *txnAttempt, err error) error {
+	if err != errAborted {
 		return err
 	}
 	for i, v := range l.votes {
@@ -223,10 +223,10 @@ func (q *commitRequest) explain(l *locking, err error) error {
 }
 
 // response returns the response to a transaction that is done.
-func (q *commitRequest) response(l *locking) (*kvv1.CommitResponse, error) {
+func (q *commitRequest) response(l *txnAttempt) (*kvv1.CommitResponse, error) {
 	resp := &kvv1.CommitResponse{Numbers: make([]int64, len(q.GetOperations()))}
 	for i, v := range l.votes {
-		if verb := l.changes[i].Verb; (verb == caspaxos.Add || verb == caspaxos.Append) && v.Verdict != caspaxos.Locked && v.Verdict != caspaxos.Done {
+		if verb := l.changes[i].Verb; (verb == caspaxos.Add || verb == caspaxos.Append) && v.Verdict != caspaxos.Locked && v.Verdict != caspaxos.Applied {
 			lost := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "the transaction is done, but the result of this operation is no longer known: read the key")
 			return nil, aboutKey(lost.With("final", true), l.keys[i], q.operations[i])
 		}

@@ -89,9 +89,9 @@ func (c *cluster) plantAll(key, value string, ledger record.Ledger, lock *record
 func (c *cluster) abandon(locked string) {
 	id := record.Transaction{ID: 7, Since: ago(time.Millisecond)}
 	for _, key := range []string{"a", "b", "c"} {
-		lock := &record.Lock{Transaction: id, Age: 1, Version: record.Version{Time: ago(0), Incarnation: 1}, First: []byte("a"), Kind: record.Value, Payload: []byte("new")}
+		lock := &record.Lock{Transaction: id, Age: 1, Version: record.Version{Time: ago(0), Incarnation: 1}, Primary: []byte("a"), Kind: record.Value, Payload: []byte("new")}
 		if key == "a" {
-			lock.First, lock.Others = nil, [][]byte{[]byte("b"), []byte("c")}
+			lock.Primary, lock.Secondaries = nil, [][]byte{[]byte("b"), []byte("c")}
 		}
 		if !strings.Contains(locked, key) {
 			lock = nil
@@ -152,7 +152,7 @@ func TestDeletedKeyKeepsNoMarks(t *testing.T) {
 		n.mustCommit(&operation{Key: []byte("a"), Delete: true}, putOf("c", "1"))
 		time.Sleep(time.Second)
 		if rec := n.own("a"); rec.Unfinished() {
-			t.Errorf("a is left with the marks %+v", rec.Marks())
+			t.Errorf("a is left with the marks %+v", rec.CommitRecords())
 		}
 	})
 }
@@ -457,10 +457,10 @@ func TestTransactionsOfNamespacesDiffer(t *testing.T) {
 			time.Sleep(time.Second)
 			raw, _ := n.store.Get(ns.ID, c.state.Topology.VnodeOf([]byte("a")), []byte("a"))
 			rec, _ := record.Decode(raw)
-			if err != nil || len(rec.Marks()) != 1 {
+			if err != nil || len(rec.CommitRecords()) != 1 {
 				t.Fatalf("%+v, %v", rec, err)
 			}
-			marked[rec.Marks()[0].Transaction] = true
+			marked[rec.CommitRecords()[0].Transaction] = true
 		}
 		if len(marked) != 2 {
 			t.Errorf("the marks are of %v", marked)

@@ -20,8 +20,8 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// conditionalWrite is what the requests have in common that can change a key of a conditional namespace.
-type conditionalWrite interface {
+// conditionalMessage is what the requests have in common that can change a key of a conditional namespace.
+type conditionalMessage interface {
 	message
 	GetKey() []byte
 	GetTrace() bool
@@ -29,8 +29,8 @@ type conditionalWrite interface {
 	GetAttempt() *kvv1.Attempt
 }
 
-// inRounds reports whether a write is one of a conditional namespace, or asks for what only such a namespace supports.
-func (c *Coordinator) inRounds(r conditionalWrite) bool {
+// isConditional reports whether a write is one of a conditional namespace, or asks for what only such a namespace supports.
+func (c *Coordinator) isConditional(r conditionalMessage) bool {
 	if r.GetCondition() != nil {
 		return true
 	}
@@ -46,7 +46,7 @@ func wantsOnce(attempt *kvv1.Attempt, epoch uint64, ns *topology.Namespace) bool
 
 // Increment adds to a number. Like Put it does not block.
 func (c *Coordinator) Increment(ctx context.Context, limits Limits, r *kvv1.IncrementRequest, done func(*kvv1.IncrementResponse, error)) {
-	c.change(ctx, limits, r, changeOf{verb: caspaxos.Add, name: "increment", by: r.GetBy(), ttlMillis: r.GetTtlMs()},
+	c.conditionalWrite(ctx, limits, r, mutation{verb: caspaxos.Add, name: "increment", by: r.GetBy(), ttlMillis: r.GetTtlMs()},
 		func(o caspaxos.Outcome, receipt *kvv1.Receipt, err error) {
 			done(&kvv1.IncrementResponse{Receipt: receipt, Value: o.Number}, err)
 		})
@@ -54,14 +54,14 @@ func (c *Coordinator) Increment(ctx context.Context, limits Limits, r *kvv1.Incr
 
 // Append adds bytes to the end of a value. Like Put it does not block.
 func (c *Coordinator) Append(ctx context.Context, limits Limits, r *kvv1.AppendRequest, done func(*kvv1.AppendResponse, error)) {
-	c.change(ctx, limits, r, changeOf{verb: caspaxos.Append, name: "append", value: r.GetSuffix(), ttlMillis: r.GetTtlMs()},
+	c.conditionalWrite(ctx, limits, r, mutation{verb: caspaxos.Append, name: "append", value: r.GetSuffix(), ttlMillis: r.GetTtlMs()},
 		func(o caspaxos.Outcome, receipt *kvv1.Receipt, err error) {
 			done(&kvv1.AppendResponse{Receipt: receipt, Size: uint64(o.Number)}, err)
 		})
 }
 
-// changeOf is what a request asks for besides its condition.
-type changeOf struct {
+// mutation is what a request asks for besides its condition.
+type mutation struct {
 	verb      caspaxos.Verb
 	name      string // for people
 	value     []byte
@@ -74,25 +74,25 @@ type changeOf struct {
 }
 
 // withExpiry sets keepsExpiry by what the request has as its time to live.
-func (of changeOf) withExpiry() changeOf {
+func (of mutation) withExpiry() mutation {
 	if of.verb == caspaxos.Put && of.ttlMillis == rpc.KeepsExpiry {
 		of.keepsExpiry, of.ttlMillis = true, 0 // the default is for a key that has no value
 	}
 	return of
 }
 
-// change carries out a request in a round of its key. It does not block. done is called once, and must not block.
-func (c *Coordinator) change(ctx context.Context, limits Limits, r conditionalWrite, of changeOf, done func(caspaxos.Outcome, *kvv1.Receipt, error)) {
+// conditionalWrite carries out a request in a round of its key. It does not block. done is called once, and must not block.
+func (c *Coordinator) conditionalWrite(ctx context.Context, limits Limits, r conditionalMessage, of mutation, done func(caspaxos.Outcome, *kvv1.Receipt, error)) {
 	limits.setDefaults()
-	q := &changeRequest{conditionalWrite: r, of: of.withExpiry(), limits: limits, done: done}
+	q := &conditionalRequest{conditionalMessage: r, of: of.withExpiry(), limits: limits, done: done}
 	q.start(c, ctx, limits.Deadline, q)
 }
 
-// changeRequest is a client's request that a round of its key carries out.
-type changeRequest struct {
+// conditionalRequest is a client's request that a round of its key carries out.
+type conditionalRequest struct {
 	run
-	conditionalWrite
-	of        changeOf
+	conditionalMessage
+	of        mutation
 	limits    Limits
 	admission admission
 	trace     *trace
@@ -103,7 +103,7 @@ type changeRequest struct {
 	done   func(caspaxos.Outcome, *kvv1.Receipt, error)
 }
 
-func (q *changeRequest) serve(r *run) {
+func (q *conditionalRequest) serve(r *run) {
 	a, err := r.c.begin(r, opPut, q, q.limits.Arrived)
 	if err == nil {
 		q.admission = a
@@ -113,7 +113,7 @@ func (q *changeRequest) serve(r *run) {
 }
 
 // prepare checks the request.
-func (q *changeRequest) prepare(r *run) error {
+func (q *conditionalRequest) prepare(r *run) error {
 	t, ns, err := r.c.namespaceRetry(r, q.GetNamespace())
 	if err == nil {
 		err = checkWrite(q.GetKey(), q.of.value, q.of.ttlMillis, t)
@@ -136,7 +136,7 @@ func (q *changeRequest) prepare(r *run) error {
 	return nil
 }
 
-func (q *changeRequest) answered() {
+func (q *conditionalRequest) answered() {
 	if q.err != nil {
 		q.answer(decision{}, q.err)
 		return
@@ -145,7 +145,7 @@ func (q *changeRequest) answered() {
 }
 
 // answer tells the client what came of the request.
-func (q *changeRequest) answer(d decision, err error) {
+func (q *conditionalRequest) answer(d decision, err error) {
 	if err == nil {
 		err = q.c.refusal(d, q.of.name)
 	}
@@ -168,7 +168,7 @@ func (q *changeRequest) answer(d decision, err error) {
 }
 
 // newChange checks a change, and returns it without deadline and answer.
-func (c *Coordinator) newChange(r *run, of changeOf, when *kvv1.Condition, attempt *kvv1.Attempt, t *topology.Topology, ns *topology.Namespace) (*keyChange, error) {
+func (c *Coordinator) newChange(r *run, of mutation, when *kvv1.Condition, attempt *kvv1.Attempt, t *topology.Topology, ns *topology.Namespace) (*keyChange, error) {
 	k := &keyChange{Change: caspaxos.Change{
 		Verb: of.verb, Value: of.value, By: of.by, MaxValue: t.Settings.MaxValueBytes, Transaction: record.Transaction{ID: rand.Uint64()},
 		Expiry: func(at int64) int64 { return expiresAt(at, of.ttlMillis, of.moment, ns) }, KeepExpiry: of.keepsExpiry,
@@ -195,7 +195,7 @@ func (c *Coordinator) newChange(r *run, of changeOf, when *kvv1.Condition, attem
 	if err := c.checkClient(since, "attempt.since", "the time of the first attempt is in the future, so the clock of the client may be wrong"); err != nil {
 		return nil, err
 	}
-	if err := r.join(since); err != nil { // all ballots have to be later
+	if err := r.advanceClock(since); err != nil { // all ballots have to be later
 		return nil, err
 	}
 	k.named, k.ID, k.Since, k.Sent = true, xxhash.Sum64(id), since, attempt.GetAgain()
@@ -237,7 +237,7 @@ const maxRequestID = 64
 
 // contents returns a hash of what a request asks for. It has the time to live and not the moment of the expiry, which nodes
 // of older versions do not know: one of them may get the next attempt.
-func contents(of changeOf, c caspaxos.Change) uint32 {
+func contents(of mutation, c caspaxos.Change) uint32 {
 	b := []byte{byte(of.verb), byte(c.When)}
 	asked := []uint64{uint64(c.Version.Time), c.Version.Incarnation, uint64(of.by), of.ttlMillis}
 	if c.When == caspaxos.IfUnchanged {
@@ -269,7 +269,7 @@ func (c *Coordinator) refusal(d decision, name string) error {
 		if now.GetFound() {
 			has = "has version " + d.Present.Written().String()
 		}
-		if d.Before { // the answer to an earlier attempt was lost
+		if d.Repeated { // the answer to an earlier attempt was lost
 			return refuse(kverror.ReasonConditionFailed, "%s refused when it was first sent; now the key %s", name, has)
 		}
 		return refuse(kverror.ReasonConditionFailed, "%s refused: the key %s", name, has)
@@ -331,13 +331,13 @@ func outcomeLabel(err error) string {
 // batchRounds is how many keys of a batch are written at a time.
 const batchRounds = 256
 
-// batchInRounds writes each key of a batch in a round of its own.
-func (c *Coordinator) batchInRounds(run *run, startBy time.Time, r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespace) (*kvv1.BatchResponse, error) {
+// conditionalBatch writes each key of a batch in a round of its own.
+func (c *Coordinator) conditionalBatch(run *run, startBy time.Time, r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespace) (*kvv1.BatchResponse, error) {
 	changes := make([]*keyChange, len(r.GetOperations()))
 	for i, op := range r.GetOperations() {
-		of := changeOf{verb: caspaxos.Put, name: "put", value: op.GetValue(), ttlMillis: op.GetTtlMs(), quorum: r.GetWriteQuorum()}
+		of := mutation{verb: caspaxos.Put, name: "put", value: op.GetValue(), ttlMillis: op.GetTtlMs(), quorum: r.GetWriteQuorum()}
 		if op.GetDelete() {
-			of = changeOf{verb: caspaxos.Delete, name: "delete", quorum: r.GetWriteQuorum()}
+			of = mutation{verb: caspaxos.Delete, name: "delete", quorum: r.GetWriteQuorum()}
 		}
 		var err error
 		if changes[i], err = c.newChange(run, of.withExpiry(), op.GetCondition(), op.GetAttempt(), t, ns); err != nil {

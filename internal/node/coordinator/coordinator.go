@@ -81,15 +81,15 @@ type Coordinator struct {
 	coroutines coroutines
 	latency    latencies
 	// spare takes from the budget for asking another replica.
-	spare    func() bool
-	lines    keyLines
-	finished finished
-	resting  resting
-	rounds   *roundMetrics
-	hot      hotKeys
-	traces   traces
-	stats    *Stats
-	metrics  *metrics
+	spare          func() bool
+	queues         keyQueues
+	resolved       resolvedTxns
+	resolveBatcher resolveBatcher
+	rounds         *roundMetrics
+	hot            hotKeys
+	traces         traces
+	stats          *Stats
+	metrics        *metrics
 }
 
 // New returns a coordinator. Close must be called.
@@ -106,7 +106,7 @@ func New(cfg Config) *Coordinator {
 	}
 	c.spare = c.latency.spend
 	c.traces.byID = map[uint64]*trace{}
-	c.lines.waiting, c.lines.blocked, c.finished.keys = map[placeKey][]*keyChange{}, map[placeKey]*blocked{}, map[placeKey]bool{}
+	c.queues.waiting, c.queues.blocked, c.resolved.cleaning = map[namespacedKey][]*keyChange{}, map[namespacedKey]*lockWaiters{}, map[namespacedKey]bool{}
 	c.rounds = newRoundMetrics(cfg.Metrics)
 	cfg.Metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "kvasir", Subsystem: "coordinator", Name: "hottest_key_ratio", Help: "Share of the keys asked for that is one and the same key, over the last ten seconds or so.",
@@ -130,11 +130,11 @@ func (c *Coordinator) Stats() (gets, puts, scans Snapshot) {
 
 // Drain waits until no request is being served, or ctx ends.
 func (c *Coordinator) Drain(ctx context.Context) error {
-	look := time.NewTicker(5 * time.Millisecond)
-	defer look.Stop()
+	ticker := time.NewTicker(5 * time.Millisecond)
+	defer ticker.Stop()
 	for c.load.busy.Load() > 0 {
 		select {
-		case <-look.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 			return fmt.Errorf("%d requests are still being served: %w", c.load.busy.Load(), ctx.Err())
 		}

@@ -17,7 +17,7 @@ func (c *Coordinator) Current(ctx context.Context, ns *topology.Namespace, key [
 	defer cancel()
 	r := c.ownGoroutine(ctx)
 	if ns.Conditional {
-		d, err := c.withoutOldLock(r, ns, key)
+		d, err := c.readAfterPush(r, ns, key)
 		return d.record, err
 	}
 	spec, err := quorum.Parse(strconv.Itoa(ns.FeedQuorum()))

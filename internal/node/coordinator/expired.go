@@ -24,13 +24,13 @@ func expiresNear(rec record.Record, nowMillis int64) bool {
 // rereads is how often a read begins again because the key was written while its old value expired.
 const rereads = 3
 
-// judgeExpiry returns by which time a client is told whether what a read found has expired, not before now. Mostly that is
+// evaluateExpiry returns by which time a client is told whether what a read found has expired, not before now. Mostly that is
 // now. Near the expiry, what one client has been told to be expired must not be there for a later one that asks a node
 // whose clock is behind. So a majority of the replicas first moves its clocks to the time, and if one of them is later
 // already, that counts. Rule 11 of package caspaxos is the same for conditional namespaces.
 //
 // The result of the read is another one if the key was written meanwhile: it may never have been without a value.
-func (c *Coordinator) judgeExpiry(r *run, res *keyRead, now int64) (*keyRead, int64, error) {
+func (c *Coordinator) evaluateExpiry(r *run, res *keyRead, now int64) (*keyRead, int64, error) {
 	for tries := 0; expiresNear(res.winner, now); {
 		f, err := c.moveClocks(r, res, now)
 		if err != nil {
@@ -60,17 +60,17 @@ func (c *Coordinator) judgeExpiry(r *run, res *keyRead, now int64) (*keyRead, in
 // moveClocks moves the clocks of a majority of a key's replicas to a time, unless they are later. It returns what these
 // replicas hold, and the latest clock.
 func (c *Coordinator) moveClocks(r *run, res *keyRead, now int64) (f caspaxos.Found, err error) {
-	patience := time.Until(r.deadline)
+	timeout := time.Until(r.deadline)
 	if res.need < quorum.Majority.Need(res.namespace.N) {
-		patience = slowRead
+		timeout = slowRead
 	}
-	err = r.within(patience, func() error {
-		return r.follow(func() error {
+	err = r.within(timeout, func() error {
+		return r.retryOnStaleEpoch(func() error {
 			t, ns, err := c.namespace(res.job.namespace)
 			if err != nil {
 				return err
 			}
-			p, err := c.newKeyPoll(r, t, ns, res.job.key, record.Version{}, hlc.At(now), res.trace)
+			p, err := c.newPreparePhase(r, t, ns, res.job.key, record.Version{}, hlc.At(now), res.trace)
 			if err != nil {
 				return err
 			}

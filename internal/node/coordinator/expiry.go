@@ -26,8 +26,8 @@ import (
 //
 // In a conditional namespace the change is a round like any other.
 func (c *Coordinator) SetTTL(ctx context.Context, limits Limits, r *kvv1.SetTTLRequest, done func(*kvv1.SetTTLResponse, error)) {
-	if c.inRounds(r) {
-		c.change(ctx, limits, r, changeOf{verb: caspaxos.SetExpiry, name: "new TTL", ttlMillis: r.GetTtlMs(), moment: c.momentOf(r), quorum: r.GetWriteQuorum()},
+	if c.isConditional(r) {
+		c.conditionalWrite(ctx, limits, r, mutation{verb: caspaxos.SetExpiry, name: "new TTL", ttlMillis: r.GetTtlMs(), moment: c.momentOf(r), quorum: r.GetWriteQuorum()},
 			func(_ caspaxos.Outcome, receipt *kvv1.Receipt, err error) {
 				done(&kvv1.SetTTLResponse{Receipt: receipt}, err)
 			})
@@ -82,7 +82,7 @@ func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record,
 	if err != nil {
 		return none, err
 	}
-	res, judgedAt, err := c.judgeExpiry(r, res, max(c.cfg.Clock.Now(), hlc.Timestamp(w.GetToken()).Millis()))
+	res, expiryNow, err := c.evaluateExpiry(r, res, max(c.cfg.Clock.Now(), hlc.Timestamp(w.GetToken()).Millis()))
 	if err != nil {
 		return none, err
 	}
@@ -96,7 +96,7 @@ func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record,
 			return none, err
 		}
 	}
-	if !old.IsLive(judgedAt) {
+	if !old.IsLive(expiryNow) {
 		return none, kverror.Errorf(codes.NotFound, kverror.ReasonKeyNotFound, "the key has no value, so there is no TTL to change").With("namespace", w.ns.Name)
 	}
 	at := max(now.Time.Millis(), old.Version.Changed)

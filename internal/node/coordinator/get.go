@@ -29,7 +29,7 @@ type getRequest struct {
 	done  func(*kvv1.GetResponse, error)
 }
 
-func (g *getRequest) carryOut(r *run) error {
+func (g *getRequest) execute(r *run) error {
 	if err := checkKey(g.GetKey()); err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func (g *getRequest) carryOut(r *run) error {
 	if err != nil {
 		return err
 	}
-	res, now, err := g.c.judgeExpiry(r, res, max(g.c.cfg.Clock.Now(), hlc.Timestamp(g.GetToken()).Millis()))
+	res, now, err := g.c.evaluateExpiry(r, res, max(g.c.cfg.Clock.Now(), hlc.Timestamp(g.GetToken()).Millis()))
 	if err != nil {
 		return err
 	}
@@ -88,13 +88,13 @@ func (g *getRequest) readConditional(r *run, job readJob) error {
 	}
 	if res != nil {
 		g.respond(res.receipt(g.c.cfg.Self), res.winner, 0, true)
-		return g.c.see(r, res.winner.Version.Latest())
+		return g.c.observeTimestamp(r, res.winner.Version.Latest())
 	}
 	r.payloads = &rpc.ReadAhead{}
 	defer r.payloads.Done()
 	p, d, err := g.c.readThroughLock(r, job.namespace, g.GetKey(), hlc.Timestamp(g.GetToken()), g.trace)
 	if err == nil {
-		err = g.c.see(r, d.record.Version.Time)
+		err = g.c.observeTimestamp(r, d.record.Version.Time)
 	}
 	if err != nil {
 		return cmp.Or(r.payloads.Err(), err)

@@ -33,23 +33,23 @@ type getAllRequest struct {
 	keys [][]byte
 }
 
-// sight is a key at one moment.
-type sight struct {
+// keySnapshot is a key at one moment.
+type keySnapshot struct {
 	value record.Record // of kind 0 if there is none
 	// forgotten tells two moments without a record apart, between which a record may have been removed.
 	forgotten hlc.Timestamp
 	receipt   *kvv1.Receipt
 }
 
-func (s sight) equal(o sight) bool {
+func (s keySnapshot) equal(o keySnapshot) bool {
 	return versionOf(s.receipt.GetVersion()) == versionOf(o.receipt.GetVersion()) && s.value.Kind == o.value.Kind &&
 		s.value.ExpiresAt == o.value.ExpiresAt && s.forgotten == o.forgotten
 }
 
-// mostReads is how often the keys are read before they are locked.
-const mostReads = 4
+// maxOptimisticReads is how often the keys are read before they are locked.
+const maxOptimisticReads = 4
 
-func (g *getAllRequest) carryOut(r *run) (err error) {
+func (g *getAllRequest) execute(r *run) (err error) {
 	if _, g.ns, err = g.c.conditionalNamespace(r, g.GetNamespace()); err != nil {
 		return err
 	}
@@ -66,13 +66,13 @@ func (g *getAllRequest) carryOut(r *run) (err error) {
 			g.c.hot.note(g.ns.ID, key, false)
 		}
 	}
-	sights, err := g.atOneMoment(r)
+	snapshots, err := g.snapshot(r)
 	if err != nil {
 		return err
 	}
 	resp, size := &kvv1.GetAllResponse{}, 0
 	for _, key := range g.GetKeys() {
-		s := sights[places[string(key)]]
+		s := snapshots[places[string(key)]]
 		size += len(s.value.Payload)
 		resp.Values = append(resp.Values, &kvv1.GetResponse{
 			Found: s.value.Kind == record.Value, Value: s.value.Payload, ExpiresAtMs: uint64(g.c.cfg.Clock.ForClients(s.value.ExpiresAt)), Receipt: s.receipt,
@@ -94,48 +94,48 @@ func (g *getAllRequest) checkSize(size int) error {
 	return badRequest("keys", size, txn.MaxBytes, "the values have more than %d MiB together: read fewer keys at once", txn.MaxBytes>>20)
 }
 
-// atOneMoment reads the keys until two reads in a row find the same (rule 8). If they change all the time, it locks them if it can.
-func (g *getAllRequest) atOneMoment(r *run) ([]sight, error) {
-	var before []sight
+// snapshot reads the keys until two reads in a row find the same (rule 8). If they change all the time, it locks them if it can.
+func (g *getAllRequest) snapshot(r *run) ([]keySnapshot, error) {
+	var before []keySnapshot
 	age := hlc.Timestamp(0)
-	for reads := 0; r.over() == nil; reads++ {
-		if reads >= mostReads {
-			if l := g.locking(r, &age); l != nil {
-				if sights, err := g.lock(r, l); sights != nil || err != nil {
-					return sights, err
+	for reads := 0; r.err() == nil; reads++ {
+		if reads >= maxOptimisticReads {
+			if l := g.readOnlyTxn(r, &age); l != nil {
+				if snapshots, err := g.readByLocking(r, l); snapshots != nil || err != nil {
+					return snapshots, err
 				}
 				continue
 			}
 		}
-		sights, err := g.read(r)
-		if err != nil || len(sights) == 1 || slices.EqualFunc(before, sights, sight.equal) || mutant.On("read-only-once") {
-			return sights, err
+		snapshots, err := g.read(r)
+		if err != nil || len(snapshots) == 1 || slices.EqualFunc(before, snapshots, keySnapshot.equal) || mutant.On("read-only-once") {
+			return snapshots, err
 		}
-		before = sights
+		before = snapshots
 	}
-	return nil, r.over()
+	return nil, r.err()
 }
 
-// locking returns a transaction that only checks the keys, or nil if they cannot be locked now. A read must neither fail like a
+// readOnlyTxn returns a transaction that only checks the keys, or nil if they cannot be locked now. A read must neither fail like a
 // write, nor raise the level of the cluster. age is set by the first one.
-func (g *getAllRequest) locking(r *run, age *hlc.Timestamp) *locking {
+func (g *getAllRequest) readOnlyTxn(r *run, age *hlc.Timestamp) *txnAttempt {
 	id, err := newTransaction(r)
 	if err != nil || g.c.cfg.Fence.Topology().Level < topology.LevelTransactions {
 		return nil
 	}
-	l := &locking{c: g.c, namespace: g.ns, keys: g.keys}
+	l := &txnAttempt{c: g.c, namespace: g.ns, keys: g.keys}
 	for range g.keys {
 		l.changes = append(l.changes, &keyChange{Change: caspaxos.Change{Verb: caspaxos.Check}})
 	}
-	if *age = cmp.Or(*age, id.Since); l.prepare(r, id, *age) != nil {
+	if *age = cmp.Or(*age, id.Since); l.init(r, id, *age) != nil {
 		return nil
 	}
 	return l
 }
 
 // read reads each key once.
-func (g *getAllRequest) read(r *run) ([]sight, error) {
-	sights, errs := make([]sight, len(g.keys)), make([]error, len(g.keys))
+func (g *getAllRequest) read(r *run) ([]keySnapshot, error) {
+	snapshots, errs := make([]keySnapshot, len(g.keys)), make([]error, len(g.keys))
 	var size atomic.Int64
 	var held rpc.ReadAhead
 	defer held.Done()
@@ -144,13 +144,13 @@ func (g *getAllRequest) read(r *run) ([]sight, error) {
 			return
 		}
 		r.payloads = &held
-		sights[i], errs[i] = g.readKey(r, g.keys[i])
-		size.Add(int64(len(sights[i].value.Payload)))
+		snapshots[i], errs[i] = g.readKey(r, g.keys[i])
+		size.Add(int64(len(snapshots[i].value.Payload)))
 	})
-	return sights, cmp.Or(g.checkSize(int(size.Load())), held.Err(), cmp.Or(errs...))
+	return snapshots, cmp.Or(g.checkSize(int(size.Load())), held.Err(), cmp.Or(errs...))
 }
 
-func (g *getAllRequest) readKey(r *run, key []byte) (s sight, _ error) {
+func (g *getAllRequest) readKey(r *run, key []byte) (s keySnapshot, _ error) {
 	p, d, err := g.c.readThroughLock(r, g.ns.Name, key, hlc.Timestamp(g.GetToken()), nil)
 	if err != nil {
 		return s, err
@@ -164,32 +164,32 @@ func (g *getAllRequest) readKey(r *run, key []byte) (s sight, _ error) {
 	if d.record.IsLive(max(p.now, d.record.Version.Time).Millis()) {
 		s.value = d.record
 	}
-	return s, g.c.see(r, d.record.Version.Time)
+	return s, g.c.observeTimestamp(r, d.record.Version.Time)
 }
 
-// lock reads the keys by locking them. It returns nothing if that was given up.
-func (g *getAllRequest) lock(r *run, l *locking) ([]sight, error) {
+// readByLocking reads the keys by locking them. It returns nothing if that was given up.
+func (g *getAllRequest) readByLocking(r *run, l *txnAttempt) ([]keySnapshot, error) {
 	deadline := r.deadline
 	err := l.decide(r)
 	r.deadline = deadline
 	switch reason := reasonOf(err); {
-	case err == errRefused, reason == kverror.ReasonRequestForgotten:
+	case err == errAborted, reason == kverror.ReasonRequestForgotten:
 		return nil, nil
 	case reason == kverror.ReasonOutcomeUnknown: // the client has asked for no write
 		return nil, readFailed(0, len(g.keys), g.ns.N, err)
 	case err != nil:
 		return nil, err
 	}
-	g.c.detach(func(r *run) { _ = l.carryOut(r) })
-	sights := make([]sight, len(g.keys))
+	g.c.detach(func(r *run) { _ = l.resolveLocks(r) })
+	snapshots := make([]keySnapshot, len(g.keys))
 	for i, v := range l.votes {
 		if v.Verdict != caspaxos.Locked || l.receipts[i] == nil { // it was carried out before this node had seen the value
 			return nil, nil
 		}
-		if sights[i].receipt = l.receipts[i]; v.Present.Kind == record.Value {
-			sights[i].value = v.Present
+		if snapshots[i].receipt = l.receipts[i]; v.Present.Kind == record.Value {
+			snapshots[i].value = v.Present
 		}
-		sights[i].receipt.Version = versionProto(v.Present.Written())
+		snapshots[i].receipt.Version = versionProto(v.Present.Written())
 	}
-	return sights, nil
+	return snapshots, nil
 }

@@ -9,62 +9,62 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
-// maxJoined is how many changes one round carries out.
-const maxJoined = 128
+// maxBatched is how many changes one round carries out.
+const maxBatched = 128
 
-// placeKey is a key of a namespace.
-type placeKey struct {
+// namespacedKey is a key of a namespace.
+type namespacedKey struct {
 	namespace uint32
 	key       string
 }
 
-// keyLines has the changes that wait for a round of their key. Rounds of one key would refuse each other, so this
+// keyQueues has the changes that wait for a round of their key. Rounds of one key would refuse each other, so this
 // node runs one at a time, and carries out in it all changes that wait.
-type keyLines struct {
+type keyQueues struct {
 	mu      sync.Mutex
-	waiting map[placeKey][]*keyChange // a key is in the map while a run serves it
-	blocked map[placeKey]*blocked     // a key is in the map while lookAfter runs for it
+	waiting map[namespacedKey][]*keyChange // a key is in the map while a run serves it
+	blocked map[namespacedKey]*lockWaiters // a key is in the map while waitAndResolveLock runs for it
 }
 
-// join adds a change to the line of its key, and reports whether no run serves that. The caller then has to start one.
+// enqueue adds a change to the line of its key, and reports whether no run serves that. The caller then has to start one.
 // What ends a lock goes ahead of all others.
-func (l *keyLines) join(k placeKey, c *keyChange) (serve bool) {
+func (l *keyQueues) enqueue(k namespacedKey, c *keyChange) (serve bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	line, served := l.waiting[k]
-	if c.Step.Ends() {
-		l.waiting[k] = l.unblock(k, slices.Insert(line, 0, c))
+	queue, served := l.waiting[k]
+	if c.Step.ReleasesLock() {
+		l.waiting[k] = l.unblock(k, slices.Insert(queue, 0, c))
 	} else {
-		l.waiting[k] = append(line, c)
+		l.waiting[k] = append(queue, c)
 	}
 	return !served
 }
 
-// take returns changes that wait for a key, to join those that the caller has, at most maxJoined with these. If none waits
+// take returns changes that wait for a key, to join those that the caller has, at most maxBatched with these. If none waits
 // and the caller has none, it no longer serves the key. All changes of a round ask for the same quorum: a round succeeds or
 // fails as a whole, and a put to all replicas must not make others fail while one is down.
-func (l *keyLines) take(k placeKey, has []*keyChange) []*keyChange {
+func (l *keyQueues) take(k namespacedKey, has []*keyChange) []*keyChange {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	line := l.waiting[k]
-	if len(line) == 0 {
+	queue := l.waiting[k]
+	if len(queue) == 0 {
 		if len(has) == 0 {
 			delete(l.waiting, k)
 		}
 		return nil
 	}
-	quorum := line[0].quorum
+	quorum := queue[0].quorum
 	if len(has) > 0 {
 		quorum = has[0].quorum
 	}
 	n := 0
-	for n < len(line) && len(has)+n < maxJoined && line[n].quorum == quorum {
+	for n < len(queue) && len(has)+n < maxBatched && queue[n].quorum == quorum {
 		n++
 	}
-	if l.waiting[k] = line[n:]; n == len(line) {
+	if l.waiting[k] = queue[n:]; n == len(queue) {
 		l.waiting[k] = nil
 	}
-	return line[:n:n]
+	return queue[:n:n]
 }
 
 // decided tells the changes that wait for a key which record a round has decided. Those that are blocked try again if it has no
@@ -73,7 +73,7 @@ func (l *keyLines) take(k placeKey, has []*keyChange) []*keyChange {
 // If the record shows that a change was not carried out before, only later versions can be those of an earlier attempt, so Since
 // rises to that of the record. Otherwise the key would forget more requests than it remembers while a long line waits, and all
 // changes in it would be refused as forgotten. The Since of a transaction must be the same at all its keys.
-func (l *keyLines) decided(k placeKey, rec record.Record) {
+func (l *keyQueues) decided(k namespacedKey, rec record.Record) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	waiting := l.waiting[k]
@@ -84,12 +84,12 @@ func (l *keyLines) decided(k placeKey, rec record.Record) {
 		} else {
 			l.waiting[k] = l.unblock(k, l.waiting[k])
 		}
-	} else if len(waiting) <= maxJoined { // the key remembers more requests than are ahead of each
+	} else if len(waiting) <= maxBatched { // the key remembers more requests than are ahead of each
 		return
 	}
 	var known map[uint64]bool
 	for _, c := range waiting {
-		if rec.Ledger == nil || c.Since <= rec.Ledger.Forgotten || c.Step != caspaxos.Alone && !mutant.On("since-rises") {
+		if rec.Ledger == nil || c.Since <= rec.Ledger.Forgotten || c.Step != caspaxos.NoStep && !mutant.On("since-rises") {
 			continue
 		}
 		if known == nil {

@@ -25,12 +25,12 @@ func TestWhatADecidedRecordShows(t *testing.T) {
 		"perhaps forgotten":             {1, forgotten, forgotten},
 		"long since, perhaps forgotten": {1, 1, 1},
 	} {
-		l, k := keyLines{waiting: map[placeKey][]*keyChange{}}, placeKey{1, "k"}
+		l, k := keyQueues{waiting: map[namespacedKey][]*keyChange{}}, namespacedKey{1, "k"}
 		c := &keyChange{Change: caspaxos.Change{Transaction: record.Transaction{ID: tc.id, Since: tc.since}}}
-		for range maxJoined {
-			l.join(k, &keyChange{})
+		for range maxBatched {
+			l.enqueue(k, &keyChange{})
 		}
-		l.join(k, c)
+		l.enqueue(k, c)
 		if l.decided(k, rec); c.Since != tc.want {
 			t.Errorf("%s: since is %d, want %d", name, c.Since, tc.want)
 		}

@@ -13,8 +13,8 @@ const (
 	hedgeMax  = 20 * hedgeCost
 )
 
-// unknownLate is after how long the reply of a node is late whose latency is not known yet.
-const unknownLate = 50 * time.Millisecond
+// defaultHedgeDelay is after how long the reply of a node is late whose latency is not known yet.
+const defaultHedgeDelay = 50 * time.Millisecond
 
 // latencies estimates how long replicas take to reply to reads, as TCP estimates round trips (Jacobson,
 // "Congestion avoidance and control", 1988). It also keeps the budget for asking another replica.
@@ -57,13 +57,13 @@ func (l *latencies) typical(node uint64) time.Duration {
 	return e.mean
 }
 
-// late returns after how long a node's reply is late: about its 95th percentile.
-func (l *latencies) late(node uint64) time.Duration {
+// hedgeDelay returns after how long a node's reply is late: about its 95th percentile.
+func (l *latencies) hedgeDelay(node uint64) time.Duration {
 	e := l.of(node)
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.mean == 0 {
-		return unknownLate
+		return defaultHedgeDelay
 	}
 	return max(e.mean+4*e.deviation, time.Millisecond)
 }

@@ -18,10 +18,10 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// keyPoll asks the nodes of a key in a conditional namespace what they hold, by one topology. With a ballot it
+// preparePhase asks the nodes of a key in a conditional namespace what they hold, by one topology. With a ballot it
 // also asks them to promise that they accept no lower one.
-type keyPoll struct {
-	inquiry
+type preparePhase struct {
+	replicaQuery
 	*caspaxos.Poll
 	// need is a majority of the slots.
 	need   int
@@ -31,11 +31,11 @@ type keyPoll struct {
 	wantsValue bool
 }
 
-// newKeyPoll prepares a poll. The zero ballot asks for no promise. now is the time by which what is found is judged, and the
+// newPreparePhase prepares a poll. The zero ballot asks for no promise. now is the time by which what is found is judged, and the
 // nodes' clocks move to it.
-func (c *Coordinator) newKeyPoll(r *run, t *topology.Topology, ns *topology.Namespace, key []byte, ballot record.Version, now hlc.Timestamp, tr *trace) (*keyPoll, error) {
+func (c *Coordinator) newPreparePhase(r *run, t *topology.Topology, ns *topology.Namespace, key []byte, ballot record.Version, now hlc.Timestamp, tr *trace) (*preparePhase, error) {
 	v := t.VnodeOf(key)
-	p := &keyPoll{need: quorum.Majority.Need(ns.N), wantsValue: true, inquiry: inquiry{
+	p := &preparePhase{need: quorum.Majority.Need(ns.N), wantsValue: true, replicaQuery: replicaQuery{
 		c: c, run: r, topology: t, namespace: ns, vnode: v, key: key, slots: t.Slots(v, ns.N), trace: tr, ballot: ballot, now: max(now, ballot.Time),
 		payloads: r.payloads,
 	}}
@@ -53,31 +53,31 @@ func (c *Coordinator) newKeyPoll(r *run, t *topology.Topology, ns *topology.Name
 	if mutant.On("round-without-promise") {
 		p.ballot = record.Version{}
 	}
-	p.among(order, 2)
-	p.gathering.Want, p.gathering.Spare, p.gathering.Late = p.need, always, c.latency.late(p.slots[order[p.need-1]].Read)
+	p.setCandidates(order, 2)
+	p.gathering.Want, p.gathering.Spare, p.gathering.Late = p.need, always, c.latency.hedgeDelay(p.slots[order[p.need-1]].Read)
 	return p, nil
 }
 
 func always() bool { return true }
 
 // collect returns when a majority of the slots has replied.
-func (p *keyPoll) collect() error {
+func (p *preparePhase) collect() error {
 	enough, err := p.run.gather(&p.gathering, p.began, p.askNext, p.take)
-	if enough || err != nil && p.run.over() == nil {
+	if enough || err != nil && p.run.err() == nil {
 		return err
 	}
-	return readFailed(p.Told(), p.need, len(p.slots), cmp.Or(err, p.lastErr))
+	return readFailed(p.Replied(), p.need, len(p.slots), cmp.Or(err, p.lastErr))
 }
 
 // collectAll asks all slots, and returns when they have replied or failed, or a moment after a majority has.
-func (p *keyPoll) collectAll() error {
+func (p *preparePhase) collectAll() error {
 	p.gathering.All, p.gathering.Slow = true, time.Since(p.began)+slowRead
 	return p.collect()
 }
 
 // take notes the replies that have come, and returns how many slots have replied and failed. A slot that moves needs the
 // replies of both its nodes.
-func (p *keyPoll) take() (replied, failed int, _ error) {
+func (p *preparePhase) take() (replied, failed int, _ error) {
 	for len(p.replies) > 0 {
 		r := <-p.replies
 		switch {
@@ -91,10 +91,10 @@ func (p *keyPoll) take() (replied, failed int, _ error) {
 			p.failed, p.lastErr = append(p.failed, r.node), r.err
 		}
 	}
-	return p.Told(), p.failedSlots(), nil
+	return p.Replied(), p.failedSlots(), nil
 }
 
-func (p *keyPoll) failedSlots() (n int) {
+func (p *preparePhase) failedSlots() (n int) {
 	for _, i := range p.order[:p.asked] {
 		if slices.ContainsFunc(p.slots[i].Write[:], func(n uint64) bool { return slices.Contains(p.failed, n) }) {
 			n++
@@ -104,26 +104,26 @@ func (p *keyPoll) failedSlots() (n int) {
 }
 
 // askNext asks all nodes of the next slot.
-func (p *keyPoll) askNext(bool) {
+func (p *preparePhase) askNext(bool) {
 	i, now := p.next()
 	for _, n := range p.slots[i].Write {
 		if n != 0 && !slices.Contains(p.nodes, n) {
 			p.nodes = append(p.nodes, n)
-			whole := p.wantsValue && n == p.slots[i].Read
-			p.wantsValue = p.wantsValue && !whole
-			p.ask(reply{slot: i, node: n, Reply: caspaxos.Reply{Whole: whole}}, now, p.replies)
+			full := p.wantsValue && n == p.slots[i].Read
+			p.wantsValue = p.wantsValue && !full
+			p.ask(reply{slot: i, node: n, Reply: caspaxos.Reply{Full: full}}, now, p.replies)
 		}
 	}
 }
 
 // fetch gets the value of a record of which only the header was found. The error is that of a refused ballot if the
 // holders have a newer record by now.
-func (p *keyPoll) fetch(f caspaxos.Found) (record.Record, error) {
+func (p *preparePhase) fetch(f caspaxos.Found) (record.Record, error) {
 	var lastErr error
 	for _, n := range f.Holders {
 		r, err := p.askOne(0, n)
 		switch {
-		case p.run.over() != nil && err != nil:
+		case p.run.err() != nil && err != nil:
 			return record.Record{}, readFailed(0, 1, len(p.slots), err)
 		case err != nil:
 			lastErr = err
@@ -138,10 +138,10 @@ func (p *keyPoll) fetch(f caspaxos.Found) (record.Record, error) {
 	return record.Record{}, lastErr
 }
 
-// spread prepares a write that brings a decided record to nodes that may lack it, whatever these have promised. The
+// newRepair prepares a write that brings a decided record to nodes that may lack it, whatever these have promised. The
 // caller must call send.
-func (p *keyPoll) spread(d decision, targets []uint64, goals quorum.Goals) (*replicatedWrite, error) {
-	if !d.whole {
+func (p *preparePhase) newRepair(d decision, targets []uint64, goals quorum.Goals) (*replicatedWrite, error) {
+	if !d.full {
 		var err error
 		if d.record, err = p.fetch(caspaxos.Found{Record: d.record, Holders: d.holders}); err != nil {
 			return nil, err
@@ -154,9 +154,9 @@ func (p *keyPoll) spread(d decision, targets []uint64, goals quorum.Goals) (*rep
 }
 
 // receipt says what an answer rests on that needed no write.
-func (p *keyPoll) receipt(v record.Version) *kvv1.Receipt {
+func (p *preparePhase) receipt(v record.Version) *kvv1.Receipt {
 	return &kvv1.Receipt{
-		Epoch: p.topology.Epoch, N: uint32(p.namespace.N), Needed: uint32(p.need), Acknowledged: uint32(p.Told()),
+		Epoch: p.topology.Epoch, N: uint32(p.namespace.N), Needed: uint32(p.need), Acknowledged: uint32(p.Replied()),
 		Strength: kvv1.Strength_STRENGTH_STRONG, Version: versionProto(v), Vnode: p.vnode, Coordinator: p.topology.NodeName(p.c.cfg.Self),
 	}
 }

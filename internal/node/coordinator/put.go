@@ -19,8 +19,8 @@ import (
 
 // Put stores a value. It does not block. done is called once, from any goroutine, and must not block.
 func (c *Coordinator) Put(ctx context.Context, limits Limits, r *kvv1.PutRequest, done func(*kvv1.PutResponse, error)) {
-	if c.inRounds(r) {
-		c.change(ctx, limits, r, changeOf{verb: caspaxos.Put, name: "put", value: r.GetValue(), ttlMillis: r.GetTtlMs(), moment: c.momentOf(r), quorum: r.GetWriteQuorum()},
+	if c.isConditional(r) {
+		c.conditionalWrite(ctx, limits, r, mutation{verb: caspaxos.Put, name: "put", value: r.GetValue(), ttlMillis: r.GetTtlMs(), moment: c.momentOf(r), quorum: r.GetWriteQuorum()},
 			func(_ caspaxos.Outcome, receipt *kvv1.Receipt, err error) {
 				done(&kvv1.PutResponse{Receipt: receipt}, err)
 			})
@@ -36,8 +36,8 @@ func (c *Coordinator) Put(ctx context.Context, limits Limits, r *kvv1.PutRequest
 // Delete stores a tombstone. It does not block. done is called once, from any goroutine, and must not
 // block.
 func (c *Coordinator) Delete(ctx context.Context, limits Limits, r *kvv1.DeleteRequest, done func(*kvv1.DeleteResponse, error)) {
-	if c.inRounds(r) {
-		c.change(ctx, limits, r, changeOf{verb: caspaxos.Delete, name: "delete", quorum: r.GetWriteQuorum()},
+	if c.isConditional(r) {
+		c.conditionalWrite(ctx, limits, r, mutation{verb: caspaxos.Delete, name: "delete", quorum: r.GetWriteQuorum()},
 			func(_ caspaxos.Outcome, receipt *kvv1.Receipt, err error) {
 				done(&kvv1.DeleteResponse{Receipt: receipt}, err)
 			})
@@ -75,7 +75,7 @@ type writeRequest struct {
 	done      func(*kvv1.Receipt, error)
 }
 
-func (w *writeRequest) carryOut(r *run) error {
+func (w *writeRequest) execute(r *run) error {
 	t, ns, err := w.c.namespaceRetry(r, w.GetNamespace())
 	if err != nil {
 		return err
@@ -104,7 +104,7 @@ func (w *writeRequest) carryOut(r *run) error {
 	if err := w.write.start(); err != nil {
 		return err
 	}
-	if err := w.write.finish(); err != nil {
+	if err := w.write.awaitQuorum(); err != nil {
 		return err
 	}
 	w.receipt = w.write.last().receipt(w.version)

@@ -32,7 +32,7 @@ type readJob struct {
 
 // keyRead reads a key from some of its slots, by one topology.
 type keyRead struct {
-	inquiry
+	replicaQuery
 	job readJob
 	// need is how many slots the read's quorum is by this topology.
 	need int
@@ -55,14 +55,14 @@ type keyRead struct {
 
 // read runs a quorum read.
 func (c *Coordinator) read(r *run, job readJob) (k *keyRead, err error) {
-	err = r.follow(func() error {
+	err = r.retryOnStaleEpoch(func() error {
 		if k, err = c.newRead(r, job); err != nil {
 			return err
 		}
 		return k.conclude()
 	})
 	if err == nil {
-		err = c.see(r, k.winner.Version.Latest())
+		err = c.observeTimestamp(r, k.winner.Version.Latest())
 	}
 	return k, err
 }
@@ -93,21 +93,21 @@ func (c *Coordinator) newRead(r *run, job readJob) (*keyRead, error) {
 	}
 	k := c.readOf(r, t, ns, job)
 	k.slots, k.need, k.readAt = t.Slots(k.vnode, ns.N), min(job.quorum.Or(ns.R).Need(ns.N), ns.N), hlc.At(c.cfg.Clock.Now())
-	k.among(c.readOrder(k.slots), 1)
+	k.setCandidates(c.readOrder(k.slots), 1)
 	k.found = make([]*reply, 0, len(k.order))
 	want := k.slotsToAsk()
 	if len(k.order) < want {
 		c.metrics.notEnough.Inc()
 		return nil, notEnough(len(k.order), want, k.slots, t, c.cfg.Peers.Alive)
 	}
-	k.gathering.Want, k.gathering.Late = want, c.latency.late(k.slots[k.order[want-1]].Read)
+	k.gathering.Want, k.gathering.Late = want, c.latency.hedgeDelay(k.slots[k.order[want-1]].Read)
 	c.latency.earn()
 	return k, nil
 }
 
 // readOf returns a read that has no slots yet.
 func (c *Coordinator) readOf(r *run, t *topology.Topology, ns *topology.Namespace, job readJob) *keyRead {
-	k := &keyRead{job: job, inquiry: inquiry{c: c, run: r, topology: t, namespace: ns, vnode: t.VnodeOf(job.key), key: job.key, trace: job.trace}}
+	k := &keyRead{job: job, replicaQuery: replicaQuery{c: c, run: r, topology: t, namespace: ns, vnode: t.VnodeOf(job.key), key: job.key, trace: job.trace}}
 	k.payloads = &k.ahead
 	return k
 }
@@ -116,7 +116,7 @@ func (c *Coordinator) readOf(r *run, t *topology.Topology, ns *topology.Namespac
 func (k *keyRead) again(r *run, order []int) *keyRead {
 	next := k.c.readOf(r, k.topology, k.namespace, k.job)
 	next.slots, next.need, next.readAt = k.slots, k.need, k.readAt
-	next.among(order, 1)
+	next.setCandidates(order, 1)
 	return next
 }
 
@@ -195,7 +195,7 @@ func (k *keyRead) take() {
 		}
 		k.failed++
 		k.lastErr = r.err
-		k.fullAsked = k.fullAsked && !r.Whole
+		k.fullAsked = k.fullAsked && !r.Full
 		if epoch := kverror.NewerEpoch(r.err); epoch > 0 && (k.stale == nil || epoch > k.stale.epoch) {
 			k.stale = &staleError{r.err, epoch, r.node}
 		}
@@ -212,7 +212,7 @@ func (k *keyRead) askNext(hedge bool) {
 	}
 	full := hedge || !k.fullAsked // the late one may be the only one that was asked for the whole record
 	k.fullAsked = k.fullAsked || full
-	k.ask(reply{slot: slot, node: node, Reply: caspaxos.Reply{Whole: full}}, now, k.replies)
+	k.ask(reply{slot: slot, node: node, Reply: caspaxos.Reply{Full: full}}, now, k.replies)
 }
 
 // fetch gets the winner's payload where only its header is known.
@@ -235,8 +235,8 @@ func (k *keyRead) fetch() error {
 			k.found[i], k.winner, k.raw = r, r.Record, r.raw
 			return nil
 		}
-		if lastErr = err; k.run.over() != nil {
-			return k.run.over()
+		if lastErr = err; k.run.err() != nil {
+			return k.run.err()
 		}
 	}
 	return readFailed(0, 1, len(k.slots), lastErr)
@@ -251,16 +251,16 @@ func readFailed(got, want, n int, cause error) error {
 	return e.With("answered", got).With("needed", want).With("n", n)
 }
 
-// see moves the clock past a version that a client is about to see, so that what this node writes
+// observeTimestamp moves the clock past a version that a client is about to see, so that what this node writes
 // afterwards is newer.
-func (c *Coordinator) see(r *run, ts hlc.Timestamp) error {
+func (c *Coordinator) observeTimestamp(r *run, ts hlc.Timestamp) error {
 	if c.cfg.Clock.Passed(ts) {
 		return nil
 	}
 	if c.cfg.Clock.CheckAhead(ts) != nil {
 		return nil // the replica that accepted it had another clock; nothing can be newer than it yet
 	}
-	return r.join(ts)
+	return r.advanceClock(ts)
 }
 
 // readOrder returns the slots that can be read now, the preferred ones first: those that do not move,
@@ -336,7 +336,7 @@ func (k *keyRead) decide() {
 		if d > 0 {
 			k.winner, k.raw = a.Record, nil
 		}
-		if d >= 0 && a.Whole {
+		if d >= 0 && a.Full {
 			k.winner, k.raw = a.Record, a.raw
 		}
 	}

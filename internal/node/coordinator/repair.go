@@ -16,9 +16,9 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// repairPatience is how long a blocking repair waits for the replicas that were read before it sends the
+// repairHedgeDelay is how long a blocking repair waits for the replicas that were read before it sends the
 // record to the others, too.
-const repairPatience = 200 * time.Millisecond
+const repairHedgeDelay = 200 * time.Millisecond
 
 // repair brings stale replicas up to what a read found, as the repair mode says.
 //
@@ -44,19 +44,19 @@ func (k *keyRead) repair() error {
 		return nil
 	}
 	tried := targets
-	for patient := true; ; patient = false {
+	for first := true; ; first = false {
 		w, err := k.startRepair(holders, targets)
 		if err != nil {
 			return err
 		}
 		late := false
-		patience := repairPatience
-		if !patient {
-			patience = time.Until(k.run.deadline)
+		timeout := repairHedgeDelay
+		if !first {
+			timeout = time.Until(k.run.deadline)
 		}
-		err = k.run.within(patience, func() error {
+		err = k.run.within(timeout, func() error {
 			err := w.wait()
-			late = k.run.over() != nil
+			late = k.run.err() != nil
 			return err
 		})
 		if err == nil {
@@ -69,10 +69,10 @@ func (k *keyRead) repair() error {
 		// A replica that cannot store the record, since its disk is full or hangs, must not fail a read if
 		// there are enough slots beyond R. A replica that is only late gets the record again: either reply counts.
 		holders = w.holdersNow()
-		rest := slices.DeleteFunc(endpoints(w.slots), func(n uint64) bool {
+		rest := slices.DeleteFunc(writeTargets(w.slots), func(n uint64) bool {
 			return slices.Contains(holders, n) || !late && slices.Contains(tried, n)
 		})
-		if len(rest) == 0 || k.run.over() != nil {
+		if len(rest) == 0 || k.run.err() != nil {
 			return kverror.Errorf(codes.Unavailable, kverror.ReasonRepairFailed,
 				"replicas are stale and too few of them could be repaired: %s; read again, or with read repair off", err).
 				With("needed", w.need()).With("n", w.goals[0].N)
@@ -153,7 +153,7 @@ func (k *keyRead) repairTargets(holders, stale []uint64, blocking bool) []uint64
 	}
 	if k.namespace.AlsoN > 0 {
 		// Reads of the other number of slots must find it as well.
-		add(endpoints(k.topology.Slots(k.vnode, k.namespace.Wide())))
+		add(writeTargets(k.topology.Slots(k.vnode, k.namespace.Wide())))
 		return targets
 	}
 	have := len(k.found)

@@ -88,7 +88,7 @@ func (c *Coordinator) newWrite(job writeJob) (*replicatedWrite, error) {
 			return nil, err
 		}
 		if job.namespace.Conditional && !mutant.On("copies-accept") {
-			w.copies = nil // they get what was decided: see keyRounds.teach
+			w.copies = nil // they get what was decided: see proposer.teach
 		}
 		if mutant.On("one-ack-too-few") {
 			w.goals[0].Need = max(1, w.goals[0].Need-1)
@@ -156,7 +156,7 @@ func notEnough(live, need int, slots []quorum.Slot, t *topology.Topology, alive 
 
 // names returns the sorted names of the nodes of slots for which is reports true.
 func names(slots []quorum.Slot, t *topology.Topology, is func(node uint64) bool) (out []string) {
-	for _, n := range endpoints(slots) {
+	for _, n := range writeTargets(slots) {
 		if is(n) {
 			out = append(out, t.NodeName(n))
 		}
@@ -170,8 +170,8 @@ func isValue(e *replicav1.Entry) bool {
 	return err == nil && rec.Kind == record.Value
 }
 
-// endpoints returns the distinct nodes that writes to slots go to, in order.
-func endpoints(slots []quorum.Slot) []uint64 {
+// writeTargets returns the distinct nodes that writes to slots go to, in order.
+func writeTargets(slots []quorum.Slot) []uint64 {
 	out := make([]uint64, 0, len(slots)+1)
 	for _, s := range slots {
 		for _, n := range s.Write {
@@ -187,7 +187,7 @@ func endpoints(slots []quorum.Slot) []uint64 {
 func (w *replicatedWrite) send() {
 	targets := w.targets
 	if targets == nil {
-		targets = endpoints(w.slots)
+		targets = writeTargets(w.slots)
 		for _, c := range w.copies {
 			targets = append(targets, c.Node)
 		}
@@ -224,7 +224,7 @@ func (w *replicatedWrite) send() {
 		if w.trace != nil {
 			w.trace.add(kvv1.TraceEvent_KIND_SENT, w.name(n), "")
 		}
-		w.sendTo(n, now, deadline, openingPause)
+		w.sendTo(n, now, deadline, notReadyBackoff)
 	}
 	w.targetDone()
 }
@@ -232,8 +232,8 @@ func (w *replicatedWrite) send() {
 // A newcomer accepts no records until it knows what its sources have promised, which is soon after it
 // learnt of its vnode. It is asked again after these pauses, each twice as long as the one before.
 const (
-	openingPause    = 50 * time.Millisecond
-	maxOpeningPause = 400 * time.Millisecond
+	notReadyBackoff    = 50 * time.Millisecond
+	maxNotReadyBackoff = 400 * time.Millisecond
 )
 
 // delivery is a call that sends the records of a write to a target. Everything that it needs is in one place, since
@@ -268,7 +268,7 @@ func (d *delivery) answered(reply *replicav1.Reply, err error) {
 		now := time.Now()
 		d.c.commits.observe(now, now.Sub(d.sent))
 	}
-	if err != nil && kverror.AsError(err).Reason == kverror.ReasonNotReady && d.pause <= maxOpeningPause {
+	if err != nil && kverror.AsError(err).Reason == kverror.ReasonNotReady && d.pause <= maxNotReadyBackoff {
 		time.AfterFunc(d.pause, func() { d.sendTo(d.node, time.Now(), d.deadline, 2*d.pause) })
 		return
 	}
@@ -391,7 +391,7 @@ func (w *replicatedWrite) end() {
 // wait returns when enough slots have the records, and all copies that the write has to wait for; when that has become
 // impossible; or when the time is over.
 func (w *replicatedWrite) wait() error {
-	settled, err := w.judge()
+	settled, err := w.evaluate()
 	if settled {
 		return err
 	}
@@ -400,15 +400,15 @@ func (w *replicatedWrite) wait() error {
 		evictAt = time.Now().Add(w.namespace.Reporting.Timeout)
 	}
 	for {
-		stop := w.tellOfCopies()
-		if settled, err = w.judge(); !settled && w.run.over() == nil {
+		stop := w.wakeOnNewTopology()
+		if settled, err = w.evaluate(); !settled && w.run.err() == nil {
 			w.run.wait(earlier(evictAt, w.run.deadline))
 		}
 		stop()
 		switch {
 		case settled:
 			return err
-		case w.run.over() != nil:
+		case w.run.err() != nil:
 			return w.outOfTime()
 		case !time.Now().Before(evictAt):
 			evictAt = time.Now().Add(w.namespace.Reporting.Timeout)
@@ -444,15 +444,15 @@ func (w *replicatedWrite) waitAll() error {
 			return err
 		case waiting == 0:
 			return nil
-		case w.run.over() != nil:
-			return w.run.over()
+		case w.run.err() != nil:
+			return w.run.err()
 		}
 		w.run.wait(w.run.deadline)
 	}
 }
 
-// judge reports whether the outcome of the write is settled, and what it is.
-func (w *replicatedWrite) judge() (settled bool, err error) {
+// evaluate reports whether the outcome of the write is settled, and what it is.
+func (w *replicatedWrite) evaluate() (settled bool, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.mu.succeeded {
@@ -462,7 +462,7 @@ func (w *replicatedWrite) judge() (settled bool, err error) {
 	case request.Open:
 		return false, nil
 	case request.Acknowledged:
-		settled, err = w.judgeCopies()
+		settled, err = w.evaluateCopies()
 		w.mu.succeeded = settled && err == nil
 		return settled, err
 	case request.Overruled:

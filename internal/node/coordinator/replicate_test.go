@@ -19,11 +19,11 @@ func TestSuccessIsFinal(t *testing.T) {
 	}
 	w.mu.Begin()
 	w.mu.Ack(1)
-	if settled, _ := w.judge(); settled {
+	if settled, _ := w.evaluate(); settled {
 		t.Fatal("one acknowledgement was enough")
 	}
 	w.mu.Ack(2)
-	if settled, err := w.judge(); !settled || err != nil {
+	if settled, err := w.evaluate(); !settled || err != nil {
 		t.Fatal("two acknowledgements were not enough")
 	}
 	w.mu.Fail(3, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonBelowPromise, "promised"))

@@ -68,9 +68,9 @@ func (w *replicatedWrite) lacking() (nodes []uint64) {
 	return nodes
 }
 
-// judgeCopies is judge for a write that enough slots have.
+// evaluateCopies is judge for a write that enough slots have.
 // REQUIRES: w.mu is held.
-func (w *replicatedWrite) judgeCopies() (settled bool, _ error) {
+func (w *replicatedWrite) evaluateCopies() (settled bool, _ error) {
 	lacking := w.lacking()
 	failed := len(lacking) > 0 && !slices.ContainsFunc(lacking, func(n uint64) bool { return !slices.Contains(w.mu.Failed, n) })
 	switch {
@@ -106,8 +106,8 @@ func (w *replicatedWrite) withoutCopies(lacking []uint64, sentence string) error
 		With("acknowledged", acked).With("needed", w.need()).With("n", w.goals[0].N).With("reporting", strings.Join(names, ","))
 }
 
-// tellOfCopies has the write judged again when another topology may no longer ask for its copies.
-func (w *replicatedWrite) tellOfCopies() (stop func()) {
+// wakeOnNewTopology has the write judged again when another topology may no longer ask for its copies.
+func (w *replicatedWrite) wakeOnNewTopology() (stop func()) {
 	if len(w.copies) == 0 {
 		return func() {}
 	}

@@ -44,7 +44,7 @@ func (c *Coordinator) begin(r *run, op operation, m message, now time.Time) (adm
 		c.metrics.refused.Inc()
 		return a, err
 	}
-	if err := c.arrive(r, op, m); err != nil {
+	if err := c.catchUpWithClient(r, op, m); err != nil {
 		a.end(err)
 		return a, err
 	}
@@ -64,11 +64,11 @@ func (a admission) count(err error) {
 	a.c.metrics.observe(a.op, took, err)
 }
 
-// arrive brings this node up to what the client knows: its epoch and its token. A token from the
+// catchUpWithClient brings this node up to what the client knows: its epoch and its token. A token from the
 // future is ignored for reads. A write with one is refused, since its version must be above the token.
-func (c *Coordinator) arrive(r *run, op operation, m message) error {
+func (c *Coordinator) catchUpWithClient(r *run, op operation, m message) error {
 	if have := c.cfg.Fence.Topology().Epoch; m.GetEpoch() > have {
-		if err := r.refresh(m.GetEpoch(), 0); err != nil {
+		if err := r.refreshTopology(m.GetEpoch(), 0); err != nil {
 			return kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this node has epoch %s and cannot fetch the client's epoch %s: %s",
 				topology.EpochString(have), topology.EpochString(m.GetEpoch()), err)
 		}
@@ -83,7 +83,7 @@ func (c *Coordinator) arrive(r *run, op operation, m message) error {
 		}
 		return err
 	}
-	return r.join(token)
+	return r.advanceClock(token)
 }
 
 // checkClient refuses a timestamp of a client that is too far ahead. why says what that means, unless this node has the
@@ -125,7 +125,7 @@ func (c *Coordinator) namespaceRetry(r *run, name string) (*topology.Topology, *
 	if err == nil || kverror.AsError(err).Code != codes.NotFound {
 		return t, ns, err
 	}
-	if r.within(200*time.Millisecond, func() error { return r.refresh(c.cfg.Fence.Topology().Epoch+1, 0) }) != nil {
+	if r.within(200*time.Millisecond, func() error { return r.refreshTopology(c.cfg.Fence.Topology().Epoch+1, 0) }) != nil {
 		return nil, nil, err
 	}
 	return c.namespace(name)

@@ -28,7 +28,7 @@ func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *k
 	}
 	defer func() { admission.end(err) }()
 	resp := &kvv1.RestoreResponse{}
-	err = own.follow(func() error {
+	err = own.retryOnStaleEpoch(func() error {
 		t, ns, err := c.namespaceRetry(own, r.GetNamespace())
 		if err != nil {
 			return err
@@ -38,7 +38,7 @@ func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *k
 			return err
 		}
 		if resp.Epoch = t.Epoch; ns.Conditional && t.Level >= topology.LevelTransactions && !mutant.On("restored-over-locks") {
-			return c.restoreInRounds(own, ns, r.GetRecords())
+			return c.conditionalRestore(own, ns, r.GetRecords())
 		}
 		return c.storeRestored(ctx, t, ns, entries)
 	})
@@ -80,8 +80,8 @@ func (c *Coordinator) restored(t *topology.Topology, ns *topology.Namespace, rec
 	return out, nil
 }
 
-// restoreInRounds writes each record in a round, which waits for locks. A repair could replace a lock, or a mark that has to stay.
-func (c *Coordinator) restoreInRounds(r *run, ns *topology.Namespace, records []*kvv1.ScanRecord) error {
+// conditionalRestore writes each record in a round, which waits for locks. A repair could replace a lock, or a mark that has to stay.
+func (c *Coordinator) conditionalRestore(r *run, ns *topology.Namespace, records []*kvv1.ScanRecord) error {
 	return firstFailure(c.changeAll(r, ns, topology.Convert(records, (*kvv1.ScanRecord).GetKey), func(i int) *keyChange {
 		v, expiresAt := versionOf(records[i].GetVersion()), c.cfg.Clock.FromClients(int64(records[i].GetExpiresAtMs()))
 		v.Changed = 0 // see restored

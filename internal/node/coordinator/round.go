@@ -38,8 +38,8 @@ type keyChange struct {
 	answer func(decision, error)
 }
 
-// isOver reports whether a change no longer has to be tried.
-func (c *keyChange) isOver(now time.Time) bool {
+// obsolete reports whether a change no longer has to be tried.
+func (c *keyChange) obsolete(now time.Time) bool {
 	return now.After(c.deadline) || c.withdrawn != nil && c.withdrawn.Load()
 }
 
@@ -49,7 +49,7 @@ type decision struct {
 	receipt *kvv1.Receipt
 	// record is the one that was decided, whole if it has its value. holders are nodes that have it.
 	record  record.Record
-	whole   bool
+	full    bool
 	holders []uint64
 	// forgotten is as in caspaxos.Found. Only reads set it.
 	forgotten hlc.Timestamp
@@ -57,17 +57,17 @@ type decision struct {
 	writing *trace
 }
 
-// keyRounds carries out the changes of one key, round after round, until none waits.
-type keyRounds struct {
+// proposer carries out the changes of one key, round after round, until none waits.
+type proposer struct {
 	run
 	namespace string
-	at        placeKey
+	at        namespacedKey
 	changes   []*keyChange
 	// rounds counts those since changes were taken from an empty line. refused counts the ones among them that lost against
 	// others, failed those that failed in another way.
 	rounds, refused, failed int
-	// rivals is for how many more rounds other nodes are expected to write the key as well.
-	rivals int
+	// contendedRounds is for how many more rounds other nodes are expected to write the key as well.
+	contendedRounds int
 	// began is when the last round did.
 	began time.Time
 	// wrote is set if the last round has written something, and so has waited.
@@ -76,49 +76,49 @@ type keyRounds struct {
 
 // submit carries out a change. It does not block.
 func (c *Coordinator) submit(ns *topology.Namespace, key []byte, change *keyChange) {
-	at := placeKey{ns.ID, string(key)}
-	if c.lines.join(at, change) {
-		c.serveLine(ns, at)
+	at := namespacedKey{ns.ID, string(key)}
+	if c.queues.enqueue(at, change) {
+		c.serveQueue(ns, at)
 	}
 }
 
-// serveLine starts the run that serves the line of a key.
-func (c *Coordinator) serveLine(ns *topology.Namespace, at placeKey) {
+// serveQueue starts the run that serves the line of a key.
+func (c *Coordinator) serveQueue(ns *topology.Namespace, at namespacedKey) {
 	c.background.Add(1)
-	r := &keyRounds{namespace: ns.Name, at: at, wrote: true}
+	r := &proposer{namespace: ns.Name, at: at, wrote: true}
 	r.start(c, context.Background(), time.Time{}, r)
 }
 
-func (r *keyRounds) serve(*run) {
+func (r *proposer) serve(*run) {
 	for {
-		if r.changes = r.c.lines.take(r.at, nil); len(r.changes) == 0 {
+		if r.changes = r.c.queues.take(r.at, nil); len(r.changes) == 0 {
 			return
 		}
 		if !r.wrote {
-			r.letGo() // where this node has the only replica, all could have happened while its caller waits
+			r.moveToPool() // where this node has the only replica, all could have happened while its caller waits
 		}
 		r.rounds, r.refused, r.failed, r.began = 0, 0, 0, time.Time{}
-		if r.rivals > 0 { // they have a turn first
-			r.rivals--
+		if r.contendedRounds > 0 { // they have a turn first
+			r.contendedRounds--
 			r.deadline = r.lastDeadline()
-			r.pause(yieldShift)
+			r.backoff(yieldShift)
 		}
 		for len(r.changes) > 0 {
-			if err := r.follow(r.round); err != nil {
-				r.recover(err)
+			if err := r.retryOnStaleEpoch(r.round); err != nil {
+				r.handleFailure(err)
 			}
 			if len(r.changes) > 0 {
-				r.changes = append(r.changes, r.c.lines.take(r.at, r.changes)...)
+				r.changes = append(r.changes, r.c.queues.take(r.at, r.changes)...)
 			}
 		}
 		r.c.rounds.count.Observe(float64(r.rounds))
 	}
 }
 
-func (r *keyRounds) answered() { r.c.background.Done() }
+func (r *proposer) answered() { r.c.background.Done() }
 
 // lastDeadline returns when the time of the last change is over.
-func (r *keyRounds) lastDeadline() (last time.Time) {
+func (r *proposer) lastDeadline() (last time.Time) {
 	for _, c := range r.changes {
 		if c.deadline.After(last) {
 			last = c.deadline
@@ -128,13 +128,13 @@ func (r *keyRounds) lastDeadline() (last time.Time) {
 }
 
 // expire answers the changes whose time is over.
-func (r *keyRounds) expire() {
+func (r *proposer) expire() {
 	now := time.Now()
 	r.changes = slices.DeleteFunc(r.changes, func(c *keyChange) bool {
 		switch {
 		case now.After(c.deadline) && r.refused > 0 && !c.Sent:
 			c.fail(errContended(r.refused))
-		case c.isOver(now):
+		case c.obsolete(now):
 			c.fail(context.DeadlineExceeded)
 		case !c.Sent && !c.named && tooLate(c.startBy) != nil:
 			c.fail(tooLate(c.startBy))
@@ -148,7 +148,7 @@ func (r *keyRounds) expire() {
 // fail answers a change that has no outcome.
 func (c *keyChange) fail(err error) {
 	switch {
-	case c.Sent && c.Verb == caspaxos.Settle && c.Step == caspaxos.Alone: // for a read, whose client wants to write nothing
+	case c.Sent && c.Verb == caspaxos.Settle && c.Step == caspaxos.NoStep: // for a read, whose client wants to write nothing
 		err = kverror.Errorf(codes.Unavailable, kverror.ReasonReadFailed, "the replicas differ, and too few of them accepted the same record: %s", kverror.AsError(err).Message)
 	case c.Sent:
 		e := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown: a majority has not confirmed it in time; the write may or may not have taken effect")
@@ -167,8 +167,8 @@ func errContended(refused int) error {
 	return kverror.Errorf(codes.Aborted, kverror.ReasonContended, "other writes of the key were ahead in %d rounds: nothing was written, try again", refused).RetryIn(20 * time.Millisecond)
 }
 
-// recover decides what to do after a round without a result: another one follows, unless the changes are answered.
-func (r *keyRounds) recover(err error) {
+// handleFailure decides what to do after a round without a result: another one follows, unless the changes are answered.
+func (r *proposer) handleFailure(err error) {
 	c := r.c
 	e := kverror.AsError(err)
 	switch {
@@ -177,26 +177,26 @@ func (r *keyRounds) recover(err error) {
 	case e.Reason == kverror.ReasonBelowPromise:
 		c.rounds.refusals.WithLabelValues("promise").Inc()
 		r.refused++
-		r.rivals = expectRivals
+		r.contendedRounds = contentionRounds
 		promise := hlc.Timestamp(e.Promise)
 		if jerr := c.cfg.Clock.CheckAhead(promise); jerr != nil {
 			err = jerr
 			break
 		}
-		if jerr := r.join(promise); jerr != nil {
+		if jerr := r.advanceClock(promise); jerr != nil {
 			err = jerr
 			break
 		}
 		if r.refused%maxRefused == 0 {
 			r.failIf(func(c *keyChange) bool { return !c.Sent }, errContended(r.refused))
 		}
-		r.pause(min(r.refused/3, retryShift))
+		r.backoff(min(r.refused/3, retryShift))
 		return
 	case e.Reason == kverror.ReasonOutcomeUnknown:
 		// The next round finds out.
 		r.failed++
 		if r.failed < 4 {
-			r.pause(retryShift)
+			r.backoff(retryShift)
 			return
 		}
 	}
@@ -206,7 +206,7 @@ func (r *keyRounds) recover(err error) {
 	r.failIf(func(*keyChange) bool { return true }, err)
 }
 
-func (r *keyRounds) failIf(which func(*keyChange) bool, err error) {
+func (r *proposer) failIf(which func(*keyChange) bool, err error) {
 	r.changes = slices.DeleteFunc(r.changes, func(c *keyChange) bool {
 		if which(c) {
 			c.fail(err)
@@ -217,12 +217,12 @@ func (r *keyRounds) failIf(which func(*keyChange) bool, err error) {
 }
 
 const (
-	// turnPause is the longest pause after a first refusal, at least. Where replicas are far away, it is as long as a
+	// minBackoff is the longest pause after a first refusal, at least. Where replicas are far away, it is as long as a
 	// round takes.
-	turnPause = 500 * time.Microsecond
-	// expectRivals is for how many rounds a node lets others have their turn after it met one. They have to get it
+	minBackoff = 500 * time.Microsecond
+	// contentionRounds is for how many rounds a node lets others have their turn after it met one. They have to get it
 	// before their requests are forgotten (caspaxos.MaxRequests).
-	expectRivals = 8
+	contentionRounds = 8
 )
 
 // How long pauses are, as powers of 2 of the time of a round. A node that has just written lets others go first, so that
@@ -232,9 +232,9 @@ const (
 	yieldShift = 3
 )
 
-// pause waits for a random time, so that one of several nodes gets through.
-func (r *keyRounds) pause(shift int) {
-	round := turnPause
+// backoff waits for a random time, so that one of several nodes gets through.
+func (r *proposer) backoff(shift int) {
+	round := minBackoff
 	if !r.began.IsZero() {
 		round = max(round, time.Since(r.began))
 	}
@@ -243,7 +243,7 @@ func (r *keyRounds) pause(shift int) {
 
 // round makes one round, and answers the changes that have an outcome then. Its outcomes are in the order of the changes, so
 // none of these may leave before.
-func (r *keyRounds) round() error {
+func (r *proposer) round() error {
 	if r.expire(); len(r.changes) == 0 {
 		return nil
 	}
@@ -251,10 +251,10 @@ func (r *keyRounds) round() error {
 	r.rounds++
 	o, err := r.newRound()
 	if err == nil {
-		err = o.poll.collect()
+		err = o.prepare.collect()
 	}
 	if err == nil {
-		err = o.polled()
+		err = o.onPromises()
 	}
 	if _, stale := err.(*staleError); stale {
 		r.c.rounds.refusals.WithLabelValues("epoch").Inc()
@@ -262,10 +262,10 @@ func (r *keyRounds) round() error {
 	return err
 }
 
-// keyRound is one round of a key.
-type keyRound struct {
-	*keyRounds
-	poll *keyPoll
+// paxosRound is one round of a key.
+type paxosRound struct {
+	*proposer
+	prepare *preparePhase
 	// versions are those of the changes. The last one is the ballot.
 	versions []record.Version
 	asked    []caspaxos.Change
@@ -277,7 +277,7 @@ type keyRound struct {
 }
 
 // newRound gives the changes versions, and prepares a poll by the present topology.
-func (r *keyRounds) newRound() (*keyRound, error) {
+func (r *proposer) newRound() (*paxosRound, error) {
 	c := r.c
 	r.began = time.Now()
 	t, ns, err := c.namespace(r.namespace)
@@ -287,7 +287,7 @@ func (r *keyRounds) newRound() (*keyRound, error) {
 	if ns.ID != r.at.namespace {
 		return nil, kverror.AsError(topology.ErrNamespaceNotFound(r.namespace)) // it was dropped, and is another one now
 	}
-	o := &keyRound{keyRounds: r, asked: make([]caspaxos.Change, len(r.changes)), versions: make([]record.Version, len(r.changes))}
+	o := &paxosRound{proposer: r, asked: make([]caspaxos.Change, len(r.changes)), versions: make([]record.Version, len(r.changes))}
 	var tr *trace
 	for i, change := range r.changes {
 		if o.versions[i], err = c.newVersion(&r.run, time.Time{}); err != nil {
@@ -305,23 +305,23 @@ func (r *keyRounds) newRound() (*keyRound, error) {
 	if ballot := o.versions[len(o.versions)-1].Time; ns.Feed.On() && o.versions[0].Time <= changelog.Before(ballot, changelog.MaxRound) {
 		return nil, tooLow(ballot) // this node has paused, or its clock has jumped
 	}
-	o.poll, err = c.newKeyPoll(&r.run, t, ns, []byte(r.at.key), o.versions[len(o.versions)-1], 0, tr)
+	o.prepare, err = c.newPreparePhase(&r.run, t, ns, []byte(r.at.key), o.versions[len(o.versions)-1], 0, tr)
 	return o, err
 }
 
-// polled continues the round once a majority has promised. It returns when a majority has accepted the new record, if there is
+// onPromises continues the round once a majority has promised. It returns when a majority has accepted the new record, if there is
 // one, and the changes have been answered.
-func (o *keyRound) polled() error {
-	if err := o.judge(); err != nil {
+func (o *paxosRound) onPromises() error {
+	if err := o.checkBallot(); err != nil {
 		return err
 	}
-	o.found.Logged = o.poll.namespace.Feed.On()
-	if !o.found.Whole && (o.found.NeedsValue(o.asked) || o.found.Logged && !o.found.Held) {
+	o.found.Logged = o.prepare.namespace.Feed.On()
+	if !o.found.Full && (o.found.NeedsValue(o.asked) || o.found.Logged && !o.found.Decided) {
 		var err error
-		if o.found.Record, err = o.poll.fetch(o.found); err != nil {
+		if o.found.Record, err = o.prepare.fetch(o.found); err != nil {
 			return err
 		}
-		o.found.Whole = true
+		o.found.Full = true
 	}
 	o.propose()
 	if o.wrote = o.next.Kind != 0; o.wrote {
@@ -329,18 +329,18 @@ func (o *keyRound) polled() error {
 			return err
 		}
 	}
-	if err := o.teach(); err != nil {
+	if err := o.sendToLearners(); err != nil {
 		return err
 	}
 	o.answer()
 	return nil
 }
 
-// judge looks at what the replicas hold, and returns an error if the ballot is too low for it.
-func (o *keyRound) judge() error {
-	o.found = o.poll.Found()
+// checkBallot looks at what the replicas hold, and returns an error if the ballot is too low for it.
+func (o *paxosRound) checkBallot() error {
+	o.found = o.prepare.Found()
 	if o.found.Record.Kind != 0 && o.found.Record.Version.Incarnation != o.c.cfg.Self {
-		o.rivals = expectRivals
+		o.contendedRounds = contentionRounds
 	}
 	ballot := o.versions[len(o.versions)-1].Time
 	rec := o.found.Record
@@ -361,19 +361,19 @@ func (o *keyRound) judge() error {
 	return nil
 }
 
-func (o *keyRound) propose() {
-	if o.found.Record.MarkBytes() > 0 {
-		o.found.Finished = o.c.finished.has
+func (o *paxosRound) propose() {
+	if o.found.Record.CommitRecordBytes() > 0 {
+		o.found.Resolved = o.c.resolved.has
 	}
 	o.next, o.outcomes = o.found.Propose(o.versions, o.asked)
-	if o.next.Kind != 0 && !o.found.Held && o.found.Record.Kind != 0 {
-		o.poll.trace.add(kvv1.TraceEvent_KIND_SETTLED, "", "only some replicas had version %s", o.found.Record.Version)
+	if o.next.Kind != 0 && !o.found.Decided && o.found.Record.Kind != 0 {
+		o.prepare.trace.add(kvv1.TraceEvent_KIND_SETTLED, "", "only some replicas had version %s", o.found.Record.Version)
 	}
 }
 
 // accept returns when a majority has accepted the new record.
-func (o *keyRound) accept() error {
-	p := o.poll
+func (o *paxosRound) accept() error {
+	p := o.prepare
 	goals := p.namespace.Writes(quorum.Spec{})
 	if spec := o.changes[0].quorum; !spec.IsZero() { // all have the same one
 		for i, g := range p.namespace.Writes(spec) {
@@ -398,7 +398,7 @@ func (o *keyRound) accept() error {
 }
 
 // note returns what the log of the namespace has to know besides the new record, or nil if there is no log.
-func (o *keyRound) note() []byte {
+func (o *paxosRound) note() []byte {
 	if !o.found.Logged {
 		return nil
 	}
@@ -408,15 +408,15 @@ func (o *keyRound) note() []byte {
 			writes = append(writes, *outcome.Wrote)
 		}
 	}
-	return changelog.NewNote(o.found.Record, o.found.Held, writes, o.next).Encode()
+	return changelog.NewNote(o.found.Record, o.found.Decided, writes, o.next).Encode()
 }
 
 // decided returns what the round has decided.
-func (o *keyRound) decided() decision {
+func (o *paxosRound) decided() decision {
 	if o.write == nil {
-		return decision{record: o.found.Record, whole: o.found.Whole, holders: o.found.Holders}
+		return decision{record: o.found.Record, full: o.found.Full, holders: o.found.Holders}
 	}
-	return decision{record: o.next, whole: true, holders: o.write.holdersNow(), writing: o.poll.trace}
+	return decision{record: o.next, full: true, holders: o.write.holdersNow(), writing: o.prepare.trace}
 }
 
 // tooLow is the error of a round whose ballot is not above a timestamp.
@@ -426,16 +426,16 @@ func tooLow(than hlc.Timestamp) error {
 	return e
 }
 
-// teach brings a decided record to the copies for reports, and returns when those have it that writes wait for. Copies
+// sendToLearners brings a decided record to the copies for reports, and returns when those have it that writes wait for. Copies
 // take part in no round: a report must not show what may never be decided.
-func (o *keyRound) teach() error {
-	p := o.poll
+func (o *paxosRound) sendToLearners() error {
+	p := o.prepare
 	copies := p.topology.Copies(p.vnode, p.namespace.ID)
-	if len(copies) == 0 || !slices.ContainsFunc(o.outcomes, func(out caspaxos.Outcome) bool { return out.Verdict == caspaxos.Done }) {
+	if len(copies) == 0 || !slices.ContainsFunc(o.outcomes, func(out caspaxos.Outcome) bool { return out.Verdict == caspaxos.Applied }) {
 		return nil
 	}
 	targets := topology.Convert(copies, func(c topology.Copy) uint64 { return c.Node })
-	w, err := p.spread(o.decided(), targets, p.namespace.Writes(quorum.Spec{}))
+	w, err := p.newRepair(o.decided(), targets, p.namespace.Writes(quorum.Spec{}))
 	if err != nil {
 		return err
 	}
@@ -446,39 +446,39 @@ func (o *keyRound) teach() error {
 
 // answer tells the clients. Requests of which nothing is known stay, and get another round, if no other node can have
 // seen them. Those that are blocked wait for the end of the lock.
-func (o *keyRound) answer() {
-	c, ns, at := o.c, o.poll.namespace, o.at
-	d, receipt := o.decided(), o.poll.receipt
+func (o *paxosRound) answer() {
+	c, ns, at := o.c, o.prepare.namespace, o.at
+	d, receipt := o.decided(), o.prepare.receipt
 	if o.write != nil {
 		receipt = o.write.receipt
 	}
 	for i, change := range o.changes { // before anybody is answered, who may end the lock at once
 		if outcome := &o.outcomes[i]; outcome.Verdict == caspaxos.Blocked {
 			change.trace.waits(outcome.Lock)
-			c.resting.met(outcome.Lock.Transaction, true)
-			if moment := time.Since(o.began); c.lines.block(at, change, outcome.Lock) {
-				c.detach(func(r *run) { c.lookAfter(r, ns, at, moment) })
+			c.resolveBatcher.flush(outcome.Lock.Transaction, true)
+			if roundTime := time.Since(o.began); c.queues.block(at, change, outcome.Lock) {
+				c.detach(func(r *run) { c.waitAndResolveLock(r, ns, at, roundTime) })
 			}
 		}
 	}
-	c.lines.decided(at, d.record)
-	rest := o.changes[:0]
+	c.queues.decided(at, d.record)
+	remaining := o.changes[:0]
 	for i, change := range o.changes {
 		switch d.Outcome = o.outcomes[i]; {
 		case d.Verdict == caspaxos.Blocked:
 		case d.Verdict == caspaxos.Postponed:
-			rest = append(rest, change)
-		case d.Verdict != caspaxos.RequestForgotten || change.Step != caspaxos.Alone:
+			remaining = append(remaining, change)
+		case d.Verdict != caspaxos.RequestForgotten || change.Step != caspaxos.NoStep:
 			change.trace.step(change.Step, d.Outcome)
 			d.receipt = receipt(d.Version)
 			change.answer(d, nil)
 		case !change.named && !change.Sent:
-			rest = append(rest, change)
+			remaining = append(remaining, change)
 		default:
 			change.answer(decision{}, c.forgotten(change.Sent))
 		}
 	}
-	if o.changes = rest; o.write != nil && c.hasOldMarks(o.next) {
-		c.finishLater(ns, o.poll.key)
+	if o.changes = remaining; o.write != nil && c.hasOldCommitRecords(o.next) {
+		c.cleanupAsync(ns, o.prepare.key)
 	}
 }

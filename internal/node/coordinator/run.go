@@ -26,17 +26,17 @@ type run struct {
 
 	task      task
 	coroutine *coroutine
-	// news counts what the request has been told since it last waited, and the goroutine that continues it.
-	news atomic.Int32
-	// owed is how many good replies are still needed before one of them is news.
-	owed atomic.Int32
-	// left says why the coroutine was left, mayBlock that the goroutine which continues it serves nothing else.
-	left     leaving
-	mayBlock bool
-	timer    *time.Timer
-	timerAt  time.Time
-	// told replaces all of that in a request that has a goroutine.
-	told chan struct{}
+	// pendingWakes counts what the request has been told since it last waited, and the goroutine that continues it.
+	pendingWakes atomic.Int32
+	// repliesNeeded is how many good replies are still needed before one of them is news.
+	repliesNeeded atomic.Int32
+	// suspended says why the coroutine was left, mayBlock that the goroutine which continues it serves nothing else.
+	suspended suspendReason
+	mayBlock  bool
+	timer     *time.Timer
+	timerAt   time.Time
+	// wakeCh replaces all of that in a request that has a goroutine.
+	wakeCh chan struct{}
 	// payloads, unless it is nil, counts the values that its polls read.
 	payloads *rpc.ReadAhead
 }
@@ -49,11 +49,11 @@ type task interface {
 	answered()
 }
 
-// leaving is why a coroutine was left.
-type leaving int
+// suspendReason is why a coroutine was left.
+type suspendReason int
 
 const (
-	toWait leaving = iota
+	toWait suspendReason = iota
 	toBlock
 	ended
 )
@@ -73,36 +73,36 @@ func (c *Coordinator) ownGoroutine(ctx context.Context) *run {
 	if !ok {
 		deadline = time.Now().Add(requestTimeout)
 	}
-	return &run{c: c, ctx: ctx, deadline: deadline, told: make(chan struct{}, 1)}
+	return &run{c: c, ctx: ctx, deadline: deadline, wakeCh: make(chan struct{}, 1)}
 }
 
-// errand is a task that consists of two functions.
-type errand struct {
+// funcTask is a task that consists of two functions.
+type funcTask struct {
 	run
 	do    func(*run)
 	ended func()
 }
 
-func (e *errand) serve(r *run) { e.do(r) }
-func (e *errand) answered()    { e.ended() }
+func (e *funcTask) serve(r *run) { e.do(r) }
+func (e *funcTask) answered()    { e.ended() }
 
 // detach begins work that outlives the request of its caller. It does not block.
 func (c *Coordinator) detach(do func(*run)) {
 	c.background.Add(1)
-	e := &errand{do: do, ended: c.background.Done}
+	e := &funcTask{do: do, ended: c.background.Done}
 	e.start(c, context.Background(), time.Now().Add(requestTimeout), e)
 }
 
-// mostAtOnce is how many parts of a request each works on at a time.
-const mostAtOnce = 32
+// maxParallel is how many parts of a request each works on at a time.
+const maxParallel = 32
 
 // each calls do for 0 to n-1, several at once and with runs of their own, and returns when all calls have. These must end with
 // their run.
 func (r *run) each(n int, do func(r *run, i int)) {
 	var taken, working atomic.Int64
-	working.Store(int64(min(n, mostAtOnce)))
-	for range min(n, mostAtOnce) {
-		e := &errand{do: func(r *run) {
+	working.Store(int64(min(n, maxParallel)))
+	for range min(n, maxParallel) {
+		e := &funcTask{do: func(r *run) {
 			for i := taken.Add(1); i <= int64(n); i = taken.Add(1) {
 				do(r, int(i-1))
 			}
@@ -114,8 +114,8 @@ func (r *run) each(n int, do func(r *run, i int)) {
 		e.start(r.c, r.ctx, r.deadline, e)
 	}
 	for working.Load() > 0 {
-		if r.told != nil {
-			<-r.told // wait would return at once if the context has ended
+		if r.wakeCh != nil {
+			<-r.wakeCh // wait would return at once if the context has ended
 		} else {
 			r.wait(time.Now().Add(requestTimeout))
 		}
@@ -124,30 +124,30 @@ func (r *run) each(n int, do func(r *run, i int)) {
 
 // wake tells the request that there is something new. It does not block, and does nothing once the request has ended.
 func (r *run) wake() {
-	if r.told != nil {
+	if r.wakeCh != nil {
 		select {
-		case r.told <- struct{}{}:
+		case r.wakeCh <- struct{}{}:
 		default:
 		}
-	} else if r.news.Add(1) == 1 {
-		r.proceed()
+	} else if r.pendingWakes.Add(1) == 1 {
+		r.resume()
 	}
 }
 
 // replied is wake for a reply. Good ones are news only once as many are here as gather wants.
 func (r *run) replied(good bool) {
-	if !good || r.owed.Add(-1) <= 0 {
+	if !good || r.repliesNeeded.Add(-1) <= 0 {
 		r.wake()
 	}
 }
 
-// proceed continues the request until it has heard all news. Only the goroutine that brought the first of them calls it.
-func (r *run) proceed() {
+// resume continues the request until it has heard all news. Only the goroutine that brought the first of them calls it.
+func (r *run) resume() {
 	for {
-		news := r.news.Load()
+		wakes := r.pendingWakes.Load()
 		r.coroutine.next()
-		switch r.left {
-		case ended: // news stays above 0, so nobody continues it
+		switch r.suspended {
+		case ended: // wakes stays above 0, so nobody continues it
 			if r.timer != nil {
 				r.timer.Stop()
 			}
@@ -155,10 +155,10 @@ func (r *run) proceed() {
 			r.task.answered()
 			return
 		case toBlock:
-			r.c.cfg.Pool.Go(r.proceed)
+			r.c.cfg.Pool.Go(r.resume)
 			return
 		}
-		if r.news.CompareAndSwap(news, 0) {
+		if r.pendingWakes.CompareAndSwap(wakes, 0) {
 			return
 		}
 	}
@@ -167,11 +167,11 @@ func (r *run) proceed() {
 // wait returns when there is something new, at the latest at a time. It may return earlier, so callers look again.
 func (r *run) wait(until time.Time) {
 	left := time.Until(until)
-	if r.told != nil {
+	if r.wakeCh != nil {
 		timer := time.NewTimer(left)
 		defer timer.Stop()
 		select {
-		case <-r.told:
+		case <-r.wakeCh:
 		case <-timer.C:
 		case <-r.ctx.Done():
 		}
@@ -184,32 +184,32 @@ func (r *run) wait(until time.Time) {
 		r.timerAt = until
 	}
 	r.mayBlock = false
-	r.leave(toWait)
+	r.suspend(toWait)
 }
 
 // block calls a function that may take a while, such as one that fetches a topology. Its context ends with the request.
 func (r *run) block(f func(context.Context) error) error {
-	r.letGo()
+	r.moveToPool()
 	ctx, cancel := context.WithDeadline(r.ctx, r.deadline)
 	defer cancel()
 	return f(ctx)
 }
 
-// letGo has a goroutine of the pool continue the request, so that the one that brought the last reply can serve others.
-func (r *run) letGo() {
-	if r.told == nil && !r.mayBlock {
-		r.leave(toBlock)
+// moveToPool has a goroutine of the pool continue the request, so that the one that brought the last reply can serve others.
+func (r *run) moveToPool() {
+	if r.wakeCh == nil && !r.mayBlock {
+		r.suspend(toBlock)
 		r.mayBlock = true
 	}
 }
 
-func (r *run) leave(why leaving) {
-	r.left = why
+func (r *run) suspend(why suspendReason) {
+	r.suspended = why
 	r.coroutine.yield(struct{}{})
 }
 
-// over returns why the request has to end now, or nil.
-func (r *run) over() error {
+// err returns why the request has to end now, or nil.
+func (r *run) err() error {
 	if err := r.ctx.Err(); err != nil {
 		return err
 	}
@@ -229,7 +229,7 @@ func (r *run) within(d time.Duration, f func() error) error {
 
 // sleep returns after a time, or when the request is over.
 func (r *run) sleep(d time.Duration) {
-	for until := time.Now().Add(d); time.Now().Before(until) && r.over() == nil; {
+	for until := time.Now().Add(d); time.Now().Before(until) && r.err() == nil; {
 		r.wait(until)
 	}
 }
@@ -242,7 +242,7 @@ func receive[T any](r *run, from <-chan T) (v T, err error) {
 			return v, nil
 		default:
 		}
-		if err := r.over(); err != nil {
+		if err := r.err(); err != nil {
 			return v, err
 		}
 		r.wait(r.deadline)
@@ -254,7 +254,7 @@ func receive[T any](r *run, from <-chan T) (v T, err error) {
 // beginning.
 func (r *run) gather(g *request.Gathering, began time.Time, ask func(hedge bool), heard func() (replied, failed int, err error)) (bool, error) {
 	if !g.All {
-		r.owed.Store(int32(g.Want))
+		r.repliesNeeded.Store(int32(g.Want))
 	}
 	for first := true; ; first = false {
 		replied, failed, err := heard()
@@ -272,8 +272,8 @@ func (r *run) gather(g *request.Gathering, began time.Time, ask func(hedge bool)
 		if step.State != request.Waiting {
 			return step.State == request.Enough, nil
 		}
-		if !first && r.over() != nil {
-			return false, r.over()
+		if !first && r.err() != nil {
+			return false, r.err()
 		}
 		until := r.deadline
 		if step.Wake != 0 {
@@ -290,8 +290,8 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// follow makes attempts by the present topology, until one does not fail because a replica has a newer one.
-func (r *run) follow(attempt func() error) error {
+// retryOnStaleEpoch makes attempts by the present topology, until one does not fail because a replica has a newer one.
+func (r *run) retryOnStaleEpoch(attempt func() error) error {
 	for tries := 0; ; tries++ {
 		err := attempt()
 		stale, ok := err.(*staleError)
@@ -299,19 +299,19 @@ func (r *run) follow(attempt func() error) error {
 			return err
 		}
 		r.c.metrics.staleEpoch.Inc()
-		if tries == maxEpochRetries || r.refresh(stale.epoch, stale.node) != nil {
+		if tries == maxEpochRetries || r.refreshTopology(stale.epoch, stale.node) != nil {
 			return stale.error
 		}
 	}
 }
 
-// refresh fetches a topology of at least this epoch from a node, or from any if that is 0.
-func (r *run) refresh(epoch, node uint64) error {
+// refreshTopology fetches a topology of at least this epoch from a node, or from any if that is 0.
+func (r *run) refreshTopology(epoch, node uint64) error {
 	return r.block(func(ctx context.Context) error { return r.c.cfg.Refresh(ctx, epoch, node) })
 }
 
-// join moves the clock to a timestamp that was seen.
-func (r *run) join(ts hlc.Timestamp) error {
+// advanceClock moves the clock to a timestamp that was seen.
+func (r *run) advanceClock(ts hlc.Timestamp) error {
 	if r.c.cfg.Clock.Covers(ts) {
 		return r.c.cfg.Clock.Join(ts)
 	}
@@ -364,7 +364,7 @@ func (cs *coroutines) take() *coroutine {
 		co.yield = yield
 		for more := true; more; more = yield(struct{}{}) {
 			co.run.task.serve(co.run)
-			co.run.left = ended
+			co.run.suspended = ended
 			co.run = nil
 		}
 	})

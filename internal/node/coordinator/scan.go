@@ -70,11 +70,11 @@ func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.Sc
 	}
 	s.late = time.Now().Add(time.Until(run.deadline) / 2)
 	for !s.done {
-		if err := run.follow(s.round); err != nil {
+		if err := run.retryOnStaleEpoch(s.round); err != nil {
 			return nil, err
 		}
 	}
-	if err := c.see(run, s.newest); err != nil {
+	if err := c.observeTimestamp(run, s.newest); err != nil {
 		return nil, err
 	}
 	return s.page, nil
@@ -213,7 +213,7 @@ func (s *scan) round() error {
 // assign chooses the nodes to ask for every vnode: one for whole records, the others for headers.
 func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) ([]*part, []asked, error) {
 	alive := func(n uint64) bool { return s.c.cfg.Peers.Alive(n) && !slices.Contains(s.failed, n) }
-	ask := (&keyRead{inquiry: inquiry{namespace: ns}, job: readJob{quorum: s.spec, repair: s.mode}, need: min(s.spec.Or(ns.R).Need(ns.N), ns.N)}).slotsToAsk()
+	ask := (&keyRead{replicaQuery: replicaQuery{namespace: ns}, job: readJob{quorum: s.spec, repair: s.mode}, need: min(s.spec.Or(ns.R).Need(ns.N), ns.N)}).slotsToAsk()
 	parts := map[uint64]*part{}
 	vnodes := make([]asked, t.Vnodes)
 	for v := range t.Vnodes {
@@ -337,7 +337,7 @@ func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error 
 			if err != nil {
 				return err
 			}
-			if res, s.nowMilli, err = s.c.judgeExpiry(s.run, res, s.nowMilli); err != nil {
+			if res, s.nowMilli, err = s.c.evaluateExpiry(s.run, res, s.nowMilli); err != nil {
 				return err
 			}
 			if !mutant.On("scan-believes-one") {

@@ -28,8 +28,8 @@ func (l *Limits) setDefaults() {
 // keyRequest is a request for one key.
 type keyRequest interface {
 	message
-	// carryOut returns when the request has succeeded or failed.
-	carryOut(*run) error
+	// execute returns when the request has succeeded or failed.
+	execute(*run) error
 	// answer tells the client what came of it. It does not block.
 	answer(error)
 }
@@ -53,7 +53,7 @@ func (c *Coordinator) serve(ctx context.Context, limits Limits, op operation, q 
 func (k *keyRun) serve(r *run) {
 	var a admission
 	if a, k.err = r.c.begin(r, k.op, k, k.arrived); k.err == nil {
-		k.err = k.carryOut(r)
+		k.err = k.execute(r)
 		a.end(k.err)
 	}
 }

@@ -20,9 +20,9 @@ import (
 // readDecided returns the record of a key that a majority of its slots holds, with the poll that found it. If a write
 // is under way, it may have to wait for it, or write the key again itself: otherwise one read could return what only
 // some replicas have accepted, and the next one miss it.
-func (c *Coordinator) readDecided(r *run, namespace string, key []byte, now hlc.Timestamp, tr *trace) (p *keyPoll, d decision, err error) {
+func (c *Coordinator) readDecided(r *run, namespace string, key []byte, now hlc.Timestamp, tr *trace) (p *preparePhase, d decision, err error) {
 	for tries := 0; ; tries++ {
-		err = r.follow(func() error {
+		err = r.retryOnStaleEpoch(func() error {
 			p, d, err = c.readAgreed(r, namespace, key, now, tr)
 			return err
 		})
@@ -51,12 +51,12 @@ func (c *Coordinator) readDecided(r *run, namespace string, key []byte, now hlc.
 }
 
 // readAgreed polls a key once. The decision has no holders if there is none.
-func (c *Coordinator) readAgreed(r *run, namespace string, key []byte, now hlc.Timestamp, tr *trace) (*keyPoll, decision, error) {
+func (c *Coordinator) readAgreed(r *run, namespace string, key []byte, now hlc.Timestamp, tr *trace) (*preparePhase, decision, error) {
 	t, ns, err := c.namespace(namespace)
 	if err != nil {
 		return nil, decision{}, err
 	}
-	p, err := c.newKeyPoll(r, t, ns, key, record.Version{}, max(now, hlc.At(c.cfg.Clock.Now())), tr)
+	p, err := c.newPreparePhase(r, t, ns, key, record.Version{}, max(now, hlc.At(c.cfg.Clock.Now())), tr)
 	if err != nil {
 		return nil, decision{}, err
 	}
@@ -72,19 +72,19 @@ func (c *Coordinator) readAgreed(r *run, namespace string, key []byte, now hlc.T
 			return p, decision{}, nil
 		}
 	}
-	d := decision{record: f.Record, whole: f.Whole, holders: f.Holders, forgotten: f.Forgotten}
-	if !f.Whole {
+	d := decision{record: f.Record, full: f.Full, holders: f.Holders, forgotten: f.Forgotten}
+	if !f.Full {
 		if d.record, err = p.fetch(f); err != nil {
 			if kverror.AsError(err).Reason == kverror.ReasonBelowPromise {
 				return p, decision{}, nil // there is a newer record by now
 			}
 			return nil, decision{}, err
 		}
-		d.whole = true
+		d.full = true
 	}
 	if len(f.Stale) > 0 && f.Record.Kind != 0 {
 		// Only what is decided may be copied: a replica joins it whatever it has promised.
-		if w, err := p.spread(d, f.Stale, quorum.Goals{}); err == nil {
+		if w, err := p.newRepair(d, f.Stale, quorum.Goals{}); err == nil {
 			c.metrics.repairs.Inc()
 			w.send()
 		}
@@ -143,7 +143,7 @@ func (c *Coordinator) settleOn(ctx context.Context, namespace uint32, key []byte
 		return kverror.Errorf(codes.NotFound, "NAMESPACE_NOT_FOUND", "the namespace was dropped")
 	}
 	r := c.ownGoroutine(ctx)
-	p, err := c.newKeyPoll(r, t, ns, key, record.Version{}, hlc.At(c.cfg.Clock.Now()), nil)
+	p, err := c.newPreparePhase(r, t, ns, key, record.Version{}, hlc.At(c.cfg.Clock.Now()), nil)
 	if err != nil {
 		return err
 	}
@@ -154,7 +154,7 @@ func (c *Coordinator) settleOn(ctx context.Context, namespace uint32, key []byte
 		return err
 	}
 	f, ok := p.Agreed()
-	d := decision{record: f.Record, whole: f.Whole, holders: f.Holders}
+	d := decision{record: f.Record, full: f.Full, holders: f.Holders}
 	if !ok || greatest.Compare(f.Record.Version) > 0 || record.CompareHeaders(p.Found().Record, f.Record) > 0 {
 		c.rounds.settled.WithLabelValues("repair").Inc()
 		if d, err = c.settle(r, t, ns, key, nil); err != nil {
@@ -165,7 +165,7 @@ func (c *Coordinator) settleOn(ctx context.Context, namespace uint32, key []byte
 	if len(lacking) == 0 || d.record.Kind == 0 {
 		return nil
 	}
-	w, err := p.spread(d, lacking, quorum.Goals{})
+	w, err := p.newRepair(d, lacking, quorum.Goals{})
 	if err != nil {
 		return err
 	}

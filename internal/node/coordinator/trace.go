@@ -30,10 +30,10 @@ type trace struct {
 	user  string
 	start time.Time
 	done  chan struct{} // closed when no more events follow
-	// whole is set in the part of a timeline that is about one key. It has all events then.
-	whole *trace
-	key   string
-	mu    struct {
+	// parent is set in the part of a timeline that is about one key. It has all events then.
+	parent *trace
+	key    string
+	mu     struct {
 		sync.Mutex
 		events   []*kvv1.TraceEvent
 		finished bool
@@ -74,16 +74,16 @@ func (tr *trace) about(key []byte) *trace {
 	if tr == nil {
 		return nil
 	}
-	return &trace{whole: tr, key: shown(key)}
+	return &trace{parent: tr, key: shown(key)}
 }
 
 // step notes what came of a step of a transaction.
 func (tr *trace) step(s caspaxos.Step, o caspaxos.Outcome) {
 	switch {
-	case tr == nil || s == caspaxos.Alone:
+	case tr == nil || s == caspaxos.NoStep:
 	case o.Verdict == caspaxos.Locked:
 		tr.add(kvv1.TraceEvent_KIND_LOCKED, "", "at version %s", o.Version)
-	case o.Verdict == caspaxos.Done:
+	case o.Verdict == caspaxos.Applied:
 		tr.add(kvv1.TraceEvent_KIND_CARRIED_OUT, "", "with version %s", o.Version)
 	default:
 		tr.add(kvv1.TraceEvent_KIND_REFUSED, "", "")
@@ -121,8 +121,8 @@ func (tr *trace) add(kind kvv1.TraceEvent_Kind, node, format string, args ...any
 		return
 	}
 	detail, most := fmt.Sprintf(format, args...), maxTraceEvents
-	if tr.whole != nil { // it leaves room for the answer
-		tr, detail, most = tr.whole, strings.TrimSuffix("key "+tr.key+": "+detail, ": "), most-8
+	if tr.parent != nil { // it leaves room for the answer
+		tr, detail, most = tr.parent, strings.TrimSuffix("key "+tr.key+": "+detail, ": "), most-8
 	}
 	at := time.Since(tr.start)
 	tr.mu.Lock()
@@ -134,7 +134,7 @@ func (tr *trace) add(kind kvv1.TraceEvent_Kind, node, format string, args ...any
 
 // finish marks the timeline as complete: every replica has replied or was given up.
 func (tr *trace) finish() {
-	if tr == nil || tr.whole != nil {
+	if tr == nil || tr.parent != nil {
 		return
 	}
 	tr.mu.Lock()

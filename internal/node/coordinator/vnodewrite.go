@@ -50,9 +50,9 @@ func (v *vnodeWrite) start() error {
 // maxPromiseRetries bounds how often one request gets new versions.
 const maxPromiseRetries = 3
 
-// finish returns when enough replicas have the records, or that has failed.
+// awaitQuorum returns when enough replicas have the records, or that has failed.
 // REQUIRES: start has succeeded.
-func (v *vnodeWrite) finish() error {
+func (v *vnodeWrite) awaitQuorum() error {
 	err := v.wait()
 	for tries, again := 0, false; ; {
 		only, by := v.last().overtakenEntries()
@@ -64,7 +64,7 @@ func (v *vnodeWrite) finish() error {
 			v.c.metrics.overtaken.Inc()
 			err = v.renew(by, only)
 			continue
-		case reasonOf(err) == kverror.ReasonBelowPromise && tries < maxPromiseRetries && v.run.over() == nil:
+		case reasonOf(err) == kverror.ReasonBelowPromise && tries < maxPromiseRetries && v.run.err() == nil:
 			// The refused versions are never acknowledged, however many replicas have accepted them.
 			tries++
 			v.c.metrics.belowPromise.Inc()
@@ -91,7 +91,7 @@ func (v *vnodeWrite) finish() error {
 func (v *vnodeWrite) renew(after hlc.Timestamp, only []uint32) error {
 	err := v.c.cfg.Clock.CheckAhead(after)
 	if err == nil {
-		err = v.run.join(after)
+		err = v.run.advanceClock(after)
 	}
 	if err == nil {
 		v.entries, err = v.encode(only)
@@ -108,7 +108,7 @@ func (v *vnodeWrite) renew(after hlc.Timestamp, only []uint32) error {
 // wait waits for the last attempt, and for others while replicas have newer topologies.
 func (v *vnodeWrite) wait() error {
 	started := true
-	return v.run.follow(func() error {
+	return v.run.retryOnStaleEpoch(func() error {
 		if !started {
 			if err := v.start(); err != nil {
 				return err
