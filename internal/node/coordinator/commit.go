@@ -118,9 +118,9 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	id := l.changes[0].Transaction
 	id.Contents = uint32(all.Sum64())
 	if at := q.GetAttempt(); at == nil {
-		id.Since, err = r.tick()
+		id.Since, err = tick(r)
 	} else if !at.GetAgain() && len(l.keys) > 1 && id.Since.Millis() < c.cfg.Clock.Now()-staleSince.Milliseconds() {
-		if _, err = r.tick(); err == nil { // the error tells the time
+		if _, err = tick(r); err == nil { // the error tells the time
 			err = c.forgotten(false)
 		}
 	}
@@ -273,6 +273,6 @@ func (c *Coordinator) conditionalNamespace(r *run, name string) (*topology.Topol
 
 // newTransaction returns the identity of a transaction that no client repeats.
 func newTransaction(r *run) (record.Transaction, error) {
-	since, err := r.tick()
+	since, err := tick(r)
 	return record.Transaction{ID: rand.Uint64(), Since: since}, err
 }

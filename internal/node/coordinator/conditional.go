@@ -195,7 +195,7 @@ func (c *Coordinator) newChange(r *run, of mutation, when *kvv1.Condition, attem
 	if err := c.checkClient(since, "attempt.since", "the time of the first attempt is in the future, so the clock of the client may be wrong"); err != nil {
 		return nil, err
 	}
-	if err := r.advanceClock(since); err != nil { // all ballots have to be later
+	if err := advanceClock(r, since); err != nil { // all ballots have to be later
 		return nil, err
 	}
 	k.named, k.ID, k.Since, k.Sent = true, xxhash.Sum64(id), since, attempt.GetAgain()

@@ -65,7 +65,7 @@ func (c *Coordinator) moveClocks(r *run, res *keyRead, now int64) (f caspaxos.Fo
 		timeout = slowRead
 	}
 	err = r.within(timeout, func() error {
-		return r.retryOnStaleEpoch(func() error {
+		return retryOnStaleEpoch(r, func() error {
 			t, ns, err := c.namespace(res.job.namespace)
 			if err != nil {
 				return err

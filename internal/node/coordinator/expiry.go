@@ -63,7 +63,7 @@ type ttlChange struct {
 // newRecord reads the record and gives it another expiry.
 func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record, _ error) {
 	c := w.c
-	if err := w.refuseForOlderNodes(); err != nil {
+	if err := c.refuseForOlderNodes(); err != nil {
 		return none, err
 	}
 	spec, err := quorumOf("read_quorum", change.GetReadQuorum(), w.ns)
@@ -119,10 +119,10 @@ func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record,
 
 // refuseForOlderNodes refuses the change while the cluster has nodes that would still serve the value
 // after it has expired; see the encoding of records.
-func (w *writeRequest) refuseForOlderNodes() error {
-	t := w.c.cfg.Fence.Topology()
+func (c *Coordinator) refuseForOlderNodes() error {
+	t := c.cfg.Fence.Topology()
 	var names []string
-	for _, n := range w.c.cfg.Older() {
+	for _, n := range c.cfg.Older() {
 		if t.Node(n) != nil {
 			names = append(names, t.NodeName(n))
 		}

@@ -171,7 +171,7 @@ func (c *Coordinator) newVersion(r *run, startBy time.Time) (record.Version, err
 	v := record.Version{Incarnation: c.cfg.Self}
 	err := c.cfg.Clock.MayCoordinate()
 	if err == nil {
-		v.Time, err = r.tick()
+		v.Time, err = tick(r)
 	}
 	if err == nil {
 		err = tooLate(startBy) // after the clock was read: no version is of a later time

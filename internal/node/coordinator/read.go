@@ -55,7 +55,7 @@ type keyRead struct {
 
 // read runs a quorum read.
 func (c *Coordinator) read(r *run, job readJob) (k *keyRead, err error) {
-	err = r.retryOnStaleEpoch(func() error {
+	err = retryOnStaleEpoch(r, func() error {
 		if k, err = c.newRead(r, job); err != nil {
 			return err
 		}
@@ -144,12 +144,12 @@ func (k *keyRead) conclude() error {
 		return err
 	}
 	if !k.agreed() {
-		if err := k.repair(); err != nil {
+		if err := (readRepair{k}).repair(); err != nil {
 			return err
 		}
 	}
 	if rest := k.order[k.asked:]; len(rest) > 0 && k.job.repair != topology.RepairOff && k.c.chance(k.namespace.RepairChance) {
-		k.compareRest(rest)
+		readRepair{k}.compareRest(rest)
 	}
 	return nil
 }
@@ -260,7 +260,7 @@ func (c *Coordinator) observeTimestamp(r *run, ts hlc.Timestamp) error {
 	if c.cfg.Clock.CheckAhead(ts) != nil {
 		return nil // the replica that accepted it had another clock; nothing can be newer than it yet
 	}
-	return r.advanceClock(ts)
+	return advanceClock(r, ts)
 }
 
 // readOrder returns the slots that can be read now, the preferred ones first: those that do not move,

@@ -20,12 +20,15 @@ import (
 // record to the others, too.
 const repairHedgeDelay = 200 * time.Millisecond
 
+// readRepair is the read repair that follows a quorum read.
+type readRepair struct{ *keyRead }
+
 // repair brings stale replicas up to what a read found, as the repair mode says.
 //
 // If it blocks, it returns once slotsToHold slots hold the winner, where a moving slot counts with both
 // its nodes. Any later read of R slots then includes one of them, in whatever phase of a move. Repairing
 // only the stale ones among the R would let later reads go back to an older value.
-func (k *keyRead) repair() error {
+func (k readRepair) repair() error {
 	if k.winner.Kind == 0 || k.job.repair == topology.RepairOff {
 		return nil
 	}
@@ -82,7 +85,7 @@ func (k *keyRead) repair() error {
 }
 
 // startRepair sends the winner to targets. The write finishes the trace.
-func (k *keyRead) startRepair(holders, targets []uint64) (*replicatedWrite, error) {
+func (k readRepair) startRepair(holders, targets []uint64) (*replicatedWrite, error) {
 	for _, n := range targets {
 		k.trace.add(kvv1.TraceEvent_KIND_REPAIR, k.name(n), "is sent %s", k.winner.Version)
 	}
@@ -109,7 +112,7 @@ func (k *keyRead) startRepair(holders, targets []uint64) (*replicatedWrite, erro
 }
 
 // holders returns the nodes that replied with the winner, and the stale ones, which replied with less.
-func (k *keyRead) holders() (holders, stale []uint64) {
+func (k readRepair) holders() (holders, stale []uint64) {
 	for _, a := range k.found {
 		if k.holdsWinner(a) {
 			holders = append(holders, a.node)
@@ -122,7 +125,7 @@ func (k *keyRead) holders() (holders, stale []uint64) {
 
 // goals are the slots that must hold what is repaired: while N changes, for reads of either number of
 // slots.
-func (k *keyRead) goals() quorum.Goals {
+func (k readRepair) goals() quorum.Goals {
 	goals := quorum.Goals{{N: k.namespace.N, Need: k.slotsToHold()}}
 	if n := k.namespace.AlsoN; n > 0 {
 		goals[1] = quorum.Goal{N: n, Need: k.slotsToHoldOf(n)}
@@ -131,7 +134,7 @@ func (k *keyRead) goals() quorum.Goals {
 }
 
 // repairTargets returns the nodes to send the winner to.
-func (k *keyRead) repairTargets(holders, stale []uint64, blocking bool) []uint64 {
+func (k readRepair) repairTargets(holders, stale []uint64, blocking bool) []uint64 {
 	targets := slices.Clone(stale)
 	if !blocking || mutant.On("repair-only-stale") {
 		return targets
@@ -169,7 +172,7 @@ func (k *keyRead) repairTargets(holders, stale []uint64, blocking bool) []uint64
 }
 
 // compareRest asks the slots beyond R for their headers, after the answer, and repairs stale ones.
-func (k *keyRead) compareRest(order []int) {
+func (k readRepair) compareRest(order []int) {
 	c := k.c
 	if !c.checks.TryAcquire(1) {
 		return
@@ -179,7 +182,7 @@ func (k *keyRead) compareRest(order []int) {
 		defer c.checks.Release(1)
 		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 		defer cancel()
-		rest := k.again(c.ownGoroutine(ctx), order)
+		rest := readRepair{k.again(c.ownGoroutine(ctx), order)}
 		rest.fullAsked = true
 		rest.collectAll() // slots that fail cannot be compared
 		rest.winner, rest.raw = k.winner, k.raw
@@ -205,8 +208,8 @@ func (k *keyRead) compareRest(order []int) {
 }
 
 // repairAll reads every slot, and repairs without anybody waiting.
-func (k *keyRead) repairAll() {
-	all := k.again(k.run, k.c.readOrder(k.slots))
+func (k readRepair) repairAll() {
+	all := readRepair{k.again(k.run, k.c.readOrder(k.slots))}
 	all.trace, all.job.repair = nil, topology.RepairAsync
 	all.collectAll()
 	all.decide()

@@ -68,7 +68,7 @@ func (a admission) count(err error) {
 // future is ignored for reads. A write with one is refused, since its version must be above the token.
 func (c *Coordinator) catchUpWithClient(r *run, op operation, m message) error {
 	if have := c.cfg.Fence.Topology().Epoch; m.GetEpoch() > have {
-		if err := r.refreshTopology(m.GetEpoch(), 0); err != nil {
+		if err := refreshTopology(r, m.GetEpoch(), 0); err != nil {
 			return kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this node has epoch %s and cannot fetch the client's epoch %s: %s",
 				topology.EpochString(have), topology.EpochString(m.GetEpoch()), err)
 		}
@@ -83,7 +83,7 @@ func (c *Coordinator) catchUpWithClient(r *run, op operation, m message) error {
 		}
 		return err
 	}
-	return r.advanceClock(token)
+	return advanceClock(r, token)
 }
 
 // checkClient refuses a timestamp of a client that is too far ahead. why says what that means, unless this node has the
@@ -125,7 +125,7 @@ func (c *Coordinator) namespaceRetry(r *run, name string) (*topology.Topology, *
 	if err == nil || kverror.AsError(err).Code != codes.NotFound {
 		return t, ns, err
 	}
-	if r.within(200*time.Millisecond, func() error { return r.refreshTopology(c.cfg.Fence.Topology().Epoch+1, 0) }) != nil {
+	if r.within(200*time.Millisecond, func() error { return refreshTopology(r, c.cfg.Fence.Topology().Epoch+1, 0) }) != nil {
 		return nil, nil, err
 	}
 	return c.namespace(name)

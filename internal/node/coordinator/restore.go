@@ -28,7 +28,7 @@ func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *k
 	}
 	defer func() { admission.end(err) }()
 	resp := &kvv1.RestoreResponse{}
-	err = own.retryOnStaleEpoch(func() error {
+	err = retryOnStaleEpoch(own, func() error {
 		t, ns, err := c.namespaceRetry(own, r.GetNamespace())
 		if err != nil {
 			return err

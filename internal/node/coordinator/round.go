@@ -104,7 +104,7 @@ func (r *proposer) serve(*run) {
 			r.backoff(yieldShift)
 		}
 		for len(r.changes) > 0 {
-			if err := r.retryOnStaleEpoch(r.round); err != nil {
+			if err := retryOnStaleEpoch(&r.run, r.round); err != nil {
 				r.handleFailure(err)
 			}
 			if len(r.changes) > 0 {
@@ -183,7 +183,7 @@ func (r *proposer) handleFailure(err error) {
 			err = jerr
 			break
 		}
-		if jerr := r.advanceClock(promise); jerr != nil {
+		if jerr := advanceClock(&r.run, promise); jerr != nil {
 			err = jerr
 			break
 		}

@@ -291,7 +291,7 @@ func earlier(a, b time.Time) time.Time {
 }
 
 // retryOnStaleEpoch makes attempts by the present topology, until one does not fail because a replica has a newer one.
-func (r *run) retryOnStaleEpoch(attempt func() error) error {
+func retryOnStaleEpoch(r *run, attempt func() error) error {
 	for tries := 0; ; tries++ {
 		err := attempt()
 		stale, ok := err.(*staleError)
@@ -299,19 +299,19 @@ func (r *run) retryOnStaleEpoch(attempt func() error) error {
 			return err
 		}
 		r.c.metrics.staleEpoch.Inc()
-		if tries == maxEpochRetries || r.refreshTopology(stale.epoch, stale.node) != nil {
+		if tries == maxEpochRetries || refreshTopology(r, stale.epoch, stale.node) != nil {
 			return stale.error
 		}
 	}
 }
 
 // refreshTopology fetches a topology of at least this epoch from a node, or from any if that is 0.
-func (r *run) refreshTopology(epoch, node uint64) error {
+func refreshTopology(r *run, epoch, node uint64) error {
 	return r.block(func(ctx context.Context) error { return r.c.cfg.Refresh(ctx, epoch, node) })
 }
 
 // advanceClock moves the clock to a timestamp that was seen.
-func (r *run) advanceClock(ts hlc.Timestamp) error {
+func advanceClock(r *run, ts hlc.Timestamp) error {
 	if r.c.cfg.Clock.Covers(ts) {
 		return r.c.cfg.Clock.Join(ts)
 	}
@@ -319,7 +319,7 @@ func (r *run) advanceClock(ts hlc.Timestamp) error {
 }
 
 // tick returns a new timestamp.
-func (r *run) tick() (ts hlc.Timestamp, err error) {
+func tick(r *run) (ts hlc.Timestamp, err error) {
 	clock := r.c.cfg.Clock
 	if clock.Covers(hlc.At(clock.Now() + 1)) {
 		return clock.Tick()

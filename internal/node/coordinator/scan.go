@@ -70,7 +70,7 @@ func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.Sc
 	}
 	s.late = time.Now().Add(time.Until(run.deadline) / 2)
 	for !s.done {
-		if err := run.retryOnStaleEpoch(s.round); err != nil {
+		if err := retryOnStaleEpoch(run, s.round); err != nil {
 			return nil, err
 		}
 	}

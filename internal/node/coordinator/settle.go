@@ -22,7 +22,7 @@ import (
 // some replicas have accepted, and the next one miss it.
 func (c *Coordinator) readDecided(r *run, namespace string, key []byte, now hlc.Timestamp, tr *trace) (p *preparePhase, d decision, err error) {
 	for tries := 0; ; tries++ {
-		err = r.retryOnStaleEpoch(func() error {
+		err = retryOnStaleEpoch(r, func() error {
 			p, d, err = c.readAgreed(r, namespace, key, now, tr)
 			return err
 		})

@@ -91,7 +91,7 @@ func (v *vnodeWrite) awaitQuorum() error {
 func (v *vnodeWrite) renew(after hlc.Timestamp, only []uint32) error {
 	err := v.c.cfg.Clock.CheckAhead(after)
 	if err == nil {
-		err = v.run.advanceClock(after)
+		err = advanceClock(v.run, after)
 	}
 	if err == nil {
 		v.entries, err = v.encode(only)
@@ -108,7 +108,7 @@ func (v *vnodeWrite) renew(after hlc.Timestamp, only []uint32) error {
 // wait waits for the last attempt, and for others while replicas have newer topologies.
 func (v *vnodeWrite) wait() error {
 	started := true
-	return v.run.retryOnStaleEpoch(func() error {
+	return retryOnStaleEpoch(v.run, func() error {
 		if !started {
 			if err := v.start(); err != nil {
 				return err
