@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"slices"
 	"sync"
 
@@ -102,4 +103,74 @@ func (l *keyQueues) decided(k namespacedKey, rec record.Record) {
 			c.Since = max(c.Since, rec.Version.Time)
 		}
 	}
+}
+
+// lockWaiters are the changes of a key that wait for the end of a lock. They wait beside the line of the key, or they would keep
+// out the round that ends the lock.
+type lockWaiters struct {
+	// changes has the oldest one first.
+	changes []*keyChange
+	// lock is the last one that a round of this node has found.
+	lock *record.Lock
+}
+
+// block has a change wait for a lock, and reports whether nobody looks after that. The caller then has to.
+func (l *keyQueues) block(k namespacedKey, c *keyChange, lock *record.Lock) (first bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.blocked[k]
+	if first = b == nil; first {
+		b = &lockWaiters{}
+		l.blocked[k] = b
+	}
+	i, _ := slices.BinarySearchFunc(b.changes, c, func(a, b *keyChange) int { return cmp.Or(cmp.Compare(a.Age, b.Age), cmp.Compare(a.ID, b.ID)) })
+	b.changes, b.lock = slices.Insert(b.changes, i, c), lock
+	return first
+}
+
+// unblock moves the oldest blocked changes into a line, after those that end locks, and returns the line.
+// REQUIRES: l.mu is held.
+func (l *keyQueues) unblock(k namespacedKey, queue []*keyChange) []*keyChange {
+	b := l.blocked[k]
+	if b == nil {
+		return queue
+	}
+	n, at := min(len(b.changes), maxBatched/2), 0
+	for at < len(queue) && queue[at].Step.ReleasesLock() {
+		at++
+	}
+	queue = slices.Concat(queue[:at], b.changes[:n], queue[at:])
+	b.changes = slices.Delete(b.changes, 0, n)
+	return queue
+}
+
+// release has blocked changes try again, and reports whether no run serves their line. The caller then has to start one.
+func (l *keyQueues) release(k namespacedKey) (serve bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	queue, served := l.waiting[k]
+	if queue = l.unblock(k, queue); len(queue) > 0 {
+		l.waiting[k] = queue
+	}
+	return !served && len(queue) > 0
+}
+
+// stillBlocked returns the lock of a key, and whether the oldest change that waits for it goes first. Those for which leaves is true
+// no longer wait. Once none does, there is no lock, and the caller no longer looks after it.
+func (l *keyQueues) stillBlocked(k namespacedKey, leaves func(*keyChange) bool) (_ *record.Lock, older bool, left []*keyChange) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.blocked[k]
+	b.changes = slices.DeleteFunc(b.changes, func(c *keyChange) bool {
+		if !leaves(c) {
+			return false
+		}
+		left = append(left, c)
+		return true
+	})
+	if len(b.changes) == 0 {
+		delete(l.blocked, k)
+		return nil, false, left
+	}
+	return b.lock, b.lock.YoungerThan(b.changes[0].Age, b.changes[0].ID), left
 }

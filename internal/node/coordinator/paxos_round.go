@@ -3,10 +3,8 @@ package coordinator
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math/rand/v2"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -22,40 +20,6 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
-
-// keyChange is a change of a key in a conditional namespace that waits for its round.
-type keyChange struct {
-	caspaxos.Change
-	// named is set if the client has given the request an identifier. Otherwise no other node can have seen it.
-	named bool
-	// startBy is as in Limits.
-	startBy, deadline time.Time
-	quorum            quorum.Spec
-	trace             *trace
-	// withdrawn, unless it is nil, is set once nobody needs the change any more.
-	withdrawn *atomic.Bool
-	// answer is called once, and must not block.
-	answer func(decision, error)
-}
-
-// obsolete reports whether a change no longer has to be tried.
-func (c *keyChange) obsolete(now time.Time) bool {
-	return now.After(c.deadline) || c.withdrawn != nil && c.withdrawn.Load()
-}
-
-// decision is the result of a change, with what it rests on.
-type decision struct {
-	caspaxos.Outcome
-	receipt *kvv1.Receipt
-	// record is the one that was decided, whole if it has its value. holders are nodes that have it.
-	record  record.Record
-	full    bool
-	holders []uint64
-	// forgotten is as in caspaxos.Found. Only reads set it.
-	forgotten hlc.Timestamp
-	// writing is the trace of a write that may still wait for replicas, and ends it.
-	writing *trace
-}
 
 // proposer carries out the changes of one key, round after round, until none waits.
 type proposer struct {
@@ -143,21 +107,6 @@ func (r *proposer) expire() {
 		}
 		return true
 	})
-}
-
-// fail answers a change that has no outcome.
-func (c *keyChange) fail(err error) {
-	switch {
-	case c.Sent && c.Verb == caspaxos.Settle && c.Step == caspaxos.NoStep: // for a read, whose client wants to write nothing
-		err = kverror.Errorf(codes.Unavailable, kverror.ReasonReadFailed, "the replicas differ, and too few of them accepted the same record: %s", kverror.AsError(err).Message)
-	case c.Sent:
-		e := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown: a majority has not confirmed it in time; the write may or may not have taken effect")
-		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
-			e.Message += " (last failure: " + kverror.AsError(err).Message + ")"
-		}
-		err = e
-	}
-	c.answer(decision{}, err)
 }
 
 // maxRefused is how many rounds may be refused before a change is given up that no replica can have accepted.

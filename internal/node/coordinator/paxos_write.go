@@ -2,21 +2,18 @@ package coordinator
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"encoding/binary"
-	"math/rand/v2"
 	"strconv"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
-	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -58,27 +55,6 @@ func (c *Coordinator) Append(ctx context.Context, limits Limits, r *kvv1.AppendR
 		func(o caspaxos.Outcome, receipt *kvv1.Receipt, err error) {
 			done(&kvv1.AppendResponse{Receipt: receipt, Size: uint64(o.Number)}, err)
 		})
-}
-
-// mutation is what a request asks for besides its condition.
-type mutation struct {
-	verb      caspaxos.Verb
-	name      string // for people
-	value     []byte
-	by        int64
-	ttlMillis uint64
-	moment    int64 // see expiresAt
-	// keepsExpiry is set for a put that leaves the expiry of a present value as it is.
-	keepsExpiry bool
-	quorum      string
-}
-
-// withExpiry sets keepsExpiry by what the request has as its time to live.
-func (of mutation) withExpiry() mutation {
-	if of.verb == caspaxos.Put && of.ttlMillis == rpc.KeepsExpiry {
-		of.keepsExpiry, of.ttlMillis = true, 0 // the default is for a key that has no value
-	}
-	return of
 }
 
 // conditionalWrite carries out a request in a round of its key. It does not block. done is called once, and must not block.
@@ -167,94 +143,6 @@ func (q *conditionalRequest) answer(d decision, err error) {
 	q.done(d.Outcome, d.receipt, err)
 }
 
-// newChange checks a change, and returns it without deadline and answer.
-func (c *Coordinator) newChange(r *run, of mutation, when *kvv1.Condition, attempt *kvv1.Attempt, t *topology.Topology, ns *topology.Namespace) (*keyChange, error) {
-	k := &keyChange{Change: caspaxos.Change{
-		Verb: of.verb, Value: of.value, By: of.by, MaxValue: t.Settings.MaxValueBytes, Transaction: record.Transaction{ID: rand.Uint64()},
-		Expiry: func(at int64) int64 { return expiresAt(at, of.ttlMillis, of.moment, ns) }, KeepExpiry: of.keepsExpiry,
-	}}
-	var err error
-	if k.quorum, err = quorumOf("write_quorum", of.quorum, ns); err != nil {
-		return nil, err
-	}
-	if err := k.setCondition(when); err != nil {
-		return nil, err
-	}
-	asked := k.Change // as in all attempts
-	k.ExpiresAt = c.cfg.Clock.FromClients(k.ExpiresAt)
-	if attempt == nil {
-		return k, nil
-	}
-	id, since := attempt.GetRequestId(), hlc.Timestamp(attempt.GetSince())
-	switch {
-	case len(id) == 0 || len(id) > maxRequestID:
-		return nil, badRequest("attempt.request_id", len(id), maxRequestID, "request_id has %d bytes: want 1 to %d", len(id), maxRequestID)
-	case since == 0:
-		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "since is 0: want the latest timestamp that you know, or your clock in milliseconds times 65536").With("field", "attempt.since")
-	}
-	if err := c.checkClient(since, "attempt.since", "the time of the first attempt is in the future, so the clock of the client may be wrong"); err != nil {
-		return nil, err
-	}
-	if err := advanceClock(r, since); err != nil { // all ballots have to be later
-		return nil, err
-	}
-	k.named, k.ID, k.Since, k.Sent = true, xxhash.Sum64(id), since, attempt.GetAgain()
-	k.Contents = contents(of, asked)
-	return k, nil
-}
-
-// setCondition sets the condition of a change. nil is none.
-func (k *keyChange) setCondition(when *kvv1.Condition) error {
-	refuse := func(text string) error {
-		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s", text).With("field", "condition")
-	}
-	switch w := when.GetWhen().(type) {
-	case *kvv1.Condition_Absent:
-		if k.When = caspaxos.IfAbsent; !w.Absent {
-			return refuse("the condition has absent=false: to write only if the key has a value, use present=true")
-		}
-	case *kvv1.Condition_Present:
-		if k.When = caspaxos.IfPresent; !w.Present {
-			return refuse("the condition has present=false: to write only if the key has no value, use absent=true")
-		}
-	case *kvv1.Condition_Version:
-		k.When, k.Version = caspaxos.IfVersion, versionOf(w.Version)
-	case *kvv1.Condition_Unchanged:
-		k.When, k.Version, k.ExpiresAt = caspaxos.IfUnchanged, versionOf(w.Unchanged.GetVersion()), int64(w.Unchanged.GetExpiresAtMs())
-	default:
-		if when != nil {
-			return refuse("the condition is empty: want absent, present or a version")
-		}
-	}
-	if (k.When == caspaxos.IfVersion || k.When == caspaxos.IfUnchanged) && k.Version.IsZero() {
-		return refuse("the condition has an empty version: to write only if the key has no value, use absent")
-	}
-	return nil
-}
-
-// maxRequestID is how many bytes the identifier of a request may have.
-const maxRequestID = 64
-
-// contents returns a hash of what a request asks for. It has the time to live and not the moment of the expiry, which nodes
-// of older versions do not know: one of them may get the next attempt.
-func contents(of mutation, c caspaxos.Change) uint32 {
-	b := []byte{byte(of.verb), byte(c.When)}
-	asked := []uint64{uint64(c.Version.Time), c.Version.Incarnation, uint64(of.by), of.ttlMillis}
-	if c.When == caspaxos.IfUnchanged {
-		asked = append(asked, uint64(c.ExpiresAt))
-	}
-	if c.KeepExpiry {
-		asked = append(asked, rpc.KeepsExpiry)
-	}
-	for _, n := range asked {
-		b = binary.BigEndian.AppendUint64(b, n)
-	}
-	h := xxhash.New()
-	h.Write(b)
-	h.Write(of.value)
-	return uint32(h.Sum64())
-}
-
 // refusal returns the error of a change that was refused, or nil.
 func (c *Coordinator) refusal(d decision, name string) error {
 	now := c.presentRecord(d.Present)
@@ -298,9 +186,6 @@ func (c *Coordinator) forgotten(again bool) error {
 		"the request is too old: an earlier attempt could have been forgotten, so nothing was written; send it with another request_id, and with attempt.since from the detail now").
 		With("now", uint64(c.cfg.Clock.Last()))
 }
-
-// clipped returns the beginning of a value, for messages.
-func clipped(value []byte) []byte { return value[:min(len(value), 40)] }
 
 func (c *Coordinator) presentRecord(rec record.Record) *kvv1.PresentRecord {
 	if rec.Kind != record.Value {
@@ -368,4 +253,44 @@ func (c *Coordinator) conditionalBatch(run *run, startBy time.Time, r *kvv1.Batc
 		free <- struct{}{}
 	}
 	return resp, nil
+}
+
+// changeAll changes several keys, each in a round of its own, and returns what came of that.
+func (c *Coordinator) changeAll(r *run, ns *topology.Namespace, keys [][]byte, changeAt func(i int) *keyChange) []txn.Vote {
+	type answer struct {
+		i int
+		txn.Vote
+	}
+	votes, answers, submitted := make([]txn.Vote, len(keys)), make(chan answer, min(len(keys), batchRounds)), 0
+	for i := range votes {
+		votes[i].Err = context.DeadlineExceeded
+	}
+	for answered := range keys {
+		for ; submitted < min(len(keys), answered+batchRounds); submitted++ {
+			i, change := submitted, changeAt(submitted)
+			change.deadline = r.deadline
+			change.answer = func(d decision, err error) {
+				answers <- answer{i, txn.Vote{Outcome: d.Outcome, Err: err}}
+				r.wake()
+			}
+			if err := c.observeTimestamp(r, change.Floor()); err != nil { // else the first round would be in vain
+				change.answer(decision{}, err)
+				continue
+			}
+			c.submit(ns, keys[i], change)
+		}
+		a, err := receive(r, answers)
+		if err != nil {
+			break
+		}
+		votes[a.i] = a.Vote
+	}
+	return votes
+}
+
+func firstFailure(votes []txn.Vote) (err error) {
+	for _, v := range votes {
+		err = cmp.Or(err, v.Err)
+	}
+	return err
 }

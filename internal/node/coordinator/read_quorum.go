@@ -3,7 +3,6 @@ package coordinator
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -240,59 +239,6 @@ func (k *keyRead) fetch() error {
 		}
 	}
 	return readFailed(0, 1, len(k.slots), lastErr)
-}
-
-// readFailed is the error of a read that too few slots have replied to.
-func readFailed(got, want, n int, cause error) error {
-	e := kverror.Errorf(codes.Unavailable, kverror.ReasonReadFailed, "%d of the %d required replicas answered", got, want)
-	if cause != nil {
-		e.Message += ": " + kverror.AsError(cause).Message
-	}
-	return e.With("answered", got).With("needed", want).With("n", n)
-}
-
-// observeTimestamp moves the clock past a version that a client is about to see, so that what this node writes
-// afterwards is newer.
-func (c *Coordinator) observeTimestamp(r *run, ts hlc.Timestamp) error {
-	if c.cfg.Clock.Passed(ts) {
-		return nil
-	}
-	if c.cfg.Clock.CheckAhead(ts) != nil {
-		return nil // the replica that accepted it had another clock; nothing can be newer than it yet
-	}
-	return advanceClock(r, ts)
-}
-
-// readOrder returns the slots that can be read now, the preferred ones first: those that do not move,
-// since replies that include a moving slot never count as agreeing; then this node; then those that reply fastest.
-func (c *Coordinator) readOrder(slots []quorum.Slot) []int {
-	alive := c.cfg.Peers.Alive
-	order := make([]int, 0, len(slots))
-	var ranks [quorum.MaxN]struct {
-		moving  int
-		typical time.Duration
-	}
-	for i, s := range slots {
-		if s.Read == 0 || !alive(s.Read) {
-			continue
-		}
-		order = append(order, i)
-		r := &ranks[i]
-		switch {
-		case s.Write == [2]uint64{s.Read}: // it is alive
-		case !s.Live(alive):
-			r.moving = 2
-		case s.Write[1] != 0:
-			r.moving = 1
-		}
-		if r.typical = -1; s.Read != c.cfg.Self {
-			r.typical = c.latency.typical(s.Read)
-		}
-	}
-	slices.SortStableFunc(order, func(a, b int) int {
-		return cmp.Or(cmp.Compare(ranks[a].moving, ranks[b].moving), cmp.Compare(ranks[a].typical, ranks[b].typical))
-	})
-	return order
 }
 
 // slotsToAsk is how many slots must reply. Where reads promise never to go back (R+W>N and R>1, with

@@ -1,19 +1,74 @@
 package coordinator
 
 import (
+	"context"
+	"fmt"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
-// maxEpochRetries bounds how often one request follows a changing topology.
-const maxEpochRetries = 5
+// Limits bound a request.
+type Limits struct {
+	// Deadline is when the client stops waiting. Default: Config.RequestTimeout from now.
+	Deadline time.Time
+	// Arrived is when the request arrived. Default: now.
+	Arrived time.Time
+	// StartBy is the time after which a write no longer gets a version: its client may have sent it to
+	// another node by then, and have written again. Default: no limit.
+	StartBy time.Time
+}
+
+func (l *Limits) setDefaults() {
+	if l.Deadline.IsZero() {
+		l.Deadline = time.Now().Add(requestTimeout)
+	}
+	if l.Arrived.IsZero() {
+		l.Arrived = time.Now()
+	}
+}
+
+// keyRequest is a request for one key.
+type keyRequest interface {
+	message
+	// execute returns when the request has succeeded or failed.
+	execute(*run) error
+	// answer tells the client what came of it. It does not block.
+	answer(error)
+}
+
+// keyRun is a keyRequest that is being served.
+type keyRun struct {
+	run
+	keyRequest
+	op      operation
+	arrived time.Time
+	err     error
+}
+
+// serve answers a request. It does not block.
+func (c *Coordinator) serve(ctx context.Context, limits Limits, op operation, q keyRequest) {
+	limits.setDefaults()
+	k := &keyRun{keyRequest: q, op: op, arrived: limits.Arrived}
+	k.start(c, ctx, limits.Deadline, k)
+}
+
+func (k *keyRun) serve(r *run) {
+	var a admission
+	if a, k.err = r.c.begin(r, k.op, k, k.arrived); k.err == nil {
+		k.err = k.execute(r)
+		a.end(k.err)
+	}
+}
+
+func (k *keyRun) answered() { k.answer(k.err) }
 
 // message is what the requests of clients have in common.
 type message interface {
@@ -86,51 +141,6 @@ func (c *Coordinator) catchUpWithClient(r *run, op operation, m message) error {
 	return advanceClock(r, token)
 }
 
-// checkClient refuses a timestamp of a client that is too far ahead. why says what that means, unless this node has the
-// reason itself.
-func (c *Coordinator) checkClient(ts hlc.Timestamp, field, why string) error {
-	err := c.cfg.Clock.CheckAhead(ts)
-	if err == nil {
-		return nil
-	}
-	if own := c.cfg.Clock.MayCoordinate(); own != nil {
-		return own
-	}
-	e := kverror.AsError(err).With("field", field)
-	e.Code, e.Message = codes.InvalidArgument, why+": "+e.Message
-	return e
-}
-
-// namespace finds a namespace and its topology.
-func (c *Coordinator) namespace(name string) (*topology.Topology, *topology.Namespace, error) {
-	t := c.cfg.Fence.Topology()
-	if !t.Formed() {
-		return nil, nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady,
-			"the ring has not formed yet: %d of %d founding nodes have registered", t.DataNodes(), t.FoundingNodes)
-	}
-	if name == "" {
-		name = topology.DefaultNamespace
-	}
-	ns := t.Namespace(name)
-	if ns == nil {
-		return nil, nil, kverror.AsError(topology.ErrNamespaceNotFound(name))
-	}
-	return t, ns, nil
-}
-
-// namespaceRetry is namespace, but fetches a newer topology before it gives up: the client may have
-// created the namespace a moment ago.
-func (c *Coordinator) namespaceRetry(r *run, name string) (*topology.Topology, *topology.Namespace, error) {
-	t, ns, err := c.namespace(name)
-	if err == nil || kverror.AsError(err).Code != codes.NotFound {
-		return t, ns, err
-	}
-	if r.within(200*time.Millisecond, func() error { return refreshTopology(r, c.cfg.Fence.Topology().Epoch+1, 0) }) != nil {
-		return nil, nil, err
-	}
-	return c.namespace(name)
-}
-
 // quorumOf returns the quorum that a request asks for, unset for the namespace's.
 func quorumOf(field, q string, ns *topology.Namespace) (quorum.Spec, error) {
 	spec, err := quorum.Parse(q)
@@ -156,14 +166,6 @@ func badRequest(field string, size, limit int, format string, args ...any) error
 		With("field", field).With("size", size).With("limit", limit)
 }
 
-// staleError is the error of an attempt that a replica refused because the replica has a newer
-// topology. It never leaves run.follow.
-type staleError struct {
-	error        // for the client, if no further attempt is made
-	epoch uint64 // of the replica's topology
-	node  uint64 // the replica
-}
-
 // reasonOf returns the reason of an error, "" for nil.
 func reasonOf(err error) string {
 	if err == nil {
@@ -171,3 +173,25 @@ func reasonOf(err error) string {
 	}
 	return kverror.AsError(err).Reason
 }
+
+// aboutKey returns an error with the key that it is about, and the index of the operation.
+func aboutKey(err error, key []byte, operation int) error {
+	return withKey(err, key).With("operation", operation)
+}
+
+func withKey(err error, key []byte) *kverror.Error {
+	e := *kverror.AsError(err)
+	e.Message = fmt.Sprintf("key %s: %s", shown(key), e.Message)
+	return &e
+}
+
+// shown returns a key for messages.
+func shown(key []byte) string {
+	if short := clipped(key); len(short) < len(key) {
+		return parse.Quote(string(short)) + "…"
+	}
+	return parse.Quote(string(key))
+}
+
+// clipped returns the beginning of a value, for messages.
+func clipped(value []byte) []byte { return value[:min(len(value), 40)] }

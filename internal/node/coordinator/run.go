@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
@@ -288,47 +287,6 @@ func earlier(a, b time.Time) time.Time {
 		return b
 	}
 	return a
-}
-
-// retryOnStaleEpoch makes attempts by the present topology, until one does not fail because a replica has a newer one.
-func retryOnStaleEpoch(r *run, attempt func() error) error {
-	for tries := 0; ; tries++ {
-		err := attempt()
-		stale, ok := err.(*staleError)
-		if !ok {
-			return err
-		}
-		r.c.metrics.staleEpoch.Inc()
-		if tries == maxEpochRetries || refreshTopology(r, stale.epoch, stale.node) != nil {
-			return stale.error
-		}
-	}
-}
-
-// refreshTopology fetches a topology of at least this epoch from a node, or from any if that is 0.
-func refreshTopology(r *run, epoch, node uint64) error {
-	return r.block(func(ctx context.Context) error { return r.c.cfg.Refresh(ctx, epoch, node) })
-}
-
-// advanceClock moves the clock to a timestamp that was seen.
-func advanceClock(r *run, ts hlc.Timestamp) error {
-	if r.c.cfg.Clock.Covers(ts) {
-		return r.c.cfg.Clock.Join(ts)
-	}
-	return r.block(func(context.Context) error { return r.c.cfg.Clock.Join(ts) })
-}
-
-// tick returns a new timestamp.
-func tick(r *run) (ts hlc.Timestamp, err error) {
-	clock := r.c.cfg.Clock
-	if clock.Covers(hlc.At(clock.Now() + 1)) {
-		return clock.Tick()
-	}
-	err = r.block(func(context.Context) (err error) {
-		ts, err = clock.Tick()
-		return err
-	})
-	return ts, err
 }
 
 // coroutine serves one run after the other. A new one would have to make its stack grow again.

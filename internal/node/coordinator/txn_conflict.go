@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
@@ -23,11 +24,6 @@ import (
 // lockTTL is how long a transaction may keep a key locked before anybody gives it up. It leaves time to do so within a
 // second.
 const lockTTL = 700 * time.Millisecond
-
-// since returns how long ago a timestamp was.
-func (c *Coordinator) since(ts hlc.Timestamp) time.Duration {
-	return time.Duration(c.cfg.Clock.Now()-ts.Millis()) * time.Millisecond
-}
 
 // readThroughLock is readDecided for what clients see: the record of a locked key is the new one if its transaction is done.
 func (c *Coordinator) readThroughLock(r *run, namespace string, key []byte, now hlc.Timestamp, tr *trace) (*preparePhase, decision, error) {
@@ -73,80 +69,55 @@ func errLocked(cause error) error {
 	return &e
 }
 
-// readVotes returns a way to ask keys for their votes without writing.
-func (c *Coordinator) readVotes(r *run, ns *topology.Namespace, t record.Transaction) txn.Ask {
-	return func(keys ...[]byte) []txn.Vote {
-		votes := make([]txn.Vote, len(keys))
-		r.each(len(keys), func(r *run, i int) {
-			d, err := c.readIn(r, ns, keys[i])
-			if votes[i].Err = err; err == nil {
-				votes[i].Outcome = caspaxos.VoteOf(d.record, d.forgotten, t)
-				votes[i].Present = record.Record{} // it takes memory
-			}
-		})
-		return votes
-	}
-}
+// A lock is first looked at when its coordinator would mostly have ended it, and then after longer and longer pauses.
+const (
+	firstLockPoll = 2 * time.Millisecond
+	maxLockPoll   = 50 * time.Millisecond
+)
 
-// readIn is readDecided for a namespace whose name may belong to another one by now.
-func (c *Coordinator) readIn(r *run, ns *topology.Namespace, key []byte) (decision, error) {
-	p, d, err := c.readDecided(r, ns.Name, key, 0, nil)
-	if err == nil && p.namespace.ID != ns.ID {
-		err = kverror.AsError(topology.ErrNamespaceNotFound(ns.Name))
-	}
-	return d, err
-}
-
-// applyStep returns a way to make the same step of a transaction at several keys.
-func (c *Coordinator) applyStep(r *run, ns *topology.Namespace, step caspaxos.Change, tr *trace) txn.Ask {
-	return func(keys ...[]byte) []txn.Vote {
-		return c.changeAll(r, ns, keys, func(i int) *keyChange { return &keyChange{Change: step, named: true, trace: tr.about(keys[i])} })
-	}
-}
-
-// changeAll changes several keys, each in a round of its own, and returns what came of that.
-func (c *Coordinator) changeAll(r *run, ns *topology.Namespace, keys [][]byte, changeAt func(i int) *keyChange) []txn.Vote {
-	type answer struct {
-		i int
-		txn.Vote
-	}
-	votes, answers, submitted := make([]txn.Vote, len(keys)), make(chan answer, min(len(keys), batchRounds)), 0
-	for i := range votes {
-		votes[i].Err = context.DeadlineExceeded
-	}
-	for answered := range keys {
-		for ; submitted < min(len(keys), answered+batchRounds); submitted++ {
-			i, change := submitted, changeAt(submitted)
-			change.deadline = r.deadline
-			change.answer = func(d decision, err error) {
-				answers <- answer{i, txn.Vote{Outcome: d.Outcome, Err: err}}
-				r.wake()
-			}
-			if err := c.observeTimestamp(r, change.Floor()); err != nil { // else the first round would be in vain
-				change.answer(decision{}, err)
-				continue
-			}
-			c.submit(ns, keys[i], change)
+// waitAndResolveLock ends the locks of a key, as far as it may, while changes wait for them. moment is how long the round took that found
+// the first one.
+func (c *Coordinator) waitAndResolveLock(r *run, ns *topology.Namespace, at namespacedKey, roundTime time.Duration) {
+	var last *record.Lock
+	var seen time.Time
+	var pause time.Duration
+	var failure error
+	for {
+		now := time.Now()
+		r.deadline = now.Add(requestTimeout)
+		overdue := last != nil && max(now.Sub(seen), c.since(last.Version.Time)) > max(lockTTL, 8*roundTime)
+		lock, older, left := c.queues.stillBlocked(at, func(k *keyChange) bool { return k.obsolete(now) || overdue && failure != nil })
+		for _, k := range left {
+			k.fail(errBlocked(failure))
 		}
-		a, err := receive(r, answers)
-		if err != nil {
-			break
+		switch {
+		case lock == nil:
+			return
+		case last == nil || lock.Transaction != last.Transaction:
+			last, seen, pause, failure = lock, now, firstLockPoll+2*roundTime, nil
+		default:
+			gone := false
+			vote := c.readVotes(r, ns, lock.Transaction)([]byte(at.key))[0]
+			roundTime = min(roundTime, time.Since(now))
+			if gone, failure = vote.Verdict != caspaxos.Locked, nil; !gone {
+				gone, failure = c.pushTxn(r, ns, []byte(at.key), lock, older || overdue)
+			}
+			if gone && c.queues.release(at) {
+				c.serveQueue(ns, at)
+			}
+			pause *= 2
 		}
-		votes[a.i] = a.Vote
+		pause = min(pause, maxLockPoll)
+		r.sleep(pause)
 	}
-	return votes
 }
 
-func firstFailure(votes []txn.Vote) (err error) {
-	for _, v := range votes {
-		err = cmp.Or(err, v.Err)
+// errBlocked is the error of a change that has waited for a lock in vain. failure, unless it is nil, is why the lock stays.
+func errBlocked(failure error) error {
+	if failure == nil {
+		return kverror.Errorf(codes.Aborted, kverror.ReasonContended, "transactions had locked the key all the time: nothing was written, try again").RetryIn(20 * time.Millisecond)
 	}
-	return err
-}
-
-// execute returns once some keys of a transaction that is done are no longer locked by it.
-func (c *Coordinator) resolveKeys(r *run, ns *topology.Namespace, t record.Transaction, version record.Version, tr *trace, keys ...[]byte) error {
-	return firstFailure(c.applyStep(r, ns, caspaxos.Change{Transaction: t, Step: caspaxos.Resolve, Version: version}, tr)(keys...))
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "%s: nothing was written", kverror.AsError(errLocked(failure)).Message)
 }
 
 // pushTxn ends the lock of a key if its transaction is done or refused, and reports whether it is gone. With abort it does not
@@ -281,4 +252,40 @@ func (f *resolvedTxns) endCleanup(k namespacedKey) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.cleaning, k)
+}
+
+// readVotes returns a way to ask keys for their votes without writing.
+func (c *Coordinator) readVotes(r *run, ns *topology.Namespace, t record.Transaction) txn.Ask {
+	return func(keys ...[]byte) []txn.Vote {
+		votes := make([]txn.Vote, len(keys))
+		r.each(len(keys), func(r *run, i int) {
+			d, err := c.readIn(r, ns, keys[i])
+			if votes[i].Err = err; err == nil {
+				votes[i].Outcome = caspaxos.VoteOf(d.record, d.forgotten, t)
+				votes[i].Present = record.Record{} // it takes memory
+			}
+		})
+		return votes
+	}
+}
+
+// readIn is readDecided for a namespace whose name may belong to another one by now.
+func (c *Coordinator) readIn(r *run, ns *topology.Namespace, key []byte) (decision, error) {
+	p, d, err := c.readDecided(r, ns.Name, key, 0, nil)
+	if err == nil && p.namespace.ID != ns.ID {
+		err = kverror.AsError(topology.ErrNamespaceNotFound(ns.Name))
+	}
+	return d, err
+}
+
+// applyStep returns a way to make the same step of a transaction at several keys.
+func (c *Coordinator) applyStep(r *run, ns *topology.Namespace, step caspaxos.Change, tr *trace) txn.Ask {
+	return func(keys ...[]byte) []txn.Vote {
+		return c.changeAll(r, ns, keys, func(i int) *keyChange { return &keyChange{Change: step, named: true, trace: tr.about(keys[i])} })
+	}
+}
+
+// execute returns once some keys of a transaction that is done are no longer locked by it.
+func (c *Coordinator) resolveKeys(r *run, ns *topology.Namespace, t record.Transaction, version record.Version, tr *trace, keys ...[]byte) error {
+	return firstFailure(c.applyStep(r, ns, caspaxos.Change{Transaction: t, Step: caspaxos.Resolve, Version: version}, tr)(keys...))
 }

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"cmp"
 	"context"
+	"math/rand/v2"
 	"slices"
 	"sync/atomic"
 
@@ -131,6 +132,12 @@ func (g *getAllRequest) readOnlyTxn(r *run, age *hlc.Timestamp) *txnAttempt {
 		return nil
 	}
 	return l
+}
+
+// newTransaction returns the identity of a transaction that no client repeats.
+func newTransaction(r *run) (record.Transaction, error) {
+	since, err := tick(r)
+	return record.Transaction{ID: rand.Uint64(), Since: since}, err
 }
 
 // read reads each key once.

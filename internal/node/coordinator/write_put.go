@@ -166,28 +166,6 @@ func checkWrite(key, value []byte, ttlMillis uint64, t *topology.Topology) error
 // maxTTL keeps expiries within the range of timestamps.
 const maxTTL = 100 * 365 * 24 * time.Hour
 
-// newVersion returns the version of a write, unless it is too late for one.
-func (c *Coordinator) newVersion(r *run, startBy time.Time) (record.Version, error) {
-	v := record.Version{Incarnation: c.cfg.Self}
-	err := c.cfg.Clock.MayCoordinate()
-	if err == nil {
-		v.Time, err = tick(r)
-	}
-	if err == nil {
-		err = tooLate(startBy) // after the clock was read: no version is of a later time
-	}
-	return v, err
-}
-
-// tooLate refuses a write whose client may have sent it to another node by now.
-func tooLate(startBy time.Time) error {
-	late := time.Since(startBy)
-	if startBy.IsZero() || late <= 0 {
-		return nil
-	}
-	return kverror.Errorf(codes.Unavailable, kverror.ReasonTooLate, "the write arrived %s after the time by which it had to start", late.Round(time.Millisecond))
-}
-
 // valueRecord returns the record of a value that is stored in a namespace.
 func valueRecord(v record.Version, value []byte, ttlMillis uint64, moment int64, ns *topology.Namespace) record.Record {
 	return record.Record{Version: v, Kind: record.Value, Payload: value, ExpiresAt: expiresAt(v.Time.Millis(), ttlMillis, moment, ns)}

@@ -1,13 +1,9 @@
 package coordinator
 
 import (
-	"slices"
-
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
-	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -117,28 +113,4 @@ func (v *vnodeWrite) wait() error {
 		started = false
 		return v.last().wait()
 	})
-}
-
-// overtaken notes which entries were too early for a replica. It is called before the replica's acknowledgement counts.
-func (w *replicatedWrite) overtaken(node uint64, result *replicav1.ApplyResult) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.mu.succeeded || mutant.On("overtaken-ignored") {
-		return // any write that ended before this one began is on one of the replicas that made this one succeed
-	}
-	for _, i := range result.GetOvertaken() {
-		if !slices.Contains(w.mu.overtaken, i) {
-			w.mu.overtaken = append(w.mu.overtaken, i)
-		}
-	}
-	w.mu.overtakenBy = max(w.mu.overtakenBy, hlc.Timestamp(result.GetOvertakenBy()))
-	w.trace.add(kvv1.TraceEvent_KIND_REPLIED, w.name(node), "has a later record of the key: the write gets a new version")
-}
-
-// overtakenEntries returns the indexes of the entries that were overtaken, and the time that their new versions must be
-// later than, or 0 if there are none.
-func (w *replicatedWrite) overtakenEntries() ([]uint32, hlc.Timestamp) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.mu.overtaken, w.mu.overtakenBy
 }

@@ -1,0 +1,87 @@
+package coordinator
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+)
+
+// tick returns a new timestamp.
+func tick(r *run) (ts hlc.Timestamp, err error) {
+	clock := r.c.cfg.Clock
+	if clock.Covers(hlc.At(clock.Now() + 1)) {
+		return clock.Tick()
+	}
+	err = r.block(func(context.Context) (err error) {
+		ts, err = clock.Tick()
+		return err
+	})
+	return ts, err
+}
+
+// advanceClock moves the clock to a timestamp that was seen.
+func advanceClock(r *run, ts hlc.Timestamp) error {
+	if r.c.cfg.Clock.Covers(ts) {
+		return r.c.cfg.Clock.Join(ts)
+	}
+	return r.block(func(context.Context) error { return r.c.cfg.Clock.Join(ts) })
+}
+
+// observeTimestamp moves the clock past a version that a client is about to see, so that what this node writes
+// afterwards is newer.
+func (c *Coordinator) observeTimestamp(r *run, ts hlc.Timestamp) error {
+	if c.cfg.Clock.Passed(ts) {
+		return nil
+	}
+	if c.cfg.Clock.CheckAhead(ts) != nil {
+		return nil // the replica that accepted it had another clock; nothing can be newer than it yet
+	}
+	return advanceClock(r, ts)
+}
+
+// since returns how long ago a timestamp was.
+func (c *Coordinator) since(ts hlc.Timestamp) time.Duration {
+	return time.Duration(c.cfg.Clock.Now()-ts.Millis()) * time.Millisecond
+}
+
+// checkClient refuses a timestamp of a client that is too far ahead. why says what that means, unless this node has the
+// reason itself.
+func (c *Coordinator) checkClient(ts hlc.Timestamp, field, why string) error {
+	err := c.cfg.Clock.CheckAhead(ts)
+	if err == nil {
+		return nil
+	}
+	if own := c.cfg.Clock.MayCoordinate(); own != nil {
+		return own
+	}
+	e := kverror.AsError(err).With("field", field)
+	e.Code, e.Message = codes.InvalidArgument, why+": "+e.Message
+	return e
+}
+
+// newVersion returns the version of a write, unless it is too late for one.
+func (c *Coordinator) newVersion(r *run, startBy time.Time) (record.Version, error) {
+	v := record.Version{Incarnation: c.cfg.Self}
+	err := c.cfg.Clock.MayCoordinate()
+	if err == nil {
+		v.Time, err = tick(r)
+	}
+	if err == nil {
+		err = tooLate(startBy) // after the clock was read: no version is of a later time
+	}
+	return v, err
+}
+
+// tooLate refuses a write whose client may have sent it to another node by now.
+func tooLate(startBy time.Time) error {
+	late := time.Since(startBy)
+	if startBy.IsZero() || late <= 0 {
+		return nil
+	}
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonTooLate, "the write arrived %s after the time by which it had to start", late.Round(time.Millisecond))
+}

@@ -1,0 +1,180 @@
+package coordinator
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"math/rand/v2"
+	"sync/atomic"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// keyChange is a change of a key in a conditional namespace that waits for its round.
+type keyChange struct {
+	caspaxos.Change
+	// named is set if the client has given the request an identifier. Otherwise no other node can have seen it.
+	named bool
+	// startBy is as in Limits.
+	startBy, deadline time.Time
+	quorum            quorum.Spec
+	trace             *trace
+	// withdrawn, unless it is nil, is set once nobody needs the change any more.
+	withdrawn *atomic.Bool
+	// answer is called once, and must not block.
+	answer func(decision, error)
+}
+
+// obsolete reports whether a change no longer has to be tried.
+func (c *keyChange) obsolete(now time.Time) bool {
+	return now.After(c.deadline) || c.withdrawn != nil && c.withdrawn.Load()
+}
+
+// fail answers a change that has no outcome.
+func (c *keyChange) fail(err error) {
+	switch {
+	case c.Sent && c.Verb == caspaxos.Settle && c.Step == caspaxos.NoStep: // for a read, whose client wants to write nothing
+		err = kverror.Errorf(codes.Unavailable, kverror.ReasonReadFailed, "the replicas differ, and too few of them accepted the same record: %s", kverror.AsError(err).Message)
+	case c.Sent:
+		e := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown: a majority has not confirmed it in time; the write may or may not have taken effect")
+		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
+			e.Message += " (last failure: " + kverror.AsError(err).Message + ")"
+		}
+		err = e
+	}
+	c.answer(decision{}, err)
+}
+
+// decision is the result of a change, with what it rests on.
+type decision struct {
+	caspaxos.Outcome
+	receipt *kvv1.Receipt
+	// record is the one that was decided, whole if it has its value. holders are nodes that have it.
+	record  record.Record
+	full    bool
+	holders []uint64
+	// forgotten is as in caspaxos.Found. Only reads set it.
+	forgotten hlc.Timestamp
+	// writing is the trace of a write that may still wait for replicas, and ends it.
+	writing *trace
+}
+
+// mutation is what a request asks for besides its condition.
+type mutation struct {
+	verb      caspaxos.Verb
+	name      string // for people
+	value     []byte
+	by        int64
+	ttlMillis uint64
+	moment    int64 // see expiresAt
+	// keepsExpiry is set for a put that leaves the expiry of a present value as it is.
+	keepsExpiry bool
+	quorum      string
+}
+
+// withExpiry sets keepsExpiry by what the request has as its time to live.
+func (of mutation) withExpiry() mutation {
+	if of.verb == caspaxos.Put && of.ttlMillis == rpc.KeepsExpiry {
+		of.keepsExpiry, of.ttlMillis = true, 0 // the default is for a key that has no value
+	}
+	return of
+}
+
+// newChange checks a change, and returns it without deadline and answer.
+func (c *Coordinator) newChange(r *run, of mutation, when *kvv1.Condition, attempt *kvv1.Attempt, t *topology.Topology, ns *topology.Namespace) (*keyChange, error) {
+	k := &keyChange{Change: caspaxos.Change{
+		Verb: of.verb, Value: of.value, By: of.by, MaxValue: t.Settings.MaxValueBytes, Transaction: record.Transaction{ID: rand.Uint64()},
+		Expiry: func(at int64) int64 { return expiresAt(at, of.ttlMillis, of.moment, ns) }, KeepExpiry: of.keepsExpiry,
+	}}
+	var err error
+	if k.quorum, err = quorumOf("write_quorum", of.quorum, ns); err != nil {
+		return nil, err
+	}
+	if err := k.setCondition(when); err != nil {
+		return nil, err
+	}
+	asked := k.Change // as in all attempts
+	k.ExpiresAt = c.cfg.Clock.FromClients(k.ExpiresAt)
+	if attempt == nil {
+		return k, nil
+	}
+	id, since := attempt.GetRequestId(), hlc.Timestamp(attempt.GetSince())
+	switch {
+	case len(id) == 0 || len(id) > maxRequestID:
+		return nil, badRequest("attempt.request_id", len(id), maxRequestID, "request_id has %d bytes: want 1 to %d", len(id), maxRequestID)
+	case since == 0:
+		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "since is 0: want the latest timestamp that you know, or your clock in milliseconds times 65536").With("field", "attempt.since")
+	}
+	if err := c.checkClient(since, "attempt.since", "the time of the first attempt is in the future, so the clock of the client may be wrong"); err != nil {
+		return nil, err
+	}
+	if err := advanceClock(r, since); err != nil { // all ballots have to be later
+		return nil, err
+	}
+	k.named, k.ID, k.Since, k.Sent = true, xxhash.Sum64(id), since, attempt.GetAgain()
+	k.Contents = contents(of, asked)
+	return k, nil
+}
+
+// setCondition sets the condition of a change. nil is none.
+func (k *keyChange) setCondition(when *kvv1.Condition) error {
+	refuse := func(text string) error {
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s", text).With("field", "condition")
+	}
+	switch w := when.GetWhen().(type) {
+	case *kvv1.Condition_Absent:
+		if k.When = caspaxos.IfAbsent; !w.Absent {
+			return refuse("the condition has absent=false: to write only if the key has a value, use present=true")
+		}
+	case *kvv1.Condition_Present:
+		if k.When = caspaxos.IfPresent; !w.Present {
+			return refuse("the condition has present=false: to write only if the key has no value, use absent=true")
+		}
+	case *kvv1.Condition_Version:
+		k.When, k.Version = caspaxos.IfVersion, versionOf(w.Version)
+	case *kvv1.Condition_Unchanged:
+		k.When, k.Version, k.ExpiresAt = caspaxos.IfUnchanged, versionOf(w.Unchanged.GetVersion()), int64(w.Unchanged.GetExpiresAtMs())
+	default:
+		if when != nil {
+			return refuse("the condition is empty: want absent, present or a version")
+		}
+	}
+	if (k.When == caspaxos.IfVersion || k.When == caspaxos.IfUnchanged) && k.Version.IsZero() {
+		return refuse("the condition has an empty version: to write only if the key has no value, use absent")
+	}
+	return nil
+}
+
+// maxRequestID is how many bytes the identifier of a request may have.
+const maxRequestID = 64
+
+// contents returns a hash of what a request asks for. It has the time to live and not the moment of the expiry, which nodes
+// of older versions do not know: one of them may get the next attempt.
+func contents(of mutation, c caspaxos.Change) uint32 {
+	b := []byte{byte(of.verb), byte(c.When)}
+	asked := []uint64{uint64(c.Version.Time), c.Version.Incarnation, uint64(of.by), of.ttlMillis}
+	if c.When == caspaxos.IfUnchanged {
+		asked = append(asked, uint64(c.ExpiresAt))
+	}
+	if c.KeepExpiry {
+		asked = append(asked, rpc.KeepsExpiry)
+	}
+	for _, n := range asked {
+		b = binary.BigEndian.AppendUint64(b, n)
+	}
+	h := xxhash.New()
+	h.Write(b)
+	h.Write(of.value)
+	return uint32(h.Sum64())
+}
