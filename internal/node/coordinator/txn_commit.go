@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"errors"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -54,7 +53,7 @@ func (q *commitRequest) serve(r *run) {
 	defer r.c.leave(opPut)
 	q.trace = r.c.traces.begin(r.ctx, q.GetTrace())
 	defer q.trace.finish()
-	answer := func(resp *kvv1.CommitResponse, err error) {
+	q.execute(r, func(resp *kvv1.CommitResponse, err error) {
 		a.count(err)
 		r.c.rounds.transactions.WithLabelValues(outcomeLabel(err)).Inc()
 		if err != nil {
@@ -63,28 +62,50 @@ func (q *commitRequest) serve(r *run) {
 		}
 		q.trace.add(kvv1.TraceEvent_KIND_ANSWERED, "", "version %s", versionOf(resp.GetReceipt().GetVersion()))
 		q.done(resp, nil)
+	})
+}
+
+// execute runs a transaction from start to end, and calls answer once. The rest of this file follows the order of its steps.
+func (q *commitRequest) execute(r *run, answer func(*kvv1.CommitResponse, error)) {
+	// 1. Check the request.
+	tx, err := q.check(r)
+	if err != nil {
+		answer(nil, err)
+		return
 	}
-	l, err := q.check(r)
-	if err == nil {
-		r.ctx = context.Background() // locks must not stay because the client has gone
-		err = l.decide(r)
+	// 2. Lock all keys in parallel. From here on, a client that disconnects must not leave locks behind.
+	r.ctx = context.Background()
+	results := tx.lockAll(r)
+	// 3. Count the votes.
+	status, err := tx.countVotes(r, results)
+	if err != nil {
+		answer(nil, err)
+		return
 	}
-	switch {
-	case err != nil:
-		answer(nil, q.abortError(l, err))
-	case !l.hasCopies():
-		answer(q.response(l))
-		if len(l.keys) > 1 {
-			r.c.resolveBatcher.wait(r, l.id)
-		}
-		_ = l.resolveLocks(r) // whoever meets a lock does the rest
-	default:
-		if err := l.resolveLocks(r); err != nil {
+	// 4. Abort or commit.
+	if status.State == txn.Aborted {
+		tx.unlockAll()
+		answer(nil, q.abortError(tx))
+		return
+	}
+	if err := tx.commit(r, status.Version); err != nil {
+		answer(nil, err)
+		return
+	}
+	// 5. Answer, and 6. resolve the locks. Copies for reports must have the new values before the answer, so they reverse the order.
+	if tx.hasCopies() {
+		if err := tx.resolveLocks(r); err != nil {
 			answer(nil, errUnknown("it is done, but not all copies for reports may have it", err))
 			return
 		}
-		answer(q.response(l))
+		answer(q.response(tx))
+		return
 	}
+	answer(q.response(tx))
+	if len(tx.keys) > 1 {
+		r.c.resolveBatcher.wait(r, tx.id)
+	}
+	_ = tx.resolveLocks(r) // after a failure, the next request that meets a lock resolves it
 }
 
 func (q *commitRequest) answered() { q.c.background.Done() }
@@ -110,7 +131,7 @@ type txnAttempt struct {
 	aborted atomic.Bool
 	mu      struct {
 		sync.Mutex
-		answers []lockResult
+		results []lockResult
 		missing int
 	}
 }
@@ -123,9 +144,6 @@ type lockResult struct {
 	sent, arrived bool
 }
 
-// errAborted: the transaction was refused for good. Its votes say why.
-var errAborted = errors.New("refused")
-
 // staleSince is the age of a Since with which a first attempt is not even tried. Keys may have forgotten that time, and a refusal
 // by one of them costs far more.
 const staleSince = caspaxos.KeepRequests / 2
@@ -137,13 +155,13 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &txnAttempt{c: c, namespace: ns, trace: q.trace}
-	if l.keys, err = q.group(); err != nil {
+	tx := &txnAttempt{c: c, namespace: ns, trace: q.trace}
+	if tx.keys, err = q.group(); err != nil {
 		return nil, err
 	}
 	all := xxhash.New()
 	all.Write(binary.BigEndian.AppendUint32(nil, ns.ID)) // the same request in another namespace is another transaction
-	for i, key := range l.keys {
+	for i, key := range tx.keys {
 		of, err := c.mutationOf(q.GetOperations()[q.operations[i]], t)
 		var change *keyChange
 		if err == nil {
@@ -153,14 +171,14 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 			return nil, aboutKey(err, key, q.operations[i])
 		}
 		all.Write(binary.BigEndian.AppendUint32(append(binary.AppendUvarint(nil, uint64(len(key))), key...), change.Contents))
-		l.changes = append(l.changes, change)
+		tx.changes = append(tx.changes, change)
 		c.hot.note(ns.ID, key, true)
 	}
-	id := l.changes[0].Transaction
+	id := tx.changes[0].Transaction
 	id.Contents = uint32(all.Sum64())
 	if at := q.GetAttempt(); at == nil {
 		id.Since, err = tick(r)
-	} else if !at.GetAgain() && len(l.keys) > 1 && id.Since.Millis() < c.cfg.Clock.Now()-staleSince.Milliseconds() {
+	} else if !at.GetAgain() && len(tx.keys) > 1 && id.Since.Millis() < c.cfg.Clock.Now()-staleSince.Milliseconds() {
 		if _, err = tick(r); err == nil { // the error tells the time
 			err = c.forgotten(false)
 		}
@@ -168,8 +186,8 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	if err != nil {
 		return nil, err
 	}
-	q.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "transaction over %d keys of the conditional namespace %s: a majority of N=%d for each", len(l.keys), ns.Name, ns.N)
-	return l, l.init(r, id, hlc.Timestamp(q.GetAge()))
+	q.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "transaction over %d keys of the conditional namespace %s: a majority of N=%d for each", len(tx.keys), ns.Name, ns.N)
+	return tx, tx.init(r, id, hlc.Timestamp(q.GetAge()))
 }
 
 // group checks the limits, and returns the keys in the order in which they are first named.
@@ -246,128 +264,118 @@ func (c *Coordinator) mutationOf(op *kvv1.BatchOperation, t *topology.Topology) 
 
 // init makes the changes steps of one transaction. It refuses one that cannot lock all its keys: the locks that it got would
 // block the other keys until it can be given up.
-func (l *txnAttempt) init(r *run, id record.Transaction, age hlc.Timestamp) error {
-	l.id = id
+func (tx *txnAttempt) init(r *run, id record.Transaction, age hlc.Timestamp) error {
+	tx.id = id
 	// What is left is for giving it up, so that the client hears what became of it.
 	deadline := r.deadline.Add(-min(time.Until(r.deadline)/5, time.Second))
-	for i, change := range l.changes {
-		change.Transaction, change.named, change.deadline, change.trace = id, true, deadline, l.trace.about(l.keys[i])
-		if len(l.keys) == 1 {
+	for i, change := range tx.changes {
+		change.Transaction, change.named, change.deadline, change.trace = id, true, deadline, tx.trace.about(tx.keys[i])
+		if len(tx.keys) == 1 {
 			change.deadline = r.deadline
 			return nil
 		}
-		change.Step, change.Age, change.withdrawn = caspaxos.Lock, cmp.Or(age, id.Since), &l.aborted
+		change.Step, change.Age, change.withdrawn = caspaxos.Lock, cmp.Or(age, id.Since), &tx.aborted
 		if i == 0 {
-			change.Secondaries = l.keys[1:]
+			change.Secondaries = tx.keys[1:]
 		} else {
-			change.Primary = l.keys[0]
+			change.Primary = tx.keys[0]
 		}
 	}
-	if l.c.cfg.Fence.Topology().Level < topology.LevelTransactions {
-		if err := r.block(func(ctx context.Context) error { return l.c.cfg.RaiseLevel(ctx, topology.LevelTransactions) }); err != nil {
+	if tx.c.cfg.Fence.Topology().Level < topology.LevelTransactions {
+		if err := r.block(func(ctx context.Context) error { return tx.c.cfg.RaiseLevel(ctx, topology.LevelTransactions) }); err != nil {
 			return err
 		}
 	}
-	t := l.c.cfg.Fence.Topology()
-	for _, key := range l.keys {
-		if err := l.c.checkValue(t, l.namespace.ID, t.VnodeOf(key)); err != nil {
+	t := tx.c.cfg.Fence.Topology()
+	for _, key := range tx.keys {
+		if err := tx.c.checkValue(t, tx.namespace.ID, t.VnodeOf(key)); err != nil {
 			return withKey(err, key)
 		}
 	}
 	return nil
 }
 
-// decide returns nil once the transaction is done, and errAborted once it never will be. The locks are then being removed.
-func (l *txnAttempt) decide(r *run) error {
-	answers := l.lockAll(r)
-	for _, a := range answers {
-		l.votes, l.receipts = append(l.votes, a.Vote), append(l.receipts, a.receipt)
-	}
-	status, err := txn.Count(l.votes)
-	if len(l.keys) > 1 && (err != nil || status.State == txn.Forgotten) {
-		if err != nil && !slices.ContainsFunc(answers, func(a lockResult) bool { return a.sent || a.Err == nil }) {
-			return err // nothing was written
-		}
-		status, err = l.abort(r, err)
-	}
-	switch {
-	case err != nil:
-		return err
-	case status.State == txn.Forgotten:
-		return l.c.forgotten(!slices.ContainsFunc(answers, func(a lockResult) bool { return a.Verdict == caspaxos.RequestForgotten && !a.sent }))
-	case status.State == txn.Aborted:
-		l.unlockAll()
-		return errAborted
-	}
-	if l.version = status.Version; len(l.keys) > 1 {
-		l.trace.add(kvv1.TraceEvent_KIND_DONE, "", "all %d keys are locked: the transaction has taken effect", len(l.keys))
-	}
-	return r.c.observeTimestamp(r, l.version.Time)
-}
-
 // lockAll locks all keys at the same time. It returns when all have answered, or one has refused.
-func (l *txnAttempt) lockAll(r *run) []lockResult {
-	l.mu.answers, l.mu.missing = make([]lockResult, len(l.keys)), len(l.keys)
-	enough := make(chan struct{}, len(l.keys))
-	for i := range l.keys {
-		l.mu.answers[i] = lockResult{Vote: txn.Vote{Err: context.DeadlineExceeded}, sent: true}
+func (tx *txnAttempt) lockAll(r *run) []lockResult {
+	tx.mu.results, tx.mu.missing = make([]lockResult, len(tx.keys)), len(tx.keys)
+	enough := make(chan struct{}, len(tx.keys))
+	for i := range tx.keys {
+		tx.mu.results[i] = lockResult{Vote: txn.Vote{Err: context.DeadlineExceeded}, sent: true}
 	}
-	for i, change := range l.changes {
+	for i, change := range tx.changes {
 		change.answer = func(d decision, err error) {
-			if l.onLockResult(i, lockResult{txn.Vote{Outcome: d.Outcome, Err: err}, d.receipt, change.Sent, true}) {
+			if tx.onLockResult(i, lockResult{txn.Vote{Outcome: d.Outcome, Err: err}, d.receipt, change.Sent, true}) {
 				enough <- struct{}{}
 				r.wake()
 			}
 		}
-		l.c.submit(l.namespace, l.keys[i], change)
+		tx.c.submit(tx.namespace, tx.keys[i], change)
 	}
 	_, _ = receive(r, enough) // those that are late say so
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Clone(l.mu.answers)
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	return slices.Clone(tx.mu.results)
 }
 
 // onLockResult notes the answer of a key, and reports whether lock has waited for it.
-func (l *txnAttempt) onLockResult(i int, a lockResult) bool {
-	l.mu.Lock()
-	l.mu.answers[i] = a
-	l.mu.missing--
-	last, late := l.mu.missing == 0, l.aborted.Load()
-	l.mu.Unlock()
+func (tx *txnAttempt) onLockResult(i int, a lockResult) bool {
+	tx.mu.Lock()
+	tx.mu.results[i] = a
+	tx.mu.missing--
+	last, late := tx.mu.missing == 0, tx.aborted.Load()
+	tx.mu.Unlock()
 	if late {
-		l.unlockKey(i, a)
+		tx.unlockKey(i, a)
 	}
 	return last || a.Refuses()
 }
 
+// countVotes returns the final status of the transaction, Committed or Aborted, or an error if there is none yet.
+func (tx *txnAttempt) countVotes(r *run, results []lockResult) (txn.Status, error) {
+	for _, a := range results {
+		tx.votes, tx.receipts = append(tx.votes, a.Vote), append(tx.receipts, a.receipt)
+	}
+	status, err := txn.Count(tx.votes)
+	if len(tx.keys) > 1 && (err != nil || status.State == txn.Forgotten) {
+		if err != nil && !slices.ContainsFunc(results, func(a lockResult) bool { return a.sent || a.Err == nil }) {
+			return status, err // nothing was written
+		}
+		status, err = tx.tryAbort(r, err)
+	}
+	if err == nil && status.State == txn.Forgotten {
+		err = tx.c.forgotten(!slices.ContainsFunc(results, func(a lockResult) bool { return a.Verdict == caspaxos.RequestForgotten && !a.sent }))
+	}
+	return status, err
+}
+
 // abort finds out what became of a transaction whose votes do not tell, and refuses it if it can. failure is why votes are
 // missing, if any are.
-func (l *txnAttempt) abort(r *run, failure error) (status txn.Status, err error) {
-	r.deadline, l.failure = time.Now().Add(requestTimeout), failure
-	abort := l.c.applyStep(r, l.namespace, caspaxos.Change{Transaction: l.id, Step: caspaxos.Abort}, l.trace)
+func (tx *txnAttempt) tryAbort(r *run, failure error) (status txn.Status, err error) {
+	r.deadline, tx.failure = time.Now().Add(requestTimeout), failure
+	abort := tx.c.applyStep(r, tx.namespace, caspaxos.Change{Transaction: tx.id, Step: caspaxos.Abort}, tx.trace)
 	var missing [][]byte
-	for i, v := range l.votes {
+	for i, v := range tx.votes {
 		if v.Err != nil {
-			missing = append(missing, l.keys[i])
+			missing = append(missing, tx.keys[i])
 		}
 	}
 	late := abort(missing...)
-	for i := range l.votes {
-		if l.votes[i].Err != nil {
-			l.votes[i], late = late[0], late[1:]
+	for i := range tx.votes {
+		if tx.votes[i].Err != nil {
+			tx.votes[i], late = late[0], late[1:]
 		}
 	}
-	status, err = txn.Count(l.votes)
-	i := slices.IndexFunc(l.votes, func(v txn.Vote) bool { return v.Verdict == caspaxos.Locked })
+	status, err = txn.Count(tx.votes)
+	i := slices.IndexFunc(tx.votes, func(v txn.Vote) bool { return v.Verdict == caspaxos.Locked })
 	if err == nil && status.State == txn.Forgotten && i >= 0 { // an attempt at another node may have succeeded (rule 6)
 		if mutant.On("hasty-unlock") {
 			return txn.Status{State: txn.Aborted}, nil
 		}
-		lock := &record.Lock{Transaction: l.id, Version: l.votes[i].Version, Secondaries: l.keys[1:]}
+		lock := &record.Lock{Transaction: tx.id, Version: tx.votes[i].Version, Secondaries: tx.keys[1:]}
 		if i > 0 {
-			lock.Primary, lock.Secondaries = l.keys[0], nil
+			lock.Primary, lock.Secondaries = tx.keys[0], nil
 		}
-		status, err = txn.Abort(l.keys[i], lock, abort, l.c.readVotes(r, l.namespace, l.id))
+		status, err = txn.Abort(tx.keys[i], lock, abort, tx.c.readVotes(r, tx.namespace, tx.id))
 	}
 	if err != nil {
 		return status, errUnknown("it may or may not take effect", err)
@@ -380,97 +388,102 @@ func errUnknown(what string, cause error) error {
 }
 
 // unlockAll removes the locks of a transaction that was refused, also those that are still being made. It does not wait.
-func (l *txnAttempt) unlockAll() {
-	l.mu.Lock()
-	l.aborted.Store(true)
-	answers := slices.Clone(l.mu.answers)
-	l.mu.Unlock()
-	for i, a := range answers {
+func (tx *txnAttempt) unlockAll() {
+	tx.mu.Lock()
+	tx.aborted.Store(true)
+	results := slices.Clone(tx.mu.results)
+	tx.mu.Unlock()
+	for i, a := range results {
 		if a.arrived {
-			l.unlockKey(i, a)
+			tx.unlockKey(i, a)
 		}
 	}
 }
 
-func (l *txnAttempt) unlockKey(i int, a lockResult) {
+func (tx *txnAttempt) unlockKey(i int, a lockResult) {
 	if a.Verdict == caspaxos.Locked || a.Err != nil && a.sent {
-		l.c.submit(l.namespace, l.keys[i], &keyChange{
-			Change: caspaxos.Change{Transaction: l.id, Step: caspaxos.Unlock}, named: true, deadline: time.Now().Add(requestTimeout),
+		tx.c.submit(tx.namespace, tx.keys[i], &keyChange{
+			Change: caspaxos.Change{Transaction: tx.id, Step: caspaxos.Unlock}, named: true, deadline: time.Now().Add(requestTimeout),
 			answer: func(decision, error) {}, // if it fails, whoever meets the lock removes it
 		})
 	}
 }
 
 // abortError returns the error for the client of a transaction that is not done.
-func (q *commitRequest) abortError(l *txnAttempt, err error) error {
-	if err != errAborted {
-		return err
-	}
-	for i, v := range l.votes {
+func (q *commitRequest) abortError(tx *txnAttempt) error {
+	for i, v := range tx.votes {
 		if why := q.c.refusal(decision{Outcome: v.Outcome}, "transaction"); why != nil && v.Verdict == caspaxos.ConditionFailed {
-			return aboutKey(why, l.keys[i], q.conditions[i])
+			return aboutKey(why, tx.keys[i], q.conditions[i])
 		} else if why != nil {
-			return aboutKey(why, l.keys[i], q.operations[i])
+			return aboutKey(why, tx.keys[i], q.operations[i])
 		}
 	}
 	e := kverror.Errorf(codes.Aborted, kverror.ReasonContended, "the transaction was given up, because others that need its keys were ahead or it took too long: nothing was written, try again")
-	if l.failure != nil {
-		e.Message += " (last failure: " + kverror.AsError(l.failure).Message + ")"
+	if tx.failure != nil {
+		e.Message += " (last failure: " + kverror.AsError(tx.failure).Message + ")"
 	}
 	return e.With("now", uint64(q.c.cfg.Clock.Last())).RetryIn(time.Millisecond + rand.N(time.Millisecond))
 }
 
+// commit records the version of a committed transaction. It sends nothing: the locks of all keys are the commit.
+func (tx *txnAttempt) commit(r *run, version record.Version) error {
+	if tx.version = version; len(tx.keys) > 1 {
+		tx.trace.add(kvv1.TraceEvent_KIND_DONE, "", "all %d keys are locked: the transaction has taken effect", len(tx.keys))
+	}
+	return tx.c.observeTimestamp(r, version.Time)
+}
+
 // response returns the response to a transaction that is done.
-func (q *commitRequest) response(l *txnAttempt) (*kvv1.CommitResponse, error) {
+func (q *commitRequest) response(tx *txnAttempt) (*kvv1.CommitResponse, error) {
 	resp := &kvv1.CommitResponse{Numbers: make([]int64, len(q.GetOperations()))}
-	for i, v := range l.votes {
-		if verb := l.changes[i].Verb; (verb == caspaxos.Add || verb == caspaxos.Append) && v.Verdict != caspaxos.Locked && v.Verdict != caspaxos.Applied {
+	for i, v := range tx.votes {
+		if verb := tx.changes[i].Verb; (verb == caspaxos.Add || verb == caspaxos.Append) && v.Verdict != caspaxos.Locked && v.Verdict != caspaxos.Applied {
 			lost := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "the transaction is done, but the result of this operation is no longer known: read the key")
-			return nil, aboutKey(lost.With("final", true), l.keys[i], q.operations[i])
+			return nil, aboutKey(lost.With("final", true), tx.keys[i], q.operations[i])
 		}
 		resp.Numbers[q.operations[i]] = v.Number
 	}
-	if resp.Receipt = l.receipts[0]; resp.Receipt == nil { // its lock was only found when the transaction was to be given up
-		t, need := q.c.cfg.Fence.Topology(), uint32(quorum.Majority.Need(l.namespace.N))
+	if resp.Receipt = tx.receipts[0]; resp.Receipt == nil { // its lock was only found when the transaction was to be given up
+		t, need := q.c.cfg.Fence.Topology(), uint32(quorum.Majority.Need(tx.namespace.N))
 		resp.Receipt = &kvv1.Receipt{
-			Epoch: t.Epoch, N: uint32(l.namespace.N), Needed: need, Acknowledged: need, Strength: kvv1.Strength_STRENGTH_STRONG,
-			Vnode: t.VnodeOf(l.keys[0]), Coordinator: t.NodeName(q.c.cfg.Self),
+			Epoch: t.Epoch, N: uint32(tx.namespace.N), Needed: need, Acknowledged: need, Strength: kvv1.Strength_STRENGTH_STRONG,
+			Vnode: t.VnodeOf(tx.keys[0]), Coordinator: t.NodeName(q.c.cfg.Self),
 		}
 	}
-	resp.Receipt.Version, resp.Receipt.TraceId = versionProto(l.version), q.trace.identifier()
+	resp.Receipt.Version, resp.Receipt.TraceId = versionProto(tx.version), q.trace.identifier()
 	return resp, nil
 }
 
 // hasCopies reports whether writes of any key wait for a copy for reports.
-func (l *txnAttempt) hasCopies() bool {
-	t := l.c.cfg.Fence.Topology()
-	return len(l.keys) > 1 && slices.ContainsFunc(l.keys, func(key []byte) bool {
-		return slices.ContainsFunc(t.Copies(t.VnodeOf(key), l.namespace.ID), func(c topology.Copy) bool { return c.State.Awaited() })
+func (tx *txnAttempt) hasCopies() bool {
+	t := tx.c.cfg.Fence.Topology()
+	return len(tx.keys) > 1 && slices.ContainsFunc(tx.keys, func(key []byte) bool {
+		return slices.ContainsFunc(t.Copies(t.VnodeOf(key), tx.namespace.ID), func(c topology.Copy) bool { return c.State.Awaited() })
 	})
 }
 
 // execute replaces the locks of a transaction that is done by the new values (rule 3).
-func (l *txnAttempt) resolveLocks(r *run) error {
-	if len(l.keys) == 1 {
+func (tx *txnAttempt) resolveLocks(r *run) error {
+	if len(tx.keys) == 1 {
 		return nil
 	}
 	r.deadline = time.Now().Add(requestTimeout)
-	order := [][][]byte{l.keys[:1], l.keys[1:]}
+	order := [][][]byte{tx.keys[:1], tx.keys[1:]}
 	if mutant.On("first-key-last") {
 		slices.Reverse(order)
 	}
 	for _, keys := range order {
-		if err := l.c.resolveKeys(r, l.namespace, l.id, l.version, l.trace, keys...); err != nil {
+		if err := tx.c.resolveKeys(r, tx.namespace, tx.id, tx.version, tx.trace, keys...); err != nil {
 			return err
 		}
 	}
-	l.c.resolved.add(l.id)
-	if first := l.changes[0]; first.Verb == caspaxos.Delete || first.Verb != caspaxos.Check && first.Expiry(0) != 0 {
+	tx.c.resolved.add(tx.id)
+	if first := tx.changes[0]; first.Verb == caspaxos.Delete || first.Verb != caspaxos.Check && first.Expiry(0) != 0 {
 		// The next write of the key drops the mark. None may come, and the record has to be removed once it is dead.
 		// This round drops only marks of transactions that this node has finished. Other marks need a round of each of their keys.
-		l.c.submit(l.namespace, l.keys[0], &keyChange{deadline: r.deadline, answer: func(d decision, err error) {
+		tx.c.submit(tx.namespace, tx.keys[0], &keyChange{deadline: r.deadline, answer: func(d decision, err error) {
 			if err == nil && d.record.Unfinished() && !d.record.Locked() {
-				l.c.cleanupAsync(l.namespace, l.keys[0])
+				tx.c.cleanupAsync(tx.namespace, tx.keys[0])
 			}
 		}})
 	}

@@ -101,8 +101,8 @@ func (g *getAllRequest) snapshot(r *run) ([]keySnapshot, error) {
 	age := hlc.Timestamp(0)
 	for reads := 0; r.err() == nil; reads++ {
 		if reads >= maxOptimisticReads {
-			if l := g.readOnlyTxn(r, &age); l != nil {
-				if snapshots, err := g.readByLocking(r, l); snapshots != nil || err != nil {
+			if tx := g.readOnlyTxn(r, &age); tx != nil {
+				if snapshots, err := g.readByLocking(r, tx); snapshots != nil || err != nil {
 					return snapshots, err
 				}
 				continue
@@ -124,14 +124,14 @@ func (g *getAllRequest) readOnlyTxn(r *run, age *hlc.Timestamp) *txnAttempt {
 	if err != nil || g.c.cfg.Fence.Topology().Level < topology.LevelTransactions {
 		return nil
 	}
-	l := &txnAttempt{c: g.c, namespace: g.ns, keys: g.keys}
+	tx := &txnAttempt{c: g.c, namespace: g.ns, keys: g.keys}
 	for range g.keys {
-		l.changes = append(l.changes, &keyChange{Change: caspaxos.Change{Verb: caspaxos.Check}})
+		tx.changes = append(tx.changes, &keyChange{Change: caspaxos.Change{Verb: caspaxos.Check}})
 	}
-	if *age = cmp.Or(*age, id.Since); l.init(r, id, *age) != nil {
+	if *age = cmp.Or(*age, id.Since); tx.init(r, id, *age) != nil {
 		return nil
 	}
-	return l
+	return tx
 }
 
 // newTransaction returns the identity of a transaction that no client repeats.
@@ -175,25 +175,31 @@ func (g *getAllRequest) readKey(r *run, key []byte) (s keySnapshot, _ error) {
 }
 
 // readByLocking reads the keys by locking them. It returns nothing if that was given up.
-func (g *getAllRequest) readByLocking(r *run, l *txnAttempt) ([]keySnapshot, error) {
+func (g *getAllRequest) readByLocking(r *run, tx *txnAttempt) ([]keySnapshot, error) {
 	deadline := r.deadline
-	err := l.decide(r)
+	status, err := tx.countVotes(r, tx.lockAll(r))
+	aborted := err == nil && status.State == txn.Aborted
+	if aborted {
+		tx.unlockAll()
+	} else if err == nil {
+		err = tx.commit(r, status.Version)
+	}
 	r.deadline = deadline
 	switch reason := reasonOf(err); {
-	case err == errAborted, reason == kverror.ReasonRequestForgotten:
+	case aborted, reason == kverror.ReasonRequestForgotten:
 		return nil, nil
 	case reason == kverror.ReasonOutcomeUnknown: // the client has asked for no write
 		return nil, readFailed(0, len(g.keys), g.ns.N, err)
 	case err != nil:
 		return nil, err
 	}
-	g.c.detach(func(r *run) { _ = l.resolveLocks(r) })
+	g.c.detach(func(r *run) { _ = tx.resolveLocks(r) })
 	snapshots := make([]keySnapshot, len(g.keys))
-	for i, v := range l.votes {
-		if v.Verdict != caspaxos.Locked || l.receipts[i] == nil { // it was carried out before this node had seen the value
+	for i, v := range tx.votes {
+		if v.Verdict != caspaxos.Locked || tx.receipts[i] == nil { // it was carried out before this node had seen the value
 			return nil, nil
 		}
-		if snapshots[i].receipt = l.receipts[i]; v.Present.Kind == record.Value {
+		if snapshots[i].receipt = tx.receipts[i]; v.Present.Kind == record.Value {
 			snapshots[i].value = v.Present
 		}
 		snapshots[i].receipt.Version = versionProto(v.Present.Written())
