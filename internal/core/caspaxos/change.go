@@ -24,7 +24,7 @@ const (
 	Append
 	// SetExpiry changes when the value expires. The value keeps its version.
 	SetExpiry
-	// Check only judges the condition.
+	// Check only evaluates the condition.
 	Check
 	// Restore stores a value with the version that it had, unless the key has a later one.
 	Restore
@@ -57,12 +57,12 @@ const (
 	// TooLong: the value would be longer than is allowed.
 	TooLong
 
-	// RequestForgotten: nothing tells whether an earlier attempt has written the key.
+	// RequestForgotten: it is no longer known whether an earlier attempt has written the key.
 	RequestForgotten
 	// RequestReused: the identifier of the request belongs to another one.
 	RequestReused
 
-	// Aborted: the transaction was refused for another reason than what it asks of this key.
+	// Aborted: the key refuses the transaction for a reason other than its own condition or operation.
 	Aborted
 	// Locked: the transaction has locked the key.
 	Locked
@@ -97,7 +97,7 @@ type Change struct {
 	Sent bool
 
 	Step Step
-	// Age, First and Others are as in record.Lock.
+	// Age, Primary and Secondaries are as in record.Lock.
 	Age         hlc.Timestamp
 	Primary     []byte
 	Secondaries [][]byte
@@ -121,13 +121,13 @@ type Outcome struct {
 	Version record.Version
 	// Number is the result of Add, or the length of the value after Append.
 	Number int64
-	// Present is the record by which a change was judged. Its kind is not record.Value if the key had no value.
+	// Present is the record against which the change was evaluated. Its kind is not record.Value if the key had no value.
 	Present record.Record
 	// Repeated is set if an earlier attempt had this outcome. Present is then later than that.
 	Repeated bool
 	// Lock is the one by which the change is blocked.
 	Lock *record.Lock
-	// Secondaries are the other keys of a transaction, if its first key has a lock or a mark.
+	// Secondaries are the other keys of the transaction, if this is its primary key and has its lock or commit record.
 	Secondaries [][]byte
 	// Wrote is what the change has written, if anything. It is set only with Found.Logged.
 	Wrote *changelog.Write
@@ -135,14 +135,14 @@ type Outcome struct {
 
 // state is a key between two changes of one round.
 type state struct {
-	// rec has neither the lock nor the marks.
+	// rec has neither the lock nor the commit records.
 	rec     record.Record
 	live    bool
 	lock    *record.Lock
 	commits []record.CommitRecord
 }
 
-// remember has the key remember what became of a request.
+// remember adds the outcome of a request to the key's ledger.
 func (s *state) remember(t record.Transaction, v Verdict, version record.Version, number int64) {
 	l := s.rec.Ledger
 	l.Requests = l.Requests.With(record.Request{ID: t.ID, Contents: t.Contents, Verdict: uint8(v), Version: version, Number: number})
@@ -154,7 +154,7 @@ func (s *state) restore(c *Change, at int64) bool {
 		return false
 	}
 	ledger := *s.rec.Ledger
-	// Requests from before the backup could have been carried out then.
+	// Requests from before the backup could have been applied then.
 	ledger.Written, ledger.Forgotten = c.Version, max(ledger.Forgotten, c.Version.Time)
 	s.rec = record.Record{Kind: record.Value, Payload: c.Value, ExpiresAt: c.Expiry(at), Ledger: &ledger}
 	s.live = s.rec.IsLive(at)

@@ -8,21 +8,20 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
-// This file has what a transaction does to one of its keys. The numbers of rules are those of
-// internal/core/txn/DESIGN.md.
+// This file has the steps of a transaction at one key. The rule numbers are those of internal/core/txn/DESIGN.md.
 
 // Step says what a change is in a transaction.
 type Step uint8
 
 // The steps.
 const (
-	// NoStep: the change is no part of a transaction.
+	// NoStep: the change is not part of a transaction.
 	NoStep Step = iota
-	// Lock judges the condition and locks the key, with the result of the verb as what the key becomes.
+	// Lock evaluates the condition and locks the key. The lock holds the new value.
 	Lock
 	// Abort refuses the transaction unless the key has voted.
 	Abort
-	// Resolve and Unlock end a lock, of a transaction that is done and of one that was refused.
+	// Resolve replaces the lock of a committed transaction by the new value. Unlock removes the lock of an aborted one.
 	Resolve
 	Unlock
 )
@@ -30,10 +29,10 @@ const (
 // ReleasesLock reports whether the step removes a lock.
 func (s Step) ReleasesLock() bool { return s == Resolve || s == Unlock }
 
-// MaxCommitRecordBytes is how much room marks may take before the key refuses to be the first one of further transactions.
+// MaxCommitRecordBytes is the size of commit records at which a key refuses to be the primary key of further transactions.
 const MaxCommitRecordBytes = 64 << 10
 
-// VoteOf returns what a decided record says of a transaction: Locked, Done, a refusal, RequestForgotten, or 0 if the key has not
+// VoteOf returns what a decided record says of a transaction: Locked, Applied, a refusal, RequestForgotten, or 0 if the key has not
 // voted. forgotten is as in Found.
 func VoteOf(rec record.Record, forgotten hlc.Timestamp, t record.Transaction) Outcome {
 	ledger := record.Ledger{}
@@ -65,7 +64,7 @@ func (s *state) vote(t record.Transaction) Outcome {
 	return Outcome{}
 }
 
-// step carries out a step of a transaction, and reports whether that has changed the key.
+// step applies a step of a transaction, and reports whether that has changed the key.
 func (s *state) step(c *Change, version record.Version, at int64) (o Outcome, changed bool) {
 	o = s.vote(c.Transaction)
 	switch {

@@ -10,25 +10,25 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
-// Each step is a round of a key that has the value "old", and is the first one of the transactions T and U.
+// Each step is a round of a key that has the value "old", and is the primary key of the transactions T and U.
 func TestSteps(t *testing.T) {
 	verdicts := map[caspaxos.Verdict]string{
-		caspaxos.Applied: "done", caspaxos.Locked: "locked", caspaxos.Blocked: "blocked", caspaxos.Aborted: "given-up",
+		caspaxos.Applied: "done", caspaxos.Locked: "locked", caspaxos.Blocked: "blocked", caspaxos.Aborted: "aborted",
 		caspaxos.ConditionFailed: "failed", caspaxos.RequestForgotten: "forgotten", caspaxos.RequestReused: "reused",
 	}
 	for _, tc := range []struct{ name, steps, value string }{
 		{"the old value stays while it is locked", "T lock locked, T lock locked, U lock blocked, - put blocked", "old"},
-		{"carried out once", "T lock locked, T carry done, T carry done, T lock done, U lock locked, U carry done", "old+T+U"},
-		{"a condition is locked, too", "T check locked, - put blocked, T carry done", "old"},
+		{"carried out once", "T lock locked, T resolve done, T resolve done, T lock done, U lock locked, U resolve done", "old+T+U"},
+		{"a condition is locked, too", "T check locked, - put blocked, T resolve done", "old"},
 		{"a refusal stays although the condition is met by now", "T absent failed, - delete done, T absent failed", ""},
-		{"given up before its lock arrives", "T give-up given-up, T lock given-up", "old"},
-		{"a key that has voted is not given up", "T lock locked, T give-up locked, T carry done, T give-up done", "old+T"},
-		{"given up beside another lock", "T lock locked, U give-up given-up, T carry done, U lock given-up", "old+T"},
-		{"unlocked for good", "T lock locked, T unlock given-up, T lock given-up, U lock locked", "old"},
-		{"a refusal that was dropped", "T give-up given-up, - later done, T lock forgotten", "old"},
-		{"the mark outlasts requests and writes", "T lock locked, T carry done, - later done, - put done, T give-up done", "put"},
-		{"until the transaction is finished", "T lock locked, T carry done, - finished done, - later done, T give-up forgotten", "old+T"},
-		{"other contents", "T lock locked, T other reused, T carry done, T other reused, T lock done", "old+T"},
+		{"given up before its lock arrives", "T abort aborted, T lock aborted", "old"},
+		{"a key that has voted is not given up", "T lock locked, T abort locked, T resolve done, T abort done", "old+T"},
+		{"given up beside another lock", "T lock locked, U abort aborted, T resolve done, U lock aborted", "old+T"},
+		{"unlocked for good", "T lock locked, T unlock aborted, T lock aborted, U lock locked", "old"},
+		{"a refusal that was dropped", "T abort aborted, - later done, T lock forgotten", "old"},
+		{"the mark outlasts requests and writes", "T lock locked, T resolve done, - later done, - put done, T abort done", "put"},
+		{"until the transaction is finished", "T lock locked, T resolve done, - finished done, - later done, T abort forgotten", "old+T"},
+		{"other contents", "T lock locked, T other reused, T resolve done, T other reused, T lock done", "old+T"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			rec, ballot := value("old", at(1)), at(1)
@@ -50,9 +50,9 @@ func TestSteps(t *testing.T) {
 					c.When = caspaxos.IfAbsent
 				case "other":
 					c.Contents++
-				case "carry":
+				case "resolve":
 					c.Step, c.Version = caspaxos.Resolve, rec.Version
-				case "give-up":
+				case "abort":
 					c.Step = caspaxos.Abort
 				case "unlock":
 					c.Step = caspaxos.Unlock

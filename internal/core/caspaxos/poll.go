@@ -1,8 +1,6 @@
-// Package caspaxos has the rules by which writes of conditional namespaces are decided: what the replies
-// of replicas mean, and which record a round proposes. It follows CASPaxos (Denis Rystsov, "CASPaxos:
-// Replicated State Machines without logs", 2018): each key is a register of its own, and the record that
-// a replica has accepted is the record that it stores. The package never sends a message, and reads no
-// clock. DESIGN.md explains the protocol.
+// Package caspaxos implements the rules of CASPaxos (Denis Rystsov, "CASPaxos: Replicated State Machines without logs", 2018), which
+// makes each key of a conditional namespace a linearizable register with compare-and-swap. It says what the replies of replicas mean and
+// which record a Paxos round proposes. It sends no message and reads no clock. DESIGN.md explains the protocol.
 package caspaxos
 
 import (
@@ -14,7 +12,7 @@ import (
 
 // Reply is what a node says of a key.
 type Reply struct {
-	// Record has kind 0 if the node has none. Its payload is missing unless Whole is set.
+	// Record has kind 0 if the node has none. Its payload is missing unless Full is set.
 	Record record.Record
 	Full   bool
 	// Certificate and Promise are those of the vnode, and Clock is the node's hybrid clock.
@@ -49,9 +47,8 @@ func (p *Poll) of(node uint64) *Reply {
 	return nil
 }
 
-// slotReplies returns the replies of a slot. It counts only if all nodes that must have a write have replied,
-// and one of them has everything that the slot has accepted: a node that is still being filled cannot
-// speak for the slot.
+// slotReplies returns the replies of a slot. The slot counts only if all its write targets have replied, and one of them has everything
+// that the slot has accepted: a node that is still being filled cannot vote for the slot.
 func (p *Poll) slotReplies(s quorum.Slot) (_ [2]*Reply, ok bool) {
 	var out [2]*Reply
 	if s.Read == 0 && !mutant.On("unfilled-votes") {
@@ -84,11 +81,10 @@ func (p *Poll) Reached() bool { return p.Replied() >= p.need }
 // Found is what the slots of a poll that have replied hold together.
 type Found struct {
 	// Record is the greatest one. Its kind is 0 if there is none, or if it is dead and may have been
-	// removed. Its payload is missing unless Whole is set.
+	// removed. Its payload is missing unless Full is set.
 	Record record.Record
 	Full   bool
-	// Decided is set if a majority of slots holds Record, each with all its nodes. Then it is decided:
-	// every later round finds it.
+	// Decided is set if a majority of slots holds Record, each with all its nodes. Every later round then finds it.
 	Decided bool
 	// Holders are the nodes that hold Record, Stale those that replied and do not.
 	Holders, Stale []uint64
@@ -99,11 +95,11 @@ type Found struct {
 	Clock hlc.Timestamp
 	// Logged says that the namespace has a log of changes, for which Propose sets Outcome.Wrote.
 	Logged bool
-	// Resolved, unless it is nil, reports whether a transaction is known to lock no key, so that Propose may drop its mark.
+	// Resolved, unless it is nil, reports whether a transaction is known to lock no key, so that Propose may drop its commit record.
 	Resolved func(record.Transaction) bool
 }
 
-// certificate returns the greatest certificate of all replies. All replicas held equal records up to it,
+// certificate returns the greatest GC certificate of all replies. All replicas held equal records up to it,
 // so a record that is dead by it is the same as none: some replicas have removed it, and others not yet.
 func (p *Poll) certificate() (c hlc.Timestamp) {
 	for i := range p.replies {

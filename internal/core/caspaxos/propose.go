@@ -33,14 +33,12 @@ func (f Found) requests() record.Requests {
 	return f.Record.Ledger.Requests
 }
 
-// Propose carries out changes, one after the other, on what was found, and returns the record that the
-// round has to write. If its kind is 0, nothing has to be written, and the outcomes are final. Otherwise
-// they are final once a majority has accepted the record.
+// Propose applies changes, in order, to what was found, and returns the record that the round has to write. If its kind is 0, nothing has
+// to be written, and the outcomes are final. Otherwise they are final once a majority has accepted the record.
 //
-// versions has the version of each change, in ascending order. All are greater than that of the record
-// that was found. The last one is the ballot by which a majority has promised.
-//
-// REQUIRES: f.Whole, or not f.NeedsValue(changes).
+// versions has the version of each change, in ascending order. All are greater than that of the record that was found. The last one is
+// the ballot that a majority has promised.
+// REQUIRES: f.Full, or not f.NeedsValue(changes).
 func (f Found) Propose(versions []record.Version, changes []Change) (next record.Record, outcomes []Outcome) {
 	ballot := versions[len(versions)-1]
 	at := ballot.Time.Millis()
@@ -100,7 +98,7 @@ func (f Found) state(at int64) state {
 	return s
 }
 
-// change carries out a change that is no part of a transaction, and reports whether the key has to be written for it.
+// change applies a change that is not part of a transaction, and reports whether the key has to be written for it.
 func (s *state) change(c *Change, version record.Version, at int64) (o Outcome, changed bool) {
 	if c.Verb == Settle {
 		if mutant.On("settled-by-its-ballot") {
@@ -137,7 +135,7 @@ func (s *state) change(c *Change, version record.Version, at int64) (o Outcome, 
 		return o, false
 	}
 	// A refused change that a replica may have accepted is noted as well. Otherwise that replica's record
-	// could win later, and the change would be done after its client was told that it is not.
+	// could win later, and the change would take effect after its client was told that it was refused.
 	s.remember(c.Transaction, o.Verdict, version, o.Number)
 	return o, true
 }

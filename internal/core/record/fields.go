@@ -6,17 +6,15 @@ import (
 	"iter"
 )
 
-// Fields are the optional parts of a Record, in the order of their numbers. Software keeps those that it does not know, and joins
-// and copies them with the rest. So a new one needs no new format, only a number and a case in checkField. A number that was used
-// once has that meaning for ever.
+// Fields are the optional parts of a Record, in the order of their numbers. Software keeps those that it does not know, and joins and
+// copies them with the rest. So a new one needs no new format, only a number and a case in checkField. Numbers are never reused. A write
+// makes a new record, without the fields of the previous one, unless it copies them.
 //
-// A write makes a new record, without the fields of the one before, unless it copies them.
-//
-// A record with fields has format 2. Write it only where Topology.Level is LevelFields or more, and let the command that switches
-// your feature on ask for that level.
+// A record with fields has format 2. Write it only where Topology.Level is LevelFields or more, and let the command that switches your
+// feature on ask for that level.
 type Fields []byte
 
-// The fields of transactions: see package transaction.
+// The fields of transactions: see package txn.
 const (
 	fieldLock          = 1
 	fieldCommitRecords = 2

@@ -9,9 +9,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
-// Ledger is what a record in a conditional namespace has besides the value. There, each write of a key
-// is a round of consensus, and the version of the record is the ballot of its round: package caspaxos
-// explains it.
+// Ledger is what a record in a conditional namespace has besides the value. There, each write of a key is a Paxos round, and the version
+// of the record is the ballot of that round: see package caspaxos.
 type Ledger struct {
 	// Written is the version that clients see, that of the last write. The ballot is another one if a
 	// later round only wrote again what it found. It is zero if nobody has written the key.

@@ -15,15 +15,15 @@ type Transaction struct {
 	Since hlc.Timestamp
 }
 
-// Lock says that a transaction has locked a key. The old value remains the value until the lock is carried out.
+// Lock is a transaction lock, also called a write intent. The record keeps its old value until the lock is resolved.
 type Lock struct {
 	Transaction
-	// Age orders transactions that wait for each other: the lower one goes first.
+	// Age is the priority for wound-wait: the transaction with the lower timestamp is older, and goes first.
 	Age hlc.Timestamp
 	// Version is that at which the key was locked. Number is the result of the operation, if it has one.
 	Version Version
 	Number  int64
-	// Primary is the first key of the transaction. The first key itself has Others instead.
+	// Primary is the transaction's primary key. The lock of the primary key itself has Secondaries, all other keys, instead.
 	Primary     []byte
 	Secondaries [][]byte
 	// Kind, ExpiresAt and Payload are what the key becomes. Kind is 0 if the key only has a condition.
@@ -32,12 +32,12 @@ type Lock struct {
 	Payload   []byte
 }
 
-// YoungerThan reports whether a write of some age goes before the transaction that holds the lock.
+// YoungerThan reports whether the lock's transaction is younger than a write with this age and identifier, which may then abort it.
 func (l *Lock) YoungerThan(age hlc.Timestamp, id uint64) bool {
 	return age < l.Age || age == l.Age && id < l.ID
 }
 
-// Resolved returns a record as it is once its lock has been carried out, with the version that clients see.
+// Resolved returns the record after its lock has been replaced by the new value. written is the version that clients see.
 func (l *Lock) Resolved(r Record, written Version) Record {
 	r.Fields = r.Fields.With(fieldLock, nil)
 	if l.Kind == 0 {
@@ -49,7 +49,7 @@ func (l *Lock) Resolved(r Record, written Version) Record {
 	return r
 }
 
-// CommitRecord says that a transaction was carried out at its first key. It stays until none of the other keys is locked.
+// CommitRecord, kept at the primary key, says that a transaction has committed. It stays until no secondary key is locked.
 type CommitRecord struct {
 	Transaction
 	// Version is that of all writes of the transaction, Number as in Lock.
@@ -61,11 +61,11 @@ type CommitRecord struct {
 // Locked reports whether a transaction has locked the key.
 func (r Record) Locked() bool { return len(r.Fields) > 0 && r.Fields.Get(fieldLock) != nil }
 
-// CommitRecordBytes returns how much room the marks take.
+// CommitRecordBytes returns the encoded size of the commit records.
 func (r Record) CommitRecordBytes() int { return len(r.Fields.Get(fieldCommitRecords)) }
 
-// Unfinished reports whether a transaction has left something that must not stay for ever: a lock, or a mark that keeps a dead
-// record from being removed.
+// Unfinished reports whether a transaction has left something to clean up: a lock, or a commit record that keeps a dead record from being
+// garbage collected.
 func (r Record) Unfinished() bool {
 	return r.Locked() || r.CommitRecordBytes() > 0 && (r.Kind == Tombstone || r.ExpiresAt != 0)
 }
@@ -80,7 +80,7 @@ func (r Record) Lock() *Lock {
 	return &l
 }
 
-// CommitRecords returns the marks of the key, the oldest first. They alias the record.
+// CommitRecords returns the commit records of the key, the oldest first. They alias the record.
 func (r Record) CommitRecords() (commits []CommitRecord) {
 	for in := (reader{b: r.Fields.Get(fieldCommitRecords)}); len(in.b) > 0; {
 		commits = append(commits, in.commitRecord())
@@ -93,8 +93,8 @@ func (r Record) CommitRecords() (commits []CommitRecord) {
 //	transaction  ID(8) contents(4) since(8)
 //	version      timestamp(8) incarnation(uvarint)
 //	key          length(uvarint) bytes
-//	mark         transaction version number(8) count(uvarint) keys
-//	lock         as a mark, then age(8) first(key, may be empty) kind(1) expiry(uvarint) payload
+//	commit       transaction version number(8) count(uvarint) keys
+//	lock         as a commit, then age(8) primary(key, may be empty) kind(1) expiry(uvarint) payload
 
 // WithLock returns the record with another lock, or without one if that is nil.
 func (r Record) WithLock(l *Lock) Record {
@@ -108,7 +108,7 @@ func (r Record) WithLock(l *Lock) Record {
 	return r
 }
 
-// WithCommitRecords returns the record with other marks.
+// WithCommitRecords returns the record with other commit records.
 func (r Record) WithCommitRecords(commits []CommitRecord) Record {
 	var b []byte
 	for _, m := range commits {

@@ -1,6 +1,6 @@
-// Package record defines what is stored for a key, its encoding, and the join:
-// the one law by which two records of a key become one. It is pure; it neither
-// knows where records are kept nor reads a clock.
+// Package record implements last write wins: it defines what is stored for a key, its encoding, and the join that merges two records of a
+// key into the one with the greater version. This is the LWW-Register of Shapiro et al. ("A comprehensive study of Convergent and
+// Commutative Replicated Data Types", 2011), ordered by a hybrid logical clock. The package does no I/O and reads no clock.
 package record
 
 import (
@@ -14,19 +14,17 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 )
 
-// Version orders the records of a key: by timestamp, then by the incarnation of
-// the node that coordinated the write. No two writes share these two.
+// Version orders the records of a key: by timestamp, then by the incarnation of the node that coordinated the write. No two writes share
+// both.
 //
-// A change of when a value expires keeps both, and says when it was made. So it
-// supersedes the record that it was made of, and every other write that supersedes
-// that record supersedes the change, too. With a timestamp of its own the change would
-// replace a value that another client has written since the record was read.
+// A change of a value's expiry keeps both, and adds the time of the change. So it supersedes the record that it was made from, and every
+// write that supersedes that record supersedes the change, too. With a timestamp of its own, the change would replace a value that
+// another client has written since the record was read.
 type Version struct {
 	Time        hlc.Timestamp
 	Incarnation uint64
-	// Changed is when the expiry was last changed, in milliseconds since 1970; 0 means
-	// never. Two changes of a record in one millisecond share a version; the later expiry
-	// wins, as between all records of equal versions.
+	// Changed is when the expiry was last changed, in milliseconds since 1970; 0 means never. Two changes in one millisecond share a
+	// version, and the later expiry wins, as between all records of equal versions.
 	Changed int64
 }
 
@@ -41,7 +39,7 @@ func (v Version) Compare(o Version) int {
 	return cmp.Or(cmp.Compare(v.Incarnation, o.Incarnation), cmp.Compare(v.Changed, o.Changed))
 }
 
-// Latest returns the time of the latest operation that the version tells of: the write, or the
+// Latest returns the time of the latest operation that the version records: the write, or the
 // last change of its expiry.
 func (v Version) Latest() hlc.Timestamp { return max(v.Time, hlc.At(v.Changed)) }
 
@@ -76,7 +74,7 @@ func (k Kind) String() string {
 	return fmt.Sprintf("kind(%d)", uint8(k))
 }
 
-// Record is what is stored for a key.
+// Record is the stored state of a key.
 type Record struct {
 	Version Version
 	Kind    Kind
@@ -111,9 +109,8 @@ func (r Record) Header() Record {
 	return r
 }
 
-// Compare orders the records of one key; the join keeps the greater. A greater
-// version wins; between equal versions a tombstone wins, then the later expiry
-// (never being the latest), then the greater bytes of what else they have.
+// Compare orders the records of one key; the join keeps the greater. A greater version wins. Between equal versions a tombstone wins,
+// then the later expiry (never is the latest), then the greater bytes of ledger, fields and payload.
 func Compare(a, b Record) int {
 	if c := CompareHeaders(a, b); c != 0 {
 		return c
@@ -211,7 +208,7 @@ func (r *Record) unpack() bool {
 	return r.Version.Changed != 0
 }
 
-// DeadAt returns from which certificate on a record may be removed: a tombstone's version, or for a
+// DeadAt returns from which GC certificate on a record may be removed: a tombstone's version, or for a
 // value that expires the later of version and expiry. It reports false for values that last, and for records
 // that a transaction still needs.
 func (r Record) DeadAt() (hlc.Timestamp, bool) {

@@ -1,6 +1,7 @@
-// Package txn has the rules by which anybody finds out what has become of a transaction over several keys, and its limits.
-// What a transaction does to a single key is in package caspaxos. The package never sends a message, and reads no clock. DESIGN.md
-// explains the protocol.
+// Package txn implements the commit rule of parallel commits (CockroachDB), an optimisation of two-phase commit: a transaction is
+// committed once it has a lock (a write intent) on each of its keys. As in Percolator, the locks point to a primary key, from which any
+// node can find the transaction's status. Conflicts are settled by wound-wait. The steps at a single key are in package caspaxos. This
+// package sends no message and reads no clock. DESIGN.md explains the protocol and numbers its rules.
 package txn
 
 import (
@@ -15,7 +16,7 @@ import (
 // The limits of a transaction, and of a read of several keys.
 const (
 	MaxKeys = 100
-	// MaxKeyBytes is for all keys together, since the first key keeps a list of them.
+	// MaxKeyBytes is for all keys together, since the primary key keeps a list of them.
 	MaxKeyBytes = 16 << 10
 	// MaxBytes is for all keys and values together.
 	MaxBytes = 4 << 20
@@ -36,25 +37,25 @@ func (v Vote) Refuses() bool {
 	return true
 }
 
-// State is what has become of a transaction.
+// State says whether a transaction has committed.
 type State uint8
 
-// The states. Done and Refused are final.
+// The states. Committed and Aborted are final.
 const (
-	// Pending: it was not done when the question was asked.
+	// Pending: it had not committed when its keys were asked.
 	Pending State = iota + 1
 	Committed
 	Aborted
-	// Forgotten: a key has forgotten it, and the others do not tell.
+	// Forgotten: a key has forgotten it, and the other votes do not decide it.
 	Forgotten
 )
 
-// Status is the state of a transaction.
+// Status is what is known about a transaction.
 type Status struct {
 	State State
-	// Version is that of all its writes, if it is done.
+	// Version is that of all its writes, if it has committed.
 	Version record.Version
-	// PrimaryResolved is set if its first key is known to be carried out.
+	// PrimaryResolved is set if the lock of its primary key is known to be resolved.
 	PrimaryResolved bool
 }
 
@@ -65,7 +66,7 @@ func Count(votes []Vote) (Status, error) {
 		switch {
 		case v.Err != nil:
 			failure = v.Err
-		case v.Verdict == caspaxos.Applied: // the primary key comes primary
+		case v.Verdict == caspaxos.Applied: // the primary key is resolved before any other
 			return Status{Committed, v.Version, true}, nil
 		case v.Refuses():
 			return Status{State: Aborted}, nil
@@ -86,21 +87,21 @@ func Count(votes []Vote) (Status, error) {
 // Ask returns the votes of keys, in their order.
 type Ask func(keys ...[]byte) []Vote
 
-// CheckStatus finds out, by reads alone, what has become of the transaction that has locked a key (rule 7). The state is Forgotten only
-// if the key is no longer locked by it.
+// CheckStatus finds the status of the transaction that has locked a key, by reads alone (rule 7). The state is Forgotten only if the
+// transaction no longer locks the key.
 func CheckStatus(key []byte, lock *record.Lock, read Ask) (Status, error) {
 	// A read may take a key without a record for one that has forgotten, although it can still be locked. So nobody may remove
 	// locks because of that.
 	return queryStatus(key, lock, read, read, Pending)
 }
 
-// Abort is Look, but it asks by rounds that refuse the transaction at keys that have not voted (rule 4). So the state is never
-// Open.
+// Abort is like CheckStatus, but asks by Paxos rounds that refuse the transaction at keys that have not voted (rule 4). So the state is
+// never Pending. It is Committed if all keys were locked first.
 func Abort(key []byte, lock *record.Lock, abort, read Ask) (Status, error) {
 	return queryStatus(key, lock, abort, read, Aborted)
 }
 
-// queryStatus asks the first key, and then the others. ifForgotten is the state of a transaction that a key has forgotten before it was done.
+// queryStatus asks the primary key, then the others. ifForgotten is the state of a transaction that a key forgot before it committed.
 func queryStatus(key []byte, lock *record.Lock, ask, read Ask, ifForgotten State) (Status, error) {
 	votes := []Vote{{Outcome: caspaxos.Outcome{Verdict: caspaxos.Locked, Version: lock.Version}}}
 	secondaries, primary := lock.Secondaries, key
@@ -120,7 +121,7 @@ func queryStatus(key []byte, lock *record.Lock, ask, read Ask, ifForgotten State
 	case mutant.On("forgotten-taken-for-refused"):
 		return Status{State: ifForgotten}, nil
 	}
-	// Had it been done, the first key would have been carried out before any other, and would know it while any is locked.
+	// Had it committed, the primary key would have been resolved first, and would keep the commit record while any key is locked.
 	witnesses := [][]byte{key}
 	if primaryLocked && lock.Primary != nil && !mutant.On("first-key-not-read-again") {
 		witnesses = [][]byte{primary, key}

@@ -11,7 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 )
 
-// A transaction has locked a, b and c, at the versions 1, 2 and 3, or some of them. a is its first key. Somebody has met one of the
+// A transaction has locked a, b and c, at the versions 1, 2 and 3, or some of them. a is its primary key. Somebody has met one of the
 // locks, and gets these votes in this order.
 func TestFates(t *testing.T) {
 	verdicts := map[string]caspaxos.Verdict{"locked": caspaxos.Locked, "done": caspaxos.Applied, "refused": caspaxos.ConditionFailed, "forgotten": caspaxos.RequestForgotten}

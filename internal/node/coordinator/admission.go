@@ -22,18 +22,17 @@ const (
 const (
 	// leastLimit is how many requests a node always accepts. So many do no harm when they wait.
 	leastLimit = 64
-	// limitWindow is the time that is judged together, once it has limitSamples.
+	// limitWindow is the time that is evaluated together, once it has limitSamples.
 	limitWindow  = 100 * time.Millisecond
 	limitSamples = 16
 	// forgetAfter is how long the mean of a window counts.
 	forgetAfter = time.Second
 )
 
-// limiter bounds how many requests are served at once, so that queues within the node stay short. When
-// the mean wait of a window is above the target, the bound falls by a fifth from what was under way.
-// Otherwise it rises by a sixteenth (Chiu and Jain, "Analysis of the increase and decrease algorithms",
-// 1989). It judges by waits within this node, as Zhou et al. do ("Overload control for scaling WeChat
-// microservices", 2018), and not by how long requests take. They also wait for other nodes, and a slow
+// limiter is the node's admission control: it bounds how many requests are served at once and refuses the rest (load shedding), so that
+// queues within the node stay short. When the mean wait of a window is above the target, the bound falls by a fifth from what was under
+// way. Otherwise it rises by a sixteenth (Chiu and Jain, "Analysis of the increase and decrease algorithms", 1989). It measures waits
+// within this node, as Zhou et al. do ("Overload control for scaling WeChat microservices", 2018), and not how long requests take: a slow
 // peer is no reason to refuse requests that do not need it.
 type limiter struct {
 	target time.Duration
@@ -45,7 +44,7 @@ type limiter struct {
 		began     time.Time
 		sum       time.Duration
 		n, peak   int64
-		mean      time.Duration // of the last window that was judged
+		mean      time.Duration // of the last window that was evaluated
 		evaluated time.Time
 	}
 }

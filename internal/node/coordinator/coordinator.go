@@ -1,8 +1,6 @@
-// Package coordinator serves the requests of clients. It sends a write to all replicas of the key and
-// answers once a quorum has stored it, reads as many replicas as a read needs and repairs stale ones,
-// and merges scans. It stores nothing: the replica of its own node is one peer among others. The
-// topology says which nodes own a key, and Peers which of them are alive. DESIGN.md describes how a
-// request is served.
+// Package coordinator serves the requests of clients with Dynamo-style quorums and read repair (DeCandia et al., 2007), with CASPaxos in
+// conditional namespaces, and with parallel commits for transactions. The files are named by protocol: read_, write_, paxos_, txn_, scan.
+// It stores nothing: the replica of its own node is one peer among others. DESIGN.md describes how a request is served.
 package coordinator
 
 import (

@@ -58,7 +58,7 @@ func (c *Coordinator) namespace(name string) (*topology.Topology, *topology.Name
 	return t, ns, nil
 }
 
-// namespaceRetry is namespace, but fetches a newer topology before it gives up: the client may have
+// namespaceRetry is namespace, but fetches a newer topology before it fails: the client may have
 // created the namespace a moment ago.
 func (c *Coordinator) namespaceRetry(r *run, name string) (*topology.Topology, *topology.Namespace, error) {
 	t, ns, err := c.namespace(name)

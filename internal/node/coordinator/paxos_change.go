@@ -30,7 +30,7 @@ type keyChange struct {
 	startBy, deadline time.Time
 	quorum            quorum.Spec
 	trace             *trace
-	// withdrawn, unless it is nil, is set once nobody needs the change any more.
+	// withdrawn, unless it is nil, is set once the change is no longer needed.
 	withdrawn *atomic.Bool
 	// answer is called once, and must not block.
 	answer func(decision, error)
@@ -56,11 +56,11 @@ func (c *keyChange) fail(err error) {
 	c.answer(decision{}, err)
 }
 
-// decision is the result of a change, with what it rests on.
+// decision is the result of a change, with the record that it is based on.
 type decision struct {
 	caspaxos.Outcome
 	receipt *kvv1.Receipt
-	// record is the one that was decided, whole if it has its value. holders are nodes that have it.
+	// record is the one that was decided, full if it has its value. holders are nodes that have it.
 	record  record.Record
 	full    bool
 	holders []uint64

@@ -18,8 +18,8 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// preparePhase asks the nodes of a key in a conditional namespace what they hold, by one topology. With a ballot it
-// also asks them to promise that they accept no lower one.
+// preparePhase is phase 1 of a Paxos round: it asks the nodes of a key what they hold, and to promise that they accept no lower ballot.
+// Without a ballot it is a plain quorum read.
 type preparePhase struct {
 	replicaQuery
 	*caspaxos.Poll
@@ -31,8 +31,8 @@ type preparePhase struct {
 	wantsValue bool
 }
 
-// newPreparePhase prepares a poll. The zero ballot asks for no promise. now is the time by which what is found is judged, and the
-// nodes' clocks move to it.
+// newPreparePhase sets up the phase by one topology. The zero ballot asks for no promise. now is the time at which expiry is evaluated,
+// and the nodes' clocks advance to it.
 func (c *Coordinator) newPreparePhase(r *run, t *topology.Topology, ns *topology.Namespace, key []byte, ballot record.Version, now hlc.Timestamp, tr *trace) (*preparePhase, error) {
 	v := t.VnodeOf(key)
 	p := &preparePhase{need: quorum.Majority.Need(ns.N), wantsValue: true, replicaQuery: replicaQuery{
@@ -153,7 +153,7 @@ func (p *preparePhase) newRepair(d decision, targets []uint64, goals quorum.Goal
 	})
 }
 
-// receipt says what an answer rests on that needed no write.
+// receipt says what an answer is based on that needed no write.
 func (p *preparePhase) receipt(v record.Version) *kvv1.Receipt {
 	return &kvv1.Receipt{
 		Epoch: p.topology.Epoch, N: uint32(p.namespace.N), Needed: uint32(p.need), Acknowledged: uint32(p.Replied()),

@@ -10,7 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
-// maxBatched is how many changes one round carries out.
+// maxBatched is how many changes one Paxos round applies.
 const maxBatched = 128
 
 // namespacedKey is a key of a namespace.
@@ -20,15 +20,15 @@ type namespacedKey struct {
 }
 
 // keyQueues has the changes that wait for a round of their key. Rounds of one key would refuse each other, so this
-// node runs one at a time, and carries out in it all changes that wait.
+// node runs one at a time, which applies all changes that wait.
 type keyQueues struct {
 	mu      sync.Mutex
 	waiting map[namespacedKey][]*keyChange // a key is in the map while a run serves it
 	blocked map[namespacedKey]*lockWaiters // a key is in the map while waitAndResolveLock runs for it
 }
 
-// enqueue adds a change to the line of its key, and reports whether no run serves that. The caller then has to start one.
-// What ends a lock goes ahead of all others.
+// enqueue adds a change to the queue of its key, and reports whether no run serves that. The caller then has to start one.
+// A change that releases a lock goes ahead of all others.
 func (l *keyQueues) enqueue(k namespacedKey, c *keyChange) (serve bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -41,7 +41,7 @@ func (l *keyQueues) enqueue(k namespacedKey, c *keyChange) (serve bool) {
 	return !served
 }
 
-// take returns changes that wait for a key, to join those that the caller has, at most maxBatched with these. If none waits
+// take returns changes that wait for a key, to add to those that the caller has, at most maxBatched with these. If none waits
 // and the caller has none, it no longer serves the key. All changes of a round ask for the same quorum: a round succeeds or
 // fails as a whole, and a put to all replicas must not make others fail while one is down.
 func (l *keyQueues) take(k namespacedKey, has []*keyChange) []*keyChange {
@@ -68,11 +68,11 @@ func (l *keyQueues) take(k namespacedKey, has []*keyChange) []*keyChange {
 	return queue[:n:n]
 }
 
-// decided tells the changes that wait for a key which record a round has decided. Those that are blocked try again if it has no
+// decided updates the changes that wait for a key with the record that a round has decided. Those that are blocked try again if it has no
 // lock.
 //
-// If the record shows that a change was not carried out before, only later versions can be those of an earlier attempt, so Since
-// rises to that of the record. Otherwise the key would forget more requests than it remembers while a long line waits, and all
+// If the record shows that a change was not applied before, only later versions can be those of an earlier attempt, so Since
+// rises to that of the record. Otherwise the key would forget more requests than it remembers while a long queue waits, and all
 // changes in it would be refused as forgotten. The Since of a transaction must be the same at all its keys.
 func (l *keyQueues) decided(k namespacedKey, rec record.Record) {
 	l.mu.Lock()
@@ -105,7 +105,7 @@ func (l *keyQueues) decided(k namespacedKey, rec record.Record) {
 	}
 }
 
-// lockWaiters are the changes of a key that wait for the end of a lock. They wait beside the line of the key, or they would keep
+// lockWaiters are the changes of a key that wait for the end of a lock. They wait outside the key's queue, or they would keep
 // out the round that ends the lock.
 type lockWaiters struct {
 	// changes has the oldest one first.
@@ -114,7 +114,7 @@ type lockWaiters struct {
 	lock *record.Lock
 }
 
-// block has a change wait for a lock, and reports whether nobody looks after that. The caller then has to.
+// block makes a change wait for a lock, and reports whether it is the first to wait. The caller must then run waitAndResolveLock.
 func (l *keyQueues) block(k namespacedKey, c *keyChange, lock *record.Lock) (first bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -128,7 +128,7 @@ func (l *keyQueues) block(k namespacedKey, c *keyChange, lock *record.Lock) (fir
 	return first
 }
 
-// unblock moves the oldest blocked changes into a line, after those that end locks, and returns the line.
+// unblock moves the oldest blocked changes into a queue, after those that release locks, and returns the queue.
 // REQUIRES: l.mu is held.
 func (l *keyQueues) unblock(k namespacedKey, queue []*keyChange) []*keyChange {
 	b := l.blocked[k]
@@ -144,7 +144,7 @@ func (l *keyQueues) unblock(k namespacedKey, queue []*keyChange) []*keyChange {
 	return queue
 }
 
-// release has blocked changes try again, and reports whether no run serves their line. The caller then has to start one.
+// release has blocked changes try again, and reports whether no run serves their queue. The caller then has to start one.
 func (l *keyQueues) release(k namespacedKey) (serve bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -156,7 +156,7 @@ func (l *keyQueues) release(k namespacedKey) (serve bool) {
 }
 
 // stillBlocked returns the lock of a key, and whether the oldest change that waits for it goes first. Those for which leaves is true
-// no longer wait. Once none does, there is no lock, and the caller no longer looks after it.
+// no longer wait. Once none does, there is no lock, and the caller stops polling.
 func (l *keyQueues) stillBlocked(k namespacedKey, leaves func(*keyChange) bool) (_ *record.Lock, older bool, left []*keyChange) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

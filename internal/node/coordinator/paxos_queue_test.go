@@ -8,7 +8,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
-// A record shows that a request was not carried out if it neither names it nor may have forgotten it.
+// A record shows that a request was not applied if it neither names it nor may have forgotten it.
 func TestWhatADecidedRecordShows(t *testing.T) {
 	const forgotten, version = 100, 200
 	rec := record.Record{Version: record.Version{Time: version}, Ledger: &record.Ledger{

@@ -21,13 +21,13 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// proposer carries out the changes of one key, round after round, until none waits.
+// proposer applies the changes of one key, round after round, until none waits.
 type proposer struct {
 	run
 	namespace string
 	at        namespacedKey
 	changes   []*keyChange
-	// rounds counts those since changes were taken from an empty line. refused counts the ones among them that lost against
+	// rounds counts those since changes were taken from an empty queue. refused counts the ones among them that lost against
 	// others, failed those that failed in another way.
 	rounds, refused, failed int
 	// contendedRounds is for how many more rounds other nodes are expected to write the key as well.
@@ -38,7 +38,7 @@ type proposer struct {
 	wrote bool
 }
 
-// submit carries out a change. It does not block.
+// submit queues a change for a Paxos round of its key. It does not block.
 func (c *Coordinator) submit(ns *topology.Namespace, key []byte, change *keyChange) {
 	at := namespacedKey{ns.ID, string(key)}
 	if c.queues.enqueue(at, change) {
@@ -46,7 +46,7 @@ func (c *Coordinator) submit(ns *topology.Namespace, key []byte, change *keyChan
 	}
 }
 
-// serveQueue starts the run that serves the line of a key.
+// serveQueue starts the run that serves the queue of a key.
 func (c *Coordinator) serveQueue(ns *topology.Namespace, at namespacedKey) {
 	c.background.Add(1)
 	r := &proposer{namespace: ns.Name, at: at, wrote: true}
@@ -109,7 +109,7 @@ func (r *proposer) expire() {
 	})
 }
 
-// maxRefused is how many rounds may be refused before a change is given up that no replica can have accepted.
+// maxRefused is how many rounds may be refused before a change fails that no replica can have accepted.
 const maxRefused = 64
 
 func errContended(refused int) error {
@@ -225,7 +225,7 @@ type paxosRound struct {
 	write    *replicatedWrite
 }
 
-// newRound gives the changes versions, and prepares a poll by the present topology.
+// newRound gives the changes versions, and sets up the prepare phase by the present topology.
 func (r *proposer) newRound() (*paxosRound, error) {
 	c := r.c
 	r.began = time.Now()
@@ -285,7 +285,7 @@ func (o *paxosRound) onPromises() error {
 	return nil
 }
 
-// checkBallot looks at what the replicas hold, and returns an error if the ballot is too low for it.
+// checkBallot examines what the replicas hold, and returns an error if the ballot is too low for it.
 func (o *paxosRound) checkBallot() error {
 	o.found = o.prepare.Found()
 	if o.found.Record.Kind != 0 && o.found.Record.Version.Incarnation != o.c.cfg.Self {
@@ -393,7 +393,7 @@ func (o *paxosRound) sendToLearners() error {
 	return w.wait()
 }
 
-// answer tells the clients. Requests of which nothing is known stay, and get another round, if no other node can have
+// answer replies to the clients. Requests of which nothing is known stay, and get another round, if no other node can have
 // seen them. Those that are blocked wait for the end of the lock.
 func (o *paxosRound) answer() {
 	c, ns, at := o.c, o.prepare.namespace, o.at

@@ -19,7 +19,7 @@ func TestJoinedRequestWhoseTimeIsOver(t *testing.T) {
 	t.Run("a replica is down", func(t *testing.T) { joinedRequests(t, down, 3) })
 }
 
-// joinedRequests joins requests of which one has little time, and makes a replica fail before their round.
+// joinedRequests batches requests of which one has little time, and makes a replica fail before their round.
 func joinedRequests(t *testing.T, fails way, id uint64) {
 	run(t, 3, conditional, func(t *testing.T, c *cluster) {
 		c.set(slowly, 2, 3)

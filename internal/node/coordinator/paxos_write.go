@@ -57,14 +57,14 @@ func (c *Coordinator) Append(ctx context.Context, limits Limits, r *kvv1.AppendR
 		})
 }
 
-// conditionalWrite carries out a request in a round of its key. It does not block. done is called once, and must not block.
+// conditionalWrite applies a request in a Paxos round of its key. It does not block. done is called once, and must not block.
 func (c *Coordinator) conditionalWrite(ctx context.Context, limits Limits, r conditionalMessage, of mutation, done func(caspaxos.Outcome, *kvv1.Receipt, error)) {
 	limits.setDefaults()
 	q := &conditionalRequest{conditionalMessage: r, of: of.withExpiry(), limits: limits, done: done}
 	q.start(c, ctx, limits.Deadline, q)
 }
 
-// conditionalRequest is a client's request that a round of its key carries out.
+// conditionalRequest is a client's request that a Paxos round of its key applies.
 type conditionalRequest struct {
 	run
 	conditionalMessage
@@ -120,7 +120,7 @@ func (q *conditionalRequest) answered() {
 	q.c.submit(q.ns, q.GetKey(), q.change)
 }
 
-// answer tells the client what came of the request.
+// answer replies to the client.
 func (q *conditionalRequest) answer(d decision, err error) {
 	if err == nil {
 		err = q.c.refusal(d, q.of.name)
@@ -175,7 +175,7 @@ func (c *Coordinator) refusal(d decision, name string) error {
 	return nil
 }
 
-// forgotten is the error of a request that an earlier attempt may have carried out, or not.
+// forgotten is the error of a request that an earlier attempt may or may not have applied.
 func (c *Coordinator) forgotten(again bool) error {
 	if again {
 		return kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown,

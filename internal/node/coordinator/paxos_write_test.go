@@ -276,7 +276,7 @@ func TestRepeatedRequests(t *testing.T) {
 }
 
 // Requests of new clients, which know no timestamp yet, have to begin again if the key has forgotten requests. Their
-// outcome is known, also if others are carried out in the same round.
+// outcome is known, also if others are applied in the same round.
 func TestForgottenRequestsInOneRound(t *testing.T) {
 	run(t, 3, conditional, func(t *testing.T, c *cluster) {
 		add := func(at *kvv1.Attempt) error {
@@ -514,7 +514,7 @@ func (n *node) quarantine(key string) {
 	}
 }
 
-// A replica that has lost records does not judge conditions. Its vnode is refused once no majority of the others is left.
+// A replica that has lost records does not evaluate conditions. Its vnode is refused once no majority of the others is left.
 func TestConditionsInQuarantine(t *testing.T) {
 	run(t, 3, conditional, func(t *testing.T, c *cluster) {
 		a := c.nodes[0]

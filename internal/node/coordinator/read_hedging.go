@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Hedging budget: each read earns a twentieth of an extra one.
+// The budget for hedged requests: each read earns a twentieth of an extra one.
 const (
 	hedgeEarn = 1
 	hedgeCost = 20

@@ -14,7 +14,7 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// replicaQuery asks the nodes of a key what they hold, by one topology. It is part of a read and of a poll.
+// replicaQuery asks the nodes of a key what they hold, by one topology. It is part of keyRead and preparePhase.
 type replicaQuery struct {
 	c         *Coordinator
 	run       *run
@@ -24,7 +24,7 @@ type replicaQuery struct {
 	key       []byte
 	slots     []quorum.Slot
 	trace     *trace
-	// ballot and now are those of a poll.
+	// ballot and now are those of a preparePhase.
 	ballot record.Version
 	now    hlc.Timestamp
 	// order has the slots that can be asked, the preferred ones first. gathering says how many of them are, asked is how many have
@@ -40,7 +40,7 @@ type replicaQuery struct {
 	lastErr error
 }
 
-// reply is what a node holds. Its record has kind 0 if there is none, and no payload unless Whole is set.
+// reply is what a node holds. Its record has kind 0 if there is none, and no payload unless Full is set.
 type reply struct {
 	caspaxos.Reply
 	slot int

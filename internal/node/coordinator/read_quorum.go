@@ -297,7 +297,7 @@ func (k *keyRead) agreed() bool {
 	return !slices.ContainsFunc(k.found, func(a *reply) bool { return !k.holdsWinner(a) || k.slots[a.slot].Write[1] != 0 })
 }
 
-// receipt says what the answer rests on.
+// receipt says what the answer is based on.
 func (k *keyRead) receipt(self uint64) *kvv1.Receipt {
 	ns := k.namespace
 	return &kvv1.Receipt{

@@ -40,7 +40,7 @@ type keyRequest interface {
 	message
 	// execute returns when the request has succeeded or failed.
 	execute(*run) error
-	// answer tells the client what came of it. It does not block.
+	// answer replies to the client. It does not block.
 	answer(error)
 }
 
@@ -119,8 +119,8 @@ func (a admission) count(err error) {
 	a.c.metrics.observe(a.op, took, err)
 }
 
-// catchUpWithClient brings this node up to what the client knows: its epoch and its token. A token from the
-// future is ignored for reads. A write with one is refused, since its version must be above the token.
+// catchUpWithClient brings this node up to what the client knows: its epoch and its latest timestamp. One from the
+// future is ignored for reads. A write with one is refused, since its version must be above that timestamp.
 func (c *Coordinator) catchUpWithClient(r *run, op operation, m message) error {
 	if have := c.cfg.Fence.Topology().Epoch; m.GetEpoch() > have {
 		if err := refreshTopology(r, m.GetEpoch(), 0); err != nil {

@@ -25,9 +25,9 @@ type run struct {
 
 	task      task
 	coroutine *coroutine
-	// pendingWakes counts what the request has been told since it last waited, and the goroutine that continues it.
+	// pendingWakes counts the calls of wake since the request last waited. The caller that raises it from 0 resumes the request.
 	pendingWakes atomic.Int32
-	// repliesNeeded is how many good replies are still needed before one of them is news.
+	// repliesNeeded is how many good replies are still needed before one of them wakes the request.
 	repliesNeeded atomic.Int32
 	// suspended says why the coroutine was left, mayBlock that the goroutine which continues it serves nothing else.
 	suspended suspendReason
@@ -36,7 +36,7 @@ type run struct {
 	timerAt   time.Time
 	// wakeCh replaces all of that in a request that has a goroutine.
 	wakeCh chan struct{}
-	// payloads, unless it is nil, counts the values that its polls read.
+	// payloads, unless it is nil, counts the values that its prepare phases read.
 	payloads *rpc.ReadAhead
 }
 
@@ -121,7 +121,7 @@ func (r *run) each(n int, do func(r *run, i int)) {
 	}
 }
 
-// wake tells the request that there is something new. It does not block, and does nothing once the request has ended.
+// wake resumes the request after an event. It does not block, and does nothing once the request has ended.
 func (r *run) wake() {
 	if r.wakeCh != nil {
 		select {
@@ -133,14 +133,14 @@ func (r *run) wake() {
 	}
 }
 
-// replied is wake for a reply. Good ones are news only once as many are here as gather wants.
+// replied is wake for a reply. Good ones wake the request only once as many are here as gather wants.
 func (r *run) replied(good bool) {
 	if !good || r.repliesNeeded.Add(-1) <= 0 {
 		r.wake()
 	}
 }
 
-// resume continues the request until it has heard all news. Only the goroutine that brought the first of them calls it.
+// resume continues the request until it has seen all wakes. Only the goroutine that made the first of them calls it.
 func (r *run) resume() {
 	for {
 		wakes := r.pendingWakes.Load()
@@ -163,7 +163,7 @@ func (r *run) resume() {
 	}
 }
 
-// wait returns when there is something new, at the latest at a time. It may return earlier, so callers look again.
+// wait returns after a wake, or at the given time. It may return earlier, so callers check their condition again.
 func (r *run) wait(until time.Time) {
 	left := time.Until(until)
 	if r.wakeCh != nil {

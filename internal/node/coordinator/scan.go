@@ -365,7 +365,7 @@ func (s *scan) expiresSoon(rec record.Record) bool {
 	return rec.ExpiresAt != 0 && time.Duration(rec.ExpiresAt-s.nowMilli).Abs() < time.Duration(maxSkew.Milliseconds())
 }
 
-// full ends the page if it has as many records as it may have or is late, with a token if more may follow.
+// full ends the page if it has as many records as it may have or is late, with a resume token if more may follow.
 func (s *scan) full() bool {
 	limit := s.req.GetLimit()
 	if limit > 0 && s.returned >= limit {
@@ -379,7 +379,7 @@ func (s *scan) full() bool {
 	return false
 }
 
-// cut ends the page with a token for the next one.
+// cut ends the page with a resume token for the next one.
 // REQUIRES: s.advanced.
 func (s *scan) cut() {
 	last := s.start[:len(s.start)-1] // advance appended a zero byte

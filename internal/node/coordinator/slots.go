@@ -45,7 +45,7 @@ func (c *Coordinator) readOrder(slots []quorum.Slot) []int {
 	return order
 }
 
-// writeTargets returns the distinct nodes that writes to slots go to, in order.
+// writeTargets returns the distinct nodes that receive the writes of these slots, in order.
 func writeTargets(slots []quorum.Slot) []uint64 {
 	out := make([]uint64, 0, len(slots)+1)
 	for _, s := range slots {

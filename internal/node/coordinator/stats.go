@@ -216,7 +216,7 @@ func (m *metrics) observe(op operation, took time.Duration, err error) {
 type roundMetrics struct {
 	// requests counts changes by what became of them.
 	requests *prometheus.CounterVec
-	// count is how many rounds a key needed until all changes that had joined had an outcome.
+	// count is how many rounds a key needed until all changes of a batch had an outcome.
 	count    prometheus.Histogram
 	refusals *prometheus.CounterVec
 	settled  *prometheus.CounterVec

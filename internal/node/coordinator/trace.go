@@ -132,7 +132,7 @@ func (tr *trace) add(kind kvv1.TraceEvent_Kind, node, format string, args ...any
 	}
 }
 
-// finish marks the timeline as complete: every replica has replied or was given up.
+// finish marks the timeline as complete: every replica has replied or timed out.
 func (tr *trace) finish() {
 	if tr == nil || tr.parent != nil {
 		return

@@ -43,7 +43,7 @@ type commitRequest struct {
 	operations, conditions []int
 }
 
-// serve counts as a request until the transaction is carried out, so that carrying out cannot fall behind.
+// serve holds the request's admission until the locks are resolved, so that resolving cannot fall behind new transactions.
 func (q *commitRequest) serve(r *run) {
 	a, err := r.c.begin(r, opPut, q, q.arrived)
 	if err != nil {
@@ -110,8 +110,8 @@ func (q *commitRequest) execute(r *run, answer func(*kvv1.CommitResponse, error)
 
 func (q *commitRequest) answered() { q.c.background.Done() }
 
-// txnAttempt is one attempt of a transaction at its coordinator: it locks the keys, and ends the locks. The rules are those of
-// internal/core/txn/DESIGN.md. A transaction over one key needs no lock, and is a write like any other.
+// txnAttempt is one attempt of a transaction at its coordinator. The rule numbers are those of internal/core/txn/DESIGN.md. A transaction
+// over one key needs no lock, and is a write like any other.
 type txnAttempt struct {
 	c         *Coordinator
 	namespace *topology.Namespace
@@ -120,11 +120,11 @@ type txnAttempt struct {
 	keys      [][]byte
 	changes   []*keyChange
 
-	// votes and receipts are those of the keys, as decide has seen them. failure is why one of them was missing.
+	// votes and receipts are those of the keys, as countVotes has seen them. failure is why one of them was missing.
 	votes    []txn.Vote
 	receipts []*kvv1.Receipt
 	failure  error
-	// version is that of all writes, once the transaction is done.
+	// version is that of all writes, once the transaction has committed.
 	version record.Version
 
 	// aborted is set, with mu held, once locks may be removed.
@@ -136,7 +136,7 @@ type txnAttempt struct {
 	}
 }
 
-// lockResult is what came of the attempt to lock a key.
+// lockResult is the result of the attempt to lock a key.
 type lockResult struct {
 	txn.Vote
 	receipt *kvv1.Receipt
@@ -148,7 +148,7 @@ type lockResult struct {
 // by one of them costs far more.
 const staleSince = caspaxos.KeepRequests / 2
 
-// check checks the request, and returns what it does to its keys.
+// check validates the request, and returns an attempt with one change for each key.
 func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	c := r.c
 	t, ns, err := c.conditionalNamespace(r, q.GetNamespace())
@@ -179,7 +179,7 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	if at := q.GetAttempt(); at == nil {
 		id.Since, err = tick(r)
 	} else if !at.GetAgain() && len(tx.keys) > 1 && id.Since.Millis() < c.cfg.Clock.Now()-staleSince.Milliseconds() {
-		if _, err = tick(r); err == nil { // the error tells the time
+		if _, err = tick(r); err == nil { // the error carries the current time
 			err = c.forgotten(false)
 		}
 	}
@@ -262,11 +262,11 @@ func (c *Coordinator) mutationOf(op *kvv1.BatchOperation, t *topology.Topology) 
 	return of, checkWrite(op.GetKey(), of.value, of.ttlMillis, t)
 }
 
-// init makes the changes steps of one transaction. It refuses one that cannot lock all its keys: the locks that it got would
-// block the other keys until it can be given up.
+// init turns the changes into the lock steps of one transaction. It fails early if some key is known to be unwritable: the locks on the
+// other keys would block them until the transaction can be aborted.
 func (tx *txnAttempt) init(r *run, id record.Transaction, age hlc.Timestamp) error {
 	tx.id = id
-	// What is left is for giving it up, so that the client hears what became of it.
+	// The remaining time is for aborting, so that the client learns the outcome.
 	deadline := r.deadline.Add(-min(time.Until(r.deadline)/5, time.Second))
 	for i, change := range tx.changes {
 		change.Transaction, change.named, change.deadline, change.trace = id, true, deadline, tx.trace.about(tx.keys[i])
@@ -311,13 +311,13 @@ func (tx *txnAttempt) lockAll(r *run) []lockResult {
 		}
 		tx.c.submit(tx.namespace, tx.keys[i], change)
 	}
-	_, _ = receive(r, enough) // those that are late say so
+	_, _ = receive(r, enough) // after a timeout, the missing results keep their error
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	return slices.Clone(tx.mu.results)
 }
 
-// onLockResult notes the answer of a key, and reports whether lock has waited for it.
+// onLockResult records the result of a key, and reports whether lockAll can return.
 func (tx *txnAttempt) onLockResult(i int, a lockResult) bool {
 	tx.mu.Lock()
 	tx.mu.results[i] = a
@@ -348,8 +348,8 @@ func (tx *txnAttempt) countVotes(r *run, results []lockResult) (txn.Status, erro
 	return status, err
 }
 
-// abort finds out what became of a transaction whose votes do not tell, and refuses it if it can. failure is why votes are
-// missing, if any are.
+// tryAbort aborts a transaction whose votes are missing or forgotten, unless it turns out to have committed (rule 4). failure is why
+// votes are missing, if any are.
 func (tx *txnAttempt) tryAbort(r *run, failure error) (status txn.Status, err error) {
 	r.deadline, tx.failure = time.Now().Add(requestTimeout), failure
 	abort := tx.c.applyStep(r, tx.namespace, caspaxos.Change{Transaction: tx.id, Step: caspaxos.Abort}, tx.trace)
@@ -387,7 +387,7 @@ func errUnknown(what string, cause error) error {
 	return kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "transaction outcome unknown: %s: %s", what, kverror.AsError(cause).Message)
 }
 
-// unlockAll removes the locks of a transaction that was refused, also those that are still being made. It does not wait.
+// unlockAll removes the locks of an aborted transaction, including those that are still being written. It does not wait.
 func (tx *txnAttempt) unlockAll() {
 	tx.mu.Lock()
 	tx.aborted.Store(true)
@@ -404,12 +404,12 @@ func (tx *txnAttempt) unlockKey(i int, a lockResult) {
 	if a.Verdict == caspaxos.Locked || a.Err != nil && a.sent {
 		tx.c.submit(tx.namespace, tx.keys[i], &keyChange{
 			Change: caspaxos.Change{Transaction: tx.id, Step: caspaxos.Unlock}, named: true, deadline: time.Now().Add(requestTimeout),
-			answer: func(decision, error) {}, // if it fails, whoever meets the lock removes it
+			answer: func(decision, error) {}, // if it fails, the next request that meets the lock removes it
 		})
 	}
 }
 
-// abortError returns the error for the client of a transaction that is not done.
+// abortError returns the error for the client of an aborted transaction.
 func (q *commitRequest) abortError(tx *txnAttempt) error {
 	for i, v := range tx.votes {
 		if why := q.c.refusal(decision{Outcome: v.Outcome}, "transaction"); why != nil && v.Verdict == caspaxos.ConditionFailed {
@@ -433,7 +433,7 @@ func (tx *txnAttempt) commit(r *run, version record.Version) error {
 	return tx.c.observeTimestamp(r, version.Time)
 }
 
-// response returns the response to a transaction that is done.
+// response returns the response to a committed transaction.
 func (q *commitRequest) response(tx *txnAttempt) (*kvv1.CommitResponse, error) {
 	resp := &kvv1.CommitResponse{Numbers: make([]int64, len(q.GetOperations()))}
 	for i, v := range tx.votes {
@@ -443,7 +443,7 @@ func (q *commitRequest) response(tx *txnAttempt) (*kvv1.CommitResponse, error) {
 		}
 		resp.Numbers[q.operations[i]] = v.Number
 	}
-	if resp.Receipt = tx.receipts[0]; resp.Receipt == nil { // its lock was only found when the transaction was to be given up
+	if resp.Receipt = tx.receipts[0]; resp.Receipt == nil { // its lock was only found by tryAbort
 		t, need := q.c.cfg.Fence.Topology(), uint32(quorum.Majority.Need(tx.namespace.N))
 		resp.Receipt = &kvv1.Receipt{
 			Epoch: t.Epoch, N: uint32(tx.namespace.N), Needed: need, Acknowledged: need, Strength: kvv1.Strength_STRENGTH_STRONG,
@@ -462,7 +462,7 @@ func (tx *txnAttempt) hasCopies() bool {
 	})
 }
 
-// execute replaces the locks of a transaction that is done by the new values (rule 3).
+// resolveLocks replaces the locks of a committed transaction by the new values, at the primary key first (rule 3).
 func (tx *txnAttempt) resolveLocks(r *run) error {
 	if len(tx.keys) == 1 {
 		return nil
@@ -479,8 +479,8 @@ func (tx *txnAttempt) resolveLocks(r *run) error {
 	}
 	tx.c.resolved.add(tx.id)
 	if first := tx.changes[0]; first.Verb == caspaxos.Delete || first.Verb != caspaxos.Check && first.Expiry(0) != 0 {
-		// The next write of the key drops the mark. None may come, and the record has to be removed once it is dead.
-		// This round drops only marks of transactions that this node has finished. Other marks need a round of each of their keys.
+		// The next write of the key drops the commit record, but none may come, and a dead record has to be removed. This round drops
+		// only the commit records of transactions that this node has resolved. The others need a round at each of their keys.
 		tx.c.submit(tx.namespace, tx.keys[0], &keyChange{deadline: r.deadline, answer: func(d decision, err error) {
 			if err == nil && d.record.Unfinished() && !d.record.Locked() {
 				tx.c.cleanupAsync(tx.namespace, tx.keys[0])
@@ -490,22 +490,21 @@ func (tx *txnAttempt) resolveLocks(r *run) error {
 	return nil
 }
 
-// Nobody waits while a transaction is carried out, unless somebody needs one of its keys. So transactions that are done rest until
-// the next beat, and are then carried out together: they share frames and syncs, and do not compete with the next request of their
-// client.
+// No request waits for locks to be resolved unless it needs one of the keys. So committed transactions wait for the next interval and are
+// resolved together: they share frames and syncs, and do not compete with the next request of their client.
 const (
 	resolveInterval = 10 * time.Millisecond
-	// noBatchingFor is for how long transactions do not rest after a write was blocked. Those at other nodes may be blocked, too.
+	// noBatchingFor is how long batching stays off after a write was blocked. Writes at other nodes may be blocked, too.
 	noBatchingFor = 100 * time.Millisecond
 )
 
-// resolveBatcher has the transactions that rest.
+// resolveBatcher has the committed transactions that wait to be resolved.
 type resolveBatcher struct {
 	runs    sync.Map     // record.Transaction to *run
 	blocked atomic.Int64 // when a write last was, in nanoseconds since 1970
 }
 
-// wait returns at the next beat, or when somebody meets a lock of the transaction.
+// wait returns at the next interval, or when a request meets a lock of the transaction.
 func (s *resolveBatcher) wait(r *run, t record.Transaction) {
 	now := time.Now()
 	if now.UnixNano()-s.blocked.Load() < int64(noBatchingFor) {
@@ -520,7 +519,7 @@ func (s *resolveBatcher) wait(r *run, t record.Transaction) {
 	}
 }
 
-// flush ends the rest of a transaction whose lock a read or a write has met.
+// flush ends the wait of a transaction whose lock a read or a write has met.
 func (s *resolveBatcher) flush(t record.Transaction, blocked bool) {
 	if blocked {
 		s.blocked.Store(time.Now().UnixNano())

@@ -19,13 +19,13 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// This file has what anybody does who meets the lock or the mark of a transaction, whose coordinator may be dead.
+// This file has what a request does when it meets the lock or commit record of another transaction, whose coordinator may be dead. A read
+// checks the transaction's status. A write waits for it or aborts it (wound-wait), and resolves the lock. Both clean up leftovers.
 
-// lockTTL is how long a transaction may keep a key locked before anybody gives it up. It leaves time to do so within a
-// second.
+// lockTTL is how long a transaction may keep a key locked before any request may abort it. That leaves time to do so within a second.
 const lockTTL = 700 * time.Millisecond
 
-// readThroughLock is readDecided for what clients see: the record of a locked key is the new one if its transaction is done.
+// readThroughLock is readDecided for what clients see: the record of a locked key is the new one if its transaction has committed.
 func (c *Coordinator) readThroughLock(r *run, namespace string, key []byte, now hlc.Timestamp, tr *trace) (*preparePhase, decision, error) {
 	for {
 		p, d, err := c.readDecided(r, namespace, key, now, tr)
@@ -62,21 +62,21 @@ func (c *Coordinator) readThroughLock(r *run, namespace string, key []byte, now 
 	}
 }
 
-// errLocked is the error of a request for a key whose transaction cannot be looked at.
+// errLocked is the error of a request for a key whose transaction's status cannot be checked.
 func errLocked(cause error) error {
 	e := *kverror.AsError(cause)
 	e.Message = "the key is part of a transaction that is under way, and another of its keys is not available: " + e.Message
 	return &e
 }
 
-// A lock is first looked at when its coordinator would mostly have ended it, and then after longer and longer pauses.
+// A lock is first polled when its coordinator has usually resolved it, and then with exponential backoff.
 const (
 	firstLockPoll = 2 * time.Millisecond
 	maxLockPoll   = 50 * time.Millisecond
 )
 
-// waitAndResolveLock ends the locks of a key, as far as it may, while changes wait for them. moment is how long the round took that found
-// the first one.
+// waitAndResolveLock polls and resolves the locks of a key while changes wait for them. It applies wound-wait: an older waiter aborts the
+// lock's transaction, and a younger one waits until the lock is overdue. roundTime is the duration of the round that found the lock.
 func (c *Coordinator) waitAndResolveLock(r *run, ns *topology.Namespace, at namespacedKey, roundTime time.Duration) {
 	var last *record.Lock
 	var seen time.Time
@@ -120,8 +120,8 @@ func errBlocked(failure error) error {
 	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "%s: nothing was written", kverror.AsError(errLocked(failure)).Message)
 }
 
-// pushTxn ends the lock of a key if its transaction is done or refused, and reports whether it is gone. With abort it does not
-// leave the transaction open. The other keys are left to those who need them.
+// pushTxn resolves the lock of a key if its transaction has committed or aborted, and reports whether the lock is gone. With abort set,
+// it first aborts a pending transaction. The other keys are left to the requests that need them.
 func (c *Coordinator) pushTxn(r *run, ns *topology.Namespace, key []byte, lock *record.Lock, abort bool) (gone bool, _ error) {
 	read := c.readVotes(r, ns, lock.Transaction)
 	step := func(s caspaxos.Step) txn.Ask {
@@ -149,7 +149,7 @@ func (c *Coordinator) pushTxn(r *run, ns *topology.Namespace, key []byte, lock *
 	return err == nil, err
 }
 
-// readAfterPush reads a key, after it has ended its lock if that is old.
+// readAfterPush reads a key, after resolving its lock if that is older than lockTTL.
 func (c *Coordinator) readAfterPush(r *run, ns *topology.Namespace, key []byte) (decision, error) {
 	d, err := c.readIn(r, ns, key)
 	if lock := d.record.Lock(); err == nil && lock != nil && c.since(lock.Version.Time) > lockTTL {
@@ -160,7 +160,7 @@ func (c *Coordinator) readAfterPush(r *run, ns *topology.Namespace, key []byte) 
 	return d, err
 }
 
-// cleanupTxn ends the lock of a key if that is old, and drops its marks (rule 5).
+// cleanupTxn resolves the lock of a key if that is older than lockTTL, and drops the key's commit records (rule 5).
 func (c *Coordinator) cleanupTxn(r *run, ns *topology.Namespace, key []byte) error {
 	d, err := c.readAfterPush(r, ns, key)
 	commits := d.record.CommitRecords()
@@ -179,7 +179,7 @@ func (c *Coordinator) cleanupTxn(r *run, ns *topology.Namespace, key []byte) err
 	return cmp.Or(err, cmp.Or(errs...))
 }
 
-// Finish ends what transactions have left at keys that nobody may touch again: see record.Record.Unfinished.
+// Finish cleans up what transactions have left at keys that may never be used again: see record.Record.Unfinished.
 func (c *Coordinator) Finish(ctx context.Context, ns *topology.Namespace, keys [][]byte) error {
 	var cleanups errgroup.Group
 	cleanups.SetLimit(settleLimit)
@@ -192,7 +192,7 @@ func (c *Coordinator) Finish(ctx context.Context, ns *topology.Namespace, keys [
 // maxCleanups is how many keys cleanupAsync works on at a time.
 const maxCleanups = 64
 
-// cleanupAsync finishes a key in the background, unless too many others are ahead. Somebody will meet it again.
+// cleanupAsync cleans up a key in the background. If too many cleanups are running, it leaves the key to a later request.
 func (c *Coordinator) cleanupAsync(ns *topology.Namespace, key []byte) {
 	at := namespacedKey{ns.ID, string(key)}
 	if !c.resolved.beginCleanup(at) {
@@ -204,19 +204,19 @@ func (c *Coordinator) cleanupAsync(ns *topology.Namespace, key []byte) {
 	})
 }
 
-// fewCommitRecordBytes is how much room old marks may take before it is worth a round for each of their keys to drop them.
+// fewCommitRecordBytes is the size from which old commit records are worth a round at each of their keys to drop them.
 const fewCommitRecordBytes = 512
 
-// hasOldCommitRecords reports whether a record has marks that their coordinators did not drop.
+// hasOldCommitRecords reports whether a record has commit records that their coordinators did not drop.
 func (c *Coordinator) hasOldCommitRecords(rec record.Record) bool {
 	size := rec.CommitRecordBytes()
 	return size > caspaxos.MaxCommitRecordBytes/2 || size > fewCommitRecordBytes && c.since(rec.CommitRecords()[0].Version.Time) > caspaxos.KeepRequests
 }
 
-// keepResolved is how many transactions finished remembers at least.
+// keepResolved is how many transactions resolvedTxns remembers at least.
 const keepResolved = 1 << 15
 
-// resolvedTxns has the latest transactions of which this node knows that they lock no key, and the keys that are being finished.
+// resolvedTxns has the latest transactions that this node knows to lock no key, and the keys that are being cleaned up.
 type resolvedTxns struct {
 	mu            sync.Mutex
 	recent, older map[record.Transaction]bool
@@ -254,7 +254,7 @@ func (f *resolvedTxns) endCleanup(k namespacedKey) {
 	delete(f.cleaning, k)
 }
 
-// readVotes returns a way to ask keys for their votes without writing.
+// readVotes returns a function that asks keys for their votes without writing.
 func (c *Coordinator) readVotes(r *run, ns *topology.Namespace, t record.Transaction) txn.Ask {
 	return func(keys ...[]byte) []txn.Vote {
 		votes := make([]txn.Vote, len(keys))
@@ -278,14 +278,14 @@ func (c *Coordinator) readIn(r *run, ns *topology.Namespace, key []byte) (decisi
 	return d, err
 }
 
-// applyStep returns a way to make the same step of a transaction at several keys.
+// applyStep returns a function that applies the same step of a transaction at several keys.
 func (c *Coordinator) applyStep(r *run, ns *topology.Namespace, step caspaxos.Change, tr *trace) txn.Ask {
 	return func(keys ...[]byte) []txn.Vote {
 		return c.changeAll(r, ns, keys, func(i int) *keyChange { return &keyChange{Change: step, named: true, trace: tr.about(keys[i])} })
 	}
 }
 
-// execute returns once some keys of a transaction that is done are no longer locked by it.
+// resolveKeys resolves the locks of a committed transaction at some of its keys.
 func (c *Coordinator) resolveKeys(r *run, ns *topology.Namespace, t record.Transaction, version record.Version, tr *trace, keys ...[]byte) error {
 	return firstFailure(c.applyStep(r, ns, caspaxos.Change{Transaction: t, Step: caspaxos.Resolve, Version: version}, tr)(keys...))
 }

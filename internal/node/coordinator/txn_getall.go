@@ -174,7 +174,7 @@ func (g *getAllRequest) readKey(r *run, key []byte) (s keySnapshot, _ error) {
 	return s, g.c.observeTimestamp(r, d.record.Version.Time)
 }
 
-// readByLocking reads the keys by locking them. It returns nothing if that was given up.
+// readByLocking reads the keys by locking them. It returns nothing if that transaction was aborted.
 func (g *getAllRequest) readByLocking(r *run, tx *txnAttempt) ([]keySnapshot, error) {
 	deadline := r.deadline
 	status, err := tx.countVotes(r, tx.lockAll(r))
@@ -196,7 +196,7 @@ func (g *getAllRequest) readByLocking(r *run, tx *txnAttempt) ([]keySnapshot, er
 	g.c.detach(func(r *run) { _ = tx.resolveLocks(r) })
 	snapshots := make([]keySnapshot, len(g.keys))
 	for i, v := range tx.votes {
-		if v.Verdict != caspaxos.Locked || tx.receipts[i] == nil { // it was carried out before this node had seen the value
+		if v.Verdict != caspaxos.Locked || tx.receipts[i] == nil { // the lock was resolved before this node had seen the value
 			return nil, nil
 		}
 		if snapshots[i].receipt = tx.receipts[i]; v.Present.Kind == record.Value {

@@ -143,7 +143,7 @@ func TestAllOrNothing(t *testing.T) {
 	})
 }
 
-// A key that a transaction deletes also loses the marks of transactions that its coordinator has not finished itself.
+// A key that a transaction deletes also loses the commit records of transactions that its coordinator has not resolved itself.
 func TestDeletedKeyKeepsNoMarks(t *testing.T) {
 	run(t, 3, conditional, func(t *testing.T, c *cluster) {
 		n := c.nodes[0]
@@ -402,7 +402,7 @@ func TestTraceOfATransaction(t *testing.T) {
 	})
 }
 
-// The locks reach the disks, and their acknowledgements come too late. The attempt to give the transaction up finds it done.
+// The locks reach the disks, and their acknowledgements come too late. The attempt to abort the transaction finds it committed.
 func TestDoneWhenItIsGivenUp(t *testing.T) {
 	run(t, 3, conditional, func(t *testing.T, c *cluster) {
 		n := c.nodes[0]
@@ -442,7 +442,7 @@ func TestGetAllWithoutLocks(t *testing.T) {
 	}
 }
 
-// A coordinator drops the marks of transactions that it has finished, in whichever namespace it finds them.
+// A coordinator drops the commit records of transactions that it has resolved, in whichever namespace it finds them.
 func TestTransactionsOfNamespacesDiffer(t *testing.T) {
 	run(t, 3, conditional, func(t *testing.T, c *cluster) {
 		other, _, err := c.state.Topology.NewNamespace("other", topology.NamespaceSettings{Conditional: ptr(true)})

@@ -41,11 +41,11 @@ type writeJob struct {
 	targets []uint64
 	hints   bool
 	trace   *trace
-	// run is told each time that the outcome may be settled.
+	// run is woken each time that the outcome may be settled.
 	run *run
 }
 
-// replicatedWrite is a job under way. It lasts until every target has replied or was given up, and
+// replicatedWrite is a job under way. It lasts until every target has replied or timed out, and
 // the hints for those that failed are on disk, whether anybody waits for it or not.
 type replicatedWrite struct {
 	writeJob
@@ -66,7 +66,7 @@ type replicatedWrite struct {
 		// unhinted are the failed targets that get hints once the records are known to be somewhere, or
 		// may be: a write that never happened must not be seen later.
 		unhinted []uint64
-		// succeeded is set once judge has said so. Later replies do not change it.
+		// succeeded is set once evaluate has said so. Later replies do not change it.
 		succeeded bool
 		// abandoned is set when another attempt replaces this one.
 		abandoned bool
@@ -88,7 +88,7 @@ func (c *Coordinator) newWrite(job writeJob) (*replicatedWrite, error) {
 			return nil, err
 		}
 		if job.namespace.Conditional && !mutant.On("copies-accept") {
-			w.copies = nil // they get what was decided: see proposer.teach
+			w.copies = nil // they get what was decided: see paxosRound.sendToLearners
 		}
 		if mutant.On("one-ack-too-few") {
 			w.goals[0].Need = max(1, w.goals[0].Need-1)
@@ -509,7 +509,7 @@ func (w *replicatedWrite) unknownOutcome(sentence string) error {
 	return e.With("acknowledged", acked).With("needed", w.need()).With("n", w.goals[0].N)
 }
 
-// receipt says what a successful write rests on.
+// receipt says what a successful write is based on.
 func (w *replicatedWrite) receipt(v record.Version) *kvv1.Receipt {
 	w.mu.Lock()
 	acked := w.mu.AckedSlots()
@@ -586,7 +586,7 @@ func (w *replicatedWrite) lacking() (nodes []uint64) {
 	return nodes
 }
 
-// evaluateCopies is judge for a write that enough slots have.
+// evaluateCopies is evaluate for a write that enough slots have.
 // REQUIRES: w.mu is held.
 func (w *replicatedWrite) evaluateCopies() (settled bool, _ error) {
 	lacking := w.lacking()
@@ -624,7 +624,7 @@ func (w *replicatedWrite) withoutCopies(lacking []uint64, sentence string) error
 		With("acknowledged", acked).With("needed", w.need()).With("n", w.goals[0].N).With("reporting", strings.Join(names, ","))
 }
 
-// wakeOnNewTopology has the write judged again when another topology may no longer ask for its copies.
+// wakeOnNewTopology wakes the write when another topology may no longer ask for its copies.
 func (w *replicatedWrite) wakeOnNewTopology() (stop func()) {
 	if len(w.copies) == 0 {
 		return func() {}

@@ -65,7 +65,7 @@ func (c *Coordinator) restored(t *topology.Topology, ns *topology.Namespace, rec
 			return nil, kverror.AsError(err).With("record", i)
 		}
 		if ns.Conditional {
-			// Requests from before the backup could have been carried out then. In the versions that clients of such a
+			// Requests from before the backup could have been applied then. In the versions that clients of such a
 			// namespace see, and name in conditions, there is no change of an expiry.
 			written := record.Version{Time: rec.Version.Time, Incarnation: rec.Version.Incarnation}
 			rec.Ledger = &record.Ledger{Written: written, Forgotten: rec.Version.Time}
@@ -80,7 +80,7 @@ func (c *Coordinator) restored(t *topology.Topology, ns *topology.Namespace, rec
 	return out, nil
 }
 
-// conditionalRestore writes each record in a round, which waits for locks. A repair could replace a lock, or a mark that has to stay.
+// conditionalRestore writes each record in a round, which waits for locks. A repair could replace a lock, or a commit record that has to stay.
 func (c *Coordinator) conditionalRestore(r *run, ns *topology.Namespace, records []*kvv1.ScanRecord) error {
 	return firstFailure(c.changeAll(r, ns, topology.Convert(records, (*kvv1.ScanRecord).GetKey), func(i int) *keyChange {
 		v, expiresAt := versionOf(records[i].GetVersion()), c.cfg.Clock.FromClients(int64(records[i].GetExpiresAtMs()))

@@ -70,7 +70,7 @@ func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record,
 	if err != nil {
 		return none, err
 	}
-	// The time of the change is from before the read. Replicas compare it with deletions when they judge
+	// The time of the change is from before the read. Replicas compare it with deletions when they decide
 	// whether the value may have been deleted since, however long this node pauses after the read.
 	now, err := c.newVersion(r, w.startBy)
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 )
 
 // vnodeWrite brings the records that a request writes to one vnode to its replicas: that of one key,
-// or several of a batch. It makes a new attempt for every newer topology that a replica tells of, for
+// or several of a batch. It makes a new attempt for every newer topology that a replica reports, for
 // versions that a replica no longer accepts, and once for versions that were overtaken.
 type vnodeWrite struct {
 	c         *Coordinator

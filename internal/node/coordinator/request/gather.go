@@ -1,11 +1,10 @@
-// Package request has the rules by which requests are served, as far as they need no messages: whom to ask until enough
-// have replied. It sends nothing, starts no goroutine and reads no clock. Package coordinator tells it what has happened,
-// and does what it says.
+// Package request has the pure rules of quorum requests: which replicas a read asks and when it sends a hedged request (Dean and Barroso,
+// "The Tail at Scale", 2013), and what the replies to a write mean. It sends nothing, starts no goroutine and reads no clock.
 package request
 
 import "time"
 
-// Gathering decides whom to ask until enough have replied. Those who can be asked have an order, the preferred ones first.
+// Gathering decides which candidates to ask until enough have replied. The candidates are ordered, the preferred ones first.
 //
 //   - It begins with as many as have to reply. In place of each that fails, the next one is asked.
 //   - When a reply is late, one more is asked: at Late if Spare has one to give, and at Slow in any case.

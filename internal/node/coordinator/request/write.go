@@ -9,8 +9,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
-// Write has what became of records that were sent to the nodes of a vnode, and judges by that. A node that refuses them
-// because of a promise, or of a newer topology, ends an attempt: the next one has other versions, or other nodes.
+// Write collects the replies to records that were sent to the nodes of a vnode, and gives the verdict. A node that refuses them because
+// of a promise or a newer topology ends the attempt: the next one has other versions, or other nodes.
 type Write struct {
 	// Slots and Goals say how many slots must have the records. Holders are nodes that had them before.
 	Slots   []quorum.Slot
