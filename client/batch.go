@@ -107,7 +107,7 @@ func (b *batch) bytes() (n int) {
 
 // answered notes the results of a round, and leaves in pending the operations that are to be sent again. With patience, these
 // include the ones for which too few replicas were alive.
-func (b *batch) answered(a answered, retry, patience bool) {
+func (b *batch) answered(a answered, retry, windowOpen bool) {
 	var again []int
 	for j, r := range a.reply.GetBatch().GetResults() {
 		i := b.pending[j]
@@ -117,13 +117,13 @@ func (b *batch) answered(a answered, retry, patience bool) {
 			continue
 		}
 		req := request{retry: retry, writes: true, attempt: b.attempts[i]}
-		m := req.meaning(e)
+		m := req.classify(e)
 		b.maybeDone[i] = b.maybeDone[i] || a.maybeDone || m.maybeDone
-		b.results[i].Err = publicError(e, "", b.maybeDone[i] && m.next != settled)
-		if m.next != settled {
+		b.results[i].Err = publicError(e, "", b.maybeDone[i] && m.next != failDefinitively)
+		if m.next != failDefinitively {
 			req.attempt.failed(e, b.maybeDone[i])
 		}
-		if m.next < giveUp && (patience || e.Reason != kverror.ReasonNotEnoughReplicas) {
+		if m.next < stopRetrying && (windowOpen || e.Reason != kverror.ReasonNotEnoughReplicas) {
 			again = append(again, i)
 		}
 	}

@@ -13,10 +13,10 @@ import (
 // Large requests are sent again a few times, and leave enough for small ones.
 func TestBudgetPaysForBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var b budget
+		var b retryBudget
 		b.fill()
 		spend := func(bytes int) (times int) {
-			for b.spend(bytes) {
+			for b.allowRetry(bytes) {
 				times++
 			}
 			return times
@@ -24,7 +24,7 @@ func TestBudgetPaysForBytes(t *testing.T) {
 		if n := spend(16 << 20); n != 3 {
 			t.Errorf("16 MiB were sent again %d times, want 3", n)
 		}
-		if b.spendHalf(0) {
+		if b.allowHedge(0) {
 			t.Error("a hedge took what is for retries")
 		}
 		if n := spend(0); n < 200 {

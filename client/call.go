@@ -20,8 +20,8 @@ import (
 
 // Pauses after all candidates were asked. They double from the first one to the last.
 const (
-	minPause = 20 * time.Millisecond
-	maxPause = 400 * time.Millisecond
+	minBackoff = 20 * time.Millisecond
+	maxBackoff = 400 * time.Millisecond
 )
 
 // request is a call that may take several attempts.
@@ -78,11 +78,11 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 	if !req.startBy.IsZero() {
 		return c.doWithinNode(ctx, req)
 	}
-	c.budget.earn()
+	c.budget.deposit()
 	var past failures
-	pause, patience := minPause, patience{length: c.cfg.patience}
+	pause, window := minBackoff, retryWindow{length: c.cfg.retryWindow}
 	for now := time.Now(); ; now = time.Now() {
-		next, passing := askLater, false
+		next, transient := retryAfterBackoff, false
 		for address := range c.inOrder(req, now) {
 			a, err := c.try(ctx, req, &address)
 			if err == nil {
@@ -97,47 +97,47 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 			}
 			e := olderSoftware(kverror.AsError(err), address).WordedFor(c.view.Load().topology)
 			c.avoid(address, e)
-			m := req.meaning(e)
-			if next = m.next; next == settled {
+			m := req.classify(e)
+			if next = m.next; next == failDefinitively {
 				return answered{}, publicError(e, address, false)
 			}
 			past.add(req, e, address, m)
-			c.noteTime(req.attempt.failed(e, past.maybeDone))
+			c.observeTimestamp(req.attempt.failed(e, past.maybeDone))
 			if ctx.Err() != nil {
 				return answered{}, past.timedOut(ctx)
 			}
-			if next == giveUp || next != askAgain && !c.budget.spend(req.resent(e)) {
+			if next == stopRetrying || next != retrySameNode && !c.budget.allowRetry(req.resent(e)) {
 				return answered{}, past.error()
 			}
-			passing = passing || m.passing
-			if next != askNext {
+			transient = transient || m.transient
+			if next != retryNextNode {
 				break
 			}
 		}
-		if next == askAgain {
+		if next == retrySameNode {
 			continue
 		}
-		if passing && past.passing && !patience.lasts() {
+		if transient && past.transient && !window.open() {
 			return answered{}, past.error()
 		}
 		select {
 		case <-ctx.Done():
 			return answered{}, past.timedOut(ctx)
-		case <-time.After(past.wait(pause)):
-			pause = min(2*pause, maxPause)
+		case <-time.After(past.backoff(pause)):
+			pause = min(2*pause, maxBackoff)
 		}
 	}
 }
 
-// patience limits how long a request is repeated after failures that may be over in a moment. It begins when the request first has
+// retryWindow limits how long a request is repeated after failures that may be over in a moment. It begins when the request first has
 // to wait for that. If it began with the request, attempts at silent nodes would use it up, and the first refusal would be final.
-type patience struct {
+type retryWindow struct {
 	length time.Duration
 	began  time.Time
 }
 
-// lasts reports whether the request may be repeated once more. The first call begins the patience.
-func (p *patience) lasts() bool {
+// open reports whether the request may be repeated once more. The first call begins the patience.
+func (p *retryWindow) open() bool {
 	if p.began.IsZero() {
 		p.began = time.Now()
 	}
@@ -152,10 +152,10 @@ func (c *Client) try(ctx context.Context, req request, address *string) (answere
 			return a, err
 		}
 		if req.class == aGet {
-			if err := c.crowded.Acquire(ctx, 1); err != nil {
+			if err := c.overflowGets.Acquire(ctx, 1); err != nil {
 				return answered{}, err
 			}
-			defer c.crowded.Release(1)
+			defer c.overflowGets.Release(1)
 		}
 	}
 	*address = c.connected(ctx, req, *address)
@@ -165,53 +165,53 @@ func (c *Client) try(ctx context.Context, req request, address *string) (answere
 	return c.send(ctx, req, *address)
 }
 
-// step is what the client does after a failed attempt.
-type step uint8
+// retryAction is what the client does after a failed attempt.
+type retryAction uint8
 
 const (
-	askLater step = iota // it waits, and begins with the first candidate again
-	askNext              // it asks the next candidate
-	askAgain             // it asks the same node
-	giveUp               // it returns the failure that says most
-	settled              // it returns this failure, which holds for all attempts
+	retryAfterBackoff retryAction = iota // it waits, and begins with the first candidate again
+	retryNextNode                        // it asks the next candidate
+	retrySameNode                        // it asks the same node
+	stopRetrying                         // it returns the failure that says most
+	failDefinitively                     // it returns this failure, which holds for all attempts
 )
 
-// lasting are the codes of failures that another attempt would meet as well.
-var lasting = []codes.Code{codes.FailedPrecondition, codes.Canceled, codes.AlreadyExists, codes.Unimplemented, codes.DataLoss, codes.Internal}
+// permanentCodes are the codes of failures that another attempt would meet as well.
+var permanentCodes = []codes.Code{codes.FailedPrecondition, codes.Canceled, codes.AlreadyExists, codes.Unimplemented, codes.DataLoss, codes.Internal}
 
-// meaning is what a failed attempt means for its request.
-type meaning struct {
-	next step
+// retryDecision is what a failed attempt means for its request.
+type retryDecision struct {
+	next retryAction
 	// maybeDone says that the attempt may have written something.
 	maybeDone bool
-	// passing says that the cause may be over in a moment, when a node has restarted or the clocks have caught up with the
+	// transient says that the cause may be over in a moment, when a node has restarted or the clocks have caught up with the
 	// time in RequestID. If it is not over by then, it lasts.
-	passing bool
+	transient bool
 }
 
-// meaning returns what a failure means. The first case that applies counts.
-func (r *request) meaning(e *kverror.Error) meaning {
-	again := askNext
+// classify returns what a failure means. The first case that applies counts.
+func (r *request) classify(e *kverror.Error) retryDecision {
+	again := retryNextNode
 	if e.RetryAfter > 0 {
-		again = askLater // asking another node now would only add load
+		again = retryAfterBackoff // asking another node now would only add load
 	}
 	switch {
 	case r.attempt != nil && (e.Decided() || e.Reason == kverror.ReasonKeyNotFound), r.transaction && e.Reason == kverror.ReasonContended:
-		return meaning{next: settled}
+		return retryDecision{next: failDefinitively}
 	case e.Reason == kverror.ReasonRequestForgotten:
 		// Only now does the client know the time of the cluster. Another node would compete with this one for the key.
-		return meaning{next: askAgain}
+		return retryDecision{next: retrySameNode}
 	case e.Refused(), e.Decided(), r.replica != "" && e.Reason == kverror.ReasonNotOwner:
-		return meaning{next: giveUp} // a node that the caller named does not become a replica of the key by asking again
+		return retryDecision{next: stopRetrying} // a node that the caller named does not become a replica of the key by asking again
 	case e.NothingDone():
-		return meaning{next: again, passing: e.Reason == kverror.ReasonNotEnoughReplicas || e.Reason == kverror.ReasonOlderSoftware ||
+		return retryDecision{next: again, transient: e.Reason == kverror.ReasonNotEnoughReplicas || e.Reason == kverror.ReasonOlderSoftware ||
 			e.Reason == kverror.ReasonClockSkew && e.Details["field"] == "attempt.since"}
 	case e.Code == codes.InvalidArgument, e.Code == codes.NotFound:
-		return meaning{next: giveUp}
-	case !r.retry, e.Details["final"] == "true", e.Reason != kverror.ReasonCorrupt && slices.Contains(lasting, e.Code):
-		again = giveUp
+		return retryDecision{next: stopRetrying}
+	case !r.retry, e.Details["final"] == "true", e.Reason != kverror.ReasonCorrupt && slices.Contains(permanentCodes, e.Code):
+		again = stopRetrying
 	}
-	return meaning{next: again, maybeDone: r.writes}
+	return retryDecision{next: again, maybeDone: r.writes}
 }
 
 // failures is what is known from the failed attempts of a request.
@@ -219,22 +219,22 @@ type failures struct {
 	// cause is the failure that says most about the request, and address is where it came from.
 	cause   *kverror.Error
 	address string
-	// passing is that of cause. maybeDone says that any attempt may have written something.
-	passing, maybeDone bool
+	// transient is that of cause. maybeDone says that any attempt may have written something.
+	transient, maybeDone bool
 }
 
-func (f *failures) add(req request, e *kverror.Error, address string, m meaning) {
+func (f *failures) add(req request, e *kverror.Error, address string, m retryDecision) {
 	f.maybeDone = f.maybeDone || m.maybeDone
 	if f.maybeDone && req.unsure != nil {
 		req.unsure()
 	}
-	if telling(e) >= telling(f.cause) {
-		f.cause, f.address, f.passing = e, address, m.passing
+	if errorRank(e) >= errorRank(f.cause) {
+		f.cause, f.address, f.transient = e, address, m.transient
 	}
 }
 
-// wait returns how long to wait before the candidates are asked again.
-func (f *failures) wait(pause time.Duration) time.Duration {
+// backoff returns how long to wait before the candidates are asked again.
+func (f *failures) backoff(pause time.Duration) time.Duration {
 	wait := pause/2 + rand.N(pause)
 	if f.cause != nil && f.cause.RetryAfter > 0 {
 		wait = max(wait, f.cause.RetryAfter+rand.N(f.cause.RetryAfter)) // spreads the clients that were refused together
@@ -244,8 +244,8 @@ func (f *failures) wait(pause time.Duration) time.Duration {
 
 func (f *failures) error() error { return publicError(f.cause, f.address, f.maybeDone) }
 
-// telling ranks failures by how much they say about the request. The caller gets the one with the highest rank.
-func telling(e *kverror.Error) int {
+// errorRank ranks failures by how much they say about the request. The caller gets the one with the highest rank.
+func errorRank(e *kverror.Error) int {
 	switch {
 	case e == nil:
 		return 0
@@ -303,18 +303,18 @@ func (r *request) resent(e *kverror.Error) int {
 	return r.bytes
 }
 
-// hedgeAfter is how long a get may take before another node is asked as well.
-const hedgeAfter = 150 * time.Millisecond
+// hedgeDelay is how long a get may take before another node is asked as well.
+const hedgeDelay = 150 * time.Millisecond
 
 // sendHedged sends a request to one address and, if the reply is late, also to another one.
 func (c *Client) sendHedged(ctx context.Context, req request, address string) (answered, error) {
 	deadline, _ := ctx.Deadline()
-	var t tries
+	var t hedgedCalls
 	defer t.forget()
 	if err := t.start(c, req, address, deadline); err != nil {
 		return answered{}, err
 	}
-	late := time.NewTimer(hedgeAfter)
+	late := time.NewTimer(hedgeDelay)
 	defer late.Stop()
 	for running := 1; ; {
 		select {
@@ -324,10 +324,10 @@ func (c *Client) sendHedged(ctx context.Context, req request, address string) (a
 				return c.take(o.reply, o.address, o.err)
 			}
 		case <-late.C:
-			t.links[0].note(req.class, time.Now(), hedgeAfter) // the real time is longer, and nobody may wait for it
+			t.links[0].note(req.class, time.Now(), hedgeDelay) // the real time is longer, and nobody may wait for it
 			others := c.candidates(req)
 			i := slices.IndexFunc(others, func(a string) bool { return a != address })
-			if i >= 0 && c.budget.spendHalf(int(t.links[0].valueBytes.Load())) && t.start(c, req, others[i], deadline) == nil {
+			if i >= 0 && c.budget.allowHedge(int(t.links[0].valueBytes.Load())) && t.start(c, req, others[i], deadline) == nil {
 				running++
 			}
 		case <-ctx.Done():
@@ -336,8 +336,8 @@ func (c *Client) sendHedged(ctx context.Context, req request, address string) (a
 	}
 }
 
-// tries holds the calls of one attempt, at most two.
-type tries struct {
+// hedgedCalls holds the calls of one attempt, at most two.
+type hedgedCalls struct {
 	outcomes chan outcome
 	links    [2]*link
 	calls    [2]uint64
@@ -350,7 +350,7 @@ type outcome struct {
 	err     error
 }
 
-func (t *tries) start(c *Client, req request, address string, deadline time.Time) error {
+func (t *hedgedCalls) start(c *Client, req request, address string, deadline time.Time) error {
 	l, err := c.link(address)
 	if err != nil {
 		return err
@@ -376,7 +376,7 @@ func (t *tries) start(c *Client, req request, address string, deadline time.Time
 }
 
 // forget gives up the calls that have no reply.
-func (t *tries) forget() {
+func (t *hedgedCalls) forget() {
 	for i := range t.n {
 		t.links[i].Forget(t.calls[i])
 	}
@@ -388,7 +388,7 @@ func (c *Client) message(req request) *kvv1.SessionCall {
 	if req.attempt != nil {
 		epoch = req.attempt.epoch
 	}
-	return req.make(epoch, c.token.Load())
+	return req.make(epoch, c.lastTimestamp.Load())
 }
 
 // send sends a request to one address and waits for the reply.
@@ -417,26 +417,26 @@ func (c *Client) take(reply *kvv1.SessionReply, address string, err error) (answ
 	if reply.GetBusy() {
 		c.spread(address)
 	}
-	newer, seen := facts(reply)
+	newer, seen := epochAndTimestamp(reply)
 	if newer > c.view.Load().topology.Epoch {
 		c.refresh(address)
 	}
-	c.noteTime(seen)
+	c.observeTimestamp(seen)
 	return answered{reply: reply, address: address}, nil
 }
 
-// noteTime notes a timestamp of the cluster. Later writes get a greater one.
-func (c *Client) noteTime(seen uint64) {
+// observeTimestamp notes a timestamp of the cluster. Later writes get a greater one.
+func (c *Client) observeTimestamp(seen uint64) {
 	for {
-		have := c.token.Load()
-		if seen <= have || c.token.CompareAndSwap(have, seen) {
+		have := c.lastTimestamp.Load()
+		if seen <= have || c.lastTimestamp.CompareAndSwap(have, seen) {
 			return
 		}
 	}
 }
 
-// facts returns the epoch by which a request was served and the greatest timestamp in the reply.
-func facts(r *kvv1.SessionReply) (epoch, timestamp uint64) {
+// epochAndTimestamp returns the epoch by which a request was served and the greatest timestamp in the reply.
+func epochAndTimestamp(r *kvv1.SessionReply) (epoch, timestamp uint64) {
 	var receipt *kvv1.Receipt
 	switch m := r.GetResponse().(type) {
 	case *kvv1.SessionReply_Put:

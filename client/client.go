@@ -30,9 +30,9 @@ type Client struct {
 	cfg       config
 	transport rpc.Transport
 	endpoints []string
-	// ways lead to nodes whose addresses cannot be reached from here. Only reports need them, because any node that can
+	// router lead to nodes whose addresses cannot be reached from here. Only reports need them, because any node that can
 	// be reached accepts requests for all keys.
-	ways *rpc.Ways
+	router *rpc.Ways
 	// view is what the client knows about the cluster.
 	view atomic.Pointer[view]
 	// topologies keeps the view up to date.
@@ -41,15 +41,15 @@ type Client struct {
 	avoided sync.Map
 	// lastTurn is the turn of the node that was last chosen by its load.
 	lastTurn atomic.Uint32
-	// token is the greatest timestamp that any reply had. Each new write gets a greater one.
-	token  atomic.Uint64
-	budget budget
-	// crowded admits the gets that take a link because the own node had no room for their values.
-	crowded *semaphore.Weighted
-	run     context.Context // ends with Close
-	cancel  context.CancelFunc
-	stopped sync.WaitGroup
-	mu      struct {
+	// lastTimestamp is the greatest timestamp that any reply had. Each new write gets a greater one.
+	lastTimestamp atomic.Uint64
+	budget        retryBudget
+	// overflowGets admits the gets that take a link because the own node had no room for their values.
+	overflowGets *semaphore.Weighted
+	run          context.Context // ends with Close
+	cancel       context.CancelFunc
+	stopped      sync.WaitGroup
+	mu           struct {
 		sync.Mutex
 		links      map[string]*link // by address
 		refreshing bool             // a refresh is under way
@@ -69,7 +69,7 @@ const openTimeout = 5 * time.Second
 // New connects to the cluster that the endpoints, each host:port, belong to. One endpoint that answers is enough. New
 // tries until ctx ends. If ctx has no deadline, New tries for 5 s after the name of an endpoint was looked up.
 func New(ctx context.Context, endpoints []string, opts ...Option) (*Client, error) {
-	cfg := config{timeout: 5 * time.Second, patience: time.Second, wall: func() int64 { return time.Now().UnixMilli() }}
+	cfg := config{timeout: 5 * time.Second, retryWindow: time.Second, wall: func() int64 { return time.Now().UnixMilli() }}
 	for _, o := range opts {
 		o(&cfg)
 	}
@@ -95,11 +95,11 @@ func New(ctx context.Context, endpoints []string, opts ...Option) (*Client, erro
 		return nil, err
 	}
 	c := &Client{cfg: cfg, transport: rpc.Transport{Dial: cfg.dial, Security: security, Login: cfg.login}, endpoints: slices.Clone(endpoints)}
-	c.ways = c.transport.Through(c.endpoints)
+	c.router = c.transport.Through(c.endpoints)
 	c.topologies.Transport = c.transport
 	c.mu.links = map[string]*link{}
 	c.budget.fill()
-	c.crowded = semaphore.NewWeighted(crowdedGets)
+	c.overflowGets = semaphore.NewWeighted(maxOverflowGets)
 	t, err := c.firstTopology(ctx)
 	if err != nil {
 		return nil, err
@@ -107,7 +107,7 @@ func New(ctx context.Context, endpoints []string, opts ...Option) (*Client, erro
 	c.view.Store(&view{topology: t})
 	c.topologies.ClusterID = t.ClusterID
 	c.run, c.cancel = context.WithCancel(context.Background())
-	c.stopped.Go(func() { c.follow(c.run) })
+	c.stopped.Go(func() { c.watchTopology(c.run) })
 	return c, nil
 }
 
@@ -130,8 +130,8 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// endpointPause is how long after a failure New asks an endpoint again.
-const endpointPause = 100 * time.Millisecond
+// endpointRetryDelay is how long after a failure New asks an endpoint again.
+const endpointRetryDelay = 100 * time.Millisecond
 
 // firstTopology asks all endpoints at once, and each one again after it has failed, until one answers. An endpoint that
 // refuses this client is believed once all others have failed, too. If all are wrong ports, it does not ask again.
@@ -173,7 +173,7 @@ func (c *Client) firstTopology(ctx context.Context) (*topology.Topology, error) 
 			}
 			// The error of a whole attempt says more than the end of the last one.
 			if causes[a.from] == "" || ctx.Err() == nil {
-				causes[a.from] = whyNot(c.endpoints[a.from], e)
+				causes[a.from] = connectFailure(c.endpoints[a.from], e)
 			}
 			wrongPort[a.from] = e.WrongPort
 			if refusal != nil && !slices.Contains(causes, "") || !slices.Contains(wrongPort, false) {
@@ -183,7 +183,7 @@ func (c *Client) firstTopology(ctx context.Context) (*topology.Topology, error) 
 		if running.Err() != nil {
 			asked--
 		} else {
-			go ask(a.from, endpointPause)
+			go ask(a.from, endpointRetryDelay)
 		}
 	}
 	switch {
@@ -195,8 +195,8 @@ func (c *Client) firstTopology(ctx context.Context) (*topology.Topology, error) 
 	return nil, fmt.Errorf("%w answers: %s", ErrNoCluster, strings.Join(causes, "; "))
 }
 
-// whyNot returns why an endpoint gave no topology, as a sentence that names the endpoint.
-func whyNot(endpoint string, e *kverror.Error) string {
+// connectFailure returns why an endpoint gave no topology, as a sentence that names the endpoint.
+func connectFailure(endpoint string, e *kverror.Error) string {
 	switch {
 	case e.Unconnected:
 		return e.Message
@@ -206,11 +206,11 @@ func whyNot(endpoint string, e *kverror.Error) string {
 	return endpoint + ": " + e.Message
 }
 
-// follow watches the topology, at one node after the other, until ctx ends.
-func (c *Client) follow(ctx context.Context) {
+// watchTopology watches the topology, at one node after the other, until ctx ends.
+func (c *Client) watchTopology(ctx context.Context) {
 	first := rand.IntN(1 << 16) // not all clients at the same node
 	c.topologies.Run(ctx, func() []string { return c.watchable(first) }, func() *topology.Topology { return c.view.Load().topology },
-		func(_ context.Context, u topowatch.Update) error { return c.learn(u.Topology, u.Health) }, func(string, error) {})
+		func(_ context.Context, u topowatch.Update) error { return c.applyUpdate(u.Topology, u.Health) }, func(string, error) {})
 }
 
 // watchable returns the addresses to watch the topology at: first the healthy nodes, in a circle that begins at number
@@ -239,9 +239,9 @@ func (c *Client) addressesOf(first int, wanted func(*topology.Node) bool) []stri
 // errCutOff: a watched node reaches too few others to judge their health.
 var errCutOff = errors.New("the node reaches less than half of the data nodes")
 
-// learn applies what a watched node has sent. If the node calls half of the data nodes or more unhealthy, it is probably
+// applyUpdate applies what a watched node has sent. If the node calls half of the data nodes or more unhealthy, it is probably
 // cut off from them. Its opinion is then ignored, because it would lead every request to that very node.
-func (c *Client) learn(t *topology.Topology, health map[uint64]*topologyv1.NodeHealth) error {
+func (c *Client) applyUpdate(t *topology.Topology, health map[uint64]*topologyv1.NodeHealth) error {
 	unhealthy := map[uint64]bool{}
 	serving, down := 0, 0
 	for _, h := range health {

@@ -83,7 +83,7 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 			return Committed{}, err
 		}
 		now, _ := strconv.ParseUint(e.Details["now"], 10, 64)
-		c.noteTime(now)
+		c.observeTimestamp(now)
 		age = cmp.Or(age, at.since)
 	}
 }

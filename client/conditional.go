@@ -139,7 +139,7 @@ func (c *Client) Append(ctx context.Context, key, suffix []byte, opts ...CallOpt
 }
 
 // change makes a call that changes a stored value. An identified call has an attempt whatever the client knows of the namespace.
-func (c *Client) change(ctx context.Context, method string, can ability, key []byte, size int, identified bool, opts []CallOption, message func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall) (answered, error) {
+func (c *Client) change(ctx context.Context, method string, can optionSet, key []byte, size int, identified bool, opts []CallOption, message func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall) (answered, error) {
 	cc, err := c.config(method, can, opts)
 	if err != nil {
 		return answered{}, err

@@ -30,8 +30,8 @@ type Lock struct {
 
 // Pauses between two attempts to acquire a lock.
 const (
-	minLockPause = 20 * time.Millisecond
-	maxLockPause = time.Second
+	minLockBackoff = 20 * time.Millisecond
+	maxLockBackoff = time.Second
 )
 
 // Lock acquires a lock, which ends by itself after ttl unless it is renewed. If somebody else holds it, Lock waits until
@@ -42,7 +42,7 @@ const (
 func (c *Client) Lock(ctx context.Context, key []byte, ttl time.Duration, opts ...CallOption) (*Lock, error) {
 	var held *Error
 	var ends time.Time // of the holder's lock, or zero
-	for pause := minLockPause; ; pause = min(2*pause, maxLockPause) {
+	for pause := minLockBackoff; ; pause = min(2*pause, maxLockBackoff) {
 		l, err := c.TryLock(ctx, key, ttl, opts...)
 		// If ctx cuts an attempt short, the last answer counts for as long as it was to hold.
 		if err != nil && ctx.Err() != nil && held != nil && (ends.IsZero() || time.Now().Before(ends)) {
@@ -58,7 +58,7 @@ func (c *Client) Lock(ctx context.Context, key []byte, ttl time.Duration, opts .
 		}
 		wait := lockWait(pause, left)
 		if wait >= left && left > 0 {
-			pause = minLockPause // the lock ends then, or a moment later by the clocks of the cluster
+			pause = minLockBackoff // the lock ends then, or a moment later by the clocks of the cluster
 		}
 		select {
 		case <-time.After(wait):

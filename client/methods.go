@@ -8,12 +8,12 @@ import (
 // Programs pass one list of options to many calls, so a method ignores an option that means nothing for it, such as TTL for Get. It
 // refuses one that asks for a result that it does not give: ignored, Share would let DeleteRange delete all keys.
 
-// ability is a set of options that only some methods honour.
-type ability uint8
+// optionSet is a set of options that only some methods honour.
+type optionSet uint8
 
 const (
-	withCondition ability = 1 << iota // IfAbsent, IfPresent, IfVersion, IfUnchanged
-	withReplica                       // FromReplica
+	withCondition optionSet = 1 << iota // IfAbsent, IfPresent, IfVersion, IfUnchanged
+	withReplica                         // FromReplica
 	withMinVersion
 	withShare
 	withFrom // From, FromTime
@@ -33,8 +33,8 @@ const (
 )
 
 // checkOptions returns an error for an option that a method lacks the ability for.
-func (c *Client) checkOptions(method string, can ability, cc *callConfig) error {
-	lacks := func(a ability) bool { return can&a == 0 }
+func (c *Client) checkOptions(method string, can optionSet, cc *callConfig) error {
+	lacks := func(a optionSet) bool { return can&a == 0 }
 	switch w := &cc.watch; {
 	case lacks(withCondition) && cc.condition != nil:
 		return invalid("condition", "%s cannot have a condition such as IfAbsent, IfPresent or IfVersion: leave it out", method)

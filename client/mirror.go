@@ -120,7 +120,7 @@ func readAhead(ctx context.Context, watch iter.Seq2[Change, error], get valueGet
 // complete replaces a change without a value by the present record of its key. A node only sends a change once a majority
 // has it, so a read of a majority finds it, or a later one. MinVersion would fail for ever if the key was deleted and collected since.
 func complete(ctx context.Context, c Change, get valueGetter) completedChange {
-	for pause := minPause; ; pause = min(2*pause, maxPause) {
+	for pause := minBackoff; ; pause = min(2*pause, maxBackoff) {
 		v, err := get(ctx, c.Key)
 		if v.Receipt.Version.Compare(c.Version) > 0 {
 			c.Version, c.Timestamp = v.Receipt.Version, max(c.Timestamp, v.Receipt.Version.Timestamp)
@@ -154,7 +154,7 @@ func (m *Mirror) follow(run context.Context, queue <-chan queuedChange) {
 		case <-expiries.C:
 			m.mu.Lock()
 			if m.mu.records != nil {
-				m.mu.records.expire(time.Now(), m.tell)
+				m.mu.records.expire(time.Now(), m.notify)
 			}
 			m.mu.Unlock()
 		case next, more := <-queue:
@@ -200,20 +200,20 @@ func (m *Mirror) apply(c Change, list *mirrorRecords) *mirrorRecords {
 			}
 		}
 		if m.mu.records = list; len(m.mu.listeners) > 0 {
-			list.differences(former, m.tell)
+			list.differences(former, m.notify)
 		}
 	case former == nil: // no list has begun yet
 	case c.Kind == Watermark:
 		m.mu.watermark = c.Time
 		former.forgetDeletions(c.Timestamp)
 	case former.apply(c):
-		m.tell(string(c.Key))
+		m.notify(string(c.Key))
 	}
 	return nil
 }
 
-// tell notes for all listeners that a key has changed. REQUIRES: m.mu is locked.
-func (m *Mirror) tell(key string) {
+// notify notes for all listeners that a key has changed. REQUIRES: m.mu is locked.
+func (m *Mirror) notify(key string) {
 	for l := range m.mu.listeners {
 		l.keys[key] = struct{}{}
 		select {

@@ -20,7 +20,7 @@ import (
 )
 
 // config applies the options of a call of a method.
-func (c *Client) config(method string, can ability, opts []CallOption) (*callConfig, error) {
+func (c *Client) config(method string, can optionSet, opts []CallOption) (*callConfig, error) {
 	cc := &callConfig{namespace: c.cfg.namespace}
 	for _, o := range opts {
 		o(cc)
@@ -209,7 +209,7 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 	b := newBatch(ops, conditional, epoch)
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
-	patience := patience{length: c.cfg.patience}
+	window := retryWindow{length: c.cfg.retryWindow}
 	// Operations that failed because too few replicas were alive are sent again until the deadline, like single
 	// puts.
 	for round := 1; ; round++ {
@@ -228,14 +228,14 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 			b.failed(err)
 			return b.results, nil
 		}
-		b.answered(a, !cc.noRetries, patience.lasts())
-		if len(b.pending) == 0 || !c.budget.spend(b.bytes()) {
+		b.answered(a, !cc.noRetries, window.open())
+		if len(b.pending) == 0 || !c.budget.allowRetry(b.bytes()) {
 			return b.results, nil
 		}
 		select {
 		case <-ctx.Done():
 			return b.results, nil
-		case <-time.After(maxPause / 4):
+		case <-time.After(maxBackoff / 4):
 		}
 	}
 }

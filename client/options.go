@@ -20,15 +20,15 @@ import (
 type Option func(*config)
 
 type config struct {
-	namespace string
-	timeout   time.Duration
-	patience  time.Duration
-	tls       *tls.Config
-	tlsFiles  secure.TLSFiles
-	login     secure.Login
-	dial      rpc.Dialer
-	wall      func() int64
-	own       rpc.OwnNode
+	namespace   string
+	timeout     time.Duration
+	retryWindow time.Duration
+	tls         *tls.Config
+	tlsFiles    secure.TLSFiles
+	login       secure.Login
+	dial        rpc.Dialer
+	wall        func() int64
+	own         rpc.OwnNode
 }
 
 // WithNamespace sets the namespace of calls without the option Namespace. Default "default".
@@ -40,7 +40,7 @@ func WithTimeout(d time.Duration) Option { return func(c *config) { c.timeout = 
 // WithPatience sets how long a call is retried while all nodes answer that too few replicas are alive, from when
 // each node has been asked once. A node that restarts is back within a second or two. With 0 no node is asked
 // again. Default 1 s.
-func WithPatience(d time.Duration) Option { return func(c *config) { c.patience = d } }
+func WithPatience(d time.Duration) Option { return func(c *config) { c.retryWindow = d } }
 
 // WithTLS encrypts connections with a configuration, which must contain a certificate of this client, unless
 // the client has a token or a password.

@@ -23,7 +23,9 @@ func BeginWithinNode(by time.Time) CallOption { return func(c *callConfig) { c.s
 
 // RememberWithinNode is for Kvasir's own ports, which watch for many users. A watch remembers the changes of only so many keys, and may
 // tell those of others again after a node has failed.
-func RememberWithinNode(keys int) CallOption { return func(c *callConfig) { c.watch.mostTold = keys } }
+func RememberWithinNode(keys int) CallOption {
+	return func(c *callConfig) { c.watch.maxDelivered = keys }
+}
 
 // doWithinNode is do for a write with a time to start by. Its user decides what follows a failure.
 func (c *Client) doWithinNode(ctx context.Context, req request) (answered, error) {
@@ -36,17 +38,17 @@ func (c *Client) doWithinNode(ctx context.Context, req request) (answered, error
 			return a, nil
 		}
 		e := kverror.AsError(err)
-		m := req.meaning(e)
-		if m.next != askAgain || ctx.Err() != nil {
+		m := req.classify(e)
+		if m.next != retrySameNode || ctx.Err() != nil {
 			return a, publicError(e, c.cfg.own.Address, m.maybeDone)
 		}
-		c.noteTime(req.attempt.failed(e, false))
+		c.observeTimestamp(req.attempt.failed(e, false))
 	}
 }
 
-// crowdedGets is how many gets take a link at once after the own node had no room for their values. Each keeps several copies of its
+// maxOverflowGets is how many gets take a link at once after the own node had no room for their values. Each keeps several copies of its
 // value in this process, and nothing else bounds those at the client's end.
-const crowdedGets = 4
+const maxOverflowGets = 4
 
 // direct reports whether a request reaches the node at an address without a link. A large one takes a link, which bounds how many
 // are under way.
@@ -79,8 +81,8 @@ func (c *Client) sendDirect(ctx context.Context, req request) (answered, error) 
 	}
 }
 
-// ownPatience is how long GetWithinNode waits. Other nodes may still be asked afterwards.
-const ownPatience = time.Second
+// ownNodeTimeout is how long GetWithinNode waits. Other nodes may still be asked afterwards.
+const ownNodeTimeout = time.Second
 
 // ownBytes is after how many bytes of values GetWithinNode drops further ones. Nobody knows their sizes before they are read.
 const ownBytes = 4 << 20
@@ -94,12 +96,12 @@ func (c *Client) GetWithinNode(ctx context.Context, keys [][]byte, got func(i in
 	if err != nil || len(keys) == 0 || !c.prefersOwn(v, &request{class: aGet}) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, ownPatience)
+	ctx, cancel := context.WithTimeout(ctx, ownNodeTimeout)
 	defer cancel()
 	replies, all := make([]atomic.Pointer[kvv1.SessionReply], len(keys)), make(chan struct{})
 	var answers, size atomic.Int64
 	for i, key := range keys {
-		c.cfg.own.Serve(ctx, cc.get(bytes.Clone(key), v.topology.Epoch, c.token.Load()), func(r *kvv1.SessionReply) {
+		c.cfg.own.Serve(ctx, cc.get(bytes.Clone(key), v.topology.Epoch, c.lastTimestamp.Load()), func(r *kvv1.SessionReply) {
 			if n := int64(len(r.GetGet().GetValue())); size.Add(n)-n < ownBytes {
 				replies[i].Store(r)
 			}

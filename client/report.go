@@ -101,7 +101,7 @@ func (c *Client) ReportRows(ctx context.Context, r Report, rows RowOptions, opts
 				return
 			}
 		}
-		run.tell()
+		run.reportProgress()
 	}
 }
 
@@ -192,7 +192,7 @@ func (c *Client) ReportGroups(ctx context.Context, r Report, groupBy, measures [
 			}
 		}
 	}
-	run.tell()
+	run.reportProgress()
 	return groups(acc.Result()), run.stats, nil
 }
 
@@ -245,7 +245,7 @@ func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery,
 	if err != nil {
 		return nil, err
 	}
-	began, pause, furthest := time.Now(), minPause, 0
+	began, pause, furthest := time.Now(), minBackoff, 0
 	for {
 		run, at, err := c.tryReport(ctx, r, q, cc.namespace)
 		if err == nil {
@@ -258,20 +258,20 @@ func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery,
 		if c.run.Err() != nil {
 			return nil, ErrClosed
 		}
-		if c.ways.Misled(at, err) {
+		if c.router.Misled(at, err) {
 			continue
 		}
 		if progress := copyProgress(c.view.Load().topology, cc.namespace); progress > furthest {
 			began, furthest = time.Now(), progress
 		}
-		if !again(e) || time.Since(began) >= c.cfg.patience {
+		if !isRetryableReport(e) || time.Since(began) >= c.cfg.retryWindow {
 			return nil, publicError(e, at, false)
 		}
 		select {
 		case <-ctx.Done():
 		case <-time.After(pause/2 + rand.N(pause)):
 		}
-		pause = min(2*pause, maxPause)
+		pause = min(2*pause, maxBackoff)
 		if at != "" {
 			c.refresh(at)
 		}
@@ -292,8 +292,8 @@ func copyProgress(t *topology.Topology, namespace string) (steps int) {
 	return steps
 }
 
-// again reports whether a report that could not begin may succeed at another attempt.
-func again(e *kverror.Error) bool {
+// isRetryableReport reports whether a report that could not begin may succeed at another attempt.
+func isRetryableReport(e *kverror.Error) bool {
 	switch e.Reason {
 	case kverror.ReasonNotInSync, kverror.ReasonNotOwner, kverror.ReasonOverloaded:
 		return true
@@ -316,7 +316,7 @@ func (c *Client) tryReport(ctx context.Context, r Report, q *kvv1.ReportQuery, n
 		cancel()
 	}
 	for _, p := range parts {
-		if p.conn, err = c.ways.Transport().NewConn(p.node.Address); err == nil {
+		if p.conn, err = c.router.Transport().NewConn(p.node.Address); err == nil {
 			p.stream, err = kvv1.NewReportServiceClient(p.conn).Report(run.ctx, &kvv1.ReportRequest{
 				Namespace: namespace, Query: q, Vnodes: p.vnodes, Epoch: epoch, MaxStalenessMs: uint64(r.MaxStaleness.Milliseconds()),
 			})
@@ -441,12 +441,12 @@ func (run *reportRun) receive(p *reportPart) (*kvv1.ReportPage, error) {
 	run.stats.Records += page.GetRecordsScanned()
 	run.stats.Bytes += page.GetBytesScanned()
 	run.stats.Skipped += page.GetValuesSkipped()
-	run.tell()
+	run.reportProgress()
 	return page, nil
 }
 
-// tell reports the progress.
-func (run *reportRun) tell() {
+// reportProgress reports the progress.
+func (run *reportRun) reportProgress() {
 	if run.report.Progress != nil {
 		run.report.Progress(run.stats)
 	}

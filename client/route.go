@@ -79,7 +79,7 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 		return all[0].address // see attempt
 	}
 	weigh(all)
-	if usual := slices.MinFunc(all, candidate.compareTurn); !usual.slow && !usual.busy && usual.load < crowd && !slices.ContainsFunc(all, candidate.unmeasured) {
+	if usual := slices.MinFunc(all, candidate.compareTurn); !usual.slow && !usual.busy && usual.load < spreadThreshold && !slices.ContainsFunc(all, candidate.unmeasured) {
 		return usual.address
 	}
 	next := inRuns(all, c.lastTurn.Load())
@@ -99,12 +99,12 @@ func inRuns(all []candidate, last uint32) candidate {
 	return least
 }
 
-// crowd is how many calls may be under way at a client's usual coordinator before others get calls, too.
+// spreadThreshold is how many calls may be under way at a client's usual coordinator before others get calls, too.
 //
 // A client keeps to one replica of a key as its coordinator, while that is not slower than the others. Then its calls share frames,
 // commits and syncs, which are most of the work of small requests. Each client has an order of its own, so that the nodes get equal
 // shares.
-const crowd = 64
+const spreadThreshold = 64
 
 // spreadFor is for how long a client no longer keeps to a node that was busy. Once others have their share, the node may not be.
 const spreadFor = 10 * time.Second

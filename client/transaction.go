@@ -62,7 +62,7 @@ func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) erro
 			tx.receipt = done.Receipt
 		}
 		// Those that have met each other pause for different times.
-		if !errors.Is(err, ErrConflict) || !sleep(ctx, rand.N(1+min(time.Since(began)<<min(tries, 4), maxPause))) {
+		if !errors.Is(err, ErrConflict) || !sleep(ctx, rand.N(1+min(time.Since(began)<<min(tries, 4), maxBackoff))) {
 			return err
 		}
 	}

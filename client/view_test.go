@@ -78,7 +78,7 @@ func TestClientLeavesTheOpinionOfACutOffNode(t *testing.T) {
 	} {
 		c := &Client{}
 		c.view.Store(&view{topology: top, unhealthy: map[uint64]bool{1: true}})
-		err := c.learn(top, topology.HealthAfter(nil, tc.answer, top))
+		err := c.applyUpdate(top, topology.HealthAfter(nil, tc.answer, top))
 		if left := errors.Is(err, errCutOff); left != tc.left || !left && err != nil {
 			t.Errorf("%s: %v", tc.name, err)
 		}
@@ -92,13 +92,13 @@ func TestClientLeavesTheOpinionOfACutOffNode(t *testing.T) {
 func TestWhatTellsMore(t *testing.T) {
 	last := 0
 	for _, reason := range []string{kverror.ReasonWrongPeer, kverror.ReasonNotReady, kverror.ReasonNotEnoughReplicas} {
-		if now := telling(kverror.Errorf(codes.Unavailable, reason, "no")); now <= last {
+		if now := errorRank(kverror.Errorf(codes.Unavailable, reason, "no")); now <= last {
 			t.Errorf("%s tells no more than what comes before", reason)
 		} else {
 			last = now
 		}
 	}
-	if telling(kverror.AsError(context.DeadlineExceeded)) >= last {
+	if errorRank(kverror.AsError(context.DeadlineExceeded)) >= last {
 		t.Error("a request that runs out of time forgets why its earlier attempts failed")
 	}
 }

@@ -72,11 +72,11 @@ type Change struct {
 
 // watchConfig has the options that only watches use.
 type watchConfig struct {
-	token                      []byte
-	from, until                time.Time
-	fromStart, inOrder, noList bool
-	share, shares, mostTold    int
-	interrupted                func(error)
+	token                       []byte
+	from, until                 time.Time
+	fromStart, inOrder, noList  bool
+	share, shares, maxDelivered int
+	interrupted                 func(error)
 }
 
 // From makes a watch continue after the watermark that had a token. An empty token changes nothing. A token goes before
@@ -113,8 +113,8 @@ func Interrupted(tell func(cause error)) CallOption {
 	return func(c *callConfig) { c.watch.interrupted = tell }
 }
 
-// watchSilence is after how long without a response a node counts as lost. Nodes send one each second.
-const watchSilence = 10 * time.Second
+// watchIdleTimeout is after how long without a response a node counts as lost. Nodes send one each second.
+const watchIdleTimeout = 10 * time.Second
 
 // Watch tells of the changes of some keys, in a namespace that has a feed. It tells every acknowledged write at least once, or
 // a later one of its key, within milliseconds. A watch from now has begun once it has told its first Watermark.
@@ -132,7 +132,7 @@ func (c *Client) Watch(ctx context.Context, keys Range, opts ...CallOption) iter
 			err = invalid("from", "a watch cannot begin both with FromTime and with FromStart: leave one of them out")
 		}
 		if err == nil {
-			w := &watch{client: c, keys: keys, namespace: cc.namespace, watchConfig: cc.watch, yield: yield, told: map[string]toldChange{}}
+			w := &watch{client: c, keys: keys, namespace: cc.namespace, watchConfig: cc.watch, yield: yield, delivered: map[string]deliveredChange{}}
 			err = w.run(ctx)
 		}
 		if err != nil && err != errWatchEnded {
@@ -154,27 +154,27 @@ type watch struct {
 	listing   bool
 	// newest is the latest time of a change that was told.
 	newest uint64
-	// told has the last change of each key that was told above the watermark. The next stream sends these again.
-	told map[string]toldChange
+	// delivered has the last change of each key that was told above the watermark. The next stream sends these again.
+	delivered map[string]deliveredChange
 }
 
-type toldChange struct {
+type deliveredChange struct {
 	timestamp uint64
 	version   Version
 	expiresAt time.Time
 	deleted   bool
 }
 
-// maxTold bounds watch.told while the watermark stands. Beyond it, changes may be told twice.
-const maxTold = 1 << 20
+// defaultMaxDelivered bounds watch.told while the watermark stands. Beyond it, changes may be told twice.
+const defaultMaxDelivered = 1 << 20
 
 // run asks one node after the other.
 func (w *watch) run(ctx context.Context) error {
-	c, pause, unknown := w.client, minPause, 0
+	c, pause, unknown := w.client, minBackoff, 0
 	for turn := rand.IntN(1 << 16); ; turn++ {
 		addresses := c.addressesOf(turn, func(n *topology.Node) bool { return n.Role != topology.Reporting })
 		address := addresses[0]
-		if pause == maxPause { // the nodes that count as healthy may be out of reach
+		if pause == maxBackoff { // the nodes that count as healthy may be out of reach
 			address = addresses[turn%len(addresses)]
 		}
 		heard, err := w.stream(ctx, address)
@@ -186,7 +186,7 @@ func (w *watch) run(ctx context.Context) error {
 		case c.run.Err() != nil:
 			return ErrClosed
 		case heard:
-			pause, unknown = minPause, 0
+			pause, unknown = minBackoff, 0
 		}
 		e := kverror.AsError(err)
 		if e.Code == codes.Unimplemented {
@@ -203,7 +203,7 @@ func (w *watch) run(ctx context.Context) error {
 			return ctx.Err()
 		case <-time.After(pause/2 + rand.N(pause)):
 		}
-		pause = min(2*pause, maxPause)
+		pause = min(2*pause, maxBackoff)
 	}
 }
 
@@ -252,7 +252,7 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 		return false, err
 	}
 	defer conn.Close()
-	silent := time.AfterFunc(watchSilence, cancel)
+	silent := time.AfterFunc(watchIdleTimeout, cancel)
 	defer silent.Stop()
 	request, whole := w.request(), false
 	stream, err := kvv1.NewFeedServiceClient(conn).Watch(ctx, request)
@@ -262,12 +262,12 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 			break
 		}
 		silent.Stop() // the caller may take its time
-		if heard = true; !w.tell(resp) {
+		if heard = true; !w.deliver(resp) {
 			return true, errWatchEnded
 		}
 		// While the cluster's time is ahead of the clocks, two of their milliseconds can be the same time.
 		whole = request.UntilMs != 0 && resp.GetWatermark() != nil && resp.GetWatermark().GetTimeMs()+1 >= request.UntilMs
-		silent.Reset(watchSilence)
+		silent.Reset(watchIdleTimeout)
 	}
 	switch {
 	case err == io.EOF && whole:
@@ -275,21 +275,21 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 	case err == io.EOF:
 		return heard, kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "the stream of %s has ended before the watch", address)
 	case !silent.Stop():
-		return heard, kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "%s has sent nothing for %s", address, watchSilence)
+		return heard, kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "%s has sent nothing for %s", address, watchIdleTimeout)
 	}
 	return heard, err
 }
 
-// tell passes a response on, and reports whether the caller wants more.
-func (w *watch) tell(resp *kvv1.WatchResponse) bool {
+// deliver passes a response on, and reports whether the caller wants more.
+func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 	if resp.GetListing() {
-		clear(w.told)
+		clear(w.delivered)
 		if w.listing, w.newest = true, 0; !w.yield(Change{Kind: Listing}, nil) {
 			return false
 		}
 	}
 	for _, pb := range resp.GetChanges() {
-		if !w.tellChange(changeFromProto(pb)) {
+		if !w.deliverChange(changeFromProto(pb)) {
 			return false
 		}
 	}
@@ -298,38 +298,38 @@ func (w *watch) tell(resp *kvv1.WatchResponse) bool {
 			return false
 		}
 	}
-	mark := resp.GetWatermark()
-	if mark == nil {
+	watermark := resp.GetWatermark()
+	if watermark == nil {
 		return true
 	}
-	w.token = bytes.Clone(mark.GetToken())
-	for key, t := range w.told {
-		if t.timestamp <= mark.GetTimestamp() {
-			delete(w.told, key)
+	w.token = bytes.Clone(watermark.GetToken())
+	for key, t := range w.delivered {
+		if t.timestamp <= watermark.GetTimestamp() {
+			delete(w.delivered, key)
 		}
 	}
 	// The last stream may have broken within a transaction. A caller that takes its copy for one moment at each watermark must get
 	// the rest first.
-	if w.ordered() && mark.GetTimestamp() < w.newest {
+	if w.ordered() && watermark.GetTimestamp() < w.newest {
 		return true
 	}
 	return w.yield(Change{
-		Kind: Watermark, Token: bytes.Clone(w.token), Timestamp: mark.GetTimestamp(), Time: time.UnixMilli(int64(mark.GetTimeMs())), Stalled: mark.GetStalled(),
-		Now: mark.GetNow(),
+		Kind: Watermark, Token: bytes.Clone(w.token), Timestamp: watermark.GetTimestamp(), Time: time.UnixMilli(int64(watermark.GetTimeMs())), Stalled: watermark.GetStalled(),
+		Now: watermark.GetNow(),
 	}, nil)
 }
 
 func (w *watch) ordered() bool { return w.inOrder || !w.until.IsZero() }
 
-// tellChange passes a change on unless the caller has it, and reports whether the caller wants more.
-func (w *watch) tellChange(c Change) bool {
+// deliverChange passes a change on unless the caller has it, and reports whether the caller wants more.
+func (w *watch) deliverChange(c Change) bool {
 	if w.listing {
 		return w.yield(c, nil)
 	}
 	if !c.Late {
 		w.newest = max(w.newest, c.Timestamp)
 	}
-	if !w.isNews(c) {
+	if !w.markDelivered(c) {
 		return true
 	}
 	// The last stream may have broken after it had passed a write that only a minority had. This one began before that time, and
@@ -338,15 +338,15 @@ func (w *watch) tellChange(c Change) bool {
 	return w.yield(c, nil)
 }
 
-// isNews notes a change, and reports false if an earlier stream has told it or a later one of its key.
-func (w *watch) isNews(c Change) bool {
-	last, known := w.told[string(c.Key)]
+// markDelivered notes a change, and reports false if an earlier stream has told it or a later one of its key.
+func (w *watch) markDelivered(c Change) bool {
+	last, known := w.delivered[string(c.Key)]
 	switch order := c.Version.Compare(last.version); {
 	case c.Late && order < 0 && !last.deleted && last.expiresAt.IsZero():
 		return false
 	case c.Late:
 		// A dead record may have been collected, and an older one restored. If not, the stream repeats the dead one, which is news again.
-		delete(w.told, string(c.Key))
+		delete(w.delivered, string(c.Key))
 		return true
 	case !known:
 	case order < 0 && (c.Timestamp <= last.timestamp || !w.inOrder): // a change of an expiry may be later, and yet have lost
@@ -354,10 +354,10 @@ func (w *watch) isNews(c Change) bool {
 	case order == 0 && (c.Timestamp < last.timestamp || c.Timestamp == last.timestamp && c.ExpiresAt.Equal(last.expiresAt)):
 		return false
 	}
-	if len(w.told) >= cmp.Or(w.mostTold, maxTold) {
-		clear(w.told)
+	if len(w.delivered) >= cmp.Or(w.maxDelivered, defaultMaxDelivered) {
+		clear(w.delivered)
 	}
-	w.told[string(c.Key)] = toldChange{c.Timestamp, c.Version, c.ExpiresAt, c.Kind == Deleted}
+	w.delivered[string(c.Key)] = deliveredChange{c.Timestamp, c.Version, c.ExpiresAt, c.Kind == Deleted}
 	return true
 }
 

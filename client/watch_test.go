@@ -28,11 +28,11 @@ func TestLateChangesLeaveNoKeyBehind(t *testing.T) {
 		"restored after it was collected":    {[]*kvv1.Change{deleted, late}, "deleted late"},
 	} {
 		var told []string
-		w := &watch{told: map[string]toldChange{}, yield: func(c Change, _ error) bool {
+		w := &watch{delivered: map[string]deliveredChange{}, yield: func(c Change, _ error) bool {
 			told = append(told, string(c.Value))
 			return true
 		}}
-		w.tell(&kvv1.WatchResponse{Changes: test.sent})
+		w.deliver(&kvv1.WatchResponse{Changes: test.sent})
 		if got := strings.Join(told, " "); got != test.want {
 			t.Errorf("%s: told %q, want %q", name, got, test.want)
 		}
@@ -44,13 +44,13 @@ func TestNoWatermarkWithinATransaction(t *testing.T) {
 		return &kvv1.Change{Key: []byte(key), Version: &kvv1.Version{Timestamp: 5}, Timestamp: 5}
 	}
 	var told []string
-	w := &watch{watchConfig: watchConfig{inOrder: true}, told: map[string]toldChange{}, yield: func(c Change, _ error) bool {
+	w := &watch{watchConfig: watchConfig{inOrder: true}, delivered: map[string]deliveredChange{}, yield: func(c Change, _ error) bool {
 		told = append(told, c.Kind.String()+string(c.Key))
 		return true
 	}}
-	w.tell(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("A")}})
-	w.tell(&kvv1.WatchResponse{Watermark: &kvv1.Watermark{Timestamp: 3}}) // the next stream begins
-	w.tell(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("A"), write("B")}, Watermark: &kvv1.Watermark{Timestamp: 5}})
+	w.deliver(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("A")}})
+	w.deliver(&kvv1.WatchResponse{Watermark: &kvv1.Watermark{Timestamp: 3}}) // the next stream begins
+	w.deliver(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("A"), write("B")}, Watermark: &kvv1.Watermark{Timestamp: 5}})
 	if got := strings.Join(told, " "); got != "storedA storedB watermark" {
 		t.Errorf("told %q", got)
 	}
@@ -69,12 +69,12 @@ func TestTheNextStreamFindsAnOlderWrite(t *testing.T) {
 		"as it happens": {watchConfig{}, "a c b d e"},
 	} {
 		var told []string
-		w := &watch{watchConfig: test.watchConfig, told: map[string]toldChange{}, yield: func(c Change, _ error) bool {
+		w := &watch{watchConfig: test.watchConfig, delivered: map[string]deliveredChange{}, yield: func(c Change, _ error) bool {
 			told = append(told, string(c.Key)+map[bool]string{true: "(late)"}[c.Late])
 			return true
 		}}
-		w.tell(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("a", 4), write("c", 6)}}) // it breaks before its watermark
-		w.tell(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("a", 4), write("b", 5), write("c", 6), write("d", 6), write("e", 7)}})
+		w.deliver(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("a", 4), write("c", 6)}}) // it breaks before its watermark
+		w.deliver(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("a", 4), write("b", 5), write("c", 6), write("d", 6), write("e", 7)}})
 		if got := strings.Join(told, " "); got != test.want {
 			t.Errorf("%s: told %q, want %q", name, got, test.want)
 		}
