@@ -19,8 +19,8 @@ const (
 	answerFirst = 50 * time.Millisecond
 )
 
-// errAgain is the cause of a context that ends for a restart.
-var errAgain = errors.New("restarting")
+// errReexec is the cause of a context that ends for a restart.
+var errReexec = errors.New("restarting")
 
 // self returns the path with which to run this program again. It is the path with which the program was started,
 // if that still leads to it, because a link may lead to a newer version later. It has to be called at the start,
@@ -45,9 +45,9 @@ func self() (string, error) {
 	return called, nil
 }
 
-// checkAgain lets the program that is on disk now check the settings that are on disk now. If it refuses them, the
+// checkReexec lets the program that is on disk now check the settings that are on disk now. If it refuses them, the
 // process must continue instead of ending.
-func checkAgain(ctx context.Context, path string, args []string) error {
+func checkReexec(ctx context.Context, path string, args []string) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, path, append([]string{"config", "validate"}, args...)...).CombinedOutput()
@@ -57,8 +57,8 @@ func checkAgain(ctx context.Context, path string, args []string) error {
 	return nil
 }
 
-// again replaces this program by the one that is on disk now. The process, its arguments and its environment
+// reexec replaces this program by the one that is on disk now. The process, its arguments and its environment
 // remain the same. It only returns if that fails.
-func again(path string) error {
+func reexec(path string) error {
 	return fmt.Errorf("cannot run %s again: %w", path, syscall.Exec(path, os.Args, os.Environ()))
 }

@@ -102,18 +102,18 @@ func addFlags(fs *pflag.FlagSet, cfg any) {
 		}
 		if f.isDuration() || f.isSize() {
 			flag := fs.Lookup(f.key)
-			flag.Value = speltFlag{flag.Value, f}
+			flag.Value = normalizedFlag{flag.Value, f}
 		}
 	}
 }
 
-// speltFlag is a flag that accepts the same texts as plain.
-type speltFlag struct {
+// normalizedFlag is a flag that accepts the same texts as plain.
+type normalizedFlag struct {
 	pflag.Value
 	field field
 }
 
-func (f speltFlag) Set(text string) error {
+func (f normalizedFlag) Set(text string) error {
 	text, err := f.field.plain(text)
 	if err != nil {
 		return err
@@ -156,8 +156,8 @@ func trimmed(list []string) []string {
 	return out
 }
 
-// spell calls plain for all values of a file, the environment and the flags.
-func spell(k *koanf.Koanf, all []field) error {
+// normalize calls plain for all values of a file, the environment and the flags.
+func normalize(k *koanf.Koanf, all []field) error {
 	var errs []error
 	for _, f := range all {
 		given := k.Get(f.key)
@@ -250,7 +250,7 @@ func load(cfg any, path, envPrefix string, environ func() []string, flags *pflag
 	if err := k.Merge(given); err != nil {
 		return nil, err
 	}
-	if err := spell(k, all); err != nil {
+	if err := normalize(k, all); err != nil {
 		return nil, err
 	}
 	if err := found(k, all); err != nil {

@@ -174,8 +174,8 @@ func (s *settings[C]) limit() (t *tuner, text string, warnings []string) {
 	return t, s.caches.describe(limits), warnings
 }
 
-// tell writes the limits with which a server would start, and the warnings.
-func (s *settings[C]) tell(w io.Writer) {
+// printLimits writes the limits with which a server would start, and the warnings.
+func (s *settings[C]) printLimits(w io.Writer) {
 	_, limits, warnings := s.limit()
 	for _, text := range warnings {
 		fmt.Fprintln(w, "warning:", text)
@@ -221,15 +221,15 @@ func (p Program[C]) serve(ctx context.Context, s settings[C], file string, stder
 			os.Exit(1)
 		},
 		Restart: func(ctx context.Context) error {
-			if err := checkAgain(ctx, path, os.Args[1:]); err != nil {
+			if err := checkReexec(ctx, path, os.Args[1:]); err != nil {
 				return err
 			}
-			time.AfterFunc(answerFirst, func() { end(errAgain) })
+			time.AfterFunc(answerFirst, func() { end(errReexec) })
 			return nil
 		},
 	}
 	err = endInTime(run, drain+closeTimeout, func() error { return p.Run(run, s.cfg, host) })
-	if err != nil || context.Cause(run) != errAgain {
+	if err != nil || context.Cause(run) != errReexec {
 		return err
 	}
 	// From now on a signal ends the process at once, and an earlier one prevents the restart.
@@ -238,7 +238,7 @@ func (p Program[C]) serve(ctx context.Context, s settings[C], file string, stder
 		return nil
 	}
 	logger.Info("running the program again", "program", path)
-	return again(path)
+	return reexec(path)
 }
 
 func (p Program[C]) configCommands(read func() (settings[C], error)) *cobra.Command {
@@ -256,7 +256,7 @@ func (p Program[C]) configCommands(read func() (settings[C], error)) *cobra.Comm
 						s.warnings = append(s.warnings, w)
 					}
 				}
-				s.tell(cmd.ErrOrStderr())
+				s.printLimits(cmd.ErrOrStderr())
 				if err := p.Files(&s.cfg); err != nil {
 					return badInput{err}
 				}
@@ -271,7 +271,7 @@ func (p Program[C]) configCommands(read func() (settings[C], error)) *cobra.Comm
 				if err != nil {
 					return err
 				}
-				s.tell(cmd.ErrOrStderr())
+				s.printLimits(cmd.ErrOrStderr())
 				doc, err := document(&s.cfg)
 				if err != nil {
 					return err

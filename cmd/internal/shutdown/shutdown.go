@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// checkPause is the mean time between two checks.
-	checkPause = time.Second
+	// checkInterval is the mean time between two checks.
+	checkInterval = time.Second
 	// uselessAfter is how long a process must not have served before it stops without regard to its peers. It is longer than an
 	// election, during which no orchestrator serves.
 	uselessAfter = 15 * time.Second
@@ -114,7 +114,7 @@ func (w *Waiter) wait(run context.Context, logger *slog.Logger, command string, 
 				"stops_in", (w.cfg.StopWait - time.Since(began)).Round(time.Second), "to_stop_now", command)
 		}
 		select {
-		case <-time.After(checkPause/2 + rand.N(checkPause)):
+		case <-time.After(checkInterval/2 + rand.N(checkInterval)):
 		case <-ctx.Done():
 			logger.Warn("no longer waiting for other processes before the stop", "reason", context.Cause(ctx))
 			return

@@ -48,7 +48,7 @@ func TestHowAWaitEnds(t *testing.T) {
 					}
 					return tc.obstacle(time.Since(began))
 				})
-				if waited := time.Since(began); waited < tc.after || waited > tc.after+2*checkPause || !w.announced.Load() || !strings.Contains(log.String(), tc.logs) {
+				if waited := time.Since(began); waited < tc.after || waited > tc.after+2*checkInterval || !w.announced.Load() || !strings.Contains(log.String(), tc.logs) {
 					t.Errorf("after %s of virtual time, announced: %t, with the log:\n%s", waited, w.announced.Load(), &log)
 				}
 			})
