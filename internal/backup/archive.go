@@ -126,8 +126,8 @@ func (r *Repository) getSegment(ctx context.Context, s segment) (head segmentHea
 	return head, changes, nil
 }
 
-// reach returns up to when segments have all changes after a moment.
-func reach(segments []segment, m *Moment) hlc.Timestamp {
+// coveredUntil returns up to when segments have all changes after a moment.
+func coveredUntil(segments []segment, m *Moment) hlc.Timestamp {
 	to := m.Time
 	for _, s := range segments {
 		if s.id == m.ID && s.from <= to {
@@ -176,7 +176,7 @@ func (r *Repository) Windows(ctx context.Context, backups []*Manifest) (out []Wi
 		slices.SortFunc(some, func(a, b *Moment) int { return cmp.Compare(a.Time, b.Time) })
 		covered := hlc.Timestamp(0)
 		for _, m := range some {
-			to := reach(segments, m)
+			to := coveredUntil(segments, m)
 			if to == m.Time || to <= covered {
 				continue
 			}

@@ -38,7 +38,7 @@ type Cluster struct {
 	// Say tells people what they should know.
 	Say func(string)
 
-	pace *rate.Limiter
+	limiter *rate.Limiter
 }
 
 // unfinished matches the names that UnfinishedName returns.
@@ -168,7 +168,7 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 					return err, false
 				}
 				next = append(append(next[:0], rec.Key...), 0)
-				c.rest(ctx, int64(len(rec.Key)+len(rec.Value)))
+				c.throttle(ctx, int64(len(rec.Key)+len(rec.Value)))
 				if !yield(recordOf(rec), nil) {
 					return nil, true
 				}
@@ -226,12 +226,12 @@ func (c *Cluster) checkName(ctx context.Context, ns *topology.Namespace) error {
 	return nil
 }
 
-// rest keeps the pace.
-func (c *Cluster) rest(ctx context.Context, bytes int64) {
-	if c.pace == nil {
-		c.pace = rate.NewLimiter(rate.Limit(c.Rate), c.Rate) // after a pause, at most what a second allows is read at once
+// throttle keeps the pace.
+func (c *Cluster) throttle(ctx context.Context, bytes int64) {
+	if c.limiter == nil {
+		c.limiter = rate.NewLimiter(rate.Limit(c.Rate), c.Rate) // after a pause, at most what a second allows is read at once
 	}
-	for ; bytes > 0 && c.pace.WaitN(ctx, int(min(bytes, int64(c.Rate)))) == nil; bytes -= int64(c.Rate) {
+	for ; bytes > 0 && c.limiter.WaitN(ctx, int(min(bytes, int64(c.Rate)))) == nil; bytes -= int64(c.Rate) {
 	}
 }
 

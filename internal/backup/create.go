@@ -361,7 +361,7 @@ func (c *creation) part(p, old *Part, records []Record, to []byte) error {
 		return c.add(p, entries)
 	}
 	if !c.usable(old.Layers) {
-		return c.afresh(p, entries)
+		return c.rewritePart(p, entries)
 	}
 	if old.Sum == p.Sum {
 		p.Layers = old.Layers
@@ -369,7 +369,7 @@ func (c *creation) part(p, old *Part, records []Record, to []byte) error {
 	}
 	known, err := c.entries(c.ctx, old.Layers, p.From, to, false)
 	if isDamage(err) {
-		return c.afresh(p, entries)
+		return c.rewritePart(p, entries)
 	}
 	if err != nil {
 		return err
@@ -389,8 +389,8 @@ func (c *creation) part(p, old *Part, records []Record, to []byte) error {
 	return c.add(p, changed)
 }
 
-// afresh writes a part as a whole, and replaces files that are damaged.
-func (c *creation) afresh(p *Part, entries []entry) error {
+// rewritePart writes a part as a whole, and replaces files that are damaged.
+func (c *creation) rewritePart(p *Part, entries []entry) error {
 	again := *c
 	again.present = nil
 	return again.add(p, entries)

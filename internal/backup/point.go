@@ -68,7 +68,7 @@ func (r *Repository) PointAt(ctx context.Context, backups []*Manifest, name stri
 		return nil, err
 	}
 	moment := p.Namespace.Moment
-	to := reach(p.segments, moment)
+	to := coveredUntil(p.segments, moment)
 	if at.IsZero() {
 		p.until, p.At = to, lastMillisecond(to)
 		if p.Gap, err = r.gapAfter(ctx, p.segments, moment.ID, to); err != nil {

@@ -27,7 +27,7 @@ const (
 
 // Formats of a target. It has formatDivided from the first divided manifest on.
 const (
-	formatWhole = 1 + iota
+	formatUndivided = 1 + iota
 	formatDivided
 )
 
@@ -107,7 +107,7 @@ func OpenFor(ctx context.Context, t Target, key *Key, cluster string) (*Reposito
 	if !errors.Is(err, ErrNoBackups) {
 		return r, err
 	}
-	r = &Repository{target: t, key: key, label: label{Format: formatWhole, Cluster: cluster}}
+	r = &Repository{target: t, key: key, label: label{Format: formatUndivided, Cluster: cluster}}
 	if key != nil {
 		r.label.Check = key.nameOf(nil)
 	}

@@ -12,9 +12,9 @@ import (
 
 // Records are restored in lots, several at a time. Those of a lot that belong to one vnode share a write.
 const (
-	lotBytes   = 1 << 20
-	lotRecords = 4096
-	lotsAtOnce = 6
+	batchBytes    = 1 << 20
+	batchRecords  = 4096
+	batchesAtOnce = 6
 	// stepsAtOnce is how many steps of a Plan may be incomplete behind the one whose records are sent. Plan.Continue relies on it.
 	stepsAtOnce = 4
 )
@@ -25,8 +25,8 @@ type Store interface {
 	Scan(ctx context.Context, r client.Range, opts ...client.CallOption) iter.Seq2[client.Record, error]
 }
 
-// sentLot is a lot that was sent. stored gets its error, or nil, once the lot is stored.
-type sentLot struct {
+// sentBatch is a lot that was sent. stored gets its error, or nil, once the lot is stored.
+type sentBatch struct {
 	firstStep int
 	stored    chan error
 }
@@ -35,9 +35,9 @@ type sentLot struct {
 // expired. A record is sent once the records of all steps are stored that are more than stepsAtOnce before its own.
 func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], into string, p *Progress) error {
 	jobs, ctx := errgroup.WithContext(ctx)
-	jobs.SetLimit(lotsAtOnce)
-	var lot []client.Record
-	var sent []sentLot
+	jobs.SetLimit(batchesAtOnce)
+	var batch []client.Record
+	var sent []sentBatch
 	size, firstStep, lastStep, now := 0, 0, 0, time.Now().UnixMilli()
 	send := func() error {
 		for len(sent) > 0 && sent[0].firstStep < lastStep-stepsAtOnce {
@@ -46,9 +46,9 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 			}
 			sent = sent[1:]
 		}
-		some, bytes, stored := lot, size, make(chan error, 1)
-		sent = append(sent, sentLot{firstStep, stored})
-		lot, size = nil, 0
+		some, bytes, stored := batch, size, make(chan error, 1)
+		sent = append(sent, sentBatch{firstStep, stored})
+		batch, size = nil, 0
 		jobs.Go(func() error {
 			err := c.Restore(ctx, some, client.Namespace(into))
 			if stored <- err; err != nil {
@@ -68,7 +68,7 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 			continue
 		}
 		// A lot may be stored in part, so Plan.Continue must not find a record of it too far behind its first one.
-		if n := int(rec.size()); err == nil && len(lot) > 0 && (size+n > lotBytes || len(lot) == lotRecords || rec.step > firstStep+stepsAtOnce) {
+		if n := int(rec.size()); err == nil && len(batch) > 0 && (size+n > batchBytes || len(batch) == batchRecords || rec.step > firstStep+stepsAtOnce) {
 			err = send()
 		}
 		if err != nil {
@@ -77,10 +77,10 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 			}
 			return err
 		}
-		if len(lot) == 0 {
+		if len(batch) == 0 {
 			firstStep = rec.step
 		}
-		lot, size, lastStep = append(lot, rec.Client()), size+int(rec.size()), rec.step
+		batch, size, lastStep = append(batch, rec.Client()), size+int(rec.size()), rec.step
 	}
 	// If send fails, a lot has failed. That lot may only have been cancelled because of another one, whose error Wait returns.
 	_ = send()

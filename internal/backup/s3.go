@@ -61,17 +61,17 @@ func (b *bucket) connect(region string) error {
 
 func (b *bucket) String() string { return "s3://" + strings.TrimSuffix(b.name+"/"+b.prefix, "/") }
 
-// A request is made up to maxAttempts times. attemptPause is the pause after the first one, and doubles.
+// A request is made up to maxAttempts times. initialBackoff is the pause after the first one, and doubles.
 const (
-	maxAttempts  = 6
-	attemptPause = 100 * time.Millisecond
+	maxAttempts    = 6
+	initialBackoff = 100 * time.Millisecond
 )
 
 // do makes a request. The library repeats those that the store did not answer. do also repeats a request if the answer broke
 // off, if the store says that the bucket is in another region, and once the credentials have expired: a program that runs
 // for months finds new ones in the files that it read them from.
 func (b *bucket) do(ctx context.Context, request func(*minio.Core) error) error {
-	pause := attemptPause
+	pause := initialBackoff
 	for attempt := 1; ; attempt++ {
 		client := b.client.Load()
 		err := request(client.Core)
