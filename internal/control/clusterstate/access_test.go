@@ -357,7 +357,7 @@ func TestTheFirstReleaseCountsAlike(t *testing.T) {
 		next := today.state.Topology.Settings
 		f(&next)
 		all, version := clusterstate.SettingsMutations(today.state.Topology.Settings, next)
-		apply(&topologyv1.Command{Change: &topologyv1.Change{}, Mutations: all, Access: today.state.Topology.Access.Whole()})
+		apply(&topologyv1.Command{Change: &topologyv1.Change{}, Mutations: all, Access: today.state.Topology.Access.FullChange()})
 		if got := today.state.Topology.Settings; got.Version != version || got.Access != next.Access || got.MaxHints != next.MaxHints {
 			t.Errorf("the settings are %+v, want version %d of %+v", got, version, next)
 		}
@@ -380,7 +380,7 @@ func TestWholeAccessReplacesEverything(t *testing.T) {
 	c.edit(addTo(ofUser("alice")), addTo(ofRole("r")))
 	other.edit(addTo(ofUser("mallory")), addTo(ofRole("s")), revokeCertificate("x", "y"))
 	for _, want := range []*topology.Access{c.state.Topology.Access, nil} {
-		cmd := &topologyv1.Command{Change: &topologyv1.Change{What: "on"}, Access: want.Whole()}
+		cmd := &topologyv1.Command{Change: &topologyv1.Change{What: "on"}, Access: want.FullChange()}
 		next, _, err := other.state.Apply(cmd)
 		if err != nil {
 			t.Fatal(err)

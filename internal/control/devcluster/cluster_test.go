@@ -35,14 +35,14 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// patience bounds every wait of these tests.
-const patience = 20 * time.Second
+// waitTimeout bounds every wait of these tests.
+const waitTimeout = 20 * time.Second
 
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); !ok(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("not within %s: %s", patience, what)
+			t.Fatalf("not within %s: %s", waitTimeout, what)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func (n *notices) count(s string) int {
 func create(t *testing.T, nodes, orchestrators int) (*Cluster, *notices) {
 	t.Helper()
 	said := &notices{}
-	opts := Options{BinDir: fakedaemon.Install(t), ReadyTimeout: patience, StopTimeout: patience, Notice: said.add}
+	opts := Options{BinDir: fakedaemon.Install(t), ReadyTimeout: waitTimeout, StopTimeout: waitTimeout, Notice: said.add}
 	settings := Settings{Nodes: nodes, Orchestrators: orchestrators, Zones: DefaultZones(nodes), Port: loopback.Middle(t)}
 	c, err := Create(t.Context(), filepath.Join(t.TempDir(), "dev"), settings, opts)
 	if err != nil {
@@ -256,7 +256,7 @@ func TestStopIsHurriedByItsContext(t *testing.T) {
 func TestAnotherRunGoesOn(t *testing.T) {
 	c, _ := create(t, 1, 1)
 	startAll(t, c)
-	other, err := Open(c.Dir(), Options{BinDir: c.opts.BinDir, StopTimeout: patience})
+	other, err := Open(c.Dir(), Options{BinDir: c.opts.BinDir, StopTimeout: waitTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -467,7 +467,7 @@ func TestWatch(t *testing.T) {
 	over := make(chan error)
 	go func() { over <- c.Watch(t.Context()) }()
 
-	other, err := Open(c.Dir(), Options{BinDir: c.opts.BinDir, StopTimeout: patience})
+	other, err := Open(c.Dir(), Options{BinDir: c.opts.BinDir, StopTimeout: waitTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}

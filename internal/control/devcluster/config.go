@@ -176,7 +176,7 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 	}
 	c := nodeConfig{
 		Name: m.Name, Zone: m.Zone, Role: role, DataDir: dataDir(dir, m.Name), Orchestrators: orchestrators,
-		Listen: m.clientAddr(), AdminListen: m.adminAddr(), GossipListen: m.gossipAddr(), RedisListen: m.doorAddr(redisPort), HTTPListen: m.doorAddr(httpPort),
+		Listen: m.clientAddr(), AdminListen: m.adminAddr(), GossipListen: m.gossipAddr(), RedisListen: m.gatewayAddr(redisPort), HTTPListen: m.gatewayAddr(httpPort),
 		CPULimit: st.Settings.allowance(runtime.NumCPU()), TLS: s.tls, AdminTLS: s.adminTLS, GossipKey: s.gossipKey,
 	}
 	if at := st.Settings.Listen; at != "" {

@@ -241,7 +241,7 @@ func (c *Cluster) Status() ([]Status, error) {
 	for _, p := range st.Processes {
 		s := Status{
 			Name: p.Name, Role: p.Role, State: p.state(), PID: p.PID, Zone: p.Zone,
-			ClientAddr: p.clientAddr(), AdminAddr: p.adminAddr(), RedisAddr: p.doorAddr(redisPort), HTTPAddr: p.doorAddr(httpPort),
+			ClientAddr: p.clientAddr(), AdminAddr: p.adminAddr(), RedisAddr: p.gatewayAddr(redisPort), HTTPAddr: p.gatewayAddr(httpPort),
 			Secure: st.Settings.Secure, Removed: p.Removed,
 		}
 		if s.State == Stopped {

@@ -171,8 +171,8 @@ func (m member) clientAddr() string { return address(m.Port) }
 func (m member) adminAddr() string  { return address(m.Port + 1) }
 func (m member) gossipAddr() string { return address(m.Port + 2) }
 
-// doorAddr is for redisPort and httpPort. It only exists for nodes, and not above the last port that there is.
-func (m member) doorAddr(distance int) string {
+// gatewayAddr is for redisPort and httpPort. It only exists for nodes, and not above the last port that there is.
+func (m member) gatewayAddr(distance int) string {
 	if m.Role == RoleOrchestrator || m.Port+distance > 65535 {
 		return ""
 	}
@@ -193,10 +193,10 @@ func (m member) listeners() []listener {
 	if m.Role == RoleOrchestrator {
 		out = append(out, listener{m.Name, "Raft", "tcp", m.Port + 3})
 	}
-	if m.doorAddr(redisPort) != "" {
+	if m.gatewayAddr(redisPort) != "" {
 		out = append(out, listener{m.Name, "Redis", "tcp", m.Port + redisPort})
 	}
-	if m.doorAddr(httpPort) != "" {
+	if m.gatewayAddr(httpPort) != "" {
 		out = append(out, listener{m.Name, "HTTP", "tcp", m.Port + httpPort})
 	}
 	return out

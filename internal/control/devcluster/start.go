@@ -154,8 +154,8 @@ func ignoreExit(err error) error {
 	return err
 }
 
-// reapPatience bounds the wait for a child that has ended.
-const reapPatience = time.Second
+// reapTimeout bounds the wait for a child that has ended.
+const reapTimeout = time.Second
 
 // howEnded says how a process ended, as far as that is known. It waits until a child of this process has been reaped.
 func (c *Cluster) howEnded(pid int) string {
@@ -167,7 +167,7 @@ func (c *Cluster) howEnded(pid int) string {
 	}
 	select {
 	case <-ch.done:
-	case <-time.After(reapPatience):
+	case <-time.After(reapTimeout):
 		return "its PID now belongs to another process"
 	}
 	if ch.err == nil {

@@ -131,11 +131,11 @@ func (st *state) save(dir string) error {
 	return atomicfile.Write(filepath.Join(dir, stateFile), append(b, '\n'), 0o644)
 }
 
-// lockRetry is the time between two attempts to get the lock, lockPatience the time until kvctl gives up: longer
+// lockRetry is the time between two attempts to get the lock, lockTimeout the time until kvctl gives up: longer
 // than a stop takes.
 const (
-	lockRetry    = 20 * time.Millisecond
-	lockPatience = time.Minute
+	lockRetry   = 20 * time.Millisecond
+	lockTimeout = time.Minute
 )
 
 // locked returns the state of the cluster under the lock, until unlock is called. picked are the named processes: see pick.
@@ -160,7 +160,7 @@ func lock(ctx context.Context, dir string) (unlock func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot lock the cluster: %w", err)
 	}
-	deadline := time.NewTimer(lockPatience)
+	deadline := time.NewTimer(lockTimeout)
 	defer deadline.Stop()
 	for {
 		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
@@ -178,7 +178,7 @@ func lock(ctx context.Context, dir string) (unlock func(), err error) {
 			return nil, fmt.Errorf("cannot lock %s: %w", path, ctx.Err())
 		case <-deadline.C:
 			f.Close()
-			return nil, fmt.Errorf("another kvctl has been changing the cluster in %s for %s: wait for it, or stop it", dir, lockPatience)
+			return nil, fmt.Errorf("another kvctl has been changing the cluster in %s for %s: wait for it, or stop it", dir, lockTimeout)
 		}
 	}
 }

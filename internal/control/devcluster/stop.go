@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// signalPatience bounds the time until a signal has its effect. A process that writes to a slow disk takes a while
+// signalTimeout bounds the time until a signal has its effect. A process that writes to a slow disk takes a while
 // to end.
-const signalPatience = 10 * time.Second
+const signalTimeout = 10 * time.Second
 
 // Stop stops the named processes, or all without names, and returns the names of those that were running or
 // paused. Nodes stop first, because they still need the orchestrators. Every process gets SIGTERM. If it does not
@@ -66,9 +66,9 @@ func (c *Cluster) stopGroup(ctx context.Context, group []*process) error {
 			}
 		}
 	}
-	patience, cancel := context.WithTimeout(ctx, c.opts.StopTimeout)
+	deadline, cancel := context.WithTimeout(ctx, c.opts.StopTimeout)
 	defer cancel()
-	rest := c.awaitAll(patience, group, Stopped)
+	rest := c.awaitAll(deadline, group, Stopped)
 	if len(rest) == 0 {
 		return errors.Join(errs...)
 	}
@@ -124,13 +124,13 @@ func (c *Cluster) signalAndAwait(p *process, sig syscall.Signal, want string) er
 	if err := p.signal(sig); err != nil {
 		return err
 	}
-	patience, cancel := context.WithTimeout(context.Background(), signalPatience)
+	deadline, cancel := context.WithTimeout(context.Background(), signalTimeout)
 	defer cancel()
-	if len(c.awaitAll(patience, []*process{p}, want)) == 0 {
+	if len(c.awaitAll(deadline, []*process{p}, want)) == 0 {
 		return nil
 	}
 	if state := p.state(); state != want {
-		return fmt.Errorf("is still %s %s after %s", state, signalPatience, sig)
+		return fmt.Errorf("is still %s %s after %s", state, signalTimeout, sig)
 	}
 	return nil
 }

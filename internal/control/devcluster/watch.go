@@ -25,17 +25,17 @@ func (e *DiedError) Error() string { return e.Name + " died" }
 func (c *Cluster) Watch(ctx context.Context) error {
 	tick := time.NewTicker(watchEvery)
 	defer tick.Stop()
-	var before map[string]sighting
+	var before map[string]observedState
 	for {
 		st, err := loadState(c.dir)
 		if err != nil {
 			return err
 		}
-		now := map[string]sighting{}
+		now := map[string]observedState{}
 		over := true
 		for i := range st.Processes {
 			p := &st.Processes[i]
-			s := sighting{p.PID, p.StartTicks, p.state()}
+			s := observedState{p.PID, p.StartTicks, p.state()}
 			now[p.Name] = s
 			over = over && s.state == Stopped && p.Stopping
 			if b, known := before[p.Name]; !known || b != s {
@@ -58,8 +58,8 @@ func (c *Cluster) Watch(ctx context.Context) error {
 	}
 }
 
-// sighting is the state of a process at one time.
-type sighting struct {
+// observedState is the state of a process at one time.
+type observedState struct {
 	pid        int
 	startTicks uint64
 	state      string
@@ -67,7 +67,7 @@ type sighting struct {
 
 // noticeChange reports what happened between two sightings. before is zero if the process was not known, and first
 // is set in the first check.
-func (c *Cluster) noticeChange(p *process, before, now sighting, first bool) {
+func (c *Cluster) noticeChange(p *process, before, now observedState, first bool) {
 	started := now.pid != before.pid || now.startTicks != before.startTicks
 	switch {
 	case now.state == Stopped && (p.PID == 0 || p.Stopping):

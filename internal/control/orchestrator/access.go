@@ -173,7 +173,7 @@ func (h *probes) poll(ctx context.Context, t *topology.Topology, wanted func(*ad
 			return answers
 		}
 		for _, n := range left {
-			h.hurryOne(n.Incarnation)
+			h.probeOneNow(n.Incarnation)
 		}
 		select {
 		case <-ctx.Done():
@@ -185,8 +185,8 @@ func (h *probes) poll(ctx context.Context, t *topology.Topology, wanted func(*ad
 
 // failedSince reports whether an unhealthy node has failed another check that began after some time.
 func (obs *observation) failedSince(began time.Time) bool {
-	n := len(obs.looks)
-	return obs.verdict.state == topologyv1.NodeHealth_STATE_UNHEALTHY && n > 0 && obs.looks[n-1].began.After(began) && !obs.looks[n-1].passed
+	n := len(obs.checks)
+	return obs.verdict.state == topologyv1.NodeHealth_STATE_UNHEALTHY && n > 0 && obs.checks[n-1].began.After(began) && !obs.checks[n-1].passed
 }
 
 // census is what the processes of a cluster report about checking who may do what. A process that does
@@ -275,7 +275,7 @@ type processStatus interface {
 // sentence that says what needs them to.
 func (c census) allSupport(what string, supports func(processStatus) bool) error {
 	var older, silent []string
-	judge := func(name string, answers bool, s processStatus) {
+	check := func(name string, answers bool, s processStatus) {
 		switch {
 		case !answers:
 			silent = append(silent, name)
@@ -284,10 +284,10 @@ func (c census) allSupport(what string, supports func(processStatus) bool) error
 		}
 	}
 	for name, s := range c.nodes {
-		judge(name, s != nil, s)
+		check(name, s != nil, s)
 	}
 	for name, s := range c.orchestrators {
-		judge(name, s != nil, s)
+		check(name, s != nil, s)
 	}
 	slices.Sort(older)
 	slices.Sort(silent)
@@ -305,7 +305,7 @@ func (c census) allSupport(what string, supports func(processStatus) bool) error
 // lockedOut says for each process that the others would refuse if rights were checked, or that is not
 // known to be all right, what to do about it. cluster is the one that the certificate of the leader names.
 func (c census) lockedOut(cluster string) (out []string) {
-	judge := func(kind, name string, answers bool, s *adminv1.AccessStatus, remove string) {
+	check := func(kind, name string, answers bool, s *adminv1.AccessStatus, remove string) {
 		switch {
 		case !answers:
 			out = append(out, fmt.Sprintf("%s %s does not answer: start it%s", kind, name, remove))
@@ -318,10 +318,10 @@ func (c census) lockedOut(cluster string) (out []string) {
 		}
 	}
 	for name, s := range c.nodes {
-		judge("node", name, s != nil, s.GetAccess(), ", or remove it with kvctl node decommission")
+		check("node", name, s != nil, s.GetAccess(), ", or remove it with kvctl node decommission")
 	}
 	for name, s := range c.orchestrators {
-		judge("orchestrator", name, s != nil, s.GetAccess(), "")
+		check("orchestrator", name, s != nil, s.GetAccess(), "")
 	}
 	slices.Sort(out)
 	return out

@@ -56,8 +56,8 @@ const (
 	cleanupTimeout = 6 * time.Hour
 	// maxReaders is how many nodes are asked in one attempt.
 	maxReaders = 3
-	// lookTimeout is how long nodes may take to find the files of a backup under way.
-	lookTimeout = 30 * time.Second
+	// visibilityTimeout is how long nodes may take to find the files of a backup under way.
+	visibilityTimeout = 30 * time.Second
 )
 
 // run looks after the schedule until ctx ends.
@@ -269,10 +269,10 @@ func (b *backups) askToRead(ctx context.Context, t *topology.Topology, n *topolo
 	return nil
 }
 
-// look finds out whether other nodes see the files of the first backup, which may take hours. It continues nevertheless: a backup
+// checkVisibility finds out whether other nodes see the files of the first backup, which may take hours. It continues nevertheless: a backup
 // that only one node reaches is better than none.
-func (b *backups) look(ctx context.Context, t *topology.Topology, maker string) {
-	ctx, cancel := context.WithTimeoutCause(ctx, lookTimeout, fmt.Errorf("a node has not found the files of %s within %s: check whether %s answers on all machines", maker, lookTimeout, t.Settings.Backup.Target))
+func (b *backups) checkVisibility(ctx context.Context, t *topology.Topology, maker string) {
+	ctx, cancel := context.WithTimeoutCause(ctx, visibilityTimeout, fmt.Errorf("a node has not found the files of %s within %s: check whether %s answers on all machines", maker, visibilityTimeout, t.Settings.Backup.Target))
 	defer cancel()
 	err := b.haveRead(ctx, t, &adminv1.BackupStatus{Target: t.Settings.Backup.Target, UnreadNode: maker})
 	if err != nil && !errors.Is(err, context.Canceled) {
@@ -343,7 +343,7 @@ func (b *backups) ask(ctx context.Context, t *topology.Topology, n *topology.Nod
 		})
 		if r.GetNewestMs() == 0 && !looked {
 			looked = true
-			b.look(ctx, t, n.Name)
+			b.checkVisibility(ctx, t, n.Name)
 		}
 	}
 	if errors.Is(err, io.EOF) {

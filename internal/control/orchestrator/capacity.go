@@ -28,8 +28,8 @@ type scaling struct {
 	}
 }
 
-// lookEvery is how often the leader decides on capacity. It follows from the cooldowns.
-func lookEvery(r capacity.Rules) time.Duration {
+// scalingInterval is how often the leader decides on capacity. It follows from the cooldowns.
+func scalingInterval(r capacity.Rules) time.Duration {
 	return min(5*time.Second, max(time.Second, min(r.ScaleUpCooldown, r.ScaleDownCooldown)/10))
 }
 
@@ -45,18 +45,18 @@ func (c *scaling) next(s *clusterstate.State, v view) *topologyv1.Command {
 	if !group.On() || !s.Topology.Formed() || !v.knows(s.Topology) {
 		return condition(s, clusterstate.ConditionCapacity, "capacity", "", "no change is recommended any longer")
 	}
-	if v.nowMillis-c.mu.seen.AtMillis < lookEvery(c.mu.rules).Milliseconds() {
+	if v.nowMillis-c.mu.seen.AtMillis < scalingInterval(c.mu.rules).Milliseconds() {
 		return nil
 	}
 	v.grace = grace(s, v)
 	c.mu.seen = observeLoad(s, v)
 	c.mu.state.LastUpMillis, c.mu.state.LastDownMillis = s.ScaledUpMillis, s.ScaledDownMillis
 	c.mu.state, c.mu.decision = capacity.Decide(c.mu.rules, c.mu.state, c.mu.seen)
-	return c.carryOut(s, v)
+	return c.decisionCommand(s, v)
 }
 
-// carryOut returns the command that carries out the last decision.
-func (c *scaling) carryOut(s *clusterstate.State, v view) *topologyv1.Command {
+// decisionCommand returns the command that carries out the last decision.
+func (c *scaling) decisionCommand(s *clusterstate.State, v view) *topologyv1.Command {
 	d := &c.mu.decision
 	advice := ""
 	switch {

@@ -97,9 +97,9 @@ type controlService struct {
 	o *Orchestrator
 }
 
-// passOn is an interceptor that sends the requests of ControlService to the leader, unless this
+// forwardToLeader is an interceptor that sends the requests of ControlService to the leader, unless this
 // orchestrator leads.
-func (o *Orchestrator) passOn(ctx context.Context, request any, info *grpc.UnaryServerInfo, here grpc.UnaryHandler) (any, error) {
+func (o *Orchestrator) forwardToLeader(ctx context.Context, request any, info *grpc.UnaryServerInfo, here grpc.UnaryHandler) (any, error) {
 	response := rpc.ControlResponse(info.FullMethod)
 	if response == nil {
 		return here(ctx, request)

@@ -20,19 +20,19 @@ type observation struct {
 	sinceMillis int64
 	status      *adminv1.NodeStatus // nil if it has never answered
 	at          time.Time           // of status
-	looks       []look              // the newest, oldest first; replaced, never changed
-	hurry       chan struct{}       // requests a probe at once
+	checks      []healthCheck       // the newest, oldest first; replaced, never changed
+	trigger     chan struct{}       // requests a probe at once
 }
 
-// look is one check of a node.
-type look struct {
+// healthCheck is one check of a node.
+type healthCheck struct {
 	finding
 	began time.Time
 	took  time.Duration
 }
 
-// keepLooks is how many checks of a node are kept.
-const keepLooks = 10
+// keptChecks is how many checks of a node are kept.
+const keptChecks = 10
 
 // passedLastChecks reports whether a node passed its last checks.
 func (obs *observation) passedLastChecks() bool {
@@ -74,7 +74,7 @@ func (h *probes) run(ctx context.Context) {
 		if t != nil {
 			if checks != t.Settings.HealthChecks {
 				checks = t.Settings.HealthChecks
-				h.hurryAll() // the probers still wait for the former interval
+				h.probeAllNow() // the probers still wait for the former interval
 			}
 			for _, n := range t.Nodes {
 				known[n.Incarnation] = true
@@ -94,7 +94,7 @@ func (h *probes) run(ctx context.Context) {
 			return
 		case <-changed:
 		case <-members:
-			h.hurry()
+			h.probeDisputed()
 		}
 	}
 }
@@ -102,12 +102,12 @@ func (h *probes) run(ctx context.Context) {
 // start starts the prober of a node.
 func (h *probes) start(ctx context.Context, probers *sync.WaitGroup, incarnation uint64) context.CancelFunc {
 	ctx, cancel := context.WithCancel(ctx)
-	hurry := make(chan struct{}, 1)
+	trigger := make(chan struct{}, 1)
 	h.mu.Lock()
-	h.mu.nodes[incarnation] = &observation{hurry: hurry}
+	h.mu.nodes[incarnation] = &observation{trigger: trigger}
 	h.mu.Unlock()
 	probers.Go(func() {
-		h.watch(ctx, incarnation, hurry)
+		h.watch(ctx, incarnation, trigger)
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		delete(h.mu.nodes, incarnation)
@@ -115,8 +115,8 @@ func (h *probes) start(ctx context.Context, probers *sync.WaitGroup, incarnation
 	return cancel
 }
 
-// hurry requests a probe of every node on which gossip and the last verdict disagree.
-func (h *probes) hurry() {
+// probeDisputed requests a probe of every node on which gossip and the last verdict disagree.
+func (h *probes) probeDisputed() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for inc, obs := range h.mu.nodes {
@@ -127,8 +127,8 @@ func (h *probes) hurry() {
 	}
 }
 
-// hurryAll requests a probe of every node.
-func (h *probes) hurryAll() {
+// probeAllNow requests a probe of every node.
+func (h *probes) probeAllNow() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, obs := range h.mu.nodes {
@@ -136,13 +136,13 @@ func (h *probes) hurryAll() {
 	}
 }
 
-// hurryOne requests a probe of one node.
-func (h *probes) hurryOne(incarnation uint64) { h.of(incarnation).probeNow() }
+// probeOneNow requests a probe of one node.
+func (h *probes) probeOneNow(incarnation uint64) { h.of(incarnation).probeNow() }
 
 // probeNow requests a probe of a node, unless one is requested already.
 func (obs observation) probeNow() {
 	select {
-	case obs.hurry <- struct{}{}:
+	case obs.trigger <- struct{}{}:
 	default:
 	}
 }
@@ -180,8 +180,8 @@ func (h *probes) all() map[uint64]observation {
 	return all
 }
 
-// standings returns what every node can do for requests, by its last observation.
-func (h *probes) standings() map[uint64]topology.Standing {
+// availabilities returns what every node can do for requests, by its last observation.
+func (h *probes) availabilities() map[uint64]topology.Standing {
 	out := map[uint64]topology.Standing{}
 	for incarnation, obs := range h.all() {
 		status := obs.status
@@ -228,13 +228,13 @@ func (obs observation) proto(incarnation uint64) *topologyv1.NodeHealth {
 // observed returns the last observation of a node in the form of the API.
 func (h *probes) observed(incarnation uint64) *adminv1.ObservedNode {
 	obs := h.of(incarnation)
-	on := &adminv1.ObservedNode{Health: obs.proto(incarnation), Status: obs.status, Gossip: h.word(incarnation).String()}
+	on := &adminv1.ObservedNode{Health: obs.proto(incarnation), Status: obs.status, Gossip: h.gossipStateOf(incarnation).String()}
 	if obs.status != nil {
 		on.AgeMs = uint64(time.Since(obs.at).Milliseconds())
 	}
-	for _, l := range obs.looks {
+	for _, l := range obs.checks {
 		on.Checks = append(on.Checks, &adminv1.HealthCheck{
-			AgeMs: uint64(time.Since(l.began).Milliseconds()), TookMs: uint64(l.took.Milliseconds()), Passed: l.passed, What: l.words,
+			AgeMs: uint64(time.Since(l.began).Milliseconds()), TookMs: uint64(l.took.Milliseconds()), Passed: l.passed, What: l.reason,
 		})
 	}
 	return on

@@ -13,12 +13,12 @@ import (
 // The rules by which a node's health is judged. DESIGN.md, section Health, gives the reasons.
 // Everything here depends on nothing but its arguments.
 
-// answer is the result of a probe.
-type answer int
+// probeResult is the result of a probe.
+type probeResult int
 
 const (
 	// answered: the node serves requests, or the ring has not formed yet.
-	answered answer = iota
+	answered probeResult = iota
 	// notServing: it answers that it does not serve requests.
 	notServing
 	// stalled: it answers that its disk does not respond.
@@ -29,50 +29,50 @@ const (
 	unconnected
 	// silent: a connection was established, but no answer came in time.
 	silent
-	// strange: another process answers.
-	strange
+	// wrongProcess: another process answers.
+	wrongProcess
 )
 
-// gossipWord is what gossip says about a node.
-type gossipWord int
+// gossipState is what gossip says about a node.
+type gossipState int
 
 const (
-	gossipUnknown gossipWord = iota
+	gossipUnknown gossipState = iota
 	gossipAlive
 	gossipDead
 )
 
-func (g gossipWord) String() string { return [...]string{"unknown", "alive", "dead"}[g] }
+func (g gossipState) String() string { return [...]string{"unknown", "alive", "dead"}[g] }
 
-// account is the last status of a node, as far as it is used here.
-type account struct {
+// peerReport is the last status of a node, as far as it is used here.
+type peerReport struct {
 	incarnation uint64
 	name        string
-	// well is set if it passed its last checks. Only then its report counts.
-	well        bool
+	// healthy is set if it passed its last checks. Only then its report counts.
+	healthy     bool
 	at          time.Time
 	unreachable []uint64
 }
 
-// hearsay is what other nodes report about their connections to a node, and it about its own to
+// reachability is what other nodes report about their connections to a node, and it about its own to
 // them.
-type hearsay struct {
+type reachability struct {
 	// peers is how many well nodes have reported. cannot are the names of those that cannot reach
 	// the node, unreached of those that it cannot reach.
 	peers             int
 	cannot, unreached []string
 }
 
-// hear collects the reports about a node since some time. It ignores nodes that are not well
+// collectReachability collects the reports about a node since some time. It ignores nodes that are not well
 // themselves: a node that is cut off reaches no other one, and no other node reaches a dead one.
-func hear(about uint64, accounts []account, since time.Time) hearsay {
-	var h hearsay
+func collectReachability(about uint64, accounts []peerReport, since time.Time) reachability {
+	var h reachability
 	var own []uint64
-	if i := slices.IndexFunc(accounts, func(a account) bool { return a.incarnation == about }); i >= 0 && !accounts[i].at.Before(since) {
+	if i := slices.IndexFunc(accounts, func(a peerReport) bool { return a.incarnation == about }); i >= 0 && !accounts[i].at.Before(since) {
 		own = accounts[i].unreachable
 	}
 	for _, a := range accounts {
-		if a.incarnation == about || !a.well || a.at.Before(since) {
+		if a.incarnation == about || !a.healthy || a.at.Before(since) {
 			continue
 		}
 		h.peers++
@@ -86,21 +86,23 @@ func hear(about uint64, accounts []account, since time.Time) hearsay {
 	return h
 }
 
-// mostly reports whether these are most of the peers. One peer is never enough, because a broken
+// isMajority reports whether these are most of the peers. One peer is never enough, because a broken
 // connection between two nodes does not tell which of them is at fault.
-func (h hearsay) mostly(names []string) bool { return len(names) >= 2 && 2*len(names) > h.peers }
+func (h reachability) isMajority(names []string) bool {
+	return len(names) >= 2 && 2*len(names) > h.peers
+}
 
-// vouched reports whether most of the peers can reach the node.
-func (h hearsay) vouched() bool { return 2*(h.peers-len(h.cannot)) > h.peers }
+// reachableByMost reports whether most of the peers can reach the node.
+func (h reachability) reachableByMost() bool { return 2*(h.peers-len(h.cannot)) > h.peers }
 
 // evidence is everything that an orchestrator knows about a node after a probe.
 type evidence struct {
 	by     string // the orchestrator
-	answer answer
-	// said is the reason that the node gives, or a description of a strange answer.
-	said   string
-	gossip gossipWord
-	hearsay
+	answer probeResult
+	// detail is the reason that the node gives, or a description of a strange answer.
+	detail string
+	gossip gossipState
+	reachability
 }
 
 // finding is the result of one check of a node.
@@ -108,43 +110,43 @@ type finding struct {
 	passed bool
 	// decisive findings change the state at once.
 	decisive bool
-	// words say why the check failed, or what is unusual although it passed.
-	words string
+	// reason say why the check failed, or what is unusual although it passed.
+	reason string
 }
 
-// find weighs the evidence.
-func (e evidence) find() finding {
+// evaluate weighs the evidence.
+func (e evidence) evaluate() finding {
 	switch e.answer {
 	case answered:
 		switch {
-		case e.mostly(e.cannot):
-			return finding{words: fmt.Sprintf("%d of %d nodes cannot reach it: %s", len(e.cannot), e.peers, strings.Join(e.cannot, ", "))}
-		case e.mostly(e.unreached):
-			return finding{words: fmt.Sprintf("it cannot reach %d of %d nodes: %s", len(e.unreached), e.peers, strings.Join(e.unreached, ", "))}
+		case e.isMajority(e.cannot):
+			return finding{reason: fmt.Sprintf("%d of %d nodes cannot reach it: %s", len(e.cannot), e.peers, strings.Join(e.cannot, ", "))}
+		case e.isMajority(e.unreached):
+			return finding{reason: fmt.Sprintf("it cannot reach %d of %d nodes: %s", len(e.unreached), e.peers, strings.Join(e.unreached, ", "))}
 		}
-		return finding{passed: true, words: e.said}
+		return finding{passed: true, reason: e.detail}
 	case notServing:
-		return finding{words: "it does not serve: " + e.said}
+		return finding{reason: "it does not serve: " + e.detail}
 	case stalled: // the node has waited before it reported that
-		return finding{decisive: true, words: "it does not serve: " + e.said}
+		return finding{decisive: true, reason: "it does not serve: " + e.detail}
 	}
 	dead := e.gossip == gossipDead
-	if e.vouched() && e.answer != strange && !(e.answer == refused && dead) {
-		return finding{passed: true, words: e.excuse()}
+	if e.reachableByMost() && e.answer != wrongProcess && !(e.answer == refused && dead) {
+		return finding{passed: true, reason: e.passReason()}
 	}
-	f := finding{decisive: dead, words: e.failure()}
+	f := finding{decisive: dead, reason: e.failure()}
 	if len(e.cannot) > 0 {
-		f.words += fmt.Sprintf("; %d of %d nodes cannot reach it either", len(e.cannot), e.peers)
+		f.reason += fmt.Sprintf("; %d of %d nodes cannot reach it either", len(e.cannot), e.peers)
 	}
 	if dead {
-		f.words += "; it is dead according to gossip"
+		f.reason += "; it is dead according to gossip"
 	}
 	return f
 }
 
-// excuse says why a node that did not answer is not considered dead yet. The reports of the other
+// passReason says why a node that did not answer is not considered dead yet. The reports of the other
 // nodes may be older than its death, so they are in the past tense.
-func (e evidence) excuse() string {
+func (e evidence) passReason() string {
 	can := fmt.Sprintf("%d of %d nodes last reported that they reach it", e.peers-len(e.cannot), e.peers)
 	if e.answer == silent {
 		return fmt.Sprintf("slow: %s gets no answer in time; %s", e.by, can)
@@ -154,14 +156,14 @@ func (e evidence) excuse() string {
 
 // failure says why a probe failed.
 func (e evidence) failure() string {
-	words := map[answer]string{refused: "no process listens at its address", unconnected: "no connection can be established", silent: "it does not answer in time", strange: ""}[e.answer]
+	words := map[probeResult]string{refused: "no process listens at its address", unconnected: "no connection can be established", silent: "it does not answer in time", wrongProcess: ""}[e.answer]
 	switch {
-	case e.said == "":
+	case e.detail == "":
 		return words
 	case words == "":
-		return e.said
+		return e.detail
 	}
-	return words + " (" + e.said + ")"
+	return words + " (" + e.detail + ")"
 }
 
 // A node is flapping if its state changes flappingChanges times within flappingWindow.
@@ -187,13 +189,13 @@ type verdict struct {
 	flapping int
 }
 
-// judge returns the verdict after one more finding. If the very first finding is good, the node is
+// update returns the verdict after one more finding. If the very first finding is good, the node is
 // healthy at once.
-func (v verdict) judge(f finding, h topology.HealthChecks, now time.Time) verdict {
+func (v verdict) update(f finding, h topology.HealthChecks, now time.Time) verdict {
 	before := v.state
 	if f.passed {
 		v.good, v.bad = v.good+1, 0
-		if v.plain++; f.words != "" {
+		if v.plain++; f.reason != "" {
 			v.plain = 0
 		}
 		if v.good >= h.HealthyThreshold || v.state == topologyv1.NodeHealth_STATE_UNSPECIFIED {
@@ -201,15 +203,15 @@ func (v verdict) judge(f finding, h topology.HealthChecks, now time.Time) verdic
 		}
 		// Something unusual stays in the reason until several checks in a row were plain. Otherwise
 		// it would appear and disappear all the time.
-		if v.state == topologyv1.NodeHealth_STATE_HEALTHY && (f.words != "" || before != v.state || v.plain >= h.HealthyThreshold) {
-			v.why = f.words
+		if v.state == topologyv1.NodeHealth_STATE_HEALTHY && (f.reason != "" || before != v.state || v.plain >= h.HealthyThreshold) {
+			v.why = f.reason
 		}
 	} else {
 		v.good, v.plain, v.bad = 0, 0, v.bad+1
 		if f.decisive || v.bad >= h.UnhealthyThreshold {
-			v.state, v.why = topologyv1.NodeHealth_STATE_UNHEALTHY, f.words
+			v.state, v.why = topologyv1.NodeHealth_STATE_UNHEALTHY, f.reason
 			if !f.decisive && v.bad > 1 {
-				v.why = fmt.Sprintf("%d checks in a row failed: %s", v.bad, f.words)
+				v.why = fmt.Sprintf("%d checks in a row failed: %s", v.bad, f.reason)
 			}
 		}
 	}

@@ -25,48 +25,48 @@ const (
 
 // What each kind of evidence comes to.
 func TestFind(t *testing.T) {
-	reached := func(peers int, cannot ...string) hearsay { return hearsay{peers: peers, cannot: cannot} }
+	reached := func(peers int, cannot ...string) reachability { return reachability{peers: peers, cannot: cannot} }
 	for _, tc := range []struct {
 		name string
 		e    evidence
 		want finding
 	}{
-		{"all is well", evidence{hearsay: reached(2)}, finding{passed: true}},
+		{"all is well", evidence{reachability: reached(2)}, finding{passed: true}},
 		{"nobody else was heard", evidence{}, finding{passed: true}},
-		{"gossip alone does not condemn", evidence{gossip: gossipDead, hearsay: reached(2)}, finding{passed: true}},
-		{"it refuses writes", evidence{said: "refuses writes, free space"}, finding{passed: true, words: "refuses writes, free space"}},
-		{"a cut between two nodes", evidence{hearsay: hearsay{peers: 2, cannot: []string{"a"}, unreached: []string{"a"}}}, finding{passed: true}},
-		{"the two of a cluster of two", evidence{hearsay: hearsay{peers: 1, cannot: []string{"a"}, unreached: []string{"a"}}}, finding{passed: true}},
-		{"half of the nodes", evidence{hearsay: reached(4, "a", "b")}, finding{passed: true}},
-		{"cut off from most", evidence{hearsay: reached(3, "a", "b")}, finding{words: "2 of 3 nodes cannot reach it: a, b"}},
-		{"reaches few", evidence{hearsay: hearsay{peers: 3, unreached: []string{"a", "b"}}}, finding{words: "it cannot reach 2 of 3 nodes: a, b"}},
-		{"stopping", evidence{answer: notServing, said: "it was told to stop", hearsay: reached(2)}, finding{words: "it does not serve: it was told to stop"}},
-		{"disk", evidence{answer: stalled, said: "its disk has not finished a sync for 12s", hearsay: reached(2)}, finding{decisive: true, words: "it does not serve: its disk has not finished a sync for 12s"}},
+		{"gossip alone does not condemn", evidence{gossip: gossipDead, reachability: reached(2)}, finding{passed: true}},
+		{"it refuses writes", evidence{detail: "refuses writes, free space"}, finding{passed: true, reason: "refuses writes, free space"}},
+		{"a cut between two nodes", evidence{reachability: reachability{peers: 2, cannot: []string{"a"}, unreached: []string{"a"}}}, finding{passed: true}},
+		{"the two of a cluster of two", evidence{reachability: reachability{peers: 1, cannot: []string{"a"}, unreached: []string{"a"}}}, finding{passed: true}},
+		{"half of the nodes", evidence{reachability: reached(4, "a", "b")}, finding{passed: true}},
+		{"cut off from most", evidence{reachability: reached(3, "a", "b")}, finding{reason: "2 of 3 nodes cannot reach it: a, b"}},
+		{"reaches few", evidence{reachability: reachability{peers: 3, unreached: []string{"a", "b"}}}, finding{reason: "it cannot reach 2 of 3 nodes: a, b"}},
+		{"stopping", evidence{answer: notServing, detail: "it was told to stop", reachability: reached(2)}, finding{reason: "it does not serve: it was told to stop"}},
+		{"disk", evidence{answer: stalled, detail: "its disk has not finished a sync for 12s", reachability: reached(2)}, finding{decisive: true, reason: "it does not serve: its disk has not finished a sync for 12s"}},
 
-		{"killed, not noticed yet", evidence{answer: refused, gossip: gossipAlive, hearsay: reached(2, "a", "b")},
-			finding{words: "no process listens at its address; 2 of 2 nodes cannot reach it either"}},
-		{"killed", evidence{answer: refused, gossip: gossipDead, hearsay: reached(2, "a", "b")},
-			finding{decisive: true, words: "no process listens at its address; 2 of 2 nodes cannot reach it either; it is dead according to gossip"}},
-		{"killed, others are late", evidence{answer: refused, gossip: gossipDead, hearsay: reached(2)},
-			finding{decisive: true, words: "no process listens at its address; it is dead according to gossip"}},
-		{"never heard of", evidence{answer: refused}, finding{words: "no process listens at its address"}},
-		{"stopped by a signal", evidence{answer: silent, gossip: gossipDead, hearsay: reached(2, "a", "b")},
-			finding{decisive: true, words: "it does not answer in time; 2 of 2 nodes cannot reach it either; it is dead according to gossip"}},
-		{"TLS", evidence{answer: silent, said: "tls: bad certificate"}, finding{words: "it does not answer in time (tls: bad certificate)"}},
-		{"overloaded", evidence{by: "orch1", answer: silent, gossip: gossipAlive, hearsay: reached(3, "a")},
-			finding{passed: true, words: "slow: orch1 gets no answer in time; 2 of 3 nodes last reported that they reach it"}},
-		{"so overloaded that others cannot either", evidence{by: "orch1", answer: silent, gossip: gossipAlive, hearsay: reached(3, "a", "b")},
-			finding{words: "it does not answer in time; 2 of 3 nodes cannot reach it either"}},
-		{"a cut from the orchestrator", evidence{by: "orch1", answer: unconnected, gossip: gossipAlive, hearsay: reached(2)},
-			finding{passed: true, words: "orch1 cannot reach it; 2 of 2 nodes last reported that they reach it"}},
-		{"a fence before it", evidence{by: "orch1", answer: refused, gossip: gossipAlive, hearsay: reached(2)},
-			finding{passed: true, words: "orch1 cannot reach it; 2 of 2 nodes last reported that they reach it"}},
+		{"killed, not noticed yet", evidence{answer: refused, gossip: gossipAlive, reachability: reached(2, "a", "b")},
+			finding{reason: "no process listens at its address; 2 of 2 nodes cannot reach it either"}},
+		{"killed", evidence{answer: refused, gossip: gossipDead, reachability: reached(2, "a", "b")},
+			finding{decisive: true, reason: "no process listens at its address; 2 of 2 nodes cannot reach it either; it is dead according to gossip"}},
+		{"killed, others are late", evidence{answer: refused, gossip: gossipDead, reachability: reached(2)},
+			finding{decisive: true, reason: "no process listens at its address; it is dead according to gossip"}},
+		{"never heard of", evidence{answer: refused}, finding{reason: "no process listens at its address"}},
+		{"stopped by a signal", evidence{answer: silent, gossip: gossipDead, reachability: reached(2, "a", "b")},
+			finding{decisive: true, reason: "it does not answer in time; 2 of 2 nodes cannot reach it either; it is dead according to gossip"}},
+		{"TLS", evidence{answer: silent, detail: "tls: bad certificate"}, finding{reason: "it does not answer in time (tls: bad certificate)"}},
+		{"overloaded", evidence{by: "orch1", answer: silent, gossip: gossipAlive, reachability: reached(3, "a")},
+			finding{passed: true, reason: "slow: orch1 gets no answer in time; 2 of 3 nodes last reported that they reach it"}},
+		{"so overloaded that others cannot either", evidence{by: "orch1", answer: silent, gossip: gossipAlive, reachability: reached(3, "a", "b")},
+			finding{reason: "it does not answer in time; 2 of 3 nodes cannot reach it either"}},
+		{"a cut from the orchestrator", evidence{by: "orch1", answer: unconnected, gossip: gossipAlive, reachability: reached(2)},
+			finding{passed: true, reason: "orch1 cannot reach it; 2 of 2 nodes last reported that they reach it"}},
+		{"a fence before it", evidence{by: "orch1", answer: refused, gossip: gossipAlive, reachability: reached(2)},
+			finding{passed: true, reason: "orch1 cannot reach it; 2 of 2 nodes last reported that they reach it"}},
 		{"an orchestrator that reaches nobody", evidence{answer: unconnected, gossip: gossipDead},
-			finding{decisive: true, words: "no connection can be established; it is dead according to gossip"}},
-		{"another data directory", evidence{answer: strange, said: "#9 answers at its address", hearsay: reached(2)},
-			finding{words: "#9 answers at its address"}},
+			finding{decisive: true, reason: "no connection can be established; it is dead according to gossip"}},
+		{"another data directory", evidence{answer: wrongProcess, detail: "#9 answers at its address", reachability: reached(2)},
+			finding{reason: "#9 answers at its address"}},
 	} {
-		if got := tc.e.find(); got != tc.want {
+		if got := tc.e.evaluate(); got != tc.want {
 			t.Errorf("%s: %+v, want %+v", tc.name, got, tc.want)
 		}
 	}
@@ -75,25 +75,25 @@ func TestFind(t *testing.T) {
 // Only well nodes count that have spoken since.
 func TestHear(t *testing.T) {
 	now := time.Now()
-	node := func(i uint64, well bool, age time.Duration, unreachable ...uint64) account {
-		return account{i, fmt.Sprint("n", i), well, now.Add(-age), unreachable}
+	node := func(i uint64, well bool, age time.Duration, unreachable ...uint64) peerReport {
+		return peerReport{i, fmt.Sprint("n", i), well, now.Add(-age), unreachable}
 	}
-	accounts := []account{
+	accounts := []peerReport{
 		node(1, false, 0, 2, 3, 4, 5, 6), node(2, true, 0, 1, 5), node(3, true, time.Second), node(4, true, 3*time.Second, 1), node(5, false, 0, 1), node(6, true, 0, 1),
 	}
-	got := hear(1, accounts, now.Add(-2*time.Second))
+	got := collectReachability(1, accounts, now.Add(-2*time.Second))
 	if got.peers != 3 || strings.Join(got.cannot, " ") != "n2 n6" || strings.Join(got.unreached, " ") != "n2 n3 n6" {
 		t.Errorf("%+v", got)
 	}
 	accounts[0].at = now.Add(-time.Minute)
-	if got := hear(1, accounts, now.Add(-2*time.Second)); got.unreached != nil {
+	if got := collectReachability(1, accounts, now.Add(-2*time.Second)); got.unreached != nil {
 		t.Errorf("what it said a minute ago counts: %+v", got)
 	}
 }
 
 func TestJudge(t *testing.T) {
 	checks := topology.HealthChecks{HealthyThreshold: 2, UnhealthyThreshold: 3}
-	good, odd, bad, dead := finding{passed: true}, finding{passed: true, words: "slow"}, finding{words: "timeout"}, finding{words: "refused", decisive: true}
+	good, odd, bad, dead := finding{passed: true}, finding{passed: true, reason: "slow"}, finding{reason: "timeout"}, finding{reason: "refused", decisive: true}
 	for _, tc := range []struct {
 		name  string
 		looks []finding
@@ -120,7 +120,7 @@ func TestJudge(t *testing.T) {
 	} {
 		var v verdict
 		for _, f := range tc.looks {
-			v = v.judge(f, checks, time.Now())
+			v = v.update(f, checks, time.Now())
 		}
 		if v.state != tc.want || v.reason() != tc.why {
 			t.Errorf("%s: %v %q, want %v %q", tc.name, v.state, v.reason(), tc.want, tc.why)
@@ -132,25 +132,25 @@ func TestJudge(t *testing.T) {
 func TestFlapping(t *testing.T) {
 	checks := topology.HealthChecks{HealthyThreshold: 1, UnhealthyThreshold: 1}
 	now := time.Now()
-	v := verdict{}.judge(finding{passed: true}, checks, now)
+	v := verdict{}.update(finding{passed: true}, checks, now)
 	for i, want := range []string{"late", "", "late", "flapping: 4 changes in 15m0s", "flapping: 5 changes in 15m0s; late"} {
 		now = now.Add(time.Minute)
 		f := finding{passed: true}
 		if i%2 == 0 {
-			f = finding{words: "late"}
+			f = finding{reason: "late"}
 		}
-		if v = v.judge(f, checks, now); v.reason() != want {
+		if v = v.update(f, checks, now); v.reason() != want {
 			t.Errorf("after %d changes: %q, want %q", i+1, v.reason(), want)
 		}
 	}
-	v = v.judge(finding{passed: true}, checks, now.Add(flappingWindow))
+	v = v.update(finding{passed: true}, checks, now.Add(flappingWindow))
 	if got := v.reason(); got != "" {
 		t.Errorf("a quarter of an hour later: %q", got)
 	}
 }
 
 var anyFinding = rapid.Custom(func(t *rapid.T) finding {
-	return rapid.SampledFrom([]finding{{passed: true}, {passed: true, words: "odd"}, {words: "late"}, {words: "late"}, {words: "dead", decisive: true}}).Draw(t, "finding")
+	return rapid.SampledFrom([]finding{{passed: true}, {passed: true, reason: "odd"}, {reason: "late"}, {reason: "late"}, {reason: "dead", decisive: true}}).Draw(t, "finding")
 })
 
 // The state changes only as the thresholds say, and what is unhealthy has a reason.
@@ -163,7 +163,7 @@ func TestVerdictKeepsToTheThresholds(t *testing.T) {
 		for i, f := range looks {
 			before := v.state
 			now = now.Add(30 * time.Second)
-			v = v.judge(f, checks, now)
+			v = v.update(f, checks, now)
 			inARow := 0
 			for j := i; j >= 0 && looks[j].passed == f.passed; j-- {
 				inARow++
@@ -192,7 +192,7 @@ func TestAlternatingOutcomesChangeNothing(t *testing.T) {
 		start := rapid.SampledFrom([]topologyv1.NodeHealth_State{isHealthy, isUnhealthy}).Draw(t, "start")
 		v := verdict{state: start, why: "dead"}
 		for i := range rapid.IntRange(1, 50).Draw(t, "looks") {
-			if v = v.judge(finding{passed: i%2 == 0, words: "late"}, checks, time.Now()); v.state != start {
+			if v = v.update(finding{passed: i%2 == 0, reason: "late"}, checks, time.Now()); v.state != start {
 				t.Fatalf("after %d looks it is %v", i+1, v.state)
 			}
 		}
@@ -204,20 +204,20 @@ func TestAlternatingOutcomesChangeNothing(t *testing.T) {
 func TestFindIsMonotonic(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		e := evidence{
-			answer: answer(rapid.IntRange(int(answered), int(strange)).Draw(t, "answer")), said: "x",
-			gossip:  gossipWord(rapid.IntRange(0, 2).Draw(t, "gossip")),
-			hearsay: hearsay{peers: rapid.IntRange(0, 9).Draw(t, "peers")},
+			answer: probeResult(rapid.IntRange(int(answered), int(wrongProcess)).Draw(t, "answer")), detail: "x",
+			gossip:       gossipState(rapid.IntRange(0, 2).Draw(t, "gossip")),
+			reachability: reachability{peers: rapid.IntRange(0, 9).Draw(t, "peers")},
 		}
 		passed := true
 		for range e.peers + 1 {
-			f := e.find()
+			f := e.evaluate()
 			if f.passed && !passed {
 				t.Fatalf("%+v passes, with one less it did not", e)
 			}
 			if most := 2*len(e.cannot) < e.peers; most && !f.passed && (e.answer == silent || e.answer == unconnected || e.answer == refused && e.gossip != gossipDead) {
 				t.Fatalf("%+v does not pass", e)
 			}
-			if !f.passed && f.words == "" {
+			if !f.passed && f.reason == "" {
 				t.Fatalf("%+v fails for no reason", e)
 			}
 			passed = f.passed
@@ -231,9 +231,9 @@ func TestFindIsMonotonic(t *testing.T) {
 func TestSomeNodesStay(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 7).Draw(t, "nodes")
-		accounts := make([]account, n)
+		accounts := make([]peerReport, n)
 		for i := range accounts {
-			accounts[i] = account{incarnation: uint64(i), name: fmt.Sprint("n", i), well: true, at: time.Now()}
+			accounts[i] = peerReport{incarnation: uint64(i), name: fmt.Sprint("n", i), healthy: true, at: time.Now()}
 		}
 		for i := range n {
 			for j := range i {
@@ -251,9 +251,9 @@ func TestSomeNodesStay(t *testing.T) {
 					}
 				}
 			})).Draw(t, "order") {
-				accounts[i].well = evidence{hearsay: hear(uint64(i), accounts, time.Time{})}.find().passed
+				accounts[i].healthy = evidence{reachability: collectReachability(uint64(i), accounts, time.Time{})}.evaluate().passed
 			}
-			if !slices.ContainsFunc(accounts, func(a account) bool { return a.well }) {
+			if !slices.ContainsFunc(accounts, func(a peerReport) bool { return a.healthy }) {
 				t.Fatalf("none is left: %+v", accounts)
 			}
 		}
@@ -274,7 +274,7 @@ func TestFailedProbes(t *testing.T) {
 		{kverror.AsError(context.Canceled), false, true, reply{answer: refused}},
 		{kverror.AsError(context.Canceled), true, true, reply{answer: refused}}, // it ended between two attempts
 		{broken, true, false, reply{silent, "it shows no certificate"}},
-		{kverror.Errorf(codes.Unimplemented, "", "unknown service"), true, false, reply{strange, "unknown service"}},
+		{kverror.Errorf(codes.Unimplemented, "", "unknown service"), true, false, reply{wrongProcess, "unknown service"}},
 	} {
 		if got := failed(tc.err, tc.connected, tc.nobody); got != tc.want {
 			t.Errorf("%v, connected %v, nobody %v: %+v, want %+v", tc.err, tc.connected, tc.nobody, got, tc.want)

@@ -42,9 +42,9 @@ func (o *Orchestrator) leaderAddress() (string, bool) {
 // leadInterval is how often the leader runs a step even if nothing has changed.
 const leadInterval = 200 * time.Millisecond
 
-// hurryInterval is how often the leader has the nodes probed while it waits for their status. With
+// earlyProbeInterval is how often the leader has the nodes probed while it waits for their status. With
 // more nodes it is longer.
-func hurryInterval(nodes int) time.Duration {
+func earlyProbeInterval(nodes int) time.Duration {
 	return max(200*time.Millisecond, time.Duration(nodes)*2*time.Millisecond)
 }
 
@@ -163,14 +163,14 @@ func (o *Orchestrator) step(run context.Context) {
 		}
 		return
 	}
-	if s := o.machine.state.Load(); (changing(s) || settling(s, o.health.view()) || copiesChange(s)) && time.Since(o.hurried) >= hurryInterval(len(s.Topology.Nodes)) {
-		o.hurried = time.Now()
-		o.health.hurryAll()
+	if s := o.machine.state.Load(); (changing(s) || settling(s, o.health.view()) || copiesChange(s)) && time.Since(o.lastEarlyProbe) >= earlyProbeInterval(len(s.Topology.Nodes)) {
+		o.lastEarlyProbe = time.Now()
+		o.health.probeAllNow()
 	}
 	state, view := o.machine.state.Load(), o.health.view()
 	view.held = func() placement.Holdings { return o.measuring.held(run, state.Topology) }
 	if state != nil {
-		o.copies.look(o.leading.Load(), state.Topology)
+		o.copies.observe(o.leading.Load(), state.Topology)
 		view.copies = &o.copies
 	}
 	cmd, err := decide(state, &o.cfg, view, rand.Text())

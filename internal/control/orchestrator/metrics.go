@@ -51,10 +51,10 @@ func (c clusterCollector) Collect(out chan<- prometheus.Metric) {
 	up := func(incarnation uint64) bool { return healthy[incarnation] }
 	gauge(degradedDesc, t.Degraded(up))
 	gauge(shortDesc, t.ShortVnodes(up))
-	judge := t.Judge(c.health.standings())
+	evaluator := t.Judge(c.health.availabilities())
 	unwritables, unreadables := 0, 0
 	for i := range t.Namespaces {
-		s := judge.Service(&t.Namespaces[i])
+		s := evaluator.Service(&t.Namespaces[i])
 		unwritable := max(s.NotWritable, s.HeldUp)
 		if unwritable > 0 {
 			unwritables++

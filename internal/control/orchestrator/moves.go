@@ -110,7 +110,7 @@ func nextPhase(s *clusterstate.State, vnode uint32, slot int, v view) (_ topolog
 		// Only the new node has received the writes since, so it gets the slot even if the move is
 		// aborted, unless it is lost itself.
 		if aborted(s, vnode, slot) && v.gone(t, cur.Incoming) && cur.Incoming != cur.Node && v.healthy(cur.Node) {
-			return v.again(t, vnode, slot, cur.Node)
+			return v.reassign(t, vnode, slot, cur.Node)
 		}
 		if why := barrier(t, vnode, slot, cur.Incoming, v); why != "" {
 			return cur, why
@@ -272,7 +272,7 @@ func firstPhase(op *clusterstate.Operation, t *topology.Topology, m clusterstate
 	case !v.healthy(next.Incoming):
 		return next, t.NodeName(next.Incoming) + " is not healthy"
 	case stranded && (next.Incoming == cur.Node || !hasSlot(vnode, next.Incoming)):
-		return v.again(t, m.Vnode, m.Slot, next.Incoming)
+		return v.reassign(t, m.Vnode, m.Slot, next.Incoming)
 	case hasSlot(vnode, next.Incoming):
 		return next, t.NodeName(next.Incoming) + " has a slot of the vnode"
 	case v.gone(t, next.Node), v.unhealthy(next.Node) && (op.Kind == kindReplace || op.Kind == kindRecover):

@@ -71,13 +71,13 @@ type Orchestrator struct {
 	// saidBehind is set once the log says that this leader refuses changes. Only the control loop
 	// uses it.
 	saidBehind bool
-	// hurried is when the control loop last had the nodes probed early. Only the control loop uses
+	// lastEarlyProbe is when the control loop last had the nodes probed early. Only the control loop uses
 	// it.
-	hurried  time.Time
-	stopping chan struct{}
-	stopOnce sync.Once
-	cancel   context.CancelFunc
-	workers  sync.WaitGroup
+	lastEarlyProbe time.Time
+	stopping       chan struct{}
+	stopOnce       sync.Once
+	cancel         context.CancelFunc
+	workers        sync.WaitGroup
 }
 
 // Start starts an orchestrator and returns once it takes part in Raft.
@@ -285,7 +285,7 @@ func (o *Orchestrator) startServer(guard *access.Guard) {
 	transport := o.transport
 	transport.Cluster = o.clusterID
 	o.workers.Go(func() { o.follow(guard) })
-	o.server = transport.NewServer(grpc.ChainUnaryInterceptor(guard.Unary, o.passOn), grpc.ChainStreamInterceptor(guard.Stream))
+	o.server = transport.NewServer(grpc.ChainUnaryInterceptor(guard.Unary, o.forwardToLeader), grpc.ChainStreamInterceptor(guard.Stream))
 	o.healthServer = health.NewServer()
 	healthv1.RegisterHealthServer(o.server, o.healthServer)
 	adminv1.RegisterAccessServiceServer(o.server, guard.Service())

@@ -32,69 +32,69 @@ const (
 )
 
 // watch checks a node in intervals until ctx ends.
-func (h *probes) watch(ctx context.Context, incarnation uint64, hurry <-chan struct{}) {
-	var l line
+func (h *probes) watch(ctx context.Context, incarnation uint64, trigger <-chan struct{}) {
+	var l probeConn
 	defer func() { l.close() }()
 	for {
 		t := h.o.machine.topology()
 		if n := t.Node(incarnation); n != nil {
-			h.look(ctx, t, n, &l)
+			h.check(ctx, t, n, &l)
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-hurry:
+		case <-trigger:
 		case <-time.After(t.Settings.HealthChecks.Interval):
 		}
 	}
 }
 
-// look checks a node once. If the probe or the reports of other nodes speak against it, look asks
+// check checks a node once. If the probe or the reports of other nodes speak against it, look asks
 // others again before it judges.
-func (h *probes) look(ctx context.Context, t *topology.Topology, n *topology.Node, l *line) {
+func (h *probes) check(ctx context.Context, t *topology.Topology, n *topology.Node, l *probeConn) {
 	began, checks := time.Now(), t.Settings.HealthChecks
 	timeout := checks.Timeout
-	if h.word(n.Incarnation) == gossipDead {
+	if h.gossipStateOf(n.Incarnation) == gossipDead {
 		timeout = min(timeout, suspectTimeout)
 	}
 	r := h.probe(ctx, n, timeout, l)
-	f := h.evidence(t, n.Incarnation, r, began.Add(-2*checks.Interval-checks.Timeout)).find()
+	f := h.evidence(t, n.Incarnation, r, began.Add(-2*checks.Interval-checks.Timeout)).evaluate()
 	if !f.passed && ctx.Err() == nil {
-		h.askAround(ctx, t, n.Incarnation, min(timeout, witnessTimeout))
-		f = h.evidence(t, n.Incarnation, r, began).find()
+		h.probeIndirectly(ctx, t, n.Incarnation, min(timeout, witnessTimeout))
+		f = h.evidence(t, n.Incarnation, r, began).evaluate()
 	}
 	if ctx.Err() == nil {
-		h.note(n, look{f, began, time.Since(began)}, checks)
+		h.note(n, healthCheck{f, began, time.Since(began)}, checks)
 	}
 }
 
 // reply is the result of a probe, with the reason that the node gave.
 type reply struct {
-	answer answer
-	said   string
+	answer probeResult
+	detail string
 }
 
-// line is the connection on which a node last answered, if any.
-type line struct {
+// probeConn is the connection on which a node last answered, if any.
+type probeConn struct {
 	cc      *grpc.ClientConn
 	address string
 }
 
-func (l *line) close() {
+func (l *probeConn) close() {
 	if l.cc != nil {
 		l.cc.Close()
 	}
-	*l = line{}
+	*l = probeConn{}
 }
 
-// lineAlone is the part of the timeout after which a probe uses a new connection, too.
-const lineAlone = 0.25
+// hedgeAfterPart is the part of the timeout after which a probe uses a new connection, too.
+const hedgeAfterPart = 0.25
 
 // probe asks a node for its status. It uses the present connection if there is one, because a new
 // connection costs an idle node more than all other requests. Only a new connection shows why a
 // node does not answer, so probe opens one as soon as the present one fails or is slow. The first
 // answer counts.
-func (h *probes) probe(ctx context.Context, n *topology.Node, timeout time.Duration, l *line) reply {
+func (h *probes) probe(ctx context.Context, n *topology.Node, timeout time.Duration, l *probeConn) reply {
 	if l.cc == nil || l.address != n.Address {
 		l.close()
 		return h.ask(ctx, n, timeout, l)
@@ -109,7 +109,7 @@ func (h *probes) probe(ctx context.Context, n *topology.Node, timeout time.Durat
 		}
 		close(old)
 	}()
-	slow := time.NewTimer(time.Duration(lineAlone * float64(timeout)))
+	slow := time.NewTimer(time.Duration(hedgeAfterPart * float64(timeout)))
 	defer slow.Stop()
 	select {
 	case s := <-old:
@@ -118,7 +118,7 @@ func (h *probes) probe(ctx context.Context, n *topology.Node, timeout time.Durat
 		}
 	case <-slow.C:
 	}
-	var next line
+	var next probeConn
 	go func() { fresh <- h.ask(ctx, n, timeout, &next) }()
 	answers := old
 	for {
@@ -147,7 +147,7 @@ var errHungUp = errors.New("the connection has ended")
 
 // ask asks a node for its status on a new connection, and records the status. If the node answers,
 // l keeps the connection.
-func (h *probes) ask(ctx context.Context, n *topology.Node, timeout time.Duration, l *line) reply {
+func (h *probes) ask(ctx context.Context, n *topology.Node, timeout time.Duration, l *probeConn) reply {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	// The dialer notices whether a process listens at the address, which the error of the call does
@@ -169,10 +169,10 @@ func (h *probes) ask(ctx context.Context, n *topology.Node, timeout time.Duratio
 		return c, err
 	}
 	// A busy node may take long to complete a handshake. The timeout is the only limit.
-	transport.Patience = timeout
+	transport.HandshakeTimeout = timeout
 	cc, err := transport.NewConn(n.Address, grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: timeout}))
 	if err != nil {
-		return reply{strange, err.Error()}
+		return reply{wrongProcess, err.Error()}
 	}
 	resp, err := adminv1.NewStatusServiceClient(cc).GetNodeStatus(ctx, &adminv1.GetNodeStatusRequest{}, grpc.WaitForReady(true))
 	over.Store(true)
@@ -183,16 +183,16 @@ func (h *probes) ask(ctx context.Context, n *topology.Node, timeout time.Duratio
 	status := resp.GetStatus()
 	if got := status.GetIncarnation(); got != n.Incarnation {
 		cc.Close()
-		return reply{strange, fmt.Sprintf("#%d answers at its address", got)}
+		return reply{wrongProcess, fmt.Sprintf("#%d answers at its address", got)}
 	}
-	*l = line{cc, n.Address}
+	*l = probeConn{cc, n.Address}
 	return h.answered(n, status)
 }
 
 // answered records a node's status and returns it as a reply.
 func (h *probes) answered(n *topology.Node, status *adminv1.NodeStatus) reply {
 	h.o.noteEpoch(status.GetEpoch())
-	h.heard(n.Incarnation, status)
+	h.recordStatus(n.Incarnation, status)
 	return answerOf(status, h.o.machine.topology().Formed())
 }
 
@@ -207,7 +207,7 @@ func failed(err *kverror.Error, connected, nobody bool) reply {
 	case nobody:
 		return reply{answer: refused}
 	case err.Code != codes.DeadlineExceeded && err.Code != codes.Unavailable:
-		return reply{strange, err.Message}
+		return reply{wrongProcess, err.Message}
 	case connected:
 		return reply{silent, said}
 	}
@@ -227,12 +227,12 @@ func answerOf(s *adminv1.NodeStatus, formed bool) reply {
 	return reply{answer: answered}
 }
 
-// askAround asks well nodes for their status, which says which nodes they can reach.
-func (h *probes) askAround(ctx context.Context, t *topology.Topology, about uint64, timeout time.Duration) {
+// probeIndirectly asks well nodes for their status, which says which nodes they can reach.
+func (h *probes) probeIndirectly(ctx context.Context, t *topology.Topology, about uint64, timeout time.Duration) {
 	var asking sync.WaitGroup
 	for _, p := range h.witnesses(t, about) {
 		asking.Go(func() {
-			var l line
+			var l probeConn
 			h.ask(ctx, p, timeout, &l)
 			l.close()
 		})
@@ -256,8 +256,8 @@ func (h *probes) witnesses(t *topology.Topology, about uint64) []*topology.Node 
 	return out
 }
 
-// heard records a node's status.
-func (h *probes) heard(incarnation uint64, status *adminv1.NodeStatus) {
+// recordStatus records a node's status.
+func (h *probes) recordStatus(incarnation uint64, status *adminv1.NodeStatus) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if obs := h.mu.nodes[incarnation]; obs != nil {
@@ -265,8 +265,8 @@ func (h *probes) heard(incarnation uint64, status *adminv1.NodeStatus) {
 	}
 }
 
-// word returns what gossip says about a node.
-func (h *probes) word(incarnation uint64) gossipWord {
+// gossipStateOf returns what gossip says about a node.
+func (h *probes) gossipStateOf(incarnation uint64) gossipState {
 	if h.o.gossip == nil {
 		return gossipUnknown
 	}
@@ -282,31 +282,31 @@ func (h *probes) word(incarnation uint64) gossipWord {
 // evidence collects what is known about a node: the reply to a probe, gossip, and what others have
 // reported since some time.
 func (h *probes) evidence(t *topology.Topology, incarnation uint64, r reply, since time.Time) evidence {
-	e := evidence{by: h.o.cfg.Name, answer: r.answer, said: r.said, gossip: h.word(incarnation)}
+	e := evidence{by: h.o.cfg.Name, answer: r.answer, detail: r.detail, gossip: h.gossipStateOf(incarnation)}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	accounts := make([]account, 0, len(t.Nodes))
+	accounts := make([]peerReport, 0, len(t.Nodes))
 	for i := range t.Nodes {
 		n := &t.Nodes[i]
 		if obs := h.mu.nodes[n.Incarnation]; obs != nil && obs.status != nil {
-			accounts = append(accounts, account{n.Incarnation, n.Name, obs.passedLastChecks(), obs.at, obs.status.GetUnreachable()})
+			accounts = append(accounts, peerReport{n.Incarnation, n.Name, obs.passedLastChecks(), obs.at, obs.status.GetUnreachable()})
 		}
 	}
-	e.hearsay = hear(incarnation, accounts, since)
+	e.reachability = collectReachability(incarnation, accounts, since)
 	return e
 }
 
 // note records a check and judges the node again.
-func (h *probes) note(n *topology.Node, l look, checks topology.HealthChecks) {
+func (h *probes) note(n *topology.Node, l healthCheck, checks topology.HealthChecks) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	obs := h.mu.nodes[n.Incarnation]
 	if obs == nil {
 		return
 	}
-	obs.looks = append(slices.Clone(obs.looks[max(0, len(obs.looks)+1-keepLooks):]), l)
+	obs.checks = append(slices.Clone(obs.checks[max(0, len(obs.checks)+1-keptChecks):]), l)
 	before, why := obs.verdict.state, obs.verdict.reason()
-	obs.verdict = obs.verdict.judge(l.finding, checks, time.Now())
+	obs.verdict = obs.verdict.update(l.finding, checks, time.Now())
 	if obs.verdict.state != before {
 		obs.changed, obs.sinceMillis = time.Now(), h.o.cfg.Seams.WallClock()
 	} else if (why == "") == (obs.verdict.reason() == "") {

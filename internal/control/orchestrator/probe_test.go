@@ -59,10 +59,10 @@ func TestProbesKeepTheirLine(t *testing.T) {
 			adminv1.RegisterStatusServiceServer(server, node)
 			go server.Serve(listener)
 		}
-		var l line
+		var l probeConn
 		// probe makes a probe and checks what it says, how many connections it took, and
 		// how long.
-		probe := func(what string, want answer, connections int, took time.Duration) {
+		probe := func(what string, want probeResult, connections int, took time.Duration) {
 			t.Helper()
 			before, began := dials, time.Now()
 			r := h.probe(t.Context(), &topology.Node{Incarnation: 7, Address: "node:1"}, timeout, &l)
@@ -75,7 +75,7 @@ func TestProbesKeepTheirLine(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
-		alone := time.Duration(lineAlone * float64(timeout))
+		alone := time.Duration(hedgeAfterPart * float64(timeout))
 
 		start(7)
 		probe("the first", answered, 1, 0)
@@ -110,8 +110,8 @@ func TestProbesKeepTheirLine(t *testing.T) {
 		probe("started", answered, 1, 0)
 		server.Stop()
 		start(8)
-		probe("another one at its address", strange, 1, 0)
-		probe("still another one", strange, 1, 0)
+		probe("another one at its address", wrongProcess, 1, 0)
+		probe("still another one", wrongProcess, 1, 0)
 
 		l.close()
 		server.Stop()

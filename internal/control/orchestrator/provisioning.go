@@ -91,7 +91,7 @@ func noteProvisions(s *clusterstate.State, v view) *topologyv1.Command {
 			return steered(s, p, clusterstate.Provided, n.Incarnation, fmt.Sprintf("%s has registered, %s after it was requested", p.Node, v.age(p)))
 		}
 		if v.provisions && v.nowMillis-p.AtMillis > v.launchTimeout.Milliseconds() {
-			cmd := steered(s, p, clusterstate.Failed, 0, fmt.Sprintf("%s did not register within %s, and is ended in case it was launched; %s", p.Node, v.launchTimeout, said(p)))
+			cmd := steered(s, p, clusterstate.Failed, 0, fmt.Sprintf("%s did not register within %s, and is ended in case it was launched; %s", p.Node, v.launchTimeout, describeLaunch(p)))
 			cmd.Mutations = append(cmd.Mutations, askProvision(clusterstate.Provision{Kind: clusterstate.End, Node: p.Node, Zone: p.Zone, Why: "it did not register"}))
 			return cmd
 		}
@@ -104,8 +104,8 @@ func (v view) age(p *clusterstate.Provision) time.Duration {
 	return (time.Duration(v.nowMillis-p.AtMillis) * time.Millisecond).Round(100 * time.Millisecond)
 }
 
-// said describes the provisioner's answer to a launch.
-func said(p *clusterstate.Provision) string {
+// describeLaunch describes the provisioner's answer to a launch.
+func describeLaunch(p *clusterstate.Provision) string {
 	switch {
 	case p.Problem != "":
 		return "the provisioner said: " + p.Problem

@@ -156,15 +156,15 @@ func spareFor(s *clusterstate.State, d *topology.Node, v view) *topology.Node {
 		return nil
 	}
 	best := slices.MinFunc(all, func(a, b *topology.Node) int { return cmp.Compare(rank(a), rank(b)) })
-	if rank(best) == 2 && crowds(s.Topology, d, best, v) {
+	if rank(best) == 2 && sharesZone(s.Topology, d, best, v) {
 		return nil // the remaining nodes can keep the replicas in separate zones
 	}
 	return best
 }
 
-// crowds reports whether a spare of another zone would put two replicas into one zone although the
+// sharesZone reports whether a spare of another zone would put two replicas into one zone although the
 // surviving nodes can keep them in separate zones.
-func crowds(t *topology.Topology, d, spare *topology.Node, v view) bool {
+func sharesZone(t *topology.Topology, d, spare *topology.Node, v view) bool {
 	zone := map[uint64]string{}
 	for i := range t.Nodes {
 		zone[t.Nodes[i].Incarnation] = t.Nodes[i].Zone

@@ -58,7 +58,7 @@ func (s controlService) RegisterNode(ctx context.Context, r *adminv1.RegisterNod
 		health := func(other uint64) topologyv1.NodeHealth_State {
 			found := s.o.health.state(other)
 			if found != topologyv1.NodeHealth_STATE_UNHEALTHY {
-				s.o.health.hurryOne(other) // it keeps this node out, and may have died since
+				s.o.health.probeOneNow(other) // it keeps this node out, and may have died since
 			}
 			return found
 		}

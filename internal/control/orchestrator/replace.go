@@ -40,14 +40,14 @@ type view struct {
 	launchTimeout time.Duration
 }
 
-// patience is how long a move waits for an unhealthy node that the slot moves away from. A restart
+// unhealthySourceWait is how long a move waits for an unhealthy node that the slot moves away from. A restart
 // takes less time, and the new node keeps what it has copied.
-const patience = 20 * time.Second
+const unhealthySourceWait = 20 * time.Second
 
 // gone reports whether moves no longer wait for a node: it was removed, another data directory has
 // replaced it, or it has been unhealthy for longer than patience.
 func (v view) gone(t *topology.Topology, incarnation uint64) bool {
-	return t.Node(incarnation) == nil || successor(t, incarnation, v) != nil || v.unhealthy(incarnation) && v.down(incarnation) > patience
+	return t.Node(incarnation) == nil || successor(t, incarnation, v) != nil || v.unhealthy(incarnation) && v.down(incarnation) > unhealthySourceWait
 }
 
 func (v view) healthy(incarnation uint64) bool {
@@ -97,7 +97,7 @@ func beginReplacing(s *clusterstate.State, v view) *topologyv1.Command {
 			}
 			new := topology.Slot{Node: dead, Incoming: next.Incarnation, Phase: topology.WriteNewReadNone}
 			if s.Phase != topology.Stable {
-				if again, why := v.again(t, uint32(i), j, next.Incarnation); why == "" {
+				if again, why := v.reassign(t, uint32(i), j, next.Incarnation); why == "" {
 					new = again
 				}
 			}

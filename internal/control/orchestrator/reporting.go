@@ -28,10 +28,10 @@ const (
 	// leaseEnds is how long the leader waits, by its own clock, until a lease has expired for
 	// certain. The speeds of clocks may differ by a tenth.
 	leaseEnds = leaseDuration + leaseDuration/10
-	// rejoinPause is how long an evicted copy does not join again. It doubles with each further
-	// eviction, up to longestPause, and starts over after twice that without one.
-	rejoinPause  = 5 * time.Second
-	longestPause = 5 * time.Minute
+	// minRejoinBackoff is how long an evicted copy does not join again. It doubles with each further
+	// eviction, up to maxRejoinBackoff, and starts over after twice that without one.
+	minRejoinBackoff = 5 * time.Second
+	maxRejoinBackoff = 5 * time.Minute
 	// maxCopySteps limits the copies that one command changes.
 	maxCopySteps = 4096
 )
@@ -169,7 +169,7 @@ func nextCopy(ns *topology.Namespace, vnode uint32, c topology.Copy, in, goes bo
 		switch {
 		case goes:
 			return 0
-		case in && ns.Reporting.Waits() && v.healthy(c.Node) && v.copies.pause(c) == 0:
+		case in && ns.Reporting.Waits() && v.healthy(c.Node) && v.copies.rejoinBackoff(c) == 0:
 			return topology.Joining
 		}
 	case topology.Joining:
@@ -268,8 +268,8 @@ type seenCopy struct {
 	at time.Duration
 }
 
-// strike is how often copies were evicted, and when they last were.
-type strike struct {
+// evictions is how often copies were evicted, and when they last were.
+type evictions struct {
 	times int
 	last  time.Duration
 }
@@ -289,18 +289,18 @@ type copyWatch struct {
 		term    uint64
 		looked  *topology.Topology
 		seen    map[ofNode]seenCopy
-		strikes map[ofNode]strike // of all vnodes
+		evicted map[ofNode]evictions // of all vnodes
 	}
 }
 
-// look records the copies of a topology, as the leader of a term.
-func (w *copyWatch) look(term uint64, t *topology.Topology) {
+// observe records the copies of a topology, as the leader of a term.
+func (w *copyWatch) observe(term uint64, t *topology.Topology) {
 	now := w.clock()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
 	case w.mu.term != term:
-		w.mu.term, w.mu.seen, w.mu.strikes = term, nil, map[ofNode]strike{}
+		w.mu.term, w.mu.seen, w.mu.evicted = term, nil, map[ofNode]evictions{}
 	case w.mu.looked == t:
 		return
 	}
@@ -323,11 +323,11 @@ func (w *copyWatch) look(term uint64, t *topology.Topology) {
 	}
 	w.mu.seen = seen
 	for of := range struck {
-		s := w.mu.strikes[of]
-		if now-s.last > 2*longestPause {
+		s := w.mu.evicted[of]
+		if now-s.last > 2*maxRejoinBackoff {
 			s.times = 0
 		}
-		w.mu.strikes[of] = strike{s.times + 1, now}
+		w.mu.evicted[of] = evictions{s.times + 1, now}
 	}
 }
 
@@ -344,22 +344,22 @@ func (w *copyWatch) age(vnode uint32, c topology.Copy) time.Duration {
 	return 0
 }
 
-// pause returns how much longer an evicted copy must not join again.
-func (w *copyWatch) pause(c topology.Copy) time.Duration {
+// rejoinBackoff returns how much longer an evicted copy must not join again.
+func (w *copyWatch) rejoinBackoff(c topology.Copy) time.Duration {
 	if w == nil {
 		return 0
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	s := w.mu.strikes[ofNode{c.Namespace, 0, c.Node}]
+	s := w.mu.evicted[ofNode{c.Namespace, 0, c.Node}]
 	if s.times == 0 {
 		return 0
 	}
-	pause := rejoinPause
-	for i := 1; i < s.times && pause < longestPause; i++ {
+	pause := minRejoinBackoff
+	for i := 1; i < s.times && pause < maxRejoinBackoff; i++ {
 		pause *= 2
 	}
-	return max(0, s.last+min(pause, longestPause)-w.clock())
+	return max(0, s.last+min(pause, maxRejoinBackoff)-w.clock())
 }
 
 // GrantLease returns the agreed epoch. It reads the epoch first, and then verifies that this

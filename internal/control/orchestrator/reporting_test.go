@@ -79,7 +79,7 @@ func (r *reportingRig) view() view {
 	t := r.s.Topology
 	o := everywhere(r.s, r.dead...)
 	o.lost = r.lost
-	r.watch.look(1, t)
+	r.watch.observe(1, t)
 	for inc, e := range o.epochs {
 		if !slices.Contains(r.asleep, inc) {
 			r.applied[inc] = e
@@ -175,7 +175,7 @@ func TestALeaseIsWaitedFor(t *testing.T) {
 	r.clock += leaseDuration
 	r.run()
 	r.wants(4, topology.Evicting, 16)
-	r.watch.look(2, r.s.Topology) // another leader comes, and goes
+	r.watch.observe(2, r.s.Topology) // another leader comes, and goes
 	r.clock += leaseEnds - leaseDuration
 	r.run()
 	r.wants(4, topology.Evicting, 16)
@@ -186,7 +186,7 @@ func TestALeaseIsWaitedFor(t *testing.T) {
 	r.dead, r.asleep = nil, nil
 	r.run()
 	r.wants(4, topology.Behind, 16)
-	r.clock += rejoinPause
+	r.clock += minRejoinBackoff
 	r.run()
 	r.wants(4, topology.InSync, 16)
 }
@@ -206,7 +206,7 @@ func TestANodeThatHasTakenTheEvictionInHasNoLease(t *testing.T) {
 	r.run()
 	r.wants(4, topology.Behind, 16) // without a wait, and the pause has not passed
 	// The pause doubles each time.
-	for _, pause := range []time.Duration{rejoinPause, 2 * rejoinPause, 4 * rejoinPause} {
+	for _, pause := range []time.Duration{minRejoinBackoff, 2 * minRejoinBackoff, 4 * minRejoinBackoff} {
 		r.clock += pause - time.Second
 		r.run()
 		r.wants(4, topology.Behind, 16)
@@ -307,7 +307,7 @@ func TestADrainedReportingNodeHasNoCopies(t *testing.T) {
 		r.run()
 		r.wants(4, state, 0)
 		hold(r, 4, false)
-		r.clock += rejoinPause
+		r.clock += minRejoinBackoff
 		r.run()
 		r.wants(4, state, 8)
 		// There is nobody to take those of the last one.

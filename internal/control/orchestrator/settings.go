@@ -90,7 +90,7 @@ func updateSettings(s *clusterstate.State, r *adminv1.UpdateSettingsRequest) (se
 	u.cmd = command(t, subjectSettings, "", back+what, mutations...)
 	u.cmd.Level = uint32(next.Level())
 	if t.Settings.Access == topology.AccessOff && next.Access != topology.AccessOff {
-		u.cmd.Access = t.Access.Whole()
+		u.cmd.Access = t.Access.FullChange()
 	}
 	return u, nil
 }
@@ -154,9 +154,9 @@ func settling(s *clusterstate.State, v view) bool {
 	})
 }
 
-// driftPause is the least time between two equal corrections of a node. A difference stays if the
+// minCorrectionInterval is the least time between two equal corrections of a node. A difference stays if the
 // node's software does not know a setting.
-const driftPause = 10 * time.Minute
+const minCorrectionInterval = 10 * time.Minute
 
 // correctSettings returns the command that corrects a node which reports the newest epoch, but uses
 // other settings. The command only raises the epoch. The delta to the new epoch contains the
@@ -174,18 +174,18 @@ func correctSettings(s *clusterstate.State, v view) *topologyv1.Command {
 			continue
 		}
 		what := fmt.Sprintf("it used other settings than version %d (hash %016x, not %016x): corrected, it fetches the whole topology again", t.Settings.Version, hash, want)
-		if !saidLately(s, n.Name, what, v.nowMillis) {
+		if !correctedRecently(s, n.Name, what, v.nowMillis) {
 			return command(t, subjectSettings, n.Name, what)
 		}
 	}
 	return nil
 }
 
-// saidLately reports whether the last correction of a node was the same, and was made recently.
-func saidLately(s *clusterstate.State, name, what string, nowMillis int64) bool {
+// correctedRecently reports whether the last correction of a node was the same, and was made recently.
+func correctedRecently(s *clusterstate.State, name, what string, nowMillis int64) bool {
 	for i := len(s.History) - 1; i >= 0; i-- {
 		if c := &s.History[i]; c.Subject == subjectSettings && c.Name == name {
-			return c.What == what && nowMillis-c.AtMillis < driftPause.Milliseconds()
+			return c.What == what && nowMillis-c.AtMillis < minCorrectionInterval.Milliseconds()
 		}
 	}
 	return false

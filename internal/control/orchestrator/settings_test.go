@@ -173,7 +173,7 @@ func TestSettingsAreCorrected(t *testing.T) {
 	if _, what := next(t, s, cfg, v); what == "" {
 		t.Error("what differs in another way is not corrected")
 	}
-	hash, v.nowMillis = 0x123, v.nowMillis+driftPause.Milliseconds()
+	hash, v.nowMillis = 0x123, v.nowMillis+minCorrectionInterval.Milliseconds()
 	if _, what := next(t, s, cfg, v); what == "" {
 		t.Error("what differs again much later is not corrected")
 	}

@@ -16,9 +16,9 @@ func (v view) stranded(t *topology.Topology, s topology.Slot) bool {
 	return s.Phase == topology.WriteNewReadNone && v.gone(t, s.Incoming)
 }
 
-// again returns a stranded slot that moves to another node, or what that waits for. The node can
+// reassign returns a stranded slot that moves to another node, or what that waits for. The node can
 // only begin empty if enough other slots are left.
-func (v view) again(t *topology.Topology, vnode uint32, slot int, next uint64) (_ topology.Slot, waitsFor string) {
+func (v view) reassign(t *topology.Topology, vnode uint32, slot int, next uint64) (_ topology.Slot, waitsFor string) {
 	s := t.Ring[vnode].Slots[slot]
 	empty := topology.Slot{Node: next, Incoming: next, Phase: topology.WriteNewReadNone}
 	few := v.tooFew(t, vnode, slot, false)
@@ -82,11 +82,11 @@ func refillStranded(s *clusterstate.State, v view) *topologyv1.Command {
 			slots = t.SlotCounts(t.Width())
 		}
 		dead := vnode.Slots[j].Incoming
-		n := heir(s, uint32(i), j, slots, v)
+		n := bestReplacement(s, uint32(i), j, slots, v)
 		if n == nil {
 			continue
 		}
-		next, why := v.again(t, uint32(i), j, n.Incarnation)
+		next, why := v.reassign(t, uint32(i), j, n.Incarnation)
 		if why != "" {
 			continue
 		}
@@ -97,9 +97,9 @@ func refillStranded(s *clusterstate.State, v view) *topologyv1.Command {
 	return b.command("%s on %d vnodes")
 }
 
-// heir returns the best node for a stranded slot, or nil. It prefers zones without another slot of
+// bestReplacement returns the best node for a stranded slot, or nil. It prefers zones without another slot of
 // the vnode, and then nodes with few slots.
-func heir(s *clusterstate.State, vnode uint32, slot int, slots map[uint64]int, v view) (best *topology.Node) {
+func bestReplacement(s *clusterstate.State, vnode uint32, slot int, slots map[uint64]int, v view) (best *topology.Node) {
 	t := s.Topology
 	others := slices.Delete(slices.Clone(t.Ring[vnode].Slots), slot, slot+1)
 	rank := func(n *topology.Node) int {

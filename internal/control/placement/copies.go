@@ -20,7 +20,7 @@ func Copies(t *topology.Topology, ns *topology.Namespace, nodes []Node) (Assignm
 		current[v] = make([]uint64, 0, want)
 		// If there are too many, the best ones stay.
 		copies := slices.Clone(t.Copies(uint32(v), ns.ID))
-		slices.SortStableFunc(copies, func(a, b topology.Copy) int { return worth(b.State) - worth(a.State) })
+		slices.SortStableFunc(copies, func(a, b topology.Copy) int { return rebuildCost(b.State) - rebuildCost(a.State) })
 		for _, c := range copies {
 			if len(current[v]) < want && stays(c.Node) {
 				current[v] = append(current[v], c.Node)
@@ -31,7 +31,7 @@ func Copies(t *topology.Topology, ns *topology.Namespace, nodes []Node) (Assignm
 	return Even(current, nodes, []int{want})
 }
 
-// worth ranks copies by how much work it would be to make them again elsewhere.
-func worth(s topology.CopyState) int {
+// rebuildCost ranks copies by how much work it would be to make them again elsewhere.
+func rebuildCost(s topology.CopyState) int {
 	return slices.Index([]topology.CopyState{topology.Filling, topology.Behind, topology.Evicting, topology.Joining, topology.InSync}, s)
 }

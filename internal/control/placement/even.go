@@ -21,12 +21,12 @@ import (
 // Slots move from nodes above their share to nodes below it, on shortest paths that reduce the cost
 // (Harvey, Ladner, Lovász, Tamir, "Semi-matchings for bipartite graphs and load balancing", 2006).
 func Even(current Assignment, nodes []Node, uses []int) (Assignment, error) {
-	e, err := newEvening(current, nodes, uses)
+	e, err := newBalancer(current, nodes, uses)
 	if err != nil {
 		return nil, err
 	}
 	for v := range e.slots {
-		e.mend(v)
+		e.repair(v)
 	}
 	for g := range e.groups {
 		e.balance(g)
@@ -38,12 +38,12 @@ func Even(current Assignment, nodes []Node, uses []int) (Assignment, error) {
 // which the zones let it take half. It is the cheapest way to add a node, but with a fourth node it
 // leaves the shares at 33, 17, 33 and 17%. Apart from that it is like Even.
 func Split(current Assignment, nodes []Node, uses []int) (Assignment, error) {
-	e, err := newEvening(current, nodes, uses)
+	e, err := newBalancer(current, nodes, uses)
 	if err != nil {
 		return nil, err
 	}
 	for v := range e.slots {
-		e.mend(v)
+		e.repair(v)
 	}
 	load := e.groups[len(e.groups)-1].load
 	for n := range e.nodes {
@@ -84,7 +84,7 @@ func Split(current Assignment, nodes []Node, uses []int) (Assignment, error) {
 
 // takeable returns the slots that one node could take from another, beginning at the end of the
 // ring.
-func (e *evening) takeable(from, to int) (out []place) {
+func (e *balancer) takeable(from, to int) (out []place) {
 	for v := len(e.slots) - 1; v >= 0; v-- {
 		for s, n := range e.slots[v] {
 			if n == from && e.allowed(place{v, s}, to) {
@@ -98,7 +98,7 @@ func (e *evening) takeable(from, to int) (out []place) {
 // balance brings every node's load of a group to its share, as far as that is possible. It first
 // uses slots that move anyway, then others of the group, then those of earlier groups, and at last
 // lets nodes change slots within a vnode.
-func (e *evening) balance(group int) {
+func (e *balancer) balance(group int) {
 	g := e.groups[group]
 	ofGroup := func(p place) bool { return p.slot >= g.first && p.slot < g.n }
 	within := func(p place) bool { return p.slot < g.n }
@@ -110,7 +110,7 @@ func (e *evening) balance(group int) {
 
 // level brings every node's load of a group to its share, as far as that is possible with slots
 // that may move.
-func (e *evening) level(g *group, may func(place) bool) {
+func (e *balancer) level(g *group, may func(place) bool) {
 	least := func(n int) int { return g.share[e.of[n]].Least }
 	most := func(n int) int { return g.share[e.of[n]].Most }
 	below := func(n int) bool { return g.load[n] < least(n) }
@@ -128,7 +128,7 @@ func (e *evening) level(g *group, may func(place) bool) {
 }
 
 // even reports whether every node has its share of a group.
-func (e *evening) even(g *group) bool {
+func (e *balancer) even(g *group) bool {
 	for n, load := range g.load {
 		if s := g.share[e.of[n]]; load < s.Least || load > s.Most {
 			return false
@@ -140,7 +140,7 @@ func (e *evening) even(g *group) bool {
 // shed lets one of some nodes give up a slot, to a node that takes one. If no slot can go there
 // directly, other nodes in between pass on one of theirs. shed searches breadth first for the
 // shortest such path over slots that may move, and reports whether there was one.
-func (e *evening) shed(may func(place) bool, from []int, takes func(node int) bool) bool {
+func (e *balancer) shed(may func(place) bool, from []int, takes func(node int) bool) bool {
 	type step struct {
 		from int
 		by   place

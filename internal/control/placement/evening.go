@@ -17,9 +17,9 @@ type group struct {
 	load     []int   // by node, of the first n slots
 }
 
-// evening is an assignment that is being evened out. Nodes and zones are indexes. A slot without a
+// balancer is an assignment that is being evened out. Nodes and zones are indexes. A slot without a
 // node has none.
-type evening struct {
+type balancer struct {
 	*zones
 	nodes  []Node
 	slots  [][]int
@@ -40,9 +40,9 @@ type evening struct {
 
 const none = -1
 
-func newEvening(current Assignment, nodes []Node, uses []int) (*evening, error) {
+func newBalancer(current Assignment, nodes []Node, uses []int) (*balancer, error) {
 	sorted := slices.SortedFunc(slices.Values(nodes), func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
-	e := &evening{zones: newZones(sorted), nodes: sorted, slots: make([][]int, len(current)), holds: make([][]place, len(nodes))}
+	e := &balancer{zones: newZones(sorted), nodes: sorted, slots: make([][]int, len(current)), holds: make([][]place, len(nodes))}
 	index := make(map[uint64]int, len(nodes))
 	for i, n := range sorted {
 		index[n.ID] = i
@@ -71,7 +71,7 @@ func newEvening(current Assignment, nodes []Node, uses []int) (*evening, error) 
 }
 
 // group divides the slots into groups by the numbers of replicas in use.
-func (e *evening) group(uses []int) {
+func (e *balancer) group(uses []int) {
 	slices.Sort(uses)
 	e.groups = nil
 	first := 0
@@ -89,7 +89,7 @@ func (e *evening) group(uses []int) {
 	}
 }
 
-func (e *evening) assignment() Assignment {
+func (e *balancer) assignment() Assignment {
 	out := make(Assignment, len(e.slots))
 	for v, slots := range e.slots {
 		for _, n := range slots {
@@ -100,7 +100,7 @@ func (e *evening) assignment() Assignment {
 }
 
 // set gives a slot another node, or none.
-func (e *evening) set(p place, node int) {
+func (e *balancer) set(p place, node int) {
 	old := e.slots[p.vnode][p.slot]
 	was := e.moved(p)
 	e.slots[p.vnode][p.slot] = node
@@ -128,7 +128,7 @@ func (e *evening) set(p place, node int) {
 }
 
 // give gives a slot another node. If a later slot has that node, the two exchange their nodes.
-func (e *evening) give(p place, node int) {
+func (e *balancer) give(p place, node int) {
 	if at := slices.Index(e.slots[p.vnode], node); at >= 0 {
 		e.set(place{p.vnode, at}, e.slots[p.vnode][p.slot])
 	}
@@ -136,12 +136,12 @@ func (e *evening) give(p place, node int) {
 }
 
 // moved reports whether a slot has another node than at the beginning.
-func (e *evening) moved(p place) bool {
+func (e *balancer) moved(p place) bool {
 	return e.slots[p.vnode][p.slot] != e.was[p.vnode][p.slot]
 }
 
 // within counts how many of a vnode's first n slots lie in a zone.
-func (e *evening) within(vnode, n, zone int) (count int) {
+func (e *balancer) within(vnode, n, zone int) (count int) {
 	for _, node := range e.slots[vnode][:n] {
 		if node != none && e.of[node] == zone {
 			count++
@@ -150,10 +150,10 @@ func (e *evening) within(vnode, n, zone int) (count int) {
 	return count
 }
 
-// mend gives nodes to the slots of a vnode that have none, and other nodes to slots of zones with
+// repair gives nodes to the slots of a vnode that have none, and other nodes to slots of zones with
 // too many. Two nodes of a vnode cannot exchange their slots, so another slot may have to move for
 // the zones to be right.
-func (e *evening) mend(v int) {
+func (e *balancer) repair(v int) {
 	e.fill(v)
 	for s := len(e.was[v]) - 1; s >= 0 && !e.fair(v); s-- {
 		for i, n := range e.was[v] {
@@ -178,7 +178,7 @@ func (e *evening) mend(v int) {
 }
 
 // fair reports whether a vnode's slots are in the right zones.
-func (e *evening) fair(v int) bool {
+func (e *balancer) fair(v int) bool {
 	for _, g := range e.groups {
 		for zone, b := range g.zone {
 			if have := e.within(v, g.n, zone); have < b.Least || have > b.Most {
@@ -190,7 +190,7 @@ func (e *evening) fair(v int) bool {
 }
 
 // fill does what mend does, as far as that is possible with the fewest moves.
-func (e *evening) fill(v int) {
+func (e *balancer) fill(v int) {
 	for _, g := range e.groups {
 		for zone, b := range g.zone {
 			for e.within(v, g.n, zone) > b.Most && e.drop(v, g, func(z int) bool { return z == zone }) {
@@ -222,7 +222,7 @@ func (e *evening) fill(v int) {
 }
 
 // drop takes a slot of a group away from the fullest node in some zones.
-func (e *evening) drop(v int, g *group, from func(zone int) bool) bool {
+func (e *balancer) drop(v int, g *group, from func(zone int) bool) bool {
 	drop := none
 	for s := g.first; s < g.n; s++ {
 		if n := e.slots[v][s]; n != none && from(e.of[n]) && (drop == none || e.load(g, n) > e.load(g, e.slots[v][drop])) {
@@ -240,7 +240,7 @@ func (e *evening) drop(v int, g *group, from func(zone int) bool) bool {
 // that the vnode needs, or else in one that it may use, or else in any. Of these it is the node
 // furthest below its share, and of equals the first from start on. If only later slots have nodes
 // of such zones, choose takes one of those.
-func (e *evening) choose(p place, g *group, start int) int {
+func (e *balancer) choose(p place, g *group, start int) int {
 	const usable, full = 1, 2
 	state := make([]int, len(e.names))
 	for zone, b := range g.zone {
@@ -281,7 +281,7 @@ func (e *evening) choose(p place, g *group, start int) int {
 }
 
 // load is how many slots a node has up to and including a group, or what all its slots weigh.
-func (e *evening) load(g *group, n int) int {
+func (e *balancer) load(g *group, n int) int {
 	if e.weigh != nil {
 		return e.weigh.held[n]
 	}
@@ -289,7 +289,7 @@ func (e *evening) load(g *group, n int) int {
 }
 
 // above is by how much a node exceeds its share.
-func (e *evening) above(g *group, n int) int {
+func (e *balancer) above(g *group, n int) int {
 	if e.weigh != nil {
 		return e.weigh.above(n)
 	}
@@ -298,13 +298,13 @@ func (e *evening) above(g *group, n int) int {
 
 // named reports whether a node has a slot of the vnode, or had another one at the beginning, in
 // which case it would move without need.
-func (e *evening) named(p place, node int) bool {
+func (e *balancer) named(p place, node int) bool {
 	at := slices.Index(e.was[p.vnode], node)
 	return at >= 0 && at != p.slot || slices.Contains(e.slots[p.vnode], node)
 }
 
 // others reports whether a zone has nodes without a slot of the vnode.
-func (e *evening) others(p place, zone int) bool {
+func (e *balancer) others(p place, zone int) bool {
 	for n, z := range e.of {
 		if z == zone && !e.named(p, n) {
 			return true
@@ -315,14 +315,14 @@ func (e *evening) others(p place, zone int) bool {
 
 // inTurn reports whether the slots of a vnode can move one after the other, without a node having
 // two of them, if a slot goes to a node.
-func (e *evening) inTurn(p place, node int) bool {
+func (e *balancer) inTurn(p place, node int) bool {
 	to := slices.Clone(e.slots[p.vnode])
 	to[p.slot] = node
 	return e.inOrder(p.vnode, to)
 }
 
 // inOrder is inTurn for all slots of a vnode.
-func (e *evening) inOrder(vnode int, to []int) bool {
+func (e *balancer) inOrder(vnode int, to []int) bool {
 	from := slices.Clone(e.was[vnode])
 	for s, n := range to {
 		if n == none {
@@ -369,7 +369,7 @@ func turns[N comparable](from, to []N) (order []int, all bool) {
 }
 
 // allowed reports whether a slot may go to another node.
-func (e *evening) allowed(p place, to int) bool {
+func (e *balancer) allowed(p place, to int) bool {
 	slots := e.slots[p.vnode]
 	until := len(slots)
 	if at := slices.Index(slots, to); at > p.slot && (e.widens || e.last > 0) {
@@ -382,7 +382,7 @@ func (e *evening) allowed(p place, to int) bool {
 
 // fits reports whether a slot may go to a node of a zone: then no group that ends at slot until or
 // before has too few nodes of one zone or too many of the other.
-func (e *evening) fits(p place, zone, until int) bool {
+func (e *balancer) fits(p place, zone, until int) bool {
 	old := e.of[e.slots[p.vnode][p.slot]]
 	if old == zone {
 		return true

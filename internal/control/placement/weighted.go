@@ -37,7 +37,7 @@ func Weighted(current Assignment, nodes []Node, uses []int, weights [][]uint64) 
 	if !slices.ContainsFunc(weights, func(w []uint64) bool { return len(slices.Compact(slices.Clone(w))) > 1 }) {
 		return Even(current, nodes, uses)
 	}
-	e, err := newEvening(current, nodes, uses)
+	e, err := newBalancer(current, nodes, uses)
 	if err != nil {
 		return nil, err
 	}
@@ -49,12 +49,12 @@ func Weighted(current Assignment, nodes []Node, uses []int, weights [][]uint64) 
 	}
 	slices.SortStableFunc(vnodes, func(a, b int) int { return cmp.Compare(w.slots[b][0], w.slots[a][0]) })
 	for _, v := range vnodes {
-		e.mend(v)
+		e.repair(v)
 	}
 	mean := w.total / len(nodes)
-	e.weighOut(e.moved, max(1, mean/fineParts))
+	e.balanceByWeight(e.moved, max(1, mean/fineParts))
 	if e.worthwhile(mean / slackParts) {
-		e.weighOut(func(place) bool { return true }, max(1, mean/fineParts))
+		e.balanceByWeight(func(place) bool { return true }, max(1, mean/fineParts))
 	}
 	return e.assignment(), nil
 }
@@ -69,7 +69,7 @@ type weighing struct {
 	held, due []int
 }
 
-func newWeighing(e *evening, uses []int, weights [][]uint64) *weighing {
+func newWeighing(e *balancer, uses []int, weights [][]uint64) *weighing {
 	width := e.groups[len(e.groups)-1].n
 	w := &weighing{held: make([]int, len(e.nodes)), due: make([]int, len(e.nodes))}
 	// The unit is such that the sum of all weights, times the number of nodes, fits in an int.
@@ -140,7 +140,7 @@ func (w *weighing) above(n int) int { return w.held[n] - w.due[n] }
 
 // worthwhile reports whether some node is off its share by more than slack, and a step from or to
 // it gains as much.
-func (e *evening) worthwhile(slack int) bool {
+func (e *balancer) worthwhile(slack int) bool {
 	for n := range e.nodes {
 		if off := e.weigh.above(n); max(off, -off) > slack {
 			if _, _, ok := e.step(n, func(place) bool { return true }, slack+1); ok {
@@ -151,8 +151,8 @@ func (e *evening) worthwhile(slack int) bool {
 	return false
 }
 
-// weighOut makes steps with slots that may move until none gains enough.
-func (e *evening) weighOut(may func(place) bool, worth int) {
+// balanceByWeight makes steps with slots that may move until none gains enough.
+func (e *balancer) balanceByWeight(may func(place) bool, worth int) {
 	order := make([]int, len(e.nodes))
 	for n := range order {
 		order[n] = n
@@ -168,7 +168,7 @@ func (e *evening) weighOut(may func(place) bool, worth int) {
 				if !ok {
 					break
 				}
-				e.hand(p, to)
+				e.transfer(p, to)
 				again = true
 			}
 		}
@@ -177,7 +177,7 @@ func (e *evening) weighOut(may func(place) bool, worth int) {
 
 // step returns the slot that a node should give to another one, or take from it, if that gains
 // enough. The gain is by how much the worse of the two gets closer to the other.
-func (e *evening) step(n int, may func(place) bool, worth int) (_ place, to int, ok bool) {
+func (e *balancer) step(n int, may func(place) bool, worth int) (_ place, to int, ok bool) {
 	w := e.weigh
 	gives := w.above(n) > 0
 	apart := func(m int) int {
@@ -213,7 +213,7 @@ func (e *evening) step(n int, may func(place) bool, worth int) (_ place, to int,
 // It prefers slots that bring neither node past its share, or only by a typical slot, and otherwise
 // takes the lightest. Of the preferred ones it takes the slot that also evens out the nodes'
 // numbers of slots best, because the number of requests follows from these.
-func (e *evening) pick(from, to int, may func(place) bool, most int) (best place, ok bool) {
+func (e *balancer) pick(from, to int, may func(place) bool, most int) (best place, ok bool) {
 	w := e.weigh
 	fits := min(most, max(w.typical, min(w.above(from), -w.above(to))))
 	ideal := fits
@@ -243,13 +243,13 @@ func (e *evening) pick(from, to int, may func(place) bool, most int) (best place
 }
 
 // more is by how many slots a node exceeds its share of them.
-func (e *evening) more(n int) int {
+func (e *balancer) more(n int) int {
 	g := e.groups[len(e.groups)-1]
 	return g.load[n] - g.share[e.of[n]].Most
 }
 
 // takes reports whether a node may be given a slot.
-func (e *evening) takes(p place, to int) bool {
+func (e *balancer) takes(p place, to int) bool {
 	if slices.Contains(e.slots[p.vnode], to) || !e.fits(p, e.of[to], len(e.slots[p.vnode])) {
 		return false
 	}
@@ -264,7 +264,7 @@ func (e *evening) takes(p place, to int) bool {
 
 // home returns the slot that a node gets if it takes p: its former slot of the vnode, if that
 // belongs to the same group. The node that has this slot now then takes p.
-func (e *evening) home(p place, to int) place {
+func (e *balancer) home(p place, to int) place {
 	of := func(slot int) int {
 		return slices.IndexFunc(e.groups, func(g *group) bool { return slot < g.n })
 	}
@@ -274,8 +274,8 @@ func (e *evening) home(p place, to int) place {
 	return p
 }
 
-// hand gives a slot to a node that takes it.
-func (e *evening) hand(p place, to int) {
+// transfer gives a slot to a node that takes it.
+func (e *balancer) transfer(p place, to int) {
 	if home := e.home(p, to); home != p {
 		there := e.slots[p.vnode][home.slot]
 		e.set(home, to)

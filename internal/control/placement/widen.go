@@ -45,7 +45,7 @@ func widen(current Assignment, vnodes int, nodes []Node, width, attempt int) (ou
 		padded[v] = make([]uint64, ahead)
 		copy(padded[v], out[v])
 	}
-	e, err := newEvening(padded, nodes, nil)
+	e, err := newBalancer(padded, nodes, nil)
 	if err != nil {
 		return nil, false, err
 	}
@@ -91,7 +91,7 @@ func widen(current Assignment, vnodes int, nodes []Node, width, attempt int) (ou
 // chooseLast chooses the node for the slot behind a vnode's first slots, which are the only group.
 // It takes the node furthest above its share of them, from the slots from on, and in a zone of
 // which the first slots have too many or can spare one.
-func (e *evening) chooseLast(v, from int) {
+func (e *balancer) chooseLast(v, from int) {
 	const spare, needed = 1, 2
 	g, slots := e.groups[0], e.slots[v]
 	order := func(s int) (zone, above int) {

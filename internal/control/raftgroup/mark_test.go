@@ -68,7 +68,7 @@ func TestLostTailIsRefused(t *testing.T) {
 	const dir = "data/raft"
 	// end returns where the written part of a log ends; logs are preallocated.
 	end := func(b []byte) int { return len(bytes.TrimRight(b, "\x00")) }
-	markFile := func(t *testing.T, fsys vfs.FS) string { return filepath.Join(dir, markName) }
+	markFile := func(t *testing.T, fsys vfs.FS) string { return filepath.Join(dir, markerName) }
 	log := func(t *testing.T, fsys vfs.FS) string { return newestLog(t, fsys, dir) }
 	for _, tc := range []struct {
 		name string
@@ -129,10 +129,10 @@ func TestLostTailSaysWhatToDo(t *testing.T) {
 // One slot of the mark may be torn by a crash: the other still vouches.
 func TestTornMark(t *testing.T) {
 	fsys := voted(t)
-	rewrite(t, fsys, "data/raft/"+markName, func(b []byte) []byte { b[10] ^= 1; return b }) // the slot of commit 102
+	rewrite(t, fsys, "data/raft/"+markerName, func(b []byte) []byte { b[10] ^= 1; return b }) // the slot of commit 102
 	s := mustOpen(t, fsys)
 	defer mustClose(t, s)
-	if s.mark.commits != 102 {
-		t.Errorf("the mark says %d commits, want 102", s.mark.commits)
+	if s.marker.commits != 102 {
+		t.Errorf("the mark says %d commits, want 102", s.marker.commits)
 	}
 }

@@ -12,7 +12,7 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 	if err != nil {
 		return nil, err
 	}
-	return &pipeline{p, t.patience}, nil
+	return &pipeline{p, t.pipelineTimeout}, nil
 }
 
 // pipeline prevents a deadlock in the library. There, one goroutine sends requests and another one reads the
@@ -24,12 +24,12 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 // another one.
 type pipeline struct {
 	raft.AppendPipeline
-	patience time.Duration
+	acceptTimeout time.Duration
 }
 
 // AppendEntries implements raft.AppendPipeline.
 func (p *pipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	hung := time.AfterFunc(p.patience, func() { _ = p.Close() }) // it returns no error
+	hung := time.AfterFunc(p.acceptTimeout, func() { _ = p.Close() }) // it returns no error
 	defer hung.Stop()
 	return p.AppendPipeline.AppendEntries(req, resp)
 }

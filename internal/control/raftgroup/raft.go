@@ -149,7 +149,7 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 	}
 	if !found.empty {
 		if err == nil {
-			err = r.takePart(conf, sm)
+			err = r.startServer(conf, sm)
 		}
 		if err != nil {
 			r.transport.Close()
@@ -161,7 +161,7 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 	r.workers.Go(func() {
 		err := admission.run()
 		if err == nil {
-			err = r.takePart(conf, sm)
+			err = r.startServer(conf, sm)
 		}
 		if err != nil && !r.closing.Load() {
 			cfg.Fatal(fmt.Errorf("consensus: store in %s: %w", cfg.Dir, err))
@@ -170,8 +170,8 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 	return r, nil
 }
 
-// takePart starts the library's server.
-func (r *Raft) takePart(conf *raft.Config, sm StateMachine) error {
+// startServer starts the library's server.
+func (r *Raft) startServer(conf *raft.Config, sm StateMachine) error {
 	r.streams.settle()
 	in := &inbox{transport: r.transport, store: r.store, calls: make(chan raft.RPC)}
 	server, err := raft.NewRaft(conf, machine{to: sm}, r.store, r.store, r.store, in)

@@ -157,8 +157,8 @@ func TestFatal(t *testing.T) {
 		{sync, ".log", syscall.EIO, "check the disk, then start"},
 		{write, ".log", syscall.ENOSPC, "the disk is full: free space, then start"},
 		{create, ".log", syscall.ENOSPC, "the disk is full: free space, then start"},
-		{sync, markName, syscall.EIO, "check the disk, then start"},
-		{write, markName, syscall.ENOSPC, "the disk is full: free space, then start"},
+		{sync, markerName, syscall.EIO, "check the disk, then start"},
+		{write, markerName, syscall.ENOSPC, "the disk is full: free space, then start"},
 	} {
 		t.Run(tc.op+" "+tc.suffix, func(t *testing.T) {
 			var broken atomic.Bool

@@ -41,10 +41,10 @@ var errLostTail = errors.New("entries or votes are missing that this server had 
 //   - No entry at or below the newest snapshot's index contradicts the snapshot.
 //   - mark.commits is the number of commits that are synced. During a commit it may be one less.
 type store struct {
-	dir   string
-	fatal func(error)
-	db    *pebble.DB
-	mark  *mark
+	dir    string
+	fatal  func(error)
+	db     *pebble.DB
+	marker *syncMarker
 	// committing holds one token; who has it may commit, and use mark.
 	committing chan struct{}
 	// users counts the calls that use db.
@@ -183,18 +183,18 @@ func (s *store) checkTail(fsys vfs.FS, fresh bool) error {
 		return err
 	}
 	var found bool
-	if s.mark, found, err = openMark(fsys, s.dir); err != nil {
+	if s.marker, found, err = openMarker(fsys, s.dir); err != nil {
 		return err
 	}
 	switch {
 	case fresh && !found:
-		return s.mark.write(0)
+		return s.marker.write(0)
 	case !found:
-		return fmt.Errorf("%w: the file %s is missing or damaged, so nothing vouches for the write-ahead log", errLostTail, markName)
-	case commits < s.mark.commits:
-		return fmt.Errorf("%w: the write-ahead log ends at commit %d, but commit %d had been synced", errLostTail, commits, s.mark.commits)
-	case commits > s.mark.commits:
-		return s.mark.write(commits)
+		return fmt.Errorf("%w: the file %s is missing or damaged, so nothing vouches for the write-ahead log", errLostTail, markerName)
+	case commits < s.marker.commits:
+		return fmt.Errorf("%w: the write-ahead log ends at commit %d, but commit %d had been synced", errLostTail, commits, s.marker.commits)
+	case commits > s.marker.commits:
+		return s.marker.write(commits)
 	}
 	return nil
 }
@@ -239,8 +239,8 @@ func (s *store) close() error {
 	}
 	s.users.Wait()
 	err := s.db.Close()
-	if s.mark != nil {
-		err = errors.Join(err, s.mark.file.Close())
+	if s.marker != nil {
+		err = errors.Join(err, s.marker.file.Close())
 	}
 	if err != nil {
 		return fmt.Errorf("consensus: closing the store in %s: %w", s.dir, err)
@@ -303,13 +303,13 @@ func (s *store) commit(b *pebble.Batch) error {
 	defer s.users.Done()
 	<-s.committing
 	defer func() { s.committing <- struct{}{} }()
-	commits := s.mark.commits + 1
+	commits := s.marker.commits + 1
 	if err := b.Set([]byte{prefixCommits}, binary.BigEndian.AppendUint64(nil, commits), nil); err != nil {
 		return err
 	}
 	err := commitBatch(b)
 	if err == nil {
-		err = s.mark.write(commits)
+		err = s.marker.write(commits)
 	}
 	if err != nil {
 		s.fatal(err)

@@ -139,7 +139,7 @@ func greeting(group string) []byte {
 	return append([]byte{greetingByte, byte(len(group))}, group...)
 }
 
-var errStranger = errors.New("consensus: the stream is of another group of servers")
+var errForeignPeer = errors.New("consensus: the stream is of another group of servers")
 
 // Read implements net.Conn. On an accepted stream it first reads and checks the greeting.
 func (c *stream) Read(p []byte) (int, error) {
@@ -156,7 +156,7 @@ func (c *stream) Read(p []byte) (int, error) {
 	}
 	if head[0] != greetingByte {
 		if group != "" {
-			return 0, errStranger
+			return 0, errForeignPeer
 		}
 		c.greeted, p[0] = true, head[0] // the other server has no group, either
 		return 1, nil
@@ -169,7 +169,7 @@ func (c *stream) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	if c.of.learn(string(name)) != string(name) {
-		return 0, errStranger
+		return 0, errForeignPeer
 	}
 	c.greeted = true
 	return c.Conn.Read(p)

@@ -10,9 +10,9 @@ import (
 // transport is the transport of the library, with remedies for its weak points.
 type transport struct {
 	*raft.NetworkTransport
-	// patience is how long a pipeline may take to accept a request. It is longer than the timeout of a
+	// pipelineTimeout is how long a pipeline may take to accept a request. It is longer than the timeout of a
 	// request.
-	patience time.Duration
+	pipelineTimeout time.Duration
 	// leads reports whether this server is the leader of a term, and is not stopping.
 	leads func(term uint64) bool
 }

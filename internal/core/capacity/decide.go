@@ -34,7 +34,7 @@ type view struct {
 	wants, enough int
 }
 
-func look(r *Rules, o *Observation) *view {
+func newView(r *Rules, o *Observation) *view {
 	v := &view{r: r, o: o, have: len(o.Launching)}
 	leaving, spares := 0, 0
 	for i := range o.Nodes {
@@ -87,14 +87,14 @@ func (v *view) blind() string {
 // comment explains the rules.
 // REQUIRES: the rules are valid.
 func Decide(r Rules, s State, o Observation) (State, Decision) {
-	v := look(&r, &o)
+	v := newView(&r, &o)
 	s.notAfter(o.AtMillis)
 	s.follow(v)
 	v.signals = measure(&r, &o, &v.totals, s.DiskGrowth)
 	for _, sig := range v.signals {
 		v.wants, v.enough = max(v.wants, sig.Wants), max(v.enough, sig.Enough)
 	}
-	s.judge(v)
+	s.recordDemand(v)
 	d := Decision{Desired: v.have, Signals: v.signals, Waits: v.motion}
 	if v.have <= r.MaxCapacity {
 		d.Waits = append(d.Waits, v.idle...)
@@ -272,9 +272,9 @@ func (s *State) follow(v *view) {
 	}
 }
 
-// judge records since when the load has needed more nodes, or fewer. Observations whose load does
+// recordDemand records since when the load has needed more nodes, or fewer. Observations whose load does
 // not count change nothing, unless they last for longer than longestGap.
-func (s *State) judge(v *view) {
+func (s *State) recordDemand(v *view) {
 	now, last := v.o.AtMillis, s.AtMillis
 	if v.blind() != "" {
 		s.notBelow()

@@ -186,7 +186,7 @@ func (m *model) step() {
 	m.obs.AtMillis = simulatedStart + (m.now - m.curve[0].At).Milliseconds()
 	var d Decision
 	m.state, d = Decide(m.rules, m.state, m.obs)
-	m.carryOut(d)
+	m.execute(d)
 	m.now += m.o.Step
 }
 
@@ -290,8 +290,8 @@ func (m *model) minute(values *[]float64, v float64) float64 {
 	return sum / float64(len(*values))
 }
 
-// carryOut begins what was decided.
-func (m *model) carryOut(d Decision) {
+// execute begins what was decided.
+func (m *model) execute(d Decision) {
 	if d.Action == None {
 		return
 	}

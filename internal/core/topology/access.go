@@ -294,9 +294,9 @@ func (a *Access) ChangeTo(next *Access) *topologyv1.AccessChange {
 	return c
 }
 
-// Whole returns the change that leads to a from whatever there was before. The orchestrators agree on
+// FullChange returns the change that leads to a from whatever there was before. The orchestrators agree on
 // it before rights are checked: one that ran an older version in between may have lost some users.
-func (a *Access) Whole() *topologyv1.AccessChange {
+func (a *Access) FullChange() *topologyv1.AccessChange {
 	a = cmp.Or(a, Nobody)
 	c := Nobody.ChangeTo(a)
 	c.Whole, c.Revoked = true, &topologyv1.RevokedCertificates{Certificates: Convert(a.revoked, RevokedCertificate.Proto)}

@@ -83,7 +83,7 @@ func Patch(old *Topology, d *topologyv1.TopologyDelta) (*Topology, error) {
 	if err := t.patchRing(d.GetVnodes()); err != nil {
 		return nil, fmt.Errorf("topology: %w", err)
 	}
-	t.holders, t.sights = &holders{}, &sights{}
+	t.holders, t.userViews = &holders{}, &userViews{}
 	if d.GetAccess() != nil {
 		t.Access = old.Access.Patched(d.GetAccess())
 	}

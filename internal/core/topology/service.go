@@ -27,25 +27,25 @@ func (s Service) Serves() bool { return s.NotWritable+s.NotReadable+s.HeldUp == 
 type ServiceJudge struct {
 	t     *Topology
 	nodes map[uint64]Standing
-	// sights are the views of the coordinators. One that can serve a request is enough, since
+	// coordinators are the views of the coordinators. One that can serve a request is enough, since
 	// clients try them all.
-	sights []sight
+	coordinators []coordinatorView
 	// known are the results so far. Similar namespaces have the same result.
-	known map[likeness]Service
+	known map[serviceKey]Service
 	// closed are the namespaces of which some node accepts no records of some vnode. quarantines
 	// are the vnodes whose reads some node refuses.
 	closed      map[uint32]bool
 	quarantines []*adminv1.VnodeRange
 }
 
-// sight says what a coordinator can coordinate, and which nodes it cannot reach.
-type sight struct {
+// coordinatorView says what a coordinator can coordinate, and which nodes it cannot reach.
+type coordinatorView struct {
 	writes, reads bool
 	cut           []uint64 // the nodes that are up but cannot be reached, sorted
 }
 
-// likeness has everything that the service of a namespace depends on.
-type likeness struct {
+// serviceKey has everything that the service of a namespace depends on.
+type serviceKey struct {
 	wide, n, reads int
 	writes         quorum.Goals
 }
@@ -53,7 +53,7 @@ type likeness struct {
 // Judge returns a judge, given the standing of each node. Nodes without one are down.
 // REQUIRES: t.Formed().
 func (t *Topology) Judge(nodes map[uint64]Standing) *ServiceJudge {
-	j := &ServiceJudge{t: t, nodes: nodes, known: map[likeness]Service{}, closed: map[uint32]bool{}}
+	j := &ServiceJudge{t: t, nodes: nodes, known: map[serviceKey]Service{}, closed: map[uint32]bool{}}
 	for _, s := range nodes {
 		for p := range s.closed {
 			j.closed[p.namespace] = true
@@ -66,26 +66,28 @@ func (t *Topology) Judge(nodes map[uint64]Standing) *ServiceJudge {
 			continue
 		}
 		own := nodes[n.Incarnation]
-		s := sight{
+		s := coordinatorView{
 			writes: !own.Has(adminv1.Limitation_KIND_COORDINATES_NO_WRITES),
 			reads:  !own.Has(adminv1.Limitation_KIND_COORDINATES_NO_READS),
 			cut:    j.cutFrom(n.Incarnation),
 		}
-		same := func(o sight) bool { return o.writes == s.writes && o.reads == s.reads && slices.Equal(o.cut, s.cut) }
-		if (s.writes || s.reads) && !slices.ContainsFunc(j.sights, same) {
-			j.sights = append(j.sights, s)
+		same := func(o coordinatorView) bool {
+			return o.writes == s.writes && o.reads == s.reads && slices.Equal(o.cut, s.cut)
+		}
+		if (s.writes || s.reads) && !slices.ContainsFunc(j.coordinators, same) {
+			j.coordinators = append(j.coordinators, s)
 		}
 	}
 	// A coordinator that reaches all nodes and coordinates everything can serve whatever any other
 	// can.
-	if i := slices.IndexFunc(j.sights, func(s sight) bool { return s.writes && s.reads && len(s.cut) == 0 }); i >= 0 {
-		j.sights = j.sights[i : i+1]
+	if i := slices.IndexFunc(j.coordinators, func(s coordinatorView) bool { return s.writes && s.reads && len(s.cut) == 0 }); i >= 0 {
+		j.coordinators = j.coordinators[i : i+1]
 	}
 	return j
 }
 
-// JudgeUp returns a judge for nodes that either do everything or are down.
-func (t *Topology) JudgeUp(up func(node uint64) bool) *ServiceJudge {
+// EvaluatorUp returns a judge for nodes that either do everything or are down.
+func (t *Topology) EvaluatorUp(up func(node uint64) bool) *ServiceJudge {
 	nodes := make(map[uint64]Standing, len(t.Nodes))
 	for i := range t.Nodes {
 		if inc := t.Nodes[i].Incarnation; up(inc) {
@@ -147,7 +149,7 @@ func (j *ServiceJudge) Service(ns *Namespace) Service {
 	if j.alone(ns) {
 		return j.service(ns)
 	}
-	like := likeness{wide: ns.Wide(), n: ns.N, reads: ns.R.Need(ns.N), writes: ns.Writes(quorum.Spec{})}
+	like := serviceKey{wide: ns.Wide(), n: ns.N, reads: ns.R.Need(ns.N), writes: ns.Writes(quorum.Spec{})}
 	s, ok := j.known[like]
 	if !ok {
 		s = j.service(ns)
@@ -177,8 +179,8 @@ func (j *ServiceJudge) service(ns *Namespace) Service {
 func (j *ServiceJudge) Vnode(ns *Namespace, vnode uint32) (s Service) {
 	p := vnodePlace{ns.ID, vnode}
 	writable, readable, free := false, false, false
-	for i := range j.sights {
-		from := &j.sights[i]
+	for i := range j.coordinators {
+		from := &j.coordinators[i]
 		readable = readable || from.reads && j.readable(ns, p, from)
 		if from.writes {
 			live, enough := j.writable(ns, p, from)
@@ -198,12 +200,12 @@ func (j *ServiceJudge) Vnode(ns *Namespace, vnode uint32) (s Service) {
 }
 
 // reaches reports whether a node is up and a coordinator can reach it.
-func (j *ServiceJudge) reaches(from *sight, node uint64) bool {
+func (j *ServiceJudge) reaches(from *coordinatorView, node uint64) bool {
 	return j.up(node) && !slices.Contains(from.cut, node)
 }
 
 // readable reports whether a coordinator can read a vnode with the namespace's R.
-func (j *ServiceJudge) readable(ns *Namespace, p vnodePlace, from *sight) bool {
+func (j *ServiceJudge) readable(ns *Namespace, p vnodePlace, from *coordinatorView) bool {
 	return reading(j.t.Slots(p.vnode, ns.N), func(node uint64) bool {
 		s := j.nodes[node]
 		return j.reaches(from, node) && s.answers(p)
@@ -212,19 +214,19 @@ func (j *ServiceJudge) readable(ns *Namespace, p vnodePlace, from *sight) bool {
 
 // writable returns how many of the first N slots could acknowledge a coordinator's write, and
 // whether that is enough for the namespace's W.
-func (j *ServiceJudge) writable(ns *Namespace, p vnodePlace, from *sight) (live int, enough bool) {
+func (j *ServiceJudge) writable(ns *Namespace, p vnodePlace, from *coordinatorView) (live int, enough bool) {
 	slots := j.t.Slots(p.vnode, ns.Wide())
 	takes := func(node uint64) bool { return j.takes(from, node, p) }
 	return quorum.LiveSlots(slots[:ns.N], takes), ns.Writes(quorum.Spec{}).Met(slots, func(slot int) bool { return slots[slot].Live(takes) })
 }
 
-func (j *ServiceJudge) takes(from *sight, node uint64, p vnodePlace) bool {
+func (j *ServiceJudge) takes(from *coordinatorView, node uint64, p vnodePlace) bool {
 	s := j.nodes[node]
 	return j.reaches(from, node) && s.stores(p)
 }
 
 // heldUp reports whether a coordinator's write waits for a copy that does not accept it.
-func (j *ServiceJudge) heldUp(ns *Namespace, p vnodePlace, from *sight) bool {
+func (j *ServiceJudge) heldUp(ns *Namespace, p vnodePlace, from *coordinatorView) bool {
 	return ns.Reporting.Policy == ReportingBlock && slices.ContainsFunc(j.t.Copies(p.vnode, ns.ID), func(c Copy) bool {
 		return c.State.Awaited() && !j.takes(from, c.Node, p)
 	})

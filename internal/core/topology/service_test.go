@@ -62,7 +62,7 @@ func TestService(t *testing.T) {
 		ns := *top.Namespace("default")
 		ns.W = test.w.Or(ns.W)
 		up := func(node uint64) bool { return !slices.Contains(test.down, node) }
-		if got := top.JudgeUp(up).Service(&ns); got != test.want {
+		if got := top.EvaluatorUp(up).Service(&ns); got != test.want {
 			t.Errorf("%s: %+v, want %+v", name, got, test.want)
 		}
 		if got := top.Degraded(up); got != test.degraded {
@@ -91,7 +91,7 @@ func TestServiceWhileNGrows(t *testing.T) {
 		{2, topology.Service{NotWritable: 4, FewestWriting: 2}, 4}, // two of three, but not three of four
 	} {
 		up := func(node uint64) bool { return node <= test.up }
-		if got := top.JudgeUp(up).Service(&ns); got != test.want {
+		if got := top.EvaluatorUp(up).Service(&ns); got != test.want {
 			t.Errorf("with %d nodes: %+v, want %+v", test.up, got, test.want)
 		}
 		if got := top.Degraded(up); got != test.degraded {
@@ -161,8 +161,8 @@ func TestServiceByWhatNodesSay(t *testing.T) {
 			}
 			nodes[inc] = topology.StandingOf(&topologyv1.NodeHealth{State: topologyv1.NodeHealth_STATE_HEALTHY}, status)
 		}
-		judge := top.Judge(nodes)
-		if got := judge.Service(top.Namespace("default")); got != test.want {
+		evaluator := top.Judge(nodes)
+		if got := evaluator.Service(top.Namespace("default")); got != test.want {
 			t.Errorf("%s: %+v, want %+v", name, got, test.want)
 		}
 		// Namespaces that are alike share a judgement, those that a node singles out do not.
@@ -172,7 +172,7 @@ func TestServiceByWhatNodesSay(t *testing.T) {
 		if strings.Contains(name, "a vnode") {
 			want.NotReadable, want.NotWritable = 0, 0
 		}
-		if got := judge.Service(&other); got.NotWritable != want.NotWritable || got.NotReadable != want.NotReadable {
+		if got := evaluator.Service(&other); got.NotWritable != want.NotWritable || got.NotReadable != want.NotReadable {
 			t.Errorf("%s: %+v in another namespace, want %+v", name, got, want)
 		}
 	}

@@ -6,9 +6,9 @@ import (
 	"sync"
 )
 
-// sights has what users see of a topology. Each is made at the first use, and shared by all users
+// userViews has what users see of a topology. Each is made at the first use, and shared by all users
 // who see the same namespaces.
-type sights struct {
+type userViews struct {
 	mu struct {
 		sync.Mutex
 		// seen has the topologies by UserRights.sight.
@@ -52,19 +52,19 @@ func (t *Topology) WithoutAccess() *Topology {
 	if t.Access == nil {
 		return t
 	}
-	return t.seen(&UserRights{sight: seesAll})
+	return t.seen(&UserRights{viewKey: seesAll})
 }
 
 func (t *Topology) seen(r *UserRights) *Topology {
-	s := t.sights
+	s := t.userViews
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if known := s.mu.seen[r.sight]; known != nil {
+	if known := s.mu.seen[r.viewKey]; known != nil {
 		return known
 	}
 	v := *t
-	v.Access, v.Partial, v.holders, v.sights = nil, true, &holders{}, &sights{}
-	if r.sight != seesAll {
+	v.Access, v.Partial, v.holders, v.userViews = nil, true, &holders{}, &userViews{}
+	if r.viewKey != seesAll {
 		var positions []int
 		for _, id := range r.namespaces() {
 			if i, ok := t.namespaceAt(id); ok {
@@ -79,13 +79,13 @@ func (t *Topology) seen(r *UserRights) *Topology {
 	if s.mu.seen == nil {
 		s.mu.seen = map[string]*Topology{}
 	}
-	s.mu.seen[r.sight] = &v
+	s.mu.seen[r.viewKey] = &v
 	return &v
 }
 
 // ringOf returns the ring without the copies of namespaces that a user does not see.
 // REQUIRES: s.mu is held, and s belongs to t.
-func (s *sights) ringOf(t *Topology, r *UserRights) ([]Vnode, uint64) {
+func (s *userViews) ringOf(t *Topology, r *UserRights) ([]Vnode, uint64) {
 	if s.mu.copied == nil {
 		s.mu.copied = t.CopiedNamespaces()
 	}

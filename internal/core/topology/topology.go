@@ -164,8 +164,8 @@ type Topology struct {
 	namespaces    *namespaceIndex
 	// holders is nil while the topology is being changed.
 	holders *holders
-	// sights has what users see of the topology.
-	sights *sights
+	// userViews has what users see of the topology.
+	userViews *userViews
 	// ringSum and restSum are parts of the checksum; see sum. rest is what restSum was made of.
 	ringSum, restSum uint64
 	rest             *encodedRest
@@ -222,7 +222,7 @@ func (t *Topology) index() {
 
 // indexRest builds the indexes of everything except the vnodes.
 func (t *Topology) indexRest() {
-	t.holders, t.sights = &holders{}, &sights{}
+	t.holders, t.userViews = &holders{}, &userViews{}
 	t.byIncarnation = make(map[uint64]*Node, len(t.Nodes))
 	for i := range t.Nodes {
 		t.byIncarnation[t.Nodes[i].Incarnation] = &t.Nodes[i]

@@ -100,32 +100,32 @@ func Updated(known *Topology, m Updating) (*Topology, error) {
 
 // HealthNews returns the health of the nodes of which a watcher does not know the present one, and
 // adds it to told.
-func HealthNews(told map[uint64]*topologyv1.NodeHealth, all []*topologyv1.NodeHealth) (news []*topologyv1.NodeHealth) {
+func HealthNews(sent map[uint64]*topologyv1.NodeHealth, all []*topologyv1.NodeHealth) (changed []*topologyv1.NodeHealth) {
 	for _, h := range all {
-		t := told[h.GetIncarnation()]
+		t := sent[h.GetIncarnation()]
 		if t == nil || t.GetState() != h.GetState() || t.GetReason() != h.GetReason() || t.GetSinceMs() != h.GetSinceMs() {
-			told[h.GetIncarnation()] = h
-			news = append(news, h)
+			sent[h.GetIncarnation()] = h
+			changed = append(changed, h)
 		}
 	}
-	if len(told) > len(all) { // some nodes are gone
-		clear(told)
+	if len(sent) > len(all) { // some nodes are gone
+		clear(sent)
 		for _, h := range all {
-			told[h.GetIncarnation()] = h
+			sent[h.GetIncarnation()] = h
 		}
 	}
-	return news
+	return changed
 }
 
 // HealthAfter returns the health of the nodes that a watcher knows after some news: known itself if
 // there are none.
-func HealthAfter(known map[uint64]*topologyv1.NodeHealth, news []*topologyv1.NodeHealth, t *Topology) map[uint64]*topologyv1.NodeHealth {
-	if known != nil && len(news) == 0 && len(known) <= len(t.Nodes) {
+func HealthAfter(known map[uint64]*topologyv1.NodeHealth, changed []*topologyv1.NodeHealth, t *Topology) map[uint64]*topologyv1.NodeHealth {
+	if known != nil && len(changed) == 0 && len(known) <= len(t.Nodes) {
 		return known
 	}
 	next := make(map[uint64]*topologyv1.NodeHealth, len(t.Nodes))
 	maps.Copy(next, known)
-	for _, h := range news {
+	for _, h := range changed {
 		next[h.GetIncarnation()] = h
 	}
 	maps.DeleteFunc(next, func(incarnation uint64, _ *topologyv1.NodeHealth) bool { return t.Node(incarnation) == nil })

@@ -11,8 +11,8 @@ type UserRights struct {
 	// all are the rights for all namespaces, and Operate. named are those for single namespaces.
 	all   Rights
 	named map[uint32]Rights
-	// sight identifies the namespaces that the user sees: see Topology.SeenBy.
-	sight string
+	// viewKey identifies the namespaces that the user sees: see Topology.SeenBy.
+	viewKey string
 }
 
 var noRights = &UserRights{}
@@ -36,13 +36,13 @@ func (a *Access) RightsOf(user string) *UserRights {
 		}
 	})
 	if r.all != 0 {
-		r.sight = seesAll
+		r.viewKey = seesAll
 	} else {
 		var ids []byte
 		for _, id := range r.namespaces() {
 			ids = binary.BigEndian.AppendUint32(ids, id)
 		}
-		r.sight = string(ids)
+		r.viewKey = string(ids)
 	}
 	a.rights[i].Store(r)
 	return r

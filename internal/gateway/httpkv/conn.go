@@ -15,8 +15,8 @@ import (
 // listener accepts connections that enter through a door.
 type listener struct {
 	net.Listener
-	door *rpc.Door
-	work context.Context
+	gateway *rpc.Gateway
+	work    context.Context
 }
 
 // Accept implements net.Listener.
@@ -25,7 +25,7 @@ func (l listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{Conn: raw, door: l.door}
+	c := &conn{Conn: raw, gateway: l.gateway}
 	c.open, c.end = context.WithCancel(l.work)
 	return c, nil
 }
@@ -34,11 +34,11 @@ func (l listener) Accept() (net.Conn, error) {
 // Package http makes that read before anything else, and serves one request of a connection at a time.
 type conn struct {
 	net.Conn // as it was accepted
-	door     *rpc.Door
+	gateway  *rpc.Gateway
 	open     context.Context
 	end      context.CancelFunc
 
-	guest *rpc.Guest
+	transport *rpc.GatewayConn
 	// ctx is that of all requests. It ends with the connection.
 	ctx context.Context
 	// plain is set if the client speaks plain text at a door that wants TLS.
@@ -50,25 +50,25 @@ type conn struct {
 
 // Read implements net.Conn.
 func (c *conn) Read(p []byte) (int, error) {
-	if c.guest == nil {
-		guest, err := c.door.Enter(c.Conn)
+	if c.transport == nil {
+		transport, err := c.gateway.Handshake(c.Conn)
 		if c.plain = errors.Is(err, rpc.ErrPlainText); err != nil && !c.plain {
 			return 0, io.EOF // the door has logged it, or answered the client
 		}
 		var release context.CancelFunc
-		c.ctx, release = guest.Context(c.open)
+		c.ctx, release = transport.Context(c.open)
 		context.AfterFunc(c.open, release)
-		c.guest = guest
+		c.transport = transport
 	}
-	return c.guest.Read(p)
+	return c.transport.Read(p)
 }
 
 // Write implements net.Conn.
 func (c *conn) Write(p []byte) (int, error) {
-	if c.guest == nil {
+	if c.transport == nil {
 		return 0, net.ErrClosed
 	}
-	return c.guest.Write(p)
+	return c.transport.Write(p)
 }
 
 // Close implements net.Conn.

@@ -75,7 +75,7 @@ func (x *exchange) readBody(most int) ([]byte, error) {
 	var body bytes.Buffer
 	read := func(upTo int) error {
 		// It fails on a closed connection, and so does the read. Package http removes the deadline at the end of the body.
-		_ = x.conn.SetReadDeadline(time.Now().Add(patience + rpc.TransferTime(int64(upTo))))
+		_ = x.conn.SetReadDeadline(time.Now().Add(readTimeout + rpc.TransferTime(int64(upTo))))
 		if _, err := body.ReadFrom(io.LimitReader(x.r.Body, int64(upTo+1-body.Len()))); err != nil {
 			return badRequest("body", "the body did not arrive whole, and nothing was written: %v", err)
 		}
@@ -93,7 +93,7 @@ func (x *exchange) readBody(most int) ([]byte, error) {
 			room = int(size)
 		}
 		var err error
-		if x.leave, err = x.conn.guest.Receive(x.conn.ctx, room); err != nil {
+		if x.leave, err = x.conn.transport.Receive(x.conn.ctx, room); err != nil {
 			return nil, err
 		}
 		body.Grow(int(max(size, 0)) + bytes.MinRead)
@@ -125,10 +125,10 @@ func (x *exchange) begin(status int, contentType string) {
 
 // send sends a whole reply. That of a read is refused if too many replies wait for their clients already.
 func (x *exchange) send(status int, contentType string, body []byte) error {
-	if !x.conn.guest.Reply(len(body), x.r.Method == http.MethodGet || x.op.name == "getall") {
+	if !x.conn.transport.Reply(len(body), x.r.Method == http.MethodGet || x.op.name == "getall") {
 		return errNoRoom()
 	}
-	defer x.conn.guest.Written(len(body))
+	defer x.conn.transport.Written(len(body))
 	x.w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	x.begin(status, contentType)
 	_, _ = x.w.Write(body) // if the client has left, nobody can be told

@@ -54,8 +54,8 @@ type Config struct {
 
 // Bounds of connections. Those of bodies and replies are in exchange.go.
 const (
-	// patience is how long the head of a request may take, and its body besides the time for the transfer.
-	patience = 10 * time.Second
+	// readTimeout is how long the head of a request may take, and its body besides the time for the transfer.
+	readTimeout = 10 * time.Second
 	// idleTime is longer than the time for which common clients and proxies keep an idle connection, so they close it first. Google
 	// Cloud's load balancer keeps one for 600 s.
 	idleTime = 620 * time.Second
@@ -66,7 +66,7 @@ const (
 // Server serves the clients of a listener.
 type Server struct {
 	cfg      Config
-	door     *rpc.Door
+	gateway  *rpc.Gateway
 	origins  http.CrossOriginProtection
 	clients  prometheus.Gauge
 	requests *prometheus.CounterVec
@@ -79,7 +79,7 @@ type Server struct {
 // New returns a server.
 func New(cfg Config) *Server {
 	s := &Server{
-		cfg: cfg, door: cfg.Transport.NewDoor(),
+		cfg: cfg, gateway: cfg.Transport.NewGateway(),
 		clients: prometheus.NewGauge(prometheus.GaugeOpts{
 			Namespace: "kvasir", Subsystem: "http", Name: "clients", Help: "Connections of HTTP clients.",
 		}),
@@ -97,11 +97,11 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	s.stopping, s.work = ctx, work
 	server := &http.Server{
 		Handler: http.HandlerFunc(s.handle), ConnContext: withConn, ConnState: s.count,
-		ReadTimeout: patience, IdleTimeout: idleTime, MaxHeaderBytes: maxHeadBytes,
+		ReadTimeout: readTimeout, IdleTimeout: idleTime, MaxHeaderBytes: maxHeadBytes,
 		ErrorLog: slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelWarn),
 	}
 	ended := make(chan error, 1)
-	go func() { ended <- server.Serve(listener{s.cfg.Transport.Ports.Listen(port.HTTP, l), s.door, work}) }()
+	go func() { ended <- server.Serve(listener{s.cfg.Transport.Ports.Listen(port.HTTP, l), s.gateway, work}) }()
 	var err error
 	select {
 	case cause := <-ended:

@@ -26,11 +26,11 @@ func (x *exchange) readRange() (keys client.Range, err error) {
 
 // sendPart sends a part of a long reply. The first part is refused if too many replies wait for their clients already.
 func (x *exchange) sendPart(contentType string, part []byte) error {
-	if !x.conn.guest.Reply(len(part), x.status == 0) {
+	if !x.conn.transport.Reply(len(part), x.status == 0) {
 		return errNoRoom()
 	}
-	defer x.conn.guest.Written(len(part))
-	defer x.conn.guest.Pages()()
+	defer x.conn.transport.Written(len(part))
+	defer x.conn.transport.Pages()()
 	if x.status == 0 {
 		x.w.Header().Set("X-Accel-Buffering", "no") // or nginx holds events back
 		x.begin(http.StatusOK, contentType)

@@ -53,7 +53,7 @@ func (x *exchange) watch() error {
 	}
 	// Each watch has a connection to a node as well, which may be this one.
 	defer x.watches.Add(-1)
-	if most := int64(rpc.MostGuests() / 4); x.watches.Add(1) > most {
+	if most := int64(rpc.MaxGatewayConns() / 4); x.watches.Add(1) > most {
 		return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "this node serves %d watches over HTTP already: use another node", most)
 	}
 	ctx, cancel := context.WithCancel(x.conn.ctx)

@@ -22,8 +22,8 @@ type call struct {
 	// large is the size of a reply that was counted, and has to be ended: see counts.
 	large int
 	// late is set if there was no room for the reply, so that the command has to run again. patient makes it wait for room.
-	late, patient bool
-	wrote         []written
+	late, waitForRoom bool
+	wrote             []written
 	// ahead is what readAhead has found, if wasRead is set.
 	ahead   *client.Record
 	wasRead bool
@@ -43,20 +43,20 @@ func (c *call) run() {
 	}
 	c.metrics.commands.WithLabelValues(name).Inc()
 	if name == "select" && def.fits(c.args) && c.queue == nil {
-		c.astray = true // whatever refuses it
+		c.selectFailed = true // whatever refuses it
 	}
 	queued := c.queue != nil && (def == nil || !def.runsAtOnce() || !def.fits(c.args))
 	switch {
 	case c.caller == nil && (def == nil || !def.open):
-		c.fail(c.stranger)
+		c.fail(c.unauthenticated)
 	case def == nil:
 		c.refuse(unknownCommand(c.args))
 	case !def.fits(c.args):
 		c.refuse(fmt.Sprintf("ERR wrong number of arguments for '%s' command", def.name))
 	case c.onlyListens() && !def.forListeners():
 		c.refuse(notWhileListening(def, c.args))
-	case c.astray && (def.reaches || def.channels):
-		c.refuse(errAstray)
+	case c.selectFailed && (def.reaches || def.channels):
+		c.refuse(errSelectFailed)
 	case c.cfg.Client() == nil && (def.reaches || def.name == "exec" && c.queue != nil && !c.queue.broken):
 		c.refuse(errLoading)
 	case queued:
@@ -142,10 +142,10 @@ func (c *call) show(value []byte) {
 	c.bytes(value)
 }
 
-// Replies that find no room wait for it, up to roomPatience.
+// Replies that find no room wait for it, up to roomTimeout.
 const (
-	roomPatience = 5 * time.Second
-	roomPause    = 50 * time.Millisecond
+	roomTimeout      = 5 * time.Second
+	roomPollInterval = 50 * time.Millisecond
 )
 
 // counts finds room for a reply of a size. If it returns false, the reply must not be made now: replies that are made before
@@ -154,16 +154,16 @@ func (c *call) counts(size int) bool {
 	if c.step != nil { // its reply is counted as a whole
 		return true
 	}
-	for began := time.Now(); !c.guest.Reply(size, !c.def.writes && c.def.name != "exec"); {
-		if !c.patient {
+	for began := time.Now(); !c.transport.Reply(size, !c.def.writes && c.def.name != "exec"); {
+		if !c.waitForRoom {
 			c.late = true
 			return false
 		}
-		if time.Since(began) >= roomPatience || c.ctx.Err() != nil {
+		if time.Since(began) >= roomTimeout || c.ctx.Err() != nil {
 			c.refuse(fmt.Sprintf("TRYAGAIN too many replies wait for clients to read them: there is no room for one of %d KiB", size>>10))
 			return false
 		}
-		time.Sleep(roomPause)
+		time.Sleep(roomPollInterval)
 	}
 	c.large = size
 	return true

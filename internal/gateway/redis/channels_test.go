@@ -51,9 +51,9 @@ func (c *talk) ends(words string) {
 }
 
 // in returns a connection that has selected a namespace.
-func in(t testing.TB, namespace, door string) *talk {
+func in(t testing.TB, namespace, gateway string) *talk {
 	t.Helper()
-	c := dial(t, door)
+	c := dial(t, gateway)
 	c.becomes("+OK\r\n", "select", namespace)
 	return c
 }
@@ -61,13 +61,13 @@ func in(t testing.TB, namespace, door string) *talk {
 // awaitHubs returns once each node sends its messages to all others.
 func (c *cluster) awaitHubs(t testing.TB) {
 	t.Helper()
-	for _, door := range c.doors {
-		r := in(t, "1", door)
+	for _, gateway := range c.gateways {
+		r := in(t, "1", gateway)
 		r.want(confirmation("subscribe", "up", 1), "subscribe", "up")
 		defer r.do("reset")
 	}
-	for _, door := range c.doors {
-		in(t, "1", door).becomes(fmt.Sprintf("*2\r\n$2\r\nup\r\n:%d\r\n", len(c.doors)), "pubsub", "numsub", "up")
+	for _, gateway := range c.gateways {
+		in(t, "1", gateway).becomes(fmt.Sprintf("*2\r\n$2\r\nup\r\n:%d\r\n", len(c.gateways)), "pubsub", "numsub", "up")
 	}
 }
 
@@ -76,7 +76,7 @@ func TestChannels(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.awaitHubs(t)
-	publisher, plain, pattern, elsewhere := in(t, "1", c.doors[0]), in(t, "1", c.doors[1]), in(t, "1", c.doors[2]), dial(t, c.doors[1])
+	publisher, plain, pattern, elsewhere := in(t, "1", c.gateways[0]), in(t, "1", c.gateways[1]), in(t, "1", c.gateways[2]), dial(t, c.gateways[1])
 	plain.want(confirmation("subscribe", "news", 1), "subscribe", "news")
 	pattern.do("hello", "3")
 	pattern.want(">"+confirmation("psubscribe", "n*", 1)[1:], "psubscribe", "n*")
@@ -114,7 +114,7 @@ func TestChannels(t *testing.T) {
 func TestSwapEndsSubscriptions(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	subscriber := in(t, "1", c.doors[0])
+	subscriber := in(t, "1", c.gateways[0])
 	subscriber.want(confirmation("subscribe", "news", 1), "subscribe", "news")
 	if _, err := c.control.RenameNamespace(t.Context(), &adminv1.RenameNamespaceRequest{Name: "1", To: "former"}); err != nil {
 		t.Fatal(err)
@@ -127,7 +127,7 @@ func TestAnotherDatabase0EndsSubscriptions(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	c.namespace(t.Context(), t, "app", true)
-	atHome, named := dial(t, c.doors[0]), in(t, "default", c.doors[0])
+	atHome, named := dial(t, c.gateways[0]), in(t, "default", c.gateways[0])
 	for _, subscriber := range []*talk{atHome, named} {
 		subscriber.want(confirmation("subscribe", "news", 1), "subscribe", "news")
 	}
@@ -135,7 +135,7 @@ func TestAnotherDatabase0EndsSubscriptions(t *testing.T) {
 		t.Fatal(err)
 	}
 	atHome.ends("database 0 is another namespace")
-	in(t, "default", c.doors[0]).want(":1\r\n", "publish", "news", "still here")
+	in(t, "default", c.gateways[0]).want(":1\r\n", "publish", "news", "still here")
 	named.hears(texts("message", "news", "still here"))
 }
 
@@ -146,12 +146,12 @@ func TestOrderOfMessages(t *testing.T) {
 	c.awaitHubs(t)
 	const messages = 3000
 	var all sync.WaitGroup
-	for _, door := range c.doors {
-		r := dial(t, door)
+	for _, gateway := range c.gateways {
+		r := dial(t, gateway)
 		r.do("psubscribe", "*")
 		all.Go(func() {
 			next := map[string]int{}
-			for range messages * len(c.doors) {
+			for range messages * len(c.gateways) {
 				parts := strings.Split(r.read(), "\r\n")
 				if from := parts[6]; parts[8] != strconv.Itoa(next[from]) {
 					t.Errorf("message %s of %s comes in place of %d", parts[8], from, next[from])
@@ -161,11 +161,11 @@ func TestOrderOfMessages(t *testing.T) {
 			}
 		})
 	}
-	for _, door := range c.doors {
-		r := dial(t, door)
+	for _, gateway := range c.gateways {
+		r := dial(t, gateway)
 		var pipeline []byte
 		for i := range messages {
-			pipeline = append(pipeline, resp.Encode("publish", door, strconv.Itoa(i))...)
+			pipeline = append(pipeline, resp.Encode("publish", gateway, strconv.Itoa(i))...)
 		}
 		go r.Write(pipeline)
 		all.Go(func() {
@@ -182,12 +182,12 @@ func TestPublishInOneStep(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.awaitHubs(t)
-	listener, reader := in(t, "1", c.doors[0]), in(t, "1", c.doors[0])
+	listener, reader := in(t, "1", c.gateways[0]), in(t, "1", c.gateways[0])
 	listener.do("subscribe", "n")
 	const rounds = 20
 	var all sync.WaitGroup
-	for _, door := range c.doors {
-		r := in(t, "1", door)
+	for _, gateway := range c.gateways {
+		r := in(t, "1", gateway)
 		all.Go(func() {
 			for range rounds {
 				got := "-TRYAGAIN" // on a busy machine, the others may be ahead for too long; the script then has published nothing
@@ -195,13 +195,13 @@ func TestPublishInOneStep(t *testing.T) {
 					got = r.do("eval", "return redis.call('publish', 'n', redis.call('incr', KEYS[1]))", "1", "n")
 				}
 				if got != ":1\r\n" {
-					t.Errorf("the script at %s is answered with %q, want one subscriber", door, got)
+					t.Errorf("the script at %s is answered with %q, want one subscriber", gateway, got)
 				}
 			}
 		})
 	}
 	seen := map[int]bool{}
-	for range rounds * len(c.doors) {
+	for range rounds * len(c.gateways) {
 		n, _ := strconv.Atoi(strings.Split(listener.read(), "\r\n")[6])
 		if stored, _ := strconv.Atoi(strings.Split(reader.do("get", "n"), "\r\n")[1]); seen[n] || stored < n {
 			t.Errorf("%d is published while %d is stored; it came before: %t", n, stored, seen[n])
@@ -210,7 +210,7 @@ func TestPublishInOneStep(t *testing.T) {
 	}
 	all.Wait()
 
-	r := in(t, "1", c.doors[1])
+	r := in(t, "1", c.gateways[1])
 	transaction := func(want string, commands ...string) {
 		t.Helper()
 		r.want("+OK\r\n", "multi")
@@ -237,7 +237,7 @@ func TestPublishInOneStep(t *testing.T) {
 func TestSubscriberDoesNotRead(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	publisher, deaf, listener := dial(t, c.doors[0]), dial(t, c.doors[0]), dial(t, c.doors[0])
+	publisher, deaf, listener := dial(t, c.gateways[0]), dial(t, c.gateways[0]), dial(t, c.gateways[0])
 	deaf.do("subscribe", "c")
 	listener.do("subscribe", "c")
 	payload := strings.Repeat("x", 1<<20)
@@ -331,8 +331,8 @@ func TestChannelsBesideRedis(t *testing.T) {
 	c, address := startCluster(t, 3), resp.StartRedis(t)
 	c.awaitHubs(t)
 	var ours, theirs []*talk
-	for _, door := range c.doors {
-		ours, theirs = append(ours, dial(t, door)), append(theirs, dial(t, address))
+	for _, gateway := range c.gateways {
+		ours, theirs = append(ours, dial(t, gateway)), append(theirs, dial(t, address))
 	}
 	for seed := first; seed < first+seeds; seed++ {
 		for _, r := range slices.Concat(ours, theirs) {

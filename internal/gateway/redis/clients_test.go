@@ -135,7 +135,7 @@ const assert = require("assert"), r = require("redis").createClient({url: "redis
 func TestClients(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	_, port, _ := net.SplitHostPort(c.doors[0])
+	_, port, _ := net.SplitHostPort(c.gateways[0])
 	for program, args := range sessions {
 		t.Run(program, func(t *testing.T) {
 			env := append(os.Environ(), "NODE_PATH=/usr/share/nodejs") // for a node that is not Debian's
@@ -163,7 +163,7 @@ func TestClients(t *testing.T) {
 			t.Skip("make test-redis runs it")
 		}
 		run := exec.Command("go", "test", "-count=1", "-run", "^TestGoRedis", ".")
-		run.Dir, run.Env = "../../test/bench/peers", append(os.Environ(), "KVASIR_REDIS_ADDRESS="+c.doors[0])
+		run.Dir, run.Env = "../../test/bench/peers", append(os.Environ(), "KVASIR_REDIS_ADDRESS="+c.gateways[0])
 		if out, err := run.CombinedOutput(); err != nil {
 			t.Errorf("%v: %s", err, out)
 		}

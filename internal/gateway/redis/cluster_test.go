@@ -24,9 +24,9 @@ import (
 // cluster is one of this process, with the conditional namespace 1.
 type cluster struct {
 	// doors are the ports for clients of Redis.
-	doors   []string
-	nodes   []*node.Node
-	control adminv1.ControlServiceClient
+	gateways []string
+	nodes    []*node.Node
+	control  adminv1.ControlServiceClient
 	*client.Client
 }
 
@@ -63,7 +63,7 @@ func startCluster(t testing.TB, nodes int, change ...func(*orchestrator.Config))
 			t.Fatal(err)
 		}
 		t.Cleanup(n.Stop)
-		c.nodes, c.doors, endpoints = append(c.nodes, n), append(c.doors, at[3]), append(endpoints, at[0])
+		c.nodes, c.gateways, endpoints = append(c.nodes, n), append(c.gateways, at[3]), append(endpoints, at[0])
 	}
 	conn, err := grpc.NewClient(endpoints[0], grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -76,8 +76,8 @@ func startCluster(t testing.TB, nodes int, change ...func(*orchestrator.Config))
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	for _, door := range c.doors { // each has a client of its own, which may connect later than ours
-		r := dial(t, door)
+	for _, gateway := range c.gateways { // each has a client of its own, which may connect later than ours
+		r := dial(t, gateway)
 		for strings.HasPrefix(r.do("dbsize"), "-LOADING") && ctx.Err() == nil {
 			time.Sleep(10 * time.Millisecond)
 		}

@@ -18,10 +18,10 @@ import (
 // see wave.
 type conn struct {
 	*Server
-	guest *rpc.Guest
-	ctx   context.Context
-	in    input
-	out   []byte
+	transport *rpc.GatewayConn
+	ctx       context.Context
+	in        input
+	out       []byte
 	// waiting are the sizes of large replies that out has.
 	waiting []int
 
@@ -31,15 +31,15 @@ type conn struct {
 	name    string
 	library string
 	// caller is nil, and stranger says why, until the client has logged in.
-	caller   *access.Caller
-	stranger error
+	caller          *access.Caller
+	unauthenticated error
 	// chosen is the namespace of SELECT, or "" for the caller's home. namespace is the one in use by the topology located.
 	chosen, namespace string
 	located           *topology.Topology
-	// astray is set from a refused SELECT until one succeeds. Some programs ignore the refusal, and would use the records of
+	// selectFailed is set from a refused SELECT until one succeeds. Some programs ignore the refusal, and would use the records of
 	// the namespace that they were in before.
-	astray bool
-	writes writes
+	selectFailed bool
+	writes       writes
 	// queue is set between MULTI and EXEC.
 	queue   *queue
 	watches []watch
@@ -48,9 +48,9 @@ type conn struct {
 	done     bool // after QUIT
 }
 
-func newConn(s *Server, guest *rpc.Guest, accepted *port.Conn) *conn {
-	c := &conn{Server: s, guest: guest, id: s.lastID.Add(1), begun: time.Now()}
-	c.in = input{guest: guest, accepted: accepted, stopping: s.stopping, most: s.mostBytes}
+func newConn(s *Server, transport *rpc.GatewayConn, accepted *port.Conn) *conn {
+	c := &conn{Server: s, transport: transport, id: s.lastID.Add(1), begun: time.Now()}
+	c.in = input{transport: transport, accepted: accepted, stopping: s.stopping, most: s.mostBytes}
 	return c
 }
 
@@ -62,7 +62,7 @@ func (s *Server) mostBytes() int {
 
 // serve serves commands until the client ends the connection, or has to.
 func (c *conn) serve() {
-	ctx, cancel := c.guest.Context(c.work)
+	ctx, cancel := c.transport.Context(c.work)
 	defer cancel()
 	c.ctx = ctx
 	defer c.in.release()
@@ -70,9 +70,9 @@ func (c *conn) serve() {
 	c.forget()
 	for !c.done && c.stopping.Err() == nil {
 		c.in.keep = c.queue != nil || len(c.watches) > 0 || c.listener.count() > 0
-		c.endTurn()
+		c.unlockWrites()
 		commands, err := c.in.next(ctx)
-		c.takeTurn()
+		c.lockWrites()
 		var large errTooLarge
 		var broken protocolError
 		r := reply{three: c.three}
@@ -84,7 +84,7 @@ func (c *conn) serve() {
 		case errors.As(err, &broken):
 			r.refuse("ERR " + broken.Error())
 			c.done = true
-			defer port.Linger(c.guest)
+			defer port.Linger(c.transport)
 		case err != nil:
 			return
 		}
@@ -93,7 +93,7 @@ func (c *conn) serve() {
 			if c.commands.find(commands[0]).blocks() && c.flush() != nil {
 				return
 			}
-			n := c.wave(commands)
+			n := c.nextBatch(commands)
 			if err := c.run(commands[:n]); err != nil {
 				return
 			}
@@ -112,9 +112,9 @@ func (c *conn) serve() {
 const flushBytes = 32 << 10
 
 func (c *conn) flush() error {
-	_, err := c.guest.Write(c.out)
+	_, err := c.transport.Write(c.out)
 	for _, size := range c.waiting {
-		c.guest.Written(size)
+		c.transport.Written(size)
 	}
 	c.out, c.waiting = c.out[:0], c.waiting[:0]
 	if cap(c.out) > baseBytes {
@@ -125,7 +125,7 @@ func (c *conn) flush() error {
 
 // forget makes the client who it is without a login: the user of its certificate, if it has one.
 func (c *conn) forget() {
-	c.caller, c.stranger = c.cfg.Guard.Enter(c.ctx, secure.Login{})
+	c.caller, c.unauthenticated = c.cfg.Guard.Enter(c.ctx, secure.Login{})
 	c.located = nil
 }
 
@@ -133,23 +133,23 @@ func (c *conn) forget() {
 func (c *conn) logIn(login secure.Login) error {
 	caller, err := c.cfg.Guard.Enter(c.ctx, login)
 	if err == nil {
-		c.caller, c.stranger, c.located = caller, nil, nil
+		c.caller, c.unauthenticated, c.located = caller, nil, nil
 	}
 	return err
 }
 
-// maxWaveGets bounds the gets of a wave, and keysAtOnce the keys of its other reads, which keep more in memory. Replies are expected to
+// maxBatchGets bounds the gets of a wave, and keysAtOnce the keys of its other reads, which keep more in memory. Replies are expected to
 // be as large as earlier ones, so a whole pipeline that asks for large values after small ones would be read at once.
-const maxWaveGets = 128
+const maxBatchGets = 128
 
-// wave returns how many of the next commands run at once. Each of them behaves as if it ran after the others before it: no
+// nextBatch returns how many of the next commands run at once. Each of them behaves as if it ran after the others before it: no
 // two have a key in common that one of them writes.
-func (c *conn) wave(commands [][][]byte) int {
+func (c *conn) nextBatch(commands [][][]byte) int {
 	if n := c.publishing(commands); n > 0 {
-		return c.guest.Begin(n)
+		return c.transport.Begin(n)
 	}
 	if len(commands) == 1 || c.queue != nil || c.commands.find(commands[0]).alone() {
-		return c.guest.Begin(1)
+		return c.transport.Begin(1)
 	}
 	touched := make(map[string]bool, len(commands)) // whether a key is written
 	n, gets, reads := 0, 0, 0
@@ -164,22 +164,22 @@ func (c *conn) wave(commands [][][]byte) int {
 		} else if !def.writes {
 			reads += len(keys)
 		}
-		if gets > maxWaveGets || reads > keysAtOnce {
+		if gets > maxBatchGets || reads > keysAtOnce {
 			break
 		}
 		for _, key := range keys {
 			if written, found := touched[string(key)]; found && (written || def.writes) {
-				return c.guest.Begin(n)
+				return c.transport.Begin(n)
 			}
 		}
 		for _, key := range keys {
 			touched[string(key)] = def.writes || touched[string(key)]
 		}
 		if def.showsOld(commands[n]) {
-			return c.guest.Begin(1)
+			return c.transport.Begin(1)
 		}
 	}
-	return c.guest.Begin(max(n, 1))
+	return c.transport.Begin(max(n, 1))
 }
 
 // publishing returns how many of the next commands are PUBLISH. They are sent in order, and wait for the other nodes together.
@@ -205,7 +205,7 @@ func (c *conn) run(commands [][][]byte) error {
 		calls[i] = c.call(args)
 		switch next := &calls[i]; {
 		case len(commands) == 1, next.def.publishes():
-			next.patient = true
+			next.waitForRoom = true
 			next.run()
 		case next.def.name == "get":
 			gets = append(gets, next)
@@ -244,7 +244,7 @@ func (c *conn) run(commands [][][]byte) error {
 	for i := range calls {
 		c.take(&calls[i])
 	}
-	c.guest.End(len(calls), size)
+	c.transport.End(len(calls), size)
 	return nil
 }
 
@@ -271,22 +271,22 @@ func (c *conn) take(done *call) {
 func (c *conn) inTurn(calls []call, late int) error {
 	for i := late; i < len(calls); i++ {
 		if again := &calls[i]; again.large > 0 && !again.def.writes {
-			c.guest.Written(again.large)
+			c.transport.Written(again.large)
 			again.b, again.ahead, again.large, again.late = nil, nil, 0, true
 		}
 	}
 	size := 0
-	defer func() { c.guest.End(len(calls), size) }()
+	defer func() { c.transport.End(len(calls), size) }()
 	for i := range calls {
 		if calls[i].late {
 			if err := c.flush(); err != nil {
 				for _, left := range calls[i:] {
-					c.guest.Written(left.large)
+					c.transport.Written(left.large)
 				}
 				return err
 			}
 			calls[i] = c.call(calls[i].args)
-			calls[i].patient = true
+			calls[i].waitForRoom = true
 			calls[i].run()
 		}
 		size += len(calls[i].b)

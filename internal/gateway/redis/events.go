@@ -27,8 +27,8 @@ const (
 const (
 	// maxExpiryBytes bounds the keys that a node remembers until they expire. Its feeds have equal shares.
 	maxExpiryBytes = 64 << 20
-	// feedPatience is how long a subscription waits for its feed to begin.
-	feedPatience = 5 * time.Second
+	// feedStartTimeout is how long a subscription waits for its feed to begin.
+	feedStartTimeout = 5 * time.Second
 )
 
 // namedDatabase finds the database in a channel or pattern for events, unless it has a wildcard there.
@@ -77,19 +77,19 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
 		c.refuse(errLoading)
 		return source{}, false
 	}
-	f := c.joinFeed(ns)
+	f := c.acquireFeed(ns)
 	if expired {
-		f.TellExpired()
+		f.EnableExpired()
 	}
 	select {
 	case <-f.Begun():
 		return source{ns.ID, ns.Name, home, database, f}, true
 	case <-f.ctx.Done():
 		c.fail(context.Cause(f.ctx))
-	case <-time.After(feedPatience):
-		c.refuse(fmt.Sprintf("TRYAGAIN the feed of namespace %s has not begun within %s: see kvctl health", ns.Name, feedPatience))
+	case <-time.After(feedStartTimeout):
+		c.refuse(fmt.Sprintf("TRYAGAIN the feed of namespace %s has not begun within %s: see kvctl health", ns.Name, feedStartTimeout))
 	}
-	f.leave()
+	f.release()
 	return source{}, false
 }
 
@@ -115,7 +115,7 @@ type feeds struct {
 }
 
 type feed struct {
-	*keyspace.Follower
+	*keyspace.Notifier
 	all       *feeds
 	id        uint32
 	namespace string
@@ -125,8 +125,8 @@ type feed struct {
 	users int // guarded by the lock of all
 }
 
-// joinFeed returns the feed of a namespace, which must be left.
-func (s *Server) joinFeed(ns *topology.Namespace) *feed {
+// acquireFeed returns the feed of a namespace, which must be left.
+func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 	all := &s.feeds
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -140,10 +140,10 @@ func (s *Server) joinFeed(ns *topology.Namespace) *feed {
 		old.end(old.ended(ns)) // or subscribers would get each event from both
 	}
 	all.of[ns.ID] = f
-	f.Follower = keyspace.New(keyspace.Config{
+	f.Notifier = keyspace.New(keyspace.Config{
 		Cluster: s.cfg.Client(), Namespace: ns.Name, Logger: s.cfg.Logger,
 		RoomBytes: func() int { return maxExpiryBytes / int(all.running.Load()) },
-		Tell:      func(event string, key []byte) { f.notify(s.cfg.Hub, event, key) },
+		Emit:      func(event string, key []byte) { f.notify(s.cfg.Hub, event, key) },
 	})
 	all.running.Add(1)
 	s.conns.Go(func() {
@@ -189,7 +189,7 @@ func (f *feed) hold() {
 	}
 }
 
-func (f *feed) leave() {
+func (f *feed) release() {
 	if f == nil {
 		return
 	}

@@ -53,7 +53,7 @@ func (c *call) infoSections() []infoSection {
 	var cpu syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &cpu) // it cannot fail for the process itself
 	now, up := time.Now(), time.Since(c.started)
-	_, port, _ := net.SplitHostPort(c.guest.LocalAddr().String())
+	_, port, _ := net.SplitHostPort(c.transport.LocalAddr().String())
 	run := sha256.Sum256(fmt.Append(nil, os.Getpid(), c.started.UnixNano(), port))
 	channels, patterns := 0, 0
 	if ns := c.cfg.Topology().Namespace(c.namespace); ns != nil {
@@ -134,7 +134,7 @@ func (c *call) describeClient() string {
 	}, c.caller.Who().User)
 	var line strings.Builder
 	for i, field := range []any{
-		"id", c.id, "addr", c.guest.RemoteAddr(), "laddr", c.guest.LocalAddr(), "name", c.name, "age", int(time.Since(c.begun).Seconds()), "idle", 0, "flags", "N",
+		"id", c.id, "addr", c.transport.RemoteAddr(), "laddr", c.transport.LocalAddr(), "name", c.name, "age", int(time.Since(c.begun).Seconds()), "idle", 0, "flags", "N",
 		"db", db, "sub", len(c.listener.of(false)), "psub", len(c.listener.of(true)), "ssub", 0, "multi", -1, "qbuf", unread, "qbuf-free", len(c.in.buf) - unread, "argv-mem", arguments, "multi-mem", 0,
 		"obl", len(c.out), "oll", 0, "omem", 0, "tot-mem", len(c.in.buf) + cap(c.out), "cmd", "client|" + strings.ToLower(string(c.args[1])),
 		"user", user, "redir", -1, "resp", resp, "lib-name", c.library,

@@ -10,7 +10,7 @@ import (
 // INFO has the fields that programs for monitoring read as numbers, in the sections that they ask for.
 func TestInfo(t *testing.T) {
 	t.Parallel()
-	r := dial(t, startCluster(t, 1).doors[0])
+	r := dial(t, startCluster(t, 1).gateways[0])
 	all := r.do("info")
 	for section, fields := range map[string]string{
 		"Server":      "process_id tcp_port server_time_usec uptime_in_seconds uptime_in_days arch_bits",
@@ -43,7 +43,7 @@ func TestClientInfo(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	c.namespace(t.Context(), t, "shop", false)
-	r := dial(t, c.doors[0])
+	r := dial(t, c.gateways[0])
 	for namespace, db := range map[string]string{"0": "0", "1": "1", "shop": "-1"} {
 		r.want("+OK\r\n", "select", namespace)
 		_, line, _ := strings.Cut(r.do("client", "info"), "\r\n")

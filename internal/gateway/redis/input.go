@@ -24,8 +24,8 @@ const (
 	baseBytes = 4 << 10
 	// maxBatch is how many commands of a pipeline are taken at once.
 	maxBatch = 1024
-	// halfPatience is how long the rest of a command may take, besides the time for its transfer.
-	halfPatience = 10 * time.Second
+	// partialCommandTimeout is how long the rest of a command may take, besides the time for its transfer.
+	partialCommandTimeout = 10 * time.Second
 )
 
 // protocolError is sent to the client before the connection ends.
@@ -111,8 +111,8 @@ func number(b []byte, at int, tooLong, invalid string) (n, next int, _ error) {
 
 // input reads the commands of a connection.
 type input struct {
-	guest    *rpc.Guest
-	accepted *port.Conn
+	transport *rpc.GatewayConn
+	accepted  *port.Conn
 	// keep is set while the connection must not count as idle when it waits for a command. Many client libraries connect again without a
 	// word. After a subscription they would miss messages, and after MULTI or WATCH they would run the rest of a transaction without it.
 	keep bool
@@ -209,7 +209,7 @@ func (in *input) fill(ctx context.Context) error {
 	}
 	if need > rpc.LargeBytes && need > in.admitted { // it waits for room before more of it is read
 		in.release()
-		leave, err := in.guest.Receive(ctx, need)
+		leave, err := in.transport.Receive(ctx, need)
 		if err != nil {
 			return in.drop(err)
 		}
@@ -236,10 +236,10 @@ func (in *input) read(half bool, need int) error {
 	if half || in.waits {
 		deadline := time.Time{}
 		if half {
-			deadline = time.Now().Add(halfPatience + rpc.TransferTime(int64(need)))
+			deadline = time.Now().Add(partialCommandTimeout + rpc.TransferTime(int64(need)))
 		}
 		in.waits = half
-		if err := in.guest.SetReadDeadline(deadline); err != nil {
+		if err := in.transport.SetReadDeadline(deadline); err != nil {
 			return err
 		}
 		if err := in.stopping.Err(); err != nil { // the server's own deadline may have been replaced
@@ -249,7 +249,7 @@ func (in *input) read(half bool, need int) error {
 	if !in.keep {
 		in.accepted.End()
 	}
-	n, err := in.guest.Read(in.buf[in.end:])
+	n, err := in.transport.Read(in.buf[in.end:])
 	if !in.keep && !in.accepted.Begin() {
 		return net.ErrClosed
 	}
@@ -283,9 +283,9 @@ func (in *input) drop(cause error) error {
 			continue
 		}
 		in.waits = true
-		err := in.guest.SetReadDeadline(time.Now().Add(halfPatience + rpc.TransferTime(int64(missing))))
+		err := in.transport.SetReadDeadline(time.Now().Add(partialCommandTimeout + rpc.TransferTime(int64(missing))))
 		if err == nil {
-			_, err = io.CopyN(io.Discard, in.guest, int64(missing))
+			_, err = io.CopyN(io.Discard, in.transport, int64(missing))
 		}
 		if err != nil {
 			return err

@@ -21,8 +21,8 @@ func (c *cluster) setFeed(t *testing.T, namespace string, keep time.Duration) {
 		}
 	}
 	value := map[bool]string{true: "AKE"}[keep > 0]
-	for _, door := range c.doors {
-		in(t, namespace, door).becomes(texts("notify-keyspace-events", value), "config", "get", "notify-keyspace-events")
+	for _, gateway := range c.gateways {
+		in(t, namespace, gateway).becomes(texts("notify-keyspace-events", value), "config", "get", "notify-keyspace-events")
 	}
 }
 
@@ -68,23 +68,23 @@ func TestEvents(t *testing.T) {
 	c := startCluster(t, 3)
 	c.setFeed(t, "default", time.Hour)
 	c.setFeed(t, "1", time.Hour)
-	writer, everything := in(t, "1", c.doors[0]), in(t, "1", c.doors[1])
+	writer, everything := in(t, "1", c.gateways[0]), in(t, "1", c.gateways[1])
 	everything.do("psubscribe", "*")
 	writer.want("+OK\r\n", "config", "set", "notify-keyspace-events", "Ex")
-	checkEvents(writer, in(t, "1", c.doors[1]), "1", len(keyEvents))
-	checkEvents(dial(t, c.doors[0]), dial(t, c.doors[2]), "0", 4)
+	checkEvents(writer, in(t, "1", c.gateways[1]), "1", len(keyEvents))
+	checkEvents(dial(t, c.gateways[0]), dial(t, c.gateways[2]), "0", 4)
 	everything.hearsNothing()
 
 	// The channel names the database, whichever the subscriber has selected.
 	writer.want("+OK\r\n", "set", "old", "v", "ex", "1000")
-	listener := dial(t, c.doors[2])
+	listener := dial(t, c.gateways[2])
 	const expired = "__keyevent@1__:expired"
 	listener.want(confirmation("subscribe", expired, 1), "subscribe", expired)
 	writer.want(":1\r\n", "pexpire", "old", "100")
 	listener.hears(texts("message", expired, "old"))
 
 	// Outside conditional namespaces, only other clients can change an expiry.
-	plain := dial(t, c.doors[1])
+	plain := dial(t, c.gateways[1])
 	plain.do("subscribe", "__keyspace@0__:k")
 	if _, err := c.SetTTL(t.Context(), []byte("k"), 500*time.Millisecond); err != nil {
 		t.Fatal(err)
@@ -97,7 +97,7 @@ func TestEvents(t *testing.T) {
 
 func TestEventsWithoutFeed(t *testing.T) {
 	t.Parallel()
-	r := dial(t, startCluster(t, 1).doors[0])
+	r := dial(t, startCluster(t, 1).gateways[0])
 	r.want(texts("notify-keyspace-events", ""), "config", "get", "notify-*")
 	r.want("+OK\r\n", "config", "set", "notify-keyspace-events", "")
 	for _, command := range []string{"config set notify-keyspace-events KEA", "subscribe news __keyevent@0__:expired", "psubscribe __keyspace@*"} {

@@ -268,7 +268,7 @@ func TestRecordedReplies(t *testing.T) {
 		record(t)
 	}
 	c := startCluster(t, 1)
-	ours := dial(t, c.doors[0])
+	ours := dial(t, c.gateways[0])
 	ours.want("+OK\r\n", "select", "1")
 	f, err := os.Open(recorded)
 	if err != nil {
@@ -343,7 +343,7 @@ func seedsBesideRedis(t *testing.T) (first, seeds uint64) {
 func TestBesideRedis(t *testing.T) {
 	first, seeds := seedsBesideRedis(t)
 	c := startCluster(t, 3)
-	ours, theirs := dial(t, c.doors[0]), dial(t, resp.StartRedis(t))
+	ours, theirs := dial(t, c.gateways[0]), dial(t, resp.StartRedis(t))
 	ours.want("+OK\r\n", "select", "1")
 	for seed := first; seed < first+seeds; seed++ {
 		for _, both := range []*talk{ours, theirs} {

@@ -309,14 +309,14 @@ const (
 	expires
 )
 
-// editPatience bounds how often a record is read again because others have changed it.
-const editPatience = 5 * time.Second
+// editTimeout bounds how often a record is read again because others have changed it.
+const editTimeout = 5 * time.Second
 
 // edit reads the record of a key, and does what decide returns, unless somebody has changed the record in between: then it
 // begins again. The argument of decide is nil if there is no value.
 // REQUIRES: the namespace is conditional.
 func (c *call) edit(key []byte, decide func(old *client.Record) (edit, error)) error {
-	ctx, cancel := context.WithTimeout(c.ctx, editPatience)
+	ctx, cancel := context.WithTimeout(c.ctx, editTimeout)
 	defer cancel()
 	old, err := c.read(key)
 	for err == nil {

@@ -55,7 +55,7 @@ type Config struct {
 // Server serves the clients of a listener.
 type Server struct {
 	cfg     Config
-	door    *rpc.Door
+	gateway *rpc.Gateway
 	started time.Time
 	// most is how many clients there may be.
 	most     int
@@ -64,7 +64,7 @@ type Server struct {
 	lastID   atomic.Int64
 	blocked  atomic.Int64 // clients that wait for replicas
 	cursors  cursors
-	turns    turns
+	keyLocks keyLocks
 	feeds    feeds
 	// stopping ends when the server is told to stop, and work when the commands under way have to end.
 	stopping, work context.Context
@@ -77,8 +77,8 @@ type Server struct {
 
 // New returns a server.
 func New(cfg Config) *Server {
-	s := &Server{cfg: cfg, door: cfg.Transport.NewDoor(), started: time.Now(), most: rpc.MostGuests(), metrics: newMetrics(cfg.Metrics), commands: newTable()}
-	s.mu.open, s.turns.of = map[net.Conn]struct{}{}, map[string]*turn{}
+	s := &Server{cfg: cfg, gateway: cfg.Transport.NewGateway(), started: time.Now(), most: rpc.MaxGatewayConns(), metrics: newMetrics(cfg.Metrics), commands: newTable()}
+	s.mu.open, s.keyLocks.of = map[net.Conn]struct{}{}, map[string]*keyLock{}
 	s.feeds.of = map[uint32]*feed{}
 	return s
 }
@@ -120,28 +120,28 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			continue
 		}
 		pause = time.Millisecond
-		s.conns.Go(func() { s.attend(conn) })
+		s.conns.Go(func() { s.serveConn(conn) })
 	}
 }
 
-// attend serves a connection.
-func (s *Server) attend(raw net.Conn) {
+// serveConn serves a connection.
+func (s *Server) serveConn(raw net.Conn) {
 	defer raw.Close()
 	s.track(raw)
 	defer s.untrack(raw)
 	if s.stopping.Err() != nil { // the stop may have missed it
 		return
 	}
-	guest, err := s.door.Enter(raw)
+	transport, err := s.gateway.Handshake(raw)
 	if err != nil {
 		if errors.Is(err, rpc.ErrPlainText) {
-			port.RefuseRedis(guest, "ERR this port wants TLS: connect with TLS, as redis-cli --tls does")
+			port.RefuseRedis(transport, "ERR this port wants TLS: connect with TLS, as redis-cli --tls does")
 		}
 		return
 	}
-	defer guest.Close()
+	defer transport.Close()
 	if accepted := port.Of(raw); accepted.Begin() {
-		newConn(s, guest, accepted).serve()
+		newConn(s, transport, accepted).serve()
 	}
 }
 

@@ -22,7 +22,7 @@ import (
 func TestPipeline(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	r := dial(t, c.doors[0])
+	r := dial(t, c.gateways[0])
 	r.want("+OK\r\n", "select", "1")
 	var all []byte
 	var want strings.Builder
@@ -56,7 +56,7 @@ func TestPipeline(t *testing.T) {
 func TestSameRecords(t *testing.T) {
 	t.Parallel()
 	c, ctx := startCluster(t, 1), t.Context()
-	r := dial(t, c.doors[0])
+	r := dial(t, c.gateways[0])
 	for db, options := range map[string][]client.CallOption{"0": nil, "1": {client.Namespace("1")}} {
 		r.want("+OK\r\n", "select", db)
 		if _, err := c.Put(ctx, []byte("ours"), []byte("\x00\xff"), append(options, client.TTL(time.Hour))...); err != nil {
@@ -78,7 +78,7 @@ func TestSameRecords(t *testing.T) {
 // A value expires at the moment that the command names, however long the command takes. 100 at once take some milliseconds.
 func TestMomentOfExpiry(t *testing.T) {
 	t.Parallel()
-	r := dial(t, startCluster(t, 1).doors[0])
+	r := dial(t, startCluster(t, 1).gateways[0])
 	at := time.Now().Add(time.Hour).Truncate(time.Second)
 	seconds, millis := strconv.FormatInt(at.Unix(), 10), strconv.FormatInt(at.UnixMilli(), 10)
 	for db, commands := range [][]string{
@@ -115,7 +115,7 @@ func TestMomentOfExpiry(t *testing.T) {
 // A namespace that cannot read and write in one step refuses what needs it, and says what can.
 func TestPlainNamespace(t *testing.T) {
 	t.Parallel()
-	r := dial(t, startCluster(t, 1).doors[0])
+	r := dial(t, startCluster(t, 1).gateways[0])
 	for _, command := range []string{
 		"set k v nx", "set k v xx", "set k v get", "set k v keepttl", "set k v ifeq x", "setnx k v", "getset k v", "getdel k", "getex k ex 10", "msetnx k v",
 		"incr k", "decrby k 2", "incrbyfloat k 1", "append k v", "expire k 10", "persist k", "delifeq k v",
@@ -136,7 +136,7 @@ func TestPlainNamespace(t *testing.T) {
 // A program that ignores the refusal of a SELECT neither reads nor writes another namespace.
 func TestRefusedSelect(t *testing.T) {
 	t.Parallel()
-	r := dial(t, startCluster(t, 1).doors[0])
+	r := dial(t, startCluster(t, 1).gateways[0])
 	r.want("+OK\r\n", "set", "k", "home")
 	r.send(bytes.Join([][]byte{resp.Encode("select", "7"), resp.Encode("set", "k", "stray"), resp.Encode("get", "k"), resp.Encode("flushdb"), resp.Encode("ping")}, nil))
 	for i := range 4 {
@@ -159,11 +159,11 @@ func TestScan(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	const records = 300
-	first := dial(t, c.doors[0])
+	first := dial(t, c.gateways[0])
 	for i := range records {
 		first.want("+OK\r\n", "set", fmt.Sprintf("key:%03d", i), "x")
 	}
-	nodes := []*talk{first, dial(t, c.doors[1]), dial(t, c.doors[2])}
+	nodes := []*talk{first, dial(t, c.gateways[1]), dial(t, c.gateways[2])}
 	for _, deletes := range []bool{false, true} {
 		found, cursor := map[string]int{}, "0"
 		for turn := 0; turn == 0 || cursor != "0"; turn++ {
@@ -192,7 +192,7 @@ func TestScan(t *testing.T) {
 func TestScanGoesOnElsewhere(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2)
-	first, second := dial(t, c.doors[0]), dial(t, c.doors[1])
+	first, second := dial(t, c.gateways[0]), dial(t, c.gateways[1])
 	for i := range 30 {
 		first.want("+OK\r\n", "set", fmt.Sprintf("key:%02d", i), "x")
 	}
@@ -210,7 +210,7 @@ func TestArgumentsAreNotIgnored(t *testing.T) {
 	if _, err := c.control.UpdateNamespace(t.Context(), &adminv1.UpdateNamespaceRequest{Name: "1", Settings: &adminv1.NamespaceSettings{FeedMs: new(uint64(3_600_000))}}); err != nil {
 		t.Fatal(err)
 	}
-	r := dial(t, c.doors[0])
+	r := dial(t, c.gateways[0])
 	r.want("+OK\r\n", "select", "1")
 	r.becomes("+OK\r\n", "config", "set", "notify-keyspace-events", "KEA")
 	r.want("+OK\r\n", "set", "k", "b")
@@ -235,7 +235,7 @@ func TestDatabase0(t *testing.T) {
 		_, err := c.control.UpdateSettings(t.Context(), &adminv1.UpdateSettingsRequest{Values: map[string]string{"redis.database_0": name}})
 		return err
 	}
-	r := dial(t, c.doors[0])
+	r := dial(t, c.gateways[0])
 	r.want(":1\r\n", "incr", "k")
 	if v, err := c.Get(t.Context(), []byte("k"), client.Namespace("app")); err != nil || string(v.Value) != "1" {
 		t.Errorf("app has %q, %v", v.Value, err)
@@ -265,7 +265,7 @@ func TestDatabase0(t *testing.T) {
 func TestWait(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	r := dial(t, c.doors[0])
+	r := dial(t, c.gateways[0])
 	r.want(":2\r\n", "wait", "0", "100")
 	for i := range 20 {
 		r.want("+OK\r\n", "set", fmt.Sprint("k", i), "x")
@@ -277,7 +277,7 @@ func TestWait(t *testing.T) {
 	if reply := r.read(); reply != "+OK\r\n" {
 		t.Errorf("a set before a command that waits is answered with %q", reply)
 	}
-	r = dial(t, c.doors[0])
+	r = dial(t, c.gateways[0])
 	c.nodes[2].Stop()
 	r.want("+OK\r\n", "set", "k", "x")
 	r.want(":1\r\n", "wait", "1", "5000")
@@ -291,7 +291,7 @@ func TestWait(t *testing.T) {
 func TestBounds(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	r := dial(t, c.doors[0])
+	r := dial(t, c.gateways[0])
 	t.Run("a value above the limit", func(t *testing.T) {
 		go r.Write(append(resp.Encode("set", "large", strings.Repeat("x", 60<<20)), resp.Encode("ping")...))
 		if reply := r.read(); !strings.HasPrefix(reply, "-ERR ") || !strings.Contains(reply, "max_value_bytes") {
@@ -302,7 +302,7 @@ func TestBounds(t *testing.T) {
 		}
 	})
 	t.Run("a command of 600 MB", func(t *testing.T) {
-		r := dial(t, c.doors[0])
+		r := dial(t, c.gateways[0])
 		r.send([]byte("*3\r\n$3\r\nset\r\n$1\r\nk\r\n$600000000\r\nxxx"))
 		if reply := r.read(); reply != "-ERR Protocol error: invalid bulk length\r\n" {
 			t.Errorf("it is answered with %q", reply)
@@ -324,7 +324,7 @@ func TestBounds(t *testing.T) {
 		}
 	})
 	t.Run("a command too large, and a number without end", func(t *testing.T) {
-		r := dial(t, c.doors[0])
+		r := dial(t, c.gateways[0])
 		go r.Write(fmt.Appendf(nil, "*3\r\n$67108864\r\n%s\r\n$%s", strings.Repeat("x", 64<<20), strings.Repeat("1", 9000)))
 		if reply := r.read(); !strings.HasPrefix(reply, "-ERR Protocol error") {
 			t.Errorf("it is answered with %q", reply)
@@ -355,13 +355,13 @@ func TestBounds(t *testing.T) {
 			all = append(all, resp.Encode("get", "large")...)
 		}
 		for range 20 {
-			dial(t, c.doors[0]).send(all)
+			dial(t, c.gateways[0]).send(all)
 		}
 		r.want("$-1\r\n", "get", "small")
 	})
 	t.Run("idle ones and halves of commands", func(t *testing.T) {
 		for range 500 {
-			dial(t, c.doors[0]).send([]byte("*2\r\n$3\r\nget\r\n$1000\r\nx"))
+			dial(t, c.gateways[0]).send([]byte("*2\r\n$3\r\nget\r\n$1000\r\nx"))
 		}
 		r.want("$-1\r\n", "get", "small")
 	})
@@ -376,7 +376,7 @@ func TestCountersAndLocks(t *testing.T) {
 	const workers, rounds = 16, 20
 	for w := range workers {
 		wg.Go(func() {
-			r, me := dial(t, c.doors[w%2]), fmt.Sprint("worker", w)
+			r, me := dial(t, c.gateways[w%2]), fmt.Sprint("worker", w)
 			r.want("+OK\r\n", "select", "1")
 			for range rounds {
 				for r.do("set", "lock", me, "nx", "px", "60000") != "+OK\r\n" {
@@ -394,7 +394,7 @@ func TestCountersAndLocks(t *testing.T) {
 	}
 	c.nodes[2].Stop()
 	wg.Wait()
-	r := dial(t, c.doors[0])
+	r := dial(t, c.gateways[0])
 	r.want("+OK\r\n", "select", "1")
 	r.want(fmt.Sprintf("$3\r\n%d\r\n", workers*rounds), "get", "count")
 }
@@ -404,7 +404,7 @@ func TestStrangers(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	for _, hello := range []string{"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "\x16\x03\x01\x02\x00", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "*1\r\n$-5\r\n", "*99999999\r\n", "$5 hello", "\r\n\r\n*0\r\n*-1\r\n"} {
-		conn, err := net.Dial("tcp", c.doors[0])
+		conn, err := net.Dial("tcp", c.gateways[0])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -428,24 +428,24 @@ func TestStrangers(t *testing.T) {
 		}
 		conn.Close()
 	}
-	dial(t, c.doors[0]).want("+PONG\r\n", "ping")
+	dial(t, c.gateways[0]).want("+PONG\r\n", "ping")
 }
 
 // A node stops at once, whatever its clients are doing.
 func TestStop(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	dial(t, c.doors[0]).want("+PONG\r\n", "ping")
-	dial(t, c.doors[0]).send([]byte("*2\r\n$3\r\nget\r\n$1000\r\nx"))
-	whole := dial(t, c.doors[0]) // has had a deadline
+	dial(t, c.gateways[0]).want("+PONG\r\n", "ping")
+	dial(t, c.gateways[0]).send([]byte("*2\r\n$3\r\nget\r\n$1000\r\nx"))
+	whole := dial(t, c.gateways[0]) // has had a deadline
 	whole.send([]byte("*1\r\n$4\r\npi"))
 	time.Sleep(20 * time.Millisecond)
 	whole.send([]byte("ng\r\n"))
 	if reply := whole.read(); reply != "+PONG\r\n" {
 		t.Errorf("a ping in two parts is answered with %q", reply)
 	}
-	dial(t, c.doors[0]).send(resp.Encode("debug", "sleep", "60"))
-	deaf := dial(t, c.doors[0]) // does not read its replies
+	dial(t, c.gateways[0]).send(resp.Encode("debug", "sleep", "60"))
+	deaf := dial(t, c.gateways[0]) // does not read its replies
 	deaf.want("+OK\r\n", "set", "large", strings.Repeat("x", 1<<20))
 	deaf.send(bytes.Repeat(resp.Encode("get", "large"), 100))
 	stopped := make(chan struct{})

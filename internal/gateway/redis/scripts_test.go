@@ -11,7 +11,7 @@ import (
 
 func TestAScriptWithNoWritesDoesNotWrite(t *testing.T) {
 	t.Parallel()
-	r := dial(t, startCluster(t, 1).doors[0])
+	r := dial(t, startCluster(t, 1).gateways[0])
 	r.want("+OK\r\n", "select", "1")
 	r.want("+OK\r\n", "set", "k", "old")
 	const noWrites, refused = "#!lua flags=no-writes\n", "-ERR Write commands are not allowed from read-only scripts."
@@ -32,12 +32,12 @@ func TestAScriptWithNoWritesDoesNotWrite(t *testing.T) {
 func TestScriptsAreKnownAtAllNodes(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	first, second, third := dial(t, c.doors[0]), dial(t, c.doors[1]), dial(t, c.doors[2])
+	first, second, third := dial(t, c.gateways[0]), dial(t, c.gateways[1]), dial(t, c.gateways[2])
 	for _, r := range []*talk{second, third} { // until the links are up
 		r.want("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", "subscribe", "c")
 	}
 	first.becomes("*2\r\n$1\r\nc\r\n:2\r\n", "pubsub", "numsub", "c")
-	second, third = dial(t, c.doors[1]), dial(t, c.doors[2])
+	second, third = dial(t, c.gateways[1]), dial(t, c.gateways[2])
 	hash := func(text string) string { return fmt.Sprintf("%x", sha1.Sum([]byte(text))) }
 
 	first.want(":1\r\n", "eval", "return 1", "0")

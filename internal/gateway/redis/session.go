@@ -116,12 +116,12 @@ func reset(c *call) {
 	c.unsubscribeAll()
 	c.push()
 	c.conn.three, c.reply.three, c.name, c.library, c.chosen = false, false, "", "", ""
-	c.queue, c.watches, c.astray = nil, nil, false
+	c.queue, c.watches, c.selectFailed = nil, nil, false
 	c.forget()
 	c.status("RESET")
 }
 
-const errAstray = "ERR the command was not executed, because the last SELECT was refused: SELECT a namespace that you may use"
+const errSelectFailed = "ERR the command was not executed, because the last SELECT was refused: SELECT a namespace that you may use"
 
 // namespaceOf returns the name of the namespace that is a database other than 0.
 func namespaceOf(t *topology.Topology, database string) string {
@@ -143,7 +143,7 @@ func databaseOf(t *topology.Topology, namespace string) string {
 func selectNamespace(c *call) {
 	database := string(c.args[1])
 	if database == "0" {
-		c.chosen, c.located, c.astray = "", nil, false
+		c.chosen, c.located, c.selectFailed = "", nil, false
 		c.ok()
 		return
 	}
@@ -157,7 +157,7 @@ func selectNamespace(c *call) {
 		c.refuse(text)
 		return
 	}
-	c.chosen, c.located, c.astray = name, nil, false
+	c.chosen, c.located, c.selectFailed = name, nil, false
 	c.ok()
 }
 

@@ -97,10 +97,10 @@ func (c *call) inOneStep(n needs, run func(*step) error) (err error) {
 	if n.optional && !c.hasTransactions() {
 		return errKeyByKey
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, editPatience)
+	ctx, cancel := context.WithTimeout(c.ctx, editTimeout)
 	defer cancel()
 	if n.writes {
-		leave, ok := c.turns.take(ctx, c.namespace, n.read)
+		leave, ok := c.keyLocks.acquire(ctx, c.namespace, n.read)
 		if !ok {
 			return errAlwaysAhead
 		}
@@ -264,19 +264,19 @@ func (c *call) inStepOfItsOwn(keys [][]byte) bool {
 	return true
 }
 
-// turns lets the steps of this node that read and write a key run one after the other. Side by side, all but one would be in vain.
-type turns struct {
+// keyLocks lets the steps of this node that read and write a key run one after the other. Side by side, all but one would be in vain.
+type keyLocks struct {
 	mu sync.Mutex
-	of map[string]*turn
+	of map[string]*keyLock
 }
 
-type turn struct {
+type keyLock struct {
 	taken chan struct{}
 	users int
 }
 
-// take waits for the turn of all keys. It takes them in their order, so no two steps wait for each other.
-func (t *turns) take(ctx context.Context, namespace string, keys [][]byte) (leave func(), ok bool) {
+// acquire waits for the turn of all keys. It takes them in their order, so no two steps wait for each other.
+func (t *keyLocks) acquire(ctx context.Context, namespace string, keys [][]byte) (leave func(), ok bool) {
 	var held []string
 	leave = func() {
 		for _, name := range held {
@@ -286,15 +286,15 @@ func (t *turns) take(ctx context.Context, namespace string, keys [][]byte) (leav
 	keys = distinct(keys)
 	slices.SortFunc(keys, bytes.Compare)
 	// A step that waits for a key without replicas must not hold up those for its other keys any longer than their locks would.
-	patience := time.NewTimer(turnPatience)
-	defer patience.Stop()
+	timeout := time.NewTimer(keyLockTimeout)
+	defer timeout.Stop()
 	for _, key := range keys {
 		name := fmt.Sprintf("%s/%s", namespace, key)
 		select {
 		case t.use(name, 1) <- struct{}{}:
 			held = append(held, name)
 			continue
-		case <-patience.C:
+		case <-timeout.C:
 		case <-ctx.Done():
 		}
 		t.use(name, -1)
@@ -307,15 +307,15 @@ func (t *turns) take(ctx context.Context, namespace string, keys [][]byte) (leav
 	return leave, true
 }
 
-// turnPatience is how long a step waits for its turn before it runs beside the others.
-const turnPatience = time.Second
+// keyLockTimeout is how long a step waits for its turn before it runs beside the others.
+const keyLockTimeout = time.Second
 
 // use counts those who have or want a turn, and returns its channel.
-func (t *turns) use(name string, users int) chan struct{} {
+func (t *keyLocks) use(name string, users int) chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.of[name] == nil {
-		t.of[name] = &turn{taken: make(chan struct{}, 1)}
+		t.of[name] = &keyLock{taken: make(chan struct{}, 1)}
 	}
 	one := t.of[name]
 	if one.users += users; one.users == 0 {

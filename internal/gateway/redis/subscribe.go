@@ -18,9 +18,9 @@ import (
 // one writes the messages.
 type listener struct {
 	*pubsub.Subscriber
-	// turn has a value while one of the two goroutines uses the connection. The connection's goroutine has the turn from
+	// writeLock has a value while one of the two goroutines uses the connection. The connection's goroutine has the turn from
 	// reading commands until it has written their replies, so no message comes before the reply to its SUBSCRIBE.
-	turn chan struct{}
+	writeLock chan struct{}
 	// end closes the connection, and ended is closed when the second goroutine has ended.
 	end   context.CancelCauseFunc
 	ended chan struct{}
@@ -56,16 +56,16 @@ const recheckInterval = time.Second
 func (c *conn) listen() {
 	ctx, end := context.WithCancelCause(c.ctx)
 	l := &listener{
-		Subscriber: c.cfg.Hub.NewSubscriber(end), turn: make(chan struct{}, 1), end: end, ended: make(chan struct{}),
+		Subscriber: c.cfg.Hub.NewSubscriber(end), writeLock: make(chan struct{}, 1), end: end, ended: make(chan struct{}),
 		channels: map[string]subscription{}, patterns: map[string]subscription{}, sources: map[source]int{},
 	}
-	l.turn <- struct{}{}
+	l.writeLock <- struct{}{}
 	c.listener = l
 	context.AfterFunc(ctx, func() {
 		if cause := context.Cause(ctx); errors.Is(cause, pubsub.ErrTooSlow) {
-			c.cfg.Logger.Warn("disconnected a Redis client", "address", c.guest.RemoteAddr(), "reason", cause)
+			c.cfg.Logger.Warn("disconnected a Redis client", "address", c.transport.RemoteAddr(), "reason", cause)
 		}
-		c.guest.Close()
+		c.transport.Close()
 	})
 	go func() {
 		defer close(l.ended)
@@ -78,25 +78,25 @@ func (c *conn) listen() {
 			case <-ctx.Done():
 			}
 			select {
-			case l.turn <- struct{}{}:
+			case l.writeLock <- struct{}{}:
 				c.push()
-				<-l.turn
+				<-l.writeLock
 			case <-ctx.Done():
 			}
 		}
 	}()
 }
 
-// takeTurn and endTurn surround what the connection's goroutine does besides reading.
-func (c *conn) takeTurn() {
+// lockWrites and unlockWrites surround what the connection's goroutine does besides reading.
+func (c *conn) lockWrites() {
 	if c.listener != nil {
-		c.listener.turn <- struct{}{}
+		c.listener.writeLock <- struct{}{}
 	}
 }
 
-func (c *conn) endTurn() {
+func (c *conn) unlockWrites() {
 	if c.listener != nil {
-		<-c.listener.turn
+		<-c.listener.writeLock
 	}
 }
 
@@ -180,7 +180,7 @@ func (c *conn) writeMessages(messages []pubsub.Delivery) error {
 		}
 		if len(m.Payload) < flushBytes {
 			c.out = append(c.out, m.Payload...)
-		} else if _, err := c.guest.Write(m.Payload); err != nil { // a copy for each subscriber would have no bound
+		} else if _, err := c.transport.Write(m.Payload); err != nil { // a copy for each subscriber would have no bound
 			return err
 		}
 		c.out = append(c.out, "\r\n"...)
@@ -228,7 +228,7 @@ func subscribe(c *call) {
 		if !ok {
 			return
 		}
-		defer from.feed.leave()
+		defer from.feed.release()
 		sources[i] = from
 	}
 	if c.listener == nil {
@@ -266,7 +266,7 @@ func (l *listener) remove(name string, pattern bool) {
 	}
 	l.Unsubscribe(pubsub.Topic{Namespace: old.namespace, Name: name, Pattern: pattern})
 	delete(l.of(pattern), name)
-	old.feed.leave()
+	old.feed.release()
 	if l.sources[old.source]--; l.sources[old.source] == 0 {
 		delete(l.sources, old.source)
 	}

@@ -15,7 +15,7 @@ import (
 // afterwards. What Redis has, too, is compared with it in like_redis_test.go.
 func TestRefusedTransactionsChangeNothing(t *testing.T) {
 	t.Parallel()
-	r := dial(t, startCluster(t, 1).doors[0])
+	r := dial(t, startCluster(t, 1).gateways[0])
 	r.want("+OK\r\n", "select", "1")
 	r.want("+OK\r\n", "mset", "ann", "100", "bob", "0")
 	const queued, aborted, outside = "+QUEUED", "-EXECABORT ", "cannot be part of a transaction"
@@ -85,7 +85,7 @@ func TestStepsAreAtomic(t *testing.T) {
 	}
 	var clients sync.WaitGroup
 	for i, way := range ways {
-		r := dial(t, c.doors[i%3])
+		r := dial(t, c.gateways[i%3])
 		r.want("+OK\r\n", "select", "1")
 		clients.Go(func() {
 			for range each {
@@ -107,7 +107,7 @@ func TestStepsAreAtomic(t *testing.T) {
 // Commands that have more than a transaction can are served key by key.
 func TestMoreKeysThanATransactionHas(t *testing.T) {
 	t.Parallel()
-	r := dial(t, startCluster(t, 1).doors[0])
+	r := dial(t, startCluster(t, 1).gateways[0])
 	r.want("+OK\r\n", "select", "1")
 	r.want("+OK\r\n", "mset", "a", "1", "b", "2")
 	for _, size := range [][2]int{{150, 1}, {5, 1 << 20}} {

@@ -51,10 +51,10 @@ func (c *call) note(key []byte, r client.Receipt, err error) {
 	}
 }
 
-// WAIT asks again after waitPause, and no longer than waitMost even if it may wait for ever.
+// WAIT asks again after waitPollInterval, and no longer than waitMost even if it may wait for ever.
 const (
-	waitPause = 10 * time.Millisecond
-	waitMost  = time.Minute
+	waitPollInterval = 10 * time.Millisecond
+	waitMost         = time.Minute
 )
 
 // wait answers how many replicas have all that this connection has written, besides one, since Redis does not count its
@@ -73,11 +73,11 @@ func wait(c *call) {
 		c.refuse("ERR timeout is negative")
 		return
 	}
-	patience := min(time.Duration(min(limit, int64(waitMost/time.Millisecond)))*time.Millisecond, waitMost)
+	timeout := min(time.Duration(min(limit, int64(waitMost/time.Millisecond)))*time.Millisecond, waitMost)
 	if limit == 0 {
-		patience = waitMost
+		timeout = waitMost
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, patience)
+	ctx, cancel := context.WithTimeout(c.ctx, timeout)
 	defer cancel()
 	c.blocked.Add(1)
 	defer c.blocked.Add(-1)
@@ -90,7 +90,7 @@ func wait(c *call) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(waitPause):
+		case <-time.After(waitPollInterval):
 		}
 	}
 }
@@ -115,8 +115,8 @@ func (c *call) countReplicas(ctx context.Context, enough int) int {
 	return least
 }
 
-// copyPatience is how long a replica may take to say what it has.
-const copyPatience = time.Second
+// replicaTimeout is how long a replica may take to say what it has.
+const replicaTimeout = time.Second
 
 // copies returns how many replicas have a write or a later one.
 func (c *call) copies(ctx context.Context, w written) int {
@@ -125,7 +125,7 @@ func (c *call) copies(ctx context.Context, w written) int {
 	if ns == nil {
 		return 0 // it was dropped, and the write with it
 	}
-	ctx, cancel := context.WithTimeout(ctx, copyPatience)
+	ctx, cancel := context.WithTimeout(ctx, replicaTimeout)
 	defer cancel()
 	var asked sync.WaitGroup
 	var count atomic.Int64

@@ -17,7 +17,7 @@ func (g *Guard) Admit(ctx context.Context, path string, operate bool) (func(labe
 	if err := g.check(c, t, n, use{method: path}); err != nil {
 		return nil, err
 	}
-	g.welcome(ctx, c, t)
+	g.noteLogin(ctx, c, t)
 	if !c.enforced(t) || c.rights(t, "")&topology.Operate != 0 {
 		return nil, nil
 	}

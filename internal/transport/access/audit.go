@@ -134,8 +134,8 @@ func (l *AuditLog) writeCounts() {
 	}
 }
 
-// closePatience is how long Close waits for a disk that hangs.
-const closePatience = 2 * time.Second
+// closeTimeout is how long Close waits for a disk that hangs.
+const closeTimeout = 2 * time.Second
 
 // Close writes the lines that wait, and ends the log. It is called once.
 func (l *AuditLog) Close() {
@@ -145,7 +145,7 @@ func (l *AuditLog) Close() {
 	close(l.file.closing)
 	select {
 	case <-l.ended:
-	case <-time.After(closePatience):
+	case <-time.After(closeTimeout):
 		l.file.logger.Warn("the last lines of the audit log are not on disk", "file", l.file.path)
 	}
 }

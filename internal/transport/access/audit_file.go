@@ -115,7 +115,7 @@ func (f *auditFile) writeSome(lines []byte) (written int, err error) {
 		lines = lines[:bytes.LastIndexByte(lines[:maxWrite], '\n')+1]
 	}
 	if time.Since(f.opened) > reopenInterval {
-		if err := errors.Join(f.out.Close(), mend(f.path)); err != nil {
+		if err := errors.Join(f.out.Close(), truncatePartialLine(f.path)); err != nil {
 			return 0, err
 		}
 		f.opened = time.Now()
@@ -123,7 +123,7 @@ func (f *auditFile) writeSome(lines []byte) (written int, err error) {
 	n, err := f.out.Write(lines)
 	if err != nil {
 		f.opened = time.Time{}
-		_ = errors.Join(f.out.Close(), mend(f.path)) // best effort: the next attempt does it, too
+		_ = errors.Join(f.out.Close(), truncatePartialLine(f.path)) // best effort: the next attempt does it, too
 	}
 	written = bytes.LastIndexByte(lines[:n], '\n') + 1
 	f.written.Add(uint64(bytes.Count(lines[:written], []byte{'\n'})))
@@ -150,8 +150,8 @@ func (f *auditFile) close() {
 // lineStart begins every line.
 const lineStart = `{"time":"`
 
-// mend cuts off the last line of a log if it was not written whole, because the disk was full or the process was killed.
-func mend(path string) error {
+// truncatePartialLine cuts off the last line of a log if it was not written whole, because the disk was full or the process was killed.
+func truncatePartialLine(path string) error {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -32,8 +32,8 @@ type Caller struct {
 	// trusted is set if the caller gets in while access is off, because its connection has a certificate or there is no
 	// TLS. Unless access is on, such a caller may do everything.
 	trusted bool
-	// passedOn is set if a process makes the call for the user.
-	passedOn    bool
+	// forwarded is set if a process makes the call for the user.
+	forwarded   bool
 	certificate [sha256.Size]byte
 	// token is the SHA-256 of the caller's token, and password the hash of the password that the caller has shown.
 	token    [sha256.Size]byte
@@ -41,13 +41,13 @@ type Caller struct {
 	// badLogin is why the token or password of the caller is not valid, or nil.
 	badLogin error
 
-	now atomic.Pointer[standing]
+	now atomic.Pointer[authorization]
 	// last is the answer to the last request for records. It is never nil.
-	last atomic.Pointer[answer]
+	last atomic.Pointer[cachedRights]
 }
 
-// standing is what a caller may do by one version of who may do what.
-type standing struct {
+// authorization is what a caller may do by one version of who may do what.
+type authorization struct {
 	access *topology.Access
 	who    Who
 	rights *topology.UserRights // nil for a process
@@ -57,8 +57,8 @@ type standing struct {
 	err error
 }
 
-// answer says which rights of a caller for a namespace can be used without looking at anything else.
-type answer struct {
+// cachedRights says which rights of a caller for a namespace can be used without looking at anything else.
+type cachedRights struct {
 	topology  *topology.Topology
 	namespace string
 	free      topology.Rights
@@ -73,7 +73,7 @@ const allRights = topology.OfNamespace | topology.Operate
 func (g *Guard) identify(ctx context.Context, peerNow func() secure.Peer, login secure.Login) *Caller {
 	peer := peerNow()
 	c := &Caller{guard: g, peer: peerNow, trusted: peer.HasCertificate() || !peer.Encrypted, certificate: peer.Certificate}
-	c.last.Store(&answer{})
+	c.last.Store(&cachedRights{})
 	if login == (secure.Login{}) || peer.Process {
 		return c
 	}
@@ -124,20 +124,20 @@ func (c *Caller) Who() Who {
 	return whoOf(c.peer())
 }
 
-// standing returns what the caller may do by a topology.
-func (c *Caller) standing(t *topology.Topology) *standing {
+// authorization returns what the caller may do by a topology.
+func (c *Caller) authorization(t *topology.Topology) *authorization {
 	a, who := accessOf(t), c.Who()
 	if s := c.now.Load(); s != nil && (s.access == a || mutant.On("rights-kept")) && s.who == who && (s.expires.IsZero() || time.Now().Before(s.expires)) {
 		return s
 	}
-	s := &standing{access: a, who: who}
-	s.err = c.judge(a, s)
+	s := &authorization{access: a, who: who}
+	s.err = c.authorize(a, s)
 	c.now.Store(s)
 	return s
 }
 
-// judge completes a standing, and returns its err.
-func (c *Caller) judge(a *topology.Access, s *standing) error {
+// authorize completes a standing, and returns its err.
+func (c *Caller) authorize(a *topology.Access, s *authorization) error {
 	switch {
 	case c.badLogin != nil:
 		return c.badLogin
@@ -146,7 +146,7 @@ func (c *Caller) judge(a *topology.Access, s *standing) error {
 	case s.who.Process:
 		return nil
 	}
-	if !c.passedOn {
+	if !c.forwarded {
 		switch s.who.By {
 		case ByToken:
 			_, token := a.ByToken(c.token)
@@ -171,7 +171,7 @@ func (c *Caller) judge(a *topology.Access, s *standing) error {
 
 // rights returns the caller's rights for a namespace, with those for all namespaces, and Operate.
 func (c *Caller) rights(t *topology.Topology, namespace string) topology.Rights {
-	s := c.standing(t)
+	s := c.authorization(t)
 	switch {
 	case s.err != nil:
 		return 0
@@ -189,7 +189,7 @@ func (c *Caller) allowed(t *topology.Topology, n need, namespace string) error {
 	if n.callers == anybody {
 		return nil
 	}
-	s := c.standing(t)
+	s := c.authorization(t)
 	switch {
 	case s.err != nil:
 		return s.err
@@ -236,7 +236,7 @@ func (c *Caller) begin(t *topology.Topology, method string, r request, want topo
 	if !c.guard.isOff(t) || !c.trusted {
 		rights = c.rights(t, u.namespace)
 	}
-	c.last.Store(&answer{t, u.namespace, rights &^ noted})
+	c.last.Store(&cachedRights{t, u.namespace, rights &^ noted})
 	if noted&want == 0 {
 		return nil, nil
 	}

@@ -17,13 +17,13 @@ func (g *Guard) Enter(ctx context.Context, login secure.Login) (*Caller, error) 
 	if err := g.check(c, t, need{callers: knownUsers}, use{method: "Login"}); err != nil {
 		return nil, err
 	}
-	g.welcome(ctx, c, t)
-	g.visit(ctx, c)
+	g.noteLogin(ctx, c, t)
+	g.cacheCaller(ctx, c)
 	return c, nil
 }
 
-// visit remembers the caller of a connection until that ends, or until the client shows something else.
-func (g *Guard) visit(ctx context.Context, c *Caller) {
+// cacheCaller remembers the caller of a connection until that ends, or until the client shows something else.
+func (g *Guard) cacheCaller(ctx context.Context, c *Caller) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.mu.visitors[ctx] == nil {
@@ -38,7 +38,7 @@ func (g *Guard) visit(ctx context.Context, c *Caller) {
 
 // Home returns the namespace for a caller who names none. It stays if it is the user's own, else it is database 0.
 func (c *Caller) Home(t *topology.Topology) (namespace string, own bool) {
-	s := c.standing(t)
+	s := c.authorization(t)
 	if s.err != nil || s.rights == nil {
 		return t.Database0(), false
 	}

@@ -59,7 +59,7 @@ func (g *Guard) Expiring() []Expiring {
 // expire, or if the caller is a process.
 func (c *Caller) expiry(t *topology.Topology) (e Expiring, since time.Time) {
 	who := c.Who()
-	if who.Process || who.User == "" || c.passedOn {
+	if who.Process || who.User == "" || c.forwarded {
 		return e, since
 	}
 	e.User, e.By = clip(who.User), who.By

@@ -39,4 +39,4 @@ func (g *Guard) Identify(ctx context.Context, peer secure.Peer, login secure.Log
 }
 
 // Visit is visit.
-func (g *Guard) Visit(ctx context.Context, c *Caller) { g.visit(ctx, c) }
+func (g *Guard) Visit(ctx context.Context, c *Caller) { g.cacheCaller(ctx, c) }

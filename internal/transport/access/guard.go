@@ -46,7 +46,7 @@ type Guard struct {
 	idle     atomic.Pointer[topology.Topology]
 	refusals secure.Repeats
 	refused  *prometheus.CounterVec
-	lenience lenience
+	warnMode warnMode
 	mu       struct {
 		sync.Mutex
 		followed *topology.Topology
@@ -61,9 +61,9 @@ func New(cfg Config) *Guard {
 	g := &Guard{cfg: cfg, passwords: secure.NewPasswords(), refused: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "kvasir", Subsystem: "access", Name: "refused_total", Help: "Calls that were refused because of who made them, by reason.",
 	}, []string{"reason"})}
-	g.lenience.init(cfg.Logger)
+	g.warnMode.init(cfg.Logger)
 	g.mu.streams, g.mu.visitors = map[*openStream]struct{}{}, map[context.Context]*Caller{}
-	cfg.Metrics.MustRegister(g.refused, g.lenience.counted, newExpiryMetric(g))
+	cfg.Metrics.MustRegister(g.refused, g.warnMode.counted, newExpiryMetric(g))
 	g.Follow(cfg.Topology())
 	return g
 }
@@ -132,7 +132,7 @@ func (g *Guard) check(c *Caller, t *topology.Topology, n need, u use) error {
 	case err == nil:
 		return nil
 	case !c.enforced(t):
-		g.lenience.note(c.Who(), n, u, err)
+		g.warnMode.note(c.Who(), n, u, err)
 		return nil
 	case t != nil && u.epoch() > t.Epoch:
 		return errEpochAhead(t.Epoch, u.epoch())
@@ -181,13 +181,13 @@ const (
 	mdProcess = "kvasir-user-is-process"
 )
 
-// isPassedOn reports whether nodes and orchestrators pass the requests of a method on to the orchestrators' leader.
-func isPassedOn(method string) bool {
+// isForwarded reports whether nodes and orchestrators pass the requests of a method on to the orchestrators' leader.
+func isForwarded(method string) bool {
 	return strings.HasPrefix(method, "/"+adminv1.ControlService_ServiceDesc.ServiceName+"/")
 }
 
-// passOn adds who makes a call to what is sent with the context.
-func passOn(ctx context.Context, w Who) context.Context {
+// withForwardedCaller adds who makes a call to what is sent with the context.
+func withForwardedCaller(ctx context.Context, w Who) context.Context {
 	pairs := []string{mdUser, w.User, mdAddress, w.Address, mdBy, w.By}
 	if w.Process {
 		pairs = append(pairs, mdProcess, "yes")
@@ -199,7 +199,7 @@ func passOn(ctx context.Context, w Who) context.Context {
 func (g *Guard) caller(ctx context.Context, method string) *Caller {
 	c := g.identify(ctx, func() secure.Peer { return rpc.PeerOf(ctx) }, secure.LoginOf(ctx))
 	md, _ := metadata.FromIncomingContext(ctx)
-	if user := md.Get(mdUser); c.Who().Process && isPassedOn(method) && len(user) > 0 {
+	if user := md.Get(mdUser); c.Who().Process && isForwarded(method) && len(user) > 0 {
 		first := func(key string) string {
 			if v := md.Get(key); len(v) > 0 {
 				return v[0]
@@ -207,7 +207,7 @@ func (g *Guard) caller(ctx context.Context, method string) *Caller {
 			return ""
 		}
 		c.shown = &Who{User: user[0], Process: first(mdProcess) != "", Address: first(mdAddress), By: first(mdBy)}
-		c.passedOn = true
+		c.forwarded = true
 	}
 	return c
 }
@@ -215,7 +215,7 @@ func (g *Guard) caller(ctx context.Context, method string) *Caller {
 // Unary is an interceptor of the server.
 func (g *Guard) Unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	t := g.cfg.Topology()
-	n, passesOn := needs[info.FullMethod], isPassedOn(info.FullMethod)
+	n, passesOn := needs[info.FullMethod], isForwarded(info.FullMethod)
 	n.right |= shown(request)
 	if idle := g.idle.Load(); idle != nil && idle == t && !passesOn && !n.changes {
 		if p := rpc.PeerOf(ctx); p.HasCertificate() || !p.Encrypted {
@@ -239,10 +239,10 @@ func (g *Guard) Unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 	if err != nil {
 		return nil, err
 	}
-	g.welcome(ctx, c, t)
+	g.noteLogin(ctx, c, t)
 	ctx = context.WithValue(ctx, callerKey{}, c)
 	if passesOn {
-		ctx = passOn(ctx, c.Who())
+		ctx = withForwardedCaller(ctx, c.Who())
 	}
 	response, err := next(ctx, request)
 	if now := g.cfg.Topology(); err == nil && n.right == topology.Operate && !n.changes && now != t { // it may have waited for news
@@ -251,7 +251,7 @@ func (g *Guard) Unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 		}
 	}
 	switch {
-	case n.changes && !c.passedOn && !isDryRun(request):
+	case n.changes && !c.forwarded && !isDryRun(request):
 		g.note(Event{Kind: Change, Who: c.Who(), Method: u.method, Namespace: u.namespace, Right: rightName(n), Request: request, Err: err})
 	case notedRights(t, u.namespace)&n.right != 0:
 		g.noteUse(c, u, n.right, err)
@@ -264,9 +264,9 @@ func isDryRun(request any) bool {
 	return ok && r.GetDryRun()
 }
 
-// welcome notes the first call of a user on a connection.
-func (g *Guard) welcome(ctx context.Context, c *Caller, t *topology.Topology) {
-	if who := c.Who(); who.User != "" && !who.Process && !c.passedOn && !g.isOff(t) && rpc.FirstOn(ctx, who.User) {
+// noteLogin notes the first call of a user on a connection.
+func (g *Guard) noteLogin(ctx context.Context, c *Caller, t *topology.Topology) {
+	if who := c.Who(); who.User != "" && !who.Process && !c.forwarded && !g.isOff(t) && rpc.FirstOn(ctx, who.User) {
 		g.note(Event{Kind: Login, Who: who})
 	}
 }

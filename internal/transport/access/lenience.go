@@ -21,8 +21,8 @@ const (
 	otherUsers           = "other users"
 )
 
-// lenience counts what is let through although it will be refused once access is on, and logs who does it.
-type lenience struct {
+// warnMode counts what is let through although it will be refused once access is on, and logs who does it.
+type warnMode struct {
 	logger  *slog.Logger
 	counted *prometheus.CounterVec
 	known   sync.Map // of *missing, by missingRight
@@ -45,7 +45,7 @@ type missing struct {
 	logged atomic.Int64
 }
 
-func (l *lenience) init(logger *slog.Logger) {
+func (l *warnMode) init(logger *slog.Logger) {
 	l.logger = logger
 	l.counted = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "kvasir", Subsystem: "access", Name: "would_refuse_total",
@@ -55,7 +55,7 @@ func (l *lenience) init(logger *slog.Logger) {
 }
 
 // note counts a call that will be refused with err.
-func (l *lenience) note(w Who, n need, u use, err error) {
+func (l *warnMode) note(w Who, n need, u use, err error) {
 	m := l.missing(missingRight{clip(w.User), clip(u.namespace), n.callers, n.right})
 	m.counter.Inc()
 	now := time.Now().UnixNano()
@@ -64,7 +64,7 @@ func (l *lenience) note(w Who, n need, u use, err error) {
 	}
 }
 
-func (l *lenience) missing(key missingRight) *missing {
+func (l *warnMode) missing(key missingRight) *missing {
 	if m, ok := l.known.Load(key); ok {
 		return m.(*missing)
 	}
@@ -84,7 +84,7 @@ func (l *lenience) missing(key missingRight) *missing {
 }
 
 // label returns the name of a user in the metric.
-func (l *lenience) label(user string) string {
+func (l *warnMode) label(user string) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.mu.users[user] && len(l.mu.users) >= maxUsers {

@@ -44,7 +44,7 @@ func (g *Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 	if s.ctx.Err() != nil {
 		return context.Cause(s.ctx)
 	}
-	g.welcome(s.ctx, s.caller, t)
+	g.noteLogin(s.ctx, s.caller, t)
 	err := next(srv, s)
 	if s.need.callers == withRight && s.request() != nil {
 		if u := s.use(); notedRights(t, u.namespace)&s.need.right != 0 {
@@ -118,7 +118,7 @@ func (s *openStream) recheck(t *topology.Topology) {
 		s.end(err)
 		return
 	}
-	expires := s.caller.standing(t).expires
+	expires := s.caller.authorization(t).expires
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.expiry != nil {

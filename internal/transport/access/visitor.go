@@ -25,7 +25,7 @@ func (g *Guard) Visitor(ctx context.Context) Visitor { return Visitor{caller: g.
 // else nothing.
 func (g *Guard) Stranger(address string) Visitor {
 	c := &Caller{guard: g, shown: &Who{Address: address}, trusted: true}
-	c.last.Store(&answer{})
+	c.last.Store(&cachedRights{})
 	return Visitor{caller: c, unknown: true}
 }
 

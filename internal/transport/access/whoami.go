@@ -27,7 +27,7 @@ func (s Service) WhoAmI(ctx context.Context, _ *adminv1.WhoAmIRequest) (*adminv1
 		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "this process has no topology yet")
 	}
 	c := s.guard.caller(ctx, adminv1.AccessService_WhoAmI_FullMethodName)
-	now := c.standing(t)
+	now := c.authorization(t)
 	if now.err != nil && kverror.AsError(now.err).Reason != kverror.ReasonNotKnown {
 		return nil, now.err
 	}

@@ -65,8 +65,8 @@ type Route struct {
 	Handler http.HandlerFunc
 }
 
-// sight says which series somebody may see, by the name and value of each label. Nil: all of them.
-type sight func(label, value string) bool
+// seriesFilter says which series somebody may see, by the name and value of each label. Nil: all of them.
+type seriesFilter func(label, value string) bool
 
 // Serve serves /livez, /readyz, /metrics, /debug/pprof/ and the further routes until ctx ends.
 func (a Server) Serve(ctx context.Context, l net.Listener) error {
@@ -79,11 +79,11 @@ func (a Server) Serve(ctx context.Context, l net.Listener) error {
 		}
 		fmt.Fprintln(w, "ok")
 	})
-	mux.HandleFunc("GET /metrics", a.admit(false, func(w http.ResponseWriter, r *http.Request, see sight) {
+	mux.HandleFunc("GET /metrics", a.admit(false, func(w http.ResponseWriter, r *http.Request, see seriesFilter) {
 		promhttp.HandlerFor(see.of(a.Registry), promhttp.HandlerOpts{}).ServeHTTP(w, r)
 	}))
-	unseen := func(h http.HandlerFunc) func(http.ResponseWriter, *http.Request, sight) {
-		return func(w http.ResponseWriter, r *http.Request, _ sight) { h(w, r) }
+	unseen := func(h http.HandlerFunc) func(http.ResponseWriter, *http.Request, seriesFilter) {
+		return func(w http.ResponseWriter, r *http.Request, _ seriesFilter) { h(w, r) }
 	}
 	for path, profile := range map[string]http.HandlerFunc{
 		"": pprof.Index, "cmdline": pprof.Cmdline, "profile": pprof.Profile, "symbol": pprof.Symbol, "trace": pprof.Trace,
@@ -129,7 +129,7 @@ func (a Server) checkPort(next http.Handler) http.HandlerFunc {
 }
 
 // admit returns a handler that refuses those whom Admit refuses.
-func (a Server) admit(operate bool, next func(http.ResponseWriter, *http.Request, sight)) http.HandlerFunc {
+func (a Server) admit(operate bool, next func(http.ResponseWriter, *http.Request, seriesFilter)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if a.Admit == nil {
 			next(w, r, nil)
@@ -162,7 +162,7 @@ func refuseVisitor(w http.ResponseWriter, e *kverror.Error) {
 }
 
 // of returns a source of those series of a registry that may be seen.
-func (s sight) of(reg *prometheus.Registry) prometheus.Gatherer {
+func (s seriesFilter) of(reg *prometheus.Registry) prometheus.Gatherer {
 	if s == nil {
 		return reg
 	}

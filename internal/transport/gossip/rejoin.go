@@ -20,8 +20,8 @@ const (
 // its result.
 const resolveTimeout = 2 * time.Second
 
-// namePause is the time between two lookups of the name to advertise until it resolves.
-const namePause = time.Second
+// lookupRetryInterval is the time between two lookups of the name to advertise until it resolves.
+const lookupRetryInterval = time.Second
 
 // rejoin contacts seeds that are not known to be alive, until the loops end.
 func (g *Gossip) rejoin() {
@@ -32,7 +32,7 @@ func (g *Gossip) rejoin() {
 			select {
 			case <-g.stopping.Done():
 				return
-			case <-time.After(namePause):
+			case <-time.After(lookupRetryInterval):
 			}
 			continue
 		}

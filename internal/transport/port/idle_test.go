@@ -34,7 +34,7 @@ func withFewFiles(t *testing.T) *cluster {
 
 func checkHealth(t *testing.T, address string) error {
 	t.Helper()
-	conn, err := rpc.Transport{Dial: rpc.NetDialer, Patience: patience}.NewConn(address)
+	conn, err := rpc.Transport{Dial: rpc.NetDialer, HandshakeTimeout: patience}.NewConn(address)
 	must(t, err)
 	defer conn.Close()
 	_, err = healthv1.NewHealthClient(conn).Check(t.Context(), &healthv1.HealthCheckRequest{})
@@ -161,7 +161,7 @@ func TestFullPortRefuses(t *testing.T) {
 	// Streams keep connections to the gRPC port in use.
 	var refusal error
 	for range files {
-		conn, err := rpc.Transport{Dial: rpc.NetDialer, Patience: patience}.NewConn(c.orch.ClientAddr)
+		conn, err := rpc.Transport{Dial: rpc.NetDialer, HandshakeTimeout: patience}.NewConn(c.orch.ClientAddr)
 		must(t, err)
 		defer conn.Close()
 		stream, err := healthv1.NewHealthClient(conn).Watch(t.Context(), &healthv1.HealthCheckRequest{})

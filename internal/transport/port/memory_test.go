@@ -85,7 +85,7 @@ func TestClientsThatDoNotRead(t *testing.T) {
 	t.Run("scans and lists", func(t *testing.T) {
 		deaf(t, node.HTTPAddr, request("/v1/scan/shop"))
 		deaf(t, node.HTTPAddr, request("/v1/watch/shop?from_start=true"))
-		conn, err := rpc.Transport{Dial: rpc.NetDialer, Patience: patience}.NewConn(node.ClientAddr)
+		conn, err := rpc.Transport{Dial: rpc.NetDialer, HandshakeTimeout: patience}.NewConn(node.ClientAddr)
 		must(t, err)
 		defer conn.Close()
 		_, err = kvv1.NewFeedServiceClient(conn).Watch(t.Context(), &kvv1.WatchRequest{Namespace: "shop", FromStart: true})

@@ -24,10 +24,10 @@ const (
 	// nextAddress is how long an address of a host is tried before the next one is tried as well ("happy eyeballs", RFC
 	// 8305).
 	nextAddress = 300 * time.Millisecond
-	// moment is how long a lookup may take before the addresses that an earlier one has found are used.
-	moment = 100 * time.Millisecond
-	// recent is the greatest age of addresses for DialRecent.
-	recent = 10 * time.Second
+	// staleFallbackDelay is how long a lookup may take before the addresses that an earlier one has found are used.
+	staleFallbackDelay = 100 * time.Millisecond
+	// maxRecentAge is the greatest age of addresses for DialRecent.
+	maxRecentAge = 10 * time.Second
 	// lookupTimeout bounds a lookup. Several search domains take 5 s each if the first name server is dead.
 	lookupTimeout = time.Minute
 	// maxHosts bounds the hosts that are remembered.
@@ -47,7 +47,7 @@ func Dial(ctx context.Context, address string) (net.Conn, error) {
 // DialRecent is Dial for protocols that do not notice when another process answers at the address. It uses only addresses
 // that were looked up within the last 10 s. If the lookup takes longer than ctx allows, the next call finds its result.
 func DialRecent(ctx context.Context, address string) (net.Conn, error) {
-	return system.dial(ctx, address, recent)
+	return system.dial(ctx, address, maxRecentAge)
 }
 
 // Lookup returns the addresses of a host.
@@ -144,7 +144,7 @@ func (r *resolver) find(ctx context.Context, name string, maxAge time.Duration) 
 	var late <-chan time.Time
 	usable := len(known) > 0 && time.Since(foundAt) <= maxAge
 	if usable {
-		late = time.After(moment)
+		late = time.After(staleFallbackDelay)
 	}
 	select {
 	case <-s.done:

@@ -78,12 +78,12 @@ func TestKnownAddresses(t *testing.T) {
 		within time.Duration
 	}{
 		"the host has moved":             {servers{answer: []string{"10.0.0.2"}}, time.Hour, math.MaxInt64, "[10.0.0.2] <nil>", 0},
-		"the servers are slow":           {servers{takes: 5 * time.Second, answer: []string{"10.0.0.2"}}, time.Hour, math.MaxInt64, "[10.0.0.1] <nil>", moment},
+		"the servers are slow":           {servers{takes: 5 * time.Second, answer: []string{"10.0.0.2"}}, time.Hour, math.MaxInt64, "[10.0.0.1] <nil>", staleFallbackDelay},
 		"the servers fail":               {servers{err: failing}, time.Hour, math.MaxInt64, "[10.0.0.1] <nil>", 0},
 		"the host is gone":               {servers{err: missing}, time.Hour, math.MaxInt64, "[] " + missing.Error(), 0},
-		"slow, and recent is enough":     {servers{takes: 5 * time.Second, answer: []string{"10.0.0.2"}}, recent, recent, "[10.0.0.1] <nil>", moment},
-		"slow, and what is known is old": {servers{takes: 5 * time.Second, answer: []string{"10.0.0.2"}}, recent + 1, recent, "[10.0.0.2] <nil>", 5 * time.Second},
-		"failing, and it is old":         {servers{err: failing}, recent + 1, recent, "[] " + failing.Error(), 0},
+		"slow, and recent is enough":     {servers{takes: 5 * time.Second, answer: []string{"10.0.0.2"}}, maxRecentAge, maxRecentAge, "[10.0.0.1] <nil>", staleFallbackDelay},
+		"slow, and what is known is old": {servers{takes: 5 * time.Second, answer: []string{"10.0.0.2"}}, maxRecentAge + 1, maxRecentAge, "[10.0.0.2] <nil>", 5 * time.Second},
+		"failing, and it is old":         {servers{err: failing}, maxRecentAge + 1, maxRecentAge, "[] " + failing.Error(), 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -32,12 +32,12 @@ const (
 	// countBytes is how many bytes a stream may have without counting them, since it would cost too much to
 	// count each small reply. As much may always wait for any caller.
 	countBytes = 64 << 10
-	// patience is how long a caller may read nothing while replies wait for it. Then its streams are ended,
+	// slowReaderTimeout is how long a caller may read nothing while replies wait for it. Then its streams are ended,
 	// and after the same time again its connection is closed.
-	patience = 10 * time.Second
-	// pagePatience replaces patience while a caller reads a long response page by page, as a person may do.
+	slowReaderTimeout = 10 * time.Second
+	// pagedReaderTimeout replaces patience while a caller reads a long response page by page, as a person may do.
 	// Only few of its pages wait in memory.
-	pagePatience = 5 * time.Minute
+	pagedReaderTimeout = 5 * time.Minute
 	// callerInterval is how often a caller is checked while replies wait for it.
 	callerInterval = 2 * time.Second
 )
@@ -81,7 +81,7 @@ type caller struct {
 		gone    bool  // the connection is closed, and nothing is counted any longer
 		pages   int   // long responses that the caller is reading
 
-		unary     pace
+		unary     replyThrottle
 		unaryOwed int // the part of owed that is for replies to unary calls
 		room      sync.Cond
 
@@ -96,7 +96,7 @@ type caller struct {
 func (cs *callers) connected(conn net.Conn, info credentials.AuthInfo) *caller {
 	c := &caller{AuthInfo: info, all: cs, conn: conn}
 	c.ended, c.end = context.WithCancelCause(context.Background())
-	c.mu.backlog, c.mu.unary = &cs.clients, newPace(cs, &cs.clients)
+	c.mu.backlog, c.mu.unary = &cs.clients, newReplyThrottle(cs, &cs.clients)
 	c.mu.room.L = &c.mu
 	return c
 }
@@ -238,11 +238,11 @@ func (c *caller) waits() bool {
 	return c.mu.owed > 0
 }
 
-// pace returns the pace at which a stream of the caller begins.
-func (c *caller) pace() pace {
+// newThrottle returns the pace at which a stream of the caller begins.
+func (c *caller) newThrottle() replyThrottle {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return newPace(c.all, c.mu.backlog)
+	return newReplyThrottle(c.all, c.mu.backlog)
 }
 
 // ReadAhead counts what has been read from disk for a request whose reply still waits for something else, such
@@ -298,14 +298,14 @@ func errNoRoom(bytes int) *kverror.Error {
 	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "too many replies wait for clients to read them: there is no room for one of %d KiB", bytes>>10).RetryIn(50 * time.Millisecond)
 }
 
-// patience returns how long the caller may read nothing.
-func (c *caller) patience() time.Duration {
+// readTimeout returns how long the caller may read nothing.
+func (c *caller) readTimeout() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.pages > 0 {
-		return pagePatience
+		return pagedReaderTimeout
 	}
-	return patience
+	return slowReaderTimeout
 }
 
 // check ends the caller's streams when it has read nothing for too long, and closes the connection if it is
@@ -323,12 +323,12 @@ func (c *caller) check() {
 	}
 	owed, silent := c.mu.owed, time.Since(c.mu.since)
 	c.mu.Unlock()
-	limit := c.patience()
+	limit := c.readTimeout()
 	switch {
 	case c.conn.SetWriteDeadline(time.Time{}) != nil: // it has been closed
 		c.forget()
 		return
-	case ended && silent >= limit+patience:
+	case ended && silent >= limit+slowReaderTimeout:
 		c.conn.Close()
 		c.forget()
 		return

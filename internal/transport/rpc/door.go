@@ -16,28 +16,28 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
-// Door lets clients in that speak another protocol than gRPC. They show the same certificates, tokens and passwords, and
+// Gateway lets clients in that speak another protocol than gRPC. They show the same certificates, tokens and passwords, and
 // what they send and what waits for them is bounded in the same way.
-type Door struct{ callers *callers }
+type Gateway struct{ callers *callers }
 
-// NewDoor returns a door.
-func (t Transport) NewDoor() *Door {
+// NewGateway returns a door.
+func (t Transport) NewGateway() *Gateway {
 	t.Security = cmp.Or(t.Security, &secure.TLS{})
 	all := &callers{logger: cmp.Or(t.Logger, slog.New(slog.DiscardHandler)), server: t}
 	all.ofClients.inside = t.LargeCalls
-	return &Door{all}
+	return &Gateway{all}
 }
 
-// MostGuests is how many clients a door may have: a quarter of the files that the process may open. Tables and other connections
+// MaxGatewayConns is how many clients a door may have: a quarter of the files that the process may open. Tables and other connections
 // need the rest.
-func MostGuests() int { return port.OpenFiles() / 4 }
+func MaxGatewayConns() int { return port.OpenFiles() / 4 }
 
 // ErrPlainText: the client speaks plain text at a door that wants TLS. The guest is nobody, but can be told so.
 var ErrPlainText = errors.New("the client speaks plain text: this port wants TLS")
 
-// Enter makes the handshake of an accepted connection, if the door has a certificate. It waits for the client's first bytes, and
+// Handshake makes the handshake of an accepted connection, if the door has a certificate. It waits for the client's first bytes, and
 // answers a client that is at the wrong port, or for which there is no room.
-func (d *Door) Enter(conn net.Conn) (*Guest, error) {
+func (d *Gateway) Handshake(conn net.Conn) (*GatewayConn, error) {
 	security := d.callers.server.Security
 	begun, err := security.Begin(conn)
 	if err != nil {
@@ -47,27 +47,27 @@ func (d *Door) Enter(conn net.Conn) (*Guest, error) {
 	if begun, err = port.Of(conn).Check(begun); err != nil {
 		return nil, err
 	}
-	g := &Guest{Conn: begun, caller: d.callers.connected(conn, info)}
+	g := &GatewayConn{Conn: begun, caller: d.callers.connected(conn, info)}
 	if _, encrypted := info.(credentials.TLSInfo); !encrypted && security.Encrypts() {
 		return g, ErrPlainText
 	}
-	g.mu.pace = g.caller.pace()
+	g.mu.throttle = g.caller.newThrottle()
 	return g, nil
 }
 
-// Guest is the connection of a client that has come through a Door. One goroutine at a time may read, and one may write.
-type Guest struct {
+// GatewayConn is the connection of a client that has come through a Door. One goroutine at a time may read, and one may write.
+type GatewayConn struct {
 	net.Conn
 	caller *caller
 	mu     struct {
 		sync.Mutex
-		pace pace
+		throttle replyThrottle
 	}
 }
 
 // Context returns a context for the guest's requests, in which PeerOf and FirstOn work. When the guest has read
 // none of its replies for too long, it ends, and the connection, too.
-func (g *Guest) Context(parent context.Context) (context.Context, context.CancelFunc) {
+func (g *GatewayConn) Context(parent context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(peer.NewContext(parent, &peer.Peer{Addr: g.RemoteAddr(), AuthInfo: g.caller}))
 	stop := context.AfterFunc(g.caller.ended, func() {
 		cancel(context.Cause(g.caller.ended))
@@ -82,29 +82,29 @@ func (g *Guest) Context(parent context.Context) (context.Context, context.Cancel
 // Begin returns how many of the next n requests may be served at once, given the size that their replies are expected to
 // have. It is at least one. End must follow.
 // REQUIRES: no reply waits for the guest.
-func (g *Guest) Begin(n int) int {
+func (g *GatewayConn) Begin(n int) int {
 	room := g.caller.room()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	n = min(n, max(1, g.mu.pace.more(time.Now(), 0, room)))
-	g.mu.pace.begin(n)
+	n = min(n, max(1, g.mu.throttle.more(time.Now(), 0, room)))
+	g.mu.throttle.begin(n)
 	return n
 }
 
 // End notes that the requests that Begin let begin have their replies, and how many bytes those have together. Further ones
 // are expected to be as large.
-func (g *Guest) End(replies, bytes int) {
+func (g *GatewayConn) End(replies, bytes int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for range replies {
-		g.mu.pace.replied(bytes/replies, false)
+		g.mu.throttle.replied(bytes/replies, false)
 	}
-	g.mu.pace.begin(-g.mu.pace.fresh)
+	g.mu.throttle.begin(-g.mu.throttle.fresh)
 }
 
 // Reply counts a reply that begins to wait for the guest. It returns false if there is no room for it: it must be dropped,
 // and may be made again later. Otherwise Written must follow. A reply that cannot be made again is counted in any case.
-func (g *Guest) Reply(bytes int, again bool) bool {
+func (g *GatewayConn) Reply(bytes int, again bool) bool {
 	if bytes <= countBytes {
 		return true
 	}
@@ -116,20 +116,20 @@ func (g *Guest) Reply(bytes int, again bool) bool {
 }
 
 // Written ends what Reply has begun, once the reply has been written or dropped.
-func (g *Guest) Written(bytes int) {
+func (g *GatewayConn) Written(bytes int) {
 	if bytes > countBytes {
 		g.caller.owe(-bytes)
 	}
 }
 
 // Pages gives the guest the time of a person to read a long reply, of which only one page waits in memory. It ends with a call of end.
-func (g *Guest) Pages() (end func()) { return g.caller.readsPages() }
+func (g *GatewayConn) Pages() (end func()) { return g.caller.readsPages() }
 
 // Write implements net.Conn. It fails if the guest takes nothing for too long.
-func (g *Guest) Write(p []byte) (written int, err error) {
+func (g *GatewayConn) Write(p []byte) (written int, err error) {
 	for len(p) > 0 && err == nil {
 		piece := p[:min(len(p), pieceBytes)]
-		if err = g.SetWriteDeadline(time.Now().Add(g.caller.patience() + 2*callerInterval)); err != nil { // what waits is judged first
+		if err = g.SetWriteDeadline(time.Now().Add(g.caller.readTimeout() + 2*callerInterval)); err != nil { // what waits is judged first
 			return written, err
 		}
 		n := 0
@@ -142,6 +142,6 @@ func (g *Guest) Write(p []byte) (written int, err error) {
 
 // Receive waits until there is room for a large request that the guest has begun to send, or refuses it. leave must be
 // called once the request has been served.
-func (g *Guest) Receive(ctx context.Context, bytes int) (leave func(), _ error) {
+func (g *GatewayConn) Receive(ctx context.Context, bytes int) (leave func(), _ error) {
 	return g.caller.all.ofClients.admit(ctx, int64(min(bytes, gateBytes)))
 }

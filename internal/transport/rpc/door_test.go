@@ -13,7 +13,7 @@ import (
 func TestRepliesAtOnceShareTheRoom(t *testing.T) {
 	near, far := net.Pipe()
 	defer far.Close()
-	g, err := rpc.Transport{}.NewDoor().Enter(near)
+	g, err := rpc.Transport{}.NewGateway().Handshake(near)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -62,7 +62,7 @@ func (l *Link[C, R]) newLargeLane(ctx context.Context) *largeLane {
 // REQUIRES: l.mu is held, and p is pending.
 func (l *Link[C, R]) startLarge(p *pending[C, R]) {
 	lane := l.mu.lane
-	ctx, cancel := context.WithDeadline(lane.ctx, p.deadline.Add(giveUpAfter))
+	ctx, cancel := context.WithDeadline(lane.ctx, p.deadline.Add(abandonAfter))
 	p.cancel = cancel
 	l.stopped.Go(func() { l.sendLarge(ctx, lane, p) })
 }

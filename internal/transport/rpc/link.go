@@ -52,7 +52,7 @@ type LinkConfig struct {
 
 func (c *LinkConfig) setDefaults() {
 	c.MaxPending = cmp.Or(c.MaxPending, 16384)
-	c.OpenTimeout = cmp.Or(c.OpenTimeout, defaultPatience)
+	c.OpenTimeout = cmp.Or(c.OpenTimeout, defaultHandshakeTimeout)
 	c.PingInterval = cmp.Or(c.PingInterval, time.Second)
 	c.StallAfter = cmp.Or(c.StallAfter, 1500*time.Millisecond)
 }
@@ -204,7 +204,7 @@ func (l *Link[C, R]) Start(call C, deadline time.Time, done func(R, error)) (uin
 	l.mu.nextID++
 	p.id = l.mu.nextID
 	l.mu.pending[p.id] = p
-	sooner := deadline.Add(giveUpAfter).Before(l.mu.nextCheck)
+	sooner := deadline.Add(abandonAfter).Before(l.mu.nextCheck)
 	// A call that is alone on a stream which owes nothing is sent at once: nothing can hold it up, and
 	// there is nothing that it could share a frame with.
 	stream := l.mu.stream

@@ -29,9 +29,9 @@ const (
 	maxInline = 16 << 10
 	// maxCallBytes bounds one call, and leaves room for the header of the frame.
 	maxCallBytes = maxMessageBytes - 1<<10
-	// giveUpAfter is how long after its deadline a call is given up at the latest. Most callers have a
+	// abandonAfter is how long after its deadline a call is given up at the latest. Most callers have a
 	// timer of their own, and giving up many calls at once is cheaper.
-	giveUpAfter = 250 * time.Millisecond
+	abandonAfter = 250 * time.Millisecond
 	// uptimeWindow bounds the age of estimates of when the peer started. A message that was delayed
 	// makes the peer look younger than it is, so the smallest estimate is the best one. An old
 	// estimate is no use: clocks drift, and the clock of a suspended machine stands still.
@@ -196,12 +196,12 @@ func (l *Link[C, R]) noteUptime(ms uint64) {
 	l.born.Store(int64(l.pings.uptime.Note(now, now-time.Duration(ms)*time.Millisecond)))
 }
 
-// noteTrip notes a round trip. Over one longer than defaultPatience nobody could connect, so a longer one is that of a peer that is
+// noteTrip notes a round trip. Over one longer than defaultHandshakeTimeout nobody could connect, so a longer one is that of a peer that is
 // slow, and would get more and more time.
 func (l *Link[C, R]) noteTrip(trip time.Duration) {
 	l.pings.Lock()
 	defer l.pings.Unlock()
-	l.far.Store(int64(max(0, min(l.pings.trips.Note(time.Since(l.made), trip), defaultPatience)-nearTrip)))
+	l.far.Store(int64(max(0, min(l.pings.trips.Note(time.Since(l.made), trip), defaultHandshakeTimeout)-nearTrip)))
 }
 
 // distance returns how much more time than usual the peer has to begin calls and to reply, since it is far away.
@@ -401,7 +401,7 @@ func (l *Link[C, R]) check(now, ping, heard time.Time) (next time.Time, silent b
 	next = ping
 	l.mu.Lock()
 	for id, p := range l.mu.pending {
-		switch giveUp := p.deadline.Add(giveUpAfter); {
+		switch giveUp := p.deadline.Add(abandonAfter); {
 		case now.After(p.deadline) && p.sentAt.IsZero():
 			unsent = append(unsent, l.remove(id))
 		case now.After(p.deadline):

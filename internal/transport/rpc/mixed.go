@@ -64,7 +64,7 @@ func (c *MixedConn) Read(p []byte) (int, error) {
 
 // Write implements net.Conn. It fails if the client does not read, which would otherwise keep its connection for ever.
 func (c *MixedConn) Write(p []byte) (int, error) {
-	if err := c.SetWriteDeadline(time.Now().Add(patience + TransferTime(int64(len(p))))); err != nil {
+	if err := c.SetWriteDeadline(time.Now().Add(slowReaderTimeout + TransferTime(int64(len(p))))); err != nil {
 		return 0, err
 	}
 	if begun := c.begun.Load(); begun != nil {

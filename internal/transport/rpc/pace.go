@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// pace lets calls begin only as fast as there is room for their replies. The size of a reply is not known
+// replyThrottle lets calls begin only as fast as there is room for their replies. The size of a reply is not known
 // before its record is read, and a record that is read in vain costs time. So replies are expected to be as
 // large as earlier ones. A call is fresh for freshFor. If it has no reply by then, it waits for something else,
 // such as another node, and must not hold up the calls after it.
-type pace struct {
+type replyThrottle struct {
 	all   *callers
 	known bool // there has been a reply
 	mean  int  // moving average of the size of replies
@@ -26,11 +26,13 @@ const (
 	roomInterval = 100 * time.Millisecond
 )
 
-func newPace(all *callers, b *backlog) pace { return pace{all: all, backlog: b, mean: firstReplyBytes} }
+func newReplyThrottle(all *callers, b *backlog) replyThrottle {
+	return replyThrottle{all: all, backlog: b, mean: firstReplyBytes}
+}
 
 // more returns how many more calls may begin now. waiting is the size of the replies that wait, and room is how
 // many more bytes may wait.
-func (p *pace) more(now time.Time, waiting, room int) int {
+func (p *replyThrottle) more(now time.Time, waiting, room int) int {
 	if now.Sub(p.since) >= freshFor {
 		if !p.known && p.fresh > 0 {
 			p.mean = max(p.mean/4, countBytes) // what takes longer more likely waits for other nodes
@@ -44,7 +46,7 @@ func (p *pace) more(now time.Time, waiting, room int) int {
 }
 
 // size returns the expected size of a reply.
-func (p *pace) size() int {
+func (p *replyThrottle) size() int {
 	if !p.known {
 		return max(p.mean, int(p.all.replyBytes.Load()))
 	}
@@ -52,7 +54,7 @@ func (p *pace) size() int {
 }
 
 // begin counts calls that begin or, below zero, that are no longer fresh.
-func (p *pace) begin(calls int) {
+func (p *replyThrottle) begin(calls int) {
 	p.fresh = max(0, p.fresh+calls)
 	if next := p.fresh * p.size(); next >= countBytes || p.expected > 0 {
 		p.backlog.expected.Add(int64(next - p.expected))
@@ -62,7 +64,7 @@ func (p *pace) begin(calls int) {
 
 // replied notes the reply to a call. The size of an error says nothing about the size of other replies, so it is
 // not counted in the average.
-func (p *pace) replied(size int, failed bool) {
+func (p *replyThrottle) replied(size int, failed bool) {
 	switch {
 	case failed:
 	case p.known:
@@ -76,7 +78,7 @@ func (p *pace) replied(size int, failed bool) {
 // wait waits until there may be room: replies have been written, calls are no longer fresh, or other callers have
 // left room.
 // REQUIRES: the lock of room is held.
-func (p *pace) wait(room *sync.Cond) {
+func (p *replyThrottle) wait(room *sync.Cond) {
 	again := roomInterval
 	if p.fresh > 0 {
 		again = freshFor

@@ -248,20 +248,20 @@ type outbox[C, R any] struct {
 	// handlers counts the frames, or parts of frames, that are being handled.
 	handlers sync.WaitGroup
 
-	mu      sync.Mutex
-	room    sync.Cond
-	unsent  int // calls without a sent reply
-	pace    pace
-	bytes   int  // of replies in the queue
-	counted int  // the part of bytes that the caller has been charged for
-	ended   bool // no further calls are handled
-	closed  bool // no further bytes are counted
+	mu       sync.Mutex
+	room     sync.Cond
+	unsent   int // calls without a sent reply
+	throttle replyThrottle
+	bytes    int  // of replies in the queue
+	counted  int  // the part of bytes that the caller has been charged for
+	ended    bool // no further calls are handled
+	closed   bool // no further bytes are counted
 }
 
 func newOutbox[C, R any](stream ServerStream[C, R], proto Protocol[C, R], caller *caller) *outbox[C, R] {
 	o := &outbox[C, R]{
 		proto: proto, stream: stream, caller: caller, queue: newQueue[outgoing[R]](),
-		answered: make(chan struct{}), sending: newSendLock(), pace: caller.pace(),
+		answered: make(chan struct{}), sending: newSendLock(), throttle: caller.newThrottle(),
 	}
 	o.room.L = &o.mu
 	return o
@@ -279,14 +279,14 @@ func (o *outbox[C, R]) admit(n int) int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for !o.ended && o.admissible() < 1 && (o.unsent > 0 || o.caller.waits()) {
-		o.pace.wait(&o.room)
+		o.throttle.wait(&o.room)
 	}
 	if o.ended {
 		return 0
 	}
 	n = min(n, max(1, o.admissible()))
 	o.unsent += n
-	o.pace.begin(n)
+	o.throttle.begin(n)
 	o.handlers.Add(1) // the last reply calls Done
 	return n
 }
@@ -294,7 +294,7 @@ func (o *outbox[C, R]) admit(n int) int {
 // admissible returns how many more calls may be handled.
 // REQUIRES: o.mu is held.
 func (o *outbox[C, R]) admissible() int {
-	return min(maxCalls-o.unsent, o.pace.more(time.Now(), o.bytes, o.caller.room()))
+	return min(maxCalls-o.unsent, o.throttle.more(time.Now(), o.bytes, o.caller.room()))
 }
 
 // end lets no further calls be handled.
@@ -311,8 +311,8 @@ func (o *outbox[C, R]) close() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.caller.owe(-o.counted)
-	o.caller.all.replyBytes.Store(int64(o.pace.mean)) // those of the next stream may be similar
-	o.pace.begin(-o.pace.fresh)
+	o.caller.all.replyBytes.Store(int64(o.throttle.mean)) // those of the next stream may be similar
+	o.throttle.begin(-o.throttle.fresh)
 	o.closed = true
 }
 
@@ -340,7 +340,7 @@ func (o *outbox[C, R]) bound(r R) outgoing[R] {
 			r, queued = refusal, o.proto.ReplySize(refusal)
 		}
 	}
-	o.pace.replied(size, failed)
+	o.throttle.replied(size, failed)
 	o.add(queued)
 	return outgoing[R]{r, queued}
 }

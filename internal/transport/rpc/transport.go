@@ -51,9 +51,9 @@ func NetDialer(ctx context.Context, address string) (net.Conn, error) {
 }
 
 const (
-	// defaultPatience is how long a server may be silent in each step of opening a connection. A step takes one round trip,
+	// defaultHandshakeTimeout is how long a server may be silent in each step of opening a connection. A step takes one round trip,
 	// so this is the longest round trip with which clients can connect.
-	defaultPatience = 2 * time.Second
+	defaultHandshakeTimeout = 2 * time.Second
 	// openingTimeout bounds all steps together, with the lookup of the name.
 	openingTimeout = 30 * time.Second
 	// ackTimeout is how long a client may take to acknowledge a ping, or other bytes.
@@ -107,9 +107,9 @@ func Listen(address string) (net.Listener, error) {
 type Transport struct {
 	// Dial opens connections: NetDialer, except in simulations.
 	Dial Dialer
-	// Patience is how long a server may be silent in each step of opening a connection: the TLS handshake, and the greeting.
+	// HandshakeTimeout is how long a server may be silent in each step of opening a connection: the TLS handshake, and the greeting.
 	// Default 2 s.
-	Patience time.Duration
+	HandshakeTimeout time.Duration
 	// Security secures connections. Nil means plain text.
 	Security *secure.TLS
 	// Logger logs the clients whose connections a server closes. May be nil.
@@ -166,7 +166,7 @@ func (t Transport) checkMeant(ctx context.Context) error {
 
 // credentials returns the credentials for connections to an address, or of a server.
 func (t Transport) credentials(address string) credentials.TransportCredentials {
-	return cmp.Or(t.Security, &secure.TLS{}).Credentials(address, cmp.Or(t.Patience, defaultPatience))
+	return cmp.Or(t.Security, &secure.TLS{}).Credentials(address, cmp.Or(t.HandshakeTimeout, defaultHandshakeTimeout))
 }
 
 // NewServer returns a gRPC server with Kvasir's codec, limits and mapping of errors. Interceptors in more get the calls

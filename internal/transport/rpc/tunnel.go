@@ -30,10 +30,10 @@ const (
 	// maxTunnels bounds the connections that a node carries at once. If a client does not read, each
 	// connection can occupy streamWindow bytes of memory.
 	maxTunnels = 64
-	// tunnelQueue bounds how many clients wait until another connection ends, and tunnelPatience how long
+	// tunnelQueue bounds how many clients wait until another connection ends, and tunnelQueueTimeout how long
 	// each of them waits. Others are refused as overload.
-	tunnelQueue    = 1024
-	tunnelPatience = 5 * time.Second
+	tunnelQueue        = 1024
+	tunnelQueueTimeout = 5 * time.Second
 	// tunnelChunk is the greatest size of one message.
 	tunnelChunk = 32 << 10
 )
@@ -111,7 +111,7 @@ func (s *Tunnel) enter(ctx context.Context) (leave func(), _ error) {
 		return leave, nil
 	}
 	defer s.waiting.Add(-1)
-	ctx, cancel := context.WithTimeout(ctx, tunnelPatience)
+	ctx, cancel := context.WithTimeout(ctx, tunnelQueueTimeout)
 	defer cancel()
 	if s.waiting.Add(1) <= tunnelQueue && s.room.Acquire(ctx, 1) == nil {
 		return leave, nil
@@ -124,7 +124,7 @@ func (s *Tunnel) connect(ctx context.Context, address string) (net.Conn, error) 
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, tunnelPatience)
+	ctx, cancel := context.WithTimeout(ctx, tunnelQueueTimeout)
 	defer cancel()
 	conn, err := s.Dial(ctx, at)
 	if err != nil {
@@ -133,8 +133,8 @@ func (s *Tunnel) connect(ctx context.Context, address string) (net.Conn, error) 
 	return conn, nil
 }
 
-// nextWay is how long one way to a process is tried before the next one is tried as well.
-const nextWay = 150 * time.Millisecond
+// nextRouteDelay is how long one way to a process is tried before the next one is tried as well.
+const nextRouteDelay = 150 * time.Millisecond
 
 // Ways connects a client to the processes of a cluster. It tries the address of a process first. If the
 // address cannot be reached from here, or belongs to a process of another cluster, the connection goes
@@ -184,7 +184,7 @@ func (w *Ways) dial(ctx context.Context, address string) (net.Conn, error) {
 // an endpoint to go through, or "" for none.
 func (t Transport) try(ctx context.Context, address string, ways []string) (net.Conn, error) {
 	var direct, through, other error
-	conn := resolver.First(ctx, len(ways), nextWay, func(ctx context.Context, i int) (net.Conn, error) {
+	conn := resolver.First(ctx, len(ways), nextRouteDelay, func(ctx context.Context, i int) (net.Conn, error) {
 		if ways[i] == "" {
 			return t.Dial(ctx, address)
 		}

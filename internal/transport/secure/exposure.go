@@ -62,12 +62,12 @@ func ownAddresses() (out []netip.Addr) {
 	return out
 }
 
-// lookupPatience bounds how long the host that a process advertises is looked up.
-const lookupPatience = 30 * time.Second
+// lookupTimeout bounds how long the host that a process advertises is looked up.
+const lookupTimeout = 30 * time.Second
 
 // addressesOf returns the addresses of the host in a host:port, or none if it cannot be looked up.
 func addressesOf(ctx context.Context, address string) (out []netip.Addr) {
-	ctx, cancel := context.WithTimeout(ctx, lookupPatience)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {

@@ -180,16 +180,16 @@ func AuthInfo(conn net.Conn) credentials.AuthInfo {
 
 // Credentials makes gRPC use s for connections to an address, or for a server. patience is how long a server may be silent
 // in each step of opening a connection.
-func (s *TLS) Credentials(address string, patience time.Duration) credentials.TransportCredentials {
-	return grpcCredentials{s, address, patience}
+func (s *TLS) Credentials(address string, timeout time.Duration) credentials.TransportCredentials {
+	return grpcCredentials{s, address, timeout}
 }
 
 // grpcCredentials makes gRPC use the certificates of a TLS.
 type grpcCredentials struct {
 	*TLS
 	// address is the address that a client connects to.
-	address  string
-	patience time.Duration
+	address string
+	timeout time.Duration
 }
 
 // ClientHandshake implements credentials.TransportCredentials.
@@ -198,7 +198,7 @@ func (c grpcCredentials) ClientHandshake(ctx context.Context, authority string, 
 	if config == nil {
 		return c.greeted(conn), plainInfo(), nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.patience)
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	secure, err := c.client(ctx, conn, c.address, authority, withHTTP2(config))
 	if err != nil {
@@ -269,8 +269,8 @@ type greetedConn struct {
 	net.Conn
 	security *TLS
 	address  string
-	// patience bounds the first read.
-	patience time.Duration
+	// timeout bounds the first read.
+	timeout time.Duration
 	// heard is closed when the first read has ended. Only the reader uses begun.
 	heard chan struct{}
 	begun bool
@@ -278,13 +278,13 @@ type greetedConn struct {
 }
 
 func (c grpcCredentials) greeted(conn net.Conn) net.Conn {
-	return &greetedConn{Conn: conn, security: c.TLS, address: c.address, patience: c.patience, heard: make(chan struct{})}
+	return &greetedConn{Conn: conn, security: c.TLS, address: c.address, timeout: c.timeout, heard: make(chan struct{})}
 }
 
 // Read implements net.Conn.
 func (c *greetedConn) Read(p []byte) (int, error) {
 	if !c.begun {
-		_ = c.SetReadDeadline(time.Now().Add(c.patience)) // a connection that is closed fails the read, too
+		_ = c.SetReadDeadline(time.Now().Add(c.timeout)) // a connection that is closed fails the read, too
 	}
 	n, err := c.Conn.Read(p)
 	if !c.begun {

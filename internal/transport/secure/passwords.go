@@ -90,14 +90,14 @@ const (
 	maxHostChecks, maxChecks = 64, 1024
 	// maxLoginBytes bounds the name and the password together. Longer ones are wrong without a check.
 	maxLoginBytes = 1 << 10
-	// maxKnown bounds the passwords that need not be checked again, and maxStrikes the pairs of user and host for which wrong
+	// maxKnown bounds the passwords that need not be checked again, and maxFailedLogins the pairs of user and host for which wrong
 	// ones are counted.
-	maxKnown, maxStrikes = 4096, 4096
-	// freeTries is how many wrong passwords cost no pause. The first pause is a second, and it doubles up to mostPause.
-	freeTries = 5
-	mostPause = time.Minute
-	// strikesLast is how long wrong passwords are remembered.
-	strikesLast = 15 * time.Minute
+	maxKnown, maxFailedLogins = 4096, 4096
+	// freeTries is how many wrong passwords cost no pause. The first pause is a second, and it doubles up to maxLoginBackoff.
+	freeTries       = 5
+	maxLoginBackoff = time.Minute
+	// failedLoginTTL is how long wrong passwords are remembered.
+	failedLoginTTL = 15 * time.Minute
 )
 
 // Passwords checks passwords. After a few wrong ones for a user from the same host, that user has to pause there, while
@@ -110,7 +110,7 @@ type Passwords struct {
 		sync.Mutex
 		// known has the hash by argon2id of passwords that were right, by their quick hash.
 		known   map[[sha256.Size]byte]string
-		strikes map[userAt]strikes
+		failed  map[userAt]failedLogins
 		hosts   map[string]*hostChecks
 		waiting int
 	}
@@ -118,18 +118,18 @@ type Passwords struct {
 
 type userAt struct{ user, host string }
 
-// strikes are the wrong passwords for a user from a host.
-type strikes struct {
+// failedLogins are the wrong passwords for a user from a host.
+type failedLogins struct {
 	count int
 	last  time.Time
 }
 
 // until returns the time before which no other password is checked.
-func (s strikes) until() time.Time {
+func (s failedLogins) until() time.Time {
 	if s.count < freeTries {
 		return time.Time{}
 	}
-	return s.last.Add(min(time.Second<<min(s.count-freeTries, 16), mostPause))
+	return s.last.Add(min(time.Second<<min(s.count-freeTries, 16), maxLoginBackoff))
 }
 
 // hostChecks are the checks for a host, of which one has the turn.
@@ -142,7 +142,7 @@ type hostChecks struct {
 func NewPasswords() *Passwords {
 	p := &Passwords{turns: make(chan struct{}, checkedAtOnce)}
 	_, _ = rand.Read(p.key[:]) // it never fails
-	p.mu.known, p.mu.strikes, p.mu.hosts = map[[sha256.Size]byte]string{}, map[userAt]strikes{}, map[string]*hostChecks{}
+	p.mu.known, p.mu.failed, p.mu.hosts = map[[sha256.Size]byte]string{}, map[userAt]failedLogins{}, map[string]*hostChecks{}
 	return p
 }
 
@@ -204,7 +204,7 @@ func (p *Passwords) isKnown(quick [sha256.Size]byte, hash string) bool {
 func (p *Passwords) paused(at userAt) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	left := time.Until(p.mu.strikes[at].until())
+	left := time.Until(p.mu.failed[at].until())
 	if left <= 0 {
 		return nil
 	}
@@ -218,7 +218,7 @@ func (p *Passwords) note(at userAt, quick [sha256.Size]byte, hash string, right 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if right {
-		delete(p.mu.strikes, at)
+		delete(p.mu.failed, at)
 		for old := range p.mu.known {
 			if len(p.mu.known) < maxKnown {
 				break
@@ -229,32 +229,32 @@ func (p *Passwords) note(at userAt, quick [sha256.Size]byte, hash string, right 
 		return
 	}
 	now := time.Now()
-	s := p.mu.strikes[at]
-	if now.Sub(s.last) > strikesLast {
+	s := p.mu.failed[at]
+	if now.Sub(s.last) > failedLoginTTL {
 		s.count = 0
 	}
-	if _, counted := p.mu.strikes[at]; !counted && len(p.mu.strikes) >= maxStrikes {
-		p.forgetStrikes(now)
+	if _, counted := p.mu.failed[at]; !counted && len(p.mu.failed) >= maxFailedLogins {
+		p.evictFailedLogins(now)
 	}
-	p.mu.strikes[at] = strikes{s.count + 1, now}
+	p.mu.failed[at] = failedLogins{s.count + 1, now}
 }
 
-// forgetStrikes makes room for another pair of user and host. If none is old, it forgets the one with the fewest wrong
+// evictFailedLogins makes room for another pair of user and host. If none is old, it forgets the one with the fewest wrong
 // passwords.
 // REQUIRES: p.mu is held.
-func (p *Passwords) forgetStrikes(now time.Time) {
-	maps.DeleteFunc(p.mu.strikes, func(_ userAt, s strikes) bool { return now.Sub(s.last) > strikesLast })
-	if len(p.mu.strikes) < maxStrikes {
+func (p *Passwords) evictFailedLogins(now time.Time) {
+	maps.DeleteFunc(p.mu.failed, func(_ userAt, s failedLogins) bool { return now.Sub(s.last) > failedLoginTTL })
+	if len(p.mu.failed) < maxFailedLogins {
 		return
 	}
 	var least userAt
-	fewest := strikes{count: 1 << 30}
-	for at, s := range p.mu.strikes {
+	fewest := failedLogins{count: 1 << 30}
+	for at, s := range p.mu.failed {
 		if s.count < fewest.count || s.count == fewest.count && s.last.Before(fewest.last) {
 			least, fewest = at, s
 		}
 	}
-	delete(p.mu.strikes, least)
+	delete(p.mu.failed, least)
 }
 
 // enter waits until a password of a host may be checked. The caller must call leave.

@@ -42,8 +42,8 @@ type TLS struct {
 	}
 }
 
-// lookInterval is the least time between two readings of the files.
-const lookInterval = time.Second
+// reloadInterval is the least time between two readings of the files.
+const reloadInterval = time.Second
 
 // Open reads the files. Without any, connections are in plain text. addresses are the host:port at which
 // others reach this process. A client has none.
@@ -126,7 +126,7 @@ func (s *TLS) identity() *Identity {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	if now.Sub(s.mu.looked) < lookInterval {
+	if now.Sub(s.mu.looked) < reloadInterval {
 		return s.current.Load()
 	}
 	s.mu.looked = now
@@ -199,7 +199,7 @@ func (s *TLS) Watch(ctx context.Context) {
 
 // remind reports whether it has logged anything.
 func (s *TLS) remind(now time.Time) bool {
-	told := false
+	logged := false
 	certificate, authority := s.identity().ends()
 	for _, c := range []struct {
 		what, file string
@@ -214,7 +214,7 @@ func (s *TLS) remind(now time.Time) bool {
 		default:
 			s.logger.Error("the TLS "+c.what+" has expired and new connections fail: renew it, the new file is used without a restart", "file", c.file, "expired", day(c.end))
 		}
-		told = true
+		logged = true
 	}
-	return told
+	return logged
 }

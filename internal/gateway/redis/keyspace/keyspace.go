@@ -25,22 +25,22 @@ type Cluster interface {
 type Config struct {
 	Cluster   Cluster
 	Namespace string
-	// Tell gets the events, one at a time. It must neither wait nor call the follower, because a lock keeps them in order.
-	Tell func(event string, key []byte)
+	// Emit gets the events, one at a time. It must neither wait nor call the follower, because a lock keeps them in order.
+	Emit func(event string, key []byte)
 	// RoomBytes returns how much memory the keys that will expire may take.
 	RoomBytes func() int
 	Logger    *slog.Logger
 }
 
-// Follower tells the events of a namespace.
+// Notifier tells the events of a namespace.
 //
 // Expiry is no change in the feed. So the follower remembers the keys that expire soonest, from the feed and from a scan, and reads
 // each of them when its time has come. Without that read, a session that was prolonged at the last moment would be reported as
 // expired, because the feed tells of it a little later.
-type Follower struct {
+type Notifier struct {
 	cfg   Config
 	begun chan struct{}
-	// wanted is closed by TellExpired.
+	// wanted is closed by EnableExpired.
 	wanted chan struct{}
 	mu     struct {
 		sync.Mutex
@@ -49,15 +49,15 @@ type Follower struct {
 }
 
 // New returns a follower.
-func New(cfg Config) *Follower {
-	return &Follower{cfg: cfg, begun: make(chan struct{}), wanted: make(chan struct{})}
+func New(cfg Config) *Notifier {
+	return &Notifier{cfg: cfg, begun: make(chan struct{}), wanted: make(chan struct{})}
 }
 
 // Begun returns a channel that is closed once all further writes will be told.
-func (f *Follower) Begun() <-chan struct{} { return f.begun }
+func (f *Notifier) Begun() <-chan struct{} { return f.begun }
 
-// TellExpired makes the follower tell the event expired, too. That costs a scan of the namespace, and a read for each event.
-func (f *Follower) TellExpired() {
+// EnableExpired makes the follower tell the event expired, too. That costs a scan of the namespace, and a read for each event.
+func (f *Notifier) EnableExpired() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.mu.expiries == nil {
@@ -67,7 +67,7 @@ func (f *Follower) TellExpired() {
 }
 
 // Run tells events until ctx ends, or until the watch fails: the error is that of client.Watch. It fails rather than skip changes.
-func (f *Follower) Run(ctx context.Context) error {
+func (f *Notifier) Run(ctx context.Context) error {
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -85,32 +85,32 @@ func (f *Follower) Run(ctx context.Context) error {
 		case !change.Late && hlc.Timestamp(change.Timestamp).Time().Before(since):
 			// A young watch that loses a node is told the changes of some seconds before it began.
 		case change.Kind == client.Stored, change.Kind == client.Deleted:
-			f.tellChange(change)
+			f.emitChange(change)
 		}
 	}
 	return errors.New("the watch has ended")
 }
 
-func (f *Follower) tellChange(c client.Change) {
+func (f *Notifier) emitChange(c client.Change) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if x := f.mu.expiries; x != nil {
 		if old := x.of[string(c.Key)]; old != nil && old.version.Compare(c.Version) < 0 && old.at.Before(c.Time) {
-			f.cfg.Tell("expired", c.Key) // the key was written again before its turn to be read
+			f.cfg.Emit("expired", c.Key) // the key was written again before its turn to be read
 		}
 		x.note(c.Key, c.Version, c.ExpiresAt, f.cfg.RoomBytes())
 	}
 	switch {
 	case c.Kind == client.Deleted:
-		f.cfg.Tell("del", c.Key)
+		f.cfg.Emit("del", c.Key)
 		return
 	case c.Version.Changed == 0 && c.Timestamp <= c.Version.Timestamp: // a change of an expiry is later than its value
-		f.cfg.Tell("set", c.Key)
+		f.cfg.Emit("set", c.Key)
 	case c.ExpiresAt.IsZero():
-		f.cfg.Tell("persist", c.Key)
+		f.cfg.Emit("persist", c.Key)
 	}
 	if !c.ExpiresAt.IsZero() {
-		f.cfg.Tell("expire", c.Key)
+		f.cfg.Emit("expire", c.Key)
 	}
 }
 
@@ -122,8 +122,8 @@ const (
 	checkKeys     = 64
 	// retryAfter is when a read is repeated that has failed, or has found the value because clocks differ.
 	retryAfter = 500 * time.Millisecond
-	// feedPatience is how long the feed may take to tell of a write that a read has found.
-	feedPatience = 10 * time.Second
+	// maxFeedDelay is how long the feed may take to tell of a write that a read has found.
+	maxFeedDelay = 10 * time.Second
 	// scanInterval is the least pause between scans. A scan begins scanMargin, and twice the time of the last one, before it is
 	// needed.
 	scanInterval = time.Second
@@ -131,7 +131,7 @@ const (
 )
 
 // repeat does something again and again, once expiries are wanted.
-func (f *Follower) repeat(ctx context.Context, pause time.Duration, do func(context.Context)) {
+func (f *Notifier) repeat(ctx context.Context, pause time.Duration, do func(context.Context)) {
 	select {
 	case <-f.wanted:
 	case <-ctx.Done():
@@ -146,7 +146,7 @@ func (f *Follower) repeat(ctx context.Context, pause time.Duration, do func(cont
 }
 
 // checkDue reads the keys whose time has come, and tells of those that have expired.
-func (f *Follower) checkDue(ctx context.Context) {
+func (f *Notifier) checkDue(ctx context.Context) {
 	for ctx.Err() == nil {
 		f.mu.Lock()
 		x := f.mu.expiries
@@ -163,13 +163,13 @@ func (f *Follower) checkDue(ctx context.Context) {
 		}
 		reads.Wait()
 		for i, e := range due {
-			f.judge(e, values[i], errs[i])
+			f.evaluateExpiry(e, values[i], errs[i])
 		}
 	}
 }
 
-// judge acts on the read of a key whose time has come.
-func (f *Follower) judge(e *expiry, v client.Value, err error) {
+// evaluateExpiry acts on the read of a key whose time has come.
+func (f *Notifier) evaluateExpiry(e *expiry, v client.Value, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	x, found, missing := f.mu.expiries, v.Receipt.Version, errors.Is(err, client.ErrNotFound)
@@ -181,18 +181,18 @@ func (f *Follower) judge(e *expiry, v client.Value, err error) {
 		x.putBack(e, time.Now().Add(retryAfter))
 	case found == e.version:
 		x.remove(e)
-		f.cfg.Tell("expired", []byte(e.key))
+		f.cfg.Emit("expired", []byte(e.key))
 	case e.overwritten: // a scan has found it just before a write that the feed had told already
 		x.remove(e)
 	default: // the feed will show whether the write came before the expiry
 		e.overwritten = true
-		x.putBack(e, time.Now().Add(feedPatience))
+		x.putBack(e, time.Now().Add(maxFeedDelay))
 	}
 }
 
 // scanner returns a function that scans the namespace for keys that expire: at first, and then before those expire for which there
 // was no room. It must be before, since a scan does not return what has expired.
-func (f *Follower) scanner() func(context.Context) {
+func (f *Notifier) scanner() func(context.Context) {
 	complete, took := false, time.Duration(0)
 	return func(ctx context.Context) {
 		began := time.Now()
@@ -214,7 +214,7 @@ func (f *Follower) scanner() func(context.Context) {
 	}
 }
 
-func (f *Follower) scan(ctx context.Context) error {
+func (f *Notifier) scan(ctx context.Context) error {
 	for rec, err := range f.cfg.Cluster.Scan(ctx, client.Range{KeysOnly: true}, client.Namespace(f.cfg.Namespace)) {
 		if err != nil {
 			return err

@@ -20,7 +20,7 @@ import (
 // namespace is a Cluster with a follower. Its feed tells only what the test passes on.
 type namespace struct {
 	feed     chan client.Change
-	follower *Follower
+	follower *Notifier
 
 	mu      sync.Mutex
 	records map[string]client.Change
@@ -36,13 +36,13 @@ func newNamespace() *namespace {
 func (n *namespace) follow(t *testing.T, keys int) {
 	n.follower = New(Config{
 		Cluster: n, Logger: slog.New(slog.DiscardHandler), RoomBytes: func() int { return keys * (expiryBytes + 4) },
-		Tell: func(event string, key []byte) {
+		Emit: func(event string, key []byte) {
 			n.mu.Lock()
 			defer n.mu.Unlock()
 			n.events = append(n.events, event+" "+string(key))
 		},
 	})
-	n.follower.TellExpired()
+	n.follower.EnableExpired()
 	go n.follower.Run(t.Context())
 	n.feed <- client.Change{Kind: client.Watermark, Now: uint64(hlc.At(time.Now().UnixMilli()))}
 	synctest.Wait()

@@ -136,7 +136,7 @@ func (h *Hub) deliver(m *Message, label string) (receivers int) {
 			topics = append(topics, Topic{m.GetNamespaceId(), string(pattern), true})
 		}
 	}
-	shared := &parcel{Message: m}
+	shared := &queuedMessage{Message: m}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	ns := h.mu.namespaces[m.GetNamespaceId()]

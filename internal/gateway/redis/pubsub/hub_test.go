@@ -104,11 +104,11 @@ func TestNodeHangs(t *testing.T) {
 				t.Fatalf("message %d has %d receivers, or has not reached the healthy node", i, n)
 			}
 		}
-		if n := h.Subscribers(t.Context(), &adminv1.ListSubscriptionsRequest{})["c"]; n != 1 || time.Since(began) != patience {
-			t.Errorf("%d subscribers after %s in virtual time, want 1 after %s", n, time.Since(began), patience)
+		if n := h.Subscribers(t.Context(), &adminv1.ListSubscriptionsRequest{})["c"]; n != 1 || time.Since(began) != peerTimeout {
+			t.Errorf("%d subscribers after %s in virtual time, want 1 after %s", n, time.Since(began), peerTimeout)
 		}
 		close(stuck.open)
-		time.Sleep(2 * patience)
+		time.Sleep(2 * peerTimeout)
 		if got := payloads(delayed); len(got) != maxOutboxBytes/(200<<10) || !slices.IsSorted(got) {
 			t.Errorf("the node gets %d messages when it is back; in order: %t", len(got), slices.IsSorted(got))
 		}

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// patience is how long clients wait for another node. A node that takes longer is late, and nobody waits for it.
-	patience = time.Second
+	// peerTimeout is how long clients wait for another node. A node that takes longer is late, and nobody waits for it.
+	peerTimeout = time.Second
 	// callTimeout is how long a node may take for a request, besides the time for its transfer.
 	callTimeout = 10 * time.Second
 	// maxOutboxBytes bounds the messages for a node that is late. Further ones are dropped. Those for other nodes need no bound,
@@ -61,7 +61,7 @@ type Receipt struct {
 // one goroutine in the order of its calls. The caller must wait for Receivers before it takes further messages from its client.
 func (h *Hub) Publish(m *Message) *Receipt {
 	now := time.Now()
-	r := &Receipt{hub: h, message: m, deadline: now.Add(patience), receivers: h.deliver(m, ""), awaited: map[*outbox]struct{}{}, complete: make(chan struct{})}
+	r := &Receipt{hub: h, message: m, deadline: now.Add(peerTimeout), receivers: h.deliver(m, ""), awaited: map[*outbox]struct{}{}, complete: make(chan struct{})}
 	h.outboxes.Lock()
 	defer h.outboxes.Unlock()
 	for node, conn := range h.cfg.Peers {
@@ -131,7 +131,7 @@ func (h *Hub) send(o *outbox) (more bool) {
 	h.outboxes.Lock()
 	defer h.outboxes.Unlock()
 	if now := time.Now(); !now.Before(o.queue[0].deadline) {
-		o.lateUntil = now.Add(patience)
+		o.lateUntil = now.Add(peerTimeout)
 	}
 	for i, r := range o.queue[:n] {
 		if i < len(receivers) {
@@ -177,7 +177,7 @@ func (h *Hub) Deliver(_ context.Context, r *adminv1.DeliverRequest) (*adminv1.De
 
 // Subscribers returns how many subscribers each channel or pattern has, on all nodes that answer within a second.
 func (h *Hub) Subscribers(ctx context.Context, r *adminv1.ListSubscriptionsRequest) map[string]int {
-	ctx, cancel := context.WithTimeout(rpc.MeantFor(ctx, h.cfg.Cluster), patience)
+	ctx, cancel := context.WithTimeout(rpc.MeantFor(ctx, h.cfg.Cluster), peerTimeout)
 	defer cancel()
 	lists, asked := make(chan *adminv1.ListSubscriptionsResponse), 1
 	go func() {

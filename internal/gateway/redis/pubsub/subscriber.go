@@ -21,11 +21,11 @@ type Subscriber struct {
 // Delivery is a message, with the subscription that it has matched.
 type Delivery struct {
 	Topic Topic
-	*parcel
+	*queuedMessage
 }
 
-// parcel is a message that waits for some subscribers.
-type parcel struct {
+// queuedMessage is a message that waits for some subscribers.
+type queuedMessage struct {
 	*Message
 	receivers int
 }

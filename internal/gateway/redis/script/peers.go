@@ -14,14 +14,14 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// patience is how long a client waits for another node.
-const patience = time.Second
+// peerTimeout is how long a client waits for another node.
+const peerTimeout = time.Second
 
 // askPeers calls all other nodes at once, and yields their answers. A node that fails, is slow or has an older release counts as one
 // without scripts.
 func askPeers[R any](ctx context.Context, e *Engine, ask func(context.Context, adminv1.ScriptServiceClient) (*R, error)) func(func(*R) bool) {
 	return func(yield func(*R) bool) {
-		ctx, cancel := context.WithTimeout(rpc.MeantFor(ctx, e.cfg.Cluster), patience)
+		ctx, cancel := context.WithTimeout(rpc.MeantFor(ctx, e.cfg.Cluster), peerTimeout)
 		defer cancel()
 		conns := maps.Collect(e.cfg.Peers)
 		answers := make(chan *R, len(conns))
@@ -137,21 +137,21 @@ func (e *Engine) keepAll(found *adminv1.FindScriptsResponse) {
 const (
 	// copiedPeers is how many nodes a node that starts copies from. Some of them may just have started, too.
 	copiedPeers = 3
-	// It tries again after pauses that double from firstPause to lastPause, while its links come up.
-	firstPause = 100 * time.Millisecond
-	lastPause  = time.Minute
+	// It tries again after pauses that double from minBackoff to maxBackoff, while its links come up.
+	minBackoff = 100 * time.Millisecond
+	maxBackoff = time.Minute
 )
 
 // CopyFromPeers copies the scripts from SCRIPT LOAD to a node that has started. Without it, a script that is seldom used would be lost
 // when all nodes restart one after the other.
 func (e *Engine) CopyFromPeers(ctx context.Context) {
 	copied := map[uint64]bool{}
-	for pause := firstPause; pause < lastPause; pause *= 2 {
+	for pause := minBackoff; pause < maxBackoff; pause *= 2 {
 		for node, conn := range e.cfg.Peers {
 			if copied[node] {
 				continue
 			}
-			call, cancel := context.WithTimeout(rpc.MeantFor(ctx, e.cfg.Cluster), patience+rpc.TransferTime(keptBytes))
+			call, cancel := context.WithTimeout(rpc.MeantFor(ctx, e.cfg.Cluster), peerTimeout+rpc.TransferTime(keptBytes))
 			found, err := adminv1.NewScriptServiceClient(conn).FindScripts(call, &adminv1.FindScriptsRequest{})
 			cancel()
 			if e.keepAll(found); err == nil {
