@@ -105,7 +105,7 @@ func (b *batch) bytes() (n int) {
 	return n
 }
 
-// answered notes the results of a round, and leaves in pending the operations that are to be sent again. With patience, these
+// answered notes the results of a round, and leaves in pending the operations that are to be sent again. While windowOpen is set, these
 // include the ones for which too few replicas were alive.
 func (b *batch) answered(a answered, retry, windowOpen bool) {
 	var again []int

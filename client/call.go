@@ -18,7 +18,7 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// Pauses after all candidates were asked. They double from the first one to the last.
+// Exponential backoff: the delay after all candidates have failed doubles from minBackoff to maxBackoff.
 const (
 	minBackoff = 20 * time.Millisecond
 	maxBackoff = 400 * time.Millisecond
@@ -43,7 +43,7 @@ type request struct {
 	bytes int
 	// only, when set, is the only address to ask.
 	only string
-	// replica, when set, is the node whose own copy is read. Any node may pass the request on to it.
+	// replica, when set, is the node whose own copy is read. Any node may forward the request to it.
 	replica string
 	// attempt identifies a write of a conditional namespace, and is nil for all others.
 	attempt *attempt
@@ -129,14 +129,14 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 	}
 }
 
-// retryWindow limits how long a request is repeated after failures that may be over in a moment. It begins when the request first has
-// to wait for that. If it began with the request, attempts at silent nodes would use it up, and the first refusal would be final.
+// retryWindow limits how long a request is repeated after transient failures. The window opens when the request first has
+// to wait for one. If it opened with the request, attempts at silent nodes would use it up, and the first refusal would be final.
 type retryWindow struct {
 	length time.Duration
 	began  time.Time
 }
 
-// open reports whether the request may be repeated once more. The first call begins the patience.
+// open reports whether the request may be repeated once more. The first call starts the window.
 func (p *retryWindow) open() bool {
 	if p.began.IsZero() {
 		p.began = time.Now()
@@ -169,17 +169,17 @@ func (c *Client) try(ctx context.Context, req request, address *string) (answere
 type retryAction uint8
 
 const (
-	retryAfterBackoff retryAction = iota // it waits, and begins with the first candidate again
-	retryNextNode                        // it asks the next candidate
-	retrySameNode                        // it asks the same node
-	stopRetrying                         // it returns the failure that says most
-	failDefinitively                     // it returns this failure, which holds for all attempts
+	retryAfterBackoff retryAction = iota // back off, then start over with the first candidate
+	retryNextNode                        // ask the next candidate
+	retrySameNode                        // ask the same node
+	stopRetrying                         // return the most informative failure
+	failDefinitively                     // return this failure, which holds for all attempts
 )
 
 // permanentCodes are the codes of failures that another attempt would meet as well.
 var permanentCodes = []codes.Code{codes.FailedPrecondition, codes.Canceled, codes.AlreadyExists, codes.Unimplemented, codes.DataLoss, codes.Internal}
 
-// retryDecision is what a failed attempt means for its request.
+// retryDecision is what the client concludes from a failed attempt.
 type retryDecision struct {
 	next retryAction
 	// maybeDone says that the attempt may have written something.
@@ -189,7 +189,7 @@ type retryDecision struct {
 	transient bool
 }
 
-// classify returns what a failure means. The first case that applies counts.
+// classify decides whether and where to retry after a failure. The first matching case applies.
 func (r *request) classify(e *kverror.Error) retryDecision {
 	again := retryNextNode
 	if e.RetryAfter > 0 {
@@ -216,10 +216,10 @@ func (r *request) classify(e *kverror.Error) retryDecision {
 
 // failures is what is known from the failed attempts of a request.
 type failures struct {
-	// cause is the failure that says most about the request, and address is where it came from.
+	// cause is the most informative failure, and address is where it came from.
 	cause   *kverror.Error
 	address string
-	// transient is that of cause. maybeDone says that any attempt may have written something.
+	// transient describes cause. maybeDone says that any attempt may have written something.
 	transient, maybeDone bool
 }
 
@@ -233,7 +233,7 @@ func (f *failures) add(req request, e *kverror.Error, address string, m retryDec
 	}
 }
 
-// backoff returns how long to wait before the candidates are asked again.
+// backoff returns the delay before the next round of attempts: pause with jitter, or longer if a server asked for that.
 func (f *failures) backoff(pause time.Duration) time.Duration {
 	wait := pause/2 + rand.N(pause)
 	if f.cause != nil && f.cause.RetryAfter > 0 {
@@ -244,7 +244,7 @@ func (f *failures) backoff(pause time.Duration) time.Duration {
 
 func (f *failures) error() error { return publicError(f.cause, f.address, f.maybeDone) }
 
-// errorRank ranks failures by how much they say about the request. The caller gets the one with the highest rank.
+// errorRank ranks failures by how much they say about the request. The caller gets the highest-ranked one.
 func errorRank(e *kverror.Error) int {
 	switch {
 	case e == nil:
@@ -303,10 +303,10 @@ func (r *request) resent(e *kverror.Error) int {
 	return r.bytes
 }
 
-// hedgeDelay is how long a get may take before another node is asked as well.
+// hedgeDelay is how long a get may take before the client sends a hedged request to a second node.
 const hedgeDelay = 150 * time.Millisecond
 
-// sendHedged sends a request to one address and, if the reply is late, also to another one.
+// sendHedged implements hedging: it sends a request to one address and, if the reply is late, also to a second one.
 func (c *Client) sendHedged(ctx context.Context, req request, address string) (answered, error) {
 	deadline, _ := ctx.Deadline()
 	var t hedgedCalls
@@ -375,7 +375,7 @@ func (t *hedgedCalls) start(c *Client, req request, address string, deadline tim
 	return nil
 }
 
-// forget gives up the calls that have no reply.
+// forget abandons the calls that have no reply.
 func (t *hedgedCalls) forget() {
 	for i := range t.n {
 		t.links[i].Forget(t.calls[i])

@@ -236,7 +236,7 @@ func (c *Client) addressesOf(first int, wanted func(*topology.Node) bool) []stri
 	return slices.Concat(healthy[first:], healthy[:first], c.endpoints, other)
 }
 
-// errCutOff: a watched node reaches too few others to judge their health.
+// errCutOff: a watched node reaches too few others to know their health.
 var errCutOff = errors.New("the node reaches less than half of the data nodes")
 
 // applyUpdate applies what a watched node has sent. If the node calls half of the data nodes or more unhealthy, it is probably

@@ -21,7 +21,7 @@ type Committed struct {
 }
 
 // Commit applies all operations at one moment, or none, whatever fails. There may be up to 100 keys, which have at most 16 KiB
-// together, and 4 MiB with their values. All conditions are judged before anything is written. Each key is named once, except that
+// together, and 4 MiB with their values. All conditions are evaluated before anything is written. Each key is named once, except that
 // a check may precede a write without a condition. If a condition is not met, the error is ErrConflict; Error.Key says of which key,
 // and Error.Present has its record.
 //

@@ -13,8 +13,8 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// attempt identifies a write of a conditional namespace, so that the cluster carries it out once, however often it is
-// sent. All clients send the writes of a key to the same replica first, which carries out several in one round of consensus.
+// attempt identifies a write of a conditional namespace, so that the cluster executes it once, however often it is
+// sent. All clients send the writes of a key to the same replica first, which executes several in one Paxos round.
 type attempt struct {
 	id    []byte
 	since uint64

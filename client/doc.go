@@ -28,7 +28,7 @@
 // # Changes
 //
 // In a namespace with a feed (kvctl namespace set NAME --feed 24h), [Client.Mirror] keeps a copy of some keys in memory, and
-// [Client.Watch] tells of each change and continues where an earlier watch stopped.
+// [Client.Watch] delivers each change and continues where an earlier watch stopped.
 //
 // # Errors
 //
@@ -43,10 +43,11 @@
 // A Client sends a request again when the first attempt certainly had no effect. If the attempt may
 // have had an effect, it sends the request again only if that does no harm. This holds for reads, and
 // also for puts, deletes, batches and changes of a TTL, because they say what a key is to hold and not
-// how to change it. In conditional namespaces the cluster recognizes a repeated write, and carries it out
+// how to change it. In conditional namespaces the cluster recognizes a repeated write, and executes it
 // once.
 //
 // A repeated put can be written twice, with two versions. If another client writes the key in
 // between, that value is visible for a moment and then replaced. The option [WithoutRetries]
-// prevents this. A budget limits all retries, so that they do not flood a cluster in trouble.
+// prevents this. Retries use exponential backoff with jitter, and a retry budget keeps them from flooding a
+// cluster in trouble. A slow get is hedged: the client also sends it to a second node.
 package client

@@ -28,7 +28,7 @@ type Lock struct {
 	ends atomic.Pointer[time.Time]
 }
 
-// Pauses between two attempts to acquire a lock.
+// The backoff between two attempts to acquire a lock.
 const (
 	minLockBackoff = 20 * time.Millisecond
 	maxLockBackoff = time.Second

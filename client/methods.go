@@ -26,7 +26,7 @@ const (
 	ofKeys     = withMinVersion | withShare // the caller names the keys, so no share selects them
 	ofReads    = ofKeys | withW
 	ofWrites   = ofKeys | withW | withCondition
-	ofRounds   = ofKeys | withCondition // a round of consensus waits for a majority
+	ofRounds   = ofKeys | withCondition // a Paxos round waits for a majority
 	ofRanges   = withW
 	ofMirrors  = withW | withShare | withFrom // a mirror begins with all records, wherever the caller has stopped
 	ofWatching = ofMirrors | withUntil

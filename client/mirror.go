@@ -265,7 +265,7 @@ func (m *Mirror) Watermark() time.Time {
 	return m.mu.watermark
 }
 
-// Changes tells which keys have changed, in their order; Get says what they hold now. The first round of the loop comes at once
+// Changes yields the keys that have changed, in key order; Get says what they hold now. The first round of the loop comes at once
 // and has all present keys, so no change is missed. Each further round has the keys that were stored, deleted or have expired
 // since the last one began. A slow loop gets more keys in a round, and does not delay the mirror.
 //

@@ -83,7 +83,7 @@ func (m *mirrorRecords) forgetDeletions(watermark uint64) {
 	maps.DeleteFunc(m.deleted, func(_ string, d mirrorDeletion) bool { return d.timestamp <= watermark })
 }
 
-// expire removes the records that have expired, and tells their keys.
+// expire removes the records that have expired, and reports their keys.
 func (m *mirrorRecords) expire(now time.Time, tell func(key string)) {
 	for len(m.expiring) > 0 && m.expiring[0].expired(now) {
 		r := heap.Pop(&m.expiring).(*mirrorRecord)
@@ -93,7 +93,7 @@ func (m *mirrorRecords) expire(now time.Time, tell func(key string)) {
 	}
 }
 
-// differences tells the keys whose records differ from former ones.
+// differences reports the keys whose records differ from former ones.
 func (m *mirrorRecords) differences(former *mirrorRecords, tell func(key string)) {
 	for key, r := range m.present {
 		if !r.same(former.present[key]) {

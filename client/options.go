@@ -187,7 +187,7 @@ func IfPresent() CallOption {
 	}
 }
 
-// IfVersion makes a write take effect only if the value still has the version that a Receipt or Record has told. Errors
+// IfVersion makes a write take effect only if the value still has the version from a Receipt or Record. Errors
 // are as with IfAbsent.
 func IfVersion(v Version) CallOption {
 	return func(c *callConfig) {

@@ -22,7 +22,7 @@ func WithinNode(node rpc.OwnNode) Option { return func(c *config) { c.own = node
 func BeginWithinNode(by time.Time) CallOption { return func(c *callConfig) { c.startBy = by } }
 
 // RememberWithinNode is for Kvasir's own ports, which watch for many users. A watch remembers the changes of only so many keys, and may
-// tell those of others again after a node has failed.
+// deliver those of others again after a node has failed.
 func RememberWithinNode(keys int) CallOption {
 	return func(c *callConfig) { c.watch.maxDelivered = keys }
 }

@@ -238,7 +238,7 @@ type reportPart struct {
 }
 
 // startReport asks the nodes and returns when each one has taken its snapshot. A node refuses when its copies have moved
-// or wait for a lease; then startReport asks again until the patience of the client is over. The patience begins again while
+// or wait for a lease; then startReport asks again until the client's retry window closes. The window restarts while
 // copies come closer to being in sync: on a busy machine that takes long even for a small namespace.
 func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery, opts []CallOption) (*reportRun, error) {
 	cc, err := c.config("a report", ofRanges, opts)

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// retryBudget limits retries and hedges, so that they do not make an overload worse. Each call adds a fifth of a coin to it,
-// and each second adds ten. To send a request again costs one coin, and one more for every 64 KiB (bytesPerToken).
+// retryBudget is a token bucket that limits retries and hedges, so that they do not make an overload worse. Each call adds a fifth of a token,
+// and each second adds ten. Resending a request costs one token, and one more for every 64 KiB (bytesPerToken).
 type retryBudget struct {
 	mu     sync.Mutex
 	tokens float64
@@ -28,13 +28,13 @@ func (b *retryBudget) deposit() {
 	b.tokens = min(budgetMax, b.tokens+budgetPerCall)
 }
 
-// allowRetry pays for a retry that sends a number of bytes again. It returns false if there are too few coins.
+// allowRetry pays for a retry that sends a number of bytes again. It returns false if there are too few tokens.
 func (b *retryBudget) allowRetry(bytes int) bool { return b.withdraw(0, bytes) }
 
 // allowHedge pays for a hedge. Hedges leave half of the budget for retries, since requests fail without those.
 func (b *retryBudget) allowHedge(bytes int) bool { return b.withdraw(budgetMax/2, bytes) }
 
-// withdraw pays for a number of bytes if there are enough coins, and at least as many as least.
+// withdraw pays for a number of bytes if there are enough tokens, and no fewer than least.
 func (b *retryBudget) withdraw(least float64, bytes int) bool {
 	cost := 1 + float64(bytes)/bytesPerToken
 	b.mu.Lock()

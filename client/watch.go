@@ -20,7 +20,7 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// ChangeKind says what a Change tells.
+// ChangeKind says what a Change reports.
 type ChangeKind uint8
 
 // The kinds of changes.
@@ -33,7 +33,7 @@ const (
 	Listing
 	// Listed: the list is complete. Keys that it has not named do not exist.
 	Listed
-	// Watermark: every acknowledged write up to Time has been told, or a later one of its key.
+	// Watermark: every acknowledged write up to Time has been delivered, or a later one of its key.
 	Watermark
 )
 
@@ -45,14 +45,14 @@ func (k ChangeKind) String() string {
 	return fmt.Sprintf("kind(%d)", uint8(k))
 }
 
-// Change is what a watch tells.
+// Change is what a watch delivers.
 type Change struct {
 	Kind       ChangeKind
 	Key, Value []byte
 	// WithoutValue says that the value was left out: by Range.KeysOnly, or because the feed of the namespace keeps no values.
 	WithoutValue bool
 	Version      Version
-	// ExpiresAt is zero if the value does not expire. No change tells when it does.
+	// ExpiresAt is zero if the value does not expire. An expiry is not delivered as a change.
 	ExpiresAt time.Time
 	// Time is when the change was made, or how far a watermark reaches, to the millisecond. Timestamp is the same by the clock
 	// of Version.Timestamp. All writes of a transaction have the same.
@@ -92,14 +92,14 @@ func FromStart() CallOption { return func(c *callConfig) { c.watch.fromStart = t
 // Until makes a watch end with the watermark of a time. Changes then come as with InOrder.
 func Until(t time.Time) CallOption { return func(c *callConfig) { c.watch.until = t } }
 
-// InOrder makes a watch tell every write, overwritten ones included, in the order of their times over all keys. Each comes
+// InOrder makes a watch deliver every write, overwritten ones included, in the order of their times over all keys. Each comes
 // about 5 s after it was made.
 func InOrder() CallOption { return func(c *callConfig) { c.watch.inOrder = true } }
 
 // NoList makes a watch fail with ErrTokenTooOld where the log lacks changes. Otherwise it lists all present records then.
 func NoList() CallOption { return func(c *callConfig) { c.watch.noList = true } }
 
-// Share divides the keys into n shares, and makes a watch tell of number i only, 0 to n−1.
+// Share divides the keys into n shares, and makes a watch deliver only share i, 0 to n−1.
 func Share(i, n int) CallOption {
 	return func(c *callConfig) {
 		if c.watch.share, c.watch.shares = i, n; i < 0 || i >= n || n > 1<<16 {
@@ -116,8 +116,8 @@ func Interrupted(tell func(cause error)) CallOption {
 // watchIdleTimeout is after how long without a response a node counts as lost. Nodes send one each second.
 const watchIdleTimeout = 10 * time.Second
 
-// Watch tells of the changes of some keys, in a namespace that has a feed. It tells every acknowledged write at least once, or
-// a later one of its key, within milliseconds. A watch from now has begun once it has told its first Watermark.
+// Watch delivers the changes of some keys, in a namespace that has a feed. It delivers every acknowledged write at least once, or
+// a later one of its key, within milliseconds. A watch from now has begun once it has delivered its first Watermark.
 //
 // It continues by itself when nodes fail or keys move. If the log no longer has the changes that it needs, it lists all
 // present records. Changes may come again after a list or a token, so skip a change if you have a greater version of its key.
@@ -152,9 +152,9 @@ type watch struct {
 	namespace string
 	yield     func(Change, error) bool
 	listing   bool
-	// newest is the latest time of a change that was told.
+	// newest is the latest time of a change that was delivered.
 	newest uint64
-	// delivered has the last change of each key that was told above the watermark. The next stream sends these again.
+	// delivered has the last change of each key that was delivered above the watermark. The next stream sends these again.
 	delivered map[string]deliveredChange
 }
 
@@ -165,7 +165,7 @@ type deliveredChange struct {
 	deleted   bool
 }
 
-// defaultMaxDelivered bounds watch.told while the watermark stands. Beyond it, changes may be told twice.
+// defaultMaxDelivered bounds watch.delivered while the watermark is stalled. Beyond it, changes may be delivered twice.
 const defaultMaxDelivered = 1 << 20
 
 // run asks one node after the other.
@@ -237,7 +237,7 @@ func (w *watch) request() *kvv1.WatchRequest {
 	return r
 }
 
-// stream tells what one node sends. It always returns an error.
+// stream delivers what one node sends. It always returns an error.
 func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error) {
 	c := w.client
 	ctx, cancel := context.WithCancel(rpc.MeantFor(ctx, c.view.Load().topology.ClusterID))
@@ -280,7 +280,7 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 	return heard, err
 }
 
-// deliver passes a response on, and reports whether the caller wants more.
+// deliver yields the contents of a response, and reports whether the caller wants more.
 func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 	if resp.GetListing() {
 		clear(w.delivered)
@@ -321,7 +321,7 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 
 func (w *watch) ordered() bool { return w.inOrder || !w.until.IsZero() }
 
-// deliverChange passes a change on unless the caller has it, and reports whether the caller wants more.
+// deliverChange yields a change unless the caller has it, and reports whether the caller wants more.
 func (w *watch) deliverChange(c Change) bool {
 	if w.listing {
 		return w.yield(c, nil)
@@ -338,14 +338,14 @@ func (w *watch) deliverChange(c Change) bool {
 	return w.yield(c, nil)
 }
 
-// markDelivered notes a change, and reports false if an earlier stream has told it or a later one of its key.
+// markDelivered notes a change, and reports false if an earlier stream has delivered it or a later one of its key.
 func (w *watch) markDelivered(c Change) bool {
 	last, known := w.delivered[string(c.Key)]
 	switch order := c.Version.Compare(last.version); {
 	case c.Late && order < 0 && !last.deleted && last.expiresAt.IsZero():
 		return false
 	case c.Late:
-		// A dead record may have been collected, and an older one restored. If not, the stream repeats the dead one, which is news again.
+		// A dead record may have been collected, and an older one restored. If not, the stream repeats the dead one, which counts as new again.
 		delete(w.delivered, string(c.Key))
 		return true
 	case !known:

@@ -9,7 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
-// change is a write that a feed has told of. Unlike in a layer, a deletion has a version.
+// change is a write that a feed has delivered. Unlike in a layer, a deletion has a version.
 type change struct {
 	entry
 	time hlc.Timestamp

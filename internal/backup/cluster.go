@@ -226,7 +226,7 @@ func (c *Cluster) checkName(ctx context.Context, ns *topology.Namespace) error {
 	return nil
 }
 
-// throttle keeps the pace.
+// throttle waits as long as the rate limit requires.
 func (c *Cluster) throttle(ctx context.Context, bytes int64) {
 	if c.limiter == nil {
 		c.limiter = rate.NewLimiter(rate.Limit(c.Rate), c.Rate) // after a pause, at most what a second allows is read at once

@@ -48,7 +48,7 @@ type creation struct {
 }
 
 // Create makes a backup of namespaces, of which the names and settings are given, and of the state of the cluster, which may be nil.
-// What has not changed since the last one is not written again. If Create fails, the next one goes on
+// What has not changed since the last one is not written again. If Create fails, the next one continues
 // from there.
 func (r *Repository) Create(ctx context.Context, namespaces []Namespace, state *State, read Source, p *Progress) (*Manifest, error) {
 	began := time.Now().UTC()

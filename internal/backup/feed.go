@@ -73,7 +73,7 @@ func begin(ctx context.Context, f Feed) (now hlc.Timestamp, from Mark, err error
 // errNoValues is the error for changes from a time when the feed kept no values. They are as good as missing.
 var errNoValues = fmt.Errorf("%w: the log has changes without their values", client.ErrTokenTooOld)
 
-// follow passes on the changes and watermarks of a feed, until reached wants no more. It keeps each change back until a watermark has
+// follow yields the changes and watermarks of a feed, until reached wants no more. It keeps each change back until a watermark has
 // reached it: after a stream broke in the middle of a transaction, the next one may send an earlier watermark first.
 func follow(ctx context.Context, f Feed, from Mark, add func(change) error, reached func(Mark) (more bool, _ error)) error {
 	ctx, cancel := context.WithCancel(ctx)

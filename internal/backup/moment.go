@@ -134,7 +134,7 @@ func (c *capture) close() {
 	c.changes.close()
 }
 
-// end waits until the feed has told of every write that the scan, which has ended, may have seen.
+// end waits until the feed has delivered every write that the scan, which has ended, may have seen.
 func (c *capture) end(ctx context.Context) (*Moment, error) {
 	now, err := c.feed.Now(ctx)
 	if err != nil {

@@ -94,7 +94,7 @@ func (r *Repository) PointAt(ctx context.Context, backups []*Manifest, name stri
 	}
 }
 
-// changesUpTo passes on the changes between the backup and the moment. It also passes on those that the first segment has from before the
+// changesUpTo yields the changes between the backup and the moment. It also yields those that the first segment has from before the
 // backup: versions decide, and without them a late record could come back although a deletion followed it.
 func (r *Repository) changesUpTo(ctx context.Context, p *Point, use func(change) error) error {
 	reached := p.Namespace.Moment.Time
@@ -162,7 +162,7 @@ func (r *Repository) RecordsAt(ctx context.Context, p *Point, prefix []byte) ite
 		if err == nil {
 			head, err = next()
 		}
-		// pass passes on the changes before a key, or all if that is nil, and reports whether more is wanted.
+		// pass yields the changes before a key, or all if that is nil, and reports whether more is wanted.
 		pass := func(key []byte) bool {
 			for ; err == nil && head != nil && (key == nil || bytes.Compare(head.key, key) < 0); head, err = next() {
 				if !head.deleted && !yield(Record{head.key, head.value, head.version, head.expiresAt, part}, nil) {
@@ -180,7 +180,7 @@ func (r *Repository) RecordsAt(ctx context.Context, p *Point, prefix []byte) ite
 			}
 			if part = rec.step; head != nil && bytes.Equal(head.key, rec.Key) {
 				if head.replaces(&entry{version: rec.Version}) {
-					continue // the change is passed on before the next record
+					continue // the change is yielded before the next record
 				}
 				head, err = next()
 			}

@@ -111,7 +111,7 @@ func isDamage(err error) bool { return errors.Is(err, ErrDamaged) || errors.Is(e
 // sampleParts is how many parts are read back as a whole: objects that are all intact can still be put together wrongly.
 const sampleParts = 4
 
-// readParts reads parts that are drawn by lot.
+// readParts reads parts that are chosen at random.
 func (r *Repository) readParts(ctx context.Context, m *Manifest) error {
 	var sample []bounded
 	seen := 0

@@ -351,7 +351,7 @@ func (r *Repository) NewestReadable(ctx context.Context, fits func(*Manifest) bo
 }
 
 const (
-	// graceOfObjects is how long an object remains that no backup needs. A backup that ended early finds it, and goes on
+	// graceOfObjects is how long an object remains that no backup needs. A backup that ended early finds it, and continues
 	// from there.
 	graceOfObjects = 24 * time.Hour
 	// heartbeat is how often a backup under way says so. It is taken for dead after deadAfter.

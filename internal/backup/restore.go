@@ -10,7 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 )
 
-// Records are restored in lots, several at a time. Those of a lot that belong to one vnode share a write.
+// Records are restored in batches, several at a time. Those of a batch that belong to one vnode share a write.
 const (
 	batchBytes    = 1 << 20
 	batchRecords  = 4096
@@ -25,7 +25,7 @@ type Store interface {
 	Scan(ctx context.Context, r client.Range, opts ...client.CallOption) iter.Seq2[client.Record, error]
 }
 
-// sentBatch is a lot that was sent. stored gets its error, or nil, once the lot is stored.
+// sentBatch is a batch that was sent. stored gets its error, or nil, once the batch is stored.
 type sentBatch struct {
 	firstStep int
 	stored    chan error
@@ -67,7 +67,7 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 		if err == nil && rec.ExpiresAt != 0 && rec.ExpiresAt <= now {
 			continue
 		}
-		// A lot may be stored in part, so Plan.Continue must not find a record of it too far behind its first one.
+		// A batch may be stored in part, so Plan.Continue must not find a record of it too far behind its first one.
 		if n := int(rec.size()); err == nil && len(batch) > 0 && (size+n > batchBytes || len(batch) == batchRecords || rec.step > firstStep+stepsAtOnce) {
 			err = send()
 		}
@@ -82,7 +82,7 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 		}
 		batch, size, lastStep = append(batch, rec.Client()), size+int(rec.size()), rec.step
 	}
-	// If send fails, a lot has failed. That lot may only have been cancelled because of another one, whose error Wait returns.
+	// If send fails, a batch has failed. That batch may only have been cancelled because of another one, whose error Wait returns.
 	_ = send()
 	return jobs.Wait()
 }

@@ -62,7 +62,7 @@ func (m *memory) Delete(_ context.Context, name string) error {
 	return nil
 }
 
-// cluster is a namespace that stores some lots much later than others.
+// cluster is a namespace that stores some batches much later than others.
 type cluster struct {
 	mu      sync.Mutex
 	rng     *rand.Rand
@@ -134,7 +134,7 @@ func planned(ctx context.Context, r *backup.Repository, ns *backup.Namespace, pr
 }
 
 // A restore that is killed again and again continues where it stopped: in the end each record is there, and few were stored twice.
-// Some lots take so long that later ones would be far ahead of them.
+// Some batches take so long that later ones would be far ahead of them.
 func TestARestoreContinues(t *testing.T) {
 	for _, tc := range []struct {
 		name, prefix string
@@ -220,7 +220,7 @@ func (p partly) Restore(_ context.Context, records []client.Record, _ ...client.
 	return errors.New("the cluster fails")
 }
 
-// Where most records have expired, a lot has those of many parts. It may be stored in part, and the rest must follow.
+// Where most records have expired, a batch has those of many parts. It may be stored in part, and the rest must follow.
 func TestRestoreOfFewRecordsContinues(t *testing.T) {
 	ctx := t.Context()
 	r, err := backup.OpenFor(ctx, &memory{files: map[string][]byte{}}, nil, "c1")
@@ -270,7 +270,7 @@ func (f failsBehind) Restore(ctx context.Context, records []client.Record, _ ...
 	return nil
 }
 
-// A lot fails while the last one waits for an earlier one, which is then cancelled. The error is that of the lot that failed.
+// A batch fails while the last one waits for an earlier one, which is then cancelled. The error is that of the batch that failed.
 func TestRestoreReportsTheCause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, err := backup.OpenFor(t.Context(), &memory{files: map[string][]byte{}}, nil, "c1")

@@ -206,8 +206,8 @@ func (b *bucket) keepsVersions(ctx context.Context) (bool, error) {
 // errRewritten ends deleteVersions.
 var errRewritten = errors.New("the file was written again")
 
-// deleteVersions deletes the versions of a deleted file, and last the mark that hides them. If the store refuses to delete one,
-// as Object Lock does for a time, the mark remains: without it the file would be there again.
+// deleteVersions deletes the versions of a deleted file, and last the delete marker that hides them. If the store refuses to delete one,
+// as Object Lock does for a time, the marker remains: without it the file would be there again.
 func (b *bucket) deleteVersions(ctx context.Context, c *minio.Core, key string) error {
 	var marks []string
 	newest, locked := true, false

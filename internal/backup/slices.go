@@ -184,7 +184,7 @@ func (s *sortedStretch) flush(slice int) error {
 	return err
 }
 
-// each passes on the records slice by slice, and reports whether more is wanted.
+// each yields the records slice by slice, and reports whether more is wanted.
 func (s *sortedStretch) each(yield func(Record, error) bool) bool {
 	for slice, blocks := range s.blocks {
 		for _, at := range blocks {

@@ -156,7 +156,7 @@ func trimmed(list []string) []string {
 	return out
 }
 
-// normalize calls plain for all values of a file, the environment and the flags.
+// normalize applies plain to all values of a file, the environment and the flags.
 func normalize(k *koanf.Koanf, all []field) error {
 	var errs []error
 	for _, f := range all {

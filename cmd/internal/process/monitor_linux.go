@@ -28,7 +28,7 @@ const (
 )
 
 // calmMonitor lets the monitor wake seldom. It runs the program again, once. If the system refuses that, the process
-// goes on as it is.
+// continues unchanged.
 func calmMonitor() {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()

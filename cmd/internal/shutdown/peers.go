@@ -41,7 +41,7 @@ func (w *Waiter) check(ctx context.Context, transport rpc.Transport) error {
 	return questions.Wait()
 }
 
-// ownTopology returns the topology of this process, or an error if it does not serve. It connects anew by the advertised name: once
+// ownTopology returns the topology of this process, or an error if it does not serve. It opens a new connection to the advertised name: once
 // that is gone, as after helm uninstall, the process is of no use to the others.
 func (w *Waiter) ownTopology(ctx context.Context, transport rpc.Transport) (*topology.Topology, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)

@@ -2,7 +2,7 @@
 // topology, operations, provisions, conditions, the history, and earlier versions of settings and
 // rights. State.Apply decides whether a command is allowed, and every orchestrator gets the same result
 // from it. The package never proposes a command and does no I/O: see packages orchestrator and
-// consensus. Nodes and clients do not depend on it. DESIGN.md of package topology describes both.
+// raftgroup. Nodes and clients do not depend on it. DESIGN.md of package topology describes both.
 package clusterstate
 
 import (

@@ -17,7 +17,7 @@ import (
 )
 
 // The keys below are settings of the processes. They are repeated here, and a test compares them to the real ones,
-// because kvctl must not be linked with storage and consensus.
+// because kvctl must not be linked with storage and Raft.
 
 type nodeConfig struct {
 	Name          string   `yaml:"name"`

@@ -40,7 +40,7 @@ const (
 	archiveRetry = 5 * time.Second
 )
 
-// run looks after the archive until ctx ends.
+// run maintains the archive until ctx ends.
 func (a *archive) run(ctx context.Context) {
 	for failures := 0; ; {
 		pause := backupsEvery

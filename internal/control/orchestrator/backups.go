@@ -21,7 +21,7 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// backups has the nodes make backups by the schedule. Only the leader does. What it knows it has from the nodes, which look
+// backups has the nodes make backups by the schedule. Only the leader does. It gets its information from the nodes, which look
 // into the target, so a new leader has to know nothing.
 //
 // A backup counts as made once another node has read it back. Otherwise the schedule would seem to work where each node writes to a
@@ -30,7 +30,7 @@ type backups struct {
 	o  *Orchestrator
 	mu struct {
 		sync.Mutex
-		// target is the one that the rest is about, since is when this orchestrator began to look after it.
+		// target is the one that the rest is about, since is when this orchestrator took charge of it.
 		target string
 		since  time.Time
 		status *adminv1.BackupStatus
@@ -60,7 +60,7 @@ const (
 	visibilityTimeout = 30 * time.Second
 )
 
-// run looks after the schedule until ctx ends.
+// run maintains the schedule until ctx ends.
 func (b *backups) run(ctx context.Context) {
 	tick := time.NewTicker(backupsEvery)
 	defer tick.Stop()
@@ -97,7 +97,7 @@ func (b *backups) due() *topology.Topology {
 	return t
 }
 
-// wanted reports whether a backup to a target should go on.
+// wanted reports whether a backup to a target should continue.
 func (b *backups) wanted(target string) bool {
 	t := b.o.machine.topology()
 	return t != nil && b.o.leads() && t.Settings.Backup.Target == target && t.Settings.Backup.Paused == topology.Off

@@ -55,7 +55,7 @@ func (c *scaling) next(s *clusterstate.State, v view) *topologyv1.Command {
 	return c.decisionCommand(s, v)
 }
 
-// decisionCommand returns the command that carries out the last decision.
+// decisionCommand returns the command that executes the last decision.
 func (c *scaling) decisionCommand(s *clusterstate.State, v view) *topologyv1.Command {
 	d := &c.mu.decision
 	advice := ""

@@ -55,7 +55,7 @@ type applied struct {
 	err    error
 }
 
-// Apply implements consensus.StateMachine.
+// Apply implements raftgroup.StateMachine.
 func (m *machine) Apply(_ uint64, command []byte) any {
 	var cmd topologyv1.Command
 	if err := proto.Unmarshal(command, &cmd); err != nil {
@@ -68,7 +68,7 @@ func (m *machine) Apply(_ uint64, command []byte) any {
 	return applied{next, result, err}
 }
 
-// Snapshot implements consensus.StateMachine.
+// Snapshot implements raftgroup.StateMachine.
 func (m *machine) Snapshot() ([]byte, error) {
 	s := m.state.Load()
 	if s == nil {
@@ -77,7 +77,7 @@ func (m *machine) Snapshot() ([]byte, error) {
 	return proto.Marshal(s.Proto())
 }
 
-// Restore implements consensus.StateMachine.
+// Restore implements raftgroup.StateMachine.
 func (m *machine) Restore(snapshot []byte) error {
 	if len(snapshot) == 0 {
 		m.set(nil)

@@ -49,8 +49,8 @@ func (h *probes) watch(ctx context.Context, incarnation uint64, trigger <-chan s
 	}
 }
 
-// check checks a node once. If the probe or the reports of other nodes speak against it, look asks
-// others again before it judges.
+// check evaluates a node once. If the probe or the reports of other nodes speak against it, check asks
+// others again before it decides.
 func (h *probes) check(ctx context.Context, t *topology.Topology, n *topology.Node, l *probeConn) {
 	began, checks := time.Now(), t.Settings.HealthChecks
 	timeout := checks.Timeout
@@ -227,7 +227,7 @@ func answerOf(s *adminv1.NodeStatus, formed bool) reply {
 	return reply{answer: answered}
 }
 
-// probeIndirectly asks well nodes for their status, which says which nodes they can reach.
+// probeIndirectly asks healthy nodes for their status, which says which nodes they can reach.
 func (h *probes) probeIndirectly(ctx context.Context, t *topology.Topology, about uint64, timeout time.Duration) {
 	var asking sync.WaitGroup
 	for _, p := range h.witnesses(t, about) {
@@ -240,7 +240,7 @@ func (h *probes) probeIndirectly(ctx context.Context, t *topology.Topology, abou
 	asking.Wait()
 }
 
-// witnesses returns some well nodes that can report about a node. They are the next ones in the
+// witnesses returns some healthy nodes that can report about a node. They are the next ones in the
 // list, so that not the same nodes are asked about all others.
 func (h *probes) witnesses(t *topology.Topology, about uint64) []*topology.Node {
 	h.mu.Lock()
@@ -296,7 +296,7 @@ func (h *probes) evidence(t *topology.Topology, incarnation uint64, r reply, sin
 	return e
 }
 
-// note records a check and judges the node again.
+// note records a check and updates the node's verdict.
 func (h *probes) note(n *topology.Node, l healthCheck, checks topology.HealthChecks) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

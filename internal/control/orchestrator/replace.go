@@ -45,7 +45,7 @@ type view struct {
 const unhealthySourceWait = 20 * time.Second
 
 // gone reports whether moves no longer wait for a node: it was removed, another data directory has
-// replaced it, or it has been unhealthy for longer than patience.
+// replaced it, or it has been unhealthy for longer than unhealthySourceWait.
 func (v view) gone(t *topology.Topology, incarnation uint64) bool {
 	return t.Node(incarnation) == nil || successor(t, incarnation, v) != nil || v.unhealthy(incarnation) && v.down(incarnation) > unhealthySourceWait
 }

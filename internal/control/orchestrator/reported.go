@@ -17,7 +17,7 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// reported are the backups and restores that clients carry out. Only the leader has them, and only in memory: the clients
+// reported are the backups and restores that clients run. Only the leader has them, and only in memory: the clients
 // tell the next leader. The zero value is ready for use.
 type reported struct {
 	mu struct {

@@ -10,7 +10,7 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// The rules by which a node's health is judged. DESIGN.md, section Health, gives the reasons.
+// The rules by which a node's health is evaluated. DESIGN.md, section Health, gives the reasons.
 // Everything here depends on nothing but its arguments.
 
 // probeResult is the result of a probe.
@@ -57,13 +57,13 @@ type peerReport struct {
 // reachability is what other nodes report about their connections to a node, and it about its own to
 // them.
 type reachability struct {
-	// peers is how many well nodes have reported. cannot are the names of those that cannot reach
+	// peers is how many healthy nodes have reported. cannot are the names of those that cannot reach
 	// the node, unreached of those that it cannot reach.
 	peers             int
 	cannot, unreached []string
 }
 
-// collectReachability collects the reports about a node since some time. It ignores nodes that are not well
+// collectReachability collects the reports about a node since some time. It ignores nodes that are not healthy
 // themselves: a node that is cut off reaches no other one, and no other node reaches a dead one.
 func collectReachability(about uint64, accounts []peerReport, since time.Time) reachability {
 	var h reachability
@@ -172,7 +172,7 @@ const (
 	flappingWindow  = 15 * time.Minute
 )
 
-// verdict is the judged health of a node. The zero verdict means that nothing is known.
+// verdict is the evaluated health of a node. The zero verdict means that nothing is known.
 //
 // The state changes only after as many findings of one kind in a row as the thresholds say, or
 // after a decisive one. An unhealthy state always has a reason.

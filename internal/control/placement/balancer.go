@@ -17,7 +17,7 @@ type group struct {
 	load     []int   // by node, of the first n slots
 }
 
-// balancer is an assignment that is being evened out. Nodes and zones are indexes. A slot without a
+// balancer holds an assignment while it is being balanced. Nodes and zones are indexes. A slot without a
 // node has none.
 type balancer struct {
 	*zones
@@ -189,7 +189,7 @@ func (e *balancer) fair(v int) bool {
 	return true
 }
 
-// fill does what mend does, as far as that is possible with the fewest moves.
+// fill does what repair does, as far as that is possible with the fewest moves.
 func (e *balancer) fill(v int) {
 	for _, g := range e.groups {
 		for zone, b := range g.zone {

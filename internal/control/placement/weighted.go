@@ -59,7 +59,7 @@ func Weighted(current Assignment, nodes []Node, uses []int, weights [][]uint64) 
 	return e.assignment(), nil
 }
 
-// weighing has the weights of the slots of an evening.
+// weighing has the weights of the slots of a balancer.
 type weighing struct {
 	slots [][]int // by vnode and slot
 	total int

@@ -47,7 +47,7 @@ var ErrTryAgain = errors.New("try again later")
 // pollEvery is the time between two looks at something that is about to change.
 const pollEvery = 100 * time.Millisecond
 
-// pause waits for the next look, or returns why ctx has ended.
+// pause waits for the next poll, or returns why ctx has ended.
 func pause(ctx context.Context) error {
 	select {
 	case <-time.After(pollEvery):

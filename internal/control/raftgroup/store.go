@@ -39,13 +39,13 @@ var errLostTail = errors.New("entries or votes are missing that this server had 
 //   - The log's entries are contiguous. The first one is entry 1, or one at or before the index of
 //     the newest snapshot; that index is in the log.
 //   - No entry at or below the newest snapshot's index contradicts the snapshot.
-//   - mark.commits is the number of commits that are synced. During a commit it may be one less.
+//   - marker.commits is the number of commits that are synced. During a commit it may be one less.
 type store struct {
 	dir    string
 	fatal  func(error)
 	db     *pebble.DB
 	marker *syncMarker
-	// committing holds one token; who has it may commit, and use mark.
+	// committing holds one token; who has it may commit, and use marker.
 	committing chan struct{}
 	// users counts the calls that use db.
 	users sync.WaitGroup
@@ -125,7 +125,7 @@ func openError(dir string, err error) error {
 	return fmt.Errorf("consensus: store in %s: %w", dir, err)
 }
 
-// load checks the store's format and its mark, and finds the ends of the log.
+// load checks the store's format and its sync marker, and finds the ends of the log.
 func (s *store) load(fsys vfs.FS) error {
 	format, err := s.get([]byte{prefixFormat})
 	fresh := errors.Is(err, pebble.ErrNotFound)
@@ -175,8 +175,8 @@ func (s *store) checkUnused() error {
 	return nil
 }
 
-// checkTail compares the database with the mark. A fresh one gets its mark before
-// anything is written, so that only a mark of 0, or none, can go with an empty one.
+// checkTail compares the database with the sync marker. A fresh one gets its sync marker before
+// anything is written, so that only a sync marker of 0, or none, can go with an empty one.
 func (s *store) checkTail(fsys vfs.FS, fresh bool) error {
 	commits, err := s.commits()
 	if err != nil {
@@ -292,7 +292,7 @@ func diskError(dir string, err error) error {
 	return fmt.Errorf("consensus: store in %s cannot be written: %w: %s, then start this server again; nothing acknowledged is lost", dir, err, advice)
 }
 
-// commit applies a batch durably: the batch first, then the mark, which must never
+// commit applies a batch durably: the batch first, then the sync marker, which must never
 // count a commit that is not on disk.
 // A failure is fatal, as what is on disk is unknown after it. The batch is the
 // caller's to close.

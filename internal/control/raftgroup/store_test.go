@@ -336,7 +336,7 @@ func TestCrashWhileCreating(t *testing.T) {
 	}
 }
 
-// hookFS calls hook before files are created and renamed, and before the mark is
+// hookFS calls hook before files are created and renamed, and before the sync marker is
 // written and synced.
 type hookFS struct {
 	vfs.FS

@@ -15,7 +15,7 @@ import (
 const markerName = "MARK"
 
 // syncMarker stores how many commits were synced. It is kept outside the write-ahead log, because a log that has
-// lost its end opens without an error. The mark is written after a commit was synced and before the commit
+// lost its end opens without an error. The sync marker is written after a commit was synced and before the commit
 // returns. So after a crash it can be behind the log, but never ahead of it.
 type syncMarker struct {
 	file    vfs.File
@@ -73,7 +73,7 @@ func openMarker(fsys vfs.FS, dir string) (m *syncMarker, found bool, err error) 
 	return m, found, nil
 }
 
-// write returns when the mark is on disk.
+// write returns when the sync marker is on disk.
 func (m *syncMarker) write(commits uint64) error {
 	if _, err := m.file.WriteAt(encodeMarker(commits), int64(commits%2)*markerStride); err != nil {
 		return fmt.Errorf("write %s: %w", markerName, err)

@@ -126,7 +126,7 @@ func TestLostTailSaysWhatToDo(t *testing.T) {
 	}
 }
 
-// One slot of the mark may be torn by a crash: the other still vouches.
+// One slot of the sync marker may be torn by a crash: the other still vouches.
 func TestTornMark(t *testing.T) {
 	fsys := voted(t)
 	rewrite(t, fsys, "data/raft/"+markerName, func(b []byte) []byte { b[10] ^= 1; return b }) // the slot of commit 102

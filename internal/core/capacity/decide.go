@@ -82,7 +82,7 @@ func (v *view) blind() string {
 	return ""
 }
 
-// Decide returns a decision, and the State for the next call. If the decision is not carried out,
+// Decide returns a decision, and the State for the next call. If the decision is not executed,
 // the caller must restore LastUpMillis and LastDownMillis, and Decide makes it again. The package
 // comment explains the rules.
 // REQUIRES: the rules are valid.

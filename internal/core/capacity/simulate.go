@@ -179,7 +179,7 @@ func (m *model) register(zone string, member bool) {
 }
 
 // step simulates one step: changes that are due end, nodes report, and a decision is made and
-// carried out.
+// executed.
 func (m *model) step() {
 	m.finish()
 	m.serve()

@@ -191,7 +191,7 @@ func (s Strength) String() string {
 	return fmt.Sprintf("strength(%d)", uint8(s))
 }
 
-// StrengthOf judges reads of r slots against writes to w slots, of n.
+// StrengthOf rates reads of r slots against writes to w slots, of n.
 func StrengthOf(n, w, r int) Strength {
 	switch m := n/2 + 1; {
 	case r+w <= n:

@@ -32,7 +32,7 @@ type vnodePlace struct{ namespace, vnode uint32 }
 // to report limitations.
 const refusesWrites = "refuses writes"
 
-// StandingOf returns the standing of a node. status is nil if the node has not reported any yet.
+// StandingOf returns the availability of a node. status is nil if the node has not reported any yet.
 func StandingOf(found *topologyv1.NodeHealth, status *adminv1.NodeStatus) Standing {
 	s := Standing{
 		Down: down(found, status), Limitations: status.GetLimitations(),

@@ -13,7 +13,7 @@ const (
 	LevelFirst Level = iota
 	// LevelFields: records may have fields (see package record), and a namespace may be database 0 of Redis.
 	LevelFields
-	// LevelTransactions: records may have the locks and marks of transactions.
+	// LevelTransactions: records may have the transaction locks and commit records.
 	LevelTransactions
 	// LevelFeed: namespaces may keep a log of changes.
 	LevelFeed

@@ -47,7 +47,7 @@ type Namespace struct {
 	// TTL is the default time to live; 0 means that records do not expire.
 	TTL time.Duration
 	// LeastWriteAcks is the fewest slots that a default write has needed since the namespace was
-	// created. The strength of reads is judged against it.
+	// created. The strength of reads is rated against it.
 	LeastWriteAcks int
 	ChangedEpoch   uint64
 	// While N changes by one, reads use N slots, and writes need quorums of both N and AlsoN slots.
@@ -60,7 +60,7 @@ type Namespace struct {
 	AlsoW, AlsoR quorum.Spec
 	Reporting    ReportingRules
 	Audit        AuditMode
-	// Conditional: each write of a key is a round of consensus (package caspaxos). W and R are majorities. It
+	// Conditional: each write of a key is a Paxos round (package caspaxos). W and R are majorities. It
 	// never changes, since the records have another form.
 	Conditional bool
 	Feed        Feed
@@ -455,7 +455,7 @@ func (ns *Namespace) Warnings() []string {
 	return out
 }
 
-// Strength judges the namespace's default reads against its default writes.
+// Strength rates the namespace's default reads against its default writes.
 func (ns *Namespace) Strength() quorum.Strength {
 	return quorum.StrengthOf(ns.N, ns.W.Need(ns.N), ns.R.Need(ns.N))
 }

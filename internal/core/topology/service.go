@@ -50,7 +50,7 @@ type serviceKey struct {
 	writes         quorum.Goals
 }
 
-// Judge returns a judge, given the standing of each node. Nodes without one are down.
+// Judge returns an evaluator, given the availability of each node. Nodes without one are down.
 // REQUIRES: t.Formed().
 func (t *Topology) Judge(nodes map[uint64]Standing) *ServiceJudge {
 	j := &ServiceJudge{t: t, nodes: nodes, known: map[serviceKey]Service{}, closed: map[uint32]bool{}}
@@ -86,7 +86,7 @@ func (t *Topology) Judge(nodes map[uint64]Standing) *ServiceJudge {
 	return j
 }
 
-// EvaluatorUp returns a judge for nodes that either do everything or are down.
+// EvaluatorUp returns an evaluator for nodes that either do everything or are down.
 func (t *Topology) EvaluatorUp(up func(node uint64) bool) *ServiceJudge {
 	nodes := make(map[uint64]Standing, len(t.Nodes))
 	for i := range t.Nodes {
@@ -144,7 +144,7 @@ func (j *ServiceJudge) Cuts() (out []Cut) {
 	return out
 }
 
-// Service judges a namespace.
+// Service evaluates a namespace.
 func (j *ServiceJudge) Service(ns *Namespace) Service {
 	if j.alone(ns) {
 		return j.service(ns)
@@ -158,7 +158,7 @@ func (j *ServiceJudge) Service(ns *Namespace) Service {
 	return s
 }
 
-// alone reports whether a namespace has to be judged by itself, because some node treats it
+// alone reports whether a namespace has to be evaluated by itself, because some node treats it
 // differently.
 func (j *ServiceJudge) alone(ns *Namespace) bool {
 	return ns.Reporting.Policy == ReportingBlock || j.closed[ns.ID] || slices.ContainsFunc(j.quarantines, func(r *adminv1.VnodeRange) bool {
@@ -175,7 +175,7 @@ func (j *ServiceJudge) service(ns *Namespace) Service {
 	return s
 }
 
-// Vnode judges one vnode of a namespace.
+// Vnode evaluates one vnode of a namespace.
 func (j *ServiceJudge) Vnode(ns *Namespace, vnode uint32) (s Service) {
 	p := vnodePlace{ns.ID, vnode}
 	writable, readable, free := false, false, false

@@ -165,7 +165,7 @@ func TestServiceByWhatNodesSay(t *testing.T) {
 		if got := evaluator.Service(top.Namespace("default")); got != test.want {
 			t.Errorf("%s: %+v, want %+v", name, got, test.want)
 		}
-		// Namespaces that are alike share a judgement, those that a node singles out do not.
+		// Namespaces that are alike share a result, those that a node singles out do not.
 		other := *top.Namespace("default")
 		other.ID = 99
 		want := test.want

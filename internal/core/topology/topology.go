@@ -134,7 +134,7 @@ type Orchestrator struct {
 }
 
 // Topology is the agreed state of the cluster. It is immutable: make one with FromProto, or by
-// applying commands to an agreed.State.
+// applying commands to a clusterstate.State.
 //
 // Invariant DistinctReplicas: every vnode has as many slots as the largest N in use, on distinct
 // nodes.
@@ -352,7 +352,7 @@ func (h *holders) find(ring []Vnode) {
 	}
 }
 
-// findHolders returns the holders. While t is being changed, they are found anew each time.
+// findHolders returns the holders. While t is being changed, they are computed again each time.
 func (t *Topology) findHolders() *holders {
 	h := t.holders
 	if h == nil {

@@ -99,7 +99,7 @@ func Updated(known *Topology, m Updating) (*Topology, error) {
 }
 
 // HealthNews returns the health of the nodes of which a watcher does not know the present one, and
-// adds it to told.
+// adds it to sent.
 func HealthNews(sent map[uint64]*topologyv1.NodeHealth, all []*topologyv1.NodeHealth) (changed []*topologyv1.NodeHealth) {
 	for _, h := range all {
 		t := sent[h.GetIncarnation()]
@@ -117,7 +117,7 @@ func HealthNews(sent map[uint64]*topologyv1.NodeHealth, all []*topologyv1.NodeHe
 	return changed
 }
 
-// HealthAfter returns the health of the nodes that a watcher knows after some news: known itself if
+// HealthAfter returns the health of the nodes that a watcher knows after some changes: known itself if
 // there are none.
 func HealthAfter(known map[uint64]*topologyv1.NodeHealth, changed []*topologyv1.NodeHealth, t *Topology) map[uint64]*topologyv1.NodeHealth {
 	if known != nil && len(changed) == 0 && len(known) <= len(t.Nodes) {

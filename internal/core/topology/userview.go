@@ -11,7 +11,7 @@ import (
 type userViews struct {
 	mu struct {
 		sync.Mutex
-		// seen has the topologies by UserRights.sight.
+		// seen has the topologies by UserRights.viewKey.
 		seen map[string]*Topology
 		// copied are the namespaces that have copies for reports, in ascending order. It is nil until
 		// it is needed.
@@ -27,7 +27,7 @@ type seenRing struct {
 	sum    uint64
 }
 
-// seesAll is the sight of users who see all namespaces.
+// seesAll is the view key of users who see all namespaces.
 const seesAll = "*"
 
 // SeenBy returns the topology as a user gets it. While access is on, it lacks Access, and has only

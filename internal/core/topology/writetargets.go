@@ -2,7 +2,7 @@ package topology
 
 import "slices"
 
-// Endpoints returns the nodes that writes to a vnode of a namespace go to, in ascending order,
+// Endpoints returns the write targets of a vnode: the nodes that its writes in a namespace go to, in ascending order,
 // including incoming and reporting nodes. stable is true while no slot of the vnode moves, the
 // namespace's N and quorums do not change, and no copy is being filled.
 func (t *Topology) Endpoints(vnode uint32, ns *Namespace) (nodes []uint64, stable bool) {

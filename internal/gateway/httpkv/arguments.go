@@ -89,7 +89,7 @@ func (x *exchange) readWriteArguments() (a arguments, err error) {
 	return a, err
 }
 
-// readCondition returns nil if there is none. A condition that Kvasir cannot judge is refused: ignored, it would let the write
+// readCondition returns nil if there is none. A condition that Kvasir cannot evaluate is refused: ignored, it would let the write
 // replace what it protects.
 func (x *exchange) readCondition() (client.CallOption, error) {
 	match, noneMatch := x.r.Header.Values("If-Match"), x.r.Header.Values("If-None-Match")

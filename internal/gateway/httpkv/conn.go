@@ -12,7 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
-// listener accepts connections that enter through a door.
+// listener accepts connections for an rpc.Gateway.
 type listener struct {
 	net.Listener
 	gateway *rpc.Gateway
@@ -41,7 +41,7 @@ type conn struct {
 	transport *rpc.GatewayConn
 	// ctx is that of all requests. It ends with the connection.
 	ctx context.Context
-	// plain is set if the client speaks plain text at a door that wants TLS.
+	// plain is set if the client speaks plain text at a port that wants TLS.
 	plain bool
 	// caller is who the client is by the header authorization. It is nil before the first request that gets in.
 	caller        *access.Caller
@@ -53,7 +53,7 @@ func (c *conn) Read(p []byte) (int, error) {
 	if c.transport == nil {
 		transport, err := c.gateway.Handshake(c.Conn)
 		if c.plain = errors.Is(err, rpc.ErrPlainText); err != nil && !c.plain {
-			return 0, io.EOF // the door has logged it, or answered the client
+			return 0, io.EOF // the gateway has logged it, or answered the client
 		}
 		var release context.CancelFunc
 		c.ctx, release = transport.Context(c.open)

@@ -66,7 +66,7 @@ func (x *exchange) mostJSONBytes() int {
 	return 2*x.cfg.Topology().Settings.MaxBatchBytes + rpc.LargeBytes
 }
 
-// readBody reads a body of at most so many bytes. A large one waits for room first, as it does at every door.
+// readBody reads a body of at most so many bytes. A large one waits for room first, as it does at every port.
 func (x *exchange) readBody(most int) ([]byte, error) {
 	size := x.r.ContentLength // below 0 if the client does not say
 	if size > int64(most) {

@@ -72,7 +72,7 @@ func (x *exchange) setTag(v client.Version) string {
 	return tag
 }
 
-// write checks the right to a write that call describes, carries it out, and sends its document.
+// write checks the right to a write that call describes, executes it, and sends its document.
 func (x *exchange) write(a arguments, call *kvv1.SessionCall, do func(context.Context) (client.Receipt, jsondoc.Object, error)) error {
 	done, err := x.allowed(call)
 	if err != nil {

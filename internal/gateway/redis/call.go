@@ -11,7 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 )
 
-// call is a command that is being served. The calls of a wave read their connection, and change only themselves, unless they
+// call is a command that is being served. The calls of a batch read their connection, and change only themselves, unless they
 // are alone.
 type call struct {
 	*conn
@@ -21,7 +21,7 @@ type call struct {
 	args [][]byte
 	// large is the size of a reply that was counted, and has to be ended: see counts.
 	large int
-	// late is set if there was no room for the reply, so that the command has to run again. patient makes it wait for room.
+	// late is set if there was no room for the reply, so that the command has to run again. waitForRoom makes it wait for room.
 	late, waitForRoom bool
 	wrote             []written
 	// ahead is what readAhead has found, if wasRead is set.

@@ -14,8 +14,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
-// conn is a connection, with what its client has set. Its goroutine runs commands that change that alone, and others in waves:
-// see wave.
+// conn is a connection, with what its client has set. Its goroutine runs commands that change that alone, and others in batches:
+// see nextBatch.
 type conn struct {
 	*Server
 	transport *rpc.GatewayConn
@@ -30,7 +30,7 @@ type conn struct {
 	three   bool // RESP3
 	name    string
 	library string
-	// caller is nil, and stranger says why, until the client has logged in.
+	// caller is nil, and unauthenticated says why, until the client has logged in.
 	caller          *access.Caller
 	unauthenticated error
 	// chosen is the namespace of SELECT, or "" for the caller's home. namespace is the one in use by the topology located.
@@ -138,7 +138,7 @@ func (c *conn) logIn(login secure.Login) error {
 	return err
 }
 
-// maxBatchGets bounds the gets of a wave, and keysAtOnce the keys of its other reads, which keep more in memory. Replies are expected to
+// maxBatchGets bounds the gets of a batch, and keysAtOnce the keys of its other reads, which keep more in memory. Replies are expected to
 // be as large as earlier ones, so a whole pipeline that asks for large values after small ones would be read at once.
 const maxBatchGets = 128
 
@@ -190,7 +190,7 @@ func (c *conn) publishing(commands [][][]byte) (n int) {
 	return n
 }
 
-// crowdedBytes is from how many bytes of values on the other gets of a wave are taken to have found no room. Side by side they would
+// crowdedBytes is from how many bytes of values on the other gets of a batch are taken to have found no room. Side by side they would
 // refuse each other again and again, on a busy machine until their deadlines.
 const crowdedBytes = 1 << 20
 
@@ -263,10 +263,10 @@ func (c *conn) take(done *call) {
 		c.waiting = append(c.waiting, done.large)
 	}
 	c.writes.add(done.wrote)
-	done.b, done.ahead = nil, nil // the wave may last as long as the client does not read
+	done.b, done.ahead = nil, nil // the batch may last as long as the client does not read
 }
 
-// inTurn completes a wave whose large replies found no room beside each other, of which late was the first. From there on,
+// inTurn completes a batch whose large replies found no room beside each other, of which late was the first. From there on,
 // it runs reads again, one by one, and sends each reply before it runs the next one.
 func (c *conn) inTurn(calls []call, late int) error {
 	for i := late; i < len(calls); i++ {

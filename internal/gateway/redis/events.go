@@ -125,7 +125,7 @@ type feed struct {
 	users int // guarded by the lock of all
 }
 
-// acquireFeed returns the feed of a namespace, which must be left.
+// acquireFeed returns the feed of a namespace, which must be released.
 func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 	all := &s.feeds
 	all.mu.Lock()

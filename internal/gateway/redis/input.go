@@ -37,7 +37,7 @@ func (e protocolError) Error() string { return "Protocol error: " + string(e) }
 // extent finds the end of a command, and checks the sizes that it announces, before memory is used for them. redcon, which
 // takes the command apart, does neither. The zero value is ready to use.
 type extent struct {
-	// at is how many bytes belong to it, as far as is known, and need how many there must be to go on.
+	// at is how many bytes belong to it, as far as is known, and need how many there must be to continue.
 	at, need int
 	// begun is set after the first line, and left is how many arguments follow.
 	begun bool

@@ -49,7 +49,7 @@ func publish(c *call) {
 	m := &pubsub.Message{NamespaceId: ns.ID, Channel: bytes.Clone(c.args[1]), Payload: bytes.Clone(c.args[2])}
 	s := c.step
 	if s == nil {
-		c.published = c.cfg.Hub.Publish(m) // conn.run answers, once it has published the rest of the wave
+		c.published = c.cfg.Hub.Publish(m) // conn.run answers, once it has published the rest of the batch
 		return
 	}
 	if s.heldBytes += len(m.Channel) + len(m.Payload) + commandBytes; s.heldBytes > maxQueuedBytes {

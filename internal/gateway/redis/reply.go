@@ -72,7 +72,7 @@ func (r *reply) set(n int) {
 	}
 }
 
-// pushed begins what is no answer to one command, but news of a subscription, in n parts.
+// pushed begins what is no answer to one command, but a push message of a subscription, in n parts.
 func (r *reply) pushed(n int) {
 	if r.three {
 		r.prefix('>', n)

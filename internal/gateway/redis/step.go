@@ -224,7 +224,7 @@ func (s *step) extend(key, suffix []byte) (int64, error) {
 }
 
 // oneStep reports whether a command for several keys can take effect at one moment. Otherwise it is served key by key, as in
-// namespaces that are not conditional: programs that work with the versions before transactions must go on working.
+// namespaces that are not conditional: programs that work with the versions before transactions must keep working.
 func (c *call) oneStep(keys [][]byte) bool {
 	t, size, all := c.cfg.Topology(), 0, 0
 	if ns := t.Namespace(c.namespace); c.step != nil || ns == nil || !ns.Conditional || len(keys) < 2 || len(keys) > txn.MaxKeys {
@@ -275,7 +275,7 @@ type keyLock struct {
 	users int
 }
 
-// acquire waits for the turn of all keys. It takes them in their order, so no two steps wait for each other.
+// acquire locks all keys. It locks them in key order, so no two steps wait for each other.
 func (t *keyLocks) acquire(ctx context.Context, namespace string, keys [][]byte) (leave func(), ok bool) {
 	var held []string
 	leave = func() {
@@ -307,7 +307,7 @@ func (t *keyLocks) acquire(ctx context.Context, namespace string, keys [][]byte)
 	return leave, true
 }
 
-// keyLockTimeout is how long a step waits for its turn before it runs beside the others.
+// keyLockTimeout is how long a step waits for its key locks before it runs beside the others.
 const keyLockTimeout = time.Second
 
 // use counts those who have or want a turn, and returns its channel.

@@ -39,7 +39,7 @@ func (w Who) String() string {
 	return "a client that has not said who it is"
 }
 
-// From returns who makes the call that a context belongs to. If a process has passed the call on, that is the user who
+// From returns who makes the call that a context belongs to. If a process has forwarded the call, that is the user who
 // asked the process.
 func From(ctx context.Context) Who {
 	if c := CallerOf(ctx); c != nil {

@@ -46,7 +46,7 @@ type auditFile struct {
 	}
 
 	// Only write uses the fields below.
-	opened time.Time // zero: the file has to be opened and mended
+	opened time.Time // zero: the file has to be opened and repaired
 	failed bool
 }
 

@@ -136,7 +136,7 @@ func (c *Caller) authorization(t *topology.Topology) *authorization {
 	return s
 }
 
-// authorize completes a standing, and returns its err.
+// authorize completes an authorization, and returns its err.
 func (c *Caller) authorize(a *topology.Access, s *authorization) error {
 	switch {
 	case c.badLogin != nil:

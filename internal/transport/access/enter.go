@@ -9,7 +9,7 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// Enter returns the caller of a connection that has come through an rpc.Door, given what the client has shown besides its
+// Enter returns the caller of a connection that has come through an rpc.Gateway, given what the client has shown besides its
 // certificate. ctx ends with the connection. The error says why the client does not get in. What it may do is checked by Begin.
 func (g *Guard) Enter(ctx context.Context, login secure.Login) (*Caller, error) {
 	t := g.cfg.Topology()

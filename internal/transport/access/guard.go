@@ -173,7 +173,7 @@ func rightName(n need) string {
 	return n.right.String()
 }
 
-// Metadata of requests that a process passes on for a user. Only processes are believed.
+// Metadata of requests that a process forwards for a user. Only processes are believed.
 const (
 	mdUser    = "kvasir-user-bin"
 	mdAddress = "kvasir-user-address"
@@ -181,7 +181,7 @@ const (
 	mdProcess = "kvasir-user-is-process"
 )
 
-// isForwarded reports whether nodes and orchestrators pass the requests of a method on to the orchestrators' leader.
+// isForwarded reports whether nodes and orchestrators forward the requests of a method to the orchestrators' leader.
 func isForwarded(method string) bool {
 	return strings.HasPrefix(method, "/"+adminv1.ControlService_ServiceDesc.ServiceName+"/")
 }
@@ -245,7 +245,7 @@ func (g *Guard) Unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 		ctx = withForwardedCaller(ctx, c.Who())
 	}
 	response, err := next(ctx, request)
-	if now := g.cfg.Topology(); err == nil && n.right == topology.Operate && !n.changes && now != t { // it may have waited for news
+	if now := g.cfg.Topology(); err == nil && n.right == topology.Operate && !n.changes && now != t { // it may have waited for a change
 		if err = g.check(c, now, n, u); err != nil {
 			response = nil
 		}

@@ -26,7 +26,7 @@ func (c *Caller) changesOwnLogin(t *topology.Topology, request any) (bool, error
 			return false, nil
 		}
 	}
-	if c.forwarded || c.Who().By != ByToken { // the process that passed it on has checked it
+	if c.forwarded || c.Who().By != ByToken { // the process that forwarded it has checked it
 		return true, nil
 	}
 	own, _ := c.expiry(t)

@@ -44,7 +44,7 @@ const (
 	// suspicionMult is how many probe intervals, in a cluster of up to 10, a suspected member has
 	// to prove that it is alive before it counts as dead.
 	suspicionMult = 4
-	// gossipInterval is how often news is passed on.
+	// gossipInterval is how often updates are gossiped.
 	gossipInterval = 200 * time.Millisecond
 	// rejoinInterval is how often Config.Seeds is called.
 	rejoinInterval = 5 * time.Second
@@ -180,7 +180,7 @@ func (c Config) memberlist(t *table) *memberlist.Config {
 	conf.ProbeTimeout = probeTimeout
 	conf.SuspicionMult = suspicionMult
 	conf.GossipInterval = gossipInterval
-	// In a small cluster, news is passed on only a few times and may miss a member. Comparing
+	// In a small cluster, updates are gossiped only a few times and may miss a member. Comparing
 	// everything with another member now and then repairs that.
 	conf.PushPullInterval = 10 * probeInterval
 	conf.TCPTimeout = streamTimeout
@@ -303,7 +303,7 @@ func (g *Gossip) SetMeta(m Meta) {
 	}
 }
 
-// spread passes on new metadata of this process.
+// spread gossips new metadata of this process.
 func (g *Gossip) spread() {
 	for {
 		select {

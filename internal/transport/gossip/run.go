@@ -32,7 +32,7 @@ func (g *Gossip) begin(conf *memberlist.Config) error {
 
 // follow starts a new run if the name that is advertised resolves to another address than before, as it
 // does for a container that changes networks, or a host that is given another address. Otherwise
-// the others would go on sending to the old address, which another process may have by now.
+// the others would keep sending to the old address, which another process may have by now.
 func (g *Gossip) follow() {
 	now := g.run.Load()
 	addresses := g.advertised()

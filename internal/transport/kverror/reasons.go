@@ -31,7 +31,7 @@ const (
 	ReasonStaleEpoch = "STALE_EPOCH"
 	// ReasonEpochAhead: the sender has a newer topology, which the receiver could not get.
 	ReasonEpochAhead = "EPOCH_AHEAD"
-	// ReasonNotOwner: the node is no endpoint of the vnode.
+	// ReasonNotOwner: the node is not a write target of the vnode.
 	ReasonNotOwner = "NOT_OWNER"
 	// ReasonNotInSync: a copy for reports may lack acknowledged writes.
 	ReasonNotInSync = "NOT_IN_SYNC"

@@ -18,9 +18,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 )
 
-// The replies of a server take memory until the callers have read them from the network. This file counts
+// Backpressure: the replies of a server take memory until the callers have read them. This file counts
 // these bytes for each connection and for the whole server, decides how much more may be read from disk for a
-// caller, and ends connections that read nothing. pace.go decides how many calls may begin, and replies.go
+// caller, and ends connections that read nothing. throttle.go decides how many calls may begin, and replies.go
 // notices when replies have been written.
 
 const (
@@ -35,7 +35,7 @@ const (
 	// slowReaderTimeout is how long a caller may read nothing while replies wait for it. Then its streams are ended,
 	// and after the same time again its connection is closed.
 	slowReaderTimeout = 10 * time.Second
-	// pagedReaderTimeout replaces patience while a caller reads a long response page by page, as a person may do.
+	// pagedReaderTimeout replaces slowReaderTimeout while a caller reads a long response page by page, as a person may do.
 	// Only few of its pages wait in memory.
 	pagedReaderTimeout = 5 * time.Minute
 	// callerInterval is how often a caller is checked while replies wait for it.
@@ -238,7 +238,7 @@ func (c *caller) waits() bool {
 	return c.mu.owed > 0
 }
 
-// newThrottle returns the pace at which a stream of the caller begins.
+// newThrottle returns the throttle for a new stream of the caller.
 func (c *caller) newThrottle() replyThrottle {
 	c.mu.Lock()
 	defer c.mu.Unlock()

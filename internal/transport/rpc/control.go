@@ -30,7 +30,7 @@ func Repeatable(method string, request any) bool {
 }
 
 // ControlResponse returns an empty response of a method of ControlService, for a process that
-// passes the request on, or nil if the method is of another service.
+// forwards the request, or nil if the method is of another service.
 func ControlResponse(method string) proto.Message {
 	if !strings.HasPrefix(method, "/"+adminv1.ControlService_ServiceDesc.ServiceName+"/") {
 		return nil

@@ -26,7 +26,7 @@ const (
 	gateQueue = 256
 )
 
-// gate admits large calls before any of their bytes are sent. The zero value is ready to use.
+// gate is the admission control for large calls: it admits them before any of their bytes are sent. The zero value is ready to use.
 type gate struct {
 	once    sync.Once
 	room    *semaphore.Weighted // of gateBytes

@@ -16,11 +16,11 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
-// Gateway lets clients in that speak another protocol than gRPC. They show the same certificates, tokens and passwords, and
+// Gateway admits clients that speak a protocol other than gRPC. They present the same certificates, tokens and passwords, and
 // what they send and what waits for them is bounded in the same way.
 type Gateway struct{ callers *callers }
 
-// NewGateway returns a door.
+// NewGateway returns a gateway that uses the transport's TLS settings and limits.
 func (t Transport) NewGateway() *Gateway {
 	t.Security = cmp.Or(t.Security, &secure.TLS{})
 	all := &callers{logger: cmp.Or(t.Logger, slog.New(slog.DiscardHandler)), server: t}
@@ -28,14 +28,14 @@ func (t Transport) NewGateway() *Gateway {
 	return &Gateway{all}
 }
 
-// MaxGatewayConns is how many clients a door may have: a quarter of the files that the process may open. Tables and other connections
+// MaxGatewayConns is how many clients a gateway may have: a quarter of the files that the process may open. Tables and other connections
 // need the rest.
 func MaxGatewayConns() int { return port.OpenFiles() / 4 }
 
-// ErrPlainText: the client speaks plain text at a door that wants TLS. The guest is nobody, but can be told so.
+// ErrPlainText: the client speaks plain text at a port that wants TLS. The connection is good only for saying so.
 var ErrPlainText = errors.New("the client speaks plain text: this port wants TLS")
 
-// Handshake makes the handshake of an accepted connection, if the door has a certificate. It waits for the client's first bytes, and
+// Handshake sets up TLS on an accepted connection if the gateway has a certificate. It waits for the client's first bytes, and
 // answers a client that is at the wrong port, or for which there is no room.
 func (d *Gateway) Handshake(conn net.Conn) (*GatewayConn, error) {
 	security := d.callers.server.Security
@@ -55,7 +55,7 @@ func (d *Gateway) Handshake(conn net.Conn) (*GatewayConn, error) {
 	return g, nil
 }
 
-// GatewayConn is the connection of a client that has come through a Door. One goroutine at a time may read, and one may write.
+// GatewayConn is the connection of a client that has come through a Gateway. One goroutine at a time may read, and one may write.
 type GatewayConn struct {
 	net.Conn
 	caller *caller
@@ -65,7 +65,7 @@ type GatewayConn struct {
 	}
 }
 
-// Context returns a context for the guest's requests, in which PeerOf and FirstOn work. When the guest has read
+// Context returns a context for the client's requests, in which PeerOf and FirstOn work. When the client has read
 // none of its replies for too long, it ends, and the connection, too.
 func (g *GatewayConn) Context(parent context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(peer.NewContext(parent, &peer.Peer{Addr: g.RemoteAddr(), AuthInfo: g.caller}))
@@ -81,7 +81,7 @@ func (g *GatewayConn) Context(parent context.Context) (context.Context, context.
 
 // Begin returns how many of the next n requests may be served at once, given the size that their replies are expected to
 // have. It is at least one. End must follow.
-// REQUIRES: no reply waits for the guest.
+// REQUIRES: no reply waits for the client.
 func (g *GatewayConn) Begin(n int) int {
 	room := g.caller.room()
 	g.mu.Lock()
@@ -102,7 +102,7 @@ func (g *GatewayConn) End(replies, bytes int) {
 	g.mu.throttle.begin(-g.mu.throttle.fresh)
 }
 
-// Reply counts a reply that begins to wait for the guest. It returns false if there is no room for it: it must be dropped,
+// Reply counts a reply that begins to wait for the client. It returns false if there is no room for it: it must be dropped,
 // and may be made again later. Otherwise Written must follow. A reply that cannot be made again is counted in any case.
 func (g *GatewayConn) Reply(bytes int, again bool) bool {
 	if bytes <= countBytes {
@@ -122,14 +122,14 @@ func (g *GatewayConn) Written(bytes int) {
 	}
 }
 
-// Pages gives the guest the time of a person to read a long reply, of which only one page waits in memory. It ends with a call of end.
+// Pages gives the client the time of a person to read a long reply, of which only one page waits in memory. It ends with a call of end.
 func (g *GatewayConn) Pages() (end func()) { return g.caller.readsPages() }
 
-// Write implements net.Conn. It fails if the guest takes nothing for too long.
+// Write implements net.Conn. It fails if the client takes nothing for too long.
 func (g *GatewayConn) Write(p []byte) (written int, err error) {
 	for len(p) > 0 && err == nil {
 		piece := p[:min(len(p), pieceBytes)]
-		if err = g.SetWriteDeadline(time.Now().Add(g.caller.readTimeout() + 2*callerInterval)); err != nil { // what waits is judged first
+		if err = g.SetWriteDeadline(time.Now().Add(g.caller.readTimeout() + 2*callerInterval)); err != nil { // caller.check comes first
 			return written, err
 		}
 		n := 0
@@ -140,7 +140,7 @@ func (g *GatewayConn) Write(p []byte) (written int, err error) {
 	return written, err
 }
 
-// Receive waits until there is room for a large request that the guest has begun to send, or refuses it. leave must be
+// Receive waits until there is room for a large request that the client has begun to send, or refuses it. leave must be
 // called once the request has been served.
 func (g *GatewayConn) Receive(ctx context.Context, bytes int) (leave func(), _ error) {
 	return g.caller.all.ofClients.admit(ctx, int64(min(bytes, gateBytes)))

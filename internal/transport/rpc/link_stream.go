@@ -20,7 +20,7 @@ import (
 // one to receive and one to watch.
 
 const (
-	// minBackoff is the pause after the first failed attempt to connect. It doubles with each further
+	// minBackoff is the delay after the first failed attempt to connect. It doubles with each further
 	// one, up to maxBackoff.
 	minBackoff = 50 * time.Millisecond
 	maxBackoff = time.Second
@@ -29,8 +29,8 @@ const (
 	maxInline = 16 << 10
 	// maxCallBytes bounds one call, and leaves room for the header of the frame.
 	maxCallBytes = maxMessageBytes - 1<<10
-	// abandonAfter is how long after its deadline a call is given up at the latest. Most callers have a
-	// timer of their own, and giving up many calls at once is cheaper.
+	// abandonAfter is how long after its deadline a call is abandoned at the latest. Most callers have a
+	// timer of their own, and abandoning many calls at once is cheaper.
 	abandonAfter = 250 * time.Millisecond
 	// uptimeWindow bounds the age of estimates of when the peer started. A message that was delayed
 	// makes the peer look younger than it is, so the smallest estimate is the best one. An old

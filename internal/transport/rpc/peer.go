@@ -12,7 +12,7 @@ import (
 // PeerOf returns the peer that has made a call or opened a stream.
 func PeerOf(ctx context.Context) secure.Peer { return callerOf(ctx).peer() }
 
-// knownPeer is a peer, as it was judged with a certificate of this process.
+// knownPeer is a peer, as it was verified with a certificate of this process.
 type knownPeer struct {
 	by *secure.Identity
 	secure.Peer

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// replyThrottle lets calls begin only as fast as there is room for their replies. The size of a reply is not known
+// replyThrottle applies backpressure: calls begin only as fast as there is room for their replies. The size of a reply is not known
 // before its record is read, and a record that is read in vain costs time. So replies are expected to be as
 // large as earlier ones. A call is fresh for freshFor. If it has no reply by then, it waits for something else,
 // such as another node, and must not hold up the calls after it.

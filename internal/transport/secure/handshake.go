@@ -93,7 +93,7 @@ type acceptedConn struct {
 	security *TLS
 	once     sync.Once
 	err      error
-	// kind says whose certificate the client has shown, as it was judged with a certificate of this process.
+	// kind says whose certificate the client has shown, as it was verified with a certificate of this process.
 	kind certificateKind
 	by   *Identity
 }
@@ -178,7 +178,7 @@ func AuthInfo(conn net.Conn) credentials.AuthInfo {
 	return plainInfo()
 }
 
-// Credentials makes gRPC use s for connections to an address, or for a server. patience is how long a server may be silent
+// Credentials makes gRPC use s for connections to an address, or for a server. timeout is how long a server may be silent
 // in each step of opening a connection.
 func (s *TLS) Credentials(address string, timeout time.Duration) credentials.TransportCredentials {
 	return grpcCredentials{s, address, timeout}

@@ -28,7 +28,7 @@ type Update struct {
 	Health map[uint64]*topologyv1.NodeHealth
 }
 
-// Follower follows the topology of one cluster.
+// Follower watches the topology of one cluster.
 type Follower struct {
 	Transport rpc.Transport
 	// ClusterID is sent with each request, so that servers of other clusters refuse it. It may be

@@ -14,27 +14,27 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
-// Cluster is what a follower needs of a client.Client.
+// Cluster is what a notifier needs of a client.Client.
 type Cluster interface {
 	Watch(context.Context, client.Range, ...client.CallOption) iter.Seq2[client.Change, error]
 	Scan(context.Context, client.Range, ...client.CallOption) iter.Seq2[client.Record, error]
 	Get(context.Context, []byte, ...client.CallOption) (client.Value, error)
 }
 
-// Config is the configuration of a follower. All fields are required.
+// Config is the configuration of a notifier. All fields are required.
 type Config struct {
 	Cluster   Cluster
 	Namespace string
-	// Emit gets the events, one at a time. It must neither wait nor call the follower, because a lock keeps them in order.
+	// Emit gets the events, one at a time. It must neither wait nor call the notifier, because a lock keeps them in order.
 	Emit func(event string, key []byte)
 	// RoomBytes returns how much memory the keys that will expire may take.
 	RoomBytes func() int
 	Logger    *slog.Logger
 }
 
-// Notifier tells the events of a namespace.
+// Notifier emits the events of a namespace.
 //
-// Expiry is no change in the feed. So the follower remembers the keys that expire soonest, from the feed and from a scan, and reads
+// Expiry is no change in the feed. So the notifier remembers the keys that expire soonest, from the feed and from a scan, and reads
 // each of them when its time has come. Without that read, a session that was prolonged at the last moment would be reported as
 // expired, because the feed tells of it a little later.
 type Notifier struct {
@@ -48,15 +48,15 @@ type Notifier struct {
 	}
 }
 
-// New returns a follower.
+// New returns a notifier.
 func New(cfg Config) *Notifier {
 	return &Notifier{cfg: cfg, begun: make(chan struct{}), wanted: make(chan struct{})}
 }
 
-// Begun returns a channel that is closed once all further writes will be told.
+// Begun returns a channel that is closed once all further writes will be emitted.
 func (f *Notifier) Begun() <-chan struct{} { return f.begun }
 
-// EnableExpired makes the follower tell the event expired, too. That costs a scan of the namespace, and a read for each event.
+// EnableExpired makes the notifier emit the event expired, too. That costs a scan of the namespace, and a read for each event.
 func (f *Notifier) EnableExpired() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -66,7 +66,7 @@ func (f *Notifier) EnableExpired() {
 	}
 }
 
-// Run tells events until ctx ends, or until the watch fails: the error is that of client.Watch. It fails rather than skip changes.
+// Run emits events until ctx ends, or until the watch fails: the error is that of client.Watch. It fails rather than skip changes.
 func (f *Notifier) Run(ctx context.Context) error {
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
@@ -83,7 +83,7 @@ func (f *Notifier) Run(ctx context.Context) error {
 			helpers.Go(func() { f.repeat(ctx, scanInterval, f.scanner()) })
 			helpers.Go(func() { f.repeat(ctx, checkInterval, f.checkDue) })
 		case !change.Late && hlc.Timestamp(change.Timestamp).Time().Before(since):
-			// A young watch that loses a node is told the changes of some seconds before it began.
+			// A young watch that loses a node receives the changes of some seconds before it began.
 		case change.Kind == client.Stored, change.Kind == client.Deleted:
 			f.emitChange(change)
 		}
@@ -122,7 +122,7 @@ const (
 	checkKeys     = 64
 	// retryAfter is when a read is repeated that has failed, or has found the value because clocks differ.
 	retryAfter = 500 * time.Millisecond
-	// maxFeedDelay is how long the feed may take to tell of a write that a read has found.
+	// maxFeedDelay is how long the feed may take to deliver a write that a read has found.
 	maxFeedDelay = 10 * time.Second
 	// scanInterval is the least pause between scans. A scan begins scanMargin, and twice the time of the last one, before it is
 	// needed.
@@ -145,7 +145,7 @@ func (f *Notifier) repeat(ctx context.Context, pause time.Duration, do func(cont
 	}
 }
 
-// checkDue reads the keys whose time has come, and tells of those that have expired.
+// checkDue reads the keys whose time has come, and emits events for those that have expired.
 func (f *Notifier) checkDue(ctx context.Context) {
 	for ctx.Err() == nil {
 		f.mu.Lock()
@@ -174,7 +174,7 @@ func (f *Notifier) evaluateExpiry(e *expiry, v client.Value, err error) {
 	defer f.mu.Unlock()
 	x, found, missing := f.mu.expiries, v.Receipt.Version, errors.Is(err, client.ErrNotFound)
 	switch {
-	case x.of[e.key] != e: // the feed has told of a later write meanwhile
+	case x.of[e.key] != e: // the feed has delivered a later write meanwhile
 	case err == nil && found == e.version && !v.ExpiresAt.Equal(e.at): // in a conditional namespace, a new expiry keeps the version
 		x.note([]byte(e.key), found, v.ExpiresAt, f.cfg.RoomBytes())
 	case err != nil && !missing, err == nil && found == e.version:
@@ -182,7 +182,7 @@ func (f *Notifier) evaluateExpiry(e *expiry, v client.Value, err error) {
 	case found == e.version:
 		x.remove(e)
 		f.cfg.Emit("expired", []byte(e.key))
-	case e.overwritten: // a scan has found it just before a write that the feed had told already
+	case e.overwritten: // a scan has found it just before a write that the feed had already delivered
 		x.remove(e)
 	default: // the feed will show whether the write came before the expiry
 		e.overwritten = true
@@ -223,7 +223,7 @@ func (f *Notifier) scan(ctx context.Context) error {
 			continue
 		}
 		f.mu.Lock()
-		// Since the page was read, the value may have expired and had its event, or the feed may have told of another expiry.
+		// Since the page was read, the value may have expired and had its event, or the feed may have delivered another expiry.
 		if known := f.mu.expiries.of[string(rec.Key)]; rec.ExpiresAt.After(time.Now()) && (known == nil || known.version != rec.Version) {
 			f.mu.expiries.note(rec.Key, rec.Version, rec.ExpiresAt, f.cfg.RoomBytes())
 		}

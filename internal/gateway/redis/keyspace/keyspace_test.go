@@ -17,7 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
-// namespace is a Cluster with a follower. Its feed tells only what the test passes on.
+// namespace is a Cluster with a notifier. Its feed tells only what the test passes on.
 type namespace struct {
 	feed     chan client.Change
 	follower *Notifier
@@ -124,7 +124,7 @@ func (n *namespace) Get(_ context.Context, key []byte, _ ...client.CallOption) (
 }
 
 func TestExpired(t *testing.T) {
-	// In each case the key k was stored before the follower began, and expires after a minute.
+	// In each case the key k was stored before the notifier began, and expires after a minute.
 	for name, run := range map[string]func(*testing.T, *namespace){
 		"once and not early": func(t *testing.T, n *namespace) {
 			n.told(t, time.Minute-time.Millisecond)

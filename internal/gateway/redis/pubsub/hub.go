@@ -60,7 +60,7 @@ type Topic struct {
 	Pattern   bool
 }
 
-// Hub has the subscriptions of one node, and passes messages on to the hubs of the others. It is safe for concurrent use.
+// Hub has the subscriptions of one node, and forwards messages to the hubs of the others. It is safe for concurrent use.
 type Hub struct {
 	adminv1.UnimplementedChannelServiceServer
 	cfg           Config

@@ -137,7 +137,7 @@ func (e *Engine) keepAll(found *adminv1.FindScriptsResponse) {
 const (
 	// copiedPeers is how many nodes a node that starts copies from. Some of them may just have started, too.
 	copiedPeers = 3
-	// It tries again after pauses that double from minBackoff to maxBackoff, while its links come up.
+	// It tries again with a backoff that doubles from minBackoff to maxBackoff, while its links come up.
 	minBackoff = 100 * time.Millisecond
 	maxBackoff = time.Minute
 )
