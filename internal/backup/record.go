@@ -1,5 +1,6 @@
-// Package backup stores the records of namespaces in a directory or an S3-compatible store, and reads them back. It knows
-// records by their keys and not by nodes, so a backup fits any cluster. DESIGN.md explains the files.
+// Package backup makes incremental, content-addressed backups of namespaces in a directory or an S3-compatible store,
+// archives their changes for point-in-time recovery, and restores them. It knows records by key and not by node, so a backup
+// fits any cluster. DESIGN.md explains the files.
 package backup
 
 import (

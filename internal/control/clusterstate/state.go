@@ -1,8 +1,8 @@
-// Package clusterstate holds what only the orchestrators agree on, and kvctl shows: the State, which has the
-// topology, operations, provisions, conditions, the history, and earlier versions of settings and
-// rights. State.Apply decides whether a command is allowed, and every orchestrator gets the same result
-// from it. The package never proposes a command and does no I/O: see packages orchestrator and
-// raftgroup. Nodes and clients do not depend on it. DESIGN.md of package topology describes both.
+// Package clusterstate is the replicated state machine of the orchestrators. Its State holds the topology, operations,
+// provisions, conditions, the history, and earlier versions of settings and rights. State.Apply validates and applies a
+// command deterministically, so every orchestrator gets the same result. The package never proposes a command and does no
+// I/O: see packages orchestrator and raftgroup. Nodes and clients do not depend on it. DESIGN.md of package topology
+// describes both.
 package clusterstate
 
 import (

@@ -1,6 +1,7 @@
-// Package orchestrator is the control plane: a few processes that agree on the topology through
-// Raft, check the nodes' health, and distribute the topology. No read or write passes through them,
-// and nodes serve requests without them.
+// Package orchestrator is the control plane: a few processes that agree on the topology through Raft, run health checks on
+// the nodes, and distribute the topology. The leader runs a reconciler loop, as a Kubernetes controller does: it compares
+// the observed state with the desired one and proposes the next step. No read or write passes through the orchestrators, and
+// nodes serve requests without them. See DESIGN.md.
 package orchestrator
 
 import (

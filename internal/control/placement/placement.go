@@ -1,6 +1,6 @@
-// Package placement decides which node holds which slot of which vnode, for kvctl as for the
-// orchestrators. It is pure: it maps nodes and the present assignment to a new one, always the
-// same for the same input, and says what the change costs. It never carries out a move.
+// Package placement is zone-aware replica placement and rebalancing: it decides which node holds which slot of which vnode,
+// for both kvctl and the orchestrators. It is pure and deterministic: it maps the nodes and the current assignment to a new
+// assignment, and estimates what the change costs. It never executes a move.
 package placement
 
 import (

@@ -50,7 +50,6 @@ func level(l hclog.Level, msg string) slog.Level {
 	return slog.LevelDebug
 }
 
-// Log implements hclog.Logger.
 func (l *raftLogger) Log(at hclog.Level, msg string, args ...any) {
 	to := level(at, msg)
 	if l.quiet.Load() || !l.to.Enabled(context.Background(), to) {
@@ -64,22 +63,16 @@ func (l *raftLogger) Log(at hclog.Level, msg string, args ...any) {
 	l.to.Log(context.Background(), to, msg, args...)
 }
 
-// Trace implements hclog.Logger.
 func (l *raftLogger) Trace(msg string, args ...any) { l.Log(hclog.Trace, msg, args...) }
 
-// Debug implements hclog.Logger.
 func (l *raftLogger) Debug(msg string, args ...any) { l.Log(hclog.Debug, msg, args...) }
 
-// Info implements hclog.Logger.
 func (l *raftLogger) Info(msg string, args ...any) { l.Log(hclog.Info, msg, args...) }
 
-// Warn implements hclog.Logger.
 func (l *raftLogger) Warn(msg string, args ...any) { l.Log(hclog.Warn, msg, args...) }
 
-// Error implements hclog.Logger.
 func (l *raftLogger) Error(msg string, args ...any) { l.Log(hclog.Error, msg, args...) }
 
-// With implements hclog.Logger.
 func (l *raftLogger) With(args ...any) hclog.Logger {
 	return &raftLogger{l.Logger, l.to.With(args...), l.quiet}
 }
@@ -87,7 +80,6 @@ func (l *raftLogger) With(args ...any) hclog.Logger {
 // Named implements hclog.Logger. The name of a part of the library is not kept.
 func (l *raftLogger) Named(string) hclog.Logger { return l }
 
-// ResetNamed implements hclog.Logger.
 func (l *raftLogger) ResetNamed(string) hclog.Logger { return l }
 
 // pebbleLogger passes Pebble's messages to slog, and its fatal errors to fatal.

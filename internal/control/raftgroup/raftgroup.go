@@ -1,7 +1,7 @@
-// Package raftgroup replicates opaque commands into a state machine, by Raft. It
-// wraps hashicorp/raft and keeps log, votes and snapshots in one Pebble store. It
-// knows nothing of topologies or of what a command means, never changes the set
-// of servers, and is not on the path of a user's key.
+// Package raftgroup runs Raft (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014) to
+// replicate opaque commands into a state machine. It wraps hashicorp/raft and keeps the log, votes and snapshots in one
+// Pebble store. It does not interpret commands, never changes the set of servers, and is not on the path of reads and
+// writes.
 //
 // DESIGN.md beside this file describes goroutines, queues and failure cases.
 package raftgroup

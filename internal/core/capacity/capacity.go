@@ -1,10 +1,9 @@
-// Package capacity decides how many data nodes the cluster should have, by the load that the nodes
-// report, and explains why. It is pure: it reads no clock, keeps nothing, and neither launches nor
-// drains a node. The orchestrators agree on its State.
+// Package capacity is autoscaling by target tracking, as in Amazon EC2 Auto Scaling and the Horizontal Pod Autoscaler of
+// Kubernetes. It decides from the reported load how many data nodes the cluster should have, and explains why. It is pure:
+// it reads no clock, stores nothing, and neither launches nor drains a node. The orchestrators agree on its State.
 //
-// It tracks targets, like the scaling groups of clouds and the autoscaler of Kubernetes. For every
-// load with a target, n nodes at a mean of m need n·m/target nodes to be at the target. The load
-// that needs most nodes decides. These rules are added:
+// For every load with a target, n nodes at a mean of m need n·m/target nodes to reach the target. The
+// load that needs the most nodes decides. These rules apply in addition:
 //
 //   - Hysteresis. Fewer nodes are enough only if they stay 15% below every target, and if loads
 //     without a target stay below 85%. So a scale-down does not lead to a scale-up, and nothing

@@ -1,8 +1,7 @@
-// Package hlc is a hybrid logical clock: its timestamps follow the wall clock,
-// except where that would contradict the order of events (Kulkarni et al.,
-// "Logical Physical Clocks and Consistent Snapshots in Globally Distributed
-// Databases", 2014). It never reads a clock itself: callers pass the wall time,
-// and decide how far a clock may lead and what must be durable.
+// Package hlc is a hybrid logical clock (Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots in Globally
+// Distributed Databases", 2014): its timestamps follow the wall clock, except where that would contradict the order of
+// events. It never reads a clock itself. Callers pass the wall time, and decide how far a clock may lead and what must be
+// durable.
 package hlc
 
 import (

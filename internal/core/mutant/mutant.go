@@ -1,9 +1,8 @@
 //go:build !mutants
 
-// Package mutant switches planted bugs, by which the simulation's checker is checked:
-// a build with the tag mutants has the one that KVASIR_MUTANT names, any other build
-// has none, and pays nothing for them. It says nothing of what the bugs are; each
-// stands where it would have been made.
+// Package mutant does mutation testing: it enables planted bugs, which show that the simulation's checker finds them. A
+// build with the tag mutants has the bug that KVASIR_MUTANT names. Other builds have none, at no cost. The package does not
+// list the bugs: each is planted where a programmer would have made it.
 package mutant
 
 // On reports whether a planted bug is to be shown.

@@ -1,6 +1,6 @@
-// Package parse reads what people type: it suggests a name for one that does not exist, and reads
-// shares, sizes and durations in the forms that other tools accept. Every flag, setting and configuration
-// file uses it, so that all accept the same forms.
+// Package parse parses user input: it reads percentages, sizes and durations in the forms that other tools accept, and
+// suggests the closest name for a misspelled one. Every flag, setting and configuration file uses it, so all accept the same
+// forms.
 package parse
 
 // closeBy is the greatest distance between a word and the name that is suggested for it.

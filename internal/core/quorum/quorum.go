@@ -1,6 +1,7 @@
-// Package quorum is the arithmetic of quorums: what a setting asks of N
-// replicas, what a pair of settings promises, and when enough slots have
-// acknowledged. It never talks to a replica.
+// Package quorum is the arithmetic of N, R and W quorums, as in Dynamo (DeCandia et al., 2007): how many replicas a setting
+// requires, what a pair of settings guarantees, and when enough slots have acknowledged. Unlike Dynamo's sloppy quorums,
+// these are strict. While a slot moves or N changes, a write needs a joint quorum of the old and the new configuration: see
+// Slot and Goals. The package never talks to a replica.
 package quorum
 
 import (

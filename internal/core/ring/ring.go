@@ -1,6 +1,6 @@
-// Package ring is the arithmetic of the consistent-hash ring: from a key to its
-// token, from a token to its vnode. It knows nothing of nodes; the topology says which
-// node holds a vnode.
+// Package ring is consistent hashing with virtual nodes (vnodes): it maps a key to its ring token, and a ring token to its
+// vnode. The ring has a fixed number of equal vnodes, as in strategy 3 of Dynamo (DeCandia et al., 2007). The package knows
+// nothing of nodes: the topology says which nodes hold a vnode.
 package ring
 
 import (

@@ -1,7 +1,6 @@
-// Package topology holds what every process needs to know of its cluster: nodes, vnodes with their
-// slots, namespaces, settings and rights, numbered by an epoch. A Topology is immutable: every change
-// makes a new one. The package also computes the differences by which topologies travel. It never
-// decides which topology comes next, as package agreed does, and does no I/O.
+// Package topology is the cluster map, which every process needs: nodes, vnodes with their slots, namespaces, settings and
+// rights, versioned by an epoch. A Topology is immutable: every change makes a new one. The package also computes the deltas
+// that distribute it. It does no I/O, and package clusterstate decides which topology comes next. See DESIGN.md.
 package topology
 
 import (

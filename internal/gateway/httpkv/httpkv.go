@@ -1,5 +1,5 @@
-// Package httpkv lets programs and people reach records over HTTP: bodies are values, and everything else is JSON as kvctl prints
-// it. It reaches records as every program does, with the client library. It administers nothing, and serves no web pages.
+// Package httpkv is the HTTP gateway: bodies are values, and everything else is JSON as kvctl prints it. It accesses records
+// through the client library, like any other program. It offers no administration and serves no web pages.
 package httpkv
 
 import (

@@ -1,6 +1,6 @@
-// Package redis lets clients of Redis use a cluster. It serves strings, counters, expiries, transactions, scripts and channels by the protocol of Redis,
-// RESP, and reaches records as every program does, with the client library. What Redis does in one step and a namespace cannot, it
-// refuses. It never imitates other types.
+// Package redis is the Redis gateway: it serves strings, counters, expiries, transactions, scripts and channels over RESP,
+// the Redis serialization protocol. It accesses records through the client library, like any other program. It refuses a
+// command that is atomic in Redis if the namespace cannot make it atomic, and it never emulates other data types.
 package redis
 
 import (

@@ -1,6 +1,6 @@
-// Package access decides who may do what. It finds out which user or process makes a call, lets through what the topology
-// grants to the user, and writes the audit log. It does not store or change any rights: the orchestrators agree on them, and
-// they are part of the topology. Who is at the other end of a connection is found out by package rpc.
+// Package access is authorization by role-based access control (RBAC). It identifies the user or process that makes a call,
+// allows what the topology grants to that user, and writes the audit log. It neither stores nor changes rights: the
+// orchestrators agree on them as part of the topology. Package rpc identifies the peer of a connection.
 package access
 
 import (

@@ -1,6 +1,6 @@
-// Package authority issues the certificates of a cluster: those of its nodes and orchestrators, and those of its users. It
-// keeps the authority and what it has issued in a directory. It never replaces an authority, and does not know which users
-// the cluster has.
+// Package authority is the certificate authority (CA) of a cluster: it issues the TLS certificates of nodes, orchestrators
+// and users, and keeps them in a directory with its own. It never replaces an authority, and does not know which users the
+// cluster has.
 package authority
 
 import (

@@ -1,6 +1,6 @@
-// Package gossip tells which processes of the cluster are alive, and spreads a few
-// bytes about each. It wraps hashicorp/memberlist (SWIM). It is about liveness
-// only: what a process owns is in the topology.
+// Package gossip is membership and failure detection by SWIM (Das, Gupta and Motivala, 2002), through hashicorp/memberlist.
+// It reports which processes of the cluster are alive, and spreads a few bytes about each. It covers only liveness: the
+// topology says what a process owns.
 package gossip
 
 import (

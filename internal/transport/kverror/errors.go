@@ -1,5 +1,5 @@
-// Package kverror has the failures that travel between processes: each has a reason for programs, a sentence for people, and says what
-// the caller may do next.
+// Package kverror defines the errors that processes send each other, and maps them to and from gRPC statuses. Each has a
+// reason for programs and a message for people, and says whether the caller may retry.
 package kverror
 
 import (

@@ -1,6 +1,6 @@
-// Package resolver connects to other processes by their host names. A lookup may take long: with a dead first name server,
-// each one takes 5 s and more. So the time for it is not taken from the time for the connection, and a name that was
-// looked up once is not waited for again. The package decides nothing about what is sent on a connection.
+// Package resolver dials other processes by host name and caches DNS lookups. A lookup can be slow: if the first name server
+// is dead, each takes 5 s or more. So lookups do not count against the connection timeout, and a dial does not wait again
+// for a name that has been resolved before. The package does not care what is sent on a connection.
 package resolver
 
 import (

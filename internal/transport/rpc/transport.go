@@ -1,6 +1,6 @@
-// Package rpc connects the processes of Kvasir. It has gRPC servers and connections with a common codec and
-// TLS, and links, which send many small calls to one peer in batches over one stream. The meaning of the calls is defined in the
-// packages that use it.
+// Package rpc is gRPC with batching, multiplexing and backpressure. It provides servers and connections with a common codec
+// and TLS, and links, which send many small calls to one peer in batches over one stream. The packages that use it define
+// what the calls mean. See DESIGN.md.
 package rpc
 
 import (

@@ -1,6 +1,6 @@
-// Package secure protects the connections of a process and finds out who is at the other end. It reads certificates and renews
-// them, makes TLS handshakes, says why one has failed, and checks passwords. It never opens a connection, issues a certificate
-// or decides what somebody may do: see rpc, authority and access.
+// Package secure is mutual TLS and authentication. It loads and reloads certificates, performs TLS handshakes, explains why
+// one failed, and checks passwords. It never opens a connection, issues a certificate or authorizes a call: see packages
+// rpc, authority and access.
 package secure
 
 import (

@@ -1,7 +1,6 @@
-// Package topowatch keeps up with the topology of a cluster: it watches one of the servers that have
-// the topology, and continues at another one when that fails. Clients follow nodes, and nodes follow
-// orchestrators. What a topology is used for, and whether it comes into use at all, is decided by
-// those who follow.
+// Package topowatch keeps a copy of the topology up to date: it watches one of the servers that have it, and fails over to
+// another. Clients watch nodes, and nodes watch orchestrators. The caller decides whether to apply a topology, and what to
+// use it for.
 package topowatch
 
 import (

@@ -1,5 +1,5 @@
-// Package keyspace turns the feed of a namespace into the events that Redis has for keys: set, del, expire, persist and expired.
-// It is a client of the cluster. It knows nothing of channels, subscribers or rights, and it writes nothing.
+// Package keyspace implements Redis keyspace notifications (set, del, expire, persist and expired) from the feed of a
+// namespace. It is a read-only client of the cluster, and knows nothing of channels, subscribers or rights.
 package keyspace
 
 import (

@@ -1,5 +1,5 @@
-// Package pubsub brings the messages that clients of Redis publish to the subscribers on all nodes. It stores nothing and sends
-// nothing twice. It checks no rights and does not speak the protocol of Redis: package redis does both.
+// Package pubsub implements Redis Pub/Sub across nodes, with at-most-once delivery: it stores nothing and never resends. It
+// neither checks rights nor speaks RESP: package redis does both.
 package pubsub
 
 import (
