@@ -4,9 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -44,7 +42,9 @@ func TestData(t *testing.T) {
 					t.Errorf("%s: %s", name, missing)
 				}
 			}
-			c.deliversHints(read(t, release, "hints.json"))
+			if has(t, release, "hints.json") {
+				c.deliversHints(read(t, release, "hints.json"))
+			}
 			exports, err := filepath.Glob(filepath.Join(release, "*.jsonl"))
 			if err != nil || len(exports) == 0 {
 				t.Fatalf("%s has no exports: %v", release, err)
@@ -56,8 +56,13 @@ func TestData(t *testing.T) {
 					t.Errorf("namespace %s, %s", namespace, difference)
 				}
 			}
-			for _, difference := range rowsLost(t, read(t, release, "default.jsonl"), c.reported("default")) {
-				t.Errorf("the copies for reports, %s", difference)
+			for _, namespace := range c.withCopies() {
+				for _, difference := range rowsLost(t, read(t, release, namespace+".jsonl"), c.reported(namespace)) {
+					t.Errorf("the copies for reports of %s, %s", namespace, difference)
+				}
+			}
+			if has(t, release, "watch-position") {
+				c.resumesWatch(read(t, release, "watch-position"))
 			}
 			if has(t, release, "backup.tar.gz") {
 				backups := unpack(t, release, "backup.tar.gz")
@@ -67,6 +72,19 @@ func TestData(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// resumesWatch continues a watch at the resume token that a release saved, and fails unless it delivers a new write.
+func (c *cluster) resumesWatch(token string) {
+	c.t.Helper()
+	saved := filepath.Join(c.t.TempDir(), "position")
+	if err := os.WriteFile(saved, []byte(token), 0o644); err != nil {
+		c.t.Fatal(err)
+	}
+	c.kvctl("put", "user/7/upgraded", "yes", "-n", "shop")
+	if out := c.kvctl("watch", "--prefix", "user/7/", "-n", "shop", "--save", saved, "--until", "now"); !strings.Contains(out, "user/7/upgraded") {
+		c.t.Errorf("the watch that continues at the release's token prints:\n%s", out)
 	}
 }
 
@@ -80,11 +98,7 @@ func (c *cluster) deliversHints(document string) {
 	for _, node := range kept {
 		want += node.Records
 	}
-	var processes []struct {
-		Role      string
-		AdminAddr string `json:"admin_addr"`
-	}
-	parse(c.t, c.kvctl("dev", "status", "--data", c.dir, "-o", "json"), &processes)
+	processes := c.processes()
 	got := 0
 	for end := time.Now().Add(time.Minute); got != want; time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -104,21 +118,31 @@ var deliveredHints = regexp.MustCompile(`(?m)^kvasir_hints_delivered_total (\d+)
 // delivered returns how many hints a node has delivered since its start.
 func (c *cluster) delivered(adminAddress string) int {
 	c.t.Helper()
-	resp, err := http.Get("http://" + adminAddress + "/metrics")
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	defer resp.Body.Close()
-	page, err := io.ReadAll(resp.Body)
-	m := deliveredHints.FindSubmatch(page)
-	if err != nil || m == nil {
-		c.t.Fatalf("the metrics of %s have no number of delivered hints: %v", adminAddress, err)
+	m := deliveredHints.FindSubmatch(c.scrape(adminAddress))
+	if m == nil {
+		c.t.Fatalf("the metrics of %s have no number of delivered hints", adminAddress)
 	}
 	n, err := strconv.Atoi(string(m[1]))
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	return n
+}
+
+// withCopies returns the namespaces that have copies for reports. The cluster of each release has some.
+func (c *cluster) withCopies() (names []string) {
+	c.t.Helper()
+	var namespaces []struct{ Name, Reporting string }
+	parse(c.t, c.kvctl("namespace", "ls", "-o", "json"), &namespaces)
+	for _, ns := range namespaces {
+		if ns.Reporting != "off" {
+			names = append(names, ns.Name)
+		}
+	}
+	if len(names) == 0 {
+		c.t.Error("no namespace has copies for reports")
+	}
+	return names
 }
 
 // reported exports a namespace from its copies for reports, once these are in sync.

@@ -20,7 +20,7 @@ func TestRecord(t *testing.T) {
 	if os.Getenv("KVASIR_RECORD") == "" {
 		t.Skip("set KVASIR_RECORD=yes to record a release")
 	}
-	name, err := exec.Command("git", "show", "-s", "--format=%cs-%h", "HEAD").Output()
+	name, err := exec.Command("git", "show", "-s", "--abbrev=7", "--format=%cs-%h", "HEAD").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

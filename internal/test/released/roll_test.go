@@ -70,7 +70,7 @@ func replace(t *testing.T, from, to string) {
 // release's: no request fails, and every acknowledged write is read in the end. Meanwhile old and new nodes, orchestrators and
 // clients work together.
 func TestRoll(t *testing.T) {
-	for _, release := range releases(t, "data.tar.gz") {
+	for _, release := range releases(t, "config.json") {
 		t.Run(filepath.Base(release), func(t *testing.T) { roll(t, buildRelease(t, filepath.Base(release))) })
 	}
 }
@@ -87,6 +87,7 @@ func roll(t *testing.T, released string) {
 	c.kvctl("namespace", "create", "bench")
 	c.kvctl("put", "mirrored/old", "v")
 	_, notConditional := c.run(bin, "", "namespace", "create", "counters", "--conditional")
+	_, noFeeds := c.run(bin, "", "namespace", "create", "watched", "--feed", "1h")
 
 	stop := make(chan struct{})
 	var loads sync.WaitGroup
@@ -114,11 +115,18 @@ func roll(t *testing.T, released string) {
 		return err
 	}
 	for _, part := range []string{"nodes", "orchestrators"} {
-		if e, _ := errors.AsType[*client.Error](transact()); notConditional == nil && (e == nil || e.Reason != "OLDER_SOFTWARE") {
-			t.Errorf("a transaction before the roll of the %s: %v", part, e)
-		}
-		if out, err := c.run(bin, "", append(turnFeedOn, "-o", "json")...); err == nil || !strings.Contains(err.Error(), "OLDER_SOFTWARE") {
-			t.Errorf("a feed before the roll of the %s: %v: %s", part, err, out)
+		if noFeeds == nil { // the release has transactions, too
+			if err := transact(); err != nil {
+				t.Errorf("a transaction before the roll of the %s: %v", part, err)
+			}
+			c.kvctl(turnFeedOn...)
+		} else {
+			if e, _ := errors.AsType[*client.Error](transact()); notConditional == nil && (e == nil || e.Reason != "OLDER_SOFTWARE") {
+				t.Errorf("a transaction before the roll of the %s: %v", part, e)
+			}
+			if out, err := c.run(bin, "", append(turnFeedOn, "-o", "json")...); err == nil || !strings.Contains(err.Error(), "OLDER_SOFTWARE") {
+				t.Errorf("a feed before the roll of the %s: %v: %s", part, err, out)
+			}
 		}
 		c.kvctl("cluster", "roll", "--"+part)
 		for _, args := range [][]string{{"put", "key", part}, {"get", "key"}, {"health"}, {"cluster", "status"}, {"config", "set", "max_hints", strconv.Itoa(len(part))}} {

@@ -34,11 +34,15 @@ var lists = map[string]func(*testing.T) []string{
 	"client.txt":   clientAPI,
 	"protos.txt":   protos,
 	"words.txt":    words,
+	"routes.txt":   routes,
+	"metrics.txt":  metrics,
 }
 
 // changed has the lines of releases that are no longer true on purpose, and why nobody is
 // harmed.
-var changed = map[string]string{}
+var changed = map[string]string{
+	"func WithinNode(github.com/kvasirdb/kvasir/internal/rpc.OwnNode) Option": "the type has moved within internal, where no program can name it",
+}
 
 // Nothing that a release offered is gone or different.
 func TestLists(t *testing.T) {
