@@ -55,7 +55,7 @@ func TestDecided(t *testing.T) {
 		{"still locked", []*Row{round(2, a, true, locked)}, &locked, "?"},
 		{"carried out later", []*Row{round(1, a, true, locked), round(2, locked, true, carried)}, nil, "moved"},
 	} {
-		e := Evidence{Rows: test.rows, UpTo: hlc.At(5000), Current: test.current, Whole: test.current != nil}
+		e := Evidence{Rows: test.rows, UpTo: hlc.At(5000), Current: test.current, Complete: test.current != nil}
 		effects, enough := e.Decided()
 		var got []string
 		for _, effect := range effects {
@@ -82,9 +82,9 @@ func FuzzDecode(f *testing.F) {
 		if err != nil || !reflect.DeepEqual(row, again) {
 			t.Fatalf("%+v became %+v: %v", row, again, err)
 		}
-		before, _ := row.Told()
+		before, _ := row.Writes()
 		row.DropValues()
-		after, _ := row.Told()
+		after, _ := row.Writes()
 		if len(after) != len(before) || (&Note{Writes: after}).hasValues() {
 			t.Fatalf("without values %+v became %+v", before, after)
 		}

@@ -21,14 +21,14 @@ type Evidence struct {
 	UpTo hlc.Timestamp
 	// Current is what a quorum holds, or nil if that was not read. Its kind is 0 if there is no record.
 	Current *record.Record
-	// Whole says that there are no more rows that could matter.
-	Whole bool
+	// Complete says that there are no more rows that could matter.
+	Complete bool
 	// NowMillis is the time by which expiry is judged.
 	NowMillis int64
 }
 
-// judged returns how many rows are to be judged.
-func (e *Evidence) judged() int {
+// countUpTo returns how many rows are to be judged.
+func (e *Evidence) countUpTo() int {
 	if i := slices.IndexFunc(e.Rows, func(r *Row) bool { return r.Time > e.UpTo }); i >= 0 {
 		return i
 	}
@@ -42,11 +42,11 @@ func (e *Evidence) judged() int {
 func (e *Evidence) Joined() (effects []Effect, enough bool) {
 	// Of the rows from r on, sure is the greatest version that a majority has, and dead the greatest that is dead. Searching forwards
 	// from each row would take quadratic time for a hot key.
-	var sure, dead record.Version
+	var onMajority, dead record.Version
 	for _, r := range slices.Backward(e.Rows) {
 		covers := func(v record.Version) bool { return v.Compare(r.Record.Version) >= 0 }
-		if r.Sure() && !covers(sure) {
-			sure = r.Record.Version
+		if r.OnMajority() && !covers(onMajority) {
+			onMajority = r.Record.Version
 		}
 		if !r.Record.IsLive(e.NowMillis) && !covers(dead) {
 			dead = r.Record.Version
@@ -54,7 +54,7 @@ func (e *Evidence) Joined() (effects []Effect, enough bool) {
 		switch {
 		case r.Time > e.UpTo:
 			continue
-		case covers(sure) || mutant.On("feed-agree"):
+		case covers(onMajority) || mutant.On("feed-agree"):
 		case e.Current == nil:
 			return nil, false
 		case e.Current.Kind != 0:
@@ -62,7 +62,7 @@ func (e *Evidence) Joined() (effects []Effect, enough bool) {
 				continue
 			}
 		case covers(dead):
-		case !e.Whole:
+		case !e.Complete:
 			return nil, false
 		default:
 			continue
@@ -79,44 +79,44 @@ func (e *Evidence) Joined() (effects []Effect, enough bool) {
 // A transaction writes its keys after it has locked them, with the time of its last lock. So the anchor must have no lock up to UpTo,
 // and the effects include such writes from beyond UpTo. Otherwise a watermark could pass a part of a transaction.
 func (e *Evidence) Decided() (effects []Effect, enough bool) {
-	judged := e.judged()
-	if judged == 0 {
+	count := e.countUpTo()
+	if count == 0 {
 		return nil, true
 	}
 	free := func(lock hlc.Timestamp) bool { return lock == 0 || lock > e.UpTo || mutant.On("feed-passes-locks") }
-	real, end, doubts := map[hlc.Timestamp]bool{}, 0, false
+	proven, end, doubts := map[hlc.Timestamp]bool{}, 0, false
 	for i, r := range e.Rows {
-		if i >= judged-1 && r.Sure() && free(r.Lock) && (r.Note != nil || !doubts) {
+		if i >= count-1 && r.OnMajority() && free(r.Lock) && (r.Note != nil || !doubts) {
 			end = i + 1
 			break
 		}
-		doubts = doubts || !r.Sure()
+		doubts = doubts || !r.OnMajority()
 	}
 	// unwritten says that what took effect next has found the key unwritten. If it had a record, that was dead and was collected.
 	unwritten := false
 	if end == 0 {
-		if e.Current == nil || !e.Whole || !free(NewRow(0, nil, *e.Current, nil).Lock) {
+		if e.Current == nil || !e.Complete || !free(NewRow(0, nil, *e.Current, nil).Lock) {
 			return nil, false
 		}
 		for _, t := range timesOf(*e.Current) {
-			real[t] = true
+			proven[t] = true
 		}
 		end, unwritten = len(e.Rows), e.Current.Written().IsZero()
 	}
 	for i, r := range slices.Backward(e.Rows[:end]) {
-		writes, after := r.Told()
-		took := r.Sure() || real[r.Record.Version.Time] || unwritten && !r.Record.IsLive(e.NowMillis) || mutant.On("feed-agree")
+		writes, after := r.Writes()
+		took := r.OnMajority() || proven[r.Record.Version.Time] || unwritten && !r.Record.IsLive(e.NowMillis) || mutant.On("feed-agree")
 		for _, w := range slices.Backward(writes) {
 			// A write that took effect proves those before it. The time of one that was found proves nothing of its expiry.
-			took = took || real[w.At] && !w.Found && r.Note != nil
-			if (took || e.Current != nil && w.ShownBy(*e.Current)) && (i < judged || w.At < Before(r.Time, MaxRound)) {
+			took = took || proven[w.At] && !w.Found && r.Note != nil
+			if (took || e.Current != nil && w.ShownBy(*e.Current)) && (i < count || w.At < Before(r.Time, MaxRound)) {
 				effects = append(effects, Effect{w, r})
 			}
 		}
 		if took && r.Note != nil {
 			unwritten = after[1] == 0
 			for _, t := range after {
-				real[t] = true
+				proven[t] = true
 			}
 		}
 	}

@@ -73,8 +73,8 @@ func (n *Note) hasValues() bool {
 	return slices.ContainsFunc(n.Writes, func(w Write) bool { return len(w.Value) > 0 })
 }
 
-// Told returns the writes of a row, in their order, and Note.After.
-func (r *Row) Told() (writes []Write, after []hlc.Timestamp) {
+// Writes returns the writes of a row, in their order, and Note.After.
+func (r *Row) Writes() (writes []Write, after []hlc.Timestamp) {
 	if r.Note == nil {
 		if r.Record.Written().IsZero() {
 			return nil, nil

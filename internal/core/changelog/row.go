@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// Lag is how far behind the present logs are closed. A write that takes longer to arrive was given up by its coordinator, or
+	// ClosedTimestampLag is how far behind the present logs are closed. A write that takes longer to arrive was given up by its coordinator, or
 	// gets a new version.
-	Lag = 5 * time.Second
+	ClosedTimestampLag = 5 * time.Second
 	// MaxRound is how much older than its ballot the first change of a round may be. Rows stand at the ballot.
 	MaxRound = 100 * time.Millisecond
 )
@@ -66,8 +66,8 @@ func NewRow(vnode uint32, key []byte, rec record.Record, note []byte) Row {
 	return r
 }
 
-// Sure reports whether a majority has stored the record.
-func (r *Row) Sure() bool { return r.Holders() >= max(1, int(r.Need)) }
+// OnMajority reports whether a majority has stored the record.
+func (r *Row) OnMajority() bool { return r.Holders() >= max(1, int(r.Need)) }
 
 // Holders returns how many slots are known to have stored the record.
 func (r *Row) Holders() int { return bits.OnesCount16(r.Slots) }

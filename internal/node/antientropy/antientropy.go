@@ -55,19 +55,19 @@ const (
 // Repairer compares the vnodes that this node leads with their other replicas, in rounds.
 type Repairer struct {
 	cfg     Config
-	inquiry inquiry
+	finder  placeFinder
 	limiter *rate.Limiter
 	metrics *metrics
-	// paid is how many of the bytes read for hash trees, also for other leaders, payReads has waited for. Only Run
+	// treeBytesCharged is how many of the bytes read for hash trees, also for other leaders, throttleTreeReads has waited for. Only Run
 	// uses it.
-	paid uint64
+	treeBytesCharged uint64
 	// wake holds a token when Run should not wait.
 	wake chan struct{}
 	mu   struct {
 		sync.Mutex
 		paused bool
-		// hurried is set if the present round does not pause between vnodes.
-		hurried        bool
+		// fullSpeed is set if the present round does not pause between vnodes.
+		fullSpeed      bool
 		places         map[storage.Place]*PlaceStatus
 		rounds         uint64
 		sent, received uint64
@@ -83,7 +83,7 @@ func New(cfg Config) *Repairer {
 	cfg.BytesPerSecond = cmp.Or(cfg.BytesPerSecond, 32<<20)
 	r := &Repairer{
 		cfg:     cfg,
-		inquiry: inquiry{cfg.Self, cfg.Store, cfg.Peers, cfg.Logger},
+		finder:  placeFinder{cfg.Self, cfg.Store, cfg.Peers, cfg.Logger},
 		limiter: rate.NewLimiter(rate.Limit(cfg.BytesPerSecond), max(cfg.BytesPerSecond, 4<<20)),
 		metrics: newMetrics(cfg.Metrics, cfg.Store),
 		wake:    make(chan struct{}, 1),
@@ -92,8 +92,8 @@ func New(cfg Config) *Repairer {
 	return r
 }
 
-// pace waits until so many bytes may be sent.
-func (r *Repairer) pace(ctx context.Context, bytes int) error {
+// throttle waits until so many bytes may be sent.
+func (r *Repairer) throttle(ctx context.Context, bytes int) error {
 	for ; bytes > 0; bytes -= r.limiter.Burst() {
 		if err := r.limiter.WaitN(ctx, min(bytes, r.limiter.Burst())); err != nil {
 			return err
@@ -102,13 +102,13 @@ func (r *Repairer) pace(ctx context.Context, bytes int) error {
 	return nil
 }
 
-// payReads waits for the bytes that were read for hash trees since its last call. After a start that is everything the
+// throttleTreeReads waits for the bytes that were read for hash trees since its last call. After a start that is everything the
 // node stores.
-func (r *Repairer) payReads(ctx context.Context) {
+func (r *Repairer) throttleTreeReads(ctx context.Context) {
 	read := r.cfg.Store.Trees.BytesRead()
-	due := read - r.paid
-	r.paid = read
-	r.pace(ctx, int(due)) // fails when ctx ends, which Run sees
+	due := read - r.treeBytesCharged
+	r.treeBytesCharged = read
+	r.throttle(ctx, int(due)) // fails when ctx ends, which Run sees
 }
 
 // Start ends a pause and begins a round at once, without waiting between vnodes.
@@ -118,9 +118,9 @@ func (r *Repairer) Start() { r.set(false, true) }
 // next start of the process.
 func (r *Repairer) Pause() { r.set(true, false) }
 
-func (r *Repairer) set(paused, hurried bool) {
+func (r *Repairer) set(paused, fullSpeed bool) {
 	r.mu.Lock()
-	r.mu.paused, r.mu.hurried = paused, hurried
+	r.mu.paused, r.mu.fullSpeed = paused, fullSpeed
 	r.mu.Unlock()
 	r.Wake()
 }
@@ -144,7 +144,7 @@ func (r *Repairer) Wake() {
 func (r *Repairer) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		began := time.Now()
-		places, all := r.led(ctx)
+		places, all := r.ledPlaces(ctx)
 		step := max(leastStep, r.cfg.Cycle/time.Duration(max(1, len(places))))
 		r.begin(places)
 		ended := len(places) > 0 || r.wait(ctx, r.cfg.Cycle/idleShare)
@@ -154,7 +154,7 @@ func (r *Repairer) Run(ctx context.Context) error {
 			if ended = r.wait(ctx, step) && !(all && time.Since(began) > listedFor*r.cfg.Cycle); !ended {
 				break
 			}
-			r.pass(ctx, p)
+			r.repairPlace(ctx, p)
 		}
 		if ended {
 			r.end()
@@ -170,11 +170,11 @@ func (r *Repairer) wait(ctx context.Context, step time.Duration) bool {
 	defer timer.Stop()
 	for {
 		r.mu.Lock()
-		paused, hurried := r.mu.paused, r.mu.hurried
+		paused, fullSpeed := r.mu.paused, r.mu.fullSpeed
 		r.mu.Unlock()
 		if !paused {
-			r.cleanse(ctx)
-			if hurried {
+			r.repairDirty(ctx)
+			if fullSpeed {
 				return ctx.Err() == nil
 			}
 		}
@@ -188,7 +188,7 @@ func (r *Repairer) wait(ctx context.Context, step time.Duration) bool {
 			timer.Reset(step)
 		case <-r.wake:
 			r.mu.Lock()
-			restart := r.mu.hurried && !hurried
+			restart := r.mu.fullSpeed && !fullSpeed
 			r.mu.Unlock()
 			if restart {
 				return false
@@ -197,11 +197,11 @@ func (r *Repairer) wait(ctx context.Context, step time.Duration) bool {
 	}
 }
 
-// led returns the places that this node has to compare, those that waited longest first. Only places in which a replica
+// ledPlaces returns the places that this node has to compare, those that waited longest first. Only places in which a replica
 // has records are among them, unless all is set: then a node could not say which these are.
-func (r *Repairer) led(ctx context.Context) (out []storage.Place, all bool) {
+func (r *Repairer) ledPlaces(ctx context.Context) (out []storage.Place, all bool) {
 	t := r.cfg.Fence.Topology()
-	out, all = r.inquiry.used(ctx, t, func(ns *topology.Namespace, vnode uint32) bool { return r.leader(t, vnode, ns) == r.cfg.Self })
+	out, all = r.finder.used(ctx, t, func(ns *topology.Namespace, vnode uint32) bool { return r.leader(t, vnode, ns) == r.cfg.Self })
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	at := func(p storage.Place) time.Time {
@@ -226,8 +226,8 @@ func (r *Repairer) leader(t *topology.Topology, vnode uint32, ns *topology.Names
 	return 0
 }
 
-// cleanse compares the places that are marked dirty on this node, also if another node leads them.
-func (r *Repairer) cleanse(ctx context.Context) {
+// repairDirty compares the places that are marked dirty on this node, also if another node leads them.
+func (r *Repairer) repairDirty(ctx context.Context) {
 	for _, d := range r.cfg.Store.Dirty.List() {
 		t := r.cfg.Fence.Topology()
 		ns := t.NamespaceByID(d.Namespace)
@@ -237,7 +237,7 @@ func (r *Repairer) cleanse(ctx context.Context) {
 		case ns == nil || !t.Holds(r.cfg.Self, d.Vnode, ns):
 			// The replicas of the vnode compare it in their rounds.
 			r.metrics.foreign.Inc()
-		case !r.due(d.Place) || !r.pass(ctx, d.Place):
+		case !r.due(d.Place) || !r.repairPlace(ctx, d.Place):
 			continue
 		}
 		if err := r.cfg.Store.Dirty.Clear(d); err != nil {
@@ -257,16 +257,16 @@ func (r *Repairer) due(p storage.Place) bool {
 	return s == nil || s.State != Failed || time.Since(s.At) >= retryDirty
 }
 
-// pass compares a place with every other replica, and reports whether that worked for all of them. It returns when the
+// repairPlace compares a place with every other replica, and reports whether that worked for all of them. It returns when the
 // next place may be compared.
-func (r *Repairer) pass(ctx context.Context, p storage.Place) (complete bool) {
-	defer r.payReads(ctx)
+func (r *Repairer) repairPlace(ctx context.Context, p storage.Place) (complete bool) {
+	defer r.throttleTreeReads(ctx)
 	t := r.cfg.Fence.Topology()
 	ns := t.NamespaceByID(p.Namespace)
 	if ns == nil || !t.Holds(r.cfg.Self, p.Vnode, ns) {
 		return false
 	}
-	r.note(p, func(s *PlaceStatus) { s.State = Running })
+	r.updateStatus(p, func(s *PlaceStatus) { s.State = Running })
 	nodes, _ := t.Endpoints(p.Vnode, ns)
 	state, reason, differences, records := Equal, "", 0, uint64(0)
 	for _, peer := range nodes {
@@ -286,17 +286,17 @@ func (r *Repairer) pass(ctx context.Context, p storage.Place) (complete bool) {
 			r.metrics.failed.Inc()
 			r.cfg.Logger.Debug("comparing replicas failed", "namespace", ns.Name, "vnode", p.Vnode, "peer", t.NodeName(peer), "err", err)
 		case !out.Equal && state == Equal:
-			state = Mended
+			state = Repaired
 		}
 		if out.Sent+out.Received > 0 {
 			r.cfg.Logger.Info("replicas repaired", "namespace", ns.Name, "vnode", p.Vnode, "peer", t.NodeName(peer), "sent", out.Sent, "received", out.Received)
 		}
 	}
 	if ns.Conditional && t.Level >= topology.LevelTransactions {
-		r.finish(ctx, ns, p)
+		r.resolveAbandoned(ctx, ns, p)
 	}
 	r.metrics.passes.Inc()
-	r.note(p, func(s *PlaceStatus) {
+	r.updateStatus(p, func(s *PlaceStatus) {
 		s.State, s.Reason, s.Records, s.At = state, reason, records, time.Now()
 		s.Differences += uint64(differences)
 	})
@@ -304,15 +304,15 @@ func (r *Repairer) pass(ctx context.Context, p storage.Place) (complete bool) {
 }
 
 const (
-	// leftAfter is when a lock or mark counts as left by its coordinator.
-	leftAfter = 5 * time.Second
-	// mostFinished bounds the keys that are finished in one pass, so that they do not hold up repair.
-	mostFinished = 1024
+	// abandonedAfter is when a lock or mark counts as left by its coordinator.
+	abandonedAfter = 5 * time.Second
+	// maxResolvedKeys bounds the keys that are finished in one pass, so that they do not hold up repair.
+	maxResolvedKeys = 1024
 )
 
-// finish ends what transactions have left in a place. What fails is tried again in the next pass.
-func (r *Repairer) finish(ctx context.Context, ns *topology.Namespace, p storage.Place) {
-	keys, err := r.cfg.Store.Unfinished(ctx, p, hlc.At(r.cfg.Clock().Millis()-leftAfter.Milliseconds()), mostFinished)
+// resolveAbandoned ends what transactions have left in a place. What fails is tried again in the next pass.
+func (r *Repairer) resolveAbandoned(ctx context.Context, ns *topology.Namespace, p storage.Place) {
+	keys, err := r.cfg.Store.Unfinished(ctx, p, hlc.At(r.cfg.Clock().Millis()-abandonedAfter.Milliseconds()), maxResolvedKeys)
 	if err == nil && len(keys) > 0 && !mutant.On("leftovers-stay") {
 		err = r.cfg.Finish(ctx, ns, keys)
 	}
@@ -347,12 +347,12 @@ func (r *Repairer) end() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.rounds++
-	r.mu.hurried = false
+	r.mu.fullSpeed = false
 	r.mu.ended = time.Now()
 	r.mu.took = r.mu.ended.Sub(r.mu.began)
 }
 
-func (r *Repairer) note(p storage.Place, change func(*PlaceStatus)) {
+func (r *Repairer) updateStatus(p storage.Place, change func(*PlaceStatus)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.mu.places[p]
@@ -371,7 +371,7 @@ const (
 	Waiting State = iota + 1
 	Running
 	Equal
-	Mended
+	Repaired
 	Failed
 )
 

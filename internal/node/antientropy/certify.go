@@ -20,7 +20,7 @@ type certification struct {
 	t         *topology.Topology
 	namespace *topology.Namespace
 	vnode     uint32
-	endpoints []uint64
+	targets   []uint64
 }
 
 // run goes through the steps of a certification.
@@ -31,17 +31,17 @@ type certification struct {
 // newer records of the key.
 func (r *certification) run(ctx context.Context) *voidError {
 	var stable bool
-	if r.endpoints, stable = r.t.Endpoints(r.vnode, r.namespace); !stable {
+	if r.targets, stable = r.t.Endpoints(r.vnode, r.namespace); !stable {
 		return void("transition", "vnode %d is in transition", r.vnode)
 	}
 	if now := r.c.cfg.Fence.Topology(); mutant.On("gc-without-certificate") && now.Formed() {
 		ts := hlc.At(time.Now().Add(-2 * time.Second).UnixMilli())
-		if err := r.c.cfg.Store.GC.Certify(storage.Place{Namespace: r.namespace.ID, Vnode: r.vnode}, ts, r.endpoints); err != nil {
+		if err := r.c.cfg.Store.GC.Certify(storage.Place{Namespace: r.namespace.ID, Vnode: r.vnode}, ts, r.targets); err != nil {
 			return void("mutant", "%w", err)
 		}
 		return nil
 	}
-	for _, e := range r.endpoints {
+	for _, e := range r.targets {
 		if !r.c.cfg.Peers.Alive(e) && !mutant.On("certificate-without-promises") {
 			return void("unreachable", "%s is down", r.t.NodeName(e))
 		}
@@ -50,7 +50,7 @@ func (r *certification) run(ctx context.Context) *voidError {
 	if err != nil {
 		return err
 	}
-	ts, known := r.judge(states)
+	ts, known := r.chooseTimestamp(states)
 	if known > 0 {
 		if err := r.certify(ctx, known); err != nil {
 			return err
@@ -63,7 +63,7 @@ func (r *certification) run(ctx context.Context) *voidError {
 	if err != nil {
 		return err
 	}
-	for _, e := range r.endpoints {
+	for _, e := range r.targets {
 		if e == r.c.cfg.Self || mutant.On("certificate-without-promises") && !r.c.cfg.Peers.Alive(e) {
 			continue
 		}
@@ -78,7 +78,7 @@ func (r *certification) run(ctx context.Context) *voidError {
 	if err := r.confirm(ts, first, second); err != nil {
 		return err
 	}
-	if !replica.ValidCertificate(r.c.cfg.Fence.Topology(), r.namespace.ID, r.vnode, r.endpoints) {
+	if !replica.ValidCertificate(r.c.cfg.Fence.Topology(), r.namespace.ID, r.vnode, r.targets) {
 		return void("transition", "the endpoints of vnode %d have changed", r.vnode)
 	}
 	if err := r.certify(ctx, ts); err != nil {
@@ -88,9 +88,9 @@ func (r *certification) run(ctx context.Context) *voidError {
 	return nil
 }
 
-// judge returns the timestamp to certify, 0 if that is not needed; and the newest certificate if a replica
+// chooseTimestamp returns the timestamp to certify, 0 if that is not needed; and the newest certificate if a replica
 // does not know it yet, else 0.
-func (r *certification) judge(states []*replicav1.CollectResult) (ts, known hlc.Timestamp) {
+func (r *certification) chooseTimestamp(states []*replicav1.CollectResult) (ts, known hlc.Timestamp) {
 	least, greatest := hlc.Max, hlc.Timestamp(0)
 	for _, s := range states {
 		least = min(least, hlc.Timestamp(s.GetClock()))
@@ -113,7 +113,7 @@ func (r *certification) judge(states []*replicav1.CollectResult) (ts, known hlc.
 
 // confirm checks that nothing changed between the two promises that would void the certificate.
 func (r *certification) confirm(ts hlc.Timestamp, first, second []*replicav1.CollectResult) *voidError {
-	for i, e := range r.endpoints {
+	for i, e := range r.targets {
 		a, b := first[i], second[i]
 		switch {
 		case hlc.Timestamp(a.GetPromise()) < ts || hlc.Timestamp(b.GetPromise()) < ts:
@@ -134,13 +134,13 @@ func (r *certification) certify(ctx context.Context, ts hlc.Timestamp) *voidErro
 
 // ask has all replicas take a step, and returns their answers in order.
 func (r *certification) ask(ctx context.Context, step replicav1.Collect_Step, ts hlc.Timestamp) ([]*replicav1.CollectResult, *voidError) {
-	answers, errs := r.c.ask(ctx, r.t, r.namespace.ID, r.vnode, r.endpoints, step, ts)
+	answers, errs := r.c.ask(ctx, r.t, r.namespace.ID, r.vnode, r.targets, step, ts)
 	for i, err := range errs {
 		if err != nil && mutant.On("certificate-without-promises") {
-			answers[i], err = answers[slices.Index(r.endpoints, r.c.cfg.Self)], nil
+			answers[i], err = answers[slices.Index(r.targets, r.c.cfg.Self)], nil
 		}
 		if err != nil {
-			return nil, void("unreachable", "%s: %w", r.t.NodeName(r.endpoints[i]), err)
+			return nil, void("unreachable", "%s: %w", r.t.NodeName(r.targets[i]), err)
 		}
 	}
 	return answers, nil

@@ -66,7 +66,7 @@ type CollectorConfig struct {
 // this node leads, and removes certified ones from this node's store.
 type Collector struct {
 	cfg     CollectorConfig
-	inquiry inquiry
+	finder  placeFinder
 	limiter *rate.Limiter // of removals
 	reads   *rate.Limiter // of bytes read to look for something dead
 	metrics collectMetrics
@@ -92,8 +92,8 @@ type placeState struct {
 	learned, emptied time.Time
 	// removed counts records since the last compaction. judged is set once it is known whether one is due for what was removed
 	// before this process began.
-	removed uint64
-	judged  bool
+	removed        uint64
+	garbageChecked bool
 	// garbage is how many bytes on disk a compaction would free that was not yet worth it.
 	garbage uint64
 }
@@ -102,7 +102,7 @@ type placeState struct {
 func NewCollector(cfg CollectorConfig) *Collector {
 	cfg.RemovalsPerSecond = cmp.Or(cfg.RemovalsPerSecond, 20_000)
 	c := &Collector{
-		cfg: cfg, inquiry: inquiry{cfg.Self, cfg.Store, cfg.Peers, cfg.Logger}, passed: time.Now(),
+		cfg: cfg, finder: placeFinder{cfg.Self, cfg.Store, cfg.Peers, cfg.Logger}, passed: time.Now(),
 		limiter: rate.NewLimiter(rate.Limit(cfg.RemovalsPerSecond), max(cfg.RemovalsPerSecond, storage.RemoveBatch)),
 		reads:   rate.NewLimiter(collectReadBytes, collectReadBytes),
 		metrics: newCollectMetrics(cfg.Metrics, cfg.Store),
@@ -185,10 +185,10 @@ func (c *Collector) used(ctx context.Context, t *topology.Topology) []storage.Pl
 	leads := func(ns *topology.Namespace, vnode uint32) bool { return c.leads(t, ns, vnode) }
 	if time.Since(c.asked) >= recheckInterval {
 		c.asked = time.Now()
-		c.held, _ = c.inquiry.used(ctx, t, leads)
+		c.held, _ = c.finder.used(ctx, t, leads)
 		return c.held
 	}
-	return union(append(pick(c.held, t, leads), c.inquiry.own(t, leads)...))
+	return union(append(pick(c.held, t, leads), c.finder.own(t, leads)...))
 }
 
 // forget deletes the states of dropped namespaces, and those of unused places that say nothing.
@@ -325,7 +325,7 @@ func (c *Collector) remove(ctx context.Context, p storage.Place) (done bool, err
 // compact frees the space on disk if much was removed.
 func (c *Collector) compact(ctx context.Context, p storage.Place) error {
 	s := c.update(p, func(*placeState) {})
-	if s.removed == 0 && s.judged {
+	if s.removed == 0 && s.garbageChecked {
 		return nil
 	}
 	nodes, _, _, err := c.cfg.Store.Trees.Nodes(ctx, p, 0, storage.Root, nil, nil, 1)
@@ -342,7 +342,7 @@ func (c *Collector) compact(ctx context.Context, p storage.Place) error {
 		garbage = 0
 	}
 	if !many && garbage < compactBytes {
-		c.update(p, func(s *placeState) { s.judged, s.garbage = true, garbage })
+		c.update(p, func(s *placeState) { s.garbageChecked, s.garbage = true, garbage })
 		return nil
 	}
 	return c.rewrite(ctx, p)
@@ -377,7 +377,7 @@ func (c *Collector) rewrite(ctx context.Context, p storage.Place) error {
 		return err
 	}
 	c.metrics.compactions.Inc()
-	c.update(p, func(s *placeState) { s.removed, s.judged, s.garbage = 0, true, 0 })
+	c.update(p, func(s *placeState) { s.removed, s.garbageChecked, s.garbage = 0, true, 0 })
 	return nil
 }
 

@@ -421,7 +421,7 @@ func TestCertificatesNameTheirEndpoints(t *testing.T) {
 
 // A replica that restarted during a certification may have forgotten a repair.
 func TestRestartsVoidARound(t *testing.T) {
-	r := certification{t: collectRing(t, 1, stableSlots(1, 2, 3)...), endpoints: []uint64{1, 2, 3}}
+	r := certification{t: collectRing(t, 1, stableSlots(1, 2, 3)...), targets: []uint64{1, 2, 3}}
 	state := func(promise, late, run uint64) []*replicav1.CollectResult {
 		return []*replicav1.CollectResult{{Promise: 9, Run: 1}, {Promise: promise, LateJoins: late, Run: run}, {Promise: 9, Run: 3}}
 	}

@@ -40,10 +40,10 @@ func (c *Collector) Explain(ctx context.Context, r *adminv1.ExplainCollectionReq
 	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 	defer cancel()
 	e := explanation{t: t, namespace: ns, response: &adminv1.ExplainCollectionResponse{Vnode: vnode}}
-	e.endpoints, e.stable = t.Endpoints(vnode, ns)
-	e.states, e.errs = c.ask(ctx, t, ns.ID, vnode, e.endpoints, replicav1.Collect_STEP_STATE, 0)
+	e.targets, e.stable = t.Endpoints(vnode, ns)
+	e.states, e.errs = c.ask(ctx, t, ns.ID, vnode, e.targets, replicav1.Collect_STEP_STATE, 0)
 	if r.GetKey() != nil {
-		c.look(ctx, &e, r.GetKey())
+		c.findRecord(ctx, &e, r.GetKey())
 	}
 	e.describe(c.cfg.Peers.Alive)
 	e.pins(slices.DeleteFunc(slices.Clone(hints), func(h replica.HintGroup) bool { return h.Namespace != ns.ID || h.Vnode != vnode }), c.cfg.Self, c.Void(ns.ID, vnode))
@@ -54,18 +54,18 @@ func (c *Collector) Explain(ctx context.Context, r *adminv1.ExplainCollectionReq
 type explanation struct {
 	t         *topology.Topology
 	namespace *topology.Namespace
-	endpoints []uint64
+	targets   []uint64
 	stable    bool
 	states    []*replicav1.CollectResult // nil where errs has why
 	errs      []error
 	response  *adminv1.ExplainCollectionResponse
 }
 
-// look finds the newest record of a key on the replicas.
-func (c *Collector) look(ctx context.Context, e *explanation, key []byte) {
+// findRecord finds the newest record of a key on the replicas.
+func (c *Collector) findRecord(ctx context.Context, e *explanation, key []byte) {
 	deadline, _ := ctx.Deadline()
 	var replies []func(context.Context) (*replicav1.Reply, error)
-	for _, n := range e.endpoints {
+	for _, n := range e.targets {
 		replies = append(replies, replica.Send(c.cfg.Peers, n, &replicav1.Call{Epoch: e.t.Epoch, Operation: &replicav1.Call_Read{Read: &replicav1.Read{
 			Namespace: e.namespace.ID, Vnode: e.response.Vnode, Key: key, HeaderOnly: true,
 		}}}, deadline))
@@ -97,7 +97,7 @@ func (e *explanation) clock() hlc.Timestamp {
 
 // describe adds the replicas to the response.
 func (e *explanation) describe(alive func(uint64) bool) {
-	for i, n := range e.endpoints {
+	for i, n := range e.targets {
 		r := &adminv1.CollectionReplica{Incarnation: n, Name: e.t.NodeName(n)}
 		if s := e.states[i]; s != nil {
 			r.Reachable = true
@@ -136,7 +136,7 @@ func (e *explanation) pins(hints []replica.HintGroup, self uint64, lastVoid stri
 	}
 	for _, h := range hints {
 		switch {
-		case !slices.Contains(e.endpoints, h.Target):
+		case !slices.Contains(e.targets, h.Target):
 		case h.Count == 1:
 			pin("%s keeps 1 hint of this vnode for %s", e.t.NodeName(self), e.t.NodeName(h.Target))
 		default:

@@ -12,9 +12,9 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// inquiry finds the places that are in use. Places that are empty on all their replicas are equal and have no dead
+// placeFinder finds the places that are in use. Places that are empty on all their replicas are equal and have no dead
 // records. So an idle cluster has work only for what it stores.
-type inquiry struct {
+type placeFinder struct {
 	self   uint64
 	store  *storage.Store
 	peers  replica.Peers
@@ -26,7 +26,7 @@ type wanted func(ns *topology.Namespace, vnode uint32) bool
 
 // used returns, in order, the wanted places in which this node or a node that shares vnodes with it has records. If a
 // node runs older software that does not know the question, used returns all wanted places, and sets all.
-func (q inquiry) used(ctx context.Context, t *topology.Topology, want wanted) (out []storage.Place, all bool) {
+func (q placeFinder) used(ctx context.Context, t *topology.Topology, want wanted) (out []storage.Place, all bool) {
 	out = q.own(t, want)
 	for _, h := range q.others(ctx, t) {
 		if h.Unknown {
@@ -38,7 +38,7 @@ func (q inquiry) used(ctx context.Context, t *topology.Topology, want wanted) (o
 }
 
 // own returns the wanted places in which this node has records.
-func (q inquiry) own(t *topology.Topology, want wanted) []storage.Place {
+func (q placeFinder) own(t *topology.Topology, want wanted) []storage.Place {
 	held, err := q.store.Held()
 	if err != nil {
 		q.logger.Warn("cannot list the vnodes that this node has records of: repair may leave some out", "err", err)
@@ -47,7 +47,7 @@ func (q inquiry) own(t *topology.Topology, want wanted) []storage.Place {
 }
 
 // others returns the holdings of the nodes that share vnodes with this one. Nodes that do not reply are left out.
-func (q inquiry) others(ctx context.Context, t *topology.Topology) map[uint64]*replica.Holdings {
+func (q placeFinder) others(ctx context.Context, t *topology.Topology) map[uint64]*replica.Holdings {
 	var mu sync.Mutex
 	var asked sync.WaitGroup
 	out := map[uint64]*replica.Holdings{}

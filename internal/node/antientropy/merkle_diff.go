@@ -107,14 +107,14 @@ func compare(mine, theirs []*replicav1.Entry, certificate hlc.Timestamp) (d keyD
 		var key []byte
 		if c <= 0 {
 			key = mine[i].GetKey()
-			if a, err = lasting(mine[i].GetRecord(), certificate); err != nil {
+			if a, err = decodeUnlessRemovable(mine[i].GetRecord(), certificate); err != nil {
 				return d, err
 			}
 			i++
 		}
 		if c >= 0 {
 			key = theirs[j].GetKey()
-			if b, err = lasting(theirs[j].GetRecord(), certificate); err != nil {
+			if b, err = decodeUnlessRemovable(theirs[j].GetRecord(), certificate); err != nil {
 				return d, err
 			}
 			j++
@@ -129,8 +129,8 @@ func compare(mine, theirs []*replicav1.Entry, certificate hlc.Timestamp) (d keyD
 	return d, nil
 }
 
-// lasting decodes a header, and returns none for a record that the certificate allows to remove.
-func lasting(header []byte, certificate hlc.Timestamp) (record.Record, error) {
+// decodeUnlessRemovable decodes a header, and returns none for a record that the certificate allows to remove.
+func decodeUnlessRemovable(header []byte, certificate hlc.Timestamp) (record.Record, error) {
 	rec, err := record.Decode(header)
 	if err != nil {
 		return rec, err

@@ -22,9 +22,9 @@ import (
 const (
 	// callTimeout bounds one call to a replica. The first comparison after a start reads a whole vnode.
 	callTimeout = 30 * time.Second
-	// lotKeys and lotBytes bound what is fetched and joined in one call.
-	lotKeys  = 1024
-	lotBytes = 512 << 10
+	// batchKeys and batchBytes bound what is fetched and joined in one call.
+	batchKeys  = 1024
+	batchBytes = 512 << 10
 )
 
 // Outcome is the result of comparing two replicas.
@@ -47,14 +47,14 @@ type comparison struct {
 	certificate hlc.Timestamp
 	readAt      hlc.Timestamp
 	out         Outcome
-	// settles is set if a record must not be copied only because it is greater: see settles.
-	settles bool
+	// needsPaxos is set if a record must not be copied only because it is greater: see settles.
+	needsPaxos bool
 }
 
-// settles reports whether two nodes are replicas of a conditional namespace that vote by themselves. There, a record may
+// needsPaxos reports whether two nodes are replicas of a conditional namespace that vote by themselves. There, a record may
 // have been accepted by one replica and never be decided. Only the two nodes of a slot that moves may copy whatever one of
 // them has, since they vote as one.
-func settles(t *topology.Topology, p storage.Place, a, b uint64) bool {
+func needsPaxos(t *topology.Topology, p storage.Place, a, b uint64) bool {
 	ns := t.NamespaceByID(p.Namespace)
 	if ns == nil || !ns.Conditional || mutant.On("undecided-copied") {
 		return false
@@ -67,8 +67,8 @@ func settles(t *topology.Topology, p storage.Place, a, b uint64) bool {
 // Sync compares this node's copy of a place with a peer's, and exchanges the records that differ. When it returns, both
 // copies have the join of all records that either had when it began, on disk. Errors are those of the replicas.
 func (r *Repairer) Sync(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) (Outcome, error) {
-	c := comparison{r: r, topology: t, place: place, peer: peer, readAt: r.cfg.Clock(), settles: settles(t, place, r.cfg.Self, peer)}
-	spans, err := c.narrow(ctx)
+	c := comparison{r: r, topology: t, place: place, peer: peer, readAt: r.cfg.Clock(), needsPaxos: needsPaxos(t, place, r.cfg.Self, peer)}
+	spans, err := c.descendMerkleTrees(ctx)
 	if err != nil {
 		return c.out, err
 	}
@@ -81,8 +81,8 @@ func (r *Repairer) Sync(ctx context.Context, t *topology.Topology, place storage
 	return c.out, nil
 }
 
-// narrow descends both trees to the leaves that differ.
-func (c *comparison) narrow(ctx context.Context) ([]span, error) {
+// descendMerkleTrees descends both trees to the leaves that differ.
+func (c *comparison) descendMerkleTrees(ctx context.Context) ([]span, error) {
 	spans := []span{{}}
 	for level := storage.Root; level >= storage.Leaves; level-- {
 		var next []span
@@ -101,11 +101,11 @@ func (c *comparison) narrow(ctx context.Context) ([]span, error) {
 // differ returns the parts of a span in which the nodes of a level differ.
 func (c *comparison) differ(ctx context.Context, level int, s span) ([]span, error) {
 	// The peer may know a later certificate. This node's hashes must then be by that, too.
-	theirs, err := c.nodes(ctx, c.peer, level, s)
+	theirs, err := c.merkleNodes(ctx, c.peer, level, s)
 	if err != nil {
 		return nil, err
 	}
-	mine, err := c.nodes(ctx, c.r.cfg.Self, level, s)
+	mine, err := c.merkleNodes(ctx, c.r.cfg.Self, level, s)
 	if err != nil {
 		return nil, err
 	}
@@ -115,8 +115,8 @@ func (c *comparison) differ(ctx context.Context, level int, s span) ([]span, err
 	return differing(mine, theirs, s), nil
 }
 
-// nodes returns a replica's nodes of a level in a span.
-func (c *comparison) nodes(ctx context.Context, node uint64, level int, s span) (nodes []*replicav1.DigestNode, err error) {
+// merkleNodes returns a replica's nodes of a level in a span.
+func (c *comparison) merkleNodes(ctx context.Context, node uint64, level int, s span) (nodes []*replicav1.DigestNode, err error) {
 	for start := s.start; ; {
 		reply, err := call(ctx, c.r.cfg.Peers, c.topology, node, &replicav1.Call{Operation: &replicav1.Call_Digest{Digest: &replicav1.Digest{
 			Namespace: c.place.Namespace, Vnode: c.place.Vnode, Certificate: uint64(c.certificate), Level: uint32(level), Start: start, End: s.end,
@@ -146,7 +146,7 @@ func (c *comparison) repair(ctx context.Context, s span) error {
 	}
 	for _, d := range differ {
 		found, err := c.repairHeaders(ctx, d)
-		if err == nil && found == 0 && !c.settles { // versions of conditional namespaces have one record each
+		if err == nil && found == 0 && !c.needsPaxos { // versions of conditional namespaces have one record each
 			err = c.exchangeAll(ctx, d)
 		}
 		if err != nil {
@@ -179,7 +179,7 @@ func (c *comparison) repairHeaders(ctx context.Context, s span) (found int, err 
 				break
 			}
 			// The peer has many more records than this node. The next iteration compares the rest.
-			if len(theirs) >= 16*lotKeys {
+			if len(theirs) >= 16*batchKeys {
 				upto, next = more, more
 				break
 			}
@@ -206,7 +206,7 @@ func (c *comparison) repairHeaders(ctx context.Context, s span) (found int, err 
 func (c *comparison) exchangeAll(ctx context.Context, s span) error {
 	for _, way := range [][2]uint64{{c.peer, c.r.cfg.Self}, {c.r.cfg.Self, c.peer}} {
 		for start := s.start; ; {
-			entries, next, err := c.list(ctx, way[0], &replicav1.List{Start: start, End: s.end, Limit: lotKeys, LimitBytes: lotBytes})
+			entries, next, err := c.list(ctx, way[0], &replicav1.List{Start: start, End: s.end, Limit: batchKeys, LimitBytes: batchBytes})
 			if err != nil {
 				return err
 			}
@@ -224,7 +224,7 @@ func (c *comparison) exchangeAll(ctx context.Context, s span) error {
 
 // headers returns one page of a replica's record headers, and where the next begins.
 func (c *comparison) headers(ctx context.Context, node uint64, start, end []byte) ([]*replicav1.Entry, []byte, error) {
-	return c.list(ctx, node, &replicav1.List{Start: start, End: end, HeaderOnly: true, Limit: lotKeys})
+	return c.list(ctx, node, &replicav1.List{Start: start, End: end, HeaderOnly: true, Limit: batchKeys})
 }
 
 // list asks a replica for records. next is where the rest of the span begins, nil if there is none.
@@ -242,13 +242,13 @@ func (c *comparison) list(ctx context.Context, node uint64, op *replicav1.List) 
 	if reply.GetList().GetTruncated() && len(entries) > 0 {
 		next = append(append([]byte(nil), entries[len(entries)-1].GetKey()...), 0)
 	}
-	return entries, next, c.r.pace(ctx, size)
+	return entries, next, c.r.throttle(ctx, size)
 }
 
 // exchange fetches the records that are newer on the peer, and sends it those that are newer here.
 func (c *comparison) exchange(ctx context.Context, d keyDiff) error {
-	if c.settles {
-		return c.settle(ctx, d)
+	if c.needsPaxos {
+		return c.decideByPaxos(ctx, d)
 	}
 	received, err := c.move(ctx, c.peer, c.r.cfg.Self, d.pull)
 	c.out.Received += received
@@ -262,8 +262,8 @@ func (c *comparison) exchange(ctx context.Context, d keyDiff) error {
 	return err
 }
 
-// settle has a majority decide on the keys that differ.
-func (c *comparison) settle(ctx context.Context, d keyDiff) error {
+// decideByPaxos has a majority decide on the keys that differ.
+func (c *comparison) decideByPaxos(ctx context.Context, d keyDiff) error {
 	if len(d.pull)+len(d.push) == 0 {
 		return nil
 	}
@@ -280,7 +280,7 @@ func (c *comparison) settle(ctx context.Context, d keyDiff) error {
 // move joins one replica's records of some keys into another's.
 func (c *comparison) move(ctx context.Context, from, to uint64, keys [][]byte) (moved int, err error) {
 	for len(keys) > 0 {
-		entries, next, err := c.list(ctx, from, &replicav1.List{Keys: keys[:min(lotKeys, len(keys))], LimitBytes: lotBytes})
+		entries, next, err := c.list(ctx, from, &replicav1.List{Keys: keys[:min(batchKeys, len(keys))], LimitBytes: batchBytes})
 		if err != nil {
 			return moved, err
 		}
@@ -288,7 +288,7 @@ func (c *comparison) move(ctx context.Context, from, to uint64, keys [][]byte) (
 			return moved, err
 		}
 		moved += len(entries)
-		taken := min(lotKeys, len(keys))
+		taken := min(batchKeys, len(keys))
 		if next != nil { // keys that were skipped are those that are gone
 			last := string(entries[len(entries)-1].GetKey())
 			for taken = 0; string(keys[taken]) != last; taken++ {

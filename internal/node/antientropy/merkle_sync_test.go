@@ -527,7 +527,7 @@ func TestDownReplicaIsMendedWhenItIsBack(t *testing.T) {
 			t.Errorf("a replica that is back has %d of 1000 records", n)
 		}
 		// The first that lives leads: the second had led its own copy while it was cut off.
-		if s := g.members[0].repairer.Status(); s.Sent != 2000 || s.Places[0].State != antientropy.Mended || s.Places[0].Differences != 2000 {
+		if s := g.members[0].repairer.Status(); s.Sent != 2000 || s.Places[0].State != antientropy.Repaired || s.Places[0].Differences != 2000 {
 			t.Errorf("status: %+v", s)
 		}
 	})

@@ -22,7 +22,7 @@ func (r *Repairer) Refill(ctx context.Context, covers func(storage.Place) bool) 
 		return errors.New("there is no topology yet")
 	}
 	var errs []error
-	others := r.inquiry.others(ctx, t)
+	others := r.finder.others(ctx, t)
 	for i := range t.Namespaces {
 		ns := &t.Namespaces[i]
 		for v := range t.Ring {
@@ -31,7 +31,7 @@ func (r *Repairer) Refill(ctx context.Context, covers func(storage.Place) bool) 
 				continue
 			}
 			if !t.Holds(r.cfg.Self, p.Vnode, ns) {
-				if gives(t, r.cfg.Self, p.Vnode) {
+				if isMovingAway(t, r.cfg.Self, p.Vnode) {
 					errs = append(errs, fmt.Errorf("namespace %s vnode %d: a slot is moving from this node to another; the vnode stays in quarantine until that has ended", ns.Name, v))
 				}
 				continue
@@ -47,8 +47,8 @@ func (r *Repairer) Refill(ctx context.Context, covers func(storage.Place) bool) 
 	return errors.Join(errs...)
 }
 
-// gives reports whether a node was taken for dead, so that a slot of a vnode moves from it to another node.
-func gives(t *topology.Topology, node uint64, vnode uint32) bool {
+// isMovingAway reports whether a node was taken for dead, so that a slot of a vnode moves from it to another node.
+func isMovingAway(t *topology.Topology, node uint64, vnode uint32) bool {
 	return slices.ContainsFunc(t.Ring[vnode].Slots, func(s topology.Slot) bool { return s.Phase == topology.WriteNewReadNone && s.Node == node })
 }
 

@@ -11,12 +11,12 @@ import (
 
 // This file serves a watch that has no seat at the tail, and so needs one of the few readers of the node.
 
-// turn is after how long a watch gives its reader back, if all are in use.
-const turn = 5 * time.Second
+// catchUpTimeSlice is after how long a watch gives its reader back, if all are in use.
+const catchUpTimeSlice = 5 * time.Second
 
-// readAlone tells the next batch of the watch's own reader, or waits a moment for such a reader.
-func (w *watch) readAlone(ctx context.Context, ns *topology.Namespace) error {
-	r := w.ownReader(ctx, ns)
+// catchUp tells the next batch of the watch's own reader, or waits a moment for such a reader.
+func (w *watch) catchUp(ctx context.Context, ns *topology.Namespace) error {
+	r := w.catchUpReader(ctx, ns)
 	if r == nil {
 		return cmp.Or(ctx.Err(), w.keepAlive(""))
 	}
@@ -30,7 +30,7 @@ func (w *watch) readAlone(ctx context.Context, ns *topology.Namespace) error {
 	w.due = w.due || len(w.changes) > 0 && b.position != w.position
 	w.position = b.position
 	// Under a heavy load no watch may ever get from here to the tail. A turn that has brought nothing would only be repeated.
-	if len(w.reading) == maxReaders && time.Since(w.turnBegan) > turn && w.mark > r.began {
+	if len(w.catchUpSlots) == maxCatchUpReaders && time.Since(w.catchUpBegan) > catchUpTimeSlice && w.watermark > r.began {
 		w.dropReader()
 	}
 	return w.flush(r.stalled())
@@ -44,7 +44,7 @@ func (w *watch) nextOf(ctx context.Context, r *reader) (b batch, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		b, err = r.next(ctx, time.Now().Add(step))
+		b, err = r.next(ctx, time.Now().Add(closeInterval))
 	}()
 	for {
 		select {
@@ -60,14 +60,14 @@ func (w *watch) nextOf(ctx context.Context, r *reader) (b batch, err error) {
 	}
 }
 
-// ownReader returns the reader of the watch, or nil if it has none and too many others read for a while.
-func (w *watch) ownReader(ctx context.Context, ns *topology.Namespace) *reader {
+// catchUpReader returns the reader of the watch, or nil if it has none and too many others read for a while.
+func (w *watch) catchUpReader(ctx context.Context, ns *topology.Namespace) *reader {
 	if r := w.own.Load(); r != nil {
 		return r
 	}
 	select {
-	case w.reading <- struct{}{}:
-	case <-time.After(step):
+	case w.catchUpSlots <- struct{}{}:
+	case <-time.After(closeInterval):
 		w.moved = time.Now()
 		return nil
 	case <-ctx.Done():
@@ -76,13 +76,13 @@ func (w *watch) ownReader(ctx context.Context, ns *topology.Namespace) *reader {
 	r := w.newReader(w.origin, ns, w.keys, w.position)
 	r.keysOnly = w.req.GetKeysOnly()
 	w.own.Store(r)
-	w.turnBegan = time.Now()
+	w.catchUpBegan = time.Now()
 	return r
 }
 
 // dropReader lets another watch read. Any goroutine may call it.
 func (w *watch) dropReader() {
 	if w.own.Swap(nil) != nil {
-		<-w.reading
+		<-w.catchUpSlots
 	}
 }

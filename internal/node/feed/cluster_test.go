@@ -200,7 +200,7 @@ func (c *cluster) start(id uint64, disk *vfs.MemFS) {
 			return err
 		},
 	})
-	n.feed = feed.New(feed.Config{Fence: n.fence, Clock: n.clock, Peers: n, Current: n.coordinator.Current, Scan: n.coordinator.Scan, Refresh: refresh, Refuse: serve, Metrics: metrics, TailBytes: 2 << 20})
+	n.feed = feed.New(feed.Config{Fence: n.fence, Clock: n.clock, Peers: n, Current: n.coordinator.Current, Scan: n.coordinator.Scan, Refresh: refresh, Refuse: serve, Metrics: metrics, SharedReaderBytes: 2 << 20})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { hints.Run(ctx) })

@@ -43,28 +43,28 @@ type writeID struct {
 	expiresAt int64
 }
 
-// teller makes changes of writes. It remembers the last seconds, so that each write is told once, and no key goes back.
-type teller struct {
-	clock *replica.Clock
-	told  map[writeID]*change
+// emitter makes changes of writes. It remembers the last seconds, so that each write is told once, and no key goes back.
+type emitter struct {
+	clock   *replica.Clock
+	emitted map[writeID]*change
 	// latest has the last prompt change of each key.
 	latest map[string]*change
 	// due are the changes that wait for the watermark.
 	due []*change
 }
 
-func newTeller(clock *replica.Clock) teller {
-	return teller{clock: clock, told: map[writeID]*change{}, latest: map[string]*change{}}
+func newEmitter(clock *replica.Clock) emitter {
+	return emitter{clock: clock, emitted: map[writeID]*change{}, latest: map[string]*change{}}
 }
 
 func idOf(e changelog.Effect) writeID {
 	return writeID{string(e.Row.Key), e.At, e.Version, e.ExpiresAt}
 }
 
-// tell returns the change of a write. If it is new, and no later one of its key was told, it is added to the prompt ones.
-func (t *teller) tell(e changelog.Effect, b *batch) *change {
+// emit returns the change of a write. If it is new, and no later one of its key was told, it is added to the prompt ones.
+func (t *emitter) emit(e changelog.Effect, b *batch) *change {
 	id := idOf(e)
-	c := t.told[id]
+	c := t.emitted[id]
 	if c != nil {
 		c.row = max(c.row, e.Row.Time)
 		return c
@@ -74,52 +74,52 @@ func (t *teller) tell(e changelog.Effect, b *batch) *change {
 		Version:     &kvv1.Version{Timestamp: uint64(e.Version.Time), Incarnation: e.Version.Incarnation, ChangedMs: uint64(e.Version.Changed)},
 		ExpiresAtMs: uint64(t.clock.ForClients(e.ExpiresAt)), Timestamp: uint64(e.At), TimeMs: uint64(t.clock.ForClients(e.At.Millis())),
 	}}
-	t.told[id] = c
+	t.emitted[id] = c
 	if last := t.latest[id.key]; last == nil || cmp.Or(c.version.Compare(last.version), compareChanges(c, last)) > 0 {
-		t.latest[id.key], b.prompt = c, append(b.prompt, c)
+		t.latest[id.key], b.unordered = c, append(b.unordered, c)
 	}
 	return c
 }
 
-// tellLate tells the present record of a key in both streams, although a watermark has passed its time.
-func (t *teller) tellLate(e changelog.Effect, b *batch) {
-	if t.told[idOf(e)] != nil {
+// emitLate tells the present record of a key in both streams, although a watermark has passed its time.
+func (t *emitter) emitLate(e changelog.Effect, b *batch) {
+	if t.emitted[idOf(e)] != nil {
 		return
 	}
 	delete(t.latest, string(e.Row.Key)) // a restored record may be older than a tombstone that is collected
-	c := t.tell(e, b)
+	c := t.emit(e, b)
 	c.Late, c.due, b.ordered = true, true, append(b.ordered, c)
 }
 
 // isDue reports whether a write has its place in the ordered stream. One that was only told early has none.
-func (t *teller) isDue(e changelog.Effect) bool {
-	c := t.told[idOf(e)]
+func (t *emitter) isDue(e changelog.Effect) bool {
+	c := t.emitted[idOf(e)]
 	return c != nil && c.due
 }
 
-// tellOverdue tells a write whose time a watermark has passed, at the place of the round that has decided it. All later writes of its key
+// emitOverdue tells a write whose time a watermark has passed, at the place of the round that has decided it. All later writes of its key
 // are still to come in the ordered stream, so it does not matter whether the key has it now.
-func (t *teller) tellOverdue(e changelog.Effect, b *batch) {
+func (t *emitter) emitOverdue(e changelog.Effect, b *batch) {
 	if t.isDue(e) {
 		return
 	}
-	shared := t.told[idOf(e)] != nil
-	c := t.tell(e, b)
+	shared := t.emitted[idOf(e)] != nil
+	c := t.emit(e, b)
 	if c.due = true; shared { // watches may be sending it
 		c = &change{Change: proto.CloneOf(c.Change), vnode: c.vnode, at: c.at, version: c.version, row: c.row}
 	}
 	c.Late, b.ordered = true, append(b.ordered, c)
 }
 
-// pass puts the changes up to a watermark in order, and forgets what no row after a time can repeat.
-func (t *teller) pass(mark, read hlc.Timestamp, b *batch) {
+// releaseUpTo puts the changes up to a watermark in order, and forgets what no row after a time can repeat.
+func (t *emitter) releaseUpTo(watermark, read hlc.Timestamp, b *batch) {
 	slices.SortFunc(t.due, compareChanges)
 	n := 0
-	for n < len(t.due) && t.due[n].at <= mark {
+	for n < len(t.due) && t.due[n].at <= watermark {
 		n++
 	}
 	b.ordered, t.due = append(b.ordered, t.due[:n]...), slices.Delete(t.due, 0, n)
-	old := changelog.Before(read, step)
-	maps.DeleteFunc(t.told, func(_ writeID, c *change) bool { return max(c.row, c.at) < old })
+	old := changelog.Before(read, closeInterval)
+	maps.DeleteFunc(t.emitted, func(_ writeID, c *change) bool { return max(c.row, c.at) < old })
 	maps.DeleteFunc(t.latest, func(_ string, c *change) bool { return max(c.row, c.at) < old })
 }

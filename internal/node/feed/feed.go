@@ -30,9 +30,9 @@ type Config struct {
 	// Refuse returns why the node must not serve now, or nil.
 	Refuse  func() error
 	Metrics prometheus.Registerer
-	// TailBytes bounds, for each namespace that is watched, the rows that are not closed yet, and the changes that are kept for its
+	// SharedReaderBytes bounds, for each namespace that is watched, the rows that are not closed yet, and the changes that are kept for its
 	// watches. Default 32 MiB.
-	TailBytes int
+	SharedReaderBytes int
 }
 
 // Service implements kvv1.FeedServiceServer. It is safe for concurrent use.
@@ -40,27 +40,27 @@ type Service struct {
 	kvv1.UnimplementedFeedServiceServer
 	cfg     Config
 	metrics metrics
-	// reading has a token for each watch that reads logs for itself.
-	reading chan struct{}
-	running sync.WaitGroup // tails
-	mu      struct {
+	// catchUpSlots has a token for each watch that reads logs for itself.
+	catchUpSlots chan struct{}
+	running      sync.WaitGroup // tails
+	mu           struct {
 		sync.Mutex
-		tails   map[origin]*tail
+		shared  map[origin]*sharedReader
 		watches map[*watch]struct{}
 	}
 }
 
 const (
-	// maxWatches bounds the watches of a node, maxReaders those among them that are catching up. Each of these holds some pages.
-	maxWatches = 10_000
-	maxReaders = 16
+	// maxWatches bounds the watches of a node, maxCatchUpReaders those among them that are catching up. Each of these holds some pages.
+	maxWatches        = 10_000
+	maxCatchUpReaders = 16
 )
 
 // New returns a service. Close must be called.
 func New(cfg Config) *Service {
-	cfg.TailBytes = cmp.Or(cfg.TailBytes, 32<<20)
-	s := &Service{cfg: cfg, reading: make(chan struct{}, maxReaders)}
-	s.mu.tails, s.mu.watches = map[origin]*tail{}, map[*watch]struct{}{}
+	cfg.SharedReaderBytes = cmp.Or(cfg.SharedReaderBytes, 32<<20)
+	s := &Service{cfg: cfg, catchUpSlots: make(chan struct{}, maxCatchUpReaders)}
+	s.mu.shared, s.mu.watches = map[origin]*sharedReader{}, map[*watch]struct{}{}
 	s.register(cfg.Metrics)
 	return s
 }

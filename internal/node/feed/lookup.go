@@ -17,19 +17,19 @@ import (
 
 // This file has the calls that a reader waits for.
 
-// ask sends calls to some nodes, and takes their rows into a set. It notes failures, and how far each log was read, in the sources.
+// queryLogs sends calls to some nodes, and takes their rows into a set. It notes failures, and how far each log was read, in the sources.
 // Nodes that do not answer the reader are not asked: each key would wait for them.
-func (r *reader) ask(ctx context.Context, from *sources, call func(*source) *replicav1.Changes) (rows rowSet) {
+func (r *reader) queryLogs(ctx context.Context, from *sources, call func(*source) *replicav1.Changes) (rows rowSet) {
 	now := time.Now()
 	waits := map[*source]func(context.Context) (*replicav1.Reply, error){}
 	for _, s := range from.byNode {
-		if own := r.byNode[s.node]; len(s.vnodes) == 0 || !r.cfg.Peers.Alive(s.node) || own != nil && !own.answers(r.listened) {
+		if own := r.byNode[s.node]; len(s.vnodes) == 0 || !r.cfg.Peers.Alive(s.node) || own != nil && !own.responsive(r.drainedAt) {
 			s.failure = errDown
 			continue
 		}
 		op := call(s)
 		op.Namespace, op.Vnodes, op.LimitBytes = r.namespace.ID, s.vnodes, pageBytes
-		waits[s] = replica.Send(r.cfg.Peers, s.node, &replicav1.Call{Epoch: r.topology.Epoch, Operation: &replicav1.Call_Changes{Changes: op}}, now.Add(callTimeout))
+		waits[s] = replica.Send(r.cfg.Peers, s.node, &replicav1.Call{Epoch: r.topology.Epoch, Operation: &replicav1.Call_Changes{Changes: op}}, now.Add(logCallTimeout))
 	}
 	for s, wait := range waits {
 		reply, err := wait(ctx)
@@ -44,7 +44,7 @@ func (r *reader) ask(ctx context.Context, from *sources, call func(*source) *rep
 
 // page reads a page of at least so many logs of each vnode. It has all their rows up to the time that it returns.
 func (r *reader) page(ctx context.Context, from *sources, op *replicav1.Changes, logs int) (rowSet, hlc.Timestamp, error) {
-	rows := r.ask(ctx, from, func(*source) *replicav1.Changes { return proto.CloneOf(op) })
+	rows := r.queryLogs(ctx, from, func(*source) *replicav1.Changes { return proto.CloneOf(op) })
 	to := hlc.Timestamp(op.GetUntil())
 	for _, slots := range from.slots {
 		var failures error
@@ -75,7 +75,7 @@ func (r *reader) probe(ctx context.Context, writes []changelog.Effect, timeOf fu
 		vnodes = append(vnodes, e.Row.Vnode)
 	}
 	slices.Sort(vnodes)
-	rows := r.ask(ctx, newSources(r.topology, r.namespace, slices.Compact(vnodes)), func(s *source) *replicav1.Changes {
+	rows := r.queryLogs(ctx, newSources(r.topology, r.namespace, slices.Compact(vnodes)), func(s *source) *replicav1.Changes {
 		op := &replicav1.Changes{}
 		for _, e := range writes {
 			if _, own := slices.BinarySearch(s.vnodes, e.Row.Vnode); own {

@@ -15,17 +15,17 @@ import (
 )
 
 const (
-	// step is by how much logs are closed at a time. All readers close the same times, so that many cost no more than one.
-	step = 500 * time.Millisecond
+	// closeInterval is by how much logs are closed at a time. All readers close the same times, so that many cost no more than one.
+	closeInterval = 500 * time.Millisecond
 	// lookBack is how much earlier a reader of a conditional namespace begins, to learn of the locks that were held at its position.
 	lookBack = 10 * time.Second
 	// pageBytes is what one node is asked for. A reader that holds aheadBytes asks only those nodes that it waits for.
 	pageBytes  = 512 << 10
 	aheadBytes = 4 << 20
-	// calm is for how long a reader reads only closed rows, after the others have taken more than Config.TailBytes.
-	calm        = 10 * time.Second
-	callTimeout = 5 * time.Second
-	retryPause  = 250 * time.Millisecond
+	// closedOnlyFor is for how long a reader reads only closed rows, after the others have taken more than Config.SharedReaderBytes.
+	closedOnlyFor  = 10 * time.Second
+	logCallTimeout = 5 * time.Second
+	retryBackoff   = 250 * time.Millisecond
 )
 
 // errReplaced: the namespace has another log by now, or none.
@@ -46,9 +46,9 @@ type reader struct {
 	origin   origin
 	keys     selection
 	keysOnly bool
-	// follow says that rows are read as they arrive, and not only once they are closed. It does not hold before calmAt.
-	follow bool
-	calmAt time.Time
+	// follow says that rows are read as they arrive, and not only once they are closed. It does not hold before followAgainAt.
+	follow        bool
+	followAgainAt time.Time
 
 	position
 	// fresh says that the position is yet to get its known from the logs, and to be closed.
@@ -60,10 +60,10 @@ type reader struct {
 
 	*sources
 	replies chan reply
-	// listened is when the reader last took all replies. It judges by this time whether a node answers, since lookups may take long.
-	listened time.Time
-	rows     rowSet
-	teller
+	// drainedAt is when the reader last took all replies. It judges by this time whether a node answers, since lookups may take long.
+	drainedAt time.Time
+	rows      rowSet
+	emitter
 	// failure is why rows could not be judged. It is tried again at retryAt.
 	failure error
 	retryAt time.Time
@@ -78,29 +78,29 @@ type reply struct {
 
 // batch is what a reader has found out.
 type batch struct {
-	// prompt has the changes for watches that tell them as they happen, ordered those up to the new watermark.
-	prompt, ordered []*change
+	// unordered has the changes for watches that tell them as they happen, ordered those up to the new watermark.
+	unordered, ordered []*change
 	position
 }
 
 func (s *Service) newReader(o origin, ns *topology.Namespace, keys selection, from position) *reader {
-	r := &reader{Service: s, origin: o, keys: keys, position: from, read: from.mark, began: from.mark, gap: from.whole < from.mark}
+	r := &reader{Service: s, origin: o, keys: keys, position: from, read: from.watermark, began: from.watermark, gap: from.allRead < from.watermark}
 	if ns.Conditional {
-		r.read = changelog.Before(from.mark, lookBack)
+		r.read = changelog.Before(from.watermark, lookBack)
 	}
-	r.teller = newTeller(s.cfg.Clock)
+	r.emitter = newEmitter(s.cfg.Clock)
 	return r
 }
 
-// closing returns the time that logs may close now.
-func (s *Service) closing() hlc.Timestamp {
-	at := s.cfg.Clock.Now() - changelog.Lag.Milliseconds()
-	return hlc.At(at-at%step.Milliseconds()) - 1
+// targetClosedTimestamp returns the time that logs may close now.
+func (s *Service) targetClosedTimestamp() hlc.Timestamp {
+	at := s.cfg.Clock.Now() - changelog.ClosedTimestampLag.Milliseconds()
+	return hlc.At(at-at%closeInterval.Milliseconds()) - 1
 }
 
-// untilStep returns how long it is until closing returns a later time.
-func (s *Service) untilStep() time.Duration {
-	return step - time.Duration(s.cfg.Clock.Now()%step.Milliseconds())*time.Millisecond
+// untilNextClose returns how long it is until closing returns a later time.
+func (s *Service) untilNextClose() time.Duration {
+	return closeInterval - time.Duration(s.cfg.Clock.Now()%closeInterval.Milliseconds())*time.Millisecond
 }
 
 // next returns once there are changes or the position has moved, or at a deadline. Errors are errReplaced, a gapError, or that of ctx.
@@ -108,34 +108,34 @@ func (r *reader) next(ctx context.Context, deadline time.Time) (b batch, _ error
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for before, fresh := r.position, r.fresh; ; {
-		for r.listened = time.Now(); len(r.replies) > 0; {
-			r.take(ctx, <-r.replies)
+		for r.drainedAt = time.Now(); len(r.replies) > 0; {
+			r.handleReply(ctx, <-r.replies)
 		}
-		if err := r.adopt(); err != nil {
+		if err := r.applyTopology(); err != nil {
 			return b, err
 		}
-		r.askAll()
-		r.tellEarly(&b)
+		r.pollSources()
+		r.emitQuorumAcked(&b)
 		again, err := r.advance(ctx, &b)
-		if b.position = r.position; err != nil || len(b.prompt)+len(b.ordered) > 0 || r.position != before || r.fresh != fresh || !time.Now().Before(deadline) {
+		if b.position = r.position; err != nil || len(b.unordered)+len(b.ordered) > 0 || r.position != before || r.fresh != fresh || !time.Now().Before(deadline) {
 			return b, err
 		}
 		if again {
 			continue
 		}
-		timer.Reset(min(r.untilStep(), retryPause, time.Until(deadline)))
+		timer.Reset(min(r.untilNextClose(), retryBackoff, time.Until(deadline)))
 		select {
 		case <-ctx.Done():
 			return b, ctx.Err()
 		case <-timer.C:
 		case a := <-r.replies:
-			r.take(ctx, a)
+			r.handleReply(ctx, a)
 		}
 	}
 }
 
-// adopt begins again at all nodes if the topology has other sources.
-func (r *reader) adopt() error {
+// applyTopology begins again at all nodes if the topology has other sources.
+func (r *reader) applyTopology() error {
 	t := r.cfg.Fence.Topology()
 	if r.sources != nil && t == r.topology {
 		return nil
@@ -144,7 +144,7 @@ func (r *reader) adopt() error {
 	if ns == nil || originOf(t, ns) != r.origin {
 		return errReplaced
 	}
-	if r.sources != nil && r.fit(t, ns) {
+	if r.sources != nil && r.unchangedIn(t, ns) {
 		r.topology, r.namespace = t, ns
 		return nil
 	}
@@ -162,17 +162,17 @@ func (r *reader) restart(t *topology.Topology, ns *topology.Namespace) {
 }
 
 // following reports whether rows are read before they are closed.
-func (r *reader) following() bool { return r.follow && !time.Now().Before(r.calmAt) }
+func (r *reader) following() bool { return r.follow && !time.Now().Before(r.followAgainAt) }
 
-// askAll sends a call to each node that has none and may have something new.
-func (r *reader) askAll() {
-	if r.rows.bytes > r.cfg.TailBytes && r.following() {
-		r.calmAt = time.Now().Add(calm)
+// pollSources sends a call to each node that has none and may have something new.
+func (r *reader) pollSources() {
+	if r.rows.bytes > r.cfg.SharedReaderBytes && r.following() {
+		r.followAgainAt = time.Now().Add(closedOnlyFor)
 		r.restart(r.topology, r.namespace)
 	}
-	now, closing := time.Now(), r.closing()
-	if r.follow && !r.following() && r.read < changelog.Before(closing, calm/2) {
-		r.calmAt = now.Add(step) // not before it has caught up
+	now, closing := time.Now(), r.targetClosedTimestamp()
+	if r.follow && !r.following() && r.read < changelog.Before(closing, closedOnlyFor/2) {
+		r.followAgainAt = now.Add(closeInterval) // not before it has caught up
 	}
 	for _, s := range r.byNode {
 		if !s.asked.IsZero() || now.Before(s.next) {
@@ -186,13 +186,13 @@ func (r *reader) askAll() {
 		case r.following() && len(s.vnodes) > 0 && s.unread != 0:
 			op.After = uint64(s.unread)
 		case r.following() && len(s.vnodes) > 0:
-			if op.Follow, op.Cursor = true, s.cursor; s.cursor != 0 && s.through >= closing {
-				op.WaitMs = uint32(r.untilStep().Milliseconds())
+			if op.Follow, op.Cursor = true, s.followCursor; s.followCursor != 0 && s.through >= closing {
+				op.WaitMs = uint32(r.untilNextClose().Milliseconds())
 			}
 		case s.through >= closing || s.through > r.read && r.rows.bytes > aheadBytes:
 			continue
 		default:
-			op.Until, s.cursor, s.unread = uint64(closing), 0, 0
+			op.Until, s.followCursor, s.unread = uint64(closing), 0, 0
 		}
 		r.send(s, op, now)
 	}
@@ -204,7 +204,7 @@ func (r *reader) send(s *source, op *replicav1.Changes, now time.Time) {
 	done := func(answer *replicav1.Reply, err error) { replies <- reply{s, op, answer.GetChanges(), err} }
 	err := errDown
 	if r.cfg.Peers.Alive(s.node) {
-		err = r.cfg.Peers.Go(s.node, &replicav1.Call{Epoch: r.topology.Epoch, Operation: &replicav1.Call_Changes{Changes: op}}, now.Add(callTimeout), done)
+		err = r.cfg.Peers.Go(s.node, &replicav1.Call{Epoch: r.topology.Epoch, Operation: &replicav1.Call_Changes{Changes: op}}, now.Add(logCallTimeout), done)
 	}
 	if err != nil {
 		done(nil, err)
@@ -216,8 +216,8 @@ var (
 	errSlowClock = errors.New("the clock of the node is behind")
 )
 
-// take takes a reply in.
-func (r *reader) take(ctx context.Context, a reply) {
+// handleReply takes a reply in.
+func (r *reader) handleReply(ctx context.Context, a reply) {
 	s, res, err := a.source, a.result, a.err
 	if err == nil && res.GetClosed() < a.call.GetClose() {
 		err = errSlowClock
@@ -226,8 +226,8 @@ func (r *reader) take(ctx context.Context, a reply) {
 		err = r.rows.add(res.GetRows(), r.read)
 	}
 	if s.asked, s.failure = (time.Time{}), err; err != nil {
-		s.cursor, s.unread, s.next = 0, 0, time.Now().Add(retryPause)
-		r.catchUp(ctx, err, s.node)
+		s.followCursor, s.unread, s.next = 0, 0, time.Now().Add(retryBackoff)
+		r.refreshTopology(ctx, err, s.node)
 		return
 	}
 	if len(res.GetBegins()) > 0 {
@@ -235,26 +235,26 @@ func (r *reader) take(ctx context.Context, a reply) {
 	}
 	for _, begins := range res.GetBegins() {
 		if r.fresh {
-			r.known = max(r.known, hlc.Timestamp(begins))
+			r.baseline = max(r.baseline, hlc.Timestamp(begins))
 		}
 	}
 	if s.unread == 0 { // rows that arrive from here on may be missing in later pages, and come with this cursor
-		s.cursor, s.closed = res.GetCursor(), hlc.Timestamp(res.GetClosed())
+		s.followCursor, s.closed = res.GetCursor(), hlc.Timestamp(res.GetClosed())
 	}
 	switch cut := hlc.Timestamp(res.GetCut()); {
 	case cut == 0:
 		s.through, s.unread = s.closed, 0
 	case cut <= s.closed:
-		s.through, s.cursor = cut, 0
+		s.through, s.followCursor = cut, 0
 	default:
 		s.through, s.unread = s.closed, cut
 	}
 }
 
-// catchUp fetches the topology if a node has failed because it has a newer one.
-func (r *reader) catchUp(ctx context.Context, err error, node uint64) {
+// refreshTopology fetches the topology if a node has failed because it has a newer one.
+func (r *reader) refreshTopology(ctx context.Context, err error, node uint64) {
 	if epoch := kverror.NewerEpoch(err); epoch > r.cfg.Fence.Topology().Epoch {
-		ctx, cancel := context.WithTimeout(ctx, step)
+		ctx, cancel := context.WithTimeout(ctx, closeInterval)
 		defer cancel()
 		_ = r.cfg.Refresh(ctx, epoch, node) // the next call fails again
 	}
@@ -263,7 +263,7 @@ func (r *reader) catchUp(ctx context.Context, err error, node uint64) {
 // live reports whether all nodes that answer send their rows as they arrive.
 func (r *reader) live() bool {
 	for _, s := range r.byNode {
-		if s.answers(r.listened) && len(s.vnodes) > 0 && (s.cursor == 0 || s.unread != 0) {
+		if s.responsive(r.drainedAt) && len(s.vnodes) > 0 && (s.followCursor == 0 || s.unread != 0) {
 			return false
 		}
 	}
@@ -272,18 +272,18 @@ func (r *reader) live() bool {
 
 // advance judges the rows that enough logs have closed, and then those that were skipped. again says that there is more to do at once.
 func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
-	from, now := max(r.mark, r.known), r.listened
-	if begins := r.reach(r.quorum()); begins > from {
-		return false, &gapError{begins, r.mark}
+	from, now := max(r.watermark, r.baseline), r.drainedAt
+	if begins := r.coveredFrom(r.quorum()); begins > from {
+		return false, &gapError{begins, r.watermark}
 	}
 	to, all := r.through(from)
 	// A fresh reader that holds many rows from before its position has to judge them, or it would never ask for the rest.
-	if r.fresh = r.fresh && to < r.mark; r.fresh && r.rows.bytes <= aheadBytes || now.Before(r.retryAt) {
+	if r.fresh = r.fresh && to < r.watermark; r.fresh && r.rows.bytes <= aheadBytes || now.Before(r.retryAt) {
 		return false, nil
 	}
 	// A node that is a moment behind is waited for. Otherwise its rows would have to be read again.
 	for _, s := range r.byNode {
-		if s.answers(now) {
+		if s.responsive(now) {
 			to = min(to, s.through)
 		}
 	}
@@ -291,10 +291,10 @@ func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
 	switch {
 	case to > r.read:
 		// Consumers skip older versions of a deleted key until a watermark has passed the deletion, so one has to come in between.
-		to = min(to, r.closing(), r.rows.firstReturn(r.cfg.Clock.Now())-1)
-		err = r.judgeUpTo(ctx, to, all < to, b)
-	case r.gap && r.allAnswer(now) && r.read >= r.mark:
-		err = r.review(ctx, b)
+		to = min(to, r.targetClosedTimestamp(), r.rows.firstRegression(r.cfg.Clock.Now())-1)
+		err = r.advanceWatermark(ctx, to, all < to, b)
+	case r.gap && r.allResponsive(now) && r.read >= r.watermark:
+		err = r.rereadSkipped(ctx, b)
 		again = err == nil
 	default:
 		return false, nil
@@ -303,17 +303,17 @@ func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
 		return false, err
 	}
 	if r.failure = err; err != nil {
-		r.retryAt = time.Now().Add(retryPause)
+		r.retryAt = time.Now().Add(retryBackoff)
 	}
 	return again, ctx.Err()
 }
 
 // stalled returns why the watermark does not advance, or "" if it does.
 func (r *reader) stalled() string {
-	if r.sources == nil || r.since(r.mark) < changelog.Lag+2*patience {
+	if r.sources == nil || r.since(r.watermark) < changelog.ClosedTimestampLag+2*slowNodeTimeout {
 		return ""
 	}
-	if why := r.obstacle(max(r.mark, r.known), r.listened); why != "" {
+	if why := r.stallReason(max(r.watermark, r.baseline), r.drainedAt); why != "" {
 		return why
 	}
 	if r.failure != nil {

@@ -18,12 +18,12 @@ import (
 
 // position is how far a consumer has got. It names no node, so it holds after any number of moves.
 type position struct {
-	// mark is the watermark.
-	mark hlc.Timestamp
-	// whole is up to when the logs of all slots were read, and not only enough of them (rule 4). It is not above mark.
-	whole hlc.Timestamp
-	// known says that a log counts if it begins no later: the consumer does not need what it lacks, or has had it in a list.
-	known hlc.Timestamp
+	// watermark is the watermark.
+	watermark hlc.Timestamp
+	// allRead is up to when the logs of all slots were read, and not only enough of them (rule 4). It is not above mark.
+	allRead hlc.Timestamp
+	// baseline says that a log counts if it begins no later: the consumer does not need what it lacks, or has had it in a list.
+	baseline hlc.Timestamp
 }
 
 // origin identifies a log (rule 8). A position means nothing in another one.
@@ -40,10 +40,10 @@ func ownerOf(t *topology.Topology, namespace string, r *kvv1.WatchRequest) uint6
 	return xxhash.Sum64(fmt.Appendf(nil, "%q %q %q %q %q %d/%d", t.ClusterID, namespace, r.GetPrefix(), r.GetStart(), r.GetEnd(), r.GetShare(), max(1, r.GetShares())))
 }
 
-// token is a position for consumers to keep. Format 1:
+// resumeToken is a position for consumers to keep. Format 1:
 //
 //	format(1) owner(8) mark(8), as uvarints: mark−whole, known−whole or 0, generation, namespace, since; CRC-32 of all that(4)
-type token struct {
+type resumeToken struct {
 	owner uint64
 	origin
 	position
@@ -51,39 +51,39 @@ type token struct {
 
 const tokenFormat = 1
 
-func (t token) encode() []byte {
+func (t resumeToken) encode() []byte {
 	if mutant.On("feed-token") {
-		t.whole = t.mark
+		t.allRead = t.watermark
 	}
 	b := binary.BigEndian.AppendUint64(append(make([]byte, 0, 40), tokenFormat), t.owner)
-	b = binary.BigEndian.AppendUint64(b, uint64(t.mark))
-	for _, v := range [...]uint64{uint64(t.mark - t.whole), uint64(t.known - min(t.known, t.whole)), t.generation, t.namespace, t.since} {
+	b = binary.BigEndian.AppendUint64(b, uint64(t.watermark))
+	for _, v := range [...]uint64{uint64(t.watermark - t.allRead), uint64(t.baseline - min(t.baseline, t.allRead)), t.generation, t.namespace, t.since} {
 		b = binary.AppendUvarint(b, v)
 	}
 	return binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
 }
 
-func decodeToken(b []byte) (token, error) {
+func decodeToken(b []byte) (resumeToken, error) {
 	bad := kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the token is damaged, or is no token of a watch: begin again without it").With("field", "token")
 	end := len(b) - 4
 	if end < 17 || b[0] != tokenFormat || crc32.ChecksumIEEE(b[:end]) != binary.BigEndian.Uint32(b[end:]) {
-		return token{}, bad
+		return resumeToken{}, bad
 	}
-	t := token{owner: binary.BigEndian.Uint64(b[1:]), position: position{mark: hlc.Timestamp(binary.BigEndian.Uint64(b[9:]))}}
+	t := resumeToken{owner: binary.BigEndian.Uint64(b[1:]), position: position{watermark: hlc.Timestamp(binary.BigEndian.Uint64(b[9:]))}}
 	var behind, known uint64
 	rest := b[17:end]
 	for _, into := range [...]*uint64{&behind, &known, &t.generation, &t.namespace, &t.since} {
 		v, n := binary.Uvarint(rest)
 		if n <= 0 {
-			return token{}, bad
+			return resumeToken{}, bad
 		}
 		*into, rest = v, rest[n:]
 	}
-	if len(rest) > 0 || behind > uint64(t.mark) {
-		return token{}, bad
+	if len(rest) > 0 || behind > uint64(t.watermark) {
+		return resumeToken{}, bad
 	}
-	t.whole = t.mark - hlc.Timestamp(behind)
-	t.known = t.whole + hlc.Timestamp(known)
+	t.allRead = t.watermark - hlc.Timestamp(behind)
+	t.baseline = t.allRead + hlc.Timestamp(known)
 	return t, nil
 }
 

@@ -13,8 +13,8 @@ type rowSet struct {
 	// byKey has the rows of each key, in order.
 	byKey map[string][]*changelog.Row
 	bytes int
-	// sure are the rows that a majority has been found to have since it was last emptied.
-	sure []*changelog.Row
+	// quorumAcked are the rows that a majority has been found to have since it was last emptied.
+	quorumAcked []*changelog.Row
 }
 
 // add adds the rows after a time.
@@ -32,7 +32,7 @@ func (s *rowSet) add(rows []*replicav1.Row, after hlc.Timestamp) error {
 		}
 		known := s.byKey[string(row.Key)]
 		i, found := slices.BinarySearchFunc(known, row, changelog.Compare)
-		wasSure := found && known[i].Sure()
+		wasOnMajority := found && known[i].OnMajority()
 		if found {
 			s.bytes -= known[i].SizeBytes()
 			known[i].Merge(row)
@@ -40,8 +40,8 @@ func (s *rowSet) add(rows []*replicav1.Row, after hlc.Timestamp) error {
 		} else {
 			s.byKey[string(row.Key)] = slices.Insert(known, i, row)
 		}
-		if s.bytes += row.SizeBytes(); row.Sure() && !wasSure {
-			s.sure = append(s.sure, row)
+		if s.bytes += row.SizeBytes(); row.OnMajority() && !wasOnMajority {
+			s.quorumAcked = append(s.quorumAcked, row)
 		}
 	}
 	return nil
@@ -60,12 +60,12 @@ func (s *rowSet) drop(upTo hlc.Timestamp) {
 			s.byKey[key] = slices.Delete(rows, 0, n)
 		}
 	}
-	s.sure = slices.DeleteFunc(s.sure, func(r *changelog.Row) bool { return r.Time <= upTo })
+	s.quorumAcked = slices.DeleteFunc(s.quorumAcked, func(r *changelog.Row) bool { return r.Time <= upTo })
 }
 
-// firstReturn returns the earliest time at which a key gets an older version than a dead one that it had long before, or hlc.Max.
+// firstRegression returns the earliest time at which a key gets an older version than a dead one that it had long before, or hlc.Max.
 // That happens if the dead record was collected, and a backup is restored.
-func (s *rowSet) firstReturn(nowMillis int64) hlc.Timestamp {
+func (s *rowSet) firstRegression(nowMillis int64) hlc.Timestamp {
 	first := hlc.Max
 	for _, rows := range s.byKey {
 		newest := rows[0]
@@ -73,7 +73,7 @@ func (s *rowSet) firstReturn(nowMillis int64) hlc.Timestamp {
 			switch order := row.Record.Written().Compare(newest.Record.Written()); {
 			case order > 0:
 				newest = row
-			case order < 0 && !newest.Record.IsLive(nowMillis) && newest.Time < changelog.Before(row.Time, changelog.Lag):
+			case order < 0 && !newest.Record.IsLive(nowMillis) && newest.Time < changelog.Before(row.Time, changelog.ClosedTimestampLag):
 				first = min(first, row.Time)
 			}
 		}

@@ -15,7 +15,7 @@ const (
 	// responseBytes bounds a response, but for its last change.
 	responseBytes = 256 << 10
 	// heartbeat is after how long a watch sends a watermark again. It looks at each step.
-	heartbeat = step * 3 / 2
+	heartbeat = closeInterval * 3 / 2
 	// maxStall is after how long a stream ends whose watermark stands, so that the client tries another node: this one may be cut off.
 	maxStall = 15 * time.Second
 )
@@ -50,9 +50,9 @@ func (w *watch) flush(stalled string) error { return w.flushWith(&kvv1.WatchResp
 // flushWith is flush with a response to fill.
 func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
 	if w.due || w.last == 0 || time.Since(w.sent) > heartbeat {
-		t := w.token
-		t.mark, t.whole = min(t.mark, w.until), min(t.whole, w.until)
-		resp.Watermark = &kvv1.Watermark{Token: t.encode(), Timestamp: uint64(t.mark), TimeMs: uint64(w.cfg.Clock.ForClients(max(0, (t.mark+1).Millis()-1))), Stalled: stalled}
+		t := w.resumeToken
+		t.watermark, t.allRead = min(t.watermark, w.until), min(t.allRead, w.until)
+		resp.Watermark = &kvv1.Watermark{Token: t.encode(), Timestamp: uint64(t.watermark), TimeMs: uint64(w.cfg.Clock.ForClients(max(0, (t.watermark+1).Millis()-1))), Stalled: stalled}
 		resp.Watermark.Now = uint64(w.now())
 	}
 	if len(w.changes) == 0 && resp.Watermark == nil {
@@ -61,20 +61,20 @@ func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
 	if err := w.send(resp); err != nil || resp.Watermark == nil {
 		return err
 	}
-	if w.due, w.sent = false, time.Now(); w.mark != w.last || stalled == "" {
-		w.last, w.moved = max(w.mark, 1), w.sent
+	if w.due, w.sent = false, time.Now(); w.watermark != w.last || stalled == "" {
+		w.last, w.moved = max(w.watermark, 1), w.sent
 	}
-	w.note(func(s *kvv1.WatchStatus) {
-		s.WatermarkMs, s.Stalled, w.status.mark = resp.Watermark.TimeMs, stalled, w.mark
+	w.updateStatus(func(s *kvv1.WatchStatus) {
+		s.WatermarkMs, s.Stalled, w.status.watermark = resp.Watermark.TimeMs, stalled, w.watermark
 	})
-	return w.giveUp(stalled)
+	return w.failIfStalled(stalled)
 }
 
 // send sends the changes, the last of them in a response.
 func (w *watch) send(last *kvv1.WatchResponse) error {
 	changes := w.changes
 	w.changes = nil
-	w.note(func(s *kvv1.WatchStatus) { s.Changes += uint64(len(changes)) })
+	w.updateStatus(func(s *kvv1.WatchStatus) { s.Changes += uint64(len(changes)) })
 	for n, size := 0, 0; n < len(changes); n++ {
 		if size > responseBytes {
 			if err := w.transmit(&kvv1.WatchResponse{Changes: changes[:n]}); err != nil {
@@ -91,7 +91,7 @@ func (w *watch) send(last *kvv1.WatchResponse) error {
 // transmit sends one response. That takes for ever if the consumer does not read, so the watch loses its reader meanwhile.
 func (w *watch) transmit(resp *kvv1.WatchResponse) error {
 	if w.own.Load() != nil {
-		defer time.AfterFunc(patience, w.dropReader).Stop()
+		defer time.AfterFunc(slowNodeTimeout, w.dropReader).Stop()
 	}
 	return w.stream.Send(resp)
 }
@@ -101,15 +101,15 @@ func (w *watch) keepAlive(stalled string) error {
 	if time.Since(w.sent) <= heartbeat {
 		return nil
 	}
-	w.note(func(s *kvv1.WatchStatus) { s.Stalled = stalled })
+	w.updateStatus(func(s *kvv1.WatchStatus) { s.Stalled = stalled })
 	if err := w.transmit(&kvv1.WatchResponse{}); err != nil {
 		return err
 	}
 	w.sent = time.Now()
-	return w.giveUp(stalled)
+	return w.failIfStalled(stalled)
 }
 
-func (w *watch) giveUp(stalled string) error {
+func (w *watch) failIfStalled(stalled string) error {
 	if stalled == "" || time.Since(w.moved) < maxStall {
 		return nil
 	}

@@ -10,12 +10,12 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
-// tailFor is how long a tail keeps its batches, if it has room. A watch that falls further behind reads for itself.
-const tailFor = 15 * time.Second
+// sharedRetention is how long a tail keeps its batches, if it has room. A watch that falls further behind reads for itself.
+const sharedRetention = 15 * time.Second
 
-// tail reads the whole log of a namespace as it is written, once for all watches of this node that have caught up. It never waits
+// sharedReader reads the whole log of a namespace as it is written, once for all watches of this node that have caught up. It never waits
 // for them.
-type tail struct {
+type sharedReader struct {
 	cancel context.CancelFunc
 	// users is guarded by the lock of the service.
 	users int
@@ -26,79 +26,79 @@ type tail struct {
 		// first is the number of batches[0], and before the position before it.
 		first   uint64
 		before  position
-		batches []tailBatch
+		batches []sharedBatch
 		bytes   int
 		// dropped is the latest time of a prompt change that is no longer here.
 		dropped hlc.Timestamp
-		tailState
+		readerState
 		// changed is closed and replaced when anything above has changed.
 		changed chan struct{}
 	}
 }
 
-type tailBatch struct {
+type sharedBatch struct {
 	batch
 	made  time.Time
 	bytes int
 }
 
-// tailState is how the reader of a tail is doing.
-type tailState struct {
+// readerState is how the reader of a tail is doing.
+type readerState struct {
 	stalled string
-	// allAnswer says that all logs can be read.
-	allAnswer bool
+	// allResponsive says that all logs can be read.
+	allResponsive bool
 }
 
-// useTail returns the tail of a log, which it starts if there is none. leaveTail must be called.
-func (s *Service) useTail(o origin, ns *topology.Namespace) *tail {
+// acquireShared returns the tail of a log, which it starts if there is none. releaseShared must be called.
+func (s *Service) acquireShared(o origin, ns *topology.Namespace) *sharedReader {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t := s.mu.tails[o]
+	t := s.mu.shared[o]
 	if t == nil {
 		ctx, cancel := context.WithCancel(context.Background())
-		t = &tail{cancel: cancel}
+		t = &sharedReader{cancel: cancel}
 		t.mu.first, t.mu.changed = 1, make(chan struct{})
 		r := s.freshReader(o, ns, selection{})
 		r.follow = true
-		s.mu.tails[o] = t
+		s.mu.shared[o] = t
 		s.running.Go(func() {
 			t.run(ctx, r)
-			s.forgetTail(o, t)
-			t.change(func() { t.mu.ended = true })
+			s.forgetShared(o, t)
+			t.update(func() { t.mu.ended = true })
 		})
 	}
 	t.users++
 	return t
 }
 
-func (s *Service) leaveTail(o origin, t *tail) {
+func (s *Service) releaseShared(o origin, t *sharedReader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t.users--; t.users == 0 {
 		t.cancel()
-		if s.mu.tails[o] == t {
-			delete(s.mu.tails, o)
+		if s.mu.shared[o] == t {
+			delete(s.mu.shared, o)
 		}
 	}
 }
 
-func (s *Service) forgetTail(o origin, t *tail) {
+func (s *Service) forgetShared(o origin, t *sharedReader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.tails[o] == t {
-		delete(s.mu.tails, o)
+	if s.mu.shared[o] == t {
+		delete(s.mu.shared, o)
 	}
 }
 
 // freshReader returns a reader that begins at the latest time that can be closed, wherever the logs begin.
 func (s *Service) freshReader(o origin, ns *topology.Namespace, keys selection) *reader {
-	at := changelog.Before(s.closing(), changelog.MaxRound)
-	r := s.newReader(o, ns, keys, position{mark: at, whole: at})
+	at := changelog.Before(s.targetClosedTimestamp(), changelog.MaxRound)
+	r := s.newReader(o, ns, keys, position{watermark: at, allRead: at})
 	r.fresh = true
 	return r
 }
 
-func (t *tail) change(do func()) {
+func (t *sharedReader) update(do func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	do()
@@ -107,10 +107,10 @@ func (t *tail) change(do func()) {
 }
 
 // run reads until ctx ends or the log does. Its watches then find out the cause for themselves.
-func (t *tail) run(ctx context.Context, r *reader) {
+func (t *sharedReader) run(ctx context.Context, r *reader) {
 	start, ready := r.position, false
 	for began := time.Now(); ; {
-		wait := step
+		wait := closeInterval
 		if !ready {
 			wait = 5 * time.Millisecond << min(time.Since(began)/(50*time.Millisecond), 6)
 		}
@@ -120,24 +120,24 @@ func (t *tail) run(ctx context.Context, r *reader) {
 		}
 		// Watches from now must not be told what was there before them, so that comes first.
 		// A reader that has fallen back to closed rows may not follow again for as long as the load lasts.
-		ready = ready || !r.fresh && (!r.following() || r.live() && len(r.rows.sure) == 0)
-		state := tailState{r.stalled(), r.allAnswer(r.listened)}
-		t.change(func() {
+		ready = ready || !r.fresh && (!r.following() || r.live() && len(r.rows.quorumAcked) == 0)
+		state := readerState{r.stalled(), r.allResponsive(r.drainedAt)}
+		t.update(func() {
 			if t.mu.first == 1 {
-				start.known = r.known
+				start.baseline = r.baseline
 				t.mu.before = start
 			}
-			t.mu.ready, t.mu.tailState = ready, state
-			t.add(b, r.cfg.TailBytes)
+			t.mu.ready, t.mu.readerState = ready, state
+			t.add(b, r.cfg.SharedReaderBytes)
 		})
 	}
 }
 
 // add adds a batch, and drops old ones.
 // REQUIRES: t.mu is held.
-func (t *tail) add(b batch, room int) {
-	added, m := tailBatch{batch: b, made: time.Now()}, &t.mu
-	for _, c := range b.prompt {
+func (t *sharedReader) add(b batch, room int) {
+	added, m := sharedBatch{batch: b, made: time.Now()}, &t.mu
+	for _, c := range b.unordered {
 		c.batch = m.first + uint64(len(m.batches))
 		added.bytes += c.sizeBytes()
 	}
@@ -145,75 +145,75 @@ func (t *tail) add(b batch, room int) {
 		added.bytes += c.sizeBytes()
 	}
 	m.batches, m.bytes = append(m.batches, added), m.bytes+added.bytes
-	for len(m.batches) > 1 && (m.bytes > room || added.made.Sub(m.batches[0].made) > tailFor) {
+	for len(m.batches) > 1 && (m.bytes > room || added.made.Sub(m.batches[0].made) > sharedRetention) {
 		old := m.batches[0]
-		for _, c := range old.prompt {
+		for _, c := range old.unordered {
 			m.dropped = max(m.dropped, c.at)
 		}
-		m.batches[0] = tailBatch{}
+		m.batches[0] = sharedBatch{}
 		m.first, m.before, m.batches, m.bytes = m.first+1, old.position, m.batches[1:], m.bytes-old.bytes
 	}
 }
 
-// seat is the place of a watch at a tail.
-type seat struct {
+// cursor is the place of a watch at a tail.
+type cursor struct {
 	// next is the number of the next batch. Late changes of batches before lateFrom are not wanted.
 	next, lateFrom uint64
 }
 
-// end returns the seat for a watch from now, and its position. The seat is zero if the tail is not ready.
-func (t *tail) end() (seat, position) {
+// cursorAtEnd returns the seat for a watch from now, and its position. The seat is zero if the tail is not ready.
+func (t *sharedReader) cursorAtEnd() (cursor, position) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.mu.ready || t.mu.ended {
-		return seat{}, position{}
+		return cursor{}, position{}
 	}
 	// The watch needs nothing of the logs that the tail has skipped before.
 	at := t.mu.batches[len(t.mu.batches)-1].position
-	at.whole = at.mark
-	return seat{t.mu.first, t.mu.first + uint64(len(t.mu.batches))}, at
+	at.allRead = at.watermark
+	return cursor{t.mu.first, t.mu.first + uint64(len(t.mu.batches))}, at
 }
 
-// seatAt returns a seat from which a watch gets everything after a position, or the zero seat if there is none.
-func (t *tail) seatAt(p position, inOrder bool) seat {
+// cursorAt returns a seat from which a watch gets everything after a position, or the zero seat if there is none.
+func (t *sharedReader) cursorAt(p position, inOrder bool) cursor {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := &t.mu
-	if !m.ready || m.ended || m.before.mark > p.mark || m.before.known > max(p.mark, p.known) || !inOrder && m.dropped > p.mark {
-		return seat{}
+	if !m.ready || m.ended || m.before.watermark > p.watermark || m.before.baseline > max(p.watermark, p.baseline) || !inOrder && m.dropped > p.watermark {
+		return cursor{}
 	}
-	before, s := m.before, seat{m.first, m.first}
+	before, s := m.before, cursor{m.first, m.first}
 	for _, b := range m.batches {
-		if b.mark > p.mark {
+		if b.watermark > p.watermark {
 			break
 		}
-		if b.mark > before.mark { // the watch may have left between two batches of one watermark
+		if b.watermark > before.watermark { // the watch may have left between two batches of one watermark
 			before, s.lateFrom = b.position, s.next+1
 		}
 		s.next++
 	}
-	if m.allAnswer && p.whole < min(before.whole, p.mark) {
-		return seat{} // it has to read the logs that it has skipped, and now it can
+	if m.allResponsive && p.allRead < min(before.allRead, p.watermark) {
+		return cursor{} // it has to read the logs that it has skipped, and now it can
 	}
 	s.next = m.first
 	return s
 }
 
 // state returns how the tail is doing, and a channel that is closed when there is news.
-func (t *tail) state() (_ tailState, changed <-chan struct{}, running bool) {
+func (t *sharedReader) state() (_ readerState, changed <-chan struct{}, running bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.mu.tailState, t.mu.changed, !t.mu.ended
+	return t.mu.readerState, t.mu.changed, !t.mu.ended
 }
 
-// from returns the batches from a number on, the position before them, and a channel that is closed when there is news. ok is false
+// batchesFrom returns the batches from a number on, the position before them, and a channel that is closed when there is news. ok is false
 // if these are gone.
-func (t *tail) from(next uint64) (batches []batch, before position, _ tailState, changed <-chan struct{}, ok bool) {
+func (t *sharedReader) batchesFrom(next uint64) (batches []batch, before position, _ readerState, changed <-chan struct{}, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := &t.mu
 	if m.ended || next < m.first {
-		return nil, position{}, m.tailState, m.changed, false
+		return nil, position{}, m.readerState, m.changed, false
 	}
 	if before = m.before; next > m.first {
 		before = m.batches[next-m.first-1].position
@@ -221,11 +221,11 @@ func (t *tail) from(next uint64) (batches []batch, before position, _ tailState,
 	// A watch that is slow to send holds on to what it gets.
 	for i, bytes := int(next-m.first), 0; i < len(m.batches); i++ {
 		if bytes > responseBytes {
-			return batches, before, m.tailState, closedChannel, true
+			return batches, before, m.readerState, closedChannel, true
 		}
 		batches, bytes = append(batches, m.batches[i].batch), bytes+m.batches[i].bytes
 	}
-	return batches, before, m.tailState, m.changed, true
+	return batches, before, m.readerState, m.changed, true
 }
 
 var closedChannel = func() chan struct{} {

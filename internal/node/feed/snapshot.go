@@ -13,20 +13,20 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// list sends all present records, and gives the watch a position from which it misses nothing that they lack (rule 7).
-func (w *watch) list(ctx context.Context, why string) error {
-	w.dropTail()
+// sendSnapshot sends all present records, and gives the watch a position from which it misses nothing that they lack (rule 7).
+func (w *watch) sendSnapshot(ctx context.Context, why string) error {
+	w.detach()
 	t, ns, err := w.lookUp()
 	if err != nil {
 		return err
 	}
 	w.metrics.lists.WithLabelValues(why).Inc()
 	w.origin = originOf(t, ns)
-	w.note(func(s *kvv1.WatchStatus) { s.Listing = true })
-	defer w.note(func(s *kvv1.WatchStatus) { s.Listing = false })
+	w.updateStatus(func(s *kvv1.WatchStatus) { s.Listing = true })
+	defer w.updateStatus(func(s *kvv1.WatchStatus) { s.Listing = false })
 	// The logs close first. Otherwise a write could come after its key was read, with a time before the position.
 	if !mutant.On("feed-order") {
-		err = w.close(ctx, ns)
+		err = w.closeLogs(ctx, ns)
 	}
 	if err == nil {
 		err = w.transmit(&kvv1.WatchResponse{Listing: true})
@@ -35,7 +35,7 @@ func (w *watch) list(ctx context.Context, why string) error {
 		err = w.sendRecords(ctx, t, ns)
 	}
 	if err == nil && mutant.On("feed-order") {
-		err = w.close(ctx, ns)
+		err = w.closeLogs(ctx, ns)
 	}
 	if err != nil {
 		return err
@@ -44,16 +44,16 @@ func (w *watch) list(ctx context.Context, why string) error {
 	return w.flushWith(&kvv1.WatchResponse{Listed: true}, "") // a client must not have the list without its token
 }
 
-// close has enough logs close a recent time, which becomes the position.
-func (w *watch) close(ctx context.Context, ns *topology.Namespace) error {
+// closeLogs has enough logs close a recent time, which becomes the position.
+func (w *watch) closeLogs(ctx context.Context, ns *topology.Namespace) error {
 	r := w.freshReader(w.origin, ns, w.keys)
-	r.keysOnly, r.read, w.moved = true, r.mark, time.Now()
+	r.keysOnly, r.read, w.moved = true, r.watermark, time.Now()
 	for start := r.position; ; {
 		if _, err := w.nextOf(ctx, r); err != nil {
 			return err
 		}
 		if !r.fresh {
-			w.position, w.known = start, r.known
+			w.position, w.baseline = start, r.baseline
 			return nil
 		}
 		if err := w.keepAlive(r.stalled()); err != nil {
@@ -76,7 +76,7 @@ func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topol
 		if !ns.Conditional {
 			req.ReadQuorum = strconv.Itoa(ns.FeedQuorum())
 		}
-		short, cancel := context.WithTimeout(ctx, callTimeout)
+		short, cancel := context.WithTimeout(ctx, logCallTimeout)
 		page, err := w.cfg.Scan(short, req)
 		cancel()
 		var replaced error

@@ -20,9 +20,9 @@ type source struct {
 	// through is up to when its log is closed, and all rows have come. begins has for each vnode after when it has all rows.
 	through hlc.Timestamp
 	begins  []uint64
-	// cursor asks for what has arrived since. While unread is not 0, the rows after that time have to be read from the disk first, and
+	// followCursor asks for what has arrived since. While unread is not 0, the rows after that time have to be read from the disk first, and
 	// closed is what through becomes then.
-	cursor         uint64
+	followCursor   uint64
 	unread, closed hlc.Timestamp
 	// asked is when the call that is under way was sent, or zero. None is sent before next.
 	asked, next time.Time
@@ -72,8 +72,8 @@ func newSources(t *topology.Topology, ns *topology.Namespace, vnodes []uint32) *
 	return s
 }
 
-// fit reports whether a newer topology has the same sources.
-func (s *sources) fit(t *topology.Topology, ns *topology.Namespace) bool {
+// unchangedIn reports whether a newer topology has the same sources.
+func (s *sources) unchangedIn(t *topology.Topology, ns *topology.Namespace) bool {
 	return ns.ChangedEpoch <= s.topology.Epoch && !slices.ContainsFunc(t.Ring, func(v topology.Vnode) bool { return v.ChangedEpoch > s.topology.Epoch })
 }
 
@@ -118,8 +118,8 @@ func (s *sources) through(from hlc.Timestamp) (enough, all hlc.Timestamp) {
 	return enough, all
 }
 
-// reach returns how far back so many logs of every vnode may reach (rule 7).
-func (s *sources) reach(logs int) (latest hlc.Timestamp) {
+// coveredFrom returns how far back so many logs of every vnode may reach (rule 7).
+func (s *sources) coveredFrom(logs int) (latest hlc.Timestamp) {
 	times := make([]hlc.Timestamp, s.namespace.N)
 	for _, slots := range s.slots {
 		for i, slot := range slots {
@@ -131,27 +131,27 @@ func (s *sources) reach(logs int) (latest hlc.Timestamp) {
 	return latest
 }
 
-// patience is for how long the watermark waits for a node that is not needed.
-const patience = 2 * time.Second
+// slowNodeTimeout is for how long the watermark waits for a node that is not needed.
+const slowNodeTimeout = 2 * time.Second
 
-// answers reports whether a node is expected to answer soon.
-func (s *source) answers(now time.Time) bool {
-	return s.failure == nil && (s.asked.IsZero() || now.Sub(s.asked) < patience)
+// responsive reports whether a node is expected to answer soon.
+func (s *source) responsive(now time.Time) bool {
+	return s.failure == nil && (s.asked.IsZero() || now.Sub(s.asked) < slowNodeTimeout)
 }
 
-// allAnswer reports whether every slot has a log that can be read.
-func (s *sources) allAnswer(now time.Time) bool {
+// allResponsive reports whether every slot has a log that can be read.
+func (s *sources) allResponsive(now time.Time) bool {
 	for _, slots := range s.slots {
-		if slices.ContainsFunc(slots, func(s slotSource) bool { return s.reader == nil || !s.reader.answers(now) }) {
+		if slices.ContainsFunc(slots, func(s slotSource) bool { return s.reader == nil || !s.reader.responsive(now) }) {
 			return false
 		}
 	}
 	return true
 }
 
-// obstacle returns why too few logs can be read from a time on, or "" if enough can.
-func (s *sources) obstacle(from hlc.Timestamp, now time.Time) string {
-	silent := func(n *source) bool { return n != nil && !n.answers(now) }
+// stallReason returns why too few logs can be read from a time on, or "" if enough can.
+func (s *sources) stallReason(from hlc.Timestamp, now time.Time) string {
+	silent := func(n *source) bool { return n != nil && !n.responsive(now) }
 	short, fewest, down := 0, s.namespace.N, map[string]bool{}
 	for _, slots := range s.slots {
 		usable := 0

@@ -17,8 +17,8 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// enter counts a watch as being served until leave is called.
-func (s *Service) enter(ctx context.Context, w *watch) (leave func(), _ error) {
+// addWatch counts a watch as being served until leave is called.
+func (s *Service) addWatch(ctx context.Context, w *watch) (leave func(), _ error) {
 	asked := proto.CloneOf(w.req)
 	asked.Namespace, asked.Token = w.namespace, nil
 	w.status.WatchStatus = &kvv1.WatchStatus{Request: asked, User: access.From(ctx).User, BeganMs: uint64(s.cfg.Clock.Wall())}
@@ -44,7 +44,7 @@ func (s *Service) watching() int {
 	return len(s.mu.watches)
 }
 
-func (w *watch) note(change func(*kvv1.WatchStatus)) {
+func (w *watch) updateStatus(change func(*kvv1.WatchStatus)) {
 	w.status.Lock()
 	defer w.status.Unlock()
 	change(w.status.WatchStatus)
@@ -55,7 +55,7 @@ func (s *Service) eachStatus(visit func(*watch)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for w := range s.mu.watches {
-		w.note(func(*kvv1.WatchStatus) { visit(w) })
+		w.updateStatus(func(*kvv1.WatchStatus) { visit(w) })
 	}
 }
 
@@ -83,8 +83,8 @@ func (s *Service) register(with prometheus.Registerer) {
 	}
 	oldest := func(counts func(*watch) bool) (age time.Duration) {
 		s.eachStatus(func(w *watch) {
-			if w.status.mark != 0 && counts(w) {
-				age = max(age, s.since(w.status.mark))
+			if w.status.watermark != 0 && counts(w) {
+				age = max(age, s.since(w.status.watermark))
 			}
 		})
 		return age
@@ -108,8 +108,8 @@ func (s *Service) register(with prometheus.Registerer) {
 func (s *Service) margin() float64 {
 	t, least := s.cfg.Fence.Topology(), topology.MaxFeed
 	s.eachStatus(func(w *watch) {
-		if ns := t.Namespace(w.namespace); ns != nil && w.status.mark != 0 && s.since(w.status.mark) > near {
-			least = min(least, ns.Feed.Keep-s.since(w.status.mark))
+		if ns := t.Namespace(w.namespace); ns != nil && w.status.watermark != 0 && s.since(w.status.watermark) > maxAttachLag {
+			least = min(least, ns.Feed.Keep-s.since(w.status.watermark))
 		}
 	})
 	return least.Seconds()

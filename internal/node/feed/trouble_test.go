@@ -58,7 +58,7 @@ func (c *cluster) keepWriting(size int) {
 // The rows that are not closed take more than the tail may hold, so it reads closed rows only.
 func TestWatchBeginsUnderLoad(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
-		c.reconfigure(func(cfg *feed.Config) { cfg.TailBytes = 10 << 10 })
+		c.reconfigure(func(cfg *feed.Config) { cfg.SharedReaderBytes = 10 << 10 })
 		c.keepWriting(1 << 10)
 		time.Sleep(settle)
 		s := c.watch(&kvv1.WatchRequest{Prefix: []byte("k")})
@@ -103,7 +103,7 @@ func TestConsumersThatDoNotReadLetOthersCatchUp(t *testing.T) {
 // The tail holds the rows that are not closed, but not their changes as well. So watches that resume have to read for themselves.
 func TestReadersTakeTurns(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
-		c.reconfigure(func(cfg *feed.Config) { cfg.TailBytes = 36 << 10 })
+		c.reconfigure(func(cfg *feed.Config) { cfg.SharedReaderBytes = 36 << 10 })
 		c.keepWriting(1 << 10)
 		first := c.watch(&kvv1.WatchRequest{Prefix: []byte("k")})
 		time.Sleep(2 * settle)

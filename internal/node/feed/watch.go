@@ -20,14 +20,14 @@ import (
 )
 
 const (
-	// near is how far behind a watch may be to look for a seat at the tail.
-	near = changelog.Lag + tailFor
+	// maxAttachLag is how far behind a watch may be to look for a seat at the tail.
+	maxAttachLag = changelog.ClosedTimestampLag + sharedRetention
 	// maxFuture is how far ahead of this node's clock a watch may begin.
 	maxFuture = 10 * time.Second
-	// pacePerWatch makes the watches of a busy tail wait for more changes, the longer the more they are. So a thousand cost little more
+	// batchDelayPerWatch makes the watches of a busy tail wait for more changes, the longer the more they are. So a thousand cost little more
 	// than ten: what costs is the number of messages.
-	pacePerWatch = 100 * time.Microsecond
-	maxPace      = 250 * time.Millisecond
+	batchDelayPerWatch = 100 * time.Microsecond
+	maxBatchDelay      = 250 * time.Millisecond
 )
 
 // watch is a stream that is being served.
@@ -39,17 +39,17 @@ type watch struct {
 	inOrder   bool
 	// until is the last time to tell of.
 	until hlc.Timestamp
-	token
-	// tail is nil until the watch has come near it.
-	tail *tail
+	resumeToken
+	// shared is nil until the watch has come near it.
+	shared *sharedReader
 	// own is nil unless the watch reads for itself, and has a token in Service.reading. A timer may take it away: see transmit.
-	own       atomic.Pointer[reader]
-	turnBegan time.Time
+	own          atomic.Pointer[reader]
+	catchUpBegan time.Time
 	sender
 	status struct {
 		sync.Mutex
 		*kvv1.WatchStatus
-		mark hlc.Timestamp
+		watermark hlc.Timestamp
 	}
 }
 
@@ -61,12 +61,12 @@ func (s *Service) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[
 	if err := w.check(ctx); err != nil {
 		return err
 	}
-	leave, err := s.enter(ctx, w)
+	leave, err := s.addWatch(ctx, w)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	defer w.dropTail()
+	defer w.detach()
 	for err = w.begin(ctx); ; {
 		if err == nil {
 			err = w.follow(ctx)
@@ -76,7 +76,7 @@ func (s *Service) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[
 		case lacking && r.GetNoList():
 			return w.tooOld(gap)
 		case lacking:
-			err = w.list(ctx, "log_too_short")
+			err = w.sendSnapshot(ctx, "log_too_short")
 		case err == errReplaced && r.GetNoList():
 			if _, _, err := w.lookUp(); err != nil {
 				return err
@@ -84,7 +84,7 @@ func (s *Service) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[
 			return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonTokenTooOld,
 				"namespace %s has been replaced or recovered, or its feed was off meanwhile. Without --no-list, all present records are sent first", w.namespace)
 		case err == errReplaced:
-			err = w.list(ctx, "replaced")
+			err = w.sendSnapshot(ctx, "replaced")
 		default:
 			return err
 		}
@@ -136,7 +136,7 @@ func (w *watch) check(ctx context.Context) error {
 		w.until = hlc.At(w.fromClients(r.GetUntilMs()).Millis()+1) - 1
 	}
 	// The client may have created the namespace, or turned its feed on, a moment ago.
-	short, cancel := context.WithTimeout(ctx, step)
+	short, cancel := context.WithTimeout(ctx, closeInterval)
 	defer cancel()
 	if err := w.cfg.Refresh(short, r.GetEpoch(), 0); err != nil {
 		return kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this node cannot fetch the client's epoch %s: %s", topology.EpochString(r.GetEpoch()), err)
@@ -187,10 +187,10 @@ func (w *watch) begin(ctx context.Context) error {
 	w.owner, w.origin = ownerOf(t, w.namespace, w.req), originOf(t, ns)
 	switch {
 	case w.req.GetFromStart():
-		return w.list(ctx, "asked")
+		return w.sendSnapshot(ctx, "asked")
 	case w.req.GetFromMs() != 0:
 		at := max(w.fromClients(w.req.GetFromMs()), 1) - 1
-		w.position = position{mark: at, whole: at}
+		w.position = position{watermark: at, allRead: at}
 		return nil
 	case len(w.req.GetToken()) == 0:
 		return w.beginNow(ctx, ns)
@@ -201,10 +201,10 @@ func (w *watch) begin(ctx context.Context) error {
 		return err
 	case given.owner != w.owner:
 		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonTokenForeign, "the token belongs to another cluster, or to other keys: watch the keys that it was made for, or begin again without it")
-	case given.since > t.Epoch || given.mark > ahead:
+	case given.since > t.Epoch || given.watermark > ahead:
 		return kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "the token is newer than the topology or the clock of this node")
 	}
-	w.token = given
+	w.resumeToken = given
 	return nil
 }
 
@@ -212,17 +212,17 @@ func (w *watch) begin(ctx context.Context) error {
 func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
 	asked := w.now()
 	for {
-		if w.tail == nil {
-			w.tail = w.useTail(w.origin, ns)
+		if w.shared == nil {
+			w.shared = w.acquireShared(w.origin, ns)
 		}
-		state, changed, ok := w.tail.state()
-		if s, at := w.tail.end(); s != (seat{}) {
+		state, changed, ok := w.shared.state()
+		if s, at := w.shared.cursorAtEnd(); s != (cursor{}) {
 			w.position, w.due = at, true
 			// A write that begins from now on may have an earlier time, by the clock of another node.
-			return w.sit(ctx, s, func(c *change) bool { return c.at > asked || c.batch == 0 && c.row > asked || c.batch >= s.lateFrom })
+			return w.streamLive(ctx, s, func(c *change) bool { return c.at > asked || c.batch == 0 && c.row > asked || c.batch >= s.lateFrom })
 		}
 		if !ok {
-			w.dropTail()
+			w.detach()
 			changed = nil
 		}
 		if _, err := w.current(); err != nil {
@@ -234,16 +234,16 @@ func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
 	}
 }
 
-func (w *watch) dropTail() {
-	if w.tail != nil {
-		w.leaveTail(w.origin, w.tail)
-		w.tail = nil
+func (w *watch) detach() {
+	if w.shared != nil {
+		w.releaseShared(w.origin, w.shared)
+		w.shared = nil
 	}
 }
 
 // wait returns when a channel is closed, or at the next step.
 func (w *watch) wait(ctx context.Context, changed <-chan struct{}) error {
-	timer := time.NewTimer(step)
+	timer := time.NewTimer(closeInterval)
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():
@@ -257,16 +257,16 @@ func (w *watch) wait(ctx context.Context, changed <-chan struct{}) error {
 // at the end of the watch.
 func (w *watch) follow(ctx context.Context) error {
 	defer w.dropReader()
-	for w.mark < w.until {
+	for w.watermark < w.until {
 		ns, err := w.current()
 		if err != nil {
 			return err
 		}
-		if s := w.findSeat(ns); s != (seat{}) {
+		if s := w.attach(ns); s != (cursor{}) {
 			w.dropReader()
-			err = w.sit(ctx, s, func(*change) bool { return true })
+			err = w.streamLive(ctx, s, func(*change) bool { return true })
 		} else {
-			err = w.readAlone(ctx, ns)
+			err = w.catchUp(ctx, ns)
 		}
 		if err != nil {
 			return err
@@ -276,37 +276,37 @@ func (w *watch) follow(ctx context.Context) error {
 	return w.flush("")
 }
 
-// findSeat returns a seat at the tail, or the zero seat.
-func (w *watch) findSeat(ns *topology.Namespace) seat {
-	if w.tail != nil {
-		if _, _, running := w.tail.state(); !running {
-			w.dropTail()
+// attach returns a seat at the tail, or the zero seat.
+func (w *watch) attach(ns *topology.Namespace) cursor {
+	if w.shared != nil {
+		if _, _, running := w.shared.state(); !running {
+			w.detach()
 		}
 	}
-	if w.since(w.mark) > near || w.until < w.now() {
-		w.dropTail()
-		return seat{}
+	if w.since(w.watermark) > maxAttachLag || w.until < w.now() {
+		w.detach()
+		return cursor{}
 	}
-	if w.tail == nil {
-		w.tail = w.useTail(w.origin, ns)
+	if w.shared == nil {
+		w.shared = w.acquireShared(w.origin, ns)
 	}
-	return w.tail.seatAt(w.position, w.inOrder)
+	return w.shared.cursorAt(w.position, w.inOrder)
 }
 
-// sit tells the wanted changes of the tail. It returns nil when the watch has to read for itself, or has reached its end.
-func (w *watch) sit(ctx context.Context, s seat, wanted func(*change) bool) error {
+// streamLive tells the wanted changes of the tail. It returns nil when the watch has to read for itself, or has reached its end.
+func (w *watch) streamLive(ctx context.Context, s cursor, wanted func(*change) bool) error {
 	// owes says that the watch has skipped logs that the tail has not.
-	from, owes := w.mark, false
-	for w.mark < w.until {
+	from, skipped := w.watermark, false
+	for w.watermark < w.until {
 		if _, err := w.current(); err != nil {
 			return err
 		}
-		batches, before, state, changed, ok := w.tail.from(s.next)
+		batches, before, state, changed, ok := w.shared.batchesFrom(s.next)
 		if !ok {
 			return nil
 		}
 		for _, b := range batches {
-			changes := b.prompt
+			changes := b.unordered
 			if w.inOrder {
 				changes = b.ordered
 			}
@@ -315,19 +315,19 @@ func (w *watch) sit(ctx context.Context, s seat, wanted func(*change) bool) erro
 					w.add(c)
 				}
 			}
-			if s.next >= s.lateFrom && b.mark >= w.mark {
-				owes = owes || w.whole < min(before.whole, w.mark)
-				if w.mark, w.known = b.mark, max(w.known, b.known); !owes {
-					w.whole = max(w.whole, b.whole)
+			if s.next >= s.lateFrom && b.watermark >= w.watermark {
+				skipped = skipped || w.allRead < min(before.allRead, w.watermark)
+				if w.watermark, w.baseline = b.watermark, max(w.baseline, b.baseline); !skipped {
+					w.allRead = max(w.allRead, b.allRead)
 				}
 			}
 			before, s.next = b.position, s.next+1
 		}
-		if err := w.flush(state.stalled); err != nil || owes && state.allAnswer {
+		if err := w.flush(state.stalled); err != nil || skipped && state.allResponsive {
 			return err
 		}
-		if pace := min(time.Duration(w.watching())*pacePerWatch, maxPace); pace > 2*time.Millisecond && changed != closedChannel {
-			time.Sleep(pace)
+		if delay := min(time.Duration(w.watching())*batchDelayPerWatch, maxBatchDelay); delay > 2*time.Millisecond && changed != closedChannel {
+			time.Sleep(delay)
 		}
 		if err := w.wait(ctx, changed); err != nil {
 			return err

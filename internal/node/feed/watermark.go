@@ -19,26 +19,26 @@ import (
 // maxLookups is how many keys a reader looks up at a time.
 const maxLookups = 16
 
-// tellEarly tells the writes that a majority has, without waiting for their time to be closed.
-func (r *reader) tellEarly(b *batch) {
-	if !r.following() || r.fresh || len(r.rows.sure) == 0 || !r.live() {
+// emitQuorumAcked tells the writes that a majority has, without waiting for their time to be closed.
+func (r *reader) emitQuorumAcked(b *batch) {
+	if !r.following() || r.fresh || len(r.rows.quorumAcked) == 0 || !r.live() {
 		return
 	}
-	slices.SortFunc(r.rows.sure, changelog.Compare)
-	for _, row := range r.rows.sure {
-		writes, _ := row.Told()
+	slices.SortFunc(r.rows.quorumAcked, changelog.Compare)
+	for _, row := range r.rows.quorumAcked {
+		writes, _ := row.Writes()
 		for _, w := range writes {
-			if !row.Late && w.At > r.mark {
-				r.tell(changelog.Effect{Write: w, Row: row}, b)
+			if !row.Late && w.At > r.watermark {
+				r.emit(changelog.Effect{Write: w, Row: row}, b)
 			}
 		}
 	}
-	r.rows.sure = nil
+	r.rows.quorumAcked = nil
 }
 
-// judgeUpTo judges the rows up to a time that enough logs have closed, and moves the watermark. partial says that not all have.
+// advanceWatermark judges the rows up to a time that enough logs have closed, and moves the watermark. partial says that not all have.
 // After an error nothing has changed.
-func (r *reader) judgeUpTo(ctx context.Context, to hlc.Timestamp, partial bool, b *batch) error {
+func (r *reader) advanceWatermark(ctx context.Context, to hlc.Timestamp, partial bool, b *batch) error {
 	if to <= r.read {
 		return nil
 	}
@@ -50,25 +50,25 @@ func (r *reader) judgeUpTo(ctx context.Context, to hlc.Timestamp, partial bool, 
 	// A round may decide a write that is older than the watermark, and of which the logs that were read had no row then.
 	var overdue []changelog.Effect
 	effects = slices.DeleteFunc(effects, func(e changelog.Effect) bool {
-		if e.At <= r.mark && e.Row.Time > r.began && e.At < changelog.Before(e.Row.Time, changelog.MaxRound) && !r.isDue(e) {
+		if e.At <= r.watermark && e.Row.Time > r.began && e.At < changelog.Before(e.Row.Time, changelog.MaxRound) && !r.isDue(e) {
 			overdue = append(overdue, e)
 		}
-		return e.At <= r.mark
+		return e.At <= r.watermark
 	})
-	if overdue, err = r.unheard(ctx, overdue); err != nil {
+	if overdue, err = r.undelivered(ctx, overdue); err != nil {
 		return err
 	}
-	if late, err = r.stillNews(ctx, late); err != nil {
+	if late, err = r.stillCurrent(ctx, late); err != nil {
 		return err
 	}
 	if !r.gap && partial && to > r.began {
-		r.gap, r.whole = true, r.mark
+		r.gap, r.allRead = true, r.watermark
 	}
 	for _, e := range overdue {
-		r.tellOverdue(e, b)
+		r.emitOverdue(e, b)
 	}
 	for _, e := range effects {
-		if c := r.tell(e, b); !c.due {
+		if c := r.emit(e, b); !c.due {
 			c.due, r.due = true, append(r.due, c)
 		}
 	}
@@ -76,12 +76,12 @@ func (r *reader) judgeUpTo(ctx context.Context, to hlc.Timestamp, partial bool, 
 	if r.read = to; r.namespace.Conditional {
 		to = changelog.Before(to, changelog.MaxRound)
 	}
-	if r.mark = max(r.mark, to); !r.gap {
-		r.whole = r.mark
+	if r.watermark = max(r.watermark, to); !r.gap {
+		r.allRead = r.watermark
 	}
-	r.pass(r.mark, r.read, b)
+	r.releaseUpTo(r.watermark, r.read, b)
 	for _, e := range late {
-		r.tellLate(e, b)
+		r.emitLate(e, b)
 	}
 	return nil
 }
@@ -100,14 +100,14 @@ func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp) (effects, la
 		}
 		// Rows beyond to are of use only if no log has left earlier ones out.
 		e := changelog.Evidence{Rows: inTime(rows), UpTo: to, NowMillis: r.cfg.Clock.Now()}
-		found, enough := r.judge(&e)
+		found, enough := r.evaluate(&e)
 		if effects = append(effects, found...); !enough {
 			doubtful = append(doubtful, new(e))
 		}
 	}
 	var mu sync.Mutex
 	err := each(ctx, doubtful, func(ctx context.Context, e *changelog.Evidence) error {
-		found, err := r.investigate(ctx, e)
+		found, err := r.resolveByRead(ctx, e)
 		mu.Lock()
 		defer mu.Unlock()
 		effects = append(effects, found...)
@@ -117,7 +117,7 @@ func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp) (effects, la
 }
 
 func effectsOf(row *changelog.Row) (out []changelog.Effect) {
-	writes, _ := row.Told()
+	writes, _ := row.Writes()
 	for _, w := range writes {
 		out = append(out, changelog.Effect{Write: w, Row: row})
 	}
@@ -138,15 +138,15 @@ func each[T any](ctx context.Context, all []T, do func(context.Context, T) error
 	return group.Wait()
 }
 
-func (r *reader) judge(e *changelog.Evidence) ([]changelog.Effect, bool) {
+func (r *reader) evaluate(e *changelog.Evidence) ([]changelog.Effect, bool) {
 	if r.namespace.Conditional {
 		return e.Decided()
 	}
 	return e.Joined()
 }
 
-// investigate judges the rows of a key after it has read the present record, and as many later rows as that takes.
-func (r *reader) investigate(ctx context.Context, e *changelog.Evidence) ([]changelog.Effect, error) {
+// resolveByRead judges the rows of a key after it has read the present record, and as many later rows as that takes.
+func (r *reader) resolveByRead(ctx context.Context, e *changelog.Evidence) ([]changelog.Effect, error) {
 	first := e.Rows[0]
 	current, err := r.current(ctx, first.Key)
 	if err != nil {
@@ -158,10 +158,10 @@ func (r *reader) investigate(ctx context.Context, e *changelog.Evidence) ([]chan
 		until = r.now()
 	}
 	op := &replicav1.Changes{Start: first.Key, End: append(slices.Clip(first.Key), 0), After: uint64(e.UpTo), Until: uint64(until), KeysOnly: r.keysOnly}
-	for e.Whole = until <= e.UpTo; ; {
-		if effects, enough := r.judge(e); enough {
+	for e.Complete = until <= e.UpTo; ; {
+		if effects, enough := r.evaluate(e); enough {
 			return effects, nil
-		} else if e.Whole {
+		} else if e.Complete {
 			return nil, fmt.Errorf("key %q is locked by a transaction that cannot be ended yet", first.Key)
 		}
 		page, to, err := r.page(ctx, newSources(r.topology, r.namespace, []uint32{first.Vnode}), op, r.quorum())
@@ -169,7 +169,7 @@ func (r *reader) investigate(ctx context.Context, e *changelog.Evidence) ([]chan
 			return nil, err
 		}
 		rows := slices.DeleteFunc(page.byKey[string(first.Key)], func(row *changelog.Row) bool { return row.Late || row.Time > to })
-		e.Rows, e.Whole, op.After = append(e.Rows, rows...), to == until, uint64(to)
+		e.Rows, e.Complete, op.After = append(e.Rows, rows...), to == until, uint64(to)
 	}
 }
 
@@ -178,10 +178,10 @@ func (r *reader) current(ctx context.Context, key []byte) (record.Record, error)
 	return r.cfg.Current(ctx, r.namespace, key)
 }
 
-// stillNews returns those of some writes, whose times a watermark has passed, that consumers may lack and need: they were not told
+// stillCurrent returns those of some writes, whose times a watermark has passed, that consumers may lack and need: they were not told
 // in time, and are the present records of their keys. A key that went back to an earlier one would stay wrong.
-func (r *reader) stillNews(ctx context.Context, late []changelog.Effect) ([]changelog.Effect, error) {
-	late, err := r.unheard(ctx, slices.DeleteFunc(late, func(e changelog.Effect) bool { return r.told[idOf(e)] != nil }))
+func (r *reader) stillCurrent(ctx context.Context, late []changelog.Effect) ([]changelog.Effect, error) {
+	late, err := r.undelivered(ctx, slices.DeleteFunc(late, func(e changelog.Effect) bool { return r.emitted[idOf(e)] != nil }))
 	if err != nil {
 		return nil, err
 	}
@@ -196,7 +196,7 @@ func (r *reader) stillNews(ctx context.Context, late []changelog.Effect) ([]chan
 		*byKey[string(key)], err = r.current(ctx, key)
 		return err
 	})
-	news := late[:0]
+	kept := late[:0]
 	for _, e := range late {
 		switch current := byKey[string(e.Row.Key)]; {
 		case e.ShownBy(*current):
@@ -208,22 +208,22 @@ func (r *reader) stillNews(ctx context.Context, late []changelog.Effect) ([]chan
 		case current.Kind != 0 || e.Kind != record.Tombstone && (e.ExpiresAt == 0 || e.ExpiresAt > r.cfg.Clock.Now()):
 			continue
 		} // else it is dead and has been collected
-		news = append(news, e)
+		kept = append(kept, e)
 	}
-	slices.SortStableFunc(news, func(a, b changelog.Effect) int { return a.Version.Compare(b.Version) })
-	return news, err
+	slices.SortStableFunc(kept, func(a, b changelog.Effect) int { return a.Version.Compare(b.Version) })
+	return kept, err
 }
 
-// heard reports whether so many logs have a row that every reader has met it.
-func (r *reader) heard(row *changelog.Row) bool {
-	return !row.Late && row.Holders() > r.namespace.N-r.namespace.FeedQuorum() && row.Sure()
+// seenByEveryReader reports whether so many logs have a row that every reader has met it.
+func (r *reader) seenByEveryReader(row *changelog.Row) bool {
+	return !row.Late && row.Holders() > r.namespace.N-r.namespace.FeedQuorum() && row.OnMajority()
 }
 
-// unheard returns the writes whose rows did not reach enough logs in time. Without this, a replica that gets an hour of hints
+// undelivered returns the writes whose rows did not reach enough logs in time. Without this, a replica that gets an hour of hints
 // would have the whole hour told again.
-func (r *reader) unheard(ctx context.Context, late []changelog.Effect) (out []changelog.Effect, _ error) {
+func (r *reader) undelivered(ctx context.Context, late []changelog.Effect) (out []changelog.Effect, _ error) {
 	timeOf := func(e changelog.Effect) hlc.Timestamp {
-		if _, after := e.Row.Told(); e.Found {
+		if _, after := e.Row.Writes(); e.Found {
 			return after[0]
 		}
 		return e.Row.Record.Version.Latest()
@@ -235,9 +235,9 @@ func (r *reader) unheard(ctx context.Context, late []changelog.Effect) (out []ch
 		}
 		for _, e := range some {
 			// The round that carries out a transaction is heard, but its write comes too late if the lock was not.
-			always := e.Row.Restored || !e.Row.Late && !e.Found && r.heard(e.Row)
+			always := e.Row.Restored || !e.Row.Late && !e.Found && r.seenByEveryReader(e.Row)
 			if always || !slices.ContainsFunc(rows.byKey[string(e.Row.Key)], func(row *changelog.Row) bool {
-				return row.Time == timeOf(e) && r.heard(row) && (e.Found || row.ID() == e.Row.ID())
+				return row.Time == timeOf(e) && r.seenByEveryReader(row) && (e.Found || row.ID() == e.Row.ID())
 			}) {
 				out = append(out, e)
 			}
@@ -246,36 +246,36 @@ func (r *reader) unheard(ctx context.Context, late []changelog.Effect) (out []ch
 	return out, nil
 }
 
-// review reads a page of all logs from where some were skipped. A write that was not acknowledged may have reached each replica just
+// rereadSkipped reads a page of all logs from where some were skipped. A write that was not acknowledged may have reached each replica just
 // while the reader did without it, and then no later row tells of it (rule 4).
-func (r *reader) review(ctx context.Context, b *batch) error {
+func (r *reader) rereadSkipped(ctx context.Context, b *batch) error {
 	all := newSources(r.topology, r.namespace, r.keys.vnodes(r.topology))
-	op := &replicav1.Changes{Start: r.keys.start, End: r.keys.end, After: uint64(r.whole), Until: uint64(r.read), Close: uint64(r.read), KeysOnly: true}
+	op := &replicav1.Changes{Start: r.keys.start, End: r.keys.end, After: uint64(r.allRead), Until: uint64(r.read), Close: uint64(r.read), KeysOnly: true}
 	page, to, err := r.page(ctx, all, op, r.namespace.N)
 	if err != nil {
 		return err
 	}
-	if begins := all.reach(1); begins > max(r.whole, r.known) {
-		return &gapError{begins, r.whole}
+	if begins := all.coveredFrom(1); begins > max(r.allRead, r.baseline) {
+		return &gapError{begins, r.allRead}
 	}
 	var late []changelog.Effect
 	for _, rows := range page.byKey {
 		for _, row := range rows {
-			if row.Time <= to && !r.heard(row) {
+			if row.Time <= to && !r.seenByEveryReader(row) {
 				late = append(late, effectsOf(row)...)
 			}
 		}
 	}
-	if late, err = r.stillNews(ctx, late); err != nil {
+	if late, err = r.stillCurrent(ctx, late); err != nil {
 		return err
 	}
 	for _, e := range late {
-		if e.At <= r.mark {
-			r.tellLate(e, b)
-		} else if c := r.tell(e, b); !c.due {
+		if e.At <= r.watermark {
+			r.emitLate(e, b)
+		} else if c := r.emit(e, b); !c.due {
 			c.due, r.due = true, append(r.due, c)
 		}
 	}
-	r.whole, r.gap = min(to, r.mark), to < r.read
+	r.allRead, r.gap = min(to, r.watermark), to < r.read
 	return nil
 }

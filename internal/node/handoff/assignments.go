@@ -29,9 +29,9 @@ type assignment struct {
 	// Epoch is the epoch in which the vnode began to move here (topology.Slot.Since), the node got the copy
 	// (topology.Copy.Since), or the change of the namespace began.
 	Epoch uint64 `json:"epoch"`
-	// Alone is set if the slot's old node was given up. If only that node had confirmed the epoch that opened the
+	// OldNodeLost is set if the slot's old node was given up. If only that node had confirmed the epoch that opened the
 	// vnode, this no longer counts.
-	Alone bool `json:"alone,omitempty"`
+	OldNodeLost bool `json:"alone,omitempty"`
 	// Keep is set if the node already holds the vnode, and only needs what other slots have.
 	Keep     bool `json:"keep,omitempty"`
 	Complete bool `json:"complete,omitempty"`
@@ -40,7 +40,7 @@ type assignment struct {
 // before reports whether b replaces a: it is a later assignment of the same place, or the old node of the slot was
 // given up since.
 func (a assignment) before(b assignment) bool {
-	return a.Epoch < b.Epoch || a.Epoch == b.Epoch && !a.Alone && b.Alone
+	return a.Epoch < b.Epoch || a.Epoch == b.Epoch && !a.OldNodeLost && b.OldNodeLost
 }
 
 func (a assignment) place() storage.Place {
@@ -63,9 +63,9 @@ type Assignments struct {
 		open     map[storage.Place]bool
 		progress map[storage.Place]progress
 		pulled   []pulled
-		// taking counts the files that are being ingested, by vnode. ended is signalled when one ends.
-		taking map[uint32]int
-		ended  *sync.Cond
+		// ingesting counts the files that are being ingested, by vnode. ended is signalled when one ends.
+		ingesting map[uint32]int
+		ended     *sync.Cond
 	}
 }
 
@@ -100,16 +100,16 @@ func (a *Assignments) pulled(as assignment, namespace uint32, source uint64) (fr
 	return nil, false
 }
 
-// take calls take to store records of an assignment, and notes the progress with their source on disk, unless done is
+// storeStreamed calls take to store records of an assignment, and notes the progress with their source on disk, unless done is
 // set: complete notes that. If the place was reassigned, it calls drop instead, since the place may have been wiped.
 // Storing may last. Only a topology that reassigns the place waits for it.
-func (a *Assignments) take(as assignment, namespace uint32, source uint64, from []byte, done bool, take func() error, drop func()) error {
+func (a *Assignments) storeStreamed(as assignment, namespace uint32, source uint64, from []byte, done bool, store func() error, drop func()) error {
 	end, err := a.begin(as)
 	if err != nil {
 		drop()
 		return err
 	}
-	err = take()
+	err = store()
 	end()
 	if err != nil {
 		return err
@@ -147,24 +147,24 @@ func (a *Assignments) begin(as assignment) (end func(), _ error) {
 	if a.mu.byPlace[as.place()] != as {
 		return nil, errReassigned
 	}
-	a.mu.taking[as.Vnode]++
+	a.mu.ingesting[as.Vnode]++
 	return func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		if a.mu.taking[as.Vnode]--; a.mu.taking[as.Vnode] == 0 {
-			delete(a.mu.taking, as.Vnode)
+		if a.mu.ingesting[as.Vnode]--; a.mu.ingesting[as.Vnode] == 0 {
+			delete(a.mu.ingesting, as.Vnode)
 		}
 		a.mu.ended.Broadcast()
 	}, nil
 }
 
-// settled waits until no file is being ingested into vnodes.
+// waitForIngests waits until no file is being ingested into vnodes.
 // REQUIRES: the token of a.writing is held, so that no ingestion begins.
-func (a *Assignments) settled(vnodes ...uint32) {
+func (a *Assignments) waitForIngests(vnodes ...uint32) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, v := range vnodes {
-		for a.mu.taking[v] > 0 {
+		for a.mu.ingesting[v] > 0 {
 			a.mu.ended.Wait()
 		}
 	}
@@ -180,7 +180,7 @@ type progress struct {
 func LoadAssignments(store *storage.Store) (*Assignments, error) {
 	a := &Assignments{store: store, writing: make(chan struct{}, 1)}
 	a.writing <- struct{}{}
-	a.mu.taking, a.mu.ended = map[uint32]int{}, sync.NewCond(&a.mu)
+	a.mu.ingesting, a.mu.ended = map[uint32]int{}, sync.NewCond(&a.mu)
 	a.mu.byPlace, a.mu.open, a.mu.progress = map[storage.Place]assignment{}, map[storage.Place]bool{}, map[storage.Place]progress{}
 	var list []assignment
 	if err := cmp.Or(load(store, metaAssignments, &list), load(store, metaPulled, &a.mu.pulled)); err != nil {
@@ -212,11 +212,11 @@ func load(store *storage.Store, key string, into any) error {
 // a crash the topology can be older than the assignments. They then stay.
 func (a *Assignments) Prepare(self uint64, next *topology.Topology) error {
 	known := a.all()
-	news := false
+	changed := false
 	for p, as := range assigned(self, next) {
-		news = news || known[p].before(as)
+		changed = changed || known[p].before(as)
 	}
-	if !news {
+	if !changed {
 		return nil // most topologies assign nothing to this node, and need not wait for the disk
 	}
 	<-a.writing
@@ -246,9 +246,9 @@ func (a *Assignments) Prepare(self uint64, next *topology.Topology) error {
 		places, vnodes = nil, nil
 	}
 	for _, p := range places {
-		a.settled(p.Vnode)
+		a.waitForIngests(p.Vnode)
 	}
-	a.settled(vnodes...)
+	a.waitForIngests(vnodes...)
 	// Single places go first: a restart repeats everything until the assignments are on disk, with the vnodes.
 	if err := a.store.Wipe(places); err != nil {
 		return err
@@ -269,7 +269,7 @@ func assigned(self uint64, t *topology.Topology) map[storage.Place]assignment {
 	out := map[storage.Place]assignment{}
 	for v, slot := range t.Incoming(self) {
 		s := t.Ring[v].Slots[slot]
-		as := assignment{Vnode: v, Epoch: s.Since, Alone: s.Phase == topology.WriteNewReadNone}
+		as := assignment{Vnode: v, Epoch: s.Since, OldNodeLost: s.Phase == topology.WriteNewReadNone}
 		out[as.place()] = as
 	}
 	for i := range t.Ring {
@@ -375,7 +375,7 @@ func (a *Assignments) Sweep(needed func(storage.Place) bool) (swept []storage.Pl
 		return nil, nil
 	}
 	for _, p := range swept {
-		a.settled(p.Vnode)
+		a.waitForIngests(p.Vnode)
 	}
 	return swept, a.store.Wipe(swept)
 }
@@ -404,14 +404,14 @@ func (a *Assignments) replace(all map[storage.Place]assignment) {
 	a.mu.byPlace = all
 	same := func(p storage.Place) bool {
 		n, ok := all[p]
-		return ok && n.Epoch == old[p].Epoch && n.Alone == old[p].Alone
+		return ok && n.Epoch == old[p].Epoch && n.OldNodeLost == old[p].OldNodeLost
 	}
 	maps.DeleteFunc(a.mu.open, func(p storage.Place, _ bool) bool { return !same(p) && !same(storage.Place{Vnode: p.Vnode}) })
 	maps.DeleteFunc(a.mu.progress, func(p storage.Place, _ progress) bool { return !same(p) })
 }
 
-// note changes the progress of an assignment.
-func (a *Assignments) note(as assignment, change func(*progress)) {
+// updateProgress changes the progress of an assignment.
+func (a *Assignments) updateProgress(as assignment, change func(*progress)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	p := a.mu.progress[as.place()]

@@ -120,7 +120,7 @@ func TestAssignmentsAreWipedOnce(t *testing.T) {
 		t.Fatalf("swept %v, %v, %d records are left", swept, err, records())
 	}
 	prepare(a, assignedIn(t, 20, 20), 0, "assigned anew")
-	if err := a.complete(assignment{Vnode: 0, Epoch: 20, Alone: true}); err != nil || !a.Open(1, 0, 20) || !load().Open(1, 0, 20) {
+	if err := a.complete(assignment{Vnode: 0, Epoch: 20, OldNodeLost: true}); err != nil || !a.Open(1, 0, 20) || !load().Open(1, 0, 20) {
 		t.Errorf("what is complete is open, also after a restart: %v", err)
 	}
 	if a.Open(1, 0, 21) {
@@ -182,7 +182,7 @@ func TestAGivenUpNodesWordIsNoMore(t *testing.T) {
 	if _, err := s.Get(1, 0, []byte("k")); err != nil {
 		t.Errorf("what it had is gone: %v", err)
 	}
-	a.open(assignment{Vnode: 0, Epoch: 10, Alone: true}, 1)
+	a.open(assignment{Vnode: 0, Epoch: 10, OldNodeLost: true}, 1)
 	if err := a.Prepare(4, given); err != nil || !a.Open(1, 0, 10) {
 		t.Errorf("what the others have opened is closed again: %v", err)
 	}
@@ -208,10 +208,10 @@ func TestPulledIsNoted(t *testing.T) {
 	if err := a.Prepare(4, assignedIn(t, 10, 10)); err != nil {
 		t.Fatal(err)
 	}
-	as := assignment{Vnode: 1, Epoch: 10, Alone: true}
+	as := assignment{Vnode: 1, Epoch: 10, OldNodeLost: true}
 	taken, dropped := 0, 0
 	take := func(as assignment, from string, done bool) error {
-		return a.take(as, 1, 2, []byte(from), done, func() error { taken++; return nil }, func() { dropped++ })
+		return a.storeStreamed(as, 1, 2, []byte(from), done, func() error { taken++; return nil }, func() { dropped++ })
 	}
 	if err := take(as, "k5", false); err != nil || taken != 1 {
 		t.Fatal(err)

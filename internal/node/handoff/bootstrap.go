@@ -65,12 +65,12 @@ const (
 // joins what N−q+1 of the other voting slots hold, q being a majority: one of them has every write that a majority
 // has acknowledged.
 type Filler struct {
-	cfg     FillerConfig
-	pacer   *pacer
-	records prometheus.Counter
-	bytes   prometheus.Counter
-	opened  chan struct{} // holds a token when a vnode was opened
-	mu      struct {
+	cfg      FillerConfig
+	throttle *throttle
+	records  prometheus.Counter
+	bytes    prometheus.Counter
+	opened   chan struct{} // holds a token when a vnode was opened
+	mu       struct {
 		sync.Mutex
 		applied map[uint64]uint64 // by node; these epochs only grow
 	}
@@ -90,16 +90,16 @@ func NewFiller(cfg FillerConfig) *Filler {
 		return prometheus.NewCounter(prometheus.CounterOpts{Namespace: "kvasir", Subsystem: "fill", Name: name, Help: help})
 	}
 	f := &Filler{
-		cfg:     cfg,
-		pacer:   newPacer(cfg.BytesPerSecond, cfg.CommitDelay, cfg.Store.Disk.CommitDelay),
-		records: counter("records_total", "Records that a node was filled with."),
-		bytes:   counter("bytes_total", "Bytes of the records that a node was filled with."),
+		cfg:      cfg,
+		throttle: newThrottle(cfg.BytesPerSecond, cfg.CommitDelay, cfg.Store.Disk.CommitDelay),
+		records:  counter("records_total", "Records that a node was filled with."),
+		bytes:    counter("bytes_total", "Bytes of the records that a node was filled with."),
 	}
 	f.opened = make(chan struct{}, 1)
 	f.mu.applied = map[uint64]uint64{}
 	cfg.Metrics.MustRegister(f.records, f.bytes, prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "kvasir", Subsystem: "fill", Name: "pace_bytes_per_second", Help: "Bytes a second with which a node is filled at most.",
-	}, f.pacer.bytesPerSecond))
+	}, f.throttle.bytesPerSecond))
 	return f
 }
 
@@ -131,7 +131,7 @@ func (f *Filler) repeat(ctx context.Context, sooner <-chan struct{}, do func(*to
 	tick := time.NewTicker(f.cfg.Interval)
 	defer tick.Stop()
 	for {
-		f.pacer.adjust(time.Now()) // the pacer has to know how long commits take while nothing moves
+		f.throttle.adjust(time.Now()) // the pacer has to know how long commits take while nothing moves
 		changed := f.cfg.Changed()
 		t := f.cfg.Fence.Topology()
 		if jobs := f.jobs(t); len(jobs) > 0 {
@@ -160,7 +160,7 @@ func (f *Filler) jobs(t *topology.Topology) []job {
 	var out []job
 	now := assigned(f.cfg.Self, t)
 	for _, as := range inOrder(f.cfg.Assignments.all()) {
-		if n := now[as.place()]; n.Epoch != as.Epoch || n.Alone != as.Alone {
+		if n := now[as.place()]; n.Epoch != as.Epoch || n.OldNodeLost != as.OldNodeLost {
 			continue // after a crash the topology can be older
 		}
 		slot := slices.IndexFunc(t.Ring[as.Vnode].Slots, func(s topology.Slot) bool { return s.Incoming == f.cfg.Self })
@@ -180,7 +180,7 @@ func (f *Filler) jobs(t *topology.Topology) []job {
 func (f *Filler) each(jobs []job, do func(job) error) {
 	each(jobs, func(j job) {
 		if err := do(j); err != nil {
-			f.cfg.Assignments.note(j.assignment, func(p *progress) { p.waitsFor = err.Error() })
+			f.cfg.Assignments.updateProgress(j.assignment, func(p *progress) { p.waitsFor = err.Error() })
 		}
 	})
 }
@@ -229,9 +229,9 @@ func (f *Filler) open(ctx context.Context, t *topology.Topology, j job) error {
 		return nil // with Keep it has been open all the time
 	}
 	var errs []error
-	sources := finder{f, t, j, map[int]found{}}
+	sources := sourceFinder{f, t, j, map[int]sourceSet{}}
 	vacant := sources.vacant(ctx, true) // they have no promise to adopt
-	if j.Alone {                        // and no clock: see adoptPromises
+	if j.OldNodeLost {                  // and no clock: see adoptPromises
 		empty := sources.vacant(ctx, false)
 		maps.DeleteFunc(vacant, func(ns uint32, _ bool) bool { return !empty[ns] })
 	}
@@ -244,23 +244,23 @@ func (f *Filler) open(ctx context.Context, t *topology.Topology, j job) error {
 			err = f.adoptPromises(ctx, t, j, ns, from)
 		}
 		if err == nil {
-			f.opens(j, ns.ID)
+			f.markOpen(j, ns.ID)
 		} else if len(errs) < manyNamespaces {
 			errs = append(errs, err)
 		}
 	}
 	if len(vacant) > 0 && len(errs) == 0 {
-		f.opens(j, j.Namespace) // one entry instead of thousands for every vnode
+		f.markOpen(j, j.Namespace) // one entry instead of thousands for every vnode
 		return nil
 	}
 	for ns := range vacant {
-		f.opens(j, ns)
+		f.markOpen(j, ns)
 	}
 	return errors.Join(errs...)
 }
 
-// opens opens a job's vnode for records of a namespace, or of all namespaces if that is 0.
-func (f *Filler) opens(j job, namespace uint32) {
+// markOpen opens a job's vnode for records of a namespace, or of all namespaces if that is 0.
+func (f *Filler) markOpen(j job, namespace uint32) {
 	f.cfg.Assignments.open(j.assignment, namespace)
 	select {
 	case f.opened <- struct{}{}:
@@ -285,7 +285,7 @@ func (f *Filler) adoptPromises(ctx context.Context, t *topology.Topology, j job,
 		}
 		promise = max(promise, hlc.Timestamp(reply.GetCollect().GetPromise()))
 		closed = max(closed, hlc.Timestamp(reply.GetCollect().GetClosed()))
-		if (ns.Conditional || j.Alone) && !mutant.On("clocks-not-adopted") {
+		if (ns.Conditional || j.OldNodeLost) && !mutant.On("clocks-not-adopted") {
 			// The clock comes without its counter.
 			promise = max(promise, hlc.At(hlc.Timestamp(reply.GetCollect().GetClock()).Millis()+1))
 		}
@@ -303,8 +303,8 @@ func (f *Filler) adoptPromises(ctx context.Context, t *topology.Topology, j job,
 
 // fill pulls all records that a vnode lacks, and notes when it is complete.
 func (f *Filler) fill(ctx context.Context, t *topology.Topology, j job) error {
-	f.cfg.Assignments.note(j.assignment, func(p *progress) { p.waitsFor = "" })
-	vacant := finder{f, t, j, map[int]found{}}.vacant(ctx, false)
+	f.cfg.Assignments.updateProgress(j.assignment, func(p *progress) { p.waitsFor = "" })
+	vacant := sourceFinder{f, t, j, map[int]sourceSet{}}.vacant(ctx, false)
 	for _, ns := range namespaces(t, j) {
 		if vacant[ns.ID] {
 			continue
@@ -332,10 +332,10 @@ func (e localError) Unwrap() error { return e.error }
 // fillNamespace joins what N−q+1 sources hold. It replaces a source that fails by another one, and returns those that it
 // has used. It clears j.old if the old node is no longer one.
 func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *topology.Namespace, j *job) ([]uint64, error) {
-	done, tired := map[uint64]bool{}, map[uint64]bool{}
+	done, failed := map[uint64]bool{}, map[uint64]bool{}
 	var last error
 	for len(done) < f.sourcesNeeded(t, *j, ns) {
-		sources, err := f.sources(t, *j, ns, tired)
+		sources, err := f.sources(t, *j, ns, failed)
 		if err != nil {
 			return nil, errors.Join(last, err)
 		}
@@ -343,7 +343,7 @@ func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *to
 		if ns.Conditional && j.Keep {
 			err = nil // this node votes, so it must get nothing undecided: Verify brings what it lacks
 		} else if len(done) == 0 && !j.Keep {
-			s := stream{Filler: f, topology: t, job: *j, namespace: ns, source: next}
+			s := vnodeStream{Filler: f, topology: t, job: *j, namespace: ns, source: next}
 			err = s.run(ctx)
 		} else {
 			err = f.pull(ctx, t, *j, ns, next)
@@ -357,8 +357,8 @@ func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *to
 		default:
 			f.cfg.Logger.Warn("a source failed: trying another one", "vnode", j.Vnode, "namespace", ns.Name, "source", t.NodeName(next), "err", err)
 			last = fmt.Errorf("%s: %w", t.NodeName(next), err)
-			tired[next] = true
-			j.old = j.old && !j.Alone // the others are enough without an old node that was given up
+			failed[next] = true
+			j.old = j.old && !j.OldNodeLost // the others are enough without an old node that was given up
 		}
 	}
 	return slices.Collect(maps.Keys(done)), nil

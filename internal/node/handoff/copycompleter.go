@@ -153,7 +153,7 @@ func (cc *CopyCompleter) converge(ctx context.Context, t *topology.Topology, jb 
 			continue
 		}
 		left++
-		err := f.answers(t, s.Read, epoch)
+		err := f.checkSource(t, s.Read, epoch)
 		if err == nil && !mutant.On("join-unchecked") {
 			err = f.cfg.Verify(ctx, t, jb.place(), s.Read)
 		}

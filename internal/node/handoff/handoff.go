@@ -37,8 +37,8 @@ const (
 
 // Limits of one round to one target.
 const (
-	roundHints = 256
-	roundBytes = 512 << 10
+	maxReplayHints = 256
+	maxReplayBytes = 512 << 10
 )
 
 // errNoCredit ends a delivery until its target is asked again.
@@ -61,7 +61,7 @@ func New(cfg Config) *Replayer {
 	r := &Replayer{
 		cfg: cfg,
 		// A burst of one round, so that any round can be waited for.
-		limiter: rate.NewLimiter(replayBytesPerSecond, max(replayBytesPerSecond, 2*roundBytes+topology.HardMaxValue)),
+		limiter: rate.NewLimiter(replayBytesPerSecond, max(replayBytesPerSecond, 2*maxReplayBytes+topology.HardMaxValue)),
 	}
 	r.mu.credits = map[uint64]int64{}
 	return r
@@ -148,11 +148,11 @@ func (r *Replayer) deliver(ctx context.Context, target uint64) error {
 		if t.Node(target) != nil && !r.cfg.Peers.Alive(target) {
 			return r.expire(t, target)
 		}
-		hints, err := r.cfg.Hints.Take(target, d.after, roundHints, roundBytes)
+		hints, err := r.cfg.Hints.Take(target, d.after, maxReplayHints, maxReplayBytes)
 		if err != nil || len(hints) == 0 {
 			return err
 		}
-		wanted, err := r.sort(t, hints)
+		wanted, err := r.discardUnneeded(t, hints)
 		if err != nil {
 			return err
 		}
@@ -160,7 +160,7 @@ func (r *Replayer) deliver(ctx context.Context, target uint64) error {
 		if wanted = d.choose(wanted); len(wanted) == 0 {
 			continue
 		}
-		size, err := r.round(ctx, t, d, wanted)
+		size, err := r.replay(ctx, t, d, wanted)
 		if err != nil {
 			return err
 		}
@@ -201,20 +201,20 @@ func pause(ctx context.Context, d time.Duration) {
 
 // expire discards the hints of a target that is down and will not need them, or that are too old.
 func (r *Replayer) expire(t *topology.Topology, target uint64) error {
-	for few := 1; ; few = roundHints { // usually even the oldest one has not expired
-		hints, err := r.cfg.Hints.Take(target, 0, few, roundBytes)
+	for few := 1; ; few = maxReplayHints { // usually even the oldest one has not expired
+		hints, err := r.cfg.Hints.Take(target, 0, few, maxReplayBytes)
 		if err != nil {
 			return err
 		}
-		wanted, err := r.sort(t, hints)
+		wanted, err := r.discardUnneeded(t, hints)
 		if err != nil || len(wanted) > 0 || len(hints) == 0 {
 			return err // the others are younger
 		}
 	}
 }
 
-// sort returns the hints that their target still needs, and discards those that are too old or no longer needed.
-func (r *Replayer) sort(t *topology.Topology, hints []storage.Hint) (wanted []storage.Hint, _ error) {
+// discardUnneeded returns the hints that their target still needs, and discards those that are too old or no longer needed.
+func (r *Replayer) discardUnneeded(t *topology.Topology, hints []storage.Hint) (wanted []storage.Hint, _ error) {
 	useless := map[replica.HintLoss][]storage.Hint{}
 	for _, h := range hints {
 		switch ns := t.NamespaceByID(h.Namespace); {

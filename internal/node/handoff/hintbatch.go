@@ -15,8 +15,8 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// lot is one call of a round: hints of one vnode, and the reply.
-type lot struct {
+// hintBatch is one call of a round: hints of one vnode, and the reply.
+type hintBatch struct {
 	hints  []storage.Hint
 	apply  *replicav1.Apply
 	wait   func(context.Context) (*replicav1.Reply, error)
@@ -24,14 +24,14 @@ type lot struct {
 	err    error
 }
 
-// lots groups hints by namespace and vnode, in their order.
-func lots(hints []storage.Hint) (out []*lot, size int64) {
-	places := map[storage.Place]*lot{}
+// batchByVnode groups hints by namespace and vnode, in their order.
+func batchByVnode(hints []storage.Hint) (out []*hintBatch, size int64) {
+	places := map[storage.Place]*hintBatch{}
 	for _, h := range hints {
 		p := h.Place()
 		l := places[p]
 		if l == nil {
-			l = &lot{apply: &replicav1.Apply{Namespace: h.Namespace, Vnode: h.Vnode, Source: replicav1.Source_SOURCE_HINT}}
+			l = &hintBatch{apply: &replicav1.Apply{Namespace: h.Namespace, Vnode: h.Vnode, Source: replicav1.Source_SOURCE_HINT}}
 			places[p] = l
 			out = append(out, l)
 		}
@@ -42,10 +42,10 @@ func lots(hints []storage.Hint) (out []*lot, size int64) {
 	return out, size
 }
 
-// round sends hints, with one call for each vnode. It deletes the hints of every call that the target has stored,
+// replay sends hints, with one call for each vnode. It deletes the hints of every call that the target has stored,
 // even if others fail, and returns the size of all. After an error the remaining hints have to wait.
-func (r *Replayer) round(ctx context.Context, t *topology.Topology, d *delivery, hints []storage.Hint) (size int64, _ error) {
-	all, size := lots(hints)
+func (r *Replayer) replay(ctx context.Context, t *topology.Topology, d *delivery, hints []storage.Hint) (size int64, _ error) {
+	all, size := batchByVnode(hints)
 	if err := r.limiter.WaitN(ctx, min(int(size), r.limiter.Burst())); err != nil {
 		return size, err
 	}
@@ -78,7 +78,7 @@ func (r *Replayer) round(ctx context.Context, t *topology.Topology, d *delivery,
 }
 
 // send sends all lots at once and returns when each has its reply.
-func (r *Replayer) send(ctx context.Context, t *topology.Topology, target uint64, all []*lot) {
+func (r *Replayer) send(ctx context.Context, t *topology.Topology, target uint64, all []*hintBatch) {
 	deadline := time.Now().Add(callTimeout)
 	for _, l := range all {
 		l.wait = replica.Send(r.cfg.Peers, target, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Apply{Apply: l.apply}}, deadline)

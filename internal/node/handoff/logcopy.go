@@ -72,7 +72,7 @@ func (f *Filler) storeRows(ctx context.Context, log *storage.Log, page []*replic
 		}
 		size += len(r.GetKey()) + len(r.GetContent())
 	}
-	if err := f.pace(ctx, size); err != nil {
+	if err := f.waitToStore(ctx, size); err != nil {
 		return err
 	}
 	return log.Add(rows)

@@ -121,7 +121,7 @@ func (f *Filler) applied(node uint64) uint64 {
 
 // sources returns the nodes that a vnode's records of a namespace can be pulled from, or why there are too
 // few. A source counts once it has ended all requests under epochs before that of the assignment.
-func (f *Filler) sources(t *topology.Topology, j job, ns *topology.Namespace, tired map[uint64]bool) ([]uint64, error) {
+func (f *Filler) sources(t *topology.Topology, j job, ns *topology.Namespace, failed map[uint64]bool) ([]uint64, error) {
 	var out []uint64
 	var missing []string
 	readable, need := 0, f.sourcesNeeded(t, j, ns)
@@ -135,9 +135,9 @@ func (f *Filler) sources(t *topology.Topology, j job, ns *topology.Namespace, ti
 			continue
 		}
 		readable++
-		if err := f.answers(t, n, epoch); err != nil {
+		if err := f.checkSource(t, n, epoch); err != nil {
 			missing = append(missing, err.Error())
-		} else if tired[n] {
+		} else if failed[n] {
 			missing = append(missing, t.NodeName(n)+" failed")
 		} else {
 			out = append(out, n)
@@ -160,9 +160,9 @@ func (f *Filler) sources(t *topology.Topology, j job, ns *topology.Namespace, ti
 	return append(out[turn:len(out):len(out)], out[:turn]...), nil
 }
 
-// answers returns why a node cannot be a source yet, or nil: it must have applied epoch, and have ended all
+// checkSource returns why a node cannot be a source yet, or nil: it must have applied epoch, and have ended all
 // requests under older ones.
-func (f *Filler) answers(t *topology.Topology, n, epoch uint64) error {
+func (f *Filler) checkSource(t *topology.Topology, n, epoch uint64) error {
 	switch name := t.NodeName(n); {
 	case !f.cfg.Peers.Alive(n):
 		return errors.New(name + " is down")
@@ -176,21 +176,21 @@ func (f *Filler) answers(t *topology.Topology, n, epoch uint64) error {
 // first asked in which of them they have anything of the vnode.
 const manyNamespaces = 16
 
-// finder finds the sources of a job's namespaces, once for all namespaces that have the same.
-type finder struct {
+// sourceFinder finds the sources of a job's namespaces, once for all namespaces that have the same.
+type sourceFinder struct {
 	f     *Filler
 	t     *topology.Topology
 	job   job
-	found map[int]found // by N
+	found map[int]sourceSet // by N
 }
 
-type found struct {
+type sourceSet struct {
 	sources []uint64
 	err     error
 }
 
 // of returns as many sources as a namespace needs.
-func (s finder) of(ns *topology.Namespace) ([]uint64, error) {
+func (s sourceFinder) of(ns *topology.Namespace) ([]uint64, error) {
 	// The sources of a whole slot depend only on N, and on the epoch that they have applied.
 	shared := s.job.Namespace == 0 && ns.ChangedEpoch <= s.t.Ring[s.job.Vnode].ChangedEpoch
 	if known, ok := s.found[ns.N]; shared && ok {
@@ -201,14 +201,14 @@ func (s finder) of(ns *topology.Namespace) ([]uint64, error) {
 		sources = sources[:s.f.sourcesNeeded(s.t, s.job, ns)]
 	}
 	if shared {
-		s.found[ns.N] = found{sources, err}
+		s.found[ns.N] = sourceSet{sources, err}
 	}
 	return sources, err
 }
 
 // vacant returns those of a job's namespaces that have no records of the vnode, or, if promised is set, no promises, on
 // any of the sources that they would be filled from.
-func (s finder) vacant(ctx context.Context, promised bool) map[uint32]bool {
+func (s sourceFinder) vacant(ctx context.Context, promised bool) map[uint32]bool {
 	all := namespaces(s.t, s.job)
 	if s.job.Namespace != 0 || len(all) <= manyNamespaces {
 		return nil
@@ -232,7 +232,7 @@ func (s finder) vacant(ctx context.Context, promised bool) map[uint32]bool {
 }
 
 // holdings returns what a node has of the vnode, or nil if it does not reply.
-func (s finder) holdings(ctx context.Context, node uint64, promised bool) *replica.Holdings {
+func (s sourceFinder) holdings(ctx context.Context, node uint64, promised bool) *replica.Holdings {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	question := &replicav1.Held{Vnode: s.job.Vnode, OneVnode: true, Promised: promised}

@@ -24,11 +24,11 @@ const (
 	fileBytes = 16 << 20
 )
 
-// stream pulls all records of a namespace that one source holds of a vnode: the first ones in batches, the rest as
+// vnodeStream pulls all records of a namespace that one source holds of a vnode: the first ones in batches, the rest as
 // sorted files. It writes pages to a file while the next page is on its way, and the store ingests each file as a
 // whole. Progress is noted with every file, so if either node restarts, at most the batches and one file are sent
 // again.
-type stream struct {
+type vnodeStream struct {
 	*Filler
 	topology  *topology.Topology
 	job       job
@@ -40,12 +40,12 @@ type stream struct {
 	last      []byte // key of the last record that was added
 }
 
-func (s *stream) place() storage.Place {
+func (s *vnodeStream) place() storage.Place {
 	return storage.Place{Namespace: s.namespace.ID, Vnode: s.job.Vnode}
 }
 
 // run returns when all records are here.
-func (s *stream) run(ctx context.Context) error {
+func (s *vnodeStream) run(ctx context.Context) error {
 	defer func() {
 		if s.file != nil {
 			s.file.Abort()
@@ -55,7 +55,7 @@ func (s *stream) run(ctx context.Context) error {
 	if done {
 		return nil
 	}
-	page := s.ask(from)
+	page := s.requestPage(from)
 	for {
 		res, err := s.receive(ctx, page)
 		if err != nil {
@@ -66,7 +66,7 @@ func (s *stream) run(ctx context.Context) error {
 			if len(entries) == 0 {
 				return errors.New("a truncated page has no records")
 			}
-			page = s.ask(after(entries[len(entries)-1].GetKey()))
+			page = s.requestPage(after(entries[len(entries)-1].GetKey()))
 		}
 		if err := s.add(ctx, entries); err != nil {
 			return err
@@ -84,14 +84,14 @@ func (s *stream) run(ctx context.Context) error {
 
 func after(key []byte) []byte { return append(bytes.Clone(key), 0) }
 
-// ask asks for a page. The function that it returns waits for it.
-func (s *stream) ask(start []byte) (wait func(context.Context) (*replicav1.Reply, error)) {
+// requestPage asks for a page. The function that it returns waits for it.
+func (s *vnodeStream) requestPage(start []byte) (wait func(context.Context) (*replicav1.Reply, error)) {
 	return s.send(s.source, &replicav1.Call{Epoch: s.topology.Epoch, Operation: &replicav1.Call_Scan{Scan: &replicav1.Scan{
 		Namespace: s.namespace.ID, FullVnodes: []uint32{s.job.Vnode}, Start: start, Limit: pageRecords, LimitBytes: pageBytes, Checksum: true,
 	}}})
 }
 
-func (s *stream) receive(ctx context.Context, page func(context.Context) (*replicav1.Reply, error)) (*replicav1.ScanResult, error) {
+func (s *vnodeStream) receive(ctx context.Context, page func(context.Context) (*replicav1.Reply, error)) (*replicav1.ScanResult, error) {
 	reply, err := page(ctx)
 	if err != nil {
 		return nil, err
@@ -104,7 +104,7 @@ func (s *stream) receive(ctx context.Context, page func(context.Context) (*repli
 }
 
 // add stores the records of a page, at the allowed pace.
-func (s *stream) add(ctx context.Context, entries []*replicav1.Entry) error {
+func (s *vnodeStream) add(ctx context.Context, entries []*replicav1.Entry) error {
 	for _, e := range entries {
 		rec, err := record.Decode(e.GetRecord())
 		if err != nil {
@@ -124,7 +124,7 @@ func (s *stream) add(ctx context.Context, entries []*replicav1.Entry) error {
 		return nil
 	}
 	n, size := batch(entries, math.MaxInt)
-	if err := s.pace(ctx, size); err != nil {
+	if err := s.waitToStore(ctx, size); err != nil {
 		return localError{err}
 	}
 	s.count(s.job, n, size)
@@ -143,14 +143,14 @@ func (s *stream) add(ctx context.Context, entries []*replicav1.Entry) error {
 }
 
 // finish ingests the file, and notes the progress.
-func (s *stream) finish(ctx context.Context, all bool) error {
+func (s *vnodeStream) finish(ctx context.Context, all bool) error {
 	// If this node coordinates after a restart, it must not issue a version below one that it stores.
 	if err := s.cfg.Join(s.newest); err != nil {
 		return localError{err}
 	}
 	file := s.file
 	s.file = nil
-	err := s.cfg.Assignments.take(s.job.assignment, s.namespace.ID, s.source, after(s.last), all, func() error {
+	err := s.cfg.Assignments.storeStreamed(s.job.assignment, s.namespace.ID, s.source, after(s.last), all, func() error {
 		if file == nil {
 			return nil
 		}
@@ -166,16 +166,16 @@ func (s *stream) finish(ctx context.Context, all bool) error {
 	return nil
 }
 
-// pace waits until size bytes may be stored: at the configured rate, more slowly on a busy node, and not at all while
+// waitToStore waits until size bytes may be stored: at the configured rate, more slowly on a busy node, and not at all while
 // the disk is full.
-func (f *Filler) pace(ctx context.Context, size int) error {
+func (f *Filler) waitToStore(ctx context.Context, size int) error {
 	for f.cfg.Store.Disk.RefusesRecords() != "" {
 		pause(ctx, time.Second)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}
-	return f.pacer.wait(ctx, int(float64(size)/max(0.1, 1-f.cfg.Load())))
+	return f.throttle.wait(ctx, int(float64(size)/max(0.1, 1-f.cfg.Load())))
 }
 
 // pull joins the records of a source that differ from the local ones, page by page.
@@ -237,7 +237,7 @@ func (f *Filler) missing(ctx context.Context, t *topology.Topology, vnode uint32
 func (f *Filler) join(ctx context.Context, t *topology.Topology, j job, ns *topology.Namespace, entries []*replicav1.Entry) error {
 	for len(entries) > 0 {
 		n, size := batch(entries, batchBytes)
-		if err := f.pace(ctx, size); err != nil {
+		if err := f.waitToStore(ctx, size); err != nil {
 			return localError{err}
 		}
 		if err := f.apply(ctx, t, j, ns, entries[:n]); err != nil {
@@ -273,7 +273,7 @@ func (f *Filler) apply(ctx context.Context, t *topology.Topology, j job, ns *top
 func (f *Filler) count(j job, records, size int) {
 	f.records.Add(float64(records))
 	f.bytes.Add(float64(size))
-	f.cfg.Assignments.note(j.assignment, func(p *progress) {
+	f.cfg.Assignments.updateProgress(j.assignment, func(p *progress) {
 		p.records += uint64(records)
 		p.bytes += uint64(size)
 	})

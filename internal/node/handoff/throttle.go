@@ -10,22 +10,22 @@ import (
 )
 
 const (
-	// paceInterval is the time between two changes of the pace.
-	paceInterval = 250 * time.Millisecond
-	// leastPace is the least pace, in bytes a second, however long commits take. Otherwise the move that relieves an
+	// adjustInterval is the time between two changes of the pace.
+	adjustInterval = 250 * time.Millisecond
+	// minRate is the least pace, in bytes a second, however long commits take. Otherwise the move that relieves an
 	// overloaded node might never end.
-	leastPace = 1 << 20
-	// paceGain is by which share the pace changes at most at a time.
-	paceGain = 0.25
+	minRate = 1 << 20
+	// rateGain is by which share the pace changes at most at a time.
+	rateGain = 0.25
 	// baseMinutes is for how long the least delay is remembered.
 	baseMinutes = 10
 )
 
-// pacer bounds the pace at which a node stores the records it is filled with. Like LEDBAT (RFC 6817) it keeps the
+// throttle bounds the pace at which a node stores the records it is filled with. Like LEDBAT (RFC 6817) it keeps the
 // delay that this causes for others near a target. The base is the least time that commits took in the last minutes.
 // The pace grows while commits take less than the base plus the target, and shrinks while they take more. If the base
 // is more than the target, commits may take twice the base.
-type pacer struct {
+type throttle struct {
 	limiter     *rate.Limiter
 	least, most float64
 	target      time.Duration        // 0: whatever commits take
@@ -38,14 +38,14 @@ type pacer struct {
 	}
 }
 
-func newPacer(bytesPerSecond int, target time.Duration, delay func() time.Duration) *pacer {
+func newThrottle(bytesPerSecond int, target time.Duration, delay func() time.Duration) *throttle {
 	most := float64(bytesPerSecond)
 	burst := min(max(bytesPerSecond/4, 64<<10), 1<<20)
-	return &pacer{limiter: rate.NewLimiter(rate.Limit(most), burst), least: min(leastPace, most), most: most, target: target, delay: delay}
+	return &throttle{limiter: rate.NewLimiter(rate.Limit(most), burst), least: min(minRate, most), most: most, target: target, delay: delay}
 }
 
 // wait waits until size bytes may be stored.
-func (p *pacer) wait(ctx context.Context, size int) error {
+func (p *throttle) wait(ctx context.Context, size int) error {
 	for left := size; left > 0; {
 		p.adjust(time.Now())
 		n := min(left, p.limiter.Burst())
@@ -57,24 +57,24 @@ func (p *pacer) wait(ctx context.Context, size int) error {
 	return nil
 }
 
-// adjust changes the pace, once in every paceInterval.
-func (p *pacer) adjust(now time.Time) {
+// adjust changes the pace, once in every adjustInterval.
+func (p *throttle) adjust(now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.target == 0 || now.Sub(p.mu.changed) < paceInterval {
+	if p.target == 0 || now.Sub(p.mu.changed) < adjustInterval {
 		return
 	}
 	p.mu.changed = now
 	delay := p.delay()
 	base := p.base(delay, now)
 	off := max(-1, 1-float64(delay-base)/float64(max(p.target, base)))
-	next := float64(p.limiter.Limit()) * (1 + paceGain*off)
+	next := float64(p.limiter.Limit()) * (1 + rateGain*off)
 	p.limiter.SetLimitAt(now, rate.Limit(math.Min(math.Max(next, p.least), p.most)))
 }
 
 // base notes a delay, and returns the least one of the last minutes.
 // REQUIRES: mu is held.
-func (p *pacer) base(delay time.Duration, now time.Time) time.Duration {
+func (p *throttle) base(delay time.Duration, now time.Time) time.Duration {
 	minute := now.Unix() / 60
 	for ; p.mu.minute < minute; p.mu.minute++ {
 		if p.mu.minute < minute-baseMinutes {
@@ -95,4 +95,4 @@ func (p *pacer) base(delay time.Duration, now time.Time) time.Duration {
 }
 
 // bytesPerSecond is the present pace.
-func (p *pacer) bytesPerSecond() float64 { return float64(p.limiter.Limit()) }
+func (p *throttle) bytesPerSecond() float64 { return float64(p.limiter.Limit()) }

@@ -24,7 +24,7 @@ func TestPaceFollowsCommits(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			delay := time.Millisecond
-			p := newPacer(32*mib, c.target, func() time.Duration { return delay })
+			p := newThrottle(32*mib, c.target, func() time.Duration { return delay })
 			taken := func(d time.Duration) float64 {
 				ctx, cancel := context.WithTimeout(context.Background(), d)
 				defer cancel()
@@ -52,10 +52,10 @@ func TestPaceFollowsCommits(t *testing.T) {
 	// A disk that is always slow does not reduce the pace, after some minutes.
 	synctest.Test(t, func(t *testing.T) {
 		delay := time.Millisecond
-		p := newPacer(32*mib, 20*time.Millisecond, func() time.Duration { return delay })
+		p := newThrottle(32*mib, 20*time.Millisecond, func() time.Duration { return delay })
 		for i := range 15 * 60 * 4 {
 			p.adjust(time.Now())
-			time.Sleep(paceInterval)
+			time.Sleep(adjustInterval)
 			if delay = 60 * time.Millisecond; i == 5*60*4 && p.bytesPerSecond() > 1.1*mib {
 				t.Errorf("%.1f MiB/s after five minutes of slow commits", p.bytesPerSecond()/mib)
 			}
@@ -67,10 +67,10 @@ func TestPaceFollowsCommits(t *testing.T) {
 	// The pace settles where commits take the target longer.
 	synctest.Test(t, func(t *testing.T) {
 		delay := time.Millisecond
-		p := newPacer(64*mib, 20*time.Millisecond, func() time.Duration { return delay })
+		p := newThrottle(64*mib, 20*time.Millisecond, func() time.Duration { return delay })
 		for range 400 {
 			p.adjust(time.Now())
-			time.Sleep(paceInterval)
+			time.Sleep(adjustInterval)
 			delay = time.Millisecond + time.Duration(p.bytesPerSecond()/mib*float64(2*time.Millisecond))
 		}
 		if got := p.bytesPerSecond() / mib; got < 9 || got > 11 {

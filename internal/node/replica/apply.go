@@ -149,7 +149,7 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ 
 		writes = append(writes, w)
 	}
 	if !repair {
-		if err := f.promised(op, oldest); err != nil {
+		if err := f.checkPromise(op, oldest); err != nil {
 			return writes, 0, err
 		}
 	}
@@ -206,5 +206,5 @@ func (f *frame) credit(calls []*replicav1.Call) uint64 {
 	if f.cfg.Store.Disk.RefusesRecords() != "" {
 		load = 1
 	}
-	return f.intake.took(f.sender, int64(size), load, time.Now())
+	return f.credits.grant(f.sender, int64(size), load, time.Now())
 }

@@ -17,10 +17,10 @@ const (
 	maxSenders = 1024
 )
 
-// intake decides how many bytes of hints this node accepts from each sender. Every reply to hints grants the
+// hintCredits decides how many bytes of hints this node accepts from each sender. Every reply to hints grants the
 // sender a credit for the next second: an equal share of the rate that the node's load allows, and less if
 // more hints were sent than granted.
-type intake struct {
+type hintCredits struct {
 	rate float64 // bytes a second when idle
 	mu   struct {
 		sync.Mutex
@@ -32,15 +32,15 @@ type intake struct {
 	}
 }
 
-func newIntake(rate int) *intake {
-	i := &intake{rate: float64(cmp.Or(rate, defaultHintRate))}
+func newHintCredits(rate int) *hintCredits {
+	i := &hintCredits{rate: float64(cmp.Or(rate, defaultHintRate))}
 	i.mu.senders = map[string]time.Time{}
 	return i
 }
 
-// took counts hints from a sender and returns its credit. load is 0 for an idle node and 1 for one that must
+// grant counts hints from a sender and returns its credit. load is 0 for an idle node and 1 for one that must
 // not get more work.
-func (i *intake) took(sender string, bytes int64, load float64, now time.Time) uint64 {
+func (i *hintCredits) grant(sender string, bytes int64, load float64, now time.Time) uint64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	share := i.rate * (1 - min(max(load, 0), 1))
@@ -61,7 +61,7 @@ func (i *intake) took(sender string, bytes int64, load float64, now time.Time) u
 }
 
 // totals returns the bytes accepted so far and the last credit.
-func (i *intake) totals() (taken, granted uint64) {
+func (i *hintCredits) totals() (taken, granted uint64) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return i.mu.taken, i.mu.granted

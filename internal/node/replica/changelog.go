@@ -56,7 +56,7 @@ func (f *frame) addRow(w *storage.Write, op *replicav1.Apply) error {
 			f.topology.NodeName(f.cfg.Self), closed, row.Time)
 		e.Promise = uint64(closed)
 		return e
-	case row.Time > max(closed, changelog.Before(hlc.At(f.cfg.Clock.Now()), changelog.Lag)) && !row.Restored:
+	case row.Time > max(closed, changelog.Before(hlc.At(f.cfg.Clock.Now()), changelog.ClosedTimestampLag)) && !row.Restored:
 		return nil
 	case mutant.On("feed-late"):
 		w.Row = nil
@@ -133,7 +133,7 @@ func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Re
 	if err != nil {
 		return nil, err
 	}
-	closed := min(hlc.Timestamp(op.GetClose()), changelog.Before(hlc.At(f.cfg.Clock.Now()), changelog.Lag-closingSkew))
+	closed := min(hlc.Timestamp(op.GetClose()), changelog.Before(hlc.At(f.cfg.Clock.Now()), changelog.ClosedTimestampLag-closingSkew))
 	if err := log.Close(closed); err != nil {
 		return nil, err
 	}

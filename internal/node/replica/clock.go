@@ -30,15 +30,15 @@ const (
 	// MaxOffset is how far a coordinating node's clock may be from the median of its
 	// peers.
 	MaxOffset = 250
-	// minOpinions is how many peers it takes to stop a node. With fewer it only warns.
-	minOpinions = 3
+	// minPeerSamples is how many peers it takes to stop a node. With fewer it only warns.
+	minPeerSamples = 3
 	// minWitnesses is how many peers it takes to judge what this node's own replica may accept; see CheckAhead.
 	minWitnesses = 2
 	// setBack is by how much versions have to be ahead of a clock that peers agree with until the clocks of the
 	// cluster count as set back. Less than that is over in a moment.
 	setBack = 10_000
-	// opinionAge is how long a peer's opinion counts, witnessAge how long it can still support another one.
-	opinionAge = 30 * time.Second
+	// sampleAge is how long a peer's opinion counts, witnessAge how long it can still support another one.
+	sampleAge  = 30 * time.Second
 	witnessAge = 24 * time.Hour
 )
 
@@ -66,17 +66,17 @@ type Clock struct {
 	}
 	peers struct {
 		sync.Mutex
-		opinions map[uint64]opinion
-		warned   bool
+		samples map[uint64]driftSample
+		warned  bool
 	}
-	// median is of the peers heard within opinionAge, witnesses of those heard within witnessAge.
+	// median is of the peers heard within sampleAge, witnesses of those heard within witnessAge.
 	median, witnesses atomic.Pointer[median]
 }
 
-// opinion is a peer's drift when it was last heard, as Clock.drift is that of this node's own wall clock. Both are
+// driftSample is a peer's drift when it was last heard, as Clock.drift is that of this node's own wall clock. Both are
 // measured against the monotonic clock. So a jump of this node's wall clock shows at once, and not only when the
 // peers are heard again.
-type opinion struct {
+type driftSample struct {
 	drift time.Duration
 	at    time.Time
 }
@@ -84,7 +84,7 @@ type opinion struct {
 // median is the middle of the peers' drifts, or the middle pair of an even number.
 type median struct {
 	low, high time.Duration
-	opinions  int
+	samples   int
 }
 
 // NewClock returns a clock that continues above what has been reserved. wall
@@ -92,7 +92,7 @@ type median struct {
 // Run must be called.
 func NewClock(wall func() int64, reserved hlc.Timestamp, reserve func(hlc.Timestamp) error, logger *slog.Logger) *Clock {
 	c := &Clock{wall: wall, reserve: reserve, logger: logger, extend: make(chan struct{}, 1), began: time.Now(), wallBegan: wall()}
-	c.peers.opinions = map[uint64]opinion{}
+	c.peers.samples = map[uint64]driftSample{}
 	c.slew.Store(&hlc.Slew{})
 	c.median.Store(&median{})
 	c.witnesses.Store(&median{})
@@ -212,7 +212,7 @@ func (c *Clock) CheckAhead(ts hlc.Timestamp) error {
 	wall := c.wall()
 	now, own := c.agreed().Time(wall), c.drift(wall)
 	if offset, _ := c.median.Load().offset(own); beyond(offset) {
-		if offset, opinions := c.witnesses.Load().offset(own); opinions >= minWitnesses && beyond(offset) {
+		if offset, samples := c.witnesses.Load().offset(own); samples >= minWitnesses && beyond(offset) {
 			now -= max(0, offset.Milliseconds())
 		}
 	}
@@ -248,12 +248,12 @@ func (c *Clock) MayCoordinate() error {
 // MayJudge returns why this node must not decide by its wall clock what has expired, or nil. The versions it has
 // seen do not matter for that.
 func (c *Clock) MayJudge() error {
-	if c.median.Load().opinions < minOpinions {
+	if c.median.Load().samples < minPeerSamples {
 		return nil
 	}
-	if offset, opinions := c.Offset(); opinions >= minOpinions && beyond(offset) {
+	if offset, samples := c.Offset(); samples >= minPeerSamples && beyond(offset) {
 		return kverror.Errorf(codes.Unavailable, kverror.ReasonClockSkew,
-			"this node's clock is off by %s against the median of %d peers, the limit is %d ms: check its time synchronisation", offset.Round(time.Millisecond), opinions, MaxOffset).
+			"this node's clock is off by %s against the median of %d peers, the limit is %d ms: check its time synchronisation", offset.Round(time.Millisecond), samples, MaxOffset).
 			With("offset_ms", offset.Milliseconds()).With("limit_ms", MaxOffset)
 	}
 	return nil
@@ -261,13 +261,13 @@ func (c *Clock) MayJudge() error {
 
 // Problem describes what is wrong with the clock, even if there are too few peers to stop the node; else "".
 func (c *Clock) Problem() string {
-	offset, opinions := c.Offset()
+	offset, samples := c.Offset()
 	if err := c.MayCoordinate(); err != nil {
 		return strings.Replace(err.Error(), "this node's", "its", 1)
 	}
-	if opinions > 0 && beyond(offset) {
+	if samples > 0 && beyond(offset) {
 		return fmt.Sprintf("its clock is off by %s against %d of its peers, too few to be sure which clock is wrong (it takes %d): check their time synchronisation",
-			offset.Round(time.Millisecond), opinions, minOpinions)
+			offset.Round(time.Millisecond), samples, minPeerSamples)
 	}
 	return ""
 }
@@ -285,26 +285,26 @@ func (c *Clock) Observe(peer uint64, ahead time.Duration) {
 	c.peers.Lock()
 	defer c.peers.Unlock()
 	now := time.Now()
-	c.peers.opinions[peer] = opinion{c.drift(c.wall()) + ahead, now}
+	c.peers.samples[peer] = driftSample{c.drift(c.wall()) + ahead, now}
 	var late, all []time.Duration
-	for p, o := range c.peers.opinions {
+	for p, o := range c.peers.samples {
 		switch age := now.Sub(o.at); {
 		case age > witnessAge:
-			delete(c.peers.opinions, p)
+			delete(c.peers.samples, p)
 			continue
-		case age <= opinionAge:
+		case age <= sampleAge:
 			late = append(late, o.drift)
 		}
 		all = append(all, o.drift)
 	}
 	c.median.Store(medianOf(late))
 	c.witnesses.Store(medianOf(all))
-	offset, opinions := c.Offset()
+	offset, samples := c.Offset()
 	if bad := beyond(offset); bad != c.peers.warned {
 		c.peers.warned = bad
 		if bad {
-			c.logger.Warn("this node's clock differs from those of its peers", "offset", offset, "opinions", opinions,
-				"stops_coordinating", opinions >= minOpinions)
+			c.logger.Warn("this node's clock differs from those of its peers", "offset", offset, "opinions", samples,
+				"stops_coordinating", samples >= minPeerSamples)
 		} else {
 			c.logger.Info("this node's clock agrees with those of its peers again", "offset", offset)
 		}
@@ -314,20 +314,20 @@ func (c *Clock) Observe(peer uint64, ahead time.Duration) {
 // Offset returns how far this clock is ahead of the median of its peers, and how many these are. With an even number
 // the nearer one of the middle pair counts, and the offset is 0 between the two. So of three nodes only the one
 // whose clock is off sees an offset.
-func (c *Clock) Offset() (ahead time.Duration, opinions int) {
+func (c *Clock) Offset() (ahead time.Duration, samples int) {
 	return c.median.Load().offset(c.drift(c.wall()))
 }
 
 func medianOf(drifts []time.Duration) *median {
 	slices.Sort(drifts)
-	return &median{low: drifts[(len(drifts)-1)/2], high: drifts[len(drifts)/2], opinions: len(drifts)}
+	return &median{low: drifts[(len(drifts)-1)/2], high: drifts[len(drifts)/2], samples: len(drifts)}
 }
 
-func (m *median) offset(own time.Duration) (ahead time.Duration, opinions int) {
-	if m.opinions == 0 {
+func (m *median) offset(own time.Duration) (ahead time.Duration, samples int) {
+	if m.samples == 0 {
 		return 0, 0
 	}
-	return own - min(max(own, m.low), m.high), m.opinions
+	return own - min(max(own, m.low), m.high), m.samples
 }
 
 // Lead returns how many milliseconds the hybrid clock leads the cluster's time.

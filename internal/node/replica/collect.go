@@ -13,11 +13,11 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// promised refuses writes that this replica has promised not to accept any longer. An old first-hand write
+// checkPromise refuses writes that this replica has promised not to accept any longer. An old first-hand write
 // or hint could bring back a value whose tombstone other replicas have removed. Records that another
 // replica holds are no danger, and always join.
 // REQUIRES: between BeginApply and End.
-func (f *frame) promised(op *replicav1.Apply, oldest hlc.Timestamp) error {
+func (f *frame) checkPromise(op *replicav1.Apply, oldest hlc.Timestamp) error {
 	promise := f.cfg.Store.GC.State(storage.Place{Namespace: op.GetNamespace(), Vnode: op.GetVnode()}).Promise
 	if oldest > promise {
 		return nil

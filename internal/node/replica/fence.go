@@ -14,8 +14,8 @@ type Fence struct {
 	mu      struct {
 		sync.Mutex
 		old []*pinned
-		// told are the functions to call when there is another topology.
-		told map[*func()]struct{}
+		// subscribers are the functions to call when there is another topology.
+		subscribers map[*func()]struct{}
 	}
 }
 
@@ -45,10 +45,10 @@ func (f *Fence) Advance(t *topology.Topology) bool {
 	}
 	f.mu.old = append(f.mu.old, cur)
 	f.current.Store(&pinned{topology: t})
-	told := f.mu.told
-	f.mu.told = nil
+	subscribers := f.mu.subscribers
+	f.mu.subscribers = nil
 	f.mu.Unlock()
-	for call := range told {
+	for call := range subscribers {
 		(*call)()
 	}
 	return true
@@ -59,14 +59,14 @@ func (f *Fence) Advance(t *topology.Topology) bool {
 func (f *Fence) Tell(call func()) (stop func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.mu.told == nil {
-		f.mu.told = map[*func()]struct{}{}
+	if f.mu.subscribers == nil {
+		f.mu.subscribers = map[*func()]struct{}{}
 	}
-	f.mu.told[&call] = struct{}{}
+	f.mu.subscribers[&call] = struct{}{}
 	return func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		delete(f.mu.told, &call)
+		delete(f.mu.subscribers, &call)
 	}
 }
 

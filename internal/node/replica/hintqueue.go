@@ -7,22 +7,22 @@ import (
 )
 
 const (
-	// hintQueueLots is how many lots of hints may wait for a commit of their own. Beyond that their vnodes are
+	// hintQueueBatches is how many lots of hints may wait for a commit of their own. Beyond that their vnodes are
 	// marked dirty instead.
-	hintQueueLots = 4096
+	hintQueueBatches = 4096
 	// hintCommitBytes is the size from which no more hints are added to a commit.
 	hintCommitBytes = 4 << 20
 )
 
-// hintQueue holds what Run has to write, in order. Lots beyond hintQueueLots only have marks. Their number is
+// hintQueue holds what Run has to write, in order. Lots beyond hintQueueBatches only have marks. Their number is
 // bounded by that of the writes, which wait for them.
 type hintQueue struct {
-	lots []hintLot
-	full int // lots with hints
+	batches []hintBatch
+	full    int // batches with hints
 }
 
-// hintLot is what one call of Keep wants written.
-type hintLot struct {
+// hintBatch is what one call of Keep wants written.
+type hintBatch struct {
 	hints []storage.Hint
 	lost  []storage.Place
 	done  func(kept bool)
@@ -32,18 +32,18 @@ type hintLot struct {
 // the marks for those that are not kept, Run calls done, which must not block, and says whether all are kept.
 func (h *Hints) Keep(target uint64, writes []storage.Write, done func(kept bool)) {
 	h.mu.Lock()
-	lot := hintLot{done: done}
-	lot.hints, lot.lost = h.reserve(target, writes)
+	batch := hintBatch{done: done}
+	batch.hints, batch.lost = h.reserve(target, writes)
 	q := &h.mu.queue
-	if len(lot.hints) > 0 && q.full >= hintQueueLots {
-		h.remove(lot.hints)
-		lot.lost = h.lose(LossQueue, lot.lost, lot.hints...)
-		lot.hints = nil
+	if len(batch.hints) > 0 && q.full >= hintQueueBatches {
+		h.remove(batch.hints)
+		batch.lost = h.lose(LossQueue, batch.lost, batch.hints...)
+		batch.hints = nil
 	}
-	if len(lot.hints) > 0 {
+	if len(batch.hints) > 0 {
 		q.full++
 	}
-	q.lots = append(q.lots, lot)
+	q.batches = append(q.batches, batch)
 	h.mu.Unlock()
 	select {
 	case h.wake <- struct{}{}:
@@ -54,8 +54,8 @@ func (h *Hints) Keep(target uint64, writes []storage.Write, done func(kept bool)
 // Run writes what Keep has queued, until ctx ends and the queue is empty.
 func (h *Hints) Run(ctx context.Context) error {
 	for {
-		if lots := h.next(); len(lots) > 0 {
-			h.write(lots)
+		if batches := h.next(); len(batches) > 0 {
+			h.write(batches)
 			continue
 		}
 		select {
@@ -69,32 +69,32 @@ func (h *Hints) Run(ctx context.Context) error {
 }
 
 // next takes the lots of the next commit from the queue.
-func (h *Hints) next() []hintLot {
+func (h *Hints) next() []hintBatch {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	q := &h.mu.queue
 	n, size := 0, int64(0)
-	for ; n < len(q.lots) && size < hintCommitBytes; n++ {
-		for _, hint := range q.lots[n].hints {
+	for ; n < len(q.batches) && size < hintCommitBytes; n++ {
+		for _, hint := range q.batches[n].hints {
 			size += hint.SizeBytes()
 		}
-		if len(q.lots[n].hints) > 0 {
+		if len(q.batches[n].hints) > 0 {
 			q.full--
 		}
 	}
-	lots := q.lots[:n:n]
-	if q.lots = q.lots[n:]; len(q.lots) == 0 {
-		q.lots = nil
+	batches := q.batches[:n:n]
+	if q.batches = q.batches[n:]; len(q.batches) == 0 {
+		q.batches = nil
 	}
-	return lots
+	return batches
 }
 
 // write stores lots, and calls their done functions. Hints are lost if the disk has no space for them. Marks
 // are small, and stored as long as anything is.
-func (h *Hints) write(lots []hintLot) {
+func (h *Hints) write(batches []hintBatch) {
 	var hints []storage.Hint
 	var lost []storage.Place
-	for _, l := range lots {
+	for _, l := range batches {
 		hints = append(hints, l.hints...)
 		lost = append(lost, l.lost...)
 	}
@@ -112,7 +112,7 @@ func (h *Hints) write(lots []hintLot) {
 			h.logger.Error("cannot mark vnodes as dirty", "err", err)
 		}
 	}
-	for _, l := range lots {
+	for _, l := range batches {
 		l.done(len(l.lost) == 0 && (len(l.hints) == 0 || err == nil))
 	}
 }
@@ -129,5 +129,5 @@ func (h *Hints) commit(hints []storage.Hint) error {
 func (h *Hints) Queued() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return len(h.mu.queue.lots)
+	return len(h.mu.queue.batches)
 }

@@ -228,7 +228,7 @@ func (h *Hints) Forget(hints []storage.Hint) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.mu.delivered += uint64(len(hints))
-	h.forgotten(hints)
+	h.noteDeleted(hints)
 	return nil
 }
 
@@ -246,12 +246,12 @@ func (h *Hints) Discard(why HintLoss, hints []storage.Hint) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.mu.losses[why] += uint64(len(hints))
-	h.forgotten(hints)
+	h.noteDeleted(hints)
 	return nil
 }
 
 // REQUIRES: h.mu is held.
-func (h *Hints) forgotten(hints []storage.Hint) {
+func (h *Hints) noteDeleted(hints []storage.Hint) {
 	h.remove(hints)
 	for _, hint := range hints {
 		if g := h.mu.groups[hintPlace{hint.Target, hint.Place()}]; g != nil {

@@ -131,7 +131,7 @@ func TestHintBoundsLeaveMarks(t *testing.T) {
 	}{
 		"bytes": {HintBounds{Bytes: 500, Count: 100}, 0, LossBytes},
 		"count": {HintBounds{Bytes: 1 << 20, Count: 1}, 0, LossCount},
-		"queue": {roomy, hintQueueLots - 1, LossQueue},
+		"queue": {roomy, hintQueueBatches - 1, LossQueue},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fs := vfs.NewCrashableMem()
@@ -283,34 +283,34 @@ func TestHintsAreAnsweredWithACredit(t *testing.T) {
 func TestIntake(t *testing.T) {
 	const rate = 1 << 20
 	now := time.Unix(1000, 0)
-	i := newIntake(rate)
-	if c := i.took("a", 1000, 0, now); c != rate {
+	i := newHintCredits(rate)
+	if c := i.grant("a", 1000, 0, now); c != rate {
 		t.Errorf("an idle node grants %d", c)
 	}
-	if c := i.took("b", 1000, 0, now); c != rate/2 {
+	if c := i.grant("b", 1000, 0, now); c != rate/2 {
 		t.Errorf("one of two senders gets %d", c)
 	}
-	if c := i.took("b", 1000, 0.5, now); c > rate/4 || c < rate/5 {
+	if c := i.grant("b", 1000, 0.5, now); c > rate/4 || c < rate/5 {
 		t.Errorf("one of two senders gets %d of a node with half load", c)
 	}
-	if c := i.took("b", 3*rate, 0, now); c != 0 {
+	if c := i.grant("b", 3*rate, 0, now); c != 0 {
 		t.Errorf("who sends thrice the rate gets %d", c)
 	}
 	now = now.Add(10 * time.Second)
-	if c := i.took("b", 1000, 0, now); c != rate {
+	if c := i.grant("b", 1000, 0, now); c != rate {
 		t.Errorf("the only one left gets %d", c)
 	}
 	for n := range 10 * maxSenders {
-		i.took(fmt.Sprint(n), 0, 0, now)
+		i.grant(fmt.Sprint(n), 0, 0, now)
 	}
 	if n := len(i.mu.senders); n > maxSenders {
 		t.Errorf("%d senders are told apart", n)
 	}
 	// A sender that respects its credit gets the full rate, and no more.
-	i = newIntake(rate)
+	i = newHintCredits(rate)
 	sent := 0
 	for at, end := now, now.Add(20*time.Second); at.Before(end); {
-		c := i.took("a", rate/8, 0, at)
+		c := i.grant("a", rate/8, 0, at)
 		sent += rate / 8
 		at = at.Add(time.Duration(float64(rate/8) / float64(c) * float64(time.Second)))
 	}

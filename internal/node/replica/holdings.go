@@ -22,15 +22,15 @@ type Holdings struct {
 	Unknown bool
 	// epoch is that of the node's topology at the time.
 	epoch uint64
-	// unsure is set if the list may be incomplete: the node lost records to bit rot, or its topology changed
+	// incomplete is set if the list may be incomplete: the node lost records to bit rot, or its topology changed
 	// meanwhile.
-	unsure bool
+	incomplete bool
 }
 
 // Lacked reports whether a node that is a replica of a place certainly had nothing there. Under another topology
 // it may have handed the place over, or not have received it yet.
 func (h *Holdings) Lacked(t *topology.Topology, p storage.Place, ns *topology.Namespace) bool {
-	if h == nil || h.Unknown || h.unsure || h.epoch > t.Epoch || h.epoch < max(t.Ring[p.Vnode].ChangedEpoch, ns.ChangedEpoch) {
+	if h == nil || h.Unknown || h.incomplete || h.epoch > t.Epoch || h.epoch < max(t.Ring[p.Vnode].ChangedEpoch, ns.ChangedEpoch) {
 		return false
 	}
 	_, found := slices.BinarySearchFunc(h.Places, p, storage.Place.Compare)
@@ -56,7 +56,7 @@ func AskHoldings(ctx context.Context, question *replicav1.Held, call func(contex
 			next = storage.Place{Namespace: ns, Vnode: page.GetVnodes()[i]}
 			h.Places = append(h.Places, next)
 		}
-		h.unsure = h.unsure || page.GetDamaged() || h.epoch != 0 && h.epoch != page.GetEpoch()
+		h.incomplete = h.incomplete || page.GetDamaged() || h.epoch != 0 && h.epoch != page.GetEpoch()
 		h.epoch = page.GetEpoch()
 		if !page.GetTruncated() || len(page.GetVnodes()) == 0 {
 			return h, nil

@@ -12,10 +12,10 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// readForRound serves a read of a round of a conditional namespace (package caspaxos). It first moves the clock
+// readForPaxos serves a read of a round of a conditional namespace (package caspaxos). It first moves the clock
 // to that of the sender, so that what has expired for one client stays expired for all, and reserves the ballot
 // that the round asks for.
-func (f *frame) readForRound(c *replicav1.Call, op *replicav1.Read) (*replicav1.Reply, error) {
+func (f *frame) readForPaxos(c *replicav1.Call, op *replicav1.Read) (*replicav1.Reply, error) {
 	// All nodes that a write goes to answer, not only those that other reads ask.
 	if err := f.check(c, op.GetNamespace(), op.GetVnode(), toWrite); err != nil {
 		return nil, err
@@ -43,8 +43,8 @@ func (f *frame) readForRound(c *replicav1.Call, op *replicav1.Read) (*replicav1.
 	return f.withState(place, reply), nil
 }
 
-// readCachedForRound is readForRound for what does not have to wait. Otherwise it returns neither a reply nor an error.
-func (f *frame) readCachedForRound(c *replicav1.Call, op *replicav1.Read) (*replicav1.Reply, error) {
+// readCachedForPaxos is readForPaxos for what does not have to wait. Otherwise it returns neither a reply nor an error.
+func (f *frame) readCachedForPaxos(c *replicav1.Call, op *replicav1.Read) (*replicav1.Reply, error) {
 	ballot := record.Version{Time: hlc.Timestamp(op.GetBallotTime()), Incarnation: op.GetBallotIncarnation()}
 	now := max(hlc.Timestamp(op.GetNow()), ballot.Time)
 	if !f.cfg.Clock.Covers(now) || f.cfg.Clock.CheckAhead(now) != nil {

@@ -28,7 +28,7 @@ func (f *frame) readCached(c *replicav1.Call) (*replicav1.Reply, error) {
 	case op == nil:
 		return nil, nil
 	case op.GetNow() != 0:
-		return f.readCachedForRound(c, op)
+		return f.readCachedForPaxos(c, op)
 	}
 	quarantines := f.cfg.Store.Quarantines.Version()
 	rec := f.cfg.Store.Cached(op.GetNamespace(), op.GetVnode(), op.GetKey())
@@ -43,7 +43,7 @@ func (f *frame) readCached(c *replicav1.Call) (*replicav1.Reply, error) {
 
 func (f *frame) read(c *replicav1.Call, op *replicav1.Read) (*replicav1.Reply, error) {
 	if op.GetNow() != 0 {
-		return f.readForRound(c, op)
+		return f.readForPaxos(c, op)
 	}
 	if err := f.check(c, op.GetNamespace(), op.GetVnode(), toRead); err != nil {
 		return nil, err

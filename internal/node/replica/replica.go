@@ -68,7 +68,7 @@ type Replica struct {
 	refused atomic.Uint64
 	// refusedClosed counts those that were refused because a log was closed.
 	refusedClosed atomic.Uint64
-	intake        *intake
+	credits       *hintCredits
 	// calls is how many are being served.
 	calls atomic.Int64
 }
@@ -84,11 +84,11 @@ func New(cfg Config) *Replica {
 	if cfg.Applied == nil {
 		cfg.Applied = cfg.Fence.Drained
 	}
-	return &Replica{cfg: cfg, run: rand.Uint64(), intake: newIntake(cfg.HintBytesPerSecond)}
+	return &Replica{cfg: cfg, run: rand.Uint64(), credits: newHintCredits(cfg.HintBytesPerSecond)}
 }
 
 // HintIntake returns how many bytes of hints the replica has accepted, and the credit that it granted last.
-func (r *Replica) HintIntake() (taken, granted uint64) { return r.intake.totals() }
+func (r *Replica) HintIntake() (taken, granted uint64) { return r.credits.totals() }
 
 // frame is a frame of calls that is being served.
 type frame struct {
@@ -104,7 +104,7 @@ type frame struct {
 // It answers pings and reads of cached records at once. All writes of the frame become one commit.
 func (r *Replica) Handle(ctx context.Context, address string, calls []*replicav1.Call, reply func(*replicav1.Reply)) (rest func()) {
 	f := frame{Replica: r, sender: address, arrived: time.Now(), reply: reply}
-	switch left := f.quick(calls); {
+	switch left := f.serveImmediate(calls); {
 	case slices.ContainsFunc(left, awaitsRows):
 		return func() { f.serveAwaiting(ctx, left) }
 	case len(left) > 0:
@@ -113,9 +113,9 @@ func (r *Replica) Handle(ctx context.Context, address string, calls []*replicav1
 	return nil
 }
 
-// quick answers the calls that do not have to wait for anything, and returns the others. Pings are among
+// serveImmediate answers the calls that do not have to wait for anything, and returns the others. Pings are among
 // them: a peer that gets no reply to a ping closes the connection, with all calls on it.
-func (f *frame) quick(calls []*replicav1.Call) (left []*replicav1.Call) {
+func (f *frame) serveImmediate(calls []*replicav1.Call) (left []*replicav1.Call) {
 	calls = slices.DeleteFunc(calls, func(c *replicav1.Call) bool {
 		if c.GetPing() == nil {
 			return false

@@ -175,7 +175,7 @@ func TestClockAgainstItsPeers(t *testing.T) {
 				t.Errorf("after %d opinions: %v", i+1, err)
 			}
 		}
-		time.Sleep(opinionAge + time.Second)
+		time.Sleep(sampleAge + time.Second)
 		c.Observe(99, time.Hour)
 		if _, opinions := c.Offset(); opinions != 1 || c.MayCoordinate() != nil {
 			t.Errorf("%d opinions: old ones count", opinions)

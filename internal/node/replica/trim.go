@@ -15,8 +15,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
-// alwaysKept is how long rows stay however little space there is, so that watches that keep up do not have to list.
-const alwaysKept = 20 * time.Second
+// minRetention is how long rows stay however little space there is, so that watches that keep up do not have to list.
+const minRetention = 20 * time.Second
 
 // LogKeeper begins, trims and drops the logs of changes of a replica. No reader keeps it from that.
 type LogKeeper struct {
@@ -63,10 +63,10 @@ func (k *LogKeeper) Keep() (err error) {
 		}
 	}
 	logs := cfg.Store.Logs.All()
-	room := k.roomFrom(t, logs, now)
+	room := k.trimForSpaceUpTo(t, logs, now)
 	bytes, oldest := uint64(0), now
 	for id, log := range logs {
-		log.Rest()
+		log.ReleaseIdle()
 		ns := t.NamespaceByID(id)
 		if ns == nil || !ns.Feed.On() {
 			// After a crash the topology may be older than the log.
@@ -88,9 +88,9 @@ func (k *LogKeeper) Keep() (err error) {
 	return err
 }
 
-// roomFrom returns the time up to which rows have to go for lack of space, or 0.
-func (k *LogKeeper) roomFrom(t *topology.Topology, logs map[uint32]*storage.Log, now hlc.Timestamp) hlc.Timestamp {
-	disk, latest := &k.replica.cfg.Store.Disk, changelog.Before(now, alwaysKept)
+// trimForSpaceUpTo returns the time up to which rows have to go for lack of space, or 0.
+func (k *LogKeeper) trimForSpaceUpTo(t *topology.Topology, logs map[uint32]*storage.Log, now hlc.Timestamp) hlc.Timestamp {
+	disk, latest := &k.replica.cfg.Store.Disk, changelog.Before(now, minRetention)
 	if len(logs) == 0 || disk.Short() {
 		return latest
 	}

@@ -147,7 +147,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 		}
 		err := s.addRow(c, c.keys[i], w)
 		before := c.batch.Count()
-		if err = errors.Join(err, s.decide(c, c.keys[i], w)); err != nil {
+		if err = errors.Join(err, s.addRecord(c, c.keys[i], w)); err != nil {
 			s.forget(c.keys[:i+1])
 			return errors.Join(err, c.batch.Close())
 		}
@@ -163,7 +163,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 		return nil
 	}
 	s.begin(c)
-	s.pace.writes.Add(int64(len(writes)))
+	s.groupCommit.writes.Add(int64(len(writes)))
 	err := s.commit(func() error {
 		if s.cfg.SyncDelay != nil {
 			return s.db.Apply(c.batch, pebble.NoSync)
@@ -206,10 +206,10 @@ func (s *Store) forget(keys []storeKey) {
 	}
 }
 
-// decide adds a record to the batch: as a Set if the stored version is known to be lower, not at all if it is known to be
+// addRecord adds a record to the batch: as a Set if the stored version is known to be lower, not at all if it is known to be
 // higher, and else as a Merge.
 // REQUIRES: the latch of key is held.
-func (s *Store) decide(c *Commit, k storeKey, w *Write) error {
+func (s *Store) addRecord(c *Commit, k storeKey, w *Write) error {
 	st, key, rec, encoded := s.latches.at(k), k.bytes, w.Decoded, w.Record
 	latest := st.raise(k, rec.Version.Time)
 	if !s.latches.cacheable(key) {
@@ -226,7 +226,7 @@ func (s *Store) decide(c *Commit, k storeKey, w *Write) error {
 		}
 		return c.batch.Merge(key, encoded, nil)
 	}
-	if w.Bulk && !st.knows(key) {
+	if w.Bulk && !st.isCached(key) {
 		if latest {
 			return c.batch.Set(key, encoded, nil)
 		}
@@ -243,23 +243,23 @@ func (s *Store) decide(c *Commit, k storeKey, w *Write) error {
 			return c.batch.Merge(key, encoded, nil)
 		}
 		e = entry{version: stored, exact: true}
-		st.know(key, e)
+		st.cacheVersion(key, e)
 	}
 	if !e.exact {
 		e.blind++
 		if mutant.On("cache-from-blind-merge") {
 			e = entry{version: rec.Version, exact: true}
 		}
-		st.know(key, e)
+		st.cacheVersion(key, e)
 		return c.batch.Merge(key, encoded, nil)
 	}
 	switch e.version.Compare(rec.Version) {
 	case -1:
-		st.wrote(key, rec, encoded)
+		st.cacheWrite(key, rec, encoded)
 		return c.batch.Set(key, encoded, nil)
 	case 0:
 		// Equal versions may still differ in kind, expiry or bytes.
-		st.know(key, e)
+		st.cacheVersion(key, e)
 		return c.batch.Merge(key, encoded, nil)
 	}
 	if p := st.unsynced[k.slot()].Load(); p != nil {
@@ -378,7 +378,7 @@ func (c *Commit) sync() error {
 		for _, row := range c.rowsAfter {
 			err = s.commit(func() error { return s.db.Set(row[0], row[1], pebble.NoSync) })
 		}
-		s.unmark()
+		s.scheduleMarker()
 		now := time.Now()
 		s.delays.note(now.Sub(c.begun), now)
 	}

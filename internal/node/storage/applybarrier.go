@@ -2,13 +2,13 @@ package storage
 
 import "sync/atomic"
 
-// cohorts lets the goroutine that has changed a rule for applies wait until every apply has ended that may
+// applyBarrier lets the goroutine that has changed a rule for applies wait until every apply has ended that may
 // not have seen the change. Applies themselves never wait.
 //
 // Say a replica promises to accept no more writes up to 12:00, and then compares its records with
 // others'. An apply that read the old promise just before, and whose records become visible just after
 // the comparison, would be missed by it, and a certificate would say that all replicas are equal.
-type cohorts struct {
+type applyBarrier struct {
 	current atomic.Pointer[cohort]
 	// waiting is held by the one that waits: a second one must not overtake the first, whose applies it
 	// has to wait for too.
@@ -29,7 +29,7 @@ func newCohort() *cohort {
 }
 
 // enter begins an apply. The caller must call leave.
-func (a *cohorts) enter() *cohort {
+func (a *applyBarrier) enter() *cohort {
 	for {
 		c := a.current.Load()
 		for n := c.users.Load(); n > 0; n = c.users.Load() {
@@ -47,7 +47,7 @@ func (c *cohort) leave() {
 }
 
 // wait returns when every apply that entered before has left.
-func (a *cohorts) wait() {
+func (a *applyBarrier) wait() {
 	a.waiting.Lock()
 	defer a.waiting.Unlock()
 	old := a.current.Swap(newCohort())

@@ -20,7 +20,7 @@ import (
 type BitRot struct {
 	*engine
 	latches     *latches
-	trees       *HashTrees
+	trees       *MerkleTrees
 	gc          *GC
 	quarantines *Quarantines
 	logs        *Logs
@@ -67,11 +67,11 @@ func (r *BitRot) setDamage(what string) {
 
 // GiveUp makes sure that the directory is not served again: when it is opened next, LostTail says why.
 func (r *BitRot) GiveUp() error {
-	return r.mark.update(func(m *logMark) { m.damaged = true })
+	return r.marker.update(func(m *syncMarker) { m.damaged = true })
 }
 
-// met notes that Pebble has met damage in a table. It does not block.
-func (r *BitRot) met(table, what string) {
+// reportDamage notes that Pebble has met damage in a table. It does not block.
+func (r *BitRot) reportDamage(table, what string) {
 	r.corruptions.Add(1)
 	now := time.Now()
 	r.retryAt.Store(&now)
@@ -98,7 +98,7 @@ func (r *BitRot) suspected(table string) bool {
 // Mend inspects the tables in which damage was met, and cuts out what is in quarantine. After an error
 // it is to be called again.
 func (r *BitRot) Mend(ctx context.Context, check Check) error {
-	return errors.Join(r.inspect(ctx, check), r.cut(ctx))
+	return errors.Join(r.inspect(ctx, check), r.exciseQuarantined(ctx))
 }
 
 // inspect scrubs the tables in which damage was met since it was last called.

@@ -1,9 +1,9 @@
 package storage
 
-// clock is a cache that evicts keys which were not used lately. Its hand goes round the keys and takes the first that
+// clockCache is a cache that evicts keys which were not used lately. Its hand goes round the keys and takes the first that
 // was not used since it last passed. So a use only sets a mark, where a list of the least recently used keys would have
 // to be reordered.
-type clock[V any] struct {
+type clockCache[V any] struct {
 	slots []clockSlot[V]
 	at    map[string]int // indexes of slots
 	hand  int
@@ -15,10 +15,10 @@ type clockSlot[V any] struct {
 	used  bool
 }
 
-func newClock[V any]() clock[V] { return clock[V]{at: map[string]int{}} }
+func newClockCache[V any]() clockCache[V] { return clockCache[V]{at: map[string]int{}} }
 
 // get returns a key's value, or nil. It may be changed, and is valid until the next add, remove or evict.
-func (c *clock[V]) get(key []byte) *V {
+func (c *clockCache[V]) get(key []byte) *V {
 	i, ok := c.at[string(key)]
 	if !ok {
 		return nil
@@ -29,13 +29,13 @@ func (c *clock[V]) get(key []byte) *V {
 
 // add adds a key.
 // REQUIRES: the cache does not have it.
-func (c *clock[V]) add(key []byte, value V) {
+func (c *clockCache[V]) add(key []byte, value V) {
 	k := string(key)
 	c.at[k] = len(c.slots)
 	c.slots = append(c.slots, clockSlot[V]{key: k, value: value})
 }
 
-func (c *clock[V]) remove(key []byte) {
+func (c *clockCache[V]) remove(key []byte) {
 	if i, ok := c.at[string(key)]; ok {
 		c.take(i)
 	}
@@ -43,7 +43,7 @@ func (c *clock[V]) remove(key []byte) {
 
 // evict removes a key and returns it with its value.
 // REQUIRES: the cache has a key.
-func (c *clock[V]) evict() (string, V) {
+func (c *clockCache[V]) evict() (string, V) {
 	for ; ; c.hand++ {
 		if c.hand >= len(c.slots) {
 			c.hand = 0
@@ -59,7 +59,7 @@ func (c *clock[V]) evict() (string, V) {
 }
 
 // take removes a slot, and moves the last one there.
-func (c *clock[V]) take(i int) clockSlot[V] {
+func (c *clockCache[V]) take(i int) clockSlot[V] {
 	last := len(c.slots) - 1
 	s := c.slots[i]
 	c.slots[i] = c.slots[last]
@@ -70,7 +70,7 @@ func (c *clock[V]) take(i int) clockSlot[V] {
 	return s
 }
 
-func (c *clock[V]) keys() []string {
+func (c *clockCache[V]) keys() []string {
 	keys := make([]string, len(c.slots))
 	for i, s := range c.slots {
 		keys[i] = s.key

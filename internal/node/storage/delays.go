@@ -57,7 +57,7 @@ func (e *engine) syncing(c *Commit) {
 func (d *Disk) OldestSync() time.Duration {
 	now := time.Now()
 	oldest := now
-	if began := d.mark.writing.Load(); began != nil {
+	if began := d.marker.writing.Load(); began != nil {
 		oldest = *began
 	}
 	d.inflight.Lock()

@@ -53,7 +53,7 @@ type gatedFS struct {
 
 func (g gatedFS) OpenReadWrite(name string, c vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
 	f, err := g.FS.OpenReadWrite(name, c, opts...)
-	if err == nil && strings.HasSuffix(name, markName) {
+	if err == nil && strings.HasSuffix(name, markerName) {
 		f = gatedFile{f, g.gate}
 	}
 	return f, err

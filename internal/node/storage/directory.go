@@ -99,7 +99,7 @@ func ownFile(name string) bool {
 			return true
 		}
 	}
-	for _, prefix := range []string{"MANIFEST-", "OPTIONS-", "CURRENT", "LOCK", "marker.", markName, ballastName, asidePrefix} {
+	for _, prefix := range []string{"MANIFEST-", "OPTIONS-", "CURRENT", "LOCK", "marker.", markerName, ballastName, asidePrefix} {
 		if strings.HasPrefix(name, prefix) {
 			return true
 		}

@@ -39,8 +39,8 @@ type Disk struct {
 	*engine
 	// full is why records are refused, or nil.
 	full atomic.Pointer[shortage]
-	// cramped is set from when a compaction found no space until one ends well.
-	cramped atomic.Bool
+	// compactionStarved is set from when a compaction found no space until one ends well.
+	compactionStarved atomic.Bool
 	// lastBytes is how much free space is left to the log and to flushes.
 	lastBytes atomic.Uint64
 	ballastMu sync.Mutex // held while the ballast is made or removed
@@ -118,7 +118,7 @@ func (d *Disk) Check() {
 	}
 	refused := ""
 	switch {
-	case d.cramped.Load():
+	case d.compactionStarved.Load():
 		// The compaction's unfinished output was deleted, so there seems to be space. But each record
 		// that is accepted makes the next attempt larger, until writes stall for good.
 		refused = "a compaction found no space"
@@ -166,9 +166,9 @@ const (
 	compactions vfs.DiskWriteCategory = "pebble-compaction"
 )
 
-// modestFile is a table that a compaction writes, or an Ingest. It leaves the last bytes of the disk
+// spaceCheckedFile is a table that a compaction writes, or an Ingest. It leaves the last bytes of the disk
 // to the log and to flushes.
-type modestFile struct {
+type spaceCheckedFile struct {
 	vfs.File
 	space      *Disk
 	compaction bool
@@ -178,11 +178,11 @@ type modestFile struct {
 
 const checkSpaceEvery = 1 << 20
 
-func (f *modestFile) Write(b []byte) (int, error) {
+func (f *spaceCheckedFile) Write(b []byte) (int, error) {
 	if f.unchecked -= len(b); f.unchecked < 0 {
 		if !f.space.findSpace(uint64(len(b)) + checkSpaceEvery) {
 			if f.compaction {
-				f.space.cramped.Store(true)
+				f.space.compactionStarved.Store(true)
 			}
 			return 0, syscall.ENOSPC
 		}

@@ -24,7 +24,7 @@ import (
 // Invariant: once Config.Fatal was called, no commit succeeds.
 type engine struct {
 	cfg Config
-	// disk is cfg.FS as it was given; cfg.FS is wrapped in logFS and tableFS.
+	// disk is cfg.FS as it was given; cfg.FS is wrapped in walFS and tableFS.
 	disk vfs.FS
 	lock *pebble.Lock
 	db   *pebble.DB
@@ -34,9 +34,9 @@ type engine struct {
 	// failed is why the store has ended, or nil.
 	failed atomic.Pointer[error]
 	// committing is held during every commit in simulations.
-	committing chanMutex
-	pace       logPace
-	logMarker
+	committing  chanMutex
+	groupCommit groupCommit
+	markerWriter
 
 	// retryAt is when a flush or compaction last found damaged bytes or no space.
 	retryAt atomic.Pointer[time.Time]
@@ -143,7 +143,7 @@ func (e *engine) unlessEnded(apply func() error) error {
 func (e *engine) commitSync(b *pebble.Batch) error {
 	err := e.commit(func() error { return b.Commit(pebble.Sync) })
 	if err == nil {
-		e.unmark()
+		e.scheduleMarker()
 	}
 	return err
 }
@@ -154,7 +154,7 @@ func (e *engine) setMeta(name string, value []byte) error {
 	if err := e.commit(func() error { return e.db.Set(metaKey(name), value, pebble.Sync) }); err != nil {
 		return fmt.Errorf("write %s: %w", name, err)
 	}
-	e.unmark()
+	e.scheduleMarker()
 	return nil
 }
 
@@ -168,8 +168,8 @@ func (e *engine) get(key []byte) ([]byte, error) {
 const leastOmitted = 16 << 10
 
 // getHeader is get, but leaves out the payload of a record that is large if only the header is
-// wanted. It reports whether the value is whole.
-func (e *engine) getHeader(key []byte, headerOnly bool) (_ []byte, whole bool, _ error) {
+// wanted. It reports whether the value is complete.
+func (e *engine) getHeader(key []byte, headerOnly bool) (_ []byte, complete bool, _ error) {
 	value, closer, err := e.db.Get(key)
 	if err == pebble.ErrNotFound {
 		return nil, false, ErrNotFound
@@ -231,9 +231,9 @@ func (e *engine) waitInflight() error {
 	return e.failure()
 }
 
-// pause keeps flushes and compactions that found damage or no space from being tried again at
+// backoff keeps flushes and compactions that found damage or no space from being tried again at
 // once, as Pebble does. It returns early when the store is being closed.
-func (e *engine) pause() {
+func (e *engine) backoff() {
 	at := e.retryAt.Load()
 	if at == nil {
 		return
@@ -244,40 +244,40 @@ func (e *engine) pause() {
 	}
 }
 
-// logFS ends the store where its write-ahead log fails. Pebble would panic, in part while it holds
+// walFS ends the store where its write-ahead log fails. Pebble would panic, in part while it holds
 // locks that nobody could release. So where Config.Fatal returns, as in tests, Pebble is told that
 // all went well, and commit refuses everything after that.
-type logFS struct {
+type walFS struct {
 	vfs.FS
 	*engine
 }
 
-func (l logFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (l walFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := l.FS.Create(name, category)
 	return l.watch(name, f, err)
 }
 
-func (l logFS) ReuseForWrite(old, name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (l walFS) ReuseForWrite(old, name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := l.FS.ReuseForWrite(old, name, category)
 	return l.watch(name, f, err)
 }
 
-func (l logFS) watch(name string, f vfs.File, err error) (vfs.File, error) {
+func (l walFS) watch(name string, f vfs.File, err error) (vfs.File, error) {
 	if !strings.HasSuffix(name, ".log") {
 		return f, err
 	}
 	if err != nil {
-		if err = l.checkLog(err); err != nil {
+		if err = l.checkWAL(err); err != nil {
 			return nil, err
 		}
 		return vfs.NewMem().Create("nowhere", vfs.WriteCategoryUnspecified)
 	}
-	return logFile{f, l.engine}, nil
+	return walFile{f, l.engine}, nil
 }
 
-// checkLog ends the process (Config.Fatal) if an operation on the log failed. It returns the error only while the
+// checkWAL ends the process (Config.Fatal) if an operation on the log failed. It returns the error only while the
 // store is being opened.
-func (e *engine) checkLog(err error) error {
+func (e *engine) checkWAL(err error) error {
 	if err == nil || !e.opened.Load() {
 		return err
 	}
@@ -285,30 +285,30 @@ func (e *engine) checkLog(err error) error {
 	return nil
 }
 
-// logFile is a file of the write-ahead log.
-type logFile struct {
+// walFile is a file of the write-ahead log.
+type walFile struct {
 	vfs.File
 	*engine
 }
 
-func (f logFile) Write(b []byte) (int, error) {
+func (f walFile) Write(b []byte) (int, error) {
 	if n, err := f.File.Write(b); err != nil {
-		return n, f.checkLog(err)
+		return n, f.checkWAL(err)
 	}
 	return len(b), nil
 }
 
-func (f logFile) Sync() error  { return f.checkLog(f.File.Sync()) }
-func (f logFile) Close() error { return f.checkLog(f.File.Close()) }
+func (f walFile) Sync() error  { return f.checkWAL(f.File.Sync()) }
+func (f walFile) Close() error { return f.checkWAL(f.File.Close()) }
 
-func (f logFile) SyncData() error {
+func (f walFile) SyncData() error {
 	began := time.Now()
 	err := f.File.SyncData()
-	f.pace.synced.Store(int64(time.Since(began)))
-	return f.checkLog(err)
+	f.groupCommit.synced.Store(int64(time.Since(began)))
+	return f.checkWAL(err)
 }
 
-func (f logFile) SyncTo(length int64) (bool, error) {
+func (f walFile) SyncTo(length int64) (bool, error) {
 	full, err := f.File.SyncTo(length)
-	return full, f.checkLog(err)
+	return full, f.checkWAL(err)
 }

@@ -14,10 +14,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// cut removes what is left of the ranges in quarantine, then has what is left of the damaged tables
+// exciseQuarantined removes what is left of the ranges in quarantine, then has what is left of the damaged tables
 // rewritten. If a range cannot be cut out, the store is damaged as a whole. After other errors more
 // may have to be inspected before the next try.
-func (r *BitRot) cut(ctx context.Context) error {
+func (r *BitRot) exciseQuarantined(ctx context.Context) error {
 	before, err := r.partialTables()
 	if err != nil {
 		return err
@@ -46,7 +46,7 @@ func (r *BitRot) cut(ctx context.Context) error {
 			return err
 		}
 	}
-	return r.tidy(ctx, before)
+	return r.rewriteRemnants(ctx, before)
 }
 
 // union joins the ranges that are to be cut out where they overlap: damage of one may
@@ -65,7 +65,7 @@ func union(l []Quarantine) (out []Quarantine) {
 }
 
 func (r *BitRot) excise(ctx context.Context, q *Quarantine) error {
-	if err := r.logs.lose(q); err != nil {
+	if err := r.logs.skipLostRows(q); err != nil {
 		return err
 	}
 	off := r.latches.suspend(keyRange{string(q.lower), string(q.upper)})
@@ -80,7 +80,7 @@ func (r *BitRot) excise(ctx context.Context, q *Quarantine) error {
 		}
 		return true
 	})
-	return errors.Join(err, r.logs.lose(q)) // again, for the rows that have come meanwhile
+	return errors.Join(err, r.logs.skipLostRows(q)) // again, for the rows that have come meanwhile
 }
 
 // ends returns the keys that Excise seeks in a table which the range cuts in two or shortens: the last one
@@ -170,10 +170,10 @@ func (r *BitRot) partialTables() (map[string]bool, error) {
 	return nums, err
 }
 
-// tidy has what is left of cut tables rewritten, so that damaged bytes leave the disk, but leaves alone
+// rewriteRemnants has what is left of cut tables rewritten, so that damaged bytes leave the disk, but leaves alone
 // what was a part of a table before. None of those bytes is read any more. Damage that is met on the way
 // is inspected like any other.
-func (r *BitRot) tidy(ctx context.Context, before map[string]bool) error {
+func (r *BitRot) rewriteRemnants(ctx context.Context, before map[string]bool) error {
 	tables, err := r.tables()
 	if err != nil {
 		return err

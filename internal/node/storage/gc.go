@@ -64,12 +64,12 @@ func decodeGCState(b []byte) (GCState, error) {
 // GC keeps the promises and certificates under which dead records are removed, in memory and on disk.
 type GC struct {
 	*engine
-	trees  *HashTrees
+	trees  *MerkleTrees
 	states sync.Map // Place → *gcEntry
 	// writing is held while a state is written.
 	writing chanMutex
 	// applies lets a promise wait for the applies that began before it.
-	applies cohorts
+	applies applyBarrier
 }
 
 type gcEntry struct {

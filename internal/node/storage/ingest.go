@@ -127,7 +127,7 @@ func (i *Ingest) ingest(ctx context.Context) error {
 	if err := s.restructure(func() error { return s.db.Ingest(ctx, []string{i.path}) }); err != nil {
 		return err
 	}
-	s.unmark()
+	s.scheduleMarker()
 	for _, k := range i.keys { // after the records are visible, as in apply
 		s.Trees.touch(i.place, k[placeKeyLen:])
 	}

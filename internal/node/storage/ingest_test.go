@@ -137,7 +137,7 @@ func TestTreesNoticeIngests(t *testing.T) {
 	for i := range 300 {
 		put(t, s, write(fmt.Sprintf("k%03d", 2*i), value(1, "x")))
 	}
-	top := func() TreeHash {
+	top := func() MerkleHash {
 		nodes, _, _, err := s.Trees.Nodes(context.Background(), Place{1, 7}, 0, 0, nil, nil, 10)
 		if err != nil || len(nodes) == 0 {
 			t.Fatalf("%d nodes, %v", len(nodes), err)

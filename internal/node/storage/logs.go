@@ -28,7 +28,7 @@ type Log struct {
 	namespace uint32
 	state     atomic.Pointer[logState] // what it points to is never changed
 	// closed is up to when clients' writes are refused, settled up to when all that were accepted are on disk.
-	closed, settled hlc.Clock
+	closed, durable hlc.Clock
 	recent          recentRows
 }
 
@@ -123,7 +123,7 @@ const closeAhead = 2 * time.Second
 // Close closes the log up to a time. When it returns, the rows of all writes that were accepted before are on disk, and a restart
 // does not open it again.
 func (l *Log) Close(upTo hlc.Timestamp) error {
-	if upTo <= l.settled.Last() {
+	if upTo <= l.durable.Last() {
 		return nil
 	}
 	if upTo > l.state.Load().reserved && !mutant.On("feed-restart") {
@@ -139,7 +139,7 @@ func (l *Log) Close(upTo hlc.Timestamp) error {
 	if err := l.store.waitInflight(); err != nil {
 		return err
 	}
-	l.settled.Join(upTo)
+	l.durable.Join(upTo)
 	return nil
 }
 

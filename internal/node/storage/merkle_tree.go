@@ -45,21 +45,21 @@ const (
 	Root
 )
 
-// TreeHash is half a SHA-256: equal hashes mean equal records.
-type TreeHash [16]byte
+// MerkleHash is half a SHA-256: equal hashes mean equal records.
+type MerkleHash [16]byte
 
-// TreeNode stands for the records from Start to the start of the next node.
-type TreeNode struct {
+// MerkleNode stands for the records from Start to the start of the next node.
+type MerkleNode struct {
 	Start   []byte
-	Hash    TreeHash
+	Hash    MerkleHash
 	Records uint64
 }
 
-// leaf is what is known of the records from start to the start of the next leaf.
-type leaf struct {
+// merkleLeaf is what is known of the records from start to the start of the next leaf.
+type merkleLeaf struct {
 	start string
 	dirty bool
-	hash  TreeHash
+	hash  MerkleHash
 	// records are those in the hash, bytes their keys and values. removable are those left out, since
 	// the certificate allows to remove them.
 	records, removable uint32
@@ -72,17 +72,17 @@ type leaf struct {
 	unfinished bool
 }
 
-// tree is the hash tree of a place's records.
-type tree struct {
+// merkleTree is the hash tree of a place's records.
+type merkleTree struct {
 	place Place
 	// refreshing is held while dirty leaves are read, and while the result is used. Only its holder
 	// changes the starts of leaves.
 	refreshing chanMutex
-	used       atomic.Int64 // by the clock of HashTrees
+	used       atomic.Int64 // by the clock of MerkleTrees
 	mu         struct {
 		sync.Mutex
 		// leaves is in order of start and never empty; the first starts at "".
-		leaves      []leaf
+		leaves      []merkleLeaf
 		certificate hlc.Timestamp
 		// touched are the first maxTouched keys written while leaves are being read.
 		reading bool
@@ -92,20 +92,20 @@ type tree struct {
 	}
 }
 
-func newTree(p Place) *tree {
-	t := &tree{place: p, refreshing: newChanMutex()}
-	t.mu.leaves = []leaf{{dirty: true}}
+func newMerkleTree(p Place) *merkleTree {
+	t := &merkleTree{place: p, refreshing: newChanMutex()}
+	t.mu.leaves = []merkleLeaf{{dirty: true}}
 	return t
 }
 
 // find returns the leaf that a key belongs to.
 // REQUIRES: t.mu is held.
-func (t *tree) find(key string) int {
+func (t *merkleTree) find(key string) int {
 	return sort.Search(len(t.mu.leaves), func(i int) bool { return t.mu.leaves[i].start > key }) - 1
 }
 
 // empty reports whether a tree has found no records.
-func (t *tree) empty() bool {
+func (t *merkleTree) empty() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	l := &t.mu.leaves[0]
@@ -114,15 +114,15 @@ func (t *tree) empty() bool {
 
 // endOf returns where a leaf ends, "" for the last.
 // REQUIRES: t.mu is held.
-func (t *tree) endOf(i int) string {
+func (t *merkleTree) endOf(i int) string {
 	if i+1 < len(t.mu.leaves) {
 		return t.mu.leaves[i+1].start
 	}
 	return ""
 }
 
-// release ends what HashTrees.acquire began.
-func (t *tree) release() {
+// release ends what MerkleTrees.acquire began.
+func (t *merkleTree) release() {
 	t.mu.Unlock()
 	t.refreshing.Unlock()
 }
@@ -131,14 +131,14 @@ func (t *tree) release() {
 // meanwhile stay dirty. When the key that began the first of them is gone, the leaf
 // before is to be read with them. It returns where to continue, if there is more.
 // REQUIRES: t.mu and t.refreshing are held.
-func (t *tree) replace(i int, fresh []leaf, touched []string, count *atomic.Int64) (next string, more bool) {
+func (t *merkleTree) replace(i int, fresh []merkleLeaf, touched []string, count *atomic.Int64) (next string, more bool) {
 	next = t.endOf(i)
 	more = next != ""
 	lo, hi := i, i+1
 	if from := t.mu.leaves[i].start; from != "" && fresh[0].start != from {
 		lo--
 		next, more = t.mu.leaves[lo].start, true
-		fresh[0] = leaf{start: next, dirty: true}
+		fresh[0] = merkleLeaf{start: next, dirty: true}
 	}
 	if !t.mu.dropped {
 		count.Add(int64(len(fresh) - (hi - lo)))
@@ -166,12 +166,12 @@ func startsLeaf(key []byte) (leaf, branch bool) {
 // nodeBuilder makes nodes of a level from leaves.
 type nodeBuilder struct {
 	level, limit int
-	nodes        []TreeNode
+	nodes        []MerkleNode
 	open         []byte // what the last node's hash is over
 }
 
 // add adds the next leaf, unless that would begin a node too many.
-func (b *nodeBuilder) add(l *leaf) bool {
+func (b *nodeBuilder) add(l *merkleLeaf) bool {
 	begins := len(b.nodes) == 0
 	switch b.level {
 	case Leaves:
@@ -185,7 +185,7 @@ func (b *nodeBuilder) add(l *leaf) bool {
 		if b.limit > 0 && len(b.nodes) == b.limit {
 			return false
 		}
-		b.nodes = append(b.nodes, TreeNode{Start: []byte(l.start)})
+		b.nodes = append(b.nodes, MerkleNode{Start: []byte(l.start)})
 	}
 	n := &b.nodes[len(b.nodes)-1]
 	n.Records += uint64(l.records)
@@ -199,7 +199,7 @@ func (b *nodeBuilder) add(l *leaf) bool {
 func (b *nodeBuilder) end() {
 	if len(b.nodes) > 0 && len(b.open) > 0 {
 		sum := sha256.Sum256(b.open)
-		b.nodes[len(b.nodes)-1].Hash = TreeHash(sum[:16])
+		b.nodes[len(b.nodes)-1].Hash = MerkleHash(sum[:16])
 		b.open = b.open[:0]
 	}
 }
@@ -213,7 +213,7 @@ type leafHasher struct {
 	certificate hlc.Timestamp
 	// from is where the first leaf begins, if that key is there.
 	from    string
-	leaves  []leaf
+	leaves  []merkleLeaf
 	sum     hash.Hash
 	scratch []byte
 	bytes   uint64
@@ -236,7 +236,7 @@ func (h *leafHasher) add(key, encoded []byte) error {
 	if begins, _ := startsLeaf(key); begins {
 		if string(key) != h.from {
 			h.end()
-			h.leaves = append(h.leaves, leaf{})
+			h.leaves = append(h.leaves, merkleLeaf{})
 			l = &h.leaves[len(h.leaves)-1]
 		}
 		l.start = string(key)
@@ -260,7 +260,7 @@ func (h *leafHasher) add(key, encoded []byte) error {
 func (h *leafHasher) end() {
 	l := &h.leaves[len(h.leaves)-1]
 	if l.records > 0 {
-		l.hash = TreeHash(h.sum.Sum(nil)[:16])
+		l.hash = MerkleHash(h.sum.Sum(nil)[:16])
 	}
 	h.sum.Reset()
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // treeLevels returns a vnode's tree on every level.
-func treeLevels(t *testing.T, s *Store, certificate hlc.Timestamp) (out [3][]TreeNode) {
+func treeLevels(t *testing.T, s *Store, certificate hlc.Timestamp) (out [3][]MerkleNode) {
 	t.Helper()
 	for level := range out {
 		for start, more := []byte(nil), true; more; more = start != nil {
@@ -102,7 +102,7 @@ func TestTreesFollowTheRecords(t *testing.T) {
 		}
 		differing := 0
 		for _, n := range c[Leaves] {
-			if !slices.ContainsFunc(a[Leaves], func(o TreeNode) bool { return o.Hash == n.Hash }) {
+			if !slices.ContainsFunc(a[Leaves], func(o MerkleNode) bool { return o.Hash == n.Hash }) {
 				differing++
 			}
 		}
@@ -183,7 +183,7 @@ func TestTreeWithoutTheDead(t *testing.T) {
 	if err != nil || d.Records != 0 || d.Removable != uint64(starts) {
 		t.Errorf("dead: %+v, %v", d, err)
 	}
-	if ranges, err := with.Trees.ranges(ctx, Place{1, 2}, 0, func(l *leaf) bool { return l.removable > 0 }); err != nil || len(ranges) != 1 {
+	if ranges, err := with.Trees.ranges(ctx, Place{1, 2}, 0, func(l *merkleLeaf) bool { return l.removable > 0 }); err != nil || len(ranges) != 1 {
 		t.Errorf("ranges with dead records: %q, %v", ranges, err)
 	}
 }
@@ -356,7 +356,7 @@ func TestTreesAreBounded(t *testing.T) {
 			applyAll(t, s, w)
 		}
 	}
-	var first []TreeNode
+	var first []MerkleNode
 	for round := range 2 {
 		for v := range uint32(30) {
 			nodes, _, _, err := s.Trees.Nodes(ctx, Place{1, v}, 0, Root, nil, nil, 0)

@@ -9,36 +9,36 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
-// HashTrees holds the hash trees of a store, at most so many leaves in all.
-type HashTrees struct {
+// MerkleTrees holds the hash trees of a store, at most so many leaves in all.
+type MerkleTrees struct {
 	*engine
 	leaves  atomic.Int64
 	clock   atomic.Int64
 	read    atomic.Uint64 // bytes read to hash them
 	mu      sync.RWMutex
-	byPlace map[Place]*tree
+	byPlace map[Place]*merkleTree
 }
 
 // Leaves returns how many leaves the trees have.
-func (ts *HashTrees) Leaves() int64 { return ts.leaves.Load() }
+func (ts *MerkleTrees) Leaves() int64 { return ts.leaves.Load() }
 
 // BytesRead returns how many bytes of records have been read for the trees.
-func (ts *HashTrees) BytesRead() uint64 { return ts.read.Load() }
+func (ts *MerkleTrees) BytesRead() uint64 { return ts.read.Load() }
 
 // of returns a place's tree, or nil.
-func (ts *HashTrees) of(p Place) *tree {
+func (ts *MerkleTrees) of(p Place) *merkleTree {
 	ts.mu.RLock()
 	defer ts.mu.RUnlock()
 	return ts.byPlace[p]
 }
 
 // get returns a place's tree, making it when there is none.
-func (ts *HashTrees) get(p Place) *tree {
+func (ts *MerkleTrees) get(p Place) *merkleTree {
 	t := ts.of(p)
 	if t == nil {
 		ts.mu.Lock()
 		if t = ts.byPlace[p]; t == nil {
-			t = newTree(p)
+			t = newMerkleTree(p)
 			ts.byPlace[p] = t
 			ts.leaves.Add(1)
 		}
@@ -49,7 +49,7 @@ func (ts *HashTrees) get(p Place) *tree {
 }
 
 // touch notes that a key's record may have changed.
-func (ts *HashTrees) touch(p Place, key []byte) {
+func (ts *MerkleTrees) touch(p Place, key []byte) {
 	if t := ts.of(p); t != nil {
 		k := string(key)
 		t.mu.Lock()
@@ -62,7 +62,7 @@ func (ts *HashTrees) touch(p Place, key []byte) {
 }
 
 // forget drops the trees of some places.
-func (ts *HashTrees) forget(matches func(Place) bool) {
+func (ts *MerkleTrees) forget(matches func(Place) bool) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	for p, t := range ts.byPlace {
@@ -75,7 +75,7 @@ func (ts *HashTrees) forget(matches func(Place) bool) {
 // drop has a tree built anew when it is asked for next. Callers that have the old one may continue with
 // it: it knows of everything that was written before they asked.
 // REQUIRES: ts.mu is held.
-func (ts *HashTrees) drop(t *tree) {
+func (ts *MerkleTrees) drop(t *merkleTree) {
 	delete(ts.byPlace, t.place)
 	t.mu.Lock()
 	ts.leaves.Add(-int64(len(t.mu.leaves)))
@@ -84,7 +84,7 @@ func (ts *HashTrees) drop(t *tree) {
 }
 
 // dropEmpty drops a tree without records, so that empty places take no memory.
-func (ts *HashTrees) dropEmpty(t *tree) {
+func (ts *MerkleTrees) dropEmpty(t *merkleTree) {
 	if !t.empty() {
 		return
 	}
@@ -97,10 +97,10 @@ func (ts *HashTrees) dropEmpty(t *tree) {
 
 // evict drops the least recently used trees, but never keep, until the rest has at most
 // Config.TreeLeaves.
-func (ts *HashTrees) evict(keep *tree) {
+func (ts *MerkleTrees) evict(keep *merkleTree) {
 	for ts.leaves.Load() > ts.cfg.TreeLeaves {
 		ts.mu.Lock()
-		var oldest *tree
+		var oldest *merkleTree
 		for _, t := range ts.byPlace {
 			if t != keep && (oldest == nil || t.used.Load() < oldest.used.Load()) {
 				oldest = t
@@ -121,7 +121,7 @@ func (ts *HashTrees) evict(keep *tree) {
 // means no end. Records that the certificate allows to remove are left out. Certificates only rise:
 // a greater one that was given before is used instead, and by is the one used. All records counted
 // are on disk.
-func (ts *HashTrees) Nodes(ctx context.Context, p Place, certificate hlc.Timestamp, level int, start, end []byte, limit int) (nodes []TreeNode, next []byte, by hlc.Timestamp, err error) {
+func (ts *MerkleTrees) Nodes(ctx context.Context, p Place, certificate hlc.Timestamp, level int, start, end []byte, limit int) (nodes []MerkleNode, next []byte, by hlc.Timestamp, err error) {
 	if level == Root {
 		start, end = nil, nil
 	}
@@ -156,7 +156,7 @@ type Dead struct {
 
 // Dead returns what of a place's records may be removed, by the certificate given
 // or a greater one that was given before.
-func (ts *HashTrees) Dead(ctx context.Context, p Place, certificate hlc.Timestamp) (d Dead, err error) {
+func (ts *MerkleTrees) Dead(ctx context.Context, p Place, certificate hlc.Timestamp) (d Dead, err error) {
 	t, err := ts.acquire(ctx, p, certificate, nil, nil)
 	if err != nil {
 		return d, err
@@ -174,7 +174,7 @@ func (ts *HashTrees) Dead(ctx context.Context, p Place, certificate hlc.Timestam
 }
 
 // ranges returns the keys of some leaves of a place, as pairs of start and end; an empty end means no end.
-func (ts *HashTrees) ranges(ctx context.Context, p Place, certificate hlc.Timestamp, which func(*leaf) bool) (ranges [][2][]byte, err error) {
+func (ts *MerkleTrees) ranges(ctx context.Context, p Place, certificate hlc.Timestamp, which func(*merkleLeaf) bool) (ranges [][2][]byte, err error) {
 	t, err := ts.acquire(ctx, p, certificate, nil, nil)
 	if err != nil {
 		return nil, err
@@ -189,7 +189,7 @@ func (ts *HashTrees) ranges(ctx context.Context, p Place, certificate hlc.Timest
 }
 
 // use returns what a place's tree has counted, if it has counted every leaf at some time.
-func (ts *HashTrees) use(p Place) (u Use, ok bool) {
+func (ts *MerkleTrees) use(p Place) (u Use, ok bool) {
 	t := ts.of(p)
 	if t == nil {
 		return Use{}, false
@@ -210,7 +210,7 @@ func (ts *HashTrees) use(p Place) (u Use, ok bool) {
 // acquire returns a place's tree after reading those leaves again that hold keys in
 // [start, end) and were dirty. It counts by the certificate, or by a greater one. The
 // caller holds the tree, and must release it.
-func (ts *HashTrees) acquire(ctx context.Context, p Place, certificate hlc.Timestamp, start, end []byte) (*tree, error) {
+func (ts *MerkleTrees) acquire(ctx context.Context, p Place, certificate hlc.Timestamp, start, end []byte) (*merkleTree, error) {
 	t := ts.get(p)
 	select {
 	case t.refreshing <- struct{}{}:
@@ -231,7 +231,7 @@ func (ts *HashTrees) acquire(ctx context.Context, p Place, certificate hlc.Times
 // refresh reads the dirty leaves that hold keys in [start, end), from the first to
 // the last, each once.
 // REQUIRES: t.refreshing is held.
-func (ts *HashTrees) refresh(ctx context.Context, t *tree, certificate hlc.Timestamp, start, end string) error {
+func (ts *MerkleTrees) refresh(ctx context.Context, t *merkleTree, certificate hlc.Timestamp, start, end string) error {
 	t.mu.Lock()
 	if certificate > t.mu.certificate {
 		t.mu.certificate = certificate
@@ -256,7 +256,7 @@ func (ts *HashTrees) refresh(ctx context.Context, t *tree, certificate hlc.Times
 
 // refreshOne reads the first dirty leaf of a range. It returns where to continue.
 // REQUIRES: t.refreshing is held.
-func (ts *HashTrees) refreshOne(ctx context.Context, t *tree, certificate hlc.Timestamp, start, end string) (next string, more bool, err error) {
+func (ts *MerkleTrees) refreshOne(ctx context.Context, t *merkleTree, certificate hlc.Timestamp, start, end string) (next string, more bool, err error) {
 	t.mu.Lock()
 	i := t.find(start)
 	for i < len(t.mu.leaves) && !t.mu.leaves[i].dirty {
@@ -284,8 +284,8 @@ func (ts *HashTrees) refreshOne(ctx context.Context, t *tree, certificate hlc.Ti
 
 // hashLeaves reads the records with keys in [from, to) and returns their leaves. The first begins at
 // from if that key is there, or is the first of all; otherwise its start is empty.
-func (ts *HashTrees) hashLeaves(ctx context.Context, p Place, certificate hlc.Timestamp, from, to string) ([]leaf, error) {
-	h := leafHasher{certificate: certificate, from: from, leaves: []leaf{{}}, sum: sha256.New()}
+func (ts *MerkleTrees) hashLeaves(ctx context.Context, p Place, certificate hlc.Timestamp, from, to string) ([]merkleLeaf, error) {
+	h := leafHasher{certificate: certificate, from: from, leaves: []merkleLeaf{{}}, sum: sha256.New()}
 	lower, upper := recordRange(p, []byte(from), []byte(to))
 	n := 0
 	err := ts.each(lower, upper, func(key, value []byte) (bool, error) {

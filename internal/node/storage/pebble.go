@@ -52,12 +52,12 @@ func (s *Store) pebbleOptions() *pebble.Options {
 		Merger:             joinMerger,
 		CacheSize:          s.cfg.CacheBytes,
 		MemTableSize:       s.cfg.MemTableBytes,
-		WALMinSyncInterval: s.pace.rest,
+		WALMinSyncInterval: s.groupCommit.delay,
 		Logger:             pebbleLogger{&s.engine},
 		EventListener: &pebble.EventListener{
 			BackgroundError: s.backgroundError,
 			DataCorruption: func(info pebble.DataCorruptionInfo) {
-				s.BitRot.met(filepath.Base(info.Path), info.String())
+				s.BitRot.reportDamage(filepath.Base(info.Path), info.String())
 			},
 			FlushEnd: func(info pebble.FlushInfo) {
 				// Pebble chooses the level of an ingested file in a flush. Damage that it meets there (see
@@ -68,7 +68,7 @@ func (s *Store) pebbleOptions() *pebble.Options {
 			},
 			CompactionEnd: func(info pebble.CompactionInfo) {
 				if info.Err == nil {
-					s.Disk.cramped.Store(false)
+					s.Disk.compactionStarved.Store(false)
 				}
 			},
 			WriteStallBegin: func(pebble.WriteStallBeginInfo) { s.stalls.begin(time.Now()) },
@@ -95,7 +95,7 @@ func (s *Store) pebbleOptions() *pebble.Options {
 	// Most memtables also have something that the node notes about itself. A table with that and some records would overlap all
 	// records after them, so that even those which arrive in order, as in a restore, would be written again in each level.
 	o.Experimental.SpanPolicyFunc = pebble.MakeStaticSpanPolicyFunc(bytes.Compare, pebble.KeyRange{Start: []byte{kindRecord}, End: []byte{kindRecord + 1}}, pebble.SpanPolicy{})
-	o.Experimental.CompactionScheduler = newScheduler(s.pause)
+	o.Experimental.CompactionScheduler = newScheduler(s.backoff)
 	// The last level has no filters: Pebble's Get does not use them there. An iterator would, which makes
 	// reads of absent keys up to three times as fast, but all others up to a third slower: see
 	// BenchmarkLastLevelFilters.
@@ -137,9 +137,9 @@ func (s *Store) backgroundError(err error) {
 		s.cfg.Logger.Log(context.Background(), level, "flush or compaction failed", "dir", s.cfg.Dir, "err", err)
 		if pebble.IsCorruptionError(err) && collectsTableStats() {
 			if table := tableInError.FindStringSubmatch(err.Error()); table != nil {
-				s.BitRot.met(table[1]+".sst", err.Error())
+				s.BitRot.reportDamage(table[1]+".sst", err.Error())
 			}
-			s.pause()
+			s.backoff()
 		}
 		if stalled, _ := s.Disk.Stalls(); stalled > stallLimit {
 			s.BitRot.setDamage(fmt.Sprintf("nothing more can be written: %s", err))
@@ -181,12 +181,12 @@ func (t tableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 	if !strings.HasSuffix(name, ".sst") {
 		return t.FS.Create(name, category)
 	}
-	t.store.pause()
+	t.store.backoff()
 	f, err := t.FS.Create(name, category)
 	if err != nil || category == flushes {
 		return f, err
 	}
-	return &modestFile{File: f, space: &t.store.Disk, compaction: category == compactions}, nil
+	return &spaceCheckedFile{File: f, space: &t.store.Disk, compaction: category == compactions}, nil
 }
 
 // Open waits before a table is read from start to end, or a damaged one is opened again. A compaction
@@ -194,7 +194,7 @@ func (t tableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 // attempt at once. It does the same when it collects the statistics of an ingested table.
 func (t tableFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	if strings.HasSuffix(name, ".sst") && (slices.Contains(opts, vfs.SequentialReadsOption) || t.store.BitRot.suspected(filepath.Base(name))) {
-		t.store.pause()
+		t.store.backoff()
 	}
 	return t.FS.Open(name, opts...)
 }

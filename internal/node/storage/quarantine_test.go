@@ -207,7 +207,7 @@ func TestRotIsFoundCutOutAndFilledAgain(t *testing.T) {
 				if readRight(t, s, when+", after a power cut") == 0 {
 					t.Fatalf("%s: no read is refused after a power cut", when)
 				}
-				if err := s.BitRot.cut(t.Context()); err != nil || s.BitRot.Damage() != "" {
+				if err := s.BitRot.exciseQuarantined(t.Context()); err != nil || s.BitRot.Damage() != "" {
 					t.Fatalf("%s: %v, %s", when, err, s.BitRot.Damage())
 				}
 			}
@@ -399,7 +399,7 @@ func TestWhatIsLeftAroundACutIsWrittenAnew(t *testing.T) {
 	if err := s.BitRot.quarantine(recordKey(1002), recordKey(2002), "a test"); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.BitRot.cut(t.Context()); err != nil || s.BitRot.Damage() != "" {
+	if err := s.BitRot.exciseQuarantined(t.Context()); err != nil || s.BitRot.Damage() != "" {
 		t.Fatalf("%v, %s", err, s.BitRot.Damage())
 	}
 	for _, info := range tableInfos(t, s) {
@@ -492,7 +492,7 @@ func TestACutThatEndsInDamageLosesNothingElse(t *testing.T) {
 		if err := s.BitRot.quarantine(lower, upper, "a test"); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.BitRot.cut(t.Context()); err == nil {
+		if err := s.BitRot.exciseQuarantined(t.Context()); err == nil {
 			t.Errorf("%s end: cut out in the middle of damage", ends)
 		}
 		for range 2 { // what was met is inspected
@@ -544,7 +544,7 @@ func TestReadsThatAQuarantineEndedDuringAreRefused(t *testing.T) {
 	if err := s.BitRot.quarantine(recordKey(1002), recordKey(2002), "a test"); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.BitRot.cut(t.Context()); err != nil {
+	if err := s.BitRot.exciseQuarantined(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	reading := s.Quarantines.Version()

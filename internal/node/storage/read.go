@@ -36,13 +36,13 @@ func (s *Store) read(namespace, vnode uint32, key []byte, headerOnly bool) ([]by
 	} else {
 		s.reads.stored.Add(1)
 		before := st.seq.Load()
-		var whole bool
-		value, whole, err = s.getHeader(k.bytes, headerOnly)
+		var complete bool
+		value, complete, err = s.getHeader(k.bytes, headerOnly)
 		if err != nil && !errors.Is(err, ErrNotFound) {
 			return nil, err
 		}
-		if whole {
-			s.learn(st, k.bytes, value, before)
+		if complete {
+			s.cacheRead(st, k.bytes, value, before)
 		}
 		// A record is visible before it is synced. Its commit was registered before it
 		// became visible, so looking for the commit after the read cannot miss it.
@@ -106,9 +106,9 @@ func (s *Store) cached(st *stripe, k storeKey) ([]byte, *Commit) {
 	return rec.encoded, st.unsynced[k.slot()].Load()
 }
 
-// learn caches what was read of a key, unless its stripe's seq has changed since it was before. If the
+// cacheRead caches what was read of a key, unless its stripe's seq has changed since it was before. If the
 // key has gathered blind merges, its entry becomes exact.
-func (s *Store) learn(st *stripe, k, value []byte, before uint64) {
+func (s *Store) cacheRead(st *stripe, k, value []byte, before uint64) {
 	if before%2 != 0 || len(k) > maxCachedKeyBytes || !st.mu.TryLock() {
 		return
 	}
@@ -120,7 +120,7 @@ func (s *Store) learn(st *stripe, k, value []byte, before uint64) {
 	if err != nil {
 		return
 	}
-	st.learn(k, rec, value)
+	st.cacheRead(k, rec, value)
 }
 
 // iteratorBytes is about what an iterator takes, with the block of a table that it keeps in memory

@@ -111,8 +111,8 @@ func (l *Log) Await(ctx context.Context, cursor uint64) {
 	}
 }
 
-// Rest frees the rows in memory if nobody has followed the log lately.
-func (l *Log) Rest() {
+// ReleaseIdle frees the rows in memory if nobody has followed the log lately.
+func (l *Log) ReleaseIdle() {
 	r := &l.recent
 	r.mu.Lock()
 	defer r.mu.Unlock()

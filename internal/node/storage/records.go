@@ -13,7 +13,7 @@ import (
 //
 // REQUIRES of all methods: the stripe's latch is held.
 type recordCache struct {
-	clock[cachedRecord]
+	clockCache[cachedRecord]
 	bytes, limit int64 // a limit of 0: nothing is cached
 	// extra is how far records that are read may exceed the limit: see Store.ExtendRecordCache.
 	extra int64
@@ -28,7 +28,7 @@ type cachedRecord struct {
 const cachedOverhead = 128
 
 func newRecordCache(limit int64) recordCache {
-	return recordCache{clock: newClock[cachedRecord](), limit: limit}
+	return recordCache{clockCache: newClockCache[cachedRecord](), limit: limit}
 }
 
 func cachedSize[K string | []byte](key K, encoded []byte) int64 {
@@ -66,7 +66,7 @@ func (c *recordCache) remove(key []byte) {
 	}
 	if r := c.get(key); r != nil {
 		c.bytes -= cachedSize(key, r.encoded)
-		c.clock.remove(key)
+		c.clockCache.remove(key)
 	}
 }
 

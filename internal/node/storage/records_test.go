@@ -126,7 +126,7 @@ func TestReadsAcrossAWipeAreNotCached(t *testing.T) {
 		t.Fatal(err)
 	}
 	off.resume()
-	s.learn(st, k, rec, before)
+	s.cacheRead(st, k, rec, before)
 	if got := s.Cached(1, 7, []byte("k")); got != nil {
 		t.Errorf("%x is cached", got)
 	}
@@ -144,11 +144,11 @@ func TestCachesAreBounded(t *testing.T) {
 		case 0:
 			st.drop(key)
 		case 1:
-			st.know(key, entry{version: rec.Version, exact: true})
+			st.cacheVersion(key, entry{version: rec.Version, exact: true})
 		case 2:
-			st.learn(key, rec, record.Encode(rec))
+			st.cacheRead(key, rec, record.Encode(rec))
 		default:
-			st.wrote(key, rec, record.Encode(rec))
+			st.cacheWrite(key, rec, record.Encode(rec))
 			if e := st.known(key); !e.exact || e.version != rec.Version {
 				t.Fatalf("after a write of version %s, %+v is known", rec.Version, e)
 			}
@@ -212,9 +212,9 @@ func TestBulkWrites(t *testing.T) {
 			if rng.IntN(2) == 0 {
 				st.drop(k)
 			}
-			w, known := write(key, value(v, "v")), st.knows(k)
+			w, known := write(key, value(v, "v")), st.isCached(k)
 			w.Bulk, greatest = rng.IntN(3) > 0, max(greatest, v)
-			if put(t, s, w); w.Bulk && !known && st.knows(k) {
+			if put(t, s, w); w.Bulk && !known && st.isCached(k) {
 				t.Fatalf("a bulk write has added key %s to a cache", key)
 			}
 			wantRecord(t, s, key, value(greatest, "v"))
@@ -224,7 +224,7 @@ func TestBulkWrites(t *testing.T) {
 
 // A key that was used since the hand last passed stays, and one that was not goes.
 func TestClock(t *testing.T) {
-	c := newClock[int]()
+	c := newClockCache[int]()
 	for i := range 4 {
 		c.add(fmt.Append(nil, i), i)
 	}

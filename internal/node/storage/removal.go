@@ -70,7 +70,7 @@ func (s *Store) collected(c *Commit, key storeKey, w *Write) bool {
 // many. Before each batch it calls allow with the number of keys, and ends with its error if there is
 // one. It does not wait for the disk: a record that comes back after a crash is removed again.
 func (s *Store) RemoveDead(ctx context.Context, p Place, allow func(keys int) error) (removed int, err error) {
-	ranges, err := s.Trees.ranges(ctx, p, s.GC.State(p).Certificate, func(l *leaf) bool { return l.removable > 0 })
+	ranges, err := s.Trees.ranges(ctx, p, s.GC.State(p).Certificate, func(l *merkleLeaf) bool { return l.removable > 0 })
 	if err != nil {
 		return 0, err
 	}
@@ -97,7 +97,7 @@ func (s *Store) RemoveDead(ctx context.Context, p Place, allow func(keys int) er
 // Unfinished returns keys of a place at which transactions have left something (see record.Record.Unfinished), and that were last
 // written before a time. There are no more than most.
 func (s *Store) Unfinished(ctx context.Context, p Place, before hlc.Timestamp, most int) (keys [][]byte, _ error) {
-	ranges, err := s.Trees.ranges(ctx, p, s.GC.State(p).Certificate, func(l *leaf) bool { return l.unfinished })
+	ranges, err := s.Trees.ranges(ctx, p, s.GC.State(p).Certificate, func(l *merkleLeaf) bool { return l.unfinished })
 	for i := 0; i < len(ranges) && len(keys) < most && err == nil; i++ {
 		lower, upper := recordRange(p, ranges[i][0], ranges[i][1])
 		err = s.each(lower, upper, func(key, value []byte) (bool, error) {

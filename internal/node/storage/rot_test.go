@@ -235,7 +235,7 @@ func (r *rotten) mend(ctx context.Context) {
 			}
 			return
 		}
-		if r.s.BitRot.cut(ctx) == nil && r.s.BitRot.Damage() == "" && len(r.s.Quarantines.List()) > 0 {
+		if r.s.BitRot.exciseQuarantined(ctx) == nil && r.s.BitRot.Damage() == "" && len(r.s.Quarantines.List()) > 0 {
 			select {
 			case filled <- struct{}{}:
 			default:

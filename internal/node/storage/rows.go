@@ -281,8 +281,8 @@ func (l *Log) Trim(upTo hlc.Timestamp) error {
 	return nil
 }
 
-// lose makes the logs that have rows in a range begin after these, because bit rot has taken them.
-func (l *Logs) lose(q *Quarantine) (err error) {
+// skipLostRows makes the logs that have rows in a range begin after these, because bit rot has taken them.
+func (l *Logs) skipLostRows(q *Quarantine) (err error) {
 	for namespace, log := range l.All() {
 		lower, upper := namespaceRange(kindRow, namespace)
 		if bytes.Compare(q.lower, upper) >= 0 || bytes.Compare(q.upper, lower) <= 0 {

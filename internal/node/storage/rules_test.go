@@ -58,7 +58,7 @@ func TestRuleReadDoesNotLearnWhileAWriterIsActive(t *testing.T) {
 		t.Fatal(err)
 	}
 	put(t, s, write("k", value(9, "newest"))) // a second blind merge
-	s.learn(st, key, stale, before)           // the read comes to its end only now
+	s.cacheRead(st, key, stale, before)       // the read comes to its end only now
 	put(t, s, write("k", value(5, "late")))
 	wantRecord(t, s, "k", value(9, "newest"))
 }

@@ -23,15 +23,15 @@ type Check func(p Place, key []byte) error
 
 // Scrub reads every table on the disk, past all caches, checks its checksums and
 // records, and returns how many bytes it has read. Records that are damaged or that
-// check rejects are quarantined; other damage is reported by Damage. pace is called before so
-// many bytes are read and may wait. Errors are those of ctx, of pace, and of the file
+// check rejects are quarantined; other damage is reported by Damage. throttle is called before so
+// many bytes are read and may wait. Errors are those of ctx, of throttle, and of the file
 // system, except that a file is gone.
-func (r *BitRot) Scrub(ctx context.Context, pace func(context.Context, int) error, check Check) (bytes uint64, err error) {
-	return r.scrub(ctx, pace, check, nil)
+func (r *BitRot) Scrub(ctx context.Context, throttle func(context.Context, int) error, check Check) (bytes uint64, err error) {
+	return r.scrub(ctx, throttle, check, nil)
 }
 
 // scrub checks all tables, or only suspects if there are any.
-func (r *BitRot) scrub(ctx context.Context, pace func(context.Context, int) error, check Check, suspects map[string]string) (bytes uint64, err error) {
+func (r *BitRot) scrub(ctx context.Context, throttle func(context.Context, int) error, check Check, suspects map[string]string) (bytes uint64, err error) {
 	tables, err := r.tables()
 	if err != nil {
 		return 0, err
@@ -43,7 +43,7 @@ func (r *BitRot) scrub(ctx context.Context, pace func(context.Context, int) erro
 			continue
 		}
 		found := r.Corruptions()
-		n, err := r.scrubTable(ctx, info, pace, check)
+		n, err := r.scrubTable(ctx, info, throttle, check)
 		bytes += n
 		if err == nil && met != "" && info.Virtual && r.Corruptions() == found && r.live(info) {
 			// The records of this part are sound, but what leads to them may not be.
@@ -60,7 +60,7 @@ func (r *BitRot) scrub(ctx context.Context, pace func(context.Context, int) erro
 func tableName(info *pebble.SSTableInfo) string { return fmt.Sprintf("%s.sst", info.BackingSSTNum) }
 
 // scrubTable checks one table.
-func (r *BitRot) scrubTable(ctx context.Context, info *pebble.SSTableInfo, pace func(context.Context, int) error, check Check) (uint64, error) {
+func (r *BitRot) scrubTable(ctx context.Context, info *pebble.SSTableInfo, throttle func(context.Context, int) error, check Check) (uint64, error) {
 	path := filepath.Join(r.cfg.Dir, tableName(info))
 	f, err := r.disk.Open(path, vfs.SequentialReadsOption)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -69,8 +69,8 @@ func (r *BitRot) scrubTable(ctx context.Context, info *pebble.SSTableInfo, pace 
 	if err != nil {
 		return 0, fmt.Errorf("scrub %s: %w", path, err)
 	}
-	paced := &pacedFile{File: f, ctx: ctx, pace: pace}
-	readable, err := sstable.NewSimpleReadable(paced)
+	throttled := &throttledFile{File: f, ctx: ctx, throttle: throttle}
+	readable, err := sstable.NewSimpleReadable(throttled)
 	if err != nil {
 		return 0, errors.Join(fmt.Errorf("scrub %s: %w", path, err), f.Close())
 	}
@@ -78,19 +78,19 @@ func (r *BitRot) scrubTable(ctx context.Context, info *pebble.SSTableInfo, pace 
 	t.check = check
 	err = t.read(ctx, readable, r.options.MakeReaderOptions())
 	switch {
-	case paced.failed != nil:
-		return paced.read, fmt.Errorf("scrub %s: %w", path, paced.failed)
+	case throttled.failed != nil:
+		return throttled.read, fmt.Errorf("scrub %s: %w", path, throttled.failed)
 	case ctx.Err() != nil:
-		return paced.read, ctx.Err()
+		return throttled.read, ctx.Err()
 	case err == nil:
-		return paced.read, nil
+		return throttled.read, nil
 	}
 	r.corruptions.Add(1)
 	what := fmt.Sprintf("%s, which holds %x to %x: %s", path, info.Smallest.UserKey, info.Largest.UserKey, err)
 	if t.records {
-		return paced.read, r.replace(ctx, info, what)
+		return throttled.read, r.replace(ctx, info, what)
 	}
-	return paced.read, r.quarantine(t.lower, t.upper, what)
+	return throttled.read, r.quarantine(t.lower, t.upper, what)
 }
 
 // replace has a compaction rewrite a table whose records are sound, but not what leads to them. If that
@@ -248,17 +248,17 @@ func (t *table) checkRecord(kind pebble.InternalKeyKind, key, value []byte) erro
 	return nil
 }
 
-// pacedFile waits before it reads, and keeps what the file system or ctx said.
-type pacedFile struct {
+// throttledFile waits before it reads, and keeps what the file system or ctx said.
+type throttledFile struct {
 	vfs.File
-	ctx    context.Context
-	pace   func(context.Context, int) error
-	read   uint64
-	failed error
+	ctx      context.Context
+	throttle func(context.Context, int) error
+	read     uint64
+	failed   error
 }
 
-func (f *pacedFile) ReadAt(b []byte, off int64) (int, error) {
-	if err := f.pace(f.ctx, len(b)); err != nil {
+func (f *throttledFile) ReadAt(b []byte, off int64) (int, error) {
+	if err := f.throttle(f.ctx, len(b)); err != nil {
 		f.failed = err
 		return 0, err
 	}

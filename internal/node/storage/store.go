@@ -99,7 +99,7 @@ type Store struct {
 	Hints Hints
 	Dirty DirtyVnodes
 	// Trees are the hash trees by which repair compares replicas.
-	Trees HashTrees
+	Trees MerkleTrees
 	// GC keeps the promises and certificates under which dead records are removed.
 	GC GC
 	// Logs are the logs of changes that watches read.
@@ -141,8 +141,8 @@ func Open(cfg Config) (*Store, error) {
 		if s.db != nil {
 			err = errors.Join(err, s.db.Close())
 		}
-		if s.mark != nil {
-			err = errors.Join(err, s.mark.file.Close())
+		if s.marker != nil {
+			err = errors.Join(err, s.marker.file.Close())
 		}
 		return nil, errors.Join(err, lock.Close())
 	}
@@ -151,7 +151,7 @@ func Open(cfg Config) (*Store, error) {
 	if s.Disk.RefusesRecords() != "" {
 		s.Disk.deleted.noteAll() // what was deleted before is not known
 	}
-	s.workers.Go(s.keepMark)
+	s.workers.Go(s.runMarkerWriter)
 	s.workers.Go(s.Disk.reclaim)
 	return s, nil
 }
@@ -166,7 +166,7 @@ func newStore(cfg Config) *Store {
 	s.latches.simulated = cfg.SyncDelay != nil
 	e := &s.engine
 	e.cfg, e.disk = cfg, cfg.FS
-	e.cfg.FS = tableFS{logFS{vfs.OnDiskFull(cfg.FS, s.Disk.onDiskFull), e}, s}
+	e.cfg.FS = tableFS{walFS{vfs.OnDiskFull(cfg.FS, s.Disk.onDiskFull), e}, s}
 	e.closing, e.stop = context.WithCancel(context.Background())
 	e.committing, e.compacting = newChanMutex(), newChanMutex()
 	e.toMark = make(chan struct{}, 1)
@@ -178,7 +178,7 @@ func newStore(cfg Config) *Store {
 	s.Dirty.engine, s.Dirty.writing = e, newChanMutex()
 	s.Dirty.mu.marks = map[Place]*dirtyMark{}
 	s.Hints.engine, s.Hints.dirty, s.Hints.deleted = e, &s.Dirty, &s.Disk.deleted
-	s.Trees.engine, s.Trees.byPlace = e, map[Place]*tree{}
+	s.Trees.engine, s.Trees.byPlace = e, map[Place]*merkleTree{}
 	s.GC.engine, s.GC.trees, s.GC.writing = e, &s.Trees, newChanMutex()
 	s.GC.applies.waiting = newChanMutex()
 	s.GC.applies.current.Store(newCohort())
@@ -220,7 +220,7 @@ func (s *Store) load() error {
 	}
 	s.opened.Store(true)
 	var markErr error
-	if s.mark, markErr = openMark(s.cfg.FS, s.cfg.Dir); markErr != nil && !errors.Is(markErr, errNoMark) {
+	if s.marker, markErr = openMarker(s.cfg.FS, s.cfg.Dir); markErr != nil && !errors.Is(markErr, errNoMarker) {
 		return markErr
 	}
 	if err := s.checkTail(fresh, markErr); err != nil {
@@ -267,5 +267,5 @@ func (s *Store) Close() error {
 	s.workers.Wait()
 	// Unsynced entries, such as deleted hints, become durable with this one.
 	err := s.commit(func() error { return s.db.LogData(nil, pebble.Sync) })
-	return errors.Join(err, s.writeMark(), s.db.Close(), s.mark.file.Close(), s.lock.Close())
+	return errors.Join(err, s.writeMarker(), s.db.Close(), s.marker.file.Close(), s.lock.Close())
 }

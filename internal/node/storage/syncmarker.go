@@ -18,10 +18,10 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
-// markName is the file beside the store that vouches for the write-ahead log.
-const markName = "MARK"
+// markerName is the file beside the store that vouches for the write-ahead log.
+const markerName = "MARK"
 
-// logMark is what must survive outside the write-ahead log.
+// syncMarker is what must survive outside the write-ahead log.
 //
 // A log whose tail was cut, zeroed or flipped opens without an error and with fewer commits. To notice
 // that, the store keeps a counter in two places. Some time after a commit it is raised first in the
@@ -30,7 +30,7 @@ const markName = "MARK"
 // it had acknowledged them. Then the store has 6 or less, and is known to lack records that others count
 // on. Pebble's own sequence number would not do: its manifest may know a later one than the log that is
 // left.
-type logMark struct {
+type syncMarker struct {
 	// seq orders the two slots of the file.
 	seq uint64
 	// tail is the counter. The store's entry of that name was synced before it.
@@ -47,63 +47,63 @@ type logMark struct {
 // reserved(8) crc32c(4), big-endian. The slots lie a page apart, so that a torn
 // write harms one of them at most.
 const (
-	markMagic   = "KVMK"
-	markFormat  = 1
-	markLen     = 4 + 1 + 1 + 8 + 8 + 8 + 4
-	markStride  = 4096
-	markHasLost = 0x01
-	markDamaged = 0x02
+	markerMagic    = "KVMK"
+	markerFormat   = 1
+	markerLen      = 4 + 1 + 1 + 8 + 8 + 8 + 4
+	markerStride   = 4096
+	markerLostTail = 0x01
+	markerDamaged  = 0x02
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-func (m logMark) encode() []byte {
-	b := append(make([]byte, 0, markLen), markMagic...)
+func (m syncMarker) encode() []byte {
+	b := append(make([]byte, 0, markerLen), markerMagic...)
 	flags := byte(0)
 	if m.lostTail {
-		flags |= markHasLost
+		flags |= markerLostTail
 	}
 	if m.damaged {
-		flags |= markDamaged
+		flags |= markerDamaged
 	}
-	b = append(b, markFormat, flags)
+	b = append(b, markerFormat, flags)
 	b = binary.BigEndian.AppendUint64(b, m.seq)
 	b = binary.BigEndian.AppendUint64(b, m.tail)
 	b = binary.BigEndian.AppendUint64(b, uint64(m.reserved))
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
-// decodeMark parses one slot. Errors are ErrCorrupt or ErrNewerFormat.
-func decodeMark(b []byte) (logMark, error) {
-	if len(b) != markLen || string(b[:4]) != markMagic {
-		return logMark{}, fmt.Errorf("%w: not a mark", ErrCorrupt)
+// decodeMarker parses one slot. Errors are ErrCorrupt or ErrNewerFormat.
+func decodeMarker(b []byte) (syncMarker, error) {
+	if len(b) != markerLen || string(b[:4]) != markerMagic {
+		return syncMarker{}, fmt.Errorf("%w: not a mark", ErrCorrupt)
 	}
-	body, sum := b[:markLen-4], binary.BigEndian.Uint32(b[markLen-4:])
+	body, sum := b[:markerLen-4], binary.BigEndian.Uint32(b[markerLen-4:])
 	if crc32.Checksum(body, castagnoli) != sum {
-		return logMark{}, fmt.Errorf("%w: checksum of a mark", ErrCorrupt)
+		return syncMarker{}, fmt.Errorf("%w: checksum of a mark", ErrCorrupt)
 	}
-	if b[4] > markFormat {
-		return logMark{}, fmt.Errorf("%w: mark of format %d", ErrNewerFormat, b[4])
+	if b[4] > markerFormat {
+		return syncMarker{}, fmt.Errorf("%w: mark of format %d", ErrNewerFormat, b[4])
 	}
-	if b[4] != markFormat || b[5]&^(markHasLost|markDamaged) != 0 {
-		return logMark{}, fmt.Errorf("%w: mark of format %d, flags %#x", ErrCorrupt, b[4], b[5])
+	if b[4] != markerFormat || b[5]&^(markerLostTail|markerDamaged) != 0 {
+		return syncMarker{}, fmt.Errorf("%w: mark of format %d, flags %#x", ErrCorrupt, b[4], b[5])
 	}
-	return logMark{
-		lostTail: b[5]&markHasLost != 0,
-		damaged:  b[5]&markDamaged != 0,
+	return syncMarker{
+		lostTail: b[5]&markerLostTail != 0,
+		damaged:  b[5]&markerDamaged != 0,
 		seq:      binary.BigEndian.Uint64(b[6:]),
 		tail:     binary.BigEndian.Uint64(b[14:]),
 		reserved: hlc.Timestamp(binary.BigEndian.Uint64(b[22:])),
 	}, nil
 }
 
-// markFile keeps a mark on disk.
-type markFile struct {
+// markerFile keeps a mark on disk.
+type markerFile struct {
 	file vfs.File
 	// writing is when the present write began, or nil.
 	writing atomic.Pointer[time.Time]
 	// current is on disk. Reading it does not wait for a write.
-	current atomic.Pointer[logMark]
+	current atomic.Pointer[syncMarker]
 	// risen holds a token once update has written the file.
 	risen chan struct{}
 	mu    struct {
@@ -112,25 +112,25 @@ type markFile struct {
 	}
 }
 
-// errNoMark is returned by openMark when the file holds no readable mark.
-var errNoMark = errors.New("no readable mark")
+// errNoMarker is returned by openMarker when the file holds no readable mark.
+var errNoMarker = errors.New("no readable mark")
 
-// openMark opens or creates the file. With errNoMark the file is usable and its
+// openMarker opens or creates the file. With errNoMarker the file is usable and its
 // mark is zero.
-func openMark(fs vfs.FS, dir string) (*markFile, error) {
-	path := filepath.Join(dir, markName)
+func openMarker(fs vfs.FS, dir string) (*markerFile, error) {
+	path := filepath.Join(dir, markerName)
 	f, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
-	m, newest := &markFile{file: f, risen: make(chan struct{}, 1)}, logMark{}
+	m, newest := &markerFile{file: f, risen: make(chan struct{}, 1)}, syncMarker{}
 	found := false
 	for slot := range int64(2) {
-		b := make([]byte, markLen)
-		if _, err := f.ReadAt(b, slot*markStride); err != nil && !errors.Is(err, io.EOF) {
+		b := make([]byte, markerLen)
+		if _, err := f.ReadAt(b, slot*markerStride); err != nil && !errors.Is(err, io.EOF) {
 			return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), f.Close())
 		}
-		got, err := decodeMark(b)
+		got, err := decodeMarker(b)
 		if errors.Is(err, ErrNewerFormat) {
 			return nil, errors.Join(fmt.Errorf("%s: %w", path, err), f.Close())
 		}
@@ -140,14 +140,14 @@ func openMark(fs vfs.FS, dir string) (*markFile, error) {
 	}
 	m.current.Store(&newest)
 	if !found {
-		return m, errNoMark
+		return m, errNoMarker
 	}
 	return m, nil
 }
 
 // update changes the mark and returns when it is on disk. It writes nothing when
 // change leaves the mark as it is.
-func (m *markFile) update(change func(*logMark)) error {
+func (m *markerFile) update(change func(*syncMarker)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	next := m.load()
@@ -160,51 +160,51 @@ func (m *markFile) update(change func(*logMark)) error {
 	return err
 }
 
-// proveInterval is how often the mark is written at least.
-const proveInterval = 5 * time.Second
+// probeInterval is how often the mark is written at least.
+const probeInterval = 5 * time.Second
 
-// prove writes the mark as it is unless it was written within proveInterval, so that an idle node
+// probeDisk writes the mark as it is unless it was written within probeInterval, so that an idle node
 // notices a disk that no longer takes writes. It returns how long to wait before the next call.
-func (m *markFile) prove() (wait time.Duration, err error) {
+func (m *markerFile) probeDisk() (wait time.Duration, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if rest := proveInterval - time.Since(m.mu.synced); rest > 0 {
+	if rest := probeInterval - time.Since(m.mu.synced); rest > 0 {
 		return rest, nil
 	}
-	return proveInterval, m.write(m.load())
+	return probeInterval, m.write(m.load())
 }
 
 // write writes the next mark and returns when it is on disk.
 // REQUIRES: m.mu is held.
-func (m *markFile) write(next logMark) error {
+func (m *markerFile) write(next syncMarker) error {
 	began := time.Now()
 	m.writing.Store(&began)
 	defer m.writing.Store(nil)
 	next.seq++
-	if _, err := m.file.WriteAt(next.encode(), int64(next.seq%2)*markStride); err != nil {
-		return fmt.Errorf("write %s: %w", markName, err)
+	if _, err := m.file.WriteAt(next.encode(), int64(next.seq%2)*markerStride); err != nil {
+		return fmt.Errorf("write %s: %w", markerName, err)
 	}
 	if err := m.file.SyncData(); err != nil {
-		return fmt.Errorf("sync %s: %w", markName, err)
+		return fmt.Errorf("sync %s: %w", markerName, err)
 	}
 	m.current.Store(&next)
 	m.mu.synced = time.Now()
 	return nil
 }
 
-func (m *markFile) load() logMark { return *m.current.Load() }
+func (m *markerFile) load() syncMarker { return *m.current.Load() }
 
-// logMarker keeps the mark up to date.
-type logMarker struct {
-	mark *markFile
+// markerWriter keeps the mark up to date.
+type markerWriter struct {
+	marker *markerFile
 	// unmarked is set while there are synced commits that the mark does not vouch for. toMark holds a
-	// token from when it is set until keepMark has seen that.
+	// token from when it is set until runMarkerWriter has seen that.
 	unmarked atomic.Bool
 	toMark   chan struct{}
-	marking  sync.Mutex // held by writeMark
+	marking  sync.Mutex // held by writeMarker
 	lostTail string
 	// found is what the directory was found with.
-	found logMark
+	found syncMarker
 }
 
 // metaBoots counts how often the directory was opened; metaTail is the counter that
@@ -221,13 +221,13 @@ func (e *engine) checkTail(fresh bool, markErr error) error {
 	if err != nil {
 		return err
 	}
-	m := e.mark.load()
+	m := e.marker.load()
 	e.found = m
 	e.found.tail = max(m.tail, tail)
 	switch {
 	case fresh:
 	case markErr != nil:
-		e.lostTail = fmt.Sprintf("%s is missing or damaged, so nothing vouches for the write-ahead log", filepath.Join(e.cfg.Dir, markName))
+		e.lostTail = fmt.Sprintf("%s is missing or damaged, so nothing vouches for the write-ahead log", filepath.Join(e.cfg.Dir, markerName))
 	case m.damaged:
 		e.lostTail = "damaged bytes were found in the store, so some of what it held is lost"
 	case m.lostTail:
@@ -235,7 +235,7 @@ func (e *engine) checkTail(fresh bool, markErr error) error {
 	case tail < m.tail:
 		e.lostTail = fmt.Sprintf("the write-ahead log in %s ends at mark %d, but mark %d had been synced", e.cfg.Dir, tail, m.tail)
 	}
-	err = e.mark.update(func(m *logMark) {
+	err = e.marker.update(func(m *syncMarker) {
 		m.lostTail = e.lostTail != ""
 		m.tail = max(m.tail, tail)
 	})
@@ -249,7 +249,7 @@ func (e *engine) checkTail(fresh bool, markErr error) error {
 	if err := e.setMeta(metaBoots, strconv.AppendUint(nil, boots+1, 10)); err != nil {
 		return err
 	}
-	return e.writeMark()
+	return e.writeMarker()
 }
 
 // counter returns a number that is kept under a name, 0 if none is.
@@ -268,18 +268,18 @@ func (e *engine) counter(name string) (uint64, error) {
 	return n, nil
 }
 
-// unmark notes that there are synced commits that the mark does not vouch for.
-func (e *engine) unmark() {
+// scheduleMarker notes that there are synced commits that the mark does not vouch for.
+func (e *engine) scheduleMarker() {
 	if e.unmarked.Load() || e.unmarked.Swap(true) {
 		return // what clears it comes after the sync of the caller's commit
 	}
 	signal(e.toMark)
 }
 
-// keepMark writes the mark an interval after the first commit that it does not vouch for, and proves
+// runMarkerWriter writes the mark an interval after the first commit that it does not vouch for, and proves
 // the disk while there are none.
-func (e *engine) keepMark() {
-	due := time.NewTimer(proveInterval)
+func (e *engine) runMarkerWriter() {
+	due := time.NewTimer(probeInterval)
 	defer due.Stop()
 	for {
 		select {
@@ -290,9 +290,9 @@ func (e *engine) keepMark() {
 			continue
 		case <-due.C:
 		}
-		wait, err := time.Duration(0), e.writeMark()
+		wait, err := time.Duration(0), e.writeMarker()
 		if err == nil {
-			wait, err = e.mark.prove()
+			wait, err = e.marker.probeDisk()
 		}
 		if err != nil {
 			e.fatal(err)
@@ -302,21 +302,21 @@ func (e *engine) keepMark() {
 	}
 }
 
-// writeMark has the mark vouch for all commits that are synced.
-func (e *engine) writeMark() error {
+// writeMarker has the mark vouch for all commits that are synced.
+func (e *engine) writeMarker() error {
 	e.marking.Lock()
 	defer e.marking.Unlock()
 	if !e.unmarked.Swap(false) {
 		return nil
 	}
-	tail := e.mark.load().tail + 1
+	tail := e.marker.load().tail + 1
 	err := e.commit(func() error {
 		return e.db.Set(metaKey(metaTail), strconv.AppendUint(nil, tail, 10), pebble.Sync)
 	})
 	if err != nil {
 		return err
 	}
-	return e.mark.update(func(m *logMark) { m.tail = tail })
+	return e.marker.update(func(m *syncMarker) { m.tail = tail })
 }
 
 // LostTail returns why the store may lack records that it had acknowledged, or ""
@@ -336,22 +336,22 @@ type Extent struct {
 	Mark uint64
 }
 
-func (m logMark) extent() Extent { return Extent{m.reserved, m.tail} }
+func (m syncMarker) extent() Extent { return Extent{m.reserved, m.tail} }
 
 // Extent returns the extent of the directory.
-func (s *Store) Extent() Extent { return s.mark.load().extent() }
+func (s *Store) Extent() Extent { return s.marker.load().extent() }
 
 // FoundExtent returns the extent that the directory had before it was opened.
 func (s *Store) FoundExtent() Extent { return s.found.extent() }
 
 // Risen holds a token when the extent may have risen. It is for one receiver.
-func (s *Store) Risen() <-chan struct{} { return s.mark.risen }
+func (s *Store) Risen() <-chan struct{} { return s.marker.risen }
 
 // Reserved returns the greatest timestamp that ReserveClock has made durable.
-func (s *Store) Reserved() hlc.Timestamp { return s.mark.load().reserved }
+func (s *Store) Reserved() hlc.Timestamp { return s.marker.load().reserved }
 
 // ReserveClock returns when it is on disk that timestamps up to t may have been
 // issued.
 func (s *Store) ReserveClock(t hlc.Timestamp) error {
-	return s.mark.update(func(m *logMark) { m.reserved = max(m.reserved, t) })
+	return s.marker.update(func(m *syncMarker) { m.reserved = max(m.reserved, t) })
 }

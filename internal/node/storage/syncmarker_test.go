@@ -74,7 +74,7 @@ func filled(t *testing.T, crash bool) vfs.FS {
 		put(t, s, write(fmt.Sprint(i), value(1, "some payload to fill the log with")))
 	}
 	if crash {
-		if err := s.writeMark(); err != nil { // as the interval does
+		if err := s.writeMarker(); err != nil { // as the interval does
 			t.Fatal(err)
 		}
 		clone := fs.CrashClone(vfs.CrashCloneCfg{})
@@ -145,7 +145,7 @@ func TestLostTailBesideAFlush(t *testing.T) {
 		}
 		put(t, s, write("last", value(2, "x")))
 		<-flushed
-		if err := s.writeMark(); err != nil {
+		if err := s.writeMarker(); err != nil {
 			t.Fatal(err)
 		}
 		clone := fs.CrashClone(vfs.CrashCloneCfg{})
@@ -168,7 +168,7 @@ func TestInterruptedStartHidesNoLoss(t *testing.T) {
 	putFile(t, fs, log, b[:len(bytes.TrimRight(b, "\x00"))-90])
 	for start := range 5 {
 		disk := errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if op.Kind == errorfs.OpFileSyncData && filepath.Base(op.Path) == markName {
+			if op.Kind == errorfs.OpFileSyncData && filepath.Base(op.Path) == markerName {
 				return errorfs.ErrInjected
 			}
 			return nil
@@ -201,12 +201,12 @@ func TestHonestStopsAreNotTakenForLoss(t *testing.T) {
 
 func TestMissingMarkIsALoss(t *testing.T) {
 	fs := filled(t, true)
-	if err := fs.Remove(filepath.Join("data", markName)); err != nil {
+	if err := fs.Remove(filepath.Join("data", markerName)); err != nil {
 		t.Fatal(err)
 	}
 	s := open(t, fs)
 	defer closeStore(t, s)
-	if !strings.Contains(s.LostTail(), markName) {
+	if !strings.Contains(s.LostTail(), markerName) {
 		t.Fatalf("reason = %q", s.LostTail())
 	}
 }
@@ -215,9 +215,9 @@ func TestMissingMarkIsALoss(t *testing.T) {
 func TestTornMark(t *testing.T) {
 	for slot := range 2 {
 		fs := filled(t, true)
-		path := filepath.Join("data", markName)
+		path := filepath.Join("data", markerName)
 		b := bytes.Clone(readFile(t, fs, path))
-		b[slot*markStride+10] ^= 0xff
+		b[slot*markerStride+10] ^= 0xff
 		putFile(t, fs, path, b)
 		s := open(t, fs)
 		if s.LostTail() != "" {
@@ -274,8 +274,8 @@ func TestOpenRefuses(t *testing.T) {
 		}, ErrCorrupt, filepath.Join("data", "FORMAT")},
 		{"a newer mark", func(t *testing.T, fs vfs.FS) {
 			closeStore(t, open(t, fs))
-			b := logMark{seq: 1 << 40}.encode()[:markLen-4]
-			b[4] = markFormat + 1
+			b := syncMarker{seq: 1 << 40}.encode()[:markerLen-4]
+			b[4] = markerFormat + 1
 			putFile(t, fs, "data/MARK", sealMark(b))
 		}, ErrNewerFormat, "MARK"},
 		{"a newer store", func(t *testing.T, fs vfs.FS) {
@@ -378,9 +378,9 @@ func TestRealDisk(t *testing.T) {
 }
 
 func FuzzDecodeMark(f *testing.F) {
-	f.Add(logMark{seq: 3, tail: 99, reserved: 1 << 40, lostTail: true}.encode())
+	f.Add(syncMarker{seq: 3, tail: 99, reserved: 1 << 40, lostTail: true}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		m, err := decodeMark(b)
+		m, err := decodeMarker(b)
 		if err == nil && !bytes.Equal(m.encode(), b) {
 			t.Fatalf("%x decodes and encodes to %x", b, m.encode())
 		}
@@ -399,14 +399,14 @@ func TestMarkFollowsCommits(t *testing.T) {
 		interval := s.cfg.MarkInterval
 		// written returns how often the mark was while a time passed.
 		written := func(d time.Duration) uint64 {
-			before := s.mark.load().seq
+			before := s.marker.load().seq
 			time.Sleep(d)
 			synctest.Wait()
-			return s.mark.load().seq - before
+			return s.marker.load().seq - before
 		}
 		written(interval) // what opening has left
 		for range 3 {
-			tail := s.mark.load().tail
+			tail := s.marker.load().tail
 			for i := range 10 {
 				put(t, s, write(fmt.Sprint(i), value(1, "x")))
 			}
@@ -414,17 +414,17 @@ func TestMarkFollowsCommits(t *testing.T) {
 				t.Fatalf("the mark was written %d times before its interval was over", n)
 			}
 			put(t, s, write("late", value(1, "x")))
-			if n := written(1); n != 1 || s.mark.load().tail != tail+1 {
-				t.Fatalf("after an interval the mark was written %d times, and vouches for %d after %d", n, s.mark.load().tail, tail)
+			if n := written(1); n != 1 || s.marker.load().tail != tail+1 {
+				t.Fatalf("after an interval the mark was written %d times, and vouches for %d after %d", n, s.marker.load().tail, tail)
 			}
-			if n := written(proveInterval - 1); n != 0 {
+			if n := written(probeInterval - 1); n != 0 {
 				t.Fatalf("the mark was written %d times without a commit", n)
 			}
 			if n := written(1); n != 1 {
 				t.Fatalf("while there was no commit the mark was written %d times", n)
 			}
 		}
-		if n := written(time.Minute); n != uint64(time.Minute/proveInterval) {
+		if n := written(time.Minute); n != uint64(time.Minute/probeInterval) {
 			t.Fatalf("the mark was written %d times in an idle minute", n)
 		}
 	})

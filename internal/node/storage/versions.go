@@ -65,7 +65,7 @@ type stripe struct {
 		// records and versions say what is known of keys. No key is in both, so that one change cannot
 		// leave the other behind.
 		records  recordCache
-		versions clock[entry]
+		versions clockCache[entry]
 		// maxVersions is the limit of versions.
 		maxVersions int
 	}
@@ -115,13 +115,13 @@ func (s *stripe) known(key []byte) entry {
 	return entry{}
 }
 
-// knows reports whether one of the caches has a key.
+// isCached reports whether one of the caches has a key.
 // REQUIRES: the latch is held.
-func (s *stripe) knows(key []byte) bool { return s.known(key) != entry{} }
+func (s *stripe) isCached(key []byte) bool { return s.known(key) != entry{} }
 
-// know replaces what is known of a key by an entry.
+// cacheVersion replaces what is known of a key by an entry.
 // REQUIRES: the latch is held.
-func (s *stripe) know(key []byte, e entry) {
+func (s *stripe) cacheVersion(key []byte, e entry) {
 	s.mu.records.remove(key)
 	s.setVersion(key, e)
 }
@@ -137,10 +137,10 @@ func (s *stripe) setVersion(key []byte, e entry) {
 	s.mu.versions.add(key, e)
 }
 
-// wrote notes that a record replaces what was stored. The record is cached if the previous one was, since the key is then
+// cacheWrite notes that a record replaces what was stored. The record is cached if the previous one was, since the key is then
 // read often, and if there is space, since clients tend to read what was written lately.
 // REQUIRES: the latch is held.
-func (s *stripe) wrote(key []byte, rec record.Record, encoded []byte) {
+func (s *stripe) cacheWrite(key []byte, rec record.Record, encoded []byte) {
 	c := &s.mu.records
 	old := c.get(key)
 	if c.takes(key, rec, encoded) && (old != nil || c.bytes+cachedSize(key, encoded) <= c.limit) {
@@ -153,9 +153,9 @@ func (s *stripe) wrote(key []byte, rec record.Record, encoded []byte) {
 	s.setVersion(key, entry{version: rec.Version, exact: true})
 }
 
-// learn notes what a read has found.
+// cacheRead notes what a read has found.
 // REQUIRES: the latch is held.
-func (s *stripe) learn(key []byte, rec record.Record, encoded []byte) {
+func (s *stripe) cacheRead(key []byte, rec record.Record, encoded []byte) {
 	if s.mu.records.takes(key, rec, encoded) {
 		s.keep(key, s.mu.records.get(key), cachedRecord{rec.Version, encoded})
 	} else if e := s.mu.versions.get(key); e != nil {
@@ -203,7 +203,7 @@ func newLatches(entries int, recordBytes int64) *latches {
 	l.off.Store(&[]keyRange{})
 	for i := range l.stripes {
 		s := &l.stripes[i]
-		s.mu.versions, s.mu.maxVersions = newClock[entry](), max(1, entries/stripes)
+		s.mu.versions, s.mu.maxVersions = newClockCache[entry](), max(1, entries/stripes)
 		s.mu.records = newRecordCache(recordBytes / stripes)
 	}
 	return l
