@@ -30,6 +30,12 @@ type change struct {
 
 func (c *change) sizeBytes() int { return 256 + len(c.Key) + len(c.Value) }
 
+// follows reports whether a change may have been made after a watch began, at a time and before a batch. The time alone is not
+// enough: a later write may have an earlier timestamp, from the clock of another node.
+func (c *change) follows(began hlc.Timestamp, batch uint64) bool {
+	return c.at > began || c.batch == 0 && c.row > began || c.batch >= batch
+}
+
 // compareChanges orders by time. Of one key, that is the order in which the changes were made.
 func compareChanges(a, b *change) int {
 	return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.row, b.row), a.version.Compare(b.version), cmp.Compare(a.ExpiresAtMs-1, b.ExpiresAtMs-1))

@@ -117,7 +117,8 @@ func (r *reader) next(ctx context.Context, deadline time.Time) (b batch, _ error
 		r.pollSources()
 		r.emitQuorumAcked(&b)
 		again, err := r.advance(ctx, &b)
-		if b.position = r.position; err != nil || len(b.unordered)+len(b.ordered) > 0 || r.position != before || r.fresh != fresh || !time.Now().Before(deadline) {
+		progressed := len(b.unordered)+len(b.ordered) > 0 || r.position != before || r.fresh != fresh
+		if b.position = r.position; err != nil || progressed || !time.Now().Before(deadline) {
 			return b, err
 		}
 		if again {
@@ -272,7 +273,7 @@ func (r *reader) live() bool {
 
 // advance judges the rows that enough logs have closed, and then those that were skipped. again says that there is more to do at once.
 func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
-	from, now := max(r.watermark, r.baseline), r.drainedAt
+	from, now := r.neededAfter(), r.drainedAt
 	if begins := r.coveredFrom(r.quorum()); begins > from {
 		return false, &gapError{begins, r.watermark}
 	}
@@ -313,7 +314,7 @@ func (r *reader) stalled() string {
 	if r.sources == nil || r.since(r.watermark) < changelog.ClosedTimestampLag+2*slowNodeTimeout {
 		return ""
 	}
-	if why := r.stallReason(max(r.watermark, r.baseline), r.drainedAt); why != "" {
+	if why := r.stallReason(r.neededAfter(), r.drainedAt); why != "" {
 		return why
 	}
 	if r.failure != nil {

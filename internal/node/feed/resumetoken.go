@@ -26,6 +26,17 @@ type position struct {
 	baseline hlc.Timestamp
 }
 
+// neededAfter returns the time after which a log must have all rows to serve the consumer.
+func (p position) neededAfter() hlc.Timestamp { return max(p.watermark, p.baseline) }
+
+// covers reports whether the changes after p include all that a consumer at another position needs.
+func (p position) covers(consumer position) bool {
+	return p.watermark <= consumer.watermark && p.baseline <= consumer.neededAfter()
+}
+
+// skippedLogsReadBy reports whether the consumer at p has skipped logs that a reader at another position has already read (rule 4).
+func (p position) skippedLogsReadBy(r position) bool { return p.allRead < min(r.allRead, p.watermark) }
+
 // origin identifies a log (rule 8). A position means nothing in another one.
 type origin struct {
 	generation, namespace, since uint64

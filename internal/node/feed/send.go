@@ -18,6 +18,8 @@ const (
 	heartbeat = closeInterval * 3 / 2
 	// maxStall is after how long a stream ends whose watermark stands, so that the client tries another node: this one may be cut off.
 	maxStall = 15 * time.Second
+	// slowConsumerTimeout is how long a send may block before the watch loses its catch-up reader.
+	slowConsumerTimeout = 2 * time.Second
 )
 
 // sender is what a watch has to send, and has sent.
@@ -91,7 +93,7 @@ func (w *watch) send(last *kvv1.WatchResponse) error {
 // transmit sends one response. That takes for ever if the consumer does not read, so the watch loses its reader meanwhile.
 func (w *watch) transmit(resp *kvv1.WatchResponse) error {
 	if w.own.Load() != nil {
-		defer time.AfterFunc(slowNodeTimeout, w.dropReader).Stop()
+		defer time.AfterFunc(slowConsumerTimeout, w.dropReader).Stop()
 	}
 	return w.stream.Send(resp)
 }

@@ -161,11 +161,22 @@ type cursor struct {
 	next, lateFrom uint64
 }
 
+// delivers reports whether a change of the next batch is new to a watch that attached at a watermark.
+func (s cursor) delivers(c *change, attachedAt hlc.Timestamp, wanted func(*change) bool) bool {
+	if c.Late {
+		return s.next >= s.lateFrom
+	}
+	return c.at > attachedAt && wanted(c)
+}
+
+// REQUIRES: t.mu is held.
+func (t *sharedReader) attachable() bool { return t.mu.ready && !t.mu.ended }
+
 // cursorAtEnd returns the seat for a watch from now, and its position. The seat is zero if the tail is not ready.
 func (t *sharedReader) cursorAtEnd() (cursor, position) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.mu.ready || t.mu.ended {
+	if !t.attachable() {
 		return cursor{}, position{}
 	}
 	// The watch needs nothing of the logs that the tail has skipped before.
@@ -179,7 +190,8 @@ func (t *sharedReader) cursorAt(p position, inOrder bool) cursor {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := &t.mu
-	if !m.ready || m.ended || m.before.watermark > p.watermark || m.before.baseline > max(p.watermark, p.baseline) || !inOrder && m.dropped > p.watermark {
+	lostUnordered := !inOrder && m.dropped > p.watermark
+	if !t.attachable() || !m.before.covers(p) || lostUnordered {
 		return cursor{}
 	}
 	before, s := m.before, cursor{m.first, m.first}
@@ -192,7 +204,7 @@ func (t *sharedReader) cursorAt(p position, inOrder bool) cursor {
 		}
 		s.next++
 	}
-	if m.allResponsive && p.allRead < min(before.allRead, p.watermark) {
+	if m.allResponsive && p.skippedLogsReadBy(before) {
 		return cursor{} // it has to read the logs that it has skipped, and now it can
 	}
 	s.next = m.first

@@ -218,8 +218,7 @@ func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
 		state, changed, ok := w.shared.state()
 		if s, at := w.shared.cursorAtEnd(); s != (cursor{}) {
 			w.position, w.due = at, true
-			// A write that begins from now on may have an earlier time, by the clock of another node.
-			return w.streamLive(ctx, s, func(c *change) bool { return c.at > asked || c.batch == 0 && c.row > asked || c.batch >= s.lateFrom })
+			return w.streamLive(ctx, s, func(c *change) bool { return c.follows(asked, s.lateFrom) })
 		}
 		if !ok {
 			w.detach()
@@ -311,12 +310,12 @@ func (w *watch) streamLive(ctx context.Context, s cursor, wanted func(*change) b
 				changes = b.ordered
 			}
 			for _, c := range changes {
-				if (c.Late && s.next >= s.lateFrom || !c.Late && c.at > from) && w.keys.has(c.vnode, c.Key) && (c.Late || wanted(c)) {
+				if w.keys.has(c.vnode, c.Key) && s.delivers(c, from, wanted) {
 					w.add(c)
 				}
 			}
 			if s.next >= s.lateFrom && b.watermark >= w.watermark {
-				skipped = skipped || w.allRead < min(before.allRead, w.watermark)
+				skipped = skipped || w.skippedLogsReadBy(before)
 				if w.watermark, w.baseline = b.watermark, max(w.baseline, b.baseline); !skipped {
 					w.allRead = max(w.allRead, b.allRead)
 				}

@@ -47,10 +47,9 @@ func (r *reader) advanceWatermark(ctx context.Context, to hlc.Timestamp, partial
 		return err
 	}
 	slices.SortStableFunc(effects, func(a, b changelog.Effect) int { return changelog.Compare(a.Row, b.Row) })
-	// A round may decide a write that is older than the watermark, and of which the logs that were read had no row then.
 	var overdue []changelog.Effect
 	effects = slices.DeleteFunc(effects, func(e changelog.Effect) bool {
-		if e.At <= r.watermark && e.Row.Time > r.began && e.At < changelog.Before(e.Row.Time, changelog.MaxRound) && !r.isDue(e) {
+		if r.isOverdue(e) {
 			overdue = append(overdue, e)
 		}
 		return e.At <= r.watermark
@@ -84,6 +83,11 @@ func (r *reader) advanceWatermark(ctx context.Context, to hlc.Timestamp, partial
 		r.emitLate(e, b)
 	}
 	return nil
+}
+
+// isOverdue reports whether a later Paxos round has decided a write that the watermark passed when no log that was read had its row.
+func (r *reader) isOverdue(e changelog.Effect) bool {
+	return e.At <= r.watermark && e.Row.Time > r.began && e.At < changelog.Before(e.Row.Time, changelog.MaxRound) && !r.isDue(e)
 }
 
 // effectsUpTo returns the writes of the rows up to a time that have taken effect, and the writes of the late rows.
