@@ -8,7 +8,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
-// Effect is a write that has taken effect, with the row that tells of it.
+// Effect is a write that has taken effect, with the row that records it.
 type Effect struct {
 	Write
 	Row *Row
@@ -16,18 +16,18 @@ type Effect struct {
 
 // Evidence is what a reader knows of one key.
 type Evidence struct {
-	// Rows are in order, and none is Late. Those up to UpTo are to be judged. Of the later ones, none is left out before the last.
+	// Rows are in order, and none is Late. Those up to UpTo are to be evaluated. Of the later ones, none is left out before the last.
 	Rows []*Row
 	UpTo hlc.Timestamp
 	// Current is what a quorum holds, or nil if that was not read. Its kind is 0 if there is no record.
 	Current *record.Record
 	// Complete says that there are no more rows that could matter.
 	Complete bool
-	// NowMillis is the time by which expiry is judged.
+	// NowMillis is the time that decides what has expired.
 	NowMillis int64
 }
 
-// countUpTo returns how many rows are to be judged.
+// countUpTo returns how many rows are to be evaluated.
 func (e *Evidence) countUpTo() int {
 	if i := slices.IndexFunc(e.Rows, func(r *Row) bool { return r.Time > e.UpTo }); i >= 0 {
 		return i
@@ -35,12 +35,12 @@ func (e *Evidence) countUpTo() int {
 	return len(e.Rows)
 }
 
-// Joined returns the writes of a key of an ordinary namespace that a watch has to tell, or false if the evidence is not enough.
+// Joined returns the writes of a key of an ordinary namespace that a watch has to deliver, or false if the evidence is not enough.
 //
-// A write that only a minority has may be lost with a disk, and a cache would keep a value that never was (rule 5). It is told if a
+// A write that only a minority has may be lost with a disk, and a cache would keep a value that never was (rule 5). It is delivered if a
 // quorum has it or a later one. That is true of every write that was acknowledged, until its key is dead and collected.
 func (e *Evidence) Joined() (effects []Effect, enough bool) {
-	// Of the rows from r on, sure is the greatest version that a majority has, and dead the greatest that is dead. Searching forwards
+	// Of the rows from r on, onMajority is the greatest version that a majority has, and dead the greatest that is dead. Searching forwards
 	// from each row would take quadratic time for a hot key.
 	var onMajority, dead record.Version
 	for _, r := range slices.Backward(e.Rows) {

@@ -31,7 +31,7 @@ func (w Write) ShownBy(rec record.Record) bool {
 	return w.Version == rec.Written() && w.Kind == rec.Kind && w.ExpiresAt == rec.ExpiresAt
 }
 
-// Note is what the record of a round of a conditional namespace does not tell: a round may make several writes, or none.
+// Note is what the record of a Paxos round does not show: a round may make several writes, or none.
 type Note struct {
 	// After are the ballot of the record that the round has found, the time of its write, and those of writes before. If the
 	// round is decided, they have all taken effect.
@@ -42,7 +42,7 @@ type Note struct {
 }
 
 // NewNote returns the note of a round that has found a record and proposes the next one, by some writes. held says that a majority
-// holds what was found. If not, the rows of the rounds before may be in logs that a reader does not reach, so the note tells more.
+// holds what was found. If not, the rows of the rounds before may be in logs that a reader does not reach, so the note includes more.
 // REQUIRES: found has its value, or is held.
 func NewNote(found record.Record, held bool, writes []Write, next record.Record) Note {
 	n := Note{After: []hlc.Timestamp{found.Version.Time, found.Written().Time}, Writes: writes}

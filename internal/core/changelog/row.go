@@ -1,5 +1,5 @@
-// Package changelog defines the rows of the logs that replicas keep for watches, and what a reader may conclude from them. It is
-// pure: package storage keeps the rows, and package feed reads them. See internal/node/feed/DESIGN.md.
+// Package changelog is the pure part of change data capture: the rows of the logs that replicas keep for watches, and the writes that a
+// reader may conclude from them. Package storage keeps the rows, and package feed reads them: see internal/node/feed/DESIGN.md.
 package changelog
 
 import (
@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// ClosedTimestampLag is how far behind the present logs are closed. A write that takes longer to arrive was given up by its coordinator, or
-	// gets a new version.
+	// ClosedTimestampLag is how far the closed timestamp of a log trails the present, and so the watermark lag of a watch. A write that
+	// takes longer to arrive was abandoned by its coordinator, or gets a new version.
 	ClosedTimestampLag = 5 * time.Second
-	// MaxRound is how much older than its ballot the first change of a round may be. Rows stand at the ballot.
+	// MaxRound is how much older than its ballot the first change of a Paxos round may be. Rows stand at the ballot.
 	MaxRound = 100 * time.Millisecond
 )
 
@@ -33,7 +33,7 @@ type Row struct {
 	Key   []byte
 	// Time is where the row stands in the log: at Record.Version.Latest(), unless it is Late.
 	Time hlc.Timestamp
-	// Late says that the record came when its time was closed, or nearly so. The row then stands at the time of its arrival.
+	// Late says that the record came when its time was at or near the closed timestamp. The row then stands at the time of its arrival.
 	Late bool
 	// Restored says that the record came from a backup.
 	Restored bool
@@ -44,9 +44,9 @@ type Row struct {
 	// Record has neither requests nor fields. WithoutValue says that its payload was left out, and those in Note.
 	Record       record.Record
 	WithoutValue bool
-	// Lock is the version of a transaction's lock that will write the key, or 0.
+	// Lock is the version of a transaction lock that will write the key, or 0.
 	Lock hlc.Timestamp
-	// Note is the encoded Note of a round, or nil.
+	// Note is the encoded Note of a Paxos round, or nil.
 	Note []byte
 }
 
@@ -72,7 +72,7 @@ func (r *Row) OnMajority() bool { return r.Holders() >= max(1, int(r.Need)) }
 // Holders returns how many slots are known to have stored the record.
 func (r *Row) Holders() int { return bits.OnesCount16(r.Slots) }
 
-// ID tells apart the rows of one key and time.
+// ID distinguishes the rows of one key and time.
 func (r *Row) ID() uint64 {
 	v := r.Record.Version
 	return v.Incarnation ^ bits.RotateLeft64(uint64(v.Time), 13) ^ bits.RotateLeft64(uint64(r.Record.ExpiresAt), 29) ^ bits.RotateLeft64(uint64(v.Changed), 47)

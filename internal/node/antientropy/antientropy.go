@@ -1,6 +1,6 @@
-// Package antientropy makes the replicas of a vnode equal after faults that hints and read repair have missed: it
-// compares hash trees, vnode by vnode, and exchanges only the records that differ. It also removes dead records. It
-// never decides which nodes own a vnode. DESIGN.md describes the protocols.
+// Package antientropy implements anti-entropy (Demers et al. 1987) with Merkle trees, as in Dynamo (DeCandia et al. 2007): it finds the
+// records in which the replicas of a vnode differ after hinted handoff and read repair, and exchanges only those. It also garbage-collects
+// tombstones and expired values. It never decides which nodes own a vnode. DESIGN.md describes the protocols.
 package antientropy
 
 import (
@@ -36,10 +36,10 @@ type Config struct {
 	Settle func(ctx context.Context, namespace uint32, keys [][]byte, greatest []record.Version, nodes ...uint64) error
 	// Finish is Coordinator.Finish, for what transactions have left.
 	Finish func(ctx context.Context, ns *topology.Namespace, keys [][]byte) error
-	// Cycle is how long a round over all vnodes takes when nothing differs. Default 60 s, and at least 20 ms for each
+	// Cycle is how long a repair round over all vnodes takes when nothing differs. Default 60 s, and at least 20 ms for each
 	// vnode.
 	Cycle time.Duration
-	// BytesPerSecond bounds how much is read for hash trees, listed and exchanged. Default 32 MiB.
+	// BytesPerSecond bounds how much is read for Merkle trees, listed and exchanged. Default 32 MiB.
 	BytesPerSecond int
 }
 
@@ -52,16 +52,16 @@ const (
 	listedFor = 5
 )
 
-// Repairer compares the vnodes that this node leads with their other replicas, in rounds.
+// Repairer compares the vnodes that this node leads with their other replicas, in repair rounds.
 type Repairer struct {
 	cfg     Config
 	finder  placeFinder
 	limiter *rate.Limiter
 	metrics *metrics
-	// treeBytesCharged is how many of the bytes read for hash trees, also for other leaders, throttleTreeReads has waited for. Only Run
+	// treeBytesCharged is how many of the bytes read for Merkle trees, also for other leaders, throttleTreeReads has waited for. Only Run
 	// uses it.
 	treeBytesCharged uint64
-	// wake holds a token when Run should not wait.
+	// wake is signalled when Run should not wait.
 	wake chan struct{}
 	mu   struct {
 		sync.Mutex
@@ -102,7 +102,7 @@ func (r *Repairer) throttle(ctx context.Context, bytes int) error {
 	return nil
 }
 
-// throttleTreeReads waits for the bytes that were read for hash trees since its last call. After a start that is everything the
+// throttleTreeReads waits for the bytes that were read for Merkle trees since its last call. After a start that is everything the
 // node stores.
 func (r *Repairer) throttleTreeReads(ctx context.Context) {
 	read := r.cfg.Store.Trees.BytesRead()
@@ -304,13 +304,13 @@ func (r *Repairer) repairPlace(ctx context.Context, p storage.Place) (complete b
 }
 
 const (
-	// abandonedAfter is when a lock or mark counts as left by its coordinator.
+	// abandonedAfter is the age at which a transaction lock or commit record counts as abandoned by its coordinator.
 	abandonedAfter = 5 * time.Second
-	// maxResolvedKeys bounds the keys that are finished in one pass, so that they do not hold up repair.
+	// maxResolvedKeys bounds the keys that are resolved in one pass, so that they do not hold up repair.
 	maxResolvedKeys = 1024
 )
 
-// resolveAbandoned ends what transactions have left in a place. What fails is tried again in the next pass.
+// resolveAbandoned cleans up the transaction locks and commit records that were abandoned in a place. What fails is tried again in the next pass.
 func (r *Repairer) resolveAbandoned(ctx context.Context, ns *topology.Namespace, p storage.Place) {
 	keys, err := r.cfg.Store.Unfinished(ctx, p, hlc.At(r.cfg.Clock().Millis()-abandonedAfter.Milliseconds()), maxResolvedKeys)
 	if err == nil && len(keys) > 0 && !mutant.On("leftovers-stay") {
@@ -333,7 +333,6 @@ func (r *Repairer) begin(places []storage.Place) {
 	r.mu.places = led
 }
 
-// repaired counts records that were sent and received.
 func (r *Repairer) repaired(sent, received int) {
 	r.metrics.sent.Add(float64(sent))
 	r.metrics.received.Add(float64(received))

@@ -18,7 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
-// Dead records (tombstones and expired values) are removed only under a certificate.
+// Dead records (tombstones and expired values) are removed only under a GC certificate.
 // docs/internals/adr/0013-certificates.md explains the steps, and TestCollectionModel shows what breaks without them.
 const (
 	// collectAge is how far a certificate stays behind the replicas' clocks. Younger records may not have
@@ -90,7 +90,7 @@ type placeState struct {
 	// learned identifies the certificate under which nothing was left to remove, by the time at which this
 	// node learned of it. emptied is when nothing was left.
 	learned, emptied time.Time
-	// removed counts records since the last compaction. judged is set once it is known whether one is due for what was removed
+	// removed counts records since the last compaction. garbageChecked is set once it is known whether one is due for what was removed
 	// before this process began.
 	removed        uint64
 	garbageChecked bool

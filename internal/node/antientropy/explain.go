@@ -95,7 +95,6 @@ func (e *explanation) clock() hlc.Timestamp {
 	return least
 }
 
-// describe adds the replicas to the response.
 func (e *explanation) describe(alive func(uint64) bool) {
 	for i, n := range e.targets {
 		r := &adminv1.CollectionReplica{Incarnation: n, Name: e.t.NodeName(n)}

@@ -21,7 +21,6 @@ type placeFinder struct {
 	logger *slog.Logger
 }
 
-// wanted selects places.
 type wanted func(ns *topology.Namespace, vnode uint32) bool
 
 // used returns, in order, the wanted places in which this node or a node that shares vnodes with it has records. If a

@@ -11,7 +11,7 @@ import (
 // span is a range of keys. An empty end means that it has no end.
 type span struct{ start, end []byte }
 
-// differing returns the spans of within in which two lists of nodes differ. Two nodes are equal if they have the same
+// differing returns the spans of within in which two lists of Merkle nodes differ. Two nodes are equal if they have the same
 // start, end and hash. The shape of a tree depends only on its keys, so equal records have equal nodes.
 func differing(mine, theirs []*replicav1.DigestNode, within span) []span {
 	var out []span

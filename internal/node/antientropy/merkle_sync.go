@@ -47,7 +47,7 @@ type comparison struct {
 	certificate hlc.Timestamp
 	readAt      hlc.Timestamp
 	out         Outcome
-	// needsPaxos is set if a record must not be copied only because it is greater: see settles.
+	// needsPaxos is set if a record must not be copied only because it is greater: see needsPaxos.
 	needsPaxos bool
 }
 
@@ -64,7 +64,7 @@ func needsPaxos(t *topology.Topology, p storage.Place, a, b uint64) bool {
 	})
 }
 
-// Sync compares this node's copy of a place with a peer's, and exchanges the records that differ. When it returns, both
+// Sync compares this node's copy of a place with a peer's by their Merkle trees, and exchanges what differs. When it returns, both
 // copies have the join of all records that either had when it began, on disk. Errors are those of the replicas.
 func (r *Repairer) Sync(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) (Outcome, error) {
 	c := comparison{r: r, topology: t, place: place, peer: peer, readAt: r.cfg.Clock(), needsPaxos: needsPaxos(t, place, r.cfg.Self, peer)}
@@ -81,7 +81,7 @@ func (r *Repairer) Sync(ctx context.Context, t *topology.Topology, place storage
 	return c.out, nil
 }
 
-// descendMerkleTrees descends both trees to the leaves that differ.
+// descendMerkleTrees follows both trees from the root to the leaves that differ.
 func (c *comparison) descendMerkleTrees(ctx context.Context) ([]span, error) {
 	spans := []span{{}}
 	for level := storage.Root; level >= storage.Leaves; level-- {

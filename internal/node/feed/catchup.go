@@ -9,12 +9,10 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// This file serves a watch that has no seat at the tail, and so needs one of the few readers of the node.
-
-// catchUpTimeSlice is after how long a watch gives its reader back, if all are in use.
+// catchUpTimeSlice is how long a watch may keep its catch-up reader while all of them are in use.
 const catchUpTimeSlice = 5 * time.Second
 
-// catchUp tells the next batch of the watch's own reader, or waits a moment for such a reader.
+// catchUp delivers the next batch to a watch that cannot attach to the shared reader, or waits briefly for a reader of its own.
 func (w *watch) catchUp(ctx context.Context, ns *topology.Namespace) error {
 	r := w.catchUpReader(ctx, ns)
 	if r == nil {
@@ -29,7 +27,7 @@ func (w *watch) catchUp(ctx context.Context, ns *topology.Namespace) error {
 	}
 	w.due = w.due || len(w.changes) > 0 && b.position != w.position
 	w.position = b.position
-	// Under a heavy load no watch may ever get from here to the tail. A turn that has brought nothing would only be repeated.
+	// Under heavy load a watch may never catch up, so it has to yield. A time slice without progress would only be repeated.
 	if len(w.catchUpSlots) == maxCatchUpReaders && time.Since(w.catchUpBegan) > catchUpTimeSlice && w.watermark > r.began {
 		w.dropReader()
 	}
@@ -60,7 +58,7 @@ func (w *watch) nextOf(ctx context.Context, r *reader) (b batch, err error) {
 	}
 }
 
-// catchUpReader returns the reader of the watch, or nil if it has none and too many others read for a while.
+// catchUpReader returns the watch's own reader, or nil if it has none and no slot becomes free soon.
 func (w *watch) catchUpReader(ctx context.Context, ns *topology.Namespace) *reader {
 	if r := w.own.Load(); r != nil {
 		return r

@@ -308,7 +308,7 @@ func (c *cluster) sendRound(id uint64, source replicav1.Source, key string, rec 
 	return <-done
 }
 
-// stream is a watch, with what it has told as text.
+// stream is a watch, with what it has delivered as text.
 type stream struct {
 	grpc.ServerStream
 	c      *cluster
@@ -383,7 +383,7 @@ func (s *stream) stop() []byte {
 	return s.mark.GetToken()
 }
 
-// want checks what the watch has told since the last call, after some time.
+// want checks what the watch has delivered since the last call, after some time.
 func (s *stream) want(after time.Duration, want string) {
 	s.c.Helper()
 	time.Sleep(after)

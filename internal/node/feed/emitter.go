@@ -20,11 +20,11 @@ type change struct {
 	vnode   uint32
 	at      hlc.Timestamp
 	version record.Version
-	// row is the time of the row that has told of it.
+	// row is the time of the row from which it was emitted.
 	row hlc.Timestamp
-	// due is set once it is known to belong into the ordered stream.
+	// due is set once it is known to belong in the ordered stream.
 	due bool
-	// batch is the number of the tail's batch that has it as a prompt change, or 0. Only the tail sets it, under its lock.
+	// batch is the number of the shared batch that has it as an unordered change, or 0. It is set under the shared reader's lock.
 	batch uint64
 }
 
@@ -41,7 +41,7 @@ func compareChanges(a, b *change) int {
 	return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.row, b.row), a.version.Compare(b.version), cmp.Compare(a.ExpiresAtMs-1, b.ExpiresAtMs-1))
 }
 
-// writeID identifies a write, of which several rows may tell.
+// writeID identifies a write, which may appear in several rows.
 type writeID struct {
 	key       string
 	at        hlc.Timestamp
@@ -49,11 +49,11 @@ type writeID struct {
 	expiresAt int64
 }
 
-// emitter makes changes of writes. It remembers the last seconds, so that each write is told once, and no key goes back.
+// emitter turns writes into changes. It remembers the last seconds, so that each write is emitted once and no key goes back.
 type emitter struct {
 	clock   *replica.Clock
 	emitted map[writeID]*change
-	// latest has the last prompt change of each key.
+	// latest has the last unordered change of each key.
 	latest map[string]*change
 	// due are the changes that wait for the watermark.
 	due []*change
@@ -67,7 +67,7 @@ func idOf(e changelog.Effect) writeID {
 	return writeID{string(e.Row.Key), e.At, e.Version, e.ExpiresAt}
 }
 
-// emit returns the change of a write. If it is new, and no later one of its key was told, it is added to the prompt ones.
+// emit returns the change of a write. A new one is added to the unordered stream, unless a later write of its key was emitted.
 func (t *emitter) emit(e changelog.Effect, b *batch) *change {
 	id := idOf(e)
 	c := t.emitted[id]
@@ -87,7 +87,7 @@ func (t *emitter) emit(e changelog.Effect, b *batch) *change {
 	return c
 }
 
-// emitLate tells the present record of a key in both streams, although a watermark has passed its time.
+// emitLate emits the current record of a key in both streams, although a watermark has passed its time.
 func (t *emitter) emitLate(e changelog.Effect, b *batch) {
 	if t.emitted[idOf(e)] != nil {
 		return
@@ -97,14 +97,14 @@ func (t *emitter) emitLate(e changelog.Effect, b *batch) {
 	c.Late, c.due, b.ordered = true, true, append(b.ordered, c)
 }
 
-// isDue reports whether a write has its place in the ordered stream. One that was only told early has none.
+// isDue reports whether a write has its place in the ordered stream. One that was only emitted unordered has none.
 func (t *emitter) isDue(e changelog.Effect) bool {
 	c := t.emitted[idOf(e)]
 	return c != nil && c.due
 }
 
-// emitOverdue tells a write whose time a watermark has passed, at the place of the round that has decided it. All later writes of its key
-// are still to come in the ordered stream, so it does not matter whether the key has it now.
+// emitOverdue emits a write that the watermark has passed, at the place of the Paxos round that decided it. All later writes of its key are
+// still to come in the ordered stream, so it does not matter whether the write is still current.
 func (t *emitter) emitOverdue(e changelog.Effect, b *batch) {
 	if t.isDue(e) {
 		return
@@ -117,7 +117,7 @@ func (t *emitter) emitOverdue(e changelog.Effect, b *batch) {
 	c.Late, b.ordered = true, append(b.ordered, c)
 }
 
-// releaseUpTo puts the changes up to a watermark in order, and forgets what no row after a time can repeat.
+// releaseUpTo appends the changes up to a watermark to the ordered stream, and forgets the writes that no unread row can repeat.
 func (t *emitter) releaseUpTo(watermark, read hlc.Timestamp, b *batch) {
 	slices.SortFunc(t.due, compareChanges)
 	n := 0

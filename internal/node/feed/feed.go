@@ -1,5 +1,6 @@
-// Package feed serves watches. It reads the logs of changes that the replicas of a namespace keep, and makes one stream of them. It
-// keeps nothing for a consumer that is away. DESIGN.md has the rules, to whose numbers comments refer.
+// Package feed is change data capture: it serves watches by merging the change logs of the replicas into one stream. As in CockroachDB's
+// changefeeds, closed timestamps make a watermark (there, a resolved timestamp) possible, but here there is no leaseholder, so a quorum of
+// logs must be closed. It keeps nothing for an absent consumer. Comments cite the rules of DESIGN.md.
 package feed
 
 import (
@@ -17,7 +18,7 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// Config is what a service works with. Fields without a default are required.
+// Config configures a Service. Fields without a default are required.
 type Config struct {
 	Fence *replica.Fence
 	Clock *replica.Clock
@@ -40,9 +41,9 @@ type Service struct {
 	kvv1.UnimplementedFeedServiceServer
 	cfg     Config
 	metrics metrics
-	// catchUpSlots has a token for each watch that reads logs for itself.
+	// catchUpSlots is a semaphore with one slot for each catch-up reader.
 	catchUpSlots chan struct{}
-	running      sync.WaitGroup // tails
+	running      sync.WaitGroup // shared readers
 	mu           struct {
 		sync.Mutex
 		shared  map[origin]*sharedReader
@@ -71,5 +72,4 @@ func (s *Service) Close() { s.running.Wait() }
 
 func (s *Service) now() hlc.Timestamp { return hlc.At(s.cfg.Clock.Now()) }
 
-// since returns how long ago a time was.
 func (s *Service) since(t hlc.Timestamp) time.Duration { return s.now().Time().Sub(t.Time()) }

@@ -15,10 +15,8 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// This file has the calls that a reader waits for.
-
-// queryLogs sends calls to some nodes, and takes their rows into a set. It notes failures, and how far each log was read, in the sources.
-// Nodes that do not answer the reader are not asked: each key would wait for them.
+// queryLogs calls some nodes and waits for their rows. It records failures, and how far each log was read, in the sources. It skips nodes
+// that are unresponsive to the reader, since every key would wait for them.
 func (r *reader) queryLogs(ctx context.Context, from *sources, call func(*source) *replicav1.Changes) (rows rowSet) {
 	now := time.Now()
 	waits := map[*source]func(context.Context) (*replicav1.Reply, error){}

@@ -15,14 +15,14 @@ import (
 )
 
 const (
-	// closeInterval is by how much logs are closed at a time. All readers close the same times, so that many cost no more than one.
+	// closeInterval is the step by which closed timestamps advance. All readers close the same ones, so many cost no more than one.
 	closeInterval = 500 * time.Millisecond
 	// lookBack is how much earlier a reader of a conditional namespace begins, to learn of the locks that were held at its position.
 	lookBack = 10 * time.Second
 	// pageBytes is what one node is asked for. A reader that holds aheadBytes asks only those nodes that it waits for.
 	pageBytes  = 512 << 10
 	aheadBytes = 4 << 20
-	// closedOnlyFor is for how long a reader reads only closed rows, after the others have taken more than Config.SharedReaderBytes.
+	// closedOnlyFor is how long a reader reads only closed rows, once the open ones have exceeded Config.SharedReaderBytes.
 	closedOnlyFor  = 10 * time.Second
 	logCallTimeout = 5 * time.Second
 	retryBackoff   = 250 * time.Millisecond
@@ -40,7 +40,7 @@ func (e *gapError) Error() string {
 
 // reader reads the logs of some keys from a position on. One goroutine uses it. It has one call under way for each node.
 //
-// Invariant WatchMissesNothing: when next returns a position, every acknowledged write up to its mark has been returned.
+// Invariant WatchMissesNothing: when next returns a position, every acknowledged write up to its watermark has been returned.
 type reader struct {
 	*Service
 	origin   origin
@@ -51,20 +51,20 @@ type reader struct {
 	followAgainAt time.Time
 
 	position
-	// fresh says that the position is yet to get its known from the logs, and to be closed.
+	// fresh says that the position has no baseline from the logs yet, and is not closed yet.
 	fresh bool
-	// read is up to when the rows have been judged. Those up to began were judged for the consumer before, or do not concern it.
+	// read is the time up to which rows have been evaluated. The consumer already has those up to began, or does not need them.
 	read, began hlc.Timestamp
-	// gap says that not all logs were read after position.whole.
+	// gap says that not all logs were read after position.allRead.
 	gap bool
 
 	*sources
 	replies chan reply
-	// drainedAt is when the reader last took all replies. It judges by this time whether a node answers, since lookups may take long.
+	// drainedAt is when the reader last handled all replies. Lookups may take long, so slow nodes are detected by this time.
 	drainedAt time.Time
 	rows      rowSet
 	emitter
-	// failure is why rows could not be judged. It is tried again at retryAt.
+	// failure is why rows could not be evaluated. It is tried again at retryAt.
 	failure error
 	retryAt time.Time
 }
@@ -76,9 +76,8 @@ type reply struct {
 	err    error
 }
 
-// batch is what a reader has found out.
 type batch struct {
-	// unordered has the changes for watches that tell them as they happen, ordered those up to the new watermark.
+	// unordered has the changes for watches that deliver them as they happen, ordered those up to the new watermark.
 	unordered, ordered []*change
 	position
 }
@@ -92,13 +91,13 @@ func (s *Service) newReader(o origin, ns *topology.Namespace, keys selection, fr
 	return r
 }
 
-// targetClosedTimestamp returns the time that logs may close now.
+// targetClosedTimestamp returns the latest timestamp that logs may close now: the present minus the watermark lag.
 func (s *Service) targetClosedTimestamp() hlc.Timestamp {
 	at := s.cfg.Clock.Now() - changelog.ClosedTimestampLag.Milliseconds()
 	return hlc.At(at-at%closeInterval.Milliseconds()) - 1
 }
 
-// untilNextClose returns how long it is until closing returns a later time.
+// untilNextClose returns how long it is until targetClosedTimestamp returns a later time.
 func (s *Service) untilNextClose() time.Duration {
 	return closeInterval - time.Duration(s.cfg.Clock.Now()%closeInterval.Milliseconds())*time.Millisecond
 }
@@ -135,7 +134,7 @@ func (r *reader) next(ctx context.Context, deadline time.Time) (b batch, _ error
 	}
 }
 
-// applyTopology begins again at all nodes if the topology has other sources.
+// applyTopology restarts the reading of all logs if a new topology has other sources.
 func (r *reader) applyTopology() error {
 	t := r.cfg.Fence.Topology()
 	if r.sources != nil && t == r.topology {
@@ -156,7 +155,7 @@ func (r *reader) applyTopology() error {
 	return nil
 }
 
-// restart forgets the rows that have not been judged. Replies to earlier calls go to a channel that nobody reads.
+// restart forgets the rows that have not been evaluated. Replies to earlier calls go to a channel that nobody reads.
 func (r *reader) restart(t *topology.Topology, ns *topology.Namespace) {
 	r.sources = newSources(t, ns, r.keys.vnodes(t))
 	r.replies, r.rows = make(chan reply, len(r.byNode)), rowSet{}
@@ -217,7 +216,6 @@ var (
 	errSlowClock = errors.New("the clock of the node is behind")
 )
 
-// handleReply takes a reply in.
 func (r *reader) handleReply(ctx context.Context, a reply) {
 	s, res, err := a.source, a.result, a.err
 	if err == nil && res.GetClosed() < a.call.GetClose() {
@@ -271,14 +269,14 @@ func (r *reader) live() bool {
 	return true
 }
 
-// advance judges the rows that enough logs have closed, and then those that were skipped. again says that there is more to do at once.
+// advance evaluates the rows that enough logs have closed, and then those that were skipped. again says that there is more to do at once.
 func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
 	from, now := r.neededAfter(), r.drainedAt
 	if begins := r.coveredFrom(r.quorum()); begins > from {
 		return false, &gapError{begins, r.watermark}
 	}
 	to, all := r.through(from)
-	// A fresh reader that holds many rows from before its position has to judge them, or it would never ask for the rest.
+	// A fresh reader that holds many rows from before its position has to evaluate them, or it would never ask for the rest.
 	if r.fresh = r.fresh && to < r.watermark; r.fresh && r.rows.bytes <= aheadBytes || now.Before(r.retryAt) {
 		return false, nil
 	}

@@ -18,11 +18,10 @@ import (
 
 // position is how far a consumer has got. It names no node, so it holds after any number of moves.
 type position struct {
-	// watermark is the watermark.
 	watermark hlc.Timestamp
-	// allRead is up to when the logs of all slots were read, and not only enough of them (rule 4). It is not above mark.
+	// allRead is the time up to which the logs of all slots were read, not only a quorum (rule 4). It is at most watermark.
 	allRead hlc.Timestamp
-	// baseline says that a log counts if it begins no later: the consumer does not need what it lacks, or has had it in a list.
+	// baseline is the latest time at which a usable log may begin: the consumer does not need earlier changes, or had them in a snapshot.
 	baseline hlc.Timestamp
 }
 
@@ -46,14 +45,14 @@ func originOf(t *topology.Topology, ns *topology.Namespace) origin {
 	return origin{topology.Generation(t.Epoch), uint64(ns.ID), ns.Feed.Since}
 }
 
-// ownerOf returns a hash of the cluster and the keys that a token is for.
+// ownerOf returns a hash of the cluster and the keys that a resume token is for.
 func ownerOf(t *topology.Topology, namespace string, r *kvv1.WatchRequest) uint64 {
 	return xxhash.Sum64(fmt.Appendf(nil, "%q %q %q %q %q %d/%d", t.ClusterID, namespace, r.GetPrefix(), r.GetStart(), r.GetEnd(), r.GetShare(), max(1, r.GetShares())))
 }
 
 // resumeToken is a position for consumers to keep. Format 1:
 //
-//	format(1) owner(8) mark(8), as uvarints: mark−whole, known−whole or 0, generation, namespace, since; CRC-32 of all that(4)
+//	format(1) owner(8) watermark(8); uvarints: watermark−allRead, baseline−allRead or 0, generation, namespace, since; CRC-32 of all that(4)
 type resumeToken struct {
 	owner uint64
 	origin
@@ -98,7 +97,6 @@ func decodeToken(b []byte) (resumeToken, error) {
 	return t, nil
 }
 
-// selection is the keys that are watched.
 type selection struct {
 	// An empty end means no end.
 	start, end    []byte

@@ -13,11 +13,10 @@ type rowSet struct {
 	// byKey has the rows of each key, in order.
 	byKey map[string][]*changelog.Row
 	bytes int
-	// quorumAcked are the rows that a majority has been found to have since it was last emptied.
+	// quorumAcked has the rows that have reached a majority since it was last emptied.
 	quorumAcked []*changelog.Row
 }
 
-// add adds the rows after a time.
 func (s *rowSet) add(rows []*replicav1.Row, after hlc.Timestamp) error {
 	for _, pb := range rows {
 		if hlc.Timestamp(pb.GetTime()) <= after {
@@ -47,7 +46,6 @@ func (s *rowSet) add(rows []*replicav1.Row, after hlc.Timestamp) error {
 	return nil
 }
 
-// drop removes the rows up to a time.
 func (s *rowSet) drop(upTo hlc.Timestamp) {
 	for key, rows := range s.byKey {
 		n := 0
@@ -81,7 +79,6 @@ func (s *rowSet) firstRegression(nowMillis int64) hlc.Timestamp {
 	return first
 }
 
-// inTime returns the rows that are not late.
 func inTime(rows []*changelog.Row) []*changelog.Row {
 	late := func(r *changelog.Row) bool { return r.Late }
 	if !slices.ContainsFunc(rows, late) {

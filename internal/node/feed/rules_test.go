@@ -174,7 +174,7 @@ func TestWritesThatAreDecidedLaterAreTold(t *testing.T) {
 		run(t, conditional, func(c *cluster) {
 			prompt, ordered, rec := c.watch(&kvv1.WatchRequest{}), c.watch(c.all()), value("1", 0)
 			rec.Ledger = &record.Ledger{Written: rec.Version}
-			c.cut(1) // first, or a watch may hear of the write, and tell it in time
+			c.cut(1) // first, or a watch may see the write, and deliver it in time
 			c.must(c.send(1, firstHand, "k", rec))
 			time.Sleep(2 * time.Second)
 			again := rec

@@ -14,26 +14,24 @@ import (
 const (
 	// responseBytes bounds a response, but for its last change.
 	responseBytes = 256 << 10
-	// heartbeat is after how long a watch sends a watermark again. It looks at each step.
+	// heartbeat is the time after which a watch repeats its watermark. That is checked once per closeInterval.
 	heartbeat = closeInterval * 3 / 2
-	// maxStall is after how long a stream ends whose watermark stands, so that the client tries another node: this one may be cut off.
+	// maxStall is how long a watermark may stall before the stream ends. This node may be cut off, so the client tries another.
 	maxStall = 15 * time.Second
 	// slowConsumerTimeout is how long a send may block before the watch loses its catch-up reader.
 	slowConsumerTimeout = 2 * time.Second
 )
 
-// sender is what a watch has to send, and has sent.
 type sender struct {
 	stream  grpc.ServerStreamingServer[kvv1.WatchResponse]
 	changes []*kvv1.Change
-	// due says that the next response has a watermark. sent is when the last one went out, and moved when one was last later than
-	// the one before, which was last.
+	// due says that the next response has a watermark. last is the previous one, sent is when it was sent, and moved is when the watermark
+	// last advanced.
 	due         bool
 	sent, moved time.Time
 	last        hlc.Timestamp
 }
 
-// add adds a change to the next response.
 func (w *watch) add(c *change) {
 	switch pb := c.Change; {
 	case c.at > w.until:
@@ -49,7 +47,6 @@ func (w *watch) add(c *change) {
 // flush sends the changes, and the position as a watermark if one is due. It waits for a consumer that does not read.
 func (w *watch) flush(stalled string) error { return w.flushWith(&kvv1.WatchResponse{}, stalled) }
 
-// flushWith is flush with a response to fill.
 func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
 	if w.due || w.last == 0 || time.Since(w.sent) > heartbeat {
 		t := w.resumeToken
@@ -90,7 +87,7 @@ func (w *watch) send(last *kvv1.WatchResponse) error {
 	return w.transmit(last)
 }
 
-// transmit sends one response. That takes for ever if the consumer does not read, so the watch loses its reader meanwhile.
+// transmit sends one response. A consumer that does not read blocks it (backpressure), and the watch then loses its reader.
 func (w *watch) transmit(resp *kvv1.WatchResponse) error {
 	if w.own.Load() != nil {
 		defer time.AfterFunc(slowConsumerTimeout, w.dropReader).Stop()

@@ -10,25 +10,25 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
-// sharedRetention is how long a tail keeps its batches, if it has room. A watch that falls further behind reads for itself.
+// sharedRetention is how long a shared reader keeps its batches, if it has room. A watch that falls further behind must catch up.
 const sharedRetention = 15 * time.Second
 
-// sharedReader reads the whole log of a namespace as it is written, once for all watches of this node that have caught up. It never waits
-// for them.
+// sharedReader reads the log of a namespace as it is written, once for all watches of this node that have caught up. It never waits for
+// them.
 type sharedReader struct {
 	cancel context.CancelFunc
 	// users is guarded by the lock of the service.
 	users int
 	mu    struct {
 		sync.Mutex
-		// ready is set once watches may take seats, ended once the reader has failed.
+		// ready is set once watches may attach, ended once the reader has failed.
 		ready, ended bool
 		// first is the number of batches[0], and before the position before it.
 		first   uint64
 		before  position
 		batches []sharedBatch
 		bytes   int
-		// dropped is the latest time of a prompt change that is no longer here.
+		// dropped is the latest time of an unordered change that is no longer kept.
 		dropped hlc.Timestamp
 		readerState
 		// changed is closed and replaced when anything above has changed.
@@ -42,14 +42,12 @@ type sharedBatch struct {
 	bytes int
 }
 
-// readerState is how the reader of a tail is doing.
 type readerState struct {
-	stalled string
-	// allResponsive says that all logs can be read.
+	stalled       string
 	allResponsive bool
 }
 
-// acquireShared returns the tail of a log, which it starts if there is none. releaseShared must be called.
+// acquireShared returns the shared reader of a log, and starts it if necessary. releaseShared must be called.
 func (s *Service) acquireShared(o origin, ns *topology.Namespace) *sharedReader {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,8 +116,8 @@ func (t *sharedReader) run(ctx context.Context, r *reader) {
 		if err != nil {
 			return
 		}
-		// Watches from now must not be told what was there before them, so that comes first.
-		// A reader that has fallen back to closed rows may not follow again for as long as the load lasts.
+		// A watch from now must not get earlier changes, so those are emitted first. A reader that has fallen back to closed rows may not
+		// follow again for as long as the load lasts.
 		ready = ready || !r.fresh && (!r.following() || r.live() && len(r.rows.quorumAcked) == 0)
 		state := readerState{r.stalled(), r.allResponsive(r.drainedAt)}
 		t.update(func() {
@@ -155,7 +153,7 @@ func (t *sharedReader) add(b batch, room int) {
 	}
 }
 
-// cursor is the place of a watch at a tail.
+// cursor is the place of a watch in the batches of a shared reader.
 type cursor struct {
 	// next is the number of the next batch. Late changes of batches before lateFrom are not wanted.
 	next, lateFrom uint64
@@ -172,20 +170,20 @@ func (s cursor) delivers(c *change, attachedAt hlc.Timestamp, wanted func(*chang
 // REQUIRES: t.mu is held.
 func (t *sharedReader) attachable() bool { return t.mu.ready && !t.mu.ended }
 
-// cursorAtEnd returns the seat for a watch from now, and its position. The seat is zero if the tail is not ready.
+// cursorAtEnd returns the cursor and position for a watch from now. The cursor is zero if the shared reader is not ready.
 func (t *sharedReader) cursorAtEnd() (cursor, position) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.attachable() {
 		return cursor{}, position{}
 	}
-	// The watch needs nothing of the logs that the tail has skipped before.
+	// The watch needs nothing of the logs that the shared reader skipped earlier.
 	at := t.mu.batches[len(t.mu.batches)-1].position
 	at.allRead = at.watermark
 	return cursor{t.mu.first, t.mu.first + uint64(len(t.mu.batches))}, at
 }
 
-// cursorAt returns a seat from which a watch gets everything after a position, or the zero seat if there is none.
+// cursorAt returns a cursor from which a watch gets everything after a position, or the zero cursor if there is none.
 func (t *sharedReader) cursorAt(p position, inOrder bool) cursor {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -211,15 +209,15 @@ func (t *sharedReader) cursorAt(p position, inOrder bool) cursor {
 	return s
 }
 
-// state returns how the tail is doing, and a channel that is closed when there is news.
+// state returns the reader's state, and a channel that is closed by the next update.
 func (t *sharedReader) state() (_ readerState, changed <-chan struct{}, running bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.readerState, t.mu.changed, !t.mu.ended
 }
 
-// batchesFrom returns the batches from a number on, the position before them, and a channel that is closed when there is news. ok is false
-// if these are gone.
+// batchesFrom returns the batches from a number on, the position before them, and a channel that is closed when there are more. ok is false
+// if they have been dropped.
 func (t *sharedReader) batchesFrom(next uint64) (batches []batch, before position, _ readerState, changed <-chan struct{}, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -13,7 +13,8 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// sendSnapshot sends all present records, and gives the watch a position from which it misses nothing that they lack (rule 7).
+// sendSnapshot sends all current records (the API calls this a list), and gives the watch a position after which it gets every change that
+// they lack (rule 7).
 func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 	w.detach()
 	t, ns, err := w.lookUp()
@@ -41,10 +42,10 @@ func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 		return err
 	}
 	w.due, w.moved = true, time.Now()
-	return w.flushWith(&kvv1.WatchResponse{Listed: true}, "") // a client must not have the list without its token
+	return w.flushWith(&kvv1.WatchResponse{Listed: true}, "") // a client must not get the snapshot without its resume token
 }
 
-// closeLogs has enough logs close a recent time, which becomes the position.
+// closeLogs makes enough logs close a recent timestamp, which becomes the position.
 func (w *watch) closeLogs(ctx context.Context, ns *topology.Namespace) error {
 	r := w.freshReader(w.origin, ns, w.keys)
 	r.keysOnly, r.read, w.moved = true, r.watermark, time.Now()
@@ -62,7 +63,6 @@ func (w *watch) closeLogs(ctx context.Context, ns *topology.Namespace) error {
 	}
 }
 
-// sendRecords sends the records page by page.
 func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topology.Namespace) error {
 	req := &kvv1.ScanRequest{
 		Namespace: w.namespace, Start: w.keys.start, End: w.keys.end, KeysOnly: w.req.GetKeysOnly(), ReadRepair: kvv1.ReadRepair_READ_REPAIR_BLOCKING,
@@ -83,7 +83,7 @@ func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topol
 		if ns, replaced = w.current(); replaced != nil { // N and W may have changed as well
 			return replaced
 		}
-		if err != nil { // a long list must not begin again for each node that restarts
+		if err != nil { // a long snapshot must not begin again for each node that restarts
 			e := kverror.AsError(err)
 			if e.Reason == kverror.ReasonBadRequest {
 				return err

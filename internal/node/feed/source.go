@@ -20,14 +20,13 @@ type source struct {
 	// through is up to when its log is closed, and all rows have come. begins has for each vnode after when it has all rows.
 	through hlc.Timestamp
 	begins  []uint64
-	// followCursor asks for what has arrived since. While unread is not 0, the rows after that time have to be read from the disk first, and
-	// closed is what through becomes then.
+	// followCursor asks for the rows that have arrived since the last call. While unread is not 0, the rows after that time must be read
+	// from disk first, and through then becomes closed.
 	followCursor   uint64
 	unread, closed hlc.Timestamp
 	// asked is when the call that is under way was sent, or zero. None is sent before next.
 	asked, next time.Time
-	// failure is that of the last call.
-	failure error
+	failure     error
 }
 
 // sources are the nodes of some vnodes, by one topology.
@@ -118,7 +117,7 @@ func (s *sources) through(from hlc.Timestamp) (enough, all hlc.Timestamp) {
 	return enough, all
 }
 
-// coveredFrom returns how far back so many logs of every vnode may reach (rule 7).
+// coveredFrom returns the earliest time after which so many logs of every vnode may have all rows (rule 7).
 func (s *sources) coveredFrom(logs int) (latest hlc.Timestamp) {
 	times := make([]hlc.Timestamp, s.namespace.N)
 	for _, slots := range s.slots {
@@ -131,7 +130,7 @@ func (s *sources) coveredFrom(logs int) (latest hlc.Timestamp) {
 	return latest
 }
 
-// slowNodeTimeout is for how long the watermark waits for a node that is not needed.
+// slowNodeTimeout is how long the watermark waits for a node that is not needed.
 const slowNodeTimeout = 2 * time.Second
 
 // responsive reports whether a node is expected to answer soon.

@@ -17,7 +17,7 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// addWatch counts a watch as being served until leave is called.
+// addWatch registers a watch until leave is called.
 func (s *Service) addWatch(ctx context.Context, w *watch) (leave func(), _ error) {
 	asked := proto.CloneOf(w.req)
 	asked.Namespace, asked.Token = w.namespace, nil
@@ -50,7 +50,7 @@ func (w *watch) updateStatus(change func(*kvv1.WatchStatus)) {
 	change(w.status.WatchStatus)
 }
 
-// eachStatus visits the watches while their status is locked.
+// eachStatus visits each watch with its status locked.
 func (s *Service) eachStatus(visit func(*watch)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -55,7 +55,7 @@ func (c *cluster) keepWriting(size int) {
 	})
 }
 
-// The rows that are not closed take more than the tail may hold, so it reads closed rows only.
+// The rows that are not closed take more than the shared reader may hold, so it reads closed rows only.
 func TestWatchBeginsUnderLoad(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
 		c.reconfigure(func(cfg *feed.Config) { cfg.SharedReaderBytes = 10 << 10 })
@@ -70,7 +70,7 @@ func TestWatchBeginsUnderLoad(t *testing.T) {
 	})
 }
 
-// The tail of a conditional namespace reads some seconds before its position, which here have more rows than it may hold.
+// The shared reader of a conditional namespace reads some seconds before its position, which here have more rows than it may hold.
 func TestWatchBeginsAfterABurst(t *testing.T) {
 	run(t, conditional, func(c *cluster) {
 		for i := range 40 {
@@ -100,7 +100,7 @@ func TestConsumersThatDoNotReadLetOthersCatchUp(t *testing.T) {
 	})
 }
 
-// The tail holds the rows that are not closed, but not their changes as well. So watches that resume have to read for themselves.
+// The shared reader holds the rows that are not closed, but not their changes as well. So watches that resume have to read for themselves.
 func TestReadersTakeTurns(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
 		c.reconfigure(func(cfg *feed.Config) { cfg.SharedReaderBytes = 36 << 10 })
@@ -119,7 +119,7 @@ func TestReadersTakeTurns(t *testing.T) {
 	})
 }
 
-// inOneLog writes some keys of which the feed finds rows in node 2 only, and returns what a watch tells of them.
+// inOneLog writes some keys of which the feed finds rows in node 2 only, and returns what a watch delivers of them.
 func (c *cluster) inOneLog(keys int) string {
 	var want []string
 	c.cut(3)

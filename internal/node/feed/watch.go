@@ -20,29 +20,28 @@ import (
 )
 
 const (
-	// maxAttachLag is how far behind a watch may be to look for a seat at the tail.
+	// maxAttachLag is how far behind a watch may be to try to attach to the shared reader.
 	maxAttachLag = changelog.ClosedTimestampLag + sharedRetention
 	// maxFuture is how far ahead of this node's clock a watch may begin.
 	maxFuture = 10 * time.Second
-	// batchDelayPerWatch makes the watches of a busy tail wait for more changes, the longer the more they are. So a thousand cost little more
-	// than ten: what costs is the number of messages.
+	// batchDelayPerWatch makes the watches of a busy shared reader wait for more changes, in proportion to their number. The cost is in the
+	// number of messages, so a thousand watches cost little more than ten.
 	batchDelayPerWatch = 100 * time.Microsecond
 	maxBatchDelay      = 250 * time.Millisecond
 )
 
-// watch is a stream that is being served.
 type watch struct {
 	*Service
 	req       *kvv1.WatchRequest
 	namespace string
 	keys      selection
 	inOrder   bool
-	// until is the last time to tell of.
+	// until is the time of the last change to deliver.
 	until hlc.Timestamp
 	resumeToken
-	// shared is nil until the watch has come near it.
+	// shared is nil until the watch is within maxAttachLag.
 	shared *sharedReader
-	// own is nil unless the watch reads for itself, and has a token in Service.reading. A timer may take it away: see transmit.
+	// own is the catch-up reader, or nil. It holds one of Service.catchUpSlots. A timer may take it away: see transmit.
 	own          atomic.Pointer[reader]
 	catchUpBegan time.Time
 	sender
@@ -104,7 +103,7 @@ func badField(field, format string, args ...any) error {
 	return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, format, args...).With("field", field)
 }
 
-// check checks the request, and notes what it asks for.
+// check validates the request, and records what it asks for.
 func (w *watch) check(ctx context.Context) error {
 	r := w.req
 	if err := w.mayServe(); err != nil {
@@ -147,7 +146,6 @@ func (w *watch) check(ctx context.Context) error {
 	return nil
 }
 
-// fromClients converts a time of a request.
 func (w *watch) fromClients(millis uint64) hlc.Timestamp {
 	return hlc.At(w.cfg.Clock.FromClients(int64(min(millis, 1<<47))))
 }
@@ -208,7 +206,7 @@ func (w *watch) begin(ctx context.Context) error {
 	return nil
 }
 
-// beginNow begins at the end of the tail, and stays there for as long as it can.
+// beginNow attaches at the end of the shared reader, and stays attached for as long as it can.
 func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
 	asked := w.now()
 	for {
@@ -240,7 +238,7 @@ func (w *watch) detach() {
 	}
 }
 
-// wait returns when a channel is closed, or at the next step.
+// wait returns when a channel is closed, or after closeInterval.
 func (w *watch) wait(ctx context.Context, changed <-chan struct{}) error {
 	timer := time.NewTimer(closeInterval)
 	defer timer.Stop()
@@ -252,8 +250,8 @@ func (w *watch) wait(ctx context.Context, changed <-chan struct{}) error {
 	return ctx.Err()
 }
 
-// follow tells the changes after the position: from the tail where that has them, and else from a reader of its own. It returns nil
-// at the end of the watch.
+// follow delivers the changes after the position, from the shared reader if that has them and otherwise from a catch-up reader. It returns
+// nil at the end of the watch.
 func (w *watch) follow(ctx context.Context) error {
 	defer w.dropReader()
 	for w.watermark < w.until {
@@ -275,7 +273,7 @@ func (w *watch) follow(ctx context.Context) error {
 	return w.flush("")
 }
 
-// attach returns a seat at the tail, or the zero seat.
+// attach returns a cursor of the shared reader, or the zero cursor if the watch has to catch up first.
 func (w *watch) attach(ns *topology.Namespace) cursor {
 	if w.shared != nil {
 		if _, _, running := w.shared.state(); !running {
@@ -292,9 +290,8 @@ func (w *watch) attach(ns *topology.Namespace) cursor {
 	return w.shared.cursorAt(w.position, w.inOrder)
 }
 
-// streamLive tells the wanted changes of the tail. It returns nil when the watch has to read for itself, or has reached its end.
+// streamLive delivers the wanted changes of the shared reader. It returns nil when the watch has to catch up, or has reached its end.
 func (w *watch) streamLive(ctx context.Context, s cursor, wanted func(*change) bool) error {
-	// owes says that the watch has skipped logs that the tail has not.
 	from, skipped := w.watermark, false
 	for w.watermark < w.until {
 		if _, err := w.current(); err != nil {

@@ -140,7 +140,7 @@ func TestSlowConsumerDelaysOnlyItself(t *testing.T) {
 			quick.want(10*time.Second, fmt.Sprint("k=", i))
 		}
 		close(goOn)
-		slow.want(time.Second, "k=0 k=0 k=1 k=2 k=3") // it has left the tail, and reads from its watermark on
+		slow.want(time.Second, "k=0 k=0 k=1 k=2 k=3") // it has left the shared reader, and reads from its watermark on
 	})
 }
 
@@ -171,7 +171,7 @@ func TestManyWatchesShareTheirCalls(t *testing.T) {
 	})
 }
 
-// More is written than the tail and the replicas keep in memory.
+// More is written than the shared reader and the replicas keep in memory.
 func TestLargeValues(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
 		s := c.watch(&kvv1.WatchRequest{InOrder: true})

@@ -14,12 +14,10 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// This file decides which of the writes that rows tell of are sent.
-
-// maxLookups is how many keys a reader looks up at a time.
+// maxLookups is how many keys a reader looks up concurrently.
 const maxLookups = 16
 
-// emitQuorumAcked tells the writes that a majority has, without waiting for their time to be closed.
+// emitQuorumAcked emits the writes that a majority has stored, without waiting for the closed timestamp to pass them.
 func (r *reader) emitQuorumAcked(b *batch) {
 	if !r.following() || r.fresh || len(r.rows.quorumAcked) == 0 || !r.live() {
 		return
@@ -36,8 +34,8 @@ func (r *reader) emitQuorumAcked(b *batch) {
 	r.rows.quorumAcked = nil
 }
 
-// advanceWatermark judges the rows up to a time that enough logs have closed, and moves the watermark. partial says that not all have.
-// After an error nothing has changed.
+// advanceWatermark evaluates the rows up to a timestamp that enough logs have closed, and advances the watermark. partial says that some
+// logs have not closed it. After an error nothing has changed.
 func (r *reader) advanceWatermark(ctx context.Context, to hlc.Timestamp, partial bool, b *batch) error {
 	if to <= r.read {
 		return nil
@@ -149,7 +147,7 @@ func (r *reader) evaluate(e *changelog.Evidence) ([]changelog.Effect, bool) {
 	return e.Joined()
 }
 
-// resolveByRead judges the rows of a key after it has read the present record, and as many later rows as that takes.
+// resolveByRead evaluates the rows of a key with the help of a quorum read, and of as many later rows as that requires.
 func (r *reader) resolveByRead(ctx context.Context, e *changelog.Evidence) ([]changelog.Effect, error) {
 	first := e.Rows[0]
 	current, err := r.current(ctx, first.Key)
@@ -182,8 +180,8 @@ func (r *reader) current(ctx context.Context, key []byte) (record.Record, error)
 	return r.cfg.Current(ctx, r.namespace, key)
 }
 
-// stillCurrent returns those of some writes, whose times a watermark has passed, that consumers may lack and need: they were not told
-// in time, and are the present records of their keys. A key that went back to an earlier one would stay wrong.
+// stillCurrent filters writes that the watermark has passed. It keeps those that were not delivered in time and are still the current
+// records of their keys: a consumer whose key went back to an earlier record would stay wrong.
 func (r *reader) stillCurrent(ctx context.Context, late []changelog.Effect) ([]changelog.Effect, error) {
 	late, err := r.undelivered(ctx, slices.DeleteFunc(late, func(e changelog.Effect) bool { return r.emitted[idOf(e)] != nil }))
 	if err != nil {
@@ -218,13 +216,13 @@ func (r *reader) stillCurrent(ctx context.Context, late []changelog.Effect) ([]c
 	return kept, err
 }
 
-// seenByEveryReader reports whether so many logs have a row that every reader has met it.
+// seenByEveryReader reports whether so many logs have a row that every quorum of logs includes one of them.
 func (r *reader) seenByEveryReader(row *changelog.Row) bool {
 	return !row.Late && row.Holders() > r.namespace.N-r.namespace.FeedQuorum() && row.OnMajority()
 }
 
 // undelivered returns the writes whose rows did not reach enough logs in time. Without this, a replica that gets an hour of hints
-// would have the whole hour told again.
+// would cause the whole hour to be emitted again.
 func (r *reader) undelivered(ctx context.Context, late []changelog.Effect) (out []changelog.Effect, _ error) {
 	timeOf := func(e changelog.Effect) hlc.Timestamp {
 		if _, after := e.Row.Writes(); e.Found {
@@ -238,7 +236,7 @@ func (r *reader) undelivered(ctx context.Context, late []changelog.Effect) (out 
 			return nil, err
 		}
 		for _, e := range some {
-			// The round that carries out a transaction is heard, but its write comes too late if the lock was not.
+			// Readers see the Paxos round that resolves a transaction lock, but its write comes too late if they did not see the lock.
 			always := e.Row.Restored || !e.Row.Late && !e.Found && r.seenByEveryReader(e.Row)
 			if always || !slices.ContainsFunc(rows.byKey[string(e.Row.Key)], func(row *changelog.Row) bool {
 				return row.Time == timeOf(e) && r.seenByEveryReader(row) && (e.Found || row.ID() == e.Row.ID())
@@ -250,8 +248,8 @@ func (r *reader) undelivered(ctx context.Context, late []changelog.Effect) (out 
 	return out, nil
 }
 
-// rereadSkipped reads a page of all logs from where some were skipped. A write that was not acknowledged may have reached each replica just
-// while the reader did without it, and then no later row tells of it (rule 4).
+// rereadSkipped reads a page of all logs, from the time at which some were skipped. An unacknowledged write may have reached each replica
+// just while the reader was skipping that replica, and then no later row mentions it (rule 4).
 func (r *reader) rereadSkipped(ctx context.Context, b *batch) error {
 	all := newSources(r.topology, r.namespace, r.keys.vnodes(r.topology))
 	op := &replicav1.Changes{Start: r.keys.start, End: r.keys.end, After: uint64(r.allRead), Until: uint64(r.read), Close: uint64(r.read), KeysOnly: true}

@@ -29,7 +29,7 @@ type assignment struct {
 	// Epoch is the epoch in which the vnode began to move here (topology.Slot.Since), the node got the copy
 	// (topology.Copy.Since), or the change of the namespace began.
 	Epoch uint64 `json:"epoch"`
-	// OldNodeLost is set if the slot's old node was given up. If only that node had confirmed the epoch that opened the
+	// OldNodeLost is set if the slot's old node was declared lost. If only that node had confirmed the epoch that opened the
 	// vnode, this no longer counts.
 	OldNodeLost bool `json:"alone,omitempty"`
 	// Keep is set if the node already holds the vnode, and only needs what other slots have.
@@ -38,7 +38,7 @@ type assignment struct {
 }
 
 // before reports whether b replaces a: it is a later assignment of the same place, or the old node of the slot was
-// given up since.
+// declared lost since.
 func (a assignment) before(b assignment) bool {
 	return a.Epoch < b.Epoch || a.Epoch == b.Epoch && !a.OldNodeLost && b.OldNodeLost
 }
@@ -49,11 +49,11 @@ func (a assignment) place() storage.Place {
 
 // Assignments are the vnodes that a node has to be filled with. Each was wiped once, before the node applied the epoch
 // that assigned it. It accepts no writes until that epoch has passed its barrier, and is filled until it is complete.
-// If the old node is given up, the vnode keeps its records, but is closed again until that epoch has passed its
+// If the old node is declared lost, the vnode keeps its records, but is closed again until that epoch has passed its
 // barrier.
 type Assignments struct {
 	store *storage.Store
-	// writing is a lock that is held while assignments are written to disk: it holds a token while it is free.
+	// writing is a lock that is held while assignments are written to disk: it holds a value while it is free.
 	writing chan struct{}
 	mu      struct {
 		sync.Mutex
@@ -100,7 +100,7 @@ func (a *Assignments) pulled(as assignment, namespace uint32, source uint64) (fr
 	return nil, false
 }
 
-// storeStreamed calls take to store records of an assignment, and notes the progress with their source on disk, unless done is
+// storeStreamed calls store to store records of an assignment, and notes the progress with their source on disk, unless done is
 // set: complete notes that. If the place was reassigned, it calls drop instead, since the place may have been wiped.
 // Storing may last. Only a topology that reassigns the place waits for it.
 func (a *Assignments) storeStreamed(as assignment, namespace uint32, source uint64, from []byte, done bool, store func() error, drop func()) error {
@@ -159,7 +159,7 @@ func (a *Assignments) begin(as assignment) (end func(), _ error) {
 }
 
 // waitForIngests waits until no file is being ingested into vnodes.
-// REQUIRES: the token of a.writing is held, so that no ingestion begins.
+// REQUIRES: a.writing is held, so that no ingestion begins.
 func (a *Assignments) waitForIngests(vnodes ...uint32) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -389,7 +389,6 @@ func (a *Assignments) open(as assignment, namespace uint32) {
 	}
 }
 
-// all returns a copy of the assignments.
 func (a *Assignments) all() map[storage.Place]assignment {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -410,7 +409,6 @@ func (a *Assignments) replace(all map[storage.Place]assignment) {
 	maps.DeleteFunc(a.mu.progress, func(p storage.Place, _ progress) bool { return !same(p) })
 }
 
-// updateProgress changes the progress of an assignment.
 func (a *Assignments) updateProgress(as assignment, change func(*progress)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

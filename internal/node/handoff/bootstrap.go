@@ -61,15 +61,15 @@ const (
 	fillWorkers = 4
 )
 
-// Filler fills the vnodes that move to its node. It copies what the old node of the slot holds. If that is dead, it
-// joins what N−q+1 of the other voting slots hold, q being a majority: one of them has every write that a majority
-// has acknowledged.
+// Filler bootstraps new replicas: it fills the vnodes that move to its node, by streaming what the old node of the slot holds. If that node
+// is dead, it joins what N−q+1 of the other voting slots hold, q being a majority: one of them has every write that a majority has
+// acknowledged.
 type Filler struct {
 	cfg      FillerConfig
 	throttle *throttle
 	records  prometheus.Counter
 	bytes    prometheus.Counter
-	opened   chan struct{} // holds a token when a vnode was opened
+	opened   chan struct{} // is signalled when a vnode was opened
 	mu       struct {
 		sync.Mutex
 		applied map[uint64]uint64 // by node; these epochs only grow
@@ -125,13 +125,13 @@ func (f *Filler) Run(ctx context.Context) error {
 	return nil
 }
 
-// repeat calls do with the present jobs after every interval, with every new topology, and when sooner has a token,
+// repeat calls do with the present jobs after every interval, with every new topology, and when sooner is signalled,
 // until ctx ends.
 func (f *Filler) repeat(ctx context.Context, sooner <-chan struct{}, do func(*topology.Topology, []job)) {
 	tick := time.NewTicker(f.cfg.Interval)
 	defer tick.Stop()
 	for {
-		f.throttle.adjust(time.Now()) // the pacer has to know how long commits take while nothing moves
+		f.throttle.adjust(time.Now()) // the throttle has to know how long commits take while nothing moves
 		changed := f.cfg.Changed()
 		t := f.cfg.Fence.Topology()
 		if jobs := f.jobs(t); len(jobs) > 0 {
@@ -358,7 +358,7 @@ func (f *Filler) fillNamespace(ctx context.Context, t *topology.Topology, ns *to
 			f.cfg.Logger.Warn("a source failed: trying another one", "vnode", j.Vnode, "namespace", ns.Name, "source", t.NodeName(next), "err", err)
 			last = fmt.Errorf("%s: %w", t.NodeName(next), err)
 			failed[next] = true
-			j.old = j.old && !j.OldNodeLost // the others are enough without an old node that was given up
+			j.old = j.old && !j.OldNodeLost // the others are enough without an old node that was declared lost
 		}
 	}
 	return slices.Collect(maps.Keys(done)), nil
@@ -387,7 +387,6 @@ func (f *Filler) compare(ctx context.Context, t *topology.Topology, ns *topology
 	return nil
 }
 
-// call makes one call and waits for its reply.
 func (f *Filler) call(ctx context.Context, node uint64, call *replicav1.Call) (*replicav1.Reply, error) {
 	return f.send(node, call)(ctx)
 }

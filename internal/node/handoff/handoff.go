@@ -1,6 +1,6 @@
-// Package handoff brings records to the nodes that need them: hints to replicas that are back, as fast as these
-// allow, and whole vnodes to a node that becomes a replica of them. It decides when and how fast. Package replica
-// keeps the hints, the topology says which nodes need what, and a replica joins these records like any others.
+// Package handoff implements hinted handoff (Dynamo, DeCandia et al. 2007), and the bootstrap of a new replica by streaming a vnode to it.
+// Unlike Dynamo's sloppy quorum, a hint never counts as an acknowledgement. Package replica stores the hints, and the topology says which
+// nodes need what; this package decides when records are sent, and how fast.
 package handoff
 
 import (
@@ -31,11 +31,11 @@ const (
 	replayInterval = time.Second
 	// replayBytesPerSecond bounds the replay to all targets together.
 	replayBytesPerSecond = 16 << 20
-	// callTimeout bounds one call of the filler, and one round of calls to a target.
+	// callTimeout bounds one call of the filler, and one replay to a target.
 	callTimeout = 5 * time.Second
 )
 
-// Limits of one round to one target.
+// Limits of one replay to one target.
 const (
 	maxReplayHints = 256
 	maxReplayBytes = 512 << 10
@@ -44,8 +44,8 @@ const (
 // errNoCredit ends a delivery until its target is asked again.
 var errNoCredit = errors.New("the target accepts no more hints at present")
 
-// Replayer delivers hints. Each target has a goroutine of its own while it gets hints. One rate limit holds for all
-// targets together.
+// Replayer delivers the hints of hinted handoff. Each target has its own goroutine while it gets hints, and applies backpressure by granting
+// credit. One rate limit holds for all targets together.
 type Replayer struct {
 	cfg     Config
 	limiter *rate.Limiter
@@ -60,7 +60,7 @@ type Replayer struct {
 func New(cfg Config) *Replayer {
 	r := &Replayer{
 		cfg: cfg,
-		// A burst of one round, so that any round can be waited for.
+		// A burst of one replay, so that any replay can be waited for.
 		limiter: rate.NewLimiter(replayBytesPerSecond, max(replayBytesPerSecond, 2*maxReplayBytes+topology.HardMaxValue)),
 	}
 	r.mu.credits = map[uint64]int64{}
@@ -172,10 +172,10 @@ func (r *Replayer) deliver(ctx context.Context, target uint64) error {
 	return nil
 }
 
-// longestPause bounds the pause between rounds: a target with a very small credit may be idle a moment later.
+// longestPause bounds the pause between replays: a target with a very small credit may be idle a moment later.
 const longestPause = 5 * time.Second
 
-// choose returns the hints to send in one round: as many as the credit allows, but at least one.
+// choose returns the hints to send in one replay: as many as the credit allows, but at least one.
 func (d *delivery) choose(hints []storage.Hint) (out []storage.Hint) {
 	size := int64(0)
 	for _, h := range hints {

@@ -15,7 +15,7 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// hintBatch is one call of a round: hints of one vnode, and the reply.
+// hintBatch is one call of a replay: hints of one vnode, and the reply.
 type hintBatch struct {
 	hints  []storage.Hint
 	apply  *replicav1.Apply
@@ -77,7 +77,7 @@ func (r *Replayer) replay(ctx context.Context, t *topology.Topology, d *delivery
 	return size, failed
 }
 
-// send sends all lots at once and returns when each has its reply.
+// send sends all batches at once and returns when each has its reply.
 func (r *Replayer) send(ctx context.Context, t *topology.Topology, target uint64, all []*hintBatch) {
 	deadline := time.Now().Add(callTimeout)
 	for _, l := range all {

@@ -24,7 +24,7 @@ func (f *Filler) copyLogs(ctx context.Context, t *topology.Topology, j job, ns *
 	}
 	var begins hlc.Timestamp
 	switch {
-	case !j.old && len(sources) < f.sourcesWanted(j, ns): // replicas were given up for lost
+	case !j.old && len(sources) < f.sourcesWanted(j, ns): // replicas were declared lost
 		begins = f.cfg.Now()
 	case j.Keep:
 		begins = log.Begins(j.Vnode)

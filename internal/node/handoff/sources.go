@@ -38,7 +38,7 @@ func (f *Filler) fromOld(t *topology.Topology, j job) bool {
 // acknowledged or returned: N−W+1 slots include one of every write, and R slots one of the N−R+1 that hold
 // what a read returned.
 //
-// If nodes of the vnode were given up for lost, there may be fewer other slots. Then all of them are enough.
+// If nodes of the vnode were declared lost, there may be fewer other slots. Then all of them are enough.
 func (f *Filler) sourcesNeeded(t *topology.Topology, j job, ns *topology.Namespace) int {
 	if j.old {
 		return 1
@@ -216,7 +216,7 @@ func (s sourceFinder) vacant(ctx context.Context, promised bool) map[uint32]bool
 	asked, out := map[uint64]*replica.Holdings{}, map[uint32]bool{}
 	for _, ns := range all {
 		sources, err := s.of(ns)
-		empty := err == nil && !ns.Feed.On() // there may be rows without records, and a closed time
+		empty := err == nil && !ns.Feed.On() // there may be rows without records, and a closed timestamp
 		for _, n := range sources {
 			if _, ok := asked[n]; !ok {
 				asked[n] = s.holdings(ctx, n, promised)

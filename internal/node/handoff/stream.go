@@ -24,7 +24,7 @@ const (
 	fileBytes = 16 << 20
 )
 
-// vnodeStream pulls all records of a namespace that one source holds of a vnode: the first ones in batches, the rest as
+// vnodeStream streams one namespace of a vnode from a source to a new replica: the first ones in batches, the rest as
 // sorted files. It writes pages to a file while the next page is on its way, and the store ingests each file as a
 // whole. Progress is noted with every file, so if either node restarts, at most the batches and one file are sent
 // again.
@@ -103,7 +103,7 @@ func (s *vnodeStream) receive(ctx context.Context, page func(context.Context) (*
 	return res, nil
 }
 
-// add stores the records of a page, at the allowed pace.
+// add stores the records of a page, at the allowed rate.
 func (s *vnodeStream) add(ctx context.Context, entries []*replicav1.Entry) error {
 	for _, e := range entries {
 		rec, err := record.Decode(e.GetRecord())
@@ -233,7 +233,7 @@ func (f *Filler) missing(ctx context.Context, t *topology.Topology, vnode uint32
 	return out, nil
 }
 
-// join sends records to this node's own replica, at the allowed pace.
+// join sends records to this node's own replica, at the allowed rate.
 func (f *Filler) join(ctx context.Context, t *topology.Topology, j job, ns *topology.Namespace, entries []*replicav1.Entry) error {
 	for len(entries) > 0 {
 		n, size := batch(entries, batchBytes)
@@ -269,7 +269,6 @@ func (f *Filler) apply(ctx context.Context, t *topology.Topology, j job, ns *top
 	return nil
 }
 
-// count counts records that have been stored.
 func (f *Filler) count(j job, records, size int) {
 	f.records.Add(float64(records))
 	f.bytes.Add(float64(size))

@@ -10,20 +10,20 @@ import (
 )
 
 const (
-	// adjustInterval is the time between two changes of the pace.
+	// adjustInterval is the time between two changes of the rate.
 	adjustInterval = 250 * time.Millisecond
-	// minRate is the least pace, in bytes a second, however long commits take. Otherwise the move that relieves an
+	// minRate is the lowest rate, in bytes a second, however long commits take. Otherwise the move that relieves an
 	// overloaded node might never end.
 	minRate = 1 << 20
-	// rateGain is by which share the pace changes at most at a time.
+	// rateGain is by what fraction the rate changes at most in one step.
 	rateGain = 0.25
 	// baseMinutes is for how long the least delay is remembered.
 	baseMinutes = 10
 )
 
-// throttle bounds the pace at which a node stores the records it is filled with. Like LEDBAT (RFC 6817) it keeps the
+// throttle bounds the rate at which a node stores the records it is filled with. Like LEDBAT (RFC 6817) it keeps the
 // delay that this causes for others near a target. The base is the least time that commits took in the last minutes.
-// The pace grows while commits take less than the base plus the target, and shrinks while they take more. If the base
+// The rate grows while commits take less than the base plus the target, and shrinks while they take more. If the base
 // is more than the target, commits may take twice the base.
 type throttle struct {
 	limiter     *rate.Limiter
@@ -57,7 +57,7 @@ func (p *throttle) wait(ctx context.Context, size int) error {
 	return nil
 }
 
-// adjust changes the pace, once in every adjustInterval.
+// adjust changes the rate, once in every adjustInterval.
 func (p *throttle) adjust(now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -94,5 +94,5 @@ func (p *throttle) base(delay time.Duration, now time.Time) time.Duration {
 	return min(least, delay)
 }
 
-// bytesPerSecond is the present pace.
+// bytesPerSecond is the current rate.
 func (p *throttle) bytesPerSecond() float64 { return float64(p.limiter.Limit()) }

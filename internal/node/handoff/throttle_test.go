@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Records are stored at the configured pace. While commits take too long it falls, down to the least pace, and
+// Records are stored at the configured rate. While commits take too long it falls, down to the lowest rate, and
 // it recovers afterwards.
 func TestPaceFollowsCommits(t *testing.T) {
 	const mib = 1 << 20
@@ -49,7 +49,7 @@ func TestPaceFollowsCommits(t *testing.T) {
 			}
 		})
 	}
-	// A disk that is always slow does not reduce the pace, after some minutes.
+	// A disk that is always slow does not reduce the rate, after some minutes.
 	synctest.Test(t, func(t *testing.T) {
 		delay := time.Millisecond
 		p := newThrottle(32*mib, 20*time.Millisecond, func() time.Duration { return delay })
@@ -64,7 +64,7 @@ func TestPaceFollowsCommits(t *testing.T) {
 			t.Errorf("%.1f MiB/s after fifteen", got)
 		}
 	})
-	// The pace settles where commits take the target longer.
+	// The rate settles where commits take the target longer.
 	synctest.Test(t, func(t *testing.T) {
 		delay := time.Millisecond
 		p := newThrottle(64*mib, 20*time.Millisecond, func() time.Duration { return delay })

@@ -103,7 +103,7 @@ func (f *frame) belowBallot(op *replicav1.Apply, refused []storage.Refusal, end 
 const bulkRecords = 3
 
 // accept checks the records of a call and adds them to writes. latest is the time of the latest operation
-// that they tell of.
+// that they record.
 func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ []storage.Write, latest hlc.Timestamp, _ error) {
 	op := c.GetApply()
 	if err := f.check(c, op.GetNamespace(), op.GetVnode(), toWrite); err != nil {
@@ -153,7 +153,7 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ 
 			return writes, 0, err
 		}
 	}
-	// Only records that come straight from a client are judged by the clock. A record that another replica
+	// Only records that come straight from a client are checked against the clock. A record that another replica
 	// holds was accepted there, and must join everywhere.
 	if op.GetSource() == replicav1.Source_SOURCE_FIRST_HAND {
 		if err := f.cfg.Clock.CheckAhead(latest); err != nil {

@@ -17,9 +17,8 @@ const (
 	maxSenders = 1024
 )
 
-// hintCredits decides how many bytes of hints this node accepts from each sender. Every reply to hints grants the
-// sender a credit for the next second: an equal share of the rate that the node's load allows, and less if
-// more hints were sent than granted.
+// hintCredits is credit-based backpressure for hinted handoff. Every reply to hints grants the sender a credit in bytes for the next second:
+// an equal share of the rate that the node's load allows, and less if more hints were sent than granted.
 type hintCredits struct {
 	rate float64 // bytes a second when idle
 	mu   struct {

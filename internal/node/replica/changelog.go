@@ -20,7 +20,7 @@ import (
 
 // This file writes and reads the log of changes. The numbers of rules are those of internal/node/feed/DESIGN.md.
 
-// addRow gives a write its row if the namespace has a log, or refuses it because the log is closed (rules 2 and 4).
+// addRow gives a write its row if the namespace has a log, or refuses it because of the closed timestamp (rules 2 and 4).
 // REQUIRES: between BeginApply and End.
 func (f *frame) addRow(w *storage.Write, op *replicav1.Apply) error {
 	ns := f.topology.NamespaceByID(w.Namespace)
@@ -118,7 +118,7 @@ func (f *frame) serveAwaiting(ctx context.Context, calls []*replicav1.Call) {
 	waiting.Wait()
 }
 
-// changes closes the log of a namespace, and then reads it.
+// changes advances the closed timestamp of a namespace's log, and then reads the log.
 func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Reply, error) {
 	for _, v := range op.GetVnodes() {
 		if err := f.check(c, op.GetNamespace(), v, toRead); err != nil {

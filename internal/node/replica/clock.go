@@ -21,7 +21,7 @@ import (
 const (
 	// reserveAhead is how far ahead timestamps are reserved on disk.
 	reserveAhead = 100
-	// MaxFirstHandAhead is how far a first-hand write or a client's token may be ahead
+	// MaxFirstHandAhead is how far a first-hand write or a client's timestamp may be ahead
 	// of the wall clock.
 	MaxFirstHandAhead = 500
 	// MaxLead is how far the hybrid clock may lead the wall clock of a node that
@@ -32,17 +32,17 @@ const (
 	MaxOffset = 250
 	// minPeerSamples is how many peers it takes to stop a node. With fewer it only warns.
 	minPeerSamples = 3
-	// minWitnesses is how many peers it takes to judge what this node's own replica may accept; see CheckAhead.
+	// minWitnesses is how many peers it takes to decide what this node's own replica may accept; see CheckAhead.
 	minWitnesses = 2
 	// setBack is by how much versions have to be ahead of a clock that peers agree with until the clocks of the
 	// cluster count as set back. Less than that is over in a moment.
 	setBack = 10_000
-	// sampleAge is how long a peer's opinion counts, witnessAge how long it can still support another one.
+	// sampleAge is how long a peer's sample counts, witnessAge how long it can still support another one.
 	sampleAge  = 30 * time.Second
 	witnessAge = 24 * time.Hour
 )
 
-// Clock issues the versions' timestamps of one node.
+// Clock is the hybrid logical clock that issues the timestamps of one node's versions.
 //
 // Invariant NoReuse: every timestamp is durably reserved before it is issued or the
 // record that carries it is acknowledged, so a restarted node continues above it.
@@ -60,7 +60,7 @@ type Clock struct {
 	slew     atomic.Pointer[hlc.Slew]
 	hlc      hlc.Clock
 	reserved atomic.Uint64
-	extend   chan struct{} // holds a token when the reservation runs out soon
+	extend   chan struct{} // is signalled when the reservation runs out soon
 	mu       struct {
 		sync.Mutex // held while a reservation is written
 	}
@@ -149,7 +149,7 @@ func (c *Clock) FromClients(expiresAt int64) int64 {
 }
 
 // Now returns the later of the hybrid clock and the cluster's time, in milliseconds: the
-// time by which expiry is judged.
+// time by which expiry is decided.
 func (c *Clock) Now() int64 { return max(c.hlc.Last().Millis(), c.time()) }
 
 // Last returns the greatest timestamp issued or seen.
@@ -206,7 +206,7 @@ func (c *Clock) extendTo(ts hlc.Timestamp) error {
 
 // CheckAhead refuses a timestamp that is too far ahead of the cluster's time by the wall clock, or of the peers' clocks if they agree that
 // this one is ahead. The peers then refuse the writes that this node coordinates. If its own replica accepted them,
-// they would spread from there, and stop every node whose clock is right. The last opinion of a peer that is down
+// they would spread from there, and stop every node whose clock is right. The last sample of a peer that is down
 // still supports that of one that is alive.
 func (c *Clock) CheckAhead(ts hlc.Timestamp) error {
 	wall := c.wall()

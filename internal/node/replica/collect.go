@@ -73,7 +73,7 @@ func (f *frame) collect(ctx context.Context, c *replicav1.Call, op *replicav1.Co
 	return &replicav1.Reply{Result: &replicav1.Reply_Collect{Collect: res}}, err
 }
 
-// checkCertificate refuses a certificate that is void: it names other replicas than the topology, the vnode
+// checkCertificate refuses a GC certificate that is void: it names other replicas than the topology, the vnode
 // is moving, or it is above the promise of this node.
 func (f *frame) checkCertificate(op *replicav1.Collect) error {
 	ns := f.topology.NamespaceByID(op.GetNamespace())
@@ -112,7 +112,7 @@ func (r *Replica) collectionState(ctx context.Context, t *topology.Topology, p s
 	}, nil
 }
 
-// ValidCertificate reports whether a certificate for endpoints allows to remove dead records of a vnode
+// ValidCertificate reports whether a GC certificate for some write targets allows removing the dead records of a vnode
 // under a topology: the vnode has exactly those replicas, and is not moving.
 func ValidCertificate(t *topology.Topology, namespace, vnode uint32, endpoints []uint64) bool {
 	ns := t.NamespaceByID(namespace)
@@ -123,7 +123,7 @@ func ValidCertificate(t *topology.Topology, namespace, vnode uint32, endpoints [
 	return stable && slices.Equal(now, endpoints)
 }
 
-// VoidCertificates deletes the certificates that a new topology makes void.
+// VoidCertificates deletes the GC certificates that a new topology makes void.
 func (r *Replica) VoidCertificates(t *topology.Topology) error {
 	if !t.Formed() {
 		return nil

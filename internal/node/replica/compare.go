@@ -30,7 +30,7 @@ func (f *frame) checkCompared(quarantines uint64, namespace, vnode uint32) error
 	return f.cfg.Store.Quarantines.Check(quarantines, namespace, vnode)
 }
 
-// digest returns nodes of a vnode's hash tree.
+// digest returns nodes of a vnode's Merkle tree.
 func (f *frame) digest(ctx context.Context, c *replicav1.Call, op *replicav1.Digest) (*replicav1.Reply, error) {
 	if err := f.check(c, op.GetNamespace(), op.GetVnode(), toCompare); err != nil {
 		return nil, err

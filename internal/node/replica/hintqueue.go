@@ -7,14 +7,14 @@ import (
 )
 
 const (
-	// hintQueueBatches is how many lots of hints may wait for a commit of their own. Beyond that their vnodes are
+	// hintQueueBatches is how many batches of hints may wait for a commit of their own. Beyond that their vnodes are
 	// marked dirty instead.
 	hintQueueBatches = 4096
 	// hintCommitBytes is the size from which no more hints are added to a commit.
 	hintCommitBytes = 4 << 20
 )
 
-// hintQueue holds what Run has to write, in order. Lots beyond hintQueueBatches only have marks. Their number is
+// hintQueue holds what Run has to write, in order. Batches beyond hintQueueBatches only have dirty marks. Their number is
 // bounded by that of the writes, which wait for them.
 type hintQueue struct {
 	batches []hintBatch
@@ -68,7 +68,7 @@ func (h *Hints) Run(ctx context.Context) error {
 	}
 }
 
-// next takes the lots of the next commit from the queue.
+// next takes the batches of the next commit from the queue.
 func (h *Hints) next() []hintBatch {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -89,7 +89,7 @@ func (h *Hints) next() []hintBatch {
 	return batches
 }
 
-// write stores lots, and calls their done functions. Hints are lost if the disk has no space for them. Marks
+// write stores batches, and calls their done functions. Hints are lost if the disk has no space for them. Marks
 // are small, and stored as long as anything is.
 func (h *Hints) write(batches []hintBatch) {
 	var hints []storage.Hint
@@ -125,7 +125,7 @@ func (h *Hints) commit(hints []storage.Hint) error {
 	return c.Wait()
 }
 
-// Queued returns how many lots wait to be written.
+// Queued returns how many batches wait to be written.
 func (h *Hints) Queued() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()

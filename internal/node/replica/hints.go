@@ -56,7 +56,7 @@ func (l HintLoss) String() string {
 	return [HintLosses]string{"bytes", "count", "queue", "disk", "expired", "below_promise", "refused", "not_owner", "namespace_dropped"}[l]
 }
 
-// Hints keeps records for replicas that could not be reached, within bounds of bytes, count and age.
+// Hints is the storing half of hinted handoff: it keeps records for unreachable replicas, within bounds of bytes, count and age.
 //
 // Invariant BoundedQueues: if a hint is not kept, or discarded although its target needs it, its vnode is
 // marked dirty. The mark is on disk before the hint is deleted, and before the write that caused it ends.
@@ -64,7 +64,7 @@ type Hints struct {
 	store  *storage.Store
 	wall   func() int64
 	logger *slog.Logger
-	wake   chan struct{} // holds a token when there is something to write
+	wake   chan struct{} // is signalled when there is something to write
 	mu     struct {
 		sync.Mutex
 		groups    map[hintPlace]*HintGroup

@@ -12,7 +12,7 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// readForPaxos serves a read of a round of a conditional namespace (package caspaxos). It first moves the clock
+// readForPaxos serves a read of a Paxos round (package caspaxos). It first moves the clock
 // to that of the sender, so that what has expired for one client stays expired for all, and reserves the ballot
 // that the round asks for.
 func (f *frame) readForPaxos(c *replicav1.Call, op *replicav1.Read) (*replicav1.Reply, error) {

@@ -1,6 +1,6 @@
-// Package replica serves the records that a node stores: it joins the records it is sent, answers reads
-// and scans from its own copy, keeps hints for other nodes, and refuses calls that do not fit the
-// present topology. It never talks to other replicas: the packages that use it decide who asks whom.
+// Package replica serves the records that a node stores: it joins the records it is sent (last write wins), is the acceptor of Paxos rounds,
+// answers reads and scans, stores hints for hinted handoff, and refuses calls that do not fit the current topology. It never talks to other
+// replicas.
 package replica
 
 import (
@@ -73,7 +73,6 @@ type Replica struct {
 	calls atomic.Int64
 }
 
-// New returns a replica.
 func New(cfg Config) *Replica {
 	if cfg.Open == nil {
 		cfg.Open = func(uint32, uint32, uint64) bool { return true }
@@ -244,7 +243,6 @@ func (f *frame) serveOne(ctx context.Context, c *replicav1.Call) {
 	f.answer(c, reply, err)
 }
 
-// answer sends the reply to a call, or err.
 func (f *frame) answer(c *replicav1.Call, reply *replicav1.Reply, err error) {
 	if err != nil {
 		reply = &replicav1.Reply{Error: f.asError(err).Proto()}

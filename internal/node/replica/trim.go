@@ -15,7 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
-// minRetention is how long rows stay however little space there is, so that watches that keep up do not have to list.
+// minRetention is how long rows stay however little space there is, so that watches that keep up need no snapshot.
 const minRetention = 20 * time.Second
 
 // LogKeeper begins, trims and drops the logs of changes of a replica. No reader keeps it from that.
@@ -76,7 +76,7 @@ func (k *LogKeeper) Keep() (err error) {
 			}
 			continue
 		}
-		// Each trim leaves a mark in the store that reads have to pass, so a long log is trimmed seldom.
+		// Each trim leaves a range tombstone in the store that reads have to pass, so a long log is trimmed seldom.
 		upTo, slack := changelog.Before(now, ns.Feed.Keep), ns.Feed.Keep/50
 		if first := log.Oldest(); first != 0 && (first < changelog.Before(upTo, slack) || first < room) {
 			err = errors.Join(err, log.Trim(max(upTo, room)))

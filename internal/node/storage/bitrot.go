@@ -13,8 +13,8 @@ import (
 // by a scrub that looks for it. Either way Pebble's checksums keep damaged bytes from
 // being served. A damaged table cannot be repaired in place: what it held may have been
 // acknowledged, and nobody can tell what that was. If it held records only, their range
-// is quarantined and cut out. Otherwise the store says that it is damaged, and the node gives it
-// up and is filled anew.
+// is quarantined and cut out. Otherwise the store says that it is damaged, and the node discards
+// it and is filled again.
 
 // BitRot finds damaged bytes in a store's tables, and removes them from the store.
 type BitRot struct {
@@ -25,7 +25,7 @@ type BitRot struct {
 	quarantines *Quarantines
 	logs        *Logs
 
-	// damage is why the store must be given up; damaged is closed then.
+	// damage is why the store must be discarded; damaged is closed then.
 	damage      atomic.Pointer[string]
 	damaged     chan struct{}
 	corruptions atomic.Uint64
@@ -43,13 +43,13 @@ const maxSuspects = 1024
 // Corruptions counts how often damaged bytes were met since the store was opened.
 func (r *BitRot) Corruptions() uint64 { return r.corruptions.Load() }
 
-// Attention holds a token when there is something for Mend to do.
+// Attention is signalled when there is something for Mend to do.
 func (r *BitRot) Attention() <-chan struct{} { return r.attention }
 
 // Damaged is closed when damage is found that Mend cannot cut out. Damage says what it is.
 func (r *BitRot) Damaged() <-chan struct{} { return r.damaged }
 
-// Damage says why the store must be given up, or "".
+// Damage says why the store must be discarded, or "".
 func (r *BitRot) Damage() string {
 	if d := r.damage.Load(); d != nil {
 		return *d
@@ -57,7 +57,7 @@ func (r *BitRot) Damage() string {
 	return ""
 }
 
-// setDamage says that the store must be given up. It does not block.
+// setDamage says that the store must be discarded. It does not block.
 func (r *BitRot) setDamage(what string) {
 	if r.damage.CompareAndSwap(nil, &what) {
 		r.cfg.Logger.Error("damaged bytes on disk", "dir", r.cfg.Dir, "what", what)
@@ -70,7 +70,7 @@ func (r *BitRot) GiveUp() error {
 	return r.marker.update(func(m *syncMarker) { m.damaged = true })
 }
 
-// reportDamage notes that Pebble has met damage in a table. It does not block.
+// reportDamage notes that Pebble has found damage in a table. It does not block.
 func (r *BitRot) reportDamage(table, what string) {
 	r.corruptions.Add(1)
 	now := time.Now()

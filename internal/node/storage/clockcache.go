@@ -1,7 +1,7 @@
 package storage
 
-// clockCache is a cache that evicts keys which were not used lately. Its hand goes round the keys and takes the first that
-// was not used since it last passed. So a use only sets a mark, where a list of the least recently used keys would have
+// clockCache is a cache with CLOCK (second chance) eviction. Its hand goes round the keys and takes the first that
+// was not used since it last passed. So a use only sets a bit, where a list of the least recently used keys would have
 // to be reordered.
 type clockCache[V any] struct {
 	slots []clockSlot[V]

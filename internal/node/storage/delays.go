@@ -52,7 +52,7 @@ func (e *engine) syncing(c *Commit) {
 }
 
 // OldestSync returns how long the oldest sync in progress has lasted, 0 if there is none:
-// of commits, and of the mark. Commits that wait for flushes and compactions do not
+// of commits, and of the sync marker. Commits that wait for flushes and compactions do not
 // count, since a disk that is only slow still finishes its syncs. It never waits for the disk.
 func (d *Disk) OldestSync() time.Duration {
 	now := time.Now()

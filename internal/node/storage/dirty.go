@@ -150,7 +150,7 @@ func (d *DirtyVnodes) Clear(mark Dirty) error {
 
 // forget reports whether a mark is as it was when List returned it, and removes it from memory if it
 // is gone from the disk. Until then a goroutine that marks the place again waits for writing, and then
-// writes the mark anew.
+// writes the mark again.
 func (d *DirtyVnodes) forget(mark Dirty, gone bool) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -165,7 +165,6 @@ func (d *DirtyVnodes) forget(mark Dirty, gone bool) bool {
 	return true
 }
 
-// load reads the marks on disk.
 func (d *DirtyVnodes) load() error {
 	return d.each([]byte{kindDirty}, []byte{kindDirty + 1}, func(key, value []byte) (bool, error) {
 		m, err := decodeDirty(key, value)

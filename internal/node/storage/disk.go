@@ -28,7 +28,6 @@ import (
 // which free the space of what was deleted (see reclaim.go). Compactions get nothing of its last
 // quarter: one that fails is tried again, but a log that finds no space ends the process.
 
-// ballastName is the name of the ballast.
 const ballastName = "BALLAST"
 
 // maxMinFreeBytes bounds the default of Config.MinFreeBytes.

@@ -68,7 +68,7 @@ func newChanMutex() chanMutex { return make(chanMutex, 1) }
 func (m chanMutex) Lock()   { m <- struct{}{} }
 func (m chanMutex) Unlock() { <-m }
 
-// signal leaves a token in c if there is none.
+// signal sends to c unless a signal is pending.
 func signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -112,7 +112,7 @@ func (e *engine) failure() error {
 // commit runs one of Pebble's commits, unless the store has ended, before or meanwhile.
 func (e *engine) commit(apply func() error) error {
 	if e.cfg.SyncDelay != nil {
-		// One at a time: a flush that rests after a failure may hold Pebble's own lock.
+		// One at a time: a flush that backs off after a failure may hold Pebble's own lock.
 		e.committing.Lock()
 		defer e.committing.Unlock()
 	}

@@ -18,7 +18,7 @@ import (
 type GCState struct {
 	// Promise: no first-hand write and no hint at or below it is accepted any more.
 	Promise hlc.Timestamp
-	// Certificate: once, all Endpoints held equal records at or below it, having
+	// Certificate is the GC certificate: once, all Endpoints held equal records at or below it, having
 	// promised. Zero when there is none.
 	Certificate hlc.Timestamp
 	// Endpoints are the incarnations that the certificate is for, ascending.
@@ -94,7 +94,6 @@ func (g *GC) newEntry(p Place) *gcEntry {
 	return v.(*gcEntry)
 }
 
-// load reads all states into memory.
 func (g *GC) load() error {
 	now := time.Now()
 	return g.each([]byte{kindGC}, []byte{kindGC + 1}, func(key, value []byte) (bool, error) {

@@ -13,7 +13,7 @@ import (
 // mergerName is stored in every table; Pebble refuses tables of another one.
 const mergerName = "kvasir.join.v1"
 
-// joinMerger makes Pebble's merge the join of records, so that no order of
+// joinMerger makes Pebble's merge the join of records (last write wins), so that no order of
 // delivery, flush or compaction can lose the greater one.
 var joinMerger = &pebble.Merger{
 	Name: mergerName,

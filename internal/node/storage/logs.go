@@ -21,13 +21,13 @@ type Logs struct {
 	writing chanMutex
 }
 
-// Log is the log of one namespace. This file has where it begins and how far it is closed, rows.go its rows on disk, and recent.go
+// Log is the log of one namespace. This file has where it begins and its closed timestamp, rows.go its rows on disk, and recent.go
 // those in memory.
 type Log struct {
 	*Logs
 	namespace uint32
 	state     atomic.Pointer[logState] // what it points to is never changed
-	// closed is up to when clients' writes are refused, settled up to when all that were accepted are on disk.
+	// closed is up to when clients' writes are refused, durable up to when all that were accepted are on disk.
 	closed, durable hlc.Clock
 	recent          recentRows
 }
@@ -40,7 +40,7 @@ type logState struct {
 	began hlc.Timestamp
 	// trimmed is up to when rows were removed.
 	trimmed hlc.Timestamp
-	// reserved is at least the closed time.
+	// reserved is at least the closed timestamp.
 	reserved hlc.Timestamp
 	// copied replaces began for the vnodes whose rows came from other nodes.
 	copied map[uint32]hlc.Timestamp
@@ -108,7 +108,7 @@ func (l *Log) Copied(vnode uint32, after hlc.Timestamp) error {
 	})
 }
 
-// Closed returns the time up to which clients' writes must be refused. The log may be nil.
+// Closed returns the closed timestamp, up to which clients' writes must be refused. The log may be nil.
 // REQUIRES: for that purpose, between GC.BeginApply and End.
 func (l *Log) Closed() hlc.Timestamp {
 	if l == nil {
@@ -117,7 +117,7 @@ func (l *Log) Closed() hlc.Timestamp {
 	return l.closed.Last()
 }
 
-// closeAhead is how much more than the closed time the disk gets, so that most closings write nothing.
+// closeAhead is how much more than the closed timestamp the disk gets, so that most closings write nothing.
 const closeAhead = 2 * time.Second
 
 // Close closes the log up to a time. When it returns, the rows of all writes that were accepted before are on disk, and a restart

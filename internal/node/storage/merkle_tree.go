@@ -16,7 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
-// Hash trees tell whether two replicas of a vnode hold the same records, and where they differ. What
+// Merkle trees show whether two replicas of a vnode hold the same records, and where they differ. What
 // that costs depends on how much has changed since they were last asked, not on how much is stored.
 //
 // A tree's shape depends on its keys alone, so equal records give equal trees
@@ -72,7 +72,7 @@ type merkleLeaf struct {
 	unfinished bool
 }
 
-// merkleTree is the hash tree of a place's records.
+// merkleTree is the Merkle tree of a place's records.
 type merkleTree struct {
 	place Place
 	// refreshing is held while dirty leaves are read, and while the result is used. Only its holder

@@ -9,7 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
-// MerkleTrees holds the hash trees of a store, at most so many leaves in all.
+// MerkleTrees holds the Merkle trees of a store, at most so many leaves in all.
 type MerkleTrees struct {
 	*engine
 	leaves  atomic.Int64
@@ -72,7 +72,7 @@ func (ts *MerkleTrees) forget(matches func(Place) bool) {
 	}
 }
 
-// drop has a tree built anew when it is asked for next. Callers that have the old one may continue with
+// drop has a tree rebuilt when it is asked for next. Callers that have the old one may continue with
 // it: it knows of everything that was written before they asked.
 // REQUIRES: ts.mu is held.
 func (ts *MerkleTrees) drop(t *merkleTree) {
@@ -116,7 +116,7 @@ func (ts *MerkleTrees) evict(keep *merkleTree) {
 	}
 }
 
-// Nodes returns the nodes of a level of a place's hash tree that hold keys in [start,
+// Nodes returns the nodes of a level of a place's Merkle tree that hold keys in [start,
 // end), at most limit of them; next is where the rest begins, or nil. An empty end
 // means no end. Records that the certificate allows to remove are left out. Certificates only rise:
 // a greater one that was given before is used instead, and by is the one used. All records counted

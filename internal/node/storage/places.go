@@ -108,7 +108,7 @@ type Use struct {
 // useSample is how many records of a place are read at most to tell what it holds.
 const useSample = 64
 
-// Use returns about how much a place holds, at a cost that does not grow with it: what its hash tree
+// Use returns about how much a place holds, at a cost that does not grow with it: what its Merkle tree
 // has counted, which may lack the latest writes. Without a tree it estimates from a few records and
 // the size of the place's tables. Of a place that cannot be read it counts what was.
 func (s *Store) Use(p Place) Use {

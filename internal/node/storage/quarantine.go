@@ -13,7 +13,7 @@ import (
 
 // Bit rot that took records only does not cost the store. The range of keys that it may have hit is
 // quarantined: noted on disk before anything else, and reads of every vnode that it touches are
-// refused. Then the range is cut out of all levels (see cut.go), so that nothing older comes to light
+// refused. Then the range is cut out of all levels (see excise.go), so that nothing older comes to light
 // beneath what was lost. The quarantine is lifted once the vnodes have been joined with enough other
 // replicas.
 
@@ -21,7 +21,6 @@ import (
 // whole.
 const maxQuarantines = 64
 
-// metaQuarantine is what holds the quarantines.
 const metaQuarantine = "quarantine"
 
 // Quarantine is a range of storage keys whose records were lost to bit rot.

@@ -38,7 +38,6 @@ type deletedRanges struct {
 // deletable is the range of all records and hints.
 var deletable = keyRange{string([]byte{min(kindRecord, kindHint)}), string([]byte{max(kindRecord, kindHint) + 1})}
 
-// allHints is the range of all hints.
 var allHints = keyRange{string([]byte{kindHint}), string([]byte{kindHint + 1})}
 
 // notePlace notes that records of a place were deleted.

@@ -44,7 +44,7 @@ func (s *Store) Removals() Removals {
 
 // collected reports whether a repair must not be joined. Its key is absent, and one of two things is
 // true. Either the record is dead at or below the certificate: then it has been removed here already. Or
-// it was read before all endpoints were found equal up to the certificate: then it brings nothing that
+// it was read before all write targets were found equal up to the certificate: then it brings nothing that
 // this replica lacks, but perhaps a value that was deleted since and whose tombstone is gone. Say a node
 // read the value, was paused for an hour, and sends it now. What was read after that is joined, since
 // this replica may have lost it to bit rot.

@@ -269,7 +269,7 @@ func (l *Log) Trim(upTo hlc.Timestamp) error {
 	if oldest := l.Oldest(); oldest == 0 || periodOf(oldest) >= period {
 		return nil
 	}
-	// A reader looks where the log begins after it has read, so that must be told first.
+	// A reader looks where the log begins after it has read, so that must be updated first.
 	if err := l.change(func(s *logState) { s.trimmed = max(s.trimmed, hlc.Timestamp(period)<<periodBits-1) }); err != nil {
 		return err
 	}

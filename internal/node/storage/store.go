@@ -1,7 +1,6 @@
-// Package storage keeps records, hints and what a node must remember, in one
-// Pebble database. It is the only place that implements the join on disk: every record
-// enters through Store.Apply or an Ingest, and none is ever overwritten in another way. It knows
-// nothing of nodes, quorums or the network.
+// Package storage keeps records, hints and a node's own metadata in one Pebble database, with group commit. It is the only place that
+// implements last write wins (the join of records) on disk: every record enters through Store.Apply or an Ingest, and none is overwritten in
+// another way. It also maintains the Merkle trees. It knows nothing of nodes, quorums or the network.
 package storage
 
 import (
@@ -54,11 +53,11 @@ type Config struct {
 	MemTableBytes uint64
 	// VersionCacheEntries bounds the cache of versions. Default 131072.
 	VersionCacheEntries int
-	// TreeLeaves bounds the leaves of all hash trees, each of about 100 bytes for 128
-	// records. Beyond it, trees that were not used lately are dropped, and built anew when they are
+	// TreeLeaves bounds the leaves of all Merkle trees, each of about 100 bytes for 128
+	// records. Beyond it, trees that were not used lately are dropped, and rebuilt when they are
 	// needed. Default 1 Mi.
 	TreeLeaves int64
-	// MarkInterval is how often the mark that vouches for the log is written while
+	// MarkInterval is how often the sync marker of the write-ahead log is written while
 	// there are commits. A lost tail of commits younger than this goes unnoticed
 	// after a crash; a clean stop leaves no such window. Default 50 ms.
 	MarkInterval time.Duration
@@ -66,7 +65,7 @@ type Config struct {
 	// twentieth of the disk, at most 1 GiB. A file BALLAST takes more, the space of four memtables,
 	// at most a 16th of the disk. It is deleted when space runs out all the same.
 	MinFreeBytes uint64
-	// RetryDelay is how long flushes and compactions rest after one that found damage or no
+	// RetryDelay is how long flushes and compactions back off after one that found damage or no
 	// space. Default 1 s.
 	RetryDelay time.Duration
 	Logger     *slog.Logger
@@ -98,9 +97,9 @@ type Store struct {
 	// compare because hints for them were lost.
 	Hints Hints
 	Dirty DirtyVnodes
-	// Trees are the hash trees by which repair compares replicas.
+	// Trees are the Merkle trees by which repair compares replicas.
 	Trees MerkleTrees
-	// GC keeps the promises and certificates under which dead records are removed.
+	// GC keeps the promises and GC certificates under which dead records are removed.
 	GC GC
 	// Logs are the logs of changes that watches read.
 	Logs Logs

@@ -39,7 +39,7 @@ type syncMarker struct {
 	reserved hlc.Timestamp
 	// lostTail is set for good once the store's counter was found to be smaller.
 	lostTail bool
-	// damaged is set for good when the store was given up because of bit rot.
+	// damaged is set for good when the store was discarded because of bit rot.
 	damaged bool
 }
 
@@ -97,14 +97,14 @@ func decodeMarker(b []byte) (syncMarker, error) {
 	}, nil
 }
 
-// markerFile keeps a mark on disk.
+// markerFile keeps a marker on disk.
 type markerFile struct {
 	file vfs.File
 	// writing is when the present write began, or nil.
 	writing atomic.Pointer[time.Time]
 	// current is on disk. Reading it does not wait for a write.
 	current atomic.Pointer[syncMarker]
-	// risen holds a token once update has written the file.
+	// risen is signalled once update has written the file.
 	risen chan struct{}
 	mu    struct {
 		sync.Mutex           // held while the file is written
@@ -112,11 +112,11 @@ type markerFile struct {
 	}
 }
 
-// errNoMarker is returned by openMarker when the file holds no readable mark.
+// errNoMarker is returned by openMarker when the file holds no readable marker.
 var errNoMarker = errors.New("no readable mark")
 
 // openMarker opens or creates the file. With errNoMarker the file is usable and its
-// mark is zero.
+// marker is zero.
 func openMarker(fs vfs.FS, dir string) (*markerFile, error) {
 	path := filepath.Join(dir, markerName)
 	f, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
@@ -145,8 +145,8 @@ func openMarker(fs vfs.FS, dir string) (*markerFile, error) {
 	return m, nil
 }
 
-// update changes the mark and returns when it is on disk. It writes nothing when
-// change leaves the mark as it is.
+// update changes the marker and returns when it is on disk. It writes nothing when
+// change leaves the marker as it is.
 func (m *markerFile) update(change func(*syncMarker)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -160,10 +160,10 @@ func (m *markerFile) update(change func(*syncMarker)) error {
 	return err
 }
 
-// probeInterval is how often the mark is written at least.
+// probeInterval is how often the marker is written at least.
 const probeInterval = 5 * time.Second
 
-// probeDisk writes the mark as it is unless it was written within probeInterval, so that an idle node
+// probeDisk writes the marker as it is unless it was written within probeInterval, so that an idle node
 // notices a disk that no longer takes writes. It returns how long to wait before the next call.
 func (m *markerFile) probeDisk() (wait time.Duration, err error) {
 	m.mu.Lock()
@@ -174,7 +174,7 @@ func (m *markerFile) probeDisk() (wait time.Duration, err error) {
 	return probeInterval, m.write(m.load())
 }
 
-// write writes the next mark and returns when it is on disk.
+// write writes the next marker and returns when it is on disk.
 // REQUIRES: m.mu is held.
 func (m *markerFile) write(next syncMarker) error {
 	began := time.Now()
@@ -194,10 +194,10 @@ func (m *markerFile) write(next syncMarker) error {
 
 func (m *markerFile) load() syncMarker { return *m.current.Load() }
 
-// markerWriter keeps the mark up to date.
+// markerWriter keeps the marker up to date.
 type markerWriter struct {
 	marker *markerFile
-	// unmarked is set while there are synced commits that the mark does not vouch for. toMark holds a
+	// unmarked is set while there are synced commits that the marker does not vouch for. toMark holds a
 	// token from when it is set until runMarkerWriter has seen that.
 	unmarked atomic.Bool
 	toMark   chan struct{}
@@ -208,13 +208,13 @@ type markerWriter struct {
 }
 
 // metaBoots counts how often the directory was opened; metaTail is the counter that
-// the mark has too.
+// the marker has too.
 const (
 	metaBoots = "boots"
 	metaTail  = "tail"
 )
 
-// checkTail compares the store with the mark. What it finds is in the mark before anything is
+// checkTail compares the store with the marker. What it finds is in the marker before anything is
 // written that could hide it.
 func (e *engine) checkTail(fresh bool, markErr error) error {
 	tail, err := e.counter(metaTail)
@@ -268,7 +268,7 @@ func (e *engine) counter(name string) (uint64, error) {
 	return n, nil
 }
 
-// scheduleMarker notes that there are synced commits that the mark does not vouch for.
+// scheduleMarker notes that there are synced commits that the marker does not vouch for.
 func (e *engine) scheduleMarker() {
 	if e.unmarked.Load() || e.unmarked.Swap(true) {
 		return // what clears it comes after the sync of the caller's commit
@@ -276,7 +276,7 @@ func (e *engine) scheduleMarker() {
 	signal(e.toMark)
 }
 
-// runMarkerWriter writes the mark an interval after the first commit that it does not vouch for, and proves
+// runMarkerWriter writes the marker an interval after the first commit that it does not vouch for, and proves
 // the disk while there are none.
 func (e *engine) runMarkerWriter() {
 	due := time.NewTimer(probeInterval)
@@ -302,7 +302,7 @@ func (e *engine) runMarkerWriter() {
 	}
 }
 
-// writeMarker has the mark vouch for all commits that are synced.
+// writeMarker has the marker vouch for all commits that are synced.
 func (e *engine) writeMarker() error {
 	e.marking.Lock()
 	defer e.marking.Unlock()
@@ -344,7 +344,7 @@ func (s *Store) Extent() Extent { return s.marker.load().extent() }
 // FoundExtent returns the extent that the directory had before it was opened.
 func (s *Store) FoundExtent() Extent { return s.found.extent() }
 
-// Risen holds a token when the extent may have risen. It is for one receiver.
+// Risen is signalled when the extent may have risen. It is for one receiver.
 func (s *Store) Risen() <-chan struct{} { return s.marker.risen }
 
 // Reserved returns the greatest timestamp that ReserveClock has made durable.

@@ -212,7 +212,7 @@ func newLatches(entries int, recordBytes int64) *latches {
 func stripeOf(key []byte) int { return newStoreKey(key).stripe() }
 
 // hold takes a latch. In simulations it polls: virtual time stands still while a goroutine waits for a
-// mutex, and the one that holds the latch may be waiting for a flush that rests after a failure.
+// mutex, and the one that holds the latch may be waiting for a flush that backs off after a failure.
 func (l *latches) hold(st *stripe) {
 	if !l.simulated {
 		st.mu.Lock()
