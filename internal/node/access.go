@@ -62,7 +62,7 @@ const renewalInterval = 2 * time.Second
 // certificate that they were made with, and other nodes would end them when access is turned on.
 func (n *Node) showProcess(run context.Context) {
 	tick := time.Tick(renewalInterval)
-	for n.seenAsUser.Load() && await(run, tick) {
+	for n.seenAsUser.Load() && Await(run, tick) {
 		if n.transport.NotAProcess() == "" && n.peers.renew(run) {
 			n.seenAsUser.Store(false)
 		}

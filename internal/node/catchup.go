@@ -40,7 +40,7 @@ func (n *Node) readyForMore() error {
 func (n *Node) catchUp(run context.Context) {
 	defer n.behind.Store(nil)
 	var serving time.Time
-	for tick := time.Tick(catchUpInterval); await(run, tick); {
+	for tick := time.Tick(catchUpInterval); Await(run, tick); {
 		if n.ready() != nil {
 			continue
 		}

@@ -2,16 +2,16 @@ package node
 
 import "context"
 
-// signal puts a token into a channel that holds one, unless it has one already.
-func signal(c chan<- struct{}) {
+// Signal sends on a channel of capacity 1 without blocking. Signals that have not been received yet count as one.
+func Signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-// isClosed reports whether a channel on which nothing is ever sent has been closed.
-func isClosed(c <-chan struct{}) bool {
+// IsClosed reports whether a channel on which nothing is ever sent has been closed.
+func IsClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
 		return true
@@ -20,8 +20,8 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// await waits until it can receive from a channel. It returns false if ctx ends first.
-func await[T any](ctx context.Context, c <-chan T) bool {
+// Await waits until it can receive from a channel. It returns false if ctx ends first.
+func Await[T any](ctx context.Context, c <-chan T) bool {
 	select {
 	case <-ctx.Done():
 		return false

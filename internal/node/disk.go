@@ -16,7 +16,7 @@ func (n *Node) watchDisk(ctx context.Context) {
 	for {
 		n.store.Disk.Check()
 		n.measureDisk()
-		if !await(ctx, tick) {
+		if !Await(ctx, tick) {
 			return
 		}
 	}

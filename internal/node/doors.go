@@ -114,7 +114,7 @@ func (n *Node) connectDoors(ctx context.Context) {
 		if ctx.Err() == nil {
 			n.cfg.Logger.Warn("cannot serve clients of Redis and HTTP yet", "err", err)
 		}
-		if !await(ctx, time.After(time.Second)) {
+		if !Await(ctx, time.After(time.Second)) {
 			return
 		}
 	}

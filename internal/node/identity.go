@@ -171,7 +171,7 @@ func (n *Node) introduce(ctx context.Context) (registered bool, objection string
 			n.cfg.Logger.Info("waiting for an orchestrator", "reason", text)
 			said = text
 		}
-		if !await(ctx, time.After(300*time.Millisecond)) {
+		if !Await(ctx, time.After(300*time.Millisecond)) {
 			return false, "", ctx.Err()
 		}
 	}
@@ -243,6 +243,6 @@ func (n *Node) keepRegistered(run context.Context) {
 			n.cfg.Logger.Error("an orchestrator refuses the registration: the node continues with the topology on disk", "reason", reason)
 			said = reason
 		}
-		await(run, time.After(2*time.Second))
+		Await(run, time.After(2*time.Second))
 	}
 }

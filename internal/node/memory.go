@@ -56,7 +56,7 @@ func (n *Node) extendCache(ctx context.Context) {
 		total, available := cgroup.MachineMemory()
 		used := max(n.store.RecordCacheBytes()-n.cfg.RecordCacheBytes, 0)
 		n.store.ExtendRecordCache(extension(used, most, total, available))
-		if !await(ctx, tick) {
+		if !Await(ctx, tick) {
 			return
 		}
 	}

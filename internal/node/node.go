@@ -407,7 +407,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.copyGuard.endVoting = end
 	voter := func(work func(context.Context) error) {
 		n.workers.Go(func() {
-			if await(run, n.copyGuard.voting) {
+			if Await(run, n.copyGuard.voting) {
 				must(voting, work)()
 			}
 		})
@@ -460,7 +460,7 @@ func (n *Node) everySecond() {
 
 // ready returns why the node does not serve, or nil.
 func (n *Node) ready() error {
-	if isClosed(n.stopping) {
+	if IsClosed(n.stopping) {
 		return errors.New("stopping")
 	}
 	if !n.built.Load() {

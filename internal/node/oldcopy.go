@@ -257,7 +257,7 @@ func (g *copyGuard) connect(w witnessConn) func(context.Context) (*grpc.ClientCo
 	l := g.node.peers.link(w.node)
 	return func(ctx context.Context) (*grpc.ClientConn, error) {
 		if l != nil {
-			await(ctx, l.Ready())
+			Await(ctx, l.Ready())
 			if cc := l.Conn(); cc != nil {
 				return cc, nil
 			}
@@ -304,7 +304,7 @@ func (g *copyGuard) answered(w witnessConn, a *testimony, told witness.Position,
 		g.mu.objection = fmt.Sprintf("%s has noted about it: %s", who, why)
 	}
 	if g.refusal.Load() != nil || g.mu.objection != "" {
-		signal(g.wake)
+		Signal(g.wake)
 	}
 }
 
@@ -320,7 +320,7 @@ func (g *copyGuard) noteRegistration(objection string) {
 			a.tried = false // it has just started, and may have an objection
 		}
 	}
-	signal(g.wake)
+	Signal(g.wake)
 }
 
 // decide draws the conclusion from the answers so far. Errors are those of the disk.
@@ -372,7 +372,7 @@ func (g *copyGuard) decide() error {
 			g.refuse(adminv1.NodeStatus_STATE_STARTING, why)
 		}
 	}
-	if (asked || objection != "") && !isClosed(g.asked) {
+	if (asked || objection != "") && !IsClosed(g.asked) {
 		close(g.asked)
 	}
 	return nil

@@ -80,7 +80,7 @@ func (p *process) allowance() float64 { return cmp.Or(p.cores, p.limits.Load().C
 
 func (p *process) run(ctx context.Context, every func()) {
 	tick := time.Tick(sampleInterval)
-	for samples := 1; await(ctx, tick); samples++ {
+	for samples := 1; Await(ctx, tick); samples++ {
 		p.sample()
 		if p.simulated == nil && samples%limitSamples == 0 {
 			p.readLimits()

@@ -67,7 +67,7 @@ func (r *reporting) keepLease(ctx context.Context) {
 		if t := n.fence.Topology(); t.Formed() && t.HasDataOn(n.id.Incarnation) {
 			r.renew(ctx)
 		}
-		if !await(ctx, time.After(leaseInterval)) {
+		if !Await(ctx, time.After(leaseInterval)) {
 			return
 		}
 	}

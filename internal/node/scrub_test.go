@@ -27,7 +27,7 @@ import (
 type silentPeers struct{ asked chan struct{} }
 
 func (p silentPeers) Go(uint64, *replicav1.Call, time.Time, func(*replicav1.Reply, error)) error {
-	signal(p.asked)
+	Signal(p.asked)
 	return nil
 }
 

@@ -69,7 +69,7 @@ func (t *topologies) setSeal(ctx context.Context, s *adminv1.Seal) error {
 		return err
 	}
 	for t.kept.Load() < t.current().Epoch {
-		if !await(ctx, time.After(20*time.Millisecond)) {
+		if !Await(ctx, time.After(20*time.Millisecond)) {
 			return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the node is sealed, but its topology is not on its disk yet")
 		}
 	}

@@ -31,7 +31,7 @@ var errStartOver = errors.New("the node starts over")
 // noticeRemoval has a running node start again once the orchestrators reject it. The next start decides about its directory. A node
 // that waited while it runs would follow the topology, and delete the vnodes that others have taken over.
 func (n *Node) noticeRemoval(run context.Context) {
-	for tick := time.Tick(startOverInterval); await(run, tick); {
+	for tick := time.Tick(startOverInterval); Await(run, tick); {
 		if s, _ := n.state(); s == adminv1.NodeStatus_STATE_REMOVED {
 			if _, _, err := n.registrar.register(run, n.id); err != nil && expelled(err) {
 				n.copyGuard.startAgain()
@@ -52,7 +52,7 @@ func (n *Node) startOver(ctx context.Context) error {
 	if said := n.keeping.Swap(&why); said == nil || *said != why {
 		n.cfg.Logger.Warn("this node was removed from the cluster, and keeps its data directory", "reason", err)
 	}
-	if !await(ctx, time.After(startOverInterval)) {
+	if !Await(ctx, time.After(startOverInterval)) {
 		return ctx.Err()
 	}
 	return nil

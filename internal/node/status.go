@@ -18,7 +18,7 @@ import (
 // state returns what the node is doing, and why when it does not serve or serves
 // reads only.
 func (n *Node) state() (adminv1.NodeStatus_State, string) {
-	if isClosed(n.stopping) {
+	if IsClosed(n.stopping) {
 		return adminv1.NodeStatus_STATE_STOPPING, "it was told to stop"
 	}
 	return n.fitness()

@@ -21,7 +21,7 @@ func (n *Node) sweep(ctx context.Context) {
 		if t := n.fence.Topology(); t != swept && n.sweepUnder(t) {
 			swept = t
 		}
-		if !await(ctx, tick) {
+		if !Await(ctx, tick) {
 			return
 		}
 	}

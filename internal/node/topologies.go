@@ -353,7 +353,7 @@ func (t *topologies) askAround(ctx context.Context, epoch uint64, first []string
 				cancel()
 				return
 			}
-			await(ctx, changed)
+			Await(ctx, changed)
 		}
 	}()
 	last := errors.New("no peer or orchestrator has it")

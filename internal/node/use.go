@@ -16,7 +16,7 @@ func (n *Node) use(visit func(storage.Place, storage.Use)) error {
 	t := n.fence.Topology()
 	held, err := n.store.Held()
 	for _, p := range held {
-		if isClosed(n.stopping) {
+		if IsClosed(n.stopping) {
 			return nil
 		}
 		if ns := t.NamespaceByID(p.Namespace); ns != nil && t.Holds(n.id.Incarnation, p.Vnode, ns) {
@@ -82,7 +82,7 @@ func (c *useCollector) newest() storage.Use {
 	counted, due := c.mu.counted, !time.Now().Before(c.mu.again)
 	c.mu.Unlock()
 	if due {
-		signal(c.ask)
+		Signal(c.ask)
 		select {
 		case <-counted:
 		case <-time.After(countPatience):
