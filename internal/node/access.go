@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -62,7 +63,7 @@ const renewalInterval = 2 * time.Second
 // certificate that they were made with, and other nodes would end them when access is turned on.
 func (n *Node) showProcess(run context.Context) {
 	tick := time.Tick(renewalInterval)
-	for n.seenAsUser.Load() && Await(run, tick) {
+	for n.seenAsUser.Load() && chans.Await(run, tick) {
 		if n.transport.NotAProcess() == "" && n.peers.renew(run) {
 			n.seenAsUser.Store(false)
 		}

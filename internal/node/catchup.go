@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -40,7 +41,7 @@ func (n *Node) readyForMore() error {
 func (n *Node) catchUp(run context.Context) {
 	defer n.behind.Store(nil)
 	var serving time.Time
-	for tick := time.Tick(catchUpInterval); Await(run, tick); {
+	for tick := time.Tick(catchUpInterval); chans.Await(run, tick); {
 		if n.ready() != nil {
 			continue
 		}

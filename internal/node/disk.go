@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 )
 
 // diskUse is the last measurement of the disk. Status requests use it instead of measuring, because measuring
@@ -16,7 +18,7 @@ func (n *Node) watchDisk(ctx context.Context) {
 	for {
 		n.store.Disk.Check()
 		n.measureDisk()
-		if !Await(ctx, tick) {
+		if !chans.Await(ctx, tick) {
 			return
 		}
 	}

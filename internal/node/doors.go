@@ -11,6 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/httpkv"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -114,7 +115,7 @@ func (n *Node) connectDoors(ctx context.Context) {
 		if ctx.Err() == nil {
 			n.cfg.Logger.Warn("cannot serve clients of Redis and HTTP yet", "err", err)
 		}
-		if !Await(ctx, time.After(time.Second)) {
+		if !chans.Await(ctx, time.After(time.Second)) {
 			return
 		}
 	}

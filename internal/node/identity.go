@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -171,7 +172,7 @@ func (n *Node) introduce(ctx context.Context) (registered bool, objection string
 			n.cfg.Logger.Info("waiting for an orchestrator", "reason", text)
 			said = text
 		}
-		if !Await(ctx, time.After(300*time.Millisecond)) {
+		if !chans.Await(ctx, time.After(300*time.Millisecond)) {
 			return false, "", ctx.Err()
 		}
 	}
@@ -243,6 +244,6 @@ func (n *Node) keepRegistered(run context.Context) {
 			n.cfg.Logger.Error("an orchestrator refuses the registration: the node continues with the topology on disk", "reason", reason)
 			said = reason
 		}
-		Await(run, time.After(2*time.Second))
+		chans.Await(run, time.After(2*time.Second))
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 )
 
@@ -56,7 +57,7 @@ func (n *Node) extendCache(ctx context.Context) {
 		total, available := cgroup.MachineMemory()
 		used := max(n.store.RecordCacheBytes()-n.cfg.RecordCacheBytes, 0)
 		n.store.ExtendRecordCache(extension(used, most, total, available))
-		if !Await(ctx, tick) {
+		if !chans.Await(ctx, tick) {
 			return
 		}
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
 	"github.com/kvasirdb/kvasir/internal/node/antientropy"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/feed"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
@@ -407,7 +408,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.copyGuard.endVoting = end
 	voter := func(work func(context.Context) error) {
 		n.workers.Go(func() {
-			if Await(run, n.copyGuard.voting) {
+			if chans.Await(run, n.copyGuard.voting) {
 				must(voting, work)()
 			}
 		})
@@ -460,7 +461,7 @@ func (n *Node) everySecond() {
 
 // ready returns why the node does not serve, or nil.
 func (n *Node) ready() error {
-	if IsClosed(n.stopping) {
+	if chans.IsClosed(n.stopping) {
 		return errors.New("stopping")
 	}
 	if !n.built.Load() {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/witness"
@@ -257,7 +258,7 @@ func (g *copyGuard) connect(w witnessConn) func(context.Context) (*grpc.ClientCo
 	l := g.node.peers.link(w.node)
 	return func(ctx context.Context) (*grpc.ClientConn, error) {
 		if l != nil {
-			Await(ctx, l.Ready())
+			chans.Await(ctx, l.Ready())
 			if cc := l.Conn(); cc != nil {
 				return cc, nil
 			}
@@ -304,7 +305,7 @@ func (g *copyGuard) answered(w witnessConn, a *testimony, told witness.Position,
 		g.mu.objection = fmt.Sprintf("%s has noted about it: %s", who, why)
 	}
 	if g.refusal.Load() != nil || g.mu.objection != "" {
-		Signal(g.wake)
+		chans.Signal(g.wake)
 	}
 }
 
@@ -320,7 +321,7 @@ func (g *copyGuard) noteRegistration(objection string) {
 			a.tried = false // it has just started, and may have an objection
 		}
 	}
-	Signal(g.wake)
+	chans.Signal(g.wake)
 }
 
 // decide draws the conclusion from the answers so far. Errors are those of the disk.
@@ -372,7 +373,7 @@ func (g *copyGuard) decide() error {
 			g.refuse(adminv1.NodeStatus_STATE_STARTING, why)
 		}
 	}
-	if (asked || objection != "") && !IsClosed(g.asked) {
+	if (asked || objection != "") && !chans.IsClosed(g.asked) {
 		close(g.asked)
 	}
 	return nil

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -147,7 +148,7 @@ func (p *peers) renew(ctx context.Context) bool {
 			continue // it connects with the present certificate when the node is back
 		}
 		next := p.connect(n, old.Address())
-		Await(ctx, next.Ready())
+		chans.Await(ctx, next.Ready())
 		if !next.Up() || !p.replace(inc, old, next) {
 			next.Close()
 			all = false
@@ -259,7 +260,7 @@ func (p *peers) settled() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for inc, l := range *p.links.Load() {
-		if !IsClosed(l.Ready()) {
+		if !chans.IsClosed(l.Ready()) {
 			return false
 		}
 		if l.Up() && !p.mu.callers[inc] && time.Since(p.mu.began) < callersWithin {
@@ -357,7 +358,7 @@ func (p *peers) full() map[uint64]bool {
 func (p *peers) listen(ctx context.Context) {
 	for g := p.gossip.Load(); ; {
 		p.reports.Store(reportsOf(g.Members()))
-		if !Await(ctx, g.Changed()) {
+		if !chans.Await(ctx, g.Changed()) {
 			return
 		}
 	}
@@ -412,12 +413,12 @@ func (p *peers) answering(yield func(uint64, grpc.ClientConnInterface) bool) {
 // StallAfter and PingInterval. The opinions of other processes are ignored, because orchestrators use the
 // result as independent evidence.
 func (p *peers) unreachable() []uint64 {
-	return p.linked(func(l *replicaLink) bool { return IsClosed(l.Ready()) && !l.Up() })
+	return p.linked(func(l *replicaLink) bool { return chans.IsClosed(l.Ready()) && !l.Up() })
 }
 
 // connecting returns the nodes whose links are new and have not been tried yet.
 func (p *peers) connecting() []uint64 {
-	return p.linked(func(l *replicaLink) bool { return !IsClosed(l.Ready()) })
+	return p.linked(func(l *replicaLink) bool { return !chans.IsClosed(l.Ready()) })
 }
 
 // linked returns the nodes whose links meet a condition, in order.

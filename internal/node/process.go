@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 )
 
@@ -80,7 +81,7 @@ func (p *process) allowance() float64 { return cmp.Or(p.cores, p.limits.Load().C
 
 func (p *process) run(ctx context.Context, every func()) {
 	tick := time.Tick(sampleInterval)
-	for samples := 1; Await(ctx, tick); samples++ {
+	for samples := 1; chans.Await(ctx, tick); samples++ {
 		p.sample()
 		if p.simulated == nil && samples%limitSamples == 0 {
 			p.readLimits()

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -67,7 +68,7 @@ func (r *reporting) keepLease(ctx context.Context) {
 		if t := n.fence.Topology(); t.Formed() && t.HasDataOn(n.id.Incarnation) {
 			r.renew(ctx)
 		}
-		if !Await(ctx, time.After(leaseInterval)) {
+		if !chans.Await(ctx, time.After(leaseInterval)) {
 			return
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
@@ -37,7 +38,7 @@ type scrubber struct {
 func newScrubber(n *Node) *scrubber { return &scrubber{node: n, wake: make(chan struct{}, 1)} }
 
 // start begins a scrub at once, if none is running.
-func (s *scrubber) start() { Signal(s.wake) }
+func (s *scrubber) start() { chans.Signal(s.wake) }
 
 // run scrubs once in each cycle until ctx ends.
 func (s *scrubber) run(ctx context.Context) {
@@ -112,7 +113,7 @@ func (s *scrubber) mend(ctx context.Context) {
 	loops.Go(func() {
 		s.again(ctx, store.BitRot.Attention(), "what bit rot took cannot be cut out yet", func() error {
 			err := store.BitRot.Mend(ctx, s.check)
-			Signal(fill) // with what was cut out, whatever was not
+			chans.Signal(fill) // with what was cut out, whatever was not
 			return err
 		})
 	})

@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/antientropy"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -27,7 +28,7 @@ import (
 type silentPeers struct{ asked chan struct{} }
 
 func (p silentPeers) Go(uint64, *replicav1.Call, time.Time, func(*replicav1.Reply, error)) error {
-	Signal(p.asked)
+	chans.Signal(p.asked)
 	return nil
 }
 

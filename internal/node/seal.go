@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -69,7 +70,7 @@ func (t *topologies) setSeal(ctx context.Context, s *adminv1.Seal) error {
 		return err
 	}
 	for t.kept.Load() < t.current().Epoch {
-		if !Await(ctx, time.After(20*time.Millisecond)) {
+		if !chans.Await(ctx, time.After(20*time.Millisecond)) {
 			return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the node is sealed, but its topology is not on its disk yet")
 		}
 	}

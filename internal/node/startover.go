@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -31,7 +32,7 @@ var errStartOver = errors.New("the node starts over")
 // noticeRemoval has a running node start again once the orchestrators reject it. The next start decides about its directory. A node
 // that waited while it runs would follow the topology, and delete the vnodes that others have taken over.
 func (n *Node) noticeRemoval(run context.Context) {
-	for tick := time.Tick(startOverInterval); Await(run, tick); {
+	for tick := time.Tick(startOverInterval); chans.Await(run, tick); {
 		if s, _ := n.state(); s == adminv1.NodeStatus_STATE_REMOVED {
 			if _, _, err := n.registrar.register(run, n.id); err != nil && expelled(err) {
 				n.copyGuard.startAgain()
@@ -52,7 +53,7 @@ func (n *Node) startOver(ctx context.Context) error {
 	if said := n.keeping.Swap(&why); said == nil || *said != why {
 		n.cfg.Logger.Warn("this node was removed from the cluster, and keeps its data directory", "reason", err)
 	}
-	if !Await(ctx, time.After(startOverInterval)) {
+	if !chans.Await(ctx, time.After(startOverInterval)) {
 		return ctx.Err()
 	}
 	return nil

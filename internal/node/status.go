@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -18,7 +19,7 @@ import (
 // state returns what the node is doing, and why when it does not serve or serves
 // reads only.
 func (n *Node) state() (adminv1.NodeStatus_State, string) {
-	if IsClosed(n.stopping) {
+	if chans.IsClosed(n.stopping) {
 		return adminv1.NodeStatus_STATE_STOPPING, "it was told to stop"
 	}
 	return n.fitness()

@@ -6,6 +6,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
@@ -21,7 +22,7 @@ func (n *Node) sweep(ctx context.Context) {
 		if t := n.fence.Topology(); t != swept && n.sweepUnder(t) {
 			swept = t
 		}
-		if !Await(ctx, tick) {
+		if !chans.Await(ctx, tick) {
 			return
 		}
 	}

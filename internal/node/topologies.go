@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -353,7 +354,7 @@ func (t *topologies) askAround(ctx context.Context, epoch uint64, first []string
 				cancel()
 				return
 			}
-			Await(ctx, changed)
+			chans.Await(ctx, changed)
 		}
 	}()
 	last := errors.New("no peer or orchestrator has it")

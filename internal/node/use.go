@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
@@ -16,7 +17,7 @@ func (n *Node) use(visit func(storage.Place, storage.Use)) error {
 	t := n.fence.Topology()
 	held, err := n.store.Held()
 	for _, p := range held {
-		if IsClosed(n.stopping) {
+		if chans.IsClosed(n.stopping) {
 			return nil
 		}
 		if ns := t.NamespaceByID(p.Namespace); ns != nil && t.Holds(n.id.Incarnation, p.Vnode, ns) {
@@ -82,7 +83,7 @@ func (c *useCollector) newest() storage.Use {
 	counted, due := c.mu.counted, !time.Now().Before(c.mu.again)
 	c.mu.Unlock()
 	if due {
-		Signal(c.ask)
+		chans.Signal(c.ask)
 		select {
 		case <-counted:
 		case <-time.After(countPatience):

@@ -1,4 +1,5 @@
-package node
+// Package chans holds the three operations on channels that the background loops of a node share.
+package chans
 
 import "context"
 
