@@ -103,7 +103,7 @@ type Node struct {
 	coordinator *coordinator.Coordinator
 	feed        *feed.Service
 	logKeeper   *replica.LogKeeper
-	reporting   *reporting
+	leases      *Leases
 	replayer    *handoff.Replayer
 	repairer    *antientropy.Repairer
 	collector   *antientropy.Collector
@@ -266,11 +266,14 @@ func (n *Node) serve(run context.Context) error {
 	n.peers.links.Store(&map[uint64]*replicaLink{})
 	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.answering, Metrics: n.registry})
 	n.scripts = script.New(script.Config{Cluster: n.id.ClusterID, Peers: n.peers.answering})
-	n.reporting = newReporting(n)
+	n.leases = NewLeases(ReportingConfig{
+		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
+		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.refresh, Refuse: n.refuse, LongReads: cfg.LongReads, Logger: cfg.Logger, Metrics: n.registry,
+	})
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.full, Older: n.peers.older,
 		Refresh: n.refreshFrom,
-		Refuse:  n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.reporting.evict, Pool: n.pool,
+		Refuse:  n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel,
 	})
 	n.newFeed()
@@ -292,7 +295,7 @@ func (n *Node) serve(run context.Context) error {
 			return err
 		},
 	})
-	n.copies = handoff.NewCopyCompleter(handoff.CopyCompleterConfig{Filler: n.filler, Leased: n.reporting.leased, Clock: cfg.Seams.BootClock})
+	n.copies = handoff.NewCopyCompleter(handoff.CopyCompleterConfig{Filler: n.filler, Leased: n.leases.Covers, Clock: cfg.Seams.BootClock})
 	n.scrubber = newScrubber(n)
 	var err error
 	if n.positions, err = witness.OpenKeeper(witness.KeeperConfig{
@@ -370,7 +373,7 @@ func (n *Node) startServer() {
 	kvv1.RegisterFeedServiceServer(n.server, n.feed)
 	replicav1.RegisterReplicaServiceServer(n.server, replicaService{node: n})
 	if n.cfg.role() == topology.Reporting {
-		kvv1.RegisterReportServiceServer(n.server, newReportService(n))
+		kvv1.RegisterReportServiceServer(n.server, NewReportingService(n.leases, n.copies))
 	}
 	topologyv1.RegisterTopologyServiceServer(n.server, topologyService{node: n})
 	adminv1.RegisterAccessServiceServer(n.server, n.guard.Service())
@@ -427,10 +430,10 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.scrubber.mend(run) })
 	voter(n.collector.Run)
 	voter(n.filler.Run)
-	n.workers.Go(func() { n.reporting.evictLaggards(run) })
+	n.workers.Go(func() { n.leases.RunEvictions(run) })
 	if n.cfg.role() == topology.Reporting {
 		voter(n.copies.Run)
-		n.workers.Go(func() { n.reporting.keepLease(run) })
+		n.workers.Go(func() { n.leases.KeepAlive(run) })
 	}
 	n.workers.Go(func() { n.sweep(run) })
 	n.workers.Go(func() { n.logKeeper.Run(run) })

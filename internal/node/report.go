@@ -37,18 +37,21 @@ const (
 	yieldEvery = 64
 )
 
-// reportService answers reports from this node's copies.
-type reportService struct {
+// ReportingService answers reports from this node's copies.
+type ReportingService struct {
 	kvv1.UnimplementedReportServiceServer
-	node    *Node
+	cfg     *ReportingConfig
+	leases  *Leases
+	copies  *handoff.CopyCompleter
 	admit   *semaphore.Weighted
 	reports *prometheus.CounterVec
 	scanned prometheus.Counter
 }
 
-func newReportService(n *Node) *reportService {
-	s := &reportService{
-		node: n, admit: semaphore.NewWeighted(maxReports),
+// NewReportingService returns the service of a reporting node, and registers its metrics.
+func NewReportingService(leases *Leases, copies *handoff.CopyCompleter) *ReportingService {
+	s := &ReportingService{
+		cfg: &leases.cfg, leases: leases, copies: copies, admit: semaphore.NewWeighted(maxReports),
 		reports: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "kvasir", Subsystem: "report", Name: "requests_total", Help: "Reports that this node answered, by what became of them.",
 		}, []string{"result"}),
@@ -56,13 +59,13 @@ func newReportService(n *Node) *reportService {
 			Namespace: "kvasir", Subsystem: "report", Name: "records_scanned_total", Help: "Records that reports have read.",
 		}),
 	}
-	n.registry.MustRegister(s.reports, s.scanned)
+	s.cfg.Metrics.MustRegister(s.reports, s.scanned)
 	return s
 }
 
 // Report answers a report. It first checks that the copies are in sync, and then takes a snapshot. In this
 // order the snapshot contains every write that was acknowledged before the request (invariant ExactReports).
-func (s *reportService) Report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServer[kvv1.ReportResponse]) error {
+func (s *ReportingService) Report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServer[kvv1.ReportResponse]) error {
 	err := s.report(r, stream)
 	result := "ok"
 	if err != nil {
@@ -72,9 +75,9 @@ func (s *reportService) Report(r *kvv1.ReportRequest, stream grpc.ServerStreamin
 	return err
 }
 
-func (s *reportService) report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServer[kvv1.ReportResponse]) error {
-	n, ctx := s.node, stream.Context()
-	if err := n.refuse(); err != nil {
+func (s *ReportingService) report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServer[kvv1.ReportResponse]) error {
+	ctx := stream.Context()
+	if err := s.cfg.Refuse(); err != nil {
 		return err
 	}
 	q, err := report.Compile(r.GetQuery())
@@ -82,36 +85,36 @@ func (s *reportService) report(r *kvv1.ReportRequest, stream grpc.ServerStreamin
 		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "report: %s", err).With("field", "query")
 	}
 	if !s.admit.TryAcquire(1) {
-		return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "node %s is answering as many reports as it can (%d)", n.cfg.Name, maxReports).With("limit", maxReports).RetryIn(time.Second)
+		return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "node %s is answering as many reports as it can (%d)", s.cfg.Name, maxReports).With("limit", maxReports).RetryIn(time.Second)
 	}
 	defer s.admit.Release(1)
-	if reading := n.cfg.LongReads; reading != nil {
+	if reading := s.cfg.LongReads; reading != nil {
 		reading.Add(1)
 		defer reading.Add(-1)
 	}
-	if err := n.topologies.refresh(ctx, r.GetEpoch()); err != nil {
+	if err := s.cfg.Refresh(ctx, r.GetEpoch()); err != nil {
 		return err
 	}
-	if err := n.clock.MayJudge(); err != nil {
+	if err := s.cfg.Clock.MayJudge(); err != nil {
 		return err
 	}
 	c, err := s.choose(r)
 	if err != nil {
 		return err
 	}
-	reading := n.store.Quarantines.Version()
-	moment, err := n.store.Snapshot()
+	reading := s.cfg.Store.Quarantines.Version()
+	moment, err := s.cfg.Store.Snapshot()
 	if err != nil {
-		return storeError(n.cfg.Name, err)
+		return storeError(s.cfg.Name, err)
 	}
 	defer moment.Close()
-	if !c.kept(n.fence.Topology(), n.id.Incarnation) {
-		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync, "the copies of namespace %s on %s changed when the report began: try again", r.GetNamespace(), n.cfg.Name)
+	if !c.kept(s.cfg.Fence.Topology(), s.cfg.Self) {
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync, "the copies of namespace %s on %s changed when the report began: try again", r.GetNamespace(), s.cfg.Name)
 	}
 	if err := stream.Send(&kvv1.ReportResponse{Part: &kvv1.ReportResponse_Snapshot{Snapshot: c.header}}); err != nil {
 		return err
 	}
-	a := &answer{service: s, ctx: ctx, stream: stream, query: q, nowMillis: n.clock.Now(), page: &kvv1.ReportPage{}, sent: time.Now()}
+	a := &answer{service: s, ctx: ctx, stream: stream, query: q, nowMillis: s.cfg.Clock.Now(), page: &kvv1.ReportPage{}, sent: time.Now()}
 	if q.IsAggregate() {
 		a.groups = q.NewAccumulator(maxGroups)
 	}
@@ -138,9 +141,8 @@ func (c *chosen) kept(t *topology.Topology, node uint64) bool {
 }
 
 // choose returns the copies to report from, if they may answer.
-func (s *reportService) choose(r *kvv1.ReportRequest) (*chosen, error) {
-	n := s.node
-	t := n.fence.Topology()
+func (s *ReportingService) choose(r *kvv1.ReportRequest) (*chosen, error) {
+	t := s.cfg.Fence.Topology()
 	if !t.Formed() {
 		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the ring has not formed yet")
 	}
@@ -151,15 +153,15 @@ func (s *reportService) choose(r *kvv1.ReportRequest) (*chosen, error) {
 	vnodes := slices.Compact(slices.Sorted(slices.Values(r.GetVnodes())))
 	if len(vnodes) == 0 {
 		for v := range t.Vnodes {
-			if _, ok := t.Copy(v, ns.ID, n.id.Incarnation); ok {
+			if _, ok := t.Copy(v, ns.ID, s.cfg.Self); ok {
 				vnodes = append(vnodes, v)
 			}
 		}
 	}
-	header := &kvv1.ReportSnapshot{Node: n.cfg.Name, Epoch: t.Epoch, TakenAtMs: uint64(n.clock.Wall()), InSync: true, Vnodes: uint32(len(vnodes))}
+	header := &kvv1.ReportSnapshot{Node: s.cfg.Name, Epoch: t.Epoch, TakenAtMs: uint64(s.cfg.Clock.Wall()), InSync: true, Vnodes: uint32(len(vnodes))}
 	out := &chosen{header, ns.ID, vnodes, nil}
 	progress := map[uint32]handoff.CopyProgress{}
-	for _, p := range n.copies.Progress() {
+	for _, p := range s.copies.Progress() {
 		if p.Namespace == ns.ID {
 			progress[p.Vnode] = p
 		}
@@ -169,14 +171,14 @@ func (s *reportService) choose(r *kvv1.ReportRequest) (*chosen, error) {
 		if v >= t.Vnodes {
 			return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "vnode %d does not exist: the ring has %d", v, t.Vnodes).With("field", "vnodes")
 		}
-		c, ok := t.Copy(v, ns.ID, n.id.Incarnation)
+		c, ok := t.Copy(v, ns.ID, s.cfg.Self)
 		out.since = append(out.since, c.Since)
 		switch {
 		case !ok:
-			e := kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotOwner, "node %s has no copy of vnode %d of namespace %s", n.cfg.Name, v, ns.Name)
+			e := kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotOwner, "node %s has no copy of vnode %d of namespace %s", s.cfg.Name, v, ns.Name)
 			e.Epoch = t.Epoch
 			return nil, e
-		case n.reporting.leased(t, c):
+		case s.leases.Covers(t, c):
 			continue
 		}
 		header.InSync = false
@@ -192,24 +194,23 @@ func (s *reportService) choose(r *kvv1.ReportRequest) (*chosen, error) {
 }
 
 // notInSync returns why a copy does not answer.
-func (s *reportService) notInSync(t *topology.Topology, ns *topology.Namespace, c topology.Copy, p handoff.CopyProgress, most time.Duration) error {
-	n := s.node
+func (s *ReportingService) notInSync(t *topology.Topology, ns *topology.Namespace, c topology.Copy, p handoff.CopyProgress, most time.Duration) error {
 	why := fmt.Sprintf("is %s since epoch %s", c.State, topology.EpochString(c.Since))
 	if c.State == topology.InSync {
-		why = "has no lease: " + n.reporting.problem()
+		why = "has no lease: " + s.leases.problem()
 	}
 	behind, remedy := "it is not known of any moment that all acknowledged by then is in it", "wait until it is in sync (kvctl reporting status)"
 	if p.Known {
 		behind = fmt.Sprintf("all is in it that was acknowledged %s ago", p.Behind.Round(time.Millisecond))
 		remedy += fmt.Sprintf(", or allow --max-staleness (%s were allowed)", most)
 	}
-	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync, "the copy of vnode %d of namespace %s on %s %s, and %s: %s", p.Vnode, ns.Name, n.cfg.Name, why, behind, remedy).
-		With("vnode", p.Vnode).With("node", n.cfg.Name).With("state", c.State).With("epoch", t.Epoch)
+	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync, "the copy of vnode %d of namespace %s on %s %s, and %s: %s", p.Vnode, ns.Name, s.cfg.Name, why, behind, remedy).
+		With("vnode", p.Vnode).With("node", s.cfg.Name).With("state", c.State).With("epoch", t.Epoch)
 }
 
 // answer is a report that is being answered.
 type answer struct {
-	service   *reportService
+	service   *ReportingService
 	ctx       context.Context
 	stream    grpc.ServerStreamingServer[kvv1.ReportResponse]
 	query     *report.Query
@@ -232,16 +233,15 @@ func (a *answer) run(moment *storage.Snapshot, reading uint64, c *chosen) error 
 		if a.groups != nil {
 			scan = moment.ScanVnodes
 		}
-		n := a.service.node
 		err := errors.Join(scan(c.namespace, c.vnodes, lower, upper, a.visit), a.err)
 		if err == nil {
-			err = n.store.Quarantines.Check(reading, c.namespace, c.vnodes...)
+			err = a.service.cfg.Store.Quarantines.Check(reading, c.namespace, c.vnodes...)
 		}
 		switch {
 		case err != nil && a.ctx.Err() != nil:
 			return a.ctx.Err()
 		case err != nil:
-			return storeError(n.cfg.Name, err)
+			return storeError(a.service.cfg.Name, err)
 		}
 	}
 	if a.groups != nil {

@@ -2,22 +2,44 @@ package node
 
 import (
 	"context"
+	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// reporting is what a node does about copies in sync. A reporting node renews the lease that allows it to
+// ReportingConfig is the configuration of Leases and of the ReportingService that uses them. Only LongReads may be nil.
+type ReportingConfig struct {
+	Self          uint64
+	Name, Cluster string
+	Store         *storage.Store
+	Fence         *replica.Fence
+	Clock         *replica.Clock
+	BootClock     func() time.Duration
+	Leader        adminv1.ControlServiceClient
+	Refresh       func(ctx context.Context, epoch uint64, first ...string) error // waits for the topology of an epoch
+	Refuse        func() error                                                   // why the node must not serve records, or nil
+	LongReads     *atomic.Int64                                                  // counts the running reports
+	Logger        *slog.Logger
+	Metrics       prometheus.Registerer
+}
+
+// Leases is a node's part in keeping copies in sync. A reporting node renews the lease that allows it to
 // answer reports. A data node asks for the eviction of copies that hold up its writes.
-type reporting struct {
-	node *Node
-	mu   struct {
+type Leases struct {
+	cfg ReportingConfig
+	mu  struct {
 		sync.Mutex
 		epoch uint64
 		until time.Duration // by the boot-time clock
@@ -34,38 +56,38 @@ const (
 	maxLaggards = 64
 )
 
-func newReporting(n *Node) *reporting {
-	return &reporting{node: n, laggards: make(chan coordinator.Laggard, maxLaggards)}
+// NewLeases returns Leases that hold no lease yet.
+func NewLeases(cfg ReportingConfig) *Leases {
+	return &Leases{cfg: cfg, laggards: make(chan coordinator.Laggard, maxLaggards)}
 }
 
-// leased reports whether the node may answer reports from a copy: the copy is in sync, and no write can have
+// Covers reports whether the node may answer reports from a copy: the copy is in sync, and no write can have
 // been acknowledged without it.
 //
 // Invariant ExactReports: a lease belongs to an epoch. The node must have applied what was agreed on up to
 // that epoch. If a later epoch evicts the copy, the leader waits until the lease has ended before writes
 // continue without the copy.
-func (r *reporting) leased(t *topology.Topology, c topology.Copy) bool {
+func (r *Leases) Covers(t *topology.Topology, c topology.Copy) bool {
 	if c.State != topology.InSync {
 		return mutant.On("stale-as-in-sync") && c.State >= topology.Behind
 	}
-	return r.left(t) > 0 || mutant.On("lease-ignored")
+	return r.Remaining(t) > 0 || mutant.On("lease-ignored")
 }
 
-// left returns how long the lease for the copies in sync of a topology still lasts.
-func (r *reporting) left(t *topology.Topology) time.Duration {
+// Remaining returns how long the lease for the copies in sync of a topology still lasts.
+func (r *Leases) Remaining(t *topology.Topology) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if t.Epoch < r.mu.epoch || topology.Generation(t.Epoch) != topology.Generation(r.mu.epoch) {
 		return 0
 	}
-	return max(0, r.mu.until-r.node.cfg.Seams.BootClock())
+	return max(0, r.mu.until-r.cfg.BootClock())
 }
 
-// keepLease renews the lease while the node has copies, until ctx ends.
-func (r *reporting) keepLease(ctx context.Context) {
-	n := r.node
+// KeepAlive renews the lease while the node has copies, until ctx ends.
+func (r *Leases) KeepAlive(ctx context.Context) {
 	for {
-		if t := n.fence.Topology(); t.Formed() && t.HasDataOn(n.id.Incarnation) {
+		if t := r.cfg.Fence.Topology(); t.Formed() && t.HasDataOn(r.cfg.Self) {
 			r.renew(ctx)
 		}
 		if !chans.Await(ctx, time.After(leaseInterval)) {
@@ -75,9 +97,9 @@ func (r *reporting) keepLease(ctx context.Context) {
 }
 
 // renew asks for the lease once.
-func (r *reporting) renew(ctx context.Context) {
-	asked := r.node.cfg.Seams.BootClock() // the leader counts from later on
-	resp, err := adminv1.NewControlServiceClient(r.node.leader).GrantLease(ctx, &adminv1.GrantLeaseRequest{ClusterId: r.node.id.ClusterID, Incarnation: r.node.id.Incarnation})
+func (r *Leases) renew(ctx context.Context) {
+	asked := r.cfg.BootClock() // the leader counts from later on
+	resp, err := r.cfg.Leader.GrantLease(ctx, &adminv1.GrantLeaseRequest{ClusterId: r.cfg.Cluster, Incarnation: r.cfg.Self})
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err != nil {
@@ -89,23 +111,23 @@ func (r *reporting) renew(ctx context.Context) {
 }
 
 // problem returns why the last attempt to renew the lease failed, or "".
-func (r *reporting) problem() string {
+func (r *Leases) problem() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.mu.why
 }
 
-// evict makes evictLaggards ask for the eviction of a copy, and does not wait.
-func (r *reporting) evict(l coordinator.Laggard) {
+// Evict makes RunEvictions ask for the eviction of a copy, and does not wait.
+func (r *Leases) Evict(l coordinator.Laggard) {
 	select {
 	case r.laggards <- l:
 	default:
 	}
 }
 
-// evictLaggards asks for evictions until ctx ends. All copies of a namespace on a node are evicted together,
+// RunEvictions asks for evictions until ctx ends. All copies of a namespace on a node are evicted together,
 // so one request helps many writes that wait.
-func (r *reporting) evictLaggards(ctx context.Context) {
+func (r *Leases) RunEvictions(ctx context.Context) {
 	for {
 		var l coordinator.Laggard
 		select {
@@ -113,20 +135,19 @@ func (r *reporting) evictLaggards(ctx context.Context) {
 			return
 		case l = <-r.laggards:
 		}
-		n := r.node
-		t := n.fence.Topology()
+		t := r.cfg.Fence.Topology()
 		ns := t.NamespaceByID(l.Namespace)
 		if c, ok := t.Copy(l.Vnode, l.Namespace, l.Node); ns == nil || !ok || c.State != topology.InSync && c.State != topology.Joining {
 			continue // it was asked for already
 		}
-		resp, err := adminv1.NewControlServiceClient(n.leader).EvictCopies(ctx, &adminv1.EvictCopiesRequest{
-			ClusterId: n.id.ClusterID, NamespaceId: l.Namespace, Incarnation: l.Node, HeldUp: n.id.Incarnation,
+		resp, err := r.cfg.Leader.EvictCopies(ctx, &adminv1.EvictCopiesRequest{
+			ClusterId: r.cfg.Cluster, NamespaceId: l.Namespace, Incarnation: l.Node, HeldUp: r.cfg.Self,
 		})
 		if err == nil {
-			err = n.topologies.refresh(ctx, resp.GetEpoch())
+			err = r.cfg.Refresh(ctx, resp.GetEpoch())
 		}
 		if err != nil && ctx.Err() == nil {
-			n.cfg.Logger.Warn("cannot evict a copy for reports that holds up writes", "namespace", ns.Name, "node", t.NodeName(l.Node), "err", err)
+			r.cfg.Logger.Warn("cannot evict a copy for reports that holds up writes", "namespace", ns.Name, "node", t.NodeName(l.Node), "err", err)
 		}
 	}
 }

@@ -9,11 +9,10 @@ import (
 
 func TestLease(t *testing.T) {
 	now := time.Hour
-	n := &Node{cfg: Config{Seams: Seams{BootClock: func() time.Duration { return now }}}}
-	r := newReporting(n)
+	r := NewLeases(ReportingConfig{BootClock: func() time.Duration { return now }})
 	at := func(epoch uint64) *topology.Topology { return &topology.Topology{Epoch: epoch} }
 	inSync := topology.Copy{State: topology.InSync}
-	if r.leased(at(5), inSync) {
+	if r.Covers(at(5), inSync) {
 		t.Error("it is leased before anything was granted")
 	}
 	r.mu.epoch, r.mu.until = 5, now+2*time.Second
@@ -31,12 +30,12 @@ func TestLease(t *testing.T) {
 		"being evicted":                               {5, topology.Copy{State: topology.Evicting}, false},
 		"joining":                                     {5, topology.Copy{State: topology.Joining}, false},
 	} {
-		if got := r.leased(at(c.epoch), c.copy); got != c.want {
+		if got := r.Covers(at(c.epoch), c.copy); got != c.want {
 			t.Errorf("%s: leased is %t", what, got)
 		}
 	}
 	now += 2 * time.Second
-	if r.leased(at(5), inSync) {
+	if r.Covers(at(5), inSync) {
 		t.Error("a lease that is over holds")
 	}
 }

@@ -145,7 +145,7 @@ func (n *Node) status() *adminv1.NodeStatus {
 		}
 		s.Copies = append(s.Copies, out)
 	}
-	s.LeaseMs = uint64(n.reporting.left(n.fence.Topology()).Milliseconds())
+	s.LeaseMs = uint64(n.leases.Remaining(n.fence.Topology()).Milliseconds())
 	s.RequestsInFlight = uint32(n.coordinator.InFlight().Requests)
 	return s
 }
