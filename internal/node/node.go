@@ -29,6 +29,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/feed"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/reporting"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sys/boottime"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
@@ -103,7 +104,7 @@ type Node struct {
 	coordinator *coordinator.Coordinator
 	feed        *feed.Service
 	logKeeper   *replica.LogKeeper
-	leases      *Leases
+	leases      *reporting.Leases
 	replayer    *handoff.Replayer
 	repairer    *antientropy.Repairer
 	collector   *antientropy.Collector
@@ -266,7 +267,7 @@ func (n *Node) serve(run context.Context) error {
 	n.peers.links.Store(&map[uint64]*replicaLink{})
 	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.answering, Metrics: n.registry})
 	n.scripts = script.New(script.Config{Cluster: n.id.ClusterID, Peers: n.peers.answering})
-	n.leases = NewLeases(ReportingConfig{
+	n.leases = reporting.NewLeases(reporting.Config{
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.refresh, Refuse: n.refuse, LongReads: cfg.LongReads, Logger: cfg.Logger, Metrics: n.registry,
 	})
@@ -373,7 +374,7 @@ func (n *Node) startServer() {
 	kvv1.RegisterFeedServiceServer(n.server, n.feed)
 	replicav1.RegisterReplicaServiceServer(n.server, replicaService{node: n})
 	if n.cfg.role() == topology.Reporting {
-		kvv1.RegisterReportServiceServer(n.server, NewReportingService(n.leases, n.copies))
+		kvv1.RegisterReportServiceServer(n.server, reporting.NewService(n.leases, n.copies))
 	}
 	topologyv1.RegisterTopologyServiceServer(n.server, topologyService{node: n})
 	adminv1.RegisterAccessServiceServer(n.server, n.guard.Service())

@@ -1,4 +1,6 @@
-package node
+// Package reporting answers analytical queries (reports) from read replicas, under read leases. As with the in-sync replicas of
+// Kafka, writes wait for every copy that is in sync, and a copy that lags is evicted from that set. Package handoff fills the copies.
+package reporting
 
 import (
 	"context"
@@ -19,8 +21,8 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// ReportingConfig is the configuration of Leases and of the ReportingService that uses them. Only LongReads may be nil.
-type ReportingConfig struct {
+// Config is the configuration of Leases and of the Service that uses them. Only LongReads may be nil.
+type Config struct {
 	Self          uint64
 	Name, Cluster string
 	Store         *storage.Store
@@ -38,7 +40,7 @@ type ReportingConfig struct {
 // Leases is a node's part in keeping copies in sync. A reporting node renews the lease that allows it to
 // answer reports. A data node asks for the eviction of copies that hold up its writes.
 type Leases struct {
-	cfg ReportingConfig
+	cfg Config
 	mu  struct {
 		sync.Mutex
 		epoch uint64
@@ -57,7 +59,7 @@ const (
 )
 
 // NewLeases returns Leases that hold no lease yet.
-func NewLeases(cfg ReportingConfig) *Leases {
+func NewLeases(cfg Config) *Leases {
 	return &Leases{cfg: cfg, laggards: make(chan coordinator.Laggard, maxLaggards)}
 }
 

@@ -1,4 +1,4 @@
-package node
+package reporting
 
 import (
 	"testing"
@@ -9,7 +9,7 @@ import (
 
 func TestLease(t *testing.T) {
 	now := time.Hour
-	r := NewLeases(ReportingConfig{BootClock: func() time.Duration { return now }})
+	r := NewLeases(Config{BootClock: func() time.Duration { return now }})
 	at := func(epoch uint64) *topology.Topology { return &topology.Topology{Epoch: epoch} }
 	inSync := topology.Copy{State: topology.InSync}
 	if r.Covers(at(5), inSync) {

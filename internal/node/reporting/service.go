@@ -1,4 +1,4 @@
-package node
+package reporting
 
 import (
 	"bytes"
@@ -37,10 +37,10 @@ const (
 	yieldEvery = 64
 )
 
-// ReportingService answers reports from this node's copies.
-type ReportingService struct {
+// Service answers reports from this node's copies.
+type Service struct {
 	kvv1.UnimplementedReportServiceServer
-	cfg     *ReportingConfig
+	cfg     *Config
 	leases  *Leases
 	copies  *handoff.CopyCompleter
 	admit   *semaphore.Weighted
@@ -48,9 +48,9 @@ type ReportingService struct {
 	scanned prometheus.Counter
 }
 
-// NewReportingService returns the service of a reporting node, and registers its metrics.
-func NewReportingService(leases *Leases, copies *handoff.CopyCompleter) *ReportingService {
-	s := &ReportingService{
+// NewService returns the service of a reporting node, and registers its metrics.
+func NewService(leases *Leases, copies *handoff.CopyCompleter) *Service {
+	s := &Service{
 		cfg: &leases.cfg, leases: leases, copies: copies, admit: semaphore.NewWeighted(maxReports),
 		reports: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "kvasir", Subsystem: "report", Name: "requests_total", Help: "Reports that this node answered, by what became of them.",
@@ -65,7 +65,7 @@ func NewReportingService(leases *Leases, copies *handoff.CopyCompleter) *Reporti
 
 // Report answers a report. It first checks that the copies are in sync, and then takes a snapshot. In this
 // order the snapshot contains every write that was acknowledged before the request (invariant ExactReports).
-func (s *ReportingService) Report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServer[kvv1.ReportResponse]) error {
+func (s *Service) Report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServer[kvv1.ReportResponse]) error {
 	err := s.report(r, stream)
 	result := "ok"
 	if err != nil {
@@ -75,7 +75,7 @@ func (s *ReportingService) Report(r *kvv1.ReportRequest, stream grpc.ServerStrea
 	return err
 }
 
-func (s *ReportingService) report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServer[kvv1.ReportResponse]) error {
+func (s *Service) report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServer[kvv1.ReportResponse]) error {
 	ctx := stream.Context()
 	if err := s.cfg.Refuse(); err != nil {
 		return err
@@ -141,7 +141,7 @@ func (c *chosen) kept(t *topology.Topology, node uint64) bool {
 }
 
 // choose returns the copies to report from, if they may answer.
-func (s *ReportingService) choose(r *kvv1.ReportRequest) (*chosen, error) {
+func (s *Service) choose(r *kvv1.ReportRequest) (*chosen, error) {
 	t := s.cfg.Fence.Topology()
 	if !t.Formed() {
 		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the ring has not formed yet")
@@ -194,7 +194,7 @@ func (s *ReportingService) choose(r *kvv1.ReportRequest) (*chosen, error) {
 }
 
 // notInSync returns why a copy does not answer.
-func (s *ReportingService) notInSync(t *topology.Topology, ns *topology.Namespace, c topology.Copy, p handoff.CopyProgress, most time.Duration) error {
+func (s *Service) notInSync(t *topology.Topology, ns *topology.Namespace, c topology.Copy, p handoff.CopyProgress, most time.Duration) error {
 	why := fmt.Sprintf("is %s since epoch %s", c.State, topology.EpochString(c.Since))
 	if c.State == topology.InSync {
 		why = "has no lease: " + s.leases.problem()
@@ -210,7 +210,7 @@ func (s *ReportingService) notInSync(t *topology.Topology, ns *topology.Namespac
 
 // answer is a report that is being answered.
 type answer struct {
-	service   *ReportingService
+	service   *Service
 	ctx       context.Context
 	stream    grpc.ServerStreamingServer[kvv1.ReportResponse]
 	query     *report.Query
