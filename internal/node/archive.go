@@ -28,7 +28,7 @@ const (
 // archiving is the work of one call of Archive. Each namespace has a goroutine that writes its changes, and one more goroutine makes the
 // backups without which changes are of no use.
 type archiving struct {
-	service    *backupService
+	service    *BackupService
 	repository *backup.Repository
 	client     *client.Client
 	// stop ends the call, so that the leader asks another node.
@@ -52,7 +52,8 @@ type archivedNamespace struct {
 	baseTried            time.Time
 }
 
-func (s *backupService) Archive(r *adminv1.ArchiveRequest, stream grpc.ServerStreamingServer[adminv1.ArchiveResponse]) error {
+// Archive writes the changes of all archived namespaces to the target, until the leader ends the call.
+func (s *BackupService) Archive(r *adminv1.ArchiveRequest, stream grpc.ServerStreamingServer[adminv1.ArchiveResponse]) error {
 	ctx, stop := context.WithCancelCause(stream.Context())
 	defer stop(nil)
 	b, _, err := s.open(ctx, r.GetEpoch(), true)
@@ -64,7 +65,7 @@ func (s *backupService) Archive(r *adminv1.ArchiveRequest, stream grpc.ServerStr
 	if a.mu.moments, err = a.repository.Moments(ctx, nil); err != nil {
 		return backupFailed(err)
 	}
-	if a.client, err = s.node.backupClient(ctx); err != nil {
+	if a.client, err = s.Config.Connect(ctx, client.WithTimeout(requestTimeout)); err != nil {
 		return backupFailed(err)
 	}
 	defer a.client.Close()
@@ -87,7 +88,7 @@ func (s *backupService) Archive(r *adminv1.ArchiveRequest, stream grpc.ServerStr
 
 // adjust starts and stops goroutines, so that the namespaces of the present topology are archived.
 func (a *archiving) adjust(ctx context.Context) error {
-	t := a.service.node.fence.Topology()
+	t := a.service.Config.Fence.Topology()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	wanted := map[string]bool{}
@@ -113,7 +114,7 @@ func (a *archiving) adjust(ctx context.Context) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	chosen, err := a.service.node.backupSource(a.client, t).Chosen(missing)
+	chosen, err := a.service.Config.source(a.client, t).Chosen(missing)
 	for _, ns := range chosen {
 		ctx, cancel := context.WithCancel(ctx)
 		state := &archivedNamespace{id: ns.Feed.ID(), cancel: cancel}
@@ -125,7 +126,7 @@ func (a *archiving) adjust(ctx context.Context) error {
 
 // write archives the changes of a namespace until ctx ends.
 func (a *archiving) write(ctx context.Context, ns *backup.Namespace, state *archivedNamespace) {
-	log, gap := a.service.node.cfg.Logger.With("namespace", ns.Name), backup.Stretch{}
+	log, gap := a.service.Config.Logger.With("namespace", ns.Name), backup.Stretch{}
 	for {
 		a.mu.Lock()
 		_, newest := a.mu.moments.Of(ns.Name, state.id, 0)
@@ -223,7 +224,7 @@ func (a *archiving) backUp(ctx context.Context, names []string) error {
 	if err != nil {
 		return err
 	}
-	source := b.node.backupSource(a.client, b.topology)
+	source := b.cfg.source(a.client, b.topology)
 	namespaces, err := source.Chosen(names)
 	if err != nil || len(namespaces) == 0 {
 		return err
@@ -233,7 +234,7 @@ func (a *archiving) backUp(ctx context.Context, names []string) error {
 	if err != nil {
 		return err
 	}
-	b.node.cfg.Logger.Info("made a backup for the archive of changes", "backup", m.ID, "namespaces", names, "sent", m.Sent)
+	b.cfg.Logger.Info("made a backup for the archive of changes", "backup", m.ID, "namespaces", names, "sent", m.Sent)
 	return b.repository.ReadBack(ctx, m)
 }
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -16,24 +16,41 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// backupService makes backups by the cluster's schedule, when the orchestrators' leader asks for one.
-type backupService struct {
+// BackupConfig is the configuration of a BackupService. Only KeyFile may be empty.
+type BackupConfig struct {
+	Name, DataDir, KeyFile string
+	BytesPerSecond         int
+	Store                  *storage.Store
+	Fence                  *replica.Fence
+	Refresh                func(ctx context.Context, epoch uint64, first ...string) error // waits for the topology of an epoch
+	OpenTarget             func(name string) (backup.Target, error)
+	Connect                func(context.Context, ...client.Option) (*client.Client, error) // returns a new client of the cluster
+	Logger                 *slog.Logger
+}
+
+// BackupService makes backups by the cluster's schedule, when the orchestrators' leader asks for one.
+type BackupService struct {
 	adminv1.UnimplementedBackupServiceServer
-	node *Node
+	Config BackupConfig
 	// running is held while a backup is made, reading while one is read back.
 	running, reading sync.Mutex
 }
 
-// progressEvery is how often the leader hears of the progress.
-const progressEvery = time.Second
+const (
+	progressEvery  = time.Second // how often progress is reported to the leader
+	requestTimeout = 30 * time.Second
+)
 
-func (s *backupService) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingServer[adminv1.RunResponse]) error {
+// Run makes a backup, unless the newest one is recent enough.
+func (s *BackupService) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingServer[adminv1.RunResponse]) error {
 	if !s.running.TryLock() {
-		return kverror.Errorf(codes.Aborted, "BACKUP_RUNNING", "%s is making a backup already", s.node.cfg.Name)
+		return kverror.Errorf(codes.Aborted, "BACKUP_RUNNING", "%s is making a backup already", s.Config.Name)
 	}
 	defer s.running.Unlock()
 	ctx := stream.Context()
@@ -77,9 +94,9 @@ func (s *backupService) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingSe
 }
 
 // ReadBack reads a backup of another node, and then deletes those that the schedule no longer keeps.
-func (s *backupService) ReadBack(r *adminv1.ReadBackRequest, stream grpc.ServerStreamingServer[adminv1.ReadBackResponse]) error {
+func (s *BackupService) ReadBack(r *adminv1.ReadBackRequest, stream grpc.ServerStreamingServer[adminv1.ReadBackResponse]) error {
 	if !s.reading.TryLock() {
-		return kverror.Errorf(codes.Aborted, "BACKUP_RUNNING", "%s is reading a backup already", s.node.cfg.Name)
+		return kverror.Errorf(codes.Aborted, "BACKUP_RUNNING", "%s is reading a backup already", s.Config.Name)
 	}
 	defer s.reading.Unlock()
 	ctx := stream.Context()
@@ -109,7 +126,7 @@ func (s *backupService) ReadBack(r *adminv1.ReadBackRequest, stream grpc.ServerS
 	}
 	b.prune(ctx)
 	// The note tells later leaders. It comes last because a full disk may have no space for it before.
-	if err := b.repository.NoteReader(ctx, m.ID, s.node.cfg.Name); err != nil {
+	if err := b.repository.NoteReader(ctx, m.ID, s.Config.Name); err != nil {
 		return backupFailed(err)
 	}
 	return stream.Send(&adminv1.ReadBackResponse{CleanupFailure: b.unpruned})
@@ -122,7 +139,7 @@ func backupFailed(err error) error {
 
 // scheduledBackup is a backup of the cluster's schedule.
 type scheduledBackup struct {
-	node       *Node
+	cfg        *BackupConfig
 	topology   *topology.Topology
 	schedule   topology.BackupSchedule
 	repository *backup.Repository
@@ -143,24 +160,24 @@ const metaBackups = "backups in "
 
 // open opens the target of the schedule, and returns the newest backup of the cluster, or nil. If known is set, or if this node has
 // seen backups there before, an empty target is an error: a directory looks empty if a file system is not mounted on it.
-func (s *backupService) open(ctx context.Context, epoch uint64, known bool) (*scheduledBackup, *backup.Manifest, error) {
-	if err := s.node.topologies.refresh(ctx, epoch); err != nil {
+func (s *BackupService) open(ctx context.Context, epoch uint64, known bool) (*scheduledBackup, *backup.Manifest, error) {
+	if err := s.Config.Refresh(ctx, epoch); err != nil {
 		return nil, nil, err
 	}
-	t := s.node.fence.Topology()
-	b := &scheduledBackup{node: s.node, topology: t, schedule: t.Settings.Backup}
-	target, err := s.node.cfg.Seams.Backups(b.schedule.Target)
+	t := s.Config.Fence.Topology()
+	b := &scheduledBackup{cfg: &s.Config, topology: t, schedule: t.Settings.Backup}
+	target, err := s.Config.OpenTarget(b.schedule.Target)
 	if err != nil {
 		return nil, nil, err
 	}
 	var key *backup.Key
-	if path := s.node.cfg.BackupKeyFile; path != "" {
+	if path := s.Config.KeyFile; path != "" {
 		if key, err = backup.ReadKey(path); err != nil {
 			return nil, nil, err
 		}
 	}
 	seen := metaBackups + target.String()
-	_, notSeen := s.node.store.Meta(seen)
+	_, notSeen := s.Config.Store.Meta(seen)
 	b.repository, err = backup.OpenOf(ctx, target, key, t.ClusterID)
 	if errors.Is(err, backup.ErrNoBackups) {
 		if known || notSeen == nil {
@@ -171,9 +188,9 @@ func (s *backupService) open(ctx context.Context, epoch uint64, known bool) (*sc
 	if err != nil {
 		return nil, nil, err
 	}
-	b.repository.TempDir = s.node.cfg.DataDir // the system's may be in memory, or missing in a container
+	b.repository.TempDir = s.Config.DataDir // the system's may be in memory, or missing in a container
 	if notSeen != nil {
-		if err := s.node.store.SetMeta(seen, []byte(t.ClusterID)); err != nil {
+		if err := s.Config.Store.SetMeta(seen, []byte(t.ClusterID)); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -193,31 +210,25 @@ func (s *backupService) open(ctx context.Context, epoch uint64, known bool) (*sc
 	if b.repository.Full, err = b.repository.Damaged(ctx, last.ID); err != nil {
 		return nil, nil, err
 	}
-	b.readByOther = !b.repository.Full && slices.ContainsFunc(readers[last.ID], func(node string) bool { return node != "" && node != s.node.cfg.Name })
+	b.readByOther = !b.repository.Full && slices.ContainsFunc(readers[last.ID], func(node string) bool { return node != "" && node != s.Config.Name })
 	return b, last, nil
 }
 
-func (n *Node) backupClient(ctx context.Context) (*client.Client, error) {
-	cfg := &n.cfg
-	return client.New(ctx, []string{cfg.Advertise}, client.WithDialer(cfg.Seams.Dial), client.WithTLSFiles(cfg.TLS.Cert, cfg.TLS.Key, cfg.TLS.CA), client.WithTimeout(30*time.Second))
-}
-
-func (n *Node) backupSource(c *client.Client, t *topology.Topology) *backup.Cluster {
+func (cfg *BackupConfig) source(c *client.Client, t *topology.Topology) *backup.Cluster {
 	return &backup.Cluster{
-		Client: c, Topology: t, Latest: func(context.Context) (*topology.Topology, error) { return n.fence.Topology(), nil },
-		Rate: n.cfg.MoveBytesPerSecond, Say: func(text string) { n.cfg.Logger.Warn("backup: " + text) },
+		Client: c, Topology: t, Latest: func(context.Context) (*topology.Topology, error) { return cfg.Fence.Topology(), nil },
+		Rate: cfg.BytesPerSecond, Say: func(text string) { cfg.Logger.Warn("backup: " + text) },
 	}
 }
 
 // make returns when the backup began.
 func (b *scheduledBackup) make(ctx context.Context) (began time.Time, _ error) {
-	cfg := &b.node.cfg
-	c, err := b.node.backupClient(ctx)
+	c, err := b.cfg.Connect(ctx, client.WithTimeout(requestTimeout))
 	if err != nil {
 		return began, err
 	}
 	defer c.Close()
-	cluster := b.node.backupSource(c, b.topology)
+	cluster := b.cfg.source(c, b.topology)
 	namespaces, err := cluster.Namespaces(strings.Split(b.schedule.Except, ",")...)
 	if err != nil {
 		return began, err
@@ -233,7 +244,7 @@ func (b *scheduledBackup) make(ctx context.Context) (began time.Time, _ error) {
 	if err != nil {
 		return began, err
 	}
-	cfg.Logger.Info("made a backup", "backup", m.ID, "target", b.schedule.Target, "sent", m.Sent)
+	b.cfg.Logger.Info("made a backup", "backup", m.ID, "target", b.schedule.Target, "sent", m.Sent)
 	if b.alone {
 		if err := b.repository.ReadBack(ctx, m); err != nil {
 			return began, err
@@ -249,7 +260,7 @@ func (b *scheduledBackup) prune(ctx context.Context) {
 		return
 	}
 	if err := b.repository.Prune(ctx, b.schedule.Keep, b.schedule.KeepFor, time.Now()); err != nil {
-		b.node.cfg.Logger.Warn("cannot delete old backups", "target", b.schedule.Target, "err", err)
+		b.cfg.Logger.Warn("cannot delete old backups", "target", b.schedule.Target, "err", err)
 		b.unpruned = err.Error()
 		if errors.Is(err, backup.ErrDamaged) {
 			b.unpruned += fmt.Sprintf("\nTo delete a damaged backup, run kvctl backup delete %s BACKUP", b.schedule.Target)
@@ -267,6 +278,3 @@ func (b *scheduledBackup) response() *adminv1.RunResponse {
 	}
 	return r
 }
-
-// openBackups is Seams.Backups of real nodes.
-func openBackups(name string) (backup.Target, error) { return backup.OpenTarget(name, os.Getenv) }

@@ -98,16 +98,20 @@ func (n *Node) openDoors() {
 	}
 }
 
-// connectDoors makes the client.
-func (n *Node) connectDoors(ctx context.Context) {
+// newClient returns a client of the cluster that has the certificate of this node.
+func (n *Node) newClient(ctx context.Context, options ...client.Option) (*client.Client, error) {
 	files := n.cfg.TLS
-	options := []client.Option{client.WithTLSFiles(files.Cert, files.Key, files.CA), client.WithDialer(n.cfg.Seams.Dial)}
+	return client.New(ctx, []string{n.cfg.Advertise}, append(options, client.WithTLSFiles(files.Cert, files.Key, files.CA), client.WithDialer(n.cfg.Seams.Dial))...)
+}
+
+func (n *Node) connectDoors(ctx context.Context) {
+	var options []client.Option
 	if n.cfg.role() == topology.Data {
 		serve := kvService{Coordinator: n.coordinator, node: n}.serveOwn
 		options = append(options, client.WithinNode(rpc.OwnNode{Incarnation: n.id.Incarnation, Address: n.cfg.Advertise, Started: n.started, Serve: serve}))
 	}
 	for {
-		c, err := client.New(ctx, []string{n.cfg.Advertise}, options...)
+		c, err := n.newClient(ctx, options...)
 		if err == nil {
 			n.doors.client.Store(c)
 			return

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
@@ -174,7 +176,7 @@ func (s *Seams) setDefaults() {
 		s.FS = vfs.Default
 	}
 	if s.Backups == nil {
-		s.Backups = openBackups
+		s.Backups = func(name string) (backup.Target, error) { return backup.OpenTarget(name, os.Getenv) }
 	}
 	if s.Listen == nil {
 		s.Listen = rpc.Listen
@@ -381,7 +383,10 @@ func (n *Node) startServer() {
 	adminv1.RegisterControlServiceServer(n.server, controlService{node: n})
 	adminv1.RegisterStatusServiceServer(n.server, statusService{node: n})
 	adminv1.RegisterRepairServiceServer(n.server, repairService{node: n})
-	adminv1.RegisterBackupServiceServer(n.server, &backupService{node: n})
+	adminv1.RegisterBackupServiceServer(n.server, &BackupService{Config: BackupConfig{
+		Name: n.cfg.Name, DataDir: n.cfg.DataDir, KeyFile: n.cfg.BackupKeyFile, BytesPerSecond: n.cfg.MoveBytesPerSecond, Store: n.store, Fence: n.fence,
+		Refresh: n.topologies.refresh, OpenTarget: n.cfg.Seams.Backups, Connect: n.newClient, Logger: n.cfg.Logger,
+	}})
 	adminv1.RegisterRecoveryServiceServer(n.server, recoveryService{node: n})
 	adminv1.RegisterPositionServiceServer(n.server, n.positions)
 	adminv1.RegisterChannelServiceServer(n.server, n.hub)
