@@ -26,6 +26,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
 	"github.com/kvasirdb/kvasir/internal/node/antientropy"
+	"github.com/kvasirdb/kvasir/internal/node/backupjob"
 	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/feed"
@@ -383,7 +384,7 @@ func (n *Node) startServer() {
 	adminv1.RegisterControlServiceServer(n.server, controlService{node: n})
 	adminv1.RegisterStatusServiceServer(n.server, statusService{node: n})
 	adminv1.RegisterRepairServiceServer(n.server, repairService{node: n})
-	adminv1.RegisterBackupServiceServer(n.server, &BackupService{Config: BackupConfig{
+	adminv1.RegisterBackupServiceServer(n.server, &backupjob.Service{Config: backupjob.Config{
 		Name: n.cfg.Name, DataDir: n.cfg.DataDir, KeyFile: n.cfg.BackupKeyFile, BytesPerSecond: n.cfg.MoveBytesPerSecond, Store: n.store, Fence: n.fence,
 		Refresh: n.topologies.refresh, OpenTarget: n.cfg.Seams.Backups, Connect: n.newClient, Logger: n.cfg.Logger,
 	}})

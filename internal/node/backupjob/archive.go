@@ -1,4 +1,4 @@
-package node
+package backupjob
 
 import (
 	"cmp"
@@ -28,7 +28,7 @@ const (
 // archiving is the work of one call of Archive. Each namespace has a goroutine that writes its changes, and one more goroutine makes the
 // backups without which changes are of no use.
 type archiving struct {
-	service    *BackupService
+	service    *Service
 	repository *backup.Repository
 	client     *client.Client
 	// stop ends the call, so that the leader asks another node.
@@ -53,7 +53,7 @@ type archivedNamespace struct {
 }
 
 // Archive writes the changes of all archived namespaces to the target, until the leader ends the call.
-func (s *BackupService) Archive(r *adminv1.ArchiveRequest, stream grpc.ServerStreamingServer[adminv1.ArchiveResponse]) error {
+func (s *Service) Archive(r *adminv1.ArchiveRequest, stream grpc.ServerStreamingServer[adminv1.ArchiveResponse]) error {
 	ctx, stop := context.WithCancelCause(stream.Context())
 	defer stop(nil)
 	b, _, err := s.open(ctx, r.GetEpoch(), true)

@@ -1,4 +1,6 @@
-package node
+// Package backupjob runs scheduled backups, their verification, and continuous archiving for point-in-time recovery on a node. The
+// orchestrators' leader decides when and on which node. Package backup defines the formats.
+package backupjob
 
 import (
 	"context"
@@ -22,8 +24,8 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// BackupConfig is the configuration of a BackupService. Only KeyFile may be empty.
-type BackupConfig struct {
+// Config is the configuration of a Service. Only KeyFile may be empty.
+type Config struct {
 	Name, DataDir, KeyFile string
 	BytesPerSecond         int
 	Store                  *storage.Store
@@ -34,10 +36,10 @@ type BackupConfig struct {
 	Logger                 *slog.Logger
 }
 
-// BackupService makes backups by the cluster's schedule, when the orchestrators' leader asks for one.
-type BackupService struct {
+// Service makes backups by the cluster's schedule, when the orchestrators' leader asks for one.
+type Service struct {
 	adminv1.UnimplementedBackupServiceServer
-	Config BackupConfig
+	Config Config
 	// running is held while a backup is made, reading while one is read back.
 	running, reading sync.Mutex
 }
@@ -48,7 +50,7 @@ const (
 )
 
 // Run makes a backup, unless the newest one is recent enough.
-func (s *BackupService) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingServer[adminv1.RunResponse]) error {
+func (s *Service) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingServer[adminv1.RunResponse]) error {
 	if !s.running.TryLock() {
 		return kverror.Errorf(codes.Aborted, "BACKUP_RUNNING", "%s is making a backup already", s.Config.Name)
 	}
@@ -94,7 +96,7 @@ func (s *BackupService) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingSe
 }
 
 // ReadBack reads a backup of another node, and then deletes those that the schedule no longer keeps.
-func (s *BackupService) ReadBack(r *adminv1.ReadBackRequest, stream grpc.ServerStreamingServer[adminv1.ReadBackResponse]) error {
+func (s *Service) ReadBack(r *adminv1.ReadBackRequest, stream grpc.ServerStreamingServer[adminv1.ReadBackResponse]) error {
 	if !s.reading.TryLock() {
 		return kverror.Errorf(codes.Aborted, "BACKUP_RUNNING", "%s is reading a backup already", s.Config.Name)
 	}
@@ -139,7 +141,7 @@ func backupFailed(err error) error {
 
 // scheduledBackup is a backup of the cluster's schedule.
 type scheduledBackup struct {
-	cfg        *BackupConfig
+	cfg        *Config
 	topology   *topology.Topology
 	schedule   topology.BackupSchedule
 	repository *backup.Repository
@@ -160,7 +162,7 @@ const metaBackups = "backups in "
 
 // open opens the target of the schedule, and returns the newest backup of the cluster, or nil. If known is set, or if this node has
 // seen backups there before, an empty target is an error: a directory looks empty if a file system is not mounted on it.
-func (s *BackupService) open(ctx context.Context, epoch uint64, known bool) (*scheduledBackup, *backup.Manifest, error) {
+func (s *Service) open(ctx context.Context, epoch uint64, known bool) (*scheduledBackup, *backup.Manifest, error) {
 	if err := s.Config.Refresh(ctx, epoch); err != nil {
 		return nil, nil, err
 	}
@@ -214,7 +216,7 @@ func (s *BackupService) open(ctx context.Context, epoch uint64, known bool) (*sc
 	return b, last, nil
 }
 
-func (cfg *BackupConfig) source(c *client.Client, t *topology.Topology) *backup.Cluster {
+func (cfg *Config) source(c *client.Client, t *topology.Topology) *backup.Cluster {
 	return &backup.Cluster{
 		Client: c, Topology: t, Latest: func(context.Context) (*topology.Topology, error) { return cfg.Fence.Topology(), nil },
 		Rate: cfg.BytesPerSecond, Say: func(text string) { cfg.Logger.Warn("backup: " + text) },
