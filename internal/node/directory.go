@@ -72,7 +72,7 @@ func (n *Node) readDirectory() error {
 	if n.id, err = loadIdentity(n.store); err != nil {
 		return err
 	}
-	if n.directory, err = loadDirectoryState(n.store); err != nil {
+	if n.directory, err = LoadDirectoryState(n.store); err != nil {
 		return err
 	}
 	known, err := loadTopology(n.store)

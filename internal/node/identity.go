@@ -51,14 +51,12 @@ func loadIdentity(s *storage.Store) (identity, error) {
 	return id, nil
 }
 
-func (id identity) save(s *storage.Store) error { return saveJSON(s, metaIdentity, id) }
-
-func saveJSON(s *storage.Store, name string, v any) error {
-	b, err := json.Marshal(v)
+func (id identity) save(s *storage.Store) error {
+	b, err := json.Marshal(id)
 	if err != nil {
 		return err
 	}
-	return s.SetMeta(name, b)
+	return s.SetMeta(metaIdentity, b)
 }
 
 // registrar registers the node with the orchestrators.
@@ -226,12 +224,12 @@ func (n *Node) keepRegistered(run context.Context) {
 			if err := n.topologies.adopt(t); err != nil {
 				n.cfg.Logger.Error("cannot use the topology", "err", err)
 			}
-			n.copyGuard.noteRegistration("")
+			n.copyGuard.NoteRegistration("")
 			return
 		}
 		reason := err.Error()
 		if isOldCopy(err) {
-			n.copyGuard.noteRegistration(reason)
+			n.copyGuard.NoteRegistration(reason)
 			return
 		}
 		if expelled(err) {

@@ -66,12 +66,12 @@ type Node struct {
 	store       *storage.Store
 	id          identity
 	seal        *adminv1.Seal // or nil
-	directory   directoryState
+	directory   DirectoryState
 	hints       *replica.Hints
 	assignments *handoff.Assignments
 	scrubber    *scrubber
 	// copyGuard and positions find out whether the directory is an old copy.
-	copyGuard *copyGuard
+	copyGuard *Guard
 	positions *witness.Keeper
 	// namespaces are those of the topology when the records of dropped ones were last deleted.
 	namespaces []uint32
@@ -125,10 +125,11 @@ type Node struct {
 	process         *process
 
 	// Its end. stopping is closed when a stop begins. The goroutine that writes hints ends after the other workers.
-	stopping         chan struct{}
-	stopOnce         sync.Once
-	cancel, endHints context.CancelFunc
-	workers, hinting sync.WaitGroup
+	stopping, outdated chan struct{}
+	markOutdated       func() // closes outdated
+	stopOnce           sync.Once
+	cancel, endHints   context.CancelFunc
+	workers, hinting   sync.WaitGroup
 }
 
 // Start starts a node and returns when it serves. A node that has never been registered waits for an
@@ -149,9 +150,10 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n := &Node{
 		cfg: cfg, processHash: cfg.hash(), transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger, LargeCalls: cfg.LongReads},
-		started: time.Now(), stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
+		started: time.Now(), stopping: make(chan struct{}), outdated: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
 	}
 	n.transport.Ports = cfg.ports()
+	n.markOutdated = sync.OnceFunc(func() { close(n.outdated) })
 	n.watched.changed = make(chan struct{})
 	if cfg.ReadyWhen == readyWhenCaughtUp {
 		n.behind.Store(new("it has not asked the other nodes yet"))
@@ -233,17 +235,14 @@ func (n *Node) open(ctx, run context.Context) error {
 	if err != nil {
 		return err
 	}
-	if n.copyGuard, err = newCopyGuard(n, registered, objection); err != nil {
+	if err := n.serve(run, registered, objection); err != nil {
 		return err
 	}
-	if err := n.serve(run); err != nil {
-		return err
-	}
-	return n.copyGuard.untilAsked(ctx)
+	return n.copyGuard.WaitUntilAsked(ctx)
 }
 
-// serve creates the parts that serve requests, and starts all goroutines.
-func (n *Node) serve(run context.Context) error {
+// serve creates the parts that serve requests, and starts all goroutines. registered and objection are the result of the registration.
+func (n *Node) serve(run context.Context, registered bool, objection string) error {
 	cfg := &n.cfg
 	n.clock = replica.NewClock(cfg.Seams.WallClock, n.store.Reserved(), n.store.ReserveClock, cfg.Logger)
 	n.process = newProcess(cfg.CPULimit)
@@ -302,6 +301,13 @@ func (n *Node) serve(run context.Context) error {
 	n.copies = handoff.NewCopyCompleter(handoff.CopyCompleterConfig{Filler: n.filler, Leased: n.leases.Covers, Clock: cfg.Seams.BootClock})
 	n.scrubber = newScrubber(n)
 	var err error
+	if n.copyGuard, err = NewGuard(GuardConfig{
+		Self: n.id.Incarnation, Cluster: n.id.ClusterID, BootID: n.registrar.bootID, Store: n.store, Fence: n.fence, Transport: n.transport, Logger: cfg.Logger,
+		Orchestrators: n.topologies.orchestrators, Link: n.peers.link, Serves: n.peers.serves, Learn: n.topologies.learn,
+		Changed: func() { n.updateHealth(); n.announce() }, Restart: n.markOutdated,
+	}, n.directory, registered, objection); err != nil {
+		return err
+	}
 	if n.positions, err = witness.OpenKeeper(witness.KeeperConfig{
 		FS: cfg.Seams.FS, Dir: cfg.DataDir, Cluster: func() string { return n.id.ClusterID }, Removed: func(node uint64) bool { return n.fence.Topology().Removed(node) }, Logger: cfg.Logger,
 	}); err != nil {
@@ -415,15 +421,14 @@ func (n *Node) startWorkers(run context.Context) {
 	}
 	// What spreads records, or judges by them, must not work with an old copy of the data directory.
 	voting, end := context.WithCancel(run)
-	n.copyGuard.endVoting = end
 	voter := func(work func(context.Context) error) {
 		n.workers.Go(func() {
-			if chans.Await(run, n.copyGuard.voting) {
+			if chans.Await(run, n.copyGuard.Voting()) {
 				must(voting, work)()
 			}
 		})
 	}
-	n.workers.Go(must(run, n.copyGuard.run))
+	n.workers.Go(must(run, func(ctx context.Context) error { return n.copyGuard.Run(ctx, end) }))
 	hints, endHints := context.WithCancel(context.Background())
 	n.endHints = endHints
 	n.hinting.Go(must(hints, n.hints.Run))
@@ -579,4 +584,4 @@ func Run(ctx context.Context, cfg Config) error {
 
 // Outdated returns a channel that is closed when the data directory is an old copy or was removed from the cluster, and the node
 // is to be stopped and started again. It then begins with an empty directory.
-func (n *Node) Outdated() <-chan struct{} { return n.copyGuard.renew }
+func (n *Node) Outdated() <-chan struct{} { return n.outdated }

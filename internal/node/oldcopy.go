@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -18,14 +19,17 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/chans"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/witness"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// directoryState is what a directory says about whether it may be used. It is kept in the store.
-type directoryState struct {
+// DirectoryState is what a directory says about whether it may be used. It is kept in the store.
+type DirectoryState struct {
 	// Boot and BootID are those of the last start after which the node voted.
 	Boot   uint64 `json:"boot,omitempty"`
 	BootID string `json:"boot_id,omitempty"`
@@ -39,8 +43,8 @@ type directoryState struct {
 
 const metaDirectory = "directory"
 
-// loadDirectoryState reads the state of a directory that was just opened, and notes there how far it had got.
-func loadDirectoryState(s *storage.Store) (d directoryState, _ error) {
+// LoadDirectoryState reads the state of a directory that was just opened, and notes there how far it had got.
+func LoadDirectoryState(s *storage.Store) (d DirectoryState, _ error) {
 	b, err := s.Meta(metaDirectory)
 	switch {
 	case errors.Is(err, storage.ErrNotFound): // it is new, or was last used by a version that did not check this
@@ -59,7 +63,13 @@ func loadDirectoryState(s *storage.Store) (d directoryState, _ error) {
 	return d, d.save(s)
 }
 
-func (d directoryState) save(s *storage.Store) error { return saveJSON(s, metaDirectory, d) }
+func (d DirectoryState) save(s *storage.Store) error {
+	b, err := json.Marshal(d)
+	if err != nil {
+		return err
+	}
+	return s.SetMeta(metaDirectory, b)
+}
 
 const (
 	// compareTimeout bounds one question to one process, with the first attempt to connect to it.
@@ -75,7 +85,23 @@ const (
 	repeatInterval = time.Minute
 )
 
-// copyGuard keeps a node from voting with an old copy of its data directory. It asks the witnesses of the directory what
+// GuardConfig is the configuration of a Guard. All fields are required.
+type GuardConfig struct {
+	Self            uint64
+	Cluster, BootID string
+	Store           *storage.Store
+	Fence           *replica.Fence
+	Transport       rpc.Transport
+	Orchestrators   func() []string
+	Link            func(node uint64) *rpc.Link[*replicav1.Call, *replicav1.Reply] // nil if there is none
+	Serves          func(node uint64) bool
+	Learn           func(ctx context.Context, cc *grpc.ClientConn, address string) error // adopts the topology of another node
+	Changed         func()                                                               // called when Refusal has changed
+	Restart         func()                                                               // restarts the node, which then sets the directory aside
+	Logger          *slog.Logger
+}
+
+// Guard keeps a node from voting with an old copy of its data directory. It asks the witnesses of the directory what
 // they have noted about it: the orchestrators, and the nodes that topology.Witnesses returns. Once the node votes, it tells
 // them how far the directory gets. See docs/internals/adr/0034-old-copies.md.
 //
@@ -83,26 +109,21 @@ const (
 // directory. Before the first one, every witness was asked, and one of these held: the orchestrators have registered the
 // node, a witness has confirmed the position, or each quorum that the node may have been part of contains a witness that
 // has answered from a note. A node that holds no vnodes needs one such answer.
-type copyGuard struct {
-	node  *Node
-	boot  uint64
-	found witness.Position
-	// refusal is why the node does not vote, or nil.
-	refusal atomic.Pointer[refusal]
+type Guard struct {
+	cfg     GuardConfig
+	boot    uint64
+	found   witness.Position
+	refusal atomic.Pointer[Refusal]
 	// wake holds a token when there may be something to decide.
 	wake chan struct{}
-	// asked is closed when every witness was asked once, voting when the node begins to vote, and renew when it is to
-	// start again with an empty directory.
-	asked, voting, renew chan struct{}
-	// startAgain closes renew.
-	startAgain func()
-	calls      sync.WaitGroup
-	// endVoting ends the work that a node must not do with an old copy.
+	// asked is closed when every witness was asked once, and voting when the node begins to vote.
+	asked, voting chan struct{}
+	calls         sync.WaitGroup
+	// The fields up to mu are only used by Run.
 	endVoting context.CancelFunc
-	// The fields up to mu are only used by run.
-	state    directoryState
-	rejected bool
-	conns    map[string]*grpc.ClientConn // to orchestrators
+	state     DirectoryState
+	rejected  bool
+	conns     map[string]*grpc.ClientConn // to orchestrators
 	// nodes are the witnesses by the topology known.
 	known *topology.Topology
 	nodes []uint64
@@ -116,10 +137,10 @@ type copyGuard struct {
 	}
 }
 
-// refusal is why a node does not vote.
-type refusal struct {
-	state adminv1.NodeStatus_State
-	why   string
+// Refusal is why a node does not vote.
+type Refusal struct {
+	State  adminv1.NodeStatus_State
+	Reason string
 }
 
 // witnessConn is a process that notes how far directories have got: a node, or the orchestrator at an address.
@@ -139,27 +160,29 @@ type testimony struct {
 	toldAt time.Time
 }
 
-// newCopyGuard returns a guard. objection is why the orchestrators have rejected the directory as an old copy, or "".
-func newCopyGuard(n *Node, registered bool, objection string) (*copyGuard, error) {
-	g := &copyGuard{
-		node: n, found: *n.directory.Found, state: n.directory, conns: map[string]*grpc.ClientConn{},
-		wake: make(chan struct{}, 1), asked: make(chan struct{}), voting: make(chan struct{}), renew: make(chan struct{}),
+// NewGuard returns a Guard. objection is why the orchestrators have rejected the directory as an old copy, or "".
+func NewGuard(cfg GuardConfig, state DirectoryState, registered bool, objection string) (_ *Guard, err error) {
+	g := &Guard{
+		cfg: cfg, found: *state.Found, state: state, conns: map[string]*grpc.ClientConn{},
+		wake: make(chan struct{}, 1), asked: make(chan struct{}), voting: make(chan struct{}),
 	}
-	g.startAgain = sync.OnceFunc(func() { close(g.renew) })
 	g.mu.registered, g.mu.led, g.mu.answers = registered, registered || objection != "", map[witnessConn]*testimony{}
 	g.mu.objection = cmp.Or(g.state.OldCopy, objection)
-	g.refuse(adminv1.NodeStatus_STATE_STARTING, "finds out whether its data directory is an old copy")
-	var err error
-	g.boot, err = n.store.Boots()
+	g.refusal.Store(&Refusal{adminv1.NodeStatus_STATE_STARTING, "finds out whether its data directory is an old copy"})
+	g.boot, err = cfg.Store.Boots()
 	return g, err
 }
 
-func (g *copyGuard) refuse(state adminv1.NodeStatus_State, why string) {
-	g.refusal.Store(&refusal{state, why})
-}
+// Refusal returns why the node does not vote, or nil.
+func (g *Guard) Refusal() *Refusal { return g.refusal.Load() }
 
-// run asks the witnesses, decides, and tells them how far the directory gets, until ctx ends.
-func (g *copyGuard) run(ctx context.Context) error {
+// Voting returns a channel that is closed when the node begins to vote.
+func (g *Guard) Voting() <-chan struct{} { return g.voting }
+
+// Run asks the witnesses, decides, and reports the position of the directory to them, until ctx ends. It calls endVoting if the
+// directory turns out to be an old copy.
+func (g *Guard) Run(ctx context.Context, endVoting context.CancelFunc) error {
+	g.endVoting = endVoting
 	defer func() {
 		g.calls.Wait()
 		for _, cc := range g.conns {
@@ -170,7 +193,7 @@ func (g *copyGuard) run(ctx context.Context) error {
 		if err := g.decide(); err != nil {
 			return err
 		}
-		t := g.node.fence.Topology()
+		t := g.cfg.Fence.Topology()
 		if g.state.OldCopy == "" {
 			g.ask(ctx, t)
 		}
@@ -194,31 +217,31 @@ func (g *copyGuard) run(ctx context.Context) error {
 		case <-ctx.Done():
 		case <-time.After(recheckInterval):
 		case <-g.wake:
-		case <-g.node.store.Risen():
+		case <-g.cfg.Store.Risen():
 		}
 	}
 }
 
 // witnesses returns all witnesses of the node's directory.
-func (g *copyGuard) witnesses(t *topology.Topology) (all []witnessConn) {
+func (g *Guard) witnesses(t *topology.Topology) (all []witnessConn) {
 	if t != g.known {
-		g.known, g.nodes = t, t.Witnesses(g.node.id.Incarnation)
+		g.known, g.nodes = t, t.Witnesses(g.cfg.Self)
 	}
 	for _, n := range g.nodes {
 		all = append(all, witnessConn{node: n})
 	}
-	for _, address := range g.node.topologies.orchestrators() {
+	for _, address := range g.cfg.Orchestrators() {
 		all = append(all, witnessConn{orchestrator: address})
 	}
 	return all
 }
 
 // ask sends a question to each witness that has not confirmed the position yet, or has not been told the present one.
-func (g *copyGuard) ask(ctx context.Context, t *topology.Topology) {
-	r := &adminv1.CompareRequest{ClusterId: g.node.id.ClusterID, Incarnation: g.node.id.Incarnation, Found: g.found.Proto(), BootId: g.node.registrar.bootID}
+func (g *Guard) ask(ctx context.Context, t *topology.Topology) {
+	r := &adminv1.CompareRequest{ClusterId: g.cfg.Cluster, Incarnation: g.cfg.Self, Found: g.found.Proto(), BootId: g.cfg.BootID}
 	now := witness.Position{}
 	if g.refusal.Load() == nil {
-		e := g.node.store.Extent()
+		e := g.cfg.Store.Extent()
 		now = witness.Position{Boot: g.state.Boot, BootID: g.state.BootID, Reserved: e.Reserved, Mark: e.Mark}
 		r.Now = now.Proto()
 	}
@@ -245,17 +268,17 @@ func (g *copyGuard) ask(ctx context.Context, t *topology.Topology) {
 }
 
 // connect returns a function that returns the connection to a witness.
-func (g *copyGuard) connect(w witnessConn) func(context.Context) (*grpc.ClientConn, error) {
+func (g *Guard) connect(w witnessConn) func(context.Context) (*grpc.ClientConn, error) {
 	if w.node == 0 {
 		cc, err := g.conns[w.orchestrator], error(nil)
 		if cc == nil {
-			if cc, err = g.node.transport.NewConn(w.orchestrator); err == nil {
+			if cc, err = g.cfg.Transport.NewConn(w.orchestrator); err == nil {
 				g.conns[w.orchestrator] = cc
 			}
 		}
 		return func(context.Context) (*grpc.ClientConn, error) { return cc, err }
 	}
-	l := g.node.peers.link(w.node)
+	l := g.cfg.Link(w.node)
 	return func(ctx context.Context) (*grpc.ClientConn, error) {
 		if l != nil {
 			chans.Await(ctx, l.Ready())
@@ -263,13 +286,13 @@ func (g *copyGuard) connect(w witnessConn) func(context.Context) (*grpc.ClientCo
 				return cc, nil
 			}
 		}
-		return nil, errNoLink(w.node)
+		return nil, fmt.Errorf("no connection to #%d", w.node)
 	}
 }
 
 // compare asks a witness. Until the node votes, it also adopts the topology of each node that answers. The topology in an
 // old copy is old, too: it may name replicas that have given their vnodes away, and that know nothing of later writes.
-func (g *copyGuard) compare(ctx context.Context, w witnessConn, connect func(context.Context) (*grpc.ClientConn, error), r *adminv1.CompareRequest) (*adminv1.CompareResponse, error) {
+func (g *Guard) compare(ctx context.Context, w witnessConn, connect func(context.Context) (*grpc.ClientConn, error), r *adminv1.CompareRequest) (*adminv1.CompareResponse, error) {
 	cc, err := connect(ctx)
 	if err != nil {
 		return nil, err
@@ -278,18 +301,18 @@ func (g *copyGuard) compare(ctx context.Context, w witnessConn, connect func(con
 	if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
 		resp, err = &adminv1.CompareResponse{Confirmed: true}, nil // it is of an older version, which knows nothing of positions
 	}
-	l := g.node.peers.link(w.node)
+	l := g.cfg.Link(w.node)
 	if err != nil || r.Now != nil || l == nil || resp.GetObjection() != "" {
 		return resp, err
 	}
-	if err := g.node.topologies.learn(ctx, cc, l.Address()); err != nil {
+	if err := g.cfg.Learn(ctx, cc, l.Address()); err != nil {
 		return nil, err
 	}
 	return resp, nil
 }
 
 // answered notes what a witness has answered after it was told a position.
-func (g *copyGuard) answered(w witnessConn, a *testimony, told witness.Position, resp *adminv1.CompareResponse, err error) {
+func (g *Guard) answered(w witnessConn, a *testimony, told witness.Position, resp *adminv1.CompareResponse, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	a.busy, a.tried, a.heard = false, true, err == nil
@@ -300,7 +323,7 @@ func (g *copyGuard) answered(w witnessConn, a *testimony, told witness.Position,
 	if why := resp.GetObjection(); why != "" && g.mu.objection == "" {
 		who := "orchestrator " + w.orchestrator
 		if w.node != 0 {
-			who = g.node.fence.Topology().NodeName(w.node)
+			who = g.cfg.Fence.Topology().NodeName(w.node)
 		}
 		g.mu.objection = fmt.Sprintf("%s has noted about it: %s", who, why)
 	}
@@ -309,9 +332,9 @@ func (g *copyGuard) answered(w witnessConn, a *testimony, told witness.Position,
 	}
 }
 
-// noteRegistration notes that the orchestrators' leader has registered the node, or why it has rejected the directory as an
+// NoteRegistration notes that the orchestrators' leader has registered the node, or why it has rejected the directory as an
 // old copy.
-func (g *copyGuard) noteRegistration(objection string) {
+func (g *Guard) NoteRegistration(objection string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.mu.led, g.mu.registered = true, objection == ""
@@ -325,8 +348,8 @@ func (g *copyGuard) noteRegistration(objection string) {
 }
 
 // decide draws the conclusion from the answers so far. Errors are those of the disk.
-func (g *copyGuard) decide() error {
-	t := g.node.fence.Topology()
+func (g *Guard) decide() error {
+	t := g.cfg.Fence.Topology()
 	g.mu.Lock()
 	objection, led := g.mu.objection, g.mu.led
 	asked, confirmed := true, g.mu.registered
@@ -357,9 +380,14 @@ func (g *copyGuard) decide() error {
 			return err
 		}
 		if led && g.replaceable(t) {
-			return g.replace()
+			g.state.SetAside = true
+			if err := g.state.save(g.cfg.Store); err != nil {
+				return err
+			}
+			g.cfg.Restart()
+			return nil
 		}
-	case waiting && asked && (confirmed || t.Witnessed(g.node.id.Incarnation, func(n uint64) bool { return informed[n] })):
+	case waiting && asked && (confirmed || t.Witnessed(g.cfg.Self, func(n uint64) bool { return informed[n] })):
 		if err := g.vote(); err != nil {
 			return err
 		}
@@ -368,9 +396,9 @@ func (g *copyGuard) decide() error {
 		if len(silent) > 0 {
 			why = fmt.Sprintf("waits for an orchestrator, or for %s: without them nobody knows whether its data directory is an old copy", strings.Join(silent, " and "))
 		}
-		if g.refusal.Load().why != why {
-			g.node.cfg.Logger.Warn("this node does not vote yet, because its data directory may be an old copy: start an orchestrator, or the nodes that do not answer", "silent", silent)
-			g.refuse(adminv1.NodeStatus_STATE_STARTING, why)
+		if g.refusal.Load().Reason != why {
+			g.cfg.Logger.Warn("this node does not vote yet, because its data directory may be an old copy: start an orchestrator, or the nodes that do not answer", "silent", silent)
+			g.refusal.Store(&Refusal{adminv1.NodeStatus_STATE_STARTING, why})
 		}
 	}
 	if (asked || objection != "") && !chans.IsClosed(g.asked) {
@@ -380,59 +408,43 @@ func (g *copyGuard) decide() error {
 }
 
 // vote lets the node serve. The directory says so first, so that it is not older than what witnesses are told.
-func (g *copyGuard) vote() error {
-	next := directoryState{Boot: g.boot, BootID: g.node.registrar.bootID}
-	if err := next.save(g.node.store); err != nil {
+func (g *Guard) vote() error {
+	next := DirectoryState{Boot: g.boot, BootID: g.cfg.BootID}
+	if err := next.save(g.cfg.Store); err != nil {
 		return err
 	}
 	g.state = next
 	g.refusal.Store(nil)
 	close(g.voting)
-	g.node.updateHealth()
-	g.node.announce()
+	g.cfg.Changed()
 	return nil
 }
 
 // reject keeps the node from voting for good.
-func (g *copyGuard) reject(objection string) error {
+func (g *Guard) reject(objection string) error {
 	if g.rejected {
 		return nil
 	}
 	g.rejected = true
-	g.refuse(adminv1.NodeStatus_STATE_OLD_COPY, fmt.Sprintf("its data directory lacks acknowledged records (%s). An empty one takes its place once an orchestrator and enough other replicas serve", objection))
-	g.node.cfg.Logger.Error("the data directory is an old copy, which lacks acknowledged records: this node does not serve, and starts with an empty directory once an orchestrator and enough other replicas serve",
+	g.refusal.Store(&Refusal{adminv1.NodeStatus_STATE_OLD_COPY, fmt.Sprintf("its data directory lacks acknowledged records (%s). An empty one takes its place once an orchestrator and enough other replicas serve", objection)})
+	g.cfg.Logger.Error("the data directory is an old copy, which lacks acknowledged records: this node does not serve, and starts with an empty directory once an orchestrator and enough other replicas serve",
 		"reason", objection)
 	g.endVoting()
-	g.node.updateHealth()
-	g.node.announce()
+	g.cfg.Changed()
 	g.state.OldCopy = objection
-	return g.state.save(g.node.store)
+	return g.state.save(g.cfg.Store)
 }
 
 // replaceable reports whether other nodes can fill an empty directory with all records that this one should have.
-func (g *copyGuard) replaceable(t *topology.Topology) bool {
-	self := g.node.id.Incarnation
-	short := t.Short(func(n uint64) bool {
-		state, ok := g.node.peers.reportedState(n)
-		return n != self && ok && state == adminv1.NodeStatus_STATE_SERVING && g.node.peers.Alive(n)
-	})
+func (g *Guard) replaceable(t *topology.Topology) bool {
+	short := t.Short(func(n uint64) bool { return n != g.cfg.Self && g.cfg.Serves(n) })
 	return !slices.ContainsFunc(short, func(s topology.Shortage) bool {
-		return t.Owns(self, s.Vnode, t.Namespace(s.Namespace).Wide())
+		return t.Owns(g.cfg.Self, s.Vnode, t.Namespace(s.Namespace).Wide())
 	})
 }
 
-// replace has the node start again with an empty directory.
-func (g *copyGuard) replace() error {
-	g.state.SetAside = true
-	if err := g.state.save(g.node.store); err != nil {
-		return err
-	}
-	g.startAgain()
-	return nil
-}
-
-// untilAsked returns once every witness was asked. Mostly the node then votes.
-func (g *copyGuard) untilAsked(ctx context.Context) error {
+// WaitUntilAsked returns once every witness was asked. Mostly the node then votes.
+func (g *Guard) WaitUntilAsked(ctx context.Context) error {
 	select {
 	case <-g.asked:
 		return nil

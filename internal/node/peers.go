@@ -346,6 +346,12 @@ func (p *peers) reportedState(node uint64) (adminv1.NodeStatus_State, bool) {
 	return state, ok
 }
 
+// serves reports whether a node is alive and reports that it serves.
+func (p *peers) serves(node uint64) bool {
+	state, ok := p.reportedState(node)
+	return ok && state == adminv1.NodeStatus_STATE_SERVING && p.Alive(node)
+}
+
 // full returns the nodes whose disks have no room for new values, or nil.
 func (p *peers) full() map[uint64]bool {
 	if r := p.reports.Load(); r != nil {

@@ -35,7 +35,7 @@ func (n *Node) noticeRemoval(run context.Context) {
 	for tick := time.Tick(startOverInterval); chans.Await(run, tick); {
 		if s, _ := n.state(); s == adminv1.NodeStatus_STATE_REMOVED {
 			if _, _, err := n.registrar.register(run, n.id); err != nil && expelled(err) {
-				n.copyGuard.startAgain()
+				n.markOutdated()
 				return
 			}
 		}

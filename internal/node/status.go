@@ -40,8 +40,8 @@ func (n *Node) fitness() (adminv1.NodeStatus_State, string) {
 		}
 		return adminv1.NodeStatus_STATE_STARTING, "waits for the ring to form"
 	}
-	if r := n.copyGuard.refusal.Load(); r != nil {
-		return r.state, r.why
+	if r := n.copyGuard.Refusal(); r != nil {
+		return r.State, r.Reason
 	}
 	if why := n.stalled.Load(); why != nil {
 		return adminv1.NodeStatus_STATE_STALLED, *why
