@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/stalecopy"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
@@ -72,7 +73,7 @@ func (n *Node) readDirectory() error {
 	if n.id, err = loadIdentity(n.store); err != nil {
 		return err
 	}
-	if n.directory, err = LoadDirectoryState(n.store); err != nil {
+	if n.directory, err = stalecopy.LoadDirectoryState(n.store); err != nil {
 		return err
 	}
 	known, err := loadTopology(n.store)

@@ -33,6 +33,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/reporting"
+	"github.com/kvasirdb/kvasir/internal/node/stalecopy"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sys/boottime"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
@@ -66,12 +67,12 @@ type Node struct {
 	store       *storage.Store
 	id          identity
 	seal        *adminv1.Seal // or nil
-	directory   DirectoryState
+	directory   stalecopy.DirectoryState
 	hints       *replica.Hints
 	assignments *handoff.Assignments
 	scrubber    *scrubber
 	// copyGuard and positions find out whether the directory is an old copy.
-	copyGuard *Guard
+	copyGuard *stalecopy.Guard
 	positions *witness.Keeper
 	// namespaces are those of the topology when the records of dropped ones were last deleted.
 	namespaces []uint32
@@ -301,7 +302,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.copies = handoff.NewCopyCompleter(handoff.CopyCompleterConfig{Filler: n.filler, Leased: n.leases.Covers, Clock: cfg.Seams.BootClock})
 	n.scrubber = newScrubber(n)
 	var err error
-	if n.copyGuard, err = NewGuard(GuardConfig{
+	if n.copyGuard, err = stalecopy.NewGuard(stalecopy.Config{
 		Self: n.id.Incarnation, Cluster: n.id.ClusterID, BootID: n.registrar.bootID, Store: n.store, Fence: n.fence, Transport: n.transport, Logger: cfg.Logger,
 		Orchestrators: n.topologies.orchestrators, Link: n.peers.link, Serves: n.peers.serves, Learn: n.topologies.learn,
 		Changed: func() { n.updateHealth(); n.announce() }, Restart: n.markOutdated,

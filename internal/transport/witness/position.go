@@ -1,7 +1,7 @@
 // Package witness recognises old copies of data directories, such as a snapshot of a machine that was restored. A
 // process notes how far the directory of each node has got, on a disk that the node does not share, and compares
 // that with what the node finds in its directory when it starts. The package decides about one directory and one set
-// of notes. What a node does with the answers is decided in package node.
+// of notes. What a node does with the answers is decided in package stalecopy.
 package witness
 
 import (

@@ -1,4 +1,6 @@
-package node
+// Package stalecopy is rollback detection for data directories: it keeps a node that was restored from an old copy, such as a snapshot
+// of its machine, out of quorums. This is the side of the node that is checked. Package witness is the side of those that check it.
+package stalecopy
 
 import (
 	"cmp"
@@ -85,8 +87,8 @@ const (
 	repeatInterval = time.Minute
 )
 
-// GuardConfig is the configuration of a Guard. All fields are required.
-type GuardConfig struct {
+// Config is the configuration of a Guard. All fields are required.
+type Config struct {
 	Self            uint64
 	Cluster, BootID string
 	Store           *storage.Store
@@ -110,7 +112,7 @@ type GuardConfig struct {
 // node, a witness has confirmed the position, or each quorum that the node may have been part of contains a witness that
 // has answered from a note. A node that holds no vnodes needs one such answer.
 type Guard struct {
-	cfg     GuardConfig
+	cfg     Config
 	boot    uint64
 	found   witness.Position
 	refusal atomic.Pointer[Refusal]
@@ -161,7 +163,7 @@ type testimony struct {
 }
 
 // NewGuard returns a Guard. objection is why the orchestrators have rejected the directory as an old copy, or "".
-func NewGuard(cfg GuardConfig, state DirectoryState, registered bool, objection string) (_ *Guard, err error) {
+func NewGuard(cfg Config, state DirectoryState, registered bool, objection string) (_ *Guard, err error) {
 	g := &Guard{
 		cfg: cfg, found: *state.Found, state: state, conns: map[string]*grpc.ClientConn{},
 		wake: make(chan struct{}, 1), asked: make(chan struct{}), voting: make(chan struct{}),
