@@ -47,7 +47,11 @@ func (n *Node) describe() {
 	n.gauge("clock", "lead_seconds", "How far the hybrid clock leads the cluster's time.", func() float64 { return float64(n.clock.Lead()) / 1000 })
 	n.describeHints()
 	n.describeUse()
-	n.scrubber.describe()
+	n.counter("scrub", "rounds_total", "Scrubs that have ended.", nil, func() float64 { return float64(n.scrubber.Rounds.Load()) })
+	n.counter("scrub", "read_bytes_total", "Bytes read from disk to find bit rot.", nil, func() float64 { return float64(n.scrubber.Bytes.Load()) })
+	n.counter("scrub", "corruptions_total", "Times that damaged bytes were met.", nil, func() float64 { return float64(n.store.BitRot.Corruptions()) })
+	n.gauge("scrub", "quarantines", "Stretches of keys that are refused to readers until they are filled again.", func() float64 { return float64(len(n.store.Quarantines.List())) })
+	n.gauge("scrub", "progress_ratio", "How far the present scrub is, 0 when none is running.", n.scrubber.Progress)
 	n.counter("collect", "refused_calls_total", "Writes and hints that were at or below a promise of this node.", nil, func() float64 { return float64(n.replica.RefusedBelowPromise()) })
 	n.gauge("storage", "disk_used_bytes", "Bytes the store takes on disk.", func() float64 { return float64(n.store.Metrics().DiskSpaceUsage()) })
 	n.gauge("storage", "disk_available_bytes", "Free bytes of the store's file system.", func() float64 {

@@ -70,7 +70,7 @@ type Node struct {
 	directory   stalecopy.DirectoryState
 	hints       *replica.Hints
 	assignments *handoff.Assignments
-	scrubber    *scrubber
+	scrubber    *Scrubber
 	// copyGuard and positions find out whether the directory is an old copy.
 	copyGuard *stalecopy.Guard
 	positions *witness.Keeper
@@ -300,7 +300,9 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		},
 	})
 	n.copies = handoff.NewCopyCompleter(handoff.CopyCompleterConfig{Filler: n.filler, Leased: n.leases.Covers, Clock: cfg.Seams.BootClock})
-	n.scrubber = newScrubber(n)
+	n.scrubber = NewScrubber(ScrubConfig{
+		DataDir: cfg.DataDir, Cycle: cfg.ScrubCycle, BytesPerSecond: cfg.ScrubBytesPerSecond, Store: n.store, Fence: n.fence, Repairer: n.repairer, Logger: cfg.Logger, Fatal: cfg.Fatal,
+	})
 	var err error
 	if n.copyGuard, err = stalecopy.NewGuard(stalecopy.Config{
 		Self: n.id.Incarnation, Cluster: n.id.ClusterID, BootID: n.registrar.bootID, Store: n.store, Fence: n.fence, Transport: n.transport, Logger: cfg.Logger,
@@ -439,8 +441,8 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.scripts.CopyFromPeers(run) })
 	voter(n.replayer.Run)
 	voter(n.repairer.Run)
-	n.workers.Go(func() { n.scrubber.run(run) })
-	n.workers.Go(func() { n.scrubber.mend(run) })
+	n.workers.Go(func() { n.scrubber.Run(run) })
+	n.workers.Go(func() { n.scrubber.Repair(run) })
 	voter(n.collector.Run)
 	voter(n.filler.Run)
 	n.workers.Go(func() { n.leases.RunEvictions(run) })

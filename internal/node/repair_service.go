@@ -25,7 +25,7 @@ func (s repairService) ExplainCollection(ctx context.Context, r *adminv1.Explain
 
 func (s repairService) StartRepair(_ context.Context, r *adminv1.StartRepairRequest) (*adminv1.StartRepairResponse, error) {
 	if r.GetScrub() {
-		s.node.scrubber.start()
+		s.node.scrubber.Start()
 	}
 	s.node.repairer.Start()
 	return &adminv1.StartRepairResponse{}, nil
@@ -46,7 +46,7 @@ func (s repairService) GetRepairStatus(_ context.Context, r *adminv1.GetRepairSt
 	resp := &adminv1.GetRepairStatusResponse{
 		Paused: st.Paused, Rounds: st.Rounds, LastRoundTookMs: uint64(st.Took.Milliseconds()),
 		BytesRead: n.store.Trees.BytesRead(), RecordsSent: st.Sent, RecordsReceived: st.Received, DirtyVnodes: uint64(len(dirty)),
-		ScrubRounds: n.scrubber.rounds.Load(), ScrubBytes: n.scrubber.bytes.Load(), ScrubProgress: n.scrubber.fraction(), Corruptions: n.store.BitRot.Corruptions(),
+		ScrubRounds: n.scrubber.Rounds.Load(), ScrubBytes: n.scrubber.Bytes.Load(), ScrubProgress: n.scrubber.Progress(), Corruptions: n.store.BitRot.Corruptions(),
 	}
 	if st.Rounds > 0 {
 		resp.LastRoundAgeMs = uint64(time.Since(st.Ended).Milliseconds())

@@ -3,13 +3,16 @@ package node
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
 
+	"github.com/kvasirdb/kvasir/internal/node/antientropy"
 	"github.com/kvasirdb/kvasir/internal/node/chans"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
@@ -22,12 +25,24 @@ const (
 	scrubBurst = 4 << 20
 )
 
-// scrubber slowly reads all data on disk to find bit rot, and gets lost records back from other nodes.
-type scrubber struct {
-	node *Node
+// ScrubConfig is the configuration of a Scrubber. All fields are required.
+type ScrubConfig struct {
+	DataDir        string
+	Cycle          time.Duration // the pause between two scrubs, and the longest that one should take
+	BytesPerSecond int64         // the lowest rate of reading
+	Store          *storage.Store
+	Fence          *replica.Fence
+	Repairer       *antientropy.Repairer
+	Logger         *slog.Logger
+	Fatal          func(error)
+}
+
+// Scrubber scrubs and repairs one store.
+type Scrubber struct {
+	cfg  ScrubConfig
 	wake chan struct{}
-	// rounds counts the scrubs that have ended, and bytes what they have read.
-	rounds, bytes atomic.Uint64
+	// Rounds counts the scrubs that have ended, and Bytes what they have read.
+	Rounds, Bytes atomic.Uint64
 	// progress is how far the present scrub is.
 	progress struct {
 		sync.Mutex
@@ -35,14 +50,15 @@ type scrubber struct {
 	}
 }
 
-func newScrubber(n *Node) *scrubber { return &scrubber{node: n, wake: make(chan struct{}, 1)} }
+// NewScrubber returns a Scrubber. The caller runs Run and Repair.
+func NewScrubber(cfg ScrubConfig) *Scrubber { return &Scrubber{cfg: cfg, wake: make(chan struct{}, 1)} }
 
-// start begins a scrub at once, if none is running.
-func (s *scrubber) start() { chans.Signal(s.wake) }
+// Start begins a scrub at once, if none is running.
+func (s *Scrubber) Start() { chans.Signal(s.wake) }
 
-// run scrubs once in each cycle until ctx ends.
-func (s *scrubber) run(ctx context.Context) {
-	for wait := min(firstScrub, s.node.cfg.ScrubCycle); ; wait = s.node.cfg.ScrubCycle {
+// Run scrubs once in each cycle until ctx ends.
+func (s *Scrubber) Run(ctx context.Context) {
+	for wait := min(firstScrub, s.cfg.Cycle); ; wait = s.cfg.Cycle {
 		select {
 		case <-ctx.Done():
 			return
@@ -50,20 +66,20 @@ func (s *scrubber) run(ctx context.Context) {
 		case <-s.wake:
 		}
 		if err := s.scrub(ctx); err != nil && ctx.Err() == nil {
-			s.node.cfg.Logger.Error("a scrub has failed", "err", err)
+			s.cfg.Logger.Error("a scrub has failed", "err", err)
 		}
 	}
 }
 
-func (s *scrubber) scrub(ctx context.Context) error {
-	total := s.node.store.Metrics().DiskSpaceUsage()
+func (s *Scrubber) scrub(ctx context.Context) error {
+	total := s.cfg.Store.Metrics().DiskSpaceUsage()
 	s.setProgress(0, total)
 	defer s.setProgress(0, 0)
-	perSecond := max(float64(s.node.cfg.ScrubBytesPerSecond), float64(total)/s.node.cfg.ScrubCycle.Seconds())
+	perSecond := max(float64(s.cfg.BytesPerSecond), float64(total)/s.cfg.Cycle.Seconds())
 	limiter := rate.NewLimiter(rate.Limit(perSecond), max(scrubBurst, int(perSecond)))
 	read := uint64(0)
-	_, err := s.node.store.BitRot.Scrub(ctx, func(ctx context.Context, n int) error {
-		s.bytes.Add(uint64(n))
+	_, err := s.cfg.Store.BitRot.Scrub(ctx, func(ctx context.Context, n int) error {
+		s.Bytes.Add(uint64(n))
 		read += uint64(n)
 		s.setProgress(read, total)
 		return limiter.WaitN(ctx, min(n, limiter.Burst()))
@@ -71,18 +87,18 @@ func (s *scrubber) scrub(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.rounds.Add(1)
+	s.Rounds.Add(1)
 	return nil
 }
 
-func (s *scrubber) setProgress(done, total uint64) {
+func (s *Scrubber) setProgress(done, total uint64) {
 	s.progress.Lock()
 	s.progress.done, s.progress.total = done, total
 	s.progress.Unlock()
 }
 
-// fraction returns how far the present scrub is, 0 when none is running.
-func (s *scrubber) fraction() float64 {
+// Progress returns how far the present scrub is, 0 when none is running.
+func (s *Scrubber) Progress() float64 {
 	s.progress.Lock()
 	defer s.progress.Unlock()
 	if s.progress.total == 0 {
@@ -92,8 +108,8 @@ func (s *scrubber) fraction() float64 {
 }
 
 // check refuses records that are stored in another vnode than that of their key.
-func (s *scrubber) check(p storage.Place, key []byte) error {
-	t := s.node.fence.Topology()
+func (s *Scrubber) check(p storage.Place, key []byte) error {
+	t := s.cfg.Fence.Topology()
 	if !t.Formed() {
 		return nil
 	}
@@ -103,10 +119,10 @@ func (s *scrubber) check(p storage.Place, key []byte) error {
 	return nil
 }
 
-// mend repairs bit rot until ctx ends: it removes damaged data and fills the gap from other nodes. If the
-// store is too damaged for that, mend gives it up.
-func (s *scrubber) mend(ctx context.Context) {
-	store := s.node.store
+// Repair repairs bit rot until ctx ends: it removes damaged data and fills the gap from other nodes. If the
+// store is too damaged for that, Repair marks it as damaged and ends the process.
+func (s *Scrubber) Repair(ctx context.Context) {
+	store := s.cfg.Store
 	var loops sync.WaitGroup
 	defer loops.Wait()
 	fill := make(chan struct{}, 1)
@@ -128,7 +144,7 @@ func (s *scrubber) mend(ctx context.Context) {
 }
 
 // again does work whenever there is a call, and repeats it after a pause if it failed, until ctx ends.
-func (s *scrubber) again(ctx context.Context, call <-chan struct{}, failing string, work func() error) {
+func (s *Scrubber) again(ctx context.Context, call <-chan struct{}, failing string, work func() error) {
 	var retry <-chan time.Time
 	for said := ""; ; {
 		select {
@@ -147,44 +163,36 @@ func (s *scrubber) again(ctx context.Context, call <-chan struct{}, failing stri
 			continue
 		case err.Error() != said:
 			said = err.Error()
-			s.node.cfg.Logger.Error(failing, "err", err)
+			s.cfg.Logger.Error(failing, "err", err)
 		}
 		retry = time.After(retryRefill)
 	}
 }
 
 // refill fills the vnodes that a quarantine covers, and lifts the quarantine.
-func (s *scrubber) refill(ctx context.Context) error {
-	store := s.node.store
+func (s *Scrubber) refill(ctx context.Context) error {
+	store := s.cfg.Store
 	for _, q := range store.Quarantines.List() {
 		if !q.Cut {
 			continue
 		}
-		if err := s.node.repairer.Refill(ctx, q.Covers); err != nil {
+		if err := s.cfg.Repairer.Refill(ctx, q.Covers); err != nil {
 			return err
 		}
 		if err := store.Quarantines.Lift(q.ID); err != nil {
 			return err
 		}
-		s.node.cfg.Logger.Info("records that were lost to bit rot are complete again", "keys", q.String())
+		s.cfg.Logger.Info("records that were lost to bit rot are complete again", "keys", q.String())
 	}
 	return nil
 }
 
 // giveUp ends the process. When it starts again, an empty store takes the place of the damaged one and is
 // filled from other nodes.
-func (s *scrubber) giveUp() {
-	err := fmt.Errorf("data directory %s is too damaged to be repaired: %s", s.node.cfg.DataDir, s.node.store.BitRot.Damage())
-	if gerr := s.node.store.BitRot.GiveUp(); gerr != nil {
+func (s *Scrubber) giveUp() {
+	err := fmt.Errorf("data directory %s is too damaged to be repaired: %s", s.cfg.DataDir, s.cfg.Store.BitRot.Damage())
+	if gerr := s.cfg.Store.BitRot.GiveUp(); gerr != nil {
 		err = fmt.Errorf("%w (and cannot be marked as damaged: %w)", err, gerr)
 	}
-	s.node.cfg.Fatal(err)
-}
-
-func (s *scrubber) describe() {
-	s.node.counter("scrub", "rounds_total", "Scrubs that have ended.", nil, func() float64 { return float64(s.rounds.Load()) })
-	s.node.counter("scrub", "read_bytes_total", "Bytes read from disk to find bit rot.", nil, func() float64 { return float64(s.bytes.Load()) })
-	s.node.counter("scrub", "corruptions_total", "Times that damaged bytes were met.", nil, func() float64 { return float64(s.node.store.BitRot.Corruptions()) })
-	s.node.gauge("scrub", "quarantines", "Stretches of keys that are refused to readers until they are filled again.", func() float64 { return float64(len(s.node.store.Quarantines.List())) })
-	s.node.gauge("scrub", "progress_ratio", "How far the present scrub is, 0 when none is running.", s.fraction)
+	s.cfg.Fatal(err)
 }

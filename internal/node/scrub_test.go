@@ -80,25 +80,25 @@ func TestADamagedStoreIsGivenUpWhilePeersAreSilent(t *testing.T) {
 	s = open()
 	defer s.Close()
 
-	n := &Node{store: s, fence: replica.NewFence(top), cfg: Config{DataDir: "data", Logger: logger, Fatal: func(err error) { fatal <- err }}}
+	fence := replica.NewFence(top)
 	peers := silentPeers{make(chan struct{}, 1)}
-	n.repairer = antientropy.New(antientropy.Config{
-		Self: 1, Fence: n.fence, Store: s, Peers: peers, Logger: logger, Metrics: prometheus.NewRegistry(), Clock: func() hlc.Timestamp { return hlc.At(1) },
+	repairer := antientropy.New(antientropy.Config{
+		Self: 1, Fence: fence, Store: s, Peers: peers, Logger: logger, Metrics: prometheus.NewRegistry(), Clock: func() hlc.Timestamp { return hlc.At(1) },
 	})
-	n.scrubber = newScrubber(n)
+	scrubber := NewScrubber(ScrubConfig{DataDir: "data", Store: s, Fence: fence, Repairer: repairer, Logger: logger, Fatal: func(err error) { fatal <- err }})
 	ctx, cancel := context.WithCancel(t.Context())
-	mended := make(chan struct{})
+	repaired := make(chan struct{})
 	go func() {
-		defer close(mended)
-		n.scrubber.mend(ctx)
+		defer close(repaired)
+		scrubber.Repair(ctx)
 	}()
 	defer func() {
 		cancel()
-		<-mended
+		<-repaired
 	}()
 
 	scrub := func() {
-		if _, err := s.BitRot.Scrub(ctx, func(context.Context, int) error { return nil }, n.scrubber.check); err != nil {
+		if _, err := s.BitRot.Scrub(ctx, func(context.Context, int) error { return nil }, scrubber.check); err != nil {
 			t.Error(err)
 		}
 	}
