@@ -33,6 +33,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/reporting"
+	"github.com/kvasirdb/kvasir/internal/node/scrub"
 	"github.com/kvasirdb/kvasir/internal/node/stalecopy"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sys/boottime"
@@ -70,7 +71,7 @@ type Node struct {
 	directory   stalecopy.DirectoryState
 	hints       *replica.Hints
 	assignments *handoff.Assignments
-	scrubber    *Scrubber
+	scrubber    *scrub.Scrubber
 	// copyGuard and positions find out whether the directory is an old copy.
 	copyGuard *stalecopy.Guard
 	positions *witness.Keeper
@@ -300,7 +301,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		},
 	})
 	n.copies = handoff.NewCopyCompleter(handoff.CopyCompleterConfig{Filler: n.filler, Leased: n.leases.Covers, Clock: cfg.Seams.BootClock})
-	n.scrubber = NewScrubber(ScrubConfig{
+	n.scrubber = scrub.New(scrub.Config{
 		DataDir: cfg.DataDir, Cycle: cfg.ScrubCycle, BytesPerSecond: cfg.ScrubBytesPerSecond, Store: n.store, Fence: n.fence, Repairer: n.repairer, Logger: cfg.Logger, Fatal: cfg.Fatal,
 	})
 	var err error

@@ -1,4 +1,4 @@
-package node
+package scrub
 
 import (
 	"context"
@@ -85,7 +85,7 @@ func TestADamagedStoreIsGivenUpWhilePeersAreSilent(t *testing.T) {
 	repairer := antientropy.New(antientropy.Config{
 		Self: 1, Fence: fence, Store: s, Peers: peers, Logger: logger, Metrics: prometheus.NewRegistry(), Clock: func() hlc.Timestamp { return hlc.At(1) },
 	})
-	scrubber := NewScrubber(ScrubConfig{DataDir: "data", Store: s, Fence: fence, Repairer: repairer, Logger: logger, Fatal: func(err error) { fatal <- err }})
+	scrubber := New(Config{DataDir: "data", Store: s, Fence: fence, Repairer: repairer, Logger: logger, Fatal: func(err error) { fatal <- err }})
 	ctx, cancel := context.WithCancel(t.Context())
 	repaired := make(chan struct{})
 	go func() {

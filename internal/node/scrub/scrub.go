@@ -1,4 +1,6 @@
-package node
+// Package scrub is data scrubbing, as in ZFS: it slowly reads all data on disk to find bit rot, and restores lost records from other
+// replicas. Package storage verifies the checksums and quarantines the damaged key ranges.
+package scrub
 
 import (
 	"context"
@@ -25,8 +27,8 @@ const (
 	scrubBurst = 4 << 20
 )
 
-// ScrubConfig is the configuration of a Scrubber. All fields are required.
-type ScrubConfig struct {
+// Config is the configuration of a Scrubber. All fields are required.
+type Config struct {
 	DataDir        string
 	Cycle          time.Duration // the pause between two scrubs, and the longest that one should take
 	BytesPerSecond int64         // the lowest rate of reading
@@ -39,7 +41,7 @@ type ScrubConfig struct {
 
 // Scrubber scrubs and repairs one store.
 type Scrubber struct {
-	cfg  ScrubConfig
+	cfg  Config
 	wake chan struct{}
 	// Rounds counts the scrubs that have ended, and Bytes what they have read.
 	Rounds, Bytes atomic.Uint64
@@ -50,8 +52,8 @@ type Scrubber struct {
 	}
 }
 
-// NewScrubber returns a Scrubber. The caller runs Run and Repair.
-func NewScrubber(cfg ScrubConfig) *Scrubber { return &Scrubber{cfg: cfg, wake: make(chan struct{}, 1)} }
+// New returns a Scrubber. The caller runs Run and Repair.
+func New(cfg Config) *Scrubber { return &Scrubber{cfg: cfg, wake: make(chan struct{}, 1)} }
 
 // Start begins a scrub at once, if none is running.
 func (s *Scrubber) Start() { chans.Signal(s.wake) }
