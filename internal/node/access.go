@@ -64,7 +64,7 @@ const renewalInterval = 2 * time.Second
 func (n *Node) showProcess(run context.Context) {
 	tick := time.Tick(renewalInterval)
 	for n.seenAsUser.Load() && chans.Await(run, tick) {
-		if n.transport.NotAProcess() == "" && n.peers.renew(run) {
+		if n.transport.NotAProcess() == "" && n.peers.Renew(run) {
 			n.seenAsUser.Store(false)
 		}
 	}

@@ -33,16 +33,16 @@ func (n *Node) describe() {
 		return 0
 	})
 	n.gauge("node", "epoch", "Epoch of the topology in use.", func() float64 { return float64(n.fence.Topology().Epoch) })
-	n.gauge("node", "cpu_utilization_ratio", "Process CPU over its allowance, mean of the last minute.", n.process.cpu)
-	n.gauge("node", "memory_limit_bytes", "Memory that the process may take: the least that its control groups allow, or what the machine has.", func() float64 { return float64(n.process.limits.Load().MemoryBytes) })
+	n.gauge("node", "cpu_utilization_ratio", "Process CPU over its allowance, mean of the last minute.", n.process.CPU)
+	n.gauge("node", "memory_limit_bytes", "Memory that the process may take: the least that its control groups allow, or what the machine has.", func() float64 { return float64(n.process.Limits.Load().MemoryBytes) })
 	n.gauge("node", "set_aside", "1 while a damaged data directory is set aside until the node has its records again.", func() float64 {
 		if storage.HasAside(n.cfg.Seams.FS, n.cfg.DataDir) {
 			return 1
 		}
 		return 0
 	})
-	n.gauge("node", "unreachable_peers", "Nodes of the topology that this node does not reach.", func() float64 { return float64(len(n.peers.unreachable())) })
-	n.gauge("node", "replica_calls_pending", "Calls to other replicas without a reply.", func() float64 { return float64(n.peers.pending()) })
+	n.gauge("node", "unreachable_peers", "Nodes of the topology that this node does not reach.", func() float64 { return float64(len(n.peers.Unreachable())) })
+	n.gauge("node", "replica_calls_pending", "Calls to other replicas without a reply.", func() float64 { return float64(n.peers.Pending()) })
 	n.gauge("clock", "offset_seconds", "This clock against the median of its peers.", func() float64 { d, _ := n.clock.Offset(); return d.Seconds() })
 	n.gauge("clock", "lead_seconds", "How far the hybrid clock leads the cluster's time.", func() float64 { return float64(n.clock.Lead()) / 1000 })
 	n.describeHints()

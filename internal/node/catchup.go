@@ -74,16 +74,16 @@ func (n *Node) whatIsMissing(ctx context.Context, t *topology.Topology) string {
 			return fmt.Sprintf("it has not taken over the slots of #%d yet", other.Incarnation)
 		}
 		// Name servers give the old address of a node that has just moved for half a minute.
-		if !n.peers.Alive(other.Incarnation) && n.topologies.observed(other.Incarnation).GetState() == topologyv1.NodeHealth_STATE_HEALTHY {
+		if !n.peers.Alive(other.Incarnation) && n.topologies.Observed(other.Incarnation).GetState() == topologyv1.NodeHealth_STATE_HEALTHY {
 			return "it does not reach " + other.Name + ", which is healthy"
 		}
 	}
-	if n.topologies.observed(self).GetState() == topologyv1.NodeHealth_STATE_UNHEALTHY {
+	if n.topologies.Observed(self).GetState() == topologyv1.NodeHealth_STATE_UNHEALTHY {
 		return "the orchestrators still consider it unhealthy"
 	}
 	ctx, cancel := context.WithTimeout(ctx, orchestratorTimeout)
 	defer cancel()
-	for peer, conn := range n.peers.answering {
+	for peer, conn := range n.peers.Answering {
 		switch hints, err := adminv1.NewRepairServiceClient(conn).ListHints(ctx, &adminv1.ListHintsRequest{Target: self}); {
 		case err != nil:
 			return fmt.Sprintf("%s has not said whether it keeps hints for it: %v", t.NodeName(peer), err)

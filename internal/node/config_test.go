@@ -132,15 +132,15 @@ func TestCachesThatDoNotFit(t *testing.T) {
 }
 
 func TestProcess(t *testing.T) {
-	p := newProcess(2)
-	if p.cpu() != 0 {
+	p := NewProcessSampler(2)
+	if p.CPU() != 0 {
 		t.Error("CPU of one sample is not 0")
 	}
 	for range 100 {
 		p.sample()
 	}
-	if len(p.mu.used) != cpuWindow+1 || p.cpu() < 0 {
-		t.Errorf("%d samples, CPU %v", len(p.mu.used), p.cpu())
+	if len(p.mu.used) != cpuWindow+1 || p.CPU() < 0 {
+		t.Errorf("%d samples, CPU %v", len(p.mu.used), p.CPU())
 	}
 	if memory() < 1<<20 {
 		t.Errorf("memory is %d bytes", memory())
@@ -148,7 +148,7 @@ func TestProcess(t *testing.T) {
 	if got := p.allowance(); got != 2 {
 		t.Errorf("%v cores count as full use, want the 2 that are set", got)
 	}
-	if here, got := cgroup.Read().Cores, newProcess(0).allowance(); got != here {
+	if here, got := cgroup.Read().Cores, NewProcessSampler(0).allowance(); got != here {
 		t.Errorf("%v cores count as full use, want the %v that the process may use", got, here)
 	}
 }

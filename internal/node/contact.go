@@ -18,8 +18,8 @@ type contact struct {
 // silenceNotice is how long the orchestrators may be silent before the log says so. They send something every 2 s.
 const silenceNotice = 10 * time.Second
 
-// notice logs that contact is lost, and that it is back.
-func (c *contact) notice(now time.Time, logger *slog.Logger) {
+// Notice logs that contact is lost, and that it is back.
+func (c *contact) Notice(now time.Time, logger *slog.Logger) {
 	heard := time.Unix(0, c.heard.Load())
 	switch silent := now.Sub(heard) >= silenceNotice; {
 	case silent && !c.lost:

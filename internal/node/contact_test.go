@@ -19,7 +19,7 @@ func TestLostContactIsLogged(t *testing.T) {
 		if s >= 20 {
 			c.heard.Store(now.UnixNano())
 		}
-		c.notice(now, logger)
+		c.Notice(now, logger)
 	}
 	if got := log.String(); strings.Count(got, "\n") != 2 || strings.Count(got, "since=2026-01-02T03:04:05Z") != 1 || !strings.Contains(got, "reached again") {
 		t.Errorf("the log says %s", got)

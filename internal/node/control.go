@@ -138,7 +138,7 @@ func (n *Node) passOn(ctx context.Context, request any, info *grpc.UnaryServerIn
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	_ = n.topologies.refresh(ctx, epoch) // the change was made all the same
+	_ = n.topologies.Refresh(ctx, epoch) // the change was made all the same
 	return response, nil
 }
 

@@ -76,12 +76,12 @@ func (n *Node) readDirectory() error {
 	if n.directory, err = stalecopy.LoadDirectoryState(n.store); err != nil {
 		return err
 	}
-	known, err := loadTopology(n.store)
+	known, err := LoadTopology(n.store)
 	if err != nil {
 		return err
 	}
 	n.fence = replica.NewFence(known)
-	if n.seal, err = loadSeal(n.store); err != nil {
+	if n.seal, err = LoadSeal(n.store); err != nil {
 		return err
 	}
 	if n.assignments, err = handoff.LoadAssignments(n.store); err != nil {
@@ -96,7 +96,7 @@ func (n *Node) adopted(t *topology.Topology) {
 	n.clock.Follow(t.Settings.TimeAhead)
 	n.hints.SetBounds(replica.HintBounds{Bytes: t.Settings.MaxHintBytes, Count: uint64(t.Settings.MaxHints), Age: t.Settings.MaxHintAge})
 	n.guard.Follow(t)
-	n.peers.update(t)
+	n.peers.Update(t)
 	n.announce()
 	if t.Epoch > 0 && (t.Node(n.id.Incarnation) == nil || t.Lost(n.id.Incarnation)) {
 		n.cfg.Logger.Error("this node is no longer part of the cluster", "reason", n.removedIn(t))

@@ -11,36 +11,36 @@ import (
 // hardly delay other work. There can be any number of reads.
 const shortWait = 500 * time.Microsecond
 
-// timedFS counts how long system calls on files take: see Config.DiskWaits.
-type timedFS struct {
+// TimedFS counts how long system calls on files take: see Config.DiskWaits.
+type TimedFS struct {
 	vfs.FS
-	waits *atomic.Int64
+	Waits *atomic.Int64
 }
 
-func (t timedFS) timed(f vfs.File, err error) (vfs.File, error) {
+func (t TimedFS) timed(f vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return timedFile{f, t.waits}, nil
+	return timedFile{f, t.Waits}, nil
 }
 
 // Create implements vfs.FS.
-func (t timedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (t TimedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	return t.timed(t.FS.Create(name, category))
 }
 
 // Open implements vfs.FS.
-func (t timedFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
+func (t TimedFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	return t.timed(t.FS.Open(name, opts...))
 }
 
 // ReuseForWrite implements vfs.FS.
-func (t timedFS) ReuseForWrite(old, name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (t TimedFS) ReuseForWrite(old, name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	return t.timed(t.FS.ReuseForWrite(old, name, category))
 }
 
 // Unwrap implements vfs.FS.
-func (t timedFS) Unwrap() vfs.FS { return t.FS }
+func (t TimedFS) Unwrap() vfs.FS { return t.FS }
 
 type timedFile struct {
 	vfs.File

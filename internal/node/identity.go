@@ -143,7 +143,7 @@ func orchestrators(seeds []string, t *topology.Topology) (out []string) {
 // Others can start without. registered is false then, or if the directory is an old copy: see objection.
 func (n *Node) introduce(ctx context.Context) (registered bool, objection string, _ error) {
 	n.registrar = &registrar{cfg: &n.cfg, store: n.store, dial: n.transport, bootID: rand.Text(), found: *n.directory.Found, orchs: func() []string {
-		return n.topologiesNow().orchestrators()
+		return n.topologiesNow().Orchestrators()
 	}, admits: n.followable}
 	for said, rejected := "", false; ; {
 		id, t, err := n.registrar.register(ctx, n.id)
@@ -180,36 +180,36 @@ func (n *Node) introduce(ctx context.Context) (registered bool, objection string
 // may be of an old generation, or not of the one that the node waits for.
 func (n *Node) followable(t *topology.Topology) error {
 	now := n.topologiesNow()
-	if cur := now.current(); topology.Generation(t.Epoch) < topology.Generation(cur.Epoch) {
+	if cur := now.Current(); topology.Generation(t.Epoch) < topology.Generation(cur.Epoch) {
 		return kverror.Errorf(codes.Unavailable, "GENERATION_OVER", "its orchestrators are of generation %d, the cluster was recovered and is in generation %d", topology.Generation(t.Epoch), topology.Generation(cur.Epoch))
 	}
-	return now.admits(t)
+	return now.Admits(t)
 }
 
 // topologiesNow returns n.topologies or, while the node is starting, a temporary one with what is on disk.
-func (n *Node) topologiesNow() *topologies {
+func (n *Node) topologiesNow() *TopologyCache {
 	if n.topologies != nil {
 		return n.topologies
 	}
-	return newTopologies(n.store, n.fence, n.seal, n.transport, n.id.ClusterID, n.cfg.Orchestrators, n.cfg.Logger)
+	return NewTopologyCache(n.store, n.fence, n.seal, n.transport, n.id.ClusterID, n.cfg.Orchestrators, n.cfg.Logger)
 }
 
 // firstTopology uses and stores the topology that came with the registration.
 func (n *Node) firstTopology(t *topology.Topology) error {
 	first := n.topologiesNow()
-	first.adopted = func(*topology.Topology) {}
-	first.prepare = func(t *topology.Topology) error { return n.assignments.Prepare(n.id.Incarnation, t) }
-	first.settle = func(*topology.Topology) error { return nil }
+	first.Adopted = func(*topology.Topology) {}
+	first.Prepare = func(t *topology.Topology) error { return n.assignments.Prepare(n.id.Incarnation, t) }
+	first.Settle = func(*topology.Topology) error { return nil }
 	if cur := n.fence.Topology(); cur.Contradicts(t.Check()) {
 		n.cfg.Logger.Warn("the topology on this node's disk differed from the one that the cluster agreed on: corrected",
 			"epoch", topology.EpochString(cur.Epoch), "settings", topology.DescribeChanges(topology.DiffSettings(cur.Settings, t.Settings)))
 		n.fence, n.wrongEpoch = replica.NewFence(t), t.Epoch // nothing has been served by it yet
 		first.fence = n.fence
 	}
-	if err := first.adopt(t); err != nil {
+	if err := first.Adopt(t); err != nil {
 		return err
 	}
-	if err := first.write(n.fence.Topology()); err != nil {
+	if err := first.Write(n.fence.Topology()); err != nil {
 		n.cfg.Logger.Warn("cannot write the topology to disk yet", "err", err) // it is tried again when the node serves
 	}
 	return nil
@@ -221,7 +221,7 @@ func (n *Node) keepRegistered(run context.Context) {
 	for said := ""; run.Err() == nil; {
 		_, t, err := n.registrar.register(run, n.id)
 		if err == nil {
-			if err := n.topologies.adopt(t); err != nil {
+			if err := n.topologies.Adopt(t); err != nil {
 				n.cfg.Logger.Error("cannot use the topology", "err", err)
 			}
 			n.copyGuard.NoteRegistration("")

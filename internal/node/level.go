@@ -51,7 +51,7 @@ func (n *Node) askForLevel(level topology.Level) error {
 	defer cancel()
 	resp, err := adminv1.NewControlServiceClient(n.leader).RaiseLevel(ctx, &adminv1.RaiseLevelRequest{ClusterId: n.id.ClusterID, Level: uint32(level)})
 	if err == nil {
-		err = n.topologies.refresh(ctx, resp.GetEpoch())
+		err = n.topologies.Refresh(ctx, resp.GetEpoch())
 	}
 	switch e := kverror.AsError(err); {
 	case err == nil:

@@ -82,7 +82,7 @@ type Node struct {
 	registrar  *registrar
 	fence      *replica.Fence
 	clock      *replica.Clock
-	topologies *topologies
+	topologies *TopologyCache
 	leader     leaderConn
 	raising    raising
 	guard      *access.Guard
@@ -91,7 +91,7 @@ type Node struct {
 
 	// The other nodes.
 	gossip  *gossip.Gossip
-	peers   *peers
+	peers   *PeerLinks
 	loop    *rpc.Loop[*replicav1.Call, *replicav1.Reply] // calls to this node itself
 	pool    *rpc.Pool
 	hub     *pubsub.Hub
@@ -124,7 +124,7 @@ type Node struct {
 	// keeping is why a node that was removed does not start over yet, or nil.
 	behind, keeping atomic.Pointer[string]
 	disk            atomic.Pointer[diskUse]
-	process         *process
+	process         *ProcessSampler
 
 	// Its end. stopping is closed when a stop begins. The goroutine that writes hints ends after the other workers.
 	stopping, outdated chan struct{}
@@ -143,7 +143,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, err
 	}
 	if cfg.Seams.FS == nil && cfg.DiskWaits != nil {
-		cfg.Seams.FS = timedFS{vfs.Default, cfg.DiskWaits}
+		cfg.Seams.FS = TimedFS{vfs.Default, cfg.DiskWaits}
 	}
 	cfg.Seams.setDefaults()
 	security, err := cfg.TLS.Open(cfg.Logger, cfg.ReachedAt()...)
@@ -218,7 +218,7 @@ func (n *Node) open(ctx, run context.Context) error {
 	}
 	n.guard = access.New(access.Config{
 		Topology: n.fence.Topology, Security: n.transport.Security, Logger: n.cfg.Logger, Metrics: n.registry, Audit: n.cfg.AuditLog,
-		Refresh: func(ctx context.Context, epoch uint64) error { return n.topologies.refresh(ctx, epoch) },
+		Refresh: func(ctx context.Context, epoch uint64) error { return n.topologies.Refresh(ctx, epoch) },
 	})
 	server := admin.Server{Registry: n.registry, Ready: n.readyForMore, Security: n.transport.Security, Ports: n.transport.Ports}
 	if n.cfg.Console != nil {
@@ -247,36 +247,36 @@ func (n *Node) open(ctx, run context.Context) error {
 func (n *Node) serve(run context.Context, registered bool, objection string) error {
 	cfg := &n.cfg
 	n.clock = replica.NewClock(cfg.Seams.WallClock, n.store.Reserved(), n.store.ReserveClock, cfg.Logger)
-	n.process = newProcess(cfg.CPULimit)
-	n.process.simulated = cfg.Seams.CPU
-	n.topologies = newTopologies(n.store, n.fence, n.seal, n.transport, n.id.ClusterID, cfg.Orchestrators, cfg.Logger)
-	n.topologies.wrong.Store(n.wrongEpoch)
-	n.leader = leaderConn{dial: n.transport, addresses: n.topologies.orchestrators}
-	n.topologies.adopted, n.topologies.prepare, n.topologies.settle = n.adopted, n.prepare, n.settle
+	n.process = NewProcessSampler(cfg.CPULimit)
+	n.process.Simulated = cfg.Seams.CPU
+	n.topologies = NewTopologyCache(n.store, n.fence, n.seal, n.transport, n.id.ClusterID, cfg.Orchestrators, cfg.Logger)
+	n.topologies.Wrong.Store(n.wrongEpoch)
+	n.leader = leaderConn{dial: n.transport, addresses: n.topologies.Orchestrators}
+	n.topologies.Adopted, n.topologies.Prepare, n.topologies.Settle = n.adopted, n.prepare, n.settle
 	n.pool = rpc.NewPool()
 	n.replica = replica.New(replica.Config{
 		Self: n.id.Incarnation, Store: n.store, Clock: n.clock, Fence: n.fence, Hints: n.hints, Logger: cfg.Logger,
 		CatchUp: func(ctx context.Context, epoch uint64, address string) error {
-			return n.topologies.refresh(ctx, epoch, address)
+			return n.topologies.Refresh(ctx, epoch, address)
 		},
-		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.doors.cursor, Applied: n.topologies.applied,
+		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.doors.cursor, Applied: n.topologies.Applied,
 	})
 	n.loop = rpc.NewLoop(rpc.Replica, n.pool, func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 		return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
 	})
-	n.peers = &peers{
-		self: n.id.Incarnation, cluster: n.id.ClusterID, address: cfg.Advertise, clock: n.clock, loop: n.loop, cached: n.replica.ReadCached, health: n.topologies.observed,
+	n.peers = &PeerLinks{
+		self: n.id.Incarnation, cluster: n.id.ClusterID, address: cfg.Advertise, clock: n.clock, loop: n.loop, cached: n.replica.ReadCached, health: n.topologies.Observed,
 		cfg: rpc.LinkConfig{Transport: n.transport, WallClock: cfg.Seams.WallClock},
 	}
 	n.peers.links.Store(&map[uint64]*replicaLink{})
-	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.answering, Metrics: n.registry})
-	n.scripts = script.New(script.Config{Cluster: n.id.ClusterID, Peers: n.peers.answering})
+	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.Answering, Metrics: n.registry})
+	n.scripts = script.New(script.Config{Cluster: n.id.ClusterID, Peers: n.peers.Answering})
 	n.leases = reporting.NewLeases(reporting.Config{
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
-		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.refresh, Refuse: n.refuse, LongReads: cfg.LongReads, Logger: cfg.Logger, Metrics: n.registry,
+		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, LongReads: cfg.LongReads, Logger: cfg.Logger, Metrics: n.registry,
 	})
 	n.coordinator = coordinator.New(coordinator.Config{
-		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.full, Older: n.peers.older,
+		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,
 		Refresh: n.refreshFrom,
 		Refuse:  n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel,
@@ -293,7 +293,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.filler = handoff.NewFiller(handoff.FillerConfig{
 		Self: n.id.Incarnation, Store: n.store, Assignments: n.assignments, Fence: n.fence, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
-		Applied: n.peers.applied, Changed: n.topologies.changed, BytesPerSecond: cfg.MoveBytesPerSecond, CommitDelay: cfg.MoveCommitDelay, BatchBytes: cfg.Seams.BatchBytes, Load: n.load, Join: n.clock.Join,
+		Applied: n.peers.Applied, Changed: n.topologies.Changed, BytesPerSecond: cfg.MoveBytesPerSecond, CommitDelay: cfg.MoveCommitDelay, BatchBytes: cfg.Seams.BatchBytes, Load: n.load, Join: n.clock.Join,
 		Now: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Log: n.replica.Log,
 		Verify: func(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) error {
 			_, err := n.repairer.Sync(ctx, t, place, peer)
@@ -307,7 +307,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	var err error
 	if n.copyGuard, err = stalecopy.NewGuard(stalecopy.Config{
 		Self: n.id.Incarnation, Cluster: n.id.ClusterID, BootID: n.registrar.bootID, Store: n.store, Fence: n.fence, Transport: n.transport, Logger: cfg.Logger,
-		Orchestrators: n.topologies.orchestrators, Link: n.peers.link, Serves: n.peers.serves, Learn: n.topologies.learn,
+		Orchestrators: n.topologies.Orchestrators, Link: n.peers.Link, Serves: n.peers.Serves, Learn: n.topologies.Learn,
 		Changed: func() { n.updateHealth(); n.announce() }, Restart: n.markOutdated,
 	}, n.directory, registered, objection); err != nil {
 		return err
@@ -334,9 +334,9 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 // refreshFrom fetches a topology of at least an epoch from a peer, or from any node if peer is 0.
 func (n *Node) refreshFrom(ctx context.Context, epoch, peer uint64) error {
 	if p := n.fence.Topology().Node(peer); p != nil {
-		return n.topologies.refresh(ctx, epoch, p.Address)
+		return n.topologies.Refresh(ctx, epoch, p.Address)
 	}
-	return n.topologies.refresh(ctx, epoch)
+	return n.topologies.Refresh(ctx, epoch)
 }
 
 func (n *Node) startGossip() error {
@@ -345,7 +345,7 @@ func (n *Node) startGossip() error {
 		return err
 	}
 	n.gossip, err = gossip.Start(gossip.Config{
-		Name: gossipName(n.id.Incarnation), Cluster: n.id.ClusterID, Bind: n.cfg.GossipListen, Advertise: n.cfg.GossipAdvertise,
+		Name: GossipName(n.id.Incarnation), Cluster: n.id.ClusterID, Bind: n.cfg.GossipListen, Advertise: n.cfg.GossipAdvertise,
 		Transport: transport, Logger: n.cfg.Logger, Meta: n.meta(), SecretKey: n.cfg.gossipKey(),
 		Seeds: func() []string {
 			t := n.fence.Topology()
@@ -361,7 +361,7 @@ func (n *Node) startGossip() error {
 	if err != nil {
 		return err
 	}
-	n.peers.gossip.Store(n.gossip)
+	n.peers.Gossip.Store(n.gossip)
 	return nil
 }
 
@@ -372,7 +372,7 @@ func (n *Node) meta() gossip.Meta {
 
 // announce sends the state of the node to the others by gossip.
 func (n *Node) announce() {
-	if g := n.peers.gossip.Load(); g != nil {
+	if g := n.peers.Gossip.Load(); g != nil {
 		g.SetMeta(n.meta())
 	}
 }
@@ -396,7 +396,7 @@ func (n *Node) startServer() {
 	adminv1.RegisterRepairServiceServer(n.server, repairService{node: n})
 	adminv1.RegisterBackupServiceServer(n.server, &backupjob.Service{Config: backupjob.Config{
 		Name: n.cfg.Name, DataDir: n.cfg.DataDir, KeyFile: n.cfg.BackupKeyFile, BytesPerSecond: n.cfg.MoveBytesPerSecond, Store: n.store, Fence: n.fence,
-		Refresh: n.topologies.refresh, OpenTarget: n.cfg.Seams.Backups, Connect: n.newClient, Logger: n.cfg.Logger,
+		Refresh: n.topologies.Refresh, OpenTarget: n.cfg.Seams.Backups, Connect: n.newClient, Logger: n.cfg.Logger,
 	}})
 	adminv1.RegisterRecoveryServiceServer(n.server, recoveryService{node: n})
 	adminv1.RegisterPositionServiceServer(n.server, n.positions)
@@ -437,7 +437,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.endHints = endHints
 	n.hinting.Go(must(hints, n.hints.Run))
 	n.workers.Go(must(run, n.clock.Run))
-	n.workers.Go(func() { n.peers.listen(run) })
+	n.workers.Go(func() { n.peers.Listen(run) })
 	n.workers.Go(func() { n.showProcess(run) })
 	n.workers.Go(func() { n.scripts.CopyFromPeers(run) })
 	voter(n.replayer.Run)
@@ -453,9 +453,9 @@ func (n *Node) startWorkers(run context.Context) {
 	}
 	n.workers.Go(func() { n.sweep(run) })
 	n.workers.Go(func() { n.logKeeper.Run(run) })
-	n.workers.Go(func() { n.topologies.run(run) })
-	n.workers.Go(func() { n.topologies.keepOnDisk(run) })
-	n.workers.Go(func() { n.process.run(run, n.everySecond) })
+	n.workers.Go(func() { n.topologies.Run(run) })
+	n.workers.Go(func() { n.topologies.KeepOnDisk(run) })
+	n.workers.Go(func() { n.process.Run(run, n.everySecond) })
 	n.workers.Go(func() { n.watchDisk(run) })
 	n.workers.Go(func() { n.extendCache(run) })
 	n.workers.Go(func() { n.keepRegistered(run) })
@@ -474,7 +474,7 @@ func (n *Node) everySecond() {
 	n.noticeHealth()
 	n.announce()
 	if n.fence.Topology().Settings.Access == topology.AccessOn {
-		n.topologies.contact.notice(time.Now(), n.cfg.Logger)
+		n.topologies.Contact.Notice(time.Now(), n.cfg.Logger)
 	}
 }
 
@@ -492,7 +492,7 @@ func (n *Node) ready() error {
 	if s, reason := n.state(); s != adminv1.NodeStatus_STATE_SERVING {
 		return fmt.Errorf("%s: %s", topology.StateText(s), reason)
 	}
-	if !n.peers.settled() {
+	if !n.peers.Settled() {
 		return errors.New("connects to its peers")
 	}
 	return n.clock.MayJudge() // if it may not, clients have to go to other nodes
@@ -540,7 +540,7 @@ func (n *Node) Stop() {
 				n.hinting.Wait()
 			}
 			n.hub.Close()
-			n.peers.close()
+			n.peers.Close()
 			n.loop.Close()
 			n.pool.Close()
 		}

@@ -38,10 +38,10 @@ const (
 
 type replicaLink = rpc.Link[*replicav1.Call, *replicav1.Reply]
 
-// peers holds the links to the other nodes, and knows which of them are alive. A node is alive if it answers
+// PeerLinks holds the links to the other nodes, and knows which of them are alive. A node is alive if it answers
 // on its link and does not report that it serves nothing. An orchestrator's opinion counts only if gossip
 // does not contradict it.
-type peers struct {
+type PeerLinks struct {
 	self    uint64
 	cfg     rpc.LinkConfig // what all links share
 	cluster string
@@ -52,7 +52,7 @@ type peers struct {
 	// nil.
 	cached func(*replicav1.Call) *replicav1.Reply
 	health func(incarnation uint64) *topologyv1.NodeHealth
-	gossip atomic.Pointer[gossip.Gossip]
+	Gossip atomic.Pointer[gossip.Gossip]
 	// links is replaced as a whole and never changed, so that reading it needs no lock.
 	links atomic.Pointer[map[uint64]*replicaLink]
 	// reports are replaced as a whole, like links.
@@ -84,14 +84,14 @@ type selfReports struct {
 	full map[uint64]bool
 }
 
-// gossipName returns the name of a node in gossip.
-func gossipName(incarnation uint64) string { return gossipPrefix + strconv.FormatUint(incarnation, 10) }
+// GossipName returns the name of a node in gossip.
+func GossipName(incarnation uint64) string { return gossipPrefix + strconv.FormatUint(incarnation, 10) }
 
 const gossipPrefix = "n"
 
-// update opens links to new nodes, and closes those to nodes that were removed or have another address. It
+// Update opens links to new nodes, and closes those to nodes that were removed or have another address. It
 // must be called before the node serves.
-func (p *peers) update(t *topology.Topology) {
+func (p *PeerLinks) Update(t *topology.Topology) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.topology == nil {
@@ -103,7 +103,7 @@ func (p *peers) update(t *topology.Topology) {
 
 // connectAll makes the links that the topology and what nodes told of their addresses ask for.
 // REQUIRES: p.mu is held.
-func (p *peers) connectAll() {
+func (p *PeerLinks) connectAll() {
 	if p.mu.closed {
 		return
 	}
@@ -135,9 +135,9 @@ func (p *peers) connectAll() {
 // renewPatience bounds how long the calls of a replaced link may take.
 const renewPatience = 10 * time.Second
 
-// renew makes a new link to each node, and closes the present one once its calls have ended, so that none of them fails. It
+// Renew makes a new link to each node, and closes the present one once its calls have ended, so that none of them fails. It
 // reports whether all links that are up have been replaced.
-func (p *peers) renew(ctx context.Context) bool {
+func (p *PeerLinks) Renew(ctx context.Context) bool {
 	p.mu.Lock()
 	t := p.mu.topology
 	p.mu.Unlock()
@@ -158,10 +158,10 @@ func (p *peers) renew(ctx context.Context) bool {
 }
 
 // replace puts a link in the place of another one, unless that is no longer in use.
-func (p *peers) replace(inc uint64, old, next *replicaLink) bool {
+func (p *PeerLinks) replace(inc uint64, old, next *replicaLink) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.mu.closed || p.link(inc) != old {
+	if p.mu.closed || p.Link(inc) != old {
 		return false
 	}
 	links := maps.Clone(*p.links.Load())
@@ -182,7 +182,7 @@ func (p *peers) replace(inc uint64, old, next *replicaLink) bool {
 // maxOffsetTrip is the longest round trip with which the offset of a clock is measured.
 const maxOffsetTrip = 100 * time.Millisecond
 
-func (p *peers) connect(n *topology.Node, address string) *replicaLink {
+func (p *PeerLinks) connect(n *topology.Node, address string) *replicaLink {
 	cfg := p.cfg
 	cfg.Address = address
 	cfg.Peer = n.Name
@@ -218,7 +218,7 @@ func first(md metadata.MD, key string) string {
 }
 
 // greet refuses a link from another cluster, or one that was meant for another node.
-func (p *peers) greet(md metadata.MD) error {
+func (p *PeerLinks) greet(md metadata.MD) error {
 	if c := first(md, rpc.MDCluster); c != p.cluster {
 		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this node belongs to cluster %s, and the caller to cluster %s", p.cluster, c)
 	}
@@ -230,7 +230,7 @@ func (p *peers) greet(md metadata.MD) error {
 
 // noteCaller notes that a node has opened a link to this one. So it is running, and this node connects to it at
 // once. It does so at the address that the caller reports, because the topology may still have an old one.
-func (p *peers) noteCaller(md metadata.MD) {
+func (p *PeerLinks) noteCaller(md metadata.MD) {
 	inc, err := strconv.ParseUint(first(md, mdFrom), 10, 64)
 	if err != nil {
 		return
@@ -238,7 +238,7 @@ func (p *peers) noteCaller(md metadata.MD) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.callers[inc] = true
-	l := p.link(inc)
+	l := p.Link(inc)
 	if l == nil || l.Up() {
 		return
 	}
@@ -254,9 +254,9 @@ func (p *peers) noteCaller(md metadata.MD) {
 // reports that it is ready anyway, since the network from them to it may be cut.
 const callersWithin = 10 * time.Second
 
-// settled reports whether the node has tried every link, and the nodes that answer have connected to this one
+// Settled reports whether the node has tried every link, and the nodes that answer have connected to this one
 // as well. Until then their requests do not use it, so no other node may be restarted yet.
-func (p *peers) settled() bool {
+func (p *PeerLinks) Settled() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for inc, l := range *p.links.Load() {
@@ -271,7 +271,7 @@ func (p *peers) settled() bool {
 }
 
 // Go sends a call to a node; see rpc.Link.Go.
-func (p *peers) Go(node uint64, call *replicav1.Call, deadline time.Time, done func(*replicav1.Reply, error)) error {
+func (p *PeerLinks) Go(node uint64, call *replicav1.Call, deadline time.Time, done func(*replicav1.Reply, error)) error {
 	if node == p.self {
 		if reply := p.cached(call); reply != nil {
 			done(reply, nil)
@@ -291,10 +291,10 @@ func errNoLink(node uint64) error {
 }
 
 // Alive reports whether a node is expected to answer.
-func (p *peers) Alive(node uint64) bool { return p.whyDead(node) == "" }
+func (p *PeerLinks) Alive(node uint64) bool { return p.WhyDead(node) == "" }
 
-// whyDead returns why a node is not alive, or "".
-func (p *peers) whyDead(node uint64) string {
+// WhyDead returns why a node is not alive, or "".
+func (p *PeerLinks) WhyDead(node uint64) string {
 	if node == p.self {
 		return ""
 	}
@@ -319,10 +319,10 @@ func (p *peers) whyDead(node uint64) string {
 	return ""
 }
 
-// applied asks a node for the newest epoch that it has applied: it is on disk, and no request runs under an
+// Applied asks a node for the newest epoch that it has applied: it is on disk, and no request runs under an
 // older one.
-func (p *peers) applied(ctx context.Context, node uint64) (uint64, error) {
-	l := p.link(node)
+func (p *PeerLinks) Applied(ctx context.Context, node uint64) (uint64, error) {
+	l := p.Link(node)
 	if l == nil || l.Conn() == nil {
 		return 0, errNoLink(node)
 	}
@@ -337,7 +337,7 @@ func (p *peers) applied(ctx context.Context, node uint64) (uint64, error) {
 }
 
 // reportedState returns the state that a node reports by gossip, if gossip calls it alive.
-func (p *peers) reportedState(node uint64) (adminv1.NodeStatus_State, bool) {
+func (p *PeerLinks) reportedState(node uint64) (adminv1.NodeStatus_State, bool) {
 	r := p.reports.Load()
 	if r == nil {
 		return 0, false
@@ -346,23 +346,23 @@ func (p *peers) reportedState(node uint64) (adminv1.NodeStatus_State, bool) {
 	return state, ok
 }
 
-// serves reports whether a node is alive and reports that it serves.
-func (p *peers) serves(node uint64) bool {
+// Serves reports whether a node is alive and reports that it serves.
+func (p *PeerLinks) Serves(node uint64) bool {
 	state, ok := p.reportedState(node)
 	return ok && state == adminv1.NodeStatus_STATE_SERVING && p.Alive(node)
 }
 
-// full returns the nodes whose disks have no room for new values, or nil.
-func (p *peers) full() map[uint64]bool {
+// Full returns the nodes whose disks have no room for new values, or nil.
+func (p *PeerLinks) Full() map[uint64]bool {
 	if r := p.reports.Load(); r != nil {
 		return r.full
 	}
 	return nil
 }
 
-// listen keeps the reports up to date until ctx ends.
-func (p *peers) listen(ctx context.Context) {
-	for g := p.gossip.Load(); ; {
+// Listen keeps the reports up to date until ctx ends.
+func (p *PeerLinks) Listen(ctx context.Context) {
+	for g := p.Gossip.Load(); ; {
 		p.reports.Store(reportsOf(g.Members()))
 		if !chans.Await(ctx, g.Changed()) {
 			return
@@ -389,12 +389,12 @@ func reportsOf(members []gossip.Member) *selfReports {
 	return r
 }
 
-// older returns the nodes that answer and do not support changed expiries. A node that is down is left out
+// Older returns the nodes that answer and do not support changed expiries. A node that is down is left out
 // until it is back. If its version is older, it then ignores the expiries that were changed meanwhile, until
 // it is upgraded.
-func (p *peers) older() (nodes []uint64) {
+func (p *PeerLinks) Older() (nodes []uint64) {
 	for n := range p.olderNodes.Range {
-		if l := p.link(n.(uint64)); l != nil && l.Up() {
+		if l := p.Link(n.(uint64)); l != nil && l.Up() {
 			nodes = append(nodes, n.(uint64))
 		}
 	}
@@ -402,11 +402,11 @@ func (p *peers) older() (nodes []uint64) {
 	return nodes
 }
 
-// link returns the link to a node, or nil.
-func (p *peers) link(node uint64) *replicaLink { return (*p.links.Load())[node] }
+// Link returns the link to a node, or nil.
+func (p *PeerLinks) Link(node uint64) *replicaLink { return (*p.links.Load())[node] }
 
-// answering yields the nodes that answer on their links, with their connections.
-func (p *peers) answering(yield func(uint64, grpc.ClientConnInterface) bool) {
+// Answering yields the nodes that answer on their links, with their connections.
+func (p *PeerLinks) Answering(yield func(uint64, grpc.ClientConnInterface) bool) {
 	for inc, l := range *p.links.Load() {
 		if conn := l.Conn(); conn != nil && l.Up() && !yield(inc, conn) {
 			return
@@ -414,21 +414,21 @@ func (p *peers) answering(yield func(uint64, grpc.ClientConnInterface) bool) {
 	}
 }
 
-// unreachable returns the nodes that do not answer on their links, except for links that have not been tried
+// Unreachable returns the nodes that do not answer on their links, except for links that have not been tried
 // yet. A link needs both directions of the network, so both ends notice a cut in either direction within
 // StallAfter and PingInterval. The opinions of other processes are ignored, because orchestrators use the
 // result as independent evidence.
-func (p *peers) unreachable() []uint64 {
+func (p *PeerLinks) Unreachable() []uint64 {
 	return p.linked(func(l *replicaLink) bool { return chans.IsClosed(l.Ready()) && !l.Up() })
 }
 
-// connecting returns the nodes whose links are new and have not been tried yet.
-func (p *peers) connecting() []uint64 {
+// Connecting returns the nodes whose links are new and have not been tried yet.
+func (p *PeerLinks) Connecting() []uint64 {
 	return p.linked(func(l *replicaLink) bool { return !chans.IsClosed(l.Ready()) })
 }
 
 // linked returns the nodes whose links meet a condition, in order.
-func (p *peers) linked(meets func(*replicaLink) bool) (nodes []uint64) {
+func (p *PeerLinks) linked(meets func(*replicaLink) bool) (nodes []uint64) {
 	for inc, l := range *p.links.Load() {
 		if meets(l) {
 			nodes = append(nodes, inc)
@@ -438,10 +438,10 @@ func (p *peers) linked(meets func(*replicaLink) bool) (nodes []uint64) {
 	return nodes
 }
 
-// gossipState returns what gossip says about a node: alive, dead or unknown.
-func (p *peers) gossipState(node uint64) string {
-	if g := p.gossip.Load(); g != nil {
-		switch alive, known := g.Alive(gossipName(node)); {
+// GossipState returns what gossip says about a node: alive, dead or unknown.
+func (p *PeerLinks) GossipState(node uint64) string {
+	if g := p.Gossip.Load(); g != nil {
+		switch alive, known := g.Alive(GossipName(node)); {
 		case alive:
 			return "alive"
 		case known:
@@ -451,16 +451,16 @@ func (p *peers) gossipState(node uint64) string {
 	return "unknown"
 }
 
-// pending returns how many calls wait for replies, on all links.
-func (p *peers) pending() (n int) {
+// Pending returns how many calls wait for replies, on all links.
+func (p *PeerLinks) Pending() (n int) {
 	for l := range maps.Values(*p.links.Load()) {
 		n += l.Pending()
 	}
 	return n
 }
 
-// close closes all links and waits until their goroutines have ended.
-func (p *peers) close() {
+// Close closes all links and waits until their goroutines have ended.
+func (p *PeerLinks) Close() {
 	p.mu.Lock()
 	p.mu.closed = true
 	for l := range maps.Values(*p.links.Load()) {

@@ -27,9 +27,9 @@ func TestPeersFollowANodeToItsNewAddress(t *testing.T) {
 		return top
 	}
 	nobody := rpc.Transport{Dial: func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody listens") }}
-	p := &peers{self: 1, cluster: "c", address: "n1:1", cfg: rpc.LinkConfig{Transport: nobody}}
+	p := &PeerLinks{self: 1, cluster: "c", address: "n1:1", cfg: rpc.LinkConfig{Transport: nobody}}
 	p.links.Store(&map[uint64]*replicaLink{})
-	defer p.close()
+	defer p.Close()
 	tells := func(address string) func() {
 		return func() { p.noteCaller(metadata.Pairs(mdFrom, "2", mdAddress, address)) }
 	}
@@ -38,16 +38,16 @@ func TestPeersFollowANodeToItsNewAddress(t *testing.T) {
 		do   func()
 		want string
 	}{
-		{"the topology", func() { p.update(at(1, "old:1")) }, "old:1"},
+		{"the topology", func() { p.Update(at(1, "old:1")) }, "old:1"},
 		{"the node has the same address", tells("old:1"), "old:1"},
 		{"the node has another one", tells("new:1"), "new:1"},
-		{"a topology of before", func() { p.update(at(2, "old:1")) }, "new:1"},
-		{"a topology that has it", func() { p.update(at(3, "new:1")) }, "new:1"},
-		{"a topology with a newer one", func() { p.update(at(4, "newest:1")) }, "newest:1"},
+		{"a topology of before", func() { p.Update(at(2, "old:1")) }, "new:1"},
+		{"a topology that has it", func() { p.Update(at(3, "new:1")) }, "new:1"},
+		{"a topology with a newer one", func() { p.Update(at(4, "newest:1")) }, "newest:1"},
 		{"software that tells none", tells(""), "newest:1"},
 	} {
 		step.do()
-		if got := p.link(2).Address(); got != step.want {
+		if got := p.Link(2).Address(); got != step.want {
 			t.Errorf("%s: the link leads to %s, want %s", step.what, got, step.want)
 		}
 	}

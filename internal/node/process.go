@@ -31,16 +31,16 @@ const (
 	busyInterval = 100 * time.Millisecond
 )
 
-// process measures the process it runs in.
-type process struct {
+// ProcessSampler measures the process it runs in.
+type ProcessSampler struct {
 	// cores is how many cores count as full use. 0 means all that the process may use.
 	cores float64
-	// simulated replaces share in simulations.
-	simulated func() float64
-	// limits are what the process may use. They may change while it runs.
-	limits atomic.Pointer[cgroup.Limits]
-	// memoryBytes is the resident memory at the newest sample.
-	memoryBytes atomic.Uint64
+	// Simulated replaces share in simulations.
+	Simulated func() float64
+	// Limits are what the process may use. They may change while it runs.
+	Limits atomic.Pointer[cgroup.Limits]
+	// MemoryBytes is the resident memory at the newest sample.
+	MemoryBytes atomic.Uint64
 	// cpuTime returns the CPU time that the process has used.
 	cpuTime func() time.Duration
 	// lately is the newest sample that busy has taken.
@@ -62,36 +62,36 @@ type busySample struct {
 	busy bool
 }
 
-// newProcess begins to measure the process: see process.cores.
-func newProcess(cores float64) *process {
-	p := &process{cores: cores, cpuTime: cpuTime}
+// NewProcessSampler begins to measure the process: see process.cores.
+func NewProcessSampler(cores float64) *ProcessSampler {
+	p := &ProcessSampler{cores: cores, cpuTime: cpuTime}
 	p.lately.Store(&busySample{cpuSample: cpuSample{time.Now(), cpuTime()}})
 	p.readLimits()
 	p.sample()
 	return p
 }
 
-func (p *process) readLimits() {
+func (p *ProcessSampler) readLimits() {
 	l := cgroup.Read()
-	p.limits.Store(&l)
+	p.Limits.Store(&l)
 }
 
 // allowance returns the cores that count as full use.
-func (p *process) allowance() float64 { return cmp.Or(p.cores, p.limits.Load().Cores) }
+func (p *ProcessSampler) allowance() float64 { return cmp.Or(p.cores, p.Limits.Load().Cores) }
 
-func (p *process) run(ctx context.Context, every func()) {
+func (p *ProcessSampler) Run(ctx context.Context, every func()) {
 	tick := time.Tick(sampleInterval)
 	for samples := 1; chans.Await(ctx, tick); samples++ {
 		p.sample()
-		if p.simulated == nil && samples%limitSamples == 0 {
+		if p.Simulated == nil && samples%limitSamples == 0 {
 			p.readLimits()
 		}
 		every()
 	}
 }
 
-func (p *process) sample() {
-	p.memoryBytes.Store(memory())
+func (p *ProcessSampler) sample() {
+	p.MemoryBytes.Store(memory())
 	s := cpuSample{time.Now(), p.cpuTime()}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -101,17 +101,17 @@ func (p *process) sample() {
 	}
 }
 
-// cpu returns the share of its CPU that the process uses, 0 to about 1, averaged over the last minute.
-func (p *process) cpu() float64 {
+// CPU returns the share of its CPU that the process uses, 0 to about 1, averaged over the last minute.
+func (p *ProcessSampler) CPU() float64 {
 	p.mu.Lock()
 	first, last := p.mu.used[0], p.mu.used[len(p.mu.used)-1]
 	p.mu.Unlock()
 	return p.share(first, last)
 }
 
-// busy reports whether the process has just used nearly all its CPU. It takes samples when it is asked, so that an idle node does
+// Busy reports whether the process has just used nearly all its CPU. It takes samples when it is asked, so that an idle node does
 // not wake up for them.
-func (p *process) busy(now time.Time) bool {
+func (p *ProcessSampler) Busy(now time.Time) bool {
 	last := p.lately.Load()
 	if now.Sub(last.at) < busyInterval {
 		return last.busy
@@ -123,9 +123,9 @@ func (p *process) busy(now time.Time) bool {
 }
 
 // share returns the share of its CPU that the process has used between two samples.
-func (p *process) share(first, last cpuSample) float64 {
-	if p.simulated != nil {
-		return p.simulated()
+func (p *ProcessSampler) share(first, last cpuSample) float64 {
+	if p.Simulated != nil {
+		return p.Simulated()
 	}
 	span := last.at.Sub(first.at)
 	if span <= 0 {

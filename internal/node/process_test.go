@@ -7,7 +7,7 @@ import (
 
 func TestBusyFollowsTheLoad(t *testing.T) {
 	const cores, step = 0.5, 10 * time.Millisecond
-	p := newProcess(cores)
+	p := NewProcessSampler(cores)
 	now, used := p.lately.Load().at, p.lately.Load().used
 	p.cpuTime = func() time.Duration { return used }
 	for _, phase := range []struct {
@@ -24,10 +24,10 @@ func TestBusyFollowsTheLoad(t *testing.T) {
 		for range phase.length / step {
 			now, used = now.Add(step), used+time.Duration(phase.share*cores*float64(step))
 			if phase.serving {
-				p.busy(now)
+				p.Busy(now)
 			}
 		}
-		if phase.serving && p.busy(now) != phase.busy {
+		if phase.serving && p.Busy(now) != phase.busy {
 			t.Errorf("after %s with %.1f of its CPU, busy is %t", phase.length, phase.share, !phase.busy)
 		}
 	}

@@ -21,8 +21,8 @@ import (
 // metaSeal is where a store keeps the last seal.
 const metaSeal = "seal"
 
-// loadSeal returns the seal that the node keeps on disk, or nil.
-func loadSeal(s *storage.Store) (*adminv1.Seal, error) {
+// LoadSeal returns the seal that the node keeps on disk, or nil.
+func LoadSeal(s *storage.Store) (*adminv1.Seal, error) {
 	b, err := s.Meta(metaSeal)
 	if errors.Is(err, storage.ErrNotFound) {
 		return nil, nil
@@ -37,39 +37,39 @@ func loadSeal(s *storage.Store) (*adminv1.Seal, error) {
 	return pb, nil
 }
 
-// admits returns why a topology must not be used, or nil. If two recoveries begin the same generation, the
+// Admits returns why a topology must not be used, or nil. If two recoveries begin the same generation, the
 // node follows only one of them. A sealed node follows only orchestrators of the recovery that it was sealed
 // for, or of a later generation. It does not follow the old orchestrators, even if their majority comes back.
-func (t *topologies) admits(next *topology.Topology) error {
-	cur, g := t.current(), topology.Generation(next.Epoch)
+func (t *TopologyCache) Admits(next *topology.Topology) error {
+	cur, g := t.Current(), topology.Generation(next.Epoch)
 	if cur.Epoch != 0 && g == topology.Generation(cur.Epoch) && next.Recovery != cur.Recovery {
 		return kverror.Errorf(codes.Unavailable, "OTHER_RECOVERY", "epoch %s belongs to recovery %q, and this node follows recovery %q: two recoveries began generation %d", topology.EpochString(next.Epoch), next.Recovery, cur.Recovery, g)
 	}
-	s := t.seal.Load()
+	s := t.Seal.Load()
 	if s == nil || mutant.On("seal-ignored") || g > s.GetGeneration() || g == s.GetGeneration() && next.Recovery == s.GetRecovery() {
 		return nil
 	}
 	return kverror.Errorf(codes.Unavailable, "SEALED", "this node is sealed for generation %d of recovery %s, and does not accept epoch %s", s.GetGeneration(), s.GetRecovery(), topology.EpochString(next.Epoch))
 }
 
-// pendingSeal returns the seal of the generation that the node waits for, or nil.
-func (t *topologies) pendingSeal() *adminv1.Seal {
-	if s := t.seal.Load(); s.GetGeneration() > topology.Generation(t.current().Epoch) {
+// PendingSeal returns the seal of the generation that the node waits for, or nil.
+func (t *TopologyCache) PendingSeal() *adminv1.Seal {
+	if s := t.Seal.Load(); s.GetGeneration() > topology.Generation(t.Current().Epoch) {
 		return s
 	}
 	return nil
 }
 
-// setSeal seals the node. It returns when the seal and the topology in use are on disk, because a recovery is
+// SetSeal seals the node. It returns when the seal and the topology in use are on disk, because a recovery is
 // based on this topology and must find the same one whenever it asks.
-func (t *topologies) setSeal(ctx context.Context, s *adminv1.Seal) error {
+func (t *TopologyCache) SetSeal(ctx context.Context, s *adminv1.Seal) error {
 	if s.GetRecovery() == "" || s.GetGeneration() == 0 {
 		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "a seal names a recovery and its generation")
 	}
 	if err := t.writeSeal(s); err != nil {
 		return err
 	}
-	for t.kept.Load() < t.current().Epoch {
+	for t.kept.Load() < t.Current().Epoch {
 		if !chans.Await(ctx, time.After(20*time.Millisecond)) {
 			return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the node is sealed, but its topology is not on its disk yet")
 		}
@@ -77,13 +77,13 @@ func (t *topologies) setSeal(ctx context.Context, s *adminv1.Seal) error {
 	return nil
 }
 
-func (t *topologies) writeSeal(s *adminv1.Seal) error {
+func (t *TopologyCache) writeSeal(s *adminv1.Seal) error {
 	t.adopting <- struct{}{} // nothing is adopted in between
 	defer func() { <-t.adopting }()
-	if cur := t.current(); topology.Generation(cur.Epoch) >= s.GetGeneration() {
+	if cur := t.Current(); topology.Generation(cur.Epoch) >= s.GetGeneration() {
 		return kverror.Errorf(codes.Aborted, "GENERATION_BEGUN", "this node already is in generation %d, at epoch %s", topology.Generation(cur.Epoch), topology.EpochString(cur.Epoch))
 	}
-	have := t.seal.Load()
+	have := t.Seal.Load()
 	switch {
 	case have.GetRecovery() == s.GetRecovery() && have.GetGeneration() == s.GetGeneration():
 		if slices.Equal(have.GetOrchestrators(), s.GetOrchestrators()) {
@@ -99,8 +99,8 @@ func (t *topologies) writeSeal(s *adminv1.Seal) error {
 	if err := t.store.SetMeta(metaSeal, b); err != nil {
 		return err
 	}
-	t.seal.Store(s)
-	t.logger.Warn("sealed: this node accepts only topologies of a new generation", "recovery", s.GetRecovery(), "generation", s.GetGeneration(), "epoch", topology.EpochString(t.current().Epoch), "by", s.GetBy())
+	t.Seal.Store(s)
+	t.logger.Warn("sealed: this node accepts only topologies of a new generation", "recovery", s.GetRecovery(), "generation", s.GetGeneration(), "epoch", topology.EpochString(t.Current().Epoch), "by", s.GetBy())
 	return nil
 }
 
@@ -119,7 +119,7 @@ func (s recoveryService) Seal(ctx context.Context, r *adminv1.SealRequest) (*adm
 	if id := s.node.id.ClusterID; r.GetClusterId() != id {
 		return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this is cluster %s, not %s", id, r.GetClusterId())
 	}
-	if err := s.node.topologies.setSeal(ctx, r.GetSeal()); err != nil {
+	if err := s.node.topologies.SetSeal(ctx, r.GetSeal()); err != nil {
 		return nil, err
 	}
 	state, err := s.node.recoveryState()
@@ -133,9 +133,9 @@ func (n *Node) recoveryState() (*adminv1.RecoveryState, error) {
 	}
 	s := &adminv1.RecoveryState{
 		Name: n.cfg.Name, Incarnation: n.id.Incarnation, DataId: n.id.DataID, Boot: boots, BootId: n.registrar.bootID,
-		Seal: n.topologies.pendingSeal(), SealedGeneration: n.topologies.seal.Load().GetGeneration(),
+		Seal: n.topologies.PendingSeal(), SealedGeneration: n.topologies.Seal.Load().GetGeneration(),
 	}
-	if t := n.topologies.current(); t.Epoch != 0 {
+	if t := n.topologies.Current(); t.Epoch != 0 {
 		s.Topology = t.Proto()
 	}
 	return s, nil

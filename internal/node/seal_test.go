@@ -26,30 +26,30 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 	top := func(epoch uint64, recovery string) *topology.Topology {
 		return &topology.Topology{ClusterID: "c", Epoch: epoch, Vnodes: 4, Settings: topology.DefaultSettings(), Recovery: recovery}
 	}
-	start := func() *topologies {
-		seal, err := loadSeal(store)
+	start := func() *TopologyCache {
+		seal, err := LoadSeal(store)
 		if err != nil {
 			t.Fatal(err)
 		}
-		known, err := loadTopology(store)
+		known, err := LoadTopology(store)
 		if err != nil {
 			t.Fatal(err)
 		}
-		tops := newTopologies(store, replica.NewFence(known), seal, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
+		tops := NewTopologyCache(store, replica.NewFence(known), seal, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
 		nothing := func(*topology.Topology) error { return nil }
-		tops.adopted, tops.prepare, tops.settle = func(*topology.Topology) {}, nothing, nothing
+		tops.Adopted, tops.Prepare, tops.Settle = func(*topology.Topology) {}, nothing, nothing
 		tops.kept.Store(known.Epoch)
 		return tops
 	}
 	tops := start()
 	adopt := func(want bool, epoch uint64, recovery string) {
 		t.Helper()
-		err := tops.adopt(top(epoch, recovery))
-		if (err == nil) != want || (tops.current().Epoch == epoch) != want {
-			t.Errorf("epoch %s of %q: %v, in use is %s", topology.EpochString(epoch), recovery, err, topology.EpochString(tops.current().Epoch))
+		err := tops.Adopt(top(epoch, recovery))
+		if (err == nil) != want || (tops.Current().Epoch == epoch) != want {
+			t.Errorf("epoch %s of %q: %v, in use is %s", topology.EpochString(epoch), recovery, err, topology.EpochString(tops.Current().Epoch))
 		}
 		if want {
-			if err := tops.write(tops.current()); err != nil {
+			if err := tops.Write(tops.Current()); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -58,7 +58,7 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
-		err := tops.setSeal(ctx, &adminv1.Seal{Recovery: recovery, Generation: generation})
+		err := tops.SetSeal(ctx, &adminv1.Seal{Recovery: recovery, Generation: generation})
 		if got := kverror.AsError(err); (got == nil) != (reason == "") || got != nil && got.Reason != reason {
 			t.Errorf("seal for %s, %d: %v, want %q", recovery, generation, err, reason)
 		}
@@ -67,10 +67,10 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 	adopt(true, 5, "")
 	partial := top(9, "")
 	partial.Partial = true
-	if err := tops.adopt(partial); err == nil || tops.current().Epoch != 5 {
+	if err := tops.Adopt(partial); err == nil || tops.Current().Epoch != 5 {
 		t.Errorf("a topology for users comes into use: %v", err)
 	}
-	if tops.pendingSeal() != nil {
+	if tops.PendingSeal() != nil {
 		t.Error("sealed without a seal")
 	}
 	seal("", 1, kverror.ReasonBadRequest)
@@ -81,12 +81,12 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 	tops = start()
 	adopt(false, 6, "")
 	adopt(false, first|6, "b")
-	if tops.pendingSeal().GetRecovery() != "a" {
+	if tops.PendingSeal().GetRecovery() != "a" {
 		t.Error("the seal is forgotten")
 	}
 	adopt(true, first|6, "a")
 	adopt(true, first|7, "a")
-	if tops.pendingSeal() != nil {
+	if tops.PendingSeal() != nil {
 		t.Error("the recovery is through and still waited for")
 	}
 	seal("c", 1, "GENERATION_BEGUN")
@@ -100,9 +100,9 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 	adopt(true, third|8, "d")
 
 	// One that is not sealed follows one recovery of a generation, too.
-	tops = newTopologies(store, replica.NewFence(top(first|3, "a")), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
-	tops.adopted = func(*topology.Topology) {}
-	if err := tops.adopt(top(first|4, "b")); kverror.AsError(err) == nil || tops.current().Epoch != first|3 {
+	tops = NewTopologyCache(store, replica.NewFence(top(first|3, "a")), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
+	tops.Adopted = func(*topology.Topology) {}
+	if err := tops.Adopt(top(first|4, "b")); kverror.AsError(err) == nil || tops.Current().Epoch != first|3 {
 		t.Errorf("another recovery of the generation: %v", err)
 	}
 }

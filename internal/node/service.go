@@ -86,7 +86,7 @@ func (s kvService) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, 
 	return rpc.Serve(rpc.KVServerStream(stream), md, rpc.KV, s.node.pool,
 		func(ctx context.Context, received time.Time, calls []*kvv1.SessionCall, reply func(*kvv1.SessionReply)) func() {
 			a, now := arrival{received: received}, time.Now()
-			if send := reply; s.node.process.busy(now) {
+			if send := reply; s.node.process.Busy(now) {
 				reply = func(r *kvv1.SessionReply) {
 					r.Busy = true
 					send(r)
@@ -357,7 +357,7 @@ func (s topologyService) GetTopology(ctx context.Context, r *topologyv1.GetTopol
 	}
 	resp := &topologyv1.GetTopologyResponse{}
 	var err error
-	resp.Topology, resp.Delta, err = access.Update(ctx, &s.node.topologies.recent, r.GetKnownEpoch(), s.node.fence.Topology())
+	resp.Topology, resp.Delta, err = access.Update(ctx, &s.node.topologies.Recent, r.GetKnownEpoch(), s.node.fence.Topology())
 	return resp, err
 }
 
@@ -369,11 +369,11 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 	tick := time.NewTicker(watchInterval)
 	defer tick.Stop()
 	for {
-		changed := s.node.topologies.changed()
+		changed := s.node.topologies.Changed()
 		t := s.node.fence.Topology()
 		resp := &topologyv1.WatchTopologyResponse{Health: topology.HealthNews(told, s.node.healthOf(t)), WallMs: uint64(s.node.clock.Wall())}
 		var err error
-		if resp.Topology, resp.Delta, err = access.Update(stream.Context(), &s.node.topologies.recent, known, t); err != nil {
+		if resp.Topology, resp.Delta, err = access.Update(stream.Context(), &s.node.topologies.Recent, known, t); err != nil {
 			return err
 		}
 		known = max(known, t.Epoch)

@@ -49,10 +49,10 @@ func (n *Node) fitness() (adminv1.NodeStatus_State, string) {
 	if why := n.diskFull(); why != "" {
 		return adminv1.NodeStatus_STATE_SERVING, why
 	}
-	if why := n.topologies.problem.Load(); why != nil {
+	if why := n.topologies.Problem.Load(); why != nil {
 		return adminv1.NodeStatus_STATE_SERVING, *why
 	}
-	if s := n.topologies.pendingSeal(); s != nil {
+	if s := n.topologies.PendingSeal(); s != nil {
 		return adminv1.NodeStatus_STATE_SERVING, fmt.Sprintf("sealed: waits for the orchestrators of generation %d, of recovery %s (kvctl recover goes on with it)", s.GetGeneration(), s.GetRecovery())
 	}
 	return adminv1.NodeStatus_STATE_SERVING, ""
@@ -99,21 +99,21 @@ func (n *Node) refuseClients() error {
 // status describes the node. Probes ask for it, so it waits neither for the disk nor for requests. A node
 // that is busy, or whose disk hangs, can still report that.
 func (n *Node) status() *adminv1.NodeStatus {
-	epoch := n.topologies.applied() // before the state, which must not be of an older one
+	epoch := n.topologies.Applied() // before the state, which must not be of an older one
 	state, reason := n.state()
 	offset, opinions := n.clock.Offset()
 	gets, puts, scans := n.coordinator.Stats()
 	disk := n.disk.Load()
 	s := &adminv1.NodeStatus{
 		Incarnation: n.id.Incarnation, Name: n.cfg.Name, State: state, Reason: reason, Epoch: epoch,
-		CpuUtilization: n.process.cpu(), MemoryBytes: n.process.memoryBytes.Load(), DiskUsedBytes: disk.used, DiskAvailableBytes: disk.available,
+		CpuUtilization: n.process.CPU(), MemoryBytes: n.process.MemoryBytes.Load(), DiskUsedBytes: disk.used, DiskAvailableBytes: disk.available,
 		Get: operationStats(gets), Put: operationStats(puts), Scan: operationStats(scans),
 		ClockOffsetMs: offset.Milliseconds(), ClockOpinions: uint32(opinions), ClockOk: n.clock.MayCoordinate() == nil,
 		ClockLeadMs: n.clock.LeadOfWall(), ClockProblem: n.clock.Problem(),
 		UptimeMs: uint64(n.uptime().Milliseconds()), Software: n.cfg.Software,
-		Unreachable: n.peers.unreachable(), Connecting: n.peers.connecting(), Limitations: n.limitations(), SampledAtMs: uint64(n.clock.Wall()),
+		Unreachable: n.peers.Unreachable(), Connecting: n.peers.Connecting(), Limitations: n.limitations(), SampledAtMs: uint64(n.clock.Wall()),
 		Queues: n.queues(), Corruptions: n.store.BitRot.Corruptions(),
-		SettingsHash: n.topologies.settingsHash(), ProcessSettingsHash: n.processHash,
+		SettingsHash: n.topologies.SettingsHash(), ProcessSettingsHash: n.processHash,
 		OldestSyncMs: uint64(n.store.Disk.OldestSync().Milliseconds()),
 		Access:       n.accessStatus(), SupportsConditional: true, Level: uint32(topology.Supported),
 	}
@@ -155,7 +155,7 @@ func (n *Node) queues() []*adminv1.QueueDepth {
 	return []*adminv1.QueueDepth{
 		{Name: "requests", Depth: uint64(f.Requests), Capacity: uint64(f.Limit)},
 		{Name: "write_bytes", Depth: uint64(f.WriteBytes), Capacity: uint64(f.MaxWriteBytes)},
-		{Name: "replica_calls", Depth: uint64(n.peers.pending())},
+		{Name: "replica_calls", Depth: uint64(n.peers.Pending())},
 		{Name: "hints_to_write", Depth: uint64(n.hints.Queued())},
 	}
 }
@@ -171,7 +171,7 @@ func (n *Node) healthOf(t *topology.Topology) []*topologyv1.NodeHealth {
 	out := make([]*topologyv1.NodeHealth, 0, len(t.Nodes))
 	for i := range t.Nodes {
 		h := &topologyv1.NodeHealth{Incarnation: t.Nodes[i].Incarnation, State: topologyv1.NodeHealth_STATE_HEALTHY}
-		if why := n.peers.whyDead(t.Nodes[i].Incarnation); why != "" {
+		if why := n.peers.WhyDead(t.Nodes[i].Incarnation); why != "" {
 			h.State, h.Reason = topologyv1.NodeHealth_STATE_UNHEALTHY, why
 		}
 		if s, reason := n.state(); t.Nodes[i].Incarnation == n.id.Incarnation && s != adminv1.NodeStatus_STATE_SERVING {
@@ -215,13 +215,13 @@ func (n *Node) clusterStatus(ctx context.Context) *adminv1.GetClusterStatusRespo
 	resp.Nodes = make([]*adminv1.ObservedNode, len(t.Nodes))
 	var wg sync.WaitGroup
 	for i, h := range n.healthOf(t) {
-		o := &adminv1.ObservedNode{Health: h, Gossip: n.peers.gossipState(h.GetIncarnation())}
+		o := &adminv1.ObservedNode{Health: h, Gossip: n.peers.GossipState(h.GetIncarnation())}
 		resp.Nodes[i] = o
 		if h.GetIncarnation() == n.id.Incarnation {
 			o.Status = n.status()
 			continue
 		}
-		l := n.peers.link(h.GetIncarnation())
+		l := n.peers.Link(h.GetIncarnation())
 		if l == nil || !l.Up() || l.Conn() == nil {
 			continue
 		}

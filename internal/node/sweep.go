@@ -34,7 +34,7 @@ func (n *Node) sweepUnder(t *topology.Topology) bool {
 	if !t.Formed() || t.Node(n.id.Incarnation) == nil {
 		return true
 	}
-	if n.topologies.applied() < t.Epoch {
+	if n.topologies.Applied() < t.Epoch {
 		return false // requests under older epochs may still want it, or this node after a crash
 	}
 	swept, err := n.assignments.Sweep(func(p storage.Place) bool {

@@ -27,8 +27,8 @@ import (
 
 const metaTopology = "topology"
 
-// loadTopology returns the topology that the node keeps on disk, or an empty one.
-func loadTopology(s *storage.Store) (*topology.Topology, error) {
+// LoadTopology returns the topology that the node keeps on disk, or an empty one.
+func LoadTopology(s *storage.Store) (*topology.Topology, error) {
 	b, err := s.Meta(metaTopology)
 	if errors.Is(err, storage.ErrNotFound) {
 		return &topology.Topology{}, nil
@@ -47,9 +47,9 @@ func loadTopology(s *storage.Store) (*topology.Topology, error) {
 	return t, nil
 }
 
-// topologies keeps the topology of the node up to date: in the fence, on disk, and for the clients and nodes
+// TopologyCache keeps the topology of the node up to date: in the fence, on disk, and for the clients and nodes
 // that watch it here.
-type topologies struct {
+type TopologyCache struct {
 	store     *storage.Store
 	fence     *replica.Fence
 	follower  topowatch.Follower
@@ -58,28 +58,28 @@ type topologies struct {
 	// seeds are the configured orchestrators.
 	seeds []string
 	// written is the size of the last topology that was written to disk, and pace limits how often that
-	// happens. Only keepOnDisk uses them.
+	// happens. Only KeepOnDisk uses them.
 	written int
 	pace    *rate.Limiter
 	// unlike is a checksum that differs only because its sender has a newer version. Only run uses it.
 	unlike uint64
-	// adopted is called after each new topology came into use, by one goroutine at a time. prepare is called
+	// Adopted is called after each new topology came into use, by one goroutine at a time. prepare is called
 	// before a topology is written to disk, and settle after it. If the node crashes in between, it starts
 	// with the older topology, which may still need what settle deletes.
-	adopted         func(*topology.Topology)
-	prepare, settle func(*topology.Topology) error
-	// seal is the last recovery that the node was sealed for, or nil.
-	seal atomic.Pointer[adminv1.Seal]
+	Adopted         func(*topology.Topology)
+	Prepare, Settle func(*topology.Topology) error
+	// Seal is the last recovery that the node was sealed for, or nil.
+	Seal atomic.Pointer[adminv1.Seal]
 	// hashed is the last result of hashOf, since each probe of the node asks for it.
 	hashed atomic.Pointer[hashedSettings]
-	// wrong is the epoch for which the node has another topology than the cluster agreed on, or 0.
-	wrong atomic.Uint64
+	// Wrong is the epoch for which the node has another topology than the cluster agreed on, or 0.
+	Wrong atomic.Uint64
 	// kept is the epoch on disk, and problem is why the disk does not get newer ones, or nil.
 	kept    atomic.Uint64
-	problem atomic.Pointer[string]
-	contact contact
-	// recent holds the last topologies, to compute what differs from the one that a watcher has.
-	recent topology.Recent
+	Problem atomic.Pointer[string]
+	Contact contact
+	// Recent holds the last topologies, to compute what differs from the one that a watcher has.
+	Recent topology.Recent
 	// adopting holds a token while a topology is being adopted, and asking one for each request that is
 	// asking others for a newer topology.
 	adopting, asking chan struct{}
@@ -94,26 +94,26 @@ type topologies struct {
 	}
 }
 
-func newTopologies(store *storage.Store, fence *replica.Fence, seal *adminv1.Seal, dial rpc.Transport, clusterID string, seeds []string, logger *slog.Logger) *topologies {
-	t := &topologies{
+func NewTopologyCache(store *storage.Store, fence *replica.Fence, seal *adminv1.Seal, dial rpc.Transport, clusterID string, seeds []string, logger *slog.Logger) *TopologyCache {
+	t := &TopologyCache{
 		store: store, fence: fence, clusterID: clusterID, seeds: seeds, logger: logger,
 		adopting: make(chan struct{}, 1), asking: make(chan struct{}, maxAsking), pace: rate.NewLimiter(keepBytes, 2*keepBytes),
 	}
 	t.follower = topowatch.Follower{Transport: dial, ClusterID: clusterID, Refetched: t.refetched}
 	t.mu.changed = make(chan struct{})
-	t.contact.heard.Store(time.Now().UnixNano())
-	t.seal.Store(seal)
-	t.recent.Add(fence.Topology())
+	t.Contact.heard.Store(time.Now().UnixNano())
+	t.Seal.Store(seal)
+	t.Recent.Add(fence.Topology())
 	return t
 }
 
-func (t *topologies) current() *topology.Topology { return t.fence.Topology() }
+func (t *TopologyCache) Current() *topology.Topology { return t.fence.Topology() }
 
-// adopt uses a topology if it is newer. It is written to disk after that. Until it is there, the node does
+// Adopt uses a topology if it is newer. It is written to disk after that. Until it is there, the node does
 // not report it as applied. So after a crash the node may start with an older topology, as if it had never
 // received this one.
-func (t *topologies) adopt(next *topology.Topology) error {
-	if next.Epoch <= t.current().Epoch {
+func (t *TopologyCache) Adopt(next *topology.Topology) error {
+	if next.Epoch <= t.Current().Epoch {
 		return nil
 	}
 	if next.Partial {
@@ -124,14 +124,14 @@ func (t *topologies) adopt(next *topology.Topology) error {
 	}
 	t.adopting <- struct{}{}
 	defer func() { <-t.adopting }()
-	if err := t.admits(next); err != nil {
+	if err := t.Admits(next); err != nil {
 		return err
 	}
 	if t.fence.Advance(next) {
-		t.recent.Add(next)
+		t.Recent.Add(next)
 		t.logger.Info("topology adopted", "epoch", topology.EpochString(next.Epoch), "nodes", len(next.Nodes), "namespaces", len(next.Namespaces))
 		t.signal()
-		t.adopted(next)
+		t.Adopted(next)
 	}
 	return nil
 }
@@ -144,20 +144,20 @@ const (
 	keepBytes = 8 << 20
 )
 
-// keepOnDisk writes the topology in use to disk whenever it has changed, until ctx ends. It may leave some out.
-func (t *topologies) keepOnDisk(ctx context.Context) {
+// KeepOnDisk writes the topology in use to disk whenever it has changed, until ctx ends. It may leave some out.
+func (t *TopologyCache) KeepOnDisk(ctx context.Context) {
 	for ctx.Err() == nil {
-		changed := t.changed()
+		changed := t.Changed()
 		var retry <-chan time.Time
-		if now := t.current(); now.Epoch != t.kept.Load() {
-			err := t.write(now)
+		if now := t.Current(); now.Epoch != t.kept.Load() {
+			err := t.Write(now)
 			if err == nil {
-				t.problem.Store(nil)
+				t.Problem.Store(nil)
 				t.pace.WaitN(ctx, min(t.written, 2*keepBytes)) // fails when ctx ends
 				continue
 			}
 			why := fmt.Sprintf("delays changes of the ring because it cannot write epoch %s to disk: %s", topology.EpochString(now.Epoch), err)
-			t.problem.Store(&why)
+			t.Problem.Store(&why)
 			t.logger.Error("this node " + why)
 			retry = time.After(keepRetry)
 		}
@@ -169,53 +169,53 @@ func (t *topologies) keepOnDisk(ctx context.Context) {
 	}
 }
 
-// write writes a topology to disk, with everything that follows from it.
-func (t *topologies) write(now *topology.Topology) error {
+// Write writes a topology to disk, with everything that follows from it.
+func (t *TopologyCache) Write(now *topology.Topology) error {
 	b, err := now.Marshal()
 	if err != nil {
 		return err
 	}
 	t.written = len(b)
-	if err := t.prepare(now); err != nil {
+	if err := t.Prepare(now); err != nil {
 		return err
 	}
 	if err := t.store.SetMeta(metaTopology, b); err != nil {
 		return err
 	}
-	if err := t.settle(now); err != nil {
+	if err := t.Settle(now); err != nil {
 		return err
 	}
 	t.kept.Store(now.Epoch)
 	return nil
 }
 
-// applied returns the newest epoch that the node has applied: it is on disk with everything that follows from
+// Applied returns the newest epoch that the node has applied: it is on disk with everything that follows from
 // it, and no request runs under an older one.
-func (t *topologies) applied() uint64 { return min(t.kept.Load(), t.fence.Drained()) }
+func (t *TopologyCache) Applied() uint64 { return min(t.kept.Load(), t.fence.Drained()) }
 
 // signal wakes watchers because there is something new.
-func (t *topologies) signal() {
+func (t *TopologyCache) signal() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	close(t.mu.changed)
 	t.mu.changed = make(chan struct{})
 }
 
-func (t *topologies) changed() <-chan struct{} {
+func (t *TopologyCache) Changed() <-chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.changed
 }
 
-// observed returns what an orchestrator reports about a node's health, or nil.
-func (t *topologies) observed(incarnation uint64) *topologyv1.NodeHealth {
+// Observed returns what an orchestrator reports about a node's health, or nil.
+func (t *TopologyCache) Observed(incarnation uint64) *topologyv1.NodeHealth {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.health[incarnation]
 }
 
 // setHealth stores what an orchestrator reports, and wakes watchers if it has changed.
-func (t *topologies) setHealth(health map[uint64]*topologyv1.NodeHealth) {
+func (t *TopologyCache) setHealth(health map[uint64]*topologyv1.NodeHealth) {
 	t.mu.Lock()
 	same := maps.EqualFunc(t.mu.health, health, func(a, b *topologyv1.NodeHealth) bool { return proto.Equal(a, b) })
 	t.mu.health = health
@@ -225,14 +225,14 @@ func (t *topologies) setHealth(health map[uint64]*topologyv1.NodeHealth) {
 	}
 }
 
-// orchestrators returns the addresses of all known orchestrators.
-func (t *topologies) orchestrators() []string {
-	return orchestrators(slices.Concat(t.seeds, t.seal.Load().GetOrchestrators()), t.current())
+// Orchestrators returns the addresses of all known orchestrators.
+func (t *TopologyCache) Orchestrators() []string {
+	return orchestrators(slices.Concat(t.seeds, t.Seal.Load().GetOrchestrators()), t.Current())
 }
 
-// run watches the topology at one orchestrator after the other until ctx ends.
-func (t *topologies) run(ctx context.Context) {
-	t.follower.Run(ctx, t.orchestrators, t.current, t.take, func(orchestrator string, err error) {
+// Run watches the topology at one orchestrator after the other until ctx ends.
+func (t *TopologyCache) Run(ctx context.Context) {
+	t.follower.Run(ctx, t.Orchestrators, t.Current, t.take, func(orchestrator string, err error) {
 		t.setHealth(nil)
 		if ctx.Err() == nil {
 			t.logger.Debug("topology watch ended", "orchestrator", orchestrator, "reason", err)
@@ -241,10 +241,10 @@ func (t *topologies) run(ctx context.Context) {
 }
 
 // take adopts what an orchestrator has sent.
-func (t *topologies) take(ctx context.Context, u topowatch.Update) error {
-	t.contact.heard.Store(time.Now().UnixNano())
+func (t *TopologyCache) take(ctx context.Context, u topowatch.Update) error {
+	t.Contact.heard.Store(time.Now().UnixNano())
 	t.setHealth(u.Health)
-	if err := t.adopt(u.Topology); err != nil {
+	if err := t.Adopt(u.Topology); err != nil {
 		return err
 	}
 	return t.check(ctx, u.From, u.Check)
@@ -256,10 +256,10 @@ func (t *topologies) take(ctx context.Context, u topowatch.Update) error {
 // The two can differ if somebody changed the data on disk and no orchestrator answered when the node started.
 // The wrong topology then stays in use until the next epoch. It cannot be replaced earlier, because requests
 // run under it, and other nodes could not tell two topologies of one epoch apart. The orchestrators soon make
-// a new epoch: see settingsHash.
-func (t *topologies) check(ctx context.Context, address string, d *topologyv1.TopologyDelta) error {
-	cur := t.current()
-	if !cur.Contradicts(d) || t.wrong.Load() == cur.Epoch || t.unlike == d.GetSum() {
+// a new epoch: see SettingsHash.
+func (t *TopologyCache) check(ctx context.Context, address string, d *topologyv1.TopologyDelta) error {
+	cur := t.Current()
+	if !cur.Contradicts(d) || t.Wrong.Load() == cur.Epoch || t.unlike == d.GetSum() {
 		return nil
 	}
 	whole, err := t.ask(ctx, address, &topology.Topology{})
@@ -268,23 +268,23 @@ func (t *topologies) check(ctx context.Context, address string, d *topologyv1.To
 	}
 	switch {
 	case whole.Epoch != cur.Epoch:
-		return t.adopt(whole)
+		return t.Adopt(whole)
 	case !whole.Contradicts(cur.Check()):
 		t.unlike = d.GetSum() // the checksum is of what this software does not know
 		return nil
 	}
-	t.wrong.Store(cur.Epoch)
+	t.Wrong.Store(cur.Epoch)
 	t.logger.Warn("the topology on this node's disk differs from the one that the cluster agreed on: the next epoch replaces it",
 		"epoch", topology.EpochString(cur.Epoch), "settings", topology.DescribeChanges(topology.DiffSettings(cur.Settings, whole.Settings)))
 	return nil
 }
 
-// settingsHash returns the hash of the settings in use. If the topology of this epoch is wrong, it returns a
+// SettingsHash returns the hash of the settings in use. If the topology of this epoch is wrong, it returns a
 // hash that no settings have. The orchestrators notice this and make a new epoch.
-func (t *topologies) settingsHash() uint64 {
-	cur := t.current()
+func (t *TopologyCache) SettingsHash() uint64 {
+	cur := t.Current()
 	hash := t.hashOf(cur)
-	if cur.Epoch != 0 && t.wrong.Load() == cur.Epoch {
+	if cur.Epoch != 0 && t.Wrong.Load() == cur.Epoch {
 		return ^(hash + cur.Epoch) // another one every time
 	}
 	return hash
@@ -296,7 +296,7 @@ type hashedSettings struct {
 	hash uint64
 }
 
-func (t *topologies) hashOf(cur *topology.Topology) uint64 {
+func (t *TopologyCache) hashOf(cur *topology.Topology) uint64 {
 	if h := t.hashed.Load(); h != nil && h.of == cur {
 		return h.hash
 	}
@@ -311,12 +311,12 @@ const refreshPause = 300 * time.Millisecond
 // maxAsking bounds how many requests search for a newer topology at once. The result of one helps all.
 const maxAsking = 4
 
-// refresh returns when the node has the topology of an epoch or a newer one. It asks the given addresses
+// Refresh returns when the node has the topology of an epoch or a newer one. It asks the given addresses
 // first, then orchestrators and the other nodes.
-func (t *topologies) refresh(ctx context.Context, epoch uint64, first ...string) error {
+func (t *TopologyCache) Refresh(ctx context.Context, epoch uint64, first ...string) error {
 	for {
-		changed := t.changed()
-		if t.current().Epoch >= epoch {
+		changed := t.Changed()
+		if t.Current().Epoch >= epoch {
 			return nil
 		}
 		select {
@@ -331,14 +331,14 @@ func (t *topologies) refresh(ctx context.Context, epoch uint64, first ...string)
 }
 
 // askAround searches for a topology: see refresh.
-func (t *topologies) askAround(ctx context.Context, epoch uint64, first []string) error {
+func (t *TopologyCache) askAround(ctx context.Context, epoch uint64, first []string) error {
 	t.mu.Lock()
 	idle := len(first) == 0 && time.Now().Before(t.mu.idleUntil)
 	t.mu.Unlock()
 	addresses := first
 	if !idle {
-		addresses = append(slices.Clone(first), t.orchestrators()...)
-		for _, n := range t.current().Nodes {
+		addresses = append(slices.Clone(first), t.Orchestrators()...)
+		for _, n := range t.Current().Nodes {
 			addresses = append(addresses, n.Address)
 		}
 	}
@@ -349,8 +349,8 @@ func (t *topologies) askAround(ctx context.Context, epoch uint64, first []string
 	go func() {
 		defer close(arrived)
 		for ctx.Err() == nil {
-			changed := t.changed()
-			if t.current().Epoch >= epoch {
+			changed := t.Changed()
+			if t.Current().Epoch >= epoch {
 				cancel()
 				return
 			}
@@ -359,20 +359,20 @@ func (t *topologies) askAround(ctx context.Context, epoch uint64, first []string
 	}()
 	last := errors.New("no peer or orchestrator has it")
 	for _, a := range addresses {
-		next, err := t.ask(ctx, a, t.current())
+		next, err := t.ask(ctx, a, t.Current())
 		if err == nil {
-			err = t.adopt(next)
+			err = t.Adopt(next)
 		}
 		if err != nil && ctx.Err() == nil {
 			last = err
 		}
-		if t.current().Epoch >= epoch || ctx.Err() != nil {
+		if t.Current().Epoch >= epoch || ctx.Err() != nil {
 			break
 		}
 	}
 	cancel()
 	<-arrived
-	if t.current().Epoch >= epoch {
+	if t.Current().Epoch >= epoch {
 		return nil
 	}
 	t.mu.Lock()
@@ -382,27 +382,27 @@ func (t *topologies) askAround(ctx context.Context, epoch uint64, first []string
 }
 
 // ask is Follower.Fetch with a time limit.
-func (t *topologies) ask(ctx context.Context, address string, known *topology.Topology) (*topology.Topology, error) {
+func (t *TopologyCache) ask(ctx context.Context, address string, known *topology.Topology) (*topology.Topology, error) {
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
 	return t.follower.Fetch(ctx, address, known)
 }
 
-// learn adopts the topology of the node at an address if it is newer, unless this node must not follow it. cc is a
+// Learn adopts the topology of the node at an address if it is newer, unless this node must not follow it. cc is a
 // connection to that node. Errors are those of asking it.
-func (t *topologies) learn(ctx context.Context, cc *grpc.ClientConn, address string) error {
-	next, err := t.follower.FetchOver(ctx, cc, address, t.current())
+func (t *TopologyCache) Learn(ctx context.Context, cc *grpc.ClientConn, address string) error {
+	next, err := t.follower.FetchOver(ctx, cc, address, t.Current())
 	if err != nil {
 		return err
 	}
-	if err := t.adopt(next); err != nil {
+	if err := t.Adopt(next); err != nil {
 		t.logger.Debug("the topology of another node is not adopted", "server", address, "reason", err)
 	}
 	return nil
 }
 
 // refetched logs that a change did not fit the topology of this node.
-func (t *topologies) refetched(address string, known, whole *topology.Topology) {
+func (t *TopologyCache) refetched(address string, known, whole *topology.Topology) {
 	t.logger.Warn("a change did not fit the topology of this node: the whole topology was fetched",
 		"server", address, "epoch", topology.EpochString(whole.Epoch), "settings", topology.DescribeChanges(topology.DiffSettings(known.Settings, whole.Settings)))
 }

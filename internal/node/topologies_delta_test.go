@@ -48,7 +48,7 @@ func (f *toldTopologies) WatchTopology(r *topologyv1.WatchTopologyRequest, s grp
 
 // told starts such an orchestrator and returns a node's topologies that know it. The node
 // has epoch 5.
-func told(t *testing.T) (*toldTopologies, *topologies) {
+func told(t *testing.T) (*toldTopologies, *TopologyCache) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -67,8 +67,8 @@ func told(t *testing.T) (*toldTopologies, *topologies) {
 	}
 	t.Cleanup(func() { store.Close() })
 	fence := replica.NewFence(topologyOf(t, 5))
-	ts := newTopologies(store, fence, nil, rpc.Transport{Dial: rpc.NetDialer}, "c", []string{l.Addr().String()}, slog.New(slog.DiscardHandler))
-	ts.adopted = func(*topology.Topology) {}
+	ts := NewTopologyCache(store, fence, nil, rpc.Transport{Dial: rpc.NetDialer}, "c", []string{l.Addr().String()}, slog.New(slog.DiscardHandler))
+	ts.Adopted = func(*topology.Topology) {}
 	return f, ts
 }
 
@@ -89,7 +89,7 @@ func topologyOf(t *testing.T, epoch uint64) *topology.Topology {
 // on, and has no settings that are right until there is a later epoch.
 func TestWrongTopologyIsNoticed(t *testing.T) {
 	f, ts := told(t)
-	here := ts.current()
+	here := ts.Current()
 	pb := here.Proto()
 	pb.Settings.MaxHints = 7
 	agreed, err := topology.FromProto(pb)
@@ -121,15 +121,15 @@ func TestWrongTopologyIsNoticed(t *testing.T) {
 	newer.Sum++ // of software that knows more
 	check(newer, here, true)
 	check(newer, here, false)
-	if ts.settingsHash() != right {
+	if ts.SettingsHash() != right {
 		t.Error("the settings are taken for wrong")
 	}
 	check(agreed.Check(), agreed, true)
 	check(agreed.Check(), agreed, false)
-	if ts.current() != here || ts.settingsHash() == right || ts.settingsHash() == agreed.Settings.Hash() {
-		t.Errorf("settings %x are in use", ts.settingsHash())
+	if ts.Current() != here || ts.SettingsHash() == right || ts.SettingsHash() == agreed.Settings.Hash() {
+		t.Errorf("settings %x are in use", ts.SettingsHash())
 	}
-	if err := ts.adopt(topologyOf(t, 6)); err != nil || ts.settingsHash() != right {
+	if err := ts.Adopt(topologyOf(t, 6)); err != nil || ts.SettingsHash() != right {
 		t.Errorf("the settings are still taken for wrong, %v", err)
 	}
 	pb.Epoch = 8
@@ -137,11 +137,11 @@ func TestWrongTopologyIsNoticed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wrong := ts.current().Check()
+	wrong := ts.Current().Check()
 	wrong.Sum++
 	check(wrong, later, true)
-	if ts.current().Epoch != 8 || ts.settingsHash() != agreed.Settings.Hash() {
-		t.Errorf("epoch %d is in use", ts.current().Epoch)
+	if ts.Current().Epoch != 8 || ts.SettingsHash() != agreed.Settings.Hash() {
+		t.Errorf("epoch %d is in use", ts.Current().Epoch)
 	}
 }
 
@@ -153,19 +153,19 @@ func TestTopologyByDelta(t *testing.T) {
 	has := func(epoch uint64) {
 		t.Helper()
 		deadline := time.After(10 * time.Second)
-		for ts.current().Epoch != epoch {
-			changed := ts.changed()
-			if ts.current().Epoch == epoch {
+		for ts.Current().Epoch != epoch {
+			changed := ts.Changed()
+			if ts.Current().Epoch == epoch {
 				break
 			}
 			select {
 			case <-changed:
 			case <-deadline:
-				t.Fatalf("the node is at epoch %d, not %d", ts.current().Epoch, epoch)
+				t.Fatalf("the node is at epoch %d, not %d", ts.Current().Epoch, epoch)
 			}
 		}
-		if !proto.Equal(ts.current().Proto(), of(epoch).Proto()) {
-			t.Fatalf("epoch %d is %v", epoch, ts.current().Proto())
+		if !proto.Equal(ts.Current().Proto(), of(epoch).Proto()) {
+			t.Fatalf("epoch %d is %v", epoch, ts.Current().Proto())
 		}
 	}
 	delta := func(from, to uint64) *topologyv1.WatchTopologyResponse {
@@ -174,13 +174,13 @@ func TestTopologyByDelta(t *testing.T) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})
-	go func() { defer close(ended); ts.run(ctx) }()
+	go func() { defer close(ended); ts.Run(ctx) }()
 	if known := <-f.watched; known != 5 {
 		t.Fatalf("the node says it knows epoch %d", known)
 	}
 	f.send <- delta(5, 6)
 	has(6)
-	if err := ts.adopt(of(7)); err != nil { // from a peer, before the watch brings it
+	if err := ts.Adopt(of(7)); err != nil { // from a peer, before the watch brings it
 		t.Fatal(err)
 	}
 	f.send <- delta(6, 8)
@@ -198,7 +198,7 @@ func TestTopologyByDelta(t *testing.T) {
 	has(10)
 
 	f.answer <- &topologyv1.GetTopologyResponse{Delta: topology.Diff(of(10), of(12))}
-	if err := ts.refresh(ctx, 12); err != nil {
+	if err := ts.Refresh(ctx, 12); err != nil {
 		t.Fatal(err)
 	}
 	if known := <-f.asked; known != 10 {

@@ -27,17 +27,17 @@ func TestTopologyIsInUseBeforeItIsApplied(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer store.Close()
-		tops := newTopologies(store, replica.NewFence(&topology.Topology{}), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
-		tops.adopted = func(*topology.Topology) {}
+		tops := NewTopologyCache(store, replica.NewFence(&topology.Topology{}), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
+		tops.Adopted = func(*topology.Topology) {}
 		disk := make(chan error) // gives every write its outcome
 		var kept []uint64
-		tops.prepare = func(top *topology.Topology) error {
+		tops.Prepare = func(top *topology.Topology) error {
 			kept = append(kept, top.Epoch)
 			return <-disk
 		}
 		// After a crash the topology on disk must not be one from before what was forgotten.
-		tops.settle = func(top *topology.Topology) error {
-			stored, err := loadTopology(store)
+		tops.Settle = func(top *topology.Topology) error {
+			stored, err := LoadTopology(store)
 			if err == nil && stored.Epoch != top.Epoch {
 				t.Errorf("epoch %d is settled while %d is on disk", top.Epoch, stored.Epoch)
 			}
@@ -45,21 +45,21 @@ func TestTopologyIsInUseBeforeItIsApplied(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(context.Background())
 		ended := make(chan struct{})
-		go func() { defer close(ended); tops.keepOnDisk(ctx) }()
+		go func() { defer close(ended); tops.KeepOnDisk(ctx) }()
 		want := func(when string, use, applied, onDisk uint64) {
 			t.Helper()
 			synctest.Wait()
-			stored, err := loadTopology(store)
+			stored, err := LoadTopology(store)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if tops.current().Epoch != use || tops.applied() != applied || stored.Epoch != onDisk {
-				t.Errorf("%s: epoch %d in use, %d applied, %d on disk; want %d, %d, %d", when, tops.current().Epoch, tops.applied(), stored.Epoch, use, applied, onDisk)
+			if tops.Current().Epoch != use || tops.Applied() != applied || stored.Epoch != onDisk {
+				t.Errorf("%s: epoch %d in use, %d applied, %d on disk; want %d, %d, %d", when, tops.Current().Epoch, tops.Applied(), stored.Epoch, use, applied, onDisk)
 			}
 		}
 		adopt := func(epoch uint64) {
 			t.Helper()
-			if err := tops.adopt(&topology.Topology{ClusterID: "c", Epoch: epoch, Vnodes: 4, Settings: topology.DefaultSettings()}); err != nil {
+			if err := tops.Adopt(&topology.Topology{ClusterID: "c", Epoch: epoch, Vnodes: 4, Settings: topology.DefaultSettings()}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -80,7 +80,7 @@ func TestTopologyIsInUseBeforeItIsApplied(t *testing.T) {
 		}
 		adopt(2)
 		want("after an older one", 3, 3, 3)
-		if err := tops.adopt(&topology.Topology{ClusterID: "other", Epoch: 9}); err == nil {
+		if err := tops.Adopt(&topology.Topology{ClusterID: "other", Epoch: 9}); err == nil {
 			t.Error("the topology of another cluster is in use")
 		}
 		cancel()
@@ -95,7 +95,7 @@ func TestWatchersHearOfNewHealth(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer store.Close()
-	tops := newTopologies(store, replica.NewFence(&topology.Topology{}), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
+	tops := NewTopologyCache(store, replica.NewFence(&topology.Topology{}), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
 	said := func(states ...topologyv1.NodeHealth_State) map[uint64]*topologyv1.NodeHealth {
 		out := map[uint64]*topologyv1.NodeHealth{}
 		for i, s := range states {
@@ -117,7 +117,7 @@ func TestWatchersHearOfNewHealth(t *testing.T) {
 		{"no orchestrator", nil, true},
 		{"still none", nil, false},
 	} {
-		changed := tops.changed()
+		changed := tops.Changed()
 		tops.setHealth(step.health)
 		heard := false
 		select {
@@ -128,8 +128,8 @@ func TestWatchersHearOfNewHealth(t *testing.T) {
 		if heard != step.heard {
 			t.Errorf("%s: watchers heard of it: %v", step.what, heard)
 		}
-		if len(step.health) > 0 && tops.observed(1).GetState() != well {
-			t.Errorf("%s: node 1 is %v", step.what, tops.observed(1))
+		if len(step.health) > 0 && tops.Observed(1).GetState() != well {
+			t.Errorf("%s: node 1 is %v", step.what, tops.Observed(1))
 		}
 	}
 }

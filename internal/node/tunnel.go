@@ -24,7 +24,7 @@ func (n *Node) wayTo(address string) (string, error) {
 		if p.Incarnation == n.id.Incarnation {
 			return address, nil
 		}
-		if l := n.peers.link(p.Incarnation); l != nil && l.Up() {
+		if l := n.peers.Link(p.Incarnation); l != nil && l.Up() {
 			return l.Address(), nil
 		}
 		return "", kverror.Errorf(codes.Unavailable, kverror.ReasonNoWay, "node %s does not answer node %s", p.Name, n.cfg.Name).With("node", p.Name)
