@@ -264,11 +264,10 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.loop = rpc.NewLoop(rpc.Replica, n.pool, func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 		return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
 	})
-	n.peers = &PeerLinks{
-		self: n.id.Incarnation, cluster: n.id.ClusterID, address: cfg.Advertise, clock: n.clock, loop: n.loop, cached: n.replica.ReadCached, health: n.topologies.Observed,
-		cfg: rpc.LinkConfig{Transport: n.transport, WallClock: cfg.Seams.WallClock},
-	}
-	n.peers.links.Store(&map[uint64]*replicaLink{})
+	n.peers = NewPeerLinks(PeersConfig{
+		Self: n.id.Incarnation, Cluster: n.id.ClusterID, Address: cfg.Advertise, Clock: n.clock, Loop: n.loop, Cached: n.replica.ReadCached, Health: n.topologies.Observed,
+		Link: rpc.LinkConfig{Transport: n.transport, WallClock: cfg.Seams.WallClock},
+	})
 	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.Answering, Metrics: n.registry})
 	n.scripts = script.New(script.Config{Cluster: n.id.ClusterID, Peers: n.peers.Answering})
 	n.leases = reporting.NewLeases(reporting.Config{

@@ -38,20 +38,23 @@ const (
 
 type replicaLink = rpc.Link[*replicav1.Call, *replicav1.Reply]
 
+// PeersConfig is the configuration of PeerLinks.
+type PeersConfig struct {
+	Self             uint64
+	Cluster, Address string
+	Link             rpc.LinkConfig // what all links share
+	Clock            *replica.Clock
+	Loop             *rpc.Loop[*replicav1.Call, *replicav1.Reply] // carries calls to this node itself
+	// Cached answers a read of this node's own replica if it need not wait for anything. Otherwise it returns nil.
+	Cached func(*replicav1.Call) *replicav1.Reply
+	Health func(incarnation uint64) *topologyv1.NodeHealth // what an orchestrator reports, or nil
+}
+
 // PeerLinks holds the links to the other nodes, and knows which of them are alive. A node is alive if it answers
 // on its link and does not report that it serves nothing. An orchestrator's opinion counts only if gossip
 // does not contradict it.
 type PeerLinks struct {
-	self    uint64
-	cfg     rpc.LinkConfig // what all links share
-	cluster string
-	address string
-	clock   *replica.Clock
-	loop    *rpc.Loop[*replicav1.Call, *replicav1.Reply]
-	// cached answers a read of this node's own replica if it need not wait for anything. Otherwise it returns
-	// nil.
-	cached func(*replicav1.Call) *replicav1.Reply
-	health func(incarnation uint64) *topologyv1.NodeHealth
+	cfg    PeersConfig
 	Gossip atomic.Pointer[gossip.Gossip]
 	// links is replaced as a whole and never changed, so that reading it needs no lock.
 	links atomic.Pointer[map[uint64]*replicaLink]
@@ -89,6 +92,13 @@ func GossipName(incarnation uint64) string { return gossipPrefix + strconv.Forma
 
 const gossipPrefix = "n"
 
+// NewPeerLinks returns an empty set of links.
+func NewPeerLinks(cfg PeersConfig) *PeerLinks {
+	p := &PeerLinks{cfg: cfg}
+	p.links.Store(&map[uint64]*replicaLink{})
+	return p
+}
+
 // Update opens links to new nodes, and closes those to nodes that were removed or have another address. It
 // must be called before the node serves.
 func (p *PeerLinks) Update(t *topology.Topology) {
@@ -111,7 +121,7 @@ func (p *PeerLinks) connectAll() {
 	next := make(map[uint64]*replicaLink, len(t.Nodes))
 	for i := range t.Nodes {
 		n := &t.Nodes[i]
-		if n.Incarnation == p.self {
+		if n.Incarnation == p.cfg.Self {
 			continue
 		}
 		address := n.Address
@@ -183,13 +193,13 @@ func (p *PeerLinks) replace(inc uint64, old, next *replicaLink) bool {
 const maxOffsetTrip = 100 * time.Millisecond
 
 func (p *PeerLinks) connect(n *topology.Node, address string) *replicaLink {
-	cfg := p.cfg
+	cfg := p.cfg.Link
 	cfg.Address = address
 	cfg.Peer = n.Name
 	target := n.Incarnation
 	cfg.Metadata = func() metadata.MD {
-		return metadata.Pairs(rpc.MDCluster, p.cluster, mdTarget, strconv.FormatUint(target, 10),
-			mdFrom, strconv.FormatUint(p.self, 10), mdAddress, p.address)
+		return metadata.Pairs(rpc.MDCluster, p.cfg.Cluster, mdTarget, strconv.FormatUint(target, 10),
+			mdFrom, strconv.FormatUint(p.cfg.Self, 10), mdAddress, p.cfg.Address)
 	}
 	cfg.Greeted = func(md metadata.MD) error {
 		if who := first(md, rpc.MDIncarnation); who != strconv.FormatUint(target, 10) {
@@ -204,7 +214,7 @@ func (p *PeerLinks) connect(n *topology.Node, address string) *replicaLink {
 	}
 	cfg.Offset = func(ahead, trip time.Duration) {
 		if trip <= maxOffsetTrip {
-			p.clock.Observe(target, ahead)
+			p.cfg.Clock.Observe(target, ahead)
 		}
 	}
 	return rpc.NewLink(cfg, rpc.Replica)
@@ -217,15 +227,17 @@ func first(md metadata.MD, key string) string {
 	return ""
 }
 
-// greet refuses a link from another cluster, or one that was meant for another node.
-func (p *PeerLinks) greet(md metadata.MD) error {
-	if c := first(md, rpc.MDCluster); c != p.cluster {
-		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this node belongs to cluster %s, and the caller to cluster %s", p.cluster, c)
+// Accept refuses a link from another cluster, or one that was meant for another node. Otherwise it returns the address of the
+// caller and the metadata of the response.
+func (p *PeerLinks) Accept(md metadata.MD) (address string, _ metadata.MD, _ error) {
+	if c := first(md, rpc.MDCluster); c != p.cfg.Cluster {
+		return "", nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this node belongs to cluster %s, and the caller to cluster %s", p.cfg.Cluster, c)
 	}
-	if t := first(md, mdTarget); t != strconv.FormatUint(p.self, 10) {
-		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this is #%d, and the caller expects #%s", p.self, t)
+	if t := first(md, mdTarget); t != strconv.FormatUint(p.cfg.Self, 10) {
+		return "", nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this is #%d, and the caller expects #%s", p.cfg.Self, t)
 	}
-	return nil
+	p.noteCaller(md)
+	return first(md, mdAddress), metadata.Pairs(rpc.MDIncarnation, strconv.FormatUint(p.cfg.Self, 10), mdKnowsChanges, "yes"), nil
 }
 
 // noteCaller notes that a node has opened a link to this one. So it is running, and this node connects to it at
@@ -272,12 +284,12 @@ func (p *PeerLinks) Settled() bool {
 
 // Go sends a call to a node; see rpc.Link.Go.
 func (p *PeerLinks) Go(node uint64, call *replicav1.Call, deadline time.Time, done func(*replicav1.Reply, error)) error {
-	if node == p.self {
-		if reply := p.cached(call); reply != nil {
+	if node == p.cfg.Self {
+		if reply := p.cfg.Cached(call); reply != nil {
 			done(reply, nil)
 			return nil
 		}
-		return p.loop.Go(call, deadline, done)
+		return p.cfg.Loop.Go(call, deadline, done)
 	}
 	l := (*p.links.Load())[node]
 	if l == nil {
@@ -295,7 +307,7 @@ func (p *PeerLinks) Alive(node uint64) bool { return p.WhyDead(node) == "" }
 
 // WhyDead returns why a node is not alive, or "".
 func (p *PeerLinks) WhyDead(node uint64) string {
-	if node == p.self {
+	if node == p.cfg.Self {
 		return ""
 	}
 	l := (*p.links.Load())[node]
@@ -313,7 +325,7 @@ func (p *PeerLinks) WhyDead(node uint64) string {
 		}
 		return ""
 	}
-	if h := p.health(node); h.GetState() == topologyv1.NodeHealth_STATE_UNHEALTHY {
+	if h := p.cfg.Health(node); h.GetState() == topologyv1.NodeHealth_STATE_UNHEALTHY {
 		return h.GetReason()
 	}
 	return ""

@@ -27,8 +27,7 @@ func TestPeersFollowANodeToItsNewAddress(t *testing.T) {
 		return top
 	}
 	nobody := rpc.Transport{Dial: func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody listens") }}
-	p := &PeerLinks{self: 1, cluster: "c", address: "n1:1", cfg: rpc.LinkConfig{Transport: nobody}}
-	p.links.Store(&map[uint64]*replicaLink{})
+	p := NewPeerLinks(PeersConfig{Self: 1, Cluster: "c", Address: "n1:1", Link: rpc.LinkConfig{Transport: nobody}})
 	defer p.Close()
 	tells := func(address string) func() {
 		return func() { p.noteCaller(metadata.Pairs(mdFrom, "2", mdAddress, address)) }

@@ -319,12 +319,10 @@ type replicaService struct {
 
 func (s replicaService) Link(stream grpc.BidiStreamingServer[replicav1.LinkRequest, replicav1.LinkResponse]) error {
 	in, _ := metadata.FromIncomingContext(stream.Context())
-	if err := s.node.peers.greet(in); err != nil {
+	address, md, err := s.node.peers.Accept(in)
+	if err != nil {
 		return err
 	}
-	s.node.peers.noteCaller(in)
-	address := first(in, mdAddress)
-	md := metadata.Pairs(rpc.MDIncarnation, strconv.FormatUint(s.node.id.Incarnation, 10), mdKnowsChanges, "yes")
 	return rpc.Serve(rpc.ReplicaServerStream(stream), md, rpc.Replica, s.node.pool,
 		func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 			return s.node.replica.Handle(ctx, address, calls, reply)
