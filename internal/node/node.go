@@ -31,6 +31,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/feed"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
+	"github.com/kvasirdb/kvasir/internal/node/peers"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/reporting"
 	"github.com/kvasirdb/kvasir/internal/node/scrub"
@@ -91,7 +92,7 @@ type Node struct {
 
 	// The other nodes.
 	gossip  *gossip.Gossip
-	peers   *PeerLinks
+	peers   *peers.Links
 	loop    *rpc.Loop[*replicav1.Call, *replicav1.Reply] // calls to this node itself
 	pool    *rpc.Pool
 	hub     *pubsub.Hub
@@ -264,7 +265,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.loop = rpc.NewLoop(rpc.Replica, n.pool, func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 		return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
 	})
-	n.peers = NewPeerLinks(PeersConfig{
+	n.peers = peers.New(peers.Config{
 		Self: n.id.Incarnation, Cluster: n.id.ClusterID, Address: cfg.Advertise, Clock: n.clock, Loop: n.loop, Cached: n.replica.ReadCached, Health: n.topologies.Observed,
 		Link: rpc.LinkConfig{Transport: n.transport, WallClock: cfg.Seams.WallClock},
 	})
@@ -344,7 +345,7 @@ func (n *Node) startGossip() error {
 		return err
 	}
 	n.gossip, err = gossip.Start(gossip.Config{
-		Name: GossipName(n.id.Incarnation), Cluster: n.id.ClusterID, Bind: n.cfg.GossipListen, Advertise: n.cfg.GossipAdvertise,
+		Name: peers.GossipName(n.id.Incarnation), Cluster: n.id.ClusterID, Bind: n.cfg.GossipListen, Advertise: n.cfg.GossipAdvertise,
 		Transport: transport, Logger: n.cfg.Logger, Meta: n.meta(), SecretKey: n.cfg.gossipKey(),
 		Seeds: func() []string {
 			t := n.fence.Topology()

@@ -1,4 +1,6 @@
-package node
+// Package peers is a node's connection pool and failure detector: it keeps one link to each other node, and decides from the links,
+// gossip and the orchestrators' reports which nodes are alive.
+package peers
 
 import (
 	"context"
@@ -38,8 +40,8 @@ const (
 
 type replicaLink = rpc.Link[*replicav1.Call, *replicav1.Reply]
 
-// PeersConfig is the configuration of PeerLinks.
-type PeersConfig struct {
+// Config is the configuration of Links.
+type Config struct {
 	Self             uint64
 	Cluster, Address string
 	Link             rpc.LinkConfig // what all links share
@@ -50,11 +52,11 @@ type PeersConfig struct {
 	Health func(incarnation uint64) *topologyv1.NodeHealth // what an orchestrator reports, or nil
 }
 
-// PeerLinks holds the links to the other nodes, and knows which of them are alive. A node is alive if it answers
+// Links holds the links to the other nodes, and knows which of them are alive. A node is alive if it answers
 // on its link and does not report that it serves nothing. An orchestrator's opinion counts only if gossip
 // does not contradict it.
-type PeerLinks struct {
-	cfg    PeersConfig
+type Links struct {
+	cfg    Config
 	Gossip atomic.Pointer[gossip.Gossip]
 	// links is replaced as a whole and never changed, so that reading it needs no lock.
 	links atomic.Pointer[map[uint64]*replicaLink]
@@ -92,16 +94,16 @@ func GossipName(incarnation uint64) string { return gossipPrefix + strconv.Forma
 
 const gossipPrefix = "n"
 
-// NewPeerLinks returns an empty set of links.
-func NewPeerLinks(cfg PeersConfig) *PeerLinks {
-	p := &PeerLinks{cfg: cfg}
+// New returns an empty set of links.
+func New(cfg Config) *Links {
+	p := &Links{cfg: cfg}
 	p.links.Store(&map[uint64]*replicaLink{})
 	return p
 }
 
 // Update opens links to new nodes, and closes those to nodes that were removed or have another address. It
 // must be called before the node serves.
-func (p *PeerLinks) Update(t *topology.Topology) {
+func (p *Links) Update(t *topology.Topology) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.topology == nil {
@@ -113,7 +115,7 @@ func (p *PeerLinks) Update(t *topology.Topology) {
 
 // connectAll makes the links that the topology and what nodes told of their addresses ask for.
 // REQUIRES: p.mu is held.
-func (p *PeerLinks) connectAll() {
+func (p *Links) connectAll() {
 	if p.mu.closed {
 		return
 	}
@@ -147,7 +149,7 @@ const renewPatience = 10 * time.Second
 
 // Renew makes a new link to each node, and closes the present one once its calls have ended, so that none of them fails. It
 // reports whether all links that are up have been replaced.
-func (p *PeerLinks) Renew(ctx context.Context) bool {
+func (p *Links) Renew(ctx context.Context) bool {
 	p.mu.Lock()
 	t := p.mu.topology
 	p.mu.Unlock()
@@ -168,7 +170,7 @@ func (p *PeerLinks) Renew(ctx context.Context) bool {
 }
 
 // replace puts a link in the place of another one, unless that is no longer in use.
-func (p *PeerLinks) replace(inc uint64, old, next *replicaLink) bool {
+func (p *Links) replace(inc uint64, old, next *replicaLink) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.closed || p.Link(inc) != old {
@@ -192,7 +194,7 @@ func (p *PeerLinks) replace(inc uint64, old, next *replicaLink) bool {
 // maxOffsetTrip is the longest round trip with which the offset of a clock is measured.
 const maxOffsetTrip = 100 * time.Millisecond
 
-func (p *PeerLinks) connect(n *topology.Node, address string) *replicaLink {
+func (p *Links) connect(n *topology.Node, address string) *replicaLink {
 	cfg := p.cfg.Link
 	cfg.Address = address
 	cfg.Peer = n.Name
@@ -229,7 +231,7 @@ func first(md metadata.MD, key string) string {
 
 // Accept refuses a link from another cluster, or one that was meant for another node. Otherwise it returns the address of the
 // caller and the metadata of the response.
-func (p *PeerLinks) Accept(md metadata.MD) (address string, _ metadata.MD, _ error) {
+func (p *Links) Accept(md metadata.MD) (address string, _ metadata.MD, _ error) {
 	if c := first(md, rpc.MDCluster); c != p.cfg.Cluster {
 		return "", nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this node belongs to cluster %s, and the caller to cluster %s", p.cfg.Cluster, c)
 	}
@@ -242,7 +244,7 @@ func (p *PeerLinks) Accept(md metadata.MD) (address string, _ metadata.MD, _ err
 
 // noteCaller notes that a node has opened a link to this one. So it is running, and this node connects to it at
 // once. It does so at the address that the caller reports, because the topology may still have an old one.
-func (p *PeerLinks) noteCaller(md metadata.MD) {
+func (p *Links) noteCaller(md metadata.MD) {
 	inc, err := strconv.ParseUint(first(md, mdFrom), 10, 64)
 	if err != nil {
 		return
@@ -268,7 +270,7 @@ const callersWithin = 10 * time.Second
 
 // Settled reports whether the node has tried every link, and the nodes that answer have connected to this one
 // as well. Until then their requests do not use it, so no other node may be restarted yet.
-func (p *PeerLinks) Settled() bool {
+func (p *Links) Settled() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for inc, l := range *p.links.Load() {
@@ -283,7 +285,7 @@ func (p *PeerLinks) Settled() bool {
 }
 
 // Go sends a call to a node; see rpc.Link.Go.
-func (p *PeerLinks) Go(node uint64, call *replicav1.Call, deadline time.Time, done func(*replicav1.Reply, error)) error {
+func (p *Links) Go(node uint64, call *replicav1.Call, deadline time.Time, done func(*replicav1.Reply, error)) error {
 	if node == p.cfg.Self {
 		if reply := p.cfg.Cached(call); reply != nil {
 			done(reply, nil)
@@ -303,10 +305,10 @@ func errNoLink(node uint64) error {
 }
 
 // Alive reports whether a node is expected to answer.
-func (p *PeerLinks) Alive(node uint64) bool { return p.WhyDead(node) == "" }
+func (p *Links) Alive(node uint64) bool { return p.WhyDead(node) == "" }
 
 // WhyDead returns why a node is not alive, or "".
-func (p *PeerLinks) WhyDead(node uint64) string {
+func (p *Links) WhyDead(node uint64) string {
 	if node == p.cfg.Self {
 		return ""
 	}
@@ -333,7 +335,7 @@ func (p *PeerLinks) WhyDead(node uint64) string {
 
 // Applied asks a node for the newest epoch that it has applied: it is on disk, and no request runs under an
 // older one.
-func (p *PeerLinks) Applied(ctx context.Context, node uint64) (uint64, error) {
+func (p *Links) Applied(ctx context.Context, node uint64) (uint64, error) {
 	l := p.Link(node)
 	if l == nil || l.Conn() == nil {
 		return 0, errNoLink(node)
@@ -349,7 +351,7 @@ func (p *PeerLinks) Applied(ctx context.Context, node uint64) (uint64, error) {
 }
 
 // reportedState returns the state that a node reports by gossip, if gossip calls it alive.
-func (p *PeerLinks) reportedState(node uint64) (adminv1.NodeStatus_State, bool) {
+func (p *Links) reportedState(node uint64) (adminv1.NodeStatus_State, bool) {
 	r := p.reports.Load()
 	if r == nil {
 		return 0, false
@@ -359,13 +361,13 @@ func (p *PeerLinks) reportedState(node uint64) (adminv1.NodeStatus_State, bool) 
 }
 
 // Serves reports whether a node is alive and reports that it serves.
-func (p *PeerLinks) Serves(node uint64) bool {
+func (p *Links) Serves(node uint64) bool {
 	state, ok := p.reportedState(node)
 	return ok && state == adminv1.NodeStatus_STATE_SERVING && p.Alive(node)
 }
 
 // Full returns the nodes whose disks have no room for new values, or nil.
-func (p *PeerLinks) Full() map[uint64]bool {
+func (p *Links) Full() map[uint64]bool {
 	if r := p.reports.Load(); r != nil {
 		return r.full
 	}
@@ -373,7 +375,7 @@ func (p *PeerLinks) Full() map[uint64]bool {
 }
 
 // Listen keeps the reports up to date until ctx ends.
-func (p *PeerLinks) Listen(ctx context.Context) {
+func (p *Links) Listen(ctx context.Context) {
 	for g := p.Gossip.Load(); ; {
 		p.reports.Store(reportsOf(g.Members()))
 		if !chans.Await(ctx, g.Changed()) {
@@ -404,7 +406,7 @@ func reportsOf(members []gossip.Member) *selfReports {
 // Older returns the nodes that answer and do not support changed expiries. A node that is down is left out
 // until it is back. If its version is older, it then ignores the expiries that were changed meanwhile, until
 // it is upgraded.
-func (p *PeerLinks) Older() (nodes []uint64) {
+func (p *Links) Older() (nodes []uint64) {
 	for n := range p.olderNodes.Range {
 		if l := p.Link(n.(uint64)); l != nil && l.Up() {
 			nodes = append(nodes, n.(uint64))
@@ -415,10 +417,10 @@ func (p *PeerLinks) Older() (nodes []uint64) {
 }
 
 // Link returns the link to a node, or nil.
-func (p *PeerLinks) Link(node uint64) *replicaLink { return (*p.links.Load())[node] }
+func (p *Links) Link(node uint64) *replicaLink { return (*p.links.Load())[node] }
 
 // Answering yields the nodes that answer on their links, with their connections.
-func (p *PeerLinks) Answering(yield func(uint64, grpc.ClientConnInterface) bool) {
+func (p *Links) Answering(yield func(uint64, grpc.ClientConnInterface) bool) {
 	for inc, l := range *p.links.Load() {
 		if conn := l.Conn(); conn != nil && l.Up() && !yield(inc, conn) {
 			return
@@ -430,17 +432,17 @@ func (p *PeerLinks) Answering(yield func(uint64, grpc.ClientConnInterface) bool)
 // yet. A link needs both directions of the network, so both ends notice a cut in either direction within
 // StallAfter and PingInterval. The opinions of other processes are ignored, because orchestrators use the
 // result as independent evidence.
-func (p *PeerLinks) Unreachable() []uint64 {
+func (p *Links) Unreachable() []uint64 {
 	return p.linked(func(l *replicaLink) bool { return chans.IsClosed(l.Ready()) && !l.Up() })
 }
 
 // Connecting returns the nodes whose links are new and have not been tried yet.
-func (p *PeerLinks) Connecting() []uint64 {
+func (p *Links) Connecting() []uint64 {
 	return p.linked(func(l *replicaLink) bool { return !chans.IsClosed(l.Ready()) })
 }
 
 // linked returns the nodes whose links meet a condition, in order.
-func (p *PeerLinks) linked(meets func(*replicaLink) bool) (nodes []uint64) {
+func (p *Links) linked(meets func(*replicaLink) bool) (nodes []uint64) {
 	for inc, l := range *p.links.Load() {
 		if meets(l) {
 			nodes = append(nodes, inc)
@@ -451,7 +453,7 @@ func (p *PeerLinks) linked(meets func(*replicaLink) bool) (nodes []uint64) {
 }
 
 // GossipState returns what gossip says about a node: alive, dead or unknown.
-func (p *PeerLinks) GossipState(node uint64) string {
+func (p *Links) GossipState(node uint64) string {
 	if g := p.Gossip.Load(); g != nil {
 		switch alive, known := g.Alive(GossipName(node)); {
 		case alive:
@@ -464,7 +466,7 @@ func (p *PeerLinks) GossipState(node uint64) string {
 }
 
 // Pending returns how many calls wait for replies, on all links.
-func (p *PeerLinks) Pending() (n int) {
+func (p *Links) Pending() (n int) {
 	for l := range maps.Values(*p.links.Load()) {
 		n += l.Pending()
 	}
@@ -472,7 +474,7 @@ func (p *PeerLinks) Pending() (n int) {
 }
 
 // Close closes all links and waits until their goroutines have ended.
-func (p *PeerLinks) Close() {
+func (p *Links) Close() {
 	p.mu.Lock()
 	p.mu.closed = true
 	for l := range maps.Values(*p.links.Load()) {

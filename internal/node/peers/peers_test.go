@@ -1,4 +1,4 @@
-package node
+package peers
 
 import (
 	"context"
@@ -27,7 +27,7 @@ func TestPeersFollowANodeToItsNewAddress(t *testing.T) {
 		return top
 	}
 	nobody := rpc.Transport{Dial: func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody listens") }}
-	p := NewPeerLinks(PeersConfig{Self: 1, Cluster: "c", Address: "n1:1", Link: rpc.LinkConfig{Transport: nobody}})
+	p := New(Config{Self: 1, Cluster: "c", Address: "n1:1", Link: rpc.LinkConfig{Transport: nobody}})
 	defer p.Close()
 	tells := func(address string) func() {
 		return func() { p.noteCaller(metadata.Pairs(mdFrom, "2", mdAddress, address)) }
