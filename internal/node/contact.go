@@ -11,7 +11,7 @@ import (
 type contact struct {
 	// heard is when an orchestrator last sent something, in nanoseconds since 1970.
 	heard atomic.Int64
-	// lost is set once the log says that contact is lost. Only notice uses it.
+	// lost is set once the log says that contact is lost. Only Notice uses it.
 	lost bool
 }
 

@@ -11,7 +11,7 @@ import (
 // hardly delay other work. There can be any number of reads.
 const shortWait = 500 * time.Microsecond
 
-// TimedFS counts how long system calls on files take: see Config.DiskWaits.
+// TimedFS counts how long system calls on files take, in nanoseconds.
 type TimedFS struct {
 	vfs.FS
 	Waits *atomic.Int64

@@ -186,7 +186,7 @@ func (n *Node) followable(t *topology.Topology) error {
 	return now.Admits(t)
 }
 
-// topologiesNow returns n.topologies or, while the node is starting, a temporary one with what is on disk.
+// topologiesNow returns n.topologies or, while the node is starting, a new one with what is on disk.
 func (n *Node) topologiesNow() *TopologyCache {
 	if n.topologies != nil {
 		return n.topologies
@@ -196,16 +196,15 @@ func (n *Node) topologiesNow() *TopologyCache {
 
 // firstTopology uses and stores the topology that came with the registration.
 func (n *Node) firstTopology(t *topology.Topology) error {
-	first := n.topologiesNow()
-	first.Adopted = func(*topology.Topology) {}
-	first.Prepare = func(t *topology.Topology) error { return n.assignments.Prepare(n.id.Incarnation, t) }
-	first.Settle = func(*topology.Topology) error { return nil }
 	if cur := n.fence.Topology(); cur.Contradicts(t.Check()) {
 		n.cfg.Logger.Warn("the topology on this node's disk differed from the one that the cluster agreed on: corrected",
 			"epoch", topology.EpochString(cur.Epoch), "settings", topology.DescribeChanges(topology.DiffSettings(cur.Settings, t.Settings)))
 		n.fence, n.wrongEpoch = replica.NewFence(t), t.Epoch // nothing has been served by it yet
-		first.fence = n.fence
 	}
+	first := n.topologiesNow()
+	first.Adopted = func(*topology.Topology) {}
+	first.Prepare = func(t *topology.Topology) error { return n.assignments.Prepare(n.id.Incarnation, t) }
+	first.Settle = func(*topology.Topology) error { return nil }
 	if err := first.Adopt(t); err != nil {
 		return err
 	}

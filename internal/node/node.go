@@ -144,7 +144,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, err
 	}
 	if cfg.Seams.FS == nil && cfg.DiskWaits != nil {
-		cfg.Seams.FS = TimedFS{vfs.Default, cfg.DiskWaits}
+		cfg.Seams.FS = TimedFS{FS: vfs.Default, Waits: cfg.DiskWaits}
 	}
 	cfg.Seams.setDefaults()
 	security, err := cfg.TLS.Open(cfg.Logger, cfg.ReachedAt()...)
@@ -250,7 +250,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.clock = replica.NewClock(cfg.Seams.WallClock, n.store.Reserved(), n.store.ReserveClock, cfg.Logger)
 	n.process = NewProcessSampler(cfg.CPULimit)
 	n.process.Simulated = cfg.Seams.CPU
-	n.topologies = NewTopologyCache(n.store, n.fence, n.seal, n.transport, n.id.ClusterID, cfg.Orchestrators, cfg.Logger)
+	n.topologies = n.topologiesNow()
 	n.topologies.Wrong.Store(n.wrongEpoch)
 	n.leader = leaderConn{dial: n.transport, addresses: n.topologies.Orchestrators}
 	n.topologies.Adopted, n.topologies.Prepare, n.topologies.Settle = n.adopted, n.prepare, n.settle

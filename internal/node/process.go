@@ -43,7 +43,7 @@ type ProcessSampler struct {
 	MemoryBytes atomic.Uint64
 	// cpuTime returns the CPU time that the process has used.
 	cpuTime func() time.Duration
-	// lately is the newest sample that busy has taken.
+	// lately is the newest sample that Busy has taken.
 	lately atomic.Pointer[busySample]
 	mu     struct {
 		sync.Mutex
@@ -62,7 +62,7 @@ type busySample struct {
 	busy bool
 }
 
-// NewProcessSampler begins to measure the process: see process.cores.
+// NewProcessSampler begins to measure the process: see the field cores.
 func NewProcessSampler(cores float64) *ProcessSampler {
 	p := &ProcessSampler{cores: cores, cpuTime: cpuTime}
 	p.lately.Store(&busySample{cpuSample: cpuSample{time.Now(), cpuTime()}})

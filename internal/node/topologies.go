@@ -61,11 +61,11 @@ type TopologyCache struct {
 	// happens. Only KeepOnDisk uses them.
 	written int
 	pace    *rate.Limiter
-	// unlike is a checksum that differs only because its sender has a newer version. Only run uses it.
+	// unlike is a checksum that differs only because its sender has a newer version. Only Run uses it.
 	unlike uint64
-	// Adopted is called after each new topology came into use, by one goroutine at a time. prepare is called
-	// before a topology is written to disk, and settle after it. If the node crashes in between, it starts
-	// with the older topology, which may still need what settle deletes.
+	// Adopted is called after each new topology came into use, by one goroutine at a time. Prepare is called
+	// before a topology is written to disk, and Settle after it. If the node crashes in between, it starts
+	// with the older topology, which may still need what Settle deletes.
 	Adopted         func(*topology.Topology)
 	Prepare, Settle func(*topology.Topology) error
 	// Seal is the last recovery that the node was sealed for, or nil.
@@ -74,7 +74,7 @@ type TopologyCache struct {
 	hashed atomic.Pointer[hashedSettings]
 	// Wrong is the epoch for which the node has another topology than the cluster agreed on, or 0.
 	Wrong atomic.Uint64
-	// kept is the epoch on disk, and problem is why the disk does not get newer ones, or nil.
+	// kept is the epoch on disk, and Problem is why the disk does not get newer ones, or nil.
 	kept    atomic.Uint64
 	Problem atomic.Pointer[string]
 	Contact contact
@@ -94,6 +94,7 @@ type TopologyCache struct {
 	}
 }
 
+// NewTopologyCache returns a cache that begins with the topology of fence. The caller sets Adopted, Prepare and Settle.
 func NewTopologyCache(store *storage.Store, fence *replica.Fence, seal *adminv1.Seal, dial rpc.Transport, clusterID string, seeds []string, logger *slog.Logger) *TopologyCache {
 	t := &TopologyCache{
 		store: store, fence: fence, clusterID: clusterID, seeds: seeds, logger: logger,
@@ -107,6 +108,7 @@ func NewTopologyCache(store *storage.Store, fence *replica.Fence, seal *adminv1.
 	return t
 }
 
+// Current returns the topology in use.
 func (t *TopologyCache) Current() *topology.Topology { return t.fence.Topology() }
 
 // Adopt uses a topology if it is newer. It is written to disk after that. Until it is there, the node does
@@ -201,6 +203,7 @@ func (t *TopologyCache) signal() {
 	t.mu.changed = make(chan struct{})
 }
 
+// Changed returns a channel that is closed when the topology or the health of a node changes.
 func (t *TopologyCache) Changed() <-chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -330,7 +333,7 @@ func (t *TopologyCache) Refresh(ctx context.Context, epoch uint64, first ...stri
 	}
 }
 
-// askAround searches for a topology: see refresh.
+// askAround searches for a topology: see Refresh.
 func (t *TopologyCache) askAround(ctx context.Context, epoch uint64, first []string) error {
 	t.mu.Lock()
 	idle := len(first) == 0 && time.Now().Before(t.mu.idleUntil)
