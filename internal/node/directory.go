@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/stalecopy"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/node/topocache"
 )
 
 // openStore opens the data directory. A directory that has lost acknowledged records, or cannot be read, is
@@ -76,12 +77,12 @@ func (n *Node) readDirectory() error {
 	if n.directory, err = stalecopy.LoadDirectoryState(n.store); err != nil {
 		return err
 	}
-	known, err := LoadTopology(n.store)
+	known, err := topocache.LoadTopology(n.store)
 	if err != nil {
 		return err
 	}
 	n.fence = replica.NewFence(known)
-	if n.seal, err = LoadSeal(n.store); err != nil {
+	if n.seal, err = topocache.LoadSeal(n.store); err != nil {
 		return err
 	}
 	if n.assignments, err = handoff.LoadAssignments(n.store); err != nil {

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -16,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/node/topocache"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/witness"
@@ -128,17 +128,6 @@ func expelled(err error) bool { return kverror.AsError(err).Reason == "NODE_REMO
 // isOldCopy reports whether the cluster has rejected this data directory as an old copy.
 func isOldCopy(err error) bool { return kverror.AsError(err).Reason == "BOOT_REGRESSION" }
 
-// orchestrators returns the addresses of all known orchestrators, each once.
-func orchestrators(seeds []string, t *topology.Topology) (out []string) {
-	known := topology.Convert(t.Orchestrators, func(o topology.Orchestrator) string { return o.Address })
-	for _, address := range slices.Concat(seeds, known) {
-		if !slices.Contains(out, address) {
-			out = append(out, address)
-		}
-	}
-	return out
-}
-
 // introduce registers the node. A new data directory needs an orchestrator for that, and waits for one.
 // Others can start without. registered is false then, or if the directory is an old copy: see objection.
 func (n *Node) introduce(ctx context.Context) (registered bool, objection string, _ error) {
@@ -187,11 +176,11 @@ func (n *Node) followable(t *topology.Topology) error {
 }
 
 // topologiesNow returns n.topologies or, while the node is starting, a new one with what is on disk.
-func (n *Node) topologiesNow() *TopologyCache {
+func (n *Node) topologiesNow() *topocache.Cache {
 	if n.topologies != nil {
 		return n.topologies
 	}
-	return NewTopologyCache(n.store, n.fence, n.seal, n.transport, n.id.ClusterID, n.cfg.Orchestrators, n.cfg.Logger)
+	return topocache.New(n.store, n.fence, n.seal, n.transport, n.id.ClusterID, n.cfg.Orchestrators, n.cfg.Logger)
 }
 
 // firstTopology uses and stores the topology that came with the registration.

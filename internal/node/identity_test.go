@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"net"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -11,7 +10,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -113,12 +111,5 @@ func TestSilentOrchestrators(t *testing.T) {
 	_, err = leader.HoldBack(t.Context(), &adminv1.HoldBackRequest{})
 	if kverror.AsError(err).Reason != "NAMESPACE_EXISTS" || time.Since(began) > orchestratorTimeout {
 		t.Errorf("%v after %v", err, time.Since(began))
-	}
-}
-
-func TestOrchestratorsAreListedOnce(t *testing.T) {
-	known := &topology.Topology{Orchestrators: []topology.Orchestrator{{Address: "b:1"}, {Address: "c:1"}}}
-	if got := orchestrators([]string{"a:1", "b:1", "a:1"}, known); !slices.Equal(got, []string{"a:1", "b:1", "c:1"}) {
-		t.Errorf("addresses %v", got)
 	}
 }

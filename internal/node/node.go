@@ -37,6 +37,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/scrub"
 	"github.com/kvasirdb/kvasir/internal/node/stalecopy"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/node/topocache"
 	"github.com/kvasirdb/kvasir/internal/sys/boottime"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
@@ -83,7 +84,7 @@ type Node struct {
 	registrar  *registrar
 	fence      *replica.Fence
 	clock      *replica.Clock
-	topologies *TopologyCache
+	topologies *topocache.Cache
 	leader     leaderConn
 	raising    raising
 	guard      *access.Guard

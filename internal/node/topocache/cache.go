@@ -1,4 +1,6 @@
-package node
+// Package topocache is a node's cache of the cluster's metadata, the topology. It follows the orchestrators, asks other nodes for newer
+// epochs, writes the topology to disk, and keeps the seal that fences off the old orchestrators after a recovery.
+package topocache
 
 import (
 	"context"
@@ -47,9 +49,9 @@ func LoadTopology(s *storage.Store) (*topology.Topology, error) {
 	return t, nil
 }
 
-// TopologyCache keeps the topology of the node up to date: in the fence, on disk, and for the clients and nodes
+// Cache keeps the topology of the node up to date: in the fence, on disk, and for the clients and nodes
 // that watch it here.
-type TopologyCache struct {
+type Cache struct {
 	store     *storage.Store
 	fence     *replica.Fence
 	follower  topowatch.Follower
@@ -94,9 +96,9 @@ type TopologyCache struct {
 	}
 }
 
-// NewTopologyCache returns a cache that begins with the topology of fence. The caller sets Adopted, Prepare and Settle.
-func NewTopologyCache(store *storage.Store, fence *replica.Fence, seal *adminv1.Seal, dial rpc.Transport, clusterID string, seeds []string, logger *slog.Logger) *TopologyCache {
-	t := &TopologyCache{
+// New returns a cache that begins with the topology of fence. The caller sets Adopted, Prepare and Settle.
+func New(store *storage.Store, fence *replica.Fence, seal *adminv1.Seal, dial rpc.Transport, clusterID string, seeds []string, logger *slog.Logger) *Cache {
+	t := &Cache{
 		store: store, fence: fence, clusterID: clusterID, seeds: seeds, logger: logger,
 		adopting: make(chan struct{}, 1), asking: make(chan struct{}, maxAsking), pace: rate.NewLimiter(keepBytes, 2*keepBytes),
 	}
@@ -109,12 +111,12 @@ func NewTopologyCache(store *storage.Store, fence *replica.Fence, seal *adminv1.
 }
 
 // Current returns the topology in use.
-func (t *TopologyCache) Current() *topology.Topology { return t.fence.Topology() }
+func (t *Cache) Current() *topology.Topology { return t.fence.Topology() }
 
 // Adopt uses a topology if it is newer. It is written to disk after that. Until it is there, the node does
 // not report it as applied. So after a crash the node may start with an older topology, as if it had never
 // received this one.
-func (t *TopologyCache) Adopt(next *topology.Topology) error {
+func (t *Cache) Adopt(next *topology.Topology) error {
 	if next.Epoch <= t.Current().Epoch {
 		return nil
 	}
@@ -147,7 +149,7 @@ const (
 )
 
 // KeepOnDisk writes the topology in use to disk whenever it has changed, until ctx ends. It may leave some out.
-func (t *TopologyCache) KeepOnDisk(ctx context.Context) {
+func (t *Cache) KeepOnDisk(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := t.Changed()
 		var retry <-chan time.Time
@@ -172,7 +174,7 @@ func (t *TopologyCache) KeepOnDisk(ctx context.Context) {
 }
 
 // Write writes a topology to disk, with everything that follows from it.
-func (t *TopologyCache) Write(now *topology.Topology) error {
+func (t *Cache) Write(now *topology.Topology) error {
 	b, err := now.Marshal()
 	if err != nil {
 		return err
@@ -193,10 +195,10 @@ func (t *TopologyCache) Write(now *topology.Topology) error {
 
 // Applied returns the newest epoch that the node has applied: it is on disk with everything that follows from
 // it, and no request runs under an older one.
-func (t *TopologyCache) Applied() uint64 { return min(t.kept.Load(), t.fence.Drained()) }
+func (t *Cache) Applied() uint64 { return min(t.kept.Load(), t.fence.Drained()) }
 
 // signal wakes watchers because there is something new.
-func (t *TopologyCache) signal() {
+func (t *Cache) signal() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	close(t.mu.changed)
@@ -204,21 +206,21 @@ func (t *TopologyCache) signal() {
 }
 
 // Changed returns a channel that is closed when the topology or the health of a node changes.
-func (t *TopologyCache) Changed() <-chan struct{} {
+func (t *Cache) Changed() <-chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.changed
 }
 
 // Observed returns what an orchestrator reports about a node's health, or nil.
-func (t *TopologyCache) Observed(incarnation uint64) *topologyv1.NodeHealth {
+func (t *Cache) Observed(incarnation uint64) *topologyv1.NodeHealth {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.health[incarnation]
 }
 
 // setHealth stores what an orchestrator reports, and wakes watchers if it has changed.
-func (t *TopologyCache) setHealth(health map[uint64]*topologyv1.NodeHealth) {
+func (t *Cache) setHealth(health map[uint64]*topologyv1.NodeHealth) {
 	t.mu.Lock()
 	same := maps.EqualFunc(t.mu.health, health, func(a, b *topologyv1.NodeHealth) bool { return proto.Equal(a, b) })
 	t.mu.health = health
@@ -229,12 +231,12 @@ func (t *TopologyCache) setHealth(health map[uint64]*topologyv1.NodeHealth) {
 }
 
 // Orchestrators returns the addresses of all known orchestrators.
-func (t *TopologyCache) Orchestrators() []string {
+func (t *Cache) Orchestrators() []string {
 	return orchestrators(slices.Concat(t.seeds, t.Seal.Load().GetOrchestrators()), t.Current())
 }
 
 // Run watches the topology at one orchestrator after the other until ctx ends.
-func (t *TopologyCache) Run(ctx context.Context) {
+func (t *Cache) Run(ctx context.Context) {
 	t.follower.Run(ctx, t.Orchestrators, t.Current, t.take, func(orchestrator string, err error) {
 		t.setHealth(nil)
 		if ctx.Err() == nil {
@@ -244,7 +246,7 @@ func (t *TopologyCache) Run(ctx context.Context) {
 }
 
 // take adopts what an orchestrator has sent.
-func (t *TopologyCache) take(ctx context.Context, u topowatch.Update) error {
+func (t *Cache) take(ctx context.Context, u topowatch.Update) error {
 	t.Contact.heard.Store(time.Now().UnixNano())
 	t.setHealth(u.Health)
 	if err := t.Adopt(u.Topology); err != nil {
@@ -260,7 +262,7 @@ func (t *TopologyCache) take(ctx context.Context, u topowatch.Update) error {
 // The wrong topology then stays in use until the next epoch. It cannot be replaced earlier, because requests
 // run under it, and other nodes could not tell two topologies of one epoch apart. The orchestrators soon make
 // a new epoch: see SettingsHash.
-func (t *TopologyCache) check(ctx context.Context, address string, d *topologyv1.TopologyDelta) error {
+func (t *Cache) check(ctx context.Context, address string, d *topologyv1.TopologyDelta) error {
 	cur := t.Current()
 	if !cur.Contradicts(d) || t.Wrong.Load() == cur.Epoch || t.unlike == d.GetSum() {
 		return nil
@@ -284,7 +286,7 @@ func (t *TopologyCache) check(ctx context.Context, address string, d *topologyv1
 
 // SettingsHash returns the hash of the settings in use. If the topology of this epoch is wrong, it returns a
 // hash that no settings have. The orchestrators notice this and make a new epoch.
-func (t *TopologyCache) SettingsHash() uint64 {
+func (t *Cache) SettingsHash() uint64 {
 	cur := t.Current()
 	hash := t.hashOf(cur)
 	if cur.Epoch != 0 && t.Wrong.Load() == cur.Epoch {
@@ -299,7 +301,7 @@ type hashedSettings struct {
 	hash uint64
 }
 
-func (t *TopologyCache) hashOf(cur *topology.Topology) uint64 {
+func (t *Cache) hashOf(cur *topology.Topology) uint64 {
 	if h := t.hashed.Load(); h != nil && h.of == cur {
 		return h.hash
 	}
@@ -316,7 +318,7 @@ const maxAsking = 4
 
 // Refresh returns when the node has the topology of an epoch or a newer one. It asks the given addresses
 // first, then orchestrators and the other nodes.
-func (t *TopologyCache) Refresh(ctx context.Context, epoch uint64, first ...string) error {
+func (t *Cache) Refresh(ctx context.Context, epoch uint64, first ...string) error {
 	for {
 		changed := t.Changed()
 		if t.Current().Epoch >= epoch {
@@ -334,7 +336,7 @@ func (t *TopologyCache) Refresh(ctx context.Context, epoch uint64, first ...stri
 }
 
 // askAround searches for a topology: see Refresh.
-func (t *TopologyCache) askAround(ctx context.Context, epoch uint64, first []string) error {
+func (t *Cache) askAround(ctx context.Context, epoch uint64, first []string) error {
 	t.mu.Lock()
 	idle := len(first) == 0 && time.Now().Before(t.mu.idleUntil)
 	t.mu.Unlock()
@@ -385,7 +387,7 @@ func (t *TopologyCache) askAround(ctx context.Context, epoch uint64, first []str
 }
 
 // ask is Follower.Fetch with a time limit.
-func (t *TopologyCache) ask(ctx context.Context, address string, known *topology.Topology) (*topology.Topology, error) {
+func (t *Cache) ask(ctx context.Context, address string, known *topology.Topology) (*topology.Topology, error) {
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
 	return t.follower.Fetch(ctx, address, known)
@@ -393,7 +395,7 @@ func (t *TopologyCache) ask(ctx context.Context, address string, known *topology
 
 // Learn adopts the topology of the node at an address if it is newer, unless this node must not follow it. cc is a
 // connection to that node. Errors are those of asking it.
-func (t *TopologyCache) Learn(ctx context.Context, cc *grpc.ClientConn, address string) error {
+func (t *Cache) Learn(ctx context.Context, cc *grpc.ClientConn, address string) error {
 	next, err := t.follower.FetchOver(ctx, cc, address, t.Current())
 	if err != nil {
 		return err
@@ -405,7 +407,44 @@ func (t *TopologyCache) Learn(ctx context.Context, cc *grpc.ClientConn, address 
 }
 
 // refetched logs that a change did not fit the topology of this node.
-func (t *TopologyCache) refetched(address string, known, whole *topology.Topology) {
+func (t *Cache) refetched(address string, known, whole *topology.Topology) {
 	t.logger.Warn("a change did not fit the topology of this node: the whole topology was fetched",
 		"server", address, "epoch", topology.EpochString(whole.Epoch), "settings", topology.DescribeChanges(topology.DiffSettings(known.Settings, whole.Settings)))
+}
+
+// orchestrators returns the addresses of all known orchestrators, each once.
+func orchestrators(seeds []string, t *topology.Topology) (out []string) {
+	known := topology.Convert(t.Orchestrators, func(o topology.Orchestrator) string { return o.Address })
+	for _, address := range slices.Concat(seeds, known) {
+		if !slices.Contains(out, address) {
+			out = append(out, address)
+		}
+	}
+	return out
+}
+
+// contact tells people since when a node has heard from no orchestrator. Until then it knows all changes of users and
+// rights.
+type contact struct {
+	// heard is when an orchestrator last sent something, in nanoseconds since 1970.
+	heard atomic.Int64
+	// lost is set once the log says that contact is lost. Only Notice uses it.
+	lost bool
+}
+
+// silenceNotice is how long the orchestrators may be silent before the log says so. They send something every 2 s.
+const silenceNotice = 10 * time.Second
+
+// Notice logs that contact is lost, and that it is back.
+func (c *contact) Notice(now time.Time, logger *slog.Logger) {
+	heard := time.Unix(0, c.heard.Load())
+	switch silent := now.Sub(heard) >= silenceNotice; {
+	case silent && !c.lost:
+		logger.Warn("no orchestrator answers: this node continues with the rights that it knew then", "since", heard.UTC().Format(time.RFC3339))
+	case !silent && c.lost:
+		logger.Info("orchestrators can be reached again: this node knows the present rights")
+	default:
+		return
+	}
+	c.lost = !c.lost
 }

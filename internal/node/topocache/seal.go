@@ -1,4 +1,4 @@
-package node
+package topocache
 
 import (
 	"context"
@@ -40,7 +40,7 @@ func LoadSeal(s *storage.Store) (*adminv1.Seal, error) {
 // Admits returns why a topology must not be used, or nil. If two recoveries begin the same generation, the
 // node follows only one of them. A sealed node follows only orchestrators of the recovery that it was sealed
 // for, or of a later generation. It does not follow the old orchestrators, even if their majority comes back.
-func (t *TopologyCache) Admits(next *topology.Topology) error {
+func (t *Cache) Admits(next *topology.Topology) error {
 	cur, g := t.Current(), topology.Generation(next.Epoch)
 	if cur.Epoch != 0 && g == topology.Generation(cur.Epoch) && next.Recovery != cur.Recovery {
 		return kverror.Errorf(codes.Unavailable, "OTHER_RECOVERY", "epoch %s belongs to recovery %q, and this node follows recovery %q: two recoveries began generation %d", topology.EpochString(next.Epoch), next.Recovery, cur.Recovery, g)
@@ -53,7 +53,7 @@ func (t *TopologyCache) Admits(next *topology.Topology) error {
 }
 
 // PendingSeal returns the seal of the generation that the node waits for, or nil.
-func (t *TopologyCache) PendingSeal() *adminv1.Seal {
+func (t *Cache) PendingSeal() *adminv1.Seal {
 	if s := t.Seal.Load(); s.GetGeneration() > topology.Generation(t.Current().Epoch) {
 		return s
 	}
@@ -62,7 +62,7 @@ func (t *TopologyCache) PendingSeal() *adminv1.Seal {
 
 // SetSeal seals the node. It returns when the seal and the topology in use are on disk, because a recovery is
 // based on this topology and must find the same one whenever it asks.
-func (t *TopologyCache) SetSeal(ctx context.Context, s *adminv1.Seal) error {
+func (t *Cache) SetSeal(ctx context.Context, s *adminv1.Seal) error {
 	if s.GetRecovery() == "" || s.GetGeneration() == 0 {
 		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "a seal names a recovery and its generation")
 	}
@@ -77,7 +77,7 @@ func (t *TopologyCache) SetSeal(ctx context.Context, s *adminv1.Seal) error {
 	return nil
 }
 
-func (t *TopologyCache) writeSeal(s *adminv1.Seal) error {
+func (t *Cache) writeSeal(s *adminv1.Seal) error {
 	t.adopting <- struct{}{} // nothing is adopted in between
 	defer func() { <-t.adopting }()
 	if cur := t.Current(); topology.Generation(cur.Epoch) >= s.GetGeneration() {
@@ -102,41 +102,4 @@ func (t *TopologyCache) writeSeal(s *adminv1.Seal) error {
 	t.Seal.Store(s)
 	t.logger.Warn("sealed: this node accepts only topologies of a new generation", "recovery", s.GetRecovery(), "generation", s.GetGeneration(), "epoch", topology.EpochString(t.Current().Epoch), "by", s.GetBy())
 	return nil
-}
-
-// recoveryService takes part in a recovery of the control plane.
-type recoveryService struct {
-	adminv1.UnimplementedRecoveryServiceServer
-	node *Node
-}
-
-func (s recoveryService) GetRecoveryState(context.Context, *adminv1.GetRecoveryStateRequest) (*adminv1.GetRecoveryStateResponse, error) {
-	state, err := s.node.recoveryState()
-	return &adminv1.GetRecoveryStateResponse{State: state}, err
-}
-
-func (s recoveryService) Seal(ctx context.Context, r *adminv1.SealRequest) (*adminv1.SealResponse, error) {
-	if id := s.node.id.ClusterID; r.GetClusterId() != id {
-		return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this is cluster %s, not %s", id, r.GetClusterId())
-	}
-	if err := s.node.topologies.SetSeal(ctx, r.GetSeal()); err != nil {
-		return nil, err
-	}
-	state, err := s.node.recoveryState()
-	return &adminv1.SealResponse{State: state}, err
-}
-
-func (n *Node) recoveryState() (*adminv1.RecoveryState, error) {
-	boots, err := n.store.Boots()
-	if err != nil {
-		return nil, err
-	}
-	s := &adminv1.RecoveryState{
-		Name: n.cfg.Name, Incarnation: n.id.Incarnation, DataId: n.id.DataID, Boot: boots, BootId: n.registrar.bootID,
-		Seal: n.topologies.PendingSeal(), SealedGeneration: n.topologies.Seal.Load().GetGeneration(),
-	}
-	if t := n.topologies.Current(); t.Epoch != 0 {
-		s.Topology = t.Proto()
-	}
-	return s, nil
 }

@@ -1,4 +1,4 @@
-package node
+package topocache
 
 import (
 	"log/slog"

@@ -1,4 +1,4 @@
-package node
+package topocache
 
 import (
 	"context"
@@ -48,7 +48,7 @@ func (f *toldTopologies) WatchTopology(r *topologyv1.WatchTopologyRequest, s grp
 
 // told starts such an orchestrator and returns a node's topologies that know it. The node
 // has epoch 5.
-func told(t *testing.T) (*toldTopologies, *TopologyCache) {
+func told(t *testing.T) (*toldTopologies, *Cache) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -67,7 +67,7 @@ func told(t *testing.T) (*toldTopologies, *TopologyCache) {
 	}
 	t.Cleanup(func() { store.Close() })
 	fence := replica.NewFence(topologyOf(t, 5))
-	ts := NewTopologyCache(store, fence, nil, rpc.Transport{Dial: rpc.NetDialer}, "c", []string{l.Addr().String()}, slog.New(slog.DiscardHandler))
+	ts := New(store, fence, nil, rpc.Transport{Dial: rpc.NetDialer}, "c", []string{l.Addr().String()}, slog.New(slog.DiscardHandler))
 	ts.Adopted = func(*topology.Topology) {}
 	return f, ts
 }

@@ -1,9 +1,10 @@
-package node
+package topocache
 
 import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,7 +28,7 @@ func TestTopologyIsInUseBeforeItIsApplied(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer store.Close()
-		tops := NewTopologyCache(store, replica.NewFence(&topology.Topology{}), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
+		tops := New(store, replica.NewFence(&topology.Topology{}), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
 		tops.Adopted = func(*topology.Topology) {}
 		disk := make(chan error) // gives every write its outcome
 		var kept []uint64
@@ -95,7 +96,7 @@ func TestWatchersHearOfNewHealth(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer store.Close()
-	tops := NewTopologyCache(store, replica.NewFence(&topology.Topology{}), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
+	tops := New(store, replica.NewFence(&topology.Topology{}), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
 	said := func(states ...topologyv1.NodeHealth_State) map[uint64]*topologyv1.NodeHealth {
 		out := map[uint64]*topologyv1.NodeHealth{}
 		for i, s := range states {
@@ -131,5 +132,12 @@ func TestWatchersHearOfNewHealth(t *testing.T) {
 		if len(step.health) > 0 && tops.Observed(1).GetState() != well {
 			t.Errorf("%s: node 1 is %v", step.what, tops.Observed(1))
 		}
+	}
+}
+
+func TestOrchestratorsAreListedOnce(t *testing.T) {
+	known := &topology.Topology{Orchestrators: []topology.Orchestrator{{Address: "b:1"}, {Address: "c:1"}}}
+	if got := orchestrators([]string{"a:1", "b:1", "a:1"}, known); !slices.Equal(got, []string{"a:1", "b:1", "c:1"}) {
+		t.Errorf("addresses %v", got)
 	}
 }

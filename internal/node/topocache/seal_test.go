@@ -1,4 +1,4 @@
-package node
+package topocache
 
 import (
 	"context"
@@ -26,7 +26,7 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 	top := func(epoch uint64, recovery string) *topology.Topology {
 		return &topology.Topology{ClusterID: "c", Epoch: epoch, Vnodes: 4, Settings: topology.DefaultSettings(), Recovery: recovery}
 	}
-	start := func() *TopologyCache {
+	start := func() *Cache {
 		seal, err := LoadSeal(store)
 		if err != nil {
 			t.Fatal(err)
@@ -35,7 +35,7 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		tops := NewTopologyCache(store, replica.NewFence(known), seal, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
+		tops := New(store, replica.NewFence(known), seal, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
 		nothing := func(*topology.Topology) error { return nil }
 		tops.Adopted, tops.Prepare, tops.Settle = func(*topology.Topology) {}, nothing, nothing
 		tops.kept.Store(known.Epoch)
@@ -100,7 +100,7 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 	adopt(true, third|8, "d")
 
 	// One that is not sealed follows one recovery of a generation, too.
-	tops = NewTopologyCache(store, replica.NewFence(top(first|3, "a")), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
+	tops = New(store, replica.NewFence(top(first|3, "a")), nil, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
 	tops.Adopted = func(*topology.Topology) {}
 	if err := tops.Adopt(top(first|4, "b")); kverror.AsError(err) == nil || tops.Current().Epoch != first|3 {
 		t.Errorf("another recovery of the generation: %v", err)
