@@ -5,8 +5,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 )
 
 func TestConfig(t *testing.T) {
@@ -128,28 +126,6 @@ func TestCachesThatDoNotFit(t *testing.T) {
 		if err != nil && !strings.Contains(err.Error(), "512 MiB") {
 			t.Errorf("%+v: no memory in %q", tc, err)
 		}
-	}
-}
-
-func TestProcess(t *testing.T) {
-	p := NewProcessSampler(2)
-	if p.CPU() != 0 {
-		t.Error("CPU of one sample is not 0")
-	}
-	for range 100 {
-		p.sample()
-	}
-	if len(p.mu.used) != cpuWindow+1 || p.CPU() < 0 {
-		t.Errorf("%d samples, CPU %v", len(p.mu.used), p.CPU())
-	}
-	if memory() < 1<<20 {
-		t.Errorf("memory is %d bytes", memory())
-	}
-	if got := p.allowance(); got != 2 {
-		t.Errorf("%v cores count as full use, want the 2 that are set", got)
-	}
-	if here, got := cgroup.Read().Cores, NewProcessSampler(0).allowance(); got != here {
-		t.Errorf("%v cores count as full use, want the %v that the process may use", got, here)
 	}
 }
 

@@ -32,6 +32,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/feed"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
 	"github.com/kvasirdb/kvasir/internal/node/peers"
+	"github.com/kvasirdb/kvasir/internal/node/procstat"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/reporting"
 	"github.com/kvasirdb/kvasir/internal/node/scrub"
@@ -126,7 +127,7 @@ type Node struct {
 	// keeping is why a node that was removed does not start over yet, or nil.
 	behind, keeping atomic.Pointer[string]
 	disk            atomic.Pointer[diskUse]
-	process         *ProcessSampler
+	process         *procstat.Sampler
 
 	// Its end. stopping is closed when a stop begins. The goroutine that writes hints ends after the other workers.
 	stopping, outdated chan struct{}
@@ -145,7 +146,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, err
 	}
 	if cfg.Seams.FS == nil && cfg.DiskWaits != nil {
-		cfg.Seams.FS = TimedFS{FS: vfs.Default, Waits: cfg.DiskWaits}
+		cfg.Seams.FS = procstat.TimedFS{FS: vfs.Default, Waits: cfg.DiskWaits}
 	}
 	cfg.Seams.setDefaults()
 	security, err := cfg.TLS.Open(cfg.Logger, cfg.ReachedAt()...)
@@ -249,7 +250,7 @@ func (n *Node) open(ctx, run context.Context) error {
 func (n *Node) serve(run context.Context, registered bool, objection string) error {
 	cfg := &n.cfg
 	n.clock = replica.NewClock(cfg.Seams.WallClock, n.store.Reserved(), n.store.ReserveClock, cfg.Logger)
-	n.process = NewProcessSampler(cfg.CPULimit)
+	n.process = procstat.NewSampler(cfg.CPULimit)
 	n.process.Simulated = cfg.Seams.CPU
 	n.topologies = n.topologiesNow()
 	n.topologies.Wrong.Store(n.wrongEpoch)

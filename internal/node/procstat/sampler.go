@@ -1,4 +1,5 @@
-package node
+// Package procstat measures the resource usage of this process: CPU, resident memory and I/O wait.
+package procstat
 
 import (
 	"bytes"
@@ -31,8 +32,8 @@ const (
 	busyInterval = 100 * time.Millisecond
 )
 
-// ProcessSampler measures the process it runs in.
-type ProcessSampler struct {
+// Sampler measures the process it runs in.
+type Sampler struct {
 	// cores is how many cores count as full use. 0 means all that the process may use.
 	cores float64
 	// Simulated replaces share in simulations.
@@ -62,24 +63,24 @@ type busySample struct {
 	busy bool
 }
 
-// NewProcessSampler begins to measure the process: see the field cores.
-func NewProcessSampler(cores float64) *ProcessSampler {
-	p := &ProcessSampler{cores: cores, cpuTime: cpuTime}
+// NewSampler begins to measure the process: see the field cores.
+func NewSampler(cores float64) *Sampler {
+	p := &Sampler{cores: cores, cpuTime: cpuTime}
 	p.lately.Store(&busySample{cpuSample: cpuSample{time.Now(), cpuTime()}})
 	p.readLimits()
 	p.sample()
 	return p
 }
 
-func (p *ProcessSampler) readLimits() {
+func (p *Sampler) readLimits() {
 	l := cgroup.Read()
 	p.Limits.Store(&l)
 }
 
 // allowance returns the cores that count as full use.
-func (p *ProcessSampler) allowance() float64 { return cmp.Or(p.cores, p.Limits.Load().Cores) }
+func (p *Sampler) allowance() float64 { return cmp.Or(p.cores, p.Limits.Load().Cores) }
 
-func (p *ProcessSampler) Run(ctx context.Context, every func()) {
+func (p *Sampler) Run(ctx context.Context, every func()) {
 	tick := time.Tick(sampleInterval)
 	for samples := 1; chans.Await(ctx, tick); samples++ {
 		p.sample()
@@ -90,7 +91,7 @@ func (p *ProcessSampler) Run(ctx context.Context, every func()) {
 	}
 }
 
-func (p *ProcessSampler) sample() {
+func (p *Sampler) sample() {
 	p.MemoryBytes.Store(memory())
 	s := cpuSample{time.Now(), p.cpuTime()}
 	p.mu.Lock()
@@ -102,7 +103,7 @@ func (p *ProcessSampler) sample() {
 }
 
 // CPU returns the share of its CPU that the process uses, 0 to about 1, averaged over the last minute.
-func (p *ProcessSampler) CPU() float64 {
+func (p *Sampler) CPU() float64 {
 	p.mu.Lock()
 	first, last := p.mu.used[0], p.mu.used[len(p.mu.used)-1]
 	p.mu.Unlock()
@@ -111,7 +112,7 @@ func (p *ProcessSampler) CPU() float64 {
 
 // Busy reports whether the process has just used nearly all its CPU. It takes samples when it is asked, so that an idle node does
 // not wake up for them.
-func (p *ProcessSampler) Busy(now time.Time) bool {
+func (p *Sampler) Busy(now time.Time) bool {
 	last := p.lately.Load()
 	if now.Sub(last.at) < busyInterval {
 		return last.busy
@@ -123,7 +124,7 @@ func (p *ProcessSampler) Busy(now time.Time) bool {
 }
 
 // share returns the share of its CPU that the process has used between two samples.
-func (p *ProcessSampler) share(first, last cpuSample) float64 {
+func (p *Sampler) share(first, last cpuSample) float64 {
 	if p.Simulated != nil {
 		return p.Simulated()
 	}

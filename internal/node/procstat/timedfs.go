@@ -1,4 +1,4 @@
-package node
+package procstat
 
 import (
 	"sync/atomic"

@@ -1,13 +1,15 @@
-package node
+package procstat
 
 import (
 	"testing"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 )
 
 func TestBusyFollowsTheLoad(t *testing.T) {
 	const cores, step = 0.5, 10 * time.Millisecond
-	p := NewProcessSampler(cores)
+	p := NewSampler(cores)
 	now, used := p.lately.Load().at, p.lately.Load().used
 	p.cpuTime = func() time.Duration { return used }
 	for _, phase := range []struct {
@@ -30,5 +32,27 @@ func TestBusyFollowsTheLoad(t *testing.T) {
 		if phase.serving && p.Busy(now) != phase.busy {
 			t.Errorf("after %s with %.1f of its CPU, busy is %t", phase.length, phase.share, !phase.busy)
 		}
+	}
+}
+
+func TestProcess(t *testing.T) {
+	p := NewSampler(2)
+	if p.CPU() != 0 {
+		t.Error("CPU of one sample is not 0")
+	}
+	for range 100 {
+		p.sample()
+	}
+	if len(p.mu.used) != cpuWindow+1 || p.CPU() < 0 {
+		t.Errorf("%d samples, CPU %v", len(p.mu.used), p.CPU())
+	}
+	if memory() < 1<<20 {
+		t.Errorf("memory is %d bytes", memory())
+	}
+	if got := p.allowance(); got != 2 {
+		t.Errorf("%v cores count as full use, want the 2 that are set", got)
+	}
+	if here, got := cgroup.Read().Cores, NewSampler(0).allowance(); got != here {
+		t.Errorf("%v cores count as full use, want the %v that the process may use", got, here)
 	}
 }
