@@ -151,3 +151,66 @@ type controlService struct {
 func (s controlService) GetClusterStatus(ctx context.Context, _ *adminv1.GetClusterStatusRequest) (*adminv1.GetClusterStatusResponse, error) {
 	return s.node.clusterStatus(ctx), nil
 }
+
+// wayTo returns the address at which this node reaches a process of the cluster, for clients that cannot
+// reach it themselves. In a cluster without TLS anybody can register a node with any address. So wayTo
+// accepts the address of another node only if that node has answered there.
+func (n *Node) wayTo(address string) (string, error) {
+	t := n.fence.Topology()
+	for i := range t.Orchestrators {
+		if t.Orchestrators[i].Address == address {
+			return address, nil
+		}
+	}
+	for i := range t.Nodes {
+		p := &t.Nodes[i]
+		if p.Address != address {
+			continue
+		}
+		if p.Incarnation == n.id.Incarnation {
+			return address, nil
+		}
+		if l := n.peers.Link(p.Incarnation); l != nil && l.Up() {
+			return l.Address(), nil
+		}
+		return "", kverror.Errorf(codes.Unavailable, kverror.ReasonNoWay, "node %s does not answer node %s", p.Name, n.cfg.Name).With("node", p.Name)
+	}
+	return "", kverror.Errorf(codes.NotFound, kverror.ReasonNoWay, "no process of the cluster has the address %q", address).With("address", address)
+}
+
+// recoveryService takes part in a recovery of the control plane.
+type recoveryService struct {
+	adminv1.UnimplementedRecoveryServiceServer
+	node *Node
+}
+
+func (s recoveryService) GetRecoveryState(context.Context, *adminv1.GetRecoveryStateRequest) (*adminv1.GetRecoveryStateResponse, error) {
+	state, err := s.node.recoveryState()
+	return &adminv1.GetRecoveryStateResponse{State: state}, err
+}
+
+func (s recoveryService) Seal(ctx context.Context, r *adminv1.SealRequest) (*adminv1.SealResponse, error) {
+	if id := s.node.id.ClusterID; r.GetClusterId() != id {
+		return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "this is cluster %s, not %s", id, r.GetClusterId())
+	}
+	if err := s.node.topologies.SetSeal(ctx, r.GetSeal()); err != nil {
+		return nil, err
+	}
+	state, err := s.node.recoveryState()
+	return &adminv1.SealResponse{State: state}, err
+}
+
+func (n *Node) recoveryState() (*adminv1.RecoveryState, error) {
+	boots, err := n.store.Boots()
+	if err != nil {
+		return nil, err
+	}
+	s := &adminv1.RecoveryState{
+		Name: n.cfg.Name, Incarnation: n.id.Incarnation, DataId: n.id.DataID, Boot: boots, BootId: n.registrar.bootID,
+		Seal: n.topologies.PendingSeal(), SealedGeneration: n.topologies.Seal.Load().GetGeneration(),
+	}
+	if t := n.topologies.Current(); t.Epoch != 0 {
+		s.Topology = t.Proto()
+	}
+	return s, nil
+}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/stalecopy"
@@ -160,4 +162,93 @@ func (n *Node) dropNamespaces(t *topology.Topology) bool {
 		n.cfg.Logger.Info("deleted a dropped namespace", "namespace_id", id)
 	}
 	return done
+}
+
+// sweepInterval is the least time between two sweeps. A sweep checks everything that the node holds, and
+// there can be several epochs a second.
+const sweepInterval = time.Second
+
+// sweep deletes the records of vnodes that have moved to other nodes, after each change of the topology,
+// until ctx ends.
+func (n *Node) sweep(ctx context.Context) {
+	tick := time.Tick(sweepInterval)
+	for swept := (*topology.Topology)(nil); ; {
+		if t := n.fence.Topology(); t != swept && n.sweepUnder(t) {
+			swept = t
+		}
+		if !chans.Await(ctx, tick) {
+			return
+		}
+	}
+}
+
+// sweepUnder deletes the records of vnodes that this node does not own in a topology. It returns false
+// if it must be tried again.
+func (n *Node) sweepUnder(t *topology.Topology) bool {
+	if !t.Formed() || t.Node(n.id.Incarnation) == nil {
+		return true
+	}
+	if n.topologies.Applied() < t.Epoch {
+		return false // requests under older epochs may still want it, or this node after a crash
+	}
+	swept, err := n.assignments.Sweep(func(p storage.Place) bool {
+		// A vnode with a slot that is moving is kept: the move may be undone, or the newcomer may need the
+		// records.
+		t, ns := n.fence.Topology(), n.fence.Topology().NamespaceByID(p.Namespace)
+		if mutant.On("no-wipe") {
+			return true
+		}
+		if j := t.Ring[p.Vnode].Moving(); j >= 0 && t.Ring[p.Vnode].Slots[j].Node == n.id.Incarnation && mutant.On("early-sender-drop") {
+			return false
+		}
+		return ns == nil || int(p.Vnode) >= len(t.Ring) || t.Ring[p.Vnode].Moving() >= 0 || t.Holds(n.id.Incarnation, p.Vnode, ns)
+	})
+	if err != nil {
+		n.cfg.Logger.Error("cannot delete the records of vnodes that have moved to other nodes", "err", err)
+		return false
+	}
+	if len(swept) > 0 {
+		n.cfg.Logger.Info("deleted the records of vnodes that have moved to other nodes", "places", len(swept), "epoch", topology.EpochString(t.Epoch))
+	}
+	return true
+}
+
+// diskUse is the last measurement of the disk. Status requests use it instead of measuring, because measuring
+// a disk that hangs may take for ever.
+type diskUse struct{ used, available uint64 }
+
+// watchDisk checks and measures the disk every second until ctx ends.
+func (n *Node) watchDisk(ctx context.Context) {
+	tick := time.Tick(time.Second)
+	for {
+		n.store.Disk.Check()
+		n.measureDisk()
+		if !chans.Await(ctx, tick) {
+			return
+		}
+	}
+}
+
+func (n *Node) measureDisk() {
+	u := diskUse{used: n.store.Metrics().DiskSpaceUsage()}
+	if available, _, err := n.store.Disk.Usage(); err == nil {
+		u.available = available
+	}
+	n.disk.Store(&u)
+}
+
+// noticeStall notes whether the disk hangs. The node then serves nothing, because requests would wait for the
+// disk in vain.
+func (n *Node) noticeStall() {
+	age := n.store.Disk.OldestSync()
+	if age <= n.cfg.DiskStallAfter {
+		if n.stalled.Swap(nil) != nil {
+			n.cfg.Logger.Info("the disk works again", "dir", n.cfg.DataDir)
+		}
+		return
+	}
+	why := fmt.Sprintf("its disk has not finished a sync for %s", age.Truncate(time.Second))
+	if n.stalled.Swap(&why) == nil {
+		n.cfg.Logger.Error("this node serves nothing until its disk works again", "dir", n.cfg.DataDir, "reason", why)
+	}
 }

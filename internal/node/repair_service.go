@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/node/antientropy"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -77,4 +78,27 @@ func (n *Node) vnodeRepair(p *antientropy.PlaceStatus, namespace string, dirty b
 		v.AgeMs = uint64(time.Since(p.At).Milliseconds())
 	}
 	return v
+}
+
+// listHints describes the hints that this node keeps for a target, or for all targets if it is 0.
+func (n *Node) listHints(target uint64) *adminv1.ListHintsResponse {
+	t := n.fence.Topology()
+	bounds, totals := n.hints.Bounds(), n.hints.Totals()
+	resp := &adminv1.ListHintsResponse{
+		Bytes: uint64(totals.Bytes), MaxBytes: uint64(bounds.Bytes), MaxCount: bounds.Count, MaxAgeMs: uint64(bounds.Age.Milliseconds()),
+		Dropped: totals.Dropped(), Expired: totals.Lost[replica.LossExpired], Count: totals.Count, SampledAtMs: uint64(n.clock.Wall()),
+	}
+	for _, g := range n.hints.Groups() {
+		if target != 0 && g.Target != target {
+			continue
+		}
+		name := ""
+		if ns := t.NamespaceByID(g.Namespace); ns != nil {
+			name = ns.Name
+		}
+		resp.Groups = append(resp.Groups, &adminv1.HintGroup{
+			Target: g.Target, Namespace: name, Vnode: g.Vnode, Count: g.Count, Bytes: uint64(g.Bytes), OldestMs: uint64(g.OldestMillis),
+		})
+	}
+	return resp
 }

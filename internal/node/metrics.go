@@ -2,17 +2,11 @@ package node
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
-
-func notServing(reason, name string, s adminv1.NodeStatus_State, why string) *kverror.Error {
-	return kverror.Errorf(codes.Unavailable, reason, "node %s is %s: %s", name, topology.StateText(s), why)
-}
 
 // gauge registers a gauge whose value is computed at each scrape.
 func (n *Node) gauge(subsystem, name, help string, f func() float64) {
@@ -85,4 +79,29 @@ func (n *Node) describe() {
 	}
 	n.gauge("storage", "read_amplification", "Levels a read may look into.", func() float64 { return float64(n.store.Metrics().ReadAmp()) })
 	n.gauge("storage", "compaction_debt_bytes", "Bytes that compactions have yet to move.", func() float64 { return float64(n.store.Metrics().Compact.EstimatedDebt) })
+}
+
+// describeHints registers metrics of hints: those that the node keeps for others, and those that it has
+// received.
+func (n *Node) describeHints() {
+	n.gauge("hints", "pending", "Hints kept for replicas that could not be reached.", func() float64 { return float64(n.hints.Totals().Count) })
+	n.gauge("hints", "pending_bytes", "Bytes of the hints kept.", func() float64 { return float64(n.hints.Totals().Bytes) })
+	n.gauge("hints", "limit_bytes", "Bytes of hints that are kept at most.", func() float64 { return float64(n.hints.Bounds().Bytes) })
+	n.gauge("hints", "queued", "Lots of hints that wait to be written.", func() float64 { return float64(n.hints.Queued()) })
+	n.counter("hints", "kept_total", "Hints that were written to disk.", nil, func() float64 { return float64(n.hints.Totals().Kept) })
+	n.counter("hints", "delivered_total", "Hints that their target has taken.", nil, func() float64 { return float64(n.hints.Totals().Delivered) })
+	for why := range replica.HintLosses {
+		n.counter("hints", "lost_total", "Hints that were not kept or given up, by reason.", prometheus.Labels{"reason": why.String()},
+			func() float64 { return float64(n.hints.Totals().Lost[why]) })
+	}
+	n.gauge("hints", "credit_bytes", "What the targets that get hints now would take in a second.", func() float64 { return float64(n.replayer.Credits()) })
+	n.gauge("hints", "granted_bytes", "The credit that this node gave last to one that brought it hints.", func() float64 {
+		_, granted := n.replica.HintIntake()
+		return float64(granted)
+	})
+	n.counter("hints", "taken_bytes_total", "Bytes of hints that others have brought.", nil, func() float64 {
+		taken, _ := n.replica.HintIntake()
+		return float64(taken)
+	})
+	n.gauge("hints", "dirty_vnodes", "Vnodes that repair has to compare because hints for them were lost.", func() float64 { return float64(len(n.store.Dirty.List())) })
 }
