@@ -13,6 +13,16 @@ func (n *Node) gauge(subsystem, name, help string, f func() float64) {
 	n.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "kvasir", Subsystem: subsystem, Name: name, Help: help}, f))
 }
 
+// flag registers a gauge that is 1 while a condition holds, and otherwise 0.
+func (n *Node) flag(subsystem, name, help string, holds func() bool) {
+	n.gauge(subsystem, name, help, func() float64 {
+		if holds() {
+			return 1
+		}
+		return 0
+	})
+}
+
 // counter registers a counter whose value is computed at each scrape. labels may be nil.
 func (n *Node) counter(subsystem, name, help string, labels prometheus.Labels, f func() float64) {
 	n.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{Namespace: "kvasir", Subsystem: subsystem, Name: name, Help: help, ConstLabels: labels}, f))
@@ -20,27 +30,20 @@ func (n *Node) counter(subsystem, name, help string, labels prometheus.Labels, f
 
 // describe registers the gauges of a node.
 func (n *Node) describe() {
-	n.gauge("node", "serving", "1 while the node serves.", func() float64 {
-		if s, _ := n.state(); s == adminv1.NodeStatus_STATE_SERVING {
-			return 1
-		}
-		return 0
-	})
+	n.flag("node", "serving", "1 while the node serves.", func() bool { s, _ := n.state(); return s == adminv1.NodeStatus_STATE_SERVING })
 	n.gauge("node", "epoch", "Epoch of the topology in use.", func() float64 { return float64(n.fence.Topology().Epoch) })
 	n.gauge("node", "cpu_utilization_ratio", "Process CPU over its allowance, mean of the last minute.", n.process.CPU)
 	n.gauge("node", "memory_limit_bytes", "Memory that the process may take: the least that its control groups allow, or what the machine has.", func() float64 { return float64(n.process.Limits.Load().MemoryBytes) })
-	n.gauge("node", "set_aside", "1 while a damaged data directory is set aside until the node has its records again.", func() float64 {
-		if storage.HasAside(n.cfg.Seams.FS, n.cfg.DataDir) {
-			return 1
-		}
-		return 0
-	})
+	n.flag("node", "set_aside", "1 while a damaged data directory is set aside until the node has its records again.", func() bool { return storage.HasAside(n.cfg.Seams.FS, n.cfg.DataDir) })
 	n.gauge("node", "unreachable_peers", "Nodes of the topology that this node does not reach.", func() float64 { return float64(len(n.peers.Unreachable())) })
 	n.gauge("node", "replica_calls_pending", "Calls to other replicas without a reply.", func() float64 { return float64(n.peers.Pending()) })
 	n.gauge("clock", "offset_seconds", "This clock against the median of its peers.", func() float64 { d, _ := n.clock.Offset(); return d.Seconds() })
 	n.gauge("clock", "lead_seconds", "How far the hybrid clock leads the cluster's time.", func() float64 { return float64(n.clock.Lead()) / 1000 })
 	n.describeHints()
 	n.describeUse()
+	n.gauge("feed", "log_bytes", "Space that the logs of changes take on the disk.", func() float64 { bytes, _ := n.logKeeper.Use(); return float64(bytes) })
+	n.gauge("feed", "log_oldest_seconds", "Age of the oldest change in the logs.", func() float64 { _, oldest := n.logKeeper.Use(); return oldest.Seconds() })
+	n.counter("feed", "refused_writes_total", "Writes that had to get a new version, because they came when their time was closed.", nil, func() float64 { return float64(n.replica.RefusedClosed()) })
 	n.counter("scrub", "rounds_total", "Scrubs that have ended.", nil, func() float64 { return float64(n.scrubber.Rounds.Load()) })
 	n.counter("scrub", "read_bytes_total", "Bytes read from disk to find bit rot.", nil, func() float64 { return float64(n.scrubber.Bytes.Load()) })
 	n.counter("scrub", "corruptions_total", "Times that damaged bytes were met.", nil, func() float64 { return float64(n.store.BitRot.Corruptions()) })
@@ -62,12 +65,7 @@ func (n *Node) describe() {
 		}
 		return float64(capacity)
 	})
-	n.gauge("storage", "refuses_writes", "1 while writes are refused for lack of space.", func() float64 {
-		if n.store.Disk.RefusesRecords() != "" {
-			return 1
-		}
-		return 0
-	})
+	n.flag("storage", "refuses_writes", "1 while writes are refused for lack of space.", func() bool { return n.store.Disk.RefusesRecords() != "" })
 	n.counter("storage", "stalled_seconds_total", "Time in which no commit was let through because flushes or compactions were behind.", nil, func() float64 { _, total := n.store.Disk.Stalls(); return total.Seconds() })
 	n.gauge("storage", "wal_bytes", "Size of the write-ahead log.", func() float64 { return float64(n.store.Metrics().WAL.Size) })
 	n.gauge("storage", "memtable_bytes", "Size of the memtables.", func() float64 { return float64(n.store.Metrics().MemTable.Size) })

@@ -283,7 +283,11 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Refuse:  n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel,
 	})
-	n.newFeed()
+	n.logKeeper = replica.NewLogKeeper(n.replica)
+	n.feed = feed.New(feed.Config{
+		Fence: n.fence, Clock: n.clock, Peers: n.peers, Current: n.coordinator.Current, Scan: n.coordinator.Scan,
+		Refresh: n.refreshFrom, Refuse: n.refuseClients, Metrics: n.registry,
+	})
 	n.replayer = handoff.New(handoff.Config{Fence: n.fence, Hints: n.hints, Peers: n.peers, Logger: cfg.Logger})
 	n.repairer = antientropy.New(antientropy.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"strconv"
 	"sync"
@@ -364,8 +365,7 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 		return err
 	}
 	known, told := r.GetKnownEpoch(), map[uint64]*topologyv1.NodeHealth{}
-	tick := time.NewTicker(watchInterval)
-	defer tick.Stop()
+	tick := time.Tick(watchInterval)
 	for {
 		changed := s.node.topologies.Changed()
 		t := s.node.fence.Topology()
@@ -385,7 +385,7 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 			return kverror.Errorf(codes.Unavailable, kverror.ReasonStopping, "the node is stopping")
 		case <-changed:
 		case <-s.node.healthChanged():
-		case <-tick.C:
+		case <-tick:
 		}
 	}
 }
@@ -408,10 +408,7 @@ const (
 )
 
 func (s statusService) GetHotKeys(_ context.Context, r *adminv1.GetHotKeysRequest) (*adminv1.GetHotKeysResponse, error) {
-	limit := min(int(r.GetLimit()), hotKeysMost)
-	if limit == 0 {
-		limit = hotKeysDefault
-	}
+	limit := min(cmp.Or(int(r.GetLimit()), hotKeysDefault), hotKeysMost)
 	keys, perSecond, window := s.node.coordinator.HotKeys(limit)
 	resp := &adminv1.GetHotKeysResponse{PerSecond: perSecond, WindowMs: uint64(window.Milliseconds())}
 	for _, k := range keys {

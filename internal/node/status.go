@@ -74,13 +74,7 @@ func (n *Node) uptime() time.Duration { return time.Since(n.started) }
 // serves: its coordinator has nothing to do and says so.
 func (n *Node) refuse() error {
 	s, reason := n.fitness()
-	switch s {
-	case adminv1.NodeStatus_STATE_STARTING:
-		if !n.fence.Topology().Formed() {
-			return nil
-		}
-	case adminv1.NodeStatus_STATE_REMOVED, adminv1.NodeStatus_STATE_STALLED, adminv1.NodeStatus_STATE_OLD_COPY:
-	default:
+	if s == adminv1.NodeStatus_STATE_SERVING || s == adminv1.NodeStatus_STATE_STARTING && !n.fence.Topology().Formed() {
 		return nil
 	}
 	return notServing(kverror.ReasonNotReady, n.cfg.Name, s, reason)

@@ -95,7 +95,6 @@ func (c *useCollector) newest() storage.Use {
 	return c.mu.sum
 }
 
-// run counts whenever it is asked to.
 func (c *useCollector) run() {
 	for {
 		select {

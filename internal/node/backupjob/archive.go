@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/node/chans"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -75,10 +76,8 @@ func (s *Service) Archive(r *adminv1.ArchiveRequest, stream grpc.ServerStreaming
 		if err := a.adjust(ctx); err != nil {
 			stop(err)
 		}
-		select {
-		case <-ctx.Done():
+		if !chans.Await(ctx, tick) {
 			return backupFailed(context.Cause(ctx))
-		case <-tick:
 		}
 		if err := stream.Send(a.response()); err != nil {
 			stop(err)
@@ -146,10 +145,8 @@ func (a *archiving) write(ctx context.Context, ns *backup.Namespace, state *arch
 		a.mu.Lock()
 		state.failure = err.Error()
 		a.mu.Unlock()
-		select {
-		case <-ctx.Done():
+		if !chans.Await(ctx, time.After(archiveRetry)) {
 			return
-		case <-time.After(archiveRetry):
 		}
 	}
 }
@@ -158,12 +155,7 @@ func (a *archiving) write(ctx context.Context, ns *backup.Namespace, state *arch
 // one of the schedule, no moment of them could be restored. It is partial, so it does not push a backup of the cluster out.
 func (a *archiving) keepBases(ctx context.Context) {
 	var listed time.Time
-	for tick := time.Tick(archiveReportEvery); ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick:
-		}
+	for tick := time.Tick(archiveReportEvery); chans.Await(ctx, tick); {
 		if time.Since(listed) < backup.SegmentEvery && len(a.withoutBase()) == 0 {
 			continue
 		}

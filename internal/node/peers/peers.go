@@ -293,7 +293,7 @@ func (p *Links) Go(node uint64, call *replicav1.Call, deadline time.Time, done f
 		}
 		return p.cfg.Loop.Go(call, deadline, done)
 	}
-	l := (*p.links.Load())[node]
+	l := p.Link(node)
 	if l == nil {
 		return errNoLink(node)
 	}
@@ -312,7 +312,7 @@ func (p *Links) WhyDead(node uint64) string {
 	if node == p.cfg.Self {
 		return ""
 	}
-	l := (*p.links.Load())[node]
+	l := p.Link(node)
 	switch {
 	case l == nil:
 		return "is not in the topology"

@@ -54,7 +54,6 @@ func (f timedFile) wrote(began time.Time) {
 	}
 }
 
-// ReadAt implements vfs.File.
 func (f timedFile) ReadAt(b []byte, at int64) (int, error) {
 	began := time.Now()
 	n, err := f.File.ReadAt(b, at)
@@ -62,25 +61,21 @@ func (f timedFile) ReadAt(b []byte, at int64) (int, error) {
 	return n, err
 }
 
-// Write implements vfs.File.
 func (f timedFile) Write(b []byte) (int, error) {
 	defer f.wrote(time.Now())
 	return f.File.Write(b)
 }
 
-// Sync implements vfs.File.
 func (f timedFile) Sync() error {
 	defer f.wrote(time.Now())
 	return f.File.Sync()
 }
 
-// SyncData implements vfs.File.
 func (f timedFile) SyncData() error {
 	defer f.wrote(time.Now())
 	return f.File.SyncData()
 }
 
-// SyncTo implements vfs.File.
 func (f timedFile) SyncTo(length int64) (bool, error) {
 	defer f.wrote(time.Now())
 	return f.File.SyncTo(length)

@@ -447,10 +447,8 @@ func (g *Guard) replaceable(t *topology.Topology) bool {
 
 // WaitUntilAsked returns once every witness was asked. Mostly the node then votes.
 func (g *Guard) WaitUntilAsked(ctx context.Context) error {
-	select {
-	case <-g.asked:
-		return nil
-	case <-ctx.Done():
+	if !chans.Await(ctx, g.asked) {
 		return ctx.Err()
 	}
+	return nil
 }
