@@ -27,71 +27,46 @@ import (
 )
 
 // Config holds the process settings of a node. The settings that the whole cluster shares, such as
-// namespaces, limits and health checks, are in the topology.
+// namespaces, limits and health checks, are in the topology. The help tags describe the settings, and DefaultsFor has
+// their defaults. An advertised address defaults to the listen address, which must then name a host.
 type Config struct {
-	// Name is the node's name for people. Required.
-	Name string `yaml:"name" help:"how people call the node (required)"`
-	// Zone is the failure domain of the node. The replicas of a vnode are in different zones if possible. The
-	// zone may change between two starts. Default "default".
-	Zone string `yaml:"zone" help:"failure domain replicas are spread over; may be another one at the next start"`
-	// Role is data or reporting. A data directory keeps its role. Default data.
-	Role string `yaml:"role" help:"data, or reporting: hold copies for reports only, and serve no reads and writes; a data directory keeps its role"`
-	// DataDir is the data directory. Required.
-	DataDir string `yaml:"data_dir" help:"data directory (required)"`
-	// Orchestrators lists the gRPC addresses of orchestrators. Required.
+	Name          string   `yaml:"name" help:"how people call the node (required)"`
+	Zone          string   `yaml:"zone" help:"failure domain replicas are spread over; may be another one at the next start"`
+	Role          string   `yaml:"role" help:"data, or reporting: hold copies for reports only, and serve no reads and writes; a data directory keeps its role"`
+	DataDir       string   `yaml:"data_dir" help:"data directory (required)"`
 	Orchestrators []string `yaml:"orchestrators" help:"gRPC addresses of orchestrators, host:port (required)"`
-	// Listen, AdminListen and GossipListen are the host:port to listen on: gRPC for
-	// clients and nodes, HTTP for health and metrics, and gossip (TCP and UDP).
-	// Defaults 0.0.0.0:7400, 0.0.0.0:7401, 0.0.0.0:7402.
-	Listen       string `yaml:"listen" help:"host:port for clients and nodes (gRPC)"`
-	AdminListen  string `yaml:"admin_listen" help:"host:port for health, metrics and the console (HTTP)"`
-	GossipListen string `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
-	// RedisListen is the host:port for clients of Redis, or "".
-	RedisListen string `yaml:"redis_listen,omitempty" help:"host:port for clients of Redis, such as 0.0.0.0:7404; empty: none"`
-	// HTTPListen is the host:port for HTTP clients, or "". HTTPHosts are further names to which it answers without TLS.
-	HTTPListen string   `yaml:"http_listen,omitempty" help:"host:port for HTTP clients, such as 0.0.0.0:7405; empty: none"`
-	HTTPHosts  []string `yaml:"http_hosts,omitempty" help:"names to which http_listen answers without TLS, besides addresses, localhost and the host of advertise"`
-	// Advertise, AdminAdvertise and GossipAdvertise are the host:port by which other processes reach this
-	// one. Defaults: the listen addresses, which must then name a host.
-	Advertise       string `yaml:"advertise" help:"host:port others reach listen by (default: listen)"`
-	AdminAdvertise  string `yaml:"admin_advertise" help:"host:port others reach admin_listen by"`
-	GossipAdvertise string `yaml:"gossip_advertise" help:"host:port others reach gossip_listen by"`
-	// CacheBytes is the size of the block cache, RecordCacheBytes that of the cache of records that are read
-	// often, and MemTableBytes that of one memtable. See DefaultsFor.
-	CacheBytes       int64 `yaml:"cache_bytes" help:"block cache, in bytes; by default smaller with less than 1 GiB of memory"`
-	RecordCacheBytes int64 `yaml:"record_cache_bytes" help:"cache of records that are read often or were written lately, in bytes; 0: none"`
-	MemTableBytes    int64 `yaml:"memtable_bytes" help:"one memtable, in bytes"`
-	// CPULimit is the number of cores that count as full use. 0 means what the control groups allow, or all
-	// cores of the machine.
-	CPULimit float64 `yaml:"cpu_limit" help:"cores that count as full use; 0: what the control groups (cgroups) allow, or all cores"`
-	// MinFreeDiskBytes is the free space below which writes are refused. Default: a
-	// twentieth of the disk, at most 1 GiB. See storage.Config.MinFreeBytes.
-	MinFreeDiskBytes int64 `yaml:"min_free_disk_bytes" help:"free space below which writes are refused; 0: a twentieth of the disk, at most 1 GiB"`
-	// ScrubCycle is how often all data on disk is read to find bit rot, and ScrubBytesPerSecond is how many
-	// bytes a second are read at least. Defaults 168 h and 4 MiB.
+
+	Listen          string   `yaml:"listen" help:"host:port for clients and nodes (gRPC)"`
+	AdminListen     string   `yaml:"admin_listen" help:"host:port for health, metrics and the console (HTTP)"`
+	GossipListen    string   `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
+	RedisListen     string   `yaml:"redis_listen,omitempty" help:"host:port for clients of Redis, such as 0.0.0.0:7404; empty: none"`
+	HTTPListen      string   `yaml:"http_listen,omitempty" help:"host:port for HTTP clients, such as 0.0.0.0:7405; empty: none"`
+	HTTPHosts       []string `yaml:"http_hosts,omitempty" help:"names to which http_listen answers without TLS, besides addresses, localhost and the host of advertise"`
+	Advertise       string   `yaml:"advertise" help:"host:port others reach listen by (default: listen)"`
+	AdminAdvertise  string   `yaml:"admin_advertise" help:"host:port others reach admin_listen by"`
+	GossipAdvertise string   `yaml:"gossip_advertise" help:"host:port others reach gossip_listen by"`
+
+	CacheBytes          int64         `yaml:"cache_bytes" help:"block cache, in bytes; by default smaller with less than 1 GiB of memory"`
+	RecordCacheBytes    int64         `yaml:"record_cache_bytes" help:"cache of records that are read often or were written lately, in bytes; 0: none"`
+	MemTableBytes       int64         `yaml:"memtable_bytes" help:"one memtable, in bytes"`
+	CPULimit            float64       `yaml:"cpu_limit" help:"cores that count as full use; 0: what the control groups (cgroups) allow, or all cores"`
+	MinFreeDiskBytes    int64         `yaml:"min_free_disk_bytes" help:"free space below which writes are refused; 0: a twentieth of the disk, at most 1 GiB"`
 	ScrubCycle          time.Duration `yaml:"scrub_cycle" help:"how often all data on disk are read to find bit rot"`
 	ScrubBytesPerSecond int64         `yaml:"scrub_bytes_per_second" help:"bytes a second that are read at least to find bit rot"`
-	// MoveBytesPerSecond bounds how many bytes a second a node receives when vnodes move to it. Default 64
-	// MiB. The node receives less, down to 1 MiB, while commits are slow: they take more than twice as long
-	// as usual, and at least MoveCommitDelay longer. Default 2 ms. With 0 slow commits are ignored.
+	// The node receives less than MoveBytesPerSecond, down to 1 MiB, while commits are slow: they take more than twice as long
+	// as usual, and at least MoveCommitDelay longer. With a delay of 0, slow commits are ignored.
 	MoveBytesPerSecond int           `yaml:"move_bytes_per_second" help:"bytes a second that are taken in at most when vnodes move here"`
 	MoveCommitDelay    time.Duration `yaml:"move_commit_delay" help:"by how much longer commits may take before less is taken in; 0: any"`
-	// DiskStallAfter is how long a sync may take before the node treats its disk as hanging. It then serves
-	// nothing until the sync ends. Default 10 s.
+
 	DiskStallAfter time.Duration `yaml:"disk_stall_after" help:"how long a sync may take before the node serves nothing until the disk goes on"`
-	// DrainTimeout bounds how long Stop waits for requests. Default 10 s.
-	DrainTimeout time.Duration `yaml:"drain_timeout" help:"how long a stop waits for requests"`
-	// ReadyWhen is serving or caught_up, and OnRemoved exit or start_over. Defaults: the first ones.
-	ReadyWhen string `yaml:"ready_when,omitempty" help:"when /readyz answers 200 after a start: serving, or caught_up: once the node also has what it missed"`
-	OnRemoved string `yaml:"on_removed,omitempty" help:"what a node does that the cluster has removed: exit at its next start, or start_over with an empty data directory"`
+	DrainTimeout   time.Duration `yaml:"drain_timeout" help:"how long a stop waits for requests"`
+	ReadyWhen      string        `yaml:"ready_when,omitempty" help:"when /readyz answers 200 after a start: serving, or caught_up: once the node also has what it missed"`
+	OnRemoved      string        `yaml:"on_removed,omitempty" help:"what a node does that the cluster has removed: exit at its next start, or start_over with an empty data directory"`
 	// TLS names three PEM files, or none. It protects gRPC and Raft. Gossip is protected by GossipKey.
-	TLS secure.TLSFiles `yaml:"tls"`
-	// AdminTLS is on or off. Default off.
-	AdminTLS string `yaml:"admin_tls,omitempty" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: everybody gets everything"`
-	// BackupKeyFile is the key by which the backups of the cluster's schedule are encrypted, or "".
-	BackupKeyFile string `yaml:"backup_key_file,omitempty" help:"file with the key of kvctl backup key, by which regular backups are encrypted; the same on every node"`
-	// GossipKey, 16, 24 or 32 bytes in base64, encrypts gossip. All processes must have the same key.
-	GossipKey string `yaml:"gossip_key" help:"16, 24 or 32 bytes in base64 that encrypt gossip; the same on every process"`
+	TLS           secure.TLSFiles `yaml:"tls"`
+	AdminTLS      string          `yaml:"admin_tls,omitempty" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: everybody gets everything"`
+	BackupKeyFile string          `yaml:"backup_key_file,omitempty" help:"file with the key of kvctl backup key, by which regular backups are encrypted; the same on every node"`
+	GossipKey     string          `yaml:"gossip_key" help:"16, 24 or 32 bytes in base64 that encrypt gossip; the same on every process"`
 
 	// The fields below are set by the program, not by the operator.
 
