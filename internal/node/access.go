@@ -43,8 +43,8 @@ func (p *checkedCall) check(t *topology.Topology, caller *access.Caller) bool {
 	return true
 }
 
-// serveLeft serves a call that may have to wait.
-func (s kvService) serveLeft(ctx context.Context, a arrival, caller *access.Caller, p checkedCall) {
+// serveBlocking serves a call that may have to wait.
+func (s kvService) serveBlocking(ctx context.Context, a arrival, caller *access.Caller, p checkedCall) {
 	if p.ahead {
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		caller.CatchUp(short, p.SessionCall)
@@ -59,13 +59,13 @@ func (s kvService) serveLeft(ctx context.Context, a arrival, caller *access.Call
 // renewalInterval is how often a node checks whether its certificate has become that of a process.
 const renewalInterval = 2 * time.Second
 
-// showProcess renews the connections to other nodes once the certificate has become that of a process. Connections keep the
+// renewConnections renews the connections to other nodes once the certificate has become that of a process. Connections keep the
 // certificate that they were made with, and other nodes would end them when access is turned on.
-func (n *Node) showProcess(run context.Context) {
+func (n *Node) renewConnections(run context.Context) {
 	tick := time.Tick(renewalInterval)
-	for n.seenAsUser.Load() && chans.Await(run, tick) {
-		if n.transport.NotAProcess() == "" && n.peers.Renew(run) {
-			n.seenAsUser.Store(false)
+	for n.hasUserCertLinks.Load() && chans.Await(run, tick) {
+		if n.transport.NotAProcess() == "" && n.peers.Reconnect(run) {
+			n.hasUserCertLinks.Store(false)
 		}
 	}
 }
@@ -73,7 +73,7 @@ func (n *Node) showProcess(run context.Context) {
 // accessStatus returns what this node knows about checking who may do what.
 func (n *Node) accessStatus() *adminv1.AccessStatus {
 	s := n.transport.AccessStatus()
-	if s.GetNotAProcess() == "" && n.seenAsUser.Load() {
+	if s.GetNotAProcess() == "" && n.hasUserCertLinks.Load() {
 		s.NotAProcess = "its connections to other nodes were made with an older certificate: it renews them within a few seconds"
 	}
 	return s

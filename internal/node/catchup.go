@@ -20,14 +20,14 @@ const (
 
 const (
 	catchUpInterval = 500 * time.Millisecond
-	// catchUpPatience is after how long a node is ready although it still misses records. It serves meanwhile, and a supervisor that
+	// catchUpTimeout is after how long a node is ready although it still misses records. It serves meanwhile, and a supervisor that
 	// waited for ever would never upgrade the others.
-	catchUpPatience = 10 * time.Minute
+	catchUpTimeout = 10 * time.Minute
 )
 
-// readyForMore is what /readyz says. A supervisor restarts the next node when this one is ready. With ready_when: caught_up it has
+// readiness is what /readyz says. A supervisor restarts the next node when this one is ready. With ready_when: caught_up it has
 // to wait until this one has what it missed, or vnodes would have a single complete replica left.
-func (n *Node) readyForMore() error {
+func (n *Node) readiness() error {
 	if err := n.ready(); err != nil {
 		return err
 	}
@@ -48,20 +48,20 @@ func (n *Node) catchUp(run context.Context) {
 		if serving.IsZero() {
 			serving = time.Now()
 		}
-		why := n.whatIsMissing(run, n.fence.Topology())
+		why := n.missingData(run, n.fence.Topology())
 		switch {
 		case why == "":
 			return
-		case time.Since(serving) >= catchUpPatience:
-			n.cfg.Logger.Warn("this node reports that it is ready, although it has not caught up", "reason", why, "waited", catchUpPatience)
+		case time.Since(serving) >= catchUpTimeout:
+			n.cfg.Logger.Warn("this node reports that it is ready, although it has not caught up", "reason", why, "waited", catchUpTimeout)
 			return
 		}
 		n.behind.Store(&why)
 	}
 }
 
-// whatIsMissing returns what the node still has to get, or "". Nodes that are down cannot give it anything, and are left out.
-func (n *Node) whatIsMissing(ctx context.Context, t *topology.Topology) string {
+// missingData returns what the node still has to get, or "". Nodes that are down cannot give it anything, and are left out.
+func (n *Node) missingData(ctx context.Context, t *topology.Topology) string {
 	self := n.id.Incarnation
 	if vnodes := len(t.Incoming(self)); vnodes > 0 {
 		return fmt.Sprintf("vnodes are being filled (%d)", vnodes)
@@ -83,7 +83,7 @@ func (n *Node) whatIsMissing(ctx context.Context, t *topology.Topology) string {
 	}
 	ctx, cancel := context.WithTimeout(ctx, orchestratorTimeout)
 	defer cancel()
-	for peer, conn := range n.peers.Answering {
+	for peer, conn := range n.peers.Reachable {
 		switch hints, err := adminv1.NewRepairServiceClient(conn).ListHints(ctx, &adminv1.ListHintsRequest{Target: self}); {
 		case err != nil:
 			return fmt.Sprintf("%s has not said whether it keeps hints for it: %v", t.NodeName(peer), err)

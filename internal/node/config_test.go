@@ -94,7 +94,7 @@ func TestCacheExtension(t *testing.T) {
 		{"nothing is known", DefaultsFor(0), 0, 0, 0, 0},
 		{"a chosen size", chosen, 0, 24 * gib, 23 * gib, 0},
 	} {
-		if got := extension(tc.used, tc.config.mostExtension(), tc.total, tc.available); got != tc.want {
+		if got := extension(tc.used, tc.config.maxExtension(), tc.total, tc.available); got != tc.want {
 			t.Errorf("%s: %d MiB, want %d", tc.name, got>>20, tc.want>>20)
 		}
 	}

@@ -19,12 +19,12 @@ import (
 const (
 	// orchestratorTimeout bounds one call to one orchestrator.
 	orchestratorTimeout = 3 * time.Second
-	// orchestratorPatience is how long an orchestrator may take before the next one is asked too.
-	orchestratorPatience = 200 * time.Millisecond
+	// hedgeDelay is how long an orchestrator may take before the next one is asked too.
+	hedgeDelay = 200 * time.Millisecond
 )
 
 // leaderConn is a connection for clients of ControlService. It leads to any orchestrator that
-// answers, since each passes requests on to the leader.
+// answers, since each forwards requests to the leader.
 type leaderConn struct {
 	dial      rpc.Transport
 	addresses func() []string
@@ -69,12 +69,12 @@ func (c leaderConn) Invoke(ctx context.Context, method string, request, response
 			go ask(addresses[0])
 			addresses, waiting = addresses[1:], waiting+1
 		}
-		var impatient <-chan time.Time
+		var hedge <-chan time.Time
 		if repeatable && len(addresses) > 0 {
-			impatient = time.After(orchestratorPatience)
+			hedge = time.After(hedgeDelay)
 		}
 		select {
-		case <-impatient:
+		case <-hedge:
 		case got := <-answers:
 			waiting--
 			if got.err == nil {
@@ -112,19 +112,19 @@ func (c leaderConn) ask(ctx context.Context, address, method string, request any
 	return sentTo.Addr != nil, err
 }
 
-// passOn is an interceptor that sends the requests of ControlService to the orchestrators.
-func (n *Node) passOn(ctx context.Context, request any, info *grpc.UnaryServerInfo, here grpc.UnaryHandler) (any, error) {
+// forwardToLeader is an interceptor that sends the requests of ControlService to the orchestrators.
+func (n *Node) forwardToLeader(ctx context.Context, request any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	response := rpc.ControlResponse(info.FullMethod)
 	switch request.(type) {
 	case *adminv1.RegisterNodeRequest, *adminv1.GrantLeaseRequest, *adminv1.EvictCopiesRequest, *adminv1.RaiseLevelRequest:
 		response = nil // only nodes send them, and nodes know the orchestrators
 	}
 	if response == nil {
-		return here(ctx, request)
+		return handler(ctx, request)
 	}
 	if err := n.leader.Invoke(ctx, info.FullMethod, request, response); err != nil {
 		if info.FullMethod == adminv1.ControlService_GetClusterStatus_FullMethodName && kverror.AsError(err).Reason == kverror.ReasonNoLeader {
-			return here(ctx, request)
+			return handler(ctx, request)
 		}
 		return nil, err
 	}
@@ -142,7 +142,7 @@ func (n *Node) passOn(ctx context.Context, request any, info *grpc.UnaryServerIn
 	return response, nil
 }
 
-// controlService describes the cluster when no orchestrator does. All other requests are passed on.
+// controlService describes the cluster when no orchestrator does. All other requests are forwarded.
 type controlService struct {
 	adminv1.UnimplementedControlServiceServer
 	node *Node
@@ -152,10 +152,10 @@ func (s controlService) GetClusterStatus(ctx context.Context, _ *adminv1.GetClus
 	return s.node.clusterStatus(ctx), nil
 }
 
-// wayTo returns the address at which this node reaches a process of the cluster, for clients that cannot
-// reach it themselves. In a cluster without TLS anybody can register a node with any address. So wayTo
+// tunnelTarget returns the address at which this node reaches a process of the cluster, for clients that cannot
+// reach it themselves. In a cluster without TLS anybody can register a node with any address. So tunnelTarget
 // accepts the address of another node only if that node has answered there.
-func (n *Node) wayTo(address string) (string, error) {
+func (n *Node) tunnelTarget(address string) (string, error) {
 	t := n.fence.Topology()
 	for i := range t.Orchestrators {
 		if t.Orchestrators[i].Address == address {

@@ -115,8 +115,8 @@ func (n *Node) prepare(t *topology.Topology) error {
 	return n.assignments.Prepare(n.id.Incarnation, t)
 }
 
-// settle deletes what is no longer needed under a topology that is on disk.
-func (n *Node) settle(t *topology.Topology) error {
+// cleanup deletes what is no longer needed under a topology that is on disk.
+func (n *Node) cleanup(t *topology.Topology) error {
 	if err := n.assignments.Settle(n.id.Incarnation, t); err != nil {
 		return err
 	}
@@ -124,12 +124,12 @@ func (n *Node) settle(t *topology.Topology) error {
 	if !slices.Equal(ids, n.namespaces) && n.dropNamespaces(t) {
 		n.namespaces = ids
 	}
-	n.forgetAside(t)
+	n.deleteSetAside(t)
 	return nil
 }
 
-// forgetAside deletes a damaged directory that was set aside, once the node has all its records again.
-func (n *Node) forgetAside(t *topology.Topology) {
+// deleteSetAside deletes a damaged directory that was set aside, once the node has all its records again.
+func (n *Node) deleteSetAside(t *topology.Topology) {
 	if len(t.Incoming(n.id.Incarnation)) > 0 || !t.HasDataOn(n.id.Incarnation) || t.IsFilling(n.id.Incarnation) {
 		return
 	}
@@ -213,9 +213,9 @@ func (n *Node) sweepUnder(t *topology.Topology) bool {
 	return true
 }
 
-// diskUse is the last measurement of the disk. Status requests use it instead of measuring, because measuring
+// diskUsage is the last measurement of the disk. Status requests use it instead of measuring, because measuring
 // a disk that hangs may take for ever.
-type diskUse struct{ used, available uint64 }
+type diskUsage struct{ used, available uint64 }
 
 // watchDisk checks and measures the disk every second until ctx ends.
 func (n *Node) watchDisk(ctx context.Context) {
@@ -230,16 +230,16 @@ func (n *Node) watchDisk(ctx context.Context) {
 }
 
 func (n *Node) measureDisk() {
-	u := diskUse{used: n.store.Metrics().DiskSpaceUsage()}
+	u := diskUsage{used: n.store.Metrics().DiskSpaceUsage()}
 	if available, _, err := n.store.Disk.Usage(); err == nil {
 		u.available = available
 	}
 	n.disk.Store(&u)
 }
 
-// noticeStall notes whether the disk hangs. The node then serves nothing, because requests would wait for the
+// detectStall notes whether the disk hangs. The node then serves nothing, because requests would wait for the
 // disk in vain.
-func (n *Node) noticeStall() {
+func (n *Node) detectStall() {
 	age := n.store.Disk.OldestSync()
 	if age <= n.cfg.DiskStallAfter {
 		if n.stalled.Swap(nil) != nil {

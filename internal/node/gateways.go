@@ -18,9 +18,9 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// doors are the ports for clients that do not speak gRPC. They share a client of the cluster, since that finds out what became of
+// gateways serve clients that do not speak gRPC. They share a client of the cluster, since that finds out what became of
 // a write when a node fails. This node coordinates most of its requests. The zero value is a node that has no such port.
-type doors struct {
+type gateways struct {
 	redisListener, httpListener net.Listener
 	redis                       atomic.Pointer[redis.Server]
 	client                      atomic.Pointer[client.Client]
@@ -28,74 +28,74 @@ type doors struct {
 	serving                     sync.WaitGroup
 }
 
-func (d *doors) listen(cfg *Config) (err error) {
+func (g *gateways) listen(cfg *Config) (err error) {
 	if cfg.RedisListen != "" {
-		d.redisListener, err = cfg.Seams.Listen(cfg.RedisListen)
+		g.redisListener, err = cfg.Seams.Listen(cfg.RedisListen)
 	}
 	if cfg.HTTPListen != "" && err == nil {
-		d.httpListener, err = cfg.Seams.Listen(cfg.HTTPListen)
+		g.httpListener, err = cfg.Seams.Listen(cfg.HTTPListen)
 	}
 	return err
 }
 
-// ports returns the ports of a node. A door that listens on all addresses is reached by the host that the node advertises.
+// ports returns the ports of a node. A gateway that listens on all addresses is reached by the host that the node advertises.
 func (c *Config) ports() *port.Set {
-	door := func(listen string) string {
+	advertised := func(listen string) string {
 		if _, number, err := net.SplitHostPort(listen); err == nil && rpc.CheckAddress(listen, true) != nil {
 			return net.JoinHostPort(secure.HostIn(c.Advertise), number)
 		}
 		return listen
 	}
 	return &port.Set{
-		Addresses:   [...]string{port.GRPC: c.Advertise, port.Redis: door(c.RedisListen), port.HTTP: door(c.HTTPListen), port.Admin: c.AdminAdvertise},
+		Addresses:   [...]string{port.GRPC: c.Advertise, port.Redis: advertised(c.RedisListen), port.HTTP: advertised(c.HTTPListen), port.Admin: c.AdminAdvertise},
 		MemoryBytes: c.MemoryBytes, Logger: c.Logger,
 	}
 }
 
 // stop returns when the requests that have begun are answered.
-func (d *doors) stop() {
-	if d.end != nil {
-		d.end()
-		d.serving.Wait()
+func (g *gateways) stop() {
+	if g.end != nil {
+		g.end()
+		g.serving.Wait()
 	}
-	if c := d.client.Load(); c != nil {
+	if c := g.client.Load(); c != nil {
 		c.Close()
 	}
-	for _, l := range []net.Listener{d.redisListener, d.httpListener} {
+	for _, l := range []net.Listener{g.redisListener, g.httpListener} {
 		if l != nil {
 			l.Close() // closed already where a server had it
 		}
 	}
 }
 
-func (n *Node) openDoors() {
-	d := &n.doors
-	if d.redisListener == nil && d.httpListener == nil {
+func (n *Node) startGateways() {
+	g := &n.gateways
+	if g.redisListener == nil && g.httpListener == nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	d.end = cancel
-	d.serving.Go(func() { n.connectDoors(ctx) })
+	g.end = cancel
+	g.serving.Go(func() { n.connectGateways(ctx) })
 	serve := func(run func(context.Context, net.Listener) error, l net.Listener) {
-		d.serving.Go(func() {
+		g.serving.Go(func() {
 			if err := run(ctx, l); err != nil {
 				n.cfg.Fatal(err)
 			}
 		})
 	}
-	if d.redisListener != nil {
-		d.redis.Store(redis.New(redis.Config{
-			Client: d.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Ask: n.askForCursor, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
+	if g.redisListener != nil {
+		g.redis.Store(redis.New(redis.Config{
+			Client: g.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Ask: n.lookupCursor, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
 			Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
 		}))
-		serve(d.redis.Load().Serve, d.redisListener)
+		serve(g.redis.Load().Serve, g.redisListener)
 	}
-	if d.httpListener != nil {
+	if g.httpListener != nil {
 		serve(httpkv.New(httpkv.Config{
-			Client: d.client.Load, Service: kvService{Coordinator: n.coordinator, node: n}, Topology: n.fence.Topology, Ready: n.ready,
+			Client: g.client.Load, Service: kvService{Coordinator: n.coordinator, node: n}, Topology: n.fence.Topology, Ready: n.ready,
 			Wall: n.clock.Wall, CheckClock: n.clock.MayJudge, Guard: n.guard, Transport: n.transport, Hosts: append([]string{n.cfg.Advertise}, n.cfg.HTTPHosts...),
 			Logger: n.cfg.Logger, Metrics: n.registry, Grace: n.cfg.DrainTimeout,
-		}).Serve, d.httpListener)
+		}).Serve, g.httpListener)
 	}
 }
 
@@ -105,16 +105,16 @@ func (n *Node) newClient(ctx context.Context, options ...client.Option) (*client
 	return client.New(ctx, []string{n.cfg.Advertise}, append(options, client.WithTLSFiles(files.Cert, files.Key, files.CA), client.WithDialer(n.cfg.Seams.Dial))...)
 }
 
-func (n *Node) connectDoors(ctx context.Context) {
+func (n *Node) connectGateways(ctx context.Context) {
 	var options []client.Option
 	if n.cfg.role() == topology.Data {
-		serve := kvService{Coordinator: n.coordinator, node: n}.serveOwn
+		serve := kvService{Coordinator: n.coordinator, node: n}.serveLocal
 		options = append(options, client.WithinNode(rpc.OwnNode{Incarnation: n.id.Incarnation, Address: n.cfg.Advertise, Started: n.started, Serve: serve}))
 	}
 	for {
 		c, err := n.newClient(ctx, options...)
 		if err == nil {
-			n.doors.client.Store(c)
+			n.gateways.client.Store(c)
 			return
 		}
 		if ctx.Err() == nil {
@@ -127,20 +127,20 @@ func (n *Node) connectDoors(ctx context.Context) {
 }
 
 // cursor returns the key for a cursor that this node has given to a client of Redis, or nil.
-func (d *doors) cursor(cursor uint64) []byte {
-	if s := d.redis.Load(); s != nil {
+func (g *gateways) cursor(cursor uint64) []byte {
+	if s := g.redis.Load(); s != nil {
 		return s.Cursor(cursor)
 	}
 	return nil
 }
 
-// cursorPatience is how long the other nodes may take to say whose cursor it is.
-const cursorPatience = time.Second
+// cursorTimeout is how long the other nodes may take to say whose cursor it is.
+const cursorTimeout = time.Second
 
-// askForCursor asks all other nodes for the key of a cursor, because a load balancer sends each command of a scan to another
+// lookupCursor asks all other nodes for the key of a cursor, because a load balancer sends each command of a scan to another
 // node. It returns nil if none of them has given the cursor.
-func (n *Node) askForCursor(ctx context.Context, cursor uint64) []byte {
-	ctx, cancel := context.WithTimeout(ctx, cursorPatience)
+func (n *Node) lookupCursor(ctx context.Context, cursor uint64) []byte {
+	ctx, cancel := context.WithTimeout(ctx, cursorTimeout)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
 	t := n.fence.Topology()

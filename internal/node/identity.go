@@ -108,9 +108,9 @@ func (r *registrar) register(ctx context.Context, id identity) (identity, *topol
 	return id, t, nil
 }
 
-// refused reports whether an orchestrator rejected the node for good. Otherwise the orchestrators could not
+// isRejected reports whether an orchestrator rejected the node for good. Otherwise the orchestrators could not
 // be reached or were not ready.
-func refused(err error) bool {
+func isRejected(err error) bool {
 	e := kverror.AsError(err)
 	switch e.Code {
 	case codes.InvalidArgument, codes.AlreadyExists, codes.NotFound:
@@ -121,20 +121,20 @@ func refused(err error) bool {
 	return false
 }
 
-// expelled reports whether the cluster no longer accepts this data directory. Other refusals do not mean
+// isRemoved reports whether the cluster no longer accepts this data directory. Other refusals do not mean
 // that: they may come from an orchestrator of another cluster.
-func expelled(err error) bool { return kverror.AsError(err).Reason == "NODE_REMOVED" }
+func isRemoved(err error) bool { return kverror.AsError(err).Reason == "NODE_REMOVED" }
 
 // isOldCopy reports whether the cluster has rejected this data directory as an old copy.
 func isOldCopy(err error) bool { return kverror.AsError(err).Reason == "BOOT_REGRESSION" }
 
-// introduce registers the node. A new data directory needs an orchestrator for that, and waits for one.
+// registerAtStart registers the node. A new data directory needs an orchestrator for that, and waits for one.
 // Others can start without. registered is false then, or if the directory is an old copy: see objection.
-func (n *Node) introduce(ctx context.Context) (registered bool, objection string, _ error) {
+func (n *Node) registerAtStart(ctx context.Context) (registered bool, objection string, _ error) {
 	n.registrar = &registrar{cfg: &n.cfg, store: n.store, dial: n.transport, bootID: rand.Text(), found: *n.directory.Found, orchs: func() []string {
-		return n.topologiesNow().Orchestrators()
-	}, admits: n.followable}
-	for said, rejected := "", false; ; {
+		return n.topologyCache().Orchestrators()
+	}, admits: n.checkGeneration}
+	for logged, rejected := "", false; ; {
 		id, t, err := n.registrar.register(ctx, n.id)
 		switch {
 		case err == nil:
@@ -143,21 +143,21 @@ func (n *Node) introduce(ctx context.Context) (registered bool, objection string
 			return true, "", n.firstTopology(t)
 		case isOldCopy(err) && n.id.Incarnation != 0:
 			return false, err.Error(), nil
-		case expelled(err) && n.cfg.OnRemoved == onRemovedStartOver:
+		case isRemoved(err) && n.cfg.OnRemoved == onRemovedStartOver:
 			if err := n.startOver(ctx); err != nil {
 				return false, "", err
 			}
 			rejected = true
 			continue
-		case refused(err):
+		case isRejected(err):
 			return false, "", fmt.Errorf("the orchestrators rejected node %s: %w", n.cfg.Name, err)
 		case n.id.Incarnation != 0 && !rejected:
 			n.cfg.Logger.Warn("no orchestrator answers: starting with the topology on disk", "reason", err)
 			return false, "", nil
 		}
-		if text := err.Error(); text != said {
+		if text := err.Error(); text != logged {
 			n.cfg.Logger.Info("waiting for an orchestrator", "reason", text)
-			said = text
+			logged = text
 		}
 		if !chans.Await(ctx, time.After(300*time.Millisecond)) {
 			return false, "", ctx.Err()
@@ -165,18 +165,18 @@ func (n *Node) introduce(ctx context.Context) (registered bool, objection string
 	}
 }
 
-// followable returns why the node must not follow the orchestrators that agreed on a topology, or nil. They
+// checkGeneration returns why the node must not follow the orchestrators that agreed on a topology, or nil. They
 // may be of an old generation, or not of the one that the node waits for.
-func (n *Node) followable(t *topology.Topology) error {
-	now := n.topologiesNow()
+func (n *Node) checkGeneration(t *topology.Topology) error {
+	now := n.topologyCache()
 	if cur := now.Current(); topology.Generation(t.Epoch) < topology.Generation(cur.Epoch) {
 		return kverror.Errorf(codes.Unavailable, "GENERATION_OVER", "its orchestrators are of generation %d, the cluster was recovered and is in generation %d", topology.Generation(t.Epoch), topology.Generation(cur.Epoch))
 	}
 	return now.Admits(t)
 }
 
-// topologiesNow returns n.topologies or, while the node is starting, a new one with what is on disk.
-func (n *Node) topologiesNow() *topocache.Cache {
+// topologyCache returns n.topologies or, while the node is starting, a new one with what is on disk.
+func (n *Node) topologyCache() *topocache.Cache {
 	if n.topologies != nil {
 		return n.topologies
 	}
@@ -190,10 +190,10 @@ func (n *Node) firstTopology(t *topology.Topology) error {
 			"epoch", topology.EpochString(cur.Epoch), "settings", topology.DescribeChanges(topology.DiffSettings(cur.Settings, t.Settings)))
 		n.fence, n.wrongEpoch = replica.NewFence(t), t.Epoch // nothing has been served by it yet
 	}
-	first := n.topologiesNow()
+	first := n.topologyCache()
 	first.Adopted = func(*topology.Topology) {}
 	first.Prepare = func(t *topology.Topology) error { return n.assignments.Prepare(n.id.Incarnation, t) }
-	first.Settle = func(*topology.Topology) error { return nil }
+	first.Cleanup = func(*topology.Topology) error { return nil }
 	if err := first.Adopt(t); err != nil {
 		return err
 	}
@@ -206,7 +206,7 @@ func (n *Node) firstTopology(t *topology.Topology) error {
 // keepRegistered registers a node that had to start without an orchestrator, so that the cluster learns its
 // new addresses.
 func (n *Node) keepRegistered(run context.Context) {
-	for said := ""; run.Err() == nil; {
+	for logged := ""; run.Err() == nil; {
 		_, t, err := n.registrar.register(run, n.id)
 		if err == nil {
 			if err := n.topologies.Adopt(t); err != nil {
@@ -220,15 +220,15 @@ func (n *Node) keepRegistered(run context.Context) {
 			n.copyGuard.NoteRegistration(reason)
 			return
 		}
-		if expelled(err) {
+		if isRemoved(err) {
 			n.removed.Store(&reason)
 			n.cfg.Logger.Error("the orchestrators rejected this node", "reason", reason)
 			n.announce()
 			return
 		}
-		if refused(err) && reason != said {
+		if isRejected(err) && reason != logged {
 			n.cfg.Logger.Error("an orchestrator refuses the registration: the node continues with the topology on disk", "reason", reason)
-			said = reason
+			logged = reason
 		}
 		chans.Await(run, time.After(2*time.Second))
 	}

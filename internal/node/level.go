@@ -13,10 +13,10 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// raising has the requests that need a higher level share one question to the orchestrators.
-type raising struct {
-	question singleflight.Group
-	refused  atomic.Pointer[levelRefusal]
+// levelRaiser has the requests that need a higher level share one question to the orchestrators.
+type levelRaiser struct {
+	calls   singleflight.Group
+	refused atomic.Pointer[levelRefusal]
 }
 
 type levelRefusal struct {
@@ -25,8 +25,8 @@ type levelRefusal struct {
 }
 
 const (
-	// refusalLasts is for how long requests get the last refusal. Each question makes the leader ask all processes.
-	refusalLasts = time.Second
+	// refusalTTL is for how long requests get the last refusal. Each question makes the leader ask all processes.
+	refusalTTL   = time.Second
 	raiseTimeout = 3 * time.Second
 )
 
@@ -35,18 +35,18 @@ func (n *Node) raiseLevel(ctx context.Context, level topology.Level) error {
 	if n.fence.Topology().Level >= level {
 		return nil
 	}
-	if r := n.raising.refused.Load(); r != nil && time.Since(r.at) < refusalLasts {
+	if r := n.levelRaiser.refused.Load(); r != nil && time.Since(r.at) < refusalTTL {
 		return r.err
 	}
 	select {
-	case r := <-n.raising.question.DoChan(string(rune(level)), func() (any, error) { return nil, n.askForLevel(level) }):
+	case r := <-n.levelRaiser.calls.DoChan(string(rune(level)), func() (any, error) { return nil, n.requestLevel(level) }):
 		return r.Err
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-func (n *Node) askForLevel(level topology.Level) error {
+func (n *Node) requestLevel(level topology.Level) error {
 	ctx, cancel := context.WithTimeout(context.Background(), raiseTimeout)
 	defer cancel()
 	resp, err := adminv1.NewControlServiceClient(n.leader).RaiseLevel(ctx, &adminv1.RaiseLevelRequest{ClusterId: n.id.ClusterID, Level: uint32(level)})
@@ -63,6 +63,6 @@ func (n *Node) askForLevel(level topology.Level) error {
 	default:
 		err = kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the orchestrators have to agree before the first transaction of a cluster: %s", e.Message)
 	}
-	n.raising.refused.Store(&levelRefusal{err, time.Now()})
+	n.levelRaiser.refused.Store(&levelRefusal{err, time.Now()})
 	return err
 }

@@ -11,7 +11,7 @@ import (
 
 // cacheShare is the part of the memory that each of three things takes by default: the two caches, and all
 // memtables together. With 1 GiB they have their full sizes, and more than half of the memory remains for
-// requests, hash trees and moves.
+// requests, Merkle trees and moves.
 const cacheShare = 8
 
 // DefaultsFor returns Defaults with caches that fit into the memory that the process may use. 0 means that it
@@ -32,8 +32,8 @@ func DefaultsFor(memoryBytes uint64) Config {
 // extendInterval is how often the cache of records follows the memory that is free.
 const extendInterval = 5 * time.Second
 
-// mostExtension returns by how many bytes the cache of records may exceed its size. Sizes that somebody has chosen are kept.
-func (c *Config) mostExtension() int64 {
+// maxExtension returns by how many bytes the cache of records may exceed its size. Sizes that somebody has chosen are kept.
+func (c *Config) maxExtension() int64 {
 	if d := Defaults(); c.CacheBytes != d.CacheBytes || c.RecordCacheBytes != d.RecordCacheBytes {
 		return 0
 	}
@@ -43,20 +43,20 @@ func (c *Config) mostExtension() int64 {
 // extension returns by how many bytes a cache may exceed its size now, if it does so by used. Other programs and nodes may run on the
 // machine, so a third of its memory has to stay available. The cache takes a quarter of the rest at a time: the garbage collector
 // needs as much again, and other nodes see the same memory. It shrinks at the same rate.
-func extension(used, most int64, total, available uint64) int64 {
-	return min(max(used+(int64(available)-int64(total/3))/4, 0), most)
+func extension(used, limit int64, total, available uint64) int64 {
+	return min(max(used+(int64(available)-int64(total/3))/4, 0), limit)
 }
 
 // extendCache lets the cache of records grow into memory that nobody needs, until ctx ends.
 func (n *Node) extendCache(ctx context.Context) {
-	most := n.cfg.mostExtension()
-	if most == 0 {
+	limit := n.cfg.maxExtension()
+	if limit == 0 {
 		return
 	}
 	for tick := time.Tick(extendInterval); ; {
 		total, available := cgroup.MachineMemory()
 		used := max(n.store.RecordCacheBytes()-n.cfg.RecordCacheBytes, 0)
-		n.store.ExtendRecordCache(extension(used, most, total, available))
+		n.store.ExtendRecordCache(extension(used, limit, total, available))
 		if !chans.Await(ctx, tick) {
 			return
 		}

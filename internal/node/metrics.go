@@ -28,8 +28,8 @@ func (n *Node) counter(subsystem, name, help string, labels prometheus.Labels, f
 	n.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{Namespace: "kvasir", Subsystem: subsystem, Name: name, Help: help, ConstLabels: labels}, f))
 }
 
-// describe registers the gauges of a node.
-func (n *Node) describe() {
+// registerMetrics registers the gauges of a node.
+func (n *Node) registerMetrics() {
 	n.flag("node", "serving", "1 while the node serves.", func() bool { s, _ := n.state(); return s == adminv1.NodeStatus_STATE_SERVING })
 	n.gauge("node", "epoch", "Epoch of the topology in use.", func() float64 { return float64(n.fence.Topology().Epoch) })
 	n.gauge("node", "cpu_utilization_ratio", "Process CPU over its allowance, mean of the last minute.", n.process.CPU)
@@ -39,8 +39,8 @@ func (n *Node) describe() {
 	n.gauge("node", "replica_calls_pending", "Calls to other replicas without a reply.", func() float64 { return float64(n.peers.Pending()) })
 	n.gauge("clock", "offset_seconds", "This clock against the median of its peers.", func() float64 { d, _ := n.clock.Offset(); return d.Seconds() })
 	n.gauge("clock", "lead_seconds", "How far the hybrid clock leads the cluster's time.", func() float64 { return float64(n.clock.Lead()) / 1000 })
-	n.describeHints()
-	n.describeUse()
+	n.registerHintMetrics()
+	n.registerUsageMetrics()
 	n.gauge("feed", "log_bytes", "Space that the logs of changes take on the disk.", func() float64 { bytes, _ := n.logKeeper.Use(); return float64(bytes) })
 	n.gauge("feed", "log_oldest_seconds", "Age of the oldest change in the logs.", func() float64 { _, oldest := n.logKeeper.Use(); return oldest.Seconds() })
 	n.counter("feed", "refused_writes_total", "Writes that had to get a new version, because they came when their time was closed.", nil, func() float64 { return float64(n.replica.RefusedClosed()) })
@@ -79,9 +79,9 @@ func (n *Node) describe() {
 	n.gauge("storage", "compaction_debt_bytes", "Bytes that compactions have yet to move.", func() float64 { return float64(n.store.Metrics().Compact.EstimatedDebt) })
 }
 
-// describeHints registers metrics of hints: those that the node keeps for others, and those that it has
+// registerHintMetrics registers metrics of hints: those that the node keeps for others, and those that it has
 // received.
-func (n *Node) describeHints() {
+func (n *Node) registerHintMetrics() {
 	n.gauge("hints", "pending", "Hints kept for replicas that could not be reached.", func() float64 { return float64(n.hints.Totals().Count) })
 	n.gauge("hints", "pending_bytes", "Bytes of the hints kept.", func() float64 { return float64(n.hints.Totals().Bytes) })
 	n.gauge("hints", "limit_bytes", "Bytes of hints that are kept at most.", func() float64 { return float64(n.hints.Bounds().Bytes) })

@@ -1,6 +1,6 @@
 // Package node is the process that holds records. It opens the data directory, registers with the
-// orchestrators, follows the topology, and connects storage, replica, coordinator, handoff and antientropy to
-// a server. How records and the cluster are handled is decided in those packages.
+// orchestrators, and connects the packages below it to each other and to a server. How records and the cluster are
+// handled is decided in those packages.
 package node
 
 import (
@@ -63,7 +63,7 @@ type Node struct {
 
 	// Its ports.
 	listener, adminListener net.Listener
-	doors                   doors
+	gateways                gateways
 	server                  *grpc.Server
 	health                  *health.Server
 
@@ -75,20 +75,20 @@ type Node struct {
 	hints       *replica.Hints
 	assignments *handoff.Assignments
 	scrubber    *scrub.Scrubber
-	// copyGuard and positions find out whether the directory is an old copy.
+	// copyGuard finds out whether this directory is an old copy, and positions is a witness for those of other nodes.
 	copyGuard *stalecopy.Guard
 	positions *witness.Keeper
 	// namespaces are those of the topology when the records of dropped ones were last deleted.
 	namespaces []uint32
 
 	// The cluster: what was agreed, by which clock, and who may ask for what.
-	registrar  *registrar
-	fence      *replica.Fence
-	clock      *replica.Clock
-	topologies *topocache.Cache
-	leader     leaderConn
-	raising    raising
-	guard      *access.Guard
+	registrar   *registrar
+	fence       *replica.Fence
+	clock       *replica.Clock
+	topologies  *topocache.Cache
+	leader      leaderConn
+	levelRaiser levelRaiser
+	guard       *access.Guard
 	// wrongEpoch is the epoch for which the disk had another topology than the cluster agreed on, or 0.
 	wrongEpoch uint64
 
@@ -99,9 +99,9 @@ type Node struct {
 	pool    *rpc.Pool
 	hub     *pubsub.Hub
 	scripts *script.Engine
-	// seenAsUser is set while there may be connections to other nodes that were made with the certificate of a user.
-	seenAsUser atomic.Bool
-	watched    struct {
+	// hasUserCertLinks is set while there may be connections to other nodes that were made with the certificate of a user.
+	hasUserCertLinks atomic.Bool
+	watched          struct {
 		sync.Mutex
 		changed chan struct{} // closed and replaced when the health of a peer changes
 		alive   map[uint64]bool
@@ -124,10 +124,10 @@ type Node struct {
 	built            atomic.Bool
 	removed, stalled atomic.Pointer[string]
 	// behind is what the node has missed and waits for before it reports that it is ready, or nil.
-	// keeping is why a node that was removed does not start over yet, or nil.
-	behind, keeping atomic.Pointer[string]
-	disk            atomic.Pointer[diskUse]
-	process         *procstat.Sampler
+	// keepReason is why a node that was removed does not start over yet, or nil.
+	behind, keepReason atomic.Pointer[string]
+	disk               atomic.Pointer[diskUsage]
+	process            *procstat.Sampler
 
 	// Its end. stopping is closed when a stop begins. The goroutine that writes hints ends after the other workers.
 	stopping, outdated chan struct{}
@@ -163,7 +163,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if cfg.ReadyWhen == readyWhenCaughtUp {
 		n.behind.Store(new("it has not asked the other nodes yet"))
 	}
-	n.seenAsUser.Store(n.transport.NotAProcess() != "")
+	n.hasUserCertLinks.Store(n.transport.NotAProcess() != "")
 	run, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
 	admin.RegisterTLS(n.registry, security)
@@ -213,7 +213,7 @@ func (n *Node) open(ctx, run context.Context) error {
 	if n.adminListener, err = n.cfg.Seams.Listen(n.cfg.AdminListen); err != nil {
 		return err
 	}
-	if err := n.doors.listen(&n.cfg); err != nil {
+	if err := n.gateways.listen(&n.cfg); err != nil {
 		return err
 	}
 	if err := n.openStore(); err != nil {
@@ -223,7 +223,7 @@ func (n *Node) open(ctx, run context.Context) error {
 		Topology: n.fence.Topology, Security: n.transport.Security, Logger: n.cfg.Logger, Metrics: n.registry, Audit: n.cfg.AuditLog,
 		Refresh: func(ctx context.Context, epoch uint64) error { return n.topologies.Refresh(ctx, epoch) },
 	})
-	server := admin.Server{Registry: n.registry, Ready: n.readyForMore, Security: n.transport.Security, Ports: n.transport.Ports}
+	server := admin.Server{Registry: n.registry, Ready: n.readiness, Security: n.transport.Security, Ports: n.transport.Ports}
 	if n.cfg.Console != nil {
 		server.Console = n.cfg.Console(n.guard, n.transport)
 	}
@@ -236,7 +236,7 @@ func (n *Node) open(ctx, run context.Context) error {
 		}
 	})
 	n.workers.Go(func() { n.transport.Security.FindExposure(run, n.listener, n.cfg.Advertise) })
-	registered, objection, err := n.introduce(ctx)
+	registered, objection, err := n.registerAtStart(ctx)
 	if err != nil {
 		return err
 	}
@@ -252,17 +252,17 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.clock = replica.NewClock(cfg.Seams.WallClock, n.store.Reserved(), n.store.ReserveClock, cfg.Logger)
 	n.process = procstat.NewSampler(cfg.CPULimit)
 	n.process.Simulated = cfg.Seams.CPU
-	n.topologies = n.topologiesNow()
-	n.topologies.Wrong.Store(n.wrongEpoch)
+	n.topologies = n.topologyCache()
+	n.topologies.WrongEpoch.Store(n.wrongEpoch)
 	n.leader = leaderConn{dial: n.transport, addresses: n.topologies.Orchestrators}
-	n.topologies.Adopted, n.topologies.Prepare, n.topologies.Settle = n.adopted, n.prepare, n.settle
+	n.topologies.Adopted, n.topologies.Prepare, n.topologies.Cleanup = n.adopted, n.prepare, n.cleanup
 	n.pool = rpc.NewPool()
 	n.replica = replica.New(replica.Config{
 		Self: n.id.Incarnation, Store: n.store, Clock: n.clock, Fence: n.fence, Hints: n.hints, Logger: cfg.Logger,
 		CatchUp: func(ctx context.Context, epoch uint64, address string) error {
 			return n.topologies.Refresh(ctx, epoch, address)
 		},
-		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.doors.cursor, Applied: n.topologies.Applied,
+		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.gateways.cursor, Applied: n.topologies.Applied,
 	})
 	n.loop = rpc.NewLoop(rpc.Replica, n.pool, func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 		return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
@@ -271,8 +271,8 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Self: n.id.Incarnation, Cluster: n.id.ClusterID, Address: cfg.Advertise, Clock: n.clock, Loop: n.loop, Cached: n.replica.ReadCached, Health: n.topologies.Observed,
 		Link: rpc.LinkConfig{Transport: n.transport, WallClock: cfg.Seams.WallClock},
 	})
-	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.Answering, Metrics: n.registry})
-	n.scripts = script.New(script.Config{Cluster: n.id.ClusterID, Peers: n.peers.Answering})
+	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.Reachable, Metrics: n.registry})
+	n.scripts = script.New(script.Config{Cluster: n.id.ClusterID, Peers: n.peers.Reachable})
 	n.leases = reporting.NewLeases(reporting.Config{
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, LongReads: cfg.LongReads, Logger: cfg.Logger, Metrics: n.registry,
@@ -313,7 +313,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	var err error
 	if n.copyGuard, err = stalecopy.NewGuard(stalecopy.Config{
 		Self: n.id.Incarnation, Cluster: n.id.ClusterID, BootID: n.registrar.bootID, Store: n.store, Fence: n.fence, Transport: n.transport, Logger: cfg.Logger,
-		Orchestrators: n.topologies.Orchestrators, Link: n.peers.Link, Serves: n.peers.Serves, Learn: n.topologies.Learn,
+		Orchestrators: n.topologies.Orchestrators, Link: n.peers.Link, Serves: n.peers.Serves, Learn: n.topologies.AdoptFrom,
 		Changed: func() { n.updateHealth(); n.announce() }, Restart: n.markOutdated,
 	}, n.directory, registered, objection); err != nil {
 		return err
@@ -325,7 +325,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	}
 	n.workers.Go(func() { n.positions.Run(run) })
 	n.measureDisk()
-	n.describe()
+	n.registerMetrics()
 	n.adopted(n.fence.Topology())
 	if err := n.startGossip(); err != nil {
 		return err
@@ -333,7 +333,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.built.Store(true)
 	n.startServer()
 	n.startWorkers(run)
-	n.openDoors()
+	n.startGateways()
 	return nil
 }
 
@@ -386,7 +386,7 @@ func (n *Node) announce() {
 func (n *Node) startServer() {
 	transport := n.transport
 	transport.Cluster = func() string { return n.id.ClusterID }
-	n.server = transport.NewServer(grpc.ChainUnaryInterceptor(n.guard.Unary, n.passOn), grpc.ChainStreamInterceptor(n.guard.Stream))
+	n.server = transport.NewServer(grpc.ChainUnaryInterceptor(n.guard.Unary, n.forwardToLeader), grpc.ChainStreamInterceptor(n.guard.Stream))
 	n.health = health.NewServer()
 	healthv1.RegisterHealthServer(n.server, n.health)
 	kvv1.RegisterKVServiceServer(n.server, kvService{Coordinator: n.coordinator, node: n})
@@ -408,7 +408,7 @@ func (n *Node) startServer() {
 	adminv1.RegisterPositionServiceServer(n.server, n.positions)
 	adminv1.RegisterChannelServiceServer(n.server, n.hub)
 	adminv1.RegisterScriptServiceServer(n.server, n.scripts)
-	adminv1.RegisterTunnelServiceServer(n.server, rpc.NewTunnel(n.transport.Dial, n.wayTo))
+	adminv1.RegisterTunnelServiceServer(n.server, rpc.NewTunnel(n.transport.Dial, n.tunnelTarget))
 	adminv1.RegisterProcessServiceServer(n.server, rpc.Process{
 		Name: n.cfg.Name, Software: n.cfg.Software, RunID: n.registrar.bootID, Started: n.started, Ready: n.ready, BeginRestart: n.cfg.Restart,
 	})
@@ -429,7 +429,7 @@ func (n *Node) startWorkers(run context.Context) {
 			}
 		}
 	}
-	// What spreads records, or judges by them, must not work with an old copy of the data directory.
+	// Workers that send records to others, or decide by them, must not work with an old copy of the data directory.
 	voting, end := context.WithCancel(run)
 	voter := func(work func(context.Context) error) {
 		n.workers.Go(func() {
@@ -443,8 +443,8 @@ func (n *Node) startWorkers(run context.Context) {
 	n.endHints = endHints
 	n.hinting.Go(must(hints, n.hints.Run))
 	n.workers.Go(must(run, n.clock.Run))
-	n.workers.Go(func() { n.peers.Listen(run) })
-	n.workers.Go(func() { n.showProcess(run) })
+	n.workers.Go(func() { n.peers.WatchGossip(run) })
+	n.workers.Go(func() { n.renewConnections(run) })
 	n.workers.Go(func() { n.scripts.CopyFromPeers(run) })
 	voter(n.replayer.Run)
 	voter(n.repairer.Run)
@@ -460,7 +460,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.sweep(run) })
 	n.workers.Go(func() { n.logKeeper.Run(run) })
 	n.workers.Go(func() { n.topologies.Run(run) })
-	n.workers.Go(func() { n.topologies.KeepOnDisk(run) })
+	n.workers.Go(func() { n.topologies.Persist(run) })
 	n.workers.Go(func() { n.process.Run(run, n.everySecond) })
 	n.workers.Go(func() { n.watchDisk(run) })
 	n.workers.Go(func() { n.extendCache(run) })
@@ -469,18 +469,18 @@ func (n *Node) startWorkers(run context.Context) {
 		n.workers.Go(func() { n.catchUp(run) })
 	}
 	if n.cfg.OnRemoved == onRemovedStartOver {
-		n.workers.Go(func() { n.noticeRemoval(run) })
+		n.workers.Go(func() { n.watchForRemoval(run) })
 	}
 }
 
 // everySecond updates what changes slowly. It must not wait for the disk.
 func (n *Node) everySecond() {
-	n.noticeStall()
+	n.detectStall()
 	n.updateHealth()
-	n.noticeHealth()
+	n.detectHealthChanges()
 	n.announce()
 	if n.fence.Topology().Settings.Access == topology.AccessOn {
-		n.topologies.Contact.Notice(time.Now(), n.cfg.Logger)
+		n.topologies.Contact.LogChanges(time.Now(), n.cfg.Logger)
 	}
 }
 
@@ -490,7 +490,7 @@ func (n *Node) ready() error {
 		return errors.New("stopping")
 	}
 	if !n.built.Load() {
-		if why := n.keeping.Load(); why != nil {
+		if why := n.keepReason.Load(); why != nil {
 			return errors.New(*why)
 		}
 		return errors.New("waits for an orchestrator")
@@ -518,7 +518,7 @@ func (n *Node) updateHealth() {
 func (n *Node) Stop() {
 	n.stopOnce.Do(func() {
 		close(n.stopping)
-		n.doors.stop()
+		n.gateways.stop()
 		if n.server != nil {
 			n.drain()
 		}

@@ -82,7 +82,7 @@ func (s kvService) Batch(ctx context.Context, r *kvv1.BatchRequest) (*kvv1.Batch
 func (s kvService) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, kvv1.SessionResponse]) error {
 	md := metadata.Pairs(rpc.MDCluster, s.node.id.ClusterID, rpc.MDIncarnation, strconv.FormatUint(s.node.id.Incarnation, 10),
 		rpc.MDUptime, strconv.FormatInt(s.node.uptime().Milliseconds(), 10))
-	ways := newRoundTrips(s.node.uptime())
+	trips := newRoundTrips(s.node.uptime())
 	caller := access.CallerOf(stream.Context())
 	return rpc.Serve(rpc.KVServerStream(stream), md, rpc.KV, s.node.pool,
 		func(ctx context.Context, received time.Time, calls []*kvv1.SessionCall, reply func(*kvv1.SessionReply)) func() {
@@ -94,36 +94,36 @@ func (s kvService) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, 
 				}
 			}
 			if since, ok := s.sinceSent(now, calls[len(calls)-1]); ok { // it has waited least
-				a.roundTrip = ways.note(s.node.uptime(), max(0, since))
+				a.roundTrip = trips.note(s.node.uptime(), max(0, since))
 			}
 			t := s.node.fence.Topology()
 			free := caller.Free(t)
-			var left []checkedCall
-			for _, c := range s.thin(a, calls, reply) {
+			var blocking []checkedCall
+			for _, c := range s.shedLoad(a, calls, reply) {
 				p := checkedCall{SessionCall: c, reply: reply}
 				if !free && !p.check(t, caller) {
 					continue
 				}
 				if p.ahead || !s.serveKey(ctx, a, c, p.reply) {
-					left = append(left, p)
+					blocking = append(blocking, p)
 				}
 			}
-			if len(left) == 0 {
+			if len(blocking) == 0 {
 				return nil
 			}
 			return func() {
 				var wg sync.WaitGroup
 				defer wg.Wait()
-				for _, p := range left[1:] {
-					s.node.pool.GoFor(&wg, func() { s.serveLeft(ctx, a, caller, p) })
+				for _, p := range blocking[1:] {
+					s.node.pool.GoFor(&wg, func() { s.serveBlocking(ctx, a, caller, p) })
 				}
-				s.serveLeft(ctx, a, caller, left[0])
+				s.serveBlocking(ctx, a, caller, blocking[0])
 			}
 		})
 }
 
-// serveOwn serves a request for one key that a client in this process makes for its users, whose rights are checked already.
-func (s kvService) serveOwn(ctx context.Context, c *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
+// serveLocal serves a request for one key that a client in this process makes for its users, whose rights are checked already.
+func (s kvService) serveLocal(ctx context.Context, c *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
 	now := time.Now()
 	if deadline, ok := ctx.Deadline(); ok {
 		c.TimeoutMs = uint32(max(1, deadline.Sub(now).Milliseconds()))
@@ -187,9 +187,9 @@ func replyTo(c *kvv1.SessionCall, r *kvv1.SessionReply, err error) *kvv1.Session
 	return r
 }
 
-// thin refuses the requests of a frame that exceed the node's limit, before they cost anything, and returns
+// shedLoad refuses the requests of a frame that exceed the node's limit, before they cost anything, and returns
 // the others.
-func (s kvService) thin(a arrival, calls []*kvv1.SessionCall, reply func(*kvv1.SessionReply)) []*kvv1.SessionCall {
+func (s kvService) shedLoad(a arrival, calls []*kvv1.SessionCall, reply func(*kvv1.SessionReply)) []*kvv1.SessionCall {
 	free := s.Coordinator.Free()
 	if len(calls) <= free {
 		return calls
@@ -364,12 +364,12 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 	if err := s.check(r.GetClusterId()); err != nil {
 		return err
 	}
-	known, told := r.GetKnownEpoch(), map[uint64]*topologyv1.NodeHealth{}
+	known, sent := r.GetKnownEpoch(), map[uint64]*topologyv1.NodeHealth{}
 	tick := time.Tick(watchInterval)
 	for {
 		changed := s.node.topologies.Changed()
 		t := s.node.fence.Topology()
-		resp := &topologyv1.WatchTopologyResponse{Health: topology.HealthNews(told, s.node.healthOf(t)), WallMs: uint64(s.node.clock.Wall())}
+		resp := &topologyv1.WatchTopologyResponse{Health: topology.HealthNews(sent, s.node.healthOf(t)), WallMs: uint64(s.node.clock.Wall())}
 		var err error
 		if resp.Topology, resp.Delta, err = access.Update(stream.Context(), &s.node.topologies.Recent, known, t); err != nil {
 			return err
@@ -400,15 +400,15 @@ func (s statusService) GetNodeStatus(context.Context, *adminv1.GetNodeStatusRequ
 	return &adminv1.GetNodeStatusResponse{Status: s.node.status()}, nil
 }
 
-// hotKeysDefault is how many keys are returned if the request has no limit, and hotKeysMost is the greatest
+// hotKeysDefault is how many keys are returned if the request has no limit, and hotKeysMax is the greatest
 // limit.
 const (
 	hotKeysDefault = 20
-	hotKeysMost    = 256
+	hotKeysMax     = 256
 )
 
 func (s statusService) GetHotKeys(_ context.Context, r *adminv1.GetHotKeysRequest) (*adminv1.GetHotKeysResponse, error) {
-	limit := min(cmp.Or(int(r.GetLimit()), hotKeysDefault), hotKeysMost)
+	limit := min(cmp.Or(int(r.GetLimit()), hotKeysDefault), hotKeysMax)
 	keys, perSecond, window := s.node.coordinator.HotKeys(limit)
 	resp := &adminv1.GetHotKeysResponse{PerSecond: perSecond, WindowMs: uint64(window.Milliseconds())}
 	for _, k := range keys {
@@ -421,7 +421,7 @@ func (s statusService) GetHotKeys(_ context.Context, r *adminv1.GetHotKeysReques
 
 func (s statusService) GetNodeUse(context.Context, *adminv1.GetNodeUseRequest) (*adminv1.GetNodeUseResponse, error) {
 	resp := &adminv1.GetNodeUseResponse{}
-	err := s.node.use(func(p storage.Place, u storage.Use) {
+	err := s.node.visitUsage(func(p storage.Place, u storage.Use) {
 		resp.Vnodes = append(resp.Vnodes, &adminv1.VnodeUse{NamespaceId: p.Namespace, Vnode: p.Vnode, Bytes: u.Bytes, Records: u.Records})
 	})
 	return resp, err

@@ -29,12 +29,12 @@ const startOverInterval = 2 * time.Second
 // errStartOver ends a start whose directory has been marked with metaDiscard.
 var errStartOver = errors.New("the node starts over")
 
-// noticeRemoval has a running node start again once the orchestrators reject it. The next start decides about its directory. A node
+// watchForRemoval has a running node start again once the orchestrators reject it. The next start decides about its directory. A node
 // that waited while it runs would follow the topology, and delete the vnodes that others have taken over.
-func (n *Node) noticeRemoval(run context.Context) {
+func (n *Node) watchForRemoval(run context.Context) {
 	for tick := time.Tick(startOverInterval); chans.Await(run, tick); {
 		if s, _ := n.state(); s == adminv1.NodeStatus_STATE_REMOVED {
-			if _, _, err := n.registrar.register(run, n.id); err != nil && expelled(err) {
+			if _, _, err := n.registrar.register(run, n.id); err != nil && isRemoved(err) {
 				n.markOutdated()
 				return
 			}
@@ -45,12 +45,12 @@ func (n *Node) noticeRemoval(run context.Context) {
 // startOver is for a start that the orchestrators have rejected. It returns errStartOver once emptying the directory cannot lose
 // anything, and nil if they should be asked again.
 func (n *Node) startOver(ctx context.Context) error {
-	err := n.checkDispensable(ctx)
+	err := n.checkSafeToDiscard(ctx)
 	if err == nil {
 		return cmp.Or(n.store.SetMeta(metaDiscard, []byte("removed")), errStartOver)
 	}
 	why := "it was removed from the cluster, and keeps its data directory: " + err.Error()
-	if said := n.keeping.Swap(&why); said == nil || *said != why {
+	if logged := n.keepReason.Swap(&why); logged == nil || *logged != why {
 		n.cfg.Logger.Warn("this node was removed from the cluster, and keeps its data directory", "reason", err)
 	}
 	if !chans.Await(ctx, time.After(startOverInterval)) {
@@ -59,9 +59,9 @@ func (n *Node) startOver(ctx context.Context) error {
 	return nil
 }
 
-// checkDispensable returns nil if no records were given up since the directory was last in use, and every replica of every vnode is
+// checkSafeToDiscard returns nil if no records were given up since the directory was last in use, and every replica of every vnode is
 // on another node that is healthy.
-func (n *Node) checkDispensable(ctx context.Context) error {
+func (n *Node) checkSafeToDiscard(ctx context.Context) error {
 	leader := adminv1.NewControlServiceClient(leaderConn{dial: n.transport, addresses: n.registrar.orchs})
 	status, err := leader.GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{})
 	if err != nil {

@@ -23,11 +23,11 @@ func (n *Node) state() (adminv1.NodeStatus_State, string) {
 	if chans.IsClosed(n.stopping) {
 		return adminv1.NodeStatus_STATE_STOPPING, "it was told to stop"
 	}
-	return n.fitness()
+	return n.servingState()
 }
 
-// fitness is state for a node that is not stopping. While a node stops, it still serves other nodes, if it may.
-func (n *Node) fitness() (adminv1.NodeStatus_State, string) {
+// servingState is state for a node that is not stopping. While a node stops, it still serves other nodes, if it may.
+func (n *Node) servingState() (adminv1.NodeStatus_State, string) {
 	if reason := n.removed.Load(); reason != nil {
 		return adminv1.NodeStatus_STATE_REMOVED, *reason
 	}
@@ -73,7 +73,7 @@ func (n *Node) uptime() time.Duration { return time.Since(n.started) }
 // refuse returns why the node must not serve records, or nil. A node without a ring
 // serves: its coordinator has nothing to do and says so.
 func (n *Node) refuse() error {
-	s, reason := n.fitness()
+	s, reason := n.servingState()
 	if s == adminv1.NodeStatus_STATE_SERVING || s == adminv1.NodeStatus_STATE_STARTING && !n.fence.Topology().Formed() {
 		return nil
 	}
@@ -166,7 +166,7 @@ func (n *Node) healthOf(t *topology.Topology) []*topologyv1.NodeHealth {
 	out := make([]*topologyv1.NodeHealth, 0, len(t.Nodes))
 	for i := range t.Nodes {
 		h := &topologyv1.NodeHealth{Incarnation: t.Nodes[i].Incarnation, State: topologyv1.NodeHealth_STATE_HEALTHY}
-		if why := n.peers.WhyDead(t.Nodes[i].Incarnation); why != "" {
+		if why := n.peers.DownReason(t.Nodes[i].Incarnation); why != "" {
 			h.State, h.Reason = topologyv1.NodeHealth_STATE_UNHEALTHY, why
 		}
 		if s, reason := n.state(); t.Nodes[i].Incarnation == n.id.Incarnation && s != adminv1.NodeStatus_STATE_SERVING {
@@ -177,8 +177,8 @@ func (n *Node) healthOf(t *topology.Topology) []*topologyv1.NodeHealth {
 	return out
 }
 
-// noticeHealth wakes watchers when a peer has died or come back.
-func (n *Node) noticeHealth() {
+// detectHealthChanges wakes watchers when a peer has died or come back.
+func (n *Node) detectHealthChanges() {
 	alive := map[uint64]bool{}
 	changed := false
 	n.watched.Lock()

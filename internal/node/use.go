@@ -11,9 +11,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
 
-// use calls visit for each place that the node is an endpoint of and has records in, with the approximate
+// visitUsage calls visit for each place that the node holds and has records in, with the approximate
 // size. It ends early when the node stops.
-func (n *Node) use(visit func(storage.Place, storage.Use)) error {
+func (n *Node) visitUsage(visit func(storage.Place, storage.Use)) error {
 	t := n.fence.Topology()
 	held, err := n.store.Held()
 	for _, p := range held {
@@ -27,11 +27,11 @@ func (n *Node) use(visit func(storage.Place, storage.Use)) error {
 	return err
 }
 
-// useCollector provides metrics of what a node holds. It counts for each scrape. If a node has records in so
+// usageCollector provides metrics of what a node holds. It counts for each scrape. If a node has records in so
 // many places that counting takes long, a scrape gets the last result.
-type useCollector struct {
+type usageCollector struct {
 	*Node
-	ask chan struct{} // holds a token when there is to be a count
+	ask chan struct{} // signalled to start a count
 	mu  struct {
 		sync.Mutex
 		sum storage.Use
@@ -42,17 +42,17 @@ type useCollector struct {
 	}
 }
 
-// describeUse registers metrics of what the node holds, and starts the goroutine that counts.
-func (n *Node) describeUse() {
-	c := &useCollector{Node: n, ask: make(chan struct{}, 1)}
+// registerUsageMetrics registers metrics of what the node holds, and starts the goroutine that counts.
+func (n *Node) registerUsageMetrics() {
+	c := &usageCollector{Node: n, ask: make(chan struct{}, 1)}
 	c.mu.counted = make(chan struct{})
 	n.registry.MustRegister(c)
 	n.workers.Go(c.run)
 }
 
 const (
-	// countPatience is how long a scrape waits for a count.
-	countPatience = 2 * time.Second
+	// countTimeout is how long a scrape waits for a count.
+	countTimeout = 2 * time.Second
 	// countShare says how long the result of a slow count is used: this many times as long as the count took.
 	countShare = 20
 )
@@ -63,13 +63,13 @@ var (
 	bytesDesc   = prometheus.NewDesc("kvasir_node_data_bytes", "Bytes of keys and records of the vnodes that this node is an endpoint of, about.", nil, nil)
 )
 
-func (c *useCollector) Describe(out chan<- *prometheus.Desc) {
+func (c *usageCollector) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{slotsDesc, recordsDesc, bytesDesc} {
 		out <- d
 	}
 }
 
-func (c *useCollector) Collect(out chan<- prometheus.Metric) {
+func (c *usageCollector) Collect(out chan<- prometheus.Metric) {
 	sum := c.newest()
 	slots := c.fence.Topology().SlotCounts(quorum.MaxN)[c.id.Incarnation]
 	for desc, value := range map[*prometheus.Desc]float64{slotsDesc: float64(slots), recordsDesc: float64(sum.Records), bytesDesc: float64(sum.Bytes)} {
@@ -78,7 +78,7 @@ func (c *useCollector) Collect(out chan<- prometheus.Metric) {
 }
 
 // newest returns the result of a new count, or of the last one if counting takes long.
-func (c *useCollector) newest() storage.Use {
+func (c *usageCollector) newest() storage.Use {
 	c.mu.Lock()
 	counted, due := c.mu.counted, !time.Now().Before(c.mu.again)
 	c.mu.Unlock()
@@ -86,7 +86,7 @@ func (c *useCollector) newest() storage.Use {
 		chans.Signal(c.ask)
 		select {
 		case <-counted:
-		case <-time.After(countPatience):
+		case <-time.After(countTimeout):
 		case <-c.stopping:
 		}
 	}
@@ -95,7 +95,7 @@ func (c *useCollector) newest() storage.Use {
 	return c.mu.sum
 }
 
-func (c *useCollector) run() {
+func (c *usageCollector) run() {
 	for {
 		select {
 		case <-c.stopping:
@@ -106,10 +106,10 @@ func (c *useCollector) run() {
 	}
 }
 
-func (c *useCollector) count() {
+func (c *usageCollector) count() {
 	var sum storage.Use
 	began := time.Now()
-	err := c.use(func(_ storage.Place, u storage.Use) {
+	err := c.visitUsage(func(_ storage.Place, u storage.Use) {
 		sum.Records += u.Records
 		sum.Bytes += u.Bytes
 	})
@@ -118,7 +118,7 @@ func (c *useCollector) count() {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if took := time.Since(began); took > countPatience/20 {
+	if took := time.Since(began); took > countTimeout/20 {
 		c.mu.again = time.Now().Add(countShare * took)
 	}
 	c.mu.sum = sum

@@ -26,9 +26,9 @@ const (
 	baseRetry = 5 * time.Minute
 )
 
-// archiving is the work of one call of Archive. Each namespace has a goroutine that writes its changes, and one more goroutine makes the
+// archiver is the work of one call of Archive. Each namespace has a goroutine that writes its changes, and one more goroutine makes the
 // backups without which changes are of no use.
-type archiving struct {
+type archiver struct {
 	service    *Service
 	repository *backup.Repository
 	client     *client.Client
@@ -46,8 +46,8 @@ type archiving struct {
 type archivedNamespace struct {
 	id     uint32
 	cancel context.CancelFunc
-	// leaving is when the namespace was found to be no longer wanted.
-	leaving              time.Time
+	// unwantedSince is when the namespace was found to be no longer wanted.
+	unwantedSince        time.Time
 	stretch              backup.Stretch
 	failure, baseFailure string
 	baseTried            time.Time
@@ -61,7 +61,7 @@ func (s *Service) Archive(r *adminv1.ArchiveRequest, stream grpc.ServerStreaming
 	if err != nil {
 		return backupFailed(err)
 	}
-	a := &archiving{service: s, repository: b.repository, stop: stop}
+	a := &archiver{service: s, repository: b.repository, stop: stop}
 	a.mu.namespaces = map[string]*archivedNamespace{}
 	if a.mu.moments, err = a.repository.Moments(ctx, nil); err != nil {
 		return backupFailed(err)
@@ -71,9 +71,9 @@ func (s *Service) Archive(r *adminv1.ArchiveRequest, stream grpc.ServerStreaming
 	}
 	defer a.client.Close()
 	defer a.workers.Wait()
-	a.workers.Go(func() { a.keepBases(ctx) })
+	a.workers.Go(func() { a.maintainBaseBackups(ctx) })
 	for tick := time.Tick(archiveReportEvery); ; {
-		if err := a.adjust(ctx); err != nil {
+		if err := a.reconcile(ctx); err != nil {
 			stop(err)
 		}
 		if !chans.Await(ctx, tick) {
@@ -85,8 +85,8 @@ func (s *Service) Archive(r *adminv1.ArchiveRequest, stream grpc.ServerStreaming
 	}
 }
 
-// adjust starts and stops goroutines, so that the namespaces of the present topology are archived.
-func (a *archiving) adjust(ctx context.Context) error {
+// reconcile starts and stops goroutines, so that the namespaces of the present topology are archived.
+func (a *archiver) reconcile(ctx context.Context) error {
 	t := a.service.Config.Fence.Topology()
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -102,10 +102,10 @@ func (a *archiving) adjust(ctx context.Context) error {
 	for name, ns := range a.mu.namespaces {
 		switch {
 		case wanted[name]:
-			ns.leaving = time.Time{}
-		case ns.leaving.IsZero():
-			ns.leaving = time.Now()
-		case time.Since(ns.leaving) > archiveRetry: // after a drop or a swap, it has written its last changes by now
+			ns.unwantedSince = time.Time{}
+		case ns.unwantedSince.IsZero():
+			ns.unwantedSince = time.Now()
+		case time.Since(ns.unwantedSince) > archiveRetry: // after a drop or a swap, it has written its last changes by now
 			ns.cancel()
 			delete(a.mu.namespaces, name)
 		}
@@ -124,7 +124,7 @@ func (a *archiving) adjust(ctx context.Context) error {
 }
 
 // write archives the changes of a namespace until ctx ends.
-func (a *archiving) write(ctx context.Context, ns *backup.Namespace, state *archivedNamespace) {
+func (a *archiver) write(ctx context.Context, ns *backup.Namespace, state *archivedNamespace) {
 	log, gap := a.service.Config.Logger.With("namespace", ns.Name), backup.Stretch{}
 	for {
 		a.mu.Lock()
@@ -151,9 +151,9 @@ func (a *archiving) write(ctx context.Context, ns *backup.Namespace, state *arch
 	}
 }
 
-// keepBases follows which backups there are, and makes one of the namespaces that have none since their last gap, or at all. Until the next
-// one of the schedule, no moment of them could be restored. It is partial, so it does not push a backup of the cluster out.
-func (a *archiving) keepBases(ctx context.Context) {
+// maintainBaseBackups backs up the namespaces that have no backup, or none since their last gap. Otherwise they could not be restored
+// until the next scheduled backup. The base backup is partial, so it does not count among the backups that the schedule keeps.
+func (a *archiver) maintainBaseBackups(ctx context.Context) {
 	var listed time.Time
 	for tick := time.Tick(archiveReportEvery); chans.Await(ctx, tick); {
 		if time.Since(listed) < backup.SegmentEvery && len(a.withoutBase()) == 0 {
@@ -181,7 +181,7 @@ func (a *archiving) keepBases(ctx context.Context) {
 	}
 }
 
-func (a *archiving) listBackups(ctx context.Context) error {
+func (a *archiver) listBackups(ctx context.Context) error {
 	a.mu.Lock()
 	known := a.mu.moments
 	a.mu.Unlock()
@@ -198,20 +198,20 @@ func (a *archiving) listBackups(ctx context.Context) error {
 }
 
 // withoutBase returns the namespaces that need a backup now.
-func (a *archiving) withoutBase() map[string]*archivedNamespace {
+func (a *archiver) withoutBase() map[string]*archivedNamespace {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	out := map[string]*archivedNamespace{}
 	for name, ns := range a.mu.namespaces {
 		first, _ := a.mu.moments.Of(name, ns.id, ns.stretch.From)
-		if first == nil && ns.stretch.To != 0 && ns.leaving.IsZero() && time.Since(ns.baseTried) > baseRetry {
+		if first == nil && ns.stretch.To != 0 && ns.unwantedSince.IsZero() && time.Since(ns.baseTried) > baseRetry {
 			out[name] = ns
 		}
 	}
 	return out
 }
 
-func (a *archiving) backUp(ctx context.Context, names []string) error {
+func (a *archiver) backUp(ctx context.Context, names []string) error {
 	b, _, err := a.service.open(ctx, 0, true)
 	if err != nil {
 		return err
@@ -230,13 +230,13 @@ func (a *archiving) backUp(ctx context.Context, names []string) error {
 	return b.repository.ReadBack(ctx, m)
 }
 
-func (a *archiving) response() *adminv1.ArchiveResponse {
+func (a *archiver) response() *adminv1.ArchiveResponse {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	resp := &adminv1.ArchiveResponse{}
 	for _, name := range slices.Sorted(maps.Keys(a.mu.namespaces)) {
 		ns := a.mu.namespaces[name]
-		if !ns.leaving.IsZero() {
+		if !ns.unwantedSince.IsZero() {
 			continue
 		}
 		pb := &adminv1.ArchivedNamespace{Name: name, Gap: ns.stretch.Gap, Failure: ns.failure}

@@ -60,7 +60,7 @@ func (s *Service) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingServer[a
 	if err != nil {
 		return backupFailed(err)
 	}
-	b.alone = !r.GetReadBack()
+	b.selfVerify = !r.GetReadBack()
 	if !b.newest.IsZero() {
 		if err := stream.Send(b.response()); err != nil || time.Since(b.newest) < b.schedule.Every {
 			return err
@@ -84,7 +84,7 @@ func (s *Service) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingServer[a
 			}
 			b.newest, b.readByOther = r.began, false
 			last := b.response()
-			last.CleanupFailure = b.unpruned
+			last.CleanupFailure = b.pruneFailure
 			return stream.Send(last)
 		case <-tick:
 			if err := stream.Send(b.response()); err != nil {
@@ -131,7 +131,7 @@ func (s *Service) ReadBack(r *adminv1.ReadBackRequest, stream grpc.ServerStreami
 	if err := b.repository.NoteReader(ctx, m.ID, s.Config.Name); err != nil {
 		return backupFailed(err)
 	}
-	return stream.Send(&adminv1.ReadBackResponse{CleanupFailure: b.unpruned})
+	return stream.Send(&adminv1.ReadBackResponse{CleanupFailure: b.pruneFailure})
 }
 
 // backupFailed returns the error for the leader, which adds the name of the node.
@@ -151,10 +151,10 @@ type scheduledBackup struct {
 	total  int64
 	// readByOther is set if another node has read the newest backup back.
 	readByOther bool
-	// alone is set if the leader has an earlier version, and has no other node read the backup back.
-	alone bool
-	// unpruned is why old backups were not deleted, or "". It is set before make returns.
-	unpruned string
+	// selfVerify is set if the leader has an earlier version, and has no other node read the backup back.
+	selfVerify bool
+	// pruneFailure is why old backups were not deleted, or "". It is set before make returns.
+	pruneFailure string
 }
 
 // metaBackups begins the names under which a node notes that it has seen backups in a target.
@@ -247,7 +247,7 @@ func (b *scheduledBackup) make(ctx context.Context) (began time.Time, _ error) {
 		return began, err
 	}
 	b.cfg.Logger.Info("made a backup", "backup", m.ID, "target", b.schedule.Target, "sent", m.Sent)
-	if b.alone {
+	if b.selfVerify {
 		if err := b.repository.ReadBack(ctx, m); err != nil {
 			return began, err
 		}
@@ -263,9 +263,9 @@ func (b *scheduledBackup) prune(ctx context.Context) {
 	}
 	if err := b.repository.Prune(ctx, b.schedule.Keep, b.schedule.KeepFor, time.Now()); err != nil {
 		b.cfg.Logger.Warn("cannot delete old backups", "target", b.schedule.Target, "err", err)
-		b.unpruned = err.Error()
+		b.pruneFailure = err.Error()
 		if errors.Is(err, backup.ErrDamaged) {
-			b.unpruned += fmt.Sprintf("\nTo delete a damaged backup, run kvctl backup delete %s BACKUP", b.schedule.Target)
+			b.pruneFailure += fmt.Sprintf("\nTo delete a damaged backup, run kvctl backup delete %s BACKUP", b.schedule.Target)
 		}
 	}
 }

@@ -113,7 +113,7 @@ func (p *Links) Update(t *topology.Topology) {
 	p.connectAll()
 }
 
-// connectAll makes the links that the topology and what nodes told of their addresses ask for.
+// connectAll opens a link to each node of the topology, at its newest known address.
 // REQUIRES: p.mu is held.
 func (p *Links) connectAll() {
 	if p.mu.closed {
@@ -144,12 +144,12 @@ func (p *Links) connectAll() {
 	}
 }
 
-// renewPatience bounds how long the calls of a replaced link may take.
-const renewPatience = 10 * time.Second
+// drainTimeout bounds how long the calls of a replaced link may take.
+const drainTimeout = 10 * time.Second
 
-// Renew makes a new link to each node, and closes the present one once its calls have ended, so that none of them fails. It
+// Reconnect makes a new link to each node, and closes the present one once its calls have ended, so that none of them fails. It
 // reports whether all links that are up have been replaced.
-func (p *Links) Renew(ctx context.Context) bool {
+func (p *Links) Reconnect(ctx context.Context) bool {
 	p.mu.Lock()
 	t := p.mu.topology
 	p.mu.Unlock()
@@ -180,7 +180,7 @@ func (p *Links) replace(inc uint64, old, next *replicaLink) bool {
 	links[inc] = next
 	p.links.Store(&links)
 	p.mu.closing.Go(func() {
-		for end := time.Now().Add(renewPatience); time.Now().Before(end); {
+		for end := time.Now().Add(drainTimeout); time.Now().Before(end); {
 			time.Sleep(50 * time.Millisecond) // somebody may still be about to use the link
 			if old.Pending() == 0 {
 				break
@@ -264,9 +264,9 @@ func (p *Links) noteCaller(md metadata.MD) {
 	l.Retry()
 }
 
-// callersWithin is how long after its start a node waits until the others have connected to it. After that it
+// inboundTimeout is how long after its start a node waits until the others have connected to it. After that it
 // reports that it is ready anyway, since the network from them to it may be cut.
-const callersWithin = 10 * time.Second
+const inboundTimeout = 10 * time.Second
 
 // Settled reports whether the node has tried every link, and the nodes that answer have connected to this one
 // as well. Until then their requests do not use it, so no other node may be restarted yet.
@@ -277,7 +277,7 @@ func (p *Links) Settled() bool {
 		if !chans.IsClosed(l.Ready()) {
 			return false
 		}
-		if l.Up() && !p.mu.callers[inc] && time.Since(p.mu.began) < callersWithin {
+		if l.Up() && !p.mu.callers[inc] && time.Since(p.mu.began) < inboundTimeout {
 			return false
 		}
 	}
@@ -305,10 +305,10 @@ func errNoLink(node uint64) error {
 }
 
 // Alive reports whether a node is expected to answer.
-func (p *Links) Alive(node uint64) bool { return p.WhyDead(node) == "" }
+func (p *Links) Alive(node uint64) bool { return p.DownReason(node) == "" }
 
-// WhyDead returns why a node is not alive, or "".
-func (p *Links) WhyDead(node uint64) string {
+// DownReason returns why a node is not alive, or "".
+func (p *Links) DownReason(node uint64) string {
 	if node == p.cfg.Self {
 		return ""
 	}
@@ -374,8 +374,8 @@ func (p *Links) Full() map[uint64]bool {
 	return nil
 }
 
-// Listen keeps the reports up to date until ctx ends.
-func (p *Links) Listen(ctx context.Context) {
+// WatchGossip keeps the reports up to date until ctx ends.
+func (p *Links) WatchGossip(ctx context.Context) {
 	for g := p.Gossip.Load(); ; {
 		p.reports.Store(reportsOf(g.Members()))
 		if !chans.Await(ctx, g.Changed()) {
@@ -419,8 +419,8 @@ func (p *Links) Older() (nodes []uint64) {
 // Link returns the link to a node, or nil.
 func (p *Links) Link(node uint64) *replicaLink { return (*p.links.Load())[node] }
 
-// Answering yields the nodes that answer on their links, with their connections.
-func (p *Links) Answering(yield func(uint64, grpc.ClientConnInterface) bool) {
+// Reachable yields the nodes that answer on their links, with their connections.
+func (p *Links) Reachable(yield func(uint64, grpc.ClientConnInterface) bool) {
 	for inc, l := range *p.links.Load() {
 		if conn := l.Conn(); conn != nil && l.Up() && !yield(inc, conn) {
 			return

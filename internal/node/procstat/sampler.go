@@ -44,9 +44,9 @@ type Sampler struct {
 	MemoryBytes atomic.Uint64
 	// cpuTime returns the CPU time that the process has used.
 	cpuTime func() time.Duration
-	// lately is the newest sample that Busy has taken.
-	lately atomic.Pointer[busySample]
-	mu     struct {
+	// lastBusy is the newest sample that Busy has taken.
+	lastBusy atomic.Pointer[busySample]
+	mu       struct {
 		sync.Mutex
 		// used holds the CPU time at the newest samples, oldest first.
 		used []cpuSample
@@ -66,7 +66,7 @@ type busySample struct {
 // NewSampler begins to measure the process: see the field cores.
 func NewSampler(cores float64) *Sampler {
 	p := &Sampler{cores: cores, cpuTime: cpuTime}
-	p.lately.Store(&busySample{cpuSample: cpuSample{time.Now(), cpuTime()}})
+	p.lastBusy.Store(&busySample{cpuSample: cpuSample{time.Now(), cpuTime()}})
 	p.readLimits()
 	p.sample()
 	return p
@@ -113,13 +113,13 @@ func (p *Sampler) CPU() float64 {
 // Busy reports whether the process has just used nearly all its CPU. It takes samples when it is asked, so that an idle node does
 // not wake up for them.
 func (p *Sampler) Busy(now time.Time) bool {
-	last := p.lately.Load()
+	last := p.lastBusy.Load()
 	if now.Sub(last.at) < busyInterval {
 		return last.busy
 	}
 	s := cpuSample{now, p.cpuTime()}
 	next := &busySample{s, p.share(last.cpuSample, s) > busyShare}
-	p.lately.CompareAndSwap(last, next)
+	p.lastBusy.CompareAndSwap(last, next)
 	return next.busy
 }
 

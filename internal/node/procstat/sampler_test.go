@@ -10,7 +10,7 @@ import (
 func TestBusyFollowsTheLoad(t *testing.T) {
 	const cores, step = 0.5, 10 * time.Millisecond
 	p := NewSampler(cores)
-	now, used := p.lately.Load().at, p.lately.Load().used
+	now, used := p.lastBusy.Load().at, p.lastBusy.Load().used
 	p.cpuTime = func() time.Duration { return used }
 	for _, phase := range []struct {
 		share   float64

@@ -46,8 +46,8 @@ func TestAReportKeepsTheCopiesThatWereChecked(t *testing.T) {
 	with := func(copies ...topology.Copy) *topology.Topology {
 		return &topology.Topology{Ring: []topology.Vnode{{Copies: copies}}}
 	}
-	c := &chosen{namespace: 1, vnodes: []uint32{0}, since: []uint64{7}}
-	if !c.kept(with(topology.Copy{Namespace: 1, Node: 4, State: topology.InSync, Since: 7}), 4) {
+	c := &copySet{namespace: 1, vnodes: []uint32{0}, since: []uint64{7}}
+	if !c.unchanged(with(topology.Copy{Namespace: 1, Node: 4, State: topology.InSync, Since: 7}), 4) {
 		t.Error("the copy is as it was")
 	}
 	for what, now := range map[string]*topology.Topology{
@@ -56,7 +56,7 @@ func TestAReportKeepsTheCopiesThatWereChecked(t *testing.T) {
 		"begun anew":                             with(topology.Copy{Namespace: 1, Node: 4, State: topology.Filling, Since: 9}),
 		"in sync again, after it was begun anew": with(topology.Copy{Namespace: 1, Node: 4, State: topology.InSync, Since: 12}),
 	} {
-		if c.kept(now, 4) {
+		if c.unchanged(now, 4) {
 			t.Errorf("a copy that was %s is taken for what was checked", what)
 		}
 	}

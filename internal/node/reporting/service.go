@@ -98,40 +98,40 @@ func (s *Service) report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServe
 	if err := s.cfg.Clock.MayJudge(); err != nil {
 		return err
 	}
-	c, err := s.choose(r)
+	c, err := s.selectCopies(r)
 	if err != nil {
 		return err
 	}
 	reading := s.cfg.Store.Quarantines.Version()
-	moment, err := s.cfg.Store.Snapshot()
+	snapshot, err := s.cfg.Store.Snapshot()
 	if err != nil {
 		return storeError(s.cfg.Name, err)
 	}
-	defer moment.Close()
-	if !c.kept(s.cfg.Fence.Topology(), s.cfg.Self) {
+	defer snapshot.Close()
+	if !c.unchanged(s.cfg.Fence.Topology(), s.cfg.Self) {
 		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync, "the copies of namespace %s on %s changed when the report began: try again", r.GetNamespace(), s.cfg.Name)
 	}
 	if err := stream.Send(&kvv1.ReportResponse{Part: &kvv1.ReportResponse_Snapshot{Snapshot: c.header}}); err != nil {
 		return err
 	}
-	a := &answer{service: s, ctx: ctx, stream: stream, query: q, nowMillis: s.cfg.Clock.Now(), page: &kvv1.ReportPage{}, sent: time.Now()}
+	a := &reportRun{service: s, ctx: ctx, stream: stream, query: q, nowMillis: s.cfg.Clock.Now(), page: &kvv1.ReportPage{}, sent: time.Now()}
 	if q.IsAggregate() {
 		a.groups = q.NewAccumulator(maxGroups)
 	}
-	return a.run(moment, reading, c)
+	return a.run(snapshot, reading, c)
 }
 
-// chosen are the copies that a report is answered from.
-type chosen struct {
+// copySet is the set of copies that a report is answered from.
+type copySet struct {
 	header    *kvv1.ReportSnapshot
 	namespace uint32
 	vnodes    []uint32
 	since     []uint64 // topology.Copy.Since of each
 }
 
-// kept reports whether the chosen copies are still the same in a topology. Between the choice and the
+// unchanged reports whether the chosen copies are still the same in a topology. Between the choice and the
 // snapshot the node may have removed a copy, or begun to fill it again.
-func (c *chosen) kept(t *topology.Topology, node uint64) bool {
+func (c *copySet) unchanged(t *topology.Topology, node uint64) bool {
 	for i, v := range c.vnodes {
 		if now, ok := t.Copy(v, c.namespace, node); !ok || now.Since != c.since[i] {
 			return false
@@ -140,8 +140,8 @@ func (c *chosen) kept(t *topology.Topology, node uint64) bool {
 	return true
 }
 
-// choose returns the copies to report from, if they may answer.
-func (s *Service) choose(r *kvv1.ReportRequest) (*chosen, error) {
+// selectCopies returns the copies to report from, if they may answer.
+func (s *Service) selectCopies(r *kvv1.ReportRequest) (*copySet, error) {
 	t := s.cfg.Fence.Topology()
 	if !t.Formed() {
 		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the ring has not formed yet")
@@ -159,14 +159,14 @@ func (s *Service) choose(r *kvv1.ReportRequest) (*chosen, error) {
 		}
 	}
 	header := &kvv1.ReportSnapshot{Node: s.cfg.Name, Epoch: t.Epoch, TakenAtMs: uint64(s.cfg.Clock.Wall()), InSync: true, Vnodes: uint32(len(vnodes))}
-	out := &chosen{header, ns.ID, vnodes, nil}
+	out := &copySet{header, ns.ID, vnodes, nil}
 	progress := map[uint32]handoff.CopyProgress{}
 	for _, p := range s.copies.Progress() {
 		if p.Namespace == ns.ID {
 			progress[p.Vnode] = p
 		}
 	}
-	most := time.Duration(r.GetMaxStalenessMs()) * time.Millisecond
+	maxStaleness := time.Duration(r.GetMaxStalenessMs()) * time.Millisecond
 	for _, v := range vnodes {
 		if v >= t.Vnodes {
 			return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "vnode %d does not exist: the ring has %d", v, t.Vnodes).With("field", "vnodes")
@@ -184,8 +184,8 @@ func (s *Service) choose(r *kvv1.ReportRequest) (*chosen, error) {
 		header.InSync = false
 		p := progress[v]
 		p.Vnode = v
-		if c.State == topology.Filling || !p.Known || p.Behind > most {
-			return nil, s.notInSync(t, ns, c, p, most)
+		if c.State == topology.Filling || !p.Known || p.Behind > maxStaleness {
+			return nil, s.notInSync(t, ns, c, p, maxStaleness)
 		}
 		// Rounded up, because the true staleness must not be greater.
 		header.StalenessMs = max(header.StalenessMs, uint64(p.Behind.Milliseconds()+1))
@@ -194,7 +194,7 @@ func (s *Service) choose(r *kvv1.ReportRequest) (*chosen, error) {
 }
 
 // notInSync returns why a copy does not answer.
-func (s *Service) notInSync(t *topology.Topology, ns *topology.Namespace, c topology.Copy, p handoff.CopyProgress, most time.Duration) error {
+func (s *Service) notInSync(t *topology.Topology, ns *topology.Namespace, c topology.Copy, p handoff.CopyProgress, maxStaleness time.Duration) error {
 	why := fmt.Sprintf("is %s since epoch %s", c.State, topology.EpochString(c.Since))
 	if c.State == topology.InSync {
 		why = "has no lease: " + s.leases.problem()
@@ -202,14 +202,14 @@ func (s *Service) notInSync(t *topology.Topology, ns *topology.Namespace, c topo
 	behind, remedy := "it is not known of any moment that all acknowledged by then is in it", "wait until it is in sync (kvctl reporting status)"
 	if p.Known {
 		behind = fmt.Sprintf("all is in it that was acknowledged %s ago", p.Behind.Round(time.Millisecond))
-		remedy += fmt.Sprintf(", or allow --max-staleness (%s were allowed)", most)
+		remedy += fmt.Sprintf(", or allow --max-staleness (%s were allowed)", maxStaleness)
 	}
 	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync, "the copy of vnode %d of namespace %s on %s %s, and %s: %s", p.Vnode, ns.Name, s.cfg.Name, why, behind, remedy).
 		With("vnode", p.Vnode).With("node", s.cfg.Name).With("state", c.State).With("epoch", t.Epoch)
 }
 
-// answer is a report that is being answered.
-type answer struct {
+// reportRun is a report that is being answered.
+type reportRun struct {
 	service   *Service
 	ctx       context.Context
 	stream    grpc.ServerStreamingServer[kvv1.ReportResponse]
@@ -227,11 +227,11 @@ type answer struct {
 
 // run reads the records of a snapshot, and sends what is asked for of them. reading is from
 // before it was taken.
-func (a *answer) run(moment *storage.Snapshot, reading uint64, c *chosen) error {
+func (a *reportRun) run(snapshot *storage.Snapshot, reading uint64, c *copySet) error {
 	if lower, upper, possible := a.query.Bounds(); possible {
-		scan := moment.Scan // rows come in the order of their keys
+		scan := snapshot.Scan // rows come in the order of their keys
 		if a.groups != nil {
-			scan = moment.ScanVnodes
+			scan = snapshot.ScanVnodes
 		}
 		err := errors.Join(scan(c.namespace, c.vnodes, lower, upper, a.visit), a.err)
 		if err == nil {
@@ -267,7 +267,7 @@ func storeError(node string, err error) error {
 }
 
 // visit processes a record, and reports whether the report needs more.
-func (a *answer) visit(_ uint32, key, raw []byte) bool {
+func (a *reportRun) visit(_ uint32, key, raw []byte) bool {
 	if a.seen++; a.seen%yieldEvery == 0 {
 		yield()
 		if a.err = a.ctx.Err(); a.err != nil {
@@ -305,7 +305,7 @@ func (a *answer) visit(_ uint32, key, raw []byte) bool {
 }
 
 // send sends the page. A slow client delays only its own report.
-func (a *answer) send(last bool) error {
+func (a *reportRun) send(last bool) error {
 	p := a.page
 	if a.groups != nil {
 		skipped := a.groups.Skipped()

@@ -129,26 +129,26 @@ func (s *Scrubber) Repair(ctx context.Context) {
 	defer loops.Wait()
 	fill := make(chan struct{}, 1)
 	loops.Go(func() {
-		s.again(ctx, store.BitRot.Attention(), "what bit rot took cannot be cut out yet", func() error {
+		s.retryLoop(ctx, store.BitRot.Attention(), "what bit rot took cannot be cut out yet", func() error {
 			err := store.BitRot.Mend(ctx, s.check)
 			chans.Signal(fill) // with what was cut out, whatever was not
 			return err
 		})
 	})
 	loops.Go(func() {
-		s.again(ctx, fill, "vnodes that lost records to bit rot cannot be filled yet", func() error { return s.refill(ctx) })
+		s.retryLoop(ctx, fill, "vnodes that lost records to bit rot cannot be filled yet", func() error { return s.refill(ctx) })
 	})
 	select {
 	case <-ctx.Done():
 	case <-store.BitRot.Damaged():
-		s.giveUp()
+		s.failStore()
 	}
 }
 
-// again does work whenever there is a call, and repeats it after a pause if it failed, until ctx ends.
-func (s *Scrubber) again(ctx context.Context, call <-chan struct{}, failing string, work func() error) {
+// retryLoop does work whenever there is a call, and repeats it after a pause if it failed, until ctx ends.
+func (s *Scrubber) retryLoop(ctx context.Context, call <-chan struct{}, failing string, work func() error) {
 	var retry <-chan time.Time
-	for said := ""; ; {
+	for logged := ""; ; {
 		select {
 		case <-ctx.Done():
 			return
@@ -161,10 +161,10 @@ func (s *Scrubber) again(ctx context.Context, call <-chan struct{}, failing stri
 		case ctx.Err() != nil:
 			return
 		case err == nil:
-			said = ""
+			logged = ""
 			continue
-		case err.Error() != said:
-			said = err.Error()
+		case err.Error() != logged:
+			logged = err.Error()
 			s.cfg.Logger.Error(failing, "err", err)
 		}
 		retry = time.After(retryRefill)
@@ -189,9 +189,9 @@ func (s *Scrubber) refill(ctx context.Context) error {
 	return nil
 }
 
-// giveUp ends the process. When it starts again, an empty store takes the place of the damaged one and is
+// failStore ends the process. When it starts again, an empty store takes the place of the damaged one and is
 // filled from other nodes.
-func (s *Scrubber) giveUp() {
+func (s *Scrubber) failStore() {
 	err := fmt.Errorf("data directory %s is too damaged to be repaired: %s", s.cfg.DataDir, s.cfg.Store.BitRot.Damage())
 	if gerr := s.cfg.Store.BitRot.GiveUp(); gerr != nil {
 		err = fmt.Errorf("%w (and cannot be marked as damaged: %w)", err, gerr)

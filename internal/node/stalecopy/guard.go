@@ -80,7 +80,7 @@ const (
 	// nodes, so it is longer in large clusters: comparePerNode for each node.
 	compareInterval = 200 * time.Millisecond
 	comparePerNode  = 10 * time.Millisecond
-	// recheckInterval is how often witnesses that could not be reached are told again.
+	// recheckInterval is how often witnesses that could not be reached are asked again.
 	recheckInterval = time.Second
 	// repeatInterval is how often an idle node repeats its position: a witness that has started again confirms only what it
 	// has heard since.
@@ -104,8 +104,8 @@ type Config struct {
 }
 
 // Guard keeps a node from voting with an old copy of its data directory. It asks the witnesses of the directory what
-// they have noted about it: the orchestrators, and the nodes that topology.Witnesses returns. Once the node votes, it tells
-// them how far the directory gets. See docs/internals/adr/0034-old-copies.md.
+// they have noted about it: the orchestrators, and the nodes that topology.Witnesses returns. Once the node votes (takes part in
+// quorums), it reports the position of the directory to them. See docs/internals/adr/0034-old-copies.md.
 //
 // Invariant NoRegression: a node serves records only while no witness that it has reached knows a later position of its
 // directory. Before the first one, every witness was asked, and one of these held: the orchestrators have registered the
@@ -116,7 +116,7 @@ type Guard struct {
 	boot    uint64
 	found   witness.Position
 	refusal atomic.Pointer[Refusal]
-	// wake holds a token when there may be something to decide.
+	// wake is signalled when there may be something to decide.
 	wake chan struct{}
 	// asked is closed when every witness was asked once, and voting when the node begins to vote.
 	asked, voting chan struct{}
@@ -131,11 +131,11 @@ type Guard struct {
 	nodes []uint64
 	mu    struct {
 		sync.Mutex
-		// registered is set once the orchestrators have registered the directory, and led once their leader has answered.
-		registered, led bool
+		// registered is set once the orchestrators have registered the directory, and leaderAnswered once their leader has answered.
+		registered, leaderAnswered bool
 		// objection is why the directory is an old copy, or "".
 		objection string
-		answers   map[witnessConn]*testimony
+		answers   map[witnessID]*witnessState
 	}
 }
 
@@ -145,21 +145,21 @@ type Refusal struct {
 	Reason string
 }
 
-// witnessConn is a process that notes how far directories have got: a node, or the orchestrator at an address.
-type witnessConn struct {
+// witnessID identifies a process that notes how far directories have got: a node, or the orchestrator at an address.
+type witnessID struct {
 	node         uint64
 	orchestrator string
 }
 
-// testimony is what a witness has answered.
-type testimony struct {
-	// busy is set while a question is under way, tried once one has ended, and heard if the last one was answered.
-	busy, tried, heard bool
-	// informed is set if it has answered, and has a note about the directory.
-	informed, confirmed bool
-	// told is the last position that the witness was told, and toldAt when.
-	told   witness.Position
-	toldAt time.Time
+// witnessState is what a witness has answered.
+type witnessState struct {
+	// inFlight is set while a question is under way, tried once one has ended, and answered if the last one was answered.
+	inFlight, tried, answered bool
+	// hasNote is set if it has answered, and has a note about the directory.
+	hasNote, confirmed bool
+	// reported is the last position that the witness has received, and reportedAt when.
+	reported   witness.Position
+	reportedAt time.Time
 }
 
 // NewGuard returns a Guard. objection is why the orchestrators have rejected the directory as an old copy, or "".
@@ -168,7 +168,7 @@ func NewGuard(cfg Config, state DirectoryState, registered bool, objection strin
 		cfg: cfg, found: *state.Found, state: state, conns: map[string]*grpc.ClientConn{},
 		wake: make(chan struct{}, 1), asked: make(chan struct{}), voting: make(chan struct{}),
 	}
-	g.mu.registered, g.mu.led, g.mu.answers = registered, registered || objection != "", map[witnessConn]*testimony{}
+	g.mu.registered, g.mu.leaderAnswered, g.mu.answers = registered, registered || objection != "", map[witnessID]*witnessState{}
 	g.mu.objection = cmp.Or(g.state.OldCopy, objection)
 	g.refusal.Store(&Refusal{adminv1.NodeStatus_STATE_STARTING, "finds out whether its data directory is an old copy"})
 	g.boot, err = cfg.Store.Boots()
@@ -197,7 +197,7 @@ func (g *Guard) Run(ctx context.Context, endVoting context.CancelFunc) error {
 		}
 		t := g.cfg.Fence.Topology()
 		if g.state.OldCopy == "" {
-			g.ask(ctx, t)
+			g.queryWitnesses(ctx, t)
 		}
 		next := time.After(max(compareInterval, comparePerNode*time.Duration(len(t.Nodes))))
 		for paused := false; !paused; {
@@ -225,21 +225,21 @@ func (g *Guard) Run(ctx context.Context, endVoting context.CancelFunc) error {
 }
 
 // witnesses returns all witnesses of the node's directory.
-func (g *Guard) witnesses(t *topology.Topology) (all []witnessConn) {
+func (g *Guard) witnesses(t *topology.Topology) (all []witnessID) {
 	if t != g.known {
 		g.known, g.nodes = t, t.Witnesses(g.cfg.Self)
 	}
 	for _, n := range g.nodes {
-		all = append(all, witnessConn{node: n})
+		all = append(all, witnessID{node: n})
 	}
 	for _, address := range g.cfg.Orchestrators() {
-		all = append(all, witnessConn{orchestrator: address})
+		all = append(all, witnessID{orchestrator: address})
 	}
 	return all
 }
 
-// ask sends a question to each witness that has not confirmed the position yet, or has not been told the present one.
-func (g *Guard) ask(ctx context.Context, t *topology.Topology) {
+// queryWitnesses sends a question to each witness that has not confirmed the position yet, or has not received the present one.
+func (g *Guard) queryWitnesses(ctx context.Context, t *topology.Topology) {
 	r := &adminv1.CompareRequest{ClusterId: g.cfg.Cluster, Incarnation: g.cfg.Self, Found: g.found.Proto(), BootId: g.cfg.BootID}
 	now := witness.Position{}
 	if g.refusal.Load() == nil {
@@ -252,25 +252,25 @@ func (g *Guard) ask(ctx context.Context, t *topology.Topology) {
 	for _, w := range g.witnesses(t) {
 		a := g.mu.answers[w]
 		if a == nil {
-			a = &testimony{}
+			a = &witnessState{}
 			g.mu.answers[w] = a
 		}
-		if a.busy || r.Now != nil && a.heard && a.told == now && time.Since(a.toldAt) < repeatInterval {
+		if a.inFlight || r.Now != nil && a.answered && a.reported == now && time.Since(a.reportedAt) < repeatInterval {
 			continue
 		}
-		a.busy = true
+		a.inFlight = true
 		connect := g.connect(w)
 		g.calls.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, compareTimeout)
 			defer cancel()
 			resp, err := g.compare(ctx, w, connect, r)
-			g.answered(w, a, now, resp, err)
+			g.recordAnswer(w, a, now, resp, err)
 		})
 	}
 }
 
 // connect returns a function that returns the connection to a witness.
-func (g *Guard) connect(w witnessConn) func(context.Context) (*grpc.ClientConn, error) {
+func (g *Guard) connect(w witnessID) func(context.Context) (*grpc.ClientConn, error) {
 	if w.node == 0 {
 		cc, err := g.conns[w.orchestrator], error(nil)
 		if cc == nil {
@@ -294,7 +294,7 @@ func (g *Guard) connect(w witnessConn) func(context.Context) (*grpc.ClientConn, 
 
 // compare asks a witness. Until the node votes, it also adopts the topology of each node that answers. The topology in an
 // old copy is old, too: it may name replicas that have given their vnodes away, and that know nothing of later writes.
-func (g *Guard) compare(ctx context.Context, w witnessConn, connect func(context.Context) (*grpc.ClientConn, error), r *adminv1.CompareRequest) (*adminv1.CompareResponse, error) {
+func (g *Guard) compare(ctx context.Context, w witnessID, connect func(context.Context) (*grpc.ClientConn, error), r *adminv1.CompareRequest) (*adminv1.CompareResponse, error) {
 	cc, err := connect(ctx)
 	if err != nil {
 		return nil, err
@@ -313,14 +313,14 @@ func (g *Guard) compare(ctx context.Context, w witnessConn, connect func(context
 	return resp, nil
 }
 
-// answered notes what a witness has answered after it was told a position.
-func (g *Guard) answered(w witnessConn, a *testimony, told witness.Position, resp *adminv1.CompareResponse, err error) {
+// recordAnswer records the answer of a witness to a reported position.
+func (g *Guard) recordAnswer(w witnessID, a *witnessState, reported witness.Position, resp *adminv1.CompareResponse, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	a.busy, a.tried, a.heard = false, true, err == nil
-	a.informed, a.confirmed = a.heard && !resp.GetUnknown(), resp.GetConfirmed()
+	a.inFlight, a.tried, a.answered = false, true, err == nil
+	a.hasNote, a.confirmed = a.answered && !resp.GetUnknown(), resp.GetConfirmed()
 	if err == nil {
-		a.told, a.toldAt = told, time.Now()
+		a.reported, a.reportedAt = reported, time.Now()
 	}
 	if why := resp.GetObjection(); why != "" && g.mu.objection == "" {
 		who := "orchestrator " + w.orchestrator
@@ -339,7 +339,7 @@ func (g *Guard) answered(w witnessConn, a *testimony, told witness.Position, res
 func (g *Guard) NoteRegistration(objection string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.mu.led, g.mu.registered = true, objection == ""
+	g.mu.leaderAnswered, g.mu.registered = true, objection == ""
 	g.mu.objection = cmp.Or(g.mu.objection, objection)
 	for w, a := range g.mu.answers {
 		if w.node == 0 {
@@ -353,10 +353,10 @@ func (g *Guard) NoteRegistration(objection string) {
 func (g *Guard) decide() error {
 	t := g.cfg.Fence.Topology()
 	g.mu.Lock()
-	objection, led := g.mu.objection, g.mu.led
+	objection, leaderAnswered := g.mu.objection, g.mu.leaderAnswered
 	asked, confirmed := true, g.mu.registered
 	var silent []string
-	informed := map[uint64]bool{}
+	hasNote := map[uint64]bool{}
 	for _, w := range g.witnesses(t) {
 		a := g.mu.answers[w]
 		if a == nil || !a.tried {
@@ -365,7 +365,7 @@ func (g *Guard) decide() error {
 		}
 		confirmed = confirmed || a.confirmed
 		if w.node != 0 {
-			if informed[w.node] = a.informed; !a.heard {
+			if hasNote[w.node] = a.hasNote; !a.answered {
 				silent = append(silent, t.NodeName(w.node))
 			}
 		}
@@ -381,7 +381,7 @@ func (g *Guard) decide() error {
 		if err := g.reject(objection); err != nil {
 			return err
 		}
-		if led && g.replaceable(t) {
+		if leaderAnswered && g.replaceable(t) {
 			g.state.SetAside = true
 			if err := g.state.save(g.cfg.Store); err != nil {
 				return err
@@ -389,7 +389,7 @@ func (g *Guard) decide() error {
 			g.cfg.Restart()
 			return nil
 		}
-	case waiting && asked && (confirmed || t.Witnessed(g.cfg.Self, func(n uint64) bool { return informed[n] })):
+	case waiting && asked && (confirmed || t.Witnessed(g.cfg.Self, func(n uint64) bool { return hasNote[n] })):
 		if err := g.vote(); err != nil {
 			return err
 		}
@@ -409,7 +409,7 @@ func (g *Guard) decide() error {
 	return nil
 }
 
-// vote lets the node serve. The directory says so first, so that it is not older than what witnesses are told.
+// vote lets the node serve. The directory says so first, so that it is not older than what the witnesses record.
 func (g *Guard) vote() error {
 	next := DirectoryState{Boot: g.boot, BootID: g.cfg.BootID}
 	if err := next.save(g.cfg.Store); err != nil {

@@ -59,33 +59,33 @@ type Cache struct {
 	clusterID string
 	// seeds are the configured orchestrators.
 	seeds []string
-	// written is the size of the last topology that was written to disk, and pace limits how often that
-	// happens. Only KeepOnDisk uses them.
-	written int
-	pace    *rate.Limiter
-	// unlike is a checksum that differs only because its sender has a newer version. Only Run uses it.
-	unlike uint64
+	// written is the size of the last topology that was written to disk, and writeLimiter limits how often that
+	// happens. Only Persist uses them.
+	written      int
+	writeLimiter *rate.Limiter
+	// ignoredSum is a checksum that differs only because its sender has a newer version. Only Run uses it.
+	ignoredSum uint64
 	// Adopted is called after each new topology came into use, by one goroutine at a time. Prepare is called
-	// before a topology is written to disk, and Settle after it. If the node crashes in between, it starts
-	// with the older topology, which may still need what Settle deletes.
-	Adopted         func(*topology.Topology)
-	Prepare, Settle func(*topology.Topology) error
+	// before a topology is written to disk, and Cleanup after it. If the node crashes in between, it starts
+	// with the older topology, which may still need what Cleanup deletes.
+	Adopted          func(*topology.Topology)
+	Prepare, Cleanup func(*topology.Topology) error
 	// Seal is the last recovery that the node was sealed for, or nil.
 	Seal atomic.Pointer[adminv1.Seal]
 	// hashed is the last result of hashOf, since each probe of the node asks for it.
 	hashed atomic.Pointer[hashedSettings]
-	// Wrong is the epoch for which the node has another topology than the cluster agreed on, or 0.
-	Wrong atomic.Uint64
-	// kept is the epoch on disk, and Problem is why the disk does not get newer ones, or nil.
-	kept    atomic.Uint64
-	Problem atomic.Pointer[string]
-	Contact contact
+	// WrongEpoch is the epoch for which the node has another topology than the cluster agreed on, or 0.
+	WrongEpoch atomic.Uint64
+	// persisted is the epoch on disk, and Problem is why the disk does not get newer ones, or nil.
+	persisted atomic.Uint64
+	Problem   atomic.Pointer[string]
+	Contact   contact
 	// Recent holds the last topologies, to compute what differs from the one that a watcher has.
 	Recent topology.Recent
-	// adopting holds a token while a topology is being adopted, and asking one for each request that is
-	// asking others for a newer topology.
-	adopting, asking chan struct{}
-	mu               struct {
+	// adopting and searching are semaphores: one topology is adopted at a time, and at most maxSearches requests
+	// ask other processes for a newer one.
+	adopting, searching chan struct{}
+	mu                  struct {
 		sync.Mutex
 		// changed is closed and replaced when there is something new for watchers.
 		changed chan struct{}
@@ -96,15 +96,15 @@ type Cache struct {
 	}
 }
 
-// New returns a cache that begins with the topology of fence. The caller sets Adopted, Prepare and Settle.
+// New returns a cache that begins with the topology of fence. The caller sets Adopted, Prepare and Cleanup.
 func New(store *storage.Store, fence *replica.Fence, seal *adminv1.Seal, dial rpc.Transport, clusterID string, seeds []string, logger *slog.Logger) *Cache {
 	t := &Cache{
 		store: store, fence: fence, clusterID: clusterID, seeds: seeds, logger: logger,
-		adopting: make(chan struct{}, 1), asking: make(chan struct{}, maxAsking), pace: rate.NewLimiter(keepBytes, 2*keepBytes),
+		adopting: make(chan struct{}, 1), searching: make(chan struct{}, maxSearches), writeLimiter: rate.NewLimiter(persistBytes, 2*persistBytes),
 	}
 	t.follower = topowatch.Follower{Transport: dial, ClusterID: clusterID, Refetched: t.refetched}
 	t.mu.changed = make(chan struct{})
-	t.Contact.heard.Store(time.Now().UnixNano())
+	t.Contact.lastMessage.Store(time.Now().UnixNano())
 	t.Seal.Store(seal)
 	t.Recent.Add(fence.Topology())
 	return t
@@ -141,29 +141,29 @@ func (t *Cache) Adopt(next *topology.Topology) error {
 }
 
 const (
-	// keepRetry is the pause after a topology could not be written to disk.
-	keepRetry = time.Second
-	// keepBytes is how many bytes of topologies are written to disk in a second. With thousands of namespaces
+	// persistRetry is the pause after a topology could not be written to disk.
+	persistRetry = time.Second
+	// persistBytes is how many bytes of topologies are written to disk in a second. With thousands of namespaces
 	// a topology has a megabyte. If many follow each other closely, writing the last one is enough.
-	keepBytes = 8 << 20
+	persistBytes = 8 << 20
 )
 
-// KeepOnDisk writes the topology in use to disk whenever it has changed, until ctx ends. It may leave some out.
-func (t *Cache) KeepOnDisk(ctx context.Context) {
+// Persist writes the topology in use to disk whenever it has changed, until ctx ends. It may leave some out.
+func (t *Cache) Persist(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := t.Changed()
 		var retry <-chan time.Time
-		if now := t.Current(); now.Epoch != t.kept.Load() {
+		if now := t.Current(); now.Epoch != t.persisted.Load() {
 			err := t.Write(now)
 			if err == nil {
 				t.Problem.Store(nil)
-				t.pace.WaitN(ctx, min(t.written, 2*keepBytes)) // fails when ctx ends
+				t.writeLimiter.WaitN(ctx, min(t.written, 2*persistBytes)) // fails when ctx ends
 				continue
 			}
 			why := fmt.Sprintf("delays changes of the ring because it cannot write epoch %s to disk: %s", topology.EpochString(now.Epoch), err)
 			t.Problem.Store(&why)
 			t.logger.Error("this node " + why)
-			retry = time.After(keepRetry)
+			retry = time.After(persistRetry)
 		}
 		select {
 		case <-ctx.Done():
@@ -186,16 +186,16 @@ func (t *Cache) Write(now *topology.Topology) error {
 	if err := t.store.SetMeta(metaTopology, b); err != nil {
 		return err
 	}
-	if err := t.Settle(now); err != nil {
+	if err := t.Cleanup(now); err != nil {
 		return err
 	}
-	t.kept.Store(now.Epoch)
+	t.persisted.Store(now.Epoch)
 	return nil
 }
 
 // Applied returns the newest epoch that the node has applied: it is on disk with everything that follows from
 // it, and no request runs under an older one.
-func (t *Cache) Applied() uint64 { return min(t.kept.Load(), t.fence.Drained()) }
+func (t *Cache) Applied() uint64 { return min(t.persisted.Load(), t.fence.Drained()) }
 
 // signal wakes watchers because there is something new.
 func (t *Cache) signal() {
@@ -237,7 +237,7 @@ func (t *Cache) Orchestrators() []string {
 
 // Run watches the topology at one orchestrator after the other until ctx ends.
 func (t *Cache) Run(ctx context.Context) {
-	t.follower.Run(ctx, t.Orchestrators, t.Current, t.take, func(orchestrator string, err error) {
+	t.follower.Run(ctx, t.Orchestrators, t.Current, t.handleUpdate, func(orchestrator string, err error) {
 		t.setHealth(nil)
 		if ctx.Err() == nil {
 			t.logger.Debug("topology watch ended", "orchestrator", orchestrator, "reason", err)
@@ -245,9 +245,9 @@ func (t *Cache) Run(ctx context.Context) {
 	})
 }
 
-// take adopts what an orchestrator has sent.
-func (t *Cache) take(ctx context.Context, u topowatch.Update) error {
-	t.Contact.heard.Store(time.Now().UnixNano())
+// handleUpdate adopts what an orchestrator has sent.
+func (t *Cache) handleUpdate(ctx context.Context, u topowatch.Update) error {
+	t.Contact.lastMessage.Store(time.Now().UnixNano())
 	t.setHealth(u.Health)
 	if err := t.Adopt(u.Topology); err != nil {
 		return err
@@ -264,23 +264,23 @@ func (t *Cache) take(ctx context.Context, u topowatch.Update) error {
 // a new epoch: see SettingsHash.
 func (t *Cache) check(ctx context.Context, address string, d *topologyv1.TopologyDelta) error {
 	cur := t.Current()
-	if !cur.Contradicts(d) || t.Wrong.Load() == cur.Epoch || t.unlike == d.GetSum() {
+	if !cur.Contradicts(d) || t.WrongEpoch.Load() == cur.Epoch || t.ignoredSum == d.GetSum() {
 		return nil
 	}
-	whole, err := t.ask(ctx, address, &topology.Topology{})
+	full, err := t.fetch(ctx, address, &topology.Topology{})
 	if err != nil {
 		return err
 	}
 	switch {
-	case whole.Epoch != cur.Epoch:
-		return t.Adopt(whole)
-	case !whole.Contradicts(cur.Check()):
-		t.unlike = d.GetSum() // the checksum is of what this software does not know
+	case full.Epoch != cur.Epoch:
+		return t.Adopt(full)
+	case !full.Contradicts(cur.Check()):
+		t.ignoredSum = d.GetSum() // the checksum is of what this software does not know
 		return nil
 	}
-	t.Wrong.Store(cur.Epoch)
+	t.WrongEpoch.Store(cur.Epoch)
 	t.logger.Warn("the topology on this node's disk differs from the one that the cluster agreed on: the next epoch replaces it",
-		"epoch", topology.EpochString(cur.Epoch), "settings", topology.DescribeChanges(topology.DiffSettings(cur.Settings, whole.Settings)))
+		"epoch", topology.EpochString(cur.Epoch), "settings", topology.DescribeChanges(topology.DiffSettings(cur.Settings, full.Settings)))
 	return nil
 }
 
@@ -289,7 +289,7 @@ func (t *Cache) check(ctx context.Context, address string, d *topologyv1.Topolog
 func (t *Cache) SettingsHash() uint64 {
 	cur := t.Current()
 	hash := t.hashOf(cur)
-	if cur.Epoch != 0 && t.Wrong.Load() == cur.Epoch {
+	if cur.Epoch != 0 && t.WrongEpoch.Load() == cur.Epoch {
 		return ^(hash + cur.Epoch) // another one every time
 	}
 	return hash
@@ -313,8 +313,8 @@ func (t *Cache) hashOf(cur *topology.Topology) uint64 {
 // refreshPause is the least time between two searches for a topology that no process had.
 const refreshPause = 300 * time.Millisecond
 
-// maxAsking bounds how many requests search for a newer topology at once. The result of one helps all.
-const maxAsking = 4
+// maxSearches bounds how many requests search for a newer topology at once. The result of one helps all.
+const maxSearches = 4
 
 // Refresh returns when the node has the topology of an epoch or a newer one. It asks the given addresses
 // first, then orchestrators and the other nodes.
@@ -325,9 +325,9 @@ func (t *Cache) Refresh(ctx context.Context, epoch uint64, first ...string) erro
 			return nil
 		}
 		select {
-		case t.asking <- struct{}{}:
-			defer func() { <-t.asking }()
-			return t.askAround(ctx, epoch, first)
+		case t.searching <- struct{}{}:
+			defer func() { <-t.searching }()
+			return t.search(ctx, epoch, first)
 		case <-changed:
 		case <-ctx.Done():
 			return ctx.Err()
@@ -335,8 +335,8 @@ func (t *Cache) Refresh(ctx context.Context, epoch uint64, first ...string) erro
 	}
 }
 
-// askAround searches for a topology: see Refresh.
-func (t *Cache) askAround(ctx context.Context, epoch uint64, first []string) error {
+// search asks one process after the other for a topology: see Refresh.
+func (t *Cache) search(ctx context.Context, epoch uint64, first []string) error {
 	t.mu.Lock()
 	idle := len(first) == 0 && time.Now().Before(t.mu.idleUntil)
 	t.mu.Unlock()
@@ -364,7 +364,7 @@ func (t *Cache) askAround(ctx context.Context, epoch uint64, first []string) err
 	}()
 	last := errors.New("no peer or orchestrator has it")
 	for _, a := range addresses {
-		next, err := t.ask(ctx, a, t.Current())
+		next, err := t.fetch(ctx, a, t.Current())
 		if err == nil {
 			err = t.Adopt(next)
 		}
@@ -386,16 +386,16 @@ func (t *Cache) askAround(ctx context.Context, epoch uint64, first []string) err
 	return last
 }
 
-// ask is Follower.Fetch with a time limit.
-func (t *Cache) ask(ctx context.Context, address string, known *topology.Topology) (*topology.Topology, error) {
+// fetch is Follower.Fetch with a time limit.
+func (t *Cache) fetch(ctx context.Context, address string, known *topology.Topology) (*topology.Topology, error) {
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
 	return t.follower.Fetch(ctx, address, known)
 }
 
-// Learn adopts the topology of the node at an address if it is newer, unless this node must not follow it. cc is a
+// AdoptFrom adopts the topology of the node at an address if it is newer, unless this node must not follow it. cc is a
 // connection to that node. Errors are those of asking it.
-func (t *Cache) Learn(ctx context.Context, cc *grpc.ClientConn, address string) error {
+func (t *Cache) AdoptFrom(ctx context.Context, cc *grpc.ClientConn, address string) error {
 	next, err := t.follower.FetchOver(ctx, cc, address, t.Current())
 	if err != nil {
 		return err
@@ -407,9 +407,9 @@ func (t *Cache) Learn(ctx context.Context, cc *grpc.ClientConn, address string) 
 }
 
 // refetched logs that a change did not fit the topology of this node.
-func (t *Cache) refetched(address string, known, whole *topology.Topology) {
+func (t *Cache) refetched(address string, known, full *topology.Topology) {
 	t.logger.Warn("a change did not fit the topology of this node: the whole topology was fetched",
-		"server", address, "epoch", topology.EpochString(whole.Epoch), "settings", topology.DescribeChanges(topology.DiffSettings(known.Settings, whole.Settings)))
+		"server", address, "epoch", topology.EpochString(full.Epoch), "settings", topology.DescribeChanges(topology.DiffSettings(known.Settings, full.Settings)))
 }
 
 // orchestrators returns the addresses of all known orchestrators, each once.
@@ -423,22 +423,22 @@ func orchestrators(seeds []string, t *topology.Topology) (out []string) {
 	return out
 }
 
-// contact tells people since when a node has heard from no orchestrator. Until then it knows all changes of users and
+// contact logs since when a node has heard from no orchestrator. Until then it knows all changes of users and
 // rights.
 type contact struct {
-	// heard is when an orchestrator last sent something, in nanoseconds since 1970.
-	heard atomic.Int64
+	// lastMessage is when an orchestrator last sent something, in nanoseconds since 1970.
+	lastMessage atomic.Int64
 	// lost is set once the log says that contact is lost. Only Notice uses it.
 	lost bool
 }
 
-// silenceNotice is how long the orchestrators may be silent before the log says so. They send something every 2 s.
-const silenceNotice = 10 * time.Second
+// silenceTimeout is how long the orchestrators may be silent before the log says so. They send something every 2 s.
+const silenceTimeout = 10 * time.Second
 
-// Notice logs that contact is lost, and that it is back.
-func (c *contact) Notice(now time.Time, logger *slog.Logger) {
-	heard := time.Unix(0, c.heard.Load())
-	switch silent := now.Sub(heard) >= silenceNotice; {
+// LogChanges logs that contact is lost, and that it is back.
+func (c *contact) LogChanges(now time.Time, logger *slog.Logger) {
+	heard := time.Unix(0, c.lastMessage.Load())
+	switch silent := now.Sub(heard) >= silenceTimeout; {
 	case silent && !c.lost:
 		logger.Warn("no orchestrator answers: this node continues with the rights that it knew then", "since", heard.UTC().Format(time.RFC3339))
 	case !silent && c.lost:

@@ -37,7 +37,7 @@ func TestTopologyIsInUseBeforeItIsApplied(t *testing.T) {
 			return <-disk
 		}
 		// After a crash the topology on disk must not be one from before what was forgotten.
-		tops.Settle = func(top *topology.Topology) error {
+		tops.Cleanup = func(top *topology.Topology) error {
 			stored, err := LoadTopology(store)
 			if err == nil && stored.Epoch != top.Epoch {
 				t.Errorf("epoch %d is settled while %d is on disk", top.Epoch, stored.Epoch)
@@ -46,7 +46,7 @@ func TestTopologyIsInUseBeforeItIsApplied(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(context.Background())
 		ended := make(chan struct{})
-		go func() { defer close(ended); tops.KeepOnDisk(ctx) }()
+		go func() { defer close(ended); tops.Persist(ctx) }()
 		want := func(when string, use, applied, onDisk uint64) {
 			t.Helper()
 			synctest.Wait()
@@ -73,7 +73,7 @@ func TestTopologyIsInUseBeforeItIsApplied(t *testing.T) {
 		want("when the first is written", 3, 1, 1)
 		disk <- errors.New("disk full")
 		want("when the last could not be written", 3, 1, 1)
-		time.Sleep(keepRetry)
+		time.Sleep(persistRetry)
 		disk <- nil
 		want("when it could", 3, 3, 3)
 		if len(kept) != 3 || kept[0] != 1 || kept[1] != 3 || kept[2] != 3 {

@@ -69,7 +69,7 @@ func (t *Cache) SetSeal(ctx context.Context, s *adminv1.Seal) error {
 	if err := t.writeSeal(s); err != nil {
 		return err
 	}
-	for t.kept.Load() < t.Current().Epoch {
+	for t.persisted.Load() < t.Current().Epoch {
 		if !chans.Await(ctx, time.After(20*time.Millisecond)) {
 			return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the node is sealed, but its topology is not on its disk yet")
 		}

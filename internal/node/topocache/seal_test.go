@@ -37,8 +37,8 @@ func TestASealedNodeFollowsOneRecovery(t *testing.T) {
 		}
 		tops := New(store, replica.NewFence(known), seal, rpc.Transport{}, "c", nil, slog.New(slog.DiscardHandler))
 		nothing := func(*topology.Topology) error { return nil }
-		tops.Adopted, tops.Prepare, tops.Settle = func(*topology.Topology) {}, nothing, nothing
-		tops.kept.Store(known.Epoch)
+		tops.Adopted, tops.Prepare, tops.Cleanup = func(*topology.Topology) {}, nothing, nothing
+		tops.persisted.Store(known.Epoch)
 		return tops
 	}
 	tops := start()

@@ -41,7 +41,7 @@ type Keeper struct {
 	adminv1.UnimplementedPositionServiceServer
 	cfg     KeeperConfig
 	file    *noteFile
-	changed chan struct{} // holds a token when there is something to write
+	changed chan struct{} // signalled when there is something to write
 	mu      struct {
 		sync.Mutex
 		notes map[uint64]Position
@@ -81,7 +81,7 @@ func (k *Keeper) Compare(_ context.Context, r *adminv1.CompareRequest) (*adminv1
 	k.mu.heard[node] = true
 	if now != noted {
 		k.mu.notes[node] = now
-		k.change()
+		k.markDirty()
 	}
 	return &adminv1.CompareResponse{Confirmed: true}, nil
 }
@@ -118,7 +118,7 @@ func (k *Keeper) Run(ctx context.Context) {
 		err := k.file.write(k.notes())
 		if err != nil {
 			pause = retryAfter
-			k.change()
+			k.markDirty()
 		}
 		if err != nil && !failing {
 			k.cfg.Logger.Warn("cannot write down how far other nodes have written: after a restart this process may not recognise old copies of their data directories", "err", err)
@@ -141,8 +141,8 @@ func (k *Keeper) writeLast() {
 	}
 }
 
-// change has Run write the notes. It does not block.
-func (k *Keeper) change() {
+// markDirty has Run write the notes. It does not block.
+func (k *Keeper) markDirty() {
 	select {
 	case k.changed <- struct{}{}:
 	default:

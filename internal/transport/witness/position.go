@@ -1,4 +1,4 @@
-// Package witness recognises old copies of data directories, such as a snapshot of a machine that was restored. A
+// Package witness is rollback detection: it recognises old copies of data directories, such as a restored snapshot of a machine. A
 // process notes how far the directory of each node has got, on a disk that the node does not share, and compares
 // that with what the node finds in its directory when it starts. The package decides about one directory and one set
 // of notes. What a node does with the answers is decided in package stalecopy.
@@ -22,7 +22,7 @@ type Position struct {
 	BootID string `json:"boot_id"`
 	// Reserved is the greatest timestamp that is reserved. It rises before a write is acknowledged.
 	Reserved hlc.Timestamp `json:"reserved"`
-	// Mark is the number of the log's mark. It rises with all that is written, but up to 50 ms later.
+	// Mark is the number of the log's sync marker. It rises with all that is written, but up to 50 ms later.
 	Mark uint64 `json:"mark"`
 }
 
