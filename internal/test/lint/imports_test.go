@@ -5,6 +5,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -14,72 +15,54 @@ import (
 
 const module = "github.com/kvasirdb/kvasir"
 
-// levels are the packages below internal, from the bottom up. A package imports those of lower levels
-// only, and those of its own level only where siblings allows it.
-var levels = [][]string{
-	{"hlc", "record", "changelog", "caspaxos", "txn", "ring", "topology", "clusterstate", "placement", "capacity", "quorum", "invariant", "report", "mutant", "parse", "glob"},
-	{"kverror"},
-	{"request"},
-	{"storage", "secure", "rpc", "access", "gossip", "raftgroup", "boottime", "cgroup", "topowatch", "atomicfile", "authority", "backup", "resolver", "witness", "admin", "script", "pubsub", "port"},
-	{"replica", "coordinator", "handoff", "antientropy", "feed", "keyspace", "redis", "jsondoc", "httpkv"},
-	{"node", "orchestrator", "provision"},
-	{"cli", "devcluster", "bench"},
+// mayImport has the folders of internal, and the client library, with the others that each may import. It is the table of
+// docs/internals/architecture.md. No folder may import test.
+var mayImport = map[string][]string{
+	"core":      {},
+	"sys":       {},
+	"bulk":      {},
+	"transport": {"core", "sys"},
+	"client":    {"core", "transport"},
+	"backup":    {"core", "sys", "client"},
+	"gateway":   {"core", "transport", "client"},
+	"control":   {"core", "sys", "transport"},
+	"node":      {"core", "sys", "transport", "client", "backup", "gateway"},
+	"console":   {"core", "transport", "client"},
+	"cli":       {"core", "sys", "transport", "client", "backup", "bulk", "console"},
 }
 
-// siblings are the imports allowed within a level.
-var siblings = map[string][]string{
-	"topology":     {"hlc", "quorum", "ring", "capacity", "mutant", "parse"},
-	"clusterstate": {"topology", "quorum", "mutant"},
-	"placement":    {"topology", "clusterstate"},
-	"record":       {"hlc", "mutant"},
-	"caspaxos":     {"hlc", "quorum", "record", "changelog", "mutant"},
-	"changelog":    {"hlc", "record", "mutant"},
-	"txn":          {"caspaxos", "record", "mutant"},
-	"quorum":       {"mutant", "parse"},
-	"report":       {"record", "hlc", "parse"},
-	"access":       {"rpc", "secure"},
-	"admin":        {"rpc", "secure", "port"},
-	"port":         {"secure"},
-	"secure":       {"resolver"},
-	"rpc":          {"resolver", "secure", "port"},
-	"gossip":       {"resolver"},
-	"raftgroup":    {"resolver"},
-	"topowatch":    {"rpc"},
-	"pubsub":       {"rpc"},
-	"script":       {"rpc"},
-	"witness":      {"rpc"},
-	"authority":    {"atomicfile", "secure"},
-	"backup":       {"atomicfile"},
-	"coordinator":  {"replica"},
-	"orchestrator": {"provision"},
-	"redis":        {"keyspace", "jsondoc"},
-	"httpkv":       {"jsondoc"},
-	"feed":         {"replica"},
-	"handoff":      {"replica"},
-	"antientropy":  {"replica"},
-	"cli":          {"devcluster", "bench"},
+// shared are the exceptions: packages that console and cli may import although their folders are closed to them. Both show the
+// orchestrators' state, plan changes of the ring, and print the JSON of the HTTP port; kvctl dev starts processes as kvorch does.
+var shared = []string{"control/clusterstate", "control/placement", "control/devcluster", "gateway/jsondoc"}
+
+// layers has the order within the two largest folders, from the bottom up. A package imports lower layers only, so one protocol does
+// not use another, and neither does one group of commands. The package of the folder itself is above all of them.
+var layers = map[string][][]string{
+	"node": {
+		{"storage", "procstat", "chans"},
+		{"replica"},
+		{"coordinator", "handoff", "antientropy", "feed"},
+		{"reporting", "backupjob", "scrub", "stalecopy", "topocache", "peers"},
+	},
+	"cli": {
+		{"terminal"},
+		{"connect"},
+		{"habits", "events"},
+		{"operation", "playground", "reports"},
+		{"records", "watch", "importexport", "bench", "ring", "nodes", "access", "settings", "backups", "recovery", "dev"},
+	},
 }
 
-// kvctl are the packages below internal/cli that know commands, from the bottom up. A package imports those of lower
-// levels only.
-var kvctl = [][]string{
-	{"terminal"},
-	{"connect"},
-	{"habits", "events"},
-	{"operation", "playground", "reports"},
-	{"records", "ring", "nodes", "access", "settings", "backups", "dev", "recovery", "watch", "importexport", "bench"},
-}
-
-// forTests is a package that only tests import.
-const forTests = module + "/internal/test/clitest"
+// pureOutsideCore are as pure as the packages of core: they do no I/O, start no goroutine and read no clock.
+var pureOutsideCore = []string{"control/clusterstate", "control/placement", "node/coordinator/request", "gateway/redis/pubsub/glob"}
 
 // unreachable are packages that a package must not depend on, directly or indirectly.
 var unreachable = map[string][]string{
 	// Programs that use the client library get no paths on their HTTP servers, metrics or profiles from it. gRPC links net/http itself.
-	module + "/client":                        {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist", "github.com/prometheus/client_golang/prometheus", "net/http/pprof", "expvar", module + "/internal/transport/admin", module + "/internal/control/clusterstate"},
-	module + "/cmd/kvctl":                     {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist"},
-	module + "/internal/control/orchestrator": {module + "/internal/node/storage", module + "/internal/node/replica", module + "/internal/node/coordinator"},
-	module + "/internal/node":                 {"github.com/hashicorp/raft", module + "/internal/control/raftgroup", module + "/internal/control/clusterstate"},
+	module + "/client":     {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist", "github.com/prometheus/client_golang/prometheus", "net/http/pprof", "expvar", module + "/internal/transport/admin", module + "/internal/control/clusterstate"},
+	module + "/cmd/kvnode": {module + "/internal/cli/terminal", "github.com/hashicorp/raft"},
+	module + "/cmd/kvorch": {module + "/internal/cli/terminal", module + "/internal/node/storage"},
+	module + "/cmd/kvctl":  {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist"},
 }
 
 type pkg struct {
@@ -105,61 +88,42 @@ func packages(t *testing.T) []pkg {
 	return all
 }
 
-// below returns the name by which levels knows a package below internal, in whatever folder it is, or "".
-func below(path string) string {
-	rest, ok := strings.CutPrefix(path, module+"/internal/")
-	if !ok {
-		return ""
+// short returns the path of a package below internal, "client" for the client library, and "" for all others.
+func short(path string) string {
+	if path == module+"/client" {
+		return "client"
 	}
-	names := strings.Split(rest, "/")
-	switch names[0] {
-	case "sim", "test":
-		return "sim"
-	case "cli", "terminal", "bulk":
-		return "cli"
+	if rest, ok := strings.CutPrefix(path, module+"/internal/"); ok {
+		return rest
 	}
-	for _, name := range slices.Backward(names) {
-		if level(name) >= 0 {
-			return name
-		}
-	}
-	return names[0]
+	return ""
 }
 
-func level(name string) int {
-	return slices.IndexFunc(levels, func(names []string) bool { return slices.Contains(names, name) })
+// split returns the folder of a package and the subfolder within that. Each may be "".
+func split(path string) (folder, subfolder string) {
+	folder, rest, _ := strings.Cut(short(path), "/")
+	subfolder, _, _ = strings.Cut(rest, "/")
+	return folder, subfolder
 }
 
-// pure reports whether a package does no I/O, starts no goroutine and reads no clock.
-func pure(name string) bool { return level(name) == 0 || name == "request" }
+func pure(path string) bool {
+	return strings.HasPrefix(short(path), "core/") || slices.Contains(pureOutsideCore, short(path))
+}
 
 func TestImportsPointDownward(t *testing.T) {
 	for _, p := range packages(t) {
-		from := below(p.ImportPath)
+		from, _ := split(p.ImportPath)
 		for _, imp := range p.Imports {
-			to := below(imp)
-			if to == "sim" && p.ImportPath == forTests {
-				continue
-			}
-			if to == "sim" && from != "sim" {
-				t.Errorf("%s imports %s: the simulation is for tests only", p.ImportPath, imp)
-			}
-			if from == "" || to == "" || from == to || from == "sim" {
-				continue
-			}
-			lf, lt := level(from), level(to)
-			switch {
-			case lf < 0 || lt < 0:
-				t.Errorf("%s imports %s: one of them is missing in levels", p.ImportPath, imp)
-			case lt > lf, lt == lf && !slices.Contains(siblings[from], to):
-				t.Errorf("%s imports %s: imports point downward", p.ImportPath, imp)
-			}
-		}
-		if pure(from) {
-			for _, imp := range p.Imports {
-				if slices.Contains([]string{"os", "net", "io/fs", "log/slog", "context"}, imp) {
-					t.Errorf("%s imports %s: a pure package does no I/O", p.ImportPath, imp)
-				}
+			switch to, _ := split(imp); {
+			case pure(p.ImportPath) && slices.Contains([]string{"os", "net", "io/fs", "log/slog", "context"}, imp):
+				t.Errorf("%s imports %s: a pure package does no I/O", p.ImportPath, imp)
+			case to == "" || to == from || from == "test":
+			case to == "test":
+				t.Errorf("%s imports %s, which is for tests only", p.ImportPath, imp)
+			case from == "" || slices.Contains(mayImport[from], to):
+			case (from == "cli" || from == "console") && slices.Contains(shared, short(imp)):
+			default:
+				t.Errorf("%s imports %s: %s may import only %v", p.ImportPath, imp, from, mayImport[from])
 			}
 		}
 		for _, bad := range unreachable[p.ImportPath] {
@@ -170,26 +134,46 @@ func TestImportsPointDownward(t *testing.T) {
 	}
 }
 
-func TestRoomsOfKvctl(t *testing.T) {
-	level := func(path string) int {
-		name, ok := strings.CutPrefix(path, module+"/internal/cli/")
-		if !ok {
-			return -1
-		}
-		return slices.IndexFunc(kvctl, func(names []string) bool { return slices.Contains(names, name) })
-	}
+func TestLayersWithinFolders(t *testing.T) {
 	for _, p := range packages(t) {
+		folder, from := split(p.ImportPath)
+		if layers[folder] == nil || from == "" {
+			continue
+		}
+		layer := func(name string) int {
+			return slices.IndexFunc(layers[folder], func(names []string) bool { return slices.Contains(names, name) })
+		}
+		if layer(from) < 0 {
+			t.Errorf("%s is missing in layers", p.ImportPath)
+		}
 		for _, imp := range p.Imports {
-			if imp == forTests {
-				t.Errorf("%s imports %s, which is for tests only", p.ImportPath, imp)
-			}
-			from, to := level(p.ImportPath), level(imp)
-			if to < 0 || p.ImportPath == module+"/internal/cli" || p.ImportPath == forTests || p.ImportPath == module+"/cmd/kvctl" {
-				continue
-			}
-			if mountsConsole := strings.HasPrefix(p.ImportPath, module+"/cmd/") && imp == module+"/internal/console"; from <= to && !mountsConsole {
+			if other, to := split(imp); other == folder && to != from && (to == "" || layer(to) >= layer(from)) {
 				t.Errorf("%s imports %s: imports point downward", p.ImportPath, imp)
 			}
+		}
+	}
+}
+
+// The folders of internal are those of the architecture, and the README of each names all its packages.
+func TestFolders(t *testing.T) {
+	folders, err := os.ReadDir("../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, folder := range folders {
+		name := folder.Name()
+		if _, known := mayImport[name]; !known && name != "test" && !strings.HasPrefix(name, ".") {
+			t.Errorf("internal/%s is no folder of the architecture: put it into one", name)
+		}
+	}
+	for _, p := range packages(t) {
+		folder, subfolder := split(p.ImportPath)
+		if subfolder == "" {
+			continue
+		}
+		readme, err := os.ReadFile(filepath.Join("../..", folder, "README.md"))
+		if err != nil || !strings.Contains(string(readme), "`"+subfolder) {
+			t.Errorf("internal/%s/README.md does not name %s (%v)", folder, subfolder, err)
 		}
 	}
 }
@@ -217,7 +201,7 @@ func TestSources(t *testing.T) {
 				t.Fatal(err)
 			}
 			documented = documented || f.Doc != nil
-			if pure(below(p.ImportPath)) {
+			if pure(p.ImportPath) {
 				checkPure(t, fset, f)
 			}
 		}
