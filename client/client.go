@@ -32,11 +32,11 @@ type Client struct {
 	endpoints []string
 	// router lead to nodes whose addresses cannot be reached from here. Only reports need them, because any node that can
 	// be reached accepts requests for all keys.
-	router *rpc.Ways
+	router *rpc.Router
 	// view is what the client knows about the cluster.
 	view atomic.Pointer[view]
 	// topologies keeps the view up to date.
-	topologies topowatch.Follower
+	topologies topowatch.Watcher
 	// avoided holds addresses that are to be asked last, with the time until which this holds.
 	avoided sync.Map
 	// lastTurn is the turn of the node that was last chosen by its load.

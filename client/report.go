@@ -258,7 +258,7 @@ func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery,
 		if c.run.Err() != nil {
 			return nil, ErrClosed
 		}
-		if c.router.Misled(at, err) {
+		if c.router.IsWrongCluster(at, err) {
 			continue
 		}
 		if progress := copyProgress(c.view.Load().topology, cc.namespace); progress > furthest {

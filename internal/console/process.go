@@ -68,7 +68,7 @@ func (s Settings) For(p Process) func(*access.Guard, rpc.Transport) http.Handler
 			Viewer: func(r *http.Request) Viewer { return guard.Visitor(r.Context()) },
 		}
 		if !p.AdminTLS {
-			cfg.Viewer = func(r *http.Request) Viewer { return guard.Stranger(r.RemoteAddr) }
+			cfg.Viewer = func(r *http.Request) Viewer { return guard.Anonymous(r.RemoteAddr) }
 			s.restrict(&cfg, p)
 		}
 		if s.Data == "off" {

@@ -294,7 +294,7 @@ func (q *request) records(ctx context.Context, c *client.Client, t *topology.Top
 	}
 	ctx, cancel := context.WithTimeout(ctx, replicaTimeout)
 	defer cancel()
-	nodes, _ := t.Endpoints(t.VnodeOf([]byte(q.Key)), ns)
+	nodes, _ := t.WriteTargets(t.VnodeOf([]byte(q.Key)), ns)
 	out := make([]record, len(nodes))
 	var reads sync.WaitGroup
 	for i, node := range nodes {

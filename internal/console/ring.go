@@ -69,7 +69,7 @@ func drawRing(l *pageView) (any, error) {
 		}
 	}
 	nodes := d.addNodes(s, l.form["off"], l.form["zone"])
-	availability := s.Evaluate(func(n *view.Node) bool { return nodes[n.Incarnation] == nil || !nodes[n.Incarnation].Down })
+	availability := s.Evaluator(func(n *view.Node) bool { return nodes[n.Incarnation] == nil || !nodes[n.Incarnation].Down })
 	d.evaluate(availability)
 	lit := -1
 	if d.Key != "" {
@@ -120,7 +120,7 @@ func (d *ringData) addNodes(s *state, nodesOff, zonesOff []string) map[uint64]*r
 	return nodes
 }
 
-func (d *ringData) evaluate(availability *topology.ServiceJudge) {
+func (d *ringData) evaluate(availability *topology.ServiceEvaluator) {
 	health := view.HealthDoc{Namespaces: view.NamespaceHealth(d.Topology, availability)}
 	d.Details = few(view.Shortfalls(health.Namespaces))
 	switch failing := len(health.Failures()) > 0; {
@@ -136,7 +136,7 @@ func (d *ringData) evaluate(availability *topology.ServiceJudge) {
 }
 
 // lookUp finds the vnode and the replicas of the key.
-func (d *ringData) lookUp(availability *topology.ServiceJudge, nodes map[uint64]*ringNode) {
+func (d *ringData) lookUp(availability *topology.ServiceEvaluator, nodes map[uint64]*ringNode) {
 	d.Vnode = d.VnodeOf([]byte(d.Key))
 	d.Command = fmt.Sprintf("kvctl ring describe -n %s -- %s", d.Namespace.Name, parse.ShellWord(d.Key))
 	slots := d.Ring[d.Vnode].Slots

@@ -34,7 +34,7 @@ type ringLine struct {
 }
 
 // newRingPicture draws the slots of a namespace. lit is the vnode to point at, or -1.
-func newRingPicture(t *topology.Topology, ns *topology.Namespace, nodes map[uint64]*ringNode, availability *topology.ServiceJudge, lit int) ringPicture {
+func newRingPicture(t *topology.Topology, ns *topology.Namespace, nodes map[uint64]*ringNode, availability *topology.ServiceEvaluator, lit int) ringPicture {
 	vnodes, failing := chooseVnodes(t, ns, availability, lit)
 	p := ringPicture{Drawn: len(vnodes), Length: dashUnit * len(vnodes)}
 	line := func(class, node string, radius, width float64, sectors []int) {
@@ -75,7 +75,7 @@ func newRingPicture(t *topology.Topology, ns *topology.Namespace, nodes map[uint
 
 // chooseVnodes returns the vnode of each sector, and the sectors that miss a quorum. If several vnodes share a sector, it shows the
 // one that matters most, so that no failure and no move is hidden.
-func chooseVnodes(t *topology.Topology, ns *topology.Namespace, availability *topology.ServiceJudge, lit int) (vnodes, failing []int) {
+func chooseVnodes(t *topology.Topology, ns *topology.Namespace, availability *topology.ServiceEvaluator, lit int) (vnodes, failing []int) {
 	step := max(1, len(t.Ring)/maxDrawn)
 	for first := 0; first < len(t.Ring); first += step {
 		chosen, fails := first, false

@@ -96,7 +96,7 @@ func (n *Node) readDirectory() error {
 
 // adopted tells the parts of the node about a new topology.
 func (n *Node) adopted(t *topology.Topology) {
-	n.clock.Follow(t.Settings.TimeAhead)
+	n.clock.SetSlew(t.Settings.TimeAhead)
 	n.hints.SetBounds(replica.HintBounds{Bytes: t.Settings.MaxHintBytes, Count: uint64(t.Settings.MaxHints), Age: t.Settings.MaxHintAge})
 	n.guard.Follow(t)
 	n.peers.Update(t)

@@ -93,7 +93,7 @@ func (n *Node) startGateways() {
 	if g.httpListener != nil {
 		serve(httpkv.New(httpkv.Config{
 			Client: g.client.Load, Service: kvService{Coordinator: n.coordinator, node: n}, Topology: n.fence.Topology, Ready: n.ready,
-			Wall: n.clock.Wall, CheckClock: n.clock.MayJudge, Guard: n.guard, Transport: n.transport, Hosts: append([]string{n.cfg.Advertise}, n.cfg.HTTPHosts...),
+			Wall: n.clock.Wall, CheckClock: n.clock.CheckOffset, Guard: n.guard, Transport: n.transport, Hosts: append([]string{n.cfg.Advertise}, n.cfg.HTTPHosts...),
 			Logger: n.cfg.Logger, Metrics: n.registry, Grace: n.cfg.DrainTimeout,
 		}).Serve, g.httpListener)
 	}

@@ -94,11 +94,11 @@ func (n *Node) registerHintMetrics() {
 	}
 	n.gauge("hints", "credit_bytes", "What the targets that get hints now would take in a second.", func() float64 { return float64(n.replayer.Credits()) })
 	n.gauge("hints", "granted_bytes", "The credit that this node gave last to one that brought it hints.", func() float64 {
-		_, granted := n.replica.HintIntake()
+		_, granted := n.replica.HintCredits()
 		return float64(granted)
 	})
 	n.counter("hints", "taken_bytes_total", "Bytes of hints that others have brought.", nil, func() float64 {
-		taken, _ := n.replica.HintIntake()
+		taken, _ := n.replica.HintCredits()
 		return float64(taken)
 	})
 	n.gauge("hints", "dirty_vnodes", "Vnodes that repair has to compare because hints for them were lost.", func() float64 { return float64(len(n.store.Dirty.List())) })

@@ -291,7 +291,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.replayer = handoff.New(handoff.Config{Fence: n.fence, Hints: n.hints, Peers: n.peers, Logger: cfg.Logger})
 	n.repairer = antientropy.New(antientropy.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
-		Clock: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Settle: n.coordinator.Settle, Finish: n.coordinator.Finish,
+		Clock: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Settle: n.coordinator.Settle, CleanupTxns: n.coordinator.CleanupTxns,
 	})
 	n.collector = antientropy.NewCollector(antientropy.CollectorConfig{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
@@ -299,7 +299,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.filler = handoff.NewFiller(handoff.FillerConfig{
 		Self: n.id.Incarnation, Store: n.store, Assignments: n.assignments, Fence: n.fence, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
-		Applied: n.peers.Applied, Changed: n.topologies.Changed, BytesPerSecond: cfg.MoveBytesPerSecond, CommitDelay: cfg.MoveCommitDelay, BatchBytes: cfg.Seams.BatchBytes, Load: n.load, Join: n.clock.Join,
+		Applied: n.peers.Applied, Changed: n.topologies.Changed, BytesPerSecond: cfg.MoveBytesPerSecond, CommitDelay: cfg.MoveCommitDelay, BatchBytes: cfg.Seams.BatchBytes, Load: n.load, ObserveTimestamp: n.clock.ObserveTimestamp,
 		Now: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Log: n.replica.Log,
 		Verify: func(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) error {
 			_, err := n.repairer.Sync(ctx, t, place, peer)
@@ -501,7 +501,7 @@ func (n *Node) ready() error {
 	if !n.peers.Settled() {
 		return errors.New("connects to its peers")
 	}
-	return n.clock.MayJudge() // if it may not, clients have to go to other nodes
+	return n.clock.CheckOffset() // if it may not, clients have to go to other nodes
 }
 
 func (n *Node) updateHealth() {

@@ -369,7 +369,7 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 	for {
 		changed := s.node.topologies.Changed()
 		t := s.node.fence.Topology()
-		resp := &topologyv1.WatchTopologyResponse{Health: topology.HealthNews(sent, s.node.healthOf(t)), WallMs: uint64(s.node.clock.Wall())}
+		resp := &topologyv1.WatchTopologyResponse{Health: topology.HealthChanges(sent, s.node.healthOf(t)), WallMs: uint64(s.node.clock.Wall())}
 		var err error
 		if resp.Topology, resp.Delta, err = access.Update(stream.Context(), &s.node.topologies.Recent, known, t); err != nil {
 			return err

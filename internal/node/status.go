@@ -272,7 +272,7 @@ func (n *Node) limitations() (out []*adminv1.Limitation) {
 		limit(adminv1.Limitation_KIND_STORES_NO_VALUES, "%s", why)
 	}
 	switch offset, _ := n.clock.Offset(); {
-	case n.clock.MayJudge() != nil:
+	case n.clock.CheckOffset() != nil:
 		limit(adminv1.Limitation_KIND_COORDINATES_NO_READS, "has stopped coordinating: %s", n.clock.Problem())
 		limit(adminv1.Limitation_KIND_COORDINATES_NO_WRITES, "has stopped coordinating: %s", n.clock.Problem())
 	case n.clock.MayCoordinate() != nil:

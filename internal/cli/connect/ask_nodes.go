@@ -80,13 +80,13 @@ func AskEach[T any](
 
 // AskAll calls nodes directly, all in parallel, and notes what each answered or why it did not.
 func AskAll[T any](ctx context.Context, cluster *Connection, nodes []Answered[T], timeout time.Duration, ask Call[T]) error {
-	return cluster.AtOnce(ctx, timeout, len(nodes), func(ctx context.Context, ways *rpc.Ways, i int) {
+	return cluster.AtOnce(ctx, timeout, len(nodes), func(ctx context.Context, ways *rpc.Router, i int) {
 		nodes[i].Answer, nodes[i].Err = AskAt(ctx, ways, cluster.ClusterID, nodes[i].Address, ask)
 	})
 }
 
 // AtOnce calls do for 0 to n-1 in parallel, with the ways to the processes of the cluster.
-func (c *Connection) AtOnce(ctx context.Context, timeout time.Duration, n int, do func(ctx context.Context, ways *rpc.Ways, i int)) error {
+func (c *Connection) AtOnce(ctx context.Context, timeout time.Duration, n int, do func(ctx context.Context, ways *rpc.Router, i int)) error {
 	at, err := c.Resolve()
 	if err != nil {
 		return err
@@ -106,7 +106,7 @@ func (c *Connection) AtOnce(ctx context.Context, timeout time.Duration, n int, d
 }
 
 // AskAt calls the process of a cluster that has an address.
-func AskAt[T any](ctx context.Context, ways *rpc.Ways, clusterID, address string, ask Call[T]) (answer T, _ error) {
+func AskAt[T any](ctx context.Context, ways *rpc.Router, clusterID, address string, ask Call[T]) (answer T, _ error) {
 	for {
 		cc, err := dial(ctx, ways.Transport(), address)
 		if err != nil {
@@ -114,7 +114,7 @@ func AskAt[T any](ctx context.Context, ways *rpc.Ways, clusterID, address string
 		}
 		answer, err = ask(rpc.MeantFor(ctx, clusterID), cc)
 		cc.Close()
-		if !ways.Misled(address, err) {
+		if !ways.IsWrongCluster(address, err) {
 			return answer, err
 		}
 	}

@@ -279,7 +279,7 @@ func (c *Connection) dialer() rpc.Dialer {
 }
 
 // ways are how the processes of a context's cluster are reached.
-func (c *Connection) ways(at Context) (*rpc.Ways, error) {
+func (c *Connection) ways(at Context) (*rpc.Router, error) {
 	security, err := at.TLS.Open(slog.New(slog.DiscardHandler))
 	if err != nil {
 		return nil, err

@@ -157,20 +157,20 @@ func (v *rollView) behindOf(r nodeReport) string {
 // settings, or because another node has a full disk, for example.
 func (v *rollView) withoutOne(all []*rolled) (out []string) {
 	said := map[string]bool{}
-	standings := make(map[uint64]topology.Standing, len(v.Nodes))
+	availability := make(map[uint64]topology.Availability, len(v.Nodes))
 	for i, n := range v.Nodes {
 		if report := v.reports[i].Answer.status; report != nil {
 			n.Status = report
 		}
-		standings[n.Incarnation] = n.Standing()
+		availability[n.Incarnation] = n.Availability()
 	}
 	for _, p := range all {
 		if p.Incarnation == 0 || p.spared {
 			continue
 		}
-		without := maps.Clone(standings)
+		without := maps.Clone(availability)
 		delete(without, p.Incarnation)
-		docs := view.NamespaceHealth(v.Topology, v.Topology.Judge(without))
+		docs := view.NamespaceHealth(v.Topology, v.Topology.Evaluator(without))
 		out = append(out, view.Alike(docs, func(d *view.NamespaceHealthDoc) []string {
 			if d.Served() || said[d.Name] {
 				return nil

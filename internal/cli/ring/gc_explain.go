@@ -127,7 +127,7 @@ func explainCollection(ctx context.Context, term *terminal.Terminal, cluster *co
 func pinsOf(t *topology.Topology, r *adminv1.ExplainCollectionRequest, nodes []connect.Answered[collectionAnswer]) (pins []string, best int) {
 	if ns := t.Namespace(r.GetNamespace()); ns != nil && int(nodes[0].Answer.GetVnode()) < len(t.Ring) {
 		vnode := nodes[0].Answer.GetVnode()
-		endpoints, _ := t.Endpoints(vnode, ns)
+		endpoints, _ := t.WriteTargets(vnode, ns)
 		leader := endpoints[int(vnode)%len(endpoints)]
 		best = max(0, slices.IndexFunc(nodes, func(n connect.Answered[collectionAnswer]) bool { return n.Incarnation == leader }))
 	}

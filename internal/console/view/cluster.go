@@ -121,9 +121,9 @@ func AskStatus(ctx context.Context, cc *grpc.ClientConn) (*adminv1.NodeStatus, e
 	return resp.GetStatus(), err
 }
 
-// Standing returns what a node can do for requests, as far as is known here.
-func (n *Node) Standing() topology.Standing {
-	s := topology.StandingOf(&topologyv1.NodeHealth{State: n.health, Reason: n.reason}, n.Status)
+// Availability returns what a node can do for requests, as far as is known here.
+func (n *Node) Availability() topology.Availability {
+	s := topology.AvailabilityOf(&topologyv1.NodeHealth{State: n.health, Reason: n.reason}, n.Status)
 	if n.refuses {
 		s.Down = "nobody listens at " + n.Address
 	}
@@ -131,7 +131,7 @@ func (n *Node) Standing() topology.Standing {
 }
 
 // Down returns why a node cannot take part in quorums, or "".
-func (n *Node) Down() string { return n.Standing().Down }
+func (n *Node) Down() string { return n.Availability().Down }
 
 func (n *Node) Healthy() bool { return n.health == topologyv1.NodeHealth_STATE_HEALTHY }
 
@@ -159,7 +159,7 @@ func (n *Node) HealthText() string {
 // node's name.
 func (n *Node) Remarks() (out []string) {
 	clockSaid := false
-	for _, l := range n.Standing().Limitations {
+	for _, l := range n.Availability().Limitations {
 		if !slices.Contains(out, l.GetReason()) {
 			out = append(out, l.GetReason())
 		}

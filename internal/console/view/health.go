@@ -54,9 +54,9 @@ func (v *Cluster) Assess() HealthDoc {
 		joins: v.Topology.Settings.JoinsAuto(),
 	}
 	for _, n := range v.All() {
-		d.addNode(n, n.Standing())
+		d.addNode(n, n.Availability())
 	}
-	availability := v.Evaluate(func(*Node) bool { return true })
+	availability := v.Evaluator(func(*Node) bool { return true })
 	for _, c := range availability.Cuts() {
 		node, from := v.Topology.NodeName(c.Node), display.Convert(c.From, v.Topology.NodeName)
 		slices.SortFunc(from, display.CompareNames)
@@ -74,13 +74,13 @@ func (v *Cluster) Assess() HealthDoc {
 	return d
 }
 
-// Evaluate returns a judge for the nodes as they are now, except that those count as down that keep refuses.
-func (v *Cluster) Evaluate(keep func(*Node) bool) *topology.ServiceJudge {
-	standings := make(map[uint64]topology.Standing, len(v.Nodes))
+// Evaluator returns a judge for the nodes as they are now, except that those count as down that keep refuses.
+func (v *Cluster) Evaluator(keep func(*Node) bool) *topology.ServiceEvaluator {
+	availability := make(map[uint64]topology.Availability, len(v.Nodes))
 	for _, n := range v.Pick(keep) {
-		standings[n.Incarnation] = n.Standing()
+		availability[n.Incarnation] = n.Availability()
 	}
-	return v.Topology.Judge(standings)
+	return v.Topology.Evaluator(availability)
 }
 
 // summary names the gravest problem, and says what works.
@@ -109,7 +109,7 @@ func (v *Cluster) summary(d *HealthDoc) string {
 }
 
 // addNode adds the problems of a node.
-func (d *HealthDoc) addNode(n *Node, s topology.Standing) {
+func (d *HealthDoc) addNode(n *Node, s topology.Availability) {
 	if s.Down != "" {
 		d.NodesDown = append(d.NodesDown, display.Object{"node", n.Name, "reason", s.Down})
 		d.down = append(d.down, fmt.Sprintf("node %s is down: %s", n.Name, s.Down))

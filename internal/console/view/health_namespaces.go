@@ -27,7 +27,7 @@ type NamespaceHealthDoc struct {
 }
 
 // NamespaceHealth judges every namespace of a topology.
-func NamespaceHealth(t *topology.Topology, availability *topology.ServiceJudge) []NamespaceHealthDoc {
+func NamespaceHealth(t *topology.Topology, availability *topology.ServiceEvaluator) []NamespaceHealthDoc {
 	docs := make([]NamespaceHealthDoc, 0, len(t.Namespaces))
 	crowded := map[int]int{} // vnodes, by N
 	for i := range t.Namespaces {

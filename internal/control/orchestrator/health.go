@@ -181,14 +181,14 @@ func (h *probes) all() map[uint64]observation {
 }
 
 // availabilities returns what every node can do for requests, by its last observation.
-func (h *probes) availabilities() map[uint64]topology.Standing {
-	out := map[uint64]topology.Standing{}
+func (h *probes) availabilities() map[uint64]topology.Availability {
+	out := map[uint64]topology.Availability{}
 	for incarnation, obs := range h.all() {
 		status := obs.status
 		if status.GetState() == adminv1.NodeStatus_STATE_STARTING {
 			status = nil // it may have started since, as probes can be far apart
 		}
-		out[incarnation] = topology.StandingOf(obs.proto(incarnation), status)
+		out[incarnation] = topology.AvailabilityOf(obs.proto(incarnation), status)
 	}
 	return out
 }

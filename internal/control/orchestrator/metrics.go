@@ -51,7 +51,7 @@ func (c clusterCollector) Collect(out chan<- prometheus.Metric) {
 	up := func(incarnation uint64) bool { return healthy[incarnation] }
 	gauge(degradedDesc, t.Degraded(up))
 	gauge(shortDesc, t.ShortVnodes(up))
-	evaluator := t.Judge(c.health.availabilities())
+	evaluator := t.Evaluator(c.health.availabilities())
 	unwritables, unreadables := 0, 0
 	for i := range t.Namespaces {
 		s := evaluator.Service(&t.Namespaces[i])

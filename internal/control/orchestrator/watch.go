@@ -73,7 +73,7 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 			return err
 		}
 		all := topology.Convert(t.Nodes, func(n topology.Node) *topologyv1.NodeHealth { return s.o.health.of(n.Incarnation).proto(n.Incarnation) })
-		resp := &topologyv1.WatchTopologyResponse{Health: topology.HealthNews(told, all), WallMs: uint64(s.o.cfg.Seams.WallClock())}
+		resp := &topologyv1.WatchTopologyResponse{Health: topology.HealthChanges(told, all), WallMs: uint64(s.o.cfg.Seams.WallClock())}
 		if resp.Topology, resp.Delta, err = access.Update(stream.Context(), &s.o.machine.recent, known, t); err != nil {
 			return err
 		}

@@ -71,8 +71,8 @@ func (c *Clock) Tick(wallMillis int64) Timestamp {
 	}
 }
 
-// Join makes sure that later ticks exceed t.
-func (c *Clock) Join(t Timestamp) {
+// Observe makes sure that later ticks exceed t.
+func (c *Clock) Observe(t Timestamp) {
 	for {
 		last := c.last.Load()
 		if uint64(t) <= last || c.last.CompareAndSwap(last, uint64(t)) {

@@ -42,7 +42,7 @@ func TestTickIsMonotonic(t *testing.T) {
 			wall += rapid.Int64Range(-10_000, 10_000).Draw(t, "jump")
 			if rapid.Bool().Draw(t, "join") {
 				joined := hlc.At(wall + rapid.Int64Range(-1000, 100_000).Draw(t, "offset"))
-				c.Join(joined)
+				c.Observe(joined)
 				greatest = max(greatest, joined)
 				continue
 			}
@@ -63,7 +63,7 @@ func TestTickIsMonotonic(t *testing.T) {
 
 func TestCounterCarriesIntoMillis(t *testing.T) {
 	var c hlc.Clock
-	c.Join(hlc.At(100) + 0xffff)
+	c.Observe(hlc.At(100) + 0xffff)
 	if got := c.Tick(100); got != hlc.At(101) {
 		t.Errorf("tick after an exhausted counter = %s, want %s", got, hlc.At(101))
 	}

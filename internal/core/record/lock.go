@@ -64,9 +64,9 @@ func (r Record) Locked() bool { return len(r.Fields) > 0 && r.Fields.Get(fieldLo
 // CommitRecordBytes returns the encoded size of the commit records.
 func (r Record) CommitRecordBytes() int { return len(r.Fields.Get(fieldCommitRecords)) }
 
-// Unfinished reports whether a transaction has left something to clean up: a lock, or a commit record that keeps a dead record from being
+// NeedsCleanup reports whether a transaction has left something to clean up: a lock, or a commit record that keeps a dead record from being
 // garbage collected.
-func (r Record) Unfinished() bool {
+func (r Record) NeedsCleanup() bool {
 	return r.Locked() || r.CommitRecordBytes() > 0 && (r.Kind == Tombstone || r.ExpiresAt != 0)
 }
 

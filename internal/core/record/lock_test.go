@@ -39,7 +39,7 @@ func TestLockedRecordsLast(t *testing.T) {
 	expiring, marks := record.Record{Kind: record.Value, ExpiresAt: 10}, []record.CommitRecord{aMark}
 	for _, rec := range []record.Record{expiring, {Kind: record.Tombstone}} {
 		for _, needed := range []record.Record{rec.WithLock(aLock), rec.WithCommitRecords(marks)} {
-			if _, dies := needed.DeadAt(); dies || !needed.Unfinished() {
+			if _, dies := needed.DeadAt(); dies || !needed.NeedsCleanup() {
 				t.Errorf("%+v can be removed", needed)
 			}
 		}
@@ -47,7 +47,7 @@ func TestLockedRecordsLast(t *testing.T) {
 	if !expiring.WithLock(aLock).IsLive(20) || expiring.WithCommitRecords(marks).IsLive(20) {
 		t.Error("a value must outlast its expiry if it is locked, and only then")
 	}
-	if (record.Record{Kind: record.Value}).WithCommitRecords(marks).Unfinished() {
+	if (record.Record{Kind: record.Value}).WithCommitRecords(marks).NeedsCleanup() {
 		t.Error("a mark of a value that lasts needs nobody")
 	}
 }

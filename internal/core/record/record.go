@@ -213,7 +213,7 @@ func (r *Record) unpack() bool {
 // that a transaction still needs.
 func (r Record) DeadAt() (hlc.Timestamp, bool) {
 	switch {
-	case len(r.Fields) > 0 && r.Unfinished() && !mutant.On("lock-collected"):
+	case len(r.Fields) > 0 && r.NeedsCleanup() && !mutant.On("lock-collected"):
 		return 0, false
 	case r.Kind == Tombstone:
 		return r.Version.Time, true

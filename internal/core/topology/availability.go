@@ -9,9 +9,9 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// Standing says what a node can do for requests at present, by its health and its status. A node
+// Availability says what a node can do for requests at present, by its health and its status. A node
 // whose older software does not report a limitation is assumed not to have it.
-type Standing struct {
+type Availability struct {
 	// Down is the reason why the node serves no requests at all, or "".
 	Down string
 	// Limitations are what a serving node does not do. Their reasons continue a sentence that
@@ -32,9 +32,9 @@ type vnodePlace struct{ namespace, vnode uint32 }
 // to report limitations.
 const refusesWrites = "refuses writes"
 
-// StandingOf returns the availability of a node. status is nil if the node has not reported any yet.
-func StandingOf(found *topologyv1.NodeHealth, status *adminv1.NodeStatus) Standing {
-	s := Standing{
+// AvailabilityOf returns the availability of a node. status is nil if the node has not reported any yet.
+func AvailabilityOf(found *topologyv1.NodeHealth, status *adminv1.NodeStatus) Availability {
+	s := Availability{
 		Down: down(found, status), Limitations: status.GetLimitations(),
 		unreached:   slices.Concat(status.GetUnreachable(), status.GetConnecting()),
 		quarantines: status.GetQuarantines(), closed: map[vnodePlace]bool{},
@@ -72,17 +72,17 @@ func down(found *topologyv1.NodeHealth, status *adminv1.NodeStatus) string {
 }
 
 // Has reports whether the node has a limitation.
-func (s *Standing) Has(kind adminv1.Limitation_Kind) bool {
+func (s *Availability) Has(kind adminv1.Limitation_Kind) bool {
 	return slices.ContainsFunc(s.Limitations, func(l *adminv1.Limitation) bool { return l.GetKind() == kind })
 }
 
 // stores reports whether the node stores new values of a vnode.
-func (s *Standing) stores(p vnodePlace) bool {
+func (s *Availability) stores(p vnodePlace) bool {
 	return !s.Has(adminv1.Limitation_KIND_STORES_NO_VALUES) && !s.closed[p] && !s.closed[vnodePlace{vnode: p.vnode}]
 }
 
 // answers reports whether the node answers reads of a vnode.
-func (s *Standing) answers(p vnodePlace) bool {
+func (s *Availability) answers(p vnodePlace) bool {
 	return !slices.ContainsFunc(s.quarantines, func(r *adminv1.VnodeRange) bool {
 		return !p.before(vnodePlace{r.GetFirstNamespaceId(), r.GetFirstVnode()}) && !(vnodePlace{r.GetLastNamespaceId(), r.GetLastVnode()}).before(p)
 	})

@@ -48,7 +48,7 @@ func TestHealthNews(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		news := topology.HealthNews(told, all)
+		news := topology.HealthChanges(told, all)
 		for _, h := range news {
 			if !changed[h.GetIncarnation()] {
 				t.Fatalf("%v is told again", h)

@@ -21,12 +21,12 @@ type Service struct {
 // Serves reports whether every vnode can be read and written.
 func (s Service) Serves() bool { return s.NotWritable+s.NotReadable+s.HeldUp == 0 }
 
-// ServiceJudge finds out how well the namespaces of a topology can be served, given what each node
+// ServiceEvaluator finds out how well the namespaces of a topology can be served, given what each node
 // can do. Nodes, orchestrators and kvctl all use it to say whether reads and writes succeed, so
 // that they agree.
-type ServiceJudge struct {
+type ServiceEvaluator struct {
 	t     *Topology
-	nodes map[uint64]Standing
+	nodes map[uint64]Availability
 	// coordinators are the views of the coordinators. One that can serve a request is enough, since
 	// clients try them all.
 	coordinators []coordinatorView
@@ -50,10 +50,10 @@ type serviceKey struct {
 	writes         quorum.Goals
 }
 
-// Judge returns an evaluator, given the availability of each node. Nodes without one are down.
+// Evaluator returns an evaluator, given the availability of each node. Nodes without one are down.
 // REQUIRES: t.Formed().
-func (t *Topology) Judge(nodes map[uint64]Standing) *ServiceJudge {
-	j := &ServiceJudge{t: t, nodes: nodes, known: map[serviceKey]Service{}, closed: map[uint32]bool{}}
+func (t *Topology) Evaluator(nodes map[uint64]Availability) *ServiceEvaluator {
+	j := &ServiceEvaluator{t: t, nodes: nodes, known: map[serviceKey]Service{}, closed: map[uint32]bool{}}
 	for _, s := range nodes {
 		for p := range s.closed {
 			j.closed[p.namespace] = true
@@ -87,24 +87,24 @@ func (t *Topology) Judge(nodes map[uint64]Standing) *ServiceJudge {
 }
 
 // EvaluatorUp returns an evaluator for nodes that either do everything or are down.
-func (t *Topology) EvaluatorUp(up func(node uint64) bool) *ServiceJudge {
-	nodes := make(map[uint64]Standing, len(t.Nodes))
+func (t *Topology) EvaluatorUp(up func(node uint64) bool) *ServiceEvaluator {
+	nodes := make(map[uint64]Availability, len(t.Nodes))
 	for i := range t.Nodes {
 		if inc := t.Nodes[i].Incarnation; up(inc) {
-			nodes[inc] = Standing{}
+			nodes[inc] = Availability{}
 		}
 	}
-	return t.Judge(nodes)
+	return t.Evaluator(nodes)
 }
 
-func (j *ServiceJudge) up(node uint64) bool {
+func (j *ServiceEvaluator) up(node uint64) bool {
 	s, ok := j.nodes[node]
 	return ok && s.Down == ""
 }
 
 // cutFrom returns the nodes that are up, but have no connection with a node. A connection needs
 // both directions, so it is enough if either node reports that it is missing.
-func (j *ServiceJudge) cutFrom(node uint64) (cut []uint64) {
+func (j *ServiceEvaluator) cutFrom(node uint64) (cut []uint64) {
 	own := j.nodes[node].unreached
 	for i := range j.t.Nodes {
 		other := j.t.Nodes[i].Incarnation
@@ -124,7 +124,7 @@ type Cut struct {
 
 // Cuts returns the nodes that are up and cannot reach each other. Each pair is listed once, with
 // the node that has most such pairs, since the fault is most likely there.
-func (j *ServiceJudge) Cuts() (out []Cut) {
+func (j *ServiceEvaluator) Cuts() (out []Cut) {
 	var cuts []Cut
 	for i := range j.t.Nodes {
 		if n := j.t.Nodes[i].Incarnation; j.up(n) {
@@ -145,7 +145,7 @@ func (j *ServiceJudge) Cuts() (out []Cut) {
 }
 
 // Service evaluates a namespace.
-func (j *ServiceJudge) Service(ns *Namespace) Service {
+func (j *ServiceEvaluator) Service(ns *Namespace) Service {
 	if j.alone(ns) {
 		return j.service(ns)
 	}
@@ -160,13 +160,13 @@ func (j *ServiceJudge) Service(ns *Namespace) Service {
 
 // alone reports whether a namespace has to be evaluated by itself, because some node treats it
 // differently.
-func (j *ServiceJudge) alone(ns *Namespace) bool {
+func (j *ServiceEvaluator) alone(ns *Namespace) bool {
 	return ns.Reporting.Policy == ReportingBlock || j.closed[ns.ID] || slices.ContainsFunc(j.quarantines, func(r *adminv1.VnodeRange) bool {
 		return r.GetFirstNamespaceId() <= ns.ID && ns.ID <= r.GetLastNamespaceId()
 	})
 }
 
-func (j *ServiceJudge) service(ns *Namespace) Service {
+func (j *ServiceEvaluator) service(ns *Namespace) Service {
 	s := Service{FewestWriting: ns.N}
 	for v := range j.t.Ring {
 		one := j.Vnode(ns, uint32(v))
@@ -176,7 +176,7 @@ func (j *ServiceJudge) service(ns *Namespace) Service {
 }
 
 // Vnode evaluates one vnode of a namespace.
-func (j *ServiceJudge) Vnode(ns *Namespace, vnode uint32) (s Service) {
+func (j *ServiceEvaluator) Vnode(ns *Namespace, vnode uint32) (s Service) {
 	p := vnodePlace{ns.ID, vnode}
 	writable, readable, free := false, false, false
 	for i := range j.coordinators {
@@ -200,12 +200,12 @@ func (j *ServiceJudge) Vnode(ns *Namespace, vnode uint32) (s Service) {
 }
 
 // reaches reports whether a node is up and a coordinator can reach it.
-func (j *ServiceJudge) reaches(from *coordinatorView, node uint64) bool {
+func (j *ServiceEvaluator) reaches(from *coordinatorView, node uint64) bool {
 	return j.up(node) && !slices.Contains(from.cut, node)
 }
 
 // readable reports whether a coordinator can read a vnode with the namespace's R.
-func (j *ServiceJudge) readable(ns *Namespace, p vnodePlace, from *coordinatorView) bool {
+func (j *ServiceEvaluator) readable(ns *Namespace, p vnodePlace, from *coordinatorView) bool {
 	return reading(j.t.Slots(p.vnode, ns.N), func(node uint64) bool {
 		s := j.nodes[node]
 		return j.reaches(from, node) && s.answers(p)
@@ -214,19 +214,19 @@ func (j *ServiceJudge) readable(ns *Namespace, p vnodePlace, from *coordinatorVi
 
 // writable returns how many of the first N slots could acknowledge a coordinator's write, and
 // whether that is enough for the namespace's W.
-func (j *ServiceJudge) writable(ns *Namespace, p vnodePlace, from *coordinatorView) (live int, enough bool) {
+func (j *ServiceEvaluator) writable(ns *Namespace, p vnodePlace, from *coordinatorView) (live int, enough bool) {
 	slots := j.t.Slots(p.vnode, ns.Wide())
 	takes := func(node uint64) bool { return j.takes(from, node, p) }
 	return quorum.LiveSlots(slots[:ns.N], takes), ns.Writes(quorum.Spec{}).Met(slots, func(slot int) bool { return slots[slot].Live(takes) })
 }
 
-func (j *ServiceJudge) takes(from *coordinatorView, node uint64, p vnodePlace) bool {
+func (j *ServiceEvaluator) takes(from *coordinatorView, node uint64, p vnodePlace) bool {
 	s := j.nodes[node]
 	return j.reaches(from, node) && s.stores(p)
 }
 
 // heldUp reports whether a coordinator's write waits for a copy that does not accept it.
-func (j *ServiceJudge) heldUp(ns *Namespace, p vnodePlace, from *coordinatorView) bool {
+func (j *ServiceEvaluator) heldUp(ns *Namespace, p vnodePlace, from *coordinatorView) bool {
 	return ns.Reporting.Policy == ReportingBlock && slices.ContainsFunc(j.t.Copies(p.vnode, ns.ID), func(c Copy) bool {
 		return c.State.Awaited() && !j.takes(from, c.Node, p)
 	})

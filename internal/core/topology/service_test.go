@@ -152,16 +152,16 @@ func TestServiceByWhatNodesSay(t *testing.T) {
 		"nodes refuse some requests": {says{1: limited(adminv1.Limitation_KIND_OVERLOADED), 2: limited(adminv1.Limitation_KIND_OVERLOADED)}, topology.Service{FewestWriting: 3}},
 	} {
 		top := ofFour(t)
-		nodes := map[uint64]topology.Standing{}
+		nodes := map[uint64]topology.Availability{}
 		for i := range top.Nodes {
 			inc := top.Nodes[i].Incarnation
 			status := &adminv1.NodeStatus{Incarnation: inc, State: adminv1.NodeStatus_STATE_SERVING, ClockOk: true}
 			if say := test.says[inc]; say != nil {
 				say(status)
 			}
-			nodes[inc] = topology.StandingOf(&topologyv1.NodeHealth{State: topologyv1.NodeHealth_STATE_HEALTHY}, status)
+			nodes[inc] = topology.AvailabilityOf(&topologyv1.NodeHealth{State: topologyv1.NodeHealth_STATE_HEALTHY}, status)
 		}
-		evaluator := top.Judge(nodes)
+		evaluator := top.Evaluator(nodes)
 		if got := evaluator.Service(top.Namespace("default")); got != test.want {
 			t.Errorf("%s: %+v, want %+v", name, got, test.want)
 		}
@@ -182,16 +182,16 @@ func TestServiceByWhatNodesSay(t *testing.T) {
 // do not reach.
 func TestCuts(t *testing.T) {
 	top := ofFour(t)
-	nodes := map[uint64]topology.Standing{}
+	nodes := map[uint64]topology.Availability{}
 	for inc, unreachable := range map[uint64][]uint64{1: {3}, 2: {3, 4}, 3: {1}, 4: {}} {
-		nodes[inc] = topology.StandingOf(nil, &adminv1.NodeStatus{State: adminv1.NodeStatus_STATE_SERVING, Unreachable: unreachable})
+		nodes[inc] = topology.AvailabilityOf(nil, &adminv1.NodeStatus{State: adminv1.NodeStatus_STATE_SERVING, Unreachable: unreachable})
 	}
 	want := []topology.Cut{{Node: 2, From: []uint64{3, 4}}, {Node: 3, From: []uint64{1}}}
-	if diff := cmp.Diff(want, top.Judge(nodes).Cuts()); diff != "" {
+	if diff := cmp.Diff(want, top.Evaluator(nodes).Cuts()); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	nodes[3] = topology.StandingOf(nil, nil) // it is down, which says it all
-	if diff := cmp.Diff([]topology.Cut{{Node: 2, From: []uint64{4}}}, top.Judge(nodes).Cuts()); diff != "" {
+	nodes[3] = topology.AvailabilityOf(nil, nil) // it is down, which says it all
+	if diff := cmp.Diff([]topology.Cut{{Node: 2, From: []uint64{4}}}, top.Evaluator(nodes).Cuts()); diff != "" {
 		t.Errorf("with a node down (-want +got):\n%s", diff)
 	}
 }

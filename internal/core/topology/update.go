@@ -98,9 +98,9 @@ func Updated(known *Topology, m Updating) (*Topology, error) {
 	return Patch(known, d)
 }
 
-// HealthNews returns the health of the nodes of which a watcher does not know the present one, and
+// HealthChanges returns the health of the nodes of which a watcher does not know the present one, and
 // adds it to sent.
-func HealthNews(sent map[uint64]*topologyv1.NodeHealth, all []*topologyv1.NodeHealth) (changed []*topologyv1.NodeHealth) {
+func HealthChanges(sent map[uint64]*topologyv1.NodeHealth, all []*topologyv1.NodeHealth) (changed []*topologyv1.NodeHealth) {
 	for _, h := range all {
 		t := sent[h.GetIncarnation()]
 		if t == nil || t.GetState() != h.GetState() || t.GetReason() != h.GetReason() || t.GetSinceMs() != h.GetSinceMs() {

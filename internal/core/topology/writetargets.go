@@ -2,10 +2,10 @@ package topology
 
 import "slices"
 
-// Endpoints returns the write targets of a vnode: the nodes that its writes in a namespace go to, in ascending order,
+// WriteTargets returns the write targets of a vnode: the nodes that its writes in a namespace go to, in ascending order,
 // including incoming and reporting nodes. stable is true while no slot of the vnode moves, the
 // namespace's N and quorums do not change, and no copy is being filled.
-func (t *Topology) Endpoints(vnode uint32, ns *Namespace) (nodes []uint64, stable bool) {
+func (t *Topology) WriteTargets(vnode uint32, ns *Namespace) (nodes []uint64, stable bool) {
 	stable = ns.AlsoN == 0
 	for i, s := range t.Slots(vnode, ns.Wide()) {
 		stable = stable && t.Ring[vnode].Slots[i].Phase == Stable

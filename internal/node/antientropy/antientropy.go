@@ -34,8 +34,8 @@ type Config struct {
 	Clock func() hlc.Timestamp
 	// Settle is Coordinator.Settle, for the keys of conditional namespaces.
 	Settle func(ctx context.Context, namespace uint32, keys [][]byte, greatest []record.Version, nodes ...uint64) error
-	// Finish is Coordinator.Finish, for what transactions have left.
-	Finish func(ctx context.Context, ns *topology.Namespace, keys [][]byte) error
+	// CleanupTxns is Coordinator.CleanupTxns, for what transactions have left.
+	CleanupTxns func(ctx context.Context, ns *topology.Namespace, keys [][]byte) error
 	// Cycle is how long a repair round over all vnodes takes when nothing differs. Default 60 s, and at least 20 ms for each
 	// vnode.
 	Cycle time.Duration
@@ -217,7 +217,7 @@ func (r *Repairer) ledPlaces(ctx context.Context) (out []storage.Place, all bool
 // leader returns which of a vnode's replicas compares it with the others: the first that is alive, beginning at another
 // one for every vnode. Two that both think they lead do no harm.
 func (r *Repairer) leader(t *topology.Topology, vnode uint32, ns *topology.Namespace) uint64 {
-	nodes, _ := t.Endpoints(vnode, ns)
+	nodes, _ := t.WriteTargets(vnode, ns)
 	for i := range nodes {
 		if e := nodes[(i+int(vnode))%len(nodes)]; r.cfg.Peers.Alive(e) {
 			return e
@@ -267,7 +267,7 @@ func (r *Repairer) repairPlace(ctx context.Context, p storage.Place) (complete b
 		return false
 	}
 	r.updateStatus(p, func(s *PlaceStatus) { s.State = Running })
-	nodes, _ := t.Endpoints(p.Vnode, ns)
+	nodes, _ := t.WriteTargets(p.Vnode, ns)
 	state, reason, differences, records := Equal, "", 0, uint64(0)
 	for _, peer := range nodes {
 		if peer == r.cfg.Self {
@@ -312,9 +312,9 @@ const (
 
 // resolveAbandoned cleans up the transaction locks and commit records that were abandoned in a place. What fails is tried again in the next pass.
 func (r *Repairer) resolveAbandoned(ctx context.Context, ns *topology.Namespace, p storage.Place) {
-	keys, err := r.cfg.Store.Unfinished(ctx, p, hlc.At(r.cfg.Clock().Millis()-abandonedAfter.Milliseconds()), maxResolvedKeys)
+	keys, err := r.cfg.Store.KeysToCleanUp(ctx, p, hlc.At(r.cfg.Clock().Millis()-abandonedAfter.Milliseconds()), maxResolvedKeys)
 	if err == nil && len(keys) > 0 && !mutant.On("leftovers-stay") {
-		err = r.cfg.Finish(ctx, ns, keys)
+		err = r.cfg.CleanupTxns(ctx, ns, keys)
 	}
 	if err != nil {
 		r.cfg.Logger.Debug("finishing transactions failed", "namespace", ns.Name, "vnode", p.Vnode, "err", err)

@@ -31,7 +31,7 @@ type certification struct {
 // newer records of the key.
 func (r *certification) run(ctx context.Context) *voidError {
 	var stable bool
-	if r.targets, stable = r.t.Endpoints(r.vnode, r.namespace); !stable {
+	if r.targets, stable = r.t.WriteTargets(r.vnode, r.namespace); !stable {
 		return void("transition", "vnode %d is in transition", r.vnode)
 	}
 	if now := r.c.cfg.Fence.Topology(); mutant.On("gc-without-certificate") && now.Formed() {

@@ -152,7 +152,7 @@ func (c *Collector) update(p storage.Place, change func(*placeState)) placeState
 // leads reports whether this node certifies the dead records of a vnode. That needs all replicas, so they
 // need not agree on which of them are alive.
 func (c *Collector) leads(t *topology.Topology, ns *topology.Namespace, vnode uint32) bool {
-	endpoints, _ := t.Endpoints(vnode, ns)
+	endpoints, _ := t.WriteTargets(vnode, ns)
 	if mutant.On("gc-without-certificate") {
 		return slices.Contains(endpoints, c.cfg.Self)
 	}
@@ -294,7 +294,7 @@ func (c *Collector) removeAll(ctx context.Context) {
 
 // mayRemove reports whether a place's certificate is valid under the present topology.
 func (c *Collector) mayRemove(p storage.Place) bool {
-	return replica.ValidCertificate(c.cfg.Fence.Topology(), p.Namespace, p.Vnode, c.cfg.Store.GC.State(p).Endpoints)
+	return replica.ValidCertificate(c.cfg.Fence.Topology(), p.Namespace, p.Vnode, c.cfg.Store.GC.State(p).WriteTargets)
 }
 
 // remove removes the certified records of a place, and reports whether it removed all.

@@ -40,7 +40,7 @@ func (c *Collector) Explain(ctx context.Context, r *adminv1.ExplainCollectionReq
 	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 	defer cancel()
 	e := explanation{t: t, namespace: ns, response: &adminv1.ExplainCollectionResponse{Vnode: vnode}}
-	e.targets, e.stable = t.Endpoints(vnode, ns)
+	e.targets, e.stable = t.WriteTargets(vnode, ns)
 	e.states, e.errs = c.ask(ctx, t, ns.ID, vnode, e.targets, replicav1.Collect_STEP_STATE, 0)
 	if r.GetKey() != nil {
 		c.findRecord(ctx, &e, r.GetKey())

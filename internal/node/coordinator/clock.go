@@ -27,9 +27,9 @@ func tick(r *run) (ts hlc.Timestamp, err error) {
 // advanceClock moves the clock to a timestamp that was seen.
 func advanceClock(r *run, ts hlc.Timestamp) error {
 	if r.c.cfg.Clock.Covers(ts) {
-		return r.c.cfg.Clock.Join(ts)
+		return r.c.cfg.Clock.ObserveTimestamp(ts)
 	}
-	return r.block(func(context.Context) error { return r.c.cfg.Clock.Join(ts) })
+	return r.block(func(context.Context) error { return r.c.cfg.Clock.ObserveTimestamp(ts) })
 }
 
 // observeTimestamp moves the clock past a version that a client is about to see, so that what this node writes

@@ -86,7 +86,7 @@ func TestReplacedBeforeItExpires(t *testing.T) {
 func TestExpiryForClients(t *testing.T) {
 	run(t, 3, conditional, func(t *testing.T, c *cluster) {
 		for _, n := range c.nodes {
-			n.clock.Follow(slew(time.Hour))
+			n.clock.SetSlew(slew(time.Hour))
 		}
 		began := time.Now()
 		r, err := c.nodes[0].coord.Put(context.Background(), &kvv1.PutRequest{Key: []byte("k"), Value: []byte("v"), TtlMs: 60_000})
@@ -104,7 +104,7 @@ func TestExpiryForClients(t *testing.T) {
 	})
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		for _, n := range c.nodes {
-			n.clock.Follow(slew(time.Hour))
+			n.clock.SetSlew(slew(time.Hour))
 		}
 		expires := uint64(time.Now().Add(time.Minute).UnixMilli())
 		if _, err := c.nodes[0].coord.Restore(context.Background(), &kvv1.RestoreRequest{Records: []*kvv1.ScanRecord{{

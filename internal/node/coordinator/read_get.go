@@ -42,7 +42,7 @@ func (g *getRequest) execute(r *run) error {
 		return g.readOwnCopy(r, t, ns)
 	}
 	g.c.hot.note(ns.ID, g.GetKey(), false)
-	if err := g.c.cfg.Clock.MayJudge(); err != nil {
+	if err := g.c.cfg.Clock.CheckOffset(); err != nil {
 		return err
 	}
 	spec, err := quorumOf("read_quorum", g.GetReadQuorum(), ns)

@@ -52,7 +52,7 @@ func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.Sc
 	if err != nil {
 		return nil, err
 	}
-	if err := c.cfg.Clock.MayJudge(); err != nil {
+	if err := c.cfg.Clock.CheckOffset(); err != nil {
 		return nil, err
 	}
 	s, err := c.newScan(run, r, ns, spec)

@@ -482,7 +482,7 @@ func (tx *txnAttempt) resolveLocks(r *run) error {
 		// The next write of the key drops the commit record, but none may come, and a dead record has to be removed. This round drops
 		// only the commit records of transactions that this node has resolved. The others need a round at each of their keys.
 		tx.c.submit(tx.namespace, tx.keys[0], &keyChange{deadline: r.deadline, answer: func(d decision, err error) {
-			if err == nil && d.record.Unfinished() && !d.record.Locked() {
+			if err == nil && d.record.NeedsCleanup() && !d.record.Locked() {
 				tx.c.cleanupAsync(tx.namespace, tx.keys[0])
 			}
 		}})

@@ -179,8 +179,8 @@ func (c *Coordinator) cleanupTxn(r *run, ns *topology.Namespace, key []byte) err
 	return cmp.Or(err, cmp.Or(errs...))
 }
 
-// Finish cleans up what transactions have left at keys that may never be used again: see record.Record.Unfinished.
-func (c *Coordinator) Finish(ctx context.Context, ns *topology.Namespace, keys [][]byte) error {
+// CleanupTxns cleans up what transactions have left at keys that may never be used again: see record.Record.NeedsCleanup.
+func (c *Coordinator) CleanupTxns(ctx context.Context, ns *topology.Namespace, keys [][]byte) error {
 	var cleanups errgroup.Group
 	cleanups.SetLimit(settleLimit)
 	for _, key := range keys {

@@ -54,7 +54,7 @@ func (g *getAllRequest) execute(r *run) (err error) {
 	if _, g.ns, err = g.c.conditionalNamespace(r, g.GetNamespace()); err != nil {
 		return err
 	}
-	if err := cmp.Or(checkKeys("keys", g.GetKeys()), g.c.cfg.Clock.MayJudge()); err != nil {
+	if err := cmp.Or(checkKeys("keys", g.GetKeys()), g.c.cfg.Clock.CheckOffset()); err != nil {
 		return err
 	}
 	places := map[string]int{}

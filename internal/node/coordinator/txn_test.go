@@ -136,7 +136,7 @@ func TestAllOrNothing(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		for _, key := range []string{"a", "n", "log", "z"} {
-			if rec := n.own(key); rec.Unfinished() {
+			if rec := n.own(key); rec.NeedsCleanup() {
 				t.Errorf("%s is left as %+v", key, rec)
 			}
 		}
@@ -151,7 +151,7 @@ func TestDeletedKeyKeepsNoMarks(t *testing.T) {
 		time.Sleep(time.Second)
 		n.mustCommit(&operation{Key: []byte("a"), Delete: true}, putOf("c", "1"))
 		time.Sleep(time.Second)
-		if rec := n.own("a"); rec.Unfinished() {
+		if rec := n.own("a"); rec.NeedsCleanup() {
 			t.Errorf("a is left with the marks %+v", rec.CommitRecords())
 		}
 	})
@@ -249,8 +249,8 @@ func TestAbandonedTransactions(t *testing.T) {
 					_, err = n.commit(putOf("d", "1"), &operation{Key: []byte("b"), Append: true, Value: []byte("+")})
 				case "repair":
 					time.Sleep(5 * time.Second)
-					if err = n.coord.Finish(context.Background(), &c.state.Topology.Namespaces[0], [][]byte{[]byte("b"), []byte("c"), []byte("a")}); err == nil {
-						err = n.coord.Finish(context.Background(), &c.state.Topology.Namespaces[0], [][]byte{[]byte("a")})
+					if err = n.coord.CleanupTxns(context.Background(), &c.state.Topology.Namespaces[0], [][]byte{[]byte("b"), []byte("c"), []byte("a")}); err == nil {
+						err = n.coord.CleanupTxns(context.Background(), &c.state.Topology.Namespaces[0], [][]byte{[]byte("a")})
 					}
 					if synctest.Wait(); err != nil || n.own("a").Fields != nil || n.own("b").Fields != nil || c.holders("c", want) != 3 {
 						t.Errorf("with %s locked, %+v and %+v are left: %v", locked, n.own("a"), n.own("b"), err)

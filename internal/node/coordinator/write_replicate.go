@@ -629,7 +629,7 @@ func (w *replicatedWrite) wakeOnNewTopology() (stop func()) {
 	if len(w.copies) == 0 {
 		return func() {}
 	}
-	return w.c.cfg.Fence.Tell(w.run.wake)
+	return w.c.cfg.Fence.OnAdvance(w.run.wake)
 }
 
 // evict asks for the eviction of the copies that the write still waits for, if writes may continue without them. It is

@@ -193,7 +193,7 @@ func (c *cluster) start(id uint64, disk *vfs.MemFS) {
 	})
 	repairer := antientropy.New(antientropy.Config{Self: id, Fence: n.fence, Store: n.store, Peers: n, Logger: logger, Metrics: metrics, Clock: now, Settle: n.coordinator.Settle})
 	n.filler = handoff.NewFiller(handoff.FillerConfig{
-		Self: id, Store: n.store, Assignments: n.assignments, Fence: n.fence, Peers: n, Logger: logger, Metrics: metrics, Join: n.clock.Join, Now: now, Log: n.replica.Log,
+		Self: id, Store: n.store, Assignments: n.assignments, Fence: n.fence, Peers: n, Logger: logger, Metrics: metrics, ObserveTimestamp: n.clock.ObserveTimestamp, Now: now, Log: n.replica.Log,
 		Applied: func(context.Context, uint64) (uint64, error) { return n.fence.Topology().Epoch, nil }, Changed: func() <-chan struct{} { return nil },
 		Verify: func(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) error {
 			_, err := repairer.Sync(ctx, t, place, peer)

@@ -150,7 +150,7 @@ func (w *watch) fromClients(millis uint64) hlc.Timestamp {
 	return hlc.At(w.cfg.Clock.FromClients(int64(min(millis, 1<<47))))
 }
 
-func (w *watch) mayServe() error { return cmp.Or(w.cfg.Refuse(), w.cfg.Clock.MayJudge()) }
+func (w *watch) mayServe() error { return cmp.Or(w.cfg.Refuse(), w.cfg.Clock.CheckOffset()) }
 
 // lookUp returns the namespace that has the name now, if it has a feed.
 func (w *watch) lookUp() (*topology.Topology, *topology.Namespace, error) {

@@ -47,8 +47,8 @@ type FillerConfig struct {
 	BatchBytes int
 	// Load returns how busy the node is, 0 to 1. Filling is slower on a busy node. Default: always 0.
 	Load func() float64
-	// Join moves the node's clock past a version that is about to be stored.
-	Join func(hlc.Timestamp) error
+	// ObserveTimestamp moves the node's clock past a version that is about to be stored.
+	ObserveTimestamp func(hlc.Timestamp) error
 	// Now returns the node's clock, and Log the log of changes of a namespace. Only namespaces with a feed need them.
 	Now func() hlc.Timestamp
 	Log func(*topology.Namespace) (*storage.Log, error)

@@ -145,7 +145,7 @@ func (s *vnodeStream) add(ctx context.Context, entries []*replicav1.Entry) error
 // finish ingests the file, and notes the progress.
 func (s *vnodeStream) finish(ctx context.Context, all bool) error {
 	// If this node coordinates after a restart, it must not issue a version below one that it stores.
-	if err := s.cfg.Join(s.newest); err != nil {
+	if err := s.cfg.ObserveTimestamp(s.newest); err != nil {
 		return localError{err}
 	}
 	file := s.file

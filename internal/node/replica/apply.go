@@ -174,7 +174,7 @@ func (f *frame) expired(op *replicav1.Apply, key []byte) bool {
 // hints are lost.
 func (f *frame) commit(applying storage.Applying, writes []storage.Write, hints []storage.Hint, lost []storage.Place, newest hlc.Timestamp) (*storage.Commit, error) {
 	// If this node coordinates after a restart, it must not issue a version below one that it stores.
-	err := f.cfg.Clock.Join(newest)
+	err := f.cfg.Clock.ObserveTimestamp(newest)
 	if err == nil && len(lost) > 0 {
 		err = f.cfg.Store.Dirty.Mark(f.cfg.Clock.Wall(), lost...)
 	}

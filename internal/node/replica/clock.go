@@ -96,7 +96,7 @@ func NewClock(wall func() int64, reserved hlc.Timestamp, reserve func(hlc.Timest
 	c.slew.Store(&hlc.Slew{})
 	c.median.Store(&median{})
 	c.witnesses.Store(&median{})
-	c.hlc.Join(reserved)
+	c.hlc.Observe(reserved)
 	c.reserved.Store(uint64(reserved))
 	return c
 }
@@ -118,8 +118,8 @@ func (c *Clock) Run(ctx context.Context) error {
 // Wall returns the wall clock, in milliseconds since 1970.
 func (c *Clock) Wall() int64 { return c.wall() }
 
-// Follow makes the clock follow the time that the cluster has agreed on.
-func (c *Clock) Follow(s hlc.Slew) { c.slew.Store(&s) }
+// SetSlew makes the clock follow the time that the cluster has agreed on.
+func (c *Clock) SetSlew(s hlc.Slew) { c.slew.Store(&s) }
 
 // agreed returns what the cluster has agreed on.
 func (c *Clock) agreed() hlc.Slew {
@@ -161,9 +161,9 @@ func (c *Clock) Tick() (hlc.Timestamp, error) {
 	return ts, c.cover(ts)
 }
 
-// Join moves the clock to a timestamp that was seen, if that is later, and returns once it is reserved.
-func (c *Clock) Join(ts hlc.Timestamp) error {
-	c.hlc.Join(ts)
+// ObserveTimestamp moves the clock to a timestamp that was seen, if that is later, and returns once it is reserved.
+func (c *Clock) ObserveTimestamp(ts hlc.Timestamp) error {
+	c.hlc.Observe(ts)
 	return c.cover(ts)
 }
 
@@ -242,12 +242,12 @@ func (c *Clock) MayCoordinate() error {
 			"this node's clock is %d ms behind versions it has seen, the limit is %d ms: check its time synchronisation", lead, MaxLead).
 			With("lead_ms", lead).With("limit_ms", MaxLead)
 	}
-	return c.MayJudge()
+	return c.CheckOffset()
 }
 
-// MayJudge returns why this node must not decide by its wall clock what has expired, or nil. The versions it has
+// CheckOffset returns why this node must not decide by its wall clock what has expired, or nil. The versions it has
 // seen do not matter for that.
-func (c *Clock) MayJudge() error {
+func (c *Clock) CheckOffset() error {
 	if c.median.Load().samples < minPeerSamples {
 		return nil
 	}

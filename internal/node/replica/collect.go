@@ -77,7 +77,7 @@ func (f *frame) collect(ctx context.Context, c *replicav1.Call, op *replicav1.Co
 // is moving, or it is above the promise of this node.
 func (f *frame) checkCertificate(op *replicav1.Collect) error {
 	ns := f.topology.NamespaceByID(op.GetNamespace())
-	endpoints, stable := f.topology.Endpoints(op.GetVnode(), ns)
+	endpoints, stable := f.topology.WriteTargets(op.GetVnode(), ns)
 	promise := f.cfg.Store.GC.State(storage.Place{Namespace: op.GetNamespace(), Vnode: op.GetVnode()}).Promise
 	switch {
 	case !stable:
@@ -98,7 +98,7 @@ func (f *frame) void(format string, args ...any) error {
 // certificate is left out.
 func (r *Replica) collectionState(ctx context.Context, t *topology.Topology, p storage.Place) (*replicav1.CollectResult, error) {
 	state := r.cfg.Store.GC.State(p)
-	if !ValidCertificate(t, p.Namespace, p.Vnode, state.Endpoints) {
+	if !ValidCertificate(t, p.Namespace, p.Vnode, state.WriteTargets) {
 		state.Certificate = 0
 	}
 	dead, err := r.cfg.Store.Trees.Dead(ctx, p, state.Certificate)
@@ -119,7 +119,7 @@ func ValidCertificate(t *topology.Topology, namespace, vnode uint32, endpoints [
 	if ns == nil || int(vnode) >= len(t.Ring) {
 		return false
 	}
-	now, stable := t.Endpoints(vnode, ns)
+	now, stable := t.WriteTargets(vnode, ns)
 	return stable && slices.Equal(now, endpoints)
 }
 
@@ -130,7 +130,7 @@ func (r *Replica) VoidCertificates(t *topology.Topology) error {
 	}
 	var void []storage.Place
 	r.cfg.Store.GC.States(func(p storage.Place, c storage.GCState) bool {
-		if c.Certificate != 0 && t.NamespaceByID(p.Namespace) != nil && !ValidCertificate(t, p.Namespace, p.Vnode, c.Endpoints) {
+		if c.Certificate != 0 && t.NamespaceByID(p.Namespace) != nil && !ValidCertificate(t, p.Namespace, p.Vnode, c.WriteTargets) {
 			void = append(void, p)
 		}
 		return true

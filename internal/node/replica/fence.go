@@ -54,9 +54,9 @@ func (f *Fence) Advance(t *topology.Topology) bool {
 	return true
 }
 
-// Tell calls a function once new requests are served by another topology than now, unless stop is called before. It must not
+// OnAdvance calls a function once new requests are served by another topology than now, unless stop is called before. It must not
 // block.
-func (f *Fence) Tell(call func()) (stop func()) {
+func (f *Fence) OnAdvance(call func()) (stop func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.mu.subscribers == nil {

@@ -274,7 +274,7 @@ func TestHintsAreAnsweredWithACredit(t *testing.T) {
 	if c := send(replicav1.Source_SOURCE_HINT); c != 0 {
 		t.Errorf("under full load a hint is answered with a credit of %d", c)
 	}
-	if taken, granted := r.HintIntake(); taken < 2000 || granted != 0 {
+	if taken, granted := r.HintCredits(); taken < 2000 || granted != 0 {
 		t.Errorf("%d bytes are taken, %d granted", taken, granted)
 	}
 }

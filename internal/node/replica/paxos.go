@@ -26,7 +26,7 @@ func (f *frame) readForPaxos(c *replicav1.Call, op *replicav1.Read) (*replicav1.
 		if err := f.cfg.Clock.CheckAhead(now); err != nil {
 			return nil, err
 		}
-		if err := f.cfg.Clock.Join(now); err != nil {
+		if err := f.cfg.Clock.ObserveTimestamp(now); err != nil {
 			return nil, err
 		}
 	}
@@ -54,7 +54,7 @@ func (f *frame) readCachedForPaxos(c *replicav1.Call, op *replicav1.Read) (*repl
 	if ballot.Time != 0 && ballot.Time <= f.cfg.Store.GC.State(place).Promise || f.check(c, op.GetNamespace(), op.GetVnode(), toWrite) != nil {
 		return nil, nil
 	}
-	if err := f.cfg.Clock.Join(now); err != nil {
+	if err := f.cfg.Clock.ObserveTimestamp(now); err != nil {
 		return nil, err
 	}
 	var rec []byte

@@ -86,8 +86,8 @@ func New(cfg Config) *Replica {
 	return &Replica{cfg: cfg, run: rand.Uint64(), credits: newHintCredits(cfg.HintBytesPerSecond)}
 }
 
-// HintIntake returns how many bytes of hints the replica has accepted, and the credit that it granted last.
-func (r *Replica) HintIntake() (taken, granted uint64) { return r.credits.totals() }
+// HintCredits returns how many bytes of hints the replica has accepted, and the credit that it granted last.
+func (r *Replica) HintCredits() (taken, granted uint64) { return r.credits.totals() }
 
 // frame is a frame of calls that is being served.
 type frame struct {

@@ -57,7 +57,7 @@ func TestClockReservesBeforeUse(t *testing.T) {
 			wall -= 5000
 			c = clock() // a restart, with the clock set back
 		case i == 1400:
-			if err := c.Join(hlc.At(wall + 300)); err != nil {
+			if err := c.ObserveTimestamp(hlc.At(wall + 300)); err != nil {
 				t.Fatal(err)
 			}
 			last = hlc.At(wall + 300)
@@ -137,15 +137,15 @@ func TestClockSkewLimits(t *testing.T) {
 	if c.CheckAhead(hlc.At(wall+501)) == nil {
 		t.Error("501 ms ahead passes")
 	}
-	c.Join(hlc.At(wall + 250))
+	c.ObserveTimestamp(hlc.At(wall + 250))
 	if err := c.MayCoordinate(); err != nil {
 		t.Error(err)
 	}
-	c.Join(hlc.At(wall + 251))
+	c.ObserveTimestamp(hlc.At(wall + 251))
 	if err := c.MayCoordinate(); err == nil || kverror.AsError(err).Details["lead_ms"] != "251" || c.Problem() == "" {
 		t.Errorf("a lead of 251 ms: %v", err)
 	}
-	if err := c.MayJudge(); err != nil {
+	if err := c.CheckOffset(); err != nil {
 		t.Errorf("a lead says that the wall clock is off: %v", err)
 	}
 }
@@ -171,7 +171,7 @@ func TestClockAgainstItsPeers(t *testing.T) {
 			{0, true},
 		} {
 			c.Observe(uint64(i), tc.ahead)
-			if err := c.MayCoordinate(); (err == nil) != tc.ok || (c.MayJudge() == nil) != tc.ok {
+			if err := c.MayCoordinate(); (err == nil) != tc.ok || (c.CheckOffset() == nil) != tc.ok {
 				t.Errorf("after %d opinions: %v", i+1, err)
 			}
 		}
@@ -199,11 +199,11 @@ func TestClockJumpShowsAtOnce(t *testing.T) {
 				t.Fatal(err)
 			}
 			set(jump)
-			if offset, _ := c.Offset(); offset != jump || c.MayJudge() == nil {
-				t.Errorf("after a jump of %s the offset is %s: %v", jump, offset, c.MayJudge())
+			if offset, _ := c.Offset(); offset != jump || c.CheckOffset() == nil {
+				t.Errorf("after a jump of %s the offset is %s: %v", jump, offset, c.CheckOffset())
 			}
 			set(0)
-			if err := c.MayJudge(); err != nil {
+			if err := c.CheckOffset(); err != nil {
 				t.Errorf("after a jump of %s and back: %v", jump, err)
 			}
 		}
@@ -351,13 +351,13 @@ func TestClockFollowsTheCluster(t *testing.T) {
 	wall := int64(1000 * hour)
 	c := NewClock(func() int64 { return wall }, 0, func(hlc.Timestamp) error { return nil }, slog.New(slog.DiscardHandler))
 	stored := hlc.At(wall + hour)
-	if err := c.Join(stored); err != nil {
+	if err := c.ObserveTimestamp(stored); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.MayCoordinate(); err == nil || !strings.Contains(err.Error(), "set back, and stored versions are 1h0m0s ahead") {
 		t.Errorf("the error is %v", err)
 	}
-	c.Follow(hlc.SlewFrom(wall, hour+1000))
+	c.SetSlew(hlc.SlewFrom(wall, hour+1000))
 	if err := c.MayCoordinate(); err != nil || c.Lead() != 0 || c.LeadOfWall() != hour {
 		t.Errorf("it leads the time by %d ms and the wall clock by %d: %v", c.Lead(), c.LeadOfWall(), err)
 	}

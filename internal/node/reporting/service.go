@@ -95,7 +95,7 @@ func (s *Service) report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServe
 	if err := s.cfg.Refresh(ctx, r.GetEpoch()); err != nil {
 		return err
 	}
-	if err := s.cfg.Clock.MayJudge(); err != nil {
+	if err := s.cfg.Clock.CheckOffset(); err != nil {
 		return err
 	}
 	c, err := s.selectCopies(r)

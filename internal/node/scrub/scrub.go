@@ -129,8 +129,8 @@ func (s *Scrubber) Repair(ctx context.Context) {
 	defer loops.Wait()
 	fill := make(chan struct{}, 1)
 	loops.Go(func() {
-		s.retryLoop(ctx, store.BitRot.Attention(), "what bit rot took cannot be cut out yet", func() error {
-			err := store.BitRot.Mend(ctx, s.check)
+		s.retryLoop(ctx, store.BitRot.NeedsRepair(), "what bit rot took cannot be cut out yet", func() error {
+			err := store.BitRot.Repair(ctx, s.check)
 			chans.Signal(fill) // with what was cut out, whatever was not
 			return err
 		})
@@ -193,7 +193,7 @@ func (s *Scrubber) refill(ctx context.Context) error {
 // filled from other nodes.
 func (s *Scrubber) failStore() {
 	err := fmt.Errorf("data directory %s is too damaged to be repaired: %s", s.cfg.DataDir, s.cfg.Store.BitRot.Damage())
-	if gerr := s.cfg.Store.BitRot.GiveUp(); gerr != nil {
+	if gerr := s.cfg.Store.BitRot.MarkDamaged(); gerr != nil {
 		err = fmt.Errorf("%w (and cannot be marked as damaged: %w)", err, gerr)
 	}
 	s.cfg.Fatal(err)

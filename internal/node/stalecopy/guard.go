@@ -219,7 +219,7 @@ func (g *Guard) Run(ctx context.Context, endVoting context.CancelFunc) error {
 		case <-ctx.Done():
 		case <-time.After(recheckInterval):
 		case <-g.wake:
-		case <-g.cfg.Store.Risen():
+		case <-g.cfg.Store.ExtentChanged():
 		}
 	}
 }

@@ -43,10 +43,10 @@ const maxSuspects = 1024
 // Corruptions counts how often damaged bytes were met since the store was opened.
 func (r *BitRot) Corruptions() uint64 { return r.corruptions.Load() }
 
-// Attention is signalled when there is something for Mend to do.
-func (r *BitRot) Attention() <-chan struct{} { return r.attention }
+// NeedsRepair is signalled when there is something for Repair to do.
+func (r *BitRot) NeedsRepair() <-chan struct{} { return r.attention }
 
-// Damaged is closed when damage is found that Mend cannot cut out. Damage says what it is.
+// Damaged is closed when damage is found that Repair cannot cut out. Damage says what it is.
 func (r *BitRot) Damaged() <-chan struct{} { return r.damaged }
 
 // Damage says why the store must be discarded, or "".
@@ -65,8 +65,8 @@ func (r *BitRot) setDamage(what string) {
 	}
 }
 
-// GiveUp makes sure that the directory is not served again: when it is opened next, LostTail says why.
-func (r *BitRot) GiveUp() error {
+// MarkDamaged makes sure that the directory is not served again: when it is opened next, LostTail says why.
+func (r *BitRot) MarkDamaged() error {
 	return r.marker.update(func(m *syncMarker) { m.damaged = true })
 }
 
@@ -95,9 +95,9 @@ func (r *BitRot) suspected(table string) bool {
 	return r.suspects.tables[table] != ""
 }
 
-// Mend inspects the tables in which damage was met, and cuts out what is in quarantine. After an error
+// Repair inspects the tables in which damage was met, and cuts out what is in quarantine. After an error
 // it is to be called again.
-func (r *BitRot) Mend(ctx context.Context, check Check) error {
+func (r *BitRot) Repair(ctx context.Context, check Check) error {
 	return errors.Join(r.inspect(ctx, check), r.exciseQuarantined(ctx))
 }
 

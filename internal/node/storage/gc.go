@@ -18,11 +18,11 @@ import (
 type GCState struct {
 	// Promise: no first-hand write and no hint at or below it is accepted any more.
 	Promise hlc.Timestamp
-	// Certificate is the GC certificate: once, all Endpoints held equal records at or below it, having
+	// Certificate is the GC certificate: once, all WriteTargets held equal records at or below it, having
 	// promised. Zero when there is none.
 	Certificate hlc.Timestamp
-	// Endpoints are the incarnations that the certificate is for, ascending.
-	Endpoints []uint64
+	// WriteTargets are the incarnations that the certificate is for, ascending.
+	WriteTargets []uint64
 	// Learned is when this process learned of the certificate; it is not on disk.
 	Learned time.Time
 }
@@ -32,7 +32,7 @@ func encodeGCState(s GCState) []byte {
 	b := []byte{1}
 	b = binary.BigEndian.AppendUint64(b, uint64(s.Promise))
 	b = binary.BigEndian.AppendUint64(b, uint64(s.Certificate))
-	for _, e := range s.Endpoints {
+	for _, e := range s.WriteTargets {
 		b = binary.AppendUvarint(b, e)
 	}
 	return b
@@ -49,14 +49,14 @@ func decodeGCState(b []byte) (GCState, error) {
 	s := GCState{Promise: hlc.Timestamp(binary.BigEndian.Uint64(b)), Certificate: hlc.Timestamp(binary.BigEndian.Uint64(b[8:]))}
 	for rest := b[16:]; len(rest) > 0; {
 		e, n := binary.Uvarint(rest)
-		if n <= 0 || n > 1 && rest[n-1] == 0 || len(s.Endpoints) > 0 && e <= s.Endpoints[len(s.Endpoints)-1] {
+		if n <= 0 || n > 1 && rest[n-1] == 0 || len(s.WriteTargets) > 0 && e <= s.WriteTargets[len(s.WriteTargets)-1] {
 			return GCState{}, fmt.Errorf("%w: endpoints of a certificate", ErrCorrupt)
 		}
-		s.Endpoints = append(s.Endpoints, e)
+		s.WriteTargets = append(s.WriteTargets, e)
 		rest = rest[n:]
 	}
-	if s.Certificate > s.Promise || (s.Certificate == 0) != (len(s.Endpoints) == 0) {
-		return GCState{}, fmt.Errorf("%w: garbage collection state: certificate %s, promise %s and %d nodes do not fit together", ErrCorrupt, s.Certificate, s.Promise, len(s.Endpoints))
+	if s.Certificate > s.Promise || (s.Certificate == 0) != (len(s.WriteTargets) == 0) {
+		return GCState{}, fmt.Errorf("%w: garbage collection state: certificate %s, promise %s and %d nodes do not fit together", ErrCorrupt, s.Certificate, s.Promise, len(s.WriteTargets))
 	}
 	return s, nil
 }
@@ -152,11 +152,11 @@ func (g *GC) Promise(p Place, ts hlc.Timestamp) error {
 // changes nothing.
 func (g *GC) Certify(p Place, ts hlc.Timestamp, endpoints []uint64) error {
 	_, err := g.change(func(s *GCState) {
-		if slices.Equal(s.Endpoints, endpoints) && ts <= s.Certificate {
+		if slices.Equal(s.WriteTargets, endpoints) && ts <= s.Certificate {
 			return
 		}
 		s.Promise = max(s.Promise, ts)
-		s.Certificate, s.Endpoints, s.Learned = ts, slices.Clone(endpoints), time.Now()
+		s.Certificate, s.WriteTargets, s.Learned = ts, slices.Clone(endpoints), time.Now()
 	}, p)
 	if err != nil {
 		return fmt.Errorf("certificate for vnode %d of namespace %d: %w", p.Vnode, p.Namespace, err)
@@ -167,7 +167,7 @@ func (g *GC) Certify(p Place, ts hlc.Timestamp, endpoints []uint64) error {
 // Void forgets the certificates of some places, as one commit, and returns when that is on disk.
 // Promises stay: they bind the node whoever asked for them.
 func (g *GC) Void(places ...Place) error {
-	voided, err := g.change(func(s *GCState) { s.Certificate, s.Endpoints, s.Learned = 0, nil, time.Time{} }, places...)
+	voided, err := g.change(func(s *GCState) { s.Certificate, s.WriteTargets, s.Learned = 0, nil, time.Time{} }, places...)
 	if err != nil {
 		return fmt.Errorf("void the certificates of %d vnodes: %w", len(places), err)
 	}
@@ -192,7 +192,7 @@ func (g *GC) change(change func(*GCState), places ...Place) (map[Place]bool, err
 		old := e.state.Load()
 		next := *old
 		change(&next)
-		if next.Promise == old.Promise && next.Certificate == old.Certificate && slices.Equal(next.Endpoints, old.Endpoints) {
+		if next.Promise == old.Promise && next.Certificate == old.Certificate && slices.Equal(next.WriteTargets, old.WriteTargets) {
 			continue
 		}
 		early := *old

@@ -58,7 +58,7 @@ func wantAbsent(t testingT, s *Store, key string) {
 
 // The format of a collection state is frozen.
 func TestCollectionGolden(t *testing.T) {
-	c := GCState{Promise: 0x0203, Certificate: 0x0102, Endpoints: []uint64{1, 2, 300}}
+	c := GCState{Promise: 0x0203, Certificate: 0x0102, WriteTargets: []uint64{1, 2, 300}}
 	const golden = "01" + "0000000000000203" + "0000000000000102" + "01" + "02" + "ac02"
 	if got := hex.EncodeToString(encodeGCState(c)); got != golden {
 		t.Fatalf("encoded as %s, want %s", got, golden)
@@ -82,7 +82,7 @@ func TestCollectionGolden(t *testing.T) {
 
 func FuzzDecodeCollection(f *testing.F) {
 	f.Add(encodeGCState(GCState{Promise: 9}))
-	f.Add(encodeGCState(GCState{Promise: 9, Certificate: 8, Endpoints: []uint64{1, 1 << 60}}))
+	f.Add(encodeGCState(GCState{Promise: 9, Certificate: 8, WriteTargets: []uint64{1, 1 << 60}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		c, err := decodeGCState(b)
 		if err == nil && !bytes.Equal(encodeGCState(c), b) {
@@ -108,14 +108,14 @@ func TestCollectionStates(t *testing.T) {
 	s = open(t, crashed)
 	defer func() { closeStore(t, s) }()
 	c := s.GC.State(Place{1, 7})
-	if c.Promise != 20 || c.Certificate != 10 || len(c.Endpoints) != 3 || c.Learned.IsZero() {
+	if c.Promise != 20 || c.Certificate != 10 || len(c.WriteTargets) != 3 || c.Learned.IsZero() {
 		t.Fatalf("state is %+v after a crash", c)
 	}
 	// Another set of endpoints has a certificate of its own, even a lower one.
 	if err := s.GC.Certify(Place{1, 7}, 8, []uint64{2, 3, 4}); err != nil {
 		t.Fatal(err)
 	}
-	if c := s.GC.State(Place{1, 7}); c.Certificate != 8 || c.Endpoints[2] != 4 {
+	if c := s.GC.State(Place{1, 7}); c.Certificate != 8 || c.WriteTargets[2] != 4 {
 		t.Fatalf("state is %+v", c)
 	}
 	if err := s.GC.Void(Place{1, 7}); err != nil {

@@ -132,14 +132,14 @@ func (l *Log) Close(upTo hlc.Timestamp) error {
 			return err
 		}
 	}
-	l.closed.Join(upTo)
+	l.closed.Observe(upTo)
 	if !mutant.On("feed-gate") {
 		l.store.GC.applies.wait()
 	}
 	if err := l.store.waitInflight(); err != nil {
 		return err
 	}
-	l.durable.Join(upTo)
+	l.durable.Observe(upTo)
 	return nil
 }
 
@@ -217,7 +217,7 @@ func (l *Logs) load() error {
 		}
 		log := l.Open(binary.BigEndian.Uint32(key[1:]))
 		log.state.Store(s)
-		log.closed.Join(s.reserved)
+		log.closed.Observe(s.reserved)
 		return true, nil
 	})
 	// Damaged rows must not keep the store from opening: a scrub finds them.

@@ -242,7 +242,7 @@ func (h *leafHasher) add(key, encoded []byte) error {
 		l.start = string(key)
 	}
 	l.records++
-	l.unfinished = l.unfinished || len(rec.Fields) > 0 && rec.Unfinished()
+	l.unfinished = l.unfinished || len(rec.Fields) > 0 && rec.NeedsCleanup()
 	l.bytes += uint64(len(key) + len(encoded))
 	if dies {
 		if l.dead == 0 || at < l.oldestDead {

@@ -184,7 +184,7 @@ func TestRotIsFoundCutOutAndFilledAgain(t *testing.T) {
 		}
 		if s.BitRot.Damage() != "" {
 			gaveUp++
-			if err := s.BitRot.GiveUp(); err != nil {
+			if err := s.BitRot.MarkDamaged(); err != nil {
 				t.Fatal(err)
 			}
 			s.Close() // may fail, the store is damaged
@@ -466,7 +466,7 @@ func TestNoFileIsTakenInWhereThereIsDamage(t *testing.T) {
 	if err := take(); !errors.Is(err, ErrCorrupt) {
 		t.Fatalf("error %v, want ErrCorrupt", err)
 	}
-	if err := s.BitRot.Mend(t.Context(), anyKey); err != nil || s.BitRot.Damage() != "" {
+	if err := s.BitRot.Repair(t.Context(), anyKey); err != nil || s.BitRot.Damage() != "" {
 		t.Fatalf("%v, %s", err, s.BitRot.Damage())
 	}
 	if err := take(); err != nil {
@@ -496,7 +496,7 @@ func TestACutThatEndsInDamageLosesNothingElse(t *testing.T) {
 			t.Errorf("%s end: cut out in the middle of damage", ends)
 		}
 		for range 2 { // what was met is inspected
-			if err := s.BitRot.Mend(t.Context(), anyKey); err != nil || s.BitRot.Damage() != "" {
+			if err := s.BitRot.Repair(t.Context(), anyKey); err != nil || s.BitRot.Damage() != "" {
 				t.Fatalf("%s end: %v, %s", ends, err, s.BitRot.Damage())
 			}
 		}
@@ -586,7 +586,7 @@ func TestADamagedFilterOfAPartIsMended(t *testing.T) {
 	if refused == 0 {
 		t.Fatal("no read meets the damage")
 	}
-	if err := s.BitRot.Mend(t.Context(), anyKey); err != nil || s.BitRot.Damage() != "" || len(s.Quarantines.List()) > 0 {
+	if err := s.BitRot.Repair(t.Context(), anyKey); err != nil || s.BitRot.Damage() != "" || len(s.Quarantines.List()) > 0 {
 		t.Fatalf("%v, %s, %d quarantines", err, s.BitRot.Damage(), len(s.Quarantines.List()))
 	}
 	if n := readRefused(t, s); n > 0 {

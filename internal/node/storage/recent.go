@@ -10,14 +10,14 @@ import (
 )
 
 const (
-	// maxRecentBytes bounds the rows of a log in memory. A follower that falls further behind reads the disk.
+	// maxRecentBytes bounds the rows of a log in memory. A reader that falls further behind reads the disk.
 	maxRecentBytes = 4 << 20
-	// followedFor is how long after the last follower they are still kept.
+	// followedFor is how long after the last reader they are still kept.
 	followedFor = 10 * time.Second
 )
 
 // recentRows are the rows of a log in the order in which they reached the disk. Rows arrive out of the order of their times, so
-// without these a follower would have to read all that is not closed again and again. A cursor is the number of a row.
+// without these a reader would have to read all that is not closed again and again. A cursor is the number of a row.
 type recentRows struct {
 	wanted atomic.Bool
 	mu     struct {

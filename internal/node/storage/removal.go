@@ -94,14 +94,14 @@ func (s *Store) RemoveDead(ctx context.Context, p Place, allow func(keys int) er
 	return removed, nil
 }
 
-// Unfinished returns keys of a place at which transactions have left something (see record.Record.Unfinished), and that were last
+// KeysToCleanUp returns keys of a place at which transactions have left something (see record.Record.NeedsCleanup), and that were last
 // written before a time. There are no more than most.
-func (s *Store) Unfinished(ctx context.Context, p Place, before hlc.Timestamp, most int) (keys [][]byte, _ error) {
+func (s *Store) KeysToCleanUp(ctx context.Context, p Place, before hlc.Timestamp, most int) (keys [][]byte, _ error) {
 	ranges, err := s.Trees.ranges(ctx, p, s.GC.State(p).Certificate, func(l *merkleLeaf) bool { return l.unfinished })
 	for i := 0; i < len(ranges) && len(keys) < most && err == nil; i++ {
 		lower, upper := recordRange(p, ranges[i][0], ranges[i][1])
 		err = s.each(lower, upper, func(key, value []byte) (bool, error) {
-			if rec, err := record.Decode(value); err == nil && rec.Unfinished() && rec.Version.Time < before {
+			if rec, err := record.Decode(value); err == nil && rec.NeedsCleanup() && rec.Version.Time < before {
 				keys = append(keys, bytes.Clone(key[placeKeyLen:]))
 			}
 			return len(keys) < most, nil

@@ -226,7 +226,7 @@ func (r *rotten) mend(ctx context.Context) {
 			return
 		case <-r.s.BitRot.Damaged():
 			return
-		case <-r.s.BitRot.Attention():
+		case <-r.s.BitRot.NeedsRepair():
 		case <-time.After(5 * time.Second): // the last try may have failed
 		}
 		if err := r.s.BitRot.inspect(ctx, anyKey); err != nil {

@@ -83,7 +83,7 @@ func TestDamagedLogBeginsAnew(t *testing.T) {
 	if _, _, err := log.Read(q); err == nil {
 		t.Fatal("damaged rows were read")
 	}
-	if err := s.BitRot.Mend(t.Context(), anyKey); err != nil || s.BitRot.Damage() != "" {
+	if err := s.BitRot.Repair(t.Context(), anyKey); err != nil || s.BitRot.Damage() != "" {
 		t.Fatalf("mend: %v; damage: %s", err, s.BitRot.Damage())
 	}
 	q.After = log.Begins(0)

@@ -344,8 +344,8 @@ func (s *Store) Extent() Extent { return s.marker.load().extent() }
 // FoundExtent returns the extent that the directory had before it was opened.
 func (s *Store) FoundExtent() Extent { return s.found.extent() }
 
-// Risen is signalled when the extent may have risen. It is for one receiver.
-func (s *Store) Risen() <-chan struct{} { return s.marker.risen }
+// ExtentChanged is signalled when the extent may have risen. It is for one receiver.
+func (s *Store) ExtentChanged() <-chan struct{} { return s.marker.risen }
 
 // Reserved returns the greatest timestamp that ReserveClock has made durable.
 func (s *Store) Reserved() hlc.Timestamp { return s.marker.load().reserved }

@@ -54,7 +54,7 @@ func LoadTopology(s *storage.Store) (*topology.Topology, error) {
 type Cache struct {
 	store     *storage.Store
 	fence     *replica.Fence
-	follower  topowatch.Follower
+	watcher   topowatch.Watcher
 	logger    *slog.Logger
 	clusterID string
 	// seeds are the configured orchestrators.
@@ -102,7 +102,7 @@ func New(store *storage.Store, fence *replica.Fence, seal *adminv1.Seal, dial rp
 		store: store, fence: fence, clusterID: clusterID, seeds: seeds, logger: logger,
 		adopting: make(chan struct{}, 1), searching: make(chan struct{}, maxSearches), writeLimiter: rate.NewLimiter(persistBytes, 2*persistBytes),
 	}
-	t.follower = topowatch.Follower{Transport: dial, ClusterID: clusterID, Refetched: t.refetched}
+	t.watcher = topowatch.Watcher{Transport: dial, ClusterID: clusterID, Refetched: t.refetched}
 	t.mu.changed = make(chan struct{})
 	t.Contact.lastMessage.Store(time.Now().UnixNano())
 	t.Seal.Store(seal)
@@ -237,7 +237,7 @@ func (t *Cache) Orchestrators() []string {
 
 // Run watches the topology at one orchestrator after the other until ctx ends.
 func (t *Cache) Run(ctx context.Context) {
-	t.follower.Run(ctx, t.Orchestrators, t.Current, t.handleUpdate, func(orchestrator string, err error) {
+	t.watcher.Run(ctx, t.Orchestrators, t.Current, t.handleUpdate, func(orchestrator string, err error) {
 		t.setHealth(nil)
 		if ctx.Err() == nil {
 			t.logger.Debug("topology watch ended", "orchestrator", orchestrator, "reason", err)
@@ -386,17 +386,17 @@ func (t *Cache) search(ctx context.Context, epoch uint64, first []string) error 
 	return last
 }
 
-// fetch is Follower.Fetch with a time limit.
+// fetch is Watcher.Fetch with a time limit.
 func (t *Cache) fetch(ctx context.Context, address string, known *topology.Topology) (*topology.Topology, error) {
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
-	return t.follower.Fetch(ctx, address, known)
+	return t.watcher.Fetch(ctx, address, known)
 }
 
 // AdoptFrom adopts the topology of the node at an address if it is newer, unless this node must not follow it. cc is a
 // connection to that node. Errors are those of asking it.
 func (t *Cache) AdoptFrom(ctx context.Context, cc *grpc.ClientConn, address string) error {
-	next, err := t.follower.FetchOver(ctx, cc, address, t.Current())
+	next, err := t.watcher.FetchOver(ctx, cc, address, t.Current())
 	if err != nil {
 		return err
 	}

@@ -133,7 +133,7 @@ func (r *run) leftByTransactions() string {
 			if ns := t.Namespace(linearSpace); t.Holds(n.Incarnation, v, ns) {
 				holders[v]++
 				for key, raw := range d[copyOf{ns.ID, v}] {
-					if rec, err := record.Decode(raw); err != nil || rec.Unfinished() || seen[key] != nil && !bytes.Equal(seen[key], raw) {
+					if rec, err := record.Decode(raw); err != nil || rec.NeedsCleanup() || seen[key] != nil && !bytes.Equal(seen[key], raw) {
 						return fmt.Sprintf("%s has %s of %s/%s, which is unfinished or differs from other replicas", n.Name, describeRecord(raw), linearSpace, key)
 					}
 					seen[key] = raw

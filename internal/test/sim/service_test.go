@@ -23,11 +23,11 @@ func TestTheJudgeSaysWhetherWritesSucceed(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			nodes := map[uint64]topology.Standing{}
+			nodes := map[uint64]topology.Availability{}
 			for _, n := range s.GetNodes() {
-				nodes[n.GetHealth().GetIncarnation()] = topology.StandingOf(n.GetHealth(), n.GetStatus())
+				nodes[n.GetHealth().GetIncarnation()] = topology.AvailabilityOf(n.GetHealth(), n.GetStatus())
 			}
-			service := top.Judge(nodes).Service(top.Namespace("default"))
+			service := top.Evaluator(nodes).Service(top.Namespace("default"))
 			if (service.NotWritable == 0) != writable || service.NotReadable > 0 {
 				t.Errorf("%s: %+v", when, service)
 			}

@@ -21,9 +21,9 @@ type Visitor struct {
 // Visitor returns who makes a request that Admit has let through.
 func (g *Guard) Visitor(ctx context.Context) Visitor { return Visitor{caller: g.caller(ctx, "")} }
 
-// Stranger returns a visitor of a port that does not ask who comes. It may do everything unless the cluster checks rights, and
+// Anonymous returns a visitor of a port that does not ask who comes. It may do everything unless the cluster checks rights, and
 // else nothing.
-func (g *Guard) Stranger(address string) Visitor {
+func (g *Guard) Anonymous(address string) Visitor {
 	c := &Caller{guard: g, shown: &Who{Address: address}, trusted: true}
 	c.last.Store(&cachedRights{})
 	return Visitor{caller: c, unknown: true}

@@ -136,10 +136,10 @@ func (s *Tunnel) connect(ctx context.Context, address string) (net.Conn, error) 
 // nextRouteDelay is how long one way to a process is tried before the next one is tried as well.
 const nextRouteDelay = 150 * time.Millisecond
 
-// Ways connects a client to the processes of a cluster. It tries the address of a process first. If the
+// Router connects a client to the processes of a cluster. It tries the address of a process first. If the
 // address cannot be reached from here, or belongs to a process of another cluster, the connection goes
 // through an endpoint.
-type Ways struct {
+type Router struct {
 	transport Transport
 	endpoints []string
 	// foreign holds addresses at which a process of another cluster answers.
@@ -147,21 +147,21 @@ type Ways struct {
 }
 
 // Through returns the ways to the processes of the cluster that endpoints belong to.
-func (t Transport) Through(endpoints []string) *Ways {
-	return &Ways{transport: t, endpoints: endpoints}
+func (t Transport) Through(endpoints []string) *Router {
+	return &Router{transport: t, endpoints: endpoints}
 }
 
 // Transport returns a transport that connects in these ways.
-func (w *Ways) Transport() Transport {
+func (w *Router) Transport() Transport {
 	t := w.transport
 	t.Dial = w.dial
 	return t
 }
 
-// Misled reports whether a call failed because a process of another cluster answers at the address. That
+// IsWrongCluster reports whether a call failed because a process of another cluster answers at the address. That
 // happens on a machine where two clusters use the same ports. The next connection goes through an endpoint,
 // so the caller should try again.
-func (w *Ways) Misled(address string, err error) bool {
+func (w *Router) IsWrongCluster(address string, err error) bool {
 	if err == nil || kverror.AsError(err).Reason != kverror.ReasonWrongPeer || slices.Contains(w.endpoints, address) {
 		return false
 	}
@@ -169,7 +169,7 @@ func (w *Ways) Misled(address string, err error) bool {
 	return !known
 }
 
-func (w *Ways) dial(ctx context.Context, address string) (net.Conn, error) {
+func (w *Router) dial(ctx context.Context, address string) (net.Conn, error) {
 	if slices.Contains(w.endpoints, address) {
 		return w.transport.Dial(ctx, address)
 	}

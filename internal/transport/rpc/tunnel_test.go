@@ -158,7 +158,7 @@ func TestTunnelPastAnotherCluster(t *testing.T) {
 		return err
 	}
 	err := ask()
-	if kverror.AsError(err).Reason != kverror.ReasonWrongPeer || !ways.Misled(address, err) {
+	if kverror.AsError(err).Reason != kverror.ReasonWrongPeer || !ways.IsWrongCluster(address, err) {
 		t.Fatalf("the other cluster's process says %v, want that it is of another cluster", err)
 	}
 	if err := ask(); err != nil {

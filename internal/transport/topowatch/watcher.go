@@ -27,8 +27,8 @@ type Update struct {
 	Health map[uint64]*topologyv1.NodeHealth
 }
 
-// Follower watches the topology of one cluster.
-type Follower struct {
+// Watcher watches the topology of one cluster.
+type Watcher struct {
 	Transport rpc.Transport
 	// ClusterID is sent with each request, so that servers of other clusters refuse it. It may be
 	// empty while the cluster is not known.
@@ -49,7 +49,7 @@ const (
 // Run watches one server after the other until ctx ends. addresses returns the servers, the best one
 // first, and current the topology in use. take is called with each update, and left with the reason
 // why a server is no longer watched. An error of take makes it leave the server.
-func (f Follower) Run(ctx context.Context, addresses func() []string, current func() *topology.Topology, take func(context.Context, Update) error, left func(address string, err error)) {
+func (f Watcher) Run(ctx context.Context, addresses func() []string, current func() *topology.Topology, take func(context.Context, Update) error, left func(address string, err error)) {
 	for i := 0; ctx.Err() == nil; i++ {
 		all := addresses()
 		address := all[i%len(all)]
@@ -67,7 +67,7 @@ func (f Follower) Run(ctx context.Context, addresses func() []string, current fu
 }
 
 // Watch watches one server until that fails, or take does. The server sends what differs from known.
-func (f Follower) Watch(ctx context.Context, address string, known *topology.Topology, take func(context.Context, Update) error) error {
+func (f Watcher) Watch(ctx context.Context, address string, known *topology.Topology, take func(context.Context, Update) error) error {
 	cc, err := f.Transport.NewConn(address)
 	if err != nil {
 		return err
@@ -102,7 +102,7 @@ func (f Follower) Watch(ctx context.Context, address string, known *topology.Top
 
 // Fetch asks one server for its topology, and returns known if that is as new. The server sends what
 // differs from known, or the whole if known is empty.
-func (f Follower) Fetch(ctx context.Context, address string, known *topology.Topology) (*topology.Topology, error) {
+func (f Watcher) Fetch(ctx context.Context, address string, known *topology.Topology) (*topology.Topology, error) {
 	cc, err := f.Transport.NewConn(address)
 	if err != nil {
 		return nil, err
@@ -112,7 +112,7 @@ func (f Follower) Fetch(ctx context.Context, address string, known *topology.Top
 }
 
 // FetchOver is Fetch over a connection that the caller has to the server.
-func (f Follower) FetchOver(ctx context.Context, cc *grpc.ClientConn, address string, known *topology.Topology) (*topology.Topology, error) {
+func (f Watcher) FetchOver(ctx context.Context, cc *grpc.ClientConn, address string, known *topology.Topology) (*topology.Topology, error) {
 	resp, err := topologyv1.NewTopologyServiceClient(cc).GetTopology(ctx, &topologyv1.GetTopologyRequest{ClusterId: f.ClusterID, KnownEpoch: known.Epoch})
 	if err != nil {
 		return nil, err
@@ -122,7 +122,7 @@ func (f Follower) FetchOver(ctx context.Context, cc *grpc.ClientConn, address st
 
 // updated returns the topology that a message makes of known. It fetches the whole if the message
 // was made for another topology.
-func (f Follower) updated(ctx context.Context, address string, known *topology.Topology, m topology.Updating) (*topology.Topology, error) {
+func (f Watcher) updated(ctx context.Context, address string, known *topology.Topology, m topology.Updating) (*topology.Topology, error) {
 	t, err := topology.Updated(known, m)
 	if !errors.Is(err, topology.ErrOtherBase) {
 		return t, err

@@ -65,7 +65,7 @@ func TestWholeTopologyIsFetched(t *testing.T) {
 			go g.Serve(l)
 			defer g.Stop()
 			refetched := false
-			f := Follower{Transport: rpc.Transport{Dial: rpc.NetDialer}, ClusterID: "c", Refetched: func(_ string, known, whole *topology.Topology) {
+			f := Watcher{Transport: rpc.Transport{Dial: rpc.NetDialer}, ClusterID: "c", Refetched: func(_ string, known, whole *topology.Topology) {
 				refetched = known.Epoch == 5 && whole.Epoch == 7
 			}}
 			var got *topology.Topology
