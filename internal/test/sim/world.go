@@ -51,6 +51,8 @@ type Config struct {
 	Redis bool
 	// Node, when set, changes the settings of each node.
 	Node func(*node.Config)
+	// Orchestrator, when set, changes the settings of each orchestrator.
+	Orchestrator func(*orchestrator.Config)
 	// SyncDelay draws how long the records of a commit are visible before their sync begins. Default 0.
 	SyncDelay func(name string) time.Duration
 	// CPU returns the share of its CPU that each node uses. Without it, nodes are idle.
@@ -195,6 +197,9 @@ func (w *World) addOrchestrator(name, host string, peers []orchestrator.Peer) {
 			FS: newFaultyDisk(p.disk, &p.trouble), Listen: in.listen, Dial: in.dial, Identify: w.identify, WallClock: p.wall, BootClock: p.boot.now,
 			Gossip: func(bind string) (memberlist.Transport, error) { return newGossipTransport(in, bind) },
 			Raft:   func(bind, _ string) (raft.StreamLayer, error) { return newRaftStreams(in, bind) },
+		}
+		if w.cfg.Orchestrator != nil {
+			w.cfg.Orchestrator(&cfg)
 		}
 		o, err := orchestrator.Start(cfg)
 		if err != nil {
@@ -630,6 +635,12 @@ func (w *World) SetDisk(name string, disk *vfs.MemFS) { w.process(name).disk = d
 
 // Close stops every process, and leaves their goroutines time to end.
 func (w *World) Close() {
+	w.StopAll()
+	time.Sleep(time.Minute)
+}
+
+// StopAll is Close without the wait, for a world that runs in real time.
+func (w *World) StopAll() {
 	w.mu.Lock()
 	conns := w.mu.conns
 	w.mu.Unlock()
@@ -641,5 +652,4 @@ func (w *World) Close() {
 			w.Stop(p.name)
 		}
 	}
-	time.Sleep(time.Minute)
 }
