@@ -1,13 +1,60 @@
 package clitest
 
 import (
+	"bytes"
+	"context"
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/cli"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 )
+
+// Ran is what came of a run of kvctl.
+type Ran struct {
+	Stdout, Stderr string
+	Code           int
+}
+
+// Run runs kvctl without any surroundings but those that change gives.
+func Run(t *testing.T, change func(*cli.App), args ...string) Ran {
+	t.Helper()
+	return RunIn(context.Background(), t, change, args...)
+}
+
+// RunIn is Run under a context.
+func RunIn(ctx context.Context, t *testing.T, change func(*cli.App), args ...string) Ran {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	var stdout, stderr bytes.Buffer
+	a := &cli.App{
+		Stdin: strings.NewReader(""), Stdout: &stdout, Stderr: &stderr, Getenv: func(string) string { return "" },
+		ConfigDir: filepath.Join(t.TempDir(), "kvasir"), Software: "v0-test",
+	}
+	change(a)
+	code := a.Run(ctx, args)
+	return Ran{stdout.String(), stderr.String(), code}
+}
+
+// Want fails the test unless a run ended with a code, and its output has all texts.
+func (r Ran) Want(t *testing.T, code int, texts ...string) Ran {
+	t.Helper()
+	if r.Code != code {
+		t.Fatalf("exit code %d, want %d\nstdout: %s\nstderr: %s", r.Code, code, r.Stdout, r.Stderr)
+	}
+	for _, text := range texts {
+		if !strings.Contains(r.Stdout+r.Stderr, text) {
+			t.Errorf("%q is missing in\nstdout: %s\nstderr: %s", text, r.Stdout, r.Stderr)
+		}
+	}
+	return r
+}
 
 // File writes an input file.
 func File(t *testing.T, content string) string {
