@@ -1,3 +1,5 @@
+// Package clitest runs kvctl in tests, against real nodes and orchestrators: usually those of Simulate, in virtual time. Alter and Intercept
+// put a proxy between kvctl and the cluster, which implements no service itself. Only tests import this package.
 package clitest
 
 import (
@@ -5,16 +7,17 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os/signal"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli"
@@ -27,37 +30,77 @@ import (
 // Cluster is a simulated cluster, and runs kvctl against it.
 type Cluster struct {
 	*sim.World
-	t *testing.T
+	t        *testing.T
+	realTime bool
 	// dial opens the connections of kvctl, whose user is sim.Operator.
 	dial func(*cli.App)
-	// altered has the functions of Alter, by the name of the answer.
-	altered map[protoreflect.FullName]func(address string, answer proto.Message) error
-	// standIns counts the servers of Alter, and stop has what ends them.
-	standIns int
+	// proxied is set while those connections go through proxies, which call the hooks.
+	proxied bool
+	hooks   hooks
+	// proxies counts the proxies, and stop has what ends them.
+	proxies  int
 	stop     []func()
+	restarts restarts
 }
 
 // Simulate runs a test in virtual time with a cluster that has formed its ring, in zones z1 to z3. The network takes no time, and each command
 // begins with a new second, so that outputs are the same in each run. Like any synctest bubble, the test has no subtests.
 func Simulate(t *testing.T, cfg sim.Config, test func(t *testing.T, c *Cluster)) {
 	t.Helper()
-	if cfg.Backups == nil {
-		cfg.Backups = func(_, name string) (backup.Target, error) { return nil, fmt.Errorf("nodes do not reach %s", name) }
-	}
+	startSignalHandling()
 	synctest.Test(t, func(t *testing.T) {
-		cfg.Seed, cfg.Orchestrators, cfg.Zones, cfg.Vnodes = 1, max(cfg.Orchestrators, 1), 3, 8
-		w := sim.New(t, cfg)
-		defer w.Close()
-		w.Net.SetLatency(func(string, string) (base, jitter time.Duration) { return 0, 0 })
-		c := &Cluster{World: w, t: t, dial: As(w, sim.Operator)}
-		defer func() {
-			for _, stop := range c.stop {
-				stop()
-			}
-		}()
+		c := newCluster(t, cfg)
+		defer c.Close()
+		defer c.finish()
 		time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute)))
 		test(t, c)
 	})
+}
+
+// startSignalHandling makes package signal start its goroutines outside of any bubble. They never end, and commands such as bench would start them.
+var startSignalHandling = sync.OnceFunc(func() {
+	_, stop := signal.NotifyContext(context.Background(), syscall.SIGHUP)
+	stop()
+})
+
+// InRealTime starts the cluster of Simulate in real time, which takes seconds. It is for tests in which time must pass while kvctl runs
+// another program: virtual time stands still meanwhile.
+func InRealTime(t *testing.T, cfg sim.Config) *Cluster {
+	t.Helper()
+	c := newCluster(t, cfg)
+	c.realTime = true
+	t.Cleanup(func() {
+		c.finish()
+		c.StopAll()
+	})
+	return c
+}
+
+func newCluster(t *testing.T, cfg sim.Config) *Cluster {
+	t.Helper()
+	if cfg.Backups == nil {
+		cfg.Backups = func(_, name string) (backup.Target, error) { return nil, fmt.Errorf("nodes do not reach %s", name) }
+	}
+	cfg.Seed, cfg.Orchestrators, cfg.Zones, cfg.Vnodes = 1, max(cfg.Orchestrators, 1), 3, 8
+	c := &Cluster{t: t}
+	c.allowRestarts(&cfg)
+	c.World = sim.New(t, cfg)
+	c.dial = As(c.World, sim.Operator)
+	c.SetLatency(0)
+	return c
+}
+
+// finish waits for restarts that are under way, and stops the proxies.
+func (c *Cluster) finish() {
+	c.restarts.running.Wait()
+	for _, stop := range c.stop {
+		stop()
+	}
+}
+
+// SetLatency sets how long each message takes. Without latency, virtual time stands still while kvctl sends one request after the other.
+func (c *Cluster) SetLatency(d time.Duration) {
+	c.Net.SetLatency(func(string, string) (base, jitter time.Duration) { return d, 0 })
 }
 
 // As makes kvctl a client of a user.
@@ -81,7 +124,9 @@ func (c *Cluster) RunWith(change func(*cli.App), args ...string) Ran {
 // RunIn is RunWith under a context.
 func (c *Cluster) RunIn(ctx context.Context, change func(*cli.App), args ...string) Ran {
 	c.t.Helper()
-	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
+	if !c.realTime {
+		time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
+	}
 	return RunIn(ctx, c.t, func(a *cli.App) {
 		a.Getenv = c.Getenv
 		c.dial(a)

@@ -1,5 +1,3 @@
-// Package clitest runs kvctl in tests. New tests use Simulate: a cluster of real nodes and orchestrators in virtual time. Fake is a
-// cluster that keeps its records in a map, for the tests that look into requests. Only tests import this package.
 package clitest
 
 import (
