@@ -13,19 +13,22 @@ import (
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // TestSpellings: what people type in another way reaches the cluster in the one way that every
 // version of it reads.
 func TestSpellings(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 2}, testSpellings)
+}
+
+func testSpellings(t *testing.T, f *clitest.Cluster) {
+	puts := clitest.Requests[*kvv1.PutRequest](f)
 	for in, want := range map[string]string{"QUORUM": "quorum", "All": "all", "40 %": "40%", "0.4": "40%", "1": "1"} {
 		f.Run("put", "k", "v", "-w", in).Want(t, 0)
-		f.Mu.Lock()
-		if got := f.Mu.Puts[len(f.Mu.Puts)-1].GetWriteQuorum(); got != want {
+		if got := puts()[len(puts())-1].GetWriteQuorum(); got != want {
 			t.Errorf("-w %q sent %q, want %q", in, got, want)
 		}
-		f.Mu.Unlock()
 	}
 	f.Run("put", "k", "v", "-w", "1.0").Want(t, 2, "write a count without a point (1), or a percent with a % sign (100%)")
 	f.Run("put", "k", "v", "--ttl", "2 h").Want(t, 0)
@@ -33,9 +36,9 @@ func TestSpellings(t *testing.T) {
 	if ns["w"] != "all" || ns["repair_chance"] != 0.25 || ns["ttl_ms"] != 14*86_400_000.0 {
 		t.Errorf("namespace %v", ns)
 	}
-	spaced := strings.ReplaceAll(f.Endpoints(), ",", ", ")
+	spaced := strings.Join(f.Endpoints(), ", ")
 	f.Run("get", "k", "--endpoints", spaced).Want(t, 0)
-	f.Run("get", "k", "--endpoints", f.Nodes[0].Address, "--endpoints", f.Nodes[1].Address).Want(t, 0)
+	f.Run("get", "k", "--endpoints", f.Endpoints()[0], "--endpoints", f.Endpoints()[1]).Want(t, 0)
 	env := map[string]string{"KVCTL_ENDPOINTS": spaced}
 	f.RunWith(func(a *cli.App) { a.Getenv = func(name string) string { return env[name] } }, "get", "k").Want(t, 0)
 }

@@ -18,7 +18,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/view"
-	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
@@ -170,7 +169,10 @@ func testCreateReadsBack(t *testing.T, f *clitest.Cluster) {
 
 // The output of health names problems of regular backups. A pause is none, but people may forget it.
 func TestHealthOfBackups(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testHealthOfBackups)
+}
+
+func testHealthOfBackups(t *testing.T, f *clitest.Cluster) {
 	f.Run("backup", "schedule", "/mnt/backups", "--every", "1h").Want(t, 0)
 	now := uint64(time.Now().UnixMilli())
 	const hour = 3_600_000
@@ -186,9 +188,7 @@ func TestHealthOfBackups(t *testing.T) {
 		{&adminv1.BackupStatus{NewestMs: now, Alone: "node1"}, "no other node than node1"},
 	} {
 		tc.status.Target = "/mnt/backups"
-		f.Mu.Lock()
-		f.Mu.Scheduled = tc.status
-		f.Mu.Unlock()
+		clitest.Alter(f, func(r *adminv1.ListOperationsResponse) error { r.Backup = tc.status; return nil })
 		out := f.Run("health").Want(t, 0, "ok\n", tc.want).Stdout
 		if tc.want == "" && strings.Contains(out, "backup") {
 			t.Errorf("with %v: %s", tc.status, out)
@@ -210,41 +210,46 @@ func TestDropReplaced(t *testing.T) {
 		{name: "a node does not answer", late: true, remains: true, want: "node2 does not answer"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			f, ctx := clitest.New(t, 3), context.Background()
-			f.Run("namespace", "create", "default-restored").Want(t, 0)
-			f.Mu.Lock()
-			both := f.Mu.Topology.GetNamespaces()
-			both[0].Name, both[1].Name = both[1].Name, both[0].Name
-			f.Mu.Unlock()
-			if test.written != "" {
-				f.Run("put", test.written, "value", "-n", "default-restored").Want(t, 0)
-			}
-			f.Mu.Lock()
-			for inc, s := range f.Mu.Status {
-				if s.Epoch = f.Mu.Topology.GetEpoch(); test.late && inc == 2 {
-					s.Epoch = 1
+			clitest.Simulate(t, sim.Config{Nodes: 2}, func(t *testing.T, f *clitest.Cluster) {
+				ctx := t.Context()
+				f.Run("namespace", "create", "default-restored").Want(t, 0)
+				f.Run("namespace", "swap", "default", "default-restored").Want(t, 0)
+				if test.written != "" {
+					f.Run("put", test.written, "value", "-n", "default-restored").Want(t, 0)
 				}
-			}
-			f.Mu.Unlock()
-			var stderr bytes.Buffer
-			cluster := &connect.Connection{Getenv: f.Getenv, Config: connect.ConfigDir(t.TempDir()), Timeout: 10 * time.Second, Settle: time.Nanosecond}
-			if err := backups.DropReplaced(ctx, &terminal.Terminal{Stderr: &stderr}, cluster, 10*time.Second); err != nil {
-				t.Fatal(err)
-			}
-			if !strings.Contains(stderr.String(), test.want) {
-				t.Errorf("it says %q, want %q", stderr.String(), test.want)
-			}
-			if now, err := cluster.Topology(ctx); err != nil || (now.Namespace("default-restored") != nil) != test.remains {
-				t.Errorf("the namespace remains: %t, want %t: %v", !test.remains, test.remains, err)
-			}
+				time.Sleep(time.Second) // all nodes have the new names
+				if test.late {
+					f.AlterStatus(func(s *adminv1.NodeStatus) {
+						if s.GetName() == "node2" {
+							s.Epoch = 1
+						}
+					})
+				}
+				var stderr bytes.Buffer
+				cluster := &connect.Connection{Getenv: f.Getenv, Dial: f.Dial, Config: connect.ConfigDir(t.TempDir()), Timeout: 10 * time.Second, Settle: time.Nanosecond}
+				if err := backups.DropReplaced(ctx, &terminal.Terminal{Stderr: &stderr}, cluster, 10*time.Second); err != nil {
+					t.Fatal(err)
+				}
+				if !strings.Contains(stderr.String(), test.want) {
+					t.Errorf("it says %q, want %q", stderr.String(), test.want)
+				}
+				time.Sleep(time.Second)
+				if now, err := cluster.Topology(ctx); err != nil || (now.Namespace("default-restored") != nil) != test.remains {
+					t.Errorf("the namespace remains: %t, want %t: %v", !test.remains, test.remains, err)
+				}
+			})
 		})
 	}
 }
 
 // Somebody else can end the same restore first, take its name, or drop its namespace.
 func TestRestoreOvertaken(t *testing.T) {
-	f, ctx := clitest.New(t, 3), context.Background()
-	cluster := &connect.Connection{Getenv: f.Getenv, Config: connect.ConfigDir(t.TempDir()), Timeout: 10 * time.Second}
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testRestoreOvertaken)
+}
+
+func testRestoreOvertaken(t *testing.T, f *clitest.Cluster) {
+	ctx := t.Context()
+	cluster := &connect.Connection{Getenv: f.Getenv, Dial: f.Dial, Config: connect.ConfigDir(t.TempDir()), Timeout: 10 * time.Second}
 	f.Run("namespace", "create", "orders").Want(t, 0)
 	f.Run("namespace", "create", "partial").Want(t, 0)
 	missing, exists := client.ErrNamespaceNotFound, &topology.Refusal{Kind: topology.Exists, Reason: "NAMESPACE_EXISTS"}
@@ -271,14 +276,24 @@ func TestRestoreOvertaken(t *testing.T) {
 
 // A backup that kvctl makes is an operation, which others can pause and abort.
 func TestBackupIsAnOperation(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testBackupIsAnOperation)
+}
+
+func testBackupIsAnOperation(t *testing.T, f *clitest.Cluster) {
 	for _, k := range []string{"a/1", "a/2", "b"} {
 		f.Run("put", k, "value").Want(t, 0)
 	}
 	target := filepath.Join(t.TempDir(), "backups")
-	f.Mu.Lock()
-	f.Mu.Wanted = []topologyv1.Operation_State{topologyv1.Operation_STATE_PAUSED, topologyv1.Operation_STATE_ABORTING}
-	f.Mu.Unlock()
+	wanted := make(chan topologyv1.Operation_State, 2)
+	wanted <- topologyv1.Operation_STATE_PAUSED
+	wanted <- topologyv1.Operation_STATE_ABORTING
+	clitest.Alter(f, func(r *adminv1.ReportOperationResponse) error {
+		select {
+		case r.State = <-wanted:
+		default:
+		}
+		return nil
+	})
 	f.Run("backup", "create", target, "--rate", "1").Want(t, 1, "aborted with kvctl operation abort: there is no new backup")
 	f.Run("backup", "create", target).Want(t, 0, "has 3 records")
 
@@ -303,26 +318,33 @@ func TestBackupIsAnOperation(t *testing.T) {
 }
 
 func TestOperationsWithBackups(t *testing.T) {
-	f := clitest.New(t, 3)
-	f.Mu.Lock()
-	f.Mu.Backups = map[uint64]*adminv1.ObservedOperation{123456: {TotalBytes: 4 << 30, Operation: &topologyv1.Operation{
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testOperationsWithBackups)
+}
+
+func testOperationsWithBackups(t *testing.T, f *clitest.Cluster) {
+	_, err := f.Control("orch1").ReportOperation(t.Context(), &adminv1.ReportOperationRequest{Operation: &adminv1.ObservedOperation{TotalBytes: 4 << 30, Operation: &topologyv1.Operation{
 		Id: 123456, Kind: "backup", Title: "orders to /mnt/backups, by kvctl on db1", State: topologyv1.Operation_STATE_PAUSED, StartedMs: 1772366400000, EndedMs: 1772366460000, MovedBytes: 1 << 30, MovedRecords: 5,
-	}}}
-	f.Mu.Unlock()
+	}}})
+	if err != nil {
+		t.Fatal(err)
+	}
 	clitest.Golden(t, "operation-backup", f.Run("operation", "ls").Want(t, 0).Stdout+f.Run("operation", "show", "123456").Want(t, 0).Stdout)
 }
 
 // Requests contain the name of a namespace. If the name belongs to another one at the end, the records may be those of both.
 func TestBackupNoticesRenamedNamespaces(t *testing.T) {
-	f, ctx := clitest.New(t, 3), context.Background()
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testBackupNoticesRenamedNamespaces)
+}
+
+func testBackupNoticesRenamedNamespaces(t *testing.T, f *clitest.Cluster) {
+	ctx := t.Context()
 	f.Run("put", "k", "value").Want(t, 0)
-	c, err := client.New(ctx, strings.Split(f.Endpoints(), ","))
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := f.Client()
 	defer c.Close()
 	of := func(id uint32, name string) *topology.Topology {
-		return &topology.Topology{Namespaces: []topology.Namespace{{ID: id, Name: name, N: 3, W: quorum.Majority, R: quorum.Majority}}}
+		ns := f.Topology().Namespaces[0]
+		ns.ID, ns.Name = id, name
+		return &topology.Topology{Namespaces: []topology.Namespace{ns}}
 	}
 	for _, test := range []struct {
 		latest *topology.Topology

@@ -1,28 +1,37 @@
 package backups_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"iter"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
+
+	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/backups"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // backupOfOrders makes a backup of a namespace orders, whose values have some bytes, and returns its directory.
-func backupOfOrders(t *testing.T, f *clitest.Fake, records, valueBytes int) (string, *backup.Manifest) {
+func backupOfOrders(t *testing.T, f *clitest.Cluster, records, valueBytes int) (string, *backup.Manifest) {
 	t.Helper()
 	dir := t.TempDir()
 	target, err := backup.OpenTarget(dir, os.Getenv)
@@ -33,9 +42,7 @@ func backupOfOrders(t *testing.T, f *clitest.Fake, records, valueBytes int) (str
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.Mu.Lock()
-	settings, err := protojson.Marshal(f.Mu.Topology.GetNamespaces()[0])
-	f.Mu.Unlock()
+	settings, err := protojson.Marshal(f.Topology().Namespaces[0].Proto())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,33 +62,38 @@ func backupOfOrders(t *testing.T, f *clitest.Fake, records, valueBytes int) (str
 	return dir, m
 }
 
+// loseConnectionAfter lets some requests of a restore through, and fails all later ones.
+func loseConnectionAfter(f *clitest.Cluster, requests int32) {
+	var sent atomic.Int32
+	clitest.Intercept(f, func(*kvv1.RestoreRequest) error {
+		if sent.Add(1) > requests {
+			return kverror.Errorf(codes.FailedPrecondition, "LOST", "the connection is lost")
+		}
+		return nil
+	})
+}
+
 // The same command continues a restore that was interrupted, unless an earlier version began it.
 func TestRestoreContinues(t *testing.T) {
 	for _, earlier := range []bool{false, true} {
 		t.Run(fmt.Sprintf("of an earlier version %t", earlier), func(t *testing.T) {
 			const records = 100_000
-			f := clitest.New(t, 3)
-			dir, m := backupOfOrders(t, f, records, 0)
-			if earlier {
-				f.Run("namespace", "create", backups.UnorderedName(m, m.Namespace("orders"), "orders", &backups.RestoreFlags{})).Want(t, 0)
-			}
-			lots := 20 // four fifths of the records
-			f.Mu.Lock()
-			f.Mu.Restores = &lots
-			f.Mu.Unlock()
-			f.Run("restore", dir, "-n", "orders").Want(t, 1, "the connection is lost", "run the restore again to continue")
-			f.Mu.Lock()
-			f.Mu.Restores = nil
-			f.Mu.Unlock()
-			second := f.Run("restore", dir, "-n", "orders").Want(t, 0, "orders from backup "+m.ID)
-			if continued := strings.Contains(second.Stderr, "continuing from key") && strings.Contains(second.Stdout, "restored the rest"); continued == earlier {
-				t.Errorf("it continues: %t\n%s%s", continued, second.Stderr, second.Stdout)
-			}
-			f.Mu.Lock()
-			defer f.Mu.Unlock()
-			if got := len(f.Mu.Records["orders"]); got != records {
-				t.Errorf("%d of %d records are there", got, records)
-			}
+			clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+				dir, m := backupOfOrders(t, f, records, 0)
+				if earlier {
+					f.Run("namespace", "create", backups.UnorderedName(m, m.Namespace("orders"), "orders", &backups.RestoreFlags{})).Want(t, 0)
+				}
+				loseConnectionAfter(f, 20) // four fifths of the records
+				f.Run("restore", dir, "-n", "orders").Want(t, 1, "the connection is lost", "run the restore again to continue")
+				f.Unaltered()
+				second := f.Run("restore", dir, "-n", "orders").Want(t, 0, "orders from backup "+m.ID)
+				if continued := strings.Contains(second.Stderr, "continuing from key") && strings.Contains(second.Stdout, "restored the rest"); continued == earlier {
+					t.Errorf("it continues: %t\n%s%s", continued, second.Stderr, second.Stdout)
+				}
+				if got := len(f.Records("orders")); got != records {
+					t.Errorf("%d of %d records are there", got, records)
+				}
+			})
 		})
 	}
 }
@@ -96,25 +108,23 @@ func TestLargeRestoreKeepsItsOrder(t *testing.T) {
 		{"begun with them", "", missing, "continuing: about"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := clitest.New(t, 3)
-			dir, _ := backupOfOrders(t, f, records, 200)
-			restore := func(tempDir string, lots *int) clitest.Ran {
-				t.Setenv("TMPDIR", tempDir)
-				f.Mu.Lock()
-				f.Mu.Restores = lots
-				f.Mu.Unlock()
-				return f.Run("restore", dir, "-n", "orders")
-			}
-			restore(tc.first, new(20)).Want(t, 1, "the connection is lost")
-			if tc.second == missing {
-				restore(missing, nil).Want(t, 1, "set TMPDIR to a directory on a disk with 43 MiB free")
-			}
-			restore("", nil).Want(t, 0, tc.says, "restored the rest")
-			f.Mu.Lock()
-			defer f.Mu.Unlock()
-			if got := len(f.Mu.Records["orders"]); got != records {
-				t.Errorf("%d of %d records are there", got, records)
-			}
+			clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+				dir, _ := backupOfOrders(t, f, records, 200)
+				restore := func(tempDir string) clitest.Ran {
+					t.Setenv("TMPDIR", tempDir)
+					return f.Run("restore", dir, "-n", "orders")
+				}
+				loseConnectionAfter(f, 20)
+				restore(tc.first).Want(t, 1, "the connection is lost")
+				f.Unaltered()
+				if tc.second == missing {
+					restore(missing).Want(t, 1, "set TMPDIR to a directory on a disk with 43 MiB free")
+				}
+				restore("").Want(t, 0, tc.says, "restored the rest")
+				if got := len(f.Records("orders")); got != records {
+					t.Errorf("%d of %d records are there", got, records)
+				}
+			})
 		})
 	}
 }
@@ -164,56 +174,66 @@ func testRestoreNamesMissingRights(t *testing.T, f *clitest.Cluster) {
 func TestRestoreLogins(t *testing.T) {
 	for _, encrypted := range []bool{true, false} {
 		t.Run(fmt.Sprintf("encrypted %t", encrypted), func(t *testing.T) {
-			f, dir := clitest.New(t, 3), t.TempDir()
-			f.Run("user", "add", "shop").Want(t, 0)
-			f.Run("user", "add", "boss").Want(t, 0)
-			f.Run("user", "grant", "shop", "read").Want(t, 0)
-			f.Run("namespace", "create", "cache").Want(t, 0)
-			f.Run("user", "grant", "shop", "read", "-n", "cache").Want(t, 0)
+			password := secure.HashPassword("the password")
 			token, expired, stolen := [32]byte{1}, [32]byte{2}, [32]byte{3}
-			f.Mu.Lock()
-			a := f.Mu.Topology.GetAccess()
-			for _, u := range a.GetUsers() {
-				if u.GetName() == "shop" {
-					u.PasswordHash = "$argon2id$of-the-password"
-					u.Tokens = []*topologyv1.Token{{Id: "new", Hash: token[:]}, {Id: "old", Hash: expired[:], ExpiresMs: 1772366400001}}
-				}
-			}
-			a.Revoked = []*topologyv1.RevokedCertificate{{Fingerprint: stolen[:], Name: "shop"}}
-			f.Mu.Unlock()
+			dir := t.TempDir()
 			target, flags := filepath.Join(dir, "backups"), []string(nil)
-			if encrypted {
-				key := filepath.Join(dir, "key")
-				if err := os.WriteFile(key, []byte(f.Run("backup", "key").Want(t, 0).Stdout), 0o600); err != nil {
+			var expires time.Time // of the old token: after the backup, and before the restore
+			clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+				f.Run("user", "add", "shop").Want(t, 0)
+				f.Run("user", "add", "boss").Want(t, 0)
+				f.Run("user", "grant", "shop", "read").Want(t, 0)
+				f.Run("namespace", "create", "cache").Want(t, 0)
+				f.Run("user", "grant", "shop", "read", "-n", "cache").Want(t, 0)
+				expires = time.Now().Add(20 * time.Second)
+				shop := &adminv1.AccessEdit_User{User: "shop"}
+				_, err := f.Control("orch1").ChangeAccess(t.Context(), &adminv1.ChangeAccessRequest{Edits: []*adminv1.AccessEdit{
+					{Of: shop, Edit: &adminv1.AccessEdit_PasswordHash{PasswordHash: password}},
+					{Of: shop, Edit: &adminv1.AccessEdit_AddToken{AddToken: &topologyv1.Token{Id: "new", Hash: token[:]}}},
+					{Of: shop, Edit: &adminv1.AccessEdit_AddToken{AddToken: &topologyv1.Token{Id: "old", Hash: expired[:], ExpiresMs: uint64(expires.UnixMilli())}}},
+					{Edit: &adminv1.AccessEdit_RevokeCertificate{RevokeCertificate: &topologyv1.RevokedCertificate{Fingerprint: stolen[:], Name: "shop"}}},
+				}})
+				if err != nil {
 					t.Fatal(err)
 				}
-				flags = []string{"--key-file", key}
-			}
-			f.Run(append([]string{"backup", "create", target, "-n", "default"}, flags...)...).Want(t, 0)
-
-			other := clitest.New(t, 3)
-			other.Mu.Lock()
-			other.Mu.Topology.ClusterId = "another"
-			other.Mu.Unlock()
-			other.Run("user", "add", "boss").Want(t, 0)
-			says := "restored the settings, and the users with their rights, tokens and passwords"
-			if !encrypted {
-				says = "This backup has no tokens and passwords"
-			}
-			other.Run(append([]string{"restore", target, "--cluster"}, flags...)...).Want(t, 0, says, "boss existed before the restore", "shop does not get the rights for namespace cache")
-			other.Mu.Lock()
-			defer other.Mu.Unlock()
-			restored, err := topology.FromProto(other.Mu.Topology)
-			if err != nil {
-				t.Fatal(err)
-			}
-			u := restored.Access.User("shop")
-			if u == nil || len(u.Grants) != 1 || !restored.Access.Revoked(stolen) {
-				t.Fatalf("the user is %+v, and the stolen certificate is revoked: %t", u, restored.Access.Revoked(stolen))
-			}
-			if has := u.PasswordHash == "$argon2id$of-the-password" && len(u.Tokens) == 1 && u.Tokens[0].Hash == token; has != encrypted {
-				t.Errorf("the password is %q, the tokens are %v", u.PasswordHash, u.Tokens)
-			}
+				if encrypted {
+					key := filepath.Join(dir, "key")
+					if err := os.WriteFile(key, []byte(f.Run("backup", "key").Want(t, 0).Stdout), 0o600); err != nil {
+						t.Fatal(err)
+					}
+					flags = []string{"--key-file", key}
+				}
+				f.Run(append([]string{"backup", "create", target, "-n", "default"}, flags...)...).Want(t, 0)
+			})
+			clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, other *clitest.Cluster) {
+				time.Sleep(time.Until(expires))
+				other.Run("user", "add", "boss").Want(t, 0)
+				says := "restored the settings, and the users with their rights, tokens and passwords"
+				if !encrypted {
+					says = "This backup has no tokens and passwords"
+				}
+				other.Run(append([]string{"restore", target, "--cluster"}, flags...)...).Want(t, 0, says, "boss existed before the restore", "shop does not get the rights for namespace cache")
+				access, err := other.Control("orch1").GetAccess(t.Context(), &adminv1.GetAccessRequest{})
+				if err != nil {
+					t.Fatal(err)
+				}
+				isShop := func(u *topologyv1.User) bool { return u.GetName() == "shop" }
+				users := access.GetAccess().GetUsers()
+				revoked := slices.ContainsFunc(access.GetAccess().GetRevoked(), func(c *topologyv1.RevokedCertificate) bool { return bytes.Equal(c.GetFingerprint(), stolen[:]) })
+				if i := slices.IndexFunc(users, isShop); i < 0 || len(users[i].GetGrants()) != 1 || !revoked {
+					t.Fatalf("the users are %v, and the stolen certificate is revoked: %t", users, revoked)
+				}
+				logins, err := other.Control("orch1").GetLogins(t.Context(), &adminv1.GetLoginsRequest{})
+				if err != nil {
+					t.Fatal(err)
+				}
+				has := slices.ContainsFunc(logins.GetUsers(), func(u *topologyv1.User) bool {
+					return isShop(u) && u.GetPasswordHash() == password && len(u.GetTokens()) == 1 && bytes.Equal(u.GetTokens()[0].GetHash(), token[:])
+				})
+				if has != encrypted {
+					t.Errorf("the logins are %v", logins.GetUsers())
+				}
+			})
 		})
 	}
 }

@@ -11,13 +11,32 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/bench"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
+// latency makes virtual time pass while a bench runs.
+const latency = 2 * time.Millisecond
+
+// benchNamespaces returns the namespaces that benches have created and that are still there.
+func benchNamespaces(f *clitest.Cluster) (left []*topologyv1.Namespace) {
+	time.Sleep(time.Second) // the node has the latest topology
+	for _, ns := range f.Topology().Namespaces {
+		if strings.HasPrefix(ns.Name, bench.BenchPrefix) {
+			left = append(left, ns.Proto())
+		}
+	}
+	return left
+}
+
 func TestBench(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testBench)
+}
+
+func testBench(t *testing.T, f *clitest.Cluster) {
+	f.SetLatency(latency)
 	f.Run("bench", "--records", "50", "--reads", "0.5", "--duration", "300ms", "--threads", "4", "--value-bytes", "10").
 		Want(t, 0, "operations/s", "4 threads", "update", "read")
 	f.Run("bench", "--workload", "f", "--records", "50", "--duration", "300ms", "--target", "100").Want(t, 0, "workload f", "target 100", "read-modify-write")
@@ -45,64 +64,65 @@ func TestBenchDropsItsNamespace(t *testing.T) {
 	short := []string{"bench", "--records", "50", "--duration", "100ms", "--threads", "4"}
 	for _, tc := range []struct {
 		name string
-		run  func(t *testing.T, f *clitest.Fake)
+		run  func(t *testing.T, f *clitest.Cluster)
 	}{
-		{"at the end", func(t *testing.T, f *clitest.Fake) { f.Run(short...).Want(t, 0) }},
-		{"after an interrupt", func(t *testing.T, f *clitest.Fake) {
+		{"at the end", func(t *testing.T, f *clitest.Cluster) { f.Run(short...).Want(t, 0) }},
+		{"after an interrupt", func(t *testing.T, f *clitest.Cluster) {
 			ctx, interrupt := context.WithCancel(context.Background())
 			defer interrupt()
-			go func() {
-				for ctx.Err() == nil {
-					f.Mu.Lock()
-					begun := len(f.Mu.Puts) > 0 // after the fill, which stores batches
-					f.Mu.Unlock()
-					if begun {
-						interrupt()
-					}
-					time.Sleep(time.Millisecond)
-				}
-			}()
+			clitest.Intercept(f, func(*kvv1.PutRequest) error { interrupt(); return nil }) // after the fill, which stores batches
 			f.RunIn(ctx, func(*cli.App) {}, "bench", "--records", "50", "--duration", "1m", "--threads", "4").Want(t, 0, "operations/s")
 		}},
-		{"after an interrupted fill", func(t *testing.T, f *clitest.Fake) {
+		{"after an interrupted fill", func(t *testing.T, f *clitest.Cluster) {
 			ctx, interrupt := context.WithCancel(context.Background())
 			defer interrupt()
-			f.Mu.Refuse = func(*kvv1.BatchRequest) error { interrupt(); return nil } // before anything runs
+			clitest.Intercept(f, func(*kvv1.BatchRequest) error { interrupt(); return nil }) // before anything runs
 			f.RunIn(ctx, func(*cli.App) {}, "bench", "--records", "100000", "--threads", "1").Want(t, 1, "nothing was measured")
 		}},
-		{"after an error", func(t *testing.T, f *clitest.Fake) {
-			f.Mu.Refuse = func(*kvv1.BatchRequest) error { return kverror.Errorf(codes.InvalidArgument, "NO", "no room") }
+		{"after an error", func(t *testing.T, f *clitest.Cluster) {
+			clitest.Intercept(f, func(*kvv1.BatchRequest) error { return kverror.Errorf(codes.InvalidArgument, "NO", "no room") })
 			r := f.Run(short...).Want(t, 2, "cannot store the records", "no room")
 			if strings.Count(r.Stderr, "no room") != 1 {
 				t.Errorf("said more than once: %s", r.Stderr)
 			}
 		}},
-		{"two at once", func(t *testing.T, f *clitest.Fake) {
+		{"two at once", func(t *testing.T, f *clitest.Cluster) {
+			batches := clitest.Requests[*kvv1.BatchRequest](f)
 			done := make(chan clitest.Ran)
 			go func() { done <- f.Run(short...) }()
 			f.Run(short...).Want(t, 0)
 			(<-done).Want(t, 0)
-			if _, stored, _ := f.Benched(); stored != 2 {
-				t.Errorf("%d namespaces were used, want 2", stored)
+			used := map[string]bool{}
+			for _, b := range batches() {
+				used[b.GetNamespace()] = true
+			}
+			if len(used) != 2 {
+				t.Errorf("%d namespaces were used, want 2", len(used))
 			}
 		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := clitest.New(t, 3)
-			tc.run(t, f)
-			if left, _, inDefault := f.Benched(); len(left) != 0 || inDefault != 0 {
-				t.Errorf("left behind: namespaces %v, %d records in default", left, inDefault)
-			}
+			clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+				f.SetLatency(latency)
+				tc.run(t, f)
+				if left, inDefault := benchNamespaces(f), len(f.Records("default")); len(left) != 0 || inDefault != 0 {
+					t.Errorf("left behind: namespaces %v, %d records in default", left, inDefault)
+				}
+			})
 		})
 	}
 }
 
 func TestBenchNamespace(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 3}, testBenchNamespace)
+}
+
+func testBenchNamespace(t *testing.T, f *clitest.Cluster) {
+	f.SetLatency(latency)
 	f.Run("namespace", "set", "default", "--w", "all", "--r", "one", "--read-repair", "async", "--ttl", "7d").Want(t, 0)
 	short := []string{"bench", "--records", "50", "--duration", "100ms"}
 	r := f.Run(append(short, "--keep")...).Want(t, 0, "kvctl namespace drop "+bench.BenchPrefix)
-	left, _, _ := f.Benched()
+	left := benchNamespaces(f)
 	if len(left) != 1 {
 		t.Fatalf("namespaces %v, want one", left)
 	}
@@ -116,11 +136,9 @@ func TestBenchNamespace(t *testing.T) {
 		t.Error("the kept records are not read")
 	}
 	f.Run(append(short, "--fill", "-n", "default")...).Want(t, 0)
-	if _, _, inDefault := f.Benched(); inDefault != 50 {
+	if inDefault := len(f.Records("default")); inDefault != 50 {
 		t.Errorf("%d records in default, want 50: -n keeps them there", inDefault)
 	}
-	f.Mu.Lock()
-	f.Mu.Controlled = false
-	f.Mu.Unlock()
+	f.Stop("orch1")
 	f.Run(short...).Want(t, 4, "cannot create a namespace for the bench", "-n NAME")
 }

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -86,20 +87,21 @@ func TestImport(t *testing.T) {
 		"nothing": {"--format tsv", "", 0, map[string]string{}, nil, "imported 0 rows"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := clitest.New(t, 3)
-			args := strings.Fields(c.args)
-			r := f.Run(append([]string{"import", clitest.File(t, c.in)}, args...)...).Want(t, c.code, append(c.talk, c.summary)...)
-			if got := f.Values("default"); !maps.Equal(got, c.want) {
-				t.Errorf("stored %q, want %q", got, c.want)
-			}
-			if r.Stdout != "" {
-				t.Errorf("stdout is %q", r.Stdout)
-			}
-			// Again, from stdin, into the same records.
-			f.RunWith(func(a *cli.App) { a.Stdin = strings.NewReader(c.in) }, append([]string{"import", "-"}, args...)...).Want(t, c.code, c.talk...)
-			if got := f.Values("default"); !maps.Equal(got, c.want) {
-				t.Errorf("run again, stored %q, want %q", got, c.want)
-			}
+			clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+				args := strings.Fields(c.args)
+				r := f.Run(append([]string{"import", clitest.File(t, c.in)}, args...)...).Want(t, c.code, append(c.talk, c.summary)...)
+				if got := f.Values("default"); !maps.Equal(got, c.want) {
+					t.Errorf("stored %q, want %q", got, c.want)
+				}
+				if r.Stdout != "" {
+					t.Errorf("stdout is %q", r.Stdout)
+				}
+				// Again, from stdin, into the same records.
+				f.RunWith(func(a *cli.App) { a.Stdin = strings.NewReader(c.in) }, append([]string{"import", "-"}, args...)...).Want(t, c.code, c.talk...)
+				if got := f.Values("default"); !maps.Equal(got, c.want) {
+					t.Errorf("run again, stored %q, want %q", got, c.want)
+				}
+			})
 		})
 	}
 }
@@ -169,33 +171,34 @@ func testImportProblems(t *testing.T, f *clitest.Cluster) {
 // TestImportLimits: what the cluster refuses although kvctl did not is one row's
 // problem; what it cannot do now is everybody's.
 func TestImportLimits(t *testing.T) {
-	f := clitest.New(t, 3)
-	f.Mu.Lock()
-	f.Mu.Refuse = func(r *kvv1.BatchRequest) error {
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testImportLimits)
+}
+
+func testImportLimits(t *testing.T, f *clitest.Cluster) {
+	clitest.Intercept(f, func(r *kvv1.BatchRequest) error {
 		for i, op := range r.GetOperations() {
 			if strings.HasPrefix(string(op.GetValue()), "bad") {
 				return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "I do not like it").With("operation", i)
 			}
 		}
 		return nil
-	}
-	f.Mu.Unlock()
+	})
 	f.Run("import", clitest.File(t, "a\t1\nb\tbad\nc\t3\nd\tbad\n"), "--format", "tsv").Want(t, 1, "line 2: I do not like it", "line 4: I do not like it", "2 keys stored, 0 duplicates, 2 refused")
 
-	f.Mu.Lock()
-	f.Mu.Refuse = func(*kvv1.BatchRequest) error {
+	clitest.Intercept(f, func(*kvv1.BatchRequest) error {
 		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "1 of 3 slots are live")
-	}
-	f.Mu.Unlock()
+	})
 	f.Run("import", clitest.File(t, "a\t1\n"), "--format", "tsv", "--timeout", "1s").Want(t, 4, "1 of 3 slots are live", "run it again", "0 keys stored")
 }
 
 // TestImportSmallBatches: a batch is never above the cluster's limit.
 func TestImportSmallBatches(t *testing.T) {
-	f := clitest.New(t, 3)
-	f.Mu.Lock()
-	f.Mu.Topology.Settings.MaxValueBytes, f.Mu.Topology.Settings.MaxBatchBytes = 100, 100
-	f.Mu.Unlock()
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testImportSmallBatches)
+}
+
+func testImportSmallBatches(t *testing.T, f *clitest.Cluster) {
+	f.Run("config", "set", "max_value_bytes", "100").Want(t, 0)
+	f.Run("config", "set", "max_batch_bytes", "100").Want(t, 0)
 	var in strings.Builder
 	for i := range 300 {
 		fmt.Fprintf(&in, "%03d\t%s\n", i, strings.Repeat("v", i%90))
@@ -205,12 +208,22 @@ func TestImportSmallBatches(t *testing.T) {
 }
 
 // TestImportOrder: batches are in flight at once, and yet the last row of each key
-// wins. The cluster gives later batches greater versions and takes its time.
+// wins. The cluster gives later batches greater versions, and batches overtake each other on their way.
 func TestImportOrder(t *testing.T) {
-	f := clitest.New(t, 3)
-	f.Mu.Lock()
-	f.Mu.Slow = time.Millisecond
-	f.Mu.Unlock()
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testImportOrder)
+}
+
+func testImportOrder(t *testing.T, f *clitest.Cluster) {
+	var inFlight atomic.Int32
+	var overlapped atomic.Bool
+	clitest.Intercept(f, func(*kvv1.BatchRequest) error {
+		if inFlight.Add(1) > 1 {
+			overlapped.Store(true)
+		}
+		defer inFlight.Add(-1)
+		time.Sleep(time.Millisecond + rand.N(time.Millisecond))
+		return nil
+	})
 	seed := rand.Uint64()
 	rng := rand.New(rand.NewPCG(seed, 0))
 	want := map[string]string{}
@@ -225,10 +238,8 @@ func TestImportOrder(t *testing.T) {
 	if got := f.Values("default"); !maps.Equal(got, want) {
 		t.Errorf("seed %d: some key has not its last row", seed)
 	}
-	f.Mu.Lock()
-	defer f.Mu.Unlock()
-	if f.Mu.MostAtOnce < 2 {
-		t.Errorf("at most %d batches were in flight", f.Mu.MostAtOnce)
+	if !overlapped.Load() {
+		t.Error("at most one batch was in flight")
 	}
 }
 
@@ -241,15 +252,17 @@ func (e *endless) Read(p []byte) (int, error) {
 }
 
 func TestImportStopsAtFailure(t *testing.T) {
-	f := clitest.New(t, 3)
-	f.Mu.Lock()
-	f.Mu.Refuse = func(*kvv1.BatchRequest) error {
-		if f.Mu.Batches > 20 {
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testImportStopsAtFailure)
+}
+
+func testImportStopsAtFailure(t *testing.T, f *clitest.Cluster) {
+	var batches atomic.Int32
+	clitest.Intercept(f, func(*kvv1.BatchRequest) error {
+		if batches.Add(1) > 20 {
 			return kverror.Errorf(codes.FailedPrecondition, "BROKEN", "the cluster is broken")
 		}
 		return nil
-	}
-	f.Mu.Unlock()
+	})
 	f.RunWith(func(a *cli.App) { a.Stdin = &endless{} }, "import", "-", "--format", "tsv").Want(t, 4, "the cluster is broken") // the outcome of what was under way is unknown
 }
 
@@ -271,13 +284,16 @@ func (b *blocked) Read(p []byte) (int, error) {
 
 // TestImportInterrupted: an interrupt ends an import that waits for input.
 func TestImportInterrupted(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testImportInterrupted)
+}
+
+func testImportInterrupted(t *testing.T, f *clitest.Cluster) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	in := &blocked{strings.NewReader("a\t1\nb\t2\n"), cancel, make(chan struct{})}
 	defer close(in.hold)
 	var out bytes.Buffer
-	a := &cli.App{Stdin: in, Stdout: &out, Stderr: &out, Getenv: f.Getenv, ConfigDir: t.TempDir()}
+	a := &cli.App{Stdin: in, Stdout: &out, Stderr: &out, Getenv: f.Getenv, Dial: f.Dial, ConfigDir: t.TempDir()}
 	if code := a.Run(ctx, []string{"import", "-", "--format", "tsv"}); code != 1 || !strings.Contains(out.String(), "run the import again") {
 		t.Errorf("exit code %d: %s", code, out.String())
 	}
@@ -319,7 +335,10 @@ func (brokenWriter) Write([]byte) (int, error) { return 0, errors.New("the disk 
 // An import of an export gives the same records, whatever they hold and without a word on how
 // the file is written.
 func TestExportIsImported(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testExportIsImported)
+}
+
+func testExportIsImported(t *testing.T, f *clitest.Cluster) {
 	want := map[string]string{"a": "Smith, Ann", "b": `{"city":"Rome","zip":"1"}`, "c": "hello\n", "d": "", "e": "x;y\tz", " f": `say "hi"`, "g": "\xff\x00"}
 	for k, v := range want {
 		f.Run("put", k, v).Want(t, 0)
@@ -349,7 +368,10 @@ func TestExportIsImported(t *testing.T) {
 
 // Values that are rows of several columns are written as such where the flags name them.
 func TestExportOfColumns(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testExportOfColumns)
+}
+
+func testExportOfColumns(t *testing.T, f *clitest.Cluster) {
 	const people = "name,email,city\nZoe,z@x,\"Rome, Italy\"\nAnn,a@x,\n"
 	f.Run("import", clitest.File(t, people), "--format", "csv", "--header", "--key-column", "email").Want(t, 0, "2 keys stored")
 	if got := f.Values("default"); got["z@x"] != `Zoe,"Rome, Italy"` {
@@ -399,9 +421,12 @@ func testJSONLEqualsImport(t *testing.T, f *clitest.Cluster) {
 // What is to expire does so, too, where an export of it is imported; what does not hold that
 // says so.
 func TestExpiryIsImported(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testExpiryIsImported)
+}
+
+func testExpiryIsImported(t *testing.T, f *clitest.Cluster) {
 	end := time.Now().Add(time.Hour)
-	in := fmt.Sprintf(`{"key":"session","value":"v","expires_at":%q}`+"\n"+`{"key":"old","value":"v","expires_at":"2020-01-01T00:00:00Z"}`+"\n", end.Format(time.RFC3339Nano))
+	in := fmt.Sprintf(`{"key":"session","value":"v","expires_at":%q}`+"\n"+`{"key":"old","value":"v","expires_at":"1999-01-01T00:00:00Z"}`+"\n", end.Format(time.RFC3339Nano))
 	f.RunWith(func(a *cli.App) { a.Stdin = strings.NewReader(in) }, "import", "-", "--format", "jsonl").Want(t, 0, "1 key stored", "not stored: 1 row that had already expired")
 	for _, c := range []struct{ export, load string }{
 		{"--format jsonl", "--format jsonl"},
@@ -411,9 +436,7 @@ func TestExpiryIsImported(t *testing.T) {
 		r := f.Run(append([]string{"export"}, strings.Fields(c.export)...)...).Want(t, 0)
 		f.Clear()
 		f.RunWith(func(a *cli.App) { a.Stdin = strings.NewReader(r.Stdout) }, append([]string{"import", "-"}, strings.Fields(c.load)...)...).Want(t, 0, "1 key stored")
-		f.Mu.Lock()
-		at := time.UnixMilli(int64(f.Mu.Records["default"]["session"].GetExpiresAtMs()))
-		f.Mu.Unlock()
+		at := f.Records("default")["session"].ExpiresAt
 		if at.Before(end.Add(-time.Second)) || at.After(end.Add(time.Minute)) {
 			t.Errorf("%s: expires at %s, want %s", c.export, at, end)
 		}
@@ -424,23 +447,22 @@ func TestExpiryIsImported(t *testing.T) {
 
 // What is kept for ever in a namespace whose records usually expire is kept for ever again.
 func TestNeverIsImported(t *testing.T) {
-	f := clitest.New(t, 3)
-	f.Mu.Lock()
-	f.Mu.Topology.Namespaces[0].TtlMs = 60_000
-	f.Mu.Unlock()
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testNeverIsImported)
+}
+
+func testNeverIsImported(t *testing.T, f *clitest.Cluster) {
+	f.Run("namespace", "set", "default", "--ttl", "1m").Want(t, 0)
 	f.Run("put", "kept", "v", "--ttl", "never").Want(t, 0)
 	r := f.Run("export", "--format", "jsonl").Want(t, 0)
 	if r.Stdout != `{"key":"kept","value":"v","expires_at":null}`+"\n" {
 		t.Fatalf("exported %s", r.Stdout)
 	}
-	f.Mu.Lock()
-	f.Mu.Refuse = func(r *kvv1.BatchRequest) error {
+	clitest.Intercept(f, func(r *kvv1.BatchRequest) error {
 		if ttl := r.GetOperations()[0].GetTtlMs(); ttl != rpc.NeverExpires {
 			return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the TTL is %d", ttl)
 		}
 		return nil
-	}
-	f.Mu.Unlock()
+	})
 	f.RunWith(func(a *cli.App) { a.Stdin = strings.NewReader(r.Stdout) }, "import", "-").Want(t, 0, "1 key stored")
 }
 
@@ -462,7 +484,10 @@ func testRefusalsAreSummedUp(t *testing.T, f *clitest.Cluster) {
 
 // Nothing is stored of a file that is something else, or can be read in several ways.
 func TestImportRefusesFiles(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testImportRefusesFiles)
+}
+
+func testImportRefusesFiles(t *testing.T, f *clitest.Cluster) {
 	for _, c := range []struct {
 		content, args string
 		code          int
@@ -501,7 +526,10 @@ func TestImportRefusesFiles(t *testing.T) {
 
 // Whatever the rows came from, a plain export gives their columns back, and importing that gives the same records.
 func TestPlainExport(t *testing.T) {
-	f := clitest.New(t, 1)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testPlainExport)
+}
+
+func testPlainExport(t *testing.T, f *clitest.Cluster) {
 	for _, tc := range []struct{ imported, flags, exported, again string }{
 		{"email,name,age\na@x,Ann,36\nb@x,\"Bob, Jr\",41\n", "--header", "a@x,Ann,36\nb@x,\"Bob, Jr\",41\n", ""},
 		{"email,name,age\na@x,Ann,36\nb@x,\"Bob, Jr\",41\n", "--header --value-as json", "key,name,age\na@x,Ann,36\nb@x,\"Bob, Jr\",41\n", "--header --value-as json"},
@@ -530,7 +558,10 @@ func TestPlainExport(t *testing.T) {
 
 // The columns of a table with tabs are those of csv, too: under a header row, and where a cell needs quotes.
 func TestTabsAsCSV(t *testing.T) {
-	f := clitest.New(t, 1)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testTabsAsCSV)
+}
+
+func testTabsAsCSV(t *testing.T, f *clitest.Cluster) {
 	const header = "id\tname\tcity\r\n"
 	for _, tc := range []struct{ imported, flags, exported string }{
 		{"1\tLampe, rot\tRome\n", "--format csv --header id,name,city", "id,name,city\n1,\"Lampe, rot\",Rome\n"},
@@ -549,7 +580,10 @@ func TestTabsAsCSV(t *testing.T) {
 
 // The first records decide which columns there are. What does not have them is not written as something else.
 func TestLateRecords(t *testing.T) {
-	f := clitest.New(t, 1)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testLateRecords)
+}
+
+func testLateRecords(t *testing.T, f *clitest.Cluster) {
 	for _, c := range []struct{ value, late, flags string }{
 		{"Ann,36", `"Bob"`, ""},
 		{"Ann,36", "Bob,41,Rome", ""},
@@ -589,7 +623,10 @@ func testRowsWithTabs(t *testing.T, f *clitest.Cluster) {
 
 // All of a column decides whether it contains numbers, also if the table comes from a pipe.
 func TestNumbersOfStream(t *testing.T) {
-	f := clitest.New(t, 1)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testNumbersOfStream)
+}
+
+func testNumbersOfStream(t *testing.T, f *clitest.Cluster) {
 	f.RunWith(func(a *cli.App) { a.Stdin = strings.NewReader("id,x,y\na,1,2\nb,2,n/a") }, "import", "-", "--header", "--value-as", "json-numbers").Want(t, 0)
 	if got, want := f.Values("default"), map[string]string{"a": `{"x":1,"y":"2"}`, "b": `{"x":2,"y":"n/a"}`}; !maps.Equal(got, want) {
 		t.Errorf("stored %q, want %q", got, want)
@@ -598,7 +635,10 @@ func TestNumbersOfStream(t *testing.T) {
 
 // A sheet of a workbook is read like the CSV file that Excel would save.
 func TestImportOfAWorkbook(t *testing.T) {
-	f := clitest.New(t, 1)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testImportOfAWorkbook)
+}
+
+func testImportOfAWorkbook(t *testing.T, f *clitest.Cluster) {
 	book := excelize.NewFile()
 	for i, row := range [][]any{{"id", "price", "plz"}, {"a", 1234.5, "01067"}, {"b", 7, "80331"}} {
 		if err := book.SetSheetRow("Sheet1", fmt.Sprint("A", i+1), &row); err != nil {

@@ -15,15 +15,19 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/importexport"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 // Files of other databases are stored as a whole and exactly, from a file, a packed one or a pipe, or not at all.
 func TestImportOfOtherDatabases(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testImportOfOtherDatabases)
+}
+
+func testImportOfOtherDatabases(t *testing.T, f *clitest.Cluster) {
 	const etcd = `{"header":{"cluster_id":1,"revision":5},"kvs":[{"key":"YQ==","value":"/wA="},{"key":"Yg==","value":"dg==","lease":7587862094717370135}],"count":2}` + "\n"
 	const dynamo = `{"Items":[{"p":{"S":"u"},"s":{"N":"9007199254740993"},"gone":{"NULL":true}},{"p":{"S":"u"},"s":{"N":"2"},"in":{"M":{"x":{"L":[{"N":"1"}]}}}}],"Count":2}` + "\n"
 	const consul = "[\n\t{\n\t\t\"key\": \"a/é\",\n\t\t\"flags\": 7,\n\t\t\"value\": \"/wA=\"\n\t}\n]\n"
 	items := map[string]string{"u/9007199254740993": `{"p":"u","s":9007199254740993,"gone":null}`, "u/2": `{"p":"u","s":2,"in":{"x":[1]}}`}
-	f := clitest.New(t, 3)
 	for _, c := range []struct {
 		in, args string
 		code     int
@@ -67,17 +71,19 @@ func TestImportOfOtherDatabases(t *testing.T) {
 	}
 	f.Clear()
 	f.Run("import", clitest.File(t, etcd), "--lease-ttl", "1h").Want(t, 0)
-	f.Mu.Lock()
-	defer f.Mu.Unlock()
-	kept, leased := f.Mu.Records["default"]["a"], f.Mu.Records["default"]["b"]
-	if left := time.Until(time.UnixMilli(int64(leased.GetExpiresAtMs()))); kept.GetExpiresAtMs() != 0 || left <= 0 || left > time.Hour {
-		t.Errorf("a expires at %d, b in %s", kept.GetExpiresAtMs(), left)
+	records := f.Records("default")
+	kept, leased := records["a"], records["b"]
+	if left := time.Until(leased.ExpiresAt); !kept.ExpiresAt.IsZero() || left <= 0 || left > time.Hour {
+		t.Errorf("a expires at %s, b in %s", kept.ExpiresAt, left)
 	}
 }
 
 // What etcdctl get prints without -w json is no table, whatever the values look like.
 func TestImportOfKeysInTurn(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testImportOfKeysInTurn)
+}
+
+func testImportOfKeysInTurn(t *testing.T, f *clitest.Cluster) {
 	for _, in := range []string{"user/1\nZoe, Rome\nuser/2\nAnn\n", "/a/1\n{\"x\": 1, \"y\": 2}\n/a/2\n\n/b/1\nv\n"} {
 		if !importexport.KeysInTurn([]byte(in)) {
 			t.Errorf("%q is not recognised", in)
@@ -98,14 +104,18 @@ func TestImportOfKeysInTurn(t *testing.T) {
 
 // A record of a parquet file expires when its time has come in the zone of the file, which the file may not name.
 func TestImportAsksForTheTimeZone(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testImportAsksForTheTimeZone)
+}
+
+func testImportAsksForTheTimeZone(t *testing.T, f *clitest.Cluster) {
 	var out bytes.Buffer
 	w := parquet.NewWriter(&out, parquet.NewSchema("x", parquet.Group{"expires": parquet.TimestampAdjusted(parquet.Millisecond, false), "key": parquet.String(), "value": parquet.String()}))
-	noon := time.Date(2100, 7, 1, 12, 0, 0, 0, time.UTC)
+	noon := time.Date(2050, 7, 1, 12, 0, 0, 0, time.UTC)
 	_, err := w.WriteRows([]parquet.Row{{parquet.Int64Value(noon.UnixMilli()).Level(0, 0, 0), parquet.ValueOf("a").Level(0, 0, 1), parquet.ValueOf("v").Level(0, 0, 2)}})
 	if err := errors.Join(err, w.Close()); err != nil {
 		t.Fatal(err)
 	}
-	f, in := clitest.New(t, 3), clitest.File(t, out.String())
+	in := clitest.File(t, out.String())
 	f.Run("import", in).Want(t, 2, "nothing was stored", "--time-zone")
 	f.Run("import", in, "--time-zone", "Atlantis").Want(t, 2, "want a name that this machine knows")
 	f.Run("import", clitest.File(t, "a,1\n"), "--time-zone", "UTC").Want(t, 2, "--time-zone needs a parquet file")
@@ -113,9 +123,7 @@ func TestImportAsksForTheTimeZone(t *testing.T) {
 		t.Errorf("stored %q", got)
 	}
 	f.Run("import", in, "--time-zone", "-05:00").Want(t, 0, "1 key stored")
-	f.Mu.Lock()
-	defer f.Mu.Unlock()
-	at := time.UnixMilli(int64(f.Mu.Records["default"]["a"].GetExpiresAtMs()))
+	at := f.Records("default")["a"].ExpiresAt
 	if !at.Round(time.Hour).Equal(noon.Add(5 * time.Hour)) {
 		t.Errorf("expires at %s", at.UTC())
 	}

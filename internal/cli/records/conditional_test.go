@@ -69,7 +69,10 @@ func testIncrAndAppend(t *testing.T, f *clitest.Cluster) {
 
 // A command runs while its lock is held, with the token and its own exit code.
 func TestLock(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testLock)
+}
+
+func testLock(t *testing.T, f *clitest.Cluster) {
 	f.Run("namespace", "create", "accounts", "--conditional").Want(t, 0)
 	r := f.Run("lock", "report", "-n", "accounts", "--", "sh", "-c", "echo $KVASIR_LOCK_TOKEN; exit 7").Want(t, 7)
 	if n, err := strconv.ParseUint(strings.TrimSpace(r.Stdout), 10, 64); err != nil || n == 0 {
@@ -90,7 +93,8 @@ func TestLock(t *testing.T) {
 
 // A lock that has ended between its last renewal and the end of the command was lost, too.
 func TestLockEndsBeforeItsRelease(t *testing.T) {
-	f := clitest.New(t, 1)
+	t.Parallel()
+	f := clitest.InRealTime(t, sim.Config{Nodes: 1})
 	f.Run("namespace", "create", "accounts", "--conditional").Want(t, 0)
 	pipe := filepath.Join(t.TempDir(), "pipe")
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
@@ -107,28 +111,32 @@ func TestLockEndsBeforeItsRelease(t *testing.T) {
 
 // Values of flags that would be dropped are refused.
 func TestFlagsAreNotIgnored(t *testing.T) {
-	f := clitest.New(t, 1)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testFlagsAreNotIgnored)
+}
+
+func testFlagsAreNotIgnored(t *testing.T, f *clitest.Cluster) {
 	f.Run("namespace", "create", "accounts", "--conditional").Want(t, 0)
 	for command, says := range map[string]string{
 		"put k v -n accounts --if-version 0.0@0": "--if-absent", "del k -n accounts --if-version 0.0@0": "--if-absent", "get k --replica=": "--replica is empty",
 		"del --prefix a --prefix b --yes": "given twice", "scan --prefix a --prefix b": "given twice", "export --prefix a --prefix b": "given twice",
 		"scan --start a --start b": "given twice",
 	} {
-		t.Run(command, func(t *testing.T) { f.Run(strings.Fields(command)...).Want(t, terminal.ExitUsage, says) })
+		f.Run(strings.Fields(command)...).Want(t, terminal.ExitUsage, says)
 	}
 	f.Run("scan", "--prefix", "a", "--prefix", "a", "-n", "nowhere", "-n", "accounts").Want(t, 0)
 }
 
 // If a lock can no longer be renewed, the command is ended and the exit code says so, whatever the reason is.
 func TestLostLock(t *testing.T) {
-	f := clitest.New(t, 3)
+	t.Parallel()
+	f := clitest.InRealTime(t, sim.Config{Nodes: 1})
 	f.Run("namespace", "create", "accounts", "--conditional").Want(t, 0)
 	began := filepath.Join(t.TempDir(), "began")
 	go func() {
 		for _, err := os.Stat(began); err != nil && t.Context().Err() == nil; _, err = os.Stat(began) {
 			time.Sleep(time.Millisecond)
 		}
-		f.Clear()
+		f.Run("del", "report", "-n", "accounts")
 	}()
 	f.Run("lock", "report", "-n", "accounts", "--ttl", "1s", "--", "sh", "-c", "touch "+began+"; exec sleep 60").Want(t, terminal.ExitConflict, "the lock was lost, so the command was ended")
 }

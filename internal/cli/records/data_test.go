@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"go.yaml.in/yaml/v3"
 
@@ -15,7 +16,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
-	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 func TestPutGetDel(t *testing.T) {
@@ -50,22 +50,26 @@ func testPutGetDel(t *testing.T, f *clitest.Cluster) {
 }
 
 func TestPutFlags(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 3}, testPutFlags)
+}
+
+func testPutFlags(t *testing.T, f *clitest.Cluster) {
+	puts := clitest.Requests[*kvv1.PutRequest](f)
 	f.Run("put", "k", "v", "-w", "40%", "--ttl", "1d").Want(t, 0)
 	f.Run("put", "k", "v", "-w", "all").Want(t, 0, "3 of 3")
-	f.Mu.Lock()
-	defer f.Mu.Unlock()
-	if p := f.Mu.Puts[0]; p.GetWriteQuorum() != "40%" || p.GetTtlMs() != 86_400_000 || p.GetNamespace() != "default" {
+	if p := puts()[0]; p.GetWriteQuorum() != "40%" || p.GetTtlMs() != 86_400_000 || p.GetNamespace() != "default" {
 		t.Errorf("put sent %v", p)
 	}
 }
 
 func TestPutForEver(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testPutForEver)
+}
+
+func testPutForEver(t *testing.T, f *clitest.Cluster) {
+	puts := clitest.Requests[*kvv1.PutRequest](f)
 	f.Run("put", "k", "v", "--ttl", "never").Want(t, 0)
-	f.Mu.Lock()
-	defer f.Mu.Unlock()
-	if p := f.Mu.Puts[0]; p.GetTtlMs() != rpc.NeverExpires {
+	if p := puts()[0]; p.GetTtlMs() != rpc.NeverExpires {
 		t.Errorf("put sent %v", p)
 	}
 }
@@ -127,7 +131,10 @@ func testDataDocuments(t *testing.T, f *clitest.Cluster) {
 }
 
 func TestErrorsForPrograms(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 3}, testErrorsForPrograms)
+}
+
+func testErrorsForPrograms(t *testing.T, f *clitest.Cluster) {
 	for _, c := range []struct {
 		args        string
 		exit        int
@@ -143,36 +150,36 @@ func TestErrorsForPrograms(t *testing.T) {
 		{"put k v extra", 2, "InvalidArgument", "extra"},
 		{"namespace create default", 1, "AlreadyExists", "NAMESPACE_EXISTS"},
 		{"namespace create x --n 5", 1, "FailedPrecondition", `"data_nodes":"3"`},
-		{"namespace set default --if-changed-epoch 99 --hints off", 5, "Aborted", "EPOCH_CHANGED"},
+		{"namespace set default --if-changed-epoch 99 --hints off", 5, "Aborted", "NAMESPACE_CHANGED"},
 		{"node status nobody", 3, "NotFound", "nobody"},
 		{"get k --timeout 50ms --endpoints 127.0.0.1:1", 4, "Unavailable", "no cluster answers: 127.0.0.1:1 refuses connections"},
 		{"health --endpoints 127.0.0.1:1", 4, "Unavailable", "no cluster answers: 127.0.0.1:1 refuses connections"},
 	} {
-		t.Run(c.args, func(t *testing.T) {
-			for _, flag := range []string{"--output=json", "-ojson", "-o=json", "-oyaml"} {
-				r := f.Run(append(strings.Fields(c.args), flag)...).Want(t, c.exit, c.texts)
-				if got := clitest.Decode(t, r.Stderr); got["code"] != c.code || got["message"] == "" || got["details"] == nil {
-					t.Errorf("%s: stderr is %s, want code %s", flag, r.Stderr, c.code)
-				}
-				if r.Stdout != "" {
-					t.Errorf("stdout is %q", r.Stdout)
-				}
+		for _, flag := range []string{"--output=json", "-ojson", "-o=json", "-oyaml"} {
+			r := f.Run(append(strings.Fields(c.args), flag)...).Want(t, c.exit, c.texts)
+			if got := clitest.Decode(t, r.Stderr); got["code"] != c.code || got["message"] == "" || got["details"] == nil {
+				t.Errorf("%s %s: stderr is %s, want code %s", c.args, flag, r.Stderr, c.code)
 			}
-			r := f.Run(strings.Fields(c.args)...).Want(t, c.exit)
-			if !strings.HasPrefix(r.Stderr, "kvctl: ") {
-				t.Errorf("stderr is %q", r.Stderr)
+			if r.Stdout != "" {
+				t.Errorf("%s %s: stdout is %q", c.args, flag, r.Stdout)
 			}
-		})
+		}
+		r := f.Run(strings.Fields(c.args)...).Want(t, c.exit)
+		if !strings.HasPrefix(r.Stderr, "kvctl: ") {
+			t.Errorf("%s: stderr is %q", c.args, r.Stderr)
+		}
 	}
 }
 
 func TestUnavailable(t *testing.T) {
-	f := clitest.New(t, 3)
-	f.Mu.Lock()
-	f.Mu.Health[2].State = topologyv1.NodeHealth_STATE_UNHEALTHY
-	f.Mu.Unlock()
+	clitest.Simulate(t, sim.Config{Nodes: 3}, testUnavailable)
+}
+
+func testUnavailable(t *testing.T, f *clitest.Cluster) {
+	f.Stop("node2")
+	time.Sleep(10 * time.Second) // the others have noticed
 	f.Run("put", "k", "v").Want(t, 0)
-	r := f.Run("put", "k", "v", "-w", "all", "--timeout", "1s", "-o", "json").Want(t, 4, "2 of 3 slots are live")
+	r := f.Run("put", "k", "v", "-w", "all", "--timeout", "1s", "-o", "json").Want(t, 4, "2 of 3 replicas are live")
 	if d := clitest.Decode(t, r.Stderr)["details"].(map[string]any); d["needed"] != "3" || d["reason"] != "NOT_ENOUGH_REPLICAS" {
 		t.Errorf("details %v", d)
 	}
@@ -266,11 +273,23 @@ func wideTrace() []*kvv1.TraceEvent {
 }
 
 func TestTrace(t *testing.T) {
-	f := clitest.New(t, 5)
-	f.Mu.Lock()
-	f.Mu.Trace = wideTrace()
-	f.Mu.Unlock()
+	clitest.Simulate(t, sim.Config{Nodes: 5}, testTrace)
+}
+
+func testTrace(t *testing.T, f *clitest.Cluster) {
 	f.Run("namespace", "create", "wide", "--n", "5").Want(t, 0)
+	// Times, versions, the coordinator and how many replicas were in time differ from run to run, so the answers get fixed ones.
+	traced := func(events []*kvv1.TraceEvent) {
+		clitest.Alter(f, func(r *kvv1.TraceResponse) error { r.Events = events; return nil })
+	}
+	fix := func(r *kvv1.Receipt, counter uint64) error {
+		r.Coordinator, r.Vnode, r.Epoch, r.Version = "node1", 5, 8, &kvv1.Version{Timestamp: 1772366400000<<16 + counter, Incarnation: 1}
+		r.Acknowledged = min(r.GetAcknowledged(), r.GetNeeded())
+		return nil
+	}
+	clitest.Alter(f, func(r *kvv1.PutResponse) error { return fix(r.GetReceipt(), 1) })
+	clitest.Alter(f, func(r *kvv1.GetResponse) error { return fix(r.GetReceipt(), 2) })
+	traced(wideTrace())
 	r := f.Run("put", "k", "v", "-n", "wide", "-w", "40%", "--trace").Want(t, 0)
 	clitest.Golden(t, "put-trace", r.Stdout)
 	if r.Stderr != "" {
@@ -281,15 +300,13 @@ func TestTrace(t *testing.T) {
 	if e := events[8].(map[string]any); len(events) != 14 || e["kind"] != "quorum_reached" || e["at_ms"] != 0.912 || e["node"] != "node1" || doc["trace_complete"] != true || doc["n"] != 5.0 {
 		t.Errorf("document %v", doc)
 	}
-	f.Mu.Lock()
-	f.Mu.Trace = []*kvv1.TraceEvent{
+	traced([]*kvv1.TraceEvent{
 		{AtUs: 0, Kind: kvv1.TraceEvent_KIND_RECEIVED, Detail: "get of a key in vnode 5 of namespace wide: R=2 of N=5"},
 		{AtUs: 800, Kind: kvv1.TraceEvent_KIND_REPLIED, Node: "node1", Detail: "value 1772366400000.2@1"},
 		{AtUs: 900, Kind: kvv1.TraceEvent_KIND_STALE, Node: "node2", Detail: "has not 1772366400000.2@1"},
 		{AtUs: 950, Kind: kvv1.TraceEvent_KIND_REPAIR, Node: "node2", Detail: "is sent 1772366400000.2@1"},
-	}
-	f.Mu.Unlock()
-	r = f.Run("get", "k", "-n", "wide", "--trace").Want(t, 0)
+	})
+	r = f.Run("get", "k", "-n", "wide", "-r", "2", "--trace").Want(t, 0)
 	if r.Stdout != "v" {
 		t.Errorf("stdout is %q", r.Stdout)
 	}

@@ -109,7 +109,10 @@ func (zeros) Read(b []byte) (int, error) { clear(b); return len(b), nil }
 
 // TestPutIsInterrupted: stdin that never ends does not keep kvctl from ending.
 func TestPutIsInterrupted(t *testing.T) {
-	f := clitest.New(t, 3)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, testPutIsInterrupted)
+}
+
+func testPutIsInterrupted(t *testing.T, f *clitest.Cluster) {
 	in, out := io.Pipe()
 	defer out.Close()
 	ctx, cancel := context.WithCancel(t.Context())
