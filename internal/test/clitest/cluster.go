@@ -73,6 +73,11 @@ func InRealTime(t *testing.T, cfg sim.Config) *Cluster {
 		c.finish()
 		c.StopAll()
 	})
+	for deadline := time.Now().Add(time.Minute); c.Run("health").Code != 0; time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the cluster does not serve within a minute")
+		}
+	}
 	return c
 }
 
