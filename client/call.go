@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -284,10 +284,10 @@ func olderSoftware(e *kverror.Error, address string) *kverror.Error {
 		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 			"the node at %s runs an older version of Kvasir, which does not know this operation: upgrade it first", address)
 	// Only older versions refuse NeverExpires, and only their message says which number they refused.
-	case e.Code == codes.InvalidArgument && e.Details["field"] == "ttl_ms" && strings.Contains(e.Message, strconv.FormatUint(rpc.NeverExpires, 10)):
+	case e.Code == codes.InvalidArgument && e.Details["field"] == "ttl_ms" && strings.Contains(e.Message, strconv.FormatUint(record.NeverExpires, 10)):
 		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 			"the node at %s runs an older version of Kvasir, which cannot store a value for ever in a namespace with a default TTL: upgrade it first", address)
-	case e.Code == codes.InvalidArgument && e.Details["field"] == "ttl_ms" && strings.Contains(e.Message, strconv.FormatUint(rpc.KeepsExpiry, 10)):
+	case e.Code == codes.InvalidArgument && e.Details["field"] == "ttl_ms" && strings.Contains(e.Message, strconv.FormatUint(record.KeepsExpiry, 10)):
 		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 			"the node at %s runs an older version of Kvasir, which cannot leave the expiry of a key as it is: upgrade it first", address)
 	}

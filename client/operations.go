@@ -13,9 +13,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -66,9 +66,9 @@ func expiresAtMillis(at time.Time) uint64 {
 func ttlMillis(ttl time.Duration) uint64 {
 	switch ttl {
 	case Never:
-		return rpc.NeverExpires
+		return record.NeverExpires
 	case KeepTTL:
-		return rpc.KeepsExpiry
+		return record.KeepsExpiry
 	}
 	return uint64(ttl.Milliseconds())
 }

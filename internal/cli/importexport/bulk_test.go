@@ -22,10 +22,10 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -458,7 +458,7 @@ func testNeverIsImported(t *testing.T, f *clitest.Cluster) {
 		t.Fatalf("exported %s", r.Stdout)
 	}
 	clitest.Intercept(f, func(r *kvv1.BatchRequest) error {
-		if ttl := r.GetOperations()[0].GetTtlMs(); ttl != rpc.NeverExpires {
+		if ttl := r.GetOperations()[0].GetTtlMs(); ttl != record.NeverExpires {
 			return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the TTL is %d", ttl)
 		}
 		return nil

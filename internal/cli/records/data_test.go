@@ -12,9 +12,9 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -69,7 +69,7 @@ func TestPutForEver(t *testing.T) {
 func testPutForEver(t *testing.T, f *clitest.Cluster) {
 	puts := clitest.Requests[*kvv1.PutRequest](f)
 	f.Run("put", "k", "v", "--ttl", "never").Want(t, 0)
-	if p := puts()[0]; p.GetTtlMs() != rpc.NeverExpires {
+	if p := puts()[0]; p.GetTtlMs() != record.NeverExpires {
 		t.Errorf("put sent %v", p)
 	}
 }

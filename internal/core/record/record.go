@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
@@ -359,3 +360,11 @@ func Join(a, b []byte) ([]byte, error) {
 	}
 	return b, nil
 }
+
+// NeverExpires is the ttl_ms of a value that is stored for ever, even if the namespace has a default. It is
+// no field of its own because nodes of older versions would ignore a field that they do not know, and use
+// the default. They refuse a number as large as this one.
+const NeverExpires = math.MaxUint64
+
+// KeepsExpiry is the ttl_ms of a put that leaves the expiry of the key as it is. Only conditional namespaces support it.
+const KeepsExpiry = math.MaxUint64 - 1

@@ -17,7 +17,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -85,7 +84,7 @@ type mutation struct {
 
 // withExpiry sets keepsExpiry by what the request has as its time to live.
 func (of mutation) withExpiry() mutation {
-	if of.verb == caspaxos.Put && of.ttlMillis == rpc.KeepsExpiry {
+	if of.verb == caspaxos.Put && of.ttlMillis == record.KeepsExpiry {
 		of.keepsExpiry, of.ttlMillis = true, 0 // the default is for a key that has no value
 	}
 	return of
@@ -168,7 +167,7 @@ func contents(of mutation, c caspaxos.Change) uint32 {
 		asked = append(asked, uint64(c.ExpiresAt))
 	}
 	if c.KeepExpiry {
-		asked = append(asked, rpc.KeepsExpiry)
+		asked = append(asked, record.KeepsExpiry)
 	}
 	for _, n := range asked {
 		b = binary.BigEndian.AppendUint64(b, n)

@@ -20,7 +20,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -112,7 +111,7 @@ func TestPutsThatKeepTheExpiry(t *testing.T) {
 		}
 		before := get()
 		time.Sleep(time.Second)
-		second, err := put(n, "two", rpc.KeepsExpiry, nil)
+		second, err := put(n, "two", record.KeepsExpiry, nil)
 		if after := get(); err != nil || string(after.GetValue()) != "two" || after.GetExpiresAtMs() != before.GetExpiresAtMs() || before.GetExpiresAtMs() == 0 {
 			t.Fatalf("%v, and the value %s expires at %d, want two at %d", err, after.GetValue(), after.GetExpiresAtMs(), before.GetExpiresAtMs())
 		}
@@ -124,14 +123,14 @@ func TestPutsThatKeepTheExpiry(t *testing.T) {
 		wantError(t, err, codes.FailedPrecondition, kverror.ReasonConditionFailed)
 		same.GetUnchanged().ExpiresAtMs = get().GetExpiresAtMs()
 		b, err := n.coord.Batch(context.Background(), &kvv1.BatchRequest{Operations: []*kvv1.BatchOperation{
-			{Key: []byte("k"), Value: []byte("three"), TtlMs: rpc.KeepsExpiry, Condition: same},
+			{Key: []byte("k"), Value: []byte("three"), TtlMs: record.KeepsExpiry, Condition: same},
 		}})
 		if after := get(); err != nil || b.GetResults()[0].GetError() != nil || string(after.GetValue()) != "three" || after.GetExpiresAtMs() != same.GetUnchanged().GetExpiresAtMs() {
 			t.Fatalf("batch: %v, %v; the value %s expires at %d", b, err, after.GetValue(), after.GetExpiresAtMs())
 		}
 	})
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
-		_, err := put(c.nodes[0], "one", rpc.KeepsExpiry, nil)
+		_, err := put(c.nodes[0], "one", record.KeepsExpiry, nil)
 		wantError(t, err, codes.InvalidArgument, kverror.ReasonBadRequest)
 	})
 }
@@ -252,7 +251,7 @@ func TestRepeatedRequests(t *testing.T) {
 			})
 			return err
 		}
-		if err := errors.Join(put(rpc.KeepsExpiry), put(rpc.KeepsExpiry)); err != nil {
+		if err := errors.Join(put(record.KeepsExpiry), put(record.KeepsExpiry)); err != nil {
 			t.Fatal(err)
 		}
 		wantError(t, put(0), codes.FailedPrecondition, kverror.ReasonRequestReused)

@@ -11,7 +11,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -103,7 +102,7 @@ func checkBatch(r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespa
 			return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "a batch has only puts and deletes, and no expires_at_ms: use Commit").With("field", "operations").With("operation", i)
 		}
 		ttl := op.GetTtlMs()
-		if ns.Conditional && ttl == rpc.KeepsExpiry && !op.GetDelete() {
+		if ns.Conditional && ttl == record.KeepsExpiry && !op.GetDelete() {
 			ttl = 0
 		}
 		if err := checkWrite(op.GetKey(), op.GetValue(), ttl, t); err != nil {

@@ -12,7 +12,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -150,10 +149,10 @@ func checkWrite(key, value []byte, ttlMillis uint64, t *topology.Topology) error
 	if err := checkKey(key); err != nil {
 		return err
 	}
-	if ttlMillis == rpc.KeepsExpiry {
+	if ttlMillis == record.KeepsExpiry {
 		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "only a put to a conditional namespace can leave the expiry of a key as it is: create one with kvctl namespace create NAME --conditional").With("field", "ttl_ms")
 	}
-	if ttlMillis > uint64(maxTTL.Milliseconds()) && ttlMillis != rpc.NeverExpires {
+	if ttlMillis > uint64(maxTTL.Milliseconds()) && ttlMillis != record.NeverExpires {
 		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "TTL of %d ms is above %s", ttlMillis, maxTTL).
 			With("field", "ttl_ms").With("limit", maxTTL.Milliseconds())
 	}
@@ -179,7 +178,7 @@ func expiresAt(at int64, ttlMillis uint64, moment int64, ns *topology.Namespace)
 	switch {
 	case moment != 0:
 		return min(max(moment, at+1), at+maxTTL.Milliseconds())
-	case ttlMillis == rpc.NeverExpires || ttlMillis == 0 && ns.TTL <= 0:
+	case ttlMillis == record.NeverExpires || ttlMillis == 0 && ns.TTL <= 0:
 		return 0
 	case ttlMillis == 0:
 		ttl = max(1, ns.TTL.Milliseconds())

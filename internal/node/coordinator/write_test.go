@@ -15,7 +15,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -415,7 +414,7 @@ func TestBadInput(t *testing.T) {
 			{"R above N", get(&kvv1.GetRequest{Key: k, ReadQuorum: "4"}), codes.InvalidArgument, "BAD_QUORUM", "field", "read_quorum"},
 			{"unknown namespace", put(&kvv1.PutRequest{Key: k, Namespace: "nope"}), codes.NotFound, "NAMESPACE_NOT_FOUND", "namespace", "nope"},
 			{"endless TTL", put(&kvv1.PutRequest{Key: k, TtlMs: 1 << 60}), codes.InvalidArgument, kverror.ReasonBadRequest, "field", "ttl_ms"},
-			{"TTL of never less 1 ms", put(&kvv1.PutRequest{Key: k, TtlMs: rpc.NeverExpires - 1}), codes.InvalidArgument, kverror.ReasonBadRequest, "field", "ttl_ms"},
+			{"TTL of never less 1 ms", put(&kvv1.PutRequest{Key: k, TtlMs: record.NeverExpires - 1}), codes.InvalidArgument, kverror.ReasonBadRequest, "field", "ttl_ms"},
 			{"token from the future", put(&kvv1.PutRequest{Key: k, Token: uint64(time.Now().Add(time.Hour).UnixMilli()) << 16}), codes.InvalidArgument, kverror.ReasonClockSkew, "field", "token"},
 			{"epoch from the future", put(&kvv1.PutRequest{Key: k, Epoch: 999}), codes.Unavailable, kverror.ReasonEpochAhead, "", ""},
 			{"unknown node", get(&kvv1.GetRequest{Key: k, Replica: "n9"}), codes.NotFound, "NODE_NOT_FOUND", "node", "n9"},
@@ -453,7 +452,7 @@ func TestTTL(t *testing.T) {
 		if _, err := c.nodes[0].coord.Put(context.Background(), &kvv1.PutRequest{Key: []byte("short"), Value: []byte("v"), TtlMs: 1000}); err != nil {
 			t.Fatal(err)
 		}
-		ctx, never := context.Background(), uint64(rpc.NeverExpires)
+		ctx, never := context.Background(), uint64(record.NeverExpires)
 		if _, err := c.nodes[0].coord.Put(ctx, &kvv1.PutRequest{Key: []byte("never"), Value: []byte("v"), TtlMs: never}); err != nil {
 			t.Fatal(err)
 		}

@@ -7,17 +7,17 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 func (n *node) setTTL(key string, ttl time.Duration) (*kvv1.Receipt, error) {
 	ms := uint64(ttl.Milliseconds())
 	if ttl < 0 {
-		ms = rpc.NeverExpires
+		ms = record.NeverExpires
 	}
 	r, err := n.coord.SetTTL(context.Background(), &kvv1.SetTTLRequest{Key: []byte(key), TtlMs: ms, Token: n.c.token})
 	return r.GetReceipt(), err
@@ -193,7 +193,7 @@ func TestLaterChangeWins(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 150*time.Millisecond)
 		defer cancel()
 		time.AfterFunc(99*time.Millisecond, func() { c.set(hanging, 2, 3) })
-		_, err := c.nodes[0].coord.SetTTL(ctx, &kvv1.SetTTLRequest{Key: []byte("k"), TtlMs: rpc.NeverExpires})
+		_, err := c.nodes[0].coord.SetTTL(ctx, &kvv1.SetTTLRequest{Key: []byte("k"), TtlMs: record.NeverExpires})
 		wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown)
 		if v := c.nodes[0].own("k").Version; v.Changed == 0 {
 			t.Fatalf("the first change did not reach its own node: version %s", v)

@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"context"
-	"math"
 	"time"
 
 	"google.golang.org/grpc"
@@ -44,14 +43,6 @@ type Protocol[C, R any] struct {
 	Ping func(wallMillis int64) C
 	Pong func(reply R) (wallMillis int64, uptimeMillis uint64)
 }
-
-// NeverExpires is the ttl_ms of a value that is stored for ever, even if the namespace has a default. It is
-// no field of its own because nodes of older versions would ignore a field that they do not know, and use
-// the default. They refuse a number as large as this one.
-const NeverExpires = math.MaxUint64
-
-// KeepsExpiry is the ttl_ms of a put that leaves the expiry of the key as it is. Only conditional namespaces support it.
-const KeepsExpiry = math.MaxUint64 - 1
 
 // StartWithin is how long after it was sent a client's write may begin at a node. A call carries this moment
 // as the uptime of the node, which also tells the node when the call was sent.
