@@ -81,8 +81,9 @@ command names those that are missing, and how to give them back.
 '2026-12-22 14:05:30', 2026-12-22T13:05:30Z, or latest. That needs a feed, and kvctl backup schedule
 --continuous. kvctl backup ls shows the moments that can be restored.
 
-With --cluster, everything is restored after the loss of a whole cluster: see docs/operate/recovery.md. With
---file the records are written to a file as kvctl export writes them (jsonl), - for stdout.`,
+With --cluster, everything is restored after the loss of a whole cluster: see
+docs/operate/recovery.md. With --file the records are written to a file as kvctl export writes them
+(jsonl), - for stdout.`,
 		Example: `  kvctl backup restore /mnt/backups -n orders --as orders-restored
   kvctl namespace swap orders orders-restored
   kvctl backup restore /mnt/backups -n orders --at 14:05 --as orders-1405
