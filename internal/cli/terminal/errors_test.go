@@ -21,7 +21,7 @@ func TestExitCodes(t *testing.T) {
 		{Usagef("x"), 2},
 		{fmt.Errorf("x: %w", client.ErrInvalidArgument), 2},
 		{&client.Error{Code: "InvalidArgument"}, 2},
-		{display.MissingError{"key", "k", nil}, 3},
+		{display.MissingError{What: "key", Name: "k"}, 3},
 		{client.ErrNotFound, 3},
 		{&client.Error{Code: "NotFound"}, 3},
 		{kverror.Errorf(codes.Unavailable, "X", "x"), 4},

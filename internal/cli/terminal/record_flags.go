@@ -133,7 +133,7 @@ func (f *RecordFlags) ParseLine(words []string, withTTL bool) (args []string, _ 
 // Missing names the key and its namespace in the error of a key that has no value.
 func (f *RecordFlags) Missing(key string, err error) error {
 	if errors.Is(err, client.ErrNotFound) {
-		return display.MissingError{"key", key, map[string]string{"namespace": f.Namespace}}
+		return display.MissingError{What: "key", Name: key, Details: map[string]string{"namespace": f.Namespace}}
 	}
 	return err
 }
