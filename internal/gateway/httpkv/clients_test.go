@@ -58,7 +58,7 @@ func TestClients(t *testing.T) {
 	t.Run("today", func(t *testing.T) { run(t, "../../../client", "", languages) })
 	t.Run("released", func(t *testing.T) {
 		dir := t.TempDir()
-		extract := exec.Command("sh", "-c", `git -C ../.. archive "$0" client | tar -x -C "$1"`, releaseOfClients, dir)
+		extract := exec.Command("sh", "-c", `git -C ../../.. archive "$0" client | tar -x -C "$1"`, releaseOfClients, dir)
 		if out, err := extract.CombinedOutput(); err != nil {
 			t.Fatalf("the history of the clone has to be complete (git fetch --unshallow): %v: %s", err, out)
 		}
