@@ -6,6 +6,9 @@ TAGS     := pebblegozstd
 BIN      := bin
 # The packages whose tests take longest or mostly wait come first, so that the others fill the time in which they wait.
 PACKAGES := $(addprefix ./internal/,test/e2e test/sim test/released node gateway/httpkv gateway/redis cli/nodes test/nameservers control/provision console cli node/storage) ./...
+QUICK    := $(addprefix ./internal/,gateway/redis gateway/httpkv console node) ./...
+# These packages have only tests of whole clusters, of releases or of deployment, so make test leaves them to make check.
+NOT_QUICK := /deploy|/internal/test/(bench|chaos|e2e|nameservers|released|sim$$)
 PEERS    := internal/test/bench/peers
 BUF      := $(GO) tool -modfile=proto/buf.mod buf
 FUZZTIME ?= 20s
@@ -22,7 +25,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -35,11 +38,26 @@ build: ## Build kvnode, kvorch and kvctl into bin/
 run: build ## Run a cluster of three nodes on this machine until Ctrl-C (ARGS="--nodes 5" and so on)
 	@exec $(BIN)/kvctl dev $(ARGS)
 
+# Without optimizations, compiling takes a third less time, and that is most of the first run. Tests that build programs do so too.
+test: export GOFLAGS := '-gcflags=all=-N -l -dwarf=false' $(shell $(GO) env GOFLAGS)
+test: export GOGC = 400
+test: format compile ## Run the quick tests, which need only Go: format, vet, and all that is not marked as slow
+	@$(MAKE) --no-print-directory -j 2 quick-vet quick-tests GOFLAGS="$$GOFLAGS"
+
+quick-vet:
+	$(GO) vet -tags $(TAGS) ./...
+
+quick-tests:
+	@$(GO_TEST) -short $$($(GO) list $(QUICK) | grep -vE '$(NOT_QUICK)')
+
 # What is built comes first, side by side: one job uses the processors while another one downloads, and tests have fewer
 # compilers beside them.
-test: ## Run everything a change must pass
+check: ## Run all tests and linters, also with real processes, earlier releases, other languages, the chart and the packages
 	@$(MAKE) --no-print-directory -j 3 lint test-tools
 	@$(MAKE) --no-print-directory -j 2 test-go test-deploy
+
+release-check: ## Run the long tests, one after the other: hours (needs root and Docker)
+	$(MAKE) -j 1 check check-proto race sim-long sim-mutants e2e chaos fuzz test-compose test-redis test-prometheus test-kubernetes test-packages
 
 # test-deploy needs these from other modules.
 test-tools:
@@ -54,24 +72,31 @@ test-deploy:
 # Some packages mostly wait, for processes or for time to pass: one more than there are processors runs at once, and so do
 # twice as many of the tests that can run beside others. Go links in two thirds of the time without the C compiler, which
 # only kvnode's constructor in C needs.
+GO_TEST = $(GO) test -vet=off -tags $(TAGS) -ldflags='-w -linkmode=internal' -ldflags=./cmd/kvnode=-w -timeout 15m \
+	-p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel $$(($$(getconf _NPROCESSORS_ONLN) * 2))
+
 test-go:
-	$(GO) test -vet=off -tags $(TAGS) -ldflags='-w -linkmode=internal' -ldflags=./cmd/kvnode=-w -timeout 15m \
-		-p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel $$(($$(getconf _NPROCESSORS_ONLN) * 2)) $(PACKAGES)
+	$(GO_TEST) $(PACKAGES)
 
 lint: lint-go lint-languages ## Check formatting, and run the checks of go vet and staticcheck, and the linters of JavaScript, Python and Java
 
 lint-languages:
 	@internal/test/lint/languages.sh
 
-# Tools that end soon collect garbage seldom, within 3 GiB: a third less work. Packages are compiled first, each on one
-# processor: a sixth less work than if several share one.
+# Tools that end soon collect garbage seldom, within 3 GiB: a third less work.
 lint-go: export GOGC = 400
 lint-go: export GOMEMLIMIT = 3GiB
-lint-go:
-	@unformatted="$$(gofmt -l cmd client deploy internal)"; if [ -n "$$unformatted" ]; then echo "gofmt: $$unformatted"; exit 1; fi
-	@echo "compiling (the first time this takes a few minutes) ..."
-	@GOMAXPROCS=1 $(GO) list -p $$(getconf _NPROCESSORS_ONLN) -export -deps -test -tags $(TAGS) ./... >/dev/null
+lint-go: format compile
 	$(GO) run internal/test/lint/main.go -tags $(TAGS) ./...
+
+format:
+	@unformatted="$$(gofmt -l cmd client deploy internal)"; if [ -n "$$unformatted" ]; then echo "gofmt: $$unformatted"; exit 1; fi
+
+# Each package is compiled on one processor: a sixth less work than if several share one.
+compile:
+	@echo "compiling (the first time this takes a few minutes) ..."
+	@$(GO) list -deps -test -tags $(TAGS) ./... >/dev/null # downloads the modules side by side
+	@GOMAXPROCS=1 $(GO) list -p $$(getconf _NPROCESSORS_ONLN) -export -deps -test -tags $(TAGS) ./... >/dev/null
 
 race: ## Run the tests under the race detector, the simulation with four seeds
 	KVASIR_SIM_SEEDS=4 $(GO) test -race -vet=off -tags $(TAGS) -ldflags=-w -timeout 90m $(PACKAGES)

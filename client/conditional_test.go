@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -289,6 +290,7 @@ func TestFirstWriteToABusyKey(t *testing.T) {
 
 // A batch that no node has begun is not repeated when it is sent again: its outcome is known.
 func TestBatchAfterARefusal(t *testing.T) {
+	slow.Test(t)
 	accountsOf(t, func(t *testing.T, w *sim.World, c *client.Client, in client.CallOption) {
 		ops := make([]client.Operation, 20)
 		for i := range ops {

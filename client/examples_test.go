@@ -11,11 +11,13 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // The programs of the examples run, and print what they promise.
 func TestExamples(t *testing.T) {
+	slow.Test(t)
 	t.Cleanup(conditionalCluster())
 	bin := t.TempDir()
 	if out, err := exec.Command("go", "build", "-tags", "pebblegozstd", "-ldflags", "-s -w", "-o", bin+"/", "./examples/...").CombinedOutput(); err != nil {

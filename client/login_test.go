@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/authority"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -19,6 +20,7 @@ import (
 
 // A client with a token or a password needs only the authority of the cluster. What its user may not do fails at once.
 func TestLogin(t *testing.T) {
+	slow.Test(t)
 	ca, err := authority.Create(filepath.Join(t.TempDir(), "tls"), "test")
 	if err != nil {
 		t.Fatal(err)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -117,6 +118,7 @@ func TestReportWaitsWhileCopiesJoin(t *testing.T) {
 
 // A report ends with its context, and with its client.
 func TestReportEnds(t *testing.T) {
+	slow.Test(t)
 	world(t, sim.Config{Seed: 6, Nodes: 3, Reporting: 1, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		c := reported(t, w, 3000) // more than is on its way at a time
 		rows := func(ctx context.Context, first func()) (n int, err error) {

@@ -6,9 +6,11 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 func TestTransaction(t *testing.T) {
+	slow.Test(t)
 	t.Cleanup(conditionalCluster())
 	ctx, a, b := t.Context(), []byte("a"), []byte("b")
 	c, err := client.New(ctx, endpoints, client.WithNamespace("playground"))

@@ -20,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // store is a namespace in memory.
@@ -84,6 +85,7 @@ func newKey(t *testing.T) *backup.Key {
 
 // Each backup has what was there when it was made, whatever came later, and whichever others were deleted.
 func TestEachBackupIsWhole(t *testing.T) {
+	slow.Test(t)
 	ctx := context.Background()
 	for _, name := range []string{"directory", "directory, encrypted", "S3", "divided manifests"} {
 		t.Run(name, func(t *testing.T) {
@@ -211,6 +213,7 @@ func TestLargeManifestsAreDivided(t *testing.T) {
 
 // Only what has changed is sent: after 1% of all records did, less than 3% of the bytes.
 func TestUnchangedRecordsAreNotSentAgain(t *testing.T) {
+	slow.Test(t)
 	r, err := backup.OpenFor(context.Background(), open(t, t.TempDir()), nil, "c1")
 	if err != nil {
 		t.Fatal(err)

@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // memory is a target that is none of a disk or a network, so that virtual time passes meanwhile.
@@ -136,6 +137,7 @@ func planned(ctx context.Context, r *backup.Repository, ns *backup.Namespace, pr
 // A restore that is killed again and again continues where it stopped: in the end each record is there, and few were stored twice.
 // Some batches take so long that later ones would be far ahead of them.
 func TestARestoreContinues(t *testing.T) {
+	slow.Test(t)
 	for _, tc := range []struct {
 		name, prefix string
 		lists        int
@@ -222,6 +224,7 @@ func (p partly) Restore(_ context.Context, records []client.Record, _ ...client.
 
 // Where most records have expired, a batch has those of many parts. It may be stored in part, and the rest must follow.
 func TestRestoreOfFewRecordsContinues(t *testing.T) {
+	slow.Test(t)
 	ctx := t.Context()
 	r, err := backup.OpenFor(ctx, &memory{files: map[string][]byte{}}, nil, "c1")
 	if err != nil {

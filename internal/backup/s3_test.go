@@ -17,10 +17,12 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // The first answer to each request breaks off, whatever it has.
 func TestBrokenAnswers(t *testing.T) {
+	slow.Test(t)
 	s3 := newFakeS3(t)
 	seen := map[string]bool{}
 	s3.breaks = func(r *http.Request) bool {
@@ -235,6 +237,7 @@ func TestCredentials(t *testing.T) {
 
 // Credentials expire during a long backup. Those that somebody has put into the file by then are used.
 func TestExpiredCredentials(t *testing.T) {
+	slow.Test(t)
 	s3, file := newFakeS3(t), filepath.Join(t.TempDir(), "credentials")
 	login := func(token string) {
 		t.Helper()

@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -68,6 +69,7 @@ func testTopOnATerminal(t *testing.T, f *clitest.Cluster) {
 
 // q and Ctrl-C end it, and the terminal is as it was. A page is never larger than the terminal.
 func TestTopEndsByKey(t *testing.T) {
+	slow.Test(t)
 	for name, key := range map[string]string{"q": "xq", "Ctrl-C": "\x03"} {
 		t.Run(name, func(t *testing.T) {
 			clitest.Simulate(t, sim.Config{Nodes: 9}, func(t *testing.T, f *clitest.Cluster) {

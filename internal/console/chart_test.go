@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
@@ -22,6 +23,7 @@ func heightsOf(html string) (curves [][]string) {
 }
 
 func TestChartsHaveTheTimeBeforeAnybodyLooked(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		s.PutAll("a", "b", "c", "d", "e", "f")
 		time.Sleep(2 * time.Minute)

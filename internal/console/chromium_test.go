@@ -12,6 +12,8 @@ import (
 
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/chromedp"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // tab is a page in Chromium. Exceptions, errors and violations of the policy fail the test.
@@ -24,6 +26,7 @@ type tab struct {
 
 func openTab(t *testing.T) *tab {
 	t.Helper()
+	slow.Test(t)
 	path, err := exec.LookPath("chromium")
 	if err != nil {
 		t.Skip("needs chromium: make test-console")

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
@@ -132,6 +133,7 @@ func (r records) editor(key string) form {
 }
 
 func TestListByPrefixInPages(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		r := records{s, s.Client(), "default"}
 		defer r.db.Close()
@@ -280,6 +282,7 @@ func TestAConditionalNamespaceLeavesNoGap(t *testing.T) {
 }
 
 func TestLargeValuesTravelAsFiles(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		r := records{s, s.Client(), "default"}
 		defer r.db.Close()
@@ -311,6 +314,7 @@ func TestLargeValuesTravelAsFiles(t *testing.T) {
 }
 
 func TestOnlyAWholeFormOfTheConsoleChangesARecord(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		r := records{s, s.Client(), "default"}
 		defer r.db.Close()
@@ -330,6 +334,7 @@ func TestOnlyAWholeFormOfTheConsoleChangesARecord(t *testing.T) {
 }
 
 func TestTypingOutlastsAFailure(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		r := records{s, s.Client(), "default"}
 		defer r.db.Close()

@@ -31,6 +31,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/console"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -229,6 +230,7 @@ func (s *site) sameAsHealth(wantedSummary string) {
 }
 
 func TestNowSaysWhatHealthSays(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		s.sameAsHealth("every key can be read and written")
 		s.Crash("node3", sim.Kill)
@@ -243,6 +245,7 @@ func TestNowSaysWhatHealthSays(t *testing.T) {
 }
 
 func TestWithoutOrchestrators(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		shows(t, s.get("capacity"), "only people change the number of nodes")
 		s.Crash("orch1", sim.Kill)
@@ -256,6 +259,7 @@ func TestWithoutOrchestrators(t *testing.T) {
 }
 
 func TestAnOrchestratorWithoutALeader(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3, Orchestrators: 3}, func(t *testing.T, s *site) {
 		s.handler = console.New(console.Config{
 			Endpoints: []string{s.Conn("orch3").CanonicalTarget()[len("passthrough:///"):]}, Transport: rpc.Transport{Dial: s.Dial},
@@ -289,6 +293,7 @@ func TestAnOldAnswerIsNotShown(t *testing.T) {
 }
 
 func TestRing(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 4}, func(t *testing.T, s *site) {
 		page := s.get("ring?key=greeting&off=node2&off=node1")
 		clitest.Golden(t, "ring", textOf(page))
@@ -338,6 +343,7 @@ func TestRequest(t *testing.T) {
 }
 
 func TestOnlyAClickWrites(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		s.get("request?action=put&key=k")
 		foreign, renamed, long := formRequest("http://127.0.0.1/", "action", "put", "key", "k"), formRequest("http://elsewhere.example/", "action", "put", "key", "k"),
@@ -357,6 +363,7 @@ func TestOnlyAClickWrites(t *testing.T) {
 const markup = `<img src=x onerror=alert(1)>"'`
 
 func TestMarkupStaysText(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		query := url.QueryEscape(markup)
 		for _, page := range []string{
@@ -371,6 +378,7 @@ func TestMarkupStaysText(t *testing.T) {
 }
 
 func TestCapacity(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		s.Run("config", "set", "auto_scaling_group.min_capacity=4", "auto_scaling_group.max_capacity=6").Want(t, 0)
 		time.Sleep(time.Minute)
@@ -389,6 +397,7 @@ func TestCapacity(t *testing.T) {
 }
 
 func TestNamespaces(t *testing.T) {
+	slow.Test(t)
 	vault := sim.NewVault()
 	simulate(t, sim.Config{Nodes: 3, Backups: func(string, string) (backup.Target, error) { return vault, nil }}, func(t *testing.T, s *site) {
 		s.Run("namespace", "create", "orders", "--conditional", "--feed", "1h").Want(t, 0)
@@ -478,6 +487,7 @@ func (v *viewer) close(t *testing.T) (events []event) {
 }
 
 func TestAHundredViewers(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		sentIn := func(d time.Duration) int64 {
 			before := s.written.Load()

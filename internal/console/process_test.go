@@ -20,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/console"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -47,6 +48,7 @@ func (token withToken) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func TestRights(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	r, token := startSecure(t)
 	r.kvctl("put", "-n", "shop", "price", "seven")
@@ -137,6 +139,7 @@ func startWithout(t *testing.T, flags ...string) *rig {
 }
 
 func TestOff(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	r := startWithout(t, "--nodes", "1")
 	untilShown(t, http.DefaultClient, r.pages("node1"), "404 page not found")
@@ -198,6 +201,7 @@ func TestCost(t *testing.T) {
 
 // The address that kvctl dev prints shows values. An orchestrator sends people there.
 func TestDevelopmentCluster(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	r, _ := start(t, "--nodes", "1")
 	r.kvctl("put", "greeting", "good morning")
@@ -212,6 +216,7 @@ func TestDevelopmentCluster(t *testing.T) {
 }
 
 func TestRightsToRecords(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	r, token := startSecure(t)
 	r.kvctl("put", "-n", "shop", "price", "seven")

@@ -24,6 +24,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -131,6 +132,7 @@ var mayCall = map[string][]string{
 // On real processes with TLS, each kind of caller may call the methods that are meant for it, and no others. Clients follow
 // changes at once.
 func TestAccess(t *testing.T) {
+	slow.Test(t)
 	g := startGuarded(t)
 	control := adminv1.NewControlServiceClient(g.connect(g.certificate("node/two"), secure.Login{}, g.address))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -278,6 +280,7 @@ func call(ctx context.Context, cc *grpc.ClientConn, m protoreflect.MethodDescrip
 // An existing cluster, whose certificates do not say whose they are, gets new ones and turns access on and off again, without
 // a restart. No write of an application fails meanwhile.
 func TestAccessIsTurnedOnUnderLoad(t *testing.T) {
+	slow.Test(t)
 	g := &guarded{t: t, authority: pki.NewAuthority(t, "authority")}
 	files := pki.Write(t, g.authority.Issue(t), g.authority) // for "process", who will be a user
 	g.secureCluster = startSecureCluster(t, files, 2)        // each write needs both nodes

@@ -20,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -78,6 +79,7 @@ func keptTopology(t *testing.T, dir string, change func(*topologyv1.Topology)) *
 // Settings reach a node, and are corrected, as is the rest of the topology, when somebody
 // changed them on its disk under the epoch that they were agreed on in.
 func TestSettingsAreFollowed(t *testing.T) {
+	slow.Test(t)
 	quiet := slog.New(slog.DiscardHandler)
 	fatal := func(err error) { t.Error(err) }
 	a := loopback.Addresses(t, 7)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
@@ -63,6 +64,7 @@ func carryLate(to, from net.Conn) {
 
 // Opening a connection with TLS takes several round trips, and a write must begin at the node within a limited time.
 func TestClientThatIsFarAway(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	authority := pki.NewAuthority(t, "authority")
 	files := pki.Write(t, authority.Issue(t), authority)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -20,6 +21,7 @@ import (
 // Clients of Redis get in with TLS and the passwords, tokens and certificates of everybody else, with the same rights, which
 // change at once. A user of one namespace need not name it.
 func TestRedisAccess(t *testing.T) {
+	slow.Test(t)
 	g := startGuarded(t)
 	control := adminv1.NewControlServiceClient(g.connect(g.certificate("node/two"), secure.Login{}, g.address))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

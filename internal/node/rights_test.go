@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -45,6 +46,7 @@ func (c *secureCluster) control(t *testing.T, files secure.TLSFiles) adminv1.Con
 // A cluster goes over to checking rights: only when all its processes have certificates that say so, and
 // only for somebody who can undo it.
 func TestAccessIsTurnedOn(t *testing.T) {
+	slow.Test(t)
 	authority := pki.NewAuthority(t, "authority")
 	files := pki.Write(t, authority.Issue(t), authority)
 	alice := pki.Write(t, authority.Issue(t, named("spiffe://c/client/alice")), authority)

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
@@ -108,6 +109,7 @@ func eventually(ctx context.Context, t testing.TB, what string, try func() error
 // With TLS and a gossip key everything between processes is encrypted, and those
 // without a certificate are turned away.
 func TestEncryptedCluster(t *testing.T) {
+	slow.Test(t)
 	authority := pki.NewAuthority(t, "authority")
 	files := pki.Write(t, authority.Issue(t), authority)
 	c := startSecureCluster(t, files, 1)
@@ -124,6 +126,7 @@ func TestEncryptedCluster(t *testing.T) {
 // A running cluster goes over to other certificates, here of another authority, as soon as
 // they are in its files: with clients, and between all its processes.
 func TestClusterTakesUpCertificates(t *testing.T) {
+	slow.Test(t)
 	first, second := pki.NewAuthority(t, "first"), pki.NewAuthority(t, "second")
 	files := pki.Write(t, first.Issue(t), first)
 	old := pki.Write(t, first.Issue(t), first, second)

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // asServer names the variable that makes this binary a server which is restarted once.
@@ -68,6 +70,7 @@ func server(what string) int {
 // A restart runs the file that is there by then, in the same process and as it was
 // called; and a program that could not start goes on.
 func TestRestart(t *testing.T) {
+	slow.Test(t)
 	for _, tc := range []struct {
 		what, runs string // the file that runs the second time
 		want       string // what stderr has

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 func must[T any](v T, err error) T {
@@ -116,6 +117,7 @@ func (s *supervisor) awaitWaiting(name string) {
 
 // Of processes that are told to stop at the same time, each stops only when the one before it is back. Orchestrators do not wait for nodes.
 func TestOneAtATime(t *testing.T) {
+	slow.Test(t)
 	s := supervise(t)
 	for _, names := range [][]string{all[3:], all[:3]} {
 		first, next, last := names[0], names[1], names[2]

@@ -20,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
@@ -70,6 +71,7 @@ func testUsersAndRoles(t *testing.T, f *clitest.Cluster) {
 
 // A token is shown once or stored for its owner alone, and the cluster only gets its hash. Then it lets the user in.
 func TestTokens(t *testing.T) {
+	slow.Test(t)
 	authority := pki.NewAuthority(t, "authority")
 	files := pki.Write(t, authority.Issue(t), authority)
 	endpoint := clitest.Secure(t, files)

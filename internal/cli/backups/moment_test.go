@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/backups"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
@@ -33,6 +34,7 @@ func TestParseMoment(t *testing.T) {
 // An error is undone as of a moment before it, although the node that archived changes has died meanwhile. After the swap, the restored
 // namespace is archived in its turn.
 func TestAnErrorIsUndone(t *testing.T) {
+	slow.Test(t)
 	dir := t.TempDir()
 	cfg := sim.Config{Nodes: 3, Backups: func(_, name string) (backup.Target, error) { return backup.OpenTarget(name, os.Getenv) }}
 	clitest.Simulate(t, cfg, func(t *testing.T, c *clitest.Cluster) {

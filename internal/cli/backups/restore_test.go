@@ -22,6 +22,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -75,6 +76,7 @@ func loseConnectionAfter(f *clitest.Cluster, requests int32) {
 
 // The same command continues a restore that was interrupted, unless an earlier version began it.
 func TestRestoreContinues(t *testing.T) {
+	slow.Test(t)
 	for _, earlier := range []bool{false, true} {
 		t.Run(fmt.Sprintf("of an earlier version %t", earlier), func(t *testing.T) {
 			const records = 100_000
@@ -100,6 +102,7 @@ func TestRestoreContinues(t *testing.T) {
 
 // A large namespace is sorted in temporary files where there can be some, and continues in the order in which it began.
 func TestLargeRestoreKeepsItsOrder(t *testing.T) {
+	slow.Test(t)
 	const records = 100_000
 	missing := filepath.Join(t.TempDir(), "missing")
 	for _, tc := range []struct{ name, first, second, says string }{
@@ -172,6 +175,7 @@ func testRestoreNamesMissingRights(t *testing.T, f *clitest.Cluster) {
 // After the loss of a cluster, users log in with the tokens and passwords that they had, if the backup is encrypted. Revoked
 // certificates remain revoked in any case.
 func TestRestoreLogins(t *testing.T) {
+	slow.Test(t)
 	for _, encrypted := range []bool{true, false} {
 		t.Run(fmt.Sprintf("encrypted %t", encrypted), func(t *testing.T) {
 			password := secure.HashPassword("the password")

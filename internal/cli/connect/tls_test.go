@@ -9,11 +9,13 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 // TestTLS: a context with certificates reaches a cluster that wants them.
 func TestTLS(t *testing.T) {
+	slow.Test(t)
 	authority := pki.NewAuthority(t, "authority")
 	files := pki.Write(t, authority.Issue(t), authority)
 	endpoint := clitest.Secure(t, files)
@@ -48,6 +50,7 @@ func TestTLS(t *testing.T) {
 // Where nobody answers, the error says of each endpoint what it did, and where the endpoints
 // come from.
 func TestNoClusterIsExplained(t *testing.T) {
+	slow.Test(t)
 	dir := t.TempDir()
 	at := func(a *cli.App) { a.ConfigDir = dir }
 	// A cluster may be running at the default endpoint while tests do.

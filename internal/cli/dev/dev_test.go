@@ -24,6 +24,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/harness/fakedaemon"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // Called by another name, the test binary is that program.
@@ -149,6 +150,7 @@ func (b *devBench) wantContexts(current string, want map[string][]int) {
 func (b *devBench) address(offset int) string { return fmt.Sprintf("127.0.0.1:%d", b.base+offset) }
 
 func TestDevDetached(t *testing.T) {
+	slow.Test(t)
 	b := newDevBench(t)
 	b.want(3, "status", "no development cluster has been started yet", "start one with `kvctl dev`")
 
@@ -233,6 +235,7 @@ func TestDevStatusForPrograms(t *testing.T) {
 }
 
 func TestDevFlags(t *testing.T) {
+	slow.Test(t)
 	b := newDevBench(t)
 	for args, want := range map[string]string{
 		"--nodes 0":               "--nodes 0: want 1 to 100",
@@ -290,6 +293,7 @@ func TestDevWithoutAHome(t *testing.T) {
 }
 
 func TestDevSecondCluster(t *testing.T) {
+	slow.Test(t)
 	b := newDevBench(t)
 	b.want(0, fmt.Sprintf("--nodes 1 --port %d --detach", b.base))
 	b.extra = filepath.Join(t.TempDir(), "other")

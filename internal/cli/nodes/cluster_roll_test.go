@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -148,6 +149,7 @@ func orch3IsSilent(r *adminv1.GetClusterStatusResponse) {
 // Nodes first, the leading orchestrator last, each when the cluster is ready for it; and
 // once more, nothing that was started since.
 func TestRoll(t *testing.T) {
+	slow.Test(t)
 	simulateRoll(t, 3, 3, testRoll)
 }
 
@@ -171,6 +173,7 @@ func testRoll(t *testing.T, f *rolling) {
 
 // On a terminal each process has one line, however narrow that is.
 func TestRollFitsTheTerminal(t *testing.T) {
+	slow.Test(t)
 	for _, columns := range []int{80, 30} {
 		simulateRoll(t, 3, 1, func(t *testing.T, f *rolling) {
 			r := f.RunWith(func(a *cli.App) {

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/ring"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -120,6 +121,7 @@ func testRingApplyByFlags(t *testing.T, f *clitest.Cluster) {
 }
 
 func TestNodesComeAndGo(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 5}, testNodesComeAndGo)
 	clitest.Simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, small *clitest.Cluster) {
 		small.Run("node", "drain", "node1", "--yes").Want(t, 2, "2 nodes would be left with slots, and namespace default has N=3: add a node")
@@ -162,6 +164,7 @@ func testNodesComeAndGo(t *testing.T, f *clitest.Cluster) {
 }
 
 func TestOperations(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 5}, testOperations)
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/fakedaemon"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 func TestMain(m *testing.M) {
@@ -356,6 +357,7 @@ func TestAddNode(t *testing.T) {
 }
 
 func TestFailedStarts(t *testing.T) {
+	slow.Test(t)
 	t.Run("ends at once", func(t *testing.T) {
 		t.Setenv(fakedaemon.Behaviour, "node2=exit")
 		c, _ := create(t, 2, 1)
@@ -462,6 +464,7 @@ func TestFailedStarts(t *testing.T) {
 }
 
 func TestWatch(t *testing.T) {
+	slow.Test(t)
 	c, said := create(t, 2, 1)
 	startAll(t, c)
 	over := make(chan error)

@@ -13,11 +13,13 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // TestProcessesTakeTheirConfiguration holds the written files against what kvnode
 // and kvorch read.
 func TestProcessesTakeTheirConfiguration(t *testing.T) {
+	slow.Test(t)
 	dir := t.TempDir()
 	st := testState()
 	write := func(name string) string {

@@ -17,6 +17,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/moby/moby/api/types/container"
 	"github.com/moby/moby/api/types/mount"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 func labels(cluster, node string) map[string]string {
@@ -392,6 +394,7 @@ func TestDockerList(t *testing.T) {
 
 // A hanging engine holds nobody for longer than the context or the timeout.
 func TestDockerReturnsWhenTheEngineHangs(t *testing.T) {
+	slow.Test(t)
 	e := newEngine(t)
 	release := make(chan struct{})
 	defer close(release)

@@ -17,6 +17,8 @@ import (
 	"github.com/containerd/errdefs"
 	"github.com/moby/moby/api/types/container"
 	"github.com/moby/moby/client"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // realEngine returns a provisioner that uses this machine's engine, with an image and
@@ -126,6 +128,7 @@ func (d *Docker) expectInstances(t *testing.T, want ...string) {
 
 // A real engine does what the fake one does.
 func TestRealEngine(t *testing.T) {
+	slow.Test(t)
 	d := realEngine(t)
 	together := func(call func(context.Context, Node) error, n Node) {
 		t.Helper()

@@ -14,6 +14,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 func TestLeaderCrash(t *testing.T) {
@@ -463,6 +465,7 @@ func TestCloseAnswersCommittedCalls(t *testing.T) {
 // Servers crash, and lose their network or disks at random while clients propose. What
 // was acknowledged is there in the end, once, on every server and in the same order.
 func TestRandomFaults(t *testing.T) {
+	slow.Test(t)
 	for seed := range uint64(5) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { randomFaults(t, seed) })

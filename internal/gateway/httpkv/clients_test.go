@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // releaseOfClients is the commit whose clients have to work with today's nodes.
@@ -23,6 +24,7 @@ const releaseOfClients = "019388ee"
 // TestClients makes the calls of client/cases.jsonl with the client of each language, while a proxy misbehaves, a node is paused and one is
 // killed. Then the released clients make the calls of their own table.
 func TestClients(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	b := newBench(t)
 	secured := start(t, 1, true)

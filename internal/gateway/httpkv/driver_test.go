@@ -17,6 +17,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // language has the shell commands, in a directory of client, that make the calls of cases, and that run the tests of its own.
@@ -31,6 +33,7 @@ var languages = []language{
 }
 
 func needs(t *testing.T, program string) {
+	slow.Test(t)
 	if _, err := exec.LookPath(program); err != nil {
 		t.Skipf("%v: .ci/run installs it", err)
 	}
@@ -67,6 +70,7 @@ type driver struct {
 
 // startDriver returns nil if the language is not installed.
 func (b *bench) startDriver(t *testing.T, l language, source, name string, endpoints map[string]string) *driver {
+	slow.Test(t)
 	if _, err := exec.LookPath(l.program); err != nil {
 		t.Run(name, func(t *testing.T) { needs(t, l.program) })
 		return nil

@@ -16,6 +16,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/test/harness/proxies"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // The least that somebody writes to put a proxy in front of three nodes.
@@ -28,6 +29,7 @@ const (
 
 // TestOtherSoftware puts real servers around a cluster whose nodes are killed.
 func TestOtherSoftware(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	b := newBench(t)
 	t.Run("repeated writes", b.repeatedWrites)

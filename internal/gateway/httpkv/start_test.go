@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // block is a block of a page. A comment before it may name the file in which a reader saves it.
@@ -47,6 +49,7 @@ func oneByOne(commands string) string { return strings.ReplaceAll(commands, " &&
 
 // The first ten minutes in each language run as they stand there, and print what the page says. That is the same on all pages.
 func TestFirstTenMinutes(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := start(t, 1, false)
 	here := strings.NewReplacer("127.0.0.1:7400", c.nodes[0].ClientAddr, "127.0.0.1:7405", c.nodes[0].HTTPAddr,
@@ -81,6 +84,7 @@ func TestFirstTenMinutes(t *testing.T) {
 
 // Each line of the manual installs a package that works, and whose types reach the type checker of a project.
 func TestPackages(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	text, err := os.ReadFile("../../../docs/use/http-clients.md")
 	must(t, err)

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -112,6 +113,7 @@ func TestChannels(t *testing.T) {
 
 // After a swap, publishers use the other namespace. Its subscribers must learn that they hear nothing more.
 func TestSwapEndsSubscriptions(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	subscriber := in(t, "1", c.gateways[0])

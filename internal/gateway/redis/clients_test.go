@@ -7,6 +7,8 @@ import (
 	"os/exec"
 	"sync/atomic"
 	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // sessions do the same with the client libraries that Debian has packages of. Each prints ok at the end.
@@ -133,6 +135,7 @@ const assert = require("assert"), r = require("redis").createClient({url: "redis
 // The libraries that programs use today work as with Redis. Where a language or its library is missing, make test-redis
 // fetches it.
 func TestClients(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := startCluster(t, 1)
 	_, port, _ := net.SplitHostPort(c.gateways[0])
@@ -172,6 +175,7 @@ func TestClients(t *testing.T) {
 
 // With the options that docs/use/redis.md names, libraries do not send a command again when its connection breaks.
 func TestRepetitionTurnedOff(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	for program, args := range map[string][]string{
 		"/usr/bin/python3": {"-c", `

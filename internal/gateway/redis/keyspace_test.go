@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -64,6 +65,7 @@ func TestEventsBesideRedis(t *testing.T) {
 
 // Subscribers hear of the writes at other nodes, in both kinds of namespaces.
 func TestEvents(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.setFeed(t, "default", time.Hour)

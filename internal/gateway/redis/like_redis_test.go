@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 var update = flag.Bool("update", false, "write the replies of redis-server into testdata")
@@ -263,6 +264,7 @@ func differs(args []string, reply string) string {
 // Commands made at random have the replies of Redis, byte for byte. They were recorded; make test-redis compares further ones
 // with a redis-server that runs beside.
 func TestRecordedReplies(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	if *update {
 		record(t)

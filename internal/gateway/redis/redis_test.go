@@ -15,11 +15,13 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // Commands of a pipeline run at once, and each one behaves as if it ran after those before it.
 func TestPipeline(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	r := dial(t, c.gateways[0])
@@ -156,6 +158,7 @@ func TestRefusedSelect(t *testing.T) {
 
 // A scan goes on at any node, even if the key at which it stopped has been deleted.
 func TestScan(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	const records = 300
@@ -263,6 +266,7 @@ func TestDatabase0(t *testing.T) {
 
 // WAIT counts replicas that have everything, and one that is down never does.
 func TestWait(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	r := dial(t, c.gateways[0])
@@ -289,6 +293,7 @@ func TestWait(t *testing.T) {
 
 // Commands that are too large, cut short or not read to the end harm nobody else.
 func TestBounds(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := startCluster(t, 1)
 	r := dial(t, c.gateways[0])
@@ -369,6 +374,7 @@ func TestBounds(t *testing.T) {
 
 // 32 workers count and take locks at all nodes, and one node stops. make chaos does it for longer, and kills.
 func TestCountersAndLocks(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	var wg sync.WaitGroup

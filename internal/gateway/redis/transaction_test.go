@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // Client libraries send a whole transaction at once. If it is refused, no command of it is executed, and the connection works
@@ -54,6 +55,7 @@ func TestRefusedTransactionsChangeNothing(t *testing.T) {
 
 // Clients of all nodes change two keys in every way that is one step. No MGET sees them differ, and no change is lost.
 func TestStepsAreAtomic(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	const each = 15

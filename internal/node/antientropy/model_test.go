@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // The collection of dead records, modelled for one key on three endpoints and
@@ -308,6 +310,7 @@ func explore(rules modelRules) (schedule []string, states int) {
 // before the certificate no schedule brings a deleted value back; without any one of
 // them some schedule does.
 func TestCollectionModel(t *testing.T) {
+	slow.Test(t)
 	for _, c := range []struct {
 		name  string
 		rules modelRules

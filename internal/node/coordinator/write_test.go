@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -585,6 +586,7 @@ func TestReceiptStrength(t *testing.T) {
 
 // Invariant BoundedQueues: writes under way are bounded.
 func TestInFlightWritesAreBounded(t *testing.T) {
+	slow.Test(t)
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		c.set(hanging, 3)
 		refused := 0

@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -388,6 +389,7 @@ func TestCreditSetsThePace(t *testing.T) {
 
 // A target with many hints does not delay others.
 func TestTargetsTakeTurns(t *testing.T) {
+	slow.Test(t)
 	run(t, func(b *bench) {
 		b.hints.SetBounds(replica.HintBounds{Bytes: 1 << 30, Count: 10_000, Age: time.Hour})
 		for i := range 128 {
@@ -409,6 +411,7 @@ func TestTargetsTakeTurns(t *testing.T) {
 // Replay is paced: 80 MiB at 16 MiB a second take about three seconds beyond the
 // first burst, whatever the target grants.
 func TestReplayIsPaced(t *testing.T) {
+	slow.Test(t)
 	run(t, func(b *bench) {
 		b.hints.SetBounds(replica.HintBounds{Bytes: 1 << 30, Count: 10_000, Age: time.Hour})
 		b.set(func() { b.alive[2], b.credit = true, 1<<40 })

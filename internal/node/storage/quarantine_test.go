@@ -18,6 +18,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 func freely(ctx context.Context, _ int) error { return ctx.Err() }
@@ -155,6 +157,7 @@ func readRight(t *testing.T, s *Store, when string) (refused int) {
 // ever served, whenever the power is cut, and once the records were joined again all
 // are there and the damaged table is gone.
 func TestRotIsFoundCutOutAndFilledAgain(t *testing.T) {
+	slow.Test(t)
 	fs := rotStore(t)
 	path, size := largestTable(t, fs)
 	quarantined, gaveUp, rewritten := 0, 0, 0
@@ -564,6 +567,7 @@ func TestReadsThatAQuarantineEndedDuringAreRefused(t *testing.T) {
 // What leads to the records of a part of a table is not checked by a scrub; reads meet
 // damage there, and the part is written anew.
 func TestADamagedFilterOfAPartIsMended(t *testing.T) {
+	slow.Test(t)
 	fs := vfs.NewMem()
 	s := open(t, fs)
 	var writes []Write

@@ -20,6 +20,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // envRotSeeds is how many seeds TestAnyRot tries.
@@ -28,6 +30,7 @@ const envRotSeeds = "KVASIR_ROT_SEEDS"
 // Whatever the shape of the tables, when and wherever bytes flip: nothing wrong is ever
 // read, and the store becomes whole by itself or is given up.
 func TestAnyRot(t *testing.T) {
+	slow.Test(t)
 	seeds := 40
 	if n, err := strconv.Atoi(os.Getenv(envRotSeeds)); err == nil {
 		seeds = n

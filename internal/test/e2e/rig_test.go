@@ -25,7 +25,7 @@ import (
 )
 
 // The tests here run real processes and kill them. KVASIR_E2E=full makes them as
-// long as `make e2e` wants them; otherwise they are short enough for `make test`.
+// long as `make e2e` wants them; otherwise they are short enough for `make check`.
 var full = os.Getenv("KVASIR_E2E") == "full"
 
 // scale returns the first value in a short run, the second in a full one.

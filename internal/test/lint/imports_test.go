@@ -39,7 +39,8 @@ var shared = []string{"control/clusterstate", "control/placement", "control/devc
 // not use another, and neither does one group of commands. The package of the folder itself is above all of them.
 var layers = map[string][][]string{
 	"node": {
-		{"storage", "procstat", "chans"},
+		{"chans"},
+		{"storage", "procstat"},
 		{"replica"},
 		{"coordinator", "handoff", "antientropy", "feed"},
 		{"reporting", "backupjob", "scrub", "stalecopy", "topocache", "peers"},
@@ -66,14 +67,14 @@ var unreachable = map[string][]string{
 }
 
 type pkg struct {
-	ImportPath, Dir string
-	GoFiles         []string
-	Imports, Deps   []string
+	ImportPath, Dir                    string
+	GoFiles, TestGoFiles, XTestGoFiles []string
+	Imports, Deps                      []string
 }
 
 func packages(t *testing.T) []pkg {
 	t.Helper()
-	out, err := exec.Command("go", "list", "-json=ImportPath,Dir,GoFiles,Imports,Deps", module+"/...").Output()
+	out, err := exec.Command("go", "list", "-json=ImportPath,Dir,GoFiles,TestGoFiles,XTestGoFiles,Imports,Deps", module+"/...").Output()
 	if err != nil {
 		t.Fatalf("go list: %v", err)
 	}

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // twoMachines makes the machines kv1 and kv2 in namespaces that end with the script. Each has its own name as 127.0.1.1 in
@@ -34,6 +36,7 @@ wait $a && wait $b
 
 // Where a machine's own name resolves to a loopback address, the others are told the address by which they reach it.
 func TestOwnNameIsLoopback(t *testing.T) {
+	slow.Test(t)
 	if words := strings.Fields(os.Getenv("KVASIR_MEMBER")); len(words) > 0 {
 		runMember(t, words[0], words[1], words[2:])
 		return

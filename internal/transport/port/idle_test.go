@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
@@ -54,6 +55,7 @@ func (c *cluster) logged(t *testing.T, p devcluster.Status, message, port string
 }
 
 func TestIdleConnectionsLockNobodyOut(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := withFewFiles(t)
 	node := c.nodes[0]
@@ -142,6 +144,7 @@ func readUntil(t *testing.T, conn net.Conn, text string) {
 }
 
 func TestFullPortRefuses(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := withFewFiles(t)
 	node := c.nodes[0]

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -35,6 +36,7 @@ func memoryGroup(t *testing.T, limit string) string {
 
 // The kernel kills the node if it takes more than the 512 MiB that the manual names.
 func TestClientsThatDoNotRead(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	group := memoryGroup(t, "512M")
 	c := start(t, "--nodes=1")

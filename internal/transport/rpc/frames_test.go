@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/pki"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -79,6 +80,7 @@ func (d *dialled) conn(n int) *countedConn {
 }
 
 func TestFramesHaveAConnectionOfTheirOwn(t *testing.T) {
+	slow.Test(t)
 	authority := pki.NewAuthority(t, "authority")
 	for name, security := range map[string]*secure.TLS{
 		"plain": nil,

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -120,6 +121,7 @@ func ask(s grpc.BidiStreamingClient[kvv1.SessionRequest, kvv1.SessionResponse], 
 
 // What a caller asks for is read as it takes what was read before, and no faster.
 func TestServeReadsNoFasterThanItsCaller(t *testing.T) {
+	slow.Test(t)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		e := &echo{}

@@ -14,10 +14,12 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/bench/ycsb"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 func TestRun(t *testing.T) {
+	slow.Test(t)
 	synctest.Test(t, func(t *testing.T) {
 		w := sim.New(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1})
 		defer w.Close()

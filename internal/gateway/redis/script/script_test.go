@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // These tests are about what differs from Redis: the limits. like_redis_test.go has the rest.
@@ -22,6 +23,7 @@ import (
 func noCommands([][]byte) ([]byte, error) { return nil, errors.New("no commands") }
 
 func TestScriptsThatTakeAllMemory(t *testing.T) {
+	slow.Test(t)
 	const big = "local s = string.rep('x', 60000) "
 	for _, text := range []string{
 		"local s = 'x' while true do s = s .. s end",
@@ -71,6 +73,7 @@ func TestScriptsThatTakeAllMemory(t *testing.T) {
 
 // What a script is charged for its calls covers what they take of Go's stack, which grows by doubling.
 func TestStacksAreCharged(t *testing.T) {
+	slow.Test(t)
 	for _, body := range []string{
 		"return 1 + f()", "f()", "for i = 1, 2 do for k in next, {1} do f() end end", "local t = {{{{{{f()}}}}}}", "t.x = type(type(type(type(type(f())))))",
 		"return 'a' .. -(not (1 < #t[f()]))", "for i = 1, f() do end", "return f():a():b():c():d()",
@@ -131,6 +134,7 @@ func TestEndlessScriptsAreInterrupted(t *testing.T) {
 }
 
 func TestScriptsThatAreEnded(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	cases := map[string]string{
 		"return string.find(string.rep('a', 1e4), '.-.-.-.-b')": "has not ended within 2s",

@@ -16,6 +16,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // Program is the name of a proxy's command, and the language of its blocks in the manual.
@@ -58,6 +59,7 @@ var (
 // For nginx, config has a block http or stream. For HAProxy, it follows a section defaults with the mode and timeouts of Debian's.
 func Start(t testing.TB, program Program, config string, servers ...string) (address string) {
 	t.Helper()
+	slow.Test(t)
 	path, err := exec.LookPath(string(program))
 	if err != nil {
 		if path, err = exec.LookPath("/usr/sbin/" + string(program)); err != nil {

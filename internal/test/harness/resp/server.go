@@ -8,11 +8,13 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // StartRedis returns the address of a redis-server that runs until the test ends. It skips the test if there is none.
 func StartRedis(t *testing.T) string {
 	t.Helper()
+	slow.Test(t)
 	program, err := exec.LookPath("redis-server")
 	if err != nil {
 		t.Skip("there is no redis-server: make test-redis fetches it")
