@@ -42,7 +42,7 @@ const (
 	rowOverheadBytes = 16
 )
 
-// columns are the columns of a file.
+// columns are the columns of a file. The tags here and in Config.schema set their compression, zstd.
 type columns struct {
 	Key     []byte `parquet:"key,zstd"`
 	Value   []byte `parquet:"value,zstd"`

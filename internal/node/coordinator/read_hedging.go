@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// The budget for hedged requests: each read earns a twentieth of an extra one.
+// The budget for hedged requests: each read earns a twentieth of an extra one. request.Gathering spends it, and needs none after slowRead.
 const (
 	hedgeEarn = 1
 	hedgeCost = 20

@@ -52,7 +52,7 @@ type Leases struct {
 }
 
 const (
-	// leaseInterval is the pause between two requests for a lease.
+	// leaseInterval is the pause between two requests for a lease. The orchestrators set its length, leaseDuration.
 	leaseInterval = 500 * time.Millisecond
 	// maxLaggards bounds the evictions that wait to be asked for; writes ask again.
 	maxLaggards = 64
