@@ -183,3 +183,33 @@ func SplitEndpoints(s string) []string {
 func TTLFlag(target *time.Duration) pflag.Value {
 	return Parsed(target, "duration", display.ParseTTL)
 }
+
+// ParseTime reads a time such as 14:05, 2026-11-20, 2026-11-20 14:05:30 or 2026-11-20T13:05Z. One without a date or a zone has those of now.
+func ParseTime(s string, now time.Time) (time.Time, bool) {
+	for _, text := range []string{strings.Replace(s, " ", "T", 1), now.Format(time.DateOnly) + "T" + s} {
+		for _, layout := range []string{time.RFC3339, "2006-01-02T15:04Z07:00", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly} {
+			if t, err := time.ParseInLocation(layout, text, now.Location()); err == nil && !t.IsZero() {
+				return t, true
+			}
+		}
+	}
+	return time.Time{}, false
+}
+
+// ArgsOf checks arguments against a usage line such as "describe KEY [NODE]".
+func ArgsOf(use string) cobra.PositionalArgs {
+	names := strings.Fields(use)[1:]
+	required := 0
+	for required < len(names) && !strings.HasPrefix(names[required], "[") {
+		required++
+	}
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) < required {
+			return fmt.Errorf("%s is missing: usage: %s", strings.TrimSuffix(names[len(args)], "..."), cmd.UseLine())
+		}
+		if len(args) > len(names) && !strings.HasSuffix(use, "...") {
+			return fmt.Errorf("unexpected argument %s: usage: %s", parse.Quote(args[len(names)]), cmd.UseLine())
+		}
+		return nil
+	}
+}
