@@ -9,6 +9,7 @@ import (
 	"net"
 	"os/signal"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -48,6 +49,10 @@ type Cluster struct {
 func Simulate(t *testing.T, cfg sim.Config, test func(t *testing.T, c *Cluster)) {
 	t.Helper()
 	startSignalHandling()
+	// The Parquet library keeps its compressors in a sync.Pool, and their channels belong to the bubble that made them: to use one
+	// in a later test is a fatal error. Two collections empty the pools.
+	defer runtime.GC()
+	defer runtime.GC()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, cfg)
 		defer c.Close()
