@@ -6,9 +6,9 @@ TAGS     := pebblegozstd
 BIN      := bin
 # The packages whose tests take longest or mostly wait come first, so that the others fill the time in which they wait.
 PACKAGES := $(addprefix ./internal/,test/e2e test/sim test/released node gateway/httpkv gateway/redis cli/nodes test/nameservers control/provision console cli node/storage) ./...
-QUICK    := $(addprefix ./internal/,gateway/redis gateway/httpkv console node) ./...
-# These packages have only tests of whole clusters, of releases or of deployment, so make test leaves them to make check.
-NOT_QUICK := /deploy|/internal/test/(bench|chaos|e2e|nameservers|released|sim$$)
+# The tests of these packages run whole clusters, releases or deployments, so make test leaves them to make check.
+NOT_QUICK := /deploy|/test/(bench|chaos|e2e|nameservers|released|sim$$)|/cli/(access|backups|bench$$|connect|dev|habits|importexport|nodes|ring|settings|watch)
+QUICK    = $$($(GO) list -tags $(TAGS) $(addprefix ./internal/,gateway/httpkv gateway/redis node/storage console) ./... | grep -vE '$(NOT_QUICK)')
 PEERS    := internal/test/bench/peers
 BUF      := $(GO) tool -modfile=proto/buf.mod buf
 FUZZTIME ?= 20s
@@ -41,6 +41,7 @@ run: build ## Run a cluster of three nodes on this machine until Ctrl-C (ARGS="-
 # Without optimizations, compiling takes a third less time, and that is most of the first run. Tests that build programs do so too.
 test: export GOFLAGS := '-gcflags=all=-N -l -dwarf=false' $(shell $(GO) env GOFLAGS)
 test: export GOGC = 400
+test: COMPILE = $(QUICK)
 test: format compile ## Run the quick tests, which need only Go: format, vet, and all that is not marked as slow
 	@$(MAKE) --no-print-directory -j 2 quick-vet quick-tests GOFLAGS="$$GOFLAGS"
 
@@ -48,7 +49,7 @@ quick-vet:
 	$(GO) vet -tags $(TAGS) ./...
 
 quick-tests:
-	@$(GO_TEST) -short $$($(GO) list $(QUICK) | grep -vE '$(NOT_QUICK)')
+	@$(GO_TEST) -short $(QUICK)
 
 # What is built comes first, side by side: one job uses the processors while another one downloads, and tests have fewer
 # compilers beside them.
@@ -96,7 +97,7 @@ format:
 compile:
 	@echo "compiling (the first time this takes a few minutes) ..."
 	@$(GO) list -deps -test -tags $(TAGS) ./... >/dev/null # downloads the modules side by side
-	@GOMAXPROCS=1 $(GO) list -p $$(getconf _NPROCESSORS_ONLN) -export -deps -test -tags $(TAGS) ./... >/dev/null
+	@GOMAXPROCS=1 $(GO) list -p $$(getconf _NPROCESSORS_ONLN) -export -deps -test -tags $(TAGS) $(or $(COMPILE),./...) >/dev/null
 
 race: ## Run the tests under the race detector, the simulation with four seeds
 	KVASIR_SIM_SEEDS=4 $(GO) test -race -vet=off -tags $(TAGS) -ldflags=-w -timeout 90m $(PACKAGES)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -130,6 +131,7 @@ func TestTypedErrors(t *testing.T) {
 // Each client keeps to one replica, so that its calls share frames and syncs, and all replicas have clients. Many calls at once
 // are spread.
 func TestCallsAreSpreadOverReplicas(t *testing.T) {
+	slow.Test(t)
 	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		const calls = 60
 		nodes := map[string]int{}
@@ -179,6 +181,7 @@ func coordinator(t *testing.T, c *client.Client, key int) string {
 
 // Clients keep to no node that is far, and return to it once it is near.
 func TestFarNodesAreAskedSeldom(t *testing.T) {
+	slow.Test(t)
 	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		far := w.Host("node3")
 		w.Net.SetLatency(func(from, to string) (base, jitter time.Duration) {
@@ -328,6 +331,7 @@ func TestPatience(t *testing.T) {
 // Two nodes are silent for a moment, as on an overloaded machine. The time that a request spends waiting for them does not count
 // against its patience, so it is still repeated after the third node has refused it.
 func TestPatienceBeginsWithTheFirstRefusal(t *testing.T) {
+	slow.Test(t)
 	world(t, sim.Config{Seed: 3, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		for name, write := range map[string]func(*client.Client) error{
 			"put": func(c *client.Client) error {

@@ -7,12 +7,14 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // A mirror follows a feed without values, also when another namespace takes the name. It asks no reporting node.
 func TestMirrorOfACluster(t *testing.T) {
+	slow.Test(t)
 	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1, Reporting: 2, Vnodes: 8}, func(t *testing.T, w *sim.World) {
 		c, ctx, control := w.Client(), t.Context(), w.Control("node1")
 		defer c.Close()
@@ -66,6 +68,7 @@ func TestMirrorOfACluster(t *testing.T) {
 
 // A change is told once a majority has it. A read of one replica may then find the value before.
 func TestMirrorReadsFromAMajority(t *testing.T) {
+	slow.Test(t)
 	world(t, sim.Config{Seed: 1, Nodes: 4, Orchestrators: 1, Vnodes: 8}, func(t *testing.T, w *sim.World) {
 		set := &adminv1.NamespaceSettings{FeedMs: new(uint64(3_600_000)), FeedValues: new(false), ReadQuorum: new("one")}
 		if _, err := w.Control("node1").CreateNamespace(t.Context(), &adminv1.CreateNamespaceRequest{Name: "shop", Settings: set}); err != nil {

@@ -44,6 +44,7 @@ func reported(t *testing.T, w *sim.World, records int) *client.Client {
 }
 
 func TestReport(t *testing.T) {
+	slow.Test(t)
 	world(t, sim.Config{Seed: 5, Nodes: 3, Reporting: 2, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		before := w.Client()
 		if _, _, err := before.ReportGroups(t.Context(), client.Report{}, nil, []string{"count"}); !errors.Is(err, client.ErrNotInSync) {
@@ -98,6 +99,7 @@ func TestReport(t *testing.T) {
 // On a busy machine even the copies of an empty namespace take longer than the patience of a client. A report waits while more and
 // more of them are in sync.
 func TestReportWaitsWhileCopiesJoin(t *testing.T) {
+	slow.Test(t)
 	slow := func(name string) time.Duration {
 		return map[string]time.Duration{"report1": 200 * time.Millisecond}[name]
 	}

@@ -154,6 +154,7 @@ func TestEachBackupIsWhole(t *testing.T) {
 // A manifest is divided if it would be too large to be read. Smaller ones keep their form, which earlier programs read. These refuse
 // a target with a divided manifest, and take that for damaged if they have opened the target before.
 func TestLargeManifestsAreDivided(t *testing.T) {
+	slow.Test(t)
 	ctx, dir := context.Background(), t.TempDir()
 	r, err := backup.OpenFor(ctx, open(t, dir), nil, "c1")
 	if err != nil {
@@ -486,6 +487,7 @@ func open(t *testing.T, dir string) backup.Target {
 
 // A store that is slow, refuses one request in eight, and loses connections halfway, only makes a backup slower.
 func TestAnUnreliableStore(t *testing.T) {
+	slow.Test(t)
 	var requests atomic.Int64
 	target := openS3(t, func(h http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // made describes a backup: its namespaces, "all" first if it is one of the cluster, -NAME for a namespace that is dropped meanwhile,
@@ -55,6 +56,7 @@ func made(t *testing.T, r *backup.Repository, version int, what string) *backup.
 
 // However backups are deleted, each namespace keeps as many whole ones as were asked for.
 func TestEachNamespaceKeepsBackups(t *testing.T) {
+	slow.Test(t)
 	for _, tc := range []struct {
 		name    string
 		backups []string

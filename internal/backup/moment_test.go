@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // logged is a namespace with a feed. Its time passes by a second with each call of second, and not otherwise.
@@ -243,6 +244,7 @@ func wantError(t *testing.T, err error, text string) {
 }
 
 func TestABackupIsOneMoment(t *testing.T) {
+	slow.Test(t)
 	for name, writes := range map[string][]int{"parts are divided": {20_000, 0, 300, 10}, "layers are bounded": slices.Repeat([]int{5}, 20)} {
 		t.Run(name, func(t *testing.T) {
 			ctx, l, r := context.Background(), newLogged(5), openEmpty(t, &memory{files: map[string][]byte{}}, nil)
@@ -310,6 +312,7 @@ func TestNoMomentWithoutTheChanges(t *testing.T) {
 }
 
 func TestRestoreToAMoment(t *testing.T) {
+	slow.Test(t)
 	for _, name := range []string{"directory", "directory, encrypted", "S3"} {
 		t.Run(name, func(t *testing.T) {
 			var key *backup.Key

@@ -8,10 +8,12 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // A part that was divided still has the keys of its other half in its layers. They stay hidden when these keys are deleted.
 func TestDeletedKeysBehindADividedPart(t *testing.T) {
+	slow.Test(t)
 	ctx, rng := context.Background(), rand.New(rand.NewPCG(1, 2))
 	r, err := backup.OpenFor(ctx, open(t, t.TempDir()), nil, "c1")
 	if err != nil {

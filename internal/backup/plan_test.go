@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/ring"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // backupInStretches returns a backup that has two stretches of four parts, and its records.
@@ -39,6 +40,7 @@ func backupInStretches(t *testing.T) (*memory, *backup.Repository, *backup.Names
 
 // Sorting changes no record. Each stretch passes the ring once, and the keys of a slice stay in order.
 func TestRecordsInTheOrderOfTheRing(t *testing.T) {
+	slow.Test(t)
 	_, r, ns, want := backupInStretches(t)
 	var last backup.Record
 	var quarters []uint32

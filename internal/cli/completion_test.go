@@ -8,10 +8,12 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 func TestCompletion(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 2}, testCompletion)
 }
 

@@ -5,10 +5,12 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 func TestEvents(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 3}, testEvents)
 }
 

@@ -39,6 +39,7 @@ func fill(f *clitest.Cluster, more func(*topologyv1.Topology)) {
 
 // A disk that is full costs a replica for writes: with another one dead, W=2 of N=3 is not met.
 func TestHealthWithFullDisks(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 3}, testHealthWithFullDisks)
 }
 
@@ -67,6 +68,7 @@ func testHealthWithFullDisks(t *testing.T, f *clitest.Cluster) {
 
 // Nodes that do not reach each other are named, though every key can be read and written.
 func TestHealthWithNodesApart(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 5}, testHealthWithNodesApart)
 }
 
@@ -128,6 +130,7 @@ func testHealthNamesExpiringLogins(t *testing.T, f *clitest.Cluster) {
 
 // Nodes beyond the founding ones hold nothing until somebody gives them data.
 func TestHealthNamesSpareNodes(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, f *clitest.Cluster) {
 		f.Spare("node4", "z2")
 		f.Run("health").Want(t, 0, "nodes without data: node4; to change that: kvctl ring apply --add node4\n")
@@ -135,6 +138,7 @@ func TestHealthNamesSpareNodes(t *testing.T) {
 }
 
 func TestHealthNamesFewZones(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 4}, func(t *testing.T, f *clitest.Cluster) {
 		f.Stop("node1")
 		f.Rezone("node1", "z2")
@@ -147,6 +151,7 @@ func TestHealthNamesFewZones(t *testing.T) {
 // A cluster with a namespace for each customer has thousands that are alike: they share a line,
 // and those that are not alike are named.
 func TestHealthSumsUpNamespaces(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 3}, testHealthSumsUpNamespaces)
 }
 
@@ -220,6 +225,7 @@ func testHealth(t *testing.T, f *clitest.Cluster) {
 // TestHealthNamesWrongClocks: a node that has stopped for its clock is named, and one
 // that only may be wrong.
 func TestHealthNamesWrongClocks(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 5}, testHealthNamesWrongClocks)
 }
 

@@ -8,12 +8,14 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 // What has to be asked of every process works with one node as the endpoint, whose own address is
 // another one from here.
 func TestOutsideOfTheNetwork(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 3}, testOutsideOfTheNetwork)
 }
 

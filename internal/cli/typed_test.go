@@ -20,6 +20,7 @@ import (
 // TestSpellings: what people type in another way reaches the cluster in the one way that every
 // version of it reads.
 func TestSpellings(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 2}, testSpellings)
 }
 
@@ -47,6 +48,7 @@ func testSpellings(t *testing.T, f *clitest.Cluster) {
 // TestTextAsItIsWritten: people read their own script in scans, tables and messages, and columns
 // stand below each other.
 func TestTextAsItIsWritten(t *testing.T) {
+	slow.Test(t)
 	clitest.Simulate(t, sim.Config{Nodes: 3}, testTextAsItIsWritten)
 }
 

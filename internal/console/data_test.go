@@ -175,6 +175,7 @@ func TestListByPrefixInPages(t *testing.T) {
 }
 
 func TestEveryKeyCanBeOpenedAndDeleted(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		r := records{s, s.Client(), "default"}
 		defer r.db.Close()
@@ -200,6 +201,7 @@ func TestEveryKeyCanBeOpenedAndDeleted(t *testing.T) {
 }
 
 func TestAnEditKeepsTheOtherBytesAndTheExpiry(t *testing.T) {
+	slow.Test(t)
 	inBothKinds(t, func(t *testing.T, r records) {
 		for i, value := range []string{"old", "\nold\n\n", "old\r\ntwo\r\n", "old\r\nmixed\nends\r", "\x00old\xff\\x41\"", "\ufeffold\u00a0\t\\n"} {
 			ttl := []time.Duration{time.Hour, client.Never}[i%2]
@@ -226,6 +228,7 @@ func TestAnEditKeepsTheOtherBytesAndTheExpiry(t *testing.T) {
 }
 
 func TestAnEditOverwritesNoChangeUnseen(t *testing.T) {
+	slow.Test(t)
 	inBothKinds(t, func(t *testing.T, r records) {
 		r.put("k", "first")
 		page := r.page("k")
@@ -265,6 +268,7 @@ func TestAnEditOverwritesNoChangeUnseen(t *testing.T) {
 
 // The change comes between the console's own check and its write.
 func TestAConditionalNamespaceLeavesNoGap(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		s.Run("namespace", "create", "strict", "--conditional").Want(t, 0)
 		r := records{s, s.Client(), "strict"}
@@ -362,6 +366,7 @@ func TestTypingOutlastsAFailure(t *testing.T) {
 }
 
 func TestFewValuesAtOnce(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		var uploads sync.WaitGroup
 		body, sender := io.Pipe()

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -124,6 +125,7 @@ func (c *large) GetNodeUse(context.Context, *adminv1.GetNodeUseRequest) (*adminv
 }
 
 func TestHundredsOfNodes(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	base := serveLarge(t, 300, 4096, 17, 42, 200, 250)
 	for path, wanted := range map[string][]string{

@@ -277,6 +277,7 @@ func TestAnOrchestratorWithoutALeader(t *testing.T) {
 }
 
 func TestAnOldAnswerIsNotShown(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		shows(t, s.get(""), "every key can be read and written")
 		s.Pause("node1")
@@ -308,6 +309,7 @@ func TestRing(t *testing.T) {
 }
 
 func TestRequest(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		s.Run("namespace", "create", "plain", "--hints=off").Want(t, 0)
 		s.Run("repair", "pause").Want(t, 0)
@@ -438,6 +440,7 @@ func TestNamespaces(t *testing.T) {
 }
 
 func TestNodesOfAnOlderVersion(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		clitest.Alter(s.Cluster, func(*kvv1.ListWatchesResponse) error { return status.Error(codes.Unimplemented, "unknown service") })
 		clitest.Alter(s.Cluster, func(*adminv1.GetHotKeysResponse) error { return status.Error(codes.Unimplemented, "unknown method") })

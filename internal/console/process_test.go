@@ -90,6 +90,7 @@ func TestRights(t *testing.T) {
 
 // A port without admin_tls is no way around TLS and rights, or to records for other machines.
 func TestPortsThatAskNobody(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		serve := func(p console.Process, mode topology.AccessMode) {
 			top := s.Topology().Draft()
@@ -264,6 +265,7 @@ func TestRightsToRecords(t *testing.T) {
 
 // A port that asks nobody shows records only where the port for clients is as open, or where its setting says so.
 func TestWhichPortsShowRecords(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		const here, everywhere = "127.0.0.1:7401", "0.0.0.0:7401"
 		s.Run("put", "password", "secret").Want(t, 0)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
@@ -17,6 +18,7 @@ func sectionOf(page, id string) string {
 }
 
 func TestEachFactOnceInPlainWords(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		says := func(path, section, want string) {
 			t.Helper()
@@ -56,6 +58,7 @@ func TestOnlyWhatDiffersFromTheDefaults(t *testing.T) {
 
 // For a moment after a node has died, the last reports of the other nodes still say that they reach it.
 func TestNoEventCallsADeadNodeHealthy(t *testing.T) {
+	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
 		doubts := 0
 		for _, way := range []struct{ end, begin func(string) }{{func(name string) { s.Crash(name, sim.Kill) }, s.Start}, {s.Pause, s.Resume}} {

@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -364,6 +365,7 @@ func TestBatchInRounds(t *testing.T) {
 // TestRoundsUnderFaults appends the names of writes to a few keys while paths between nodes fail. Every answer must tell
 // a beginning of the history, no write may be there twice, and none that was refused.
 func TestRoundsUnderFaults(t *testing.T) {
+	slow.Test(t)
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			run(t, 3+2*int(seed%2), conditional, func(t *testing.T, c *cluster) { roundsUnderFaults(t, c, seed) })

@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -78,6 +79,7 @@ func TestScan(t *testing.T) {
 
 // The pages of a long scan grow beyond the size of a batch only for clients that ask for it: DeleteRange sends each page as a batch.
 func TestPagesGrow(t *testing.T) {
+	slow.Test(t)
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		var want []string
 		for len(want) < 40_000 {
@@ -221,6 +223,7 @@ func TestScanPages(t *testing.T) {
 
 // A long scan needs few replies, and replicas read little that it does not return, whatever the values and the number of nodes.
 func TestScansReadLittleInVain(t *testing.T) {
+	slow.Test(t)
 	for _, tc := range []struct{ nodes, records, valueBytes, replies int }{{3, 20_000, 1, 21}, {3, 600, 16 << 10, 33}, {8, 20_000, 1, 64}} {
 		run(t, tc.nodes, func(s *topology.NamespaceSettings) { s.N = ptr(3) }, func(t *testing.T, c *cluster) {
 			n := c.nodes[0]

@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -281,6 +282,7 @@ func TestWeakReadsOfLockedKeys(t *testing.T) {
 
 // Transactions that need the same keys in any order all get through, and no read sees a part of one.
 func TestTransfersMeet(t *testing.T) {
+	slow.Test(t)
 	for _, tc := range []struct{ clients, accounts, each int }{{16, 4, 10}, {300, 2, 1}} {
 		run(t, 3, conditional, func(t *testing.T, c *cluster) {
 			c.set(near, 1, 2, 3)

@@ -13,6 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // smallDisk is a disk of a size that can be changed.
@@ -59,6 +61,7 @@ var payload = func() string {
 // A disk that fills up makes the store refuse records and go on reading; with more
 // space it takes them again, and sets some aside again first.
 func TestFullDisk(t *testing.T) {
+	slow.Test(t)
 	for name, check := range map[string]bool{"noticed in time": true, "noticed too late": false} {
 		t.Run(name, func(t *testing.T) {
 			disk, fs := newSmallDisk(64 << 20)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // treeLevels returns a vnode's tree on every level.
@@ -53,6 +54,7 @@ func applyAll(t *testing.T, s *Store, writes ...Write) {
 // Equal records give equal trees, whatever the order they came in, through flushes
 // and restarts, and whether a tree was kept up to date or built at the end.
 func TestTreesFollowTheRecords(t *testing.T) {
+	slow.Test(t)
 	for seed := range uint64(8) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		var writes []Write

@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 func rowAt(vnode uint32, at hlc.Timestamp, key string) *changelog.Row {
@@ -65,6 +66,7 @@ func TestRowsInPages(t *testing.T) {
 
 // Bit rot in a log costs its older rows, and not the store.
 func TestDamagedLogBeginsAnew(t *testing.T) {
+	slow.Test(t)
 	disk := vfs.NewCrashableMem()
 	s := open(t, disk)
 	var rows []*changelog.Row
