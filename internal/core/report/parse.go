@@ -61,26 +61,6 @@ func ParseCondition(s string) (*kvv1.ReportCondition, error) {
 	return nil, fmt.Errorf("condition %s: want FIELD OPERATOR LITERAL with one of == != < <= > >= ~ ^= after the field, exists(FIELD) or missing(FIELD)", parse.Quote(s))
 }
 
-// FormatCondition writes a condition as ParseCondition reads it.
-func FormatCondition(c *kvv1.ReportCondition) string {
-	field := quotedField(c.GetField())
-	for name, comparison := range presences {
-		if comparison == c.GetComparison() {
-			return name + "(" + field + ")"
-		}
-	}
-	literal := string(c.GetLiteral())
-	if c.GetQuoted() || !isPlainLiteral(literal) {
-		literal = strconv.Quote(literal)
-	}
-	for _, op := range operators {
-		if op.comparison == c.GetComparison() {
-			return field + " " + op.text + " " + literal
-		}
-	}
-	return field + " ? " + literal
-}
-
 // ParseMeasure reads a measure as people write it: count, count(address.city),
 // sum(balance), min, max and avg likewise.
 func ParseMeasure(s string) (*kvv1.ReportMeasure, error) {

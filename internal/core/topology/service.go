@@ -86,17 +86,6 @@ func (t *Topology) Evaluator(nodes map[uint64]Availability) *ServiceEvaluator {
 	return j
 }
 
-// EvaluatorUp returns an evaluator for nodes that either do everything or are down.
-func (t *Topology) EvaluatorUp(up func(node uint64) bool) *ServiceEvaluator {
-	nodes := make(map[uint64]Availability, len(t.Nodes))
-	for i := range t.Nodes {
-		if inc := t.Nodes[i].Incarnation; up(inc) {
-			nodes[inc] = Availability{}
-		}
-	}
-	return t.Evaluator(nodes)
-}
-
 func (j *ServiceEvaluator) up(node uint64) bool {
 	s, ok := j.nodes[node]
 	return ok && s.Down == ""
