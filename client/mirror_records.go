@@ -84,25 +84,25 @@ func (m *mirrorRecords) forgetDeletions(watermark uint64) {
 }
 
 // expire removes the records that have expired, and reports their keys.
-func (m *mirrorRecords) expire(now time.Time, tell func(key string)) {
+func (m *mirrorRecords) expire(now time.Time, notify func(key string)) {
 	for len(m.expiring) > 0 && m.expiring[0].expired(now) {
 		r := heap.Pop(&m.expiring).(*mirrorRecord)
 		delete(m.present, r.key)
 		m.deleted[r.key] = mirrorDeletion{r.version, r.timestamp}
-		tell(r.key)
+		notify(r.key)
 	}
 }
 
 // differences reports the keys whose records differ from former ones.
-func (m *mirrorRecords) differences(former *mirrorRecords, tell func(key string)) {
+func (m *mirrorRecords) differences(former *mirrorRecords, notify func(key string)) {
 	for key, r := range m.present {
 		if !r.same(former.present[key]) {
-			tell(key)
+			notify(key)
 		}
 	}
 	for key := range former.present {
 		if m.present[key] == nil {
-			tell(key)
+			notify(key)
 		}
 	}
 }

@@ -109,8 +109,8 @@ func Share(i, n int) CallOption {
 }
 
 // Interrupted has a function called whenever a watch loses its node or finds none, before it tries again.
-func Interrupted(tell func(cause error)) CallOption {
-	return func(c *callConfig) { c.watch.interrupted = tell }
+func Interrupted(notify func(cause error)) CallOption {
+	return func(c *callConfig) { c.watch.interrupted = notify }
 }
 
 // watchIdleTimeout is after how long without a response a node counts as lost. Nodes send one each second.

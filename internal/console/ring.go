@@ -26,11 +26,11 @@ type ringData struct {
 	Details                   []string
 	Picture                   ringPicture
 	Zones                     []ringZone
-	// Key is what was typed. Its vnode has the Replicas, and the Fate if it cannot be served.
-	Key, Fate, Command string
-	Vnode              uint32
-	Replicas           []string
-	Operations         []*view.OperationDoc
+	// Key is what was typed. Its vnode has the Replicas, and the KeyVerdict if it cannot be served.
+	Key, KeyVerdict, Command string
+	Vnode                    uint32
+	Replicas                 []string
+	Operations               []*view.OperationDoc
 	// Moving counts the vnodes of which a slot moves. Problem is why their progress is not known.
 	Moving  int
 	Problem error
@@ -153,10 +153,10 @@ func (d *ringData) lookUp(availability *topology.ServiceEvaluator, nodes map[uin
 	switch s := availability.Vnode(d.Namespace, d.Vnode); {
 	case s.Serves():
 	case s.NotReadable == 0:
-		d.Fate = "It can be read, but not written."
+		d.KeyVerdict = "It can be read, but not written."
 	case s.NotWritable+s.HeldUp == 0:
-		d.Fate = "It can be written, but not read."
+		d.KeyVerdict = "It can be written, but not read."
 	default:
-		d.Fate = "It can be neither read nor written."
+		d.KeyVerdict = "It can be neither read nor written."
 	}
 }

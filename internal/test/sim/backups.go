@@ -43,8 +43,8 @@ var errVault = errors.New("the vault does not answer")
 
 func (v *vault) String() string { return "the vault" }
 
-// mend ends the failures.
-func (v *vault) mend() {
+// heal ends the failures.
+func (v *vault) heal() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.mu.whole = true
@@ -213,7 +213,7 @@ func (k *keeper) last() {
 	if k == nil {
 		return
 	}
-	k.vault.mend()
+	k.vault.heal()
 	if err := k.restore(context.Background()); err != nil {
 		k.r.history.violate(invariant.OnlyWrittenIsRead, "the last backup cannot be restored: %v", err)
 	}

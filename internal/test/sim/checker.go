@@ -200,11 +200,11 @@ func (c *Checker) Invoke(op *Op) {
 	}
 }
 
-// Return judges an operation that has returned. tell fills in the result.
-func (c *Checker) Return(op *Op, tell func()) {
+// Return judges an operation that has returned. notify fills in the result.
+func (c *Checker) Return(op *Op, notify func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	tell()
+	notify()
 	op.Returned = time.Now()
 	c.refused(op)
 	switch op.Kind {

@@ -108,7 +108,7 @@ const restoredMoment = "restored-moment"
 
 // last checks all backups, and a moment of each second, in which money moves. It restores the latest one into the cluster.
 func (m *moments) last(ctx context.Context) error {
-	m.vault.mend()
+	m.vault.heal()
 	if err := m.backUp(ctx); err != nil {
 		return fmt.Errorf("no backup can be made: %w", err)
 	}

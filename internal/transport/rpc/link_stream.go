@@ -401,13 +401,13 @@ func (l *Link[C, R]) check(now, ping, heard time.Time) (next time.Time, silent b
 	next = ping
 	l.mu.Lock()
 	for id, p := range l.mu.pending {
-		switch giveUp := p.deadline.Add(abandonAfter); {
+		switch abandonAt := p.deadline.Add(abandonAfter); {
 		case now.After(p.deadline) && p.sentAt.IsZero():
 			unsent = append(unsent, l.remove(id))
 		case now.After(p.deadline):
 			late = append(late, l.remove(id))
-		case giveUp.Before(next):
-			next = giveUp
+		case abandonAt.Before(next):
+			next = abandonAt
 		}
 		// A call that was given up still shows that the peer owes a reply. A large call does not: its
 		// transfer may take long, and pings show meanwhile whether the peer is there.

@@ -27,11 +27,11 @@ const (
 // watchable is a system that tells of changes.
 type watchable interface {
 	system
-	// watch calls begun once it will see all later puts of watchedPrefix, and then tell with the value of each, until ctx ends.
-	watch(ctx context.Context, begun func(), tell func(value []byte)) error
+	// watch calls begun once it will see all later puts of watchedPrefix, and then notify with the value of each, until ctx ends.
+	watch(ctx context.Context, begun func(), notify func(value []byte)) error
 }
 
-func (k *kvasir) watch(ctx context.Context, begun func(), tell func([]byte)) error {
+func (k *kvasir) watch(ctx context.Context, begun func(), notify func([]byte)) error {
 	for change, err := range k.client.Watch(ctx, client.Range{Prefix: []byte(watchedPrefix)}) {
 		switch {
 		case err != nil:
@@ -39,20 +39,20 @@ func (k *kvasir) watch(ctx context.Context, begun func(), tell func([]byte)) err
 		case change.Kind == client.Watermark:
 			begun()
 		case change.Kind == client.Stored:
-			tell(change.Value)
+			notify(change.Value)
 		}
 	}
 	return nil
 }
 
-func (e *etcd) watch(ctx context.Context, begun func(), tell func([]byte)) error {
+func (e *etcd) watch(ctx context.Context, begun func(), notify func([]byte)) error {
 	for resp := range e.client.Watch(ctx, watchedPrefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify()) {
 		if err := resp.Err(); err != nil {
 			return err
 		}
 		begun()
 		for _, event := range resp.Events {
-			tell(event.Kv.Value)
+			notify(event.Kv.Value)
 		}
 	}
 	return ctx.Err()
@@ -76,7 +76,7 @@ func (l watchedLoad) run(ctx context.Context, s watchable) (cores float64, puts 
 	defer fail(nil)
 	var begun, delivered atomic.Int64
 	epoch := time.Now()
-	tell := func(value []byte) {
+	notify := func(value []byte) {
 		// A watch from now may begin with the last changes of an earlier load.
 		if at := int64(binary.BigEndian.Uint64(value)); at >= epoch.UnixNano() {
 			if l.told != nil {
@@ -86,7 +86,7 @@ func (l watchedLoad) run(ctx context.Context, s watchable) (cores float64, puts 
 		}
 	}
 	for range l.watches {
-		watches.Go(func() { fail(s.watch(ctx, sync.OnceFunc(func() { begun.Add(1) }), tell)) })
+		watches.Go(func() { fail(s.watch(ctx, sync.OnceFunc(func() { begun.Add(1) }), notify)) })
 	}
 	if err := reaches(ctx, &begun, l.watches, "watches have begun"); err != nil {
 		return 0, nil, err
