@@ -78,7 +78,7 @@ func (b *bench) startGunicorn(t *testing.T) (url string) {
 	must(t, err)
 	defer socket.Close()
 	var log bytes.Buffer
-	cmd := exec.Command("gunicorn", "--preload", "--workers=4", "--timeout=120", "--bind=fd://3", "--pythonpath=testdata,../../client/python", "webapp:app")
+	cmd := exec.Command("gunicorn", "--preload", "--workers=4", "--timeout=120", "--bind=fd://3", "--pythonpath=testdata,../../../client/python", "webapp:app")
 	cmd.ExtraFiles, cmd.Stderr = []*os.File{socket}, &log
 	cmd.Env = append(os.Environ(), "PYTHONDONTWRITEBYTECODE=1", "ENDPOINTS="+strings.Join(b.httpAddresses(), ","))
 	must(t, cmd.Start())
