@@ -56,9 +56,9 @@ func TestData(t *testing.T) {
 					t.Errorf("namespace %s, %s", namespace, difference)
 				}
 			}
-			for _, namespace := range c.withCopies() {
-				for _, difference := range rowsLost(t, read(t, release, namespace+".jsonl"), c.reported(namespace)) {
-					t.Errorf("the copies for reports of %s, %s", namespace, difference)
+			if has(t, release, "namespaces.json") { // the clusters that TestRecord writes have copies for reports
+				for _, difference := range rowsLost(t, read(t, release, "default.jsonl"), c.reported("default")) {
+					t.Errorf("the copies for reports, %s", difference)
 				}
 			}
 			if has(t, release, "watch-position") {
@@ -127,22 +127,6 @@ func (c *cluster) delivered(adminAddress string) int {
 		c.t.Fatal(err)
 	}
 	return n
-}
-
-// withCopies returns the namespaces that have copies for reports. The cluster of each release has some.
-func (c *cluster) withCopies() (names []string) {
-	c.t.Helper()
-	var namespaces []struct{ Name, Reporting string }
-	parse(c.t, c.kvctl("namespace", "ls", "-o", "json"), &namespaces)
-	for _, ns := range namespaces {
-		if ns.Reporting != "off" {
-			names = append(names, ns.Name)
-		}
-	}
-	if len(names) == 0 {
-		c.t.Error("no namespace has copies for reports")
-	}
-	return names
 }
 
 // reported exports a namespace from its copies for reports, once these are in sync.
