@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // cacheShare is the part of the memory that each of three things takes by default: the two caches, and all

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/node/chans"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // sampleInterval is how often the process is measured. Its CPU is averaged over cpuWindow samples, and its

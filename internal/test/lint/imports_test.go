@@ -39,7 +39,6 @@ var shared = []string{"control/clusterstate", "control/placement", "control/devc
 // not use another, and neither does one group of commands. The package of the folder itself is above all of them.
 var layers = map[string][][]string{
 	"node": {
-		{"chans"},
 		{"storage", "procstat"},
 		{"replica"},
 		{"coordinator", "handoff", "antientropy", "feed"},

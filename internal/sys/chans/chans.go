@@ -1,4 +1,4 @@
-// Package chans holds the three operations on channels that the background loops of a node share.
+// Package chans holds the three operations on channels that background loops share.
 package chans
 
 import "context"
