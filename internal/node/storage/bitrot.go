@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // Bit rot is met in two ways: by a read, flush or compaction that comes across it, or
@@ -85,7 +87,7 @@ func (r *BitRot) suspect(table, what string) {
 		r.suspects.tables[table] = what
 	}
 	r.suspects.Unlock()
-	signal(r.attention)
+	chans.Signal(r.attention)
 }
 
 // suspected reports whether damage was met in a table that has not been inspected yet.

@@ -68,14 +68,6 @@ func newChanMutex() chanMutex { return make(chanMutex, 1) }
 func (m chanMutex) Lock()   { m <- struct{}{} }
 func (m chanMutex) Unlock() { <-m }
 
-// signal sends to c unless a signal is pending.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // fatal ends the store: from here on only what is on disk counts.
 func (e *engine) fatal(err error) error {
 	err = fmt.Errorf("data directory %s: %w", e.cfg.Dir, err)

@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // Deleting from a full disk frees nothing by itself. Deleted records stay until a compaction merges
@@ -75,7 +77,7 @@ func (r *deletedRanges) reclaim() {
 	if len(r.mu.ranges) == 0 && r.mu.rest == (keyRange{}) {
 		return
 	}
-	signal(r.wake)
+	chans.Signal(r.wake)
 }
 
 // next returns the range that is to be compacted first, and forgets it.

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // Check says what is wrong with a record that decodes, or nil. The key is that of the
@@ -118,7 +119,7 @@ func (r *BitRot) quarantine(lower, upper []byte, what string) error {
 		return nil
 	}
 	err := r.quarantines.add(lower, upper, what)
-	signal(r.attention)
+	chans.Signal(r.attention)
 	return err
 }
 

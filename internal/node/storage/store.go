@@ -19,6 +19,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // Errors of this package. Others come from Pebble and the file system.
@@ -239,7 +240,7 @@ func (s *Store) load() error {
 	}
 	err = errors.Join(s.dropIngests(), s.Hints.load(), s.Dirty.load(), s.GC.load(), s.Logs.load(), s.Quarantines.load())
 	if len(s.Quarantines.List()) > 0 {
-		signal(s.BitRot.attention)
+		chans.Signal(s.BitRot.attention)
 	}
 	return err
 }

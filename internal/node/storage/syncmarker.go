@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // markerName is the file beside the store that vouches for the write-ahead log.
@@ -156,7 +157,7 @@ func (m *markerFile) update(change func(*syncMarker)) error {
 		return nil
 	}
 	err := m.write(next)
-	signal(m.risen)
+	chans.Signal(m.risen)
 	return err
 }
 
@@ -273,7 +274,7 @@ func (e *engine) scheduleMarker() {
 	if e.unmarked.Load() || e.unmarked.Swap(true) {
 		return // what clears it comes after the sync of the caller's commit
 	}
-	signal(e.toMark)
+	chans.Signal(e.toMark)
 }
 
 // runMarkerWriter writes the marker an interval after the first commit that it does not vouch for, and proves

@@ -18,6 +18,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/resolver"
 )
 
@@ -299,7 +300,7 @@ func openPorts(bind *net.TCPAddr, logger *log.Logger) (*memberlist.NetTransport,
 // same value again costs nothing.
 func (g *Gossip) SetMeta(m Meta) {
 	if g.table.setMeta(m) {
-		signal(g.respread)
+		chans.Signal(g.respread)
 	}
 }
 
@@ -359,12 +360,4 @@ func (g *Gossip) Close() error {
 func (g *Gossip) endLoops() {
 	g.stop()
 	g.loops.Wait()
-}
-
-// signal puts a token into a channel that holds one, unless it is there.
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

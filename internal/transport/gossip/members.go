@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // A dead member is remembered for an hour, and at most so many of them.
@@ -94,7 +96,7 @@ func (r *reporter) report(n *memberlist.Node, alive bool) {
 	if !alive {
 		t.forget(m.Since)
 	}
-	signal(t.changed)
+	chans.Signal(t.changed)
 }
 
 // forget drops members that have been dead for too long, and the longest dead ones if there are too many.

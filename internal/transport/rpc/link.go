@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -152,7 +153,7 @@ func (l *Link[C, R]) Ready() <-chan struct{} { return l.ready }
 // back.
 func (l *Link[C, R]) Retry() {
 	if !l.Up() {
-		signal(l.retry)
+		chans.Signal(l.retry)
 	}
 }
 
@@ -219,7 +220,7 @@ func (l *Link[C, R]) Start(call C, deadline time.Time, done func(R, error)) (uin
 	}
 	l.mu.Unlock()
 	if sooner {
-		signal(l.sooner)
+		chans.Signal(l.sooner)
 	}
 	if p.large {
 		return p.id, nil

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -242,7 +243,7 @@ func (l *Link[C, R]) send(ctx context.Context, q *queue[*pending[C, R]]) error {
 // Otherwise it wakes the goroutine that sends.
 func (l *Link[C, R]) flush(stream ClientStream[C, R], q *queue[*pending[C, R]]) {
 	if !l.sending.tryLock() {
-		signal(q.wake)
+		chans.Signal(q.wake)
 		return
 	}
 	defer l.sending.unlock()
@@ -250,7 +251,7 @@ func (l *Link[C, R]) flush(stream ClientStream[C, R], q *queue[*pending[C, R]]) 
 	owed := l.mu.owed
 	l.mu.Unlock()
 	if owed > 0 {
-		signal(q.wake)
+		chans.Signal(q.wake)
 		return
 	}
 	late, _ := l.sendFrame(stream, q) // receive returns the reason of an error

@@ -3,6 +3,8 @@ package rpc
 import (
 	"runtime"
 	"sync"
+
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // Limits of one frame. The first item is always taken.
@@ -30,7 +32,7 @@ func newQueue[T any]() *queue[T] { return &queue[T]{wake: make(chan struct{}, 1)
 func (q *queue[T]) push(item T) bool {
 	first, ok := q.add(item)
 	if first {
-		signal(q.wake)
+		chans.Signal(q.wake)
 	}
 	return ok
 }
@@ -71,14 +73,6 @@ func (l sendLock) tryLock() bool {
 	}
 }
 
-// signal puts a token into a channel that holds one, unless it has one already.
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // take removes up to one frame of items. It returns nil when the queue is empty.
 func (q *queue[T]) take(size func(T) int) []T {
 	// Goroutines that are about to push run first. Under load that multiplies the items of a frame, and
@@ -97,7 +91,7 @@ func (q *queue[T]) take(size func(T) int) []T {
 	frame := q.mu.items[:n:n]
 	if rest := q.mu.items[n:]; len(rest) > 0 {
 		q.mu.items = rest
-		signal(q.wake)
+		chans.Signal(q.wake)
 	} else {
 		q.mu.items = nil
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -224,7 +225,7 @@ func (f *frameReplies[C, R]) reply(r R) {
 	first, _ := f.queue.add(f.bound(r))
 	last := f.left.Add(-1) == 0
 	if held := f.held.Load(); first && (held == holdNone || held == holdLast && !last) {
-		signal(f.queue.wake)
+		chans.Signal(f.queue.wake)
 	}
 	if last {
 		f.handlers.Done()
@@ -370,7 +371,7 @@ func (o *outbox[C, R]) flush() {
 		return
 	}
 	if !o.sending.tryLock() {
-		signal(o.queue.wake)
+		chans.Signal(o.queue.wake)
 		return
 	}
 	defer o.sending.unlock()
