@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -452,9 +453,7 @@ func envNumber(t *testing.T, name string, otherwise int) int {
 // nodes with it; some die, some are away for a moment, and once two in five of them seem
 // to. With 1000 nodes it is make day, with fewer it is as large in proportion.
 func TestADay(t *testing.T) {
-	if testing.Short() {
-		t.Skip("a day takes a while")
-	}
+	slow.Test(t) // a day takes a while
 	most, seed := envNumber(t, envDayNodes, 100), uint64(envNumber(t, envDaySeed, 1))
 	vnodes := 1
 	for vnodes < 8*most {

@@ -7,15 +7,14 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // A thousand nodes form a ring of 65,536 vnodes, get a wider namespace, and a hundred more
 // begin to take slots: each step is decided and applied in seconds.
 func TestLargeRing(t *testing.T) {
-	if testing.Short() {
-		t.Skip("plans 327,680 slots")
-	}
+	slow.Test(t) // plans 327,680 slots
 	cfg := testConfig(1)
 	cfg.Bootstrap.Vnodes, cfg.Bootstrap.FoundingNodes = 1<<16, 1000
 	began := time.Now()

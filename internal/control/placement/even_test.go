@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/kvasirdb/kvasir/internal/control/placement"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // moved counts the slots that two assignments give different nodes.
@@ -294,9 +295,7 @@ func checkShares(t rapid.TB, a placement.Assignment, ns []placement.Node, n, sla
 
 // A thousand nodes with 65,536 vnodes are planned within seconds.
 func TestEvenScales(t *testing.T) {
-	if testing.Short() {
-		t.Skip("plans 196,608 slots twice")
-	}
+	slow.Test(t) // plans 196,608 slots twice
 	all := manyNodes()
 	began := time.Now()
 	was := even(t, empty(1<<16, 3), all[:900], 3)

@@ -15,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/kvasirdb/kvasir/internal/control/placement"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 var update = flag.Bool("update", false, "write the golden files anew")
@@ -191,9 +192,7 @@ func widen(t rapid.TB, current placement.Assignment, vnodes int, nodes []placeme
 // A ring of a thousand nodes with 65,536 vnodes is formed, and N of a namespace grows
 // there, within seconds; also where present slots are far from even.
 func TestWidenScales(t *testing.T) {
-	if testing.Short() {
-		t.Skip("plans 327,680 slots twice")
-	}
+	slow.Test(t) // plans 327,680 slots twice
 	ns := manyNodes()
 	for _, uneven := range []bool{false, true} {
 		founders := ns

@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -285,9 +286,7 @@ func TestGoldenPlans(t *testing.T) {
 
 // Plans for a thousand nodes with 65,536 vnodes take seconds.
 func TestPlanScales(t *testing.T) {
-	if testing.Short() {
-		t.Skip("plans 196,608 slots")
-	}
+	slow.Test(t) // plans 196,608 slots
 	var zones []string
 	for i := range 1000 {
 		zones = append(zones, string(rune('a'+i%5)))

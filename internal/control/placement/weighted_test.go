@@ -15,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/kvasirdb/kvasir/internal/control/placement"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // weighted places by weights of one N.
@@ -304,9 +305,7 @@ func TestGoldenWeightedPlan(t *testing.T) {
 
 // A thousand nodes with 65,536 vnodes are planned within seconds.
 func TestWeightedScales(t *testing.T) {
-	if testing.Short() {
-		t.Skip("plans 196,608 slots twice")
-	}
+	slow.Test(t) // plans 196,608 slots twice
 	var zones []string
 	for i := range 1000 {
 		zones = append(zones, string(rune('a'+i%5)))

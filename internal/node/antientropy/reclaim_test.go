@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // tableBytes returns the size of a directory's tables. Logs and the ballast take what
@@ -43,9 +44,7 @@ func tableBytes(t *testing.T, dir string) (sum int64) {
 // What is removed leaves a real disk as well: of a store from which nine tenths were
 // deleted, or have expired, at most a fifth is left.
 func TestRemovedRecordsFreeTheDisk(t *testing.T) {
-	if testing.Short() {
-		t.Skip("writes 192 MiB")
-	}
+	slow.Test(t) // writes 192 MiB
 	t.Run("many", func(t *testing.T) { freeTheDisk(t, removal{vnodes: 4, records: 16_000, size: 4 << 10}) })
 	t.Run("few large ones", func(t *testing.T) { freeTheDisk(t, removal{vnodes: 4, records: 400, size: 160 << 10}) })
 	t.Run("removed before a restart", func(t *testing.T) {
