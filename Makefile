@@ -7,7 +7,7 @@ BIN      := bin
 # The packages whose tests take longest or mostly wait come first, so that the others fill the time in which they wait.
 PACKAGES := $(addprefix ./internal/,test/e2e test/sim test/released node gateway/httpkv gateway/redis cli/nodes test/nameservers control/provision console cli node/storage) ./...
 # The tests of these packages run whole clusters, releases or deployments, so make test leaves them to make check.
-NOT_QUICK := /deploy|/test/(bench|chaos|e2e|nameservers|released|sim$$)|/cli/(access|backups|bench$$|connect|dev|habits|importexport|nodes|ring|settings|watch)
+NOT_QUICK := /deploy|/test/(bench|chaos|e2e|nameservers|released|sim$$)|/cli/(access|backups|bench$$|connect|dev|habits|importexport|nodes|records|ring|settings|watch)
 QUICK    = $$($(GO) list -tags $(TAGS) $(addprefix ./internal/,gateway/httpkv gateway/redis node/storage console) ./... | grep -vE '$(NOT_QUICK)')
 PEERS    := internal/test/bench/peers
 BUF      := $(GO) tool -modfile=proto/buf.mod buf
@@ -42,7 +42,7 @@ run: build ## Run a cluster of three nodes on this machine until Ctrl-C (ARGS="-
 test: export GOFLAGS := '-gcflags=all=-N -l -dwarf=false' $(shell $(GO) env GOFLAGS)
 test: export GOGC = 400
 test: COMPILE = $(QUICK)
-test: format compile ## Run the quick tests, which need only Go: format, vet, and all that is not marked as slow
+test: format compile ## Check formatting, run vet, and run the quick tests, which need only Go
 	@$(MAKE) --no-print-directory -j 2 quick-vet quick-tests GOFLAGS="$$GOFLAGS"
 
 quick-vet:
