@@ -402,6 +402,7 @@ public final class Kvasir {
         if (writes && abandoned.containsKey(key)) sleep(abandoned.getOrDefault(key, now()) - now());
         long end = now() + (query.containsKey("timeout") ? Long.parseLong(query.get("timeout")) : timeout.toMillis());
         Long quiet = null; // once an attempt may have taken effect: the time from which it can no longer begin
+        Failure previous = null;
         for (long attempts = 1; ; attempts++) {
             int at = current, count = endpoints.size();
             long window = 600 * Math.min(1 + (attempts - 1) / count, 8) + (body == null ? 0 : body.length / 1000);
@@ -443,12 +444,15 @@ public final class Kvasir {
             long pause = Math.max(attempts % count != 0 ? 0 : 50 + (long) (200 * Math.random()), quiet == null ? 0 : quiet - now());
             if (!error.mayPass() || now() + pause >= end || !slept(pause)) {
                 if (quiet == null && identified && error.mayPass()) quiet = now(); // an earlier call may have had the identifier
-                if (quiet == null || error.is(409, 412)) throw error;
+                boolean cutShort = error.reason.equals("NOT_REACHABLE") && now() + 10 >= end; // by the deadline, which must not hide the cause
+                var cause = cutShort && previous != null ? previous : error;
+                if (quiet == null || error.is(409, 412)) throw cause;
                 abandoned.values().removeIf(time -> time < now());
                 if (!slept(quiet - now())) abandoned.put(key, quiet);
-                var message = "the write may or may not have taken effect; " + error.getMessage();
+                var message = "the write may or may not have taken effect; " + cause.getMessage();
                 throw new Failure(Map.of("reason", "OUTCOME_UNKNOWN", "message", message, "details", Map.of("request_id", id)), 504);
             }
+            previous = error;
             current = (at + 1) % count;
         }
     }

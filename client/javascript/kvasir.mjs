@@ -438,7 +438,7 @@ class Cluster {
     let method = body ? "POST" : "GET"; // proxies repeat a PUT or DELETE, but no POST
     let quiet = 0; // above 0 once an attempt may have taken effect: the time from which it can no longer begin
     try {
-      for (let attempts = 1; ; attempts++) {
+      for (let attempts = 1, previous; ; attempts++) {
         const at = this.current, wanted = 600 * Math.min(Math.ceil(attempts / count), 8) + (body ? body.length / 1000 : 0);
         const window = Math.max(100, Math.min(wanted, end - performance.now() - CLOCK_MARGIN));
         const limit = () => Math.ceil(Math.max(10, Math.min(window + 1500, end - performance.now())));
@@ -473,9 +473,11 @@ class Cluster {
         const pause = Math.max(attempts % count ? 0 : 50 + 200 * Math.random(), quiet - performance.now());
         if ([409, 412].includes(error.status)) quiet = 0; // that holds for all attempts
         if (!mayPass(error) || performance.now() + pause >= end) {
+          const cutShort = error.reason === "NOT_REACHABLE" && performance.now() + 10 >= end; // by the deadline, which must not hide the cause
           await sleep(quiet - performance.now(), signal);
-          throw error;
+          throw cutShort && previous ? previous : error;
         }
+        previous = error;
         await sleep(pause, signal);
         this.current = (at + 1) % count;
       }

@@ -661,6 +661,7 @@ class _Cluster:
         end, headers = time.monotonic() + self.timeout_of(request.timeout), dict(request.headers)
         method, operation = "GET" if request.body is None else "POST", request.operation  # proxies repeat a PUT or DELETE, but no POST
         identified, unsure, attempts = "Idempotency-Key" in headers, False, 0
+        previous: Error | None = None
         while True:
             at, began, attempts = self._current, None, attempts + 1
             window = 0.6 * min(1 + (attempts - 1) // len(self._endpoints), 8) + len(request.body or b"") / 1e6
@@ -698,12 +699,14 @@ class _Cluster:
                 unsure = False
                 del headers["Idempotency-Key"]
             if not _may_pass(error) or time.monotonic() + pause >= end:
+                cut_short = error.reason == "NOT_REACHABLE" and time.monotonic() + 0.01 >= end  # by the deadline, which must not hide the cause
+                cause = previous if cut_short and previous else error
                 if not (unsure or identified and _may_pass(error)) or error.status in (409, 412):  # an earlier call may have had the identifier
-                    raise error
+                    raise cause
                 await self.connection.sleep(pause)
                 details = {"request_id": headers["Idempotency-Key"]}
-                raise _error("OUTCOME_UNKNOWN", f"the write may or may not have taken effect; {error}", 504, details=details)
-            self._current = (at + 1) % len(self._endpoints)
+                raise _error("OUTCOME_UNKNOWN", f"the write may or may not have taken effect; {cause}", 504, details=details)
+            self._current, previous = (at + 1) % len(self._endpoints), error
             await self.connection.sleep(pause)
 
     async def scan(self, query: dict[str, Any], limit: int | None, timeout: Seconds | None) -> AsyncGenerator[Record, None]:

@@ -92,6 +92,14 @@ var faults = map[string]func(p *faultyProxy, n int, w http.ResponseWriter, r *ht
 		}
 		return unknown
 	},
+	// The second attempt lasts until the deadline of the call.
+	"refuse once, then hang": func(_ *faultyProxy, n int, w http.ResponseWriter, r *http.Request) bool {
+		if n > 0 {
+			<-r.Context().Done()
+		}
+		http.Error(w, `{"reason":"NOT_ENOUGH_REPLICAS","message":"two replicas are down"}`, http.StatusServiceUnavailable)
+		return true
+	},
 	// So many requests at once leave the client as many idle connections.
 	"wait for 40 requests": func(p *faultyProxy, n int, _ http.ResponseWriter, r *http.Request) bool {
 		p.mu.Lock()
