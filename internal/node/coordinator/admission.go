@@ -137,6 +137,14 @@ func (c *Coordinator) leave(op operation) {
 	c.load.leave()
 }
 
+// inFlightLimit returns how many bytes of writes may be under way. With their requests and garbage, they take several times as much memory.
+func (c *Coordinator) inFlightLimit() int64 {
+	if c.cfg.MemoryBytes == 0 {
+		return maxInFlightBytes
+	}
+	return int64(min(max(c.cfg.MemoryBytes/8, maxInFlightBytes/4), maxInFlightBytes))
+}
+
 // Free returns how many more requests the node would accept now.
 func (c *Coordinator) Free() int { return int(max(0, c.load.limit.Load()-c.load.busy.Load())) }
 

@@ -49,6 +49,8 @@ type Config struct {
 	Pool *rpc.Pool
 	// Metrics registers the coordinator's metrics.
 	Metrics prometheus.Registerer
+	// MemoryBytes is how much memory the process may use, or 0 if that is not known.
+	MemoryBytes uint64
 }
 
 const (
@@ -169,6 +171,6 @@ type InFlight struct {
 func (c *Coordinator) InFlight() InFlight {
 	return InFlight{
 		Requests: c.load.busy.Load(), MaxRequests: maxRequests, Limit: c.load.limit.Load(),
-		WriteBytes: c.writing.Load(), MaxWriteBytes: maxInFlightBytes,
+		WriteBytes: c.writing.Load(), MaxWriteBytes: c.inFlightLimit(),
 	}
 }

@@ -99,10 +99,10 @@ func (c *Coordinator) newWrite(job writeJob) (*replicatedWrite, error) {
 	for _, e := range job.entries {
 		w.size += int64(len(e.GetKey())+len(e.GetRecord())) + 512
 	}
-	if c.writing.Add(w.size) > maxInFlightBytes {
+	if limit := c.inFlightLimit(); c.writing.Add(w.size) > limit {
 		c.writing.Add(-w.size)
 		c.metrics.refused.Inc()
-		return nil, overloaded(maxInFlightBytes, "%d bytes of writes are under way, the most that it accepts", maxInFlightBytes)
+		return nil, overloaded(limit, "%d bytes of writes are under way, the most that it accepts", limit)
 	}
 	c.background.Add(1)
 	return w, nil
@@ -441,6 +441,13 @@ func (w *replicatedWrite) waitAll() error {
 		}
 		w.run.wait(w.run.deadline)
 	}
+}
+
+// awaitsReplies reports whether a target has neither replied nor failed yet.
+func (w *replicatedWrite) awaitsReplies() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.mu.Waiting > 0
 }
 
 // evaluate reports whether the outcome of the write is settled, and what it is.
