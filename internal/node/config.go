@@ -46,9 +46,10 @@ type Config struct {
 	AdminAdvertise  string   `yaml:"admin_advertise" help:"host:port others reach admin_listen by"`
 	GossipAdvertise string   `yaml:"gossip_advertise" help:"host:port others reach gossip_listen by"`
 
-	CacheBytes          int64         `yaml:"cache_bytes" help:"block cache, in bytes; by default smaller with less than 1 GiB of memory"`
+	CacheBytes          int64         `yaml:"cache_bytes" help:"block cache, in bytes; by default smaller with less than 1 GiB of memory, and larger with more than 2 GiB"`
 	RecordCacheBytes    int64         `yaml:"record_cache_bytes" help:"cache of records that are read often or were written lately, in bytes; 0: none"`
 	MemTableBytes       int64         `yaml:"memtable_bytes" help:"one memtable, in bytes"`
+	MinBlobBytes        int           `yaml:"min_blob_bytes,omitempty" help:"size from which records go to blob files: faster writes, slower scans and backups, and no way back to older versions; 0: never"`
 	CPULimit            float64       `yaml:"cpu_limit" help:"cores that count as full use; 0: what the control groups (cgroups) allow, or all cores"`
 	MinFreeDiskBytes    int64         `yaml:"min_free_disk_bytes" help:"free space below which writes are refused; 0: a twentieth of the disk, at most 1 GiB"`
 	ScrubCycle          time.Duration `yaml:"scrub_cycle" help:"how often all data on disk are read to find bit rot"`
@@ -179,6 +180,7 @@ func (c *Config) Validate() error {
 	want("record_cache_bytes", c.RecordCacheBytes, "0 or more", c.RecordCacheBytes >= 0)
 	want("cache_bytes", c.CacheBytes, "at least 1048576", c.CacheBytes >= 1<<20)
 	want("memtable_bytes", c.MemTableBytes, "1048576 to 1073741824", c.MemTableBytes >= 1<<20 && c.MemTableBytes <= 1<<30)
+	want("min_blob_bytes", c.MinBlobBytes, "0 or more", c.MinBlobBytes >= 0)
 	bad("cache_bytes", c.checkCaches())
 	want("cpu_limit", c.CPULimit, "0 (automatic) or more", c.CPULimit >= 0 && !math.IsInf(c.CPULimit, 1)) // NaN is not at least 0
 	want("min_free_disk_bytes", c.MinFreeDiskBytes, "0 (automatic) or more", c.MinFreeDiskBytes >= 0)

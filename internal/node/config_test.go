@@ -100,6 +100,16 @@ func TestCacheExtension(t *testing.T) {
 	}
 }
 
+func TestBlockCacheOfALargeMachine(t *testing.T) {
+	c := DefaultsFor(24 << 30)
+	if got := c.blockCacheBytes(); got != 1536<<20 {
+		t.Errorf("by default: %d MiB", got>>20)
+	}
+	if c.CacheBytes = 200 << 20; c.blockCacheBytes() != c.CacheBytes {
+		t.Errorf("with a chosen size: %d MiB", c.blockCacheBytes()>>20)
+	}
+}
+
 // Only caches that cannot fit into memory are refused.
 func TestCachesThatDoNotFit(t *testing.T) {
 	const mib = 1 << 20

@@ -66,9 +66,9 @@ func (n *Node) setAside() (path string, _ error) {
 func (n *Node) readDirectory() error {
 	var err error
 	n.store, err = storage.Open(storage.Config{
-		FS: n.cfg.Seams.FS, Dir: n.cfg.DataDir, CacheBytes: n.cfg.CacheBytes, RecordCacheBytes: n.cfg.RecordCacheBytes, MemTableBytes: uint64(n.cfg.MemTableBytes),
+		FS: n.cfg.Seams.FS, Dir: n.cfg.DataDir, CacheBytes: n.cfg.blockCacheBytes(), RecordCacheBytes: n.cfg.RecordCacheBytes, MemTableBytes: uint64(n.cfg.MemTableBytes),
 		MinFreeBytes: uint64(n.cfg.MinFreeDiskBytes), Logger: n.cfg.Logger, Fatal: n.cfg.Fatal,
-		SyncDelay: n.cfg.Seams.SyncDelay,
+		SyncDelay: n.cfg.Seams.SyncDelay, MinBlobBytes: n.cfg.MinBlobBytes, MemoryBytes: n.cfg.MemoryBytes,
 	})
 	if err != nil {
 		return err

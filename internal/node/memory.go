@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
@@ -32,9 +33,24 @@ func DefaultsFor(memoryBytes uint64) Config {
 // extendInterval is how often the cache of records follows the memory that is free.
 const extendInterval = 5 * time.Second
 
-// maxExtension returns by how many bytes the cache of records may exceed its size. Sizes that somebody has chosen are kept.
+// cachesGrow reports whether the caches may exceed their sizes on a large machine. Sizes that somebody has chosen are kept.
+func (c *Config) cachesGrow() bool {
+	d := Defaults()
+	return c.CacheBytes == d.CacheBytes && c.RecordCacheBytes == d.RecordCacheBytes
+}
+
+// blockCacheBytes returns the size of the block cache. It has to hold the indexes and filters, which grow with the data. Other blocks are
+// nearly as well off in the page cache, which gives way when other programs need the memory.
+func (c *Config) blockCacheBytes() int64 {
+	if !c.cachesGrow() {
+		return c.CacheBytes
+	}
+	return max(c.CacheBytes, int64(min(c.MemoryBytes/(2*cacheShare), 1<<40)))
+}
+
+// maxExtension returns by how many bytes the cache of records may exceed its size.
 func (c *Config) maxExtension() int64 {
-	if d := Defaults(); c.CacheBytes != d.CacheBytes || c.RecordCacheBytes != d.RecordCacheBytes {
+	if !c.cachesGrow() {
 		return 0
 	}
 	return max(int64(min(c.MemoryBytes/cacheShare, 1<<40))-c.RecordCacheBytes, 0)
@@ -75,10 +91,9 @@ type Caches struct {
 // Caches returns the caches of a configuration.
 // REQUIRES: Validate returned nil, or is running.
 func (c *Config) Caches() Caches {
-	// Pebble takes the memory for memtables out of its cache, as far as that is large enough.
-	store := uint64(max(c.CacheBytes, c.MemTableBytes))
+	store := uint64(c.blockCacheBytes() + storage.UsualMemTables*c.MemTableBytes)
 	out := Caches{
-		Text:  fmt.Sprintf("cache_bytes %d MiB, record_cache_bytes %d MiB, memtable_bytes %d MiB", c.CacheBytes>>20, c.RecordCacheBytes>>20, c.MemTableBytes>>20),
+		Text:  fmt.Sprintf("cache_bytes %d MiB, record_cache_bytes %d MiB, memtable_bytes %d MiB", c.blockCacheBytes()>>20, c.RecordCacheBytes>>20, c.MemTableBytes>>20),
 		Bytes: store + uint64(c.RecordCacheBytes),
 	}
 	if storeOffHeap {
@@ -97,7 +112,8 @@ func (c *Config) checkCaches() error {
 	if c.CacheBytes <= d.CacheBytes && c.RecordCacheBytes <= d.RecordCacheBytes && c.MemTableBytes <= d.MemTableBytes {
 		return nil
 	}
-	if need := c.Caches(); c.MemoryBytes > 0 && need.Bytes > c.MemoryBytes {
+	least := uint64(max(c.CacheBytes, c.MemTableBytes) + c.RecordCacheBytes) // what released versions accept gets only a warning
+	if need := c.Caches(); c.MemoryBytes > 0 && least > c.MemoryBytes {
 		return fmt.Errorf("the caches do not fit into memory: they take %d MiB when they are full (%s), and this process may use %d MiB; lower them, or leave them out for sizes that fit", need.Bytes>>20, need.Text, c.MemoryBytes>>20)
 	}
 	return nil

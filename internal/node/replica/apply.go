@@ -18,10 +18,13 @@ func (f *frame) apply() {
 	if len(f.applies) == 0 {
 		return
 	}
-	records := 0
+	records, bytes := 0, 0
 	for _, c := range f.applies {
-		records += len(c.GetApply().GetEntries())
+		for _, e := range c.GetApply().GetEntries() {
+			records, bytes = records+1, bytes+len(e.GetKey())+len(e.GetRecord())
+		}
 	}
+	f.cfg.Store.Disk.Pace(records, bytes)
 	bulk := records >= bulkRecords*len(f.applies)
 	writes := make([]storage.Write, 0, records)
 	var hints []storage.Hint

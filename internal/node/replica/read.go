@@ -31,7 +31,11 @@ func (f *frame) readCached(c *replicav1.Call) (*replicav1.Reply, error) {
 		return f.readCachedForPaxos(c, op)
 	}
 	quarantines := f.cfg.Store.Quarantines.Version()
-	rec := f.cfg.Store.Cached(op.GetNamespace(), op.GetVnode(), op.GetKey())
+	cached := (*storage.Store).Cached
+	if op.GetHeaderOnly() {
+		cached = (*storage.Store).CachedHeader
+	}
+	rec := cached(f.cfg.Store, op.GetNamespace(), op.GetVnode(), op.GetKey())
 	if rec == nil {
 		return nil, nil
 	}

@@ -28,7 +28,7 @@ type Write struct {
 	// FirstHand is set for a client's put or delete that its coordinator sends, and may send again with a later
 	// version: see Overtaken.
 	FirstHand bool
-	// Bulk is set for one of many records, as of an import or a restore. Its key does not enter the caches: that would
+	// Bulk is set for one of many records, as of an import or a restore. Only its header is cached: more would
 	// take a third of the time, and replace keys that are in use.
 	Bulk bool
 	// ReadAt is when a repair's record was read, by the reader's clock; 0 is now. Certificate is the
@@ -80,6 +80,7 @@ func (s *Store) Apply(writes []Write, hints []Hint) (*Commit, error) {
 	}
 	// A promise takes effect once the applies that began before it have ended.
 	defer s.GC.applies.enter().leave()
+	s.writes.Add(uint64(len(writes)))
 	size := 0
 	for i := range writes {
 		size += placeKeyLen + len(writes[i].Key)
@@ -226,8 +227,15 @@ func (s *Store) addRecord(c *Commit, k storeKey, w *Write) error {
 		}
 		return c.batch.Merge(key, encoded, nil)
 	}
-	if w.Bulk && !st.isCached(key) {
+	if !mutant.On("cached-header-kept") {
+		st.mu.records.headers.remove(k)
+	}
+	// A Merge is never separated, so every compaction would copy it. A read costs less. Few writes of clients need one, but all hints and
+	// repairs would.
+	wantsSet := !latest && w.FirstHand && s.separated(encoded)
+	if w.Bulk && !wantsSet && !st.isCached(key) {
 		if latest {
+			st.mu.records.setHeader(k, rec)
 			return c.batch.Set(key, encoded, nil)
 		}
 		return c.batch.Merge(key, encoded, nil)
@@ -236,7 +244,7 @@ func (s *Store) addRecord(c *Commit, k storeKey, w *Write) error {
 	if !latest {
 		e = st.known(key)
 	}
-	if !e.exact && e.blind >= blindLimit {
+	if !e.exact && (wantsSet || e.blind >= blindLimit) {
 		stored, err := s.storedVersion(c, k)
 		if err != nil {
 			// A merge needs no read, and the other keys of the batch must not fail because of this one.
@@ -256,6 +264,7 @@ func (s *Store) addRecord(c *Commit, k storeKey, w *Write) error {
 	switch e.version.Compare(rec.Version) {
 	case -1:
 		st.cacheWrite(key, rec, encoded)
+		st.mu.records.setHeader(k, rec)
 		return c.batch.Set(key, encoded, nil)
 	case 0:
 		// Equal versions may still differ in kind, expiry or bytes.
@@ -276,14 +285,13 @@ func (s *Store) storedVersion(c *Commit, key storeKey) (record.Version, error) {
 	if err != nil {
 		return greatest, err
 	}
-	value, closer, err := s.db.Get(key.bytes)
-	if err == pebble.ErrNotFound {
+	value, _, err := s.getHeader(key.bytes, true)
+	if err == ErrNotFound {
 		return greatest, nil
 	}
 	if err != nil {
 		return greatest, fmt.Errorf("read before write: %w", err)
 	}
-	defer closer.Close()
 	rec, err := record.Decode(value)
 	if err != nil {
 		return greatest, err

@@ -18,7 +18,7 @@ import (
 // is quarantined and cut out. Otherwise the store says that it is damaged, and the node discards
 // it and is filled again.
 
-// BitRot finds damaged bytes in a store's tables, and removes them from the store.
+// BitRot finds damaged bytes in a store's tables and blob files, and removes them from the store.
 type BitRot struct {
 	*engine
 	latches     *latches
@@ -32,7 +32,10 @@ type BitRot struct {
 	damaged     chan struct{}
 	corruptions atomic.Uint64
 	attention   chan struct{}
-	// suspects are tables in which damage was met, with what it was.
+	// rewriting is the blob file whose rewrite began last. checking is held while it is checked, so that the store stays open.
+	rewriting atomic.Pointer[blobFile]
+	checking  chanMutex
+	// suspects are files in which damage was met, with what it was.
 	suspects struct {
 		sync.Mutex
 		tables map[string]string
@@ -113,7 +116,7 @@ func (r *BitRot) inspect(ctx context.Context, check Check) error {
 		return nil
 	}
 	found := r.Corruptions()
-	_, err := r.scrub(ctx, func(ctx context.Context, _ int) error { return ctx.Err() }, check, suspects)
+	_, err := r.scrub(ctx, unthrottled, check, suspects)
 	if err == nil && r.Corruptions() == found {
 		for name, what := range suspects {
 			r.cfg.Logger.Error("a read of a table met damage, but the table is sound or has been replaced: the memory or the disk may be faulty", "dir", r.cfg.Dir, "table", name, "what", what)

@@ -14,49 +14,55 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// formatName is the file that says what the directory is: formatPrefix and formatVersion.
+// formatName is the file that says what the directory is: formatPrefix and a number.
 const (
-	formatName    = "FORMAT"
-	formatPrefix  = "kvasir node "
-	formatVersion = 1
+	formatName   = "FORMAT"
+	formatPrefix = "kvasir node "
+	// A directory begins with formatTables. It has formatBlobs once it may have blob files.
+	formatTables = 1
+	formatBlobs  = 2
 )
 
-// checkFormat reports whether the directory is new. One that has files but no
+// checkFormat returns the format of the directory, or 0 if it is new. One that has files but no
 // format file is new if its creation was interrupted, which leaves an empty store.
-func checkFormat(disk vfs.FS, dir string) (fresh bool, err error) {
+func checkFormat(disk vfs.FS, dir string) (format int, err error) {
 	path := filepath.Join(dir, formatName)
 	line, found, err := readLine(disk, path)
 	if err != nil {
-		return false, err
+		return 0, err
 	}
 	if found {
-		return false, parseFormat(path, line)
+		return parseFormat(path, line)
 	}
 	names, err := disk.List(dir)
 	if err != nil {
-		return false, fmt.Errorf("list %s: %w", dir, err)
+		return 0, fmt.Errorf("list %s: %w", dir, err)
 	}
 	for _, n := range names {
 		if !ownFile(n) {
-			return false, fmt.Errorf("%w: %s holds %s but no %s file", ErrNotOurs, dir, n, formatName)
+			return 0, fmt.Errorf("%w: %s holds %s but no %s file", ErrNotOurs, dir, n, formatName)
 		}
 	}
-	return true, nil
+	return 0, nil
 }
 
-func parseFormat(path, line string) error {
+func parseFormat(path, line string) (int, error) {
 	digits, ok := strings.CutPrefix(line, formatPrefix)
 	if !ok {
-		return fmt.Errorf("%w: %s reads %q", ErrNotOurs, path, line)
+		return 0, fmt.Errorf("%w: %s reads %q", ErrNotOurs, path, line)
 	}
 	v, err := strconv.Atoi(digits)
 	switch {
 	case err != nil || v < 1:
-		return fmt.Errorf("%w: %s reads %q", ErrCorrupt, path, line)
-	case v > formatVersion:
-		return fmt.Errorf("%w: %s says format %d, this software knows %d", ErrNewerFormat, path, v, formatVersion)
+		return 0, fmt.Errorf("%w: %s reads %q", ErrCorrupt, path, line)
+	case v > formatBlobs:
+		return 0, fmt.Errorf("%w: %s says format %d, this software knows %d", ErrNewerFormat, path, v, formatBlobs)
 	}
-	return nil
+	return v, nil
+}
+
+func writeFormat(disk vfs.FS, dir string, format int) error {
+	return writeLine(disk, dir, formatName, fmt.Sprint(formatPrefix, format))
 }
 
 // readLine returns the content of a file of one line, if there is such a file.

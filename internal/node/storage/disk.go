@@ -44,6 +44,7 @@ type Disk struct {
 	lastBytes atomic.Uint64
 	ballastMu sync.Mutex // held while the ballast is made or removed
 	deleted   deletedRanges
+	pacer     pacer
 }
 
 // shortage is why the store refuses records.
@@ -159,13 +160,14 @@ func (d *Disk) onDiskFull() {
 	d.retryAt.Store(&now)
 }
 
-// Pebble's names for the tables that flushes and compactions write.
+// Pebble's names for the files that flushes and compactions write.
 const (
-	flushes     vfs.DiskWriteCategory = "pebble-memtable-flush"
-	compactions vfs.DiskWriteCategory = "pebble-compaction"
+	flushes      vfs.DiskWriteCategory = "pebble-memtable-flush"
+	compactions  vfs.DiskWriteCategory = "pebble-compaction"
+	blobRewrites vfs.DiskWriteCategory = "pebble-blob-file-rewrite"
 )
 
-// spaceCheckedFile is a table that a compaction writes, or an Ingest. It leaves the last bytes of the disk
+// spaceCheckedFile is a file that a compaction writes, or an Ingest. It leaves the last bytes of the disk
 // to the log and to flushes.
 type spaceCheckedFile struct {
 	vfs.File

@@ -31,6 +31,10 @@ type engine struct {
 	// options are those that db was opened with.
 	options *pebble.Options
 	opened  atomic.Bool // from here on a failure of the log is fatal
+	// bypassesPageCache: see choosePageCache.
+	bypassesPageCache atomic.Bool
+	// readFailed is told the errors of reads of values.
+	readFailed func(error)
 	// failed is why the store has ended, or nil.
 	failed atomic.Pointer[error]
 	// committing is held during every commit in simulations.
@@ -167,7 +171,7 @@ func (e *engine) getHeader(key []byte, headerOnly bool) (_ []byte, complete bool
 		return nil, false, ErrNotFound
 	}
 	if err != nil {
-		return nil, false, readError(err)
+		return nil, false, e.valueError(err)
 	}
 	n := len(value)
 	if headerOnly && n >= leastOmitted {
@@ -176,7 +180,10 @@ func (e *engine) getHeader(key []byte, headerOnly bool) (_ []byte, complete bool
 		}
 	}
 	out := slices.Clone(value[:n])
-	return out, n == len(value), closer.Close()
+	if err := closer.Close(); err != nil { // only now does Pebble say that it could not read a blob file
+		return nil, false, e.valueError(err)
+	}
+	return out, n == len(value), nil
 }
 
 // each visits the keys in [lower, upper) with their values, in order, until visit returns false or
@@ -190,13 +197,21 @@ func (e *engine) each(lower, upper []byte, visit func(key, value []byte) (more b
 	for valid := it.First(); valid; valid = it.Next() {
 		value, err := it.ValueAndErr()
 		if err != nil {
-			return readError(err)
+			return e.valueError(err)
 		}
 		if more, err := visit(it.Key(), value); err != nil || !more {
 			return err
 		}
 	}
-	return readError(it.Error())
+	return e.valueError(it.Error())
+}
+
+// valueError is readError for a read that may have used blob files.
+func (e *engine) valueError(err error) error {
+	if err != nil {
+		e.readFailed(err)
+	}
+	return readError(err)
 }
 
 // readError tells damage from other errors of Pebble. It returns nil for nil.

@@ -143,7 +143,7 @@ func (r *BitRot) seek(ctx context.Context, info *pebble.SSTableInfo, below, from
 	if err != nil {
 		return errors.Join(err, readable.Close())
 	}
-	it, err := newTable(info).iterate(reader)
+	it, values, err := newTable(info).iterate(reader)
 	if err != nil {
 		return errors.Join(err, reader.Close())
 	}
@@ -155,7 +155,7 @@ func (r *BitRot) seek(ctx context.Context, info *pebble.SSTableInfo, below, from
 		it.SeekGE(from, 0)
 		err = errors.Join(err, it.Error())
 	}
-	return errors.Join(err, it.Close(), reader.Close())
+	return errors.Join(err, it.Close(), values.Close(), reader.Close())
 }
 
 // partialTables returns the numbers of the tables that are parts of others.

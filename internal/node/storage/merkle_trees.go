@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
@@ -15,6 +16,7 @@ type MerkleTrees struct {
 	leaves  atomic.Int64
 	clock   atomic.Int64
 	read    atomic.Uint64 // bytes read to hash them
+	took    atomic.Int64  // nanoseconds spent on that
 	mu      sync.RWMutex
 	byPlace map[Place]*merkleTree
 }
@@ -24,6 +26,9 @@ func (ts *MerkleTrees) Leaves() int64 { return ts.leaves.Load() }
 
 // BytesRead returns how many bytes of records have been read for the trees.
 func (ts *MerkleTrees) BytesRead() uint64 { return ts.read.Load() }
+
+// TimeSpent returns how long it has taken to read and hash them.
+func (ts *MerkleTrees) TimeSpent() time.Duration { return time.Duration(ts.took.Load()) }
 
 // of returns a place's tree, or nil.
 func (ts *MerkleTrees) of(p Place) *merkleTree {
@@ -287,7 +292,7 @@ func (ts *MerkleTrees) refreshOne(ctx context.Context, t *merkleTree, certificat
 func (ts *MerkleTrees) hashLeaves(ctx context.Context, p Place, certificate hlc.Timestamp, from, to string) ([]merkleLeaf, error) {
 	h := leafHasher{certificate: certificate, from: from, leaves: []merkleLeaf{{}}, sum: sha256.New()}
 	lower, upper := recordRange(p, []byte(from), []byte(to))
-	n := 0
+	n, began := 0, time.Now()
 	err := ts.each(lower, upper, func(key, value []byte) (bool, error) {
 		if n++; n%1024 == 0 && ctx.Err() != nil {
 			return false, ctx.Err()
@@ -298,6 +303,7 @@ func (ts *MerkleTrees) hashLeaves(ctx context.Context, p Place, certificate hlc.
 		return nil, err
 	}
 	h.end()
+	ts.took.Add(int64(time.Since(began)))
 	ts.read.Add(h.bytes)
 	// What was read may not be on disk yet.
 	return h.leaves, ts.waitInflight()

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -9,27 +8,30 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/bloom"
-	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // pebbleFormat is pinned. Raising it is a decision, since older software cannot
 // open the store afterwards.
 const pebbleFormat = pebble.FormatValueSeparation
 
+// UsualMemTables is how many memtables a store has under writes: one that fills, and one that is flushed or kept for reuse. Pebble takes
+// their memory out of the block cache, so that is made larger by as much. Otherwise writes would evict indexes and filters.
+const UsualMemTables = 2
+
 const (
 	// stopWritesMemTables is how many memtables may fill before writes wait for a flush.
 	stopWritesMemTables = 4
 	// compactSublevels is how many sublevels, or flushed memtables, level 0 gathers for a compaction. Each compaction writes all of
-	// the level below again, so with Pebble's default of 2, puts take a quarter longer.
-	compactSublevels = 4
+	// the level below again, so with Pebble's default of 2, puts take longer. With 4, the pacer would have too little room below maxReadAmp.
+	compactSublevels = 3
 	// stopWritesSublevels is how many sublevels level 0 may have before writes wait for a compaction.
 	stopWritesSublevels = 20
 	// lastLevel is that of most records.
@@ -50,7 +52,7 @@ func (s *Store) pebbleOptions() *pebble.Options {
 		Lock:               s.lock,
 		FormatMajorVersion: pebbleFormat,
 		Merger:             joinMerger,
-		CacheSize:          s.cfg.CacheBytes,
+		CacheSize:          s.cfg.CacheBytes + UsualMemTables*int64(s.cfg.MemTableBytes),
 		MemTableSize:       s.cfg.MemTableBytes,
 		WALMinSyncInterval: s.groupCommit.delay,
 		Logger:             pebbleLogger{&s.engine},
@@ -59,7 +61,21 @@ func (s *Store) pebbleOptions() *pebble.Options {
 			DataCorruption: func(info pebble.DataCorruptionInfo) {
 				s.BitRot.reportDamage(filepath.Base(info.Path), info.String())
 			},
+			WALCreated: func(pebble.WALCreateInfo) {
+				s.Disk.pacer.rotated()
+				chans.Signal(s.Disk.pacer.changed)
+			},
+			BlobFileRewriteBegin: func(info pebble.BlobFileRewriteInfo) {
+				s.BitRot.rewriting.Store(&blobFile{uint64(info.Input.BlobFileID), info.Input.DiskFileNum.String() + blobSuffix})
+			},
+			BlobFileRewriteEnd: func(info pebble.BlobFileRewriteInfo) {
+				if info.Err != nil && s.opened.Load() && s.closing.Err() == nil && !errors.Is(info.Err, pebble.ErrCancelledCompaction) {
+					s.retryAt.Store(new(time.Now()))
+					s.cfg.Logger.Warn("the space of deleted records in a blob file cannot be freed yet", "dir", s.cfg.Dir, "err", info.Err)
+				}
+			},
 			FlushEnd: func(info pebble.FlushInfo) {
+				chans.Signal(s.Disk.pacer.changed)
 				// Pebble chooses the level of an ingested file in a flush. Damage that it meets there (see
 				// checkSeeks) cannot be cut out, because cutting begins with a flush.
 				if info.Err != nil && info.Ingest && pebble.IsCorruptionError(info.Err) {
@@ -67,6 +83,7 @@ func (s *Store) pebbleOptions() *pebble.Options {
 				}
 			},
 			CompactionEnd: func(info pebble.CompactionInfo) {
+				chans.Signal(s.Disk.pacer.changed)
 				if info.Err == nil {
 					s.Disk.compactionStarved.Store(false)
 				}
@@ -81,6 +98,9 @@ func (s *Store) pebbleOptions() *pebble.Options {
 		LBaseMaxBytes:               64 << 20,
 	}
 	o.TargetFileSizes[0] = 2 << 20
+	if s.cfg.MinBlobBytes > 0 {
+		o.TargetFileSizes[0] = blobFileBytes
+	}
 	// A compaction deletes what it replaces only at its end. So on a small disk, where it must end with
 	// little free space, it writes less at a time.
 	if _, total, err := s.Disk.Usage(); err == nil && total > 0 {
@@ -89,12 +109,11 @@ func (s *Store) pebbleOptions() *pebble.Options {
 		}
 		o.TargetFileSizes[0] = min(o.TargetFileSizes[0], max(128<<10, int64(min(total, 1<<40))/1024))
 	}
-	if s.cfg.SyncDelay == nil { // in simulations the flush would wait for a lock: see commit
+	o.TargetFileSizes[1] = min(2*o.TargetFileSizes[0], blobFileBytes) // each further level has twice as much
+	if s.cfg.SyncDelay == nil {                                       // in simulations the flush would wait for a lock: see commit
 		o.FlushDelayDeleteRange = rangeDeleteDelay
 	}
-	// Most memtables also have something that the node notes about itself. A table with that and some records would overlap all
-	// records after them, so that even those which arrive in order, as in a restore, would be written again in each level.
-	o.Experimental.SpanPolicyFunc = pebble.MakeStaticSpanPolicyFunc(bytes.Compare, pebble.KeyRange{Start: []byte{kindRecord}, End: []byte{kindRecord + 1}}, pebble.SpanPolicy{})
+	o.Experimental.SpanPolicyFunc, o.Experimental.ValueSeparationPolicy = spanPolicy, s.separationPolicy
 	o.Experimental.CompactionScheduler = newScheduler(s.backoff)
 	// The last level has no filters: Pebble's Get does not use them there. An iterator would, which makes
 	// reads of absent keys up to three times as fast, but all others up to a third slower: see
@@ -127,6 +146,7 @@ func (s *Store) openPebble() (err error) {
 func (s *Store) backgroundError(err error) {
 	switch {
 	case !noSpace(err):
+		s.BitRot.reportBlobDamage(err)
 		if stop := s.stopCompact.Load(); stop != nil {
 			(*stop)(err)
 		}
@@ -136,7 +156,7 @@ func (s *Store) backgroundError(err error) {
 		}
 		s.cfg.Logger.Log(context.Background(), level, "flush or compaction failed", "dir", s.cfg.Dir, "err", err)
 		if pebble.IsCorruptionError(err) && collectsTableStats() {
-			if table := tableInError.FindStringSubmatch(err.Error()); table != nil {
+			if table := fileInError.FindStringSubmatch(err.Error()); table != nil {
 				s.BitRot.reportDamage(table[1]+".sst", err.Error())
 			}
 			s.backoff()
@@ -151,8 +171,8 @@ func (s *Store) backgroundError(err error) {
 	}
 }
 
-// tableInError finds the number of a table in an error about one of its blocks.
-var tableInError = regexp.MustCompile(`file ([0-9]{6,}): block`)
+// fileInError finds the number of a table or blob file in an error about one of its blocks.
+var fileInError = regexp.MustCompile(`file ([0-9]{6,}): block`)
 
 // collectsTableStats reports whether the caller is Pebble's collection of table statistics. When that
 // meets damage it reports the error nowhere else. It also starts again at once, without opening a file
@@ -169,34 +189,6 @@ func collectsTableStats() bool {
 			return false
 		}
 	}
-}
-
-// tableFS slows down what Pebble does with its tables after damage or a lack of space.
-type tableFS struct {
-	vfs.FS
-	store *Store
-}
-
-func (t tableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	if !strings.HasSuffix(name, ".sst") {
-		return t.FS.Create(name, category)
-	}
-	t.store.backoff()
-	f, err := t.FS.Create(name, category)
-	if err != nil || category == flushes {
-		return f, err
-	}
-	return &spaceCheckedFile{File: f, space: &t.store.Disk, compaction: category == compactions}, nil
-}
-
-// Open waits before a table is read from start to end, or a damaged one is opened again. A compaction
-// that fails on the first block that it reads has created no table yet, and Pebble starts the next
-// attempt at once. It does the same when it collects the statistics of an ingested table.
-func (t tableFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
-	if strings.HasSuffix(name, ".sst") && (slices.Contains(opts, vfs.SequentialReadsOption) || t.store.BitRot.suspected(filepath.Base(name))) {
-		t.store.backoff()
-	}
-	return t.FS.Open(name, opts...)
 }
 
 // pebbleLogger passes Pebble's messages on; its fatal ones end the store.

@@ -115,16 +115,8 @@ func (s *Store) Use(p Place) Use {
 	if u, ok := s.Trees.use(p); ok {
 		return u
 	}
-	var sample Use
-	more := false
 	lower, upper := recordRange(p, nil, nil)
-	err := s.each(lower, upper, func(key, value []byte) (bool, error) {
-		if more = sample.Records == useSample; !more {
-			sample.Records++
-			sample.Bytes += uint64(len(key) - placeKeyLen + len(value))
-		}
-		return !more, nil
-	})
+	sample, more, err := s.sample(lower, upper)
 	if !more && err == nil {
 		return sample
 	}
@@ -133,4 +125,18 @@ func (s *Store) Use(p Place) Use {
 		return sample
 	}
 	return Use{Records: uint64(float64(disk) / float64(sample.Bytes) * float64(sample.Records)), Bytes: disk}
+}
+
+// sample counts the first records of a range, without reading blob files, and reports whether there are more.
+func (e *engine) sample(lower, upper []byte) (u Use, more bool, _ error) {
+	it, err := e.db.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
+	if err != nil {
+		return u, false, err
+	}
+	for more = it.First(); more && u.Records < useSample; more = it.Next() {
+		value := it.LazyValue()
+		u.Records++
+		u.Bytes += uint64(len(it.Key()) - placeKeyLen + value.Len())
+	}
+	return u, more, it.Close()
 }

@@ -104,13 +104,17 @@ func contentOf(t *testing.T, disk vfs.FS, path string) []byte {
 
 // largestTable returns the name of the table with most bytes, and how many.
 func largestTable(t *testing.T, disk vfs.FS) (path string, size int) {
+	return largestFile(t, disk, ".sst")
+}
+
+func largestFile(t *testing.T, disk vfs.FS, suffix string) (path string, size int) {
 	t.Helper()
 	names, err := disk.List("data")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, n := range names {
-		if strings.HasSuffix(n, ".sst") {
+		if strings.HasSuffix(n, suffix) {
 			if b := contentOf(t, disk, "data/"+n); len(b) > size {
 				path, size = "data/"+n, len(b)
 			}

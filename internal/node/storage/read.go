@@ -20,7 +20,7 @@ func (s *Store) Get(namespace, vnode uint32, key []byte) ([]byte, error) {
 	return s.read(namespace, vnode, key, false)
 }
 
-// Header is Get where only the record's header is wanted. A large payload may be left out.
+// Header is Get where only the record's header is wanted. The payload may be left out.
 func (s *Store) Header(namespace, vnode uint32, key []byte) ([]byte, error) {
 	return s.read(namespace, vnode, key, true)
 }
@@ -29,7 +29,7 @@ func (s *Store) read(namespace, vnode uint32, key []byte, headerOnly bool) ([]by
 	var scratch [128]byte
 	k := newStoreKey(appendRecordKey(scratch[:0], namespace, vnode, key))
 	st := s.latches.at(k)
-	value, unsynced := s.cached(st, k)
+	value, unsynced := s.cached(st, k, headerOnly)
 	var err error
 	if value != nil {
 		s.reads.cached.Add(1)
@@ -41,8 +41,8 @@ func (s *Store) read(namespace, vnode uint32, key []byte, headerOnly bool) ([]by
 		if err != nil && !errors.Is(err, ErrNotFound) {
 			return nil, err
 		}
-		if complete {
-			s.cacheRead(st, k.bytes, value, before)
+		if err == nil {
+			s.cacheRead(st, k, value, before, headerOnly, complete)
 		}
 		// A record is visible before it is synced. Its commit was registered before it
 		// became visible, so looking for the commit after the read cannot miss it.
@@ -63,9 +63,18 @@ func (s *Store) read(namespace, vnode uint32, key []byte, headerOnly bool) ([]by
 // Cached returns a key's record, which must not be changed, if that is in the cache and on
 // disk, or nil. It never waits.
 func (s *Store) Cached(namespace, vnode uint32, key []byte) []byte {
+	return s.readCached(namespace, vnode, key, false)
+}
+
+// CachedHeader is Cached where only the record's header is wanted. The payload may be left out.
+func (s *Store) CachedHeader(namespace, vnode uint32, key []byte) []byte {
+	return s.readCached(namespace, vnode, key, true)
+}
+
+func (s *Store) readCached(namespace, vnode uint32, key []byte, headerOnly bool) []byte {
 	var scratch [128]byte
 	k := newStoreKey(appendRecordKey(scratch[:0], namespace, vnode, key))
-	rec, unsynced := s.cached(s.latches.at(k), k)
+	rec, unsynced := s.cached(s.latches.at(k), k, headerOnly)
 	if rec == nil || unsynced != nil || s.failure() != nil {
 		return nil
 	}
@@ -94,33 +103,43 @@ func (s *Store) Reads() (cached, stored uint64) { return s.reads.cached.Load(), 
 
 // cached returns a record from the cache, and the commit that must be on disk before the record may be
 // part of a reply. It returns nothing while a writer holds the latch, since that may wait for the disk.
-func (s *Store) cached(st *stripe, k storeKey) ([]byte, *Commit) {
+func (s *Store) cached(st *stripe, k storeKey, headerOnly bool) ([]byte, *Commit) {
 	if !st.mu.TryLock() {
 		return nil, nil
 	}
 	defer st.mu.Unlock()
-	rec := st.mu.records.get(k.bytes)
-	if rec == nil || !s.latches.cacheable(k.bytes) {
+	var encoded []byte
+	if headerOnly {
+		encoded = st.mu.records.headers.get(k)
+	}
+	if encoded == nil {
+		if rec := st.mu.records.get(k.bytes); rec != nil {
+			encoded = rec.encoded
+		}
+	}
+	if encoded == nil || !s.latches.cacheable(k.bytes) {
 		return nil, nil
 	}
-	return rec.encoded, st.unsynced[k.slot()].Load()
+	return encoded, st.unsynced[k.slot()].Load()
 }
 
 // cacheRead caches what was read of a key, unless its stripe's seq has changed since it was before. If the
 // key has gathered blind merges, its entry becomes exact.
-func (s *Store) cacheRead(st *stripe, k, value []byte, before uint64) {
-	if before%2 != 0 || len(k) > maxCachedKeyBytes || !st.mu.TryLock() {
+func (s *Store) cacheRead(st *stripe, k storeKey, value []byte, before uint64, headerOnly, complete bool) {
+	if before%2 != 0 || len(k.bytes) > maxCachedKeyBytes || !st.mu.TryLock() {
 		return
 	}
 	defer st.mu.Unlock()
-	if st.seq.Load() != before || !s.latches.cacheable(k) {
+	if st.seq.Load() != before || !s.latches.cacheable(k.bytes) {
 		return
 	}
 	rec, err := record.Decode(value)
 	if err != nil {
 		return
 	}
-	st.cacheRead(k, rec, value)
+	if enough := st.mu.records.setHeader(k, rec) && headerOnly; complete && !enough {
+		st.cacheRead(k.bytes, rec, value)
+	}
 }
 
 // iteratorBytes is about what an iterator takes, with the block of a table that it keeps in memory
@@ -156,7 +175,10 @@ func (s *Store) Scan(namespace uint32, vnodes []uint32, start, end []byte, visit
 
 // Snapshot is the store as it was at one moment. It keeps on disk what was removed since, and
 // is not safe for concurrent use.
-type Snapshot struct{ base *pebble.Iterator }
+type Snapshot struct {
+	engine *engine
+	base   *pebble.Iterator
+}
 
 // Snapshot returns the store as it is, once all of that is on disk. Close must be called.
 func (s *Store) Snapshot() (*Snapshot, error) {
@@ -168,7 +190,7 @@ func (s *Store) Snapshot() (*Snapshot, error) {
 		base.Close()
 		return nil, err
 	}
-	return &Snapshot{base}, nil
+	return &Snapshot{&s.engine, base}, nil
 }
 
 // Close ends the use of a snapshot.
@@ -180,10 +202,10 @@ func (s *Snapshot) Scan(namespace uint32, vnodes []uint32, start, end []byte, vi
 	defer m.close()
 	for _, v := range vnodes {
 		if err := m.add(namespace, v, start, end); err != nil {
-			return readError(err)
+			return s.engine.valueError(err)
 		}
 	}
-	return m.visit(visit)
+	return s.engine.valueError(m.visit(visit))
 }
 
 // ScanVnodes is Scan in the order of vnodes, and of keys within each, which is cheaper
@@ -208,12 +230,12 @@ func (m *vnodeMerger) visit(f func(vnode uint32, key, rec []byte) bool) error {
 		c := m.cursors[0]
 		if c.iter == nil {
 			if found, err := c.open(m.base, c.from); !found { // it finds the same key: all iterators are of one moment
-				return readError(cmp.Or(err, ErrCorrupt))
+				return cmp.Or(err, ErrCorrupt)
 			}
 		}
 		value, err := c.iter.ValueAndErr()
 		if err != nil {
-			return readError(err)
+			return err
 		}
 		if !f(c.vnode, c.key, value) {
 			return nil
@@ -227,7 +249,7 @@ func (m *vnodeMerger) visit(f func(vnode uint32, key, rec []byte) bool) error {
 		}
 		heap.Pop(m)
 		if err := cmp.Or(c.iter.Error(), c.iter.Close()); err != nil {
-			return readError(err)
+			return err
 		}
 	}
 	return nil

@@ -163,7 +163,7 @@ func (d *Disk) cuts(r keyRange) (out []string) {
 		if first := string(t.Smallest.UserKey); size >= reclaimBytes && first > r.lower {
 			out, size = append(out, first), 0
 		}
-		size += t.Size
+		size += t.Size // without its blob files, which a compaction seldom copies
 	}
 	return out
 }

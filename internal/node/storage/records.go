@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"hash/maphash"
+
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
@@ -17,6 +19,8 @@ type recordCache struct {
 	bytes, limit int64 // a limit of 0: nothing is cached
 	// extra is how far records that are read may exceed the limit: see Store.ExtendRecordCache.
 	extra int64
+	// headers takes up to three quarters of the limit, as the store gets more keys.
+	headers headerCache
 }
 
 type cachedRecord struct {
@@ -28,7 +32,7 @@ type cachedRecord struct {
 const cachedOverhead = 128
 
 func newRecordCache(limit int64) recordCache {
-	return recordCache{clockCache: newClockCache[cachedRecord](), limit: limit}
+	return recordCache{clockCache: newClockCache[cachedRecord](), limit: limit, headers: headerCache{seed: maphash.MakeSeed()}}
 }
 
 func cachedSize[K string | []byte](key K, encoded []byte) int64 {
@@ -52,9 +56,22 @@ func (c *recordCache) set(key []byte, old *cachedRecord, r cachedRecord) {
 	c.trim()
 }
 
+func (c *recordCache) size() int64        { return c.bytes + c.headers.bytes() }
+func (c *recordCache) headerLimit() int64 { return (c.limit + c.extra) / 4 * 3 }
+
+// setHeader notes the header of a key's record, and reports whether it is cached.
+func (c *recordCache) setHeader(k storeKey, rec record.Record) bool {
+	cached := c.headers.set(k, rec, c.headerLimit())
+	c.trim()
+	return cached
+}
+
 // trim evicts records until the rest fits.
 func (c *recordCache) trim() {
-	for c.bytes > c.limit+c.extra {
+	if c.headers.bytes() > c.headerLimit() {
+		c.headers.resize(int(c.headerLimit() / headerSetBytes))
+	}
+	for c.size() > c.limit+c.extra {
 		k, evicted := c.evict()
 		c.bytes -= cachedSize(k, evicted.encoded)
 	}
@@ -71,7 +88,7 @@ func (c *recordCache) remove(key []byte) {
 }
 
 // ExtendRecordCache lets the cache of records exceed Config.RecordCacheBytes by some bytes, and evicts what no longer fits. Only reads
-// fill that space, so a node that is mostly written to does not take it.
+// and headers fill that space, so a node that is mostly written to takes little of it.
 func (s *Store) ExtendRecordCache(bytes int64) {
 	s.latches.eachCache(func(c *recordCache) {
 		c.extra = bytes / stripes
@@ -79,9 +96,9 @@ func (s *Store) ExtendRecordCache(bytes int64) {
 	})
 }
 
-// RecordCacheBytes returns how much memory the cached records take.
+// RecordCacheBytes returns how much memory the cached records and headers take.
 func (s *Store) RecordCacheBytes() (bytes int64) {
-	s.latches.eachCache(func(c *recordCache) { bytes += c.bytes })
+	s.latches.eachCache(func(c *recordCache) { bytes += c.size() })
 	return bytes
 }
 

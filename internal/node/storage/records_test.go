@@ -126,7 +126,7 @@ func TestReadsAcrossAWipeAreNotCached(t *testing.T) {
 		t.Fatal(err)
 	}
 	off.resume()
-	s.cacheRead(st, k, rec, before)
+	s.cacheRead(st, newStoreKey(k), rec, before, false, true)
 	if got := s.Cached(1, 7, []byte("k")); got != nil {
 		t.Errorf("%x is cached", got)
 	}
@@ -172,7 +172,7 @@ func TestCachesAreBounded(t *testing.T) {
 	}
 }
 
-// Reads fill the space by which the cache is extended, writes do not, and the cache gives it back.
+// Reads fill the space by which the cache is extended, writes only with headers, and the cache gives it back.
 func TestExtendedCache(t *testing.T) {
 	s := open(t, vfs.NewMem())
 	defer closeStore(t, s)
@@ -184,8 +184,10 @@ func TestExtendedCache(t *testing.T) {
 		writes = append(writes, write(fmt.Sprint(i), value(uint64(i+1), "v")))
 	}
 	put(t, s, writes...)
-	if got := s.RecordCacheBytes(); got > limit {
-		t.Errorf("writes have put %d bytes into the cache, want at most %d", got, limit)
+	headers := int64(0)
+	s.latches.eachCache(func(c *recordCache) { headers += c.headers.bytes() })
+	if got := s.RecordCacheBytes() - headers; got > limit || headers > 64*records {
+		t.Errorf("writes have put %d bytes of records and %d of headers into the cache, want at most %d and %d", got, headers, limit, 64*records)
 	}
 	for _, w := range writes {
 		wantRecord(t, s, string(w.Key), w.Record)
@@ -199,7 +201,7 @@ func TestExtendedCache(t *testing.T) {
 	}
 }
 
-// A bulk write leaves nothing in the caches, and yet the greatest record stays, whatever is known of its key.
+// A bulk write leaves only its header in the caches, and yet the greatest record stays, whatever is known of its key.
 func TestBulkWrites(t *testing.T) {
 	s := open(t, vfs.NewMem())
 	defer closeStore(t, s)

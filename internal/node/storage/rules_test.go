@@ -57,8 +57,8 @@ func TestRuleReadDoesNotLearnWhileAWriterIsActive(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	put(t, s, write("k", value(9, "newest"))) // a second blind merge
-	s.cacheRead(st, key, stale, before)       // the read comes to its end only now
+	put(t, s, write("k", value(9, "newest")))                     // a second blind merge
+	s.cacheRead(st, newStoreKey(key), stale, before, false, true) // the read comes to its end only now
 	put(t, s, write("k", value(5, "late")))
 	wantRecord(t, s, "k", value(9, "newest"))
 }

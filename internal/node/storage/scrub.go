@@ -22,7 +22,7 @@ import (
 // user.
 type Check func(p Place, key []byte) error
 
-// Scrub reads every table on the disk, past all caches, checks its checksums and
+// Scrub reads every table and blob file on the disk, past all caches, checks its checksums and
 // records, and returns how many bytes it has read. Records that are damaged or that
 // check rejects are quarantined; other damage is reported by Damage. throttle is called before so
 // many bytes are read and may wait. Errors are those of ctx, of throttle, and of the file
@@ -31,7 +31,7 @@ func (r *BitRot) Scrub(ctx context.Context, throttle func(context.Context, int) 
 	return r.scrub(ctx, throttle, check, nil)
 }
 
-// scrub checks all tables, or only suspects if there are any.
+// scrub checks all files, or only suspects if there are any.
 func (r *BitRot) scrub(ctx context.Context, throttle func(context.Context, int) error, check Check, suspects map[string]string) (bytes uint64, err error) {
 	tables, err := r.tables()
 	if err != nil {
@@ -44,7 +44,9 @@ func (r *BitRot) scrub(ctx context.Context, throttle func(context.Context, int) 
 			continue
 		}
 		found := r.Corruptions()
-		n, err := r.scrubTable(ctx, info, throttle, check)
+		t := newTable(info)
+		t.check = check
+		n, err := r.scrubTable(ctx, t, throttle)
 		bytes += n
 		if err == nil && met != "" && info.Virtual && r.Corruptions() == found && r.live(info) {
 			// The records of this part are sound, but what leads to them may not be.
@@ -54,15 +56,32 @@ func (r *BitRot) scrub(ctx context.Context, throttle func(context.Context, int) 
 			return bytes, err
 		}
 	}
-	return bytes, nil
+	n, err := r.scrubBlobs(ctx, throttle, suspects)
+	return bytes + n, err
 }
 
 // tableName returns the name of the file that a table, or this part of one, is in.
 func tableName(info *pebble.SSTableInfo) string { return fmt.Sprintf("%s.sst", info.BackingSSTNum) }
 
-// scrubTable checks one table.
-func (r *BitRot) scrubTable(ctx context.Context, info *pebble.SSTableInfo, throttle func(context.Context, int) error, check Check) (uint64, error) {
-	path := filepath.Join(r.cfg.Dir, tableName(info))
+func unthrottled(ctx context.Context, _ int) error { return ctx.Err() }
+
+// scrubTable checks one table, and deals with its damage.
+func (r *BitRot) scrubTable(ctx context.Context, t *table, throttle func(context.Context, int) error) (uint64, error) {
+	n, err := r.readTable(ctx, t, throttle)
+	if err != nil || t.damage == nil {
+		return n, err
+	}
+	r.corruptions.Add(1)
+	what := fmt.Sprintf("%s, which holds %x to %x: %s", filepath.Join(r.cfg.Dir, tableName(t.info)), t.info.Smallest.UserKey, t.info.Largest.UserKey, t.damage)
+	if t.records {
+		return n, r.replace(ctx, t.info, what)
+	}
+	return n, r.quarantine(t.lower, t.upper, what)
+}
+
+// readTable notes in t what is damaged, and returns how many bytes it has read.
+func (r *BitRot) readTable(ctx context.Context, t *table, throttle func(context.Context, int) error) (uint64, error) {
+	path := filepath.Join(r.cfg.Dir, tableName(t.info))
 	f, err := r.disk.Open(path, vfs.SequentialReadsOption)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil // a compaction has replaced it
@@ -75,23 +94,11 @@ func (r *BitRot) scrubTable(ctx context.Context, info *pebble.SSTableInfo, throt
 	if err != nil {
 		return 0, errors.Join(fmt.Errorf("scrub %s: %w", path, err), f.Close())
 	}
-	t := newTable(info)
-	t.check = check
-	err = t.read(ctx, readable, r.options.MakeReaderOptions())
-	switch {
-	case throttled.failed != nil:
+	t.damage = t.read(ctx, readable, r.options.MakeReaderOptions())
+	if throttled.failed != nil {
 		return throttled.read, fmt.Errorf("scrub %s: %w", path, throttled.failed)
-	case ctx.Err() != nil:
-		return throttled.read, ctx.Err()
-	case err == nil:
-		return throttled.read, nil
 	}
-	r.corruptions.Add(1)
-	what := fmt.Sprintf("%s, which holds %x to %x: %s", path, info.Smallest.UserKey, info.Largest.UserKey, err)
-	if t.records {
-		return throttled.read, r.replace(ctx, info, what)
-	}
-	return throttled.read, r.quarantine(t.lower, t.upper, what)
+	return throttled.read, ctx.Err()
 }
 
 // replace has a compaction rewrite a table whose records are sound, but not what leads to them. If that
@@ -125,8 +132,12 @@ func (r *BitRot) quarantine(lower, upper []byte, what string) error {
 
 // table is what a scrub finds in a table.
 type table struct {
-	info  *pebble.SSTableInfo
+	info *pebble.SSTableInfo
+	// check may be nil.
 	check Check
+	// blob is the blob file whose records are read too, or nil.
+	blob   *damagedBlob
+	damage error
 	// lower and upper are where damage was found. records is set when all records of
 	// the table are sound.
 	lower, upper []byte
@@ -189,11 +200,11 @@ func (t *table) between(last, first []byte) {
 // walk reads a table's records, from one end or the other, and returns the last key
 // before something is wrong.
 func (t *table) walk(ctx context.Context, r *sstable.Reader, forward bool) (sound []byte, err error) {
-	it, err := t.iterate(r)
+	it, values, err := t.iterate(r)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = errors.Join(err, it.Close(), values.Close()) }()
 	first, next := it.First, it.Next
 	if !forward {
 		first, next = it.Last, it.Prev
@@ -205,11 +216,20 @@ func (t *table) walk(ctx context.Context, r *sstable.Reader, forward bool) (soun
 		if n%1024 == 1023 && ctx.Err() != nil {
 			return sound, ctx.Err()
 		}
-		value, _, err := kv.Value(nil)
-		if err != nil {
-			return sound, err
+		switch {
+		case !kv.V.IsBlobValueHandle():
+			var value []byte
+			if value, _, err = kv.Value(nil); err == nil {
+				err = t.checkRecord(kv.K.Kind(), kv.K.UserKey, value)
+			}
+		case t.blob != nil && t.blob.id == uint64(kv.V.LazyValue().Fetcher.BlobFileID):
+			if _, _, err = kv.Value(nil); err != nil {
+				err = fmt.Errorf("its records in %s: %w", t.blob.name, err)
+			}
+		default:
+			err = t.checkKey(kv.K.UserKey)
 		}
-		if err := t.checkRecord(kv.K.Kind(), kv.K.UserKey, value); err != nil {
+		if err != nil {
 			return sound, err
 		}
 		sound = append(sound[:0], kv.K.UserKey...)
@@ -217,13 +237,16 @@ func (t *table) walk(ctx context.Context, r *sstable.Reader, forward bool) (soun
 	return sound, it.Error()
 }
 
-// iterate returns an iterator over the records of a table, or of this part of one.
-func (t *table) iterate(r *sstable.Reader) (sstable.Iterator, error) {
+// iterate returns an iterator over the records of a table, or of this part of one, and its reader of t.blob. Both must be closed.
+func (t *table) iterate(r *sstable.Reader) (sstable.Iterator, io.Closer, error) {
 	var lower, upper []byte
 	if t.info.Virtual {
 		lower, upper = t.lower, t.upper
 	}
-	return r.NewIter(sstable.NoTransforms, lower, upper, sstable.AssertNoBlobHandles)
+	source := newBlobSource(t.info.GetBlobReferenceFiles(), t.info.BackingSSTNum, t.blob)
+	values, blobs := sstable.LoadValBlobContext(source, source, source)
+	it, err := r.NewIter(sstable.NoTransforms, lower, upper, blobs)
+	return it, values, err
 }
 
 // seek binds a seek, whose types have no public names, to a key.
@@ -236,12 +259,17 @@ func (t *table) checkRecord(kind pebble.InternalKeyKind, key, value []byte) erro
 	if len(key) == 0 || key[0] != kindRecord || kind != pebble.InternalKeyKindSet && kind != pebble.InternalKeyKindMerge {
 		return nil
 	}
-	p, err := decodePlace(key)
-	if err != nil {
-		return err
-	}
 	if _, err := record.Decode(value); err != nil {
 		return fmt.Errorf("%w: record of key %x: %w", ErrCorrupt, key, err)
+	}
+	return t.checkKey(key)
+}
+
+// checkKey says what is wrong with the key of a record.
+func (t *table) checkKey(key []byte) error {
+	p, err := decodePlace(key)
+	if err != nil || t.check == nil {
+		return err
 	}
 	if err := t.check(p, key[placeKeyLen:]); err != nil {
 		return fmt.Errorf("%w: record of key %x: %w", ErrCorrupt, key, err)

@@ -45,13 +45,18 @@ type Config struct {
 	// FS is the file system; vfs.Default in production.
 	FS  vfs.FS
 	Dir string
-	// CacheBytes is the size of the block cache. Default 64 MiB.
+	// MemoryBytes is how much memory the process may use, with its page cache. 0: not known.
+	MemoryBytes uint64
+	// CacheBytes is the size of the block cache, without memtables. Default 64 MiB.
 	CacheBytes int64
 	// RecordCacheBytes is the size of the cache of records that are read often or were written
-	// lately. 0: none.
+	// lately, and of the headers of others. 0: none.
 	RecordCacheBytes int64
 	// MemTableBytes is the size of one memtable. Default 32 MiB.
 	MemTableBytes uint64
+	// MinBlobBytes is the size from which records are kept in blob files. Software that does not know such files refuses the
+	// directory from then on. 0: none are written.
+	MinBlobBytes int
 	// VersionCacheEntries bounds the cache of versions. Default 131072.
 	VersionCacheEntries int
 	// TreeLeaves bounds the leaves of all Merkle trees, each of about 100 bytes for 128
@@ -114,6 +119,8 @@ type Store struct {
 	longWrites atomic.Uint64
 	// reads counts those of one key.
 	reads struct{ cached, stored atomic.Uint64 }
+	// writes counts the records that Apply was given.
+	writes atomic.Uint64
 	// scans bounds how many vnodes are being scanned, see Config.scanLimit.
 	scans   *semaphore.Weighted
 	ingests atomic.Uint64 // files that were begun
@@ -138,7 +145,7 @@ func Open(cfg Config) (*Store, error) {
 	s := newStore(cfg)
 	s.lock = lock
 	if err := s.load(); err != nil {
-		if s.db != nil {
+		if s.stop(); s.db != nil {
 			err = errors.Join(err, s.db.Close())
 		}
 		if s.marker != nil {
@@ -153,6 +160,7 @@ func Open(cfg Config) (*Store, error) {
 	}
 	s.workers.Go(s.runMarkerWriter)
 	s.workers.Go(s.Disk.reclaim)
+	s.workers.Go(s.Disk.watchShape)
 	return s, nil
 }
 
@@ -173,6 +181,7 @@ func newStore(cfg Config) *Store {
 	e.inflight.commits = map[*Commit]time.Time{}
 
 	s.Disk.engine = e
+	s.Disk.pacer.changed = make(chan struct{}, 1)
 	s.Disk.deleted.wake = make(chan struct{}, 1)
 	s.Disk.deleted.mu.ranges = map[keyRange]struct{}{}
 	s.Dirty.engine, s.Dirty.writing = e, newChanMutex()
@@ -186,8 +195,9 @@ func newStore(cfg Config) *Store {
 	s.Quarantines.engine = e
 	r := &s.BitRot
 	r.engine, r.latches, r.trees, r.gc, r.quarantines = e, s.latches, &s.Trees, &s.GC, &s.Quarantines
-	r.logs = &s.Logs
+	r.logs, e.readFailed = &s.Logs, r.reportBlobDamage
 	r.damaged, r.attention = make(chan struct{}), make(chan struct{}, 1)
+	r.checking = newChanMutex()
 	r.suspects.tables = map[string]string{}
 	return s
 }
@@ -199,9 +209,18 @@ func (s *Store) load() error {
 	} else if into != "" {
 		return fmt.Errorf("%w: the store in %s was being moved to %s", ErrCorrupt, s.cfg.Dir, into)
 	}
-	fresh, err := checkFormat(s.disk, s.cfg.Dir)
+	format, err := checkFormat(s.disk, s.cfg.Dir)
 	if err != nil {
 		return err
+	}
+	fresh, needed := format == 0, formatTables
+	if s.cfg.MinBlobBytes > 0 {
+		needed = formatBlobs
+	}
+	if !fresh && format < needed { // first, since Pebble flushes its log when it is opened
+		if err := writeFormat(s.disk, s.cfg.Dir, needed); err != nil {
+			return err
+		}
 	}
 	if fresh {
 		// A new store's first log has no sync offsets, and so cannot tell a flipped
@@ -227,7 +246,7 @@ func (s *Store) load() error {
 		return err
 	}
 	if fresh {
-		if err := writeLine(s.disk, s.cfg.Dir, formatName, fmt.Sprint(formatPrefix, formatVersion)); err != nil {
+		if err := writeFormat(s.disk, s.cfg.Dir, needed); err != nil {
 			return err
 		}
 	}
@@ -257,13 +276,24 @@ func (s *Store) SetMeta(name string, value []byte) error {
 	return s.setMeta(name, value)
 }
 
+// Operations counts the reads and writes of single records.
+func (s *Store) Operations() uint64 {
+	return s.reads.cached.Load() + s.reads.stored.Load() + s.writes.Load()
+}
+
 // Metrics returns Pebble's own figures.
-func (s *Store) Metrics() *pebble.Metrics { return s.db.Metrics() }
+func (s *Store) Metrics() *pebble.Metrics {
+	m := s.db.Metrics()
+	m.BlobFiles.Local.LiveSize = m.BlobFiles.LiveSize // Pebble begins this part of DiskSpaceUsage at 0 at every start
+	return m
+}
 
 // Close waits for commits to reach the disk and closes the directory.
 // REQUIRES: no other call is running or follows.
 func (s *Store) Close() error {
+	s.BitRot.checking.Lock()
 	s.stop()
+	s.BitRot.checking.Unlock()
 	s.workers.Wait()
 	// Unsynced entries, such as deleted hints, become durable with this one.
 	err := s.commit(func() error { return s.db.LogData(nil, pebble.Sync) })

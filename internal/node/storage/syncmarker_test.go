@@ -266,7 +266,7 @@ func TestOpenRefuses(t *testing.T) {
 		}, ErrNotOurs, "orchestrator"},
 		{"a newer format", func(t *testing.T, fs vfs.FS) {
 			closeStore(t, open(t, fs))
-			putFile(t, fs, "data/FORMAT", []byte("kvasir node 2\n"))
+			putFile(t, fs, "data/FORMAT", []byte("kvasir node 3\n"))
 		}, ErrNewerFormat, filepath.Join("data", "FORMAT")},
 		{"a damaged format file", func(t *testing.T, fs vfs.FS) {
 			closeStore(t, open(t, fs))

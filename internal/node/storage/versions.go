@@ -143,7 +143,7 @@ func (s *stripe) setVersion(key []byte, e entry) {
 func (s *stripe) cacheWrite(key []byte, rec record.Record, encoded []byte) {
 	c := &s.mu.records
 	old := c.get(key)
-	if c.takes(key, rec, encoded) && (old != nil || c.bytes+cachedSize(key, encoded) <= c.limit) {
+	if c.takes(key, rec, encoded) && (old != nil || c.size()+cachedSize(key, encoded) <= c.limit) {
 		s.keep(key, old, cachedRecord{rec.Version, slices.Clone(encoded)}) // it may be part of a larger frame
 		return
 	}
@@ -176,6 +176,7 @@ func (s *stripe) keep(key []byte, old *cachedRecord, r cachedRecord) {
 func (s *stripe) drop(key []byte) {
 	s.mu.versions.remove(key)
 	s.mu.records.remove(key)
+	s.mu.records.headers.remove(newStoreKey(key))
 }
 
 // raise notes that the store may have records of times up to t, of any key.
@@ -303,6 +304,7 @@ func (l *latches) purge(ranges ...keyRange) {
 	for i := range l.stripes {
 		s := &l.stripes[i]
 		l.hold(s)
+		s.mu.records.headers.resize(0) // it does not know its keys
 		for _, k := range append(s.mu.versions.keys(), s.mu.records.keys()...) {
 			at := sort.Search(len(ranges), func(i int) bool { return ranges[i].lower > k })
 			if at > 0 && ranges[at-1].contains(k) {

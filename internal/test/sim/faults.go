@@ -40,11 +40,11 @@ func (w *World) acrossBorder(names []string, f func(from, to string)) {
 
 var errNothing = errors.New("nothing to damage")
 
-// FlipBit flips a bit in a table on a node's disk, and returns where. The node may be running, and keeps what it has in
+// FlipBit flips a bit in a table or blob file on a node's disk, and returns where. The node may be running, and keeps what it has in
 // memory.
 func (w *World) FlipBit(name string, rng *rand.Rand) (string, error) {
 	disk := w.process(name).disk
-	path, size, err := chooseFile(disk, rng, ".sst")
+	path, size, err := chooseFile(disk, rng, ".sst", ".blob")
 	if err != nil {
 		return "", err
 	}
@@ -109,8 +109,8 @@ func (w *World) LoseTail(name string, rng *rand.Rand) (string, error) {
 	return fmt.Sprintf("%s %s after byte %d of %d", path, how, keep, len(b)), errors.Join(err, out.Sync(), out.Close())
 }
 
-// chooseFile draws a file with a suffix that is not empty.
-func chooseFile(disk vfs.FS, rng *rand.Rand, suffix string) (path string, size int64, err error) {
+// chooseFile draws a file that has one of some extensions and is not empty.
+func chooseFile(disk vfs.FS, rng *rand.Rand, extensions ...string) (path string, size int64, err error) {
 	names, err := disk.List("data")
 	if err != nil {
 		return "", 0, err
@@ -118,7 +118,7 @@ func chooseFile(disk vfs.FS, rng *rand.Rand, suffix string) (path string, size i
 	slices.Sort(names)
 	for _, i := range rng.Perm(len(names)) {
 		path := filepath.Join("data", names[i])
-		if !strings.HasSuffix(path, suffix) {
+		if !slices.Contains(extensions, filepath.Ext(path)) {
 			continue
 		}
 		info, err := disk.Stat(path)

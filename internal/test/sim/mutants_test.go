@@ -87,6 +87,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"ingested-sets", "files that vnodes move in hold Sets, not Merges", "storage", "TestIngestedRecordsJoin"},
 	// In a run, the next change of the topology has the node delete them again.
 	{"hint-to-ex-owner", "hints go to nodes that have handed the vnode over", "handoff", "TestFormerOwnerGetsNothing"},
+	{"cached-header-kept", "a cached header outlives a write to its key", "storage", "TestCachedHeadersFollowTheStore"},
 	{"promises-forgotten", "a replica forgets its promises at a restart", "storage", "TestPromises"},
 	{"unfilled-votes", "a node that is being filled speaks for its slot", "caspaxos", "TestPoll"},
 	{"greatest-read", "a get answers what one replica has accepted", "caspaxos", "TestPoll"},

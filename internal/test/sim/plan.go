@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/node"
 )
 
 // track is one kind of fault, with random numbers of its own. Again and again it waits for about every, breaks something
@@ -126,6 +128,13 @@ func (c RunConfig) reports() bool {
 
 // zones returns the number of zones in runs with control loops.
 func (c RunConfig) zones() int { return []int{1, 3}[c.Seed/2%2] }
+
+// configure has nodes keep even the small values of a simulation in blob files, in three seeds of seven.
+func (c RunConfig) configure(n *node.Config) {
+	if c.Seed%7%2 == 1 {
+		n.MinBlobBytes = 16
+	}
+}
 
 func (c RunConfig) size() (nodes, orchestrators int) {
 	switch {

@@ -107,6 +107,7 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 	r.checker = NewChecker(r.history, f.clockError())
 	r.topologies = newTopologies(r.checker)
 	wc := Config{
+		Node: cfg.configure,
 		Seed: cfg.Seed, Nodes: r.report.Nodes, Orchestrators: r.report.Orchestrators,
 		SyncDelay: f.syncDelay, Starting: r.starting, Logger: newErrorLog(r.history),
 	}

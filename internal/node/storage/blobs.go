@@ -1,0 +1,129 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// Value separation (Lu et al., "WiscKey", 2016): a flush writes large records to blob files, and tables hold only their keys and
+// positions. Compactions then copy a few dozen bytes of a record instead of all of it. But neighbouring records stay in the files of
+// different flushes, so reads in key order become random reads. That is why Config.MinBlobBytes has to ask for it.
+
+const (
+	blobSuffix = ".blob"
+	// blobFileBytes is larger than the tables of a flush, since a blob file stays as it is, and each takes a descriptor.
+	blobFileBytes = 8 << 20
+	// maxBlobDepth is over how many blob files the records of a range of keys may be spread before a compaction sorts them into new ones.
+	// A scan needs a block of each in the cache.
+	maxBlobDepth = 1000
+	// blobGarbage is the share of overwritten and deleted records from which blob files are rewritten, and shortBlobGarbage the same
+	// while the disk is nearly full.
+	blobGarbage      = 0.2
+	shortBlobGarbage = 0.01
+)
+
+// separated reports whether a record goes to a blob file if it is written as a Set.
+func (e *engine) separated(encoded []byte) bool {
+	return e.cfg.MinBlobBytes > 0 && len(encoded) >= e.cfg.MinBlobBytes
+}
+
+func (s *Store) separationPolicy() pebble.ValueSeparationPolicy {
+	p := pebble.ValueSeparationPolicy{
+		Enabled: s.cfg.MinBlobBytes > 0, MinimumSize: s.cfg.MinBlobBytes, MaxBlobReferenceDepth: maxBlobDepth, TargetGarbageRatio: blobGarbage,
+	}
+	switch {
+	case !s.opened.Load() || s.closing.Err() != nil:
+		p.TargetGarbageRatio = 1 // no rewrites, since BitRot.checkRewrite needs the database
+	case s.Disk.Short():
+		p.TargetGarbageRatio = shortBlobGarbage
+	}
+	return p
+}
+
+// choosePageCache decides whether single values are read through the page cache: see blobReadFile. Without it, a blob file needs a second
+// descriptor, which must not be one of those that are left for connections.
+func (e *engine) choosePageCache(m *pebble.Metrics) {
+	descriptors := 2*int64(m.BlobFiles.LiveCount) + m.Total().TablesCount
+	e.bypassesPageCache.Store(e.cfg.MemoryBytes > 0 && m.BlobFiles.LiveSize/2 > e.cfg.MemoryBytes && descriptors < int64(e.options.MaxOpenFiles))
+}
+
+// spanPolicy gives records tables of their own, and separates no other values: hints and rows are soon deleted.
+//
+// Most memtables also have something that the node notes about itself. A table with that and some records would overlap all
+// records after them, so that even those which arrive in order, as in a restore, would be written again in each level.
+func spanPolicy(start []byte) (_ pebble.SpanPolicy, end []byte, _ error) {
+	if len(start) == 0 || start[0] <= kindRecord {
+		return pebble.SpanPolicy{}, []byte{kindRecord + 1}, nil
+	}
+	return pebble.SpanPolicy{ValueStoragePolicy: pebble.ValueStorageLowReadLatency}, nil, nil
+}
+
+// openBlob opens a blob file for Pebble, which would panic if the file were missing or its footer damaged.
+func (t tableFS) openBlob(path string, opts ...vfs.OpenOption) (vfs.File, error) {
+	f, err := t.FS.Open(path, opts...)
+	if err == nil {
+		if _, err = newBlobReader(context.Background(), f); err == nil {
+			return &blobReadFile{File: f, bypass: &t.store.bypassesPageCache, reopen: func() (vfs.File, error) { return t.FS.Open(path) }}, nil
+		}
+		f.Close() // it was only read
+	}
+	if !pebble.IsCorruptionError(err) && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	t.store.BitRot.reportDamage(filepath.Base(path), err.Error())
+	return nil, fmt.Errorf("%w: %s: %s", ErrCorrupt, path, err.Error()) // Pebble must not recognize the cause
+}
+
+// pebbleWriteBytes is the least that Pebble writes at once, except at the end of a file.
+const pebbleWriteBytes = 4 << 10
+
+// blobWriteFile is a blob file that is being written.
+//
+// After a failed write it deletes itself. Pebble would leave it until the next start, so that each failed compaction would make a full
+// disk fuller. If the last write or a sync fails, Pebble would panic, so that ends the store instead, as in walFS.
+type blobWriteFile struct {
+	vfs.File
+	// checked is the same file, but may refuse writes to leave space for the log.
+	checked vfs.File
+	engine  *engine
+	path    string
+	failed  bool
+}
+
+func (f *blobWriteFile) Write(b []byte) (int, error) {
+	if len(b) < pebbleWriteBytes {
+		_, err := f.File.Write(b)
+		return len(b), f.mustSucceed(err)
+	}
+	n, err := f.checked.Write(b)
+	f.failed = f.failed || err != nil
+	return n, err
+}
+
+func (f *blobWriteFile) Sync() error     { return f.mustSucceed(f.File.Sync()) }
+func (f *blobWriteFile) SyncData() error { return f.mustSucceed(f.File.SyncData()) }
+
+func (f *blobWriteFile) SyncTo(length int64) (bool, error) {
+	full, err := f.File.SyncTo(length)
+	return full, f.mustSucceed(err)
+}
+
+func (f *blobWriteFile) Close() error {
+	if f.failed {
+		return errors.Join(f.File.Close(), f.engine.disk.Remove(f.path))
+	}
+	return f.mustSucceed(f.File.Close())
+}
+
+func (f *blobWriteFile) mustSucceed(err error) error {
+	if err != nil && !f.failed { // Pebble knows of a failed write, and after another error it would not close the file
+		f.engine.diskFailed(fmt.Errorf("blob file: %w", err))
+	}
+	return nil
+}

@@ -1,0 +1,120 @@
+package storage
+
+import (
+	"sync"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+const (
+	// maxReadAmp is how many levels and sublevels a read should have to search.
+	maxReadAmp = 8
+	// paceHorizon is the time in which writes at the admitted rate would use up the headroom.
+	paceHorizon = 500 * time.Millisecond
+	// minPaceRate is how many bytes a second are admitted without headroom.
+	minPaceRate = 256 << 10
+	// maxPaceDelay bounds the delay of one commit, so that it ends before its caller gives up.
+	maxPaceDelay = time.Second
+	// memTableOverhead is about what a memtable needs for an entry besides its key and record.
+	memTableOverhead = 64
+)
+
+// pacer is admission control for writes. Pebble accepts them at full speed until level 0 or the memtables reach a limit, and then
+// stops them all. Long before that, every read has to search a dozen sublevels.
+//
+// The headroom is how many bytes may still be written before a limit is reached. While compactions or flushes are behind, writes are
+// admitted at headroom/paceHorizon bytes a second. So their rate falls smoothly to that at which headroom is freed, and nothing has to be
+// known about the disk.
+type pacer struct {
+	// changed is signalled when Pebble has begun or ended a flush or a compaction.
+	changed chan struct{}
+	mu      struct {
+		sync.Mutex
+		// behind is set while writes are paced. room is the headroom if the present memtable were empty, and written what it has.
+		behind        bool
+		room, written int64
+		// next is when the writes that were admitted are paid for.
+		next    time.Time
+		delayed time.Duration
+	}
+}
+
+// lsmShape is what the pacer knows of the tree.
+type lsmShape struct {
+	// sublevels are those of level 0, and levels the others that have tables. unflushed counts the full memtables.
+	sublevels, levels, unflushed int
+}
+
+func shapeOf(m *pebble.Metrics) lsmShape {
+	sublevels := int(m.Levels[0].Sublevels)
+	return lsmShape{sublevels, m.ReadAmp() - sublevels, int(m.MemTable.Count) - 1}
+}
+
+// headroom returns how many memtables may fill before a limit is exceeded, and whether compactions or flushes are behind.
+func (s lsmShape) headroom() (memTables int, behind bool) {
+	// Level 0 must be able to reach the size at which it is compacted, however many levels there are.
+	most := max(maxReadAmp-s.levels, compactSublevels+1)
+	memTables = min(most+1-s.sublevels, stopWritesMemTables) - s.unflushed
+	return memTables, s.sublevels+s.unflushed > compactSublevels || s.unflushed > 1
+}
+
+func (p *pacer) observe(s lsmShape, memTableBytes uint64) {
+	memTables, behind := s.headroom()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	// A quarter of a memtable is left for what is admitted without headroom.
+	p.mu.behind, p.mu.room = behind, int64(4*memTables-1)*int64(memTableBytes/4)
+}
+
+// rotated notes that a new memtable has begun.
+func (p *pacer) rotated() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.room, p.mu.written = p.mu.room-p.mu.written, 0
+}
+
+// admit returns how long a commit of a size has to wait.
+func (p *pacer) admit(bytes int, now time.Time) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	m := &p.mu
+	if m.written += int64(bytes); !m.behind {
+		return 0
+	}
+	rate := max(float64(m.room-m.written)/paceHorizon.Seconds(), minPaceRate)
+	wait := min(max(m.next.Sub(now), 0), maxPaceDelay)
+	m.next = now.Add(wait + time.Duration(float64(bytes)/rate*float64(time.Second)))
+	if wait < time.Millisecond { // a later commit pays for it
+		return 0
+	}
+	m.delayed += wait
+	return wait
+}
+
+// Pace delays a writer, by a second at most, if compactions are behind. It is to be called before Apply, with the number of records and
+// the size of their keys and encodings.
+func (d *Disk) Pace(records, bytes int) {
+	time.Sleep(d.pacer.admit(bytes+records*memTableOverhead, time.Now()))
+}
+
+// Paced returns the sum of the delays of Pace.
+func (d *Disk) Paced() time.Duration {
+	d.pacer.mu.Lock()
+	defer d.pacer.mu.Unlock()
+	return d.pacer.mu.delayed
+}
+
+// watchShape follows the shape and size of the tree until the store is closed. Pebble's events cannot do that: they hold the lock that Metrics needs.
+func (d *Disk) watchShape() {
+	for {
+		m := d.db.Metrics()
+		d.choosePageCache(m)
+		d.pacer.observe(shapeOf(m), d.cfg.MemTableBytes)
+		select {
+		case <-d.closing.Done():
+			return
+		case <-d.pacer.changed:
+		}
+	}
+}

@@ -1,0 +1,86 @@
+package storage
+
+import (
+	"bufio"
+	"errors"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// tableFS slows down what Pebble does with its tables and blob files after damage or a lack of space.
+type tableFS struct {
+	vfs.FS
+	store *Store
+}
+
+func (t tableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	isBlob := strings.HasSuffix(name, blobSuffix)
+	if !isBlob && !strings.HasSuffix(name, ".sst") {
+		return t.FS.Create(name, category)
+	}
+	t.store.backoff()
+	if category == blobRewrites {
+		if err := t.store.BitRot.checkRewrite(); err != nil {
+			return nil, err
+		}
+	}
+	f, err := t.FS.Create(name, category)
+	if err != nil {
+		return nil, err
+	}
+	buffered := &bufferedFile{f, bufio.NewWriterSize(f, outputBufferBytes), sync.OnceValue(f.Close)}
+	if f = buffered; category != flushes {
+		f = &spaceCheckedFile{File: f, space: &t.store.Disk, compaction: category == compactions}
+	}
+	if isBlob {
+		f = &blobWriteFile{File: buffered, checked: f, engine: &t.store.engine, path: name}
+	}
+	return f, nil
+}
+
+// Open waits before a table is read from start to end, or a damaged one is opened again. A compaction
+// that fails on the first block that it reads has created no table yet, and Pebble starts the next
+// attempt at once. It does the same when it collects the statistics of an ingested table.
+func (t tableFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
+	if strings.HasSuffix(name, blobSuffix) {
+		return t.openBlob(name, opts...)
+	}
+	if strings.HasSuffix(name, ".sst") && (slices.Contains(opts, vfs.SequentialReadsOption) || t.store.BitRot.suspected(filepath.Base(name))) {
+		t.store.backoff()
+	}
+	return t.FS.Open(name, opts...)
+}
+
+// outputBufferBytes is how much is written at once. Pebble writes 4 KiB, so that system calls would take half the time of a compaction.
+const outputBufferBytes = 128 << 10
+
+// bufferedFile is a table or blob file that is being written.
+type bufferedFile struct {
+	vfs.File
+	buffer *bufio.Writer
+	close  func() error
+}
+
+func (f *bufferedFile) Write(b []byte) (int, error) { return f.buffer.Write(b) }
+func (f *bufferedFile) Sync() error                 { return f.flushAnd(f.File.Sync) }
+func (f *bufferedFile) SyncData() error             { return f.flushAnd(f.File.SyncData) }
+func (f *bufferedFile) Close() error                { return f.flushAnd(f.close) }
+
+func (f *bufferedFile) SyncTo(length int64) (bool, error) {
+	if err := f.buffer.Flush(); err != nil {
+		return false, err
+	}
+	return f.File.SyncTo(length)
+}
+
+// flushAnd closes the file if a write has failed. Pebble does not after an error of a sync, and an open file keeps its space.
+func (f *bufferedFile) flushAnd(then func() error) error {
+	if err := f.buffer.Flush(); err != nil {
+		return errors.Join(err, f.close())
+	}
+	return then()
+}
