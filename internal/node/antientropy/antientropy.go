@@ -154,13 +154,27 @@ func (r *Repairer) Run(ctx context.Context) error {
 			if ended = r.wait(ctx, step) && !(all && time.Since(began) > listedFor*r.cfg.Cycle); !ended {
 				break
 			}
+			before := r.cfg.Store.Trees.TimeSpent()
 			r.repairPlace(ctx, p)
+			yieldToClients(ctx, r.cfg.Store.Operations, r.cfg.Store.Trees.TimeSpent()-before, r.urgent)
 		}
 		if ended {
 			r.end()
 		}
 	}
 	return nil
+}
+
+// urgent reports whether an operator has started the round, or a dirty place waits.
+func (r *Repairer) urgent() bool {
+	for _, d := range r.cfg.Store.Dirty.List() {
+		if r.due(d.Place) {
+			return true
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.mu.fullSpeed
 }
 
 // wait waits for step, and compares dirty vnodes meanwhile. It reports false when the round has to start again or ctx
@@ -346,6 +360,7 @@ func (r *Repairer) end() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.rounds++
+	r.metrics.rounds.Inc()
 	r.mu.fullSpeed = false
 	r.mu.ended = time.Now()
 	r.mu.took = r.mu.ended.Sub(r.mu.began)

@@ -170,12 +170,19 @@ func (c *Collector) lead(ctx context.Context) {
 	used := c.used(ctx, t)
 	c.forget(t, used)
 	for _, p := range used {
-		if ctx.Err() != nil {
+		if ctx.Err() != nil || c.cfg.Paused() {
 			return
 		}
-		if ns := t.NamespaceByID(p.Namespace); c.due(ctx, p) {
+		before, haste := c.cfg.Store.Trees.TimeSpent(), time.Duration(1)
+		certified := c.cfg.Store.GC.State(p).Certificate
+		t = c.cfg.Fence.Topology() // a pass over a large store takes long
+		if ns := t.NamespaceByID(p.Namespace); ns != nil && c.leads(t, ns, p.Vnode) && c.due(ctx, p) {
 			c.attempt(ctx, t, ns, p.Vnode)
 		}
+		if c.cfg.Store.GC.State(p).Certificate > certified {
+			haste = 10 // the pass frees space, and has to keep up with the clients
+		}
+		yieldToClients(ctx, c.cfg.Store.Operations, (c.cfg.Store.Trees.TimeSpent()-before)/haste, c.cfg.Store.Disk.Short)
 	}
 }
 

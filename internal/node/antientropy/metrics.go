@@ -7,7 +7,7 @@ import (
 )
 
 type metrics struct {
-	passes, failed, sent, received, foreign prometheus.Counter
+	rounds, passes, failed, sent, received, foreign prometheus.Counter
 }
 
 func newMetrics(reg prometheus.Registerer, store *storage.Store) *metrics {
@@ -25,6 +25,7 @@ func newMetrics(reg prometheus.Registerer, store *storage.Store) *metrics {
 		}, func() float64 { return float64(store.Trees.Leaves()) }),
 	)
 	return &metrics{
+		rounds:   counter("rounds_total", "Repair rounds that were completed."),
 		passes:   counter("passes_total", "Comparisons of a vnode with all its replicas."),
 		failed:   counter("failures_total", "Comparisons of two replicas that failed."),
 		sent:     counter("sent_records_total", "Records that replicas lacked and were sent."),
