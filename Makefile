@@ -25,7 +25,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-large bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -184,6 +184,12 @@ bench-peers: build ## Measure Kvasir against etcd, NATS, Olric, Redis and a mini
 		$(GO) build -o $(CURDIR)/$(BIN)/peers/olricd github.com/buraksezer/olric/cmd/olricd
 	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers $(foreach o,SYSTEMS WORKLOADS ROUNDS RECORDS THREADS VALUES DURATION JSON DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
 
+bench-large: SIZE = $(or $(RECORDS),5000000)x$(or $(VALUES),1024)$(if $(BLOBS),-blobs)
+bench-large: build ## Measure data that is larger than memory, beside PostgreSQL and etcd; needs root (RECORDS=5000000 VALUES=1024 MEMORY=512 BLOBS=0 DURATION=10s SYSTEMS=a,b PARTS=a,b DIR=on-a-disk)
+	@ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || { apt-get update >/dev/null && RUNLEVEL=1 apt-get install -y --no-install-recommends postgresql >/dev/null; }
+	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && $(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3
+	@sh $(PEERS)/../measured.sh $@-$(SIZE) $(BIN)/peers/bench-peers large -pictures docs/reference/pictures/large-$(SIZE) $(foreach o,RECORDS VALUES MEMORY BLOBS DURATION SYSTEMS PARTS DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
+
 bench-feed: build ## Measure what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back (PARTS=puts,watches,latency,return DURATION=4s ROUNDS=3 WATCHES=1000 CHANGES=1000000 AWAY=1h DIR=on-a-disk)
 	@echo "building etcd into $(BIN)/peers/ (the first time this takes a few minutes) ..."
 	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && $(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3
@@ -202,7 +208,7 @@ bench-redis: build ## Measure the port for clients of Redis with redis-benchmark
 bench-doors: build ## Measure gets and puts by gRPC, the protocol of Redis and HTTP (DURATION=2s of each load, three times)
 	KVASIR_DOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestDoors$$' ./internal/test/bench
 
-bench-size: build ## Measure idle nodes, three nodes against nine, many keys against few, and large data against small (DURATION=10s for each)
+bench-size: build ## Measure idle nodes, three nodes against nine, and many keys against few (DURATION=10s for each)
 	KVASIR_SIZE=$(or $(DURATION),10s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 60m -v -run '^TestSize$$' ./internal/test/bench
 
 bench-scale: build ## Measure what grows with nodes: plans, topologies, links, the control plane with hundreds of simulated nodes

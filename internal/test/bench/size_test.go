@@ -27,8 +27,8 @@ const (
 )
 
 // TestSize measures what an idle node uses, what an operation costs where there are more
-// nodes, how long cached reads take where there are more keys, and how many reads three nodes serve
-// of more data. KVASIR_SIZE says for how long each is measured in each round; KVASIR_BIN is where
+// nodes, and how long cached reads take where there are more keys.
+// KVASIR_SIZE says for how long each is measured in each round; KVASIR_BIN is where
 // the executables are.
 func TestSize(t *testing.T) {
 	each, err := time.ParseDuration(os.Getenv("KVASIR_SIZE"))
@@ -43,7 +43,6 @@ func TestSize(t *testing.T) {
 	w := &tables{}
 	t.Run("nodes", func(t *testing.T) { sizeOfNodes(t, w, dir, each) })
 	t.Run("keys", func(t *testing.T) { sizeOfKeys(t, w, dir, each) })
-	t.Run("data", func(t *testing.T) { sizeOfData(t, w, dir, each) })
 	t.Log(w)
 }
 
@@ -115,40 +114,6 @@ func sizeOfKeys(t *testing.T, w *tables, dir string, each time.Duration) {
 	fmt.Fprintf(w, "cached get, one thread, p50: of %d keys\t%.0f µs\t\n", fewKeys, few)
 	fmt.Fprintf(w, "of %d keys\t%.0f µs\t\n", manyKeys, many)
 	fmt.Fprintf(w, "many over few\t%.2f\t\n", many/few)
-}
-
-// sizeOfData measures workload C with R=2. The first rounds share the machine with the compactions and the comparison of replicas that
-// follow a load, and find little in the caches.
-func sizeOfData(t *testing.T, w *tables, dir string, each time.Duration) {
-	const warming = 12 // rounds
-	var cold, warm []float64
-	for _, records := range []int{fewKeys, 10 * fewKeys} {
-		t.Run(fmt.Sprint(records), func(t *testing.T) {
-			c := startCluster(t, filepath.Join(dir, fmt.Sprint("data", records)), 3)
-			cfg := ycsb.Config{
-				Stores: []ycsb.Store{ycsb.Kvasir(c.Client)}, Threads: 64, Duration: each, Records: records, ValueBytes: floorValue,
-				Workload: ycsb.Mix(1, ycsb.Zipfian),
-			}
-			if err := ycsb.Fill(t.Context(), cfg); err != nil {
-				t.Fatal(err)
-			}
-			var rates []float64
-			for round := range max(2, warming*records/(10*fewKeys)) + floorRounds {
-				cfg.Seed = uint64(round)
-				res, err := ycsb.Run(t.Context(), cfg, nil)
-				if err != nil || res.Errors > 0 || res.NotFound > 0 {
-					t.Fatalf("%d records were not found; %s, %v", res.NotFound, res.FirstError, err)
-				}
-				rates = append(rates, res.PerSecond)
-			}
-			cold, warm = append(cold, rates[0]), append(warm, median(rates[len(rates)-floorRounds:]))
-			fmt.Fprintf(w, "workload C, %d records of 1 KiB: right after the load\t%.0f/s\t\n", records, rates[0])
-			fmt.Fprintf(w, "later\t%.0f/s\t\n", warm[len(warm)-1])
-		})
-	}
-	if len(warm) == 2 {
-		fmt.Fprintf(w, "large over small: right after the load\t%.2f\t\nlater\t%.2f\t\n", cold[1]/cold[0], warm[1]/warm[0])
-	}
 }
 
 // residentOf returns how much memory a process has, in MiB.

@@ -21,7 +21,7 @@ var etcdKind = kind{
 		Read:  "linearizable",
 	},
 	version: func(p place) (string, error) { return moduleVersion(filepath.Join(p.peers, "etcd")) },
-	create:  func(p place) system { return &etcd{place: p} },
+	create:  func(p place) system { return &etcd{place: p, fleet: fleet{limit: p.limit}} },
 }
 
 // etcd is three members with default settings, except two. The quota is higher, because a long run could fill the
@@ -101,6 +101,8 @@ func (s etcdStore) Scan(ctx context.Context, start []byte, limit int) error {
 }
 
 func (s etcdStore) Load(ctx context.Context, keys, values [][]byte) error {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // the client would wait for dead servers without end
+	defer cancel()
 	const most = 100 // a transaction has 128 at most
 	for len(keys) > 0 {
 		var ops []clientv3.Op

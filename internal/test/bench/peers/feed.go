@@ -65,20 +65,6 @@ func measureFeeds(ctx context.Context, args []string) error {
 	return b.leftover
 }
 
-// on runs a function with new servers of a system.
-func (b *feedBench) on(ctx context.Context, k kind, measure func(system) error) error {
-	dir, err := os.MkdirTemp(b.dir, "kvasir-bench-feed-"+k.name+"-")
-	if err != nil {
-		return err
-	}
-	s := k.create(place{bin: b.bin, peers: b.peers, dir: dir})
-	defer b.clean(s, k.name, dir)
-	if err := s.start(ctx); err != nil {
-		return fmt.Errorf("cannot start %s: %w", k.name, err)
-	}
-	return errors.Join(measure(s), s.check())
-}
-
 func (b *feedBench) onKvasir(measure func(context.Context, *kvasir) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		return b.on(ctx, kvasirKind, func(s system) error { return measure(ctx, s.(*kvasir)) })

@@ -14,7 +14,10 @@ import (
 )
 
 // fleet is the processes of a system.
-type fleet struct{ procs []*proc }
+type fleet struct {
+	procs []*proc
+	limit *memoryLimit
+}
 
 // proc is a process that this program started. ended is closed when it has ended, and why is set before.
 type proc struct {
@@ -27,7 +30,11 @@ type proc struct {
 // launch starts a process that writes its log to dir. Ctrl-C in a terminal does not reach it, because stop ends
 // it. If this program is killed, the kernel kills the process with the thread that started it.
 func (f *fleet) launch(dir, name, path string, args ...string) error {
-	p := &proc{name: name, log: filepath.Join(dir, name+".log"), cmd: exec.Command(path, args...), ended: make(chan struct{})}
+	command, err := f.limit.wrap(name, append([]string{path}, args...)...)
+	if err != nil {
+		return err
+	}
+	p := &proc{name: name, log: filepath.Join(dir, name+".log"), cmd: exec.Command(command[0], command[1:]...), ended: make(chan struct{})}
 	log, err := os.Create(p.log)
 	if err != nil {
 		return fmt.Errorf("cannot start %s: %w", name, err)

@@ -1,10 +1,12 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -37,13 +39,17 @@ var kvasirKind = kind{
 // kvasir is three nodes and one orchestrator, which kvctl starts and stops.
 type kvasir struct {
 	place
-	client   *client.Client
-	endpoint string // of the first node
-	procs    []server
+	// nodeSettings is YAML for the first three nodes, until they are killed.
+	nodeSettings string
+	client       *client.Client
+	endpoint     string // of the first node
+	port         int    // of the first node
+	added        int    // nodes
+	procs        []server
 }
 
 func (k *kvasir) start(ctx context.Context) error {
-	first := loopback.Base(nil, 40)
+	first := loopback.Base(nil, 60)
 	port := first + 10 // node i has the ports from port+10(i-1), the orchestrator those from port-10
 	if err := k.kvctl(ctx, "--nodes", strconv.Itoa(replicas), "--port", strconv.Itoa(port), "--detach"); err != nil {
 		return err
@@ -51,14 +57,39 @@ func (k *kvasir) start(ctx context.Context) error {
 	if err := k.readProcesses(); err != nil {
 		return err
 	}
+	for i := 0; k.limit != nil && i < replicas; i++ { // a node sizes its caches when it starts
+		if err := k.restart(ctx, fmt.Sprint("node", i+1)); err != nil {
+			return err
+		}
+	}
 	var endpoints []string
 	for i := range replicas {
 		endpoints = append(endpoints, address(port+10*i))
 	}
-	k.endpoint = endpoints[0]
-	var err error
-	k.client, err = client.New(ctx, endpoints)
+	k.endpoint, k.port = endpoints[0], port
+	err := k.configure(ctx)
+	if err == nil {
+		k.client, err = client.New(ctx, endpoints)
+	}
 	return err
+}
+
+// configure adds nodeSettings to the files of the nodes, and has them read those. kvctl dev writes a file again when it starts its node.
+func (k *kvasir) configure(ctx context.Context) error {
+	if k.nodeSettings == "" {
+		return nil
+	}
+	for _, node := range k.nodes() {
+		path := filepath.Join(k.data(), node.name+".yaml")
+		text, err := os.ReadFile(path)
+		if err == nil {
+			err = os.WriteFile(path, fmt.Appendln(text, k.nodeSettings), 0o600)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return k.command(ctx, "cluster", "roll")
 }
 
 func (k *kvasir) data() string { return filepath.Join(k.dir, "cluster") }
@@ -67,7 +98,16 @@ func (k *kvasir) state() string { return filepath.Join(k.data(), "dev.json") }
 
 // kvctl runs `kvctl dev`, without changing the contexts of the user.
 func (k *kvasir) kvctl(ctx context.Context, args ...string) error {
-	cmd := exec.CommandContext(ctx, filepath.Join(k.bin, "kvctl"), append([]string{"dev", "--data", k.data()}, args...)...)
+	return k.kvctlWithin(ctx, nil, "", args...)
+}
+
+// kvctlWithin is kvctl for a command that starts a node within a limit.
+func (k *kvasir) kvctlWithin(ctx context.Context, limit *memoryLimit, node string, args ...string) error {
+	command, err := limit.wrap(node, append([]string{filepath.Join(k.bin, "kvctl"), "dev", "--data", k.data()}, args...)...)
+	if err != nil {
+		return err
+	}
+	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Env = append(os.Environ(), "XDG_CONFIG_HOME="+filepath.Join(k.dir, "config"))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGINT) } // kvctl then stops what it started
@@ -78,7 +118,41 @@ func (k *kvasir) kvctl(ctx context.Context, args ...string) error {
 	return nil
 }
 
-// readProcesses reads the processes from the state of the cluster.
+// restart kills a node, and returns when it serves again.
+func (k *kvasir) restart(ctx context.Context, node string) error {
+	return errors.Join(k.kvctl(ctx, "kill", node), k.kvctlWithin(ctx, k.limit, node, "start", node), k.readProcesses())
+}
+
+// add starts a spare, and returns its name.
+func (k *kvasir) add(ctx context.Context, zone string) (string, error) {
+	k.added++
+	node := fmt.Sprint("node", replicas+k.added)
+	return node, errors.Join(k.kvctlWithin(ctx, k.limit, node, "add", "--zone", zone), k.readProcesses())
+}
+
+// metrics returns the metrics of a node, counted from 0.
+func (k *kvasir) metrics(ctx context.Context, node int) (map[string]float64, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address(k.port+10*node+1)+"/metrics", nil)
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("Accept-Encoding", "identity")
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	all, lines := map[string]float64{}, bufio.NewScanner(resp.Body)
+	for lines.Scan() {
+		name, text, _ := strings.Cut(lines.Text(), " ")
+		if value, err := strconv.ParseFloat(text, 64); err == nil {
+			all[name] = value
+		}
+	}
+	return all, lines.Err()
+}
+
+// readProcesses reads the running processes from the state of the cluster.
 func (k *kvasir) readProcesses() error {
 	b, err := os.ReadFile(k.state())
 	if err != nil {
@@ -94,14 +168,18 @@ func (k *kvasir) readProcesses() error {
 		return fmt.Errorf("cannot find the processes: %s: %w", k.state(), err)
 	}
 	held := 0
+	k.procs = nil
 	for _, p := range state.Processes {
+		if _, err := readProc(server{pid: p.PID}, "status", parseResident); err != nil { // it was killed
+			continue
+		}
 		s := server{name: p.Name, pid: p.PID, replica: strings.HasPrefix(p.Name, "node")}
 		k.procs = append(k.procs, s)
 		if s.replica {
 			held++
 		}
 	}
-	if held != replicas {
+	if held < replicas {
 		return fmt.Errorf("cannot find the processes: %s has %d nodes, want %d", k.state(), held, replicas)
 	}
 	return nil
@@ -123,12 +201,7 @@ func (k *kvasir) servers() []server { return k.procs }
 func (k *kvasir) check() error {
 	for _, p := range k.procs {
 		if _, err := os.Stat(fmt.Sprintf("/proc/%d", p.pid)); err != nil {
-			logs, _ := filepath.Glob(filepath.Join(k.data(), p.name, "*.log"))
-			text := ""
-			for _, log := range logs {
-				text += "; the end of its log:\n" + tail(log)
-			}
-			return fmt.Errorf("%s has ended%s", p.name, text)
+			return fmt.Errorf("%s has ended; the end of its log:\n%s", p.name, tail(filepath.Join(k.data(), p.name+".log")))
 		}
 	}
 	return nil

@@ -201,3 +201,30 @@ func parseFlushes(text, name string) (int64, error) {
 	}
 	return 0, fmt.Errorf("/proc/diskstats has no %s", name)
 }
+
+// diskWork is what a disk has done for all programs.
+type diskWork struct{ reads, readBytes, writtenBytes float64 }
+
+func (d disk) work() (w diskWork, err error) {
+	b, err := os.ReadFile(filepath.Join("/sys/block", d.name, "stat"))
+	if err != nil {
+		return w, err
+	}
+	const sectorBytes = 512
+	var other float64
+	_, err = fmt.Sscan(string(b), &w.reads, &other, &w.readBytes, &other, &other, &other, &w.writtenBytes)
+	return diskWork{w.reads, w.readBytes * sectorBytes, w.writtenBytes * sectorBytes}, err
+}
+
+// during returns what the disk does while a function runs.
+func (d disk) during(run func() error) (diskWork, error) {
+	before, err := d.work()
+	if err == nil {
+		err = run()
+	}
+	if err != nil {
+		return diskWork{}, err
+	}
+	after, err := d.work()
+	return diskWork{after.reads - before.reads, after.readBytes - before.readBytes, after.writtenBytes - before.writtenBytes}, err
+}

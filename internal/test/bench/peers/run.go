@@ -61,6 +61,7 @@ type harness struct {
 	kinds    []kind
 	versions map[string]string
 	disk     disk
+	limit    *memoryLimit
 	// others is what the machine did before the first server started.
 	others  activity
 	results []result
@@ -246,6 +247,20 @@ func (h *harness) transactions(ctx context.Context, s system, cfg ycsb.Config) (
 // recordsOf returns the number of records with values of a size. Larger values than the first take as much space.
 func (h *harness) recordsOf(size int) int {
 	return max(2, min(h.records, h.records*h.loads[0].ValueBytes/size))
+}
+
+// on runs a function with new servers of a system.
+func (h *harness) on(ctx context.Context, k kind, measure func(system) error) error {
+	dir, err := os.MkdirTemp(h.dir, "kvasir-bench-"+k.name+"-")
+	if err != nil {
+		return err
+	}
+	s := k.create(place{bin: h.bin, peers: h.peers, dir: dir, threads: largeThreads, limit: h.limit})
+	defer h.clean(s, k.name, dir)
+	if err := s.start(ctx); err != nil {
+		return fmt.Errorf("cannot start %s: %w", k.name, err)
+	}
+	return errors.Join(measure(s), s.check())
 }
 
 // clean stops the servers and deletes their data. It adds errors to leftover.

@@ -54,6 +54,8 @@ type place struct {
 	bin, peers, dir string
 	// threads is the number of operations in progress at the same time.
 	threads int
+	// limit is nil unless the memory of the servers is limited.
+	limit *memoryLimit
 }
 
 // kind is a system that can be measured.
