@@ -49,18 +49,22 @@ type cluster struct {
 	older []uint64
 	// refreshing is how long it takes to fetch a newer topology.
 	refreshing time.Duration
-	stop       context.CancelFunc
-	wg         sync.WaitGroup
+	// hangs is how long it takes to notice that a way is hanging.
+	hangs time.Duration
+	stop  context.CancelFunc
+	wg    sync.WaitGroup
 	// pool runs the requests that wait.
 	pool *rpc.Pool
 }
+
+const usualHang = 1500 * time.Millisecond
 
 type way int
 
 const (
 	open     way = iota
 	down         // known to be unreachable
-	hanging      // calls arrive nowhere, which is noticed after 1.5 s
+	hanging      // calls arrive nowhere, which is noticed after cluster.hangs
 	mute         // calls arrive, replies do not
 	slowly       // calls take 100 ms
 	near         // calls take 0.2 ms, as between machines in one place; otherwise they take no time
@@ -114,7 +118,7 @@ func run(t *testing.T, n int, change func(*topology.NamespaceSettings), test fun
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
-		c := &cluster{t: t, ways: map[[2]uint64]way{}, stop: cancel, pool: rpc.NewPool()}
+		c := &cluster{t: t, ways: map[[2]uint64]way{}, hangs: usualHang, stop: cancel, pool: rpc.NewPool()}
 		c.form(n, change)
 		for i := range n {
 			c.nodes = append(c.nodes, c.newNode(ctx, uint64(i+1)))
@@ -333,7 +337,7 @@ func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func
 	case down, refusing:
 		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "not reachable")
 	case hanging:
-		time.AfterFunc(1500*time.Millisecond, func() { done(nil, broken) })
+		time.AfterFunc(n.c.hangs, func() { done(nil, broken) })
 		return nil
 	case mute:
 		return target.Go(call, deadline, func(*replicav1.Reply, error) { done(nil, broken) })

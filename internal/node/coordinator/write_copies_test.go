@@ -26,7 +26,7 @@ func runReporting(t *testing.T, policy topology.ReportingPolicy, state topology.
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
-		c := &cluster{t: t, ways: map[[2]uint64]way{}, stop: cancel}
+		c := &cluster{t: t, ways: map[[2]uint64]way{}, hangs: usualHang, stop: cancel}
 		c.form(3, func(s *topology.NamespaceSettings) {
 			for _, set := range change {
 				set(s)

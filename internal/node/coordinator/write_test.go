@@ -588,6 +588,7 @@ func TestReceiptStrength(t *testing.T) {
 func TestInFlightWritesAreBounded(t *testing.T) {
 	slow.Test(t)
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
+		c.hangs = time.Hour // longer than the stores can delay these writes for their compactions
 		c.set(hanging, 3)
 		refused := 0
 		for i := range 400 {
@@ -602,7 +603,8 @@ func TestInFlightWritesAreBounded(t *testing.T) {
 		if refused == 0 {
 			t.Error("400 MiB of writes that wait for a hanging replica were all taken")
 		}
-		time.Sleep(5 * time.Second)
+		c.set(down, 3)
+		time.Sleep(c.hangs + 5*time.Second)
 		c.nodes[0].mustPut("after", "v", "")
 	})
 }
