@@ -29,7 +29,7 @@ for file in deploy/systemd/*; do sed 's|/usr/local/bin/|/usr/bin/|' "$file" > "$
 for shell in bash fish zsh; do "$here/kvctl" completion $shell > "$stage/completion.$shell"; done
 go run -tags pebblegozstd -ldflags=-w ./deploy/packages/manual "$stage/man" "$here/kvnode" "$here/kvorch"
 gzip -9n "$stage"/man/*
-sed '1,/^## Licence$/d' README.md | sed '/^$/d' | fold -s -w 79 > "$stage/copyright"
+grep -i '\blicence\b' README.md | fold -s -w 79 > "$stage/copyright"
 
 # v0.0.0-20261226111537-4ff9af44c7bc becomes 0.0.0~20261226111537.4ff9af44c7bc, which comes before 0.0.0 for dpkg and rpm.
 VERSION="${VERSION:-$("$here/kvctl" version | cut -d ' ' -f 2 | sed 's/^v//; s/^devel$/0~devel/; s/-/~/; s/-/./g')}"

@@ -26,6 +26,9 @@ if [ "$1" = files ]; then
 	for package in $(LC_ALL=C ls "$work"/1/*); do list "$package"; done > "$work/files"
 	[ "$2" != -update ] || cp "$work/files" deploy/packages/files.golden
 	diff deploy/packages/files.golden "$work/files" || fail "the packages have other files: if that is right, run $0 files -update"
+	for package in "$work"/1/*.deb; do dpkg-deb --extract "$package" "$work/tree"; done
+	empty="$(cd "$work/tree" && find . -type f -empty)"
+	[ -z "$empty" ] || fail "these files of the packages are empty: $empty"
 	echo "ok  	the packages have their files"
 	exit 0
 fi
