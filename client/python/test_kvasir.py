@@ -181,6 +181,16 @@ class Arguments(unittest.TestCase):
         self.assertEqual(len(list(asyncio.run(begin()))), 2)
 
 
+class Blocks(unittest.TestCase):
+    def test_end_of_the_block_closes_the_connections(self) -> None:
+        with kvasir.Client(os.environ["ENDPOINT"], "shop", 60) as own:
+            own.put("block", "inside")
+            idle = own._db._cluster._pool()[0]
+            self.assertEqual(len(idle), 1)
+        self.assertEqual(len(idle), 0)
+        self.assertEqual(text_of(db.get("block")), "inside")
+
+
 class Locks(unittest.TestCase):
     def test_lost_lock(self) -> None:
         with self.assertRaisesRegex(kvasir.LockLost, "the lock ended before it was released"), db.lock("job", timedelta(hours=1)):

@@ -199,6 +199,7 @@ func (c *cluster) transactions(t *testing.T) {
 		`[{"operation":"delete","key":"k","if":null}]`: "if must be", `[{"operation":"delete","key":"k","if":""}]`: "if must be",
 		`[{"operation":"delete","key":"k","ttl":"1s"}]`: "no ttl", `[{"operation":"check","key":"k"}]`: "BAD_REQUEST",
 		`[{"operation":"delete","key":"k","condition":"absent"}]`:      `it is called \"if\"`,
+		`[{"operation":"increment","key":"k"}]`:                        "incr, append",
 		`[{"operation":"incr","key":"k","by":null}]`:                   "by must be",
 		"[" + strings.Repeat(`{"operation":"delete","key":"k"},`, 300): "100 keys",
 	} {
