@@ -16,7 +16,7 @@ import (
 // Format is a format of rows.
 type Format string
 
-// The formats, by the names that users give them.
+// The formats with a row on each line, by the names that users give them.
 const (
 	TSV   Format = "tsv"
 	CSV   Format = "csv"

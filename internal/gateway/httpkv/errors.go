@@ -54,7 +54,8 @@ var (
 	}
 )
 
-// describe is the one place where errors get their status. A write has 504 if it may have taken effect, and only then.
+// describe gives an error its status, except in the Connect protocol, which prescribes its own (connectStatus).
+// A write has 504 if it may have taken effect, and only then.
 func describe(err error) failure {
 	var f failure
 	if e, ok := errors.AsType[*client.Error](err); ok {

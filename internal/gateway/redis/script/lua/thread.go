@@ -1,6 +1,6 @@
 // Package lua interprets Lua 5.1 with the results, the order of tables and the error messages of the interpreter in Redis 7.0 on
-// x86-64. It counts the steps and the memory of a program, and ends one that takes too much. It does no I/O, has no coroutines, and
-// knows no commands of Redis.
+// x86-64. It ends a program that takes too much memory, and counts steps so that it notices the deadline (script.MaxTime) in any loop.
+// It does no I/O, has no coroutines, and knows no commands of Redis.
 //
 // The parser builds a tree whose nodes evaluate themselves. Errors are panics, which Protect and Run recover from. See ../DESIGN.md.
 package lua
