@@ -66,7 +66,8 @@ type Repairer struct {
 	mu   struct {
 		sync.Mutex
 		paused bool
-		// fullSpeed is set if the present round does not pause between vnodes.
+		// requested is set from Start until its round begins. fullSpeed is set during that round, which does not pause between vnodes.
+		requested      bool
 		fullSpeed      bool
 		places         map[storage.Place]*PlaceStatus
 		rounds         uint64
@@ -118,9 +119,9 @@ func (r *Repairer) Start() { r.set(false, true) }
 // next start of the process.
 func (r *Repairer) Pause() { r.set(true, false) }
 
-func (r *Repairer) set(paused, fullSpeed bool) {
+func (r *Repairer) set(paused, requested bool) {
 	r.mu.Lock()
-	r.mu.paused, r.mu.fullSpeed = paused, fullSpeed
+	r.mu.paused, r.mu.requested, r.mu.fullSpeed = paused, requested, false
 	r.mu.Unlock()
 	r.Wake()
 }
@@ -174,7 +175,7 @@ func (r *Repairer) urgent() bool {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.mu.fullSpeed
+	return r.mu.requested || r.mu.fullSpeed
 }
 
 // wait waits for step, and compares dirty vnodes meanwhile. It reports false when the round has to start again or ctx
@@ -184,8 +185,11 @@ func (r *Repairer) wait(ctx context.Context, step time.Duration) bool {
 	defer timer.Stop()
 	for {
 		r.mu.Lock()
-		paused, fullSpeed := r.mu.paused, r.mu.fullSpeed
+		paused, requested, fullSpeed := r.mu.paused, r.mu.requested, r.mu.fullSpeed
 		r.mu.Unlock()
+		if requested {
+			return false
+		}
 		if !paused {
 			r.repairDirty(ctx)
 			if fullSpeed {
@@ -201,12 +205,6 @@ func (r *Repairer) wait(ctx context.Context, step time.Duration) bool {
 			}
 			timer.Reset(step)
 		case <-r.wake:
-			r.mu.Lock()
-			restart := r.mu.fullSpeed && !fullSpeed
-			r.mu.Unlock()
-			if restart {
-				return false
-			}
 		}
 	}
 }
@@ -339,7 +337,7 @@ func (r *Repairer) resolveAbandoned(ctx context.Context, ns *topology.Namespace,
 func (r *Repairer) begin(places []storage.Place) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mu.began = time.Now()
+	r.mu.began, r.mu.requested, r.mu.fullSpeed = time.Now(), false, r.mu.requested
 	led := make(map[storage.Place]*PlaceStatus, len(places))
 	for _, p := range places {
 		led[p] = cmp.Or(r.mu.places[p], &PlaceStatus{Place: p, State: Waiting})

@@ -473,6 +473,28 @@ func TestDirtyPlacesGoFirst(t *testing.T) {
 	})
 }
 
+// The round that is under way may be nearly over, and may have compared most vnodes long ago.
+func TestStartDuringARoundBeginsAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, memory, stable(1, 2, 3))
+		defer g.close()
+		g.members[0].plant(numbered(10))
+		var started atomic.Pointer[antientropy.Repairer]
+		g.asked = func() {
+			for _, m := range g.members {
+				places := m.repairer.Status().Places
+				if len(places) > 0 && places[0].State == antientropy.Running && started.CompareAndSwap(nil, m.repairer) {
+					m.repairer.Start()
+				}
+			}
+		}
+		g.run(70 * time.Second)
+		if rounds := started.Load().Status().Rounds; rounds != 2 {
+			t.Errorf("%d rounds have ended, want the usual one and the one that was started", rounds)
+		}
+	})
+}
+
 // A node that compares nothing, as another one leads all it has, rests also when it is
 // told to hurry.
 func TestANodeThatLeadsNothingRests(t *testing.T) {
