@@ -95,7 +95,6 @@ type Node struct {
 	// The other nodes.
 	gossip  *gossip.Gossip
 	peers   *peers.Links
-	loop    *rpc.Loop[*replicav1.Call, *replicav1.Reply] // calls to this node itself
 	pool    *rpc.Pool
 	hub     *pubsub.Hub
 	scripts *script.Engine
@@ -264,12 +263,12 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		},
 		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.gateways.cursor, Applied: n.topologies.Applied,
 	})
-	n.loop = rpc.NewLoop(rpc.Replica, n.pool, func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
-		return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
-	})
 	n.peers = peers.New(peers.Config{
-		Self: n.id.Incarnation, Cluster: n.id.ClusterID, Address: cfg.Advertise, Clock: n.clock, Loop: n.loop, Cached: n.replica.ReadCached, Health: n.topologies.Observed,
+		Self: n.id.Incarnation, Cluster: n.id.ClusterID, Address: cfg.Advertise, Clock: n.clock, Pool: n.pool, Cached: n.replica.ReadCached, Health: n.topologies.Observed,
 		Link: rpc.LinkConfig{Transport: n.transport, WallClock: cfg.Seams.WallClock},
+		Handle: func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
+			return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
+		},
 	})
 	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.Reachable, Metrics: n.registry})
 	n.scripts = script.New(script.Config{Cluster: n.id.ClusterID, Peers: n.peers.Reachable})
@@ -547,7 +546,6 @@ func (n *Node) Stop() {
 			}
 			n.hub.Close()
 			n.peers.Close()
-			n.loop.Close()
 			n.pool.Close()
 		}
 		if n.store != nil {

@@ -46,7 +46,9 @@ type Config struct {
 	Cluster, Address string
 	Link             rpc.LinkConfig // what all links share
 	Clock            *replica.Clock
-	Loop             *rpc.Loop[*replicav1.Call, *replicav1.Reply] // carries calls to this node itself
+	// Handle serves the calls of this node to itself, in goroutines of Pool, which may be nil.
+	Handle rpc.FrameHandler[*replicav1.Call, *replicav1.Reply]
+	Pool   *rpc.Pool
 	// Cached answers a read of this node's own replica if it need not wait for anything. Otherwise it returns nil.
 	Cached func(*replicav1.Call) *replicav1.Reply
 	Health func(incarnation uint64) *topologyv1.NodeHealth // what an orchestrator reports, or nil
@@ -58,6 +60,9 @@ type Config struct {
 type Links struct {
 	cfg    Config
 	Gossip atomic.Pointer[gossip.Gossip]
+	// ownReads carries the plain reads of this node's own replica, and ownCalls all its other calls. A loop handles only so many frames
+	// at once, and writes that are paced can occupy all of them.
+	ownReads, ownCalls *rpc.Loop[*replicav1.Call, *replicav1.Reply]
 	// links is replaced as a whole and never changed, so that reading it needs no lock.
 	links atomic.Pointer[map[uint64]*replicaLink]
 	// reports are replaced as a whole, like links.
@@ -94,9 +99,9 @@ func GossipName(incarnation uint64) string { return gossipPrefix + strconv.Forma
 
 const gossipPrefix = "n"
 
-// New returns an empty set of links.
+// New returns an empty set of links. Close must be called.
 func New(cfg Config) *Links {
-	p := &Links{cfg: cfg}
+	p := &Links{cfg: cfg, ownReads: rpc.NewLoop(rpc.Replica, cfg.Pool, cfg.Handle), ownCalls: rpc.NewLoop(rpc.Replica, cfg.Pool, cfg.Handle)}
 	p.links.Store(&map[uint64]*replicaLink{})
 	return p
 }
@@ -291,7 +296,10 @@ func (p *Links) Go(node uint64, call *replicav1.Call, deadline time.Time, done f
 			done(reply, nil)
 			return nil
 		}
-		return p.cfg.Loop.Go(call, deadline, done)
+		if read := call.GetRead(); read != nil && read.GetNow() == 0 {
+			return p.ownReads.Go(call, deadline, done)
+		}
+		return p.ownCalls.Go(call, deadline, done)
 	}
 	l := p.Link(node)
 	if l == nil {
@@ -482,4 +490,6 @@ func (p *Links) Close() {
 	}
 	p.mu.Unlock()
 	p.mu.closing.Wait()
+	p.ownReads.Close()
+	p.ownCalls.Close()
 }

@@ -5,11 +5,14 @@ import (
 	"errors"
 	"net"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"google.golang.org/grpc/metadata"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
@@ -50,4 +53,39 @@ func TestPeersFollowANodeToItsNewAddress(t *testing.T) {
 			t.Errorf("%s: the link leads to %s, want %s", step.what, got, step.want)
 		}
 	}
+}
+
+func TestOwnReadsDoNotWaitForOwnWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		paced := make(chan struct{})
+		p := New(Config{
+			Self: 1, Cached: func(*replicav1.Call) *replicav1.Reply { return nil },
+			Handle: func(_ context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
+				return func() {
+					for _, c := range calls {
+						if c.GetApply() != nil {
+							<-paced
+						}
+						reply(&replicav1.Reply{Id: c.GetId()})
+					}
+				}
+			},
+		})
+		defer p.Close()
+		defer close(paced)
+		send := func(call *replicav1.Call) (answered bool) {
+			replies := make(chan struct{}, 1)
+			if err := p.Go(1, call, time.Now().Add(time.Second), func(*replicav1.Reply, error) { replies <- struct{}{} }); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+			return len(replies) > 0
+		}
+		for range 100 {
+			send(&replicav1.Call{Operation: &replicav1.Call_Apply{Apply: &replicav1.Apply{}}})
+		}
+		if !send(&replicav1.Call{Operation: &replicav1.Call_Read{Read: &replicav1.Read{}}}) {
+			t.Error("the read waits")
+		}
+	})
 }
