@@ -46,9 +46,10 @@ type lsmShape struct {
 	sublevels, levels, unflushed int
 }
 
-func shapeOf(m *pebble.Metrics) lsmShape {
+// shapeOf counts memtables by their bytes. After a start, Pebble begins with small ones, and flushes none until half a dozen are full.
+func shapeOf(m *pebble.Metrics, memTableBytes uint64) lsmShape {
 	sublevels := int(m.Levels[0].Sublevels)
-	return lsmShape{sublevels, m.ReadAmp() - sublevels, int(m.MemTable.Count) - 1}
+	return lsmShape{sublevels, m.ReadAmp() - sublevels, max(int(m.MemTable.Size/memTableBytes)-1, 0)}
 }
 
 // headroom returns how many memtables may fill before a limit is exceeded, and whether compactions or flushes are behind.
@@ -110,7 +111,7 @@ func (d *Disk) watchShape() {
 	for {
 		m := d.db.Metrics()
 		d.choosePageCache(m)
-		d.pacer.observe(shapeOf(m), d.cfg.MemTableBytes)
+		d.pacer.observe(shapeOf(m, d.cfg.MemTableBytes), d.cfg.MemTableBytes)
 		select {
 		case <-d.closing.Done():
 			return

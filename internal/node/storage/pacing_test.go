@@ -1,8 +1,11 @@
 package storage
 
 import (
+	"fmt"
 	"testing"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // A writer that could write 1 GiB a second, and compactions that empty level 0 at a far lower rate.
@@ -41,6 +44,21 @@ func TestNoPacingBeforeACompactionIsDue(t *testing.T) {
 	for levels := range lastLevel + 1 {
 		if room, behind := (lsmShape{sublevels: compactSublevels - 1, levels: levels, unflushed: 1}).headroom(); behind || room < 1 {
 			t.Errorf("%d levels: room for %d memtables, behind: %t", levels, room, behind)
+		}
+	}
+}
+
+func TestNoPacingWhileTheFirstMemtablesFill(t *testing.T) {
+	cfg := testConfig(t, vfs.NewMem())
+	cfg.MemTableBytes = 32 << 20
+	s, err := Open(cfg)
+	noError(t, err)
+	defer closeStore(t, s)
+	for i := range 400 { // 12.5 MiB
+		put(t, s, write(fmt.Sprint(i), value(1, string(make([]byte, 32<<10)))))
+		m := s.Metrics()
+		if _, behind := shapeOf(m, cfg.MemTableBytes).headroom(); behind {
+			t.Fatalf("writes are paced with %d memtables of %d bytes in all", m.MemTable.Count, m.MemTable.Size)
 		}
 	}
 }
