@@ -165,6 +165,26 @@ func TestFailedBlobFilesAreDeleted(t *testing.T) {
 	wantRecord(t, s, "key", value(1, string(large)))
 }
 
+// An error of a sync would end the store, whereas a failed write is only repeated.
+func TestPartialSyncsWriteNothing(t *testing.T) {
+	s := newStore(testConfig(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileWrite {
+			return syscall.EIO
+		}
+		return nil
+	}))))
+	f, err := s.cfg.FS.Create("1.sst", flushes)
+	noError(t, err)
+	_, err = f.Write([]byte("buffered"))
+	noError(t, err)
+	if full, err := f.SyncTo(0); full || err != nil {
+		t.Errorf("SyncTo returns %t, %v", full, err)
+	}
+	if err := f.Sync(); !errors.Is(err, syscall.EIO) {
+		t.Errorf("Sync returns %v, want the error of the write", err)
+	}
+}
+
 func TestFailureAtTheEndOfABlobFile(t *testing.T) {
 	disk, ended := vfs.NewCrashableMem(), make(chan vfs.FS, 1)
 	cfg := testConfig(t, errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {

@@ -70,11 +70,10 @@ func (f *bufferedFile) Sync() error                 { return f.flushAnd(f.File.S
 func (f *bufferedFile) SyncData() error             { return f.flushAnd(f.File.SyncData) }
 func (f *bufferedFile) Close() error                { return f.flushAnd(f.close) }
 
+// SyncTo leaves the buffer alone: Pebble asks for what is far behind it, and treats a lack of space here as a failed sync.
 func (f *bufferedFile) SyncTo(length int64) (bool, error) {
-	if err := f.buffer.Flush(); err != nil {
-		return false, err
-	}
-	return f.File.SyncTo(length)
+	full, err := f.File.SyncTo(length)
+	return full && f.buffer.Buffered() == 0, err
 }
 
 // flushAnd closes the file if a write has failed. Pebble does not after an error of a sync, and an open file keeps its space.
