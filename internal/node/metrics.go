@@ -68,6 +68,7 @@ func (n *Node) registerMetrics() {
 	n.flag("storage", "refuses_writes", "1 while writes are refused for lack of space.", func() bool { return n.store.Disk.RefusesRecords() != "" })
 	n.counter("storage", "stalled_seconds_total", "Time in which no commit was let through because flushes or compactions were behind.", nil, func() float64 { _, total := n.store.Disk.Stalls(); return total.Seconds() })
 	n.counter("storage", "paced_seconds_total", "Sum of the delays by which commits were slowed so that compactions keep up.", nil, func() float64 { return n.store.Disk.Paced().Seconds() })
+	n.counter("storage", "direct_reads_total", "Blocks that were read from the disk past the page cache.", nil, func() float64 { return float64(n.store.Disk.DirectReads()) })
 	n.gauge("storage", "wal_bytes", "Size of the write-ahead log.", func() float64 { return float64(n.store.Metrics().WAL.Size) })
 	n.gauge("storage", "memtable_bytes", "Size of the memtables.", func() float64 { return float64(n.store.Metrics().MemTable.Size) })
 	for source, count := range map[string]func() uint64{

@@ -46,13 +46,6 @@ func (s *Store) separationPolicy() pebble.ValueSeparationPolicy {
 	return p
 }
 
-// choosePageCache decides whether single values are read through the page cache: see blobReadFile. Without it, a blob file needs a second
-// descriptor, which must not be one of those that are left for connections.
-func (e *engine) choosePageCache(m *pebble.Metrics) {
-	descriptors := 2*int64(m.BlobFiles.LiveCount) + m.Total().TablesCount
-	e.bypassesPageCache.Store(e.cfg.MemoryBytes > 0 && m.BlobFiles.LiveSize/2 > e.cfg.MemoryBytes && descriptors < int64(e.options.MaxOpenFiles))
-}
-
 // spanPolicy gives records tables of their own, and separates no other values: hints and rows are soon deleted.
 //
 // Most memtables also have something that the node notes about itself. A table with that and some records would overlap all
@@ -69,7 +62,7 @@ func (t tableFS) openBlob(path string, opts ...vfs.OpenOption) (vfs.File, error)
 	f, err := t.FS.Open(path, opts...)
 	if err == nil {
 		if _, err = newBlobReader(context.Background(), f); err == nil {
-			return &blobReadFile{File: f, bypass: &t.store.bypassesPageCache, reopen: func() (vfs.File, error) { return t.FS.Open(path) }}, nil
+			return &blobReadFile{File: t.withColdReads(f, path)}, nil
 		}
 		f.Close() // it was only read
 	}

@@ -31,8 +31,9 @@ type engine struct {
 	// options are those that db was opened with.
 	options *pebble.Options
 	opened  atomic.Bool // from here on a failure of the log is fatal
-	// bypassesPageCache: see choosePageCache.
-	bypassesPageCache atomic.Bool
+	// cold and inputBuffers are for reads of tables and blob files: in any order, and in the order of the file.
+	cold         coldReads
+	inputBuffers inputBuffers
 	// readFailed is told the errors of reads of values.
 	readFailed func(error)
 	// failed is why the store has ended, or nil.

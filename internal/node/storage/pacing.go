@@ -110,7 +110,8 @@ func (d *Disk) Paced() time.Duration {
 func (d *Disk) watchShape() {
 	for {
 		m := d.db.Metrics()
-		d.choosePageCache(m)
+		tables := m.Total()
+		d.adaptColdReads(int(tables.TablesCount)+int(m.BlobFiles.LiveCount), uint64(tables.TablesSize)+m.BlobFiles.LiveSize, d.options.MaxOpenFiles)
 		d.pacer.observe(shapeOf(m, d.cfg.MemTableBytes), d.cfg.MemTableBytes)
 		select {
 		case <-d.closing.Done():

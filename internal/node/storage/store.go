@@ -177,6 +177,7 @@ func newStore(cfg Config) *Store {
 	e.cfg.FS = tableFS{walFS{vfs.OnDiskFull(cfg.FS, s.Disk.onDiskFull), e}, s}
 	e.closing, e.stop = context.WithCancel(context.Background())
 	e.committing, e.compacting = newChanMutex(), newChanMutex()
+	e.inputBuffers = newInputBuffers()
 	e.toMark = make(chan struct{}, 1)
 	e.inflight.commits = map[*Commit]time.Time{}
 
@@ -297,5 +298,5 @@ func (s *Store) Close() error {
 	s.workers.Wait()
 	// Unsynced entries, such as deleted hints, become durable with this one.
 	err := s.commit(func() error { return s.db.LogData(nil, pebble.Sync) })
-	return errors.Join(err, s.writeMarker(), s.db.Close(), s.marker.file.Close(), s.lock.Close())
+	return errors.Join(err, s.writeMarker(), s.db.Close(), s.cold.close(), s.marker.file.Close(), s.lock.Close())
 }

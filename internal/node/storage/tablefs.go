@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// tableFS slows down what Pebble does with its tables and blob files after damage or a lack of space.
+// tableFS chooses how Pebble's tables and blob files are read and written, and slows Pebble down after damage or a lack of space.
 type tableFS struct {
 	vfs.FS
 	store *Store
@@ -49,10 +49,21 @@ func (t tableFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	if strings.HasSuffix(name, blobSuffix) {
 		return t.openBlob(name, opts...)
 	}
-	if strings.HasSuffix(name, ".sst") && (slices.Contains(opts, vfs.SequentialReadsOption) || t.store.BitRot.suspected(filepath.Base(name))) {
+	if !strings.HasSuffix(name, ".sst") {
+		return t.FS.Open(name, opts...)
+	}
+	sequential := slices.Contains(opts, vfs.SequentialReadsOption)
+	if sequential || t.store.BitRot.suspected(filepath.Base(name)) {
 		t.store.backoff()
 	}
-	return t.FS.Open(name, opts...)
+	f, err := t.FS.Open(name, opts...)
+	switch {
+	case err != nil:
+		return nil, err
+	case sequential:
+		return t.store.inputBuffers.attach(f), nil
+	}
+	return t.withColdReads(f, name), nil
 }
 
 // outputBufferBytes is how much is written at once. Pebble writes 4 KiB, so that system calls would take half the time of a compaction.

@@ -1,0 +1,112 @@
+package storage
+
+import (
+	"errors"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/kvasirdb/kvasir/internal/sys/directio"
+)
+
+// coldReads is the admission policy of the page cache, for a store that is larger than memory. Most blocks that gets read from the disk
+// are not read again before they are evicted, and passing one through the page cache takes several times the CPU of a direct read. So
+// a block that is not in the page cache is read directly, and enters it only if it is read again soon (the doorkeeper of TinyLFU:
+// Einziger et al., 2017). Reading all blocks directly would leave most of the memory unused.
+type coldReads struct {
+	// enabled is set after reader and doorkeeper, which never change again.
+	enabled atomic.Bool
+	reader  *directio.Reader
+	// doorkeeper has the fingerprints of recent direct reads.
+	doorkeeper []atomic.Uint32
+	// unsupported is set if the system lacks what is needed. Only adaptColdReads uses it.
+	unsupported bool
+	// count is the number of direct reads.
+	count atomic.Uint64
+}
+
+// doorkeeperBytes is for how much memory the doorkeeper has an entry. A block takes two pages, so it remembers a read for about as long
+// as half of the memory would keep the block.
+const doorkeeperBytes = 4 * directio.PageBytes
+
+// adaptColdReads enables or disables direct reads, by the number and size of the store's files. For such reads a file needs a second
+// descriptor, which must not be one of those that are left for connections.
+func (e *engine) adaptColdReads(files int, bytes uint64, maxOpenFiles int) {
+	c, memory := &e.cold, e.cfg.MemoryBytes
+	wanted := memory > 0 && bytes > memory && 2*files < maxOpenFiles
+	if wanted && c.reader == nil && !c.unsupported {
+		var err error
+		if c.reader, err = directio.NewReader(); err != nil {
+			c.unsupported = true
+			e.cfg.Logger.Info("asynchronous I/O is not available, so gets that read the disk take more CPU", "err", err)
+		}
+		c.doorkeeper = make([]atomic.Uint32, memory/doorkeeperBytes+1)
+	}
+	c.enabled.Store(wanted && !c.unsupported)
+}
+
+// readLately notes a read of a block, and reports whether the doorkeeper still knows of an earlier one.
+func (c *coldReads) readLately(fileSeed uint64, at int64) bool {
+	hash := rand.NewPCG(fileSeed, uint64(at)).Uint64()
+	fingerprint := uint32(hash>>32) | 1
+	return c.doorkeeper[hash%uint64(len(c.doorkeeper))].Swap(fingerprint) == fingerprint
+}
+
+// close is called after Pebble has been closed.
+func (c *coldReads) close() error {
+	if c.reader == nil {
+		return nil
+	}
+	return c.reader.Close()
+}
+
+// DirectReads returns how many blocks were read past the page cache.
+func (d *Disk) DirectReads() uint64 { return d.cold.count.Load() }
+
+// coldReadFile is a table or blob file whose blocks are read in any order.
+type coldReadFile struct {
+	vfs.File
+	policy *coldReads
+	seed   uint64
+	// direct is the same file, opened for direct I/O by reopen at its first use, or nil if that is not possible.
+	direct   vfs.File
+	reopen   func() (vfs.File, error)
+	reopened sync.Once
+}
+
+func (t tableFS) withColdReads(f vfs.File, path string) vfs.File {
+	return &coldReadFile{File: f, policy: &t.store.cold, seed: rand.Uint64(), reopen: func() (vfs.File, error) { return t.FS.Open(path) }}
+}
+
+func (f *coldReadFile) ReadAt(b []byte, at int64) (int, error) {
+	if f.policy.enabled.Load() && len(b) <= directio.MaxBytes && f.readDirect(b, at) {
+		f.policy.count.Add(1)
+		return len(b), nil
+	}
+	return f.File.ReadAt(b, at)
+}
+
+// readDirect reports whether it has filled b. If not, a usual read finds the error, if there is one.
+func (f *coldReadFile) readDirect(b []byte, at int64) bool {
+	// The page cache may have the last page of a neighbouring block, so the page in the middle decides.
+	if cached, err := directio.Cached(f.Fd(), at+int64(len(b)/2), 1); cached || err != nil || f.policy.readLately(f.seed, at) {
+		return false
+	}
+	f.reopened.Do(func() {
+		if file, err := f.reopen(); err == nil && directio.Enable(file.Fd()) == nil {
+			f.direct = file
+		} else if err == nil {
+			file.Close() // it was not used
+		}
+	})
+	return f.direct != nil && f.policy.reader.ReadAt(f.direct.Fd(), b, at)
+}
+
+func (f *coldReadFile) Close() error {
+	if f.direct != nil {
+		return errors.Join(f.direct.Close(), f.File.Close())
+	}
+	return f.File.Close()
+}

@@ -1,0 +1,106 @@
+package storage
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"golang.org/x/sys/unix"
+
+	"github.com/kvasirdb/kvasir/internal/sys/directio"
+)
+
+// evict removes the tables and blob files of a directory from the page cache. It skips the test where direct reads cannot work.
+func evict(t *testing.T, dir string) {
+	tables, _ := filepath.Glob(filepath.Join(dir, "*.sst"))
+	blobs, _ := filepath.Glob(filepath.Join(dir, "*"+blobSuffix))
+	for _, path := range append(tables, blobs...) {
+		f, err := os.Open(path)
+		if os.IsNotExist(err) { // a compaction has replaced it
+			continue
+		}
+		noError(t, err)
+		defer f.Close()
+		noError(t, unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED))
+		if cached, err := directio.Cached(f.Fd(), 0, 1); err != nil || cached || directio.Enable(f.Fd()) != nil {
+			t.Skipf("this kernel or file system cannot bypass the page cache (%v)", err)
+		}
+	}
+}
+
+func TestGetsOfAStoreThatIsLargerThanMemory(t *testing.T) {
+	const records = 2000
+	content := make([]byte, records*1000)
+	rand.NewChaCha8([32]byte{}).Read(content)
+	recordOf := func(i int) []byte { return value(1, string(content[i*1000:][:1000])) }
+	for name, c := range map[string]struct {
+		memoryBytes  uint64
+		minBlobBytes int
+		direct       bool
+	}{"tables": {1 << 20, 0, true}, "blob files": {1 << 20, 512, true}, "it fits": {1 << 30, 0, false}, "memory is not known": {0, 0, false}} {
+		t.Run(name, func(t *testing.T) {
+			cfg := testConfig(t, vfs.Default)
+			cfg.Dir, cfg.MemoryBytes, cfg.MinBlobBytes, cfg.RecordCacheBytes = t.TempDir(), c.memoryBytes, c.minBlobBytes, 0
+			s, err := Open(cfg)
+			noError(t, err)
+			var writes []Write
+			for i := range records {
+				writes = append(writes, write(fmt.Sprint(i), recordOf(i)))
+			}
+			put(t, s, writes...)
+			compactRecords(t, s)
+			closeStore(t, s)
+
+			s, err = Open(cfg)
+			noError(t, err)
+			defer closeStore(t, s)
+			evict(t, cfg.Dir)
+			if c.direct {
+				poll(t, "direct reads are enabled", s.cold.enabled.Load)
+			}
+			for _, i := range rand.New(rand.NewPCG(1, 1)).Perm(records) {
+				wantRecord(t, s, fmt.Sprint(i), recordOf(i))
+			}
+			if n := s.Disk.DirectReads(); (n > 0) != c.direct {
+				t.Errorf("%d blocks were read directly, want some: %t", n, c.direct)
+			}
+		})
+	}
+}
+
+// Otherwise the page cache would either churn, or stay empty.
+func TestABlockEntersThePageCacheAtItsSecondRead(t *testing.T) {
+	content, dir := make([]byte, 100_001), t.TempDir()
+	rand.NewChaCha8([32]byte{}).Read(content)
+	path := filepath.Join(dir, "1.sst")
+	putFile(t, vfs.Default, path, content)
+	evict(t, dir)
+	cfg := testConfig(t, vfs.Default)
+	cfg.MemoryBytes = 1 << 20
+	s := newStore(cfg)
+	s.adaptColdReads(1, 2<<20, 100)
+	defer func() { noError(t, s.cold.close()) }()
+	f, err := s.cfg.FS.Open(path, vfs.RandomReadsOption)
+	noError(t, err)
+	defer f.Close()
+	const at, size = 50_000, 4200
+	for i, want := range []bool{false, true, true} {
+		got := make([]byte, size)
+		if n, err := f.ReadAt(got, at); err != nil || !bytes.Equal(got[:n], content[at:][:size]) {
+			t.Fatalf("read %d is wrong: %d bytes, %v", i+1, n, err)
+		}
+		if cached, _ := directio.Cached(f.Fd(), at, size); cached != want || s.Disk.DirectReads() != 1 {
+			t.Errorf("after read %d: cached is %t, want %t; %d direct reads, want 1", i+1, cached, want, s.Disk.DirectReads())
+		}
+	}
+	if n, err := f.ReadAt(make([]byte, 10), 100_000); n != 1 || err == nil {
+		t.Errorf("a read past the end returns %d, %v", n, err)
+	}
+	if s.adaptColdReads(50, 2<<20, 100); s.cold.enabled.Load() {
+		t.Error("direct reads may take the descriptors of connections")
+	}
+}
