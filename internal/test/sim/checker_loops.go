@@ -42,13 +42,19 @@ type loops struct {
 		changes    map[uint64]*topologyv1.Change // by number
 		recent     []*topologyv1.Change          // too new for alone
 		last       uint64
-		unhealthy  map[uint64]bool // as was agreed on
+		verdicts   map[string]verdict // by how the history calls a node
 		ops        map[uint64]*topologyv1.Operation
 		provisions map[uint64]*topologyv1.Provision
 		living     map[uint64]int // incarnations that may not be given up
 		// headless are the times without a majority. The last one may not have ended.
 		headless []headless
 	}
+}
+
+// verdict is what a change has said of a node's health.
+type verdict struct {
+	change    uint64
+	unhealthy bool
 }
 
 type headless struct {
@@ -70,7 +76,7 @@ const (
 
 func newLoops(r *run) *loops {
 	l := &loops{r: r, h: r.history}
-	l.mu.changes, l.mu.unhealthy = map[uint64]*topologyv1.Change{}, map[uint64]bool{}
+	l.mu.changes, l.mu.verdicts = map[uint64]*topologyv1.Change{}, map[string]verdict{}
 	l.mu.ops, l.mu.provisions = map[uint64]*topologyv1.Operation{}, map[uint64]*topologyv1.Provision{}
 	l.mu.living = map[uint64]int{}
 	return l
@@ -282,7 +288,7 @@ func (l *loops) provision(p *topologyv1.Provision) {
 }
 
 var (
-	healthWords = regexp.MustCompile(`#(\d+), is (healthy|unhealthy)`)
+	healthWords = regexp.MustCompile(`(?:^|; )([\w-]+(?:, #\d+,)?) (is unhealthy|is healthy|is back|has a problem)`)
 	launchWords = regexp.MustCompile(`: (\d+) to be launched, for (\d+) nodes$`)
 )
 
@@ -303,10 +309,7 @@ func (l *loops) change(c *topologyv1.Change) {
 	}
 	l.mu.recent = append(l.mu.recent, c)
 	if c.GetSubject() == "health" {
-		for _, m := range healthWords.FindAllStringSubmatch(c.GetWhat(), -1) {
-			inc, _ := strconv.ParseUint(m[1], 10, 64)
-			l.mu.unhealthy[inc] = m[2] == "unhealthy"
-		}
+		l.noteVerdicts(c)
 		return
 	}
 	t := l.r.topologies.before(c.GetEpoch())
@@ -331,12 +334,34 @@ func (l *loops) change(c *topologyv1.Change) {
 	}
 }
 
+// noteVerdicts notes the health that was agreed on. If other words went unnoticed, all nodes would seem healthy, and calm would check nothing.
+// REQUIRES: l.mu is held.
+func (l *loops) noteVerdicts(c *topologyv1.Change) {
+	said := healthWords.FindAllStringSubmatch(c.GetWhat(), -1)
+	if len(said) == 0 {
+		l.broke("the checker does not understand %q: update healthWords", c.GetWhat())
+	}
+	for _, m := range said {
+		l.mu.verdicts[m[1]] = verdict{c.GetNumber(), m[2] == "is unhealthy"}
+	}
+}
+
+// unhealthy reports the latest verdict on a node. The history adds the incarnation to a name only while two nodes have that name.
+// REQUIRES: l.mu is held.
+func (l *loops) unhealthy(n *topology.Node) bool {
+	byName, exact := l.mu.verdicts[n.Name], l.mu.verdicts[fmt.Sprintf("%s, #%d,", n.Name, n.Incarnation)]
+	if exact.change > byName.change {
+		return exact.unhealthy
+	}
+	return byName.unhealthy
+}
+
 // calm checks that few enough members are unhealthy for something to begin.
 func (l *loops) calm(t *topology.Topology, c *topologyv1.Change) {
 	var bad []string
 	members := t.Members()
 	for _, n := range members {
-		if l.mu.unhealthy[n.Incarnation] {
+		if l.unhealthy(n) {
 			bad = append(bad, n.Name)
 		}
 	}
@@ -371,7 +396,7 @@ func (l *loops) limits(t *topology.Topology, op *topologyv1.Operation) {
 func (l *loops) launched(t *topology.Topology, c *topologyv1.Change, wanted string) {
 	n := 0
 	for i := range t.Nodes {
-		if d := &t.Nodes[i]; d.Role == topology.Data && t.Resolve(d.Name) == d && !l.mu.unhealthy[d.Incarnation] {
+		if d := &t.Nodes[i]; d.Role == topology.Data && t.Resolve(d.Name) == d && !l.unhealthy(d) {
 			n++
 		}
 	}
