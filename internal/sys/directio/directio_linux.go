@@ -39,7 +39,7 @@ func Cached(fd uintptr, at int64, n int) (bool, error) {
 type iocb struct {
 	data           uint64
 	_              uint64
-	opcode         uint16 // 0 is a read
+	opcode         uint16
 	_              int16
 	fd             uint32
 	buffer, bytes  uint64
@@ -53,8 +53,10 @@ type ioEvent struct {
 	result, _ int64
 }
 
-// notifyEventFd is IOCB_FLAG_RESFD.
-const notifyEventFd = 1
+const (
+	opRead        = 0 // IOCB_CMD_PREAD
+	notifyEventFd = 1 // IOCB_FLAG_RESFD
+)
 
 // request is the memory of one read.
 type request struct {
@@ -93,7 +95,7 @@ func NewReader() (*Reader, error) {
 	for i := range r.requests {
 		q := &r.requests[i]
 		q.buffer, q.read = r.buffers[i*bufferBytes:][:bufferBytes], make(chan int64, 1)
-		q.iocb = iocb{data: uint64(i), buffer: uint64(uintptr(unsafe.Pointer(&q.buffer[0]))), flags: notifyEventFd, eventFd: uint32(fd)}
+		q.iocb = iocb{data: uint64(i), opcode: opRead, buffer: uint64(uintptr(unsafe.Pointer(&q.buffer[0]))), flags: notifyEventFd, eventFd: uint32(fd)}
 		r.free <- q
 	}
 	r.running.Go(r.submit)
