@@ -229,6 +229,8 @@ func TestRefusedBatchIsForgotten(t *testing.T) {
 	closeStore(t, open(t, fs))
 	s := open(t, fs)
 	defer closeStore(t, s)
+	s.stop()
+	s.workers.Wait() // they use s.db
 	db := s.db
 	s.db = readOnly(t, fs)
 	if _, err := s.Apply([]Write{write("a", value(1, "x"))}, nil); !errors.Is(err, pebble.ErrReadOnly) {

@@ -27,7 +27,7 @@ func TestTablesAreReadInLargePieces(t *testing.T) {
 	const block, blocks = 4200, 250
 	content, disk := make([]byte, block*blocks), vfs.NewMem()
 	rand.NewChaCha8([32]byte{}).Read(content)
-	putFile(t, disk, "table", content)
+	putFile(t, disk, "table", bytes.Clone(content)) // under the race detector, the file system scrambles what it is given
 	free := newInputBuffers()
 	for _, bad := range []int64{-1, 100*block + 1} {
 		file, err := disk.Open("table")
