@@ -54,7 +54,7 @@ func main() {
 		},
 		Run: func(ctx context.Context, c config, h process.Host) error {
 			c.Logger, c.Software, c.Fatal, c.Restart = h.Logger, h.Software, h.Fatal, h.Restart
-			c.LongReads, c.DiskWaits = h.LongReads, h.DiskWaits
+			c.Background, c.DiskWaits = h.Background, h.DiskWaits
 			c.Config.Console = h.AdminPages(c.Settings.For(console.Process{
 				Name: c.Name, Listen: c.Listen, Address: c.Advertise, AdminListen: c.AdminListen, AdminAddress: c.AdminAdvertise, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
 			}))

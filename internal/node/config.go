@@ -20,6 +20,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -73,9 +74,8 @@ type Config struct {
 
 	// MemoryBytes is how much memory the process may use, or 0 if that is not known.
 	MemoryBytes uint64 `yaml:"-"`
-	// LongReads counts the reports that are being read and the large values that are being received, so that
-	// the program can use more threads meanwhile. May be nil.
-	LongReads *atomic.Int64 `yaml:"-"`
+	// Background counts long computations, so that the process can add processors for them. May be nil.
+	Background *background.Tasks `yaml:"-"`
 	// DiskWaits counts the nanoseconds that system calls on files take, for the same purpose. May be nil.
 	DiskWaits *atomic.Int64 `yaml:"-"`
 	// AuditLog gets who changes the cluster, logs in or is refused something. May be nil.

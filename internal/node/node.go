@@ -153,7 +153,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{
-		cfg: cfg, processHash: cfg.hash(), transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger, LargeCalls: cfg.LongReads},
+		cfg: cfg, processHash: cfg.hash(), transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger, LargeCalls: cfg.Background},
 		started: time.Now(), stopping: make(chan struct{}), outdated: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
 	}
 	n.transport.Ports = cfg.ports()
@@ -274,7 +274,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.scripts = script.New(script.Config{Cluster: n.id.ClusterID, Peers: n.peers.Reachable})
 	n.leases = reporting.NewLeases(reporting.Config{
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
-		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, LongReads: cfg.LongReads, Logger: cfg.Logger, Metrics: n.registry,
+		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, Logger: cfg.Logger, Metrics: n.registry,
 	})
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,

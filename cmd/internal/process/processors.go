@@ -13,7 +13,7 @@ import (
 // needs.
 const (
 	// busyProcessor is the share of its time that a processor works before another one is added.
-	busyProcessor = 0.7
+	busyProcessor = 0.8
 	// calmSamples is how many samples in a row must need fewer processors before their number is lowered.
 	calmSamples = 10
 	// leastMost is the lowest value of most, because a blocked fdatasync keeps a processor.
@@ -26,7 +26,8 @@ const (
 type processors struct {
 	// cores is the number of cores that the process may use, rounded up. most is the highest number of processors.
 	cores, most int
-	now         int
+	// now is the number without those of background tasks.
+	now int
 	// calm counts the samples in a row that needed fewer processors, and needed is the highest number that one of
 	// them needed.
 	calm, needed int
@@ -41,10 +42,10 @@ func (p *processors) allow(cores float64) {
 // next returns the new number of processors. used is the number of cores that were used in the last sample, and
 // waiting the number of calls that waited for the disk, on average. A waiting call keeps its processor for up to
 // monitorSlack. Where there are always some, each has another processor, and as many are added for further calls,
-// which could not begin yet. Each long read in progress has its own processor, so that it does not delay writes; the
-// system then divides the cores.
-func (p *processors) next(used, waiting float64, longReads int) int {
-	want := min(int(used/busyProcessor)+1, p.most) + min(int(2*waiting), mostWaiting) + longReads
+// which could not begin yet. Each background task has a further processor, for no longer than it runs; the system then
+// divides the cores.
+func (p *processors) next(used, waiting float64, tasks int) int {
+	want := min(int(max(used-float64(tasks), 0)/busyProcessor)+1, p.most) + min(int(2*waiting), mostWaiting)
 	switch {
 	case want > p.now:
 		// A change stops the process, and waits for a garbage collection in progress. So under sudden load there is one
@@ -58,7 +59,7 @@ func (p *processors) next(used, waiting float64, longReads int) int {
 			p.now, p.calm, p.needed = p.needed, 0, 0
 		}
 	}
-	return p.now
+	return p.now + tasks
 }
 
 // cpuTime returns the CPU time that the process has used.

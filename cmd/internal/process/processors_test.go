@@ -11,11 +11,11 @@ func TestProcessorsFollowUse(t *testing.T) {
 		most := max(int(cores+0.5), leastMost)
 		atOnce := int(cores + 0.5) // what a rise begins with
 		for i, step := range []struct {
-			used      float64
-			waiting   float64
-			longReads int
-			samples   int
-			want      int
+			used    float64
+			waiting float64
+			tasks   int
+			samples int
+			want    int
 		}{
 			{0.1, 0, 0, calmSamples - 1, 8},
 			{0.1, 0, 0, 1, 1},
@@ -26,10 +26,11 @@ func TestProcessorsFollowUse(t *testing.T) {
 			{cores, 0, 0, calmSamples, min(int(cores/busyProcessor)+1, most)},
 			{100, 0, 0, 3, most},
 			{0.5, 0, 0, calmSamples - 2, most},
-			{1.5, 0, 0, 1, most}, // counts for the second that it is in
+			{1.7, 0, 0, 1, most}, // counts for the second that it is in
 			{0.5, 0, 0, 1, 3},
 			{0.5, 0, 0, calmSamples, 1},
-			{0.5, 0, 4, 1, max(5, atOnce)}, // one for each report
+			{4.5, 0, 4, 1, 5}, // one for each task, whose work does not count
+			{0.5, 0, 0, 1, 1},
 			{100, 0, 4, 1, most + 4},
 			{0.5, 0, 4, calmSamples, 5},
 			{0.5, 0, 0, calmSamples, 1},
@@ -41,7 +42,7 @@ func TestProcessorsFollowUse(t *testing.T) {
 		} {
 			got := 0
 			for range step.samples {
-				got = p.next(step.used, step.waiting, step.longReads)
+				got = p.next(step.used, step.waiting, step.tasks)
 			}
 			if got != step.want {
 				t.Fatalf("%v cores, step %d, %v used, %v waiting: %d processors, want %d", cores, i, step.used, step.waiting, got, step.want)

@@ -22,6 +22,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 )
 
@@ -54,9 +55,8 @@ type Program[C any] struct {
 type Host struct {
 	Logger   *slog.Logger
 	Software string
-	// LongReads is the number of long reads in progress, such as reports. The process has an additional processor
-	// for each of them, so that other requests need not wait.
-	LongReads *atomic.Int64
+	// Background counts long computations. The process has a processor for each, so that requests need not wait.
+	Background *background.Tasks
 	// DiskWaits is the time that system calls on files have taken, in nanoseconds. The process has additional
 	// processors if it is long, because each such call keeps one.
 	DiskWaits *atomic.Int64
@@ -215,7 +215,7 @@ func (p Program[C]) serve(ctx context.Context, s settings[C], file string, stder
 		}
 	})
 	host := Host{
-		Logger: logger, Software: Software(), LongReads: &tuner.longReads, DiskWaits: &tuner.diskWaits, AdminPages: waiter.AddTo,
+		Logger: logger, Software: Software(), Background: tuner.background, DiskWaits: &tuner.diskWaits, AdminPages: waiter.AddTo,
 		Fatal: func(err error) {
 			logger.Error("ending because of an error", "err", err)
 			os.Exit(1)

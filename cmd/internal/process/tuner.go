@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 )
 
@@ -26,8 +27,8 @@ const (
 type tuner struct {
 	// offHeap is the size of the server's caches outside the Go heap, in bytes.
 	offHeap uint64
-	// longReads is the number of long reads in progress; see processors.
-	longReads atomic.Int64
+	// background counts long computations; see processors.
+	background *background.Tasks
 	// diskWaits is the time that system calls on files have taken, in nanoseconds.
 	diskWaits atomic.Int64
 	// setsProcessors and setsMemory are false if the environment sets the limit.
@@ -38,7 +39,10 @@ type tuner struct {
 }
 
 func newTuner(offHeap uint64) *tuner {
-	return &tuner{offHeap: offHeap, setsProcessors: os.Getenv("GOMAXPROCS") == "", setsMemory: os.Getenv("GOMEMLIMIT") == "", cpuTime: cpuTime}
+	return &tuner{
+		offHeap: offHeap, background: background.NewTasks(), cpuTime: cpuTime,
+		setsProcessors: os.Getenv("GOMAXPROCS") == "", setsMemory: os.Getenv("GOMEMLIMIT") == "",
+	}
 }
 
 // follow applies the limits of the process.
@@ -66,6 +70,9 @@ func (t *tuner) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
+		case <-t.background.Rose():
+			set(max(t.processors.now+t.background.Running(), runtime.GOMAXPROCS(0)))
+			continue
 		case <-tick.C:
 		}
 		now, used, waits := time.Now(), t.cpuTime(), t.diskWaits.Load()
@@ -74,7 +81,7 @@ func (t *tuner) run(ctx context.Context) {
 			followed = now
 		}
 		since := float64(now.Sub(began))
-		set(t.processors.next(float64(used-before)/since, float64(waits-waited)/since, int(t.longReads.Load())))
+		set(t.processors.next(float64(used-before)/since, float64(waits-waited)/since, t.background.TakePeak()))
 		began, before, waited = now, used, waits
 	}
 }

@@ -72,24 +72,47 @@ func TestTunerLeavesTheEnvironmentAlone(t *testing.T) {
 	})
 }
 
-// An idle process has one processor in the end, and one more for each long read.
+// An idle process has one processor in the end, and one more for each background task.
 func TestTunerSetsProcessors(t *testing.T) {
 	keep(t)
 	t.Setenv("GOMAXPROCS", "")
-	for _, longReads := range []int64{0, 2} {
+	for _, tasks := range []int{0, 2} {
 		synctest.Test(t, func(t *testing.T) {
 			tuner := newTuner(0)
 			tuner.follow(cgroup.Limits{Cores: 2})
-			tuner.longReads.Store(longReads)
+			tuner.background.Add(tasks)
 			tuner.cpuTime = func() time.Duration { return 0 } // in virtual time, a moment of work looks like a lot
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			tuner.run(ctx)
-			if got, want := runtime.GOMAXPROCS(0), int(1+longReads); got != want {
-				t.Errorf("%d long reads: %d processors, want %d", longReads, got, want)
+			if got, want := runtime.GOMAXPROCS(0), 1+tasks; got != want {
+				t.Errorf("%d tasks: %d processors, want %d", tasks, got, want)
 			}
 		})
 	}
+}
+
+// Requests would otherwise wait behind the task until the next sample.
+func TestATaskGetsItsProcessorAtOnce(t *testing.T) {
+	keep(t)
+	t.Setenv("GOMAXPROCS", "")
+	synctest.Test(t, func(t *testing.T) {
+		tuner := newTuner(0)
+		tuner.follow(cgroup.Limits{Cores: 8})
+		tuner.cpuTime = func() time.Duration { return 0 }
+		go tuner.run(t.Context())
+		time.Sleep(time.Minute + useInterval/2)
+		tuner.background.Add(1)
+		synctest.Wait()
+		if got := runtime.GOMAXPROCS(0); got != 2 {
+			t.Errorf("%d processors with a task, want 2", got)
+		}
+		tuner.background.Add(-1)
+		time.Sleep(2 * useInterval)
+		if got := runtime.GOMAXPROCS(0); got != 1 {
+			t.Errorf("%d processors after the task, want 1", got)
+		}
+	})
 }
 
 func TestCachesAreDescribed(t *testing.T) {

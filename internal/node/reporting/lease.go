@@ -6,7 +6,6 @@ import (
 	"context"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -21,7 +20,7 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// Config is the configuration of Leases and of the Service that uses them. Only LongReads may be nil.
+// Config is the configuration of Leases and of the Service that uses them. All fields are required.
 type Config struct {
 	Self          uint64
 	Name, Cluster string
@@ -32,7 +31,6 @@ type Config struct {
 	Leader        adminv1.ControlServiceClient
 	Refresh       func(ctx context.Context, epoch uint64, first ...string) error // waits for the topology of an epoch
 	Refuse        func() error                                                   // why the node must not serve records, or nil
-	LongReads     *atomic.Int64                                                  // counts the running reports
 	Logger        *slog.Logger
 	Metrics       prometheus.Registerer
 }

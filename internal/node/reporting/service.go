@@ -32,9 +32,8 @@ const (
 	maxGroups = 100_000
 	// pageInterval is the longest time between two pages, so that the client sees progress.
 	pageInterval = 250 * time.Millisecond
-	// yieldEvery is the number of records after which a report lets other goroutines run first. Writes wait
-	// for this node while its copies are in sync, and reading this many records takes less than 100 µs.
-	yieldEvery = 64
+	// checkEvery is the number of records after which a report checks whether it is cancelled, or a page is due.
+	checkEvery = 64
 )
 
 // Service answers reports from this node's copies.
@@ -88,10 +87,6 @@ func (s *Service) report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServe
 		return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "node %s is answering as many reports as it can (%d)", s.cfg.Name, maxReports).With("limit", maxReports).RetryIn(time.Second)
 	}
 	defer s.admit.Release(1)
-	if reading := s.cfg.LongReads; reading != nil {
-		reading.Add(1)
-		defer reading.Add(-1)
-	}
 	if err := s.cfg.Refresh(ctx, r.GetEpoch()); err != nil {
 		return err
 	}
@@ -268,8 +263,7 @@ func storeError(node string, err error) error {
 
 // visit processes a record, and reports whether the report needs more.
 func (a *reportRun) visit(_ uint32, key, raw []byte) bool {
-	if a.seen++; a.seen%yieldEvery == 0 {
-		yield()
+	if a.seen++; a.seen%checkEvery == 0 {
 		if a.err = a.ctx.Err(); a.err != nil {
 			return false
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
@@ -312,7 +313,7 @@ func TestOnlyTouchedLeavesStayDirty(t *testing.T) {
 		tr.mu.Lock()
 		tr.mu.reading = true
 		tr.mu.Unlock()
-		fresh, err := s.Trees.hashLeaves(context.Background(), tr.place, 0, "", "")
+		fresh, err := s.Trees.hashLeaves(context.Background(), &background.Task{}, tr.place, 0, "", "")
 		if err != nil {
 			t.Fatal(err)
 		}

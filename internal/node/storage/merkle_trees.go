@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 )
 
 // MerkleTrees holds the Merkle trees of a store, at most so many leaves in all.
@@ -247,12 +248,14 @@ func (ts *MerkleTrees) refresh(ctx context.Context, t *merkleTree, certificate h
 	}
 	certificate = t.mu.certificate
 	t.mu.Unlock()
+	task := ts.cfg.Background.Begin()
+	defer task.End()
 	for more := true; more; {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
 		var err error
-		if start, more, err = ts.refreshOne(ctx, t, certificate, start, end); err != nil {
+		if start, more, err = ts.refreshOne(ctx, &task, t, certificate, start, end); err != nil {
 			return err
 		}
 	}
@@ -261,7 +264,7 @@ func (ts *MerkleTrees) refresh(ctx context.Context, t *merkleTree, certificate h
 
 // refreshOne reads the first dirty leaf of a range. It returns where to continue.
 // REQUIRES: t.refreshing is held.
-func (ts *MerkleTrees) refreshOne(ctx context.Context, t *merkleTree, certificate hlc.Timestamp, start, end string) (next string, more bool, err error) {
+func (ts *MerkleTrees) refreshOne(ctx context.Context, task *background.Task, t *merkleTree, certificate hlc.Timestamp, start, end string) (next string, more bool, err error) {
 	t.mu.Lock()
 	i := t.find(start)
 	for i < len(t.mu.leaves) && !t.mu.leaves[i].dirty {
@@ -275,7 +278,7 @@ func (ts *MerkleTrees) refreshOne(ctx context.Context, t *merkleTree, certificat
 	t.mu.reading = true
 	t.mu.Unlock()
 
-	fresh, err := ts.hashLeaves(ctx, t.place, certificate, from, to)
+	fresh, err := ts.hashLeaves(ctx, task, t.place, certificate, from, to)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	touched := t.mu.touched
@@ -289,7 +292,7 @@ func (ts *MerkleTrees) refreshOne(ctx context.Context, t *merkleTree, certificat
 
 // hashLeaves reads the records with keys in [from, to) and returns their leaves. The first begins at
 // from if that key is there, or is the first of all; otherwise its start is empty.
-func (ts *MerkleTrees) hashLeaves(ctx context.Context, p Place, certificate hlc.Timestamp, from, to string) ([]merkleLeaf, error) {
+func (ts *MerkleTrees) hashLeaves(ctx context.Context, task *background.Task, p Place, certificate hlc.Timestamp, from, to string) ([]merkleLeaf, error) {
 	h := leafHasher{certificate: certificate, from: from, leaves: []merkleLeaf{{}}, sum: sha256.New()}
 	lower, upper := recordRange(p, []byte(from), []byte(to))
 	n, began := 0, time.Now()
@@ -297,6 +300,7 @@ func (ts *MerkleTrees) hashLeaves(ctx context.Context, p Place, certificate hlc.
 		if n++; n%1024 == 0 && ctx.Err() != nil {
 			return false, ctx.Err()
 		}
+		task.Step(len(value))
 		return true, h.add(key[placeKeyLen:], value)
 	})
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 )
 
 // Get returns a key's record in storage encoding, after waiting until it is on disk. It
@@ -178,6 +179,7 @@ func (s *Store) Scan(namespace uint32, vnodes []uint32, start, end []byte, visit
 type Snapshot struct {
 	engine *engine
 	base   *pebble.Iterator
+	task   background.Task
 }
 
 // Snapshot returns the store as it is, once all of that is on disk. Close must be called.
@@ -190,11 +192,14 @@ func (s *Store) Snapshot() (*Snapshot, error) {
 		base.Close()
 		return nil, err
 	}
-	return &Snapshot{&s.engine, base}, nil
+	return &Snapshot{&s.engine, base, s.cfg.Background.Begin()}, nil
 }
 
 // Close ends the use of a snapshot.
-func (s *Snapshot) Close() { s.base.Close() } // errors were seen when it was used
+func (s *Snapshot) Close() {
+	s.task.End()
+	s.base.Close() // errors were seen when it was used
+}
 
 // Scan is Store.Scan at the moment of the snapshot.
 func (s *Snapshot) Scan(namespace uint32, vnodes []uint32, start, end []byte, visit func(vnode uint32, key, rec []byte) bool) error {
@@ -205,7 +210,7 @@ func (s *Snapshot) Scan(namespace uint32, vnodes []uint32, start, end []byte, vi
 			return s.engine.valueError(err)
 		}
 	}
-	return s.engine.valueError(m.visit(visit))
+	return s.engine.valueError(m.visit(&s.task, visit))
 }
 
 // ScanVnodes is Scan in the order of vnodes, and of keys within each, which is cheaper
@@ -225,7 +230,7 @@ func (s *Snapshot) ScanVnodes(namespace uint32, vnodes []uint32, start, end []by
 }
 
 // visit visits what is left, in key order, until f returns false.
-func (m *vnodeMerger) visit(f func(vnode uint32, key, rec []byte) bool) error {
+func (m *vnodeMerger) visit(task *background.Task, f func(vnode uint32, key, rec []byte) bool) error {
 	for m.Len() > 0 {
 		c := m.cursors[0]
 		if c.iter == nil {
@@ -237,7 +242,7 @@ func (m *vnodeMerger) visit(f func(vnode uint32, key, rec []byte) bool) error {
 		if err != nil {
 			return err
 		}
-		if !f(c.vnode, c.key, value) {
+		if task.Step(len(value)); !f(c.vnode, c.key, value) {
 			return nil
 		}
 		if c.at(c.iter.Next()) {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
@@ -75,6 +76,8 @@ type Config struct {
 	// space. Default 1 s.
 	RetryDelay time.Duration
 	Logger     *slog.Logger
+	// Background counts flushes, compactions and long scans. May be nil.
+	Background *background.Tasks
 	// SyncDelay is set in simulations only. It is how long a commit's records are visible before their
 	// sync begins, and how long SetMeta waits before it stores a value. A slow file system would stop
 	// virtual time instead, since Pebble writes to it while it holds a lock.

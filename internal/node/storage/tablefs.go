@@ -9,6 +9,8 @@ import (
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 )
 
 // tableFS chooses how Pebble's tables and blob files are read and written, and slows Pebble down after damage or a lack of space.
@@ -32,7 +34,7 @@ func (t tableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 	if err != nil {
 		return nil, err
 	}
-	buffered := &bufferedFile{f, bufio.NewWriterSize(f, outputBufferBytes), sync.OnceValue(f.Close)}
+	buffered := &bufferedFile{File: f, buffer: bufio.NewWriterSize(f, outputBufferBytes), close: sync.OnceValue(f.Close), task: t.store.cfg.Background.Begin()}
 	if f = buffered; category != flushes {
 		f = &spaceCheckedFile{File: f, space: &t.store.Disk, compaction: category == compactions}
 	}
@@ -74,12 +76,18 @@ type bufferedFile struct {
 	vfs.File
 	buffer *bufio.Writer
 	close  func() error
+	// task is the flush, compaction or move that writes the file.
+	task background.Task
 }
 
-func (f *bufferedFile) Write(b []byte) (int, error) { return f.buffer.Write(b) }
-func (f *bufferedFile) Sync() error                 { return f.flushAnd(f.File.Sync) }
-func (f *bufferedFile) SyncData() error             { return f.flushAnd(f.File.SyncData) }
-func (f *bufferedFile) Close() error                { return f.flushAnd(f.close) }
+func (f *bufferedFile) Write(b []byte) (int, error) {
+	f.task.Step(len(b))
+	return f.buffer.Write(b)
+}
+
+func (f *bufferedFile) Sync() error     { return f.flushAnd(f.File.Sync) }
+func (f *bufferedFile) SyncData() error { return f.flushAnd(f.File.SyncData) }
+func (f *bufferedFile) Close() error    { return f.flushAnd(f.close) }
 
 // SyncTo leaves the buffer alone: Pebble asks for what is far behind it, and treats a lack of space here as a failed sync.
 func (f *bufferedFile) SyncTo(length int64) (bool, error) {
@@ -89,6 +97,7 @@ func (f *bufferedFile) SyncTo(length int64) (bool, error) {
 
 // flushAnd closes the file if a write has failed. Pebble does not after an error of a sync, and an open file keeps its space.
 func (f *bufferedFile) flushAnd(then func() error) error {
+	defer f.task.End() // a file is synced once, at its end
 	if err := f.buffer.Flush(); err != nil {
 		return errors.Join(err, f.close())
 	}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -32,7 +33,7 @@ type gate struct {
 	room    *semaphore.Weighted // of gateBytes
 	waiting atomic.Int64
 	// inside counts the admitted calls, unless it is nil.
-	inside *atomic.Int64
+	inside *background.Tasks
 }
 
 // announced returns the size of the large call that a stream was opened for, or 0 for other streams.
@@ -76,10 +77,10 @@ func (g *gate) admit(ctx context.Context, size int64) (leave func(), _ error) {
 	if g.room.Acquire(short, size) != nil {
 		return nil, g.full(gateBytes, "it receives at most %d MiB of large values at once, and had no room within %s", gateBytes>>20, wait.Round(time.Millisecond))
 	}
-	g.count(1)
+	g.inside.Add(1)
 	// A caller that stops sending keeps its room no longer than a slow one would.
 	release := sync.OnceFunc(func() {
-		g.count(-1)
+		g.inside.Add(-1)
 		g.room.Release(size)
 	})
 	late := time.AfterFunc(time.Second+TransferTime(size), release)
@@ -87,12 +88,6 @@ func (g *gate) admit(ctx context.Context, size int64) (leave func(), _ error) {
 		late.Stop()
 		release()
 	}, nil
-}
-
-func (g *gate) count(n int64) {
-	if g.inside != nil {
-		g.inside.Add(n)
-	}
 }
 
 func (g *gate) full(limit int64, format string, args ...any) *kverror.Error {

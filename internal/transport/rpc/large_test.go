@@ -3,11 +3,11 @@ package rpc_test
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -149,8 +149,8 @@ func TestLargeCallsWaitForRoom(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var inside atomic.Int64
-		w.srv = rpc.Transport{LargeCalls: &inside}.NewServer()
+		inside := background.NewTasks()
+		w.srv = rpc.Transport{LargeCalls: inside}.NewServer()
 		kvv1.RegisterKVServiceServer(w.srv, e)
 		go w.srv.Serve(listener)
 		l := w.link(nil)
@@ -173,7 +173,7 @@ func TestLargeCallsWaitForRoom(t *testing.T) {
 		if waited := time.Since(began); waited < 900*time.Millisecond || waited > 1200*time.Millisecond {
 			t.Errorf("refused after %s, want about half of the time there was", waited)
 		}
-		if n, counted := e.calls.Load(), inside.Load(); n != 3 || counted != 3 {
+		if n, counted := e.calls.Load(), inside.Running(); n != 3 || counted != 3 {
 			t.Errorf("%d calls arrived and %d are counted, want 3", n, counted)
 		}
 		time.AfterFunc(time.Second, func() { close(release) })
@@ -183,7 +183,7 @@ func TestLargeCallsWaitForRoom(t *testing.T) {
 		calls.Wait()
 		l.Close()
 		w.end()
-		if n := inside.Load(); n != 0 {
+		if n := inside.Running(); n != 0 {
 			t.Errorf("%d calls are counted after the last", n)
 		}
 	})

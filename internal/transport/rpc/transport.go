@@ -12,7 +12,6 @@ import (
 	"log/slog"
 	"net"
 	"strconv"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -23,6 +22,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/resolver"
@@ -118,7 +118,7 @@ type Transport struct {
 	Ports *port.Set
 	// LargeCalls counts the large values that servers are receiving. Copying one keeps a thread busy for many
 	// milliseconds, so the process should use more threads meanwhile. May be nil.
-	LargeCalls *atomic.Int64
+	LargeCalls *background.Tasks
 	// Cluster returns the cluster that a server belongs to, or "" while that is not known. The server refuses
 	// calls that are meant for another cluster: see MeantFor. May be nil.
 	Cluster func() string
