@@ -24,16 +24,17 @@ const (
 // stops them all. Long before that, every read has to search a dozen sublevels.
 //
 // The headroom is how many bytes may still be written before a limit is reached. While compactions or flushes are behind, writes are
-// admitted at headroom/paceHorizon bytes a second. So their rate falls smoothly to that at which headroom is freed, and nothing has to be
-// known about the disk.
+// admitted at headroom/paceHorizon bytes a second at most, so that it never runs out. But a compaction frees headroom only at its end, and
+// writers would take all of it at once and then wait for the next. So sustainedRate spreads them out.
 type pacer struct {
 	// changed is signalled when Pebble has begun or ended a flush or a compaction.
 	changed chan struct{}
 	mu      struct {
 		sync.Mutex
-		// behind is set while writes are paced. room is the headroom if the present memtable were empty, and written what it has.
+		// behind is set while compactions or flushes are. room is the headroom if the present memtable were empty, and written what it has.
 		behind        bool
 		room, written int64
+		sustained     sustainedRate
 		// next is when the writes that were admitted are paid for.
 		next    time.Time
 		delayed time.Duration
@@ -44,12 +45,13 @@ type pacer struct {
 type lsmShape struct {
 	// sublevels are those of level 0, and levels the others that have tables. unflushed counts the full memtables.
 	sublevels, levels, unflushed int
+	compacting                   bool
 }
 
 // shapeOf counts memtables by their bytes. After a start, Pebble begins with small ones, and flushes none until half a dozen are full.
 func shapeOf(m *pebble.Metrics, memTableBytes uint64) lsmShape {
 	sublevels := int(m.Levels[0].Sublevels)
-	return lsmShape{sublevels, m.ReadAmp() - sublevels, max(int(m.MemTable.Size/memTableBytes)-1, 0)}
+	return lsmShape{sublevels, m.ReadAmp() - sublevels, max(int(m.MemTable.Size/memTableBytes)-1, 0), m.Compact.NumInProgress > 0}
 }
 
 // headroom returns how many memtables may fill before a limit is exceeded, and whether compactions or flushes are behind.
@@ -60,12 +62,13 @@ func (s lsmShape) headroom() (memTables int, behind bool) {
 	return memTables, s.sublevels+s.unflushed > compactSublevels || s.unflushed > 1
 }
 
-func (p *pacer) observe(s lsmShape, memTableBytes uint64) {
+func (p *pacer) observe(s lsmShape, memTableBytes uint64, now time.Time) {
 	memTables, behind := s.headroom()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	// A quarter of a memtable is left for what is admitted without headroom.
 	p.mu.behind, p.mu.room = behind, int64(4*memTables-1)*int64(memTableBytes/4)
+	p.mu.sustained.observe(now, float64(memTableBytes), s.compacting)
 }
 
 // rotated notes that a new memtable has begun.
@@ -80,10 +83,13 @@ func (p *pacer) admit(bytes int, now time.Time) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	m := &p.mu
-	if m.written += int64(bytes); !m.behind {
-		return 0
+	m.written += int64(bytes)
+	headroom := float64(max(m.room-m.written, 0))
+	rate := m.sustained.admit(now, float64(bytes), headroom, m.behind)
+	if m.behind {
+		rate = min(rate, headroom/paceHorizon.Seconds())
 	}
-	rate := max(float64(m.room-m.written)/paceHorizon.Seconds(), minPaceRate)
+	rate = max(rate, minPaceRate)
 	wait := min(max(m.next.Sub(now), 0), maxPaceDelay)
 	m.next = now.Add(wait + time.Duration(float64(bytes)/rate*float64(time.Second)))
 	if wait < time.Millisecond { // a later commit pays for it
@@ -112,7 +118,7 @@ func (d *Disk) watchShape() {
 		m := d.db.Metrics()
 		tables := m.Total()
 		d.adaptColdReads(int(tables.TablesCount)+int(m.BlobFiles.LiveCount), uint64(tables.TablesSize)+m.BlobFiles.LiveSize, d.options.MaxOpenFiles)
-		d.pacer.observe(shapeOf(m, d.cfg.MemTableBytes), d.cfg.MemTableBytes)
+		d.pacer.observe(shapeOf(m, d.cfg.MemTableBytes), d.cfg.MemTableBytes, time.Now())
 		select {
 		case <-d.closing.Done():
 			return

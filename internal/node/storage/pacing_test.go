@@ -2,39 +2,66 @@ package storage
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// A writer that could write 1 GiB a second, and compactions that empty level 0 at a far lower rate.
-func TestPacerKeepsLevel0Small(t *testing.T) {
-	const memTable, commit = 16 << 20, 64 << 10
-	for _, compactedPerSecond := range []float64{8 << 20, 32 << 20, 128 << 20} {
-		var p pacer
-		began := time.Unix(0, 0)
-		shape, written, compacting, compacted := lsmShape{levels: 3}, 0, 0, began
-		for now := began; now.Sub(began) < time.Minute; {
-			wait := p.admit(commit, now)
-			now = now.Add(wait + time.Second*commit/(1<<30))
-			if written += commit; written%memTable == 0 {
-				p.rotated()
-				shape.sublevels++
-			}
-			if now.After(compacted) {
-				if shape.sublevels, compacting = shape.sublevels-compacting, 0; shape.sublevels >= compactSublevels {
-					compacting = shape.sublevels
-					compacted = now.Add(time.Duration(float64(compacting*memTable) / compactedPerSecond * float64(time.Second)))
-				}
-			}
-			p.observe(shape, memTable)
-			if shape.sublevels+shape.levels > maxReadAmp || wait >= maxPaceDelay {
-				t.Fatalf("at %v bytes a second: %+v, and a commit waits for %s", compactedPerSecond, shape, wait)
-			}
+// pacedLoad simulates a writer that could write 1 GiB a second, and compactions that empty level 0 at a far lower rate. After each, the
+// levels below take deeperWork times as long. It returns the bytes of each second.
+func pacedLoad(t *testing.T, p *pacer, began time.Time, compactedPerSecond, deeperWork float64) (seconds [120]float64) {
+	const commit = 64 << 10
+	shape, written, compacting, compacted, idle := lsmShape{levels: 4}, 0, 0, began, began
+	for now := began; now.Sub(began) < time.Duration(len(seconds))*time.Second; {
+		seconds[now.Sub(began)/time.Second] += commit
+		wait := p.admit(commit, now)
+		now = now.Add(wait + time.Second*commit/(1<<30))
+		if written += commit; written%pacedMemTable == 0 {
+			p.rotated()
+			shape.sublevels++
 		}
-		if rate := float64(written) / 60; rate < 0.8*compactedPerSecond {
-			t.Errorf("%v bytes a second are admitted, and %v could be compacted", rate, compactedPerSecond)
+		if now.After(compacted) {
+			shape.sublevels, compacting = shape.sublevels-compacting, 0
+		}
+		if now.After(idle) && shape.sublevels >= compactSublevels {
+			compacting = shape.sublevels
+			took := float64(compacting*pacedMemTable) / compactedPerSecond * float64(time.Second)
+			compacted, idle = now.Add(time.Duration(took/(1+deeperWork))), now.Add(time.Duration(took))
+		}
+		shape.compacting = now.Before(idle)
+		p.observe(shape, pacedMemTable, now)
+		if shape.sublevels+shape.levels > maxReadAmp || wait >= maxPaceDelay {
+			t.Fatalf("at %v bytes a second: %+v, and a commit waits for %s", compactedPerSecond, shape, wait)
+		}
+	}
+	return seconds
+}
+
+const pacedMemTable = 16 << 20
+
+func TestPacerKeepsLevel0SmallAndWritersSteady(t *testing.T) {
+	for _, compactedPerSecond := range []float64{8 << 20, 32 << 20, 128 << 20} {
+		seconds := pacedLoad(t, &pacer{}, time.Unix(0, 0), compactedPerSecond, 3)
+		settled, sum := seconds[30:], 0.0
+		for _, bytes := range settled {
+			sum += bytes
+		}
+		mean := sum / float64(len(settled))
+		if mean < 0.8*compactedPerSecond || slices.Min(settled) < mean/4 || slices.Max(settled) > mean*2.5 {
+			t.Errorf("%.0f to %.0f bytes a second are admitted, %.0f on average, and %.0f could be compacted", slices.Min(settled), slices.Max(settled), mean, compactedPerSecond)
+		}
+	}
+}
+
+func TestPacerForgetsASlowPeriod(t *testing.T) {
+	p, began := &pacer{}, time.Unix(0, 0)
+	pacedLoad(t, p, began, 8<<20, 3)
+	p.observe(lsmShape{levels: 4}, pacedMemTable, began.Add(2*time.Minute))
+	for now := began.Add(3 * time.Minute); p.mu.written < 3*pacedMemTable; now = now.Add(time.Millisecond) {
+		if wait := p.admit(1<<20, now); wait > 0 {
+			t.Fatalf("a minute after the last compaction, a commit waits for %s", wait)
 		}
 	}
 }

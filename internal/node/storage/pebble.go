@@ -36,6 +36,10 @@ const (
 	stopWritesSublevels = 20
 	// lastLevel is that of most records.
 	lastLevel = len(pebble.Options{}.Levels) - 1
+	// blockBytes is the size of the blocks that most gets read. The levels above the last hold few of the records, but most of the
+	// work of compactions, and much of that is done for each block.
+	blockBytes      = 4 << 10
+	upperBlockBytes = 16 << 10
 	// rangeDeleteDelay is how long after a namespace was dropped, or vnodes were wiped, Pebble may begin
 	// to remove their tables. By default it waits until writes have filled a memtable, but on a full
 	// disk writes are refused.
@@ -82,6 +86,7 @@ func (s *Store) pebbleOptions() *pebble.Options {
 					s.BitRot.setDamage(fmt.Sprintf("no file can be ingested: %s", info.Err))
 				}
 			},
+			CompactionBegin: func(pebble.CompactionInfo) { chans.Signal(s.Disk.pacer.changed) },
 			CompactionEnd: func(info pebble.CompactionInfo) {
 				chans.Signal(s.Disk.pacer.changed)
 				if info.Err == nil {
@@ -120,7 +125,9 @@ func (s *Store) pebbleOptions() *pebble.Options {
 	// BenchmarkLastLevelFilters.
 	for i := range o.Levels[:lastLevel] {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
+		o.Levels[i].BlockSize = upperBlockBytes
 	}
+	o.Levels[lastLevel].BlockSize, o.Levels[lastLevel].FilterPolicy = blockBytes, pebble.NoFilterPolicy // else it inherits them
 	return o
 }
 
