@@ -87,7 +87,9 @@ func TestCacheExtension(t *testing.T) {
 	}{
 		{"an empty machine", DefaultsFor(24 * gib), 0, 24 * gib, 23 * gib, 3*gib - 128*mib},
 		{"a limit of 2 GiB", DefaultsFor(2 * gib), 0, 24 * gib, 23 * gib, 128 * mib},
-		{"a limit of 1 GiB", DefaultsFor(gib), 0, 24 * gib, 23 * gib, 0},
+		{"a limit of 1 GiB", DefaultsFor(gib), 0, 24 * gib, 23 * gib, 128 * mib},
+		{"a limit of 512 MiB", DefaultsFor(512 * mib), 0, 24 * gib, 23 * gib, 64 * mib},
+		{"less than a node needs", DefaultsFor(256 * mib), 0, 24 * gib, 23 * gib, 0},
 		{"little to spare", DefaultsFor(24 * gib), gib, 24 * gib, 9 * gib, gib + 256*mib},
 		{"others need it", DefaultsFor(24 * gib), gib, 24 * gib, 6 * gib, 512 * mib},
 		{"none is left", DefaultsFor(24 * gib), gib, 24 * gib, gib, 0},

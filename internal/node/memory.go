@@ -33,10 +33,10 @@ func DefaultsFor(memoryBytes uint64) Config {
 // extendInterval is how often the cache of records follows the memory that is free.
 const extendInterval = 5 * time.Second
 
-// cachesGrow reports whether the caches may exceed their sizes on a large machine. Sizes that somebody has chosen are kept.
+// cachesGrow reports whether the caches may exceed their sizes. Sizes that somebody has chosen are kept.
 func (c *Config) cachesGrow() bool {
-	d := Defaults()
-	return c.CacheBytes == d.CacheBytes && c.RecordCacheBytes == d.RecordCacheBytes
+	sized := func(d Config) bool { return c.CacheBytes == d.CacheBytes && c.RecordCacheBytes == d.RecordCacheBytes }
+	return sized(Defaults()) || sized(DefaultsFor(c.MemoryBytes))
 }
 
 // blockCacheBytes returns the size of the block cache. It has to hold the indexes and filters, which grow with the data. Other blocks are
@@ -48,12 +48,17 @@ func (c *Config) blockCacheBytes() int64 {
 	return max(c.CacheBytes, int64(min(c.MemoryBytes/(2*cacheShare), 1<<40)))
 }
 
-// maxExtension returns by how many bytes the cache of records may exceed its size.
+// leastMemory is what a node needs.
+const leastMemory = 512 << 20
+
+// maxExtension returns by how many bytes the cache of records may exceed its size. On a small machine it may double: a header saves a disk
+// read with 20 bytes, and the page cache needs the whole record for that.
 func (c *Config) maxExtension() int64 {
-	if !c.cachesGrow() {
+	if !c.cachesGrow() || c.MemoryBytes < leastMemory {
 		return 0
 	}
-	return max(int64(min(c.MemoryBytes/cacheShare, 1<<40))-c.RecordCacheBytes, 0)
+	most := max(int64(min(c.MemoryBytes/cacheShare, 1<<40)), 2*DefaultsFor(c.MemoryBytes).RecordCacheBytes)
+	return max(most-c.RecordCacheBytes, 0)
 }
 
 // extension returns by how many bytes a cache may exceed its size now, if it does so by used. Other programs and nodes may run on the

@@ -19,7 +19,7 @@ type recordCache struct {
 	bytes, limit int64 // a limit of 0: nothing is cached
 	// extra is how far records that are read may exceed the limit: see Store.ExtendRecordCache.
 	extra int64
-	// headers takes up to three quarters of the limit, as the store gets more keys.
+	// headers takes up to seven eighths of the limit, as the store gets more keys.
 	headers headerCache
 }
 
@@ -57,7 +57,7 @@ func (c *recordCache) set(key []byte, old *cachedRecord, r cachedRecord) {
 }
 
 func (c *recordCache) size() int64        { return c.bytes + c.headers.bytes() }
-func (c *recordCache) headerLimit() int64 { return (c.limit + c.extra) / 4 * 3 }
+func (c *recordCache) headerLimit() int64 { return (c.limit + c.extra) / 8 * 7 }
 
 // setHeader notes the header of a key's record, and reports whether it is cached.
 func (c *recordCache) setHeader(k storeKey, rec record.Record) bool {
