@@ -54,7 +54,7 @@ func (c *Coordinator) newPreparePhase(r *run, t *topology.Topology, ns *topology
 		p.ballot = record.Version{}
 	}
 	p.setCandidates(order, 2)
-	p.gathering.Want, p.gathering.Spare, p.gathering.Late = p.need, always, c.latency.hedgeDelay(p.slots[order[p.need-1]].Read)
+	p.gathering.Want, p.gathering.Spare, p.gathering.Late = p.need, always, p.hedgeDelay(p.need)
 	return p, nil
 }
 

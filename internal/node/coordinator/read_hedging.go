@@ -26,7 +26,19 @@ type latencies struct {
 type estimate struct {
 	mu              sync.Mutex
 	mean, deviation time.Duration
+	// tail follows the 98th percentile. Under load, replies come in frames, and those of one frame take equally long. So the deviation
+	// is nearly 0 after each, and would make most replies of the next one late.
+	tail time.Duration
 }
+
+// A reply above the tail raises it by 1/tailRise, and any other lowers it by 1/tailFall. They balance when one reply in 50 is above.
+const (
+	tailRise = 50
+	tailFall = 49 * tailRise
+)
+
+// leastHedgeDelay is the resolution of timers.
+const leastHedgeDelay = time.Millisecond
 
 func (l *latencies) of(node uint64) *estimate {
 	if e, ok := l.nodes.Load(node); ok {
@@ -40,6 +52,12 @@ func (l *latencies) observe(node uint64, took time.Duration) {
 	e := l.of(node)
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	if took > e.tail {
+		e.tail += e.tail / tailRise
+	} else {
+		e.tail -= e.tail / tailFall
+	}
+	e.tail = min(max(e.tail, leastHedgeDelay), defaultHedgeDelay)
 	if e.mean == 0 {
 		e.mean, e.deviation = took, took/2
 		return
@@ -57,7 +75,7 @@ func (l *latencies) typical(node uint64) time.Duration {
 	return e.mean
 }
 
-// hedgeDelay returns after how long a node's reply is late: about its 95th percentile.
+// hedgeDelay returns after how long a node's reply is late.
 func (l *latencies) hedgeDelay(node uint64) time.Duration {
 	e := l.of(node)
 	e.mu.Lock()
@@ -65,7 +83,7 @@ func (l *latencies) hedgeDelay(node uint64) time.Duration {
 	if e.mean == 0 {
 		return defaultHedgeDelay
 	}
-	return max(e.mean+4*e.deviation, time.Millisecond)
+	return max(e.mean+4*e.deviation, e.tail)
 }
 
 func (l *latencies) earn() {

@@ -64,6 +64,14 @@ func (i *replicaQuery) next() (slot int, now time.Time) {
 	return i.order[i.asked-1], now
 }
 
+// hedgeDelay returns after how long one of the first n slots is late. This node may be the slowest of them, since it reads the whole record.
+func (i *replicaQuery) hedgeDelay(n int) (late time.Duration) {
+	for _, slot := range i.order[:n] {
+		late = max(late, i.c.latency.hedgeDelay(i.slots[slot].Read))
+	}
+	return late
+}
+
 func (i *replicaQuery) name(node uint64) string { return i.topology.NodeName(node) }
 
 // replicaCall is a call that asks a node. Everything that it needs is in one place, since two or three are made for each

@@ -99,7 +99,7 @@ func (c *Coordinator) newRead(r *run, job readJob) (*keyRead, error) {
 		c.metrics.notEnough.Inc()
 		return nil, notEnough(len(k.order), want, k.slots, t, c.cfg.Peers.Alive)
 	}
-	k.gathering.Want, k.gathering.Late = want, c.latency.hedgeDelay(k.slots[k.order[want-1]].Read)
+	k.gathering.Want, k.gathering.Late = want, k.hedgeDelay(want)
 	c.latency.earn()
 	return k, nil
 }
