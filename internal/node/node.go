@@ -280,7 +280,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,
 		Refresh: n.refreshFrom,
 		Refuse:  n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
-		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes,
+		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Reads: func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
 	})
 	n.logKeeper = replica.NewLogKeeper(n.replica)
 	n.feed = feed.New(feed.Config{

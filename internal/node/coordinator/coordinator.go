@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -45,6 +46,8 @@ type Config struct {
 	Refuse func() error
 	// Stalled returns for how long commits have been waiting for flushes or compactions, 0 if they are not.
 	Stalled func() time.Duration
+	// Reads returns how many reads of single keys this node's replica has served.
+	Reads func() uint64
 	// Pool runs the requests that have to wait. May be nil.
 	Pool *rpc.Pool
 	// Metrics registers the coordinator's metrics.
@@ -75,6 +78,7 @@ type Coordinator struct {
 	scans, largePages *semaphore.Weighted
 	// writing is how many bytes of writes and repairs are under way.
 	writing atomic.Int64
+	bulk    *bulkWindow
 	// background counts work that outlives its request.
 	background sync.WaitGroup
 	checks     *semaphore.Weighted // bounds the comparisons with slots beyond R
@@ -101,6 +105,7 @@ func New(cfg Config) *Coordinator {
 		scans:      semaphore.NewWeighted(maxScans),
 		largePages: semaphore.NewWeighted(maxLargePages),
 		checks:     semaphore.NewWeighted(256),
+		bulk:       newBulkWindow(runtime.NumCPU(), cfg.Reads),
 		stats:      newStats(),
 		metrics:    newMetrics(cfg.Metrics),
 	}

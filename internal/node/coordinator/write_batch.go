@@ -72,6 +72,11 @@ func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		p.indexes, p.operations = append(p.indexes, i), append(p.operations, op)
 		p.entries, p.versions = append(p.entries, entry), append(p.versions, version)
 	}
+	size := r.SizeVT()
+	bulk := len(r.GetOperations()) >= bulkOperations || size >= bulkBytes
+	if bulk { // the records have their versions, so this is like a delay of the network
+		defer c.bulk.enter(ctx, int64(size), own.deadline)()
+	}
 	for _, p := range parts { // all are under way before the first is waited for
 		p.err = p.start()
 	}
@@ -87,32 +92,10 @@ func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 			}
 		}
 	}
-	if len(r.GetOperations()) >= bulkOperations || r.SizeVT() >= bulkBytes {
+	if bulk {
 		c.awaitStragglers(parts, own.deadline)
 	}
 	return resp, nil
-}
-
-const (
-	// flowControlBytes is how many bytes of writes may be under way before those of a load wait for all replicas.
-	flowControlBytes = 2 << 20
-	// maxStragglerWait bounds that wait.
-	maxStragglerWait = 2 * time.Second
-	// A batch is part of a load if it has bulkOperations or bulkBytes. Smaller ones never wait for more than their quorums.
-	bulkOperations = 100
-	bulkBytes      = 128 << 10
-)
-
-// awaitStragglers is flow control for bulk writes. A load that only waits for quorums runs at the rate of the second fastest replica. The
-// writes for the slowest one pile up in memory, and then become hints, which cost all nodes more than the writes themselves. So while much
-// is under way, the answer to a batch is delayed until all live replicas have replied. What they reply does not change it.
-func (c *Coordinator) awaitStragglers(parts map[uint32]*batchPart, deadline time.Time) {
-	until := time.Now().Add(min(maxStragglerWait, time.Until(deadline)/2))
-	for _, p := range parts {
-		for p.err == nil && c.writing.Load() > flowControlBytes && p.last().awaitsReplies() && p.run.err() == nil && time.Now().Before(until) {
-			p.run.wait(until)
-		}
-	}
 }
 
 func checkBatch(r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespace) error {
