@@ -108,7 +108,7 @@ type Seams struct {
 	WallClock func() int64
 	// BootClock is boottime.Now.
 	BootClock func() time.Duration
-	// BatchBytes is how much of a vnode moves in batches before files are used. Small stores never reach it.
+	// BatchBytes is the size from which a vnode moves in files instead of batches. Small stores never reach it.
 	BatchBytes int
 	// SyncDelay delays the sync of commits in simulations.
 	SyncDelay func() time.Duration

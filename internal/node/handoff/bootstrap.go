@@ -43,7 +43,7 @@ type FillerConfig struct {
 	// while commits take longer than usual by CommitDelay, unless that is 0.
 	BytesPerSecond int
 	CommitDelay    time.Duration
-	// BatchBytes is how much of each namespace in a vnode is stored in batches. The rest becomes sorted files. Default 8 MiB.
+	// BatchBytes is the size below which a namespace of a vnode is stored in batches, and not as sorted files. Default 8 MiB.
 	BatchBytes int
 	// Load returns how busy the node is, 0 to 1. Filling is slower on a busy node. Default: always 0.
 	Load func() float64

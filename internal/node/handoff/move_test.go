@@ -205,9 +205,14 @@ func move(t testing.TB, count, namespaces int) (from, to *mover, size int64, too
 	return from, to, size, took
 }
 
-// All records of a vnode arrive over a real link, in batches first and then as sorted files.
+// All records of a vnode arrive over a real link, a small one in batches and a large one as sorted files.
 func TestAVnodeMoves(t *testing.T) {
-	from, to, size, _ := move(t, 3000, 1)
+	t.Run("small", func(t *testing.T) { testMove(t, 900, false) })
+	t.Run("large", func(t *testing.T) { testMove(t, 3000, true) })
+}
+
+func testMove(t *testing.T, records int, inFiles bool) {
+	from, to, size, _ := move(t, records, 1)
 	want := map[string]string{}
 	scan := func(s *storage.Store, visit func(key, rec string)) {
 		if err := s.Scan(1, []uint32{0}, nil, nil, func(_ uint32, key, rec []byte) bool { visit(string(key), string(rec)); return true }); err != nil {
@@ -222,15 +227,39 @@ func TestAVnodeMoves(t *testing.T) {
 			t.Errorf("record of %s differs", k)
 		}
 	})
-	if got != 3000 || got != len(want) {
+	if got != records || got != len(want) {
 		t.Errorf("%d of %d records have come", got, len(want))
 	}
-	m := to.store.Metrics()
-	if m.Ingest.Count == 0 {
-		t.Errorf("no file was taken in of %d bytes", size)
+	if m := to.store.Metrics(); (m.Ingest.Count > 0) != inFiles || (int64(m.WAL.BytesIn) < size/10) != inFiles {
+		t.Errorf("of %d bytes, %d came in batches, and the rest in %d files", size, m.WAL.BytesIn, m.Ingest.Count)
 	}
-	if m.WAL.BytesIn < 1<<20 {
-		t.Errorf("%d bytes came in batches", m.WAL.BytesIn)
+}
+
+func TestOnlyRecordsThatDifferAreFetched(t *testing.T) {
+	m := newMover(t, 4, moving(t, 1), nil)
+	encode := func(at hlc.Timestamp, payload string) []byte {
+		return record.Encode(record.Record{Version: record.Version{Time: at, Incarnation: 1}, Kind: record.Value, Payload: []byte(payload)})
+	}
+	var writes []storage.Write
+	for _, key := range []string{"a", "c", "d", "e", "g", "z"} {
+		writes = append(writes, storage.Write{Namespace: 1, Key: []byte(key), Record: encode(1, "value")})
+	}
+	c, err := m.store.Apply(writes, nil)
+	if err != nil || c.Wait() != nil {
+		t.Fatal("cannot store the records: ", err)
+	}
+	var headers []*replicav1.Entry
+	for _, key := range []string{"b", "c", "e", "f", "g", "h", "i"} {
+		headers = append(headers, &replicav1.Entry{Key: []byte(key), Record: encode(1, "")})
+	}
+	headers[2].Record = encode(2, "")
+	wanted, err := differing(m.store, storage.Place{Namespace: 1}, headers)
+	got := ""
+	for _, h := range wanted {
+		got += string(h.GetKey())
+	}
+	if cached, stored := m.store.Reads(); got != "befhi" || err != nil || cached+stored > 0 {
+		t.Errorf("keys %q differ, want befhi; error %v; %d gets", got, err, cached+stored)
 	}
 }
 

@@ -24,20 +24,21 @@ const (
 	fileBytes = 16 << 20
 )
 
-// vnodeStream streams one namespace of a vnode from a source to a new replica: the first ones in batches, the rest as
-// sorted files. It writes pages to a file while the next page is on its way, and the store ingests each file as a
-// whole. Progress is noted with every file, so if either node restarts, at most the batches and one file are sent
-// again.
+// vnodeStream streams one namespace of a vnode from a source to a new replica: as sorted files, or in batches if it
+// is small. It writes pages to a file while the next page is on its way, and the store ingests each file as a whole.
+// Progress is noted with every file, so if either node restarts, at most one file is sent again.
 type vnodeStream struct {
 	*Filler
 	topology  *topology.Topology
 	job       job
 	namespace *topology.Namespace
 	source    uint64
-	batched   int // bytes that came in batches
-	file      *storage.Ingest
-	newest    hlc.Timestamp
-	last      []byte // key of the last record that was added
+	// held are the first records, until received has reached BatchBytes.
+	held     []*replicav1.Entry
+	received int
+	file     *storage.Ingest
+	newest   hlc.Timestamp
+	last     []byte // key of the last record that was added
 }
 
 func (s *vnodeStream) place() storage.Place {
@@ -72,6 +73,9 @@ func (s *vnodeStream) run(ctx context.Context) error {
 			return err
 		}
 		if !res.GetTruncated() {
+			if err := s.join(ctx, s.topology, s.job, s.namespace, s.held); err != nil {
+				return err
+			}
 			return s.finish(ctx, true)
 		}
 		if s.file != nil && s.file.SizeBytes() >= fileBytes {
@@ -115,14 +119,11 @@ func (s *vnodeStream) add(ctx context.Context, entries []*replicav1.Entry) error
 		}
 		s.last, s.newest = e.GetKey(), max(s.newest, rec.Version.Latest())
 	}
-	first, size := batch(entries, s.cfg.BatchBytes-s.batched)
-	if err := s.join(ctx, s.topology, s.job, s.namespace, entries[:first]); err != nil {
-		return err
-	}
-	s.batched += size
-	if entries = entries[first:]; len(entries) == 0 {
+	_, size := batch(entries, math.MaxInt)
+	if s.held, s.received = append(s.held, entries...), s.received+size; s.received < s.cfg.BatchBytes || len(s.held) == 0 {
 		return nil
 	}
+	entries, s.held = s.held, nil
 	n, size := batch(entries, math.MaxInt)
 	if err := s.waitToStore(ctx, size); err != nil {
 		return localError{err}
@@ -212,14 +213,11 @@ func (f *Filler) pull(ctx context.Context, t *topology.Topology, j job, ns *topo
 // missing fetches the records whose headers differ from those of the local ones.
 func (f *Filler) missing(ctx context.Context, t *topology.Topology, vnode uint32, ns *topology.Namespace, source uint64, headers []*replicav1.Entry) ([]*replicav1.Entry, error) {
 	var out []*replicav1.Entry
-	for _, h := range headers {
-		local, err := f.cfg.Store.Get(ns.ID, vnode, h.GetKey())
-		if err != nil && !errors.Is(err, storage.ErrNotFound) && !errors.Is(err, storage.ErrCorrupt) {
-			return nil, localError{err}
-		}
-		if rec, derr := record.Decode(local); err == nil && derr == nil && bytes.Equal(local[:len(local)-len(rec.Payload)], h.GetRecord()) {
-			continue
-		}
+	wanted, err := differing(f.cfg.Store, storage.Place{Namespace: ns.ID, Vnode: vnode}, headers)
+	if err != nil {
+		return nil, localError{err}
+	}
+	for _, h := range wanted {
 		reply, err := f.call(ctx, source, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Read{Read: &replicav1.Read{
 			Namespace: ns.ID, Vnode: vnode, Key: h.GetKey(),
 		}}})
@@ -231,6 +229,27 @@ func (f *Filler) missing(ctx context.Context, t *topology.Topology, vnode uint32
 		}
 	}
 	return out, nil
+}
+
+// differing returns the headers that a store lacks, or cannot read. They are in key order, so one scan finds them: a get for each would take
+// most of the time of a replacement, and fill the caches with records that nobody reads.
+func differing(store *storage.Store, p storage.Place, headers []*replicav1.Entry) (out []*replicav1.Entry, _ error) {
+	if len(headers) == 0 {
+		return nil, nil
+	}
+	err := store.Scan(p.Namespace, []uint32{p.Vnode}, headers[0].GetKey(), after(headers[len(headers)-1].GetKey()), func(_ uint32, key, local []byte) bool {
+		for ; len(headers) > 0 && bytes.Compare(headers[0].GetKey(), key) <= 0; headers = headers[1:] {
+			rec, err := record.Decode(local)
+			if h := headers[0]; err != nil || !bytes.Equal(h.GetKey(), key) || !bytes.Equal(local[:len(local)-len(rec.Payload)], h.GetRecord()) {
+				out = append(out, h)
+			}
+		}
+		return true
+	})
+	if err != nil && !errors.Is(err, storage.ErrCorrupt) {
+		return nil, err
+	}
+	return append(out, headers...), nil
 }
 
 // join sends records to this node's own replica, at the allowed rate.
