@@ -16,11 +16,14 @@ import (
 // a block that is not in the page cache is read directly, and enters it only if it is read again soon (the doorkeeper of TinyLFU:
 // Einziger et al., 2017). Reading all blocks directly would leave most of the memory unused.
 type coldReads struct {
-	// enabled is set after reader and doorkeeper, which never change again.
+	// enabled is set after reader, doorkeeper and failed, which never change again.
 	enabled atomic.Bool
 	reader  *directio.Reader
 	// doorkeeper has the fingerprints of recent direct reads.
 	doorkeeper []atomic.Uint32
+	// failed logs why a read could not be direct, the first time.
+	failed func(error)
+	logged sync.Once
 	// unsupported is set if the system lacks what is needed. Only adaptColdReads uses it.
 	unsupported bool
 	// count is the number of direct reads.
@@ -37,10 +40,15 @@ func (e *engine) adaptColdReads(files int, bytes uint64, maxOpenFiles int) {
 	c, memory := &e.cold, e.cfg.MemoryBytes
 	wanted := memory > 0 && bytes > memory && 2*files < maxOpenFiles
 	if wanted && c.reader == nil && !c.unsupported {
+		c.failed = func(err error) {
+			c.logged.Do(func() {
+				e.cfg.Logger.Info("direct reads are not possible, so gets that read the disk take more CPU: they need Linux 6.5, and ext4 or XFS", "err", err)
+			})
+		}
 		var err error
 		if c.reader, err = directio.NewReader(); err != nil {
 			c.unsupported = true
-			e.cfg.Logger.Info("asynchronous I/O is not available, so gets that read the disk take more CPU", "err", err)
+			c.failed(err)
 		}
 		c.doorkeeper = make([]atomic.Uint32, memory/doorkeeperBytes+1)
 	}
@@ -91,15 +99,24 @@ func (f *coldReadFile) ReadAt(b []byte, at int64) (int, error) {
 // readDirect reports whether it has filled b. If not, a usual read finds the error, if there is one.
 func (f *coldReadFile) readDirect(b []byte, at int64) bool {
 	// The page cache may have the last page of a neighbouring block, so the page in the middle decides.
-	if cached, err := directio.Cached(f.Fd(), at+int64(len(b)/2), 1); cached || err != nil || f.policy.readLately(f.seed, at) {
+	cached, err := directio.Cached(f.Fd(), at+int64(len(b)/2), 1)
+	if err != nil {
+		f.policy.failed(err)
+	}
+	if cached || err != nil || f.policy.readLately(f.seed, at) {
 		return false
 	}
 	f.reopened.Do(func() {
-		if file, err := f.reopen(); err == nil && directio.Enable(file.Fd()) == nil {
-			f.direct = file
-		} else if err == nil {
-			file.Close() // it was not used
+		file, err := f.reopen()
+		if err != nil {
+			return
 		}
+		if err := directio.Enable(file.Fd()); err != nil {
+			f.policy.failed(err)
+			file.Close() // it was not used
+			return
+		}
+		f.direct = file
 	})
 	return f.direct != nil && f.policy.reader.ReadAt(f.direct.Fd(), b, at)
 }

@@ -3,6 +3,7 @@ package storage
 import (
 	"bytes"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -102,5 +103,23 @@ func TestABlockEntersThePageCacheAtItsSecondRead(t *testing.T) {
 	}
 	if s.adaptColdReads(50, 2<<20, 100); s.cold.enabled.Load() {
 		t.Error("direct reads may take the descriptors of connections")
+	}
+}
+
+func TestAStoreSaysOnceThatItCannotReadDirectly(t *testing.T) {
+	var log bytes.Buffer
+	cfg := testConfig(t, vfs.NewMem()) // its files have no descriptors
+	cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	s := newStore(cfg)
+	s.cfg.MemoryBytes = 1 << 20
+	s.adaptColdReads(1, 2<<20, 100)
+	defer s.cold.close()
+	file := tableFS{cfg.FS, s}.withColdReads(vfs.NewMemFile([]byte("block")), "000001.sst")
+	for range 2 {
+		_, err := file.ReadAt(make([]byte, 5), 0)
+		noError(t, err)
+	}
+	if n := bytes.Count(log.Bytes(), []byte("direct reads are not possible")); n != 1 {
+		t.Errorf("it says so %d times:\n%s", n, &log)
 	}
 }
