@@ -147,6 +147,9 @@ func (r *largeKvasir) reload(ctx context.Context) error {
 		}
 		return nil
 	}
+	if err := r.awaitCompactions(ctx); err != nil {
+		return err
+	}
 	r.begin("gets")
 	if err := measure(ctx); err != nil {
 		return err
@@ -170,11 +173,22 @@ func (r *largeKvasir) reload(ctx context.Context) error {
 	return nil
 }
 
+// awaitCompactions returns once the disk is hardly written to, or after two minutes. The work that an earlier part has left would make a
+// baseline slow, and all else look good beside it.
+func (r *largeKvasir) awaitCompactions(ctx context.Context) error {
+	for range 120 {
+		if io, err := r.disk.during(func() error { return rest(ctx, time.Second) }); err != nil || io.writtenBytes < 1<<20 {
+			return err
+		}
+	}
+	return nil
+}
+
 // chore returns a part that measures how long a maintenance task takes, and how it slows clients.
 func (r *largeKvasir) chore(name string, task func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		if r.undisturbed == nil {
-			if err := rest(ctx, r.duration); err != nil { // for the compactions of the part before
+			if err := r.awaitCompactions(ctx); err != nil {
 				return err
 			}
 			if err := r.underSteadyLoad(ctx, "no task", func(ctx context.Context) error { return rest(ctx, 3*r.duration) }); err != nil {
