@@ -62,7 +62,7 @@ func measureLarge(ctx context.Context, args []string) (err error) {
 			err = failure
 		} else if failure != nil { // that a store cannot hold the data is a result
 			first, _, _ := strings.Cut(failure.Error(), "\n")
-			b.trouble("%s failed: %s", name, first)
+			b.trouble("%s failed: %s", name, strings.TrimSuffix(first, "; the end of its log:"))
 		}
 	}
 	b.print()

@@ -270,7 +270,7 @@ func (r *largeKvasir) replace(ctx context.Context) error {
 	return r.cluster.command(ctx, "node", "replace", "node3", spare, "--yes", "--wait")
 }
 
-// move adds a node to a zone, so that it gets half of the records of another one.
+// move adds a node to a zone, so that it gets some of the records of another one.
 func (r *largeKvasir) move(ctx context.Context) error {
 	spare, err := r.cluster.add(ctx, "z2")
 	if err != nil {
