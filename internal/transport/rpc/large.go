@@ -86,7 +86,8 @@ func (l *Link[C, R]) sendLarge(ctx context.Context, lane *largeLane, p *pending[
 		case <-time.After(l.mayBegin(p)):
 		}
 	}
-	if ctx.Err() != nil || !l.Forget(p.id) {
+	// The lane's context ends a moment before ctx does, and that closes the connection. Only Link.down knows when such a call may fail.
+	if lane.ctx.Err() != nil || ctx.Err() != nil || !l.Forget(p.id) {
 		return
 	}
 	if err == nil {

@@ -110,7 +110,17 @@ func TestLargeWriteOutlivesSilence(t *testing.T) {
 			return 0, 0
 		})
 		began := time.Now()
-		time.AfterFunc(time.Second, func() { w.net.Cut("server", "client") })
+		endLane := l.SlowLane()
+		time.AfterFunc(time.Second, func() {
+			w.net.Cut("server", "client")
+			endLane()
+		})
+		time.AfterFunc(2400*time.Millisecond, func() {
+			_, err := l.Do(ctx, put(1))
+			if took := time.Since(began); err == nil || took > 5*time.Second {
+				t.Errorf("a small write ended with %v after %s: it should not wait for the large one", err, took)
+			}
+		})
 		_, err := l.Do(ctx, put(8<<20))
 		wantReason(t, err, kverror.ReasonLinkBroken)
 		if took, least := time.Since(began), 8*time.Second+600*time.Millisecond; took < least || took > least+2*time.Second {

@@ -339,7 +339,9 @@ func (l *Link[C, R]) down(ctx context.Context, cause error) {
 	if len(young) == 0 {
 		return
 	}
-	slices.SortFunc(young, func(a, b *pending[C, R]) int { return a.sentAt.Compare(b.sentAt) })
+	slices.SortFunc(young, func(a, b *pending[C, R]) int {
+		return a.sentAt.Add(l.startWithin(a)).Compare(b.sentAt.Add(l.startWithin(b)))
+	})
 	l.stopped.Go(func() {
 		for _, p := range young {
 			select {
