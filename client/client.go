@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -37,6 +36,8 @@ type Client struct {
 	view atomic.Pointer[view]
 	// topologies keeps the view up to date.
 	topologies topowatch.Watcher
+	// links holds a *link for each address. It is changed with mu held, and read without.
+	links sync.Map
 	// avoided holds addresses that are to be asked last, with the time until which this holds.
 	avoided sync.Map
 	// lastTurn is the turn of the node that was last chosen by its load.
@@ -44,6 +45,8 @@ type Client struct {
 	// lastTimestamp is the greatest timestamp that any reply had. Each new write gets a greater one.
 	lastTimestamp atomic.Uint64
 	budget        retryBudget
+	// idleAttempts holds values of *hedgedAttempt.
+	idleAttempts sync.Pool
 	// overflowGets admits the gets that take a link because the own node had no room for their values.
 	overflowGets *semaphore.Weighted
 	run          context.Context // ends with Close
@@ -51,8 +54,7 @@ type Client struct {
 	stopped      sync.WaitGroup
 	mu           struct {
 		sync.Mutex
-		links      map[string]*link // by address
-		refreshing bool             // a refresh is under way
+		refreshing bool // a refresh is under way
 		closed     bool
 	}
 }
@@ -97,7 +99,6 @@ func New(ctx context.Context, endpoints []string, opts ...Option) (*Client, erro
 	c := &Client{cfg: cfg, transport: rpc.Transport{Dial: cfg.dial, Security: security, Login: cfg.login}, endpoints: slices.Clone(endpoints)}
 	c.router = c.transport.Through(c.endpoints)
 	c.topologies.Transport = c.transport
-	c.mu.links = map[string]*link{}
 	c.budget.fill()
 	c.overflowGets = semaphore.NewWeighted(maxOverflowGets)
 	t, err := c.firstTopology(ctx)
@@ -119,8 +120,7 @@ func (c *Client) Close() error {
 		return nil
 	}
 	c.mu.closed = true
-	links := slices.Collect(maps.Values(c.mu.links))
-	clear(c.mu.links)
+	links := c.removeLinks(func(string) bool { return true })
 	c.mu.Unlock()
 	c.cancel()
 	for _, l := range links {
@@ -285,20 +285,26 @@ func (c *Client) advance(t *topology.Topology, unhealthy map[uint64]bool) {
 	}
 }
 
-// dropLinks closes links to addresses that no node has any longer.
-func (c *Client) dropLinks() {
-	var stale []*link
-	c.mu.Lock()
-	t := c.view.Load().topology
-	for address, l := range c.mu.links {
-		known := slices.Contains(c.endpoints, address) ||
-			slices.ContainsFunc(t.Nodes, func(n topology.Node) bool { return n.Address == address })
-		if !known {
-			stale = append(stale, l)
-			delete(c.mu.links, address)
+// removeLinks removes the links of some addresses, and returns them to be closed.
+// REQUIRES: c.mu is held.
+func (c *Client) removeLinks(matches func(address string) bool) (removed []*link) {
+	for address, l := range c.links.Range {
+		if matches(address.(string)) {
+			removed = append(removed, l.(*link))
+			c.links.Delete(address)
 			c.avoided.Delete(address)
 		}
 	}
+	return removed
+}
+
+// dropLinks closes links to addresses that no node has any longer.
+func (c *Client) dropLinks() {
+	c.mu.Lock()
+	t := c.view.Load().topology
+	stale := c.removeLinks(func(address string) bool {
+		return !slices.Contains(c.endpoints, address) && !slices.ContainsFunc(t.Nodes, func(n topology.Node) bool { return n.Address == address })
+	})
 	c.mu.Unlock()
 	for _, l := range stale {
 		l.Close()
@@ -348,19 +354,22 @@ func (c *Client) update(ctx context.Context) (*topology.Topology, error) {
 
 // link returns the link to an address. It makes one if there is none.
 func (c *Client) link(address string) (*link, error) {
+	if l := c.known(address); l != nil {
+		return l, nil
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed {
 		return nil, ErrClosed
 	}
-	l := c.mu.links[address]
+	l := c.known(address)
 	if l == nil {
 		l = &link{turn: rand.Uint32(), Link: rpc.NewLink(rpc.LinkConfig{
 			Transport: c.transport, Address: address, Peer: "node", WallClock: c.cfg.wall,
 			PingInterval: 500 * time.Millisecond, StallAfter: time.Second, StartWithin: rpc.StartWithin, Greeted: c.greeted,
 			Proxied: !slices.ContainsFunc(c.view.Load().topology.Nodes, func(n topology.Node) bool { return n.Address == address }),
 		}, rpc.KV)}
-		c.mu.links[address] = l
+		c.links.Store(address, l)
 	}
 	return l, nil
 }
@@ -376,9 +385,10 @@ func (c *Client) greeted(md metadata.MD) error {
 
 // known returns the link to an address, or nil.
 func (c *Client) known(address string) *link {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.mu.links[address]
+	if l, ok := c.links.Load(address); ok {
+		return l.(*link)
+	}
+	return nil
 }
 
 // unimplemented reports whether an error came from a process that serves no keys, such as an orchestrator.

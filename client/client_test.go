@@ -592,6 +592,32 @@ func TestGetsAreHedged(t *testing.T) {
 	})
 }
 
+// Gets reuse what they wait with. Here they are cancelled before, with and after the replies.
+func TestAGetNeverReceivesTheReplyToAnother(t *testing.T) {
+	world(t, sim.Config{Seed: 7, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		c := w.Client()
+		defer c.Close()
+		keys := []string{"a", "b", "c"}
+		for _, k := range keys {
+			if _, err := c.Put(t.Context(), []byte(k), []byte(k), client.W("all")); err != nil {
+				t.Fatal(err)
+			}
+		}
+		w.Net.SetLatency(func(string, string) (base, jitter time.Duration) { return time.Millisecond, 0 })
+		succeeded := map[bool]int{}
+		for i := range 300 {
+			k := keys[i%len(keys)]
+			v, err := c.Get(within(t, time.Duration(1+i%7)*time.Millisecond), []byte(k))
+			if succeeded[err == nil]++; err == nil && string(v.Value) != k {
+				t.Fatalf("get %d of %q returns %q", i, k, v.Value)
+			}
+		}
+		if len(succeeded) != 2 {
+			t.Errorf("gets by success: %v, want some of each", succeeded)
+		}
+	})
+}
+
 // A client keeps to one coordinator, unless the CPU of that node is the limit.
 func TestBusyCoordinatorsShareTheWork(t *testing.T) {
 	for cpu, want := range map[float64]int{0.5: 1, 0.95: 3} {
