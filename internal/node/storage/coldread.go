@@ -13,14 +13,14 @@ import (
 
 // coldReads is the admission policy of the page cache, for a store that is larger than memory. Most blocks that gets read from the disk
 // are not read again before they are evicted, and passing one through the page cache takes several times the CPU of a direct read. So
-// a block that is not in the page cache is read directly, and enters it only if it is read again soon (the doorkeeper of TinyLFU:
-// Einziger et al., 2017). Reading all blocks directly would leave most of the memory unused.
+// a block that is not in the page cache is read directly, and enters it only at its third read within a short time: second reads
+// are mostly chance. Reading all blocks directly would leave most of the memory unused.
 type coldReads struct {
 	// enabled is set after reader, doorkeeper and failed, which never change again.
 	enabled atomic.Bool
 	reader  *directio.Reader
-	// doorkeeper has the fingerprints of recent direct reads.
-	doorkeeper []atomic.Uint32
+	// doorkeeper remembers recent reads.
+	doorkeeper doorkeeper
 	// failed logs why a read could not be direct, the first time.
 	failed func(error)
 	logged sync.Once
@@ -50,16 +50,9 @@ func (e *engine) adaptColdReads(files int, bytes uint64, maxOpenFiles int) {
 			c.unsupported = true
 			c.failed(err)
 		}
-		c.doorkeeper = make([]atomic.Uint32, memory/doorkeeperBytes+1)
+		c.doorkeeper = make(doorkeeper, memory/doorkeeperBytes+1)
 	}
 	c.enabled.Store(wanted && !c.unsupported)
-}
-
-// readLately notes a read of a block, and reports whether the doorkeeper still knows of an earlier one.
-func (c *coldReads) readLately(fileSeed uint64, at int64) bool {
-	hash := rand.NewPCG(fileSeed, uint64(at)).Uint64()
-	fingerprint := uint32(hash>>32) | 1
-	return c.doorkeeper[hash%uint64(len(c.doorkeeper))].Swap(fingerprint) == fingerprint
 }
 
 // close is called after Pebble has been closed.
@@ -82,6 +75,8 @@ type coldReadFile struct {
 	direct   vfs.File
 	reopen   func() (vfs.File, error)
 	reopened sync.Once
+	// misses counts the reads since the page cache last had a block of the file.
+	misses atomic.Uint32
 }
 
 func (t tableFS) withColdReads(f vfs.File, path string) vfs.File {
@@ -98,12 +93,7 @@ func (f *coldReadFile) ReadAt(b []byte, at int64) (int, error) {
 
 // readDirect reports whether it has filled b. If not, a usual read finds the error, if there is one.
 func (f *coldReadFile) readDirect(b []byte, at int64) bool {
-	// The page cache may have the last page of a neighbouring block, so the page in the middle decides.
-	cached, err := directio.Cached(f.Fd(), at+int64(len(b)/2), 1)
-	if err != nil {
-		f.policy.failed(err)
-	}
-	if cached || err != nil || f.policy.readLately(f.seed, at) {
+	if f.policy.doorkeeper.note(rand.NewPCG(f.seed, uint64(at)).Uint64()) == maxMisses || f.inPageCache(at, len(b)) {
 		return false
 	}
 	f.reopened.Do(func() {
@@ -119,6 +109,35 @@ func (f *coldReadFile) readDirect(b []byte, at int64) bool {
 		f.direct = file
 	})
 	return f.direct != nil && f.policy.reader.ReadAt(f.direct.Fd(), b, at)
+}
+
+// After coldMisses in a row, only one read of a file in probeEvery asks the page cache.
+const (
+	coldMisses = 4
+	probeEvery = 16
+)
+
+// inPageCache reports whether a block is known to be there, or the system cannot tell. Asking takes a system call, which is wasted on most
+// files of a store that is many times larger than memory.
+func (f *coldReadFile) inPageCache(at int64, n int) bool {
+	if misses := f.misses.Add(1); misses > coldMisses && misses%probeEvery != 0 {
+		return false
+	}
+	// The page cache may have the last page of a neighbouring block, so the page in the middle decides.
+	cached, err := directio.Cached(f.Fd(), at+int64(n/2), 1)
+	if err != nil {
+		f.policy.failed(err)
+	} else if !cached {
+		return false
+	}
+	f.misses.Store(0)
+	return true
+}
+
+// Prefetch is called by scans, whose next reads should find what it brings.
+func (f *coldReadFile) Prefetch(at, n int64) error {
+	f.misses.Store(0)
+	return f.File.Prefetch(at, n)
 }
 
 func (f *coldReadFile) Close() error {

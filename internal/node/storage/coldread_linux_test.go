@@ -74,7 +74,7 @@ func TestGetsOfAStoreThatIsLargerThanMemory(t *testing.T) {
 }
 
 // Otherwise the page cache would either churn, or stay empty.
-func TestABlockEntersThePageCacheAtItsSecondRead(t *testing.T) {
+func TestABlockEntersThePageCacheAtItsThirdRead(t *testing.T) {
 	content, dir := make([]byte, 100_001), t.TempDir()
 	rand.NewChaCha8([32]byte{}).Read(content)
 	path := filepath.Join(dir, "1.sst")
@@ -89,14 +89,32 @@ func TestABlockEntersThePageCacheAtItsSecondRead(t *testing.T) {
 	noError(t, err)
 	defer f.Close()
 	const at, size = 50_000, 4200
-	for i, want := range []bool{false, true, true} {
+	for i, want := range []bool{false, false, true, true} {
 		got := make([]byte, size)
 		if n, err := f.ReadAt(got, at); err != nil || !bytes.Equal(got[:n], content[at:][:size]) {
 			t.Fatalf("read %d is wrong: %d bytes, %v", i+1, n, err)
 		}
-		if cached, _ := directio.Cached(f.Fd(), at, size); cached != want || s.Disk.DirectReads() != 1 {
-			t.Errorf("after read %d: cached is %t, want %t; %d direct reads, want 1", i+1, cached, want, s.Disk.DirectReads())
+		direct := uint64(min(i+1, 2))
+		if cached, _ := directio.Cached(f.Fd(), at, size); cached != want || s.Disk.DirectReads() != direct {
+			t.Errorf("after read %d: cached is %t, want %t; %d direct reads, want %d", i+1, cached, want, s.Disk.DirectReads(), direct)
 		}
+	}
+	directReads := func(from, n int64) uint64 {
+		before := s.Disk.DirectReads()
+		for i := range n {
+			_, err := f.ReadAt(make([]byte, 10), from+10*i)
+			noError(t, err)
+		}
+		return s.Disk.DirectReads() - before
+	}
+	directReads(0, 2*coldMisses)
+	if n := directReads(at+10, 3*probeEvery); n == 0 || n >= probeEvery {
+		t.Errorf("%d cached blocks of a cold file were read directly, want only those before the next probe", n)
+	}
+	directReads(1000, 2*coldMisses)
+	_ = f.Prefetch(at, size) // on success, Pebble returns errno 0
+	if n := directReads(at+1000, probeEvery); n > 0 {
+		t.Errorf("%d prefetched blocks were read directly", n)
 	}
 	if n, err := f.ReadAt(make([]byte, 10), 100_000); n != 1 || err == nil {
 		t.Errorf("a read past the end returns %d, %v", n, err)

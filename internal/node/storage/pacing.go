@@ -38,6 +38,8 @@ type pacer struct {
 		// next is when the writes that were admitted are paid for.
 		next    time.Time
 		delayed time.Duration
+		// total is the size of all writes.
+		total uint64
 	}
 }
 
@@ -83,7 +85,7 @@ func (p *pacer) admit(bytes int, now time.Time) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	m := &p.mu
-	m.written += int64(bytes)
+	m.written, m.total = m.written+int64(bytes), m.total+uint64(bytes)
 	headroom := float64(max(m.room-m.written, 0))
 	rate := m.sustained.admit(now, float64(bytes), headroom, m.behind)
 	if m.behind {
@@ -97,6 +99,13 @@ func (p *pacer) admit(bytes int, now time.Time) time.Duration {
 	}
 	m.delayed += wait
 	return wait
+}
+
+// demand returns the size of all writes, and whether compactions or flushes are behind.
+func (p *pacer) demand() (bytes uint64, behind bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.total, p.mu.behind
 }
 
 // Pace delays a writer, by a second at most, if compactions are behind. It is to be called before Apply, with the number of records and

@@ -89,3 +89,27 @@ func TestNoPacingWhileTheFirstMemtablesFill(t *testing.T) {
 		}
 	}
 }
+
+func TestCompactionsRestOnlyForReaders(t *testing.T) {
+	const seconds = 10 // at the least rate
+	for name, c := range map[string]struct {
+		each compactionDemand // of a step
+		want time.Duration
+	}{
+		"nobody reads":            {compactionDemand{}, 0},
+		"gets after a load":       {compactionDemand{reads: 1}, seconds * time.Second},
+		"writers need them":       {compactionDemand{reads: 1, writtenBytes: outputBufferBytes / 20}, 0},
+		"somebody waits for them": {compactionDemand{reads: 1, urgent: true}, 0},
+	} {
+		var p compactionPacer
+		var rested time.Duration
+		began, d := time.Now(), c.each
+		for range (compactionBurst + seconds*leastCompactionRate) / outputBufferBytes {
+			d.reads, d.writtenBytes = d.reads+c.each.reads, d.writtenBytes+c.each.writtenBytes
+			rested += p.rest(outputBufferBytes, d, began.Add(rested))
+		}
+		if (rested - c.want).Abs() > leastRest {
+			t.Errorf("%s: they rest for %s, want %s", name, rested, c.want)
+		}
+	}
+}

@@ -125,7 +125,9 @@ func (s *Store) pebbleOptions() *pebble.Options {
 	// BenchmarkLastLevelFilters.
 	for i := range o.Levels[:lastLevel] {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
-		o.Levels[i].BlockSize = upperBlockBytes
+		if o.Levels[i].BlockSize = upperBlockBytes; s.cfg.MinBlobBytes > 0 {
+			o.Levels[i].BlockSize = blockBytes // blob files keep the blocks that their flush has written
+		}
 	}
 	o.Levels[lastLevel].BlockSize, o.Levels[lastLevel].FilterPolicy = blockBytes, pebble.NoFilterPolicy // else it inherits them
 	return o

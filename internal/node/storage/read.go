@@ -139,7 +139,7 @@ func (s *Store) cacheRead(st *stripe, k storeKey, value []byte, before uint64, h
 		return
 	}
 	if enough := st.mu.records.setHeader(k, rec) && headerOnly; complete && !enough {
-		st.cacheRead(k.bytes, rec, value)
+		st.cacheRead(k.bytes, rec, value, st.mu.records.hasRoom(k.bytes, value) || s.latches.doorkeeper.note(k.hash) > 1)
 	}
 }
 
@@ -209,6 +209,7 @@ func (s *Snapshot) Scan(namespace uint32, vnodes []uint32, start, end []byte, vi
 		if err := m.add(namespace, v, start, end); err != nil {
 			return s.engine.valueError(err)
 		}
+		s.task.Step(blockBytes) // hundreds of seeks take as long as the rest of a page
 	}
 	return s.engine.valueError(m.visit(&s.task, visit))
 }

@@ -31,6 +31,9 @@ type cachedRecord struct {
 // cachedOverhead is about what the cache takes for a record besides its key and bytes.
 const cachedOverhead = 128
 
+// usualRecordBytes is for how much of the cache its doorkeeper has an entry.
+const usualRecordBytes = 1 << 10
+
 func newRecordCache(limit int64) recordCache {
 	return recordCache{clockCache: newClockCache[cachedRecord](), limit: limit, headers: headerCache{seed: maphash.MakeSeed()}}
 }
@@ -42,6 +45,11 @@ func cachedSize[K string | []byte](key K, encoded []byte) int64 {
 // takes reports whether a record may be cached. A large one would evict many others.
 func (c *recordCache) takes(key []byte, rec record.Record, encoded []byte) bool {
 	return rec.Kind == record.Value && rec.ExpiresAt == 0 && cachedSize(key, encoded) <= c.limit/8
+}
+
+// hasRoom reports whether a record that was read fits without evicting another one.
+func (c *recordCache) hasRoom(key, encoded []byte) bool {
+	return c.size()+cachedSize(key, encoded) <= c.limit+c.extra
 }
 
 // set adds a record, or replaces old, which get has returned for the key.

@@ -146,7 +146,7 @@ func TestCachesAreBounded(t *testing.T) {
 		case 1:
 			st.cacheVersion(key, entry{version: rec.Version, exact: true})
 		case 2:
-			st.cacheRead(key, rec, record.Encode(rec))
+			st.cacheRead(key, rec, record.Encode(rec), true)
 		default:
 			st.cacheWrite(key, rec, record.Encode(rec))
 			if e := st.known(key); !e.exact || e.version != rec.Version {
@@ -260,4 +260,23 @@ func TestLatchesInVirtualTime(t *testing.T) {
 		put(t, s, write("k", value(5, "five")))
 		wantRecord(t, s, "k", value(5, "five"))
 	})
+}
+
+func TestAFullCacheAdmitsARecordAtItsSecondRead(t *testing.T) {
+	s := open(t, vfs.NewMem())
+	defer closeStore(t, s)
+	rec := value(1, string(make([]byte, 300)))
+	var keys []string // of one stripe, and more than fit
+	for i := 0; len(keys) < 20; i++ {
+		if k := fmt.Sprintf("%06d", i); stripeOf(appendRecordKey(nil, 1, 7, []byte(k))) == 0 {
+			keys = append(keys, k)
+			put(t, s, write(k, rec))
+		}
+	}
+	for read, want := range []bool{false, true} {
+		wantRecord(t, s, keys[19], rec)
+		if cached := s.Cached(1, 7, []byte(keys[19])) != nil; cached != want {
+			t.Errorf("after read %d: cached is %t, want %t", read+1, cached, want)
+		}
+	}
 }

@@ -34,6 +34,9 @@ func (t tableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 	if err != nil {
 		return nil, err
 	}
+	if category == compactions {
+		f = pacedFile{f, t.store}
+	}
 	buffered := &bufferedFile{File: f, buffer: bufio.NewWriterSize(f, outputBufferBytes), close: sync.OnceValue(f.Close), task: t.store.cfg.Background.Begin()}
 	if f = buffered; category != flushes {
 		f = &spaceCheckedFile{File: f, space: &t.store.Disk, compaction: category == compactions}

@@ -85,6 +85,8 @@ func (k storeKey) slot() int   { return int(k.hash / stripes % slots) }
 // latches is the version cache and the latches in one.
 type latches struct {
 	stripes [stripes]stripe
+	// doorkeeper admits records to a cache that is full.
+	doorkeeper doorkeeper
 	// simulated: see hold.
 	simulated bool
 	// off lists the key ranges whose entries must not be relied on, nor any be made.
@@ -153,10 +155,10 @@ func (s *stripe) cacheWrite(key []byte, rec record.Record, encoded []byte) {
 	s.setVersion(key, entry{version: rec.Version, exact: true})
 }
 
-// cacheRead notes what a read has found.
+// cacheRead notes what a read has found. The record itself is cached only if it is admitted.
 // REQUIRES: the latch is held.
-func (s *stripe) cacheRead(key []byte, rec record.Record, encoded []byte) {
-	if s.mu.records.takes(key, rec, encoded) {
+func (s *stripe) cacheRead(key []byte, rec record.Record, encoded []byte, admitted bool) {
+	if admitted && s.mu.records.takes(key, rec, encoded) {
 		s.keep(key, s.mu.records.get(key), cachedRecord{rec.Version, encoded})
 	} else if e := s.mu.versions.get(key); e != nil {
 		*e = entry{version: rec.Version, exact: true}
@@ -200,7 +202,7 @@ func (s *stripe) raise(key storeKey, t hlc.Timestamp) bool {
 }
 
 func newLatches(entries int, recordBytes int64) *latches {
-	l := &latches{}
+	l := &latches{doorkeeper: make(doorkeeper, recordBytes/usualRecordBytes+1)}
 	l.off.Store(&[]keyRange{})
 	for i := range l.stripes {
 		s := &l.stripes[i]
