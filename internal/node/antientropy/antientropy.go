@@ -226,10 +226,22 @@ func (r *Repairer) ledPlaces(ctx context.Context) (out []storage.Place, all bool
 	return out, all
 }
 
+// filledTargets returns the write targets of a vnode, without newcomers that are still being filled. Repair would fill those too, but
+// record by record and beside the throttle of the move. all reports whether there are no such newcomers.
+func filledTargets(t *topology.Topology, vnode uint32, ns *topology.Namespace) (nodes []uint64, all bool) {
+	targets, _ := t.WriteTargets(vnode, ns)
+	nodes = slices.DeleteFunc(targets, func(node uint64) bool {
+		return slices.ContainsFunc(t.Ring[vnode].Slots, func(s topology.Slot) bool {
+			return s.Incoming == node && s.Node != node && s.Phase != topology.WriteBothReadNew
+		})
+	})
+	return nodes, len(nodes) == len(targets)
+}
+
 // leader returns which of a vnode's replicas compares it with the others: the first that is alive, beginning at another
 // one for every vnode. Two that both think they lead do no harm.
 func (r *Repairer) leader(t *topology.Topology, vnode uint32, ns *topology.Namespace) uint64 {
-	nodes, _ := t.WriteTargets(vnode, ns)
+	nodes, _ := filledTargets(t, vnode, ns)
 	for i := range nodes {
 		if e := nodes[(i+int(vnode))%len(nodes)]; r.cfg.Peers.Alive(e) {
 			return e
@@ -261,8 +273,14 @@ func (r *Repairer) repairDirty(ctx context.Context) {
 // retryDirty is how long a dirty place waits for another attempt if it could not be compared with all its replicas.
 const retryDirty = 5 * time.Second
 
-// due reports whether a dirty place may be tried again.
+// due reports whether a dirty place may be tried now. Its mark may be meant for a newcomer, so it waits until that is filled.
 func (r *Repairer) due(p storage.Place) bool {
+	t := r.cfg.Fence.Topology()
+	if ns := t.NamespaceByID(p.Namespace); ns != nil && t.Formed() && t.Holds(r.cfg.Self, p.Vnode, ns) {
+		if _, all := filledTargets(t, p.Vnode, ns); !all {
+			return false
+		}
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.mu.places[p]
@@ -279,7 +297,7 @@ func (r *Repairer) repairPlace(ctx context.Context, p storage.Place) (complete b
 		return false
 	}
 	r.updateStatus(p, func(s *PlaceStatus) { s.State = Running })
-	nodes, _ := t.WriteTargets(p.Vnode, ns)
+	nodes, all := filledTargets(t, p.Vnode, ns)
 	state, reason, differences, records := Equal, "", 0, uint64(0)
 	for _, peer := range nodes {
 		if peer == r.cfg.Self {
@@ -312,7 +330,7 @@ func (r *Repairer) repairPlace(ctx context.Context, p storage.Place) (complete b
 		s.State, s.Reason, s.Records, s.At = state, reason, records, time.Now()
 		s.Differences += uint64(differences)
 	})
-	return state != Failed
+	return all && state != Failed
 }
 
 const (

@@ -425,6 +425,32 @@ func TestIncomingNodesAreCompared(t *testing.T) {
 	}
 }
 
+// Its move fills a newcomer, with files and at a limited rate.
+func TestRoundsLeaveOutNewcomersUntilTheyAreFilled(t *testing.T) {
+	for phase, filled := range map[topologyv1.Phase]bool{
+		topologyv1.Phase_PHASE_WRITE_BOTH_READ_OLD: false, topologyv1.Phase_PHASE_WRITE_NEW_READ_NONE: false, topologyv1.Phase_PHASE_WRITE_BOTH_READ_NEW: true,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			slots := stable(2, 3, 4)
+			slots[2].Incoming, slots[2].Phase, slots[2].Since = 1, phase, 1 // it would be the leader
+			g := newGroup(t, memory, slots)
+			defer g.close()
+			newcomer, source, stale := g.members[0], g.members[1], g.members[2]
+			source.plant(numbered(10))
+			if err := source.store.Dirty.Mark(1, place); err != nil {
+				t.Fatal(err)
+			}
+			g.run(70 * time.Second)
+			if n := len(stale.records()); n != 10 {
+				t.Errorf("%s: a voting replica has %d records, want 10", phase, n)
+			}
+			if n, marks := len(newcomer.records()), len(source.store.Dirty.List()); (n > 0) != filled || (marks == 0) != filled {
+				t.Errorf("%s: the newcomer has %d records, and %d dirty marks are left", phase, n, marks)
+			}
+		})
+	}
+}
+
 // A node that was taken for dead, and is back with records lost to bit rot, keeps refusing to
 // be read where another one takes over from it: it would be taken for whole.
 func TestWhatANodeGivesAwayIsNotRefilled(t *testing.T) {
