@@ -280,7 +280,8 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,
 		Refresh: n.refreshFrom,
 		Refuse:  n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
-		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Reads: func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
+		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
+		Reads: func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
 	})
 	n.logKeeper = replica.NewLogKeeper(n.replica)
 	n.feed = feed.New(feed.Config{
@@ -300,6 +301,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Self: n.id.Incarnation, Store: n.store, Assignments: n.assignments, Fence: n.fence, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
 		Applied: n.peers.Applied, Changed: n.topologies.Changed, BytesPerSecond: cfg.MoveBytesPerSecond, CommitDelay: cfg.MoveCommitDelay, BatchBytes: cfg.Seams.BatchBytes, Load: n.load, ObserveTimestamp: n.clock.ObserveTimestamp,
 		Now: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Log: n.replica.Log,
+		Cores: n.process.Limits.Load().Cores,
 		Verify: func(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) error {
 			_, err := n.repairer.Sync(ctx, t, place, peer)
 			return err

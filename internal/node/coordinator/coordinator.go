@@ -6,8 +6,8 @@ package coordinator
 import (
 	"context"
 	"fmt"
+	"math"
 	"math/rand/v2"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,6 +54,8 @@ type Config struct {
 	Metrics prometheus.Registerer
 	// MemoryBytes is how much memory the process may use, or 0 if that is not known.
 	MemoryBytes uint64
+	// Cores is how many the process may use. Default 1.
+	Cores float64
 }
 
 const (
@@ -105,7 +107,7 @@ func New(cfg Config) *Coordinator {
 		scans:      semaphore.NewWeighted(maxScans),
 		largePages: semaphore.NewWeighted(maxLargePages),
 		checks:     semaphore.NewWeighted(256),
-		bulk:       newBulkWindow(runtime.NumCPU(), cfg.Reads),
+		bulk:       newBulkWindow(max(int(math.Ceil(cfg.Cores)), 1), cfg.Reads),
 		stats:      newStats(),
 		metrics:    newMetrics(cfg.Metrics),
 	}

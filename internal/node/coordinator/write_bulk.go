@@ -48,7 +48,8 @@ const (
 
 // bulkWindow keeps a load from filling the queues that gets pass, too: those of processors, links and disks. While the node is read, only
 // a few batches are replicated at a time. As in LEDBAT (RFC 6817), what a batch takes beyond the least that any has taken counts as
-// queueing, and its room stays unused for as long again. The window never makes a batch fail.
+// queueing, and its room stays unused for as long again. The window refuses no batch. But as after any delay, one that then
+// meets a newer epoch may be too late for new versions (Limits.StartBy).
 type bulkWindow struct {
 	bytes  int64
 	room   *semaphore.Weighted

@@ -45,6 +45,8 @@ type FillerConfig struct {
 	CommitDelay    time.Duration
 	// BatchBytes is the size below which a namespace of a vnode is stored in batches, and not as sorted files. Default 8 MiB.
 	BatchBytes int
+	// Cores is how many the process may use. Default 1.
+	Cores float64
 	// Load returns how busy the node is, 0 to 1. Filling is slower on a busy node. Default: always 0.
 	Load func() float64
 	// ObserveTimestamp moves the node's clock past a version that is about to be stored.
@@ -67,6 +69,7 @@ const (
 type Filler struct {
 	cfg      FillerConfig
 	throttle *throttle
+	streams  *streamLimit
 	records  prometheus.Counter
 	bytes    prometheus.Counter
 	opened   chan struct{} // is signalled when a vnode was opened
@@ -92,6 +95,7 @@ func NewFiller(cfg FillerConfig) *Filler {
 	f := &Filler{
 		cfg:      cfg,
 		throttle: newThrottle(cfg.BytesPerSecond, cfg.CommitDelay, cfg.Store.Disk.CommitDelay),
+		streams:  newStreamLimit(cfg.Cores, func() bool { return cfg.CommitDelay > 0 && cfg.Store.Disk.CommitDelay() > 0 }),
 		records:  counter("records_total", "Records that a node was filled with."),
 		bytes:    counter("bytes_total", "Bytes of the records that a node was filled with."),
 	}
@@ -115,7 +119,11 @@ func (f *Filler) Run(ctx context.Context) error {
 	})
 	f.repeat(ctx, f.opened, func(t *topology.Topology, jobs []job) {
 		f.each(jobs, func(j job) error {
-			if j.Complete || !f.isOpen(t, j) || f.cfg.Fence.Topology() != t {
+			if j.Complete || !f.isOpen(t, j) {
+				return nil
+			}
+			defer f.streams.enter()()
+			if f.cfg.Fence.Topology() != t {
 				return nil // a newer topology may assign something else
 			}
 			return f.fill(ctx, t, j)
@@ -278,7 +286,7 @@ func (f *Filler) adoptPromises(ctx context.Context, t *topology.Topology, j job,
 	var promise, closed hlc.Timestamp
 	for _, n := range sources {
 		reply, err := f.call(ctx, n, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Collect{Collect: &replicav1.Collect{
-			Namespace: ns.ID, Vnode: j.Vnode, Step: replicav1.Collect_STEP_STATE,
+			Namespace: ns.ID, Vnode: j.Vnode, Step: replicav1.Collect_STEP_STATE, OmitDead: true,
 		}}})
 		if err != nil {
 			return fmt.Errorf("cannot get the promises of %s: %w", t.NodeName(n), err)

@@ -64,6 +64,8 @@ func (unfit) Alive(uint64) bool { return true }
 
 func (u unfit) Go(node uint64, call *replicav1.Call, _ time.Time, done func(*replicav1.Reply, error)) error {
 	switch {
+	case call.GetCollect() != nil && !call.GetCollect().GetOmitDead():
+		go done(nil, errors.New("the vnode is too large to be read in time"))
 	case call.GetCollect() != nil:
 		go done(&replicav1.Reply{Result: &replicav1.Reply_Collect{Collect: &replicav1.CollectResult{}}}, nil)
 	case node == u.node:

@@ -123,6 +123,7 @@ func (s *vnodeStream) add(ctx context.Context, entries []*replicav1.Entry) error
 	if s.held, s.received = append(s.held, entries...), s.received+size; s.received < s.cfg.BatchBytes || len(s.held) == 0 {
 		return nil
 	}
+	s.streams.noteLarge()
 	entries, s.held = s.held, nil
 	n, size := batch(entries, math.MaxInt)
 	if err := s.waitToStore(ctx, size); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -96,3 +97,41 @@ func (p *throttle) base(delay time.Duration, now time.Time) time.Duration {
 
 // bytesPerSecond is the current rate.
 func (p *throttle) bytesPerSecond() float64 { return float64(p.limiter.Limit()) }
+
+const (
+	// coresPerStream is for how many cores a node fills one large vnode at a time.
+	coresPerStream = 2
+	// largeFor is for how long after a page of a large vnode the next ones are expected to be large, too. So a source that hangs
+	// does not hold the others up for long.
+	largeFor = 5 * time.Second
+)
+
+// streamLimit bounds how many large vnodes are filled at a time while clients write. The throttle only bounds the mean rate of what is
+// stored. But each vnode is also scanned and hashed, in bursts, and where those of several coincide, requests find no free core. Small vnodes
+// mostly wait for round trips, so they are not limited.
+type streamLimit struct {
+	running      chan struct{}
+	clientsWrite func() bool
+	largeAt      atomic.Pointer[time.Time]
+}
+
+func newStreamLimit(cores float64, clientsWrite func() bool) *streamLimit {
+	return &streamLimit{running: make(chan struct{}, max(int(cores/coresPerStream), 1)), clientsWrite: clientsWrite}
+}
+
+// noteLarge notes that a page of a large vnode has arrived.
+func (l *streamLimit) noteLarge() { l.largeAt.Store(new(time.Now())) }
+
+// enter waits until a vnode may be filled. The caller must call leave.
+func (l *streamLimit) enter() (leave func()) {
+	for {
+		if at := l.largeAt.Load(); at == nil || time.Since(*at) >= largeFor || !l.clientsWrite() {
+			return func() {}
+		}
+		select {
+		case l.running <- struct{}{}:
+			return func() { <-l.running }
+		case <-time.After(largeFor):
+		}
+	}
+}

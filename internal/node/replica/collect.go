@@ -69,7 +69,7 @@ func (f *frame) collect(ctx context.Context, c *replicav1.Call, op *replicav1.Co
 	if err != nil {
 		return nil, err
 	}
-	res, err := f.collectionState(ctx, f.topology, place)
+	res, err := f.collectionState(ctx, f.topology, place, op.GetOmitDead())
 	return &replicav1.Reply{Result: &replicav1.Reply_Collect{Collect: res}}, err
 }
 
@@ -96,14 +96,16 @@ func (f *frame) void(format string, args ...any) error {
 
 // collectionState returns how far the garbage collection of a vnode has come on this node. A void
 // certificate is left out.
-func (r *Replica) collectionState(ctx context.Context, t *topology.Topology, p storage.Place) (*replicav1.CollectResult, error) {
+func (r *Replica) collectionState(ctx context.Context, t *topology.Topology, p storage.Place, omitDead bool) (_ *replicav1.CollectResult, err error) {
 	state := r.cfg.Store.GC.State(p)
 	if !ValidCertificate(t, p.Namespace, p.Vnode, state.WriteTargets) {
 		state.Certificate = 0
 	}
-	dead, err := r.cfg.Store.Trees.Dead(ctx, p, state.Certificate)
-	if err != nil {
-		return nil, err
+	var dead storage.Dead
+	if !omitDead {
+		if dead, err = r.cfg.Store.Trees.Dead(ctx, p, state.Certificate); err != nil {
+			return nil, err
+		}
 	}
 	return &replicav1.CollectResult{
 		Clock: uint64(hlc.At(r.cfg.Clock.Now())), Promise: uint64(state.Promise), Certificate: uint64(state.Certificate),

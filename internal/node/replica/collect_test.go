@@ -103,6 +103,11 @@ func TestCollectSteps(t *testing.T) {
 			t.Fatal(e)
 		}
 	}
+	ofNewcomer := collectCall(replicav1.Collect_STEP_STATE, 0)
+	ofNewcomer.GetCollect().OmitDead = true
+	if state, read := call(r, ofNewcomer).GetCollect(), r.cfg.Store.Trees.BytesRead(); state.GetClock() != uint64(hlc.At(wall)) || read > 0 {
+		t.Errorf("without dead records, the state is %+v, and %d bytes were read for it", state, read)
+	}
 	state := call(r, collectCall(replicav1.Collect_STEP_STATE, 0)).GetCollect()
 	if state.GetClock() != uint64(hlc.At(wall)) || state.GetOldestDead() != 50 || state.GetDeadRecords() != 2 || state.GetPromise() != 0 {
 		t.Fatalf("state is %+v", state)

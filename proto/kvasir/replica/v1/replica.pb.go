@@ -1107,7 +1107,10 @@ type Collect struct {
 	Step      Collect_Step           `protobuf:"varint,3,opt,name=step,proto3,enum=kvasir.replica.v1.Collect_Step" json:"step,omitempty"`
 	Timestamp uint64                 `protobuf:"fixed64,4,opt,name=timestamp,proto3" json:"timestamp,omitempty"`
 	// The endpoints that the certificate or promise is for, in ascending order.
-	Endpoints     []uint64 `protobuf:"varint,5,rep,packed,name=endpoints,proto3" json:"endpoints,omitempty"`
+	Endpoints []uint64 `protobuf:"varint,5,rep,packed,name=endpoints,proto3" json:"endpoints,omitempty"`
+	// The result may leave out oldest_dead and dead_records, for which the receiver may have to read
+	// the whole vnode.
+	OmitDead      bool `protobuf:"varint,6,opt,name=omit_dead,json=omitDead,proto3" json:"omit_dead,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1175,6 +1178,13 @@ func (x *Collect) GetEndpoints() []uint64 {
 		return x.Endpoints
 	}
 	return nil
+}
+
+func (x *Collect) GetOmitDead() bool {
+	if x != nil {
+		return x.OmitDead
+	}
+	return false
 }
 
 type CollectResult struct {
@@ -2612,13 +2622,14 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\n" +
 	"ListResult\x122\n" +
 	"\aentries\x18\x01 \x03(\v2\x18.kvasir.replica.v1.EntryR\aentries\x12\x1c\n" +
-	"\ttruncated\x18\x02 \x01(\bR\ttruncated\"\x80\x02\n" +
+	"\ttruncated\x18\x02 \x01(\bR\ttruncated\"\x9d\x02\n" +
 	"\aCollect\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x123\n" +
 	"\x04step\x18\x03 \x01(\x0e2\x1f.kvasir.replica.v1.Collect.StepR\x04step\x12\x1c\n" +
 	"\ttimestamp\x18\x04 \x01(\x06R\ttimestamp\x12\x1c\n" +
-	"\tendpoints\x18\x05 \x03(\x04R\tendpoints\"P\n" +
+	"\tendpoints\x18\x05 \x03(\x04R\tendpoints\x12\x1b\n" +
+	"\tomit_dead\x18\x06 \x01(\bR\bomitDead\"P\n" +
 	"\x04Step\x12\x14\n" +
 	"\x10STEP_UNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
