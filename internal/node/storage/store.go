@@ -175,7 +175,7 @@ func newStore(cfg Config) *Store {
 		latches: newLatches(cfg.VersionCacheEntries, cfg.RecordCacheBytes),
 		scans:   semaphore.NewWeighted(cfg.scanLimit()),
 	}
-	s.latches.simulated = cfg.SyncDelay != nil
+	s.latches.simulated, s.latches.background = cfg.SyncDelay != nil, cfg.Background
 	e := &s.engine
 	e.cfg, e.disk = cfg, cfg.FS
 	e.cfg.FS = tableFS{walFS{vfs.OnDiskFull(cfg.FS, s.Disk.onDiskFull), e}, s}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/sys/background"
 )
 
 // stripes is the number of latches. A key's latch is that of its stripe.
@@ -87,6 +88,8 @@ type latches struct {
 	stripes [stripes]stripe
 	// doorkeeper admits records to a cache that is full.
 	doorkeeper doorkeeper
+	// background counts the passes over many keys, after a vnode has arrived or left.
+	background *background.Tasks
 	// simulated: see hold.
 	simulated bool
 	// off lists the key ranges whose entries must not be relied on, nor any be made.
@@ -278,7 +281,10 @@ func (s *suspension) resume() {
 // resumeKeys ends a suspension in which, apart from what writers did, only some keys' records may
 // have changed.
 func (s *suspension) resumeKeys(keys iter.Seq[[]byte]) {
+	task := s.latches.background.Begin()
+	defer task.End()
 	for k := range keys {
+		task.Step(len(k))
 		st := s.latches.of(k)
 		s.latches.hold(st)
 		st.drop(k)
@@ -303,11 +309,14 @@ func (s *suspension) end() {
 // purge removes the entries of some ranges, taking every latch once.
 // REQUIRES: the ranges are ascending and do not overlap.
 func (l *latches) purge(ranges ...keyRange) {
+	task := l.background.Begin()
+	defer task.End()
 	for i := range l.stripes {
 		s := &l.stripes[i]
 		l.hold(s)
 		s.mu.records.headers.resize(0) // it does not know its keys
-		for _, k := range append(s.mu.versions.keys(), s.mu.records.keys()...) {
+		keys := append(s.mu.versions.keys(), s.mu.records.keys()...)
+		for _, k := range keys {
 			at := sort.Search(len(ranges), func(i int) bool { return ranges[i].lower > k })
 			if at > 0 && ranges[at-1].contains(k) {
 				s.drop([]byte(k))
@@ -315,6 +324,7 @@ func (l *latches) purge(ranges ...keyRange) {
 		}
 		s.seq.Add(2) // reads that have begun may return what was there before
 		s.mu.Unlock()
+		task.Step(len(keys) * cachedOverhead)
 	}
 }
 
