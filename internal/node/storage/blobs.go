@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -26,6 +27,9 @@ const (
 	// while the disk is nearly full.
 	blobGarbage      = 0.2
 	shortBlobGarbage = 0.01
+	// futilePause is for how long no blob file is rewritten after a rewrite that freed nothing. Pebble counts the values that were excised
+	// from a table as garbage, but copies them until the table is compacted. It would rewrite their file again and again.
+	futilePause = 10 * time.Second
 )
 
 // separated reports whether a record goes to a blob file if it is written as a Set.
@@ -37,7 +41,9 @@ func (s *Store) separationPolicy() pebble.ValueSeparationPolicy {
 	p := pebble.ValueSeparationPolicy{
 		Enabled: s.cfg.MinBlobBytes > 0, MinimumSize: s.cfg.MinBlobBytes, MaxBlobReferenceDepth: maxBlobDepth, TargetGarbageRatio: blobGarbage,
 	}
-	switch {
+	switch futile := s.futileRewriteAt.Load(); {
+	case futile != nil && time.Since(*futile) < futilePause:
+		p.TargetGarbageRatio = 1
 	case !s.opened.Load() || s.closing.Err() != nil:
 		p.TargetGarbageRatio = 1 // no rewrites, since BitRot.checkRewrite needs the database
 	case s.Disk.Short():

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 )
@@ -248,4 +249,27 @@ func TestBlobFilesNeedTheirFormat(t *testing.T) {
 		}
 		closeStore(t, s)
 	}
+}
+
+func TestRewritesThatFreeNothingEnd(t *testing.T) {
+	cfg := testConfig(t, vfs.NewMem())
+	cfg.MinBlobBytes, cfg.MemTableBytes = 16, 4<<20
+	s, err := Open(cfg)
+	noError(t, err)
+	defer closeStore(t, s)
+	var writes []Write
+	for i := range 4000 {
+		writes = append(writes, write(fmt.Sprintf("%04d", i), value(1, "long enough for a blob file")))
+	}
+	put(t, s, writes...)
+	noError(t, s.db.Flush())
+	lower, upper := recordRange(Place{1, 7}, []byte("1000"), nil)
+	noError(t, s.db.Excise(t.Context(), pebble.KeyRange{Start: lower, End: upper}))
+	poll(t, "the rewrites end", func() bool {
+		m := s.db.Metrics().Compact
+		if m.BlobFileRewriteCount > 10 {
+			t.Fatalf("one blob file was rewritten %d times", m.BlobFileRewriteCount)
+		}
+		return m.BlobFileRewriteCount > 0 && m.NumInProgress == 0
+	})
 }

@@ -45,6 +45,8 @@ type engine struct {
 
 	// retryAt is when a flush or compaction last found damaged bytes or no space.
 	retryAt atomic.Pointer[time.Time]
+	// futileRewriteAt is when the rewrite of a blob file last freed nothing.
+	futileRewriteAt atomic.Pointer[time.Time]
 	// compacting is held while the store has a range compacted; stopCompact ends that.
 	compacting  chanMutex
 	stopCompact atomic.Pointer[context.CancelCauseFunc]

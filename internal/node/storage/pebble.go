@@ -73,6 +73,9 @@ func (s *Store) pebbleOptions() *pebble.Options {
 				s.BitRot.rewriting.Store(&blobFile{uint64(info.Input.BlobFileID), info.Input.DiskFileNum.String() + blobSuffix})
 			},
 			BlobFileRewriteEnd: func(info pebble.BlobFileRewriteInfo) {
+				if info.Err == nil && info.Output.ValueSize >= info.Input.ValueSize {
+					s.futileRewriteAt.Store(new(time.Now()))
+				}
 				if info.Err != nil && s.opened.Load() && s.closing.Err() == nil && !errors.Is(info.Err, pebble.ErrCancelledCompaction) {
 					s.retryAt.Store(new(time.Now()))
 					s.cfg.Logger.Warn("the space of deleted records in a blob file cannot be freed yet", "dir", s.cfg.Dir, "err", info.Err)
