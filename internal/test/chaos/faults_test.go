@@ -2,6 +2,7 @@ package chaos
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -106,7 +107,8 @@ func wipe(w *world, rng *rand.Rand) (string, func() error, error) {
 	if rng.IntN(2) == 0 {
 		what = m.name + " was running"
 		m.expectEnd()
-		if err := os.RemoveAll(m.dataDir()); err != nil {
+		// The node may create a file meanwhile, which is deleted after the kill.
+		if err := os.RemoveAll(m.dataDir()); err != nil && !errors.Is(err, syscall.ENOTEMPTY) {
 			return "", nil, err
 		}
 		time.Sleep(500 * time.Millisecond)
