@@ -24,6 +24,8 @@ type headerCache struct {
 	used int
 	// incarnations are those of the versions. A cluster has few.
 	incarnations []uint64
+	// generations are added to the fingerprints, by vnode, or nil if all are 0. Entries of an earlier generation match no key, and age out.
+	generations *[256]uint32
 }
 
 const (
@@ -59,12 +61,31 @@ func (c *headerCache) setOf(packed uint32) *headerSet {
 
 func (c *headerCache) bytes() int64 { return int64(len(c.sets)) * headerSetBytes }
 
+func (c *headerCache) fingerprint(k storeKey) uint64 {
+	if c.generations == nil {
+		return maphash.Bytes(c.seed, k.bytes)
+	}
+	return maphash.Bytes(c.seed, k.bytes) + uint64(c.generations[k.bytes[placeKeyLen-1]])
+}
+
+// forget invalidates the headers of a range, and maybe others: the cache does not know its keys.
+func (c *headerCache) forget(r keyRange) {
+	if p, err := decodePlace([]byte(r.lower)); err != nil || r.lower[0] != kindRecord || r.upper > rangeOf(p).upper {
+		c.resize(0)
+	} else if c.used > 0 {
+		if c.generations == nil {
+			c.generations = new([256]uint32)
+		}
+		c.generations[r.lower[placeKeyLen-1]]++
+	}
+}
+
 // find returns where a key is, or nil.
 func (c *headerCache) find(k storeKey) (*headerSet, int) {
 	if c.used == 0 {
 		return nil, 0
 	}
-	s, fingerprint := c.setOf(position(k)), maphash.Bytes(c.seed, k.bytes)
+	s, fingerprint := c.setOf(position(k)), c.fingerprint(k)
 	for i := range headerWays {
 		if s.fingerprints[i] == fingerprint && s.times[i] != 0 {
 			return s, i
@@ -109,7 +130,7 @@ func (c *headerCache) set(k storeKey, rec record.Record, limit int64) bool {
 	if n := len(c.sets); c.used >= n*headerWays/2 && most > n+n/16 {
 		c.resize(min(n+n/2+1, most))
 	}
-	c.insert(maphash.Bytes(c.seed, k.bytes), rec.Version.Time, position(k)|uint32(incarnation)<<positionBits)
+	c.insert(c.fingerprint(k), rec.Version.Time, position(k)|uint32(incarnation)<<positionBits)
 	return true
 }
 

@@ -24,6 +24,7 @@ func TestHeadersOfMoreRecordsThanFit(t *testing.T) {
 		writes = append(writes, w)
 	}
 	put(t, s, writes...)
+	noError(t, s.Wipe([]Place{{1, 8}})) // as after a move of another vnode
 	for _, w := range writes {
 		b, err := s.Header(1, 7, w.Key)
 		noError(t, err)
@@ -54,6 +55,8 @@ func TestCachedHeadersFollowTheStore(t *testing.T) {
 		case 0:
 			noError(t, s.Wipe([]Place{w.Place()}))
 		case 1:
+			noError(t, s.DropNamespace(w.Namespace))
+		case 2:
 			file, err := s.NewIngest(w.Place())
 			noError(t, err)
 			noError(t, errors.Join(file.Add(w.Key, w.Record), file.Finish(t.Context())))

@@ -314,7 +314,9 @@ func (l *latches) purge(ranges ...keyRange) {
 	for i := range l.stripes {
 		s := &l.stripes[i]
 		l.hold(s)
-		s.mu.records.headers.resize(0) // it does not know its keys
+		for _, r := range ranges {
+			s.mu.records.headers.forget(r)
+		}
 		keys := append(s.mu.versions.keys(), s.mu.records.keys()...)
 		for _, k := range keys {
 			at := sort.Search(len(ranges), func(i int) bool { return ranges[i].lower > k })
