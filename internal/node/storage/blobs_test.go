@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 )
@@ -128,6 +129,38 @@ func TestRewriteOfADamagedBlobFile(t *testing.T) {
 	})
 	if len(s.Quarantines.List()) == 0 || s.BitRot.Damage() != "" {
 		t.Fatalf("quarantines: %v; damage: %q", s.Quarantines.List(), s.BitRot.Damage())
+	}
+}
+
+// A rewrite that fails halfway would leave its output behind, open and with a goroutine, at each attempt.
+func TestRewriteBesideADamagedTable(t *testing.T) {
+	disk := blobStore(t)
+	s := openSeparating(t, disk)
+	s.futileRewriteAt.Store(new(time.Now().Add(time.Hour)))
+	deleteHalf(t, s)
+	closeStore(t, s)
+	path, _ := largestFile(t, disk, ".sst")
+	r, err := sstable.NewMemReader(contentOf(t, disk, path), s.options.MakeReaderOptions())
+	noError(t, err)
+	layout, err := r.Layout()
+	noError(t, errors.Join(err, r.Close()))
+	rot(t, disk, path, int(layout.BlobReferenceIndex.Offset))
+
+	s = openSeparating(t, disk)
+	defer closeStore(t, s)
+	noError(t, errors.Join(s.SetMeta("a flush", []byte("starts rewrites")), s.db.Flush()))
+	poll(t, "several rewrites have failed", func() bool { return s.BitRot.Corruptions() > 3 })
+	names, err := disk.List("data")
+	if n := strings.Count(strings.Join(names, " "), blobSuffix); n != 1 || err != nil {
+		t.Fatalf("%d blob files, want 1: %v", n, err)
+	}
+	before := s.Metrics().BlobFiles.ValueSize
+	poll(t, "half of the values are gone", func() bool {
+		noError(t, s.BitRot.Repair(t.Context(), anyKey))
+		return s.Metrics().BlobFiles.ValueSize <= before/2
+	})
+	if len(s.Quarantines.List()) > 0 || s.BitRot.Damage() != "" {
+		t.Errorf("no record was damaged, but quarantines: %v; damage: %q", s.Quarantines.List(), s.BitRot.Damage())
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/objstorage"
 	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/sstable/block"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -136,8 +137,10 @@ type table struct {
 	// check may be nil.
 	check Check
 	// blob is the blob file whose records are read too, or nil.
-	blob   *damagedBlob
-	damage error
+	blob *damagedBlob
+	// livenessOnly: see checkLiveness.
+	livenessOnly bool
+	damage       error
 	// lower and upper are where damage was found. records is set when all records of
 	// the table are sound.
 	lower, upper []byte
@@ -153,6 +156,11 @@ func (t *table) read(ctx context.Context, readable objstorage.Readable, options 
 	r, err := sstable.NewReader(ctx, readable, options)
 	if err != nil {
 		return errors.Join(err, readable.Close())
+	}
+	if t.livenessOnly {
+		b, err := r.ReadBlobRefIndexBlock(ctx, block.NoReadEnv)
+		b.Release()
+		return errors.Join(err, r.Close())
 	}
 	return errors.Join(t.readRecords(ctx, r), r.Close())
 }

@@ -90,14 +90,21 @@ func (r *BitRot) checkBlob(ctx context.Context, file blobFile, throttle func(con
 			return bytes, throttled.failed
 		}
 	}
+	return bytes, r.eachTableOf(file, func(t *table) error {
+		t.blob = b
+		return inspect(t)
+	})
+}
+
+// eachTableOf calls visit for each table that points into a blob file, until that fails.
+func (r *BitRot) eachTableOf(file blobFile, visit func(*table) error) error {
 	tables, err := r.tables()
 	for i := 0; i < len(tables) && err == nil; i++ {
-		if t := newTable(&tables[i]); containsID(t.info.GetBlobReferenceFiles(), file.id) {
-			t.blob = b
-			err = inspect(t)
+		if containsID(tables[i].GetBlobReferenceFiles(), file.id) {
+			err = visit(newTable(&tables[i]))
 		}
 	}
-	return bytes, err
+	return err
 }
 
 func containsID[ID ~uint64](ids []ID, id uint64) bool { return slices.Contains(ids, ID(id)) }
@@ -132,7 +139,8 @@ func readBlocks(ctx context.Context, r *blob.FileReader) error {
 	return nil
 }
 
-// checkRewrite returns an error if the rewrite of a blob file that has just begun would meet damage, at which Pebble panics.
+// checkRewrite returns an error if the rewrite of a blob file that has just begun would meet damage. In the file, that makes Pebble panic.
+// In a table, it makes Pebble abandon its output, with a descriptor and a goroutine.
 func (r *BitRot) checkRewrite() error {
 	r.checking.Lock()
 	defer r.checking.Unlock()
@@ -140,6 +148,9 @@ func (r *BitRot) checkRewrite() error {
 		return err
 	}
 	file := *r.rewriting.Load()
+	if err := r.eachTableOf(file, r.checkLiveness); err != nil {
+		return err
+	}
 	_, err := r.checkBlob(r.closing, file, unthrottled, func(t *table) error {
 		if _, err := r.readTable(r.closing, t, unthrottled); err != nil {
 			return err
@@ -155,6 +166,16 @@ func (r *BitRot) checkRewrite() error {
 		return fmt.Errorf("%w in %s", ErrCorrupt, file.name)
 	})
 	return err
+}
+
+// checkLiveness reads what a rewrite needs of a table: the block that lists which values the table points to.
+func (r *BitRot) checkLiveness(t *table) error {
+	t.livenessOnly = true
+	if _, err := r.readTable(r.closing, t, unthrottled); err != nil || t.damage == nil {
+		return err
+	}
+	r.reportDamage(tableName(t.info), t.damage.Error())
+	return fmt.Errorf("%w in %s", ErrCorrupt, tableName(t.info))
 }
 
 // reportBlobDamage has a blob file inspected if an error says that a block of it is damaged. Pebble only reports that for tables.
