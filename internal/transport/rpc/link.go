@@ -102,9 +102,13 @@ type Link[C, R any] struct {
 		large int
 		// owed is how many replies the stream owes, including those to calls that were given up.
 		owed int
+		// shared is whether the last frame had several calls.
+		shared bool
 		// nextCheck is when watch will next check what is pending.
 		nextCheck time.Time
 	}
+	// waiting is the size of mu.pending, which clients ask for before each call.
+	waiting atomic.Int64
 	// sending is held from taking a frame off the queue until the frame is sent.
 	sending sendLock
 	// largeRoom holds as many bytes as large calls may have under way.
@@ -161,11 +165,7 @@ func (l *Link[C, R]) Retry() {
 func (l *Link[C, R]) Address() string { return l.cfg.Address }
 
 // Pending returns how many calls wait for a reply.
-func (l *Link[C, R]) Pending() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.mu.pending)
-}
+func (l *Link[C, R]) Pending() int { return int(l.waiting.Load()) }
 
 // Conn returns the connection that the link uses now, for unary calls to the same peer, or nil.
 func (l *Link[C, R]) Conn() *grpc.ClientConn {
@@ -205,11 +205,12 @@ func (l *Link[C, R]) Start(call C, deadline time.Time, done func(R, error)) (uin
 	l.mu.nextID++
 	p.id = l.mu.nextID
 	l.mu.pending[p.id] = p
+	l.waiting.Add(1)
 	sooner := deadline.Add(abandonAfter).Before(l.mu.nextCheck)
 	// A call that is alone on a stream which owes nothing is sent at once: nothing can hold it up, and
-	// there is nothing that it could share a frame with.
+	// there is nothing that it could share a frame with. But after a shared frame, it is likely the first of a burst.
 	stream := l.mu.stream
-	if len(l.mu.pending)-l.mu.large > 1 || l.mu.owed > 0 || p.size > maxInline {
+	if len(l.mu.pending)-l.mu.large > 1 || l.mu.owed > 0 || l.mu.shared || p.size > maxInline {
 		stream = nil
 	}
 	if p.large {
@@ -291,6 +292,7 @@ func (l *Link[C, R]) Forget(id uint64) bool {
 func (l *Link[C, R]) remove(id uint64) *pending[C, R] {
 	p := l.mu.pending[id]
 	delete(l.mu.pending, id)
+	l.waiting.Store(int64(len(l.mu.pending)))
 	if p != nil && p.large {
 		l.mu.large--
 		if p.cancel != nil {
@@ -326,6 +328,7 @@ func (l *Link[C, R]) down(ctx context.Context, cause error) {
 	l.mu.queue, l.mu.stream, l.mu.lane, l.mu.large = nil, nil, nil, 0
 	l.mu.lastErr = cause
 	failed := l.mu.pending
+	l.waiting.Store(0)
 	l.mu.pending = map[uint64]*pending[C, R]{}
 	l.mu.Unlock()
 	var young []*pending[C, R]

@@ -287,8 +287,7 @@ func (l *Link[C, R]) prepare(frame []*pending[C, R]) (calls []C, late []*pending
 		}
 		left := p.deadline.Sub(now)
 		if left <= 0 {
-			delete(l.mu.pending, p.id)
-			late = append(late, p)
+			late = append(late, l.remove(p.id))
 			continue
 		}
 		p.sentAt = now
@@ -296,6 +295,7 @@ func (l *Link[C, R]) prepare(frame []*pending[C, R]) (calls []C, late []*pending
 		calls = append(calls, p.call)
 	}
 	l.mu.owed += len(calls)
+	l.mu.shared = len(calls) > 1
 	return calls, late
 }
 
