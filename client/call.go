@@ -318,11 +318,11 @@ func (c *Client) send(ctx context.Context, req request, address string) (answere
 	if err != nil {
 		return answered{}, err
 	}
-	began, class := time.Now(), l.measured(req.class)
+	began, class, ahead := time.Now(), l.measured(req.class), l.Pending()
 	reply, err := l.Do(ctx, c.message(req))
 	if err == nil {
 		now := time.Now()
-		l.note(class, now, now.Sub(began))
+		l.note(class, now, now.Sub(began), ahead)
 	}
 	return c.take(reply, address, err)
 }

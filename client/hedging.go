@@ -25,7 +25,7 @@ func (c *Client) sendHedged(ctx context.Context, req request, address string) (a
 		select {
 		case call := <-h.events:
 			if call == nil {
-				first.link.note(req.class, time.Now(), hedgeDelay) // the real time is longer, and nobody may wait for it
+				first.link.note(req.class, time.Now(), hedgeDelay, first.ahead) // the real time is longer, and nobody may wait for it
 				others := c.candidates(req)
 				if i := slices.IndexFunc(others, func(a string) bool { return a != address }); i >= 0 && c.budget.allowHedge(int(first.link.valueBytes.Load())) {
 					_ = second.start(c, req, others[i], deadline) // the first one may still succeed
@@ -88,6 +88,7 @@ type hedgedCall struct {
 	id      uint64
 	began   time.Time
 	class   class
+	ahead   int
 	running bool
 	reply   *kvv1.SessionReply
 	err     error
@@ -97,7 +98,7 @@ func (h *hedgedCall) start(c *Client, req request, address string, deadline time
 	if h.link, err = c.link(address); err != nil {
 		return err
 	}
-	h.began, h.class = time.Now(), h.link.measured(req.class)
+	h.began, h.class, h.ahead = time.Now(), h.link.measured(req.class), h.link.Pending()
 	h.id, err = h.link.Start(c.message(req), deadline, h.done)
 	h.running = err == nil
 	return err
@@ -106,7 +107,7 @@ func (h *hedgedCall) start(c *Client, req request, address string, deadline time
 func (h *hedgedCall) note(reply *kvv1.SessionReply, err error) {
 	if h.reply, h.err = reply, err; err == nil {
 		now := time.Now()
-		h.link.note(h.class, now, now.Sub(h.began))
+		h.link.note(h.class, now, now.Sub(h.began), h.ahead)
 		h.link.valueBytes.Store(int64(len(reply.GetGet().GetValue())))
 	}
 }

@@ -49,6 +49,8 @@ type latency struct {
 	mu   sync.Mutex
 	mean float64 // ns
 	at   time.Time
+	// ahead is the mean number of this client's calls that were under way when a call began.
+	ahead float64
 }
 
 // The time constants by which earlier samples lose weight, and by which the average decays.
@@ -66,8 +68,8 @@ func (l *link) measured(c class) class {
 	return c
 }
 
-// note adds a sample: a request that was answered after some time, or has taken that long so far.
-func (l *link) note(c class, now time.Time, took time.Duration) {
+// note adds a sample: a request that was answered after some time, or has taken that long so far. It began behind so many other calls.
+func (l *link) note(c class, now time.Time, took time.Duration, ahead int) {
 	if c == unmeasured {
 		return
 	}
@@ -76,14 +78,18 @@ func (l *link) note(c class, now time.Time, took time.Duration) {
 	defer p.mu.Unlock()
 	p.mean = float64(took) + (p.mean-float64(took))*math.Exp(-float64(now.Sub(p.at))/float64(latencyMean))
 	p.at = now
+	p.ahead += (float64(ahead) - p.ahead) / spreadThreshold
 }
 
-// now returns the average in nanoseconds, or 0 if there is none.
-func (p *latency) now(now time.Time) float64 {
+// callTime is about how much longer a call takes for each one that is under way before it.
+const callTime = 100 * time.Microsecond
+
+// now returns the average in nanoseconds, or 0 if there is none, and how much of it the client's own calls may have caused.
+func (p *latency) now(now time.Time) (mean, queueing float64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mean == 0 {
-		return 0
+		return 0, 0
 	}
-	return p.mean * math.Exp(-float64(now.Sub(p.at))/float64(latencyMemory))
+	return p.mean * math.Exp(-float64(now.Sub(p.at))/float64(latencyMemory)), p.ahead * float64(callTime)
 }

@@ -69,8 +69,9 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 		if l == nil || !l.Up() || v.unhealthy[n.Incarnation] || c.avoids(n.Address) {
 			return
 		}
-		all = append(all, candidate{address: n.Address, turn: l.turn, load: float64(l.Pending()), latency: l.latencies[req.class].now(now), tie: rand.Uint32()})
-		all[len(all)-1].busy = now.UnixNano()-l.busyAt.Load() < int64(spreadFor)
+		cand := candidate{address: n.Address, turn: l.turn, load: float64(l.Pending()), busy: now.UnixNano()-l.busyAt.Load() < int64(spreadFor), tie: rand.Uint32()}
+		cand.latency, cand.queueing = l.latencies[req.class].now(now)
+		all = append(all, cand)
 	})
 	if len(all) == 0 {
 		return ""
@@ -149,7 +150,8 @@ func (c *Client) candidates(req request) []string {
 		case l == nil:
 			cand.rank += 1 // not known: after a replica that answers
 		case l.Up():
-			cand.load, cand.latency = float64(l.Pending()), l.latencies[req.class].now(now)
+			cand.load = float64(l.Pending())
+			cand.latency, cand.queueing = l.latencies[req.class].now(now)
 		case l.tried():
 			cand.rank += 8 // does not answer
 		default:
@@ -243,14 +245,15 @@ func (c *Client) connected(ctx context.Context, req request, address string) str
 
 // candidate is an address that a request may be sent to. Lower values are better.
 type candidate struct {
-	address string
-	rank    int
-	load    float64 // calls under way
-	latency float64
-	slow    bool   // more than twice as slow as the fastest one
-	busy    bool   // it has lately used nearly all its CPU
-	turn    uint32 // its place in the order of this client
-	tie     uint32 // random
+	address  string
+	rank     int
+	load     float64 // calls under way
+	latency  float64
+	queueing float64 // the part of latency that this client may have caused
+	slow     bool    // more than twice as slow as the fastest one
+	busy     bool    // it has lately used nearly all its CPU
+	turn     uint32  // its place in the order of this client
+	tie      uint32  // random
 }
 
 func (a candidate) compareTurn(b candidate) int { return cmp.Compare(a.turn, b.turn) }
@@ -269,7 +272,7 @@ func (a candidate) compare(b candidate) int {
 }
 
 // weigh multiplies the load of each candidate that is more than twice as slow as the fastest one by how much slower it
-// is.
+// is. Queueing is no reason: the usual coordinator would always look slower than the idle ones.
 func weigh(all []candidate) {
 	fastest := math.Inf(1)
 	for _, c := range all {
@@ -278,8 +281,8 @@ func weigh(all []candidate) {
 		}
 	}
 	for i, c := range all {
-		if slow := c.latency / fastest; slow > 2 {
-			all[i].load, all[i].slow = (c.load+1)*slow, true
+		if c.latency-c.queueing > 2*fastest {
+			all[i].load, all[i].slow = (c.load+1)*c.latency/fastest, true
 		}
 	}
 }

@@ -1,6 +1,9 @@
 package client
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
 
 func TestCallsGoInRuns(t *testing.T) {
 	for name, test := range map[string]struct {
@@ -15,6 +18,28 @@ func TestCallsGoInRuns(t *testing.T) {
 		test.last.turn, test.other.turn = 1, 2
 		if got := inRuns([]candidate{test.other, test.last}, 1); (got == test.last) != test.stays {
 			t.Errorf("%s: the next call goes to %+v", name, got)
+		}
+	}
+}
+
+func TestOwnCallsDoNotMakeANodeSlow(t *testing.T) {
+	for name, test := range map[string]struct {
+		took  time.Duration
+		ahead int
+		slow  bool
+	}{
+		"a single caller": {3 * time.Millisecond, 0, true},
+		"many callers":    {3 * time.Millisecond, 50, false},
+		"a distant node":  {20 * time.Millisecond, 50, true},
+	} {
+		var l link
+		now, all := time.Now(), []candidate{{}, {latency: float64(time.Millisecond)}}
+		for range 1000 {
+			l.note(aGet, now, test.took, test.ahead)
+		}
+		all[0].latency, all[0].queueing = l.latencies[aGet].now(now)
+		if weigh(all); all[0].slow != test.slow {
+			t.Errorf("%s: slow is %t", name, all[0].slow)
 		}
 	}
 }
