@@ -122,7 +122,7 @@ func (f *Filler) Run(ctx context.Context) error {
 			if j.Complete || !f.isOpen(t, j) {
 				return nil
 			}
-			defer f.streams.enter()()
+			defer f.streams.enter(ctx, !j.old)()
 			if f.cfg.Fence.Topology() != t {
 				return nil // a newer topology may assign something else
 			}

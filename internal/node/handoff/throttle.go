@@ -122,15 +122,24 @@ func newStreamLimit(cores float64, clientsWrite func() bool) *streamLimit {
 // noteLarge notes that a page of a large vnode has arrived.
 func (l *streamLimit) noteLarge() { l.largeAt.Store(new(time.Now())) }
 
-// enter waits until a vnode may be filled. The caller must call leave.
-func (l *streamLimit) enter() (leave func()) {
+// enter waits until a vnode may be filled. The caller must call leave. Unless it is urgent, leave keeps the turn for as long
+// again: clients then have the cores to themselves half of the time.
+func (l *streamLimit) enter(ctx context.Context, urgent bool) (leave func()) {
 	for {
 		if at := l.largeAt.Load(); at == nil || time.Since(*at) >= largeFor || !l.clientsWrite() {
 			return func() {}
 		}
 		select {
 		case l.running <- struct{}{}:
-			return func() { <-l.running }
+			began := time.Now()
+			return func() {
+				if !urgent {
+					rest := min(time.Since(began), largeFor)
+					l.largeAt.Store(new(l.largeAt.Load().Add(rest)))
+					pause(ctx, rest)
+				}
+				<-l.running
+			}
 		case <-time.After(largeFor):
 		}
 	}

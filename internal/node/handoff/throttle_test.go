@@ -81,15 +81,16 @@ func TestPaceFollowsCommits(t *testing.T) {
 
 func TestLargeVnodesTakeTurnsWhileClientsWrite(t *testing.T) {
 	for name, c := range map[string]struct {
-		cores          float64
-		large, clients bool
-		each, want     time.Duration
+		cores                  float64
+		large, clients, urgent bool
+		each, want             time.Duration
 	}{
-		"two cores":      {2, true, true, time.Second, 4 * time.Second},
-		"four cores":     {4, true, true, time.Second, 2 * time.Second},
-		"small vnodes":   {2, false, true, time.Second, time.Second},
-		"no clients":     {2, true, false, time.Second, time.Second},
-		"a source hangs": {2, true, true, time.Minute, time.Minute + largeFor},
+		"two cores":      {2, true, true, true, time.Second, 4 * time.Second},
+		"a move":         {2, true, true, false, time.Second, 8 * time.Second},
+		"four cores":     {4, true, true, true, time.Second, 2 * time.Second},
+		"small vnodes":   {2, false, true, false, time.Second, time.Second},
+		"no clients":     {2, true, false, false, time.Second, time.Second},
+		"a source hangs": {2, true, true, true, time.Minute, time.Minute + largeFor},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l, began := newStreamLimit(c.cores, func() bool { return c.clients }), time.Now()
@@ -97,7 +98,7 @@ func TestLargeVnodesTakeTurnsWhileClientsWrite(t *testing.T) {
 				l.noteLarge()
 			}
 			each(make([]job, fillWorkers), func(job) {
-				defer l.enter()()
+				defer l.enter(t.Context(), c.urgent)()
 				time.Sleep(c.each)
 			})
 			if took := time.Since(began); took != c.want {
