@@ -131,7 +131,7 @@ type largeRun struct {
 	*largeBench
 	name     string
 	timeline *timeline
-	loadRate float64
+	loadTook time.Duration
 }
 
 func (b *largeBench) measure(ctx context.Context, k kind) error {
@@ -153,6 +153,12 @@ func (b *largeBench) measure(ctx context.Context, k kind) error {
 		r.name += strings.TrimPrefix(" "+version, " "+k.name)
 		if err := r.fill(ctx); err != nil {
 			return errors.Join(s.check(), err)
+		}
+		if p, ok := s.(*postgres); ok {
+			if err := p.index(ctx); err != nil {
+				return err
+			}
+			r.loadTook = time.Since(r.timeline.began)
 		}
 		if err := r.settle(ctx); err != nil {
 			return err
@@ -198,7 +204,7 @@ func (r *largeRun) fill(ctx context.Context) error {
 	if err := ycsb.Fill(ctx, r.config(uniformGets)); err != nil {
 		return fmt.Errorf("cannot store the records, after %.0f s: %w", time.Since(r.timeline.began).Seconds(), err)
 	}
-	r.loadRate = float64(r.records) / time.Since(r.timeline.began).Seconds()
+	r.loadTook = time.Since(r.timeline.began)
 	return nil
 }
 
@@ -227,6 +233,6 @@ func (r *largeRun) workloads(ctx context.Context) error {
 		}
 		rates = append(rates, number(res.PerSecond))
 	}
-	r.compared.add(r.name, number(r.loadRate), rates[2], rates[1], rates[0])
+	r.compared.add(r.name, number(float64(r.records)/r.loadTook.Seconds()), rates[2], rates[1], rates[0])
 	return nil
 }

@@ -76,7 +76,16 @@ func (p *postgres) start(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	_, err = p.pool.Exec(ctx, "create table records (key bytea primary key, value bytea)") // waits for a standby
+	_, err = p.pool.Exec(ctx, "create table records (key bytea not null, value bytea)") // waits for a standby
+	return err
+}
+
+// index ends the load, as PostgreSQL's manual advises. An index that grows beyond memory takes many times as long, and is larger.
+func (p *postgres) index(ctx context.Context) error {
+	_, err := p.pool.Exec(ctx, "alter table records add primary key (key)")
+	if err == nil {
+		_, err = p.pool.Exec(ctx, "vacuum analyze records") // else autovacuum does it beside the workloads
+	}
 	return err
 }
 
