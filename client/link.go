@@ -84,12 +84,13 @@ func (l *link) note(c class, now time.Time, took time.Duration, ahead int) {
 // callTime is about how much longer a call takes for each one that is under way before it.
 const callTime = 100 * time.Microsecond
 
-// now returns the average in nanoseconds, or 0 if there is none, and how much of it the client's own calls may have caused.
+// now returns the average in nanoseconds, or 0 if there is none, and how much of it the client's own calls may have caused. That part is bounded:
+// a distant node has many calls under way because it is slow.
 func (p *latency) now(now time.Time) (mean, queueing float64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mean == 0 {
 		return 0, 0
 	}
-	return p.mean * math.Exp(-float64(now.Sub(p.at))/float64(latencyMemory)), p.ahead * float64(callTime)
+	return p.mean * math.Exp(-float64(now.Sub(p.at))/float64(latencyMemory)), min(p.ahead, spreadThreshold) * float64(callTime)
 }

@@ -28,9 +28,10 @@ func TestOwnCallsDoNotMakeANodeSlow(t *testing.T) {
 		ahead int
 		slow  bool
 	}{
-		"a single caller": {3 * time.Millisecond, 0, true},
-		"many callers":    {3 * time.Millisecond, 50, false},
-		"a distant node":  {20 * time.Millisecond, 50, true},
+		"a single caller":                     {3 * time.Millisecond, 0, true},
+		"many callers":                        {3 * time.Millisecond, 50, false},
+		"a distant node":                      {20 * time.Millisecond, 50, true},
+		"a distant node with very many calls": {20 * time.Millisecond, 500, true},
 	} {
 		var l link
 		now, all := time.Now(), []candidate{{}, {latency: float64(time.Millisecond)}}
