@@ -68,15 +68,33 @@ func (c *headerCache) fingerprint(k storeKey) uint64 {
 	return maphash.Bytes(c.seed, k.bytes) + uint64(c.generations[k.bytes[placeKeyLen-1]])
 }
 
-// forget invalidates the headers of a range, and maybe others: the cache does not know its keys.
-func (c *headerCache) forget(r keyRange) {
-	if p, err := decodePlace([]byte(r.lower)); err != nil || r.lower[0] != kindRecord || r.upper > rangeOf(p).upper {
-		c.resize(0)
-	} else if c.used > 0 {
-		if c.generations == nil {
-			c.generations = new([256]uint32)
+// generationSet says which generations of a headerCache end.
+type generationSet [256]bool
+
+// generationsOf returns the generations that have the headers of some ranges, and maybe others: the cache does not know its keys.
+func generationsOf(ranges []keyRange) (set generationSet, all bool) {
+	for _, r := range ranges {
+		if p, err := decodePlace([]byte(r.lower)); err != nil || r.lower[0] != kindRecord || r.upper > rangeOf(p).upper {
+			return set, true
 		}
-		c.generations[r.lower[placeKeyLen-1]]++
+		set[r.lower[placeKeyLen-1]] = true
+	}
+	return set, false
+}
+
+// forget invalidates the headers of some generations, or of all.
+func (c *headerCache) forget(set *generationSet, all bool) {
+	if all || c.used == 0 {
+		c.resize(0)
+		return
+	}
+	if c.generations == nil {
+		c.generations = new([256]uint32)
+	}
+	for i, ends := range set {
+		if ends {
+			c.generations[i]++
+		}
 	}
 }
 

@@ -311,12 +311,11 @@ func (s *suspension) end() {
 func (l *latches) purge(ranges ...keyRange) {
 	task := l.background.Begin()
 	defer task.End()
+	generations, all := generationsOf(ranges)
 	for i := range l.stripes {
 		s := &l.stripes[i]
 		l.hold(s)
-		for _, r := range ranges {
-			s.mu.records.headers.forget(r)
-		}
+		s.mu.records.headers.forget(&generations, all)
 		keys := append(s.mu.versions.keys(), s.mu.records.keys()...)
 		for _, k := range keys {
 			at := sort.Search(len(ranges), func(i int) bool { return ranges[i].lower > k })
