@@ -2,7 +2,6 @@ package storage
 
 import (
 	"bytes"
-	"cmp"
 	"container/heap"
 	"context"
 	"errors"
@@ -174,6 +173,43 @@ func (s *Store) Scan(namespace uint32, vnodes []uint32, start, end []byte, visit
 	return moment.Scan(namespace, vnodes, start, end, visit)
 }
 
+// Range is a range of the keys of one place. An empty End means no end.
+type Range struct {
+	Place
+	Start, End []byte
+	Reverse    bool
+	// Unsynced is for records that are durable elsewhere. They may be visited before they are on this disk.
+	Unsynced bool
+}
+
+// ScanRange is Scan for one vnode, in either direction.
+func (s *Store) ScanRange(r Range, visit func(key, rec []byte) bool) error {
+	lower, upper := recordRange(r.Place, r.Start, r.End)
+	if bytes.Compare(lower, upper) >= 0 {
+		return nil
+	}
+	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
+	if err != nil {
+		return readError(err)
+	}
+	defer it.Close()
+	if !r.Unsynced {
+		if err := s.waitInflight(); err != nil {
+			return err
+		}
+	}
+	first, next := (*pebble.Iterator).First, (*pebble.Iterator).Next
+	if r.Reverse {
+		first, next = (*pebble.Iterator).Last, (*pebble.Iterator).Prev
+	}
+	for valid := first(it); valid; valid = next(it) {
+		if value, err := it.ValueAndErr(); err != nil || !visit(it.Key()[placeKeyLen:], value) {
+			return s.valueError(err)
+		}
+	}
+	return s.valueError(it.Error())
+}
+
 // Snapshot is the store as it was at one moment. It keeps on disk what was removed since, and
 // is not safe for concurrent use.
 type Snapshot struct {
@@ -203,14 +239,21 @@ func (s *Snapshot) Close() {
 
 // Scan is Store.Scan at the moment of the snapshot.
 func (s *Snapshot) Scan(namespace uint32, vnodes []uint32, start, end []byte, visit func(vnode uint32, key, rec []byte) bool) error {
-	m := &vnodeMerger{base: s.base}
+	if len(vnodes) == 0 {
+		return nil
+	}
+	m, err := newMerger(s.base, namespace, vnodes)
+	if err != nil {
+		return readError(err)
+	}
 	defer m.close()
 	for _, v := range vnodes {
 		if err := m.add(namespace, v, start, end); err != nil {
 			return s.engine.valueError(err)
 		}
-		s.task.Step(blockBytes) // hundreds of seeks take as long as the rest of a page
+		s.task.Step(blockBytes / 4) // hundreds of seeks take as long as the rest of a page
 	}
+	heap.Init(m)
 	return s.engine.valueError(m.visit(&s.task, visit))
 }
 
@@ -228,128 +271,4 @@ func (s *Snapshot) ScanVnodes(namespace uint32, vnodes []uint32, start, end []by
 		}
 	}
 	return nil
-}
-
-// visit visits what is left, in key order, until f returns false.
-func (m *vnodeMerger) visit(task *background.Task, f func(vnode uint32, key, rec []byte) bool) error {
-	for m.Len() > 0 {
-		c := m.cursors[0]
-		if c.iter == nil {
-			if found, err := c.open(m.base, c.from); !found { // it finds the same key: all iterators are of one moment
-				return cmp.Or(err, ErrCorrupt)
-			}
-		}
-		value, err := c.iter.ValueAndErr()
-		if err != nil {
-			return err
-		}
-		if task.Step(len(value)); !f(c.vnode, c.key, value) {
-			return nil
-		}
-		if c.at(c.iter.Next()) {
-			if m.Len() > 1 && c.atLargeValue() {
-				c.park()
-			}
-			heap.Fix(m, 0)
-			continue
-		}
-		heap.Pop(m)
-		if err := cmp.Or(c.iter.Error(), c.iter.Close()); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// cursor is a place in one vnode.
-//
-// An iterator keeps a block of each level in memory, and a block is at least as large as a value. With values of 1 MiB, the iterators
-// of 256 vnodes would take more memory than a node needs for everything else. So a cursor with large blocks is parked: it has no
-// iterator until its key is the next one.
-type cursor struct {
-	vnode uint32
-	iter  *pebble.Iterator
-	key   []byte
-	// from is where a parked cursor continues, and upper is where its range ends.
-	from, upper []byte
-}
-
-// A cursor is parked at a value above parkedValueBytes, or if it had to load more than parkedBlockBytes, as stored, to find its key.
-const (
-	parkedValueBytes = 2 * iteratorBytes
-	parkedBlockBytes = 4 * iteratorBytes
-)
-
-// open gives the cursor an iterator at the first key from lower on, and reports whether there is such a key.
-func (c *cursor) open(base *pebble.Iterator, lower []byte) (bool, error) {
-	it, err := base.Clone(pebble.CloneOptions{IterOptions: &pebble.IterOptions{LowerBound: lower, UpperBound: c.upper}})
-	if err != nil {
-		return false, err
-	}
-	if !it.First() {
-		return false, cmp.Or(it.Error(), it.Close())
-	}
-	c.iter = it
-	return c.at(true), nil
-}
-
-func (c *cursor) at(valid bool) bool {
-	if valid {
-		c.key = c.iter.Key()[placeKeyLen:]
-	}
-	return valid
-}
-
-func (c *cursor) atLargeValue() bool {
-	value := c.iter.LazyValue()
-	return value.Len() > parkedValueBytes
-}
-
-func (c *cursor) park() {
-	c.from = bytes.Clone(c.iter.Key())
-	c.iter.Close() // an iterator that is at a key has no error
-	c.iter, c.key = nil, c.from[placeKeyLen:]
-}
-
-// vnodeMerger visits the records of several vnodes in key order. It is a heap of cursors, the smallest
-// key first.
-type vnodeMerger struct {
-	base    *pebble.Iterator
-	cursors []*cursor
-}
-
-func (m *vnodeMerger) add(namespace, vnode uint32, start, end []byte) error {
-	lower, upper := recordRange(Place{namespace, vnode}, start, end)
-	if len(end) > 0 && bytes.Compare(lower, upper) >= 0 {
-		return nil
-	}
-	c := &cursor{vnode: vnode, upper: upper}
-	if found, err := c.open(m.base, lower); !found {
-		return err
-	}
-	if m.Len() > 0 && (c.atLargeValue() || c.iter.Stats().InternalStats.BlockBytes > parkedBlockBytes) {
-		c.park()
-	}
-	heap.Push(m, c)
-	return nil
-}
-
-func (m *vnodeMerger) close() {
-	for _, c := range m.cursors {
-		if c.iter != nil {
-			c.iter.Close() // errors were seen when the iterator was used
-		}
-	}
-}
-
-func (m *vnodeMerger) Len() int { return len(m.cursors) }
-func (m *vnodeMerger) Less(i, j int) bool {
-	return bytes.Compare(m.cursors[i].key, m.cursors[j].key) < 0
-}
-func (m *vnodeMerger) Swap(i, j int) { m.cursors[i], m.cursors[j] = m.cursors[j], m.cursors[i] }
-func (m *vnodeMerger) Push(x any)    { m.cursors = append(m.cursors, x.(*cursor)) }
-func (m *vnodeMerger) Pop() any {
-	last := m.cursors[len(m.cursors)-1]
-	m.cursors = m.cursors[:len(m.cursors)-1]
-	return last
 }
