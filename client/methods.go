@@ -15,6 +15,7 @@ const (
 	withCondition optionSet = 1 << iota // IfAbsent, IfPresent, IfVersion, IfUnchanged
 	withReplica                         // FromReplica
 	withMinVersion
+	withReverse
 	withShare
 	withFrom // From, FromTime
 	withUntil
@@ -42,6 +43,8 @@ func (c *Client) checkOptions(method string, can optionSet, cc *callConfig) erro
 		return invalid("replica", "%s cannot have the option FromReplica: only Get reads a single replica", method)
 	case lacks(withMinVersion) && !cc.minVersion.IsZero():
 		return invalid("min_version", "%s cannot have the option MinVersion, which is for one key: use Get", method)
+	case lacks(withReverse) && cc.reverse:
+		return invalid("reverse", "%s cannot have the option Reverse: only Scan and ScanPage read backwards", method)
 	case lacks(withShare) && w.shares > 1:
 		return invalid("share", "%s cannot have the option Share: only Watch and Mirror divide the keys", method)
 	case lacks(withFrom) && (len(w.token) > 0 || !w.from.IsZero()):

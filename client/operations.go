@@ -269,8 +269,8 @@ func (c *Client) Restore(ctx context.Context, records []Record, opts ...CallOpti
 }
 
 // Scan returns the records of a range in the order of their keys. Each record is as new as one that Get returns
-// during the scan, but the records are no snapshot of one moment. The deadline of ctx is for the whole scan. Scan
-// uses the options R, Repair and Namespace.
+// during the scan, but the records are no snapshot of one moment. Only a page within a partition of a conditional
+// namespace is: see ScanPage. The deadline of ctx is for the whole scan. Scan uses the options R, Repair, Reverse and Namespace.
 //
 //	for rec, err := range c.Scan(ctx, client.Range{Prefix: []byte("user/")}) {
 //		if err != nil {
@@ -322,19 +322,24 @@ func (c *Client) ScanPage(ctx context.Context, r Range, resume []byte, opts ...C
 
 // scanPage is ScanPage. Only a page that is not large is sure to fit into a batch.
 func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large bool, opts []CallOption) (records []Record, token []byte, err error) {
-	cc, err := c.config("a scan", ofRanges, opts)
+	cc, err := c.config("a scan", ofRanges|withReverse, opts)
 	if err != nil {
 		return nil, nil, err
 	}
 	if r.Limit < 0 {
 		return nil, nil, fmt.Errorf("%w: limit is %d: want 0 (all) or more", ErrInvalidArgument, r.Limit)
 	}
+	key, err := c.partitionOf(ctx, cc, r)
+	if err != nil {
+		return nil, nil, err
+	}
 	a, err := c.do(ctx, request{
-		namespace: cc.namespace, retry: true,
+		key: key, namespace: cc.namespace, retry: true,
 		make: func(epoch, clientToken uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{
 				Namespace: cc.namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), ResumeToken: resume,
 				KeysOnly: r.KeysOnly, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair), Token: clientToken, Epoch: epoch, LargePages: large,
+				Reverse: cc.reverse,
 			}}}
 		},
 	})

@@ -95,6 +95,7 @@ type callConfig struct {
 	ttl        time.Duration
 	expiresAt  time.Time
 	trace      bool
+	reverse    bool
 	minVersion Version
 	replica    string
 	noRetries  bool
@@ -159,6 +160,10 @@ func TTL(d time.Duration) CallOption { return func(c *callConfig) { c.ttl = d } 
 // ExpiresAt makes the value of a put expire at a time, rounded down to whole milliseconds, however long the call takes. If
 // the time has passed, the value expires at once. It counts instead of TTL, and instead of the argument of SetTTL.
 func ExpiresAt(at time.Time) CallOption { return func(c *callConfig) { c.expiresAt = at } }
+
+// Reverse makes Scan and ScanPage return a range from its last key to its first. Start and End keep their meaning. The range must be
+// within one partition.
+func Reverse() CallOption { return func(c *callConfig) { c.reverse = true } }
 
 // Traced records the timeline of a call: see Client.Trace.
 func Traced() CallOption { return func(c *callConfig) { c.trace = true } }

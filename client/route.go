@@ -121,10 +121,11 @@ func (c *Client) spread(address string) {
 func (c *Client) replicas(v *view, req request, visit func(*topology.Node)) {
 	t := v.topology
 	n := t.Width()
-	if ns := t.Namespace(req.namespace); ns != nil {
+	ns := t.Namespace(req.namespace)
+	if ns != nil {
 		n = ns.N
 	}
-	for _, s := range t.Slots(t.VnodeOf(req.key), n) {
+	for _, s := range t.Slots(t.VnodeOf(ns, req.key), n) {
 		if node := t.Node(s.Read); node != nil {
 			visit(node)
 		}

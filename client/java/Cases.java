@@ -130,6 +130,7 @@ final class Cases {
             case "r" -> Kvasir.r((String) field.getValue());
             case "request_id" -> Kvasir.requestId((String) field.getValue());
             case "keys_only" -> Kvasir.KEYS_ONLY;
+            case "reverse" -> Kvasir.REVERSE;
             case "in_order" -> Kvasir.IN_ORDER;
             case "from_start" -> Kvasir.FROM_START;
             case "condition", "if" -> switch ((String) field.getValue()) {

@@ -50,6 +50,8 @@ public final class Kvasir {
     public static Option limit(long records) { return new Option("limit", Long.toString(records)); }
     public static Option from(String token) { return new Option("token", Objects.requireNonNull(token)); }
     public static final Option KEYS_ONLY = new Option("keys_only", "true"), IN_ORDER = new Option("in_order", "true");
+    /** Makes a scan within one partition begin with its last key. */
+    public static final Option REVERSE = new Option("reverse", "true");
     public static final Option FROM_START = new Option("from_start", "true");
     public static byte[] utf8(String text) { return text.getBytes(UTF_8); }
 
@@ -190,7 +192,7 @@ public final class Kvasir {
                 last = record.key.clone();
                 if (!each.test(record) || --left == 0) return;
             }
-            if (last != before) query.put("start", start(last).value);
+            if (last != before) query.put(query.containsKey("reverse") ? "end" : "start", start(last).value);
             else if (!page.bounded) return; // an older node does not say whether a page is whole, so only an empty one is the last
         }
     }

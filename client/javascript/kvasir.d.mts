@@ -166,12 +166,14 @@ export class Client {
     }) | undefined, ...more: never[]): Promise<(bigint | null)[]>;
     /**
      * Yields records in the order of their keys, all of them or an error. The timeout counts for each page.
-     * @param {KeyRange & CallOptions & { r?: Quorum, limit?: number, keysOnly?: boolean }} [range] @returns {AsyncGenerator<ReadRecord, void>}
+     * @param {KeyRange & CallOptions & { r?: Quorum, limit?: number, keysOnly?: boolean, reverse?: boolean }} [range]
+     * @returns {AsyncGenerator<ReadRecord, void>}
      */
     scan(range?: (KeyRange & CallOptions & {
         r?: Quorum | undefined;
         limit?: number | undefined;
         keysOnly?: boolean | undefined;
+        reverse?: boolean | undefined;
     }) | undefined, ...more: never[]): AsyncGenerator<ReadRecord, void>;
     /**
      * Yields every change at least once, for as long as it is iterated. It has begun with its first watermark.

@@ -196,12 +196,13 @@ export class Client {
 
   /**
    * Yields records in the order of their keys, all of them or an error. The timeout counts for each page.
-   * @param {KeyRange & CallOptions & { r?: Quorum, limit?: number, keysOnly?: boolean }} [range] @returns {AsyncGenerator<ReadRecord, void>}
+   * @param {KeyRange & CallOptions & { r?: Quorum, limit?: number, keysOnly?: boolean, reverse?: boolean }} [range]
+   * @returns {AsyncGenerator<ReadRecord, void>}
    */
   scan(range, /** @type {never[]} */ ...more) {
-    const o = checked("scan", range, [...RANGE, "r", "limit", "keysOnly", ...CALL], more), { limit = Infinity } = o;
+    const o = checked("scan", range, [...RANGE, "r", "limit", "keysOnly", "reverse", ...CALL], more), { limit = Infinity } = o;
     if (!(limit === Infinity || (Number.isInteger(limit) && limit > 0))) throw new TypeError(`limit is ${limit}: want a whole number above 0`);
-    return this.cluster.scan({ ...rangeOf(o), r: o.r, keys_only: o.keysOnly || false }, limit, o);
+    return this.cluster.scan({ ...rangeOf(o), r: o.r, keys_only: o.keysOnly || false, reverse: o.reverse || undefined }, limit, o);
   }
 
   /**
@@ -493,10 +494,12 @@ class Cluster {
 
   /** @param {any} query @param {number} left @param {CallOptions} options @returns {AsyncGenerator<ReadRecord, void>} */
   async *scan(query, left, { signal, timeout }) {
-    for (let after = { last: "", start: query.start, more: true, resume: "", bounded: false }; after.more && left > 0; ) {
+    const bound = query.reverse ? "end" : "start";
+    for (let after = { last: "", start: query[bound], more: true, resume: "", bounded: false }; after.more && left > 0; ) {
       const { last, start, resume, bounded } = after;
       const limit = Math.min(left + (last ? 1 : 0), bounded ? 1000 : 100); // a page may begin with the last key again
-      const page = await this.call("scan", { ...query, start, limit }, undefined, { signal, timeout, prefer: resume ? "page=" + resume : "page" }, pageOf);
+      const prefer = resume ? "page=" + resume : "page";
+      const page = await this.call("scan", { ...query, [bound]: start, limit }, undefined, { signal, timeout, prefer }, pageOf);
       const records = page.records.filter((r, i) => i > 0 || latin1(r.key) !== last).slice(0, left), final = records[records.length - 1];
       if (!final && !page.bounded) return; // an older node does not say whether a page is whole, so only an empty one is the last
       [after, left] = [{ ...page, last: final ? latin1(final.key) : last, start: final ? bytes(final.key) : start }, left - records.length];

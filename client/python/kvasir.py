@@ -220,11 +220,11 @@ class AsyncClient:
         return await self._cluster.call(request, lambda _, b: [r.get("value") for r in json.loads(b)["results"]])
 
     def scan(self, prefix: Data = b"", start: Data = b"", end: Data = b"", r: Quorum = None, *, limit: int | None = None,
-             keys_only: bool = False, timeout: Seconds | None = None) -> AsyncGenerator[Record, None]:
+             keys_only: bool = False, reverse: bool = False, timeout: Seconds | None = None) -> AsyncGenerator[Record, None]:
         """Yields records in the order of their keys, all of them or an error. The timeout counts for each page."""
         if limit is not None and (type(limit) is not int or limit < 1):
             raise ValueError(f"limit is {limit!r}: want a number above 0, or None for all records")
-        return self._cluster.scan({**_range(prefix, start, end, keys_only), "r": r}, limit, timeout)
+        return self._cluster.scan({**_range(prefix, start, end, keys_only), "r": r, "reverse": bool(reverse) or None}, limit, timeout)
 
     def watch(self, prefix: Data = b"", token: str | None = None, from_start: bool = False, *, start: Data = b"", end: Data = b"",
               keys_only: bool = False, in_order: bool = False) -> AsyncGenerator[Change, None]:
@@ -318,9 +318,9 @@ class Client:
         return _run(self._db.transaction(operations, timeout=timeout, request_id=request_id))
 
     def scan(self, prefix: Data = b"", start: Data = b"", end: Data = b"", r: Quorum = None, *, limit: int | None = None,
-             keys_only: bool = False, timeout: Seconds | None = None) -> Generator[Record, None, None]:
+             keys_only: bool = False, reverse: bool = False, timeout: Seconds | None = None) -> Generator[Record, None, None]:
         """Yields records in the order of their keys, all of them or an error. The timeout counts for each page."""
-        return _iterate(self._db.scan(prefix, start, end, r, limit=limit, keys_only=keys_only, timeout=timeout))
+        return _iterate(self._db.scan(prefix, start, end, r, limit=limit, keys_only=keys_only, reverse=reverse, timeout=timeout))
 
     def watch(self, prefix: Data = b"", token: str | None = None, from_start: bool = False, *, start: Data = b"", end: Data = b"",
               keys_only: bool = False, in_order: bool = False) -> Generator[Change, None, None]:
@@ -714,8 +714,9 @@ class _Cluster:
         while page.more and left:
             size = min(left + (last is not None), 1000 if page.bounded else 100)  # a page may begin with the last key again
             prefer = {"Prefer": "page=" + page.resume if page.resume else "page"}
-            page = await self.call(_Request("scan", {**query, "start": last or query["start"], "limit": size}, timeout, None, prefer), _page)
-            records = [record for record in page.records if last is None or record.key > last]
+            bound = "end" if query["reverse"] else "start"
+            page = await self.call(_Request("scan", {**query, bound: last or query[bound], "limit": size}, timeout, None, prefer), _page)
+            records = [record for record in page.records if last is None or query["reverse"] or record.key > last]
             if not records and not page.bounded:  # an older node does not say whether a page is whole, so only an empty one is the last
                 return
             for record in records:

@@ -70,7 +70,8 @@ an orchestrator crashed. Backups and restores under way are operations, too.`, `
 repair, hints, time to live, copies for reports, and a feed of its changes.`, `  kvctl namespace ls
   kvctl namespace create orders --n 3 --w quorum --r quorum
   kvctl namespace set orders --w all --read-repair async`,
-			settings.NamespaceLs, settings.NamespaceCreate, settings.NamespaceShow, settings.NamespaceSet, settings.NamespaceSwap, settings.NamespaceDrop),
+			settings.NamespaceLs, settings.NamespaceCreate, settings.NamespaceShow, settings.NamespacePartitions,
+			settings.NamespaceSet, settings.NamespaceSwap, settings.NamespaceDrop),
 		connect.Parent("backup", "Back up namespaces, and restore them", backups.Help, `  kvctl backup create /mnt/backups
   kvctl backup ls s3://company/kvasir
   kvctl backup restore /mnt/backups -n orders --as orders-restored`,

@@ -34,6 +34,8 @@ type namespacesData struct {
 	// HotKeys is nil if NoKeys says why.
 	HotKeys *display.Table
 	NoKeys  string
+	// Largest and Busiest are nil, too, if there are no partitions.
+	Largest, Busiest *display.Table
 }
 
 type namespaceRow struct {
@@ -102,6 +104,10 @@ func (d *namespacesData) addUsage(t *topology.Topology, seen []*topology.Namespa
 	}
 	if d.NoKeys == "" {
 		d.HotKeys, _ = view.HotKeys(t, u.hotKeys, 10)
+	}
+	if d.NoKeys == "" && t.HasPartitions() {
+		d.Largest, _ = view.LargestPartitions(t, u.hotKeys, 10)
+		d.Busiest, _ = view.BusiestPartitions(t, u.hotKeys, 10)
 	}
 }
 

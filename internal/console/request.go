@@ -195,7 +195,7 @@ func (q *request) put(ctx context.Context, l *pageView, c *client.Client, t *top
 	if ns.Reporting.Copies > 0 || ns.AlsoN != 0 {
 		q.Caveat = "A put may also wait for copies for reports, or for a change of N, W or R. These times leave that out."
 	}
-	acknowledged := q.Lanes.acknowledged(t, ns, t.VnodeOf([]byte(q.Key)))
+	acknowledged := q.Lanes.acknowledged(t, ns, t.VnodeOf(ns, []byte(q.Key)))
 	for w := 1; w <= ns.N; w++ {
 		took := "fails"
 		if w <= len(acknowledged) {
@@ -294,7 +294,7 @@ func (q *request) records(ctx context.Context, c *client.Client, t *topology.Top
 	}
 	ctx, cancel := context.WithTimeout(ctx, replicaTimeout)
 	defer cancel()
-	nodes, _ := t.WriteTargets(t.VnodeOf([]byte(q.Key)), ns)
+	nodes, _ := t.WriteTargets(t.VnodeOf(ns, []byte(q.Key)), ns)
 	out := make([]record, len(nodes))
 	var reads sync.WaitGroup
 	for i, node := range nodes {

@@ -137,7 +137,7 @@ func (d *ringData) evaluate(availability *topology.ServiceEvaluator) {
 
 // lookUp finds the vnode and the replicas of the key.
 func (d *ringData) lookUp(availability *topology.ServiceEvaluator, nodes map[uint64]*ringNode) {
-	d.Vnode = d.VnodeOf([]byte(d.Key))
+	d.Vnode = d.VnodeOf(d.Namespace, []byte(d.Key))
 	d.Command = fmt.Sprintf("kvctl ring describe -n %s -- %s", d.Namespace.Name, parse.ShellWord(d.Key))
 	slots := d.Ring[d.Vnode].Slots
 	for _, slot := range slots[:min(len(slots), d.Namespace.N)] {

@@ -21,8 +21,10 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
 	"github.com/kvasirdb/kvasir/internal/node/antientropy"
@@ -30,6 +32,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/feed"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
+	"github.com/kvasirdb/kvasir/internal/node/partitionsize"
 	"github.com/kvasirdb/kvasir/internal/node/peers"
 	"github.com/kvasirdb/kvasir/internal/node/procstat"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
@@ -75,6 +78,7 @@ type Node struct {
 	hints       *replica.Hints
 	assignments *handoff.Assignments
 	scrubber    *scrub.Scrubber
+	partitions  *partitionsize.Monitor
 	// copyGuard finds out whether this directory is an old copy, and positions is a witness for those of other nodes.
 	copyGuard *stalecopy.Guard
 	positions *witness.Keeper
@@ -256,12 +260,17 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.leader = leaderConn{dial: n.transport, addresses: n.topologies.Orchestrators}
 	n.topologies.Adopted, n.topologies.Prepare, n.topologies.Cleanup = n.adopted, n.prepare, n.cleanup
 	n.pool = rpc.NewPool()
+	n.partitions = partitionsize.New(partitionsize.Config{Self: n.id.Incarnation, Store: n.store, Topology: n.fence.Topology, Logger: cfg.Logger, Metrics: n.registry})
 	n.replica = replica.New(replica.Config{
 		Self: n.id.Incarnation, Store: n.store, Clock: n.clock, Fence: n.fence, Hints: n.hints, Logger: cfg.Logger,
 		CatchUp: func(ctx context.Context, epoch uint64, address string) error {
 			return n.topologies.Refresh(ctx, epoch, address)
 		},
 		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.gateways.cursor, Applied: n.topologies.Applied,
+		PartitionFull: n.partitions.Full,
+		Propose: func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult)) {
+			n.coordinator.Propose(epoch, op, done)
+		},
 	})
 	n.peers = peers.New(peers.Config{
 		Self: n.id.Incarnation, Cluster: n.id.ClusterID, Address: cfg.Advertise, Clock: n.clock, Pool: n.pool, Cached: n.replica.ReadCached, Health: n.topologies.Observed,
@@ -276,12 +285,16 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, Logger: cfg.Logger, Metrics: n.registry,
 	})
+	interpreter := redis.NewInterpreter(n.fence.Topology, n.hub, n.scripts)
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,
 		Refresh: n.refreshFrom,
 		Refuse:  n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
 		Reads: func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
+		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
+			return interpreter.Run(ctx, namespace, program, tx)
+		},
 	})
 	n.logKeeper = replica.NewLogKeeper(n.replica)
 	n.feed = feed.New(feed.Config{
@@ -307,7 +320,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 			return err
 		},
 	})
-	n.copies = handoff.NewCopyCompleter(handoff.CopyCompleterConfig{Filler: n.filler, Leased: n.leases.Covers, Clock: cfg.Seams.BootClock})
+	n.copies = handoff.NewCopyCompleter(handoff.CopyCompleterConfig{Filler: n.filler, Leased: n.leases.Covers, FlushHeads: n.coordinator.FlushHeads, Clock: cfg.Seams.BootClock})
 	n.scrubber = scrub.New(scrub.Config{
 		DataDir: cfg.DataDir, Cycle: cfg.ScrubCycle, BytesPerSecond: cfg.ScrubBytesPerSecond, Store: n.store, Fence: n.fence, Repairer: n.repairer, Logger: cfg.Logger, Fatal: cfg.Fatal,
 	})
@@ -449,6 +462,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.scripts.CopyFromPeers(run) })
 	voter(n.replayer.Run)
 	voter(n.repairer.Run)
+	n.workers.Go(func() { n.partitions.Run(run) })
 	n.workers.Go(func() { n.scrubber.Run(run) })
 	n.workers.Go(func() { n.scrubber.Repair(run) })
 	voter(n.collector.Run)

@@ -411,16 +411,22 @@ func (s statusService) GetHotKeys(_ context.Context, r *adminv1.GetHotKeysReques
 	limit := min(cmp.Or(int(r.GetLimit()), hotKeysDefault), hotKeysMax)
 	keys, perSecond, window := s.node.coordinator.HotKeys(limit)
 	resp := &adminv1.GetHotKeysResponse{PerSecond: perSecond, WindowMs: uint64(window.Milliseconds())}
-	for _, k := range keys {
-		resp.Keys = append(resp.Keys, &adminv1.HotKey{
-			NamespaceId: k.Namespace, Key: k.Key, KeyBytes: uint32(k.Bytes), ReadsPerSecond: k.ReadsPerSecond, WritesPerSecond: k.WritesPerSecond,
-		})
+	convert := func(k coordinator.HotKey) *adminv1.HotKey {
+		return &adminv1.HotKey{NamespaceId: k.Namespace, Key: k.Key, KeyBytes: uint32(k.Bytes), ReadsPerSecond: k.ReadsPerSecond, WritesPerSecond: k.WritesPerSecond}
+	}
+	resp.Keys, resp.Partitions = topology.Convert(keys, convert), topology.Convert(s.node.coordinator.HotPartitions(limit), convert)
+	largest := s.node.partitions.Largest()
+	for _, p := range largest[:min(limit, len(largest))] {
+		resp.Largest = append(resp.Largest, &adminv1.PartitionSize{NamespaceId: p.Namespace, Key: []byte(p.Key), Bytes: p.Bytes, Records: p.Records})
 	}
 	return resp, nil
 }
 
 func (s statusService) GetNodeUse(context.Context, *adminv1.GetNodeUseRequest) (*adminv1.GetNodeUseResponse, error) {
 	resp := &adminv1.GetNodeUseResponse{}
+	for p, perSecond := range s.node.coordinator.VnodeLoads() {
+		resp.Loads = append(resp.Loads, &adminv1.VnodeLoad{NamespaceId: p.Namespace, Vnode: p.Vnode, PerSecond: perSecond})
+	}
 	err := s.node.visitUsage(func(p storage.Place, u storage.Use) {
 		resp.Vnodes = append(resp.Vnodes, &adminv1.VnodeUse{NamespaceId: p.Namespace, Vnode: p.Vnode, Bytes: u.Bytes, Records: u.Records})
 	})

@@ -112,6 +112,9 @@ func (n *Node) status() *adminv1.NodeStatus {
 		OldestSyncMs: uint64(n.store.Disk.OldestSync().Milliseconds()),
 		Access:       n.accessStatus(), SupportsConditional: true, Level: uint32(topology.Supported),
 	}
+	for namespace, bytes := range n.partitions.Large() {
+		s.LargePartitions = append(s.LargePartitions, &adminv1.PartitionSize{NamespaceId: namespace, Bytes: bytes})
+	}
 	for _, e := range n.guard.Expiring() {
 		s.Expiring = append(s.Expiring, &adminv1.ExpiringLogin{User: e.User, By: e.By, ExpiresMs: uint64(e.At.UnixMilli())})
 	}

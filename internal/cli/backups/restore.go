@@ -35,9 +35,9 @@ import (
 // restoreFlags are the flags of a restore.
 type restoreFlags struct {
 	backupFlags
-	namespace, as, prefix, file, at string
-	n                               int
-	everything                      bool
+	namespace, as, prefix, file, at, partition string
+	n                                          int
+	everything                                 bool
 }
 
 // restore is a restore from a backup into a cluster.
@@ -120,9 +120,10 @@ docs/operate/recovery.md. With --file the records are written to a file as kvctl
 	l.StringVar(&f.prefix, "prefix", "", "only keys that begin with this")
 	l.StringVar(&f.file, "file", "", "write the records to a file, or to stdout (-), instead of a namespace")
 	l.Var(terminal.CountFlag(&f.n, 1, math.MaxInt), "n", "replicas of each key (default: as many as it had)")
+	l.StringVar(&f.partition, "partition", "", "the `RULE` for partition keys, as in kvctl namespace create (default: the one that it had)")
 	l.BoolVar(&f.everything, "cluster", false, "restore everything into a new, empty cluster: settings, users, and all namespaces")
-	terminal.Excludes(cmd, "cluster", "namespace", "as", "prefix", "file", "at")
-	terminal.Excludes(cmd, "file", "as", "n")
+	terminal.Excludes(cmd, "cluster", "namespace", "as", "prefix", "file", "at", "partition")
+	terminal.Excludes(cmd, "file", "as", "n", "partition")
 	return cmd
 }
 
@@ -250,17 +251,20 @@ func unorderedName(m *backup.Manifest, ns *backup.Namespace, name string, f *res
 }
 
 func restoreText(m *backup.Manifest, ns *backup.Namespace, name string, f *restoreFlags) string {
-	return fmt.Sprintf("%q %q %q %q %d", m.ID, ns.Name, name, f.prefix, f.n)
+	return fmt.Sprintf("%q %q %q %q %d", m.ID, ns.Name, name, f.prefix, f.n) + f.partition
 }
 
 // partial returns the name of the namespace that the records go to, their order, and whether those that are there tell how far
 // an earlier restore came.
-func (r *restore) partial(t *topology.Topology, ns *backup.Namespace, name string) (_ string, _ backup.Order, continues bool) {
+func (r *restore) partial(t *topology.Topology, ns *backup.Namespace, name string, partitioned bool) (_ string, _ backup.Order, continues bool) {
 	// Stored records do not tell how far a restore to a moment has come, and the backup does not tell how much it would have to sort.
 	if r.point != nil {
 		return backup.UnfinishedName(name, fmt.Sprint(restoreText(r.backup, ns, name, r.restoreFlags), " at ", r.point.At.UnixMilli())), backup.ByKeys, false
 	}
 	best := r.from.BestOrder(ns)
+	if partitioned { // neighbouring keys mostly share a vnode
+		best = backup.ByKeys
+	}
 	if earlier := unorderedName(r.backup, ns, name, r.restoreFlags); t.Namespace(earlier) != nil {
 		return earlier, best, false
 	}
@@ -300,7 +304,10 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	if r.n > 0 {
 		settings.N = new(uint32(r.n))
 	}
-	partial, order, continues := r.partial(t, ns, name)
+	if r.partition != "" {
+		settings.Partition = &r.partition
+	}
+	partial, order, continues := r.partial(t, ns, name, cmp.Or(settings.GetPartition(), "key") != "key")
 	if t.Namespace(partial) == nil {
 		_, err := r.cluster.Leader().CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: partial, Settings: settings})
 		if err != nil && kverror.AsError(err).Reason != "NAMESPACE_EXISTS" { // the same restore, started twice, creates it once

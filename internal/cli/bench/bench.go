@@ -259,7 +259,7 @@ func createBenchNamespace(ctx context.Context, cluster *connect.Connection) (str
 		return "", err
 	}
 	name, settings := BenchPrefix+strings.ToLower(rand.Text()[:8]), view.SettingsLike(model.Proto())
-	settings.Conditional = nil
+	settings.Conditional, settings.Partition = nil, nil
 	if feed := model.Feed; feed.On() {
 		settings.FeedMs, settings.FeedValues = new(uint64(feed.Keep.Milliseconds())), new(!feed.KeysOnly)
 	}

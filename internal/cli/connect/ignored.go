@@ -22,8 +22,10 @@ func (c *Connection) refuseIgnored(ctx context.Context, request any) error {
 	}
 	var setting string
 	switch s := r.GetSettings(); {
+	case s.GetPartition() != "" && s.GetPartition() != "key":
+		return c.needLevel(ctx, topology.LevelPartitions, "partitions")
 	case s.GetFeedMs() > 0: // a leader that knows feeds knows the others, too
-		return c.needFeeds(ctx)
+		return c.needLevel(ctx, topology.LevelFeed, "feeds")
 	case s.GetConditional():
 		setting = "conditional namespaces"
 	case s.GetAudit() > topologyv1.AuditMode_AUDIT_MODE_UNSPECIFIED:
@@ -38,13 +40,13 @@ func (c *Connection) refuseIgnored(ctx context.Context, request any) error {
 	return nil
 }
 
-// needFeeds returns an error if an orchestrator is too old to know feeds. As the leader it would make the change without the feed.
-func (c *Connection) needFeeds(ctx context.Context) error {
+// needLevel returns an error if an orchestrator is too old to know a feature. As the leader it would make the change without that.
+func (c *Connection) needLevel(ctx context.Context, level topology.Level, feature string) error {
 	status, _ := c.Leader().GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{}) // the request itself reports what fails
 	for _, o := range status.GetOrchestrators() {
-		if o.GetStatus() != nil && topology.Level(o.GetStatus().GetLevel()) < topology.LevelFeed {
+		if o.GetStatus() != nil && topology.Level(o.GetStatus().GetLevel()) < level {
 			return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
-				"%s runs an older version of Kvasir, which does not know feeds: upgrade all processes of the cluster first", o.GetName())
+				"%s runs an older version of Kvasir, which does not know %s: upgrade all processes of the cluster first", o.GetName(), feature)
 		}
 	}
 	return nil

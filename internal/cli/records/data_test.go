@@ -116,7 +116,7 @@ func testDataDocuments(t *testing.T, f *clitest.Cluster) {
 		t.Errorf("put: %v", put)
 	}
 	get := clitest.Decode(t, f.Run("get", "k", "-o", "json").Want(t, 0).Stdout)
-	if get["key"] != "k" || get["value"] != "v" || get["version"] != put["version"] || get["receipt"].(map[string]any)["vnode"] != float64(top.VnodeOf([]byte("k"))) {
+	if get["key"] != "k" || get["value"] != "v" || get["version"] != put["version"] || get["receipt"].(map[string]any)["vnode"] != float64(top.VnodeOf(nil, []byte("k"))) {
 		t.Errorf("get: %v", get)
 	}
 	f.Run("put", "\xff", "\xfe").Want(t, 0)

@@ -14,6 +14,7 @@ import (
 func Scan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &terminal.RecordFlags{}
 	var l terminal.ListFlags
+	var reverse bool
 	cmd := &cobra.Command{
 		Use:   "scan [PREFIX]",
 		Short: "List records in key order",
@@ -22,10 +23,14 @@ printable is written as a quoted string, and long values are cut on a terminal. 
 keys that begin with it are listed; a * in PREFIX has no special meaning.
 
 Each key is read with a quorum at some time during the scan; there is no snapshot of several keys.
---timeout applies to each page, not to the whole scan. To copy records elsewhere, use kvctl export.`,
+--timeout applies to each page, not to the whole scan. To copy records elsewhere, use kvctl export.
+
+A scan within one partition (kvctl namespace create --partition) asks one vnode, and can run in
+reverse. In a conditional namespace, each of its pages is one moment.`,
 		Example: `  kvctl scan
   kvctl scan user/ --limit 20
   kvctl scan --start m --end n --keys-only
+  kvctl scan -n orders user/42/ --reverse --limit 10
   kvctl scan user/ -o json`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -46,7 +51,11 @@ Each key is read with a quorum at some time during the scan; there is no snapsho
 			r := client.Range{
 				Prefix: []byte(l.Prefix), Start: []byte(l.Start), End: []byte(l.End), Limit: l.Limit, KeysOnly: l.KeysOnly,
 			}
-			n, err := terminal.PrintRecords(term, c.Scan(cmd.Context(), r, f.Options()...), l.KeysOnly)
+			options := f.Options()
+			if reverse {
+				options = append(options, client.Reverse())
+			}
+			n, err := terminal.PrintRecords(term, c.Scan(cmd.Context(), r, options...), l.KeysOnly)
 			if n == 0 && err == nil && strings.HasSuffix(l.Prefix, "*") {
 				term.Warn("no key begins with %s; a * has no special meaning, so leave it out to list all keys with the prefix",
 					parse.Quote(l.Prefix))
@@ -58,5 +67,6 @@ Each key is read with a quorum at some time during the scan; there is no snapsho
 	f.AddRead(cmd)
 	l.AddBounds(cmd)
 	l.AddLimit(cmd)
+	cmd.Flags().BoolVar(&reverse, "reverse", false, "begin with the last key; only within one partition")
 	return cmd
 }

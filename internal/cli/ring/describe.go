@@ -100,8 +100,13 @@ key does not need to exist.`,
 
 func printPlace(term *terminal.Terminal, v *view.Cluster, ns *topology.Namespace, key []byte) error {
 	t := v.Topology
-	vnode, token := t.VnodeOf(key), tokenText(ring.TokenOf(key))
+	hashed, shared := ns.Partition.Of(key)
+	vnode, token := t.VnodeOf(ns, key), tokenText(ring.TokenOf(hashed))
 	doc := append(jsondoc.Bytes("key", key), "namespace", ns.Name, "token", token)
+	if shared {
+		doc = append(doc, jsondoc.Bytes("partition", hashed)...)
+		token += ", of its partition key " + display.Quoted(hashed)
+	}
 	return term.Print(append(doc, vnodeDoc(t, vnode, ns.N)...), func(w io.Writer) {
 		first, last := ring.Range(vnode, t.Vnodes)
 		display.Fields(w,

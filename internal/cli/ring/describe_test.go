@@ -35,7 +35,7 @@ func hold(t *testing.T, f *clitest.Cluster) {
 	stored := make([]int, len(top.Ring))
 	for i, full := 0, 0; full < len(stored); i++ {
 		key := fmt.Append(nil, "key", i)
-		v := top.VnodeOf(key)
+		v := top.VnodeOf(nil, key)
 		if stored[v] == 10 {
 			continue
 		}

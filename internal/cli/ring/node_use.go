@@ -18,6 +18,7 @@ import (
 type nodeUse struct {
 	incarnation    uint64
 	vnodes         []*adminv1.VnodeUse
+	loads          []*adminv1.VnodeLoad
 	records, bytes uint64
 	// perSecond is how many operations it coordinates in a second.
 	perSecond float64
@@ -62,7 +63,7 @@ func askUse(ctx context.Context, cc *grpc.ClientConn) (*nodeUse, error) {
 		return nil, err
 	}
 	u := &nodeUse{
-		incarnation: status.GetIncarnation(), vnodes: resp.GetVnodes(), perSecond: view.OperationsPerSecond(status),
+		incarnation: status.GetIncarnation(), vnodes: resp.GetVnodes(), loads: resp.GetLoads(), perSecond: view.OperationsPerSecond(status),
 		available: status.GetDiskAvailableBytes(),
 	}
 	for _, v := range u.vnodes {

@@ -61,7 +61,9 @@ side is limited for each node, and the slots of a vnode move one after the other
 Strategy even gives every node the same number of slots, as far as zones allow, and moves little
 more than the share of the new nodes. weighted gives every node the same number of bytes, and moves
 nothing while all nodes are within 5% of the mean. split gives each new node half of one node's
-slots: it moves least, but a fourth node leaves the shares at 33, 17, 33 and 17%.`,
+slots: it moves least, but a fourth node leaves the shares at 33, 17, 33 and 17%.
+
+If a namespace has partitions, weighted counts the requests of the last minutes, too.`,
 		Example: `  kvctl ring plan --add 1
   kvctl ring plan --add 3 --strategy split
   kvctl ring plan --strategy weighted --steps
@@ -288,6 +290,9 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 	}
 	if err != nil {
 		return nil, err
+	}
+	for _, n := range holds {
+		c.Loads = append(c.Loads, n.loads...)
 	}
 	p, err := c.Plan(t, holds.holdings(t))
 	if few, ok := errors.AsType[*placement.TooFewNodesError](err); ok {

@@ -13,6 +13,7 @@ import (
 func NamespaceCreate(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &namespaceFlags{}
 	var conditional, database0 bool
+	var rule string
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Create a namespace",
@@ -25,6 +26,15 @@ locks in the client library. Each write then is a round of consensus among the k
 takes one more round trip, and all reads are linearizable. W and R are always quorum. This cannot be
 changed later.
 
+With --partition, keys that belong together share a vnode, so a scan of them asks only that one. In
+a conditional namespace, a transaction or script within a partition takes one round. The rule cannot
+be changed later:
+
+  key          each key is a partition by itself
+  prefix:/:2   the key up to its second /, such as user/42/ of user/42/cart
+  tag          the part in braces, as in Redis Cluster: 42 of user:{42}:cart
+  none         the whole namespace is one partition
+
 With --database-0 the namespace is conditional, too, and becomes database 0 for clients of Redis, so
 that they can use INCR, SET NX, EXPIRE and locks without a SELECT. What they have stored in the
 namespace that was database 0 stays there. Users who have a home keep it (kvctl user show).
@@ -33,12 +43,16 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
 		Example: `  kvctl namespace create orders
   kvctl namespace create events --n 5 --w 40% --r one --read-repair async --ttl 7d
   kvctl namespace create accounts --conditional
+  kvctl namespace create carts --conditional --partition prefix:/:2
   kvctl namespace create shop --feed 24h
   kvctl namespace create redis --database-0`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			settings := f.settings(cmd)
 			if conditional || database0 {
 				settings.Conditional = new(true)
+			}
+			if rule != "key" {
+				settings.Partition = &rule
 			}
 			var resp *adminv1.CreateNamespaceResponse
 			err := playground.Claim(cmd.Context(), cluster, args[0], func() (err error) {
@@ -59,6 +73,7 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
 		},
 	}
 	f.add(cmd)
+	cmd.Flags().StringVar(&rule, "partition", "key", "the `RULE` for partition keys: key, prefix:SEPARATOR:COUNT, tag or none")
 	cmd.Flags().BoolVar(&conditional, "conditional", false, "let writes have conditions, and make reads linearizable")
 	cmd.Flags().BoolVar(&database0, "database-0", false, "make it database 0 for clients of Redis; includes --conditional")
 	return cmd

@@ -74,6 +74,9 @@ func namespaceFields(ns *topology.Namespace) []string {
 		"feed", feedText(ns.Feed),
 		"changed in epoch", topology.EpochString(ns.ChangedEpoch),
 	}
+	if ns.Partition.Groups() {
+		out = append(out, "partition", fmt.Sprintf("%s (%s)", ns.Partition, ns.Partition.Describe()))
+	}
 	if ns.Conditional {
 		out = append(out, "conditional", "yes: a write can depend on what is stored (kvctl put --if-absent, kvctl incr)")
 	}

@@ -40,6 +40,8 @@ type HealthDoc struct {
 	PlainText []string `json:"plain_text"`
 	// ExpiringLogins are the certificates and tokens of users that expire soon. They do not change the status.
 	ExpiringLogins []expiringDoc `json:"expiring_logins"`
+	// LargePartitions are those that near their limit, or have reached it. They do not change the status.
+	LargePartitions []largePartitionDoc `json:"large_partitions,omitempty"`
 	// BackupProblems say what is wrong with the regular backups. They do not change the status.
 	BackupProblems []string             `json:"backup_problems"`
 	Namespaces     []NamespaceHealthDoc `json:"namespaces"`
@@ -54,7 +56,7 @@ func (v *Cluster) Assess() HealthDoc {
 		Status: HealthOK, ControlPlaneAvailable: v.Controlled, ControlProblems: v.ControlProblems(),
 		NodesDown: []display.Object{}, ClocksOff: []display.Object{}, Limitations: []display.Object{}, Disconnected: []display.Object{},
 		Spares: v.spares(), PlainText: v.plainText(), ExpiringLogins: v.expiring(), BackupProblems: []string{},
-		joins: v.Topology.Settings.JoinsAuto(),
+		LargePartitions: v.largePartitions(), joins: v.Topology.Settings.JoinsAuto(),
 	}
 	for _, n := range v.All() {
 		d.addNode(n, n.Availability())
@@ -199,7 +201,8 @@ func (d *HealthDoc) Advice() []string {
 		out = append(out, fmt.Sprintf("other machines can connect without TLS to %s: "+
 			"set tls.cert, tls.key and tls.ca there, or let only trusted machines reach them", strings.Join(d.PlainText, ", ")))
 	}
-	return slices.Concat(out, display.Convert(d.ExpiringLogins, expiringDoc.String), d.BackupProblems, d.ControlProblems)
+	return slices.Concat(out, display.Convert(d.ExpiringLogins, expiringDoc.String), display.Convert(d.LargePartitions, largePartitionDoc.String),
+		d.BackupProblems, d.ControlProblems)
 }
 
 // expiringDoc is a certificate or token that expires soon, and with which a user is connected.

@@ -18,7 +18,18 @@ const hotKeyWidth = 40
 
 // HotKeys adds up what the nodes report about each key, and returns the keys with the most requests as a table, and as documents.
 func HotKeys(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit int) (*display.Table, []display.Object) {
-	tab := display.NewTable("HOT KEY", "NAMESPACE", ">READS/S", ">WRITES/S", ">SHARE")
+	return hottest(t, "HOT KEY", reports, limit)
+}
+
+func namespaceName(t *topology.Topology, id uint32) string {
+	if ns := t.NamespaceByID(id); ns != nil {
+		return ns.Name
+	}
+	return fmt.Sprintf("#%d", id) // dropped
+}
+
+func hottest(t *topology.Topology, title string, reports []*adminv1.GetHotKeysResponse, limit int) (*display.Table, []display.Object) {
+	tab := display.NewTable(title, "NAMESPACE", ">READS/S", ">WRITES/S", ">SHARE")
 	type hotKey struct {
 		namespace uint32
 		key       string
@@ -37,11 +48,8 @@ func HotKeys(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit 
 		return cmp.Or(cmp.Compare(sum[b].reads+sum[b].writes, sum[a].reads+sum[a].writes), strings.Compare(a.key, b.key))
 	})
 	return tab, display.Convert(keys[:min(limit, len(keys))], func(k hotKey) display.Object {
-		key, r, name := []byte(k.key), sum[k], fmt.Sprintf("#%d", k.namespace) // dropped
-		if ns := t.NamespaceByID(k.namespace); ns != nil {
-			name = ns.Name
-		}
-		text, share := display.Shortened(key, hotKeyWidth), (r.reads+r.writes)/max(total, 1)
+		key, r, name := []byte(k.key), sum[k], namespaceName(t, k.namespace)
+		text, share := keyText(key), (r.reads+r.writes)/max(total, 1)
 		if int(k.bytes) > len(key) {
 			text = fmt.Sprintf("%s… (%s)", display.Quoted(key[:display.WholeCharacters(key, hotKeyWidth)]), display.SizeText(int(k.bytes)))
 		}

@@ -19,6 +19,9 @@ func SettingsLike(ns *topologyv1.Namespace) *adminv1.NamespaceSettings {
 		N: &ns.N, ReadRepair: &ns.ReadRepair, RepairChance: &ns.RepairChance, Hints: &ns.Hints, TtlMs: &ns.TtlMs, Audit: &ns.Audit,
 		Conditional: &ns.Conditional,
 	}
+	if ns.GetPartition() != "" {
+		s.Partition = &ns.Partition
+	}
 	if !ns.GetConditional() { // otherwise they cannot be chosen
 		s.WriteQuorum, s.ReadQuorum = &ns.WriteQuorum, &ns.ReadQuorum
 	}
@@ -42,7 +45,7 @@ func NamespaceDoc(ns *topology.Namespace) display.Object {
 		// The number of copies and the timeout are 0 if reporting is off.
 		"reporting", ns.Reporting.Policy.String(), "reporting_copies", ns.Reporting.Copies,
 		"reporting_timeout_ms", ns.Reporting.Timeout.Milliseconds(),
-		"audit", ns.Audit.String(), "conditional", ns.Conditional,
+		"audit", ns.Audit.String(), "conditional", ns.Conditional, "partition", ns.Partition.String(),
 		"feed_ms", ns.Feed.Keep.Milliseconds(), "feed_values", ns.Feed.On() && !ns.Feed.KeysOnly,
 	}
 }

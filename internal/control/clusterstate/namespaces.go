@@ -30,7 +30,7 @@ func checkNamespaceStep(old, next *topology.Namespace) error {
 	swaps := is == swapped && isAlso == swappedAlso && next.Change == old.Change
 	ends := wasAlso != setting{} && isAlso == setting{} && was == is
 	switch {
-	case old.Conditional != next.Conditional:
+	case old.Conditional != next.Conditional, old.Partition != next.Partition:
 	case was == is && wasAlso == isAlso && old.Change == next.Change, begins, swaps, ends:
 		return nil
 	case wasAlso == setting{} && isAlso == setting{} && was.n == is.n && old.ChangesAtOnce(next.W, next.R):

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -362,7 +363,7 @@ func TestStateSurvivesItsEncoding(t *testing.T) {
 		t.Fatal(err)
 	}
 	opts := cmp.Options{
-		cmp.AllowUnexported(quorum.Spec{}),
+		cmp.AllowUnexported(quorum.Spec{}, partition.Rule{}),
 		cmpopts.IgnoreUnexported(clusterstate.State{}, topology.Topology{}, topology.Vnode{}),
 	}
 	if diff := cmp.Diff(c.state, back, opts); diff != "" {

@@ -148,7 +148,10 @@ func createNamespace(s *clusterstate.State, name string, set topology.NamespaceS
 
 // levelOf returns the level that the settings of a namespace need.
 func levelOf(ns *topology.Namespace) uint32 {
-	if ns.Feed.On() {
+	switch {
+	case ns.Partition.Groups():
+		return uint32(topology.LevelPartitions)
+	case ns.Feed.On():
 		return uint32(topology.LevelFeed)
 	}
 	return 0

@@ -61,6 +61,8 @@ func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, c
 		what = "transactions need"
 	case topology.LevelFeed:
 		what = "feeds need"
+	case topology.LevelPartitions:
+		what = "partitions need"
 	}
 	return c.allSupport(what, func(s processStatus) bool { return s.GetLevel() >= cmd.GetLevel() })
 }

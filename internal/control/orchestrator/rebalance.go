@@ -36,7 +36,7 @@ type measuring struct {
 	}
 }
 
-// held returns what the vnodes hold, measured within the last minutes, or nil if that is not known.
+// held returns what the vnodes weigh, measured within the last minutes, or nil if that is not known.
 // It starts a new measurement when one is due.
 func (m *measuring) held(run context.Context, t *topology.Topology) placement.Holdings {
 	m.mu.Lock()
@@ -64,17 +64,19 @@ func (m *measuring) measure(run context.Context, t *topology.Topology) {
 
 func (o *Orchestrator) measure(run context.Context, t *topology.Topology) (placement.Holdings, error) {
 	held := placement.NewHoldings(t)
+	var loads []*adminv1.VnodeLoad
 	for _, n := range t.Members() {
-		uses, err := o.askUse(run, n)
+		use, err := o.askUse(run, n)
 		if err != nil {
 			return nil, fmt.Errorf("asking %s what it holds: %w", n.Name, err)
 		}
-		held.Add(t, uses)
+		held.Add(t, use.GetVnodes())
+		loads = append(loads, use.GetLoads()...)
 	}
-	return held, nil
+	return held.Weights(t, loads), nil
 }
 
-func (o *Orchestrator) askUse(run context.Context, n *topology.Node) ([]*adminv1.VnodeUse, error) {
+func (o *Orchestrator) askUse(run context.Context, n *topology.Node) (*adminv1.GetNodeUseResponse, error) {
 	cc, err := o.transport.NewConn(n.Address)
 	if err != nil {
 		return nil, err
@@ -82,8 +84,7 @@ func (o *Orchestrator) askUse(run context.Context, n *topology.Node) ([]*adminv1
 	defer cc.Close()
 	ctx, cancel := context.WithTimeout(run, measureTimeout)
 	defer cancel()
-	resp, err := adminv1.NewStatusServiceClient(cc).GetNodeUse(ctx, &adminv1.GetNodeUseRequest{})
-	return resp.GetVnodes(), err
+	return adminv1.NewStatusServiceClient(cc).GetNodeUse(ctx, &adminv1.GetNodeUseRequest{})
 }
 
 // holdings returns what the vnodes hold. It is nil if slots are placed by number. known is false if
@@ -109,9 +110,12 @@ func rebalance(s *clusterstate.State, v view) *topologyv1.Command {
 			return nil
 		}
 	}
-	held, known := v.holdings(t)
-	if !known {
-		return nil
+	var held placement.Holdings
+	strategy := t.Settings.Placement
+	if strategy == topology.PlaceWeighted || t.HasPartitions() { // with partitions, the number of slots says little
+		if strategy, held = topology.PlaceWeighted, v.held(); held == nil {
+			return nil
+		}
 	}
 	current, nodes := placement.Of(t), placement.Members(t)
 	// measure returns by how much the fullest node exceeds the mean, and how many vnodes have
@@ -127,7 +131,7 @@ func rebalance(s *clusterstate.State, v view) *topologyv1.Command {
 	if before < r.Threshold && crowded == 0 {
 		return nil
 	}
-	next, err := placement.Place(t, t.Settings.Placement, nodes, held)
+	next, err := placement.Place(t, strategy, nodes, held)
 	if err != nil {
 		return nil // there are enough nodes for the present slots
 	}

@@ -26,11 +26,45 @@ func NewHoldings(t *topology.Topology) Holdings {
 // counts: the others may lack something.
 func (h Holdings) Add(t *topology.Topology, uses []*adminv1.VnodeUse) {
 	for _, u := range uses {
-		i, found := slices.BinarySearchFunc(t.Namespaces, u.GetNamespaceId(), func(ns topology.Namespace, id uint32) int { return cmp.Compare(ns.ID, id) })
-		if found && int(u.GetVnode()) < len(h[i]) {
-			h[i][u.GetVnode()] = max(h[i][u.GetVnode()], u.GetBytes())
+		if held := h.at(t, u.GetNamespaceId(), u.GetVnode()); held != nil {
+			*held = max(*held, u.GetBytes())
 		}
 	}
+}
+
+// busyPerSecond is the load of a cluster from which all of it weighs as much as all bytes. Less weighs less, so that a few requests move
+// nothing.
+const busyPerSecond = 1000
+
+// Weights returns the holdings with the loads of all nodes added, as bytes. Without partitions, load follows the bytes, and is left out.
+func (h Holdings) Weights(t *topology.Topology, loads []*adminv1.VnodeLoad) Holdings {
+	if h == nil || !t.HasPartitions() {
+		return h
+	}
+	out, bytes, perSecond := NewHoldings(t), 0.0, 0.0
+	for i := range h {
+		for v, held := range h[i] {
+			out[i][v], bytes = held, bytes+float64(held)
+		}
+	}
+	for _, l := range loads {
+		perSecond += l.GetPerSecond()
+	}
+	for _, l := range loads {
+		if weight := out.at(t, l.GetNamespaceId(), l.GetVnode()); weight != nil {
+			*weight += uint64(bytes * l.GetPerSecond() / max(perSecond, busyPerSecond))
+		}
+	}
+	return out
+}
+
+// at returns the entry of a vnode of a namespace, or nil.
+func (h Holdings) at(t *topology.Topology, namespace, vnode uint32) *uint64 {
+	i, found := slices.BinarySearchFunc(t.Namespaces, namespace, func(ns topology.Namespace, id uint32) int { return cmp.Compare(ns.ID, id) })
+	if !found || int(vnode) >= len(h[i]) {
+		return nil
+	}
+	return &h[i][vnode]
 }
 
 // slot returns how many bytes a slot of a vnode holds.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // Change says which nodes are to have slots.
@@ -24,6 +25,8 @@ type Change struct {
 	// Remove are nodes whose slots go to others. If they Leave the cluster, they may be spares.
 	Remove []uint64
 	Leave  bool
+	// Loads are those of all nodes, for StrategyWeighted.
+	Loads []*adminv1.VnodeLoad
 }
 
 // Plan is a change of the ring, and what it makes of the nodes.
@@ -99,7 +102,7 @@ func (c *Change) Plan(t *topology.Topology, held Holdings) (*Plan, error) {
 	case c.Leave && !slices.ContainsFunc(Members(t), func(n Node) bool { return slices.Contains(c.Remove, n.ID) }):
 		// Spares leave: the others keep what they have.
 	default:
-		if next, err = Place(t, c.Strategy, members, held); err != nil {
+		if next, err = Place(t, c.Strategy, members, held.Weights(t, c.Loads)); err != nil {
 			return nil, err
 		}
 	}

@@ -28,6 +28,10 @@ const (
 	Check
 	// Restore stores a value with the version that it had, unless the key has a later one.
 	Restore
+	// Commit applies all Parts, or none.
+	Commit
+	// Run runs a Program.
+	Run
 )
 
 // When is the condition of a change.
@@ -68,28 +72,37 @@ const (
 	Locked
 	// Blocked: another transaction has locked the key, so the change has to wait.
 	Blocked
-	// Postponed: the round has written as much as a log of changes takes of one, so the change is left to the next.
+	// Postponed: the round has written as much as one may, so the change is left to the next.
 	Postponed
+
+	// Declined: the program cannot run within a round of this register.
+	Declined
+	// DiskFull: there is no room for values. PartitionFull: there is none for more or longer ones.
+	DiskFull
+	PartitionFull
 )
 
 // Change is what a client wants done to a key.
 type Change struct {
+	Key  []byte
 	Verb Verb
 	When When
 	// Version is for IfVersion and IfUnchanged, ExpiresAt for the latter. For Restore and Resolve, Version is the one that the
-	// value gets.
+	// value gets, and for Restore ExpiresAt, too.
 	Version   record.Version
 	ExpiresAt int64
 	// Value is for Put and Append, By for Add.
-	Value []byte
-	By    int64
-	// Expiry returns when a value expires that gets its time to live at some time, 0 for never. Both are in
-	// milliseconds since 1970.
-	Expiry func(at int64) int64
+	Value  []byte
+	By     int64
+	Expiry Expiry
 	// KeepExpiry makes Put leave the expiry of a present value as it is.
 	KeepExpiry bool
 	// MaxValue is how long a value may become.
 	MaxValue int
+	// Parts are for Commit, each with another key. Program is for Run. With ReadOnly it never writes, and may run any number of times.
+	Parts    []Change
+	Program  Program
+	ReadOnly bool
 
 	// Transaction identifies the request, also if it has no other keys.
 	record.Transaction
@@ -101,6 +114,20 @@ type Change struct {
 	Age         hlc.Timestamp
 	Primary     []byte
 	Secondaries [][]byte
+}
+
+// Expiry says when a value expires, in milliseconds: After it is written, or At a time since 1970. The zero value means never.
+type Expiry struct{ After, At int64 }
+
+// From returns when a value expires that is written at a time, or 0 for never.
+func (e Expiry) From(written int64) int64 {
+	switch {
+	case e.At != 0:
+		return max(e.At, written+1)
+	case e.After != 0:
+		return written + e.After
+	}
+	return 0
 }
 
 // Floor returns the time that the version of a change has to be above.
@@ -119,50 +146,59 @@ type Outcome struct {
 	Verdict Verdict
 	// Version is that of the write.
 	Version record.Version
-	// Number is the result of Add, or the length of the value after Append.
+	// Number is the result of Add, or the length of the value after Append. If a Commit is refused, it is the index of the part.
 	Number int64
+	// Reply is that of a Program, or the numbers of a Commit: see Numbers. If the outcome is Repeated, it may have been dropped.
+	Reply []byte
 	// Present is the record against which the change was evaluated. Its kind is not record.Value if the key had no value.
 	Present record.Record
 	// Repeated is set if an earlier attempt had this outcome. Present is then later than that.
 	Repeated bool
-	// Lock is the one by which the change is blocked.
-	Lock *record.Lock
+	// Lock is the one by which the change is blocked, at LockedKey.
+	Lock      *record.Lock
+	LockedKey []byte
 	// Secondaries are the other keys of the transaction, if this is its primary key and has its lock or commit record.
 	Secondaries [][]byte
-	// Wrote is what the change has written, if anything. It is set only with Found.Logged.
-	Wrote *changelog.Write
 }
 
-// state is a key between two changes of one round.
-type state struct {
-	// rec has neither the lock nor the commit records.
+// State is a key between two changes of one round.
+type State struct {
+	// rec has neither the lock, the commit records nor the replies.
 	rec     record.Record
 	live    bool
 	lock    *record.Lock
 	commits []record.CommitRecord
+	replies record.Replies
+
+	found *Found
+	// at is the time of the round, in milliseconds since 1970.
+	at int64
+	// changed is set if the key has to be written. writes are for the log of changes, if there is one.
+	changed bool
+	writes  []changelog.Write
 }
 
 // remember adds the outcome of a request to the key's ledger.
-func (s *state) remember(t record.Transaction, v Verdict, version record.Version, number int64) {
+func (s *State) remember(t record.Transaction, v Verdict, version record.Version, number int64) {
 	l := s.rec.Ledger
-	l.Requests = l.Requests.With(record.Request{ID: t.ID, Contents: t.Contents, Verdict: uint8(v), Version: version, Number: number})
+	l.Requests = l.Requests.Append(record.Request{ID: t.ID, Contents: t.Contents, Verdict: uint8(v), Version: version, Number: number})
 }
 
 // restore stores a value of a backup, and reports whether it was later than what the key had.
-func (s *state) restore(c *Change, at int64) bool {
+func (s *State) restore(c *Change, at int64) bool {
 	if s.rec.Written().Compare(c.Version) >= 0 {
 		return false
 	}
 	ledger := *s.rec.Ledger
 	// Requests from before the backup could have been applied then.
 	ledger.Written, ledger.Forgotten = c.Version, max(ledger.Forgotten, c.Version.Time)
-	s.rec = record.Record{Kind: record.Value, Payload: c.Value, ExpiresAt: c.Expiry(at), Ledger: &ledger}
+	s.rec = record.Record{Kind: record.Value, Payload: c.Value, ExpiresAt: c.ExpiresAt, Ledger: &ledger}
 	s.live = s.rec.IsLive(at)
 	return true
 }
 
 // present returns the value as clients see it.
-func (s *state) present() record.Record {
+func (s *State) present() record.Record {
 	if !s.live {
 		return record.Record{}
 	}
@@ -170,7 +206,7 @@ func (s *state) present() record.Record {
 }
 
 // meets reports whether the condition of a change is met.
-func (s *state) meets(c *Change) bool {
+func (s *State) meets(c *Change) bool {
 	switch c.When {
 	case IfAbsent:
 		return !s.live
@@ -185,7 +221,7 @@ func (s *state) meets(c *Change) bool {
 }
 
 // apply changes the key, unless the verdict is a refusal. at is the time of the change.
-func (s *state) apply(c *Change, version record.Version, at int64) (_ Verdict, number int64) {
+func (s *State) apply(c *Change, version record.Version, at int64) (_ Verdict, number int64) {
 	if !s.meets(c) {
 		return ConditionFailed, 0
 	}
@@ -196,7 +232,7 @@ func (s *state) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 	case Put:
 		next.Payload, next.ExpiresAt = c.Value, s.rec.ExpiresAt
 		if !s.live || !c.KeepExpiry {
-			next.ExpiresAt = c.Expiry(at)
+			next.ExpiresAt = c.Expiry.From(at)
 		}
 	case Delete:
 		next.Kind = record.Tombstone
@@ -204,13 +240,13 @@ func (s *state) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 		if !s.live {
 			return NoValue, 0
 		}
-		s.rec.ExpiresAt = c.Expiry(at)
+		s.rec.ExpiresAt = c.Expiry.From(at)
 		s.live = s.rec.IsLive(at)
 		return Applied, 0
 	case Add, Append:
 		next.ExpiresAt = s.rec.ExpiresAt
 		if !s.live {
-			next.ExpiresAt = c.Expiry(at)
+			next.ExpiresAt = c.Expiry.From(at)
 		}
 		var refused Verdict
 		if c.Verb == Add {
@@ -231,10 +267,18 @@ func (s *state) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 			return refused, 0
 		}
 	}
+	if next.Kind == record.Value && s.lacksRoom(next.Payload) {
+		return s.found.NoRoom, 0
+	}
 	ledger := *s.rec.Ledger
 	ledger.Written, next.Ledger = version, &ledger
 	s.rec, s.live = next, next.IsLive(at)
 	return Applied, number
+}
+
+// lacksRoom reports whether Found.NoRoom refuses a new value.
+func (s *State) lacksRoom(value []byte) bool {
+	return s.found.NoRoom == DiskFull || s.found.NoRoom == PartitionFull && (!s.live || len(value) > len(s.rec.Payload))
 }
 
 // sum adds to a number in decimal digits.

@@ -9,19 +9,19 @@ import (
 // A put can leave the expiry as it is, and a change can depend on it: the version alone does not tell that it has changed.
 func TestExpiryStays(t *testing.T) {
 	const at, expiry = 1000, 5000
-	fresh := func(at int64) int64 { return at + 100 }
+	fresh := Expiry{After: 100}
 	version := record.Version{Time: 1 << 20, Incarnation: 1}
-	present := state{rec: record.Record{Kind: record.Value, Payload: []byte("old"), ExpiresAt: expiry, Ledger: &record.Ledger{Written: version}}, live: true}
+	present := State{found: &Found{}, rec: record.Record{Kind: record.Value, Payload: []byte("old"), ExpiresAt: expiry, Ledger: &record.Ledger{Written: version}}, live: true}
 	for _, c := range []struct {
 		name    string
-		state   state
+		state   State
 		change  Change
 		verdict Verdict
 		expires int64
 	}{
 		{"a put of a present value", present, Change{Verb: Put, Expiry: fresh}, Applied, at + 100},
 		{"a put that keeps the expiry", present, Change{Verb: Put, Expiry: fresh, KeepExpiry: true}, Applied, expiry},
-		{"the same without a value", state{rec: record.Record{Ledger: &record.Ledger{}}}, Change{Verb: Put, Expiry: fresh, KeepExpiry: true}, Applied, at + 100},
+		{"the same without a value", State{found: &Found{}, rec: record.Record{Ledger: &record.Ledger{}}}, Change{Verb: Put, Expiry: fresh, KeepExpiry: true}, Applied, at + 100},
 		{"unchanged", present, Change{Verb: Put, When: IfUnchanged, Version: version, ExpiresAt: expiry, Expiry: fresh}, Applied, at + 100},
 		{"another expiry", present, Change{Verb: Put, When: IfUnchanged, Version: version, ExpiresAt: expiry + 1, Expiry: fresh}, ConditionFailed, expiry},
 		{"another version", present, Change{Verb: Put, When: IfUnchanged, ExpiresAt: expiry, Expiry: fresh}, ConditionFailed, expiry},
@@ -40,7 +40,7 @@ func TestExpiryStays(t *testing.T) {
 
 // An empty value is no number. Only a key without a value counts as 0.
 func TestEmptyIsNoNumber(t *testing.T) {
-	s := state{rec: record.Record{Kind: record.Value, Ledger: &record.Ledger{}}, live: true}
+	s := State{found: &Found{}, rec: record.Record{Kind: record.Value, Ledger: &record.Ledger{}}, live: true}
 	if verdict, _ := s.apply(&Change{Verb: Add, By: 1}, record.Version{}, 0); verdict != NotANumber {
 		t.Errorf("adding to an empty value has the verdict %d", verdict)
 	}

@@ -40,11 +40,11 @@ func VoteOf(rec record.Record, forgotten hlc.Timestamp, t record.Transaction) Ou
 		ledger = *rec.Ledger
 	}
 	ledger.Forgotten = max(ledger.Forgotten, forgotten)
-	s := state{rec: record.Record{Ledger: &ledger}, lock: rec.Lock(), commits: rec.CommitRecords()}
+	s := State{rec: record.Record{Ledger: &ledger}, lock: rec.Lock(), commits: rec.CommitRecords()}
 	return s.vote(t)
 }
 
-func (s *state) vote(t record.Transaction) Outcome {
+func (s *State) vote(t record.Transaction) Outcome {
 	if l := s.lock; l != nil && l.ID == t.ID && l.Contents == t.Contents {
 		return Outcome{Verdict: Locked, Version: l.Version, Number: l.Number, Secondaries: l.Secondaries, Present: s.rec, Repeated: true}
 	}
@@ -65,7 +65,7 @@ func (s *state) vote(t record.Transaction) Outcome {
 }
 
 // step applies a step of a transaction, and reports whether that has changed the key.
-func (s *state) step(c *Change, version record.Version, at int64) (o Outcome, changed bool) {
+func (s *State) step(c *Change, version record.Version, at int64) (o Outcome, changed bool) {
 	o = s.vote(c.Transaction)
 	switch {
 	case c.Step == Resolve && o.Verdict == Locked:
@@ -88,7 +88,7 @@ func (s *state) step(c *Change, version record.Version, at int64) (o Outcome, ch
 }
 
 // lockFor locks a key that has not voted, or refuses to (rules 1 and 2).
-func (s *state) lockFor(c *Change, version record.Version, at int64) (_ Outcome, changed bool) {
+func (s *State) lockFor(c *Change, version record.Version, at int64) (_ Outcome, changed bool) {
 	if _, taken := s.rec.Ledger.Requests.Find(c.ID); taken || s.lock != nil && s.lock.ID == c.ID {
 		return s.refuse(c, RequestReused, version), true
 	}
@@ -119,13 +119,13 @@ func (s *state) lockFor(c *Change, version record.Version, at int64) (_ Outcome,
 }
 
 // refuse notes that the key refuses a transaction.
-func (s *state) refuse(c *Change, why Verdict, version record.Version) Outcome {
+func (s *State) refuse(c *Change, why Verdict, version record.Version) Outcome {
 	s.remember(c.Transaction, why, version, 0)
 	return Outcome{Verdict: why, Present: s.present()}
 }
 
 // resolve replaces the lock by the new value (rules 3 and 5).
-func (s *state) resolve(written record.Version, at int64) {
+func (s *State) resolve(written record.Version, at int64) {
 	l := s.lock
 	s.rec, s.lock = l.Resolved(s.rec, written), nil
 	s.live = s.rec.IsLive(at)

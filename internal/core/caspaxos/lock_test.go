@@ -38,10 +38,10 @@ func TestSteps(t *testing.T) {
 				f := caspaxos.Found{Record: rec, Full: true, Decided: true, Forgotten: rec.Ledger.Forgotten}
 				c := caspaxos.Change{
 					Transaction: record.Transaction{ID: uint64(words[0][0]), Since: at(1).Time}, Step: caspaxos.Lock, Secondaries: [][]byte{[]byte("other")},
-					Verb: caspaxos.Append, Value: []byte("+" + words[0]), Expiry: never, MaxValue: 100,
+					Verb: caspaxos.Append, Value: []byte("+" + words[0]), MaxValue: 100,
 				}
 				if words[0] == "-" {
-					c = caspaxos.Change{Transaction: record.Transaction{ID: uint64(i + 1), Since: ballot.Time - 1}, Value: []byte("put"), Expiry: never}
+					c = caspaxos.Change{Transaction: record.Transaction{ID: uint64(i + 1), Since: ballot.Time - 1}, Value: []byte("put")}
 				}
 				switch words[1] {
 				case "check":

@@ -168,7 +168,7 @@ func (m *model) decide(s state, j int) {
 	found := p.Found()
 	letter := "ab"[j : j+1]
 	change := caspaxos.Change{
-		Verb: caspaxos.Append, Value: []byte(letter), Expiry: func(int64) int64 { return 0 }, MaxValue: 9, Transaction: record.Transaction{ID: uint64(j + 1), Since: 1}, Sent: w.sent,
+		Verb: caspaxos.Append, Value: []byte(letter), MaxValue: 9, Transaction: record.Transaction{ID: uint64(j + 1), Since: 1}, Sent: w.sent,
 	}
 	if m.noRequests && found.Record.Ledger != nil {
 		ledger := *found.Record.Ledger

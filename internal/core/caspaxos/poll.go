@@ -93,10 +93,17 @@ type Found struct {
 	Forgotten hlc.Timestamp
 	// Clock is the latest clock of the nodes.
 	Clock hlc.Timestamp
-	// Logged says that the namespace has a log of changes, for which Propose sets Outcome.Wrote.
+	// Logged says that the namespace has a log of changes, for which State.Note is made.
 	Logged bool
 	// Resolved, unless it is nil, reports whether a transaction is known to lock no key, so that Propose may drop its commit record.
 	Resolved func(record.Transaction) bool
+	// NoRoom is DiskFull, PartitionFull or 0.
+	NoRoom Verdict
+	// Earlier, unless it is nil, is asked for a request that the ledger may have dropped. It returns a record whose ledger has the
+	// request, or else says up to when requests are forgotten.
+	Earlier func(*Change) record.Record
+	// Enough, unless it is nil, reports whether the round has worked for so long that further changes are postponed.
+	Enough func() bool
 }
 
 // certificate returns the greatest GC certificate of all replies. All replicas held equal records up to it,

@@ -1,6 +1,7 @@
 package caspaxos
 
 import (
+	"bytes"
 	"slices"
 	"time"
 
@@ -14,6 +15,12 @@ import (
 const (
 	KeepRequests = 30 * time.Second
 	MaxRequests  = 256
+)
+
+// Replies stay in the record of a key until it is written again, so they must be small.
+const (
+	maxReplyBytes   = 1 << 10
+	maxRepliesBytes = 64 << 10
 )
 
 // NeedsValue reports whether Propose needs the payload of what was found.
@@ -40,52 +47,51 @@ func (f Found) requests() record.Requests {
 // the ballot that a majority has promised.
 // REQUIRES: f.Full, or not f.NeedsValue(changes).
 func (f Found) Propose(versions []record.Version, changes []Change) (next record.Record, outcomes []Outcome) {
-	ballot := versions[len(versions)-1]
-	at := ballot.Time.Millis()
-	s := f.state(at)
-	outcomes = make([]Outcome, len(changes))
-	changed, logged := false, 0
-	for i := range changes {
-		if logged > maxLoggedBytes {
-			outcomes[i].Verdict = Postponed
-			continue
-		}
-		var wrote bool
-		before := changelog.WriteOf(s.rec)
-		if c := &changes[i]; c.Step == NoStep {
-			outcomes[i], wrote = s.change(c, versions[i], at)
-		} else {
-			outcomes[i], wrote = s.step(c, versions[i], at)
-		}
-		changed = changed || wrote
-		if f.Logged && wrote && outcomes[i].Verdict == Applied && !before.ShownBy(s.rec) {
-			w := changelog.WriteOf(s.rec)
-			if changes[i].Step != Resolve {
-				w.At = versions[i].Time
-			}
-			outcomes[i].Wrote, logged = &w, logged+len(w.Value)
-		}
-	}
-	if !changed && (f.Decided || mutant.On("refused-by-undecided")) {
-		return record.Record{}, outcomes
-	}
-	next = s.rec.WithLock(s.lock).WithCommitRecords(s.commits)
-	if next.Kind == 0 {
-		next.Kind = record.Tombstone // nobody has written the key, and that has to be decided, too
-	}
-	next.Version = ballot
-	var forgotten hlc.Timestamp
-	next.Ledger.Requests, forgotten = next.Ledger.Requests.Since(hlc.At(at-KeepRequests.Milliseconds()), MaxRequests)
-	next.Ledger.Forgotten = max(next.Ledger.Forgotten, forgotten)
+	next, outcomes, _ = f.ProposeWithNote(versions, changes)
 	return next, outcomes
 }
 
-// maxLoggedBytes is after how many bytes of values a round makes no further change, if each of them goes into a log.
-const maxLoggedBytes = 1 << 20
+// ProposeWithNote is Propose, and also returns the encoded note for the log of changes, if there is such a log.
+func (f Found) ProposeWithNote(versions []record.Version, changes []Change) (next record.Record, outcomes []Outcome, note []byte) {
+	ballot := versions[len(versions)-1]
+	s := f.State(ballot.Time.Millis())
+	own := func(key []byte) *State {
+		if !bytes.Equal(key, changes[0].Key) {
+			return nil
+		}
+		return s
+	}
+	outcomes = make([]Outcome, len(changes))
+	size := 0
+	for i := range changes {
+		if size > MaxRoundBytes || i > 0 && f.Enough != nil && f.Enough() {
+			outcomes[i].Verdict = Postponed
+			continue
+		}
+		logged := len(s.writes)
+		outcomes[i] = s.Execute(&changes[i], versions[i], own, maxReplyBytes)
+		if size += len(outcomes[i].Reply); len(s.writes) > logged {
+			size += len(s.rec.Payload)
+		}
+	}
+	if !s.changed && (f.Decided || mutant.On("refused-by-undecided")) {
+		return record.Record{}, outcomes, nil
+	}
+	if next = s.Record(ballot, maxRepliesBytes); f.Logged {
+		note = s.Note(next).Encode()
+	}
+	return next, outcomes, note
+}
 
-// state returns the key as it is at a time, with a ledger of its own.
-func (f Found) state(at int64) state {
-	s := state{rec: f.Record.WithLock(nil).WithCommitRecords(nil), live: f.Record.IsLive(at), lock: f.Record.Lock(), commits: f.Record.CommitRecords()}
+// MaxRoundBytes is after how many bytes of values and replies a round makes no further change.
+const MaxRoundBytes = 1 << 20
+
+// State returns the key as it is at a time, in milliseconds since 1970, with a ledger of its own.
+func (f *Found) State(at int64) *State {
+	s := &State{found: f, at: at, rec: f.Record, live: f.Record.IsLive(at)}
+	if rec := f.Record; len(rec.Fields) > 0 {
+		s.rec, s.lock, s.commits, s.replies = rec.WithReplies(nil).WithLock(nil).WithCommitRecords(nil), rec.Lock(), rec.CommitRecords(), rec.Replies()
+	}
 	if f.Resolved != nil {
 		s.commits = slices.DeleteFunc(s.commits, func(m record.CommitRecord) bool { return f.Resolved(m.Transaction) })
 	}
@@ -93,49 +99,41 @@ func (f Found) state(at int64) state {
 	if f.Record.Ledger != nil {
 		ledger = *f.Record.Ledger
 	}
+	ledger.Requests = slices.Clip(ledger.Requests)
 	ledger.Forgotten = f.Forgotten // removing a dead record has removed its requests
 	s.rec.Ledger = &ledger
 	return s
 }
 
-// change applies a change that is not part of a transaction, and reports whether the key has to be written for it.
-func (s *state) change(c *Change, version record.Version, at int64) (o Outcome, changed bool) {
-	if c.Verb == Settle {
-		if mutant.On("settled-by-its-ballot") {
-			s.rec.Ledger.Written = version
-		}
-		return Outcome{Verdict: Applied, Version: s.rec.Written()}, true
+// Changed reports whether the key has to be written.
+func (s *State) Changed() bool { return s.changed }
+
+// SizeBytes returns the size of the values that the key and its note have.
+func (s *State) SizeBytes() int {
+	size := len(s.rec.Payload)
+	if s.lock != nil {
+		size += len(s.lock.Payload)
 	}
-	if r, ok := s.rec.Ledger.Requests.Find(c.ID); ok && !mutant.On("requests-not-kept") {
-		o = Outcome{Verdict: Verdict(r.Verdict), Version: r.Version, Number: r.Number, Present: s.present(), Repeated: true}
-		if c.Verb == SetExpiry {
-			o.Version = s.rec.Written()
-		}
-		if r.Contents != c.Contents {
-			o.Verdict = RequestReused
-		}
-		return o, false
+	for _, w := range s.writes[:max(len(s.writes)-1, 0)] {
+		size += len(w.Value)
 	}
-	switch {
-	case c.Verb != Restore && s.rec.Ledger.Forgotten >= c.Since && !mutant.On("forgotten-without-trace"):
-		return Outcome{Verdict: RequestForgotten}, false
-	case s.lock != nil && !mutant.On("lock-ignored"):
-		return Outcome{Verdict: Blocked, Lock: s.lock}, false
-	case c.Verb == Restore: // doing it twice does no harm
-		return Outcome{Verdict: Applied, Version: c.Version}, s.restore(c, at)
+	return size
+}
+
+// Record returns the key as a round writes it, without old requests, and with at most so many bytes of replies.
+func (s *State) Record(ballot record.Version, repliesBytes int) record.Record {
+	next := s.rec.WithLock(s.lock).WithCommitRecords(s.commits)
+	if next.Kind == 0 {
+		next.Kind = record.Tombstone // nobody has written the key, and that has to be decided, too
 	}
-	o.Present = s.present()
-	o.Verdict, o.Number = s.apply(c, version, at)
-	switch {
-	case o.Verdict == Applied && c.Verb == SetExpiry:
-		o.Version = s.rec.Written()
-	case o.Verdict == Applied:
-		o.Version = version
-	case !c.Sent || mutant.On("refusal-unmarked"):
-		return o, false
-	}
-	// A refused change that a replica may have accepted is noted as well. Otherwise that replica's record
-	// could win later, and the change would take effect after its client was told that it was refused.
-	s.remember(c.Transaction, o.Verdict, version, o.Number)
-	return o, true
+	next.Version = ballot
+	var forgotten hlc.Timestamp
+	next.Ledger.Requests, forgotten = next.Ledger.Requests.Since(hlc.At(s.at-KeepRequests.Milliseconds()), MaxRequests)
+	next.Ledger.Forgotten = max(next.Ledger.Forgotten, forgotten)
+	return next.WithReplies(s.replies.After(next.Ledger.Forgotten, repliesBytes))
+}
+
+// Note returns what the log of changes has to know besides the result of Record.
+func (s *State) Note(next record.Record) changelog.Note {
+	return changelog.NewNote(s.found.Record, s.found.Decided, s.writes, next)
 }

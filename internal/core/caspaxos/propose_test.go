@@ -19,8 +19,6 @@ func at(counter int) record.Version {
 	return record.Version{Time: hlc.At(now) + hlc.Timestamp(counter), Incarnation: 1}
 }
 
-func never(int64) int64 { return 0 }
-
 func value(text string, v record.Version) record.Record {
 	return record.Record{Kind: record.Value, Version: v, Payload: []byte(text), Ledger: &record.Ledger{Written: v}}
 }
@@ -56,7 +54,7 @@ func TestChanges(t *testing.T) {
 		{"expiry of nothing", record.Record{}, caspaxos.Change{Verb: caspaxos.SetExpiry}, caspaxos.NoValue, "-", 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			tc.change.Expiry, tc.change.MaxValue, tc.change.ID, tc.change.Since = never, 4, 1, 1
+			tc.change.MaxValue, tc.change.ID, tc.change.Since = 4, 1, 1
 			f := caspaxos.Found{Record: tc.found, Full: true, Decided: true}
 			next, out := f.Propose([]record.Version{at(9)}, []caspaxos.Change{tc.change})
 			if out[0].Verdict != tc.verdict || out[0].Number != tc.number {
@@ -83,7 +81,7 @@ func TestChanges(t *testing.T) {
 // TestJoinedChanges: changes of one round follow each other, each with a version of its own.
 func TestJoinedChanges(t *testing.T) {
 	put := func(id int, when caspaxos.When, text string) caspaxos.Change {
-		return caspaxos.Change{Verb: caspaxos.Put, When: when, Value: []byte(text), Expiry: never, Transaction: record.Transaction{ID: uint64(id), Since: 1}}
+		return caspaxos.Change{Verb: caspaxos.Put, When: when, Value: []byte(text), Transaction: record.Transaction{ID: uint64(id), Since: 1}}
 	}
 	next, out := caspaxos.Found{Full: true, Decided: true}.Propose([]record.Version{at(1), at(2), at(3)},
 		[]caspaxos.Change{put(1, caspaxos.IfAbsent, "a"), put(2, caspaxos.IfAbsent, "b"), put(3, caspaxos.IfPresent, "c")})
@@ -102,13 +100,13 @@ func TestJoinedChanges(t *testing.T) {
 func TestRequestsAreForgotten(t *testing.T) {
 	f := caspaxos.Found{Full: true, Decided: true}
 	for i := range caspaxos.MaxRequests + 5 {
-		next, _ := f.Propose([]record.Version{at(i + 1)}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Expiry: never, Transaction: record.Transaction{ID: uint64(i + 1), Since: at(i+1).Time - 1}}})
+		next, _ := f.Propose([]record.Version{at(i + 1)}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Transaction: record.Transaction{ID: uint64(i + 1), Since: at(i+1).Time - 1}}})
 		f = caspaxos.Found{Record: next, Full: true, Decided: true, Forgotten: next.Ledger.Forgotten}
 	}
 	if n := f.Record.Ledger.Requests.Len(); n != caspaxos.MaxRequests || f.Forgotten != at(5).Time {
 		t.Fatalf("%d requests are kept, forgotten up to %s; want %d and %s", n, f.Forgotten, caspaxos.MaxRequests, at(5).Time)
 	}
-	again := caspaxos.Change{Verb: caspaxos.Add, By: 1, Expiry: never, Sent: true}
+	again := caspaxos.Change{Verb: caspaxos.Add, By: 1, Sent: true}
 	for id, want := range map[int]caspaxos.Verdict{3: caspaxos.RequestForgotten, 6: caspaxos.Applied} {
 		again.ID, again.Since = uint64(id), at(id).Time-1
 		if next, out := f.Propose([]record.Version{at(900)}, []caspaxos.Change{again}); out[0].Verdict != want || next.Kind != 0 {
@@ -116,7 +114,7 @@ func TestRequestsAreForgotten(t *testing.T) {
 		}
 	}
 	later := record.Version{Time: hlc.At(now + caspaxos.KeepRequests.Milliseconds() + 1), Incarnation: 1}
-	next, _ := f.Propose([]record.Version{later}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Expiry: never, Transaction: record.Transaction{ID: 1e6, Since: later.Time - 1}}})
+	next, _ := f.Propose([]record.Version{later}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Transaction: record.Transaction{ID: 1e6, Since: later.Time - 1}}})
 	if n := next.Ledger.Requests.Len(); n != 1 {
 		t.Errorf("after %s %d requests are left, want the last one", time.Duration(caspaxos.KeepRequests), n)
 	}
@@ -135,7 +133,7 @@ func TestSettle(t *testing.T) {
 // found later, the request is not carried out after all.
 func TestRefusalOfASentRequest(t *testing.T) {
 	f := caspaxos.Found{Record: value("a", at(5)), Full: true, Decided: true}
-	put := caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfAbsent, Value: []byte("b"), Expiry: never, Transaction: record.Transaction{ID: 1, Since: 1}, Sent: true}
+	put := caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfAbsent, Value: []byte("b"), Transaction: record.Transaction{ID: 1, Since: 1}, Sent: true}
 	next, out := f.Propose([]record.Version{at(9)}, []caspaxos.Change{put})
 	if out[0].Verdict != caspaxos.ConditionFailed || next.Version != at(9) || next.Ledger.Requests.Len() != 1 || next.Written() != at(5) {
 		t.Fatalf("outcome %+v, writes %v", out[0], next)
@@ -186,5 +184,18 @@ func TestPoll(t *testing.T) {
 				t.Errorf("forgotten up to %s", p.Found().Forgotten)
 			}
 		})
+	}
+}
+
+func TestRecordsKeepOnlySmallReplies(t *testing.T) {
+	for size, want := range map[int]caspaxos.Verdict{10: caspaxos.Applied, 10_000: caspaxos.Declined} {
+		reads := []caspaxos.Change{{Verb: caspaxos.Run, Sent: true, Transaction: record.Transaction{ID: 1, Since: 1}, Program: func(*caspaxos.Tx) (caspaxos.Verdict, []byte) {
+			return caspaxos.Applied, make([]byte, size)
+		}}}
+		next, first := caspaxos.Found{}.Propose([]record.Version{at(1)}, reads)
+		_, again := caspaxos.Found{Record: next}.Propose([]record.Version{at(2)}, reads)
+		if len(first[0].Reply) != size || !again[0].Repeated || again[0].Verdict != want || len(next.Fields) > 100 {
+			t.Errorf("a reply of %d bytes leaves %d, and is repeated with verdict %d", size, len(next.Fields), again[0].Verdict)
+		}
 	}
 }

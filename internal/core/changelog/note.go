@@ -57,6 +57,17 @@ func NewNote(found record.Record, held bool, writes []Write, next record.Record)
 	return n
 }
 
+// maxAfter bounds Note.After while round after round fails.
+const maxAfter = 256
+
+// Inherit adds the times of the encoded note of the round that was found. The row of a partition needs that: it has no ledger of the
+// requests that have led to it.
+func (n *Note) Inherit(found []byte) {
+	if earlier, err := decodeNote(found); err == nil {
+		n.After = append(n.After, earlier.After[:min(len(earlier.After), maxAfter)]...)
+	}
+}
+
 // timesOf returns the ballot of a record, and the times of the requests that it knows to have led to it.
 func timesOf(rec record.Record) []hlc.Timestamp {
 	times := []hlc.Timestamp{rec.Version.Time, rec.Written().Time}

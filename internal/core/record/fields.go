@@ -14,10 +14,15 @@ import (
 // feature on ask for that level.
 type Fields []byte
 
-// The fields of transactions: see package txn.
 const (
+	// The fields of transactions: see package txn.
 	fieldLock          = 1
 	fieldCommitRecords = 2
+	// fieldReplies has the Replies of the requests in the ledger.
+	fieldReplies = 3
+	// The fields of partitions: see partition.go.
+	fieldOpenHead = 4
+	fieldOrigin   = 5
 )
 
 // checkField returns an error if the content of a known field cannot be decoded.
@@ -32,6 +37,8 @@ func checkField(number uint64, content []byte) error {
 			in.commitRecord()
 		}
 		ok = len(content) > 0 && !in.bad
+	case fieldOrigin:
+		_, ok = originOf(content, 0)
 	}
 	if !ok {
 		return fmt.Errorf("%w: bad field %d", ErrCorrupt, number)
@@ -103,18 +110,19 @@ func appendFields(dst []byte, f Fields) []byte {
 	return append(binary.AppendUvarint(dst, uint64(len(f))), f...)
 }
 
+var errBadFields = fmt.Errorf("%w: bad fields", ErrCorrupt)
+
 // decodeFields returns the fields, and what follows them.
 func decodeFields(b []byte) (Fields, []byte, error) {
-	bad := fmt.Errorf("%w: bad fields", ErrCorrupt)
 	size, b, ok := uvarint(b)
 	if !ok || size == 0 || size > uint64(len(b)) {
-		return nil, nil, bad
+		return nil, nil, errBadFields
 	}
 	f, last := Fields(b[:size:size]), uint64(0)
 	for rest := []byte(f); len(rest) > 0; {
 		number, content, after, ok := nextField(rest)
 		if !ok || number <= last {
-			return nil, nil, bad
+			return nil, nil, errBadFields
 		}
 		if err := checkField(number, content); err != nil {
 			return nil, nil, err

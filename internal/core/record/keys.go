@@ -12,3 +12,15 @@ func PrefixEnd(prefix []byte) []byte {
 	}
 	return nil
 }
+
+// Bounds returns the range of the keys in [start, end) that begin with a prefix. An empty end means no end.
+func Bounds(prefix, start, end []byte) (lower, upper []byte) {
+	lower, upper = prefix, PrefixEnd(prefix)
+	if string(start) > string(lower) {
+		lower = start
+	}
+	if len(end) > 0 && (len(upper) == 0 || string(end) < string(upper)) {
+		upper = end
+	}
+	return lower, upper
+}

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"iter"
+	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
@@ -74,9 +75,11 @@ func (l Requests) Find(id uint64) (Request, bool) {
 }
 
 // With returns the list with one more request. The list itself does not change.
-func (l Requests) With(r Request) Requests {
-	out := append(make(Requests, 0, len(l)+requestLen), l...)
-	out = binary.BigEndian.AppendUint64(out, r.ID)
+func (l Requests) With(r Request) Requests { return slices.Clip(l).Append(r) }
+
+// Append is With, but uses the spare capacity of the list, as append does.
+func (l Requests) Append(r Request) Requests {
+	out := binary.BigEndian.AppendUint64(slices.Grow(l, requestLen), r.ID)
 	out = binary.BigEndian.AppendUint32(out, r.Contents)
 	out = append(out, r.Verdict)
 	out = binary.BigEndian.AppendUint64(out, uint64(r.Version.Time))
@@ -140,36 +143,37 @@ func appendLedger(dst []byte, l *Ledger, ballot Version) []byte {
 	return append(dst, l.Requests...)
 }
 
+var errBadLedger = fmt.Errorf("%w: bad ledger", ErrCorrupt)
+
 // decodeLedger returns the ledger, and what follows it.
 func decodeLedger(b []byte, ballot Version) (*Ledger, []byte, error) {
-	bad := fmt.Errorf("%w: bad ledger", ErrCorrupt)
 	if len(b) == 0 || b[0]&^(flagWritten|flagForgotten) != 0 {
-		return nil, nil, bad
+		return nil, nil, errBadLedger
 	}
 	l, flags := &Ledger{Written: ballot}, b[0]
 	b = b[1:]
 	var ok bool
 	if flags&flagWritten != 0 {
 		if len(b) < 8 {
-			return nil, nil, bad
+			return nil, nil, errBadLedger
 		}
 		l.Written = Version{Time: hlc.Timestamp(binary.BigEndian.Uint64(b))}
 		if l.Written.Incarnation, b, ok = uvarint(b[8:]); !ok || l.Written == ballot {
-			return nil, nil, bad
+			return nil, nil, errBadLedger
 		}
 	}
 	if flags&flagForgotten != 0 {
 		if len(b) < 8 {
-			return nil, nil, bad
+			return nil, nil, errBadLedger
 		}
 		if l.Forgotten = hlc.Timestamp(binary.BigEndian.Uint64(b)); l.Forgotten == 0 {
-			return nil, nil, bad
+			return nil, nil, errBadLedger
 		}
 		b = b[8:]
 	}
 	n, b, ok := uvarint(b)
 	if !ok || n > uint64(len(b)/requestLen) {
-		return nil, nil, bad
+		return nil, nil, errBadLedger
 	}
 	if size := int(n) * requestLen; size > 0 {
 		l.Requests, b = Requests(b[:size:size]), b[size:]

@@ -64,10 +64,10 @@ func (r Record) Locked() bool { return len(r.Fields) > 0 && r.Fields.Get(fieldLo
 // CommitRecordBytes returns the encoded size of the commit records.
 func (r Record) CommitRecordBytes() int { return len(r.Fields.Get(fieldCommitRecords)) }
 
-// NeedsCleanup reports whether a transaction has left something to clean up: a lock, or a commit record that keeps a dead record from being
-// garbage collected.
+// NeedsCleanup reports whether a coordinator has left something to clean up: a lock, an open head, or a commit record that keeps a dead
+// record from being garbage collected.
 func (r Record) NeedsCleanup() bool {
-	return r.Locked() || r.CommitRecordBytes() > 0 && (r.Kind == Tombstone || r.ExpiresAt != 0)
+	return r.Locked() || r.IsOpenHead() || r.CommitRecordBytes() > 0 && (r.Kind == Tombstone || r.ExpiresAt != 0)
 }
 
 // Lock returns the lock of the key, or nil. It aliases the record.

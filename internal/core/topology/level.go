@@ -17,10 +17,12 @@ const (
 	LevelTransactions
 	// LevelFeed: namespaces may keep a log of changes.
 	LevelFeed
+	// LevelPartitions: namespaces may have a partition rule.
+	LevelPartitions
 )
 
 // Supported is the level of this version.
-const Supported = LevelFeed
+const Supported = LevelPartitions
 
 // Level returns the least level that these settings need.
 func (s Settings) Level() Level {

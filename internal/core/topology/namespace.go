@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 )
 
@@ -64,6 +65,8 @@ type Namespace struct {
 	// never changes, since the records have another form.
 	Conditional bool
 	Feed        Feed
+	// Partition says which keys share a vnode. It never changes.
+	Partition partition.Rule
 }
 
 // NChange says whether N grows or shrinks, or that W and R change.
@@ -176,8 +179,9 @@ type NamespaceSettings struct {
 	ReportingCopies  *int
 	ReportingTimeout *time.Duration
 	Audit            *AuditMode
-	// Conditional is only for new namespaces.
+	// Conditional and Partition are only for new namespaces.
 	Conditional *bool
+	Partition   *string
 	// Feed is how long changes are kept, 0 for not at all.
 	Feed       *time.Duration
 	FeedValues *bool
@@ -249,6 +253,10 @@ func (t *Topology) ChangedNamespace(name string, set NamespaceSettings, allowEve
 	wanted = *old
 	if err := set.applyTo(&wanted); err != nil {
 		return ns, wanted, nil, err
+	}
+	if wanted.Partition != old.Partition {
+		return ns, wanted, nil, Refuse(Precondition, "PARTITION_IS_FIXED",
+			fmt.Sprintf("the partition rule of namespace %s cannot change: restore a backup into another namespace with kvctl backup restore --partition", name), "namespace", name)
 	}
 	ns = wanted
 	ns.N = old.N
@@ -370,6 +378,13 @@ func errIsDatabase0(name string) *Refusal {
 }
 
 func (set NamespaceSettings) applyTo(ns *Namespace) error {
+	if set.Partition != nil {
+		rule, err := partition.Parse(*set.Partition)
+		if err != nil {
+			return Refuse(Invalid, "BAD_PARTITION", err.Error(), "field", "partition")
+		}
+		ns.Partition = rule
+	}
 	assign(&ns.N, set.N)
 	for _, q := range []struct {
 		field, flag string

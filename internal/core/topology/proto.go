@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -143,6 +144,10 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 			return Namespace{}, fmt.Errorf("namespace %s: %s: %w", pb.GetName(), []string{"write", "read"}[i%2], err)
 		}
 	}
+	rule, err := partition.Parse(pb.GetPartition())
+	if err != nil {
+		return Namespace{}, fmt.Errorf("namespace %s: %w", pb.GetName(), err)
+	}
 	return Namespace{
 		ID:             pb.GetId(),
 		Name:           pb.GetName(),
@@ -164,11 +169,16 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 		Audit:          AuditMode(pb.GetAudit()),
 		Conditional:    pb.GetConditional(),
 		Feed:           feedFromProto(pb.GetFeed()),
+		Partition:      rule,
 	}, nil
 }
 
 // Proto converts a namespace to its wire form.
 func (ns Namespace) Proto() *topologyv1.Namespace {
+	rule := ""
+	if ns.Partition.Groups() {
+		rule = ns.Partition.String()
+	}
 	return &topologyv1.Namespace{
 		Id:             ns.ID,
 		Name:           ns.Name,
@@ -191,6 +201,7 @@ func (ns Namespace) Proto() *topologyv1.Namespace {
 		Audit:           topologyv1.AuditMode(ns.Audit),
 		Conditional:     ns.Conditional,
 		Feed:            ns.Feed.proto(),
+		Partition:       rule,
 	}
 }
 

@@ -30,6 +30,8 @@ type Settings struct {
 	MaxHintAge   time.Duration
 	// MaxFeedBytes bounds the logs of changes of a node. 0 means a tenth of its disk.
 	MaxFeedBytes int64
+	// MaxPartitionBytes is the size at which a partition takes no more records.
+	MaxPartitionBytes int64
 	// Version is 1 when the cluster is founded, and grows by one with every change.
 	Version uint64
 	// ReplaceAfter is how long a node is unhealthy before it is replaced. 0 means never.

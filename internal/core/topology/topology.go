@@ -273,9 +273,12 @@ func (t *Topology) Resolve(name string) *Node {
 	return nil
 }
 
-// VnodeOf returns the vnode of a key.
+// VnodeOf returns the vnode of a key, which is that of its partition key. A nil namespace stands for one without a partition rule.
 // REQUIRES: t.Formed().
-func (t *Topology) VnodeOf(key []byte) uint32 {
+func (t *Topology) VnodeOf(ns *Namespace, key []byte) uint32 {
+	if ns != nil {
+		key, _ = ns.Partition.Of(key)
+	}
 	return ring.VnodeOf(ring.TokenOf(key), t.Vnodes)
 }
 

@@ -191,7 +191,7 @@ func (s *schedule) run(event string) string {
 }
 
 func (s *schedule) lock(key []byte, k *register, option string) string {
-	c := caspaxos.Change{Transaction: s.id, Step: caspaxos.Lock, Verb: caspaxos.Put, Expiry: func(int64) int64 { return 0 }, Primary: []byte("a")}
+	c := caspaxos.Change{Transaction: s.id, Step: caspaxos.Lock, Verb: caspaxos.Put, Primary: []byte("a")}
 	if string(key) == "a" {
 		c.Primary, c.Secondaries = nil, [][]byte{[]byte("b"), []byte("c")}
 	}

@@ -104,6 +104,7 @@ func (b *bench) prepare(t *testing.T, d *driver) {
 	b.kvctl(t, "namespace", "create", "shop-"+d.name, "--conditional", "--feed", "1h")
 	b.kvctl(t, "namespace", "create", "lean-"+d.name, "--feed", "1h", "--feed-values=false")
 	b.kvctl(t, "namespace", "create", "plain-"+d.name)
+	b.kvctl(t, "namespace", "create", "parted-"+d.name, "--conditional", "--partition", "prefix:/:1")
 	var all []client.Operation
 	for i := range 200 {
 		all = append(all, client.Operation{Key: fmt.Appendf(nil, "many/%03d", i), Value: []byte("v")})
@@ -111,8 +112,10 @@ func (b *bench) prepare(t *testing.T, d *driver) {
 	for i := range 5 { // more than a page
 		all = append(all, client.Operation{Key: fmt.Appendf(nil, "large/%d", i), Value: bytes.Repeat([]byte{0xff}, 600_000)})
 	}
-	_, err := b.db.Batch(t.Context(), all, client.Namespace("plain-"+d.name))
-	must(t, err)
+	for _, name := range []string{"plain-", "parted-"} {
+		_, err := b.db.Batch(t.Context(), all, client.Namespace(name+d.name))
+		must(t, err)
+	}
 }
 
 // run makes each call with all drivers at once, so that nodes have to fail only once.

@@ -25,7 +25,8 @@ type goCall struct {
 	Condition, If                                   string
 	RequestID                                       string `json:"request_id"`
 	KeysOnly                                        bool   `json:"keys_only"`
-	FromStart                                       bool   `json:"from_start"`
+	Reverse                                         bool
+	FromStart                                       bool `json:"from_start"`
 	TTL                                             any
 	By, Timeout, Wait                               int64
 	Times, Limit                                    int
@@ -210,6 +211,7 @@ func (d *goDriver) options(c goCall) (all []client.CallOption) {
 	add(c.TTL != nil, client.TTL(c.ttl()))
 	add(c.W != "", client.W(c.W))
 	add(c.R != "", client.R(c.R))
+	add(c.Reverse, client.Reverse())
 	add(c.FromStart, client.FromStart())
 	add(c.Condition != "", d.condition(c.Condition))
 	return all

@@ -36,6 +36,7 @@ type failure struct {
 var (
 	statusByReason = map[string]int{
 		kverror.ReasonConditionFailed: http.StatusPreconditionFailed,
+		kverror.ReasonPartitionFull:   http.StatusInsufficientStorage,
 		kverror.ReasonDiskFull:        http.StatusInsufficientStorage,
 		kverror.ReasonOlderSoftware:   http.StatusServiceUnavailable,
 	}

@@ -49,7 +49,7 @@ var operations = []*operation{
 	{name: "append", method: http.MethodPost, path: "/v1/append/", shape: aKey, parameters: []string{"ttl", "timeout"}, serve: (*exchange).append},
 	{name: "transaction", method: http.MethodPost, path: "/v1/transaction/", shape: aNamespace, parameters: []string{"timeout"}, serve: (*exchange).transaction},
 	{name: "scan", method: http.MethodGet, path: "/v1/scan/", shape: aNamespace, serve: (*exchange).scan,
-		parameters: []string{"prefix", "start", "end", "limit", "keys_only", "r", "timeout"}},
+		parameters: []string{"prefix", "start", "end", "limit", "keys_only", "reverse", "r", "timeout"}},
 	{name: "watch", method: http.MethodGet, path: "/v1/watch/", shape: aNamespace, serve: (*exchange).watch,
 		parameters: []string{"prefix", "start", "end", "keys_only", "from_start", "in_order", "token"}},
 	{name: "ready", method: http.MethodGet, path: "/v1/ready", anybody: true, serve: (*exchange).ready},

@@ -32,6 +32,11 @@ func (x *exchange) scan() error {
 	if err != nil {
 		return err
 	}
+	if reverse, err := x.flag("reverse"); err != nil {
+		return err
+	} else if reverse {
+		a.options = append(a.options, client.Reverse())
+	}
 	if !x.r.ProtoAtLeast(1, 1) {
 		// HTTP/1.0, which nginx speaks by default, has no chunks: the end of the connection is the end of the body. Only a reset
 		// tells the two apart, and the kernel has to send it, since this process may be killed (RFC 9112, section 8).

@@ -61,12 +61,19 @@ func (c *call) run() {
 		c.refuse(errLoading)
 	case queued:
 		c.enqueue()
+	case def.edits(c.args) && c.isRow(c.args[1]):
+		c.atomically(needs{read: c.args[1:2], writes: true}, "", c.asProgram())
 	default:
 		def.run(c)
 	}
 	if queued && c.b[0] == '-' {
 		c.queue.broken = true
 	}
+}
+
+func (c *call) isRow(key []byte) bool {
+	ns := c.cfg.Topology().Namespace(c.namespace)
+	return ns != nil && ns.IsRow(key)
 }
 
 const errLoading = "LOADING the node connects to the cluster: try again in a moment"

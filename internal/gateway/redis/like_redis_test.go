@@ -270,8 +270,12 @@ func TestRecordedReplies(t *testing.T) {
 		record(t)
 	}
 	c := startCluster(t, 1)
-	ours := dial(t, c.gateways[0])
-	ours.want("+OK\r\n", "select", "1")
+	for _, rule := range []string{"key", "none"} {
+		t.Run("partition rule "+rule, func(t *testing.T) { replay(t, c.partitioned(t, rule)[0]) })
+	}
+}
+
+func replay(t *testing.T, ours *talk) {
 	f, err := os.Open(recorded)
 	if err != nil {
 		t.Fatal(err)
@@ -345,9 +349,9 @@ func seedsBesideRedis(t *testing.T) (first, seeds uint64) {
 func TestBesideRedis(t *testing.T) {
 	first, seeds := seedsBesideRedis(t)
 	c := startCluster(t, 3)
-	ours, theirs := dial(t, c.gateways[0]), dial(t, resp.StartRedis(t))
-	ours.want("+OK\r\n", "select", "1")
+	byRule, theirs := [][]*talk{c.partitioned(t, "key"), c.partitioned(t, "none")}, dial(t, resp.StartRedis(t))
 	for seed := first; seed < first+seeds; seed++ {
+		ours := byRule[seed/2%2][seed%3]
 		for _, both := range []*talk{ours, theirs} {
 			both.want("+OK\r\n", "flushdb")
 			if three := both.do("hello", fmt.Sprint(2+seed%2)); strings.HasPrefix(three, "-") {

@@ -19,7 +19,12 @@ func (c *call) channelsOf(namespace, method string, channel []byte, right topolo
 		return nil
 	}
 	t := c.cfg.Topology()
-	if err := c.caller.Use(t, method, namespace, channel, right); err != nil {
+	if c.step != nil && c.step.round != nil { // the node of the client has checked only the right to write
+		if right != topology.Write {
+			c.step.round.err = errNotInRound
+			return nil
+		}
+	} else if err := c.caller.Use(t, method, namespace, channel, right); err != nil {
 		c.fail(err)
 		return nil
 	}

@@ -119,14 +119,9 @@ func (c *conn) readAhead(gets []*call) (size int) {
 	return size
 }
 
-// lifetime returns the option that says when a value expires. A time to live begins when the write is served, so a moment
-// that the command names is passed on as it is.
-func (c *call) lifetime(ttl time.Duration) client.CallOption {
-	if !c.expiresAt.IsZero() {
-		return client.ExpiresAt(c.expiresAt)
-	}
-	return client.TTL(ttl)
-}
+// lifetime returns when a value expires. A time to live begins when the write is served, so a moment that the command names is passed on
+// as it is.
+func (c *call) lifetime(ttl time.Duration) lifetime { return lifetime{ttl, c.expiresAt} }
 
 // put stores a value. With a condition it returns client.ErrConflict if that is not met.
 func (c *call) put(key, value []byte, ttl time.Duration, when condition) error {
@@ -143,7 +138,7 @@ func (c *call) put(key, value []byte, ttl time.Duration, when condition) error {
 	if err != nil {
 		return err
 	}
-	receipt, err := c.db().Put(c.ctx, key, value, c.options(when, c.lifetime(ttl))...)
+	receipt, err := c.db().Put(c.ctx, key, value, c.options(when, c.lifetime(ttl).option())...)
 	c.note(key, receipt, err)
 	done(err)
 	return err
@@ -182,7 +177,7 @@ func (c *call) expire(key []byte, ttl time.Duration, when condition) error {
 	if err != nil {
 		return err
 	}
-	receipt, err := c.db().SetTTL(c.ctx, key, ttl, c.options(when, c.lifetime(ttl))...)
+	receipt, err := c.db().SetTTL(c.ctx, key, ttl, c.options(when, c.lifetime(ttl).option())...)
 	c.note(key, receipt, err)
 	done(err)
 	return err
@@ -226,7 +221,7 @@ func (c *call) extend(key, suffix []byte) (int64, error) {
 func (c *call) batch(ops []client.Operation) error {
 	if c.step != nil {
 		for _, op := range ops {
-			_ = c.step.put(op.Key, op.Value, client.TTL(0), condition{}) // only conditions fail
+			_ = c.step.put(op.Key, op.Value, lifetime{}, condition{}) // only conditions fail
 		}
 		return nil
 	}

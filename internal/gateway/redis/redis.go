@@ -1,6 +1,6 @@
 // Package redis is the Redis gateway: it serves strings, counters, expiries, transactions, scripts and channels over RESP,
-// the Redis serialization protocol. It accesses records through the client library, like any other program. It refuses a
-// command that is atomic in Redis if the namespace cannot make it atomic, and it never emulates other data types.
+// the Redis serialization protocol. It accesses records through the client library, and runs scripts and transactions
+// within Paxos rounds where it can. It refuses a command that is atomic in Redis if the namespace cannot make it atomic, and it never emulates other data types.
 package redis
 
 import (
@@ -22,6 +22,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // Config is the configuration of a server. All fields are required.
@@ -32,6 +33,8 @@ type Config struct {
 	Topology func() *topology.Topology
 	// RaiseLevel returns once the topology has a level, or why it cannot have that now.
 	RaiseLevel func(context.Context, topology.Level) error
+	// Run has an Interpreter run a program within a Paxos round: see coordinator.Run.
+	Run func(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, readOnly bool) ([]byte, *kvv1.Receipt, error)
 	// Ask asks the other nodes for the key of a cursor: see Server.Cursor. May be nil.
 	Ask func(ctx context.Context, cursor uint64) []byte
 	// Hub has the channels.

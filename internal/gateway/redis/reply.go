@@ -159,7 +159,7 @@ func errorText(err error) string {
 		return errOverflow
 	case kverror.ReasonNotEnoughReplicas:
 		return "NOREPLICAS " + message
-	case kverror.ReasonDiskFull:
+	case kverror.ReasonDiskFull, kverror.ReasonPartitionFull:
 		return "OOM " + message
 	case kverror.ReasonOverloaded, kverror.ReasonNotReady, kverror.ReasonStopping, kverror.ReasonContended:
 		return "TRYAGAIN " + message

@@ -52,7 +52,7 @@ func eval(c *call) {
 	case c.step != nil:
 		c.abort = c.runScript(c.step, s, keys, &c.reply)
 	case len(keys) == 0 || c.transactional():
-		c.atomically(needs{read: keys, writes: c.mayWrite(s)}, "", func(st *step) error { return c.runScript(st, s, keys, &st.reply) })
+		c.atomically(needs{read: keys, writes: c.mayWrite(s)}, "", c.asProgram())
 	}
 }
 
@@ -77,7 +77,7 @@ func (c *call) runScript(st *step, s *script.Script, keys [][]byte, to *reply) e
 			r.refuse("ERR Write commands are not allowed from read-only scripts.")
 		default:
 			for _, key := range def.keys(args) {
-				if !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) {
+				if !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) && (st.round == nil || !st.round.tx.InPartition(key)) {
 					return nil, refusal("the script uses the key %s, which is not among its KEYS: name it there; nothing was written", parse.Quote(string(key[:min(len(key), 128)])))
 				}
 			}

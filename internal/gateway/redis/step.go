@@ -2,6 +2,7 @@ package redis
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,11 +21,13 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// step is one try to run several commands in one step. They run as they always do, but on a transaction of the client library
-// instead of the records. If somebody else was faster, they run again in another step.
+// step is one try to run several commands in one step. They run as they always do, but on rows whose writes take effect together:
+// see program. If somebody else was faster, they run again in another step.
 type step struct {
 	outer *call
-	tx    *client.Transaction
+	rows  rows
+	// round is rows if these are of a Paxos round, and else nil.
+	round *roundRows
 	reply
 	written [][]byte
 	// held are the messages of its commands, and inScript is set while a script runs these.
@@ -73,8 +76,8 @@ func distinct(keys [][]byte) (out [][]byte) {
 
 // atomically answers with the reply of a step, or with why nothing was done. An error that Redis would not try again after begins
 // with prefix.
-func (c *call) atomically(n needs, prefix string, run func(*step) error) {
-	err := c.inOneStep(n, run)
+func (c *call) atomically(n needs, prefix string, p *program) {
+	err := c.inOneStep(n, p)
 	if err == nil {
 		return
 	}
@@ -86,8 +89,10 @@ func (c *call) atomically(n needs, prefix string, run func(*step) error) {
 }
 
 // inOneStep answers with the reply of a step, unless it returns an error.
-func (c *call) inOneStep(n needs, run func(*step) error) (err error) {
-	if len(n.read)+len(n.others) > 0 {
+func (c *call) inOneStep(n needs, p *program) (err error) {
+	ns, keys := c.cfg.Topology().Namespace(c.namespace), distinct(slices.Concat(n.read, n.others))
+	conditional := ns != nil && ns.Conditional
+	if len(keys) > 0 || conditional && ns.IsRow(nil) { // in a namespace of one partition, a script needs no KEYS
 		done, refused := c.allowed(func() *kvv1.SessionCall { return n.message(c.namespace) })
 		if refused != nil {
 			return refused
@@ -99,28 +104,16 @@ func (c *call) inOneStep(n needs, run func(*step) error) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, editTimeout)
 	defer cancel()
-	if n.writes {
-		leave, ok := c.keyLocks.acquire(ctx, c.namespace, n.read)
-		if !ok {
-			return errAlwaysAhead
-		}
-		defer leave()
+	s, r, err := (*step)(nil), client.Receipt{}, errNotInRound
+	if conditional && c.fitsRound(p, ns, keys, n.writes) {
+		s, r, err = c.inRound(ctx, p, ns, keys, n.writes)
 	}
-	var s *step
-	err = c.db().Transaction(ctx, func(tx *client.Transaction) error {
-		s = &step{outer: c, tx: tx, reply: reply{three: c.reply.three}}
-		if _, err := tx.GetAll(ctx, distinct(n.read)...); err != nil {
-			return err
-		}
-		return run(s)
-	}, c.ns())
-	switch {
-	case errors.Is(err, client.ErrConflict):
-		return errAlwaysAhead
-	case err != nil:
+	if err == errNotInRound {
+		s, r, err = c.optimistically(ctx, p, n)
+	}
+	if err != nil {
 		return err
 	}
-	r := s.tx.Receipt()
 	r.Acknowledged = r.Needed // that is known of all keys
 	for _, key := range distinct(s.written) {
 		c.note(key, r, nil)
@@ -132,12 +125,41 @@ func (c *call) inOneStep(n needs, run func(*step) error) (err error) {
 	return nil
 }
 
+// optimistically runs a program as a transaction of the client library, and returns the step that has taken effect.
+func (c *call) optimistically(ctx context.Context, p *program, n needs) (s *step, _ client.Receipt, _ error) {
+	if n.writes {
+		leave, ok := c.keyLocks.acquire(ctx, c.namespace, n.read)
+		if !ok {
+			return nil, client.Receipt{}, errAlwaysAhead
+		}
+		defer leave()
+	}
+	var last *client.Transaction
+	err := c.db().Transaction(ctx, func(tx *client.Transaction) error {
+		s, last = &step{outer: c, rows: optimisticRows{c.ctx, tx}, reply: reply{three: c.reply.three}}, tx
+		if _, err := tx.GetAll(ctx, distinct(n.read)...); err != nil {
+			return err
+		}
+		return p.run(s)
+	}, c.ns())
+	if errors.Is(err, client.ErrConflict) {
+		err = errAlwaysAhead
+	}
+	if err != nil {
+		return nil, client.Receipt{}, err
+	}
+	return s, last.Receipt(), nil
+}
+
 // do runs a command, and appends its reply to another one.
 func (s *step) do(def *command, args [][]byte, to *reply) error {
 	inner := call{conn: s.outer.conn, reply: *to, def: def, args: args, step: s}
 	def.run(&inner)
 	if *to = inner.reply; len(to.b) > maxReplyBytes {
 		return refusal("the replies have more than %d MiB together: nothing was written", maxReplyBytes>>20)
+	}
+	if s.round != nil {
+		return cmp.Or(s.round.err, inner.abort)
 	}
 	return inner.abort
 }
@@ -150,7 +172,7 @@ func refusal(format string, args ...any) error {
 // These are the methods of records.go for the commands of a step. A read that fails ends the transaction, whatever the command does.
 
 func (s *step) read(key []byte) (*client.Record, error) {
-	v, err := s.tx.Get(s.outer.ctx, key)
+	v, err := s.rows.get(key)
 	return recordOf(key, v, err)
 }
 
@@ -166,10 +188,10 @@ func (s *step) meets(key []byte, when condition) error {
 	return err
 }
 
-func (s *step) put(key, value []byte, lifetime client.CallOption, when condition) error {
+func (s *step) put(key, value []byte, l lifetime, when condition) error {
 	err := s.meets(key, when)
 	if err == nil {
-		s.tx.Put(key, value, lifetime)
+		s.rows.put(key, value, l)
 		s.written = append(s.written, key)
 	}
 	return err
@@ -178,18 +200,18 @@ func (s *step) put(key, value []byte, lifetime client.CallOption, when condition
 func (s *step) remove(key []byte, when condition) error {
 	err := s.meets(key, when)
 	if err == nil {
-		s.tx.Delete(key)
+		s.rows.remove(key)
 		s.written = append(s.written, key)
 	}
 	return err
 }
 
-func (s *step) expire(key []byte, lifetime client.CallOption) error {
-	v, err := s.tx.Get(s.outer.ctx, key)
+func (s *step) expire(key []byte, l lifetime) error {
+	v, err := s.rows.get(key)
 	if err != nil {
 		return err
 	}
-	return s.put(key, v.Value, lifetime, condition{})
+	return s.put(key, v.Value, l, condition{})
 }
 
 func (s *step) add(key []byte, by int64) (int64, error) {
@@ -206,7 +228,7 @@ func (s *step) add(key []byte, by int64) (int64, error) {
 	case by > 0 && n+by < n, by < 0 && n+by > n:
 		return 0, &kverror.Error{Reason: kverror.ReasonNumberOverflow}
 	}
-	return n + by, s.put(key, strconv.AppendInt(nil, n+by, 10), client.TTL(client.KeepTTL), condition{})
+	return n + by, s.put(key, strconv.AppendInt(nil, n+by, 10), lifetime{ttl: client.KeepTTL}, condition{})
 }
 
 func (s *step) extend(key, suffix []byte) (int64, error) {
@@ -220,7 +242,7 @@ func (s *step) extend(key, suffix []byte) (int64, error) {
 	if limit := s.outer.cfg.Topology().Settings.MaxValueBytes; len(suffix) > limit {
 		return 0, refusal("append refused: the value would be longer than the limit of %d bytes (kvctl config show max_value_bytes)", limit)
 	}
-	return int64(len(suffix)), s.put(key, suffix, client.TTL(client.KeepTTL), condition{})
+	return int64(len(suffix)), s.put(key, suffix, lifetime{ttl: client.KeepTTL}, condition{})
 }
 
 // oneStep reports whether a command for several keys can take effect at one moment. Otherwise it is served key by key, as in
@@ -254,7 +276,10 @@ func (c *call) inStepOfItsOwn(keys [][]byte) bool {
 	if !c.oneStep(keys) {
 		return false
 	}
-	err := c.inOneStep(needs{read: keys, writes: c.def.writes, optional: true}, func(s *step) error { return s.do(c.def, c.args, &s.reply) })
+	err := c.inOneStep(needs{read: keys, writes: c.def.writes, optional: true}, c.asProgram())
+	if e, inRound := err.(*kverror.Error); inRound && e.Code == codes.InvalidArgument {
+		return false
+	}
 	if e, ok := errors.AsType[*client.Error](err); err == errKeyByKey || ok && !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == kverror.ReasonDiskFull) {
 		return false
 	}

@@ -445,7 +445,7 @@ func msetnx(c *call) {
 	case len(c.args) == 3:
 		setnx(c)
 	case c.step == nil:
-		c.atomically(needs{read: c.def.keys(c.args), writes: true}, "", func(s *step) error { return s.do(c.def, c.args, &s.reply) })
+		c.atomically(needs{read: c.def.keys(c.args), writes: true}, "", c.asProgram())
 	case slices.ContainsFunc(ops, func(op client.Operation) bool { return c.step.meets(op.Key, condition{absent: true}) != nil }):
 		c.yes(false)
 	default:

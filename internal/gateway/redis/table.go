@@ -225,6 +225,11 @@ func (c *command) showsOld(args [][]byte) bool {
 	return false
 }
 
+// edits reports whether the command replaces a value that it has read, which call.edit begins again under contention.
+func (c *command) edits(args [][]byte) bool {
+	return c.name == "incrbyfloat" || c.name == "delifeq" || c.name != "getex" && c.showsOld(args)
+}
+
 // fits reports whether the number of words is right.
 func (c *command) fits(args [][]byte) bool {
 	return len(args) == c.arity || c.arity < 0 && len(args) >= -c.arity

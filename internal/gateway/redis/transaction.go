@@ -120,25 +120,7 @@ func exec(c *call) {
 	for _, args := range q.commands {
 		needs.add(c.commands.find(args), args)
 	}
-	c.atomically(needs, "EXECABORT Transaction discarded because of: ", func(s *step) error {
-		now, err := s.tx.GetAll(c.ctx, watched...)
-		if err != nil {
-			return err
-		}
-		for i, w := range watches {
-			if !w.holds(now[i]) {
-				s.nullArray()
-				return nil
-			}
-		}
-		s.array(len(q.commands))
-		for _, args := range q.commands {
-			if err := s.do(c.commands.find(args), args, &s.reply); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	c.atomically(needs, "EXECABORT Transaction discarded because of: ", &program{commands: q.commands, multi: true, watches: watches})
 }
 
 func watchKeys(c *call) {

@@ -129,7 +129,7 @@ func (c *call) copies(ctx context.Context, w written) int {
 	defer cancel()
 	var asked sync.WaitGroup
 	var count atomic.Int64
-	for _, s := range t.Slots(t.VnodeOf(w.key), ns.N) {
+	for _, s := range t.Slots(t.VnodeOf(ns, w.key), ns.N) {
 		asked.Go(func() {
 			v, err := c.db().Get(ctx, w.key, client.Namespace(w.namespace), client.FromReplica(fmt.Sprintf("#%d", s.Read)))
 			if (err == nil || errors.Is(err, client.ErrNotFound)) && v.Receipt.Version.Compare(w.version) >= 0 {

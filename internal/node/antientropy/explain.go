@@ -32,7 +32,7 @@ func (c *Collector) Explain(ctx context.Context, r *adminv1.ExplainCollectionReq
 	case ns == nil:
 		return nil, kverror.AsError(topology.ErrNamespaceNotFound(name))
 	case r.GetKey() != nil:
-		vnode = t.VnodeOf(r.GetKey())
+		vnode = t.VnodeOf(ns, r.GetKey())
 	case int(vnode) >= len(t.Ring):
 		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "vnode numbers are below %d", len(t.Ring)).
 			With("field", "vnode").With("limit", len(t.Ring)-1)

@@ -140,3 +140,17 @@ func decodeUnlessRemovable(header []byte, certificate hlc.Timestamp) (record.Rec
 	}
 	return rec, nil
 }
+
+// split returns the keys for which is reports true, and the others.
+func (d keyDiff) split(is func(key []byte) bool) (these, others keyDiff) {
+	of := map[bool]*keyDiff{true: &these, false: &others}
+	for i, key := range d.pull {
+		to := of[is(key)]
+		to.pull, to.pulled = append(to.pull, key), append(to.pulled, d.pulled[i])
+	}
+	for i, key := range d.push {
+		to := of[is(key)]
+		to.push, to.pushed = append(to.push, key), append(to.pushed, d.pushed[i])
+	}
+	return these, others
+}

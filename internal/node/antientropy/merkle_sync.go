@@ -248,7 +248,12 @@ func (c *comparison) list(ctx context.Context, node uint64, op *replicav1.List) 
 // exchange fetches the records that are newer on the peer, and sends it those that are newer here.
 func (c *comparison) exchange(ctx context.Context, d keyDiff) error {
 	if c.needsPaxos {
-		return c.decideByPaxos(ctx, d)
+		ns := c.topology.NamespaceByID(c.place.Namespace)
+		var registers keyDiff
+		d, registers = d.split(ns.IsRow) // only decided rows of partitions are stored, so they may be copied
+		if err := c.decideByPaxos(ctx, registers); err != nil || mutant.On("rows-not-repaired") {
+			return err
+		}
 	}
 	received, err := c.move(ctx, c.peer, c.r.cfg.Self, d.pull)
 	c.out.Received += received

@@ -235,7 +235,7 @@ func (m *member) plant(records map[string]record.Record) {
 		writes = writes[:0]
 	}
 	for k, rec := range records {
-		writes = append(writes, storage.Write{Namespace: 1, Vnode: m.g.topology.VnodeOf([]byte(k)), Key: []byte(k), Record: record.Encode(rec)})
+		writes = append(writes, storage.Write{Namespace: 1, Vnode: m.g.topology.VnodeOf(nil, []byte(k)), Key: []byte(k), Record: record.Encode(rec)})
 		if len(writes) == 500 {
 			flush()
 		}
@@ -410,7 +410,7 @@ func TestIncomingNodesAreCompared(t *testing.T) {
 		g.members[0].plant(map[string]record.Record{})
 		records := map[string]record.Record{}
 		for k, rec := range numbered(500) {
-			if g.topology.VnodeOf([]byte(k)) == 0 {
+			if g.topology.VnodeOf(nil, []byte(k)) == 0 {
 				records[k] = rec
 			}
 		}
@@ -472,7 +472,7 @@ func TestDirtyPlacesGoFirst(t *testing.T) {
 		last, others := g.members[2], g.members[:2]
 		var key string
 		for i := 0; key == ""; i++ {
-			if k := fmt.Sprint("key", i); g.topology.VnodeOf([]byte(k)) == 0 {
+			if k := fmt.Sprint("key", i); g.topology.VnodeOf(nil, []byte(k)) == 0 {
 				key = k
 			}
 		}

@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
@@ -45,6 +47,8 @@ type cluster struct {
 	evict func(coordinator.Laggard)
 	// full are the nodes that are known to have full disks.
 	full map[uint64]bool
+	// fullPartition is the key of a partition that has reached its limit.
+	fullPartition atomic.Value
 	// older are the nodes that run software that ignores changed expiries.
 	older []uint64
 	// refreshing is how long it takes to fetch a newer topology.
@@ -90,6 +94,8 @@ type node struct {
 	stalled atomic.Int64
 	// scanned counts the records that replicas have sent for its scans, scans the replies.
 	scanned, scans atomic.Int64
+	// accepts counts the heads of partitions that it has sent to itself.
+	accepts atomic.Int64
 }
 
 // disk is a disk that can be full.
@@ -253,6 +259,10 @@ func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 		Self: id, Store: n.store, Clock: n.clock, Fence: n.fence, Hints: n.hints, Logger: logger,
 		CatchUp: func(ctx context.Context, epoch uint64, _ string) error { return refresh(ctx, epoch) },
 		Refuse:  serve, Open: func(uint32, uint32, uint64) bool { return !n.closed.Load() },
+		Propose: func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult)) {
+			n.coord.Propose(epoch, op, done)
+		},
+		PartitionFull: func(_ storage.Place, key []byte) bool { return c.fullPartition.Load() == string(key) },
 	})
 	n.loop = rpc.NewLoop(rpc.Replica, nil, func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 		return n.rep.Handle(ctx, "", calls, reply)
@@ -320,6 +330,9 @@ func (n *node) Alive(id uint64) bool {
 
 func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func(*replicav1.Reply, error)) error {
 	if id == n.id { // as in a node
+		if e := call.GetApply().GetEntries(); len(e) > 0 && bytes.HasPrefix(e[0].GetKey(), partition.HeadKey(nil)) {
+			n.accepts.Add(1)
+		}
 		if reply := n.rep.ReadCached(call); reply != nil {
 			done(reply, nil)
 			return nil
@@ -366,7 +379,7 @@ func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func
 func (n *node) own(key string) *record.Record {
 	n.c.t.Helper()
 	t := n.c.state.Topology
-	b, err := n.store.Get(1, t.VnodeOf([]byte(key)), []byte(key))
+	b, err := n.store.Get(1, t.VnodeOf(t.NamespaceByID(1), []byte(key)), []byte(key))
 	if errors.Is(err, storage.ErrNotFound) {
 		return nil
 	}
@@ -384,7 +397,7 @@ func (n *node) own(key string) *record.Record {
 func (n *node) plant(key string, rec record.Record) {
 	n.c.t.Helper()
 	t := n.c.state.Topology
-	commit, err := n.store.Apply([]storage.Write{{Namespace: 1, Vnode: t.VnodeOf([]byte(key)), Key: []byte(key), Record: record.Encode(rec)}}, nil)
+	commit, err := n.store.Apply([]storage.Write{{Namespace: 1, Vnode: t.VnodeOf(t.NamespaceByID(1), []byte(key)), Key: []byte(key), Record: record.Encode(rec)}}, nil)
 	if err == nil {
 		err = commit.Wait()
 	}

@@ -1,6 +1,6 @@
 // Package coordinator serves the requests of clients with Dynamo-style quorums and read repair (DeCandia et al., 2007), with CASPaxos in
-// conditional namespaces, and with parallel commits for transactions. The files are named by protocol: read_, write_, paxos_, txn_, scan.
-// It stores nothing: the replica of its own node is one peer among others. DESIGN.md describes how a request is served.
+// conditional namespaces, and with parallel commits for transactions. The files are named by protocol: read_, write_, paxos_, partition_,
+// txn_, scan. It stores nothing: the replica of its own node is one peer among others. DESIGN.md describes how a request is served.
 package coordinator
 
 import (
@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
@@ -48,6 +49,8 @@ type Config struct {
 	Stalled func() time.Duration
 	// Reads returns how many reads of single keys this node's replica has served.
 	Reads func() uint64
+	// Interpret runs the programs of Run, also those that other nodes pass on. May be nil.
+	Interpret func(ctx context.Context, namespace string, program []byte, tx *Tx) (_ caspaxos.Verdict, reply []byte)
 	// Pool runs the requests that have to wait. May be nil.
 	Pool *rpc.Pool
 	// Metrics registers the coordinator's metrics.
@@ -74,10 +77,10 @@ const (
 
 // Coordinator serves requests. It is safe for concurrent use.
 type Coordinator struct {
-	cfg               Config
-	load              *limiter
-	commits           *limiter
-	scans, largePages *semaphore.Weighted
+	cfg                               Config
+	load                              *limiter
+	commits                           *limiter
+	scans, partitionScans, largePages *semaphore.Weighted
 	// writing is how many bytes of writes and repairs are under way.
 	writing atomic.Int64
 	bulk    *bulkWindow
@@ -87,37 +90,42 @@ type Coordinator struct {
 	coroutines coroutines
 	latency    latencies
 	// spare takes from the budget for asking another replica.
-	spare          func() bool
-	queues         keyQueues
-	resolved       resolvedTxns
-	resolveBatcher resolveBatcher
-	rounds         *roundMetrics
-	hot            hotKeys
-	traces         traces
-	stats          *Stats
-	metrics        *metrics
+	spare              func() bool
+	queues             keyQueues
+	resolved           resolvedTxns
+	resolveBatcher     resolveBatcher
+	rounds             *roundMetrics
+	hot, hotPartitions hotKeys
+	vnodeLoads         vnodeLoads
+	traces             traces
+	stats              *Stats
+	metrics            *metrics
 }
 
 // New returns a coordinator. Close must be called.
 func New(cfg Config) *Coordinator {
 	c := &Coordinator{
-		cfg:        cfg,
-		load:       newLimiter(processorTarget, maxRequests),
-		commits:    newLimiter(commitTarget, maxRequests),
-		scans:      semaphore.NewWeighted(maxScans),
-		largePages: semaphore.NewWeighted(maxLargePages),
-		checks:     semaphore.NewWeighted(256),
-		bulk:       newBulkWindow(max(int(math.Ceil(cfg.Cores)), 1), cfg.Reads),
-		stats:      newStats(),
-		metrics:    newMetrics(cfg.Metrics),
+		cfg:            cfg,
+		load:           newLimiter(processorTarget, maxRequests),
+		commits:        newLimiter(commitTarget, maxRequests),
+		scans:          semaphore.NewWeighted(maxScans),
+		partitionScans: semaphore.NewWeighted(maxScans),
+		largePages:     semaphore.NewWeighted(maxLargePages),
+		checks:         semaphore.NewWeighted(256),
+		bulk:           newBulkWindow(max(int(math.Ceil(cfg.Cores)), 1), cfg.Reads),
+		stats:          newStats(),
+		metrics:        newMetrics(cfg.Metrics),
 	}
 	c.spare = c.latency.spend
 	c.traces.byID = map[uint64]*trace{}
 	c.queues.waiting, c.queues.blocked, c.resolved.cleaning = map[namespacedKey][]*keyChange{}, map[namespacedKey]*lockWaiters{}, map[namespacedKey]bool{}
+	c.queues.idle = map[namespacedKey]*run{}
 	c.rounds = newRoundMetrics(cfg.Metrics)
 	cfg.Metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "kvasir", Subsystem: "coordinator", Name: "hottest_key_ratio", Help: "Share of the keys asked for that is one and the same key, over the last ten seconds or so.",
-	}, c.hot.hottest))
+	}, c.hot.hottest), prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Namespace: "kvasir", Subsystem: "partition", Name: "busiest_keys_per_second", Help: "Keys a second that this node is asked for in its busiest partition.",
+	}, c.busiestPartition))
 	c.describeLimits(cfg.Metrics)
 	return c
 }

@@ -79,3 +79,16 @@ func (c *Coordinator) conditionalNamespace(r *run, name string) (*topology.Topol
 	}
 	return t, ns, err
 }
+
+// sameNamespace returns a namespace as the present topology has it, unless its name belongs to another one by now.
+func (c *Coordinator) sameNamespace(ns *topology.Namespace) (*topology.Topology, *topology.Namespace, error) {
+	t, now, err := c.namespace(ns.Name)
+	if err == nil && now.ID != ns.ID {
+		err = errSwapped(ns.Name)
+	}
+	return t, now, err
+}
+
+func errSwapped(name string) error {
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "another namespace has taken the name %s a moment ago: try again", name)
+}

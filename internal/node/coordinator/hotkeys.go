@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"cmp"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -61,13 +60,6 @@ type HotKey struct {
 	Bytes int
 	// ReadsPerSecond and WritesPerSecond are lower bounds.
 	ReadsPerSecond, WritesPerSecond float64
-}
-
-// note counts a request for a key.
-func (h *hotKeys) note(namespace uint32, key []byte, write bool) {
-	if rand.Uint32()%hotSample == 0 {
-		h.draw(namespace, key, write, time.Now())
-	}
 }
 
 func (h *hotKeys) draw(namespace uint32, key []byte, write bool, now time.Time) {

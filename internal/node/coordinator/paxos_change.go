@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -23,6 +24,8 @@ import (
 // keyChange is a change of a key in a conditional namespace that waits for its round.
 type keyChange struct {
 	caspaxos.Change
+	// namespace is the name under which it was submitted, or empty for a prune.
+	namespace string
 	// named is set if the client has given the request an identifier. Otherwise no other node can have seen it.
 	named bool
 	// startBy is as in Limits.
@@ -31,6 +34,14 @@ type keyChange struct {
 	trace             *trace
 	// withdrawn, unless it is nil, is set once the change is no longer needed.
 	withdrawn *atomic.Bool
+	// program is for Config.Interpret, and keys are those that it declares. Instead, a change with the verb Run may read the rows of a query,
+	// or flush those of the head.
+	program []byte
+	keys    [][]byte
+	query   *partition.Query
+	flush   bool
+	// resolved are transactions that this node knows to lock no key, for a proposer at another node.
+	resolved []record.Transaction
 	// answer is called once, and must not block.
 	answer func(decision, error)
 }
@@ -40,10 +51,12 @@ func (c *keyChange) obsolete(now time.Time) bool {
 	return now.After(c.deadline) || c.withdrawn != nil && c.withdrawn.Load()
 }
 
+func (c *keyChange) settles() bool { return c.Verb == caspaxos.Settle && c.Step == caspaxos.NoStep }
+
 // fail answers a change that has no outcome.
 func (c *keyChange) fail(err error) {
 	switch {
-	case c.Sent && c.Verb == caspaxos.Settle && c.Step == caspaxos.NoStep: // for a read, whose client wants to write nothing
+	case c.Sent && (c.ReadOnly || c.settles()): // for a read, whose client wants to write nothing
 		err = kverror.Errorf(codes.Unavailable, kverror.ReasonReadFailed, "the replicas differ, and too few of them accepted the same record: %s", kverror.AsError(err).Message)
 	case c.Sent:
 		e := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown: a majority has not confirmed it in time; the write may or may not have taken effect")
@@ -65,6 +78,10 @@ type decision struct {
 	holders []uint64
 	// forgotten is as in caspaxos.Found. Only reads set it.
 	forgotten hlc.Timestamp
+	// clock is the latest clock of the replicas. Only reads of rows set it.
+	clock hlc.Timestamp
+	// rows are the result of a query.
+	rows *partitionPage
 	// writing is the trace of a write that may still wait for replicas, and ends it.
 	writing *trace
 }
@@ -90,12 +107,17 @@ func (of mutation) withExpiry() mutation {
 	return of
 }
 
+func (c *Coordinator) changeOf(of mutation, t *topology.Topology, ns *topology.Namespace) caspaxos.Change {
+	return caspaxos.Change{
+		Verb: of.verb, Value: of.value, By: of.by, MaxValue: t.Settings.MaxValueBytes,
+		Expiry: expiryOf(c.cfg.Clock.Now(), of.ttlMillis, of.moment, ns), KeepExpiry: of.keepsExpiry,
+	}
+}
+
 // newChange checks a change, and returns it without deadline and answer.
 func (c *Coordinator) newChange(r *run, of mutation, when *kvv1.Condition, attempt *kvv1.Attempt, t *topology.Topology, ns *topology.Namespace) (*keyChange, error) {
-	k := &keyChange{Change: caspaxos.Change{
-		Verb: of.verb, Value: of.value, By: of.by, MaxValue: t.Settings.MaxValueBytes, Transaction: record.Transaction{ID: rand.Uint64()},
-		Expiry: func(at int64) int64 { return expiresAt(at, of.ttlMillis, of.moment, ns) }, KeepExpiry: of.keepsExpiry,
-	}}
+	k := &keyChange{Change: c.changeOf(of, t, ns)}
+	k.ID = rand.Uint64()
 	var err error
 	if k.quorum, err = quorumOf("write_quorum", of.quorum, ns); err != nil {
 		return nil, err

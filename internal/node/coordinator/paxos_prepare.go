@@ -29,12 +29,14 @@ type preparePhase struct {
 	failed []uint64
 	// wantsValue is set until a node has been asked for the whole record.
 	wantsValue bool
+	// pages are the replies, if they have rows of a partition.
+	pages []*reply
 }
 
 // newPreparePhase sets up the phase by one topology. The zero ballot asks for no promise. now is the time at which expiry is evaluated,
 // and the nodes' clocks advance to it.
 func (c *Coordinator) newPreparePhase(r *run, t *topology.Topology, ns *topology.Namespace, key []byte, ballot record.Version, now hlc.Timestamp, tr *trace) (*preparePhase, error) {
-	v := t.VnodeOf(key)
+	v := t.VnodeOf(ns, key)
 	p := &preparePhase{need: quorum.Majority.Need(ns.N), wantsValue: true, replicaQuery: replicaQuery{
 		c: c, run: r, topology: t, namespace: ns, vnode: v, key: key, slots: t.Slots(v, ns.N), trace: tr, ballot: ballot, now: max(now, ballot.Time),
 		payloads: r.payloads,
@@ -82,7 +84,12 @@ func (p *preparePhase) take() (replied, failed int, _ error) {
 		r := <-p.replies
 		switch {
 		case r.err == nil:
-			p.Add(r.node, r.Reply)
+			if p.rows != nil {
+				p.pages = append(p.pages, r)
+			}
+			held := r.Reply
+			held.Full = held.Full || p.trimHead
+			p.Add(r.node, held)
 		case kverror.NewerEpoch(r.err) > 0:
 			return 0, 0, &staleError{r.err, kverror.NewerEpoch(r.err), r.node}
 		case kverror.AsError(r.err).Reason == kverror.ReasonBelowPromise:
@@ -109,7 +116,7 @@ func (p *preparePhase) askNext(bool) {
 	for _, n := range p.slots[i].Write {
 		if n != 0 && !slices.Contains(p.nodes, n) {
 			p.nodes = append(p.nodes, n)
-			full := p.wantsValue && n == p.slots[i].Read
+			full := p.skipHead || p.wantsValue && n == p.slots[i].Read
 			p.wantsValue = p.wantsValue && !full
 			p.ask(reply{slot: i, node: n, Reply: caspaxos.Reply{Full: full}}, now, p.replies)
 		}

@@ -20,25 +20,45 @@ type namespacedKey struct {
 }
 
 // keyQueues has the changes that wait for a round of their key. Rounds of one key would refuse each other, so this
-// node runs one at a time, which applies all changes that wait.
+// node runs one at a time, which applies all changes that wait. The rows of a partition share the queue of their head.
 type keyQueues struct {
 	mu      sync.Mutex
 	waiting map[namespacedKey][]*keyChange // a key is in the map while a run serves it
 	blocked map[namespacedKey]*lockWaiters // a key is in the map while waitAndResolveLock runs for it
+	idle    map[namespacedKey]*run         // the runs that wait for the next change
 }
 
 // enqueue adds a change to the queue of its key, and reports whether no run serves that. The caller then has to start one.
 // A change that releases a lock goes ahead of all others.
 func (l *keyQueues) enqueue(k namespacedKey, c *keyChange) (serve bool) {
 	l.mu.Lock()
-	defer l.mu.Unlock()
+	defer l.unlockAndWake(k)
 	queue, served := l.waiting[k]
 	if c.Step.ReleasesLock() {
-		l.waiting[k] = l.unblock(k, slices.Insert(queue, 0, c))
+		l.waiting[k] = l.unblock(namespacedKey{k.namespace, string(c.Key)}, slices.Insert(queue, 0, c))
 	} else {
 		l.waiting[k] = append(queue, c)
 	}
 	return !served
+}
+
+func (l *keyQueues) unlockAndWake(k namespacedKey) {
+	r := l.idle[k]
+	delete(l.idle, k)
+	if l.mu.Unlock(); r != nil {
+		r.wake()
+	}
+}
+
+// empty reports whether no change waits for a key. The next one then wakes the run that serves it.
+func (l *keyQueues) empty(k namespacedKey, r *run) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.waiting[k]) > 0 {
+		return false
+	}
+	l.idle[k] = r
+	return true
 }
 
 // take returns changes that wait for a key, to add to those that the caller has, at most maxBatched with these. If none waits
@@ -51,6 +71,7 @@ func (l *keyQueues) take(k namespacedKey, has []*keyChange) []*keyChange {
 	if len(queue) == 0 {
 		if len(has) == 0 {
 			delete(l.waiting, k)
+			delete(l.idle, k)
 		}
 		return nil
 	}
@@ -105,6 +126,17 @@ func (l *keyQueues) decided(k namespacedKey, rec record.Record) {
 	}
 }
 
+// rowDecided is decided for a row of the partition with the head k.
+func (l *keyQueues) rowDecided(k, row namespacedKey, lock *record.Lock) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if b := l.blocked[row]; b != nil && lock != nil {
+		b.lock = lock
+	} else {
+		l.waiting[k] = l.unblock(row, l.waiting[k])
+	}
+}
+
 // lockWaiters are the changes of a key that wait for the end of a lock. They wait outside the key's queue, or they would keep
 // out the round that ends the lock.
 type lockWaiters struct {
@@ -144,12 +176,13 @@ func (l *keyQueues) unblock(k namespacedKey, queue []*keyChange) []*keyChange {
 	return queue
 }
 
-// release has blocked changes try again, and reports whether no run serves their queue. The caller then has to start one.
-func (l *keyQueues) release(k namespacedKey) (serve bool) {
+// release has the changes that wait for a locked key try again, and reports whether no run serves their queue k. The caller then has to
+// start one.
+func (l *keyQueues) release(k, locked namespacedKey) (serve bool) {
 	l.mu.Lock()
-	defer l.mu.Unlock()
+	defer l.unlockAndWake(k)
 	queue, served := l.waiting[k]
-	if queue = l.unblock(k, queue); len(queue) > 0 {
+	if queue = l.unblock(locked, queue); len(queue) > 0 {
 		l.waiting[k] = queue
 	}
 	return !served && len(queue) > 0

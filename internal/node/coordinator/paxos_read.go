@@ -21,6 +21,9 @@ import (
 // is under way, it may have to wait for it, or write the key again itself: otherwise one read could return what only
 // some replicas have accepted, and the next one miss it.
 func (c *Coordinator) readDecided(r *run, namespace string, key []byte, now hlc.Timestamp, tr *trace) (p *preparePhase, d decision, err error) {
+	if _, ns, err := c.namespace(namespace); err == nil && ns.IsRow(key) {
+		return c.readRow(r, ns, key, now, tr)
+	}
 	for tries := 0; ; tries++ {
 		err = retryOnStaleEpoch(r, func() error {
 			p, d, err = c.readAgreed(r, namespace, key, now, tr)
@@ -55,6 +58,9 @@ func (c *Coordinator) readAgreed(r *run, namespace string, key []byte, now hlc.T
 	t, ns, err := c.namespace(namespace)
 	if err != nil {
 		return nil, decision{}, err
+	}
+	if ns.IsRow(key) {
+		return nil, decision{}, errSwapped(namespace)
 	}
 	p, err := c.newPreparePhase(r, t, ns, key, record.Version{}, max(now, hlc.At(c.cfg.Clock.Now())), tr)
 	if err != nil {
@@ -94,21 +100,24 @@ func (c *Coordinator) readAgreed(r *run, namespace string, key []byte, now hlc.T
 
 // settle writes a key again as a round finds it, and returns what was decided.
 func (c *Coordinator) settle(r *run, t *topology.Topology, ns *topology.Namespace, key []byte, tr *trace) (decision, error) {
+	return c.awaitRead(r, t, ns, key, &keyChange{Change: caspaxos.Change{Verb: caspaxos.Settle}, trace: tr})
+}
+
+// awaitRead submits a change that no client has asked to write, and waits for its round.
+func (c *Coordinator) awaitRead(r *run, t *topology.Topology, ns *topology.Namespace, key []byte, change *keyChange) (decision, error) {
 	type answer struct {
 		decision
 		err error
 	}
 	answered := make(chan answer, 1)
-	c.submit(ns, key, &keyChange{
-		Change: caspaxos.Change{Verb: caspaxos.Settle}, deadline: r.deadline, trace: tr,
-		answer: func(d decision, err error) {
-			answered <- answer{d, err}
-			r.wake()
-		},
-	})
+	change.deadline, change.answer = r.deadline, func(d decision, err error) {
+		answered <- answer{d, err}
+		r.wake()
+	}
+	c.submit(ns, key, change)
 	a, err := receive(r, answered)
 	if err != nil {
-		return decision{}, readFailed(0, quorum.Majority.Need(ns.N), len(t.Slots(t.VnodeOf(key), ns.N)), err)
+		return decision{}, readFailed(0, quorum.Majority.Need(ns.N), len(t.Slots(t.VnodeOf(ns, key), ns.N)), err)
 	}
 	return a.decision, a.err
 }

@@ -21,12 +21,11 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// proposer applies the changes of one key, round after round, until none waits.
+// proposer applies the changes of one key or partition, round after round, until none waits.
 type proposer struct {
 	run
-	namespace string
-	at        namespacedKey
-	changes   []*keyChange
+	at      namespacedKey
+	changes []*keyChange
 	// rounds counts those since changes were taken from an empty queue. refused counts the ones among them that lost against
 	// others, failed those that failed in another way.
 	rounds, refused, failed int
@@ -36,12 +35,21 @@ type proposer struct {
 	began time.Time
 	// wrote is set if the last round has written something, and so has waited.
 	wrote bool
+	// head is set if the key is the head of a partition.
+	head *headState
 }
 
-// submit queues a change for a Paxos round of its key. It does not block.
+// submit queues a change for a Paxos round of its key, or of the key's partition. It does not block.
 func (c *Coordinator) submit(ns *topology.Namespace, key []byte, change *keyChange) {
-	at := namespacedKey{ns.ID, string(key)}
-	if c.queues.enqueue(at, change) {
+	change.Key, change.namespace = key, ns.Name
+	if register := ns.RegisterOf(key); !c.forward(ns, register, change) {
+		c.enqueue(ns, register, change)
+	}
+}
+
+// enqueue queues a change at this node.
+func (c *Coordinator) enqueue(ns *topology.Namespace, register []byte, change *keyChange) {
+	if at := (namespacedKey{ns.ID, string(register)}); c.queues.enqueue(at, change) {
 		c.serveQueue(ns, at)
 	}
 }
@@ -49,13 +57,18 @@ func (c *Coordinator) submit(ns *topology.Namespace, key []byte, change *keyChan
 // serveQueue starts the run that serves the queue of a key.
 func (c *Coordinator) serveQueue(ns *topology.Namespace, at namespacedKey) {
 	c.background.Add(1)
-	r := &proposer{namespace: ns.Name, at: at, wrote: true}
+	r := &proposer{at: at, wrote: true}
+	if ns.Partition.IsHead([]byte(at.key)) {
+		r.head = &headState{ns: ns, flushedAt: time.Now()}
+	}
 	r.start(c, context.Background(), time.Time{}, r)
 }
 
 func (r *proposer) serve(*run) {
 	for {
-		if r.changes = r.c.queues.take(r.at, nil); len(r.changes) == 0 {
+		if prune := r.whileIdle(); prune != nil {
+			r.changes = []*keyChange{prune}
+		} else if r.changes = r.c.queues.take(r.at, nil); len(r.changes) == 0 {
 			return
 		}
 		if !r.wrote {
@@ -91,8 +104,8 @@ func (r *proposer) lastDeadline() (last time.Time) {
 	return last
 }
 
-// expire answers the changes whose time is over.
-func (r *proposer) expire() {
+// expire answers the changes whose time is over, or whose namespace was dropped or has another name now.
+func (r *proposer) expire(ns *topology.Namespace) {
 	now := time.Now()
 	r.changes = slices.DeleteFunc(r.changes, func(c *keyChange) bool {
 		switch {
@@ -100,6 +113,8 @@ func (r *proposer) expire() {
 			c.fail(errContended(r.refused))
 		case c.obsolete(now):
 			c.fail(context.DeadlineExceeded)
+		case ns == nil || c.namespace != "" && c.namespace != ns.Name:
+			c.fail(kverror.AsError(topology.ErrNamespaceNotFound(c.namespace)))
 		case !c.Sent && !c.named && tooLate(c.startBy) != nil:
 			c.fail(tooLate(c.startBy))
 		default:
@@ -193,12 +208,18 @@ func (r *proposer) backoff(shift int) {
 // round makes one round, and answers the changes that have an outcome then. Its outcomes are in the order of the changes, so
 // none of these may leave before.
 func (r *proposer) round() error {
-	if r.expire(); len(r.changes) == 0 {
+	r.deadline = r.lastDeadline()
+	if err := r.awaitRoom(); err != nil {
+		return err
+	}
+	t := r.c.cfg.Fence.Topology()
+	ns := t.NamespaceByID(r.at.namespace)
+	if r.expire(ns); len(r.changes) == 0 {
 		return nil
 	}
 	r.deadline = r.lastDeadline()
 	r.rounds++
-	o, err := r.newRound()
+	o, err := r.newRound(t, ns)
 	if err == nil {
 		err = o.prepare.collect()
 	}
@@ -222,20 +243,18 @@ type paxosRound struct {
 	// next is the record to accept, and outcomes what becomes of the changes then.
 	next     record.Record
 	outcomes []caspaxos.Outcome
+	// note and reclaims are those of writeJob.
+	note     []byte
+	reclaims bool
 	write    *replicatedWrite
+	// rows is set in the round of a partition.
+	rows *roundRows
 }
 
 // newRound gives the changes versions, and sets up the prepare phase by the present topology.
-func (r *proposer) newRound() (*paxosRound, error) {
+func (r *proposer) newRound(t *topology.Topology, ns *topology.Namespace) (_ *paxosRound, err error) {
 	c := r.c
 	r.began = time.Now()
-	t, ns, err := c.namespace(r.namespace)
-	if err != nil {
-		return nil, err
-	}
-	if ns.ID != r.at.namespace {
-		return nil, kverror.AsError(topology.ErrNamespaceNotFound(r.namespace)) // it was dropped, and is another one now
-	}
 	o := &paxosRound{proposer: r, asked: make([]caspaxos.Change, len(r.changes)), versions: make([]record.Version, len(r.changes))}
 	var tr *trace
 	for i, change := range r.changes {
@@ -251,10 +270,13 @@ func (r *proposer) newRound() (*paxosRound, error) {
 			tr = change.trace
 		}
 	}
-	if ballot := o.versions[len(o.versions)-1].Time; ns.Feed.On() && o.versions[0].Time <= changelog.Before(ballot, changelog.MaxRound) {
+	if ballot := o.ballot().Time; ns.Feed.On() && o.versions[0].Time <= changelog.Before(ballot, changelog.MaxRound) {
 		return nil, tooLow(ballot) // this node has paused, or its clock has jumped
 	}
-	o.prepare, err = c.newPreparePhase(&r.run, t, ns, []byte(r.at.key), o.versions[len(o.versions)-1], 0, tr)
+	o.prepare, err = c.newPreparePhase(&r.run, t, ns, []byte(r.at.key), o.ballot(), 0, tr)
+	if err == nil && r.head != nil {
+		o.askForRows()
+	}
 	return o, err
 }
 
@@ -265,12 +287,16 @@ func (o *paxosRound) onPromises() error {
 		return err
 	}
 	o.found.Logged = o.prepare.namespace.Feed.On()
-	if !o.found.Full && (o.found.NeedsValue(o.asked) || o.found.Logged && !o.found.Decided) {
+	if !o.found.Full && (o.rows != nil || o.found.NeedsValue(o.asked) || o.found.Logged && !o.found.Decided) {
 		var err error
 		if o.found.Record, err = o.prepare.fetch(o.found); err != nil {
 			return err
 		}
 		o.found.Full = true
+	}
+	o.bindPrograms()
+	if o.rows != nil {
+		return o.decideRows()
 	}
 	o.propose()
 	if o.wrote = o.next.Kind != 0; o.wrote {
@@ -291,7 +317,6 @@ func (o *paxosRound) checkBallot() error {
 	if o.found.Record.Kind != 0 && o.found.Record.Version.Incarnation != o.c.cfg.Self {
 		o.contendedRounds = contentionRounds
 	}
-	ballot := o.versions[len(o.versions)-1].Time
 	rec := o.found.Record
 	if rec.Version.Time >= o.versions[0].Time { // timestamps alone order the writes of a key, too
 		return tooLow(rec.Version.Time)
@@ -301,6 +326,14 @@ func (o *paxosRound) checkBallot() error {
 			return tooLow(floor)
 		}
 	}
+	return o.checkExpiry(rec)
+}
+
+func (o *paxosRound) ballot() record.Version { return o.versions[len(o.versions)-1] }
+
+// checkExpiry returns an error if a record expires between the ballot and the latest clock of the replicas.
+func (o *paxosRound) checkExpiry(rec record.Record) error {
+	ballot := o.ballot().Time
 	between := func(expiry int64) bool {
 		return expiry != 0 && ballot.Millis() < expiry != (o.found.Clock.Millis() < expiry)
 	}
@@ -314,14 +347,14 @@ func (o *paxosRound) propose() {
 	if o.found.Record.CommitRecordBytes() > 0 {
 		o.found.Resolved = o.c.resolved.has
 	}
-	o.next, o.outcomes = o.found.Propose(o.versions, o.asked)
+	o.next, o.outcomes, o.note = o.found.ProposeWithNote(o.versions, o.asked)
 	if o.next.Kind != 0 && !o.found.Decided && o.found.Record.Kind != 0 {
 		o.prepare.trace.add(kvv1.TraceEvent_KIND_SETTLED, "", "only some replicas had version %s", o.found.Record.Version)
 	}
 }
 
-// accept returns when a majority has accepted the new record.
-func (o *paxosRound) accept() error {
+// accept returns when a majority has accepted the new record, and has stored some decided rows with it.
+func (o *paxosRound) accept(rows ...*replicav1.Entry) error {
 	p := o.prepare
 	goals := p.namespace.Writes(quorum.Spec{})
 	if spec := o.changes[0].quorum; !spec.IsZero() { // all have the same one
@@ -332,7 +365,8 @@ func (o *paxosRound) accept() error {
 	var err error
 	o.write, err = o.c.newWrite(writeJob{
 		topology: p.topology, namespace: p.namespace, vnode: p.vnode, goals: goals, trace: p.trace, hints: p.namespace.Hints, run: p.run,
-		entries: []*replicav1.Entry{{Key: p.key, Record: record.Encode(o.next)}}, source: replicav1.Source_SOURCE_FIRST_HAND, note: o.note(),
+		entries: append(rows, &replicav1.Entry{Key: p.key, Record: record.Encode(o.next)}),
+		source:  replicav1.Source_SOURCE_FIRST_HAND, note: o.note, reclaims: o.reclaims,
 	})
 	if err != nil {
 		return err
@@ -344,20 +378,6 @@ func (o *paxosRound) accept() error {
 	}
 	o.write.send()
 	return o.write.wait()
-}
-
-// note returns what the log of the namespace has to know besides the new record, or nil if there is no log.
-func (o *paxosRound) note() []byte {
-	if !o.found.Logged {
-		return nil
-	}
-	var writes []changelog.Write
-	for _, outcome := range o.outcomes {
-		if outcome.Wrote != nil {
-			writes = append(writes, *outcome.Wrote)
-		}
-	}
-	return changelog.NewNote(o.found.Record, o.found.Decided, writes, o.next).Encode()
 }
 
 // decided returns what the round has decided.
@@ -405,12 +425,17 @@ func (o *paxosRound) answer() {
 		if outcome := &o.outcomes[i]; outcome.Verdict == caspaxos.Blocked {
 			change.trace.waits(outcome.Lock)
 			c.resolveBatcher.flush(outcome.Lock.Transaction, true)
-			if roundTime := time.Since(o.began); c.queues.block(at, change, outcome.Lock) {
-				c.detach(func(r *run) { c.waitAndResolveLock(r, ns, at, roundTime) })
+			locked := namespacedKey{ns.ID, string(outcome.LockedKey)}
+			if roundTime := time.Since(o.began); c.queues.block(locked, change, outcome.Lock) {
+				c.detach(func(r *run) { c.waitAndResolveLock(r, ns, locked, roundTime) })
 			}
 		}
 	}
-	c.queues.decided(at, d.record)
+	if o.rows != nil {
+		o.afterSteps()
+	} else {
+		c.queues.decided(at, d.record)
+	}
 	remaining := o.changes[:0]
 	for i, change := range o.changes {
 		switch d.Outcome = o.outcomes[i]; {
@@ -420,7 +445,7 @@ func (o *paxosRound) answer() {
 		case d.Verdict != caspaxos.RequestForgotten || change.Step != caspaxos.NoStep:
 			change.trace.step(change.Step, d.Outcome)
 			d.receipt = receipt(d.Version)
-			change.answer(d, nil)
+			change.answer(o.withRows(change, d))
 		case !change.named && !change.Sent:
 			remaining = append(remaining, change)
 		default:

@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -92,7 +93,7 @@ func (q *conditionalRequest) serve(r *run) {
 func (q *conditionalRequest) prepare(r *run) error {
 	t, ns, err := r.c.namespaceRetry(r, q.GetNamespace())
 	if err == nil {
-		err = checkWrite(q.GetKey(), q.of.value, q.of.ttlMillis, t)
+		err = checkWrite(q.GetKey(), q.of.value, q.of.ttlMillis, t, ns)
 	}
 	if err == nil && !ns.Conditional {
 		err = kverror.AsError(t.ErrNotConditional(ns.Name))
@@ -100,13 +101,13 @@ func (q *conditionalRequest) prepare(r *run) error {
 	if err != nil {
 		return err
 	}
-	r.c.hot.note(ns.ID, q.GetKey(), true)
+	r.c.noteKey(ns, q.GetKey(), true)
 	q.ns = ns
 	if q.change, err = r.c.newChange(r, q.of, q.GetCondition(), q.GetAttempt(), t, ns); err != nil {
 		return err
 	}
 	if q.trace = r.c.traces.begin(r.ctx, q.GetTrace()); q.trace != nil {
-		q.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "%s of a key in vnode %d of the conditional namespace %s: a majority of N=%d", q.of.name, t.VnodeOf(q.GetKey()), ns.Name, ns.N)
+		q.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "%s of a key in vnode %d of the conditional namespace %s: a majority of N=%d", q.of.name, t.VnodeOf(ns, q.GetKey()), ns.Name, ns.N)
 	}
 	q.change.deadline, q.change.startBy, q.change.trace, q.change.answer = q.limits.Deadline, q.limits.StartBy, q.trace, q.answer
 	return nil
@@ -145,6 +146,9 @@ func (q *conditionalRequest) answer(d decision, err error) {
 
 // refusal returns the error of a change that was refused, or nil.
 func (c *Coordinator) refusal(d decision, name string) error {
+	if d.Verdict == caspaxos.Applied {
+		return nil
+	}
 	now := c.presentRecord(d.Present)
 	refuse := func(reason, format string, args ...any) error {
 		e := kverror.Errorf(codes.FailedPrecondition, reason, format, args...)
@@ -169,6 +173,10 @@ func (c *Coordinator) refusal(d decision, name string) error {
 		return refuse(kverror.ReasonNumberOverflow, "%s refused: the result would be outside the range of 64 bits; the value is %s", name, clipped(d.Present.Payload))
 	case caspaxos.TooLong:
 		return refuse(kverror.ReasonValueTooLong, "%s refused: the value would be longer than the limit (kvctl config show max_value_bytes)", name)
+	case caspaxos.PartitionFull:
+		return replica.ErrPartitionFull()
+	case caspaxos.DiskFull:
+		return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonDiskFull, "%s refused: the disks of too many replicas are nearly full (delete data, free space, or add nodes)", name).RetryIn(time.Second)
 	case caspaxos.RequestReused:
 		return refuse(kverror.ReasonRequestReused, "%s refused: another request with other contents had the same request_id", name)
 	}
@@ -246,7 +254,7 @@ func (c *Coordinator) conditionalBatch(run *run, startBy time.Time, r *kvv1.Batc
 			<-free
 		}
 		free <- struct{}{}
-		c.hot.note(ns.ID, r.GetOperations()[i].GetKey(), true)
+		c.noteKey(ns, r.GetOperations()[i].GetKey(), true)
 		c.submit(ns, r.GetOperations()[i].GetKey(), change)
 	}
 	for range batchRounds { // until the last one is answered

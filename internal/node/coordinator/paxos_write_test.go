@@ -501,7 +501,7 @@ func TestOneKeyManyWriters(t *testing.T) {
 // quarantine has a node lose records of the key's vnode, as if their bytes on the disk were damaged.
 func (n *node) quarantine(key string) {
 	n.c.t.Helper()
-	place := storage.Place{Namespace: 1, Vnode: n.c.state.Topology.VnodeOf([]byte(key))}
+	place := storage.Place{Namespace: 1, Vnode: n.c.state.Topology.VnodeOf(nil, []byte(key))}
 	filler := record.Record{Version: record.Version{Time: 1, Incarnation: 1}, Kind: record.Value, Payload: make([]byte, 20<<10)}
 	for i := 0; !n.store.Quarantines.Covers(place); i++ { // once the records are in a table
 		if i == 200 {

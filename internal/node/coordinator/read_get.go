@@ -35,13 +35,16 @@ func (g *getRequest) execute(r *run) error {
 		return err
 	}
 	t, ns, err := g.c.namespaceRetry(r, g.GetNamespace())
+	if err == nil {
+		err = checkKeyOf(ns, g.GetKey())
+	}
 	if err != nil {
 		return err
 	}
 	if g.GetReplica() != "" {
 		return g.readOwnCopy(r, t, ns)
 	}
-	g.c.hot.note(ns.ID, g.GetKey(), false)
+	g.c.noteKey(ns, g.GetKey(), false)
 	if err := g.c.cfg.Clock.CheckOffset(); err != nil {
 		return err
 	}
@@ -51,7 +54,7 @@ func (g *getRequest) execute(r *run) error {
 	}
 	if g.trace = g.c.traces.begin(r.ctx, g.GetTrace()); g.trace != nil {
 		g.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "get of a key in vnode %d of namespace %s: R=%d of N=%d",
-			t.VnodeOf(g.GetKey()), ns.Name, spec.Or(ns.R).Need(ns.N), ns.N)
+			t.VnodeOf(ns, g.GetKey()), ns.Name, spec.Or(ns.R).Need(ns.N), ns.N)
 	}
 	job := readJob{
 		namespace: ns.Name, key: g.GetKey(), quorum: spec, repair: repairMode(g.GetReadRepair(), ns), trace: g.trace,
@@ -60,11 +63,11 @@ func (g *getRequest) execute(r *run) error {
 	if ns.Conditional {
 		job.repair = topology.RepairOff // it could copy a record that is never decided
 		if spec.Or(ns.R).Need(ns.N) >= quorum.Majority.Need(ns.N) {
-			return g.readConditional(r, job)
+			return g.readConditional(r, ns, job)
 		}
 	}
 	res, err := g.c.read(r, job)
-	if err != nil && ns.Conditional && res != nil && res.winner.Locked() && g.readConditional(r, job) == nil { // the version may be that of the lock
+	if err != nil && ns.Conditional && res != nil && res.winner.Locked() && g.readConditional(r, ns, job) == nil { // the version may be that of the lock
 		if versionOf(g.resp.GetReceipt().GetVersion()).Compare(job.least) >= 0 {
 			return nil
 		}
@@ -82,14 +85,16 @@ func (g *getRequest) execute(r *run) error {
 }
 
 // readConditional answers with what a majority holds. Mostly the first replies agree on that.
-func (g *getRequest) readConditional(r *run, job readJob) error {
-	res, err := g.c.readOnce(r, job)
-	if err != nil {
-		return err
-	}
-	if res != nil {
-		g.respond(res.receipt(g.c.cfg.Self), res.winner, 0, true)
-		return g.c.observeTimestamp(r, res.winner.Version.Latest())
+func (g *getRequest) readConditional(r *run, ns *topology.Namespace, job readJob) error {
+	if !ns.IsRow(job.key) {
+		res, err := g.c.readOnce(r, job)
+		if err != nil {
+			return err
+		}
+		if res != nil {
+			g.respond(res.receipt(g.c.cfg.Self), res.winner, 0, true)
+			return g.c.observeTimestamp(r, res.winner.Version.Latest())
+		}
 	}
 	r.payloads = &rpc.ReadAhead{}
 	defer r.payloads.Done()
@@ -154,7 +159,7 @@ func (g *getRequest) readOwnCopy(r *run, t *topology.Topology, ns *topology.Name
 	if node == nil {
 		return kverror.Errorf(codes.NotFound, "NODE_NOT_FOUND", "there is no node %q", g.GetReplica()).With("node", g.GetReplica())
 	}
-	v := t.VnodeOf(g.GetKey())
+	v := t.VnodeOf(ns, g.GetKey())
 	if !t.Owns(node.Incarnation, v, ns.Wide()) {
 		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotOwner, "node %s holds no replica of the key, which is in vnode %d", node.Name, v).
 			With("node", node.Name).With("vnode", v)

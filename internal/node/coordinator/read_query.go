@@ -27,6 +27,9 @@ type replicaQuery struct {
 	// ballot and now are those of a preparePhase.
 	ballot record.Version
 	now    hlc.Timestamp
+	// rows, trimHead and skipHead are those of replicav1.Read, if the key is the head of a partition.
+	rows               *replicav1.RowQuery
+	trimHead, skipHead bool
 	// order has the slots that can be asked, the preferred ones first. gathering says how many of them are, asked is how many have
 	// been.
 	order     []int
@@ -46,6 +49,7 @@ type reply struct {
 	slot int
 	node uint64
 	raw  []byte // the encoding of the record
+	page *replicav1.RowPage
 	err  error
 }
 
@@ -103,7 +107,7 @@ func (i *replicaQuery) ask(r reply, now time.Time, to chan<- *reply) {
 	}
 	q := &replicaCall{replicaQuery: i, reply: r, sent: now, to: to, read: replicav1.Read{
 		Namespace: i.namespace.ID, Vnode: i.vnode, Key: i.key, HeaderOnly: !r.Full, Now: uint64(i.now),
-		BallotTime: uint64(i.ballot.Time), BallotIncarnation: i.ballot.Incarnation,
+		BallotTime: uint64(i.ballot.Time), BallotIncarnation: i.ballot.Incarnation, Rows: i.rows, TrimHead: i.trimHead, SkipHead: i.skipHead,
 	}}
 	q.op.Read = &q.read
 	q.call.Epoch, q.call.Operation = i.topology.Epoch, &q.op
@@ -115,7 +119,7 @@ func (i *replicaQuery) ask(r reply, now time.Time, to chan<- *reply) {
 // askOne asks a node for the whole record, and waits for that. It makes no promise.
 func (i *replicaQuery) askOne(slot int, node uint64) (*reply, error) {
 	got, asker := make(chan *reply, 1), *i
-	asker.ballot = record.Version{}
+	asker.ballot, asker.rows = record.Version{}, nil
 	asker.ask(reply{slot: slot, node: node, Reply: caspaxos.Reply{Full: true}}, time.Now(), got)
 	r, err := receive(i.run, got)
 	if err == nil {
@@ -129,22 +133,22 @@ func (q *replicaCall) answered(answer *replicav1.Reply, err error) {
 	r, res := &q.reply, answer.GetRead()
 	if r.err = err; err == nil {
 		r.Certificate, r.Promise, r.Clock = hlc.Timestamp(res.GetCertificate()), hlc.Timestamp(res.GetPromise()), hlc.Timestamp(res.GetClock())
-		if res.GetFound() {
+		if r.page = res.GetRows(); res.GetFound() {
 			r.raw = res.GetRecord()
 			r.Record, r.err = record.Decode(r.raw)
 		}
 	}
 	if r.err == nil {
 		q.c.latency.observe(r.node, time.Since(q.sent))
-		if q.payloads != nil && !q.payloads.Add(q.run.ctx, len(r.raw)) {
-			r.Record, r.raw, r.err = record.Record{}, nil, q.payloads.Err()
+		if q.payloads != nil && !q.payloads.Add(q.run.ctx, len(r.raw)+len(r.page.GetRows())) {
+			r.Record, r.raw, r.page, r.err = record.Record{}, nil, nil, q.payloads.Err()
 		}
 	}
 	if q.trace != nil {
 		switch {
 		case r.err != nil:
 			q.trace.add(kvv1.TraceEvent_KIND_FAILED, q.name(r.node), "%s", r.err)
-		case q.read.BallotTime != 0:
+		case !q.ballot.IsZero():
 			q.trace.add(kvv1.TraceEvent_KIND_PROMISED, q.name(r.node), "%s", describe(r.Record))
 		default:
 			q.trace.add(kvv1.TraceEvent_KIND_REPLIED, q.name(r.node), "%s", describe(r.Record))

@@ -78,7 +78,8 @@ func (c *Coordinator) readOnce(r *run, job readJob) (*keyRead, error) {
 		return nil, k.ahead.Err() // without room for the value, the caller must not read it again
 	}
 	k.decide()
-	if k.winner.Kind == record.Value && k.raw == nil || k.winner.ExpiresAt != 0 || k.winner.Locked() || k.winner.Written().Compare(job.least) < 0 || !k.agreed() {
+	if k.winner.Kind == record.Value && k.raw == nil || k.winner.ExpiresAt != 0 || k.winner.Locked() || k.winner.Written().Compare(job.least) < 0 || !k.agreed() ||
+		k.namespace.IsRow(job.key) { // after a swap of namespaces
 		return nil, nil
 	}
 	return k, nil
@@ -106,7 +107,7 @@ func (c *Coordinator) newRead(r *run, job readJob) (*keyRead, error) {
 
 // readOf returns a read that has no slots yet.
 func (c *Coordinator) readOf(r *run, t *topology.Topology, ns *topology.Namespace, job readJob) *keyRead {
-	k := &keyRead{job: job, replicaQuery: replicaQuery{c: c, run: r, topology: t, namespace: ns, vnode: t.VnodeOf(job.key), key: job.key, trace: job.trace}}
+	k := &keyRead{job: job, replicaQuery: replicaQuery{c: c, run: r, topology: t, namespace: ns, vnode: t.VnodeOf(ns, job.key), key: job.key, trace: job.trace}}
 	k.payloads = &k.ahead
 	return k
 }

@@ -161,6 +161,14 @@ func checkKey(key []byte) error {
 	return nil
 }
 
+// checkKeyOf is checkKey, and refuses the keys that a namespace reserves.
+func checkKeyOf(ns *topology.Namespace, key []byte) error {
+	if ns.Partition.Reserves(key) {
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "keys that begin with eight bytes 0xFF are reserved in namespaces with a partition rule").With("field", "key")
+	}
+	return checkKey(key)
+}
+
 func badRequest(field string, size, limit int, format string, args ...any) error {
 	return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, format, args...).
 		With("field", field).With("size", size).With("limit", limit)

@@ -113,11 +113,16 @@ func (r *run) each(n int, do func(r *run, i int)) {
 		e.start(r.c, r.ctx, r.deadline, e)
 	}
 	for working.Load() > 0 {
-		if r.wakeCh != nil {
-			<-r.wakeCh // wait would return at once if the context has ended
-		} else {
-			r.wait(time.Now().Add(requestTimeout))
-		}
+		r.waitForWake()
+	}
+}
+
+// waitForWake is wait for what is sure to come, even after the request's time is over.
+func (r *run) waitForWake() {
+	if r.wakeCh != nil {
+		<-r.wakeCh // wait would return at once if the context has ended
+	} else {
+		r.wait(time.Now().Add(requestTimeout))
 	}
 }
 

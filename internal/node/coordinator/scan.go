@@ -3,7 +3,6 @@ package coordinator
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"fmt"
 	"maps"
 	"slices"
@@ -36,7 +35,7 @@ const (
 )
 
 // Scan returns one page of a namespace's records in key order. Each record is what a quorum read of its
-// key would have returned at some moment during the scan.
+// key would have returned at some moment during the scan. In a conditional namespace, a page within a partition is one moment.
 func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.ScanResponse, err error) {
 	run := c.ownGoroutine(ctx)
 	admission, err := c.begin(run, opScan, r, time.Now())
@@ -59,25 +58,50 @@ func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.Sc
 	if err != nil {
 		return nil, err
 	}
-	if !c.scans.TryAcquire(1) {
+	scans := c.scans
+	if s.head != nil { // it takes about as long as a few gets, so it waits for its turn
+		scans = c.partitionScans
+		if err := scans.Acquire(ctx, 1); err != nil {
+			return nil, err
+		}
+	} else if !scans.TryAcquire(1) {
 		c.metrics.refused.Inc()
 		return nil, overloaded(maxScans, "it serves %d scans, the most that it accepts", maxScans)
 	}
-	defer c.scans.Release(1)
+	defer scans.Release(1)
 	if r.GetLargePages() && s.returned > usualPageRecords && c.largePages.TryAcquire(1) {
 		defer c.largePages.Release(1)
 		s.room, s.roomBytes = int(min(s.returned, largePageRecords)), largePageBytes
 	}
-	s.late = time.Now().Add(time.Until(run.deadline) / 2)
-	for !s.done {
-		if err := retryOnStaleEpoch(run, s.round); err != nil {
-			return nil, err
-		}
+	if err := s.read(); err != nil {
+		return nil, err
 	}
 	if err := c.observeTimestamp(run, s.newest); err != nil {
 		return nil, err
 	}
 	return s.page, nil
+}
+
+func (s *scan) read() error {
+	switch {
+	case s.done || !s.decided || !s.ns.HasHeads():
+	case s.head != nil:
+		return s.readPartition(s.head)
+	case len(s.req.GetResumeToken()) == 0 && !mutant.On("scan-without-flush"):
+		if err := s.flushHeads(s.ns); err != nil {
+			return err
+		}
+	}
+	return s.readPage()
+}
+
+func (s *scan) readPage() error {
+	for s.late = time.Now().Add(time.Until(s.run.deadline) / 2); !s.done; {
+		if err := retryOnStaleEpoch(s.run, s.round); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // scan is the state of one page.
@@ -87,8 +111,16 @@ type scan struct {
 	req  *kvv1.ScanRequest
 	spec quorum.Spec
 	mode topology.ReadRepair
-	// start is the first key that has not been read yet, end the key to stop before.
-	start, end []byte
+	ns   *topology.Namespace
+	// vnodes are those that may have keys of the range. head is set if these share a partition.
+	vnodes []uint32
+	head   []byte
+	// digests is set while the replicas of a partition are expected to agree, so that only one sends its records.
+	digests bool
+	// heads is set if the scan lists open heads in order to flush them.
+	heads bool
+	// The range is [start, end). last is the last key that this page has read, or nil.
+	start, end, last []byte
 	// returned also counts the records of earlier pages.
 	returned uint64
 	// room is how many records the page may have, roomBytes their size, and bytes the size of those that it has.
@@ -104,25 +136,20 @@ type scan struct {
 	late time.Time
 	// decided is as in getRequest.
 	decided bool
-	// advanced is set once start follows a key that was read.
-	advanced bool
-	done     bool
+	// spare is where the next records of the page are put.
+	spare []scanRecord
+	done  bool
 }
 
 func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namespace, spec quorum.Spec) (*scan, error) {
-	s := &scan{c: c, run: run, req: r, spec: spec, mode: repairMode(r.GetReadRepair(), ns), page: &kvv1.ScanResponse{}}
+	s := &scan{c: c, run: run, req: r, ns: ns, spec: spec, mode: repairMode(r.GetReadRepair(), ns), page: &kvv1.ScanResponse{}}
 	for field, b := range map[string][]byte{"prefix": r.GetPrefix(), "start": r.GetStart(), "end": r.GetEnd()} {
 		if len(b) > topology.MaxKeyBytes {
 			return nil, badRequest(field, len(b), topology.MaxKeyBytes, "%s has %d bytes: the limit is %d", field, len(b), topology.MaxKeyBytes)
 		}
 	}
-	s.start = r.GetPrefix()
-	if bytes.Compare(r.GetStart(), s.start) > 0 {
-		s.start = r.GetStart()
-	}
-	s.end = record.PrefixEnd(r.GetPrefix())
-	if end := r.GetEnd(); len(end) > 0 && (len(s.end) == 0 || bytes.Compare(end, s.end) < 0) {
-		s.end = end
+	if err := s.selectRange(); err != nil {
+		return nil, err
 	}
 	if len(r.GetResumeToken()) > 0 {
 		last, returned, err := decodeResume(r.GetResumeToken())
@@ -130,9 +157,7 @@ func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namesp
 			return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s", err).With("field", "resume_token")
 		}
 		s.returned = returned
-		if next := append(last, 0); bytes.Compare(next, s.start) > 0 {
-			s.start = next
-		}
+		s.skipThrough(last)
 	}
 	s.room, s.roomBytes = int(min(max(s.returned, firstPageRecords), usualPageRecords)), usualPageBytes
 	if ns.Conditional {
@@ -143,30 +168,13 @@ func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namesp
 	return s, nil
 }
 
-// A resume token, format 1: format(1) records returned(uvarint) last key.
-const resumeFormat = 1
-
-func encodeResume(last []byte, returned uint64) []byte {
-	return append(binary.AppendUvarint([]byte{resumeFormat}, returned), last...)
-}
-
-func decodeResume(b []byte) (last []byte, returned uint64, err error) {
-	if len(b) < 2 || b[0] != resumeFormat {
-		return nil, 0, fmt.Errorf("the resume token is not one of this cluster's")
-	}
-	returned, n := binary.Uvarint(b[1:])
-	if n <= 0 || len(b) > topology.MaxKeyBytes+1+binary.MaxVarintLen64 {
-		return nil, 0, fmt.Errorf("the resume token is damaged")
-	}
-	return slices.Clone(b[1+n:]), returned, nil
-}
-
 // part is what one node is asked for in a round, and what it replied.
 type part struct {
 	node         uint64
 	full, header []uint32
 	entries      []*replicav1.Entry
 	truncated    bool
+	digest       uint64
 	err          error
 }
 
@@ -176,18 +184,26 @@ type asked struct {
 	moving bool
 }
 
-// How much a part is asked for at least. All of only a few records may be deleted.
+// How much a part is asked for at least. All of only a few records may be deleted, which the first round of a page does not expect.
 const (
 	minScanRecords = 256
 	minScanBytes   = 128 << 10
+	// spareRecords are asked for besides the share of a part.
+	spareRecords = 2
 )
 
 // round asks the replicas of every vnode for the next range of keys and emits the records on which they
-// agree, up to the smallest last key of the truncated replies.
+// agree, as far as all replies reach.
 func (s *scan) round() error {
-	t, ns, err := s.c.namespace(s.req.GetNamespace())
+	t, ns, err := s.c.namespace(s.ns.Name)
 	if err != nil {
 		return err
+	}
+	if ns.Partition != s.ns.Partition {
+		return errSwapped(ns.Name)
+	}
+	if s.last != nil {
+		s.skipThrough(s.last)
 	}
 	s.page.Epoch = t.Epoch
 	parts, asked, err := s.assign(t, ns)
@@ -207,6 +223,17 @@ func (s *scan) round() error {
 	if retry {
 		return nil // the next round asks other replicas, or finds too few
 	}
+	if s.heads {
+		return s.flushListed(parts)
+	}
+	if s.digests {
+		full := asked[0].parts[:1]
+		if slices.ContainsFunc(parts, func(p *part) bool { return p.digest != full[0].digest || p.truncated != full[0].truncated }) {
+			s.digests = false
+			return nil
+		}
+		parts, asked[0].parts = full, full
+	}
 	return s.merge(t, parts, asked)
 }
 
@@ -215,27 +242,30 @@ func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) ([]*part, []
 	alive := func(n uint64) bool { return s.c.cfg.Peers.Alive(n) && !slices.Contains(s.failed, n) }
 	ask := (&keyRead{replicaQuery: replicaQuery{namespace: ns}, job: readJob{quorum: s.spec, repair: s.mode}, need: min(s.spec.Or(ns.R).Need(ns.N), ns.N)}).slotsToAsk()
 	parts := map[uint64]*part{}
-	vnodes := make([]asked, t.Vnodes)
-	for v := range t.Vnodes {
+	vnodes := make([]asked, len(s.vnodes))
+	chosen := map[[quorum.MaxN]quorum.Slot]asked{} // in a small cluster, many vnodes have the same slots
+	for at, v := range s.vnodes {
 		slots := t.Slots(v, ns.N)
-		order := slices.DeleteFunc(s.c.readOrder(slots), func(i int) bool { return !alive(slots[i].Read) })
-		if len(order) < ask {
-			return nil, nil, notEnough(len(order), ask, slots, t, alive)
+		var same [quorum.MaxN]quorum.Slot
+		copy(same[:], slots)
+		a, known := chosen[same]
+		if !known {
+			order := slices.DeleteFunc(s.c.readOrder(slots), func(i int) bool { return !alive(slots[i].Read) })
+			if len(order) < ask {
+				return nil, nil, notEnough(len(order), ask, slots, t, alive)
+			}
+			for _, slot := range order[:ask] {
+				n := slots[slot].Read
+				if parts[n] == nil {
+					parts[n] = &part{node: n}
+				}
+				a.parts, a.moving = append(a.parts, parts[n]), a.moving || slots[slot].Write[1] != 0
+			}
+			chosen[same] = a
 		}
-		for i, slot := range order[:ask] {
-			n := slots[slot].Read
-			p := parts[n]
-			if p == nil {
-				p = &part{node: n}
-				parts[n] = p
-			}
-			if i == 0 {
-				p.full = append(p.full, v)
-			} else {
-				p.header = append(p.header, v)
-			}
-			vnodes[v].parts = append(vnodes[v].parts, p)
-			vnodes[v].moving = vnodes[v].moving || slots[slot].Write[1] != 0
+		vnodes[at], a.parts[0].full = a, append(a.parts[0].full, v)
+		for _, p := range a.parts[1:] {
+			p.header = append(p.header, v)
 		}
 	}
 	return slices.Collect(maps.Values(parts)), vnodes, nil
@@ -259,18 +289,22 @@ func (s *scan) ask(t *topology.Topology, ns *topology.Namespace, parts []*part) 
 		err error
 	}
 	replies := make(chan reply, len(parts))
-	next := 0
+	next, least := 0, uint32(0)
+	if s.last != nil {
+		least = minScanRecords
+	}
 	ask := func(bool) {
 		p := parts[next]
 		next++
-		share := func(all int) uint32 { return uint32(min(all, all*(len(p.full)+len(p.header))/int(t.Vnodes)*9/8)) }
+		share := func(all int) uint32 { return uint32(min(all, all*(len(p.full)+len(p.header))/len(s.vnodes)*9/8)) }
 		done := func(r *replicav1.Reply, err error) {
 			replies <- reply{p, r, err}
 			s.run.wake()
 		}
 		if err := s.c.cfg.Peers.Go(p.node, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Scan{Scan: &replicav1.Scan{
 			Namespace: ns.ID, Start: s.start, End: s.end, FullVnodes: p.full, HeaderVnodes: p.header,
-			Limit: max(share(s.wanted())+1, minScanRecords), LimitBytes: max(share(s.roomBytes), minScanBytes), KeysOnly: s.req.GetKeysOnly(),
+			Limit: max(share(s.wanted())+spareRecords, least), LimitBytes: max(share(s.roomBytes), minScanBytes), KeysOnly: s.req.GetKeysOnly(),
+			Reverse: s.req.GetReverse(), OpenHeads: s.heads, Digest: s.digests,
 		}}}, s.run.deadline, done); err != nil {
 			done(nil, err)
 		}
@@ -284,7 +318,7 @@ func (s *scan) ask(t *topology.Topology, ns *topology.Namespace, parts []*part) 
 				continue
 			}
 			replied++
-			r.entries, r.truncated = r.GetScan().GetEntries(), r.GetScan().GetTruncated()
+			r.entries, r.truncated, r.digest = r.GetScan().GetEntries(), r.GetScan().GetTruncated(), r.GetScan().GetDigest()
 		}
 		return replied, failed, nil
 	})
@@ -301,24 +335,20 @@ func (s *scan) ask(t *topology.Topology, ns *topology.Namespace, parts []*part) 
 
 // merge emits the records of a round in key order.
 func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error {
-	bound, cut := []byte(nil), false
-	for _, p := range parts {
-		if p.truncated {
-			last := p.entries[len(p.entries)-1].GetKey()
-			if !cut || bytes.Compare(last, bound) < 0 {
-				bound, cut = last, true
-			}
-		}
-	}
+	bound := s.bound(parts)
+	s.reserve(len(parts[0].entries))
 	for {
-		key := smallest(parts)
-		if key == nil || cut && bytes.Compare(key, bound) > 0 {
+		key := s.nextKey(parts)
+		if key == nil || bound != nil && s.precedes(bound, key) {
 			break
 		}
 		if s.full() {
 			return nil
 		}
-		v := vnodes[t.VnodeOf(key)]
+		v := vnodes[0]
+		if len(vnodes) > 1 {
+			v = vnodes[t.VnodeOf(s.ns, key)]
+		}
 		agreed, rec, err := take(v.parts, key)
 		if err != nil {
 			return err
@@ -346,11 +376,11 @@ func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error 
 		}
 		s.emit(key, rec)
 	}
-	if !cut {
+	if bound == nil {
 		s.done = true
 		return nil
 	}
-	s.advance(bound)
+	s.last = bound
 	if !s.full() && (len(s.page.Records) >= max(s.room/2, firstPageRecords) || s.bytes > s.roomBytes/2) {
 		s.cut() // another round would cost as much as the next page, and bring less
 	}
@@ -372,7 +402,7 @@ func (s *scan) full() bool {
 		s.done = true
 		return true
 	}
-	if len(s.page.Records) >= s.room || s.bytes >= s.roomBytes || s.advanced && time.Now().After(s.late) {
+	if len(s.page.Records) >= s.room || s.bytes >= s.roomBytes || s.last != nil && !s.late.IsZero() && time.Until(s.late) < 0 {
 		s.cut()
 		return true
 	}
@@ -380,23 +410,17 @@ func (s *scan) full() bool {
 }
 
 // cut ends the page with a resume token for the next one.
-// REQUIRES: s.advanced.
+// REQUIRES: s.last is set.
 func (s *scan) cut() {
-	last := s.start[:len(s.start)-1] // advance appended a zero byte
-	s.page.ResumeToken = encodeResume(last, s.returned)
+	s.page.ResumeToken = encodeResume(s.last, s.returned)
 	s.done = true
 }
 
-// advance moves the start to the first key after key.
-func (s *scan) advance(key []byte) {
-	s.start, s.advanced = append(slices.Clone(key), 0), true
-}
-
-// smallest returns the smallest key that a part has left, or nil.
-func smallest(parts []*part) []byte {
+// nextKey returns the first key that a part has left, or nil.
+func (s *scan) nextKey(parts []*part) []byte {
 	var key []byte
 	for _, p := range parts {
-		if len(p.entries) > 0 && (key == nil || bytes.Compare(p.entries[0].GetKey(), key) < 0) {
+		if len(p.entries) > 0 && (key == nil || s.precedes(p.entries[0].GetKey(), key)) {
 			key = p.entries[0].GetKey()
 		}
 	}
@@ -432,14 +456,30 @@ func take(parts []*part, key []byte) (agreed bool, rec record.Record, err error)
 	return agreed, rec, nil
 }
 
-// emit adds a live record to the page, and moves the start to the first key after it.
+type scanRecord struct {
+	record  kvv1.ScanRecord
+	version kvv1.Version
+}
+
+// reserve allocates up to n records at once.
+func (s *scan) reserve(n int) {
+	n = max(min(n, s.wanted()), 1)
+	s.spare, s.page.Records = make([]scanRecord, n), slices.Grow(s.page.Records, n)
+}
+
+// emit adds a live record to the page.
 func (s *scan) emit(key []byte, rec record.Record) {
-	s.advance(key)
+	s.last = key
 	s.newest = max(s.newest, rec.Version.Latest())
 	if !rec.IsLive(s.nowMilli) {
 		return
 	}
-	out := &kvv1.ScanRecord{Key: key, Version: versionProto(rec.Written()), ExpiresAtMs: uint64(s.c.cfg.Clock.ForClients(rec.ExpiresAt))}
+	if len(s.spare) == 0 {
+		s.reserve(len(s.page.Records) + 1)
+	}
+	out, version, v := &s.spare[0].record, &s.spare[0].version, rec.Written()
+	version.Timestamp, version.Incarnation, version.ChangedMs = uint64(v.Time), v.Incarnation, uint64(v.Changed)
+	s.spare, out.Key, out.Version, out.ExpiresAtMs = s.spare[1:], key, version, uint64(s.c.cfg.Clock.ForClients(rec.ExpiresAt))
 	if !s.req.GetKeysOnly() {
 		out.Value = rec.Payload
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -67,10 +68,14 @@ func (q *commitRequest) serve(r *run) {
 
 // execute runs a transaction from start to end, and calls answer once. The rest of this file follows the order of its steps.
 func (q *commitRequest) execute(r *run, answer func(*kvv1.CommitResponse, error)) {
-	// 1. Check the request.
+	// 1. Check the request. Within a partition, one round does all the rest.
 	tx, err := q.check(r)
 	if err != nil {
 		answer(nil, err)
+		return
+	}
+	if tx.head != nil {
+		answer(q.commitInRound(r, tx))
 		return
 	}
 	// 2. Lock all keys in parallel. From here on, a client that disconnects must not leave locks behind.
@@ -102,7 +107,7 @@ func (q *commitRequest) execute(r *run, answer func(*kvv1.CommitResponse, error)
 		return
 	}
 	answer(q.response(tx))
-	if len(tx.keys) > 1 {
+	if len(tx.keys) > 1 && !tx.namespace.HasHeads() { // writes of rows wait at other nodes, and could not end this wait
 		r.c.resolveBatcher.wait(r, tx.id)
 	}
 	_ = tx.resolveLocks(r) // after a failure, the next request that meets a lock resolves it
@@ -119,6 +124,8 @@ type txnAttempt struct {
 	id        record.Transaction
 	keys      [][]byte
 	changes   []*keyChange
+	// head is that of the partition of all keys, or nil.
+	head []byte
 
 	// votes and receipts are those of the keys, as countVotes has seen them. failure is why one of them was missing.
 	votes    []txn.Vote
@@ -162,7 +169,7 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	all := xxhash.New()
 	all.Write(binary.BigEndian.AppendUint32(nil, ns.ID)) // the same request in another namespace is another transaction
 	for i, key := range tx.keys {
-		of, err := c.mutationOf(q.GetOperations()[q.operations[i]], t)
+		of, err := c.mutationOf(q.GetOperations()[q.operations[i]], t, ns)
 		var change *keyChange
 		if err == nil {
 			change, err = c.newChange(r, of, q.GetOperations()[q.conditions[i]].GetCondition(), q.GetAttempt(), t, ns)
@@ -172,10 +179,15 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 		}
 		all.Write(binary.BigEndian.AppendUint32(append(binary.AppendUvarint(nil, uint64(len(key))), key...), change.Contents))
 		tx.changes = append(tx.changes, change)
-		c.hot.note(ns.ID, key, true)
+		c.noteKey(ns, key, true)
 	}
 	id := tx.changes[0].Transaction
 	id.Contents = uint32(all.Sum64())
+	if p, shared := ns.Partition.OfAll(tx.keys); shared {
+		q.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "transaction over %d keys of one partition of namespace %s: one round with a majority of N=%d", len(tx.keys), ns.Name, ns.N)
+		tx.id, tx.head = id, partition.HeadKey(p)
+		return tx, nil
+	}
 	if at := q.GetAttempt(); at == nil {
 		id.Since, err = tick(r)
 	} else if !at.GetAgain() && len(tx.keys) > 1 && id.Since.Millis() < c.cfg.Clock.Now()-staleSince.Milliseconds() {
@@ -242,7 +254,7 @@ func checkKeys(field string, keys [][]byte) error {
 }
 
 // mutationOf checks an operation, and returns what it asks for.
-func (c *Coordinator) mutationOf(op *kvv1.BatchOperation, t *topology.Topology) (mutation, error) {
+func (c *Coordinator) mutationOf(op *kvv1.BatchOperation, t *topology.Topology, ns *topology.Namespace) (mutation, error) {
 	of := mutation{verb: caspaxos.Put, value: op.GetValue(), by: op.GetIncrement(), ttlMillis: op.GetTtlMs(), moment: c.momentOf(op)}
 	verbs := 0
 	for verb, is := range [...]bool{caspaxos.Delete: op.GetDelete(), caspaxos.Add: op.Increment != nil, caspaxos.Append: op.GetAppend(), caspaxos.Check: op.GetCheck()} {
@@ -259,7 +271,7 @@ func (c *Coordinator) mutationOf(op *kvv1.BatchOperation, t *topology.Topology) 
 		return of, errEmptyCheck
 	}
 	of = of.withExpiry()
-	return of, checkWrite(op.GetKey(), of.value, of.ttlMillis, t)
+	return of, checkWrite(op.GetKey(), of.value, of.ttlMillis, t, ns)
 }
 
 // init turns the changes into the lock steps of one transaction. It fails early if some key is known to be unwritable: the locks on the
@@ -288,7 +300,7 @@ func (tx *txnAttempt) init(r *run, id record.Transaction, age hlc.Timestamp) err
 	}
 	t := tx.c.cfg.Fence.Topology()
 	for _, key := range tx.keys {
-		if err := tx.c.checkValue(t, tx.namespace.ID, t.VnodeOf(key)); err != nil {
+		if err := tx.c.checkValue(t, tx.namespace.ID, t.VnodeOf(tx.namespace, key)); err != nil {
 			return withKey(err, key)
 		}
 	}
@@ -394,7 +406,7 @@ func (tx *txnAttempt) unlockAll() {
 	results := slices.Clone(tx.mu.results)
 	tx.mu.Unlock()
 	for i, a := range results {
-		if a.arrived {
+		if a.arrived || tx.namespace.IsRow(tx.keys[i]) { // a proposer at another node does not see that the step is withdrawn
 			tx.unlockKey(i, a)
 		}
 	}
@@ -447,7 +459,7 @@ func (q *commitRequest) response(tx *txnAttempt) (*kvv1.CommitResponse, error) {
 		t, need := q.c.cfg.Fence.Topology(), uint32(quorum.Majority.Need(tx.namespace.N))
 		resp.Receipt = &kvv1.Receipt{
 			Epoch: t.Epoch, N: uint32(tx.namespace.N), Needed: need, Acknowledged: need, Strength: kvv1.Strength_STRENGTH_STRONG,
-			Vnode: t.VnodeOf(tx.keys[0]), Coordinator: t.NodeName(q.c.cfg.Self),
+			Vnode: t.VnodeOf(tx.namespace, tx.keys[0]), Coordinator: t.NodeName(q.c.cfg.Self),
 		}
 	}
 	resp.Receipt.Version, resp.Receipt.TraceId = versionProto(tx.version), q.trace.identifier()
@@ -458,7 +470,7 @@ func (q *commitRequest) response(tx *txnAttempt) (*kvv1.CommitResponse, error) {
 func (tx *txnAttempt) hasCopies() bool {
 	t := tx.c.cfg.Fence.Topology()
 	return len(tx.keys) > 1 && slices.ContainsFunc(tx.keys, func(key []byte) bool {
-		return slices.ContainsFunc(t.Copies(t.VnodeOf(key), tx.namespace.ID), func(c topology.Copy) bool { return c.State.Awaited() })
+		return slices.ContainsFunc(t.Copies(t.VnodeOf(tx.namespace, key), tx.namespace.ID), func(c topology.Copy) bool { return c.State.Awaited() })
 	})
 }
 
@@ -478,10 +490,11 @@ func (tx *txnAttempt) resolveLocks(r *run) error {
 		}
 	}
 	tx.c.resolved.add(tx.id)
-	if first := tx.changes[0]; first.Verb == caspaxos.Delete || first.Verb != caspaxos.Check && first.Expiry(0) != 0 {
+	elsewhere := tx.namespace.IsRow(tx.keys[0]) && tx.c.proposerOf(tx.namespace, tx.keys[0], nil) != tx.c.cfg.Self // it has to be told
+	if first := tx.changes[0]; elsewhere || first.Verb == caspaxos.Delete || first.Verb != caspaxos.Check && first.Expiry.From(0) != 0 {
 		// The next write of the key drops the commit record, but none may come, and a dead record has to be removed. This round drops
 		// only the commit records of transactions that this node has resolved. The others need a round at each of their keys.
-		tx.c.submit(tx.namespace, tx.keys[0], &keyChange{deadline: r.deadline, answer: func(d decision, err error) {
+		tx.c.submit(tx.namespace, tx.keys[0], &keyChange{deadline: r.deadline, resolved: []record.Transaction{tx.id}, answer: func(d decision, err error) {
 			if err == nil && d.record.NeedsCleanup() && !d.record.Locked() {
 				tx.c.cleanupAsync(tx.namespace, tx.keys[0])
 			}

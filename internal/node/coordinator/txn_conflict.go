@@ -52,7 +52,7 @@ func (c *Coordinator) readThroughLock(r *run, namespace string, key []byte, now 
 		case txn.Committed:
 			d.record = lock.Resolved(d.record, status.Version)
 			d.record.Version.Time = max(d.record.Version.Time, status.Version.Time)
-			if now = p.Found().Clock; d.record.IsLive(now.Millis()) || !d.record.IsLive(p.now.Millis()) { // else as in readDecided
+			if now = max(p.Found().Clock, d.clock); d.record.IsLive(now.Millis()) || !d.record.IsLive(p.now.Millis()) { // else as in readDecided
 				return p, d, nil
 			}
 		}
@@ -102,8 +102,8 @@ func (c *Coordinator) waitAndResolveLock(r *run, ns *topology.Namespace, at name
 			if gone, failure = vote.Verdict != caspaxos.Locked, nil; !gone {
 				gone, failure = c.pushTxn(r, ns, []byte(at.key), lock, older || overdue)
 			}
-			if gone && c.queues.release(at) {
-				c.serveQueue(ns, at)
+			if queue := (namespacedKey{ns.ID, string(ns.RegisterOf([]byte(at.key)))}); gone && c.queues.release(queue, at) {
+				c.serveQueue(ns, queue)
 			}
 			pause *= 2
 		}
@@ -160,8 +160,12 @@ func (c *Coordinator) readAfterPush(r *run, ns *topology.Namespace, key []byte) 
 	return d, err
 }
 
-// cleanupTxn resolves the lock of a key if that is older than lockTTL, and drops the key's commit records (rule 5).
+// cleanupTxn resolves the lock of a key if that is older than lockTTL, and drops the key's commit records (rule 5). It
+// flushes an open head.
 func (c *Coordinator) cleanupTxn(r *run, ns *topology.Namespace, key []byte) error {
+	if ns.Partition.IsHead(key) {
+		return c.flushHead(r, ns, key)
+	}
 	d, err := c.readAfterPush(r, ns, key)
 	commits := d.record.CommitRecords()
 	if err != nil || len(commits) == 0 {
@@ -175,7 +179,13 @@ func (c *Coordinator) cleanupTxn(r *run, ns *topology.Namespace, key []byte) err
 			}
 		}
 	})
-	_, err = c.settle(r, c.cfg.Fence.Topology(), ns, key, nil)
+	settle := &keyChange{}
+	for i, m := range commits {
+		if errs[i] == nil {
+			settle.resolved = append(settle.resolved, m.Transaction)
+		}
+	}
+	_, err = c.awaitRead(r, c.cfg.Fence.Topology(), ns, key, settle)
 	return cmp.Or(err, cmp.Or(errs...))
 }
 

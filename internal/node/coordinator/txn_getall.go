@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
@@ -59,12 +60,12 @@ func (g *getAllRequest) execute(r *run) (err error) {
 	}
 	places := map[string]int{}
 	for i, key := range g.GetKeys() {
-		if err := checkKey(key); err != nil {
+		if err := checkKeyOf(g.ns, key); err != nil {
 			return aboutKey(err, key, i)
 		}
 		if _, named := places[string(key)]; !named {
 			places[string(key)], g.keys = len(g.keys), append(g.keys, key)
-			g.c.hot.note(g.ns.ID, key, false)
+			g.c.noteKey(g.ns, key, false)
 		}
 	}
 	snapshots, err := g.snapshot(r)
@@ -97,6 +98,11 @@ func (g *getAllRequest) checkSize(size int) error {
 
 // snapshot reads the keys until two reads in a row find the same (rule 8). If they change all the time, it locks them if it can.
 func (g *getAllRequest) snapshot(r *run) ([]keySnapshot, error) {
+	if p, shared := g.ns.Partition.OfAll(g.keys); shared {
+		if snapshots, err := g.readPartition(r, partition.HeadKey(p)); snapshots != nil || err != nil {
+			return snapshots, err
+		}
+	}
 	var before []keySnapshot
 	age := hlc.Timestamp(0)
 	for reads := 0; r.err() == nil; reads++ {

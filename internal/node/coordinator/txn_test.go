@@ -81,7 +81,7 @@ func (c *cluster) plantAll(key, value string, ledger record.Ledger, lock *record
 	t := c.state.Topology
 	ballot := record.Version{Time: ago(0) + 1000, Incarnation: 1}
 	ledger.Written = record.Version{Time: ago(time.Hour), Incarnation: 1}
-	for _, s := range t.Slots(t.VnodeOf([]byte(key)), t.Namespaces[0].N) {
+	for _, s := range t.Slots(t.VnodeOf(nil, []byte(key)), t.Namespaces[0].N) {
 		c.nodes[s.Read-1].plant(key, record.Record{Version: ballot, Kind: record.Value, Payload: []byte(value), Ledger: &ledger}.WithLock(lock))
 	}
 }
@@ -107,7 +107,7 @@ func onSixNodes(t *testing.T, test func(t *testing.T, c *cluster, here, there st
 	run(t, 6, func(s *topology.NamespaceSettings) { s.Conditional, s.N = ptr(true), ptr(3) }, func(t *testing.T, c *cluster) {
 		keys := map[uint32]string{}
 		for i := range 200 {
-			keys[c.state.Topology.VnodeOf(fmt.Append(nil, i))] = fmt.Sprint(i)
+			keys[c.state.Topology.VnodeOf(nil, fmt.Append(nil, i))] = fmt.Sprint(i)
 		}
 		test(t, c, keys[0], keys[3])
 	})
@@ -457,7 +457,7 @@ func TestTransactionsOfNamespacesDiffer(t *testing.T) {
 		for _, ns := range c.state.Topology.Namespaces {
 			_, err := wait(context.Background(), coordinator.Limits{}, &kvv1.CommitRequest{Namespace: ns.Name, Attempt: at, Operations: []*operation{putOf("a", "1"), putOf("b", "1")}}, n.coord.Commit)
 			time.Sleep(time.Second)
-			raw, _ := n.store.Get(ns.ID, c.state.Topology.VnodeOf([]byte("a")), []byte("a"))
+			raw, _ := n.store.Get(ns.ID, c.state.Topology.VnodeOf(nil, []byte("a")), []byte("a"))
 			rec, _ := record.Decode(raw)
 			if err != nil || len(rec.CommitRecords()) != 1 {
 				t.Fatalf("%+v, %v", rec, err)

@@ -50,12 +50,12 @@ func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 	parts := map[uint32]*batchPart{}
 	var first record.Version
 	for i, op := range r.GetOperations() {
-		c.hot.note(ns.ID, op.GetKey(), true)
-		v := t.VnodeOf(op.GetKey())
+		c.noteKey(ns, op.GetKey(), true)
+		v := t.VnodeOf(ns, op.GetKey())
 		p := parts[v]
 		if p == nil {
 			p = &batchPart{ns: ns, startBy: startBy}
-			p.vnodeWrite = vnodeWrite{c: c, run: c.ownGoroutine(ctx), namespace: ns.Name, vnode: v, quorum: spec, encode: p.encode}
+			p.vnodeWrite = vnodeWrite{c: c, run: c.ownGoroutine(ctx), namespace: ns.Name, rule: ns.Partition, vnode: v, quorum: spec, encode: p.encode}
 			parts[v] = p
 		}
 		entry, version, err := p.encodeOne(op)
@@ -113,7 +113,7 @@ func checkBatch(r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespa
 		if ns.Conditional && ttl == record.KeepsExpiry && !op.GetDelete() {
 			ttl = 0
 		}
-		if err := checkWrite(op.GetKey(), op.GetValue(), ttl, t); err != nil {
+		if err := checkWrite(op.GetKey(), op.GetValue(), ttl, t, ns); err != nil {
 			return kverror.AsError(err).With("operation", i)
 		}
 		size += len(op.GetKey()) + len(op.GetValue())

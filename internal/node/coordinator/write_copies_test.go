@@ -155,7 +155,7 @@ func TestWritesGoOnWithoutAnEvictedReplica(t *testing.T) {
 				done <- err
 			}()
 			time.Sleep(1200 * time.Millisecond)
-			v := c.state.Topology.VnodeOf([]byte("k"))
+			v := c.state.Topology.VnodeOf(nil, []byte("k"))
 			want := []string{fmt.Sprintf("4 of vnode %d after 500ms", v), fmt.Sprintf("4 of vnode %d after 1s", v)}
 			mu.Lock()
 			if !slices.Equal(asked, want) {

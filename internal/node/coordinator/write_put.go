@@ -82,17 +82,17 @@ func (w *writeRequest) execute(r *run) error {
 	if ns.Conditional { // this node has only just heard of it
 		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "namespace %s was created a moment ago: try again", ns.Name)
 	}
-	if err := checkWrite(w.GetKey(), w.value, w.ttlMillis, t); err != nil {
+	if err := checkWrite(w.GetKey(), w.value, w.ttlMillis, t, ns); err != nil {
 		return err
 	}
-	w.c.hot.note(ns.ID, w.GetKey(), true)
+	w.c.noteKey(ns, w.GetKey(), true)
 	spec, err := quorumOf("write_quorum", w.GetWriteQuorum(), ns)
 	if err != nil {
 		return err
 	}
 	w.ns = ns
 	w.write = vnodeWrite{
-		c: w.c, run: r, namespace: ns.Name, vnode: t.VnodeOf(w.GetKey()), quorum: spec, encode: w.encode, trace: w.c.traces.begin(r.ctx, w.GetTrace()),
+		c: w.c, run: r, namespace: ns.Name, rule: ns.Partition, vnode: t.VnodeOf(ns, w.GetKey()), quorum: spec, encode: w.encode, trace: w.c.traces.begin(r.ctx, w.GetTrace()),
 	}
 	if tr := w.write.trace; tr != nil {
 		tr.add(kvv1.TraceEvent_KIND_RECEIVED, "", "%s of a key in vnode %d of namespace %s: W=%d of N=%d", w.verb, w.write.vnode, ns.Name, ns.Writes(spec)[0].Need, ns.N)
@@ -145,8 +145,8 @@ func (w *writeRequest) answer(err error) {
 }
 
 // checkWrite refuses what must not be stored.
-func checkWrite(key, value []byte, ttlMillis uint64, t *topology.Topology) error {
-	if err := checkKey(key); err != nil {
+func checkWrite(key, value []byte, ttlMillis uint64, t *topology.Topology, ns *topology.Namespace) error {
+	if err := checkKeyOf(ns, key); err != nil {
 		return err
 	}
 	if ttlMillis == record.KeepsExpiry {
@@ -174,16 +174,20 @@ func valueRecord(v record.Version, value []byte, ttlMillis uint64, moment int64,
 // for never. If moment is not 0, the client has named that instead; it may have passed. All times are
 // in milliseconds since 1970.
 func expiresAt(at int64, ttlMillis uint64, moment int64, ns *topology.Namespace) int64 {
-	ttl := int64(ttlMillis)
+	return expiryOf(at, ttlMillis, moment, ns).From(at)
+}
+
+// expiryOf is expiresAt for a record that gets its time to live a moment after now.
+func expiryOf(now int64, ttlMillis uint64, moment int64, ns *topology.Namespace) caspaxos.Expiry {
 	switch {
 	case moment != 0:
-		return min(max(moment, at+1), at+maxTTL.Milliseconds())
+		return caspaxos.Expiry{At: min(moment, now+maxTTL.Milliseconds())}
 	case ttlMillis == record.NeverExpires || ttlMillis == 0 && ns.TTL <= 0:
-		return 0
+		return caspaxos.Expiry{}
 	case ttlMillis == 0:
-		ttl = max(1, ns.TTL.Milliseconds())
+		return caspaxos.Expiry{After: max(1, ns.TTL.Milliseconds())}
 	}
-	return at + ttl
+	return caspaxos.Expiry{After: int64(ttlMillis)}
 }
 
 // momentOf returns the moment at which a request lets a value expire, by the time of the cluster, or 0.

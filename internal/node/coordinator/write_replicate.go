@@ -31,9 +31,11 @@ type writeJob struct {
 	source    replicav1.Source
 	// readAt is when a repair's records were read.
 	readAt hlc.Timestamp
-	// note and restored are those of replicav1.Apply.
-	note     []byte
-	restored bool
+	// note, restored and reclaims are those of replicav1.Apply.
+	note               []byte
+	restored, reclaims bool
+	// decided is set for the rows of a partition, which copies for reports get, too, unless skipCopies is set.
+	decided, skipCopies bool
 	// goals are how many slots must have the records. holders are the nodes that are known to have
 	// them already. targets are the nodes to send them to; nil means every replica.
 	goals   quorum.Goals
@@ -82,12 +84,14 @@ func (c *Coordinator) newWrite(job writeJob) (*replicatedWrite, error) {
 	w := &replicatedWrite{writeJob: job, c: c}
 	w.slots = job.topology.Slots(job.vnode, job.namespace.Wide())
 	if job.source == replicav1.Source_SOURCE_FIRST_HAND {
-		w.copies = job.topology.Copies(job.vnode, job.namespace.ID)
+		if !job.skipCopies {
+			w.copies = job.topology.Copies(job.vnode, job.namespace.ID)
+		}
 		if err := w.check(); err != nil {
 			c.metrics.notEnough.Inc()
 			return nil, err
 		}
-		if job.namespace.Conditional && !mutant.On("copies-accept") {
+		if job.namespace.Conditional && !job.decided && !mutant.On("copies-accept") {
 			w.copies = nil // they get what was decided: see paxosRound.sendToLearners
 		}
 		if mutant.On("one-ack-too-few") {
@@ -117,7 +121,7 @@ func (w *replicatedWrite) check() error {
 		if live := quorum.LiveSlots(slots, alive); live < goal.Need {
 			return notEnough(live, goal.Need, slots, w.topology, alive)
 		}
-		if len(full) == 0 || !slices.ContainsFunc(w.entries, isValue) {
+		if len(full) == 0 || w.reclaims || !slices.ContainsFunc(w.entries, isValue) {
 			continue
 		}
 		if live := quorum.LiveSlots(slots, func(n uint64) bool { return !full[n] && alive(n) }); live < goal.Need {
@@ -219,7 +223,7 @@ type delivery struct {
 func (w *replicatedWrite) sendTo(n uint64, now, deadline time.Time, pause time.Duration) {
 	d := &delivery{
 		replicatedWrite: w, node: n, sent: now, deadline: deadline, pause: pause,
-		apply: replicav1.Apply{Namespace: w.namespace.ID, Vnode: w.vnode, Source: w.source, Entries: w.entries, ReadAt: uint64(w.readAt), Note: w.note, Restored: w.restored},
+		apply: replicav1.Apply{Namespace: w.namespace.ID, Vnode: w.vnode, Source: w.source, Entries: w.entries, ReadAt: uint64(w.readAt), Note: w.note, Restored: w.restored, Reclaims: w.reclaims},
 	}
 	if n == w.carrier {
 		d.apply.HintTargets = w.hinted

@@ -37,7 +37,7 @@ func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *k
 		if err != nil {
 			return err
 		}
-		if resp.Epoch = t.Epoch; ns.Conditional && t.Level >= topology.LevelTransactions && !mutant.On("restored-over-locks") {
+		if resp.Epoch = t.Epoch; ns.HasHeads() || ns.Conditional && t.Level >= topology.LevelTransactions && !mutant.On("restored-over-locks") {
 			return c.conditionalRestore(own, ns, r.GetRecords())
 		}
 		return c.storeRestored(ctx, t, ns, entries)
@@ -51,7 +51,7 @@ func (c *Coordinator) restored(t *topology.Topology, ns *topology.Namespace, rec
 	out, size := map[uint32][]*replicav1.Entry{}, 0
 	for i, r := range records {
 		rec := record.Record{Kind: record.Value, Version: versionOf(r.GetVersion()), ExpiresAt: c.cfg.Clock.FromClients(int64(r.GetExpiresAtMs())), Payload: r.GetValue()}
-		err := checkKey(r.GetKey())
+		err := checkKeyOf(ns, r.GetKey())
 		if size, limit := len(r.GetValue()), topology.HardMaxValue; err == nil && size > limit {
 			err = badRequest("value", size, limit, "value has %d bytes: the limit is %d; %s", size, limit, topology.RaiseValues(size))
 		}
@@ -70,7 +70,7 @@ func (c *Coordinator) restored(t *topology.Topology, ns *topology.Namespace, rec
 			written := record.Version{Time: rec.Version.Time, Incarnation: rec.Version.Incarnation}
 			rec.Ledger = &record.Ledger{Written: written, Forgotten: rec.Version.Time}
 		}
-		v := t.VnodeOf(r.GetKey())
+		v := t.VnodeOf(ns, r.GetKey())
 		out[v] = append(out[v], &replicav1.Entry{Key: r.GetKey(), Record: record.Encode(rec)})
 		size += len(r.GetKey()) + len(r.GetValue())
 	}
@@ -82,13 +82,19 @@ func (c *Coordinator) restored(t *topology.Topology, ns *topology.Namespace, rec
 
 // conditionalRestore writes each record in a round, which waits for locks. A repair could replace a lock, or a commit record that has to stay.
 func (c *Coordinator) conditionalRestore(r *run, ns *topology.Namespace, records []*kvv1.ScanRecord) error {
-	return firstFailure(c.changeAll(r, ns, topology.Convert(records, (*kvv1.ScanRecord).GetKey), func(i int) *keyChange {
+	votes := c.changeAll(r, ns, topology.Convert(records, (*kvv1.ScanRecord).GetKey), func(i int) *keyChange {
 		v, expiresAt := versionOf(records[i].GetVersion()), c.cfg.Clock.FromClients(int64(records[i].GetExpiresAtMs()))
 		v.Changed = 0 // see restored
 		return &keyChange{named: true, Change: caspaxos.Change{
-			Verb: caspaxos.Restore, Version: v, Value: records[i].GetValue(), Expiry: func(int64) int64 { return expiresAt },
+			Verb: caspaxos.Restore, Version: v, Value: records[i].GetValue(), ExpiresAt: expiresAt,
 		}}
-	}))
+	})
+	for _, v := range votes {
+		if err := cmp.Or(v.Err, c.refusal(decision{Outcome: v.Outcome}, "restore")); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // storeRestored writes the records as repairs, which replicas accept whatever they have promised.

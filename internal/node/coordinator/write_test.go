@@ -203,7 +203,7 @@ func TestWriteLastsUntilItsHintsAreKept(t *testing.T) {
 		c.nodes[0].hints.SetBounds(replica.HintBounds{})
 		c.nodes[0].mustPut("k", "w", "")
 		c.nodes[0].coord.Close()
-		if d := c.nodes[0].store.Dirty.List(); len(d) != 1 || d[0].Vnode != c.state.Topology.VnodeOf([]byte("k")) {
+		if d := c.nodes[0].store.Dirty.List(); len(d) != 1 || d[0].Vnode != c.state.Topology.VnodeOf(nil, []byte("k")) {
 			t.Errorf("dirty are %+v", d)
 		}
 	})
@@ -361,7 +361,7 @@ func TestBatchResultsArePerKey(t *testing.T) {
 		}
 		good, bad := 0, 0
 		for i, r := range resp.GetResults() {
-			reachable := c.state.Topology.VnodeOf(req.Operations[i].Key) >= 4
+			reachable := c.state.Topology.VnodeOf(nil, req.Operations[i].Key) >= 4
 			if reachable != (r.GetError() == nil) {
 				t.Errorf("operation %d: %v", i, r)
 			}

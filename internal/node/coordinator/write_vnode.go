@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -14,10 +15,12 @@ type vnodeWrite struct {
 	c         *Coordinator
 	run       *run
 	namespace string
-	vnode     uint32
-	quorum    quorum.Spec
-	trace     *trace
-	entries   []*replicav1.Entry
+	// rule is the one by which the keys are in the vnode.
+	rule    partition.Rule
+	vnode   uint32
+	quorum  quorum.Spec
+	trace   *trace
+	entries []*replicav1.Entry
 	// encode returns entries with new versions: of all that the last attempt had, or of those with some indexes.
 	encode   func(only []uint32) ([]*replicav1.Entry, error)
 	attempts []*replicatedWrite
@@ -30,6 +33,9 @@ func (v *vnodeWrite) start() error {
 	t, ns, err := v.c.namespace(v.namespace)
 	if err != nil {
 		return err
+	}
+	if ns.Partition != v.rule {
+		return errSwapped(ns.Name)
 	}
 	w, err := v.c.newWrite(writeJob{
 		topology: t, namespace: ns, vnode: v.vnode, goals: ns.Writes(v.quorum), trace: v.trace, run: v.run,

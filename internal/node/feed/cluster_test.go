@@ -303,7 +303,7 @@ func (c *cluster) send(id uint64, source replicav1.Source, key string, rec recor
 func (c *cluster) sendRound(id uint64, source replicav1.Source, key string, rec record.Record, note []byte) error {
 	t, done := c.state.Topology, make(chan error, 1)
 	c.must(c.nodes[id].loop.Go(&replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Apply{Apply: &replicav1.Apply{
-		Namespace: 1, Vnode: t.VnodeOf([]byte(key)), Source: source, Note: note, Entries: []*replicav1.Entry{{Key: []byte(key), Record: record.Encode(rec)}},
+		Namespace: 1, Vnode: t.VnodeOf(nil, []byte(key)), Source: source, Note: note, Entries: []*replicav1.Entry{{Key: []byte(key), Record: record.Encode(rec)}},
 	}}}, time.Now().Add(time.Second), func(_ *replicav1.Reply, err error) { done <- err }))
 	return <-done
 }

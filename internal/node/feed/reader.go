@@ -157,7 +157,7 @@ func (r *reader) applyTopology() error {
 
 // restart forgets the rows that have not been evaluated. Replies to earlier calls go to a channel that nobody reads.
 func (r *reader) restart(t *topology.Topology, ns *topology.Namespace) {
-	r.sources = newSources(t, ns, r.keys.vnodes(t))
+	r.sources = newSources(t, ns, r.keys.vnodes(t, ns))
 	r.replies, r.rows = make(chan reply, len(r.byNode)), rowSet{}
 }
 

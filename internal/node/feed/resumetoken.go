@@ -110,9 +110,9 @@ func (s *selection) has(vnode uint32, key []byte) bool {
 }
 
 // vnodes returns those that may have selected keys.
-func (s *selection) vnodes(t *topology.Topology) (out []uint32) {
-	if string(s.end) == string(s.start)+"\x00" && len(s.start) > 0 {
-		return slices.DeleteFunc([]uint32{t.VnodeOf(s.start)}, func(v uint32) bool { return !s.hasVnode(v) })
+func (s *selection) vnodes(t *topology.Topology, ns *topology.Namespace) (out []uint32) {
+	if _, one := ns.Partition.OfRange(s.start, s.end); one || string(s.end) == string(s.start)+"\x00" && len(s.start) > 0 {
+		return slices.DeleteFunc([]uint32{t.VnodeOf(ns, s.start)}, func(v uint32) bool { return !s.hasVnode(v) })
 	}
 	for v := range t.Vnodes {
 		if s.hasVnode(v) {

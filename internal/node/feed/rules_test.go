@@ -30,7 +30,7 @@ func TestDeletionsOutliveTombstones(t *testing.T) {
 		c.cut(3)
 		c.put("k", "1", "k", "")
 		for _, n := range c.nodes {
-			c.must(n.store.Wipe([]storage.Place{{Namespace: 1, Vnode: c.state.Topology.VnodeOf([]byte("k"))}}))
+			c.must(n.store.Wipe([]storage.Place{{Namespace: 1, Vnode: c.state.Topology.VnodeOf(nil, []byte("k"))}}))
 		}
 		c.cut(1) // so only one log that is read has them
 		c.watch(c.all()).want(settle, "k=1 k=deleted")

@@ -97,7 +97,7 @@ func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topol
 			continue
 		}
 		for _, rec := range page.GetRecords() {
-			if v := rec.GetVersion(); w.keys.has(t.VnodeOf(rec.GetKey()), rec.GetKey()) {
+			if v := rec.GetVersion(); w.keys.has(t.VnodeOf(ns, rec.GetKey()), rec.GetKey()) {
 				at := max(hlc.Timestamp(v.GetTimestamp()), hlc.At(int64(v.GetChangedMs())))
 				w.changes = append(w.changes, &kvv1.Change{
 					Key: rec.GetKey(), Value: rec.GetValue(), WithoutValue: req.KeysOnly, Version: v, ExpiresAtMs: rec.GetExpiresAtMs(),

@@ -234,7 +234,7 @@ func TestOneKeyIsInOneShare(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
 		c.put("k", "1")
 		time.Sleep(30 * time.Second)
-		own := c.state.Topology.VnodeOf([]byte("k")) % 2
+		own := c.state.Topology.VnodeOf(nil, []byte("k")) % 2
 		for share, want := range map[uint32]string{own: "k=1", 1 - own: ""} {
 			r := c.all()
 			r.Start, r.End, r.Share, r.Shares = []byte("k"), []byte("k\x00"), share, 2
@@ -251,7 +251,7 @@ func TestWatermarkBetweenADeletionAndARestore(t *testing.T) {
 		deleted := time.Now()
 		time.Sleep(30 * time.Second)
 		for id := range uint64(3) {
-			c.must(c.nodes[id+1].store.Wipe([]storage.Place{{Namespace: 1, Vnode: c.state.Topology.VnodeOf([]byte("k"))}}))
+			c.must(c.nodes[id+1].store.Wipe([]storage.Place{{Namespace: 1, Vnode: c.state.Topology.VnodeOf(nil, []byte("k"))}}))
 			c.must(c.send(id+1, hint, "k", old))
 		}
 		time.Sleep(settle)

@@ -251,7 +251,7 @@ func (r *reader) undelivered(ctx context.Context, late []changelog.Effect) (out 
 // rereadSkipped reads a page of all logs, from the time at which some were skipped. An unacknowledged write may have reached each replica
 // just while the reader was skipping that replica, and then no later row mentions it (rule 4).
 func (r *reader) rereadSkipped(ctx context.Context, b *batch) error {
-	all := newSources(r.topology, r.namespace, r.keys.vnodes(r.topology))
+	all := newSources(r.topology, r.namespace, r.keys.vnodes(r.topology, r.namespace))
 	op := &replicav1.Changes{Start: r.keys.start, End: r.keys.end, After: uint64(r.allRead), Until: uint64(r.read), Close: uint64(r.read), KeysOnly: true}
 	page, to, err := r.page(ctx, all, op, r.namespace.N)
 	if err != nil {

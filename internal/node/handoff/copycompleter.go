@@ -20,6 +20,8 @@ type CopyCompleterConfig struct {
 	Filler *Filler
 	// Leased reports whether a copy in sync has a valid lease.
 	Leased func(t *topology.Topology, c topology.Copy) bool
+	// FlushHeads returns when the replicas have stored the rows that the heads of partitions carry. Reports read only stored rows.
+	FlushHeads func(ctx context.Context, ns *topology.Namespace, vnode uint32) error
 	// Clock returns the time since some moment, by a monotonic clock.
 	Clock func() time.Duration
 }
@@ -154,6 +156,9 @@ func (cc *CopyCompleter) converge(ctx context.Context, t *topology.Topology, jb 
 		}
 		left++
 		err := f.checkSource(t, s.Read, epoch)
+		if err == nil && ns.HasHeads() {
+			err = cc.cfg.FlushHeads(ctx, ns, jb.Vnode)
+		}
 		if err == nil && !mutant.On("join-unchecked") {
 			err = f.cfg.Verify(ctx, t, jb.place(), s.Read)
 		}

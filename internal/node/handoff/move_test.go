@@ -134,7 +134,7 @@ func move(t testing.TB, count, namespaces int) (from, to *mover, size int64, too
 	rng := rand.New(rand.NewPCG(1, 1))
 	for i, n := 0, 0; n < count; i++ {
 		key := fmt.Appendf(nil, "k%09d", i)
-		if top.VnodeOf(key) != 0 {
+		if top.VnodeOf(nil, key) != 0 {
 			continue
 		}
 		n++

@@ -114,7 +114,7 @@ func (s *vnodeStream) add(ctx context.Context, entries []*replicav1.Entry) error
 		if err != nil {
 			return fmt.Errorf("record of key %q: %w", e.GetKey(), err)
 		}
-		if s.topology.VnodeOf(e.GetKey()) != s.job.Vnode || bytes.Compare(e.GetKey(), s.last) <= 0 && s.last != nil {
+		if s.topology.VnodeOf(s.namespace, e.GetKey()) != s.job.Vnode || bytes.Compare(e.GetKey(), s.last) <= 0 && s.last != nil {
 			return fmt.Errorf("key %q is out of place", e.GetKey())
 		}
 		s.last, s.newest = e.GetKey(), max(s.newest, rec.Version.Latest())

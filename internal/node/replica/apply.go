@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -105,6 +106,9 @@ func (f *frame) belowBallot(op *replicav1.Apply, refused []storage.Refusal, end 
 // applications have one or two, and their records tend to be read soon.
 const bulkRecords = 3
 
+// bulkRows is the same for the flush of a partition, which has the rows of many requests.
+const bulkRows = 128
+
 // accept checks the records of a call and adds them to writes. latest is the time of the latest operation
 // that they record.
 func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ []storage.Write, latest hlc.Timestamp, _ error) {
@@ -112,23 +116,30 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ 
 	if err := f.check(c, op.GetNamespace(), op.GetVnode(), toWrite); err != nil {
 		return writes, 0, err
 	}
-	oldest := hlc.Max
+	oldest, ns := hlc.Max, f.topology.NamespaceByID(op.GetNamespace())
 	repair := op.GetSource() == replicav1.Source_SOURCE_REPAIR
+	if ns.HasHeads() && !repair {
+		bulk = len(op.GetEntries()) >= bulkRows
+	}
 	for _, e := range op.GetEntries() {
 		rec, err := record.Decode(e.GetRecord())
 		if err != nil {
 			return writes, 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonCorrupt, "record of key %q: %s", e.GetKey(), err)
 		}
-		if f.topology.VnodeOf(e.GetKey()) != op.GetVnode() {
+		if f.topology.VnodeOf(ns, e.GetKey()) != op.GetVnode() {
 			return writes, 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "key %q is not in vnode %d", e.GetKey(), op.GetVnode())
 		}
-		if conditional := f.topology.NamespaceByID(op.GetNamespace()).Conditional; conditional != (rec.Ledger != nil) {
-			return writes, 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the record of key %q does not fit its namespace, which is conditional: %t", e.GetKey(), conditional)
+		if ns.Conditional != (rec.Ledger != nil) {
+			return writes, 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the record of key %q does not fit its namespace, which is conditional: %t", e.GetKey(), ns.Conditional)
 		}
 		w := storage.Write{
 			Namespace: op.GetNamespace(), Vnode: op.GetVnode(), Key: e.GetKey(), Record: e.GetRecord(), Decoded: rec,
 			Repair: repair, FirstHand: op.GetSource() == replicav1.Source_SOURCE_FIRST_HAND && rec.Ledger == nil && rec.Version.Changed == 0,
-			ReadAt: hlc.Timestamp(op.GetReadAt()), Certificate: hlc.Timestamp(op.GetCertificate()), Bulk: bulk,
+			ReadAt: hlc.Timestamp(op.GetReadAt()), Certificate: hlc.Timestamp(op.GetCertificate()), Bulk: bulk && !ns.Partition.IsHead(e.GetKey()),
+			NoBallot: ns.IsRow(e.GetKey()), Reclaims: op.GetReclaims(),
+		}
+		if w.FirstHand && rec.Kind == record.Value && f.partitionFull(ns, w.Vnode, e.GetKey()) {
+			return writes, 0, ErrPartitionFull()
 		}
 		written := rec.Version.Time
 		if rec.Version.Changed != 0 && !repair {
@@ -144,10 +155,12 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ 
 				return writes, 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonKeyNotFound, "the value expired before the change of its TTL arrived")
 			}
 		}
-		if err := f.addRow(&w, op); err != nil {
+		if err := f.addRows(&w, ns, op); err != nil {
 			return writes, 0, err
 		}
-		oldest = min(oldest, written)
+		if !w.NoBallot || !mutant.On("flush-below-promise") {
+			oldest = min(oldest, written)
+		}
 		latest = max(latest, rec.Version.Latest())
 		writes = append(writes, w)
 	}

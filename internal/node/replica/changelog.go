@@ -11,6 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
@@ -20,11 +21,10 @@ import (
 
 // This file writes and reads the log of changes. The numbers of rules are those of internal/node/feed/DESIGN.md.
 
-// addRow gives a write its row if the namespace has a log, or refuses it because of the closed timestamp (rules 2 and 4).
+// addRows gives a write its rows if the namespace has a log, or refuses it because of the closed timestamp (rules 2 and 4).
 // REQUIRES: between BeginApply and End.
-func (f *frame) addRow(w *storage.Write, op *replicav1.Apply) error {
-	ns := f.topology.NamespaceByID(w.Namespace)
-	if !ns.Feed.On() || op.GetFilling() {
+func (f *frame) addRows(w *storage.Write, ns *topology.Namespace, op *replicav1.Apply) (err error) {
+	if !ns.Feed.On() || op.GetFilling() || w.NoBallot { // the rows of a partition are logged with their head
 		return nil
 	}
 	slots := f.topology.Slots(w.Vnode, ns.Wide())
@@ -37,16 +37,29 @@ func (f *frame) addRow(w *storage.Write, op *replicav1.Apply) error {
 	if ns.Conditional && op.GetSource() == replicav1.Source_SOURCE_REPAIR && slots[slot].Write[1] == 0 {
 		return nil
 	}
-	row := changelog.NewRow(w.Vnode, w.Key, w.Decoded, op.GetNote())
-	row.Need, row.Restored = uint8(quorum.Majority.Need(ns.N)), op.GetRestored()
-	if s := slots[slot]; s.Read == f.cfg.Self && s.Write[1] == 0 && slot < ns.N && !(ns.Conditional && ns.AlsoN != 0) {
-		row.Slots = 1 << slot
+	if !ns.Partition.IsHead(w.Key) {
+		w.Rows = []changelog.Row{changelog.NewRow(w.Vnode, w.Key, w.Decoded, op.GetNote())}
+	} else if !mutant.On("head-not-logged") {
+		w.Rows, err = partition.LogRows(w.Vnode, w.Decoded)
 	}
-	if ns.Feed.KeysOnly {
-		row.DropValues()
+	w.IfNew = op.GetSource() != replicav1.Source_SOURCE_FIRST_HAND
+	for i := 0; i < len(w.Rows) && err == nil; i++ {
+		row := &w.Rows[i]
+		row.Need, row.Restored = uint8(quorum.Majority.Need(ns.N)), op.GetRestored()
+		if s := slots[slot]; s.Read == f.cfg.Self && s.Write[1] == 0 && slot < ns.N && !(ns.Conditional && ns.AlsoN != 0) {
+			row.Slots = 1 << slot
+		}
+		if ns.Feed.KeysOnly {
+			row.DropValues()
+		}
+		err = f.placeRow(w, row)
 	}
-	w.Row, w.IfNew = &row, op.GetSource() != replicav1.Source_SOURCE_FIRST_HAND
-	closed := f.cfg.Store.Logs.Of(ns.ID).Closed()
+	return err
+}
+
+// placeRow checks the time of a row against the closed timestamp, and moves a late row to the present.
+func (f *frame) placeRow(w *storage.Write, row *changelog.Row) error {
+	closed := f.cfg.Store.Logs.Of(w.Namespace).Closed()
 	switch {
 	case !w.IfNew && row.Time > closed:
 		return nil
@@ -59,7 +72,7 @@ func (f *frame) addRow(w *storage.Write, op *replicav1.Apply) error {
 	case row.Time > max(closed, changelog.Before(hlc.At(f.cfg.Clock.Now()), changelog.ClosedTimestampLag)) && !row.Restored:
 		return nil
 	case mutant.On("feed-late"):
-		w.Row = nil
+		w.Rows = nil
 		return nil
 	}
 	now, err := f.cfg.Clock.Tick()

@@ -4,10 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
 
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -90,6 +94,10 @@ type lister struct {
 	// read is the size of the whole records, and limitRead its limit, unless that is 0.
 	read, limitRead int
 	err             error
+	// digest, unless it is nil, gets the keys and headers. With digestOnly there are no entries.
+	digest     *xxhash.Digest
+	digestOnly bool
+	count      int
 	// Entries and their bytes are cut from larger allocations. These are what is left of the last ones.
 	spareEntries []replicav1.Entry
 	spareBytes   []byte
@@ -114,22 +122,33 @@ func (l *lister) named(store *storage.Store, op *replicav1.List) error {
 
 // add adds a record, and reports whether the result was not full.
 func (l *lister) add(key, rec []byte, headerOnly bool) bool {
-	if len(l.entries) >= l.limit || l.size >= l.limitBytes || l.limitRead > 0 && l.read >= l.limitRead {
+	if l.count >= l.limit || l.size >= l.limitBytes || l.limitRead > 0 && l.read >= l.limitRead {
 		l.truncated = true
 		return false
 	}
-	l.read += len(key) + len(rec)
+	l.count, l.read = l.count+1, l.read+len(key)+len(rec)
+	if l.digest != nil {
+		l.digest.Write(key)
+		if l.digest.Write(rec[:min(len(rec), record.MaxHeaderLen)]); l.digestOnly {
+			return true
+		}
+	}
 	if headerOnly {
 		if rec, l.err = header(rec); l.err != nil {
 			return false
 		}
 	}
+	expected := len(l.entries) + 1
+	if l.limit <= 256 { // a short page is mostly filled
+		expected = l.limit - len(l.entries)
+	}
 	if len(l.spareEntries) == 0 {
-		l.spareEntries = make([]replicav1.Entry, min(len(l.entries)+1, 256))
+		l.entries = slices.Grow(l.entries, min(expected, 256))
+		l.spareEntries = make([]replicav1.Entry, min(expected, 256))
 	}
 	n := len(key) + len(rec)
 	if len(l.spareBytes) < n {
-		l.spareBytes = make([]byte, n*min(len(l.entries)+1, max(spareBytes/n, 1)))
+		l.spareBytes = make([]byte, n*min(expected, max(spareBytes/n, 1)))
 	}
 	e := &l.spareEntries[0]
 	e.Key, e.Record = append(l.spareBytes[:0:len(key)], key...), append(l.spareBytes[len(key):len(key):n], rec...)

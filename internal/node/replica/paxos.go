@@ -36,6 +36,9 @@ func (f *frame) readForPaxos(c *replicav1.Call, op *replicav1.Read) (*replicav1.
 			return nil, err
 		}
 	}
+	if op.GetRows() != nil {
+		return f.readPartition(op)
+	}
 	reply, err := f.readStored(op)
 	if err != nil {
 		return nil, err
@@ -56,6 +59,9 @@ func (f *frame) readCachedForPaxos(c *replicav1.Call, op *replicav1.Read) (*repl
 	}
 	if err := f.cfg.Clock.ObserveTimestamp(now); err != nil {
 		return nil, err
+	}
+	if op.GetRows() != nil {
+		return f.readCachedPartition(op, ballot)
 	}
 	var rec []byte
 	var err error

@@ -7,6 +7,8 @@ import (
 	"hash/crc32"
 	"slices"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -29,6 +31,8 @@ func (f *frame) readCached(c *replicav1.Call) (*replicav1.Reply, error) {
 		return nil, nil
 	case op.GetNow() != 0:
 		return f.readCachedForPaxos(c, op)
+	case f.readsRow(op):
+		return nil, nil
 	}
 	quarantines := f.cfg.Store.Quarantines.Version()
 	cached := (*storage.Store).Cached
@@ -51,6 +55,9 @@ func (f *frame) read(c *replicav1.Call, op *replicav1.Read) (*replicav1.Reply, e
 	}
 	if err := f.check(c, op.GetNamespace(), op.GetVnode(), toRead); err != nil {
 		return nil, err
+	}
+	if f.readsRow(op) {
+		return f.readOwnRow(op)
 	}
 	return f.readStored(op)
 }
@@ -109,6 +116,7 @@ func header(b []byte) ([]byte, error) {
 func (f *frame) scan(c *replicav1.Call, op *replicav1.Scan) (*replicav1.Reply, error) {
 	full := make(map[uint32]bool, len(op.GetFullVnodes()))
 	vnodes := slices.Concat(op.GetFullVnodes(), op.GetHeaderVnodes())
+	slices.Sort(vnodes) // the store then only seeks forwards
 	for _, v := range vnodes {
 		if err := f.check(c, op.GetNamespace(), v, toRead); err != nil {
 			return nil, err
@@ -123,13 +131,28 @@ func (f *frame) scan(c *replicav1.Call, op *replicav1.Scan) (*replicav1.Reply, e
 		l.limitRead = maxScanRead
 	}
 	quarantines := f.cfg.Store.Quarantines.Version()
-	err := f.cfg.Store.Scan(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), func(vnode uint32, key, rec []byte) bool {
+	if op.GetDigest() {
+		l.digest, l.digestOnly = xxhash.New(), len(full) == 0
+	}
+	visit := func(vnode uint32, key, rec []byte) bool {
 		return l.add(key, rec, !full[vnode])
-	})
+	}
+	var err error
+	if op.GetOpenHeads() {
+		err = f.cfg.Store.ScanOpenHeads(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), visit)
+	} else if len(vnodes) == 1 && !op.GetChecksum() { // a move, which asks for a checksum, yields to other work
+		keys := storage.Range{Place: storage.Place{Namespace: op.GetNamespace(), Vnode: vnodes[0]}, Start: op.GetStart(), End: op.GetEnd(), Reverse: op.GetReverse()}
+		err = f.cfg.Store.ScanRange(keys, func(key, rec []byte) bool { return visit(vnodes[0], key, rec) })
+	} else {
+		err = f.cfg.Store.Scan(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), visit)
+	}
 	if err = errors.Join(err, l.err, f.cfg.Store.Quarantines.Check(quarantines, op.GetNamespace(), vnodes...)); err != nil {
 		return nil, err
 	}
 	res := &replicav1.ScanResult{Entries: l.entries, Truncated: l.truncated}
+	if op.GetDigest() {
+		res.Digest = l.digest.Sum64()
+	}
 	if op.GetChecksum() {
 		res.Checksum = Checksum(res.GetEntries())
 	}

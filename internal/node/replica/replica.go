@@ -54,6 +54,10 @@ type Config struct {
 	Applied func() uint64
 	// Cursor returns the key for a cursor of a client of Redis: see replicav1.Cursor. May be nil.
 	Cursor func(cursor uint64) []byte
+	// Propose passes a call to the coordinator of this node. It does not block. May be nil.
+	Propose func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult))
+	// PartitionFull reports whether a partition has reached its greatest size. May be nil.
+	PartitionFull func(p storage.Place, partition []byte) bool
 }
 
 // Replica serves one node's records. It is safe for concurrent use.
@@ -116,6 +120,13 @@ func (r *Replica) Handle(ctx context.Context, address string, calls []*replicav1
 // them: a peer that gets no reply to a ping closes the connection, with all calls on it.
 func (f *frame) serveImmediate(calls []*replicav1.Call) (left []*replicav1.Call) {
 	calls = slices.DeleteFunc(calls, func(c *replicav1.Call) bool {
+		if op := c.GetPropose(); op != nil && f.cfg.Propose != nil {
+			id, reply := c.GetId(), f.reply
+			f.cfg.Propose(c.GetEpoch(), op, func(r *replicav1.ProposeResult) {
+				reply(&replicav1.Reply{Id: id, Result: &replicav1.Reply_Propose{Propose: r}})
+			})
+			return true
+		}
 		if c.GetPing() == nil {
 			return false
 		}

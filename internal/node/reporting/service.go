@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/report"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -120,6 +121,7 @@ func (s *Service) report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServe
 type copySet struct {
 	header    *kvv1.ReportSnapshot
 	namespace uint32
+	rule      partition.Rule
 	vnodes    []uint32
 	since     []uint64 // topology.Copy.Since of each
 }
@@ -154,7 +156,7 @@ func (s *Service) selectCopies(r *kvv1.ReportRequest) (*copySet, error) {
 		}
 	}
 	header := &kvv1.ReportSnapshot{Node: s.cfg.Name, Epoch: t.Epoch, TakenAtMs: uint64(s.cfg.Clock.Wall()), InSync: true, Vnodes: uint32(len(vnodes))}
-	out := &copySet{header, ns.ID, vnodes, nil}
+	out := &copySet{header, ns.ID, ns.Partition, vnodes, nil}
 	progress := map[uint32]handoff.CopyProgress{}
 	for _, p := range s.copies.Progress() {
 		if p.Namespace == ns.ID {
@@ -228,7 +230,7 @@ func (a *reportRun) run(snapshot *storage.Snapshot, reading uint64, c *copySet) 
 		if a.groups != nil {
 			scan = snapshot.ScanVnodes
 		}
-		err := errors.Join(scan(c.namespace, c.vnodes, lower, upper, a.visit), a.err)
+		err := errors.Join(scan(c.namespace, c.vnodes, lower, c.rule.UserEnd(upper), a.visit), a.err)
 		if err == nil {
 			err = a.service.cfg.Store.Quarantines.Check(reading, c.namespace, c.vnodes...)
 		}

@@ -112,10 +112,11 @@ func (s *Scrubber) Progress() float64 {
 // check refuses records that are stored in another vnode than that of their key.
 func (s *Scrubber) check(p storage.Place, key []byte) error {
 	t := s.cfg.Fence.Topology()
-	if !t.Formed() {
+	ns := t.NamespaceByID(p.Namespace)
+	if !t.Formed() || ns == nil {
 		return nil
 	}
-	if v := t.VnodeOf(key); v != p.Vnode {
+	if v := t.VnodeOf(ns, key); v != p.Vnode {
 		return fmt.Errorf("lies in vnode %d, its key is of vnode %d", p.Vnode, v)
 	}
 	return nil

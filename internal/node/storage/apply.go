@@ -34,10 +34,14 @@ type Write struct {
 	// ReadAt is when a repair's record was read, by the reader's clock; 0 is now. Certificate is the
 	// greatest certificate that the reader knew before it read.
 	ReadAt, Certificate hlc.Timestamp
-	// Row is set if the namespace has a log of changes. It is stored in the commit of the record, even if that loses the join.
-	// With IfNew it is stored only if the record wins.
-	Row   *changelog.Row
+	// Rows are set if the namespace has a log of changes. They are stored in the commit of the record, even if that loses the join.
+	// With IfNew they are stored only if the record wins.
+	Rows  []changelog.Row
 	IfNew bool
+	// NoBallot is set for a row of a partition. The rounds of its head have decided it, so no promise applies.
+	NoBallot bool
+	// Reclaims lets a disk that is nearly full admit the record like a tombstone.
+	Reclaims bool
 }
 
 // Place returns where the record belongs.
@@ -146,7 +150,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 				c.overtaken = append(c.overtaken, Overtaken{i, by})
 			}
 		}
-		err := s.addRow(c, c.keys[i], w)
+		err := s.addRows(c, c.keys[i], w)
 		before := c.batch.Count()
 		if err = errors.Join(err, s.addRecord(c, c.keys[i], w)); err != nil {
 			s.forget(c.keys[:i+1])
@@ -178,6 +182,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 			continue
 		}
 		s.Trees.touch(w.Place(), w.Key)
+		s.noteHead(w)
 		if w.Decoded.Kind == record.Tombstone {
 			s.Disk.deleted.notePlace(w.Place())
 		}

@@ -98,7 +98,7 @@ func (s *stripe) raiseBallot(k storeKey, ballot record.Version) {
 // a majority has accepted them. Only records of conditional namespaces have ballots.
 // REQUIRES: the latch is held.
 func (s *stripe) accept(k storeKey, w *Write) (highest record.Version, ok bool) {
-	if w.Decoded.Ledger == nil {
+	if w.Decoded.Ledger == nil || w.NoBallot {
 		return record.Version{}, true
 	}
 	ballot := w.Decoded.Version

@@ -87,10 +87,10 @@ func (d *Disk) Admits(writes []Write, hints []Hint) error {
 	return nil
 }
 
-// keepsSpace reports whether a record is no tombstone.
+// keepsSpace reports whether a record is no tombstone, and is not needed to store one.
 func keepsSpace(w Write) bool {
 	rec, err := record.Decode(w.Record)
-	return err != nil || rec.Kind != record.Tombstone
+	return err != nil || rec.Kind != record.Tombstone && !w.Reclaims
 }
 
 // Check makes Apply refuse records when little space is left, and accept them again once there is

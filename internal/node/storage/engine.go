@@ -64,6 +64,8 @@ type engine struct {
 	closing context.Context
 	stop    context.CancelFunc
 	workers sync.WaitGroup
+	// heads has an *openHeads for some places.
+	heads sync.Map
 }
 
 // chanMutex is a mutex that may be held while the disk works. In simulations virtual time stands

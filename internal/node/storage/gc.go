@@ -70,6 +70,8 @@ type GC struct {
 	writing chanMutex
 	// applies lets a promise wait for the applies that began before it.
 	applies applyBarrier
+	// promising counts the calls of Promise that are under way.
+	promising atomic.Int32
 }
 
 type gcEntry struct {
@@ -135,10 +137,25 @@ func (g *GC) BeginApply() Applying { return Applying{g.applies.enter()} }
 // End ends an Applying.
 func (a Applying) End() { a.cohort.leave() }
 
+// KeptPromise returns the promise of a place, once no write at or below it can still become visible. Without mayWait, it reports false
+// instead of waiting for that.
+func (g *GC) KeptPromise(p Place, mayWait bool) (_ hlc.Timestamp, ok bool) {
+	promise := g.State(p).Promise
+	if g.promising.Load() == 0 {
+		return promise, true
+	}
+	if mayWait {
+		g.applies.wait()
+	}
+	return promise, mayWait
+}
+
 // Promise raises a place's promise to at least ts. When it returns the promise is on
 // disk, and the records of every apply that may not have known of it are visible.
 // A newcomer adopts its sources' promises with it, too.
 func (g *GC) Promise(p Place, ts hlc.Timestamp) error {
+	g.promising.Add(1)
+	defer g.promising.Add(-1)
 	_, err := g.change(func(s *GCState) { s.Promise = max(s.Promise, ts) }, p)
 	if err != nil {
 		return fmt.Errorf("promise for vnode %d of namespace %d: %w", p.Vnode, p.Namespace, err)

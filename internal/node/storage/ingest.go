@@ -131,6 +131,7 @@ func (i *Ingest) ingest(ctx context.Context) error {
 	for _, k := range i.keys { // after the records are visible, as in apply
 		s.Trees.touch(i.place, k[placeKeyLen:])
 	}
+	s.heads.Delete(i.place)
 	return nil
 }
 

@@ -67,8 +67,9 @@ func (ts *MerkleTrees) touch(p Place, key []byte) {
 	}
 }
 
-// forget drops the trees of some places.
+// forget drops the trees of some places, and their indexes of open heads.
 func (ts *MerkleTrees) forget(matches func(Place) bool) {
+	ts.forgetHeads(matches)
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	for p, t := range ts.byPlace {
@@ -192,6 +193,27 @@ func (ts *MerkleTrees) ranges(ctx context.Context, p Place, certificate hlc.Time
 		}
 	}
 	return ranges, nil
+}
+
+// Span is how much a place holds from Start to the start of the next span.
+type Span struct {
+	Start string
+	Use
+}
+
+// Spans returns the leaves of a place. All but the first begin at a key, and these keys are a uniform sample.
+func (ts *MerkleTrees) Spans(ctx context.Context, p Place) ([]Span, error) {
+	t, err := ts.acquire(ctx, p, 0, nil, nil)
+	if err != nil {
+		return nil, err
+	}
+	defer t.release()
+	spans := make([]Span, len(t.mu.leaves))
+	for i := range spans {
+		l := &t.mu.leaves[i]
+		spans[i] = Span{l.start, Use{Records: uint64(l.records), Bytes: l.bytes}}
+	}
+	return spans, nil
 }
 
 // use returns what a place's tree has counted, if it has counted every leaf at some time.

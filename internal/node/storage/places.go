@@ -140,3 +140,9 @@ func (e *engine) sample(lower, upper []byte) (u Use, more bool, _ error) {
 	}
 	return u, more, it.Close()
 }
+
+// TableBytes returns about how much space a place takes in tables, without reading it.
+func (s *Store) TableBytes(p Place) uint64 {
+	size, _ := s.db.EstimateDiskUsage(recordRange(p, nil, nil)) // 0 will do
+	return size
+}

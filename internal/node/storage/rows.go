@@ -53,11 +53,11 @@ type Row struct {
 
 func (r *Row) sizeBytes() int { return 64 + len(r.Key) + len(r.Content) }
 
-// addRow adds the row of a write to its commit, if it has one. A record that changes nothing and does not come from a client leaves
+// addRows adds the rows of a write to its commit. A record that changes nothing and does not come from a client leaves
 // none (rule 11).
 // REQUIRES: the latch of key is held, and the record is not in the batch yet.
-func (s *Store) addRow(c *Commit, key storeKey, w *Write) error {
-	if w.Row == nil {
+func (s *Store) addRows(c *Commit, key storeKey, w *Write) error {
+	if len(w.Rows) == 0 {
 		return nil
 	}
 	if w.IfNew {
@@ -66,11 +66,20 @@ func (s *Store) addRow(c *Commit, key storeKey, w *Write) error {
 		}
 	}
 	l := s.Logs.Open(w.Namespace)
+	for i := range w.Rows {
+		if err := l.addRow(c, &w.Rows[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (l *Log) addRow(c *Commit, row *changelog.Row) error {
 	var scratch [256]byte
-	k := l.appendRowKey(scratch[:0], w.Row)
-	head := *w.Row
+	k := l.appendRowKey(scratch[:0], row)
+	head := *row
 	head.Record.Payload = nil // it is the end of the content, and is copied only once
-	start, payload := head.AppendContent(k[len(k):]), w.Row.Record.Payload
+	start, payload := head.AppendContent(k[len(k):]), row.Record.Payload
 	if mutant.On("feed-commit") {
 		c.rowsAfter = append(c.rowsAfter, [2][]byte{bytes.Clone(k), slices.Concat(start, payload)})
 		return nil
@@ -79,7 +88,7 @@ func (s *Store) addRow(c *Commit, key storeKey, w *Write) error {
 	copy(op.Key, k)
 	copy(op.Value[copy(op.Value, start):], payload)
 	if l.recent.wanted.Load() {
-		c.followed = append(c.followed, followedRow{l, Row{w.Vnode, w.Row.Time, bytes.Clone(w.Key), bytes.Clone(op.Value)}})
+		c.followed = append(c.followed, followedRow{l, Row{row.Vnode, row.Time, bytes.Clone(row.Key), bytes.Clone(op.Value)}})
 	}
 	return op.Finish()
 }

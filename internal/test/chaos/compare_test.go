@@ -179,7 +179,7 @@ func (r *run) compareAll(t *topology.Topology) error {
 func (r *run) judgeCopy(t *topology.Topology, node uint64, vnode uint32, held map[string]record.Record) {
 	for key := range keyCount {
 		name := keyName(key)
-		if t.VnodeOf(name) != vnode {
+		if t.VnodeOf(nil, name) != vnode {
 			continue
 		}
 		rec, ok := held[string(name)]

@@ -457,7 +457,7 @@ func (r *rig) equal(data large, n int, names []string) {
 		r.eventually(time.Minute, func() string {
 			var wrong atomic.Int64
 			data.each(data.keys, func(i int) error {
-				if !owners[name][top.VnodeOf(data.key(i))] {
+				if !owners[name][top.VnodeOf(nil, data.key(i))] {
 					return nil
 				}
 				v, err := data.c.Get(context.Background(), data.key(i), client.FromReplica(name))

@@ -42,7 +42,7 @@ var layers = map[string][][]string{
 		{"storage", "procstat"},
 		{"replica"},
 		{"coordinator", "handoff", "antientropy", "feed"},
-		{"reporting", "backupjob", "scrub", "stalecopy", "topocache", "peers"},
+		{"reporting", "backupjob", "scrub", "partitionsize", "stalecopy", "topocache", "peers"},
 	},
 	"cli": {
 		{"terminal"},

@@ -361,7 +361,7 @@ func (c *Checker) refusing(p Place) (out refusing) {
 	if t == nil || t.Namespace(p.Namespace) == nil {
 		return out
 	}
-	ns, v := t.Namespace(p.Namespace), t.VnodeOf([]byte(p.Key))
+	ns, v := t.Namespace(p.Namespace), t.VnodeOf(t.Namespace(p.Namespace), []byte(p.Key))
 	out.changed = max(ns.ChangedEpoch, t.Ring[v].ChangedEpoch)
 	for i, s := range t.Slots(v, ns.N) { // while N changes, at most those refuse that count for reads
 		n := s.Write[0]
@@ -464,7 +464,7 @@ func (c *Checker) copied(op *Op) {
 	if c.mu.rotten[op.Replica] || op.Invoked.Before(c.mu.mended[op.Replica]) {
 		return
 	}
-	if c.mu.topology != nil && c.mu.moves[copyAt{op.Replica, c.mu.topology.VnodeOf([]byte(op.Key))}] {
+	if c.mu.topology != nil && c.mu.moves[copyAt{op.Replica, c.mu.topology.VnodeOf(nil, []byte(op.Key))}] {
 		return
 	}
 	c.atLeast(invariant.NoRegression, op, op.floors.copied, "in this replica before")

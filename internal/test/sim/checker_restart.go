@@ -123,7 +123,7 @@ func (c *Checker) Restarts(name string, founding bool, r *remains, t *topology.T
 		if ns == nil {
 			continue
 		}
-		v := t.VnodeOf([]byte(p.Key))
+		v := t.VnodeOf(t.Namespace(p.Namespace), []byte(p.Key))
 		if c.mu.moves[copyAt{incarnation, v}] || !t.Owns(incarnation, v, ns.N) || r.lacking[copyOf{ns.ID, v}] {
 			continue
 		}

@@ -25,7 +25,7 @@ const (
 
 func accounts() (keys [][]byte) {
 	for i := range bankAccounts {
-		keys = append(keys, fmt.Append(nil, "account", i))
+		keys = append(keys, fmt.Append(nil, "account", i, [bankAccounts]string{"{m}", "{m}", "{m}", "{n}", ""}[i]))
 	}
 	return keys
 }
@@ -143,7 +143,7 @@ func (r *run) leftByTransactions() string {
 		}
 	}
 	for key, raw := range seen {
-		if rec, _ := record.Decode(raw); rec.Kind == record.Value && rec.ExpiresAt == 0 && has[key] < holders[t.VnodeOf([]byte(key))] {
+		if rec, _ := record.Decode(raw); rec.Kind == record.Value && rec.ExpiresAt == 0 && has[key] < holders[t.VnodeOf(t.Namespace(linearSpace), []byte(key))] {
 			return fmt.Sprintf("a replica lacks %s/%s", linearSpace, key)
 		}
 	}

@@ -304,7 +304,7 @@ func TestTheOldNodeOfAMoveIsGivenUp(t *testing.T) {
 			ctl := w.Control("node1")
 			top := agreedTopology(t, ctl)
 			key := []byte("k")
-			v := top.VnodeOf(key)
+			v := top.VnodeOf(nil, key)
 			slots := top.Ring[v].Slots
 			old, one, other := top.NodeName(slots[0].Node), top.NodeName(slots[1].Node), top.NodeName(slots[2].Node)
 			w.Net.SetLatency(func(from, to string) (base, jitter time.Duration) {

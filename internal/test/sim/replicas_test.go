@@ -106,7 +106,7 @@ func TestNumberOfReplicasChanges(t *testing.T) {
 				key := fmt.Sprintf("%d/%d", i, 3)
 				for _, node := range top.Nodes {
 					v, err := l.c.Get(context.Background(), []byte(key), client.FromReplica(node.Name))
-					if owner := top.Owns(node.Incarnation, top.VnodeOf([]byte(key)), int(n)); owner != (err == nil) || errors.Is(err, client.ErrNotFound) {
+					if owner := top.Owns(node.Incarnation, top.VnodeOf(nil, []byte(key)), int(n)); owner != (err == nil) || errors.Is(err, client.ErrNotFound) {
 						t.Errorf("N=%d: %s has %q of %s, %v; to have it: %v", n, node.Name, v.Value, key, err, owner)
 					}
 				}

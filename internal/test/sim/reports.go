@@ -137,14 +137,16 @@ func (r *run) readVnode(node, name, namespace string, vnode uint32) {
 		r.checker.Return(op, func() { op.Outcome, op.Error = Failed, err.Error() })
 		return
 	}
-	r.checker.Reported(op, records, func(key string) bool { return r.topologies.latest().VnodeOf([]byte(key)) == vnode })
+	r.checker.Reported(op, records, func(key string) bool {
+		return r.topologies.latest().VnodeOf(nil, []byte(key)) == vnode
+	})
 }
 
 // readHotVnodes asks a reporting node for vnodes with keys that are often written, for three seconds.
 func (r *run) readHotVnodes(node string, rng *rand.Rand) {
 	for end := time.Now().Add(3 * time.Second); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		p := hot(Space{Name: reported[rng.IntN(len(reported))]}, rng.IntN(hotKeys))
-		r.readVnode(node, "reader of "+node, p.Namespace, r.topologies.latest().VnodeOf([]byte(p.Key)))
+		r.readVnode(node, "reader of "+node, p.Namespace, r.topologies.latest().VnodeOf(nil, []byte(p.Key)))
 	}
 }
 

@@ -339,7 +339,7 @@ func (r *run) difference(c *client.Client) string {
 	for _, p := range r.checker.Places() {
 		var first client.Value
 		var from uint64
-		for i, slot := range t.Slots(t.VnodeOf([]byte(p.Key)), t.Namespace(p.Namespace).N) {
+		for i, slot := range t.Slots(t.VnodeOf(t.Namespace(p.Namespace), []byte(p.Key)), t.Namespace(p.Namespace).N) {
 			ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
 			v, err := c.Get(ctx, []byte(p.Key), client.Namespace(p.Namespace), client.FromReplica(fmt.Sprint("#", slot.Write[0])))
 			cancel()

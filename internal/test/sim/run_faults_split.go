@@ -175,7 +175,7 @@ func (f *faults) sourcesOf(t *topology.Topology, node uint64) (most sources, pla
 			if i >= hotKeys {
 				p = wide(s.Name, i-hotKeys)
 			}
-			v := t.VnodeOf([]byte(p.Key))
+			v := t.VnodeOf(t.Namespace(p.Namespace), []byte(p.Key))
 			var from []string
 			for _, s := range t.Ring[v].Slots[:3] {
 				if s.Node != node {
@@ -278,7 +278,7 @@ func (r *run) spacesOfThree(t *topology.Topology) (out []Space) {
 
 // moveOf reserves the nodes of the move of a key's slot, if there is one.
 func (f *faults) moveOf(rng *rand.Rand, t *topology.Topology, p Place) (s split, ok bool) {
-	v := t.VnodeOf([]byte(p.Key))
+	v := t.VnodeOf(t.Namespace(p.Namespace), []byte(p.Key))
 	ring := &t.Ring[v]
 	j := ring.Moving()
 	if j < 0 || j >= 3 || ring.Slots[j].Phase != topology.WriteBothReadOld {

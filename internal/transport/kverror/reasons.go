@@ -50,6 +50,8 @@ const (
 	ReasonNoWay = "NO_WAY"
 	// ReasonDiskFull: the disk has no room for writes.
 	ReasonDiskFull = "DISK_FULL"
+	// ReasonPartitionFull: the partition has reached its greatest size.
+	ReasonPartitionFull = "PARTITION_FULL"
 	// ReasonCorrupt: stored bytes are damaged.
 	ReasonCorrupt = "CORRUPT"
 	// ReasonDeadline: the deadline passed.
@@ -137,6 +139,7 @@ var effects = map[string]effect{
 	ReasonWrongPeer:         nothingDone,
 	ReasonWrongPort:         nothingDone,
 	ReasonNoWay:             maybeDone,
+	ReasonPartitionFull:     nothingDone,
 	ReasonDiskFull:          nothingDone,
 	ReasonCorrupt:           maybeDone,
 	ReasonDeadline:          maybeDone,

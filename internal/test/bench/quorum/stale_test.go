@@ -83,7 +83,7 @@ func (w *writer) write(chance float64) error {
 			value[j] = byte(w.rng.Uint32())
 		}
 		e := &replicav1.Entry{Key: key, Record: record.Encode(record.Record{Version: version, Kind: record.Value, Payload: value})}
-		v := w.topology.VnodeOf(key)
+		v := w.topology.VnodeOf(nil, key)
 		for _, s := range w.topology.Slots(v, w.namespace.N) {
 			if w.rng.Float64() >= chance {
 				p := place{v, s.Write[0]}

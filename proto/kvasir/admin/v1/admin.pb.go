@@ -89,7 +89,7 @@ func (x NodeStatus_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeStatus_State.Descriptor instead.
 func (NodeStatus_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{66, 0}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{68, 0}
 }
 
 type Limitation_Kind int32
@@ -147,7 +147,7 @@ func (x Limitation_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Limitation_Kind.Descriptor instead.
 func (Limitation_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{69, 0}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{71, 0}
 }
 
 type VnodeRepair_State int32
@@ -207,7 +207,7 @@ func (x VnodeRepair_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VnodeRepair_State.Descriptor instead.
 func (VnodeRepair_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{85, 0}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{87, 0}
 }
 
 type GetLoginsRequest struct {
@@ -1705,8 +1705,10 @@ type NamespaceSettings struct {
 	// Only for a new namespace: see kvasir.topology.v1.Namespace.
 	Conditional *bool `protobuf:"varint,12,opt,name=conditional,proto3,oneof" json:"conditional,omitempty"`
 	// How long changes are kept for watches. 0: none are.
-	FeedMs        *uint64 `protobuf:"varint,13,opt,name=feed_ms,json=feedMs,proto3,oneof" json:"feed_ms,omitempty"`
-	FeedValues    *bool   `protobuf:"varint,14,opt,name=feed_values,json=feedValues,proto3,oneof" json:"feed_values,omitempty"`
+	FeedMs     *uint64 `protobuf:"varint,13,opt,name=feed_ms,json=feedMs,proto3,oneof" json:"feed_ms,omitempty"`
+	FeedValues *bool   `protobuf:"varint,14,opt,name=feed_values,json=feedValues,proto3,oneof" json:"feed_values,omitempty"`
+	// Only for new namespaces: key, tag, none or prefix:SEPARATOR:COUNT.
+	Partition     *string `protobuf:"bytes,15,opt,name=partition,proto3,oneof" json:"partition,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1837,6 +1839,13 @@ func (x *NamespaceSettings) GetFeedValues() bool {
 		return *x.FeedValues
 	}
 	return false
+}
+
+func (x *NamespaceSettings) GetPartition() string {
+	if x != nil && x.Partition != nil {
+		return *x.Partition
+	}
+	return ""
 }
 
 type CreateNamespaceRequest struct {
@@ -3937,8 +3946,12 @@ type GetHotKeysResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Keys  []*HotKey              `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
 	// The length of time that the rates are for, and the number of keys a second over all requests.
-	WindowMs      uint64  `protobuf:"varint,2,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
-	PerSecond     float64 `protobuf:"fixed64,3,opt,name=per_second,json=perSecond,proto3" json:"per_second,omitempty"`
+	WindowMs  uint64  `protobuf:"varint,2,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	PerSecond float64 `protobuf:"fixed64,3,opt,name=per_second,json=perSecond,proto3" json:"per_second,omitempty"`
+	// The same for partitions, by their partition keys.
+	Partitions []*HotKey `protobuf:"bytes,4,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	// The largest partitions that the node holds.
+	Largest       []*PartitionSize `protobuf:"bytes,5,rep,name=largest,proto3" json:"largest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3994,6 +4007,90 @@ func (x *GetHotKeysResponse) GetPerSecond() float64 {
 	return 0
 }
 
+func (x *GetHotKeysResponse) GetPartitions() []*HotKey {
+	if x != nil {
+		return x.Partitions
+	}
+	return nil
+}
+
+func (x *GetHotKeysResponse) GetLargest() []*PartitionSize {
+	if x != nil {
+		return x.Largest
+	}
+	return nil
+}
+
+// PartitionSize is approximately how much a replica holds of a partition.
+type PartitionSize struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	NamespaceId uint32                 `protobuf:"varint,1,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
+	Key         []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// As in VnodeUse.
+	Bytes         uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Records       uint64 `protobuf:"varint,4,opt,name=records,proto3" json:"records,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PartitionSize) Reset() {
+	*x = PartitionSize{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PartitionSize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PartitionSize) ProtoMessage() {}
+
+func (x *PartitionSize) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PartitionSize.ProtoReflect.Descriptor instead.
+func (*PartitionSize) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{59}
+}
+
+func (x *PartitionSize) GetNamespaceId() uint32 {
+	if x != nil {
+		return x.NamespaceId
+	}
+	return 0
+}
+
+func (x *PartitionSize) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *PartitionSize) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *PartitionSize) GetRecords() uint64 {
+	if x != nil {
+		return x.Records
+	}
+	return 0
+}
+
 type HotKey struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	NamespaceId uint32                 `protobuf:"varint,1,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
@@ -4009,7 +4106,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4021,7 +4118,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4034,7 +4131,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *HotKey) GetNamespaceId() uint32 {
@@ -4080,7 +4177,7 @@ type GetNodeUseRequest struct {
 
 func (x *GetNodeUseRequest) Reset() {
 	*x = GetNodeUseRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4092,7 +4189,7 @@ func (x *GetNodeUseRequest) String() string {
 func (*GetNodeUseRequest) ProtoMessage() {}
 
 func (x *GetNodeUseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4105,20 +4202,21 @@ func (x *GetNodeUseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeUseRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeUseRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 // GetNodeUseResponse says how much a node holds of each vnode that it is an endpoint of.
 type GetNodeUseResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vnodes        []*VnodeUse            `protobuf:"bytes,1,rep,name=vnodes,proto3" json:"vnodes,omitempty"`
+	Loads         []*VnodeLoad           `protobuf:"bytes,2,rep,name=loads,proto3" json:"loads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetNodeUseResponse) Reset() {
 	*x = GetNodeUseResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4130,7 +4228,7 @@ func (x *GetNodeUseResponse) String() string {
 func (*GetNodeUseResponse) ProtoMessage() {}
 
 func (x *GetNodeUseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4143,7 +4241,7 @@ func (x *GetNodeUseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeUseResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeUseResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetNodeUseResponse) GetVnodes() []*VnodeUse {
@@ -4151,6 +4249,75 @@ func (x *GetNodeUseResponse) GetVnodes() []*VnodeUse {
 		return x.Vnodes
 	}
 	return nil
+}
+
+func (x *GetNodeUseResponse) GetLoads() []*VnodeLoad {
+	if x != nil {
+		return x.Loads
+	}
+	return nil
+}
+
+// VnodeLoad is how many keys of a vnode were asked for in the requests that a node has coordinated
+// in the last minutes. Nodes count a sample, and only once the cluster has had partitions.
+type VnodeLoad struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NamespaceId   uint32                 `protobuf:"varint,1,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
+	Vnode         uint32                 `protobuf:"varint,2,opt,name=vnode,proto3" json:"vnode,omitempty"`
+	PerSecond     float64                `protobuf:"fixed64,3,opt,name=per_second,json=perSecond,proto3" json:"per_second,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VnodeLoad) Reset() {
+	*x = VnodeLoad{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VnodeLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VnodeLoad) ProtoMessage() {}
+
+func (x *VnodeLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VnodeLoad.ProtoReflect.Descriptor instead.
+func (*VnodeLoad) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *VnodeLoad) GetNamespaceId() uint32 {
+	if x != nil {
+		return x.NamespaceId
+	}
+	return 0
+}
+
+func (x *VnodeLoad) GetVnode() uint32 {
+	if x != nil {
+		return x.Vnode
+	}
+	return 0
+}
+
+func (x *VnodeLoad) GetPerSecond() float64 {
+	if x != nil {
+		return x.PerSecond
+	}
+	return 0
 }
 
 // VnodeUse is approximately how much a node holds of one vnode of a namespace. It comes from the
@@ -4169,7 +4336,7 @@ type VnodeUse struct {
 
 func (x *VnodeUse) Reset() {
 	*x = VnodeUse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4181,7 +4348,7 @@ func (x *VnodeUse) String() string {
 func (*VnodeUse) ProtoMessage() {}
 
 func (x *VnodeUse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4194,7 +4361,7 @@ func (x *VnodeUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeUse.ProtoReflect.Descriptor instead.
 func (*VnodeUse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *VnodeUse) GetNamespaceId() uint32 {
@@ -4233,7 +4400,7 @@ type GetNodeStatusRequest struct {
 
 func (x *GetNodeStatusRequest) Reset() {
 	*x = GetNodeStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4245,7 +4412,7 @@ func (x *GetNodeStatusRequest) String() string {
 func (*GetNodeStatusRequest) ProtoMessage() {}
 
 func (x *GetNodeStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4258,7 +4425,7 @@ func (x *GetNodeStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 type OperationStats struct {
@@ -4274,7 +4441,7 @@ type OperationStats struct {
 
 func (x *OperationStats) Reset() {
 	*x = OperationStats{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4286,7 +4453,7 @@ func (x *OperationStats) String() string {
 func (*OperationStats) ProtoMessage() {}
 
 func (x *OperationStats) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4299,7 +4466,7 @@ func (x *OperationStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperationStats.ProtoReflect.Descriptor instead.
 func (*OperationStats) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *OperationStats) GetPerSecond() float64 {
@@ -4349,7 +4516,7 @@ type HintBacklog struct {
 
 func (x *HintBacklog) Reset() {
 	*x = HintBacklog{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4361,7 +4528,7 @@ func (x *HintBacklog) String() string {
 func (*HintBacklog) ProtoMessage() {}
 
 func (x *HintBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4374,7 +4541,7 @@ func (x *HintBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintBacklog.ProtoReflect.Descriptor instead.
 func (*HintBacklog) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *HintBacklog) GetTarget() uint64 {
@@ -4471,14 +4638,17 @@ type NodeStatus struct {
 	// package topology says what they are.
 	Level uint32 `protobuf:"varint,55,opt,name=level,proto3" json:"level,omitempty"`
 	// The certificates and tokens that expire soon and with which users are connected to this node.
-	Expiring      []*ExpiringLogin `protobuf:"bytes,56,rep,name=expiring,proto3" json:"expiring,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Expiring []*ExpiringLogin `protobuf:"bytes,56,rep,name=expiring,proto3" json:"expiring,omitempty"`
+	// For each namespace, its largest partition if that has half of max_partition_bytes or more. The
+	// key is left out.
+	LargePartitions []*PartitionSize `protobuf:"bytes,57,rep,name=large_partitions,json=largePartitions,proto3" json:"large_partitions,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4490,7 +4660,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4503,7 +4673,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *NodeStatus) GetIncarnation() uint64 {
@@ -4779,6 +4949,13 @@ func (x *NodeStatus) GetExpiring() []*ExpiringLogin {
 	return nil
 }
 
+func (x *NodeStatus) GetLargePartitions() []*PartitionSize {
+	if x != nil {
+		return x.LargePartitions
+	}
+	return nil
+}
+
 type ExpiringLogin struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	User  string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
@@ -4791,7 +4968,7 @@ type ExpiringLogin struct {
 
 func (x *ExpiringLogin) Reset() {
 	*x = ExpiringLogin{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4803,7 +4980,7 @@ func (x *ExpiringLogin) String() string {
 func (*ExpiringLogin) ProtoMessage() {}
 
 func (x *ExpiringLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4816,7 +4993,7 @@ func (x *ExpiringLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpiringLogin.ProtoReflect.Descriptor instead.
 func (*ExpiringLogin) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ExpiringLogin) GetUser() string {
@@ -4857,7 +5034,7 @@ type AccessStatus struct {
 
 func (x *AccessStatus) Reset() {
 	*x = AccessStatus{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4869,7 +5046,7 @@ func (x *AccessStatus) String() string {
 func (*AccessStatus) ProtoMessage() {}
 
 func (x *AccessStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4882,7 +5059,7 @@ func (x *AccessStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessStatus.ProtoReflect.Descriptor instead.
 func (*AccessStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *AccessStatus) GetNotAProcess() string {
@@ -4918,7 +5095,7 @@ type Limitation struct {
 
 func (x *Limitation) Reset() {
 	*x = Limitation{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4930,7 +5107,7 @@ func (x *Limitation) String() string {
 func (*Limitation) ProtoMessage() {}
 
 func (x *Limitation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4943,7 +5120,7 @@ func (x *Limitation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limitation.ProtoReflect.Descriptor instead.
 func (*Limitation) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Limitation) GetKind() Limitation_Kind {
@@ -4973,7 +5150,7 @@ type VnodeRange struct {
 
 func (x *VnodeRange) Reset() {
 	*x = VnodeRange{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4985,7 +5162,7 @@ func (x *VnodeRange) String() string {
 func (*VnodeRange) ProtoMessage() {}
 
 func (x *VnodeRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4998,7 +5175,7 @@ func (x *VnodeRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeRange.ProtoReflect.Descriptor instead.
 func (*VnodeRange) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *VnodeRange) GetFirstNamespaceId() uint32 {
@@ -5049,7 +5226,7 @@ type CopyProgress struct {
 
 func (x *CopyProgress) Reset() {
 	*x = CopyProgress{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5061,7 +5238,7 @@ func (x *CopyProgress) String() string {
 func (*CopyProgress) ProtoMessage() {}
 
 func (x *CopyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5074,7 +5251,7 @@ func (x *CopyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyProgress.ProtoReflect.Descriptor instead.
 func (*CopyProgress) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *CopyProgress) GetVnode() uint32 {
@@ -5140,7 +5317,7 @@ type Filling struct {
 
 func (x *Filling) Reset() {
 	*x = Filling{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5152,7 +5329,7 @@ func (x *Filling) String() string {
 func (*Filling) ProtoMessage() {}
 
 func (x *Filling) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5165,7 +5342,7 @@ func (x *Filling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Filling.ProtoReflect.Descriptor instead.
 func (*Filling) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Filling) GetVnode() uint32 {
@@ -5235,7 +5412,7 @@ type QueueDepth struct {
 
 func (x *QueueDepth) Reset() {
 	*x = QueueDepth{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5247,7 +5424,7 @@ func (x *QueueDepth) String() string {
 func (*QueueDepth) ProtoMessage() {}
 
 func (x *QueueDepth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5260,7 +5437,7 @@ func (x *QueueDepth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueDepth.ProtoReflect.Descriptor instead.
 func (*QueueDepth) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *QueueDepth) GetName() string {
@@ -5293,7 +5470,7 @@ type GetNodeStatusResponse struct {
 
 func (x *GetNodeStatusResponse) Reset() {
 	*x = GetNodeStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5305,7 +5482,7 @@ func (x *GetNodeStatusResponse) String() string {
 func (*GetNodeStatusResponse) ProtoMessage() {}
 
 func (x *GetNodeStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5318,7 +5495,7 @@ func (x *GetNodeStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *GetNodeStatusResponse) GetStatus() *NodeStatus {
@@ -5336,7 +5513,7 @@ type GetOrchestratorStatusRequest struct {
 
 func (x *GetOrchestratorStatusRequest) Reset() {
 	*x = GetOrchestratorStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5348,7 +5525,7 @@ func (x *GetOrchestratorStatusRequest) String() string {
 func (*GetOrchestratorStatusRequest) ProtoMessage() {}
 
 func (x *GetOrchestratorStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5361,7 +5538,7 @@ func (x *GetOrchestratorStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOrchestratorStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetOrchestratorStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 type OrchestratorStatus struct {
@@ -5391,7 +5568,7 @@ type OrchestratorStatus struct {
 
 func (x *OrchestratorStatus) Reset() {
 	*x = OrchestratorStatus{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5403,7 +5580,7 @@ func (x *OrchestratorStatus) String() string {
 func (*OrchestratorStatus) ProtoMessage() {}
 
 func (x *OrchestratorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5416,7 +5593,7 @@ func (x *OrchestratorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrchestratorStatus.ProtoReflect.Descriptor instead.
 func (*OrchestratorStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *OrchestratorStatus) GetName() string {
@@ -5519,7 +5696,7 @@ type GetOrchestratorStatusResponse struct {
 
 func (x *GetOrchestratorStatusResponse) Reset() {
 	*x = GetOrchestratorStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5531,7 +5708,7 @@ func (x *GetOrchestratorStatusResponse) String() string {
 func (*GetOrchestratorStatusResponse) ProtoMessage() {}
 
 func (x *GetOrchestratorStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5544,7 +5721,7 @@ func (x *GetOrchestratorStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOrchestratorStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetOrchestratorStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *GetOrchestratorStatusResponse) GetStatus() *OrchestratorStatus {
@@ -5562,7 +5739,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5574,7 +5751,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5587,7 +5764,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 type ObservedNode struct {
@@ -5607,7 +5784,7 @@ type ObservedNode struct {
 
 func (x *ObservedNode) Reset() {
 	*x = ObservedNode{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5619,7 +5796,7 @@ func (x *ObservedNode) String() string {
 func (*ObservedNode) ProtoMessage() {}
 
 func (x *ObservedNode) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5632,7 +5809,7 @@ func (x *ObservedNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedNode.ProtoReflect.Descriptor instead.
 func (*ObservedNode) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ObservedNode) GetHealth() *v1.NodeHealth {
@@ -5685,7 +5862,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5697,7 +5874,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5710,7 +5887,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *HealthCheck) GetAgeMs() uint64 {
@@ -5752,7 +5929,7 @@ type ObservedOrchestrator struct {
 
 func (x *ObservedOrchestrator) Reset() {
 	*x = ObservedOrchestrator{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5764,7 +5941,7 @@ func (x *ObservedOrchestrator) String() string {
 func (*ObservedOrchestrator) ProtoMessage() {}
 
 func (x *ObservedOrchestrator) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5777,7 +5954,7 @@ func (x *ObservedOrchestrator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedOrchestrator.ProtoReflect.Descriptor instead.
 func (*ObservedOrchestrator) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ObservedOrchestrator) GetName() string {
@@ -5823,7 +6000,7 @@ type GetClusterStatusResponse struct {
 
 func (x *GetClusterStatusResponse) Reset() {
 	*x = GetClusterStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5835,7 +6012,7 @@ func (x *GetClusterStatusResponse) String() string {
 func (*GetClusterStatusResponse) ProtoMessage() {}
 
 func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5848,7 +6025,7 @@ func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *GetClusterStatusResponse) GetTopology() *v1.Topology {
@@ -5924,7 +6101,7 @@ type GetRepairStatusRequest struct {
 
 func (x *GetRepairStatusRequest) Reset() {
 	*x = GetRepairStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5936,7 +6113,7 @@ func (x *GetRepairStatusRequest) String() string {
 func (*GetRepairStatusRequest) ProtoMessage() {}
 
 func (x *GetRepairStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5949,7 +6126,7 @@ func (x *GetRepairStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRepairStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetRepairStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *GetRepairStatusRequest) GetVnodes() bool {
@@ -5984,7 +6161,7 @@ type GetRepairStatusResponse struct {
 
 func (x *GetRepairStatusResponse) Reset() {
 	*x = GetRepairStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5996,7 +6173,7 @@ func (x *GetRepairStatusResponse) String() string {
 func (*GetRepairStatusResponse) ProtoMessage() {}
 
 func (x *GetRepairStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6009,7 +6186,7 @@ func (x *GetRepairStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRepairStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetRepairStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *GetRepairStatusResponse) GetPaused() bool {
@@ -6124,7 +6301,7 @@ type VnodeRepair struct {
 
 func (x *VnodeRepair) Reset() {
 	*x = VnodeRepair{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6136,7 +6313,7 @@ func (x *VnodeRepair) String() string {
 func (*VnodeRepair) ProtoMessage() {}
 
 func (x *VnodeRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6149,7 +6326,7 @@ func (x *VnodeRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeRepair.ProtoReflect.Descriptor instead.
 func (*VnodeRepair) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *VnodeRepair) GetNamespace() string {
@@ -6246,7 +6423,7 @@ type StartRepairRequest struct {
 
 func (x *StartRepairRequest) Reset() {
 	*x = StartRepairRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6258,7 +6435,7 @@ func (x *StartRepairRequest) String() string {
 func (*StartRepairRequest) ProtoMessage() {}
 
 func (x *StartRepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6271,7 +6448,7 @@ func (x *StartRepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRepairRequest.ProtoReflect.Descriptor instead.
 func (*StartRepairRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *StartRepairRequest) GetScrub() bool {
@@ -6289,7 +6466,7 @@ type StartRepairResponse struct {
 
 func (x *StartRepairResponse) Reset() {
 	*x = StartRepairResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6301,7 +6478,7 @@ func (x *StartRepairResponse) String() string {
 func (*StartRepairResponse) ProtoMessage() {}
 
 func (x *StartRepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6314,7 +6491,7 @@ func (x *StartRepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRepairResponse.ProtoReflect.Descriptor instead.
 func (*StartRepairResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 type PauseRepairRequest struct {
@@ -6325,7 +6502,7 @@ type PauseRepairRequest struct {
 
 func (x *PauseRepairRequest) Reset() {
 	*x = PauseRepairRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6337,7 +6514,7 @@ func (x *PauseRepairRequest) String() string {
 func (*PauseRepairRequest) ProtoMessage() {}
 
 func (x *PauseRepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6350,7 +6527,7 @@ func (x *PauseRepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRepairRequest.ProtoReflect.Descriptor instead.
 func (*PauseRepairRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 type PauseRepairResponse struct {
@@ -6361,7 +6538,7 @@ type PauseRepairResponse struct {
 
 func (x *PauseRepairResponse) Reset() {
 	*x = PauseRepairResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6373,7 +6550,7 @@ func (x *PauseRepairResponse) String() string {
 func (*PauseRepairResponse) ProtoMessage() {}
 
 func (x *PauseRepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6386,7 +6563,7 @@ func (x *PauseRepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRepairResponse.ProtoReflect.Descriptor instead.
 func (*PauseRepairResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 type ExplainCollectionRequest struct {
@@ -6403,7 +6580,7 @@ type ExplainCollectionRequest struct {
 
 func (x *ExplainCollectionRequest) Reset() {
 	*x = ExplainCollectionRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6415,7 +6592,7 @@ func (x *ExplainCollectionRequest) String() string {
 func (*ExplainCollectionRequest) ProtoMessage() {}
 
 func (x *ExplainCollectionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6428,7 +6605,7 @@ func (x *ExplainCollectionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCollectionRequest.ProtoReflect.Descriptor instead.
 func (*ExplainCollectionRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ExplainCollectionRequest) GetNamespace() string {
@@ -6496,7 +6673,7 @@ type ExplainCollectionResponse struct {
 
 func (x *ExplainCollectionResponse) Reset() {
 	*x = ExplainCollectionResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6508,7 +6685,7 @@ func (x *ExplainCollectionResponse) String() string {
 func (*ExplainCollectionResponse) ProtoMessage() {}
 
 func (x *ExplainCollectionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6521,7 +6698,7 @@ func (x *ExplainCollectionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCollectionResponse.ProtoReflect.Descriptor instead.
 func (*ExplainCollectionResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ExplainCollectionResponse) GetVnode() uint32 {
@@ -6582,7 +6759,7 @@ type CollectionReplica struct {
 
 func (x *CollectionReplica) Reset() {
 	*x = CollectionReplica{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6594,7 +6771,7 @@ func (x *CollectionReplica) String() string {
 func (*CollectionReplica) ProtoMessage() {}
 
 func (x *CollectionReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6607,7 +6784,7 @@ func (x *CollectionReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectionReplica.ProtoReflect.Descriptor instead.
 func (*CollectionReplica) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *CollectionReplica) GetIncarnation() uint64 {
@@ -6676,7 +6853,7 @@ type ListHintsRequest struct {
 
 func (x *ListHintsRequest) Reset() {
 	*x = ListHintsRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6688,7 +6865,7 @@ func (x *ListHintsRequest) String() string {
 func (*ListHintsRequest) ProtoMessage() {}
 
 func (x *ListHintsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6701,7 +6878,7 @@ func (x *ListHintsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHintsRequest.ProtoReflect.Descriptor instead.
 func (*ListHintsRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ListHintsRequest) GetTarget() uint64 {
@@ -6730,7 +6907,7 @@ type ListHintsResponse struct {
 
 func (x *ListHintsResponse) Reset() {
 	*x = ListHintsResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6742,7 +6919,7 @@ func (x *ListHintsResponse) String() string {
 func (*ListHintsResponse) ProtoMessage() {}
 
 func (x *ListHintsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6755,7 +6932,7 @@ func (x *ListHintsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHintsResponse.ProtoReflect.Descriptor instead.
 func (*ListHintsResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ListHintsResponse) GetGroups() []*HintGroup {
@@ -6836,7 +7013,7 @@ type HintGroup struct {
 
 func (x *HintGroup) Reset() {
 	*x = HintGroup{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6848,7 +7025,7 @@ func (x *HintGroup) String() string {
 func (*HintGroup) ProtoMessage() {}
 
 func (x *HintGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6861,7 +7038,7 @@ func (x *HintGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintGroup.ProtoReflect.Descriptor instead.
 func (*HintGroup) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *HintGroup) GetTarget() uint64 {
@@ -7011,7 +7188,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x05level\x18\x0f \x01(\rR\x05level\"r\n" +
 	"\x14RegisterNodeResponse\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x128\n" +
-	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xd7\x06\n" +
+	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\x88\a\n" +
 	"\x11NamespaceSettings\x12\x11\n" +
 	"\x01n\x18\x01 \x01(\rH\x00R\x01n\x88\x01\x01\x12&\n" +
 	"\fwrite_quorum\x18\x02 \x01(\tH\x01R\vwriteQuorum\x88\x01\x01\x12$\n" +
@@ -7031,7 +7208,8 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\vconditional\x18\f \x01(\bH\vR\vconditional\x88\x01\x01\x12\x1c\n" +
 	"\afeed_ms\x18\r \x01(\x04H\fR\x06feedMs\x88\x01\x01\x12$\n" +
 	"\vfeed_values\x18\x0e \x01(\bH\rR\n" +
-	"feedValues\x88\x01\x01B\x04\n" +
+	"feedValues\x88\x01\x01\x12!\n" +
+	"\tpartition\x18\x0f \x01(\tH\x0eR\tpartition\x88\x01\x01B\x04\n" +
 	"\x02_nB\x0f\n" +
 	"\r_write_quorumB\x0e\n" +
 	"\f_read_quorumB\x0e\n" +
@@ -7046,7 +7224,9 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\f_conditionalB\n" +
 	"\n" +
 	"\b_feed_msB\x0e\n" +
-	"\f_feed_values\"l\n" +
+	"\f_feed_valuesB\f\n" +
+	"\n" +
+	"_partition\"l\n" +
 	"\x16CreateNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\bsettings\x18\x02 \x01(\v2\".kvasir.admin.v1.NamespaceSettingsR\bsettings\"\x88\x01\n" +
@@ -7197,21 +7377,36 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\twaits_for\x18\x05 \x01(\tR\bwaitsFor\x12\x18\n" +
 	"\afilling\x18\x06 \x01(\bR\afilling\")\n" +
 	"\x11GetHotKeysRequest\x12\x14\n" +
-	"\x05limit\x18\x01 \x01(\rR\x05limit\"}\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\"\xf0\x01\n" +
 	"\x12GetHotKeysResponse\x12+\n" +
 	"\x04keys\x18\x01 \x03(\v2\x17.kvasir.admin.v1.HotKeyR\x04keys\x12\x1b\n" +
 	"\twindow_ms\x18\x02 \x01(\x04R\bwindowMs\x12\x1d\n" +
 	"\n" +
-	"per_second\x18\x03 \x01(\x01R\tperSecond\"\xb0\x01\n" +
+	"per_second\x18\x03 \x01(\x01R\tperSecond\x127\n" +
+	"\n" +
+	"partitions\x18\x04 \x03(\v2\x17.kvasir.admin.v1.HotKeyR\n" +
+	"partitions\x128\n" +
+	"\alargest\x18\x05 \x03(\v2\x1e.kvasir.admin.v1.PartitionSizeR\alargest\"t\n" +
+	"\rPartitionSize\x12!\n" +
+	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x18\n" +
+	"\arecords\x18\x04 \x01(\x04R\arecords\"\xb0\x01\n" +
 	"\x06HotKey\x12!\n" +
 	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1b\n" +
 	"\tkey_bytes\x18\x03 \x01(\rR\bkeyBytes\x12(\n" +
 	"\x10reads_per_second\x18\x04 \x01(\x01R\x0ereadsPerSecond\x12*\n" +
 	"\x11writes_per_second\x18\x05 \x01(\x01R\x0fwritesPerSecond\"\x13\n" +
-	"\x11GetNodeUseRequest\"G\n" +
+	"\x11GetNodeUseRequest\"y\n" +
 	"\x12GetNodeUseResponse\x121\n" +
-	"\x06vnodes\x18\x01 \x03(\v2\x19.kvasir.admin.v1.VnodeUseR\x06vnodes\"s\n" +
+	"\x06vnodes\x18\x01 \x03(\v2\x19.kvasir.admin.v1.VnodeUseR\x06vnodes\x120\n" +
+	"\x05loads\x18\x02 \x03(\v2\x1a.kvasir.admin.v1.VnodeLoadR\x05loads\"c\n" +
+	"\tVnodeLoad\x12!\n" +
+	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12\x14\n" +
+	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12\x1d\n" +
+	"\n" +
+	"per_second\x18\x03 \x01(\x01R\tperSecond\"s\n" +
 	"\bVnodeUse\x12!\n" +
 	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12\x14\n" +
@@ -7229,7 +7424,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06target\x18\x01 \x01(\x04R\x06target\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1b\n" +
-	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\x86\x0e\n" +
+	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\xd1\x0e\n" +
 	"\n" +
 	"NodeStatus\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -7273,7 +7468,8 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06access\x185 \x01(\v2\x1d.kvasir.admin.v1.AccessStatusR\x06access\x121\n" +
 	"\x14supports_conditional\x186 \x01(\bR\x13supportsConditional\x12\x14\n" +
 	"\x05level\x187 \x01(\rR\x05level\x12:\n" +
-	"\bexpiring\x188 \x03(\v2\x1e.kvasir.admin.v1.ExpiringLoginR\bexpiring\"\xa8\x01\n" +
+	"\bexpiring\x188 \x03(\v2\x1e.kvasir.admin.v1.ExpiringLoginR\bexpiring\x12I\n" +
+	"\x10large_partitions\x189 \x03(\v2\x1e.kvasir.admin.v1.PartitionSizeR\x0flargePartitions\"\xa8\x01\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eSTATE_STARTING\x10\x01\x12\x11\n" +
@@ -7529,7 +7725,7 @@ func file_kvasir_admin_v1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_admin_v1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvasir_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
+var file_kvasir_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 99)
 var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(NodeStatus_State)(0),                 // 0: kvasir.admin.v1.NodeStatus.State
 	(Limitation_Kind)(0),                  // 1: kvasir.admin.v1.Limitation.Kind
@@ -7593,227 +7789,233 @@ var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(*MoveProgress)(nil),                  // 59: kvasir.admin.v1.MoveProgress
 	(*GetHotKeysRequest)(nil),             // 60: kvasir.admin.v1.GetHotKeysRequest
 	(*GetHotKeysResponse)(nil),            // 61: kvasir.admin.v1.GetHotKeysResponse
-	(*HotKey)(nil),                        // 62: kvasir.admin.v1.HotKey
-	(*GetNodeUseRequest)(nil),             // 63: kvasir.admin.v1.GetNodeUseRequest
-	(*GetNodeUseResponse)(nil),            // 64: kvasir.admin.v1.GetNodeUseResponse
-	(*VnodeUse)(nil),                      // 65: kvasir.admin.v1.VnodeUse
-	(*GetNodeStatusRequest)(nil),          // 66: kvasir.admin.v1.GetNodeStatusRequest
-	(*OperationStats)(nil),                // 67: kvasir.admin.v1.OperationStats
-	(*HintBacklog)(nil),                   // 68: kvasir.admin.v1.HintBacklog
-	(*NodeStatus)(nil),                    // 69: kvasir.admin.v1.NodeStatus
-	(*ExpiringLogin)(nil),                 // 70: kvasir.admin.v1.ExpiringLogin
-	(*AccessStatus)(nil),                  // 71: kvasir.admin.v1.AccessStatus
-	(*Limitation)(nil),                    // 72: kvasir.admin.v1.Limitation
-	(*VnodeRange)(nil),                    // 73: kvasir.admin.v1.VnodeRange
-	(*CopyProgress)(nil),                  // 74: kvasir.admin.v1.CopyProgress
-	(*Filling)(nil),                       // 75: kvasir.admin.v1.Filling
-	(*QueueDepth)(nil),                    // 76: kvasir.admin.v1.QueueDepth
-	(*GetNodeStatusResponse)(nil),         // 77: kvasir.admin.v1.GetNodeStatusResponse
-	(*GetOrchestratorStatusRequest)(nil),  // 78: kvasir.admin.v1.GetOrchestratorStatusRequest
-	(*OrchestratorStatus)(nil),            // 79: kvasir.admin.v1.OrchestratorStatus
-	(*GetOrchestratorStatusResponse)(nil), // 80: kvasir.admin.v1.GetOrchestratorStatusResponse
-	(*GetClusterStatusRequest)(nil),       // 81: kvasir.admin.v1.GetClusterStatusRequest
-	(*ObservedNode)(nil),                  // 82: kvasir.admin.v1.ObservedNode
-	(*HealthCheck)(nil),                   // 83: kvasir.admin.v1.HealthCheck
-	(*ObservedOrchestrator)(nil),          // 84: kvasir.admin.v1.ObservedOrchestrator
-	(*GetClusterStatusResponse)(nil),      // 85: kvasir.admin.v1.GetClusterStatusResponse
-	(*GetRepairStatusRequest)(nil),        // 86: kvasir.admin.v1.GetRepairStatusRequest
-	(*GetRepairStatusResponse)(nil),       // 87: kvasir.admin.v1.GetRepairStatusResponse
-	(*VnodeRepair)(nil),                   // 88: kvasir.admin.v1.VnodeRepair
-	(*StartRepairRequest)(nil),            // 89: kvasir.admin.v1.StartRepairRequest
-	(*StartRepairResponse)(nil),           // 90: kvasir.admin.v1.StartRepairResponse
-	(*PauseRepairRequest)(nil),            // 91: kvasir.admin.v1.PauseRepairRequest
-	(*PauseRepairResponse)(nil),           // 92: kvasir.admin.v1.PauseRepairResponse
-	(*ExplainCollectionRequest)(nil),      // 93: kvasir.admin.v1.ExplainCollectionRequest
-	(*ExplainCollectionResponse)(nil),     // 94: kvasir.admin.v1.ExplainCollectionResponse
-	(*CollectionReplica)(nil),             // 95: kvasir.admin.v1.CollectionReplica
-	(*ListHintsRequest)(nil),              // 96: kvasir.admin.v1.ListHintsRequest
-	(*ListHintsResponse)(nil),             // 97: kvasir.admin.v1.ListHintsResponse
-	(*HintGroup)(nil),                     // 98: kvasir.admin.v1.HintGroup
-	nil,                                   // 99: kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
-	(*v1.User)(nil),                       // 100: kvasir.topology.v1.User
-	(v1.AccessMode)(0),                    // 101: kvasir.topology.v1.AccessMode
-	(v1.Right)(0),                         // 102: kvasir.topology.v1.Right
-	(*v1.Access)(nil),                     // 103: kvasir.topology.v1.Access
-	(*v1.AccessVersion)(nil),              // 104: kvasir.topology.v1.AccessVersion
-	(*v1.Token)(nil),                      // 105: kvasir.topology.v1.Token
-	(*v1.RevokedCertificate)(nil),         // 106: kvasir.topology.v1.RevokedCertificate
-	(v1.Role)(0),                          // 107: kvasir.topology.v1.Role
-	(*Position)(nil),                      // 108: kvasir.admin.v1.Position
-	(*v1.Topology)(nil),                   // 109: kvasir.topology.v1.Topology
-	(v1.ReadRepairMode)(0),                // 110: kvasir.topology.v1.ReadRepairMode
-	(v1.ReportingPolicy)(0),               // 111: kvasir.topology.v1.ReportingPolicy
-	(v1.AuditMode)(0),                     // 112: kvasir.topology.v1.AuditMode
-	(*v1.Namespace)(nil),                  // 113: kvasir.topology.v1.Namespace
-	(*v1.Operation)(nil),                  // 114: kvasir.topology.v1.Operation
-	(*v1.SettingsVersion)(nil),            // 115: kvasir.topology.v1.SettingsVersion
-	(*v1.Settings)(nil),                   // 116: kvasir.topology.v1.Settings
-	(*v1.Provision)(nil),                  // 117: kvasir.topology.v1.Provision
-	(*v1.Loss)(nil),                       // 118: kvasir.topology.v1.Loss
-	(*v1.Change)(nil),                     // 119: kvasir.topology.v1.Change
-	(v1.Operation_State)(0),               // 120: kvasir.topology.v1.Operation.State
-	(*BackupStatus)(nil),                  // 121: kvasir.admin.v1.BackupStatus
-	(*v1.Move)(nil),                       // 122: kvasir.topology.v1.Move
-	(v1.Phase)(0),                         // 123: kvasir.topology.v1.Phase
-	(*v1.NodeHealth)(nil),                 // 124: kvasir.topology.v1.NodeHealth
-	(*v1.Condition)(nil),                  // 125: kvasir.topology.v1.Condition
-	(*v1.FoundHealth)(nil),                // 126: kvasir.topology.v1.FoundHealth
+	(*PartitionSize)(nil),                 // 62: kvasir.admin.v1.PartitionSize
+	(*HotKey)(nil),                        // 63: kvasir.admin.v1.HotKey
+	(*GetNodeUseRequest)(nil),             // 64: kvasir.admin.v1.GetNodeUseRequest
+	(*GetNodeUseResponse)(nil),            // 65: kvasir.admin.v1.GetNodeUseResponse
+	(*VnodeLoad)(nil),                     // 66: kvasir.admin.v1.VnodeLoad
+	(*VnodeUse)(nil),                      // 67: kvasir.admin.v1.VnodeUse
+	(*GetNodeStatusRequest)(nil),          // 68: kvasir.admin.v1.GetNodeStatusRequest
+	(*OperationStats)(nil),                // 69: kvasir.admin.v1.OperationStats
+	(*HintBacklog)(nil),                   // 70: kvasir.admin.v1.HintBacklog
+	(*NodeStatus)(nil),                    // 71: kvasir.admin.v1.NodeStatus
+	(*ExpiringLogin)(nil),                 // 72: kvasir.admin.v1.ExpiringLogin
+	(*AccessStatus)(nil),                  // 73: kvasir.admin.v1.AccessStatus
+	(*Limitation)(nil),                    // 74: kvasir.admin.v1.Limitation
+	(*VnodeRange)(nil),                    // 75: kvasir.admin.v1.VnodeRange
+	(*CopyProgress)(nil),                  // 76: kvasir.admin.v1.CopyProgress
+	(*Filling)(nil),                       // 77: kvasir.admin.v1.Filling
+	(*QueueDepth)(nil),                    // 78: kvasir.admin.v1.QueueDepth
+	(*GetNodeStatusResponse)(nil),         // 79: kvasir.admin.v1.GetNodeStatusResponse
+	(*GetOrchestratorStatusRequest)(nil),  // 80: kvasir.admin.v1.GetOrchestratorStatusRequest
+	(*OrchestratorStatus)(nil),            // 81: kvasir.admin.v1.OrchestratorStatus
+	(*GetOrchestratorStatusResponse)(nil), // 82: kvasir.admin.v1.GetOrchestratorStatusResponse
+	(*GetClusterStatusRequest)(nil),       // 83: kvasir.admin.v1.GetClusterStatusRequest
+	(*ObservedNode)(nil),                  // 84: kvasir.admin.v1.ObservedNode
+	(*HealthCheck)(nil),                   // 85: kvasir.admin.v1.HealthCheck
+	(*ObservedOrchestrator)(nil),          // 86: kvasir.admin.v1.ObservedOrchestrator
+	(*GetClusterStatusResponse)(nil),      // 87: kvasir.admin.v1.GetClusterStatusResponse
+	(*GetRepairStatusRequest)(nil),        // 88: kvasir.admin.v1.GetRepairStatusRequest
+	(*GetRepairStatusResponse)(nil),       // 89: kvasir.admin.v1.GetRepairStatusResponse
+	(*VnodeRepair)(nil),                   // 90: kvasir.admin.v1.VnodeRepair
+	(*StartRepairRequest)(nil),            // 91: kvasir.admin.v1.StartRepairRequest
+	(*StartRepairResponse)(nil),           // 92: kvasir.admin.v1.StartRepairResponse
+	(*PauseRepairRequest)(nil),            // 93: kvasir.admin.v1.PauseRepairRequest
+	(*PauseRepairResponse)(nil),           // 94: kvasir.admin.v1.PauseRepairResponse
+	(*ExplainCollectionRequest)(nil),      // 95: kvasir.admin.v1.ExplainCollectionRequest
+	(*ExplainCollectionResponse)(nil),     // 96: kvasir.admin.v1.ExplainCollectionResponse
+	(*CollectionReplica)(nil),             // 97: kvasir.admin.v1.CollectionReplica
+	(*ListHintsRequest)(nil),              // 98: kvasir.admin.v1.ListHintsRequest
+	(*ListHintsResponse)(nil),             // 99: kvasir.admin.v1.ListHintsResponse
+	(*HintGroup)(nil),                     // 100: kvasir.admin.v1.HintGroup
+	nil,                                   // 101: kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
+	(*v1.User)(nil),                       // 102: kvasir.topology.v1.User
+	(v1.AccessMode)(0),                    // 103: kvasir.topology.v1.AccessMode
+	(v1.Right)(0),                         // 104: kvasir.topology.v1.Right
+	(*v1.Access)(nil),                     // 105: kvasir.topology.v1.Access
+	(*v1.AccessVersion)(nil),              // 106: kvasir.topology.v1.AccessVersion
+	(*v1.Token)(nil),                      // 107: kvasir.topology.v1.Token
+	(*v1.RevokedCertificate)(nil),         // 108: kvasir.topology.v1.RevokedCertificate
+	(v1.Role)(0),                          // 109: kvasir.topology.v1.Role
+	(*Position)(nil),                      // 110: kvasir.admin.v1.Position
+	(*v1.Topology)(nil),                   // 111: kvasir.topology.v1.Topology
+	(v1.ReadRepairMode)(0),                // 112: kvasir.topology.v1.ReadRepairMode
+	(v1.ReportingPolicy)(0),               // 113: kvasir.topology.v1.ReportingPolicy
+	(v1.AuditMode)(0),                     // 114: kvasir.topology.v1.AuditMode
+	(*v1.Namespace)(nil),                  // 115: kvasir.topology.v1.Namespace
+	(*v1.Operation)(nil),                  // 116: kvasir.topology.v1.Operation
+	(*v1.SettingsVersion)(nil),            // 117: kvasir.topology.v1.SettingsVersion
+	(*v1.Settings)(nil),                   // 118: kvasir.topology.v1.Settings
+	(*v1.Provision)(nil),                  // 119: kvasir.topology.v1.Provision
+	(*v1.Loss)(nil),                       // 120: kvasir.topology.v1.Loss
+	(*v1.Change)(nil),                     // 121: kvasir.topology.v1.Change
+	(v1.Operation_State)(0),               // 122: kvasir.topology.v1.Operation.State
+	(*BackupStatus)(nil),                  // 123: kvasir.admin.v1.BackupStatus
+	(*v1.Move)(nil),                       // 124: kvasir.topology.v1.Move
+	(v1.Phase)(0),                         // 125: kvasir.topology.v1.Phase
+	(*v1.NodeHealth)(nil),                 // 126: kvasir.topology.v1.NodeHealth
+	(*v1.Condition)(nil),                  // 127: kvasir.topology.v1.Condition
+	(*v1.FoundHealth)(nil),                // 128: kvasir.topology.v1.FoundHealth
 }
 var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
-	100, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
-	101, // 1: kvasir.admin.v1.WhoAmIResponse.mode:type_name -> kvasir.topology.v1.AccessMode
+	102, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
+	103, // 1: kvasir.admin.v1.WhoAmIResponse.mode:type_name -> kvasir.topology.v1.AccessMode
 	15,  // 2: kvasir.admin.v1.WhoAmIResponse.grants:type_name -> kvasir.admin.v1.NamedGrant
-	102, // 3: kvasir.admin.v1.NamedGrant.rights:type_name -> kvasir.topology.v1.Right
-	103, // 4: kvasir.admin.v1.GetAccessResponse.access:type_name -> kvasir.topology.v1.Access
-	104, // 5: kvasir.admin.v1.GetAccessResponse.versions:type_name -> kvasir.topology.v1.AccessVersion
+	104, // 3: kvasir.admin.v1.NamedGrant.rights:type_name -> kvasir.topology.v1.Right
+	105, // 4: kvasir.admin.v1.GetAccessResponse.access:type_name -> kvasir.topology.v1.Access
+	106, // 5: kvasir.admin.v1.GetAccessResponse.versions:type_name -> kvasir.topology.v1.AccessVersion
 	19,  // 6: kvasir.admin.v1.ChangeAccessRequest.edits:type_name -> kvasir.admin.v1.AccessEdit
 	20,  // 7: kvasir.admin.v1.AccessEdit.add:type_name -> kvasir.admin.v1.AddEdit
 	21,  // 8: kvasir.admin.v1.AccessEdit.remove:type_name -> kvasir.admin.v1.RemoveEdit
 	15,  // 9: kvasir.admin.v1.AccessEdit.grant:type_name -> kvasir.admin.v1.NamedGrant
 	15,  // 10: kvasir.admin.v1.AccessEdit.revoke:type_name -> kvasir.admin.v1.NamedGrant
-	105, // 11: kvasir.admin.v1.AccessEdit.add_token:type_name -> kvasir.topology.v1.Token
-	106, // 12: kvasir.admin.v1.AccessEdit.revoke_certificate:type_name -> kvasir.topology.v1.RevokedCertificate
-	107, // 13: kvasir.admin.v1.RegisterNodeRequest.role:type_name -> kvasir.topology.v1.Role
-	71,  // 14: kvasir.admin.v1.RegisterNodeRequest.access:type_name -> kvasir.admin.v1.AccessStatus
-	108, // 15: kvasir.admin.v1.RegisterNodeRequest.found:type_name -> kvasir.admin.v1.Position
-	109, // 16: kvasir.admin.v1.RegisterNodeResponse.topology:type_name -> kvasir.topology.v1.Topology
-	110, // 17: kvasir.admin.v1.NamespaceSettings.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
-	111, // 18: kvasir.admin.v1.NamespaceSettings.reporting_policy:type_name -> kvasir.topology.v1.ReportingPolicy
-	112, // 19: kvasir.admin.v1.NamespaceSettings.audit:type_name -> kvasir.topology.v1.AuditMode
+	107, // 11: kvasir.admin.v1.AccessEdit.add_token:type_name -> kvasir.topology.v1.Token
+	108, // 12: kvasir.admin.v1.AccessEdit.revoke_certificate:type_name -> kvasir.topology.v1.RevokedCertificate
+	109, // 13: kvasir.admin.v1.RegisterNodeRequest.role:type_name -> kvasir.topology.v1.Role
+	73,  // 14: kvasir.admin.v1.RegisterNodeRequest.access:type_name -> kvasir.admin.v1.AccessStatus
+	110, // 15: kvasir.admin.v1.RegisterNodeRequest.found:type_name -> kvasir.admin.v1.Position
+	111, // 16: kvasir.admin.v1.RegisterNodeResponse.topology:type_name -> kvasir.topology.v1.Topology
+	112, // 17: kvasir.admin.v1.NamespaceSettings.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
+	113, // 18: kvasir.admin.v1.NamespaceSettings.reporting_policy:type_name -> kvasir.topology.v1.ReportingPolicy
+	114, // 19: kvasir.admin.v1.NamespaceSettings.audit:type_name -> kvasir.topology.v1.AuditMode
 	25,  // 20: kvasir.admin.v1.CreateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
-	113, // 21: kvasir.admin.v1.CreateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	115, // 21: kvasir.admin.v1.CreateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
 	25,  // 22: kvasir.admin.v1.UpdateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
-	113, // 23: kvasir.admin.v1.UpdateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
-	114, // 24: kvasir.admin.v1.UpdateNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
-	99,  // 25: kvasir.admin.v1.UpdateSettingsRequest.values:type_name -> kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
-	115, // 26: kvasir.admin.v1.UpdateSettingsResponse.before:type_name -> kvasir.topology.v1.SettingsVersion
-	115, // 27: kvasir.admin.v1.UpdateSettingsResponse.after:type_name -> kvasir.topology.v1.SettingsVersion
-	115, // 28: kvasir.admin.v1.ListSettingsResponse.versions:type_name -> kvasir.topology.v1.SettingsVersion
-	116, // 29: kvasir.admin.v1.GetCapacityResponse.settings:type_name -> kvasir.topology.v1.Settings
+	115, // 23: kvasir.admin.v1.UpdateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	116, // 24: kvasir.admin.v1.UpdateNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
+	101, // 25: kvasir.admin.v1.UpdateSettingsRequest.values:type_name -> kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
+	117, // 26: kvasir.admin.v1.UpdateSettingsResponse.before:type_name -> kvasir.topology.v1.SettingsVersion
+	117, // 27: kvasir.admin.v1.UpdateSettingsResponse.after:type_name -> kvasir.topology.v1.SettingsVersion
+	117, // 28: kvasir.admin.v1.ListSettingsResponse.versions:type_name -> kvasir.topology.v1.SettingsVersion
+	118, // 29: kvasir.admin.v1.GetCapacityResponse.settings:type_name -> kvasir.topology.v1.Settings
 	42,  // 30: kvasir.admin.v1.GetCapacityResponse.nodes:type_name -> kvasir.admin.v1.CapacityNode
-	117, // 31: kvasir.admin.v1.GetCapacityResponse.launching:type_name -> kvasir.topology.v1.Provision
+	119, // 31: kvasir.admin.v1.GetCapacityResponse.launching:type_name -> kvasir.topology.v1.Provision
 	43,  // 32: kvasir.admin.v1.GetCapacityResponse.signals:type_name -> kvasir.admin.v1.CapacitySignal
 	40,  // 33: kvasir.admin.v1.GetCapacityResponse.load_history:type_name -> kvasir.admin.v1.LoadHistory
 	41,  // 34: kvasir.admin.v1.LoadHistory.samples:type_name -> kvasir.admin.v1.LoadSample
-	117, // 35: kvasir.admin.v1.ListProvisionsResponse.provisions:type_name -> kvasir.topology.v1.Provision
-	118, // 36: kvasir.admin.v1.AcceptLossResponse.loss:type_name -> kvasir.topology.v1.Loss
-	119, // 37: kvasir.admin.v1.ListChangesResponse.changes:type_name -> kvasir.topology.v1.Change
-	114, // 38: kvasir.admin.v1.StartOperationRequest.operation:type_name -> kvasir.topology.v1.Operation
-	114, // 39: kvasir.admin.v1.StartOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
-	120, // 40: kvasir.admin.v1.SteerOperationRequest.state:type_name -> kvasir.topology.v1.Operation.State
-	114, // 41: kvasir.admin.v1.SteerOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
+	119, // 35: kvasir.admin.v1.ListProvisionsResponse.provisions:type_name -> kvasir.topology.v1.Provision
+	120, // 36: kvasir.admin.v1.AcceptLossResponse.loss:type_name -> kvasir.topology.v1.Loss
+	121, // 37: kvasir.admin.v1.ListChangesResponse.changes:type_name -> kvasir.topology.v1.Change
+	116, // 38: kvasir.admin.v1.StartOperationRequest.operation:type_name -> kvasir.topology.v1.Operation
+	116, // 39: kvasir.admin.v1.StartOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
+	122, // 40: kvasir.admin.v1.SteerOperationRequest.state:type_name -> kvasir.topology.v1.Operation.State
+	116, // 41: kvasir.admin.v1.SteerOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
 	58,  // 42: kvasir.admin.v1.ListOperationsResponse.operations:type_name -> kvasir.admin.v1.ObservedOperation
-	121, // 43: kvasir.admin.v1.ListOperationsResponse.backup:type_name -> kvasir.admin.v1.BackupStatus
+	123, // 43: kvasir.admin.v1.ListOperationsResponse.backup:type_name -> kvasir.admin.v1.BackupStatus
 	58,  // 44: kvasir.admin.v1.ListOperationsResponse.backups:type_name -> kvasir.admin.v1.ObservedOperation
 	58,  // 45: kvasir.admin.v1.ReportOperationRequest.operation:type_name -> kvasir.admin.v1.ObservedOperation
-	120, // 46: kvasir.admin.v1.ReportOperationResponse.state:type_name -> kvasir.topology.v1.Operation.State
-	114, // 47: kvasir.admin.v1.ObservedOperation.operation:type_name -> kvasir.topology.v1.Operation
+	122, // 46: kvasir.admin.v1.ReportOperationResponse.state:type_name -> kvasir.topology.v1.Operation.State
+	116, // 47: kvasir.admin.v1.ObservedOperation.operation:type_name -> kvasir.topology.v1.Operation
 	59,  // 48: kvasir.admin.v1.ObservedOperation.moving:type_name -> kvasir.admin.v1.MoveProgress
-	122, // 49: kvasir.admin.v1.MoveProgress.move:type_name -> kvasir.topology.v1.Move
-	123, // 50: kvasir.admin.v1.MoveProgress.phase:type_name -> kvasir.topology.v1.Phase
-	62,  // 51: kvasir.admin.v1.GetHotKeysResponse.keys:type_name -> kvasir.admin.v1.HotKey
-	65,  // 52: kvasir.admin.v1.GetNodeUseResponse.vnodes:type_name -> kvasir.admin.v1.VnodeUse
-	0,   // 53: kvasir.admin.v1.NodeStatus.state:type_name -> kvasir.admin.v1.NodeStatus.State
-	67,  // 54: kvasir.admin.v1.NodeStatus.get:type_name -> kvasir.admin.v1.OperationStats
-	67,  // 55: kvasir.admin.v1.NodeStatus.put:type_name -> kvasir.admin.v1.OperationStats
-	67,  // 56: kvasir.admin.v1.NodeStatus.scan:type_name -> kvasir.admin.v1.OperationStats
-	68,  // 57: kvasir.admin.v1.NodeStatus.hints:type_name -> kvasir.admin.v1.HintBacklog
-	76,  // 58: kvasir.admin.v1.NodeStatus.queues:type_name -> kvasir.admin.v1.QueueDepth
-	75,  // 59: kvasir.admin.v1.NodeStatus.fillings:type_name -> kvasir.admin.v1.Filling
-	74,  // 60: kvasir.admin.v1.NodeStatus.copies:type_name -> kvasir.admin.v1.CopyProgress
-	72,  // 61: kvasir.admin.v1.NodeStatus.limitations:type_name -> kvasir.admin.v1.Limitation
-	73,  // 62: kvasir.admin.v1.NodeStatus.quarantines:type_name -> kvasir.admin.v1.VnodeRange
-	71,  // 63: kvasir.admin.v1.NodeStatus.access:type_name -> kvasir.admin.v1.AccessStatus
-	70,  // 64: kvasir.admin.v1.NodeStatus.expiring:type_name -> kvasir.admin.v1.ExpiringLogin
-	1,   // 65: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
-	69,  // 66: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
-	71,  // 67: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
-	79,  // 68: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	124, // 69: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
-	69,  // 70: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
-	83,  // 71: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
-	79,  // 72: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	109, // 73: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
-	82,  // 74: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
-	84,  // 75: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
-	125, // 76: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
-	126, // 77: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
-	118, // 78: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
-	88,  // 79: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
-	2,   // 80: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
-	95,  // 81: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
-	98,  // 82: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
-	23,  // 83: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
-	26,  // 84: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
-	28,  // 85: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
-	30,  // 86: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
-	32,  // 87: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
-	48,  // 88: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
-	81,  // 89: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
-	50,  // 90: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
-	52,  // 91: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
-	54,  // 92: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
-	56,  // 93: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
-	34,  // 94: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
-	36,  // 95: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
-	38,  // 96: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
-	44,  // 97: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
-	46,  // 98: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
-	5,   // 99: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
-	7,   // 100: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
-	9,   // 101: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
-	11,  // 102: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
-	16,  // 103: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
-	18,  // 104: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
-	3,   // 105: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
-	66,  // 106: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
-	78,  // 107: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
-	63,  // 108: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
-	60,  // 109: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
-	86,  // 110: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
-	89,  // 111: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
-	91,  // 112: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
-	93,  // 113: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
-	96,  // 114: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
-	13,  // 115: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
-	24,  // 116: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
-	27,  // 117: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
-	29,  // 118: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
-	31,  // 119: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
-	33,  // 120: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
-	49,  // 121: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
-	85,  // 122: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
-	51,  // 123: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
-	53,  // 124: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
-	55,  // 125: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
-	57,  // 126: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
-	35,  // 127: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
-	37,  // 128: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
-	39,  // 129: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
-	45,  // 130: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
-	47,  // 131: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
-	6,   // 132: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
-	8,   // 133: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
-	10,  // 134: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
-	12,  // 135: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
-	17,  // 136: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
-	22,  // 137: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
-	4,   // 138: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
-	77,  // 139: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
-	80,  // 140: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
-	64,  // 141: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
-	61,  // 142: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
-	87,  // 143: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
-	90,  // 144: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
-	92,  // 145: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
-	94,  // 146: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
-	97,  // 147: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
-	14,  // 148: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
-	116, // [116:149] is the sub-list for method output_type
-	83,  // [83:116] is the sub-list for method input_type
-	83,  // [83:83] is the sub-list for extension type_name
-	83,  // [83:83] is the sub-list for extension extendee
-	0,   // [0:83] is the sub-list for field type_name
+	124, // 49: kvasir.admin.v1.MoveProgress.move:type_name -> kvasir.topology.v1.Move
+	125, // 50: kvasir.admin.v1.MoveProgress.phase:type_name -> kvasir.topology.v1.Phase
+	63,  // 51: kvasir.admin.v1.GetHotKeysResponse.keys:type_name -> kvasir.admin.v1.HotKey
+	63,  // 52: kvasir.admin.v1.GetHotKeysResponse.partitions:type_name -> kvasir.admin.v1.HotKey
+	62,  // 53: kvasir.admin.v1.GetHotKeysResponse.largest:type_name -> kvasir.admin.v1.PartitionSize
+	67,  // 54: kvasir.admin.v1.GetNodeUseResponse.vnodes:type_name -> kvasir.admin.v1.VnodeUse
+	66,  // 55: kvasir.admin.v1.GetNodeUseResponse.loads:type_name -> kvasir.admin.v1.VnodeLoad
+	0,   // 56: kvasir.admin.v1.NodeStatus.state:type_name -> kvasir.admin.v1.NodeStatus.State
+	69,  // 57: kvasir.admin.v1.NodeStatus.get:type_name -> kvasir.admin.v1.OperationStats
+	69,  // 58: kvasir.admin.v1.NodeStatus.put:type_name -> kvasir.admin.v1.OperationStats
+	69,  // 59: kvasir.admin.v1.NodeStatus.scan:type_name -> kvasir.admin.v1.OperationStats
+	70,  // 60: kvasir.admin.v1.NodeStatus.hints:type_name -> kvasir.admin.v1.HintBacklog
+	78,  // 61: kvasir.admin.v1.NodeStatus.queues:type_name -> kvasir.admin.v1.QueueDepth
+	77,  // 62: kvasir.admin.v1.NodeStatus.fillings:type_name -> kvasir.admin.v1.Filling
+	76,  // 63: kvasir.admin.v1.NodeStatus.copies:type_name -> kvasir.admin.v1.CopyProgress
+	74,  // 64: kvasir.admin.v1.NodeStatus.limitations:type_name -> kvasir.admin.v1.Limitation
+	75,  // 65: kvasir.admin.v1.NodeStatus.quarantines:type_name -> kvasir.admin.v1.VnodeRange
+	73,  // 66: kvasir.admin.v1.NodeStatus.access:type_name -> kvasir.admin.v1.AccessStatus
+	72,  // 67: kvasir.admin.v1.NodeStatus.expiring:type_name -> kvasir.admin.v1.ExpiringLogin
+	62,  // 68: kvasir.admin.v1.NodeStatus.large_partitions:type_name -> kvasir.admin.v1.PartitionSize
+	1,   // 69: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
+	71,  // 70: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
+	73,  // 71: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
+	81,  // 72: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	126, // 73: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
+	71,  // 74: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
+	85,  // 75: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
+	81,  // 76: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	111, // 77: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
+	84,  // 78: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
+	86,  // 79: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
+	127, // 80: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
+	128, // 81: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
+	120, // 82: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
+	90,  // 83: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
+	2,   // 84: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
+	97,  // 85: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
+	100, // 86: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
+	23,  // 87: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
+	26,  // 88: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
+	28,  // 89: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
+	30,  // 90: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
+	32,  // 91: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
+	48,  // 92: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
+	83,  // 93: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
+	50,  // 94: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
+	52,  // 95: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
+	54,  // 96: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
+	56,  // 97: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
+	34,  // 98: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
+	36,  // 99: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
+	38,  // 100: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
+	44,  // 101: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
+	46,  // 102: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
+	5,   // 103: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
+	7,   // 104: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
+	9,   // 105: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
+	11,  // 106: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
+	16,  // 107: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
+	18,  // 108: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
+	3,   // 109: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
+	68,  // 110: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
+	80,  // 111: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
+	64,  // 112: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
+	60,  // 113: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
+	88,  // 114: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
+	91,  // 115: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
+	93,  // 116: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
+	95,  // 117: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
+	98,  // 118: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
+	13,  // 119: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
+	24,  // 120: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
+	27,  // 121: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
+	29,  // 122: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
+	31,  // 123: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
+	33,  // 124: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
+	49,  // 125: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
+	87,  // 126: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
+	51,  // 127: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
+	53,  // 128: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
+	55,  // 129: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
+	57,  // 130: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
+	35,  // 131: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
+	37,  // 132: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
+	39,  // 133: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
+	45,  // 134: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
+	47,  // 135: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
+	6,   // 136: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
+	8,   // 137: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
+	10,  // 138: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
+	12,  // 139: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
+	17,  // 140: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
+	22,  // 141: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
+	4,   // 142: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
+	79,  // 143: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
+	82,  // 144: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
+	65,  // 145: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
+	61,  // 146: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
+	89,  // 147: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
+	92,  // 148: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
+	94,  // 149: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
+	96,  // 150: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
+	99,  // 151: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
+	14,  // 152: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
+	120, // [120:153] is the sub-list for method output_type
+	87,  // [87:120] is the sub-list for method input_type
+	87,  // [87:87] is the sub-list for extension type_name
+	87,  // [87:87] is the sub-list for extension extendee
+	0,   // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_admin_v1_admin_proto_init() }
@@ -7839,7 +8041,7 @@ func file_kvasir_admin_v1_admin_proto_init() {
 		(*AccessEdit_AcceptCertificate)(nil),
 	}
 	file_kvasir_admin_v1_admin_proto_msgTypes[22].OneofWrappers = []any{}
-	file_kvasir_admin_v1_admin_proto_msgTypes[90].OneofWrappers = []any{
+	file_kvasir_admin_v1_admin_proto_msgTypes[92].OneofWrappers = []any{
 		(*ExplainCollectionRequest_Key)(nil),
 		(*ExplainCollectionRequest_Vnode)(nil),
 	}
@@ -7849,7 +8051,7 @@ func file_kvasir_admin_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_admin_v1_admin_proto_rawDesc), len(file_kvasir_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   97,
+			NumMessages:   99,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

@@ -2260,7 +2260,9 @@ type ScanRequest struct {
 	End []byte `protobuf:"bytes,11,opt,name=end,proto3" json:"end,omitempty"`
 	// Lets the pages of a long scan grow beyond 10,000 records, the most that a batch may have, and
 	// beyond 1 MiB. That is faster.
-	LargePages    bool `protobuf:"varint,12,opt,name=large_pages,json=largePages,proto3" json:"large_pages,omitempty"`
+	LargePages bool `protobuf:"varint,12,opt,name=large_pages,json=largePages,proto3" json:"large_pages,omitempty"`
+	// Return the same records from the last key to the first. They must be within one partition.
+	Reverse       bool `protobuf:"varint,13,opt,name=reverse,proto3" json:"reverse,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2375,6 +2377,13 @@ func (x *ScanRequest) GetEnd() []byte {
 func (x *ScanRequest) GetLargePages() bool {
 	if x != nil {
 		return x.LargePages
+	}
+	return false
+}
+
+func (x *ScanRequest) GetReverse() bool {
+	if x != nil {
+		return x.Reverse
 	}
 	return false
 }
@@ -3741,7 +3750,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\"C\n" +
 	"\x0eGetAllResponse\x121\n" +
-	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\xea\x02\n" +
+	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\x84\x03\n" +
 	"\vScanRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -3758,7 +3767,8 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	" \x01(\x06R\x05epoch\x12\x10\n" +
 	"\x03end\x18\v \x01(\fR\x03end\x12\x1f\n" +
 	"\vlarge_pages\x18\f \x01(\bR\n" +
-	"largePages\"\x89\x01\n" +
+	"largePages\x12\x18\n" +
+	"\areverse\x18\r \x01(\bR\areverse\"\x89\x01\n" +
 	"\n" +
 	"ScanRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +

@@ -130,7 +130,7 @@ func (x Collect_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Collect_Step.Descriptor instead.
 func (Collect_Step) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{12, 0}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{18, 0}
 }
 
 // Entry is a user key with its record in storage encoding.
@@ -206,7 +206,9 @@ type Apply struct {
 	// For repairs: the records come from a backup.
 	Restored bool `protobuf:"varint,9,opt,name=restored,proto3" json:"restored,omitempty"`
 	// For repairs: the records fill a newcomer, which gets their rows by Changes.
-	Filling       bool `protobuf:"varint,10,opt,name=filling,proto3" json:"filling,omitempty"`
+	Filling bool `protobuf:"varint,10,opt,name=filling,proto3" json:"filling,omitempty"`
+	// The records add no value that was not accepted before, so a disk that is nearly full admits them.
+	Reclaims      bool `protobuf:"varint,11,opt,name=reclaims,proto3" json:"reclaims,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -311,6 +313,13 @@ func (x *Apply) GetFilling() bool {
 	return false
 }
 
+func (x *Apply) GetReclaims() bool {
+	if x != nil {
+		return x.Reclaims
+	}
+	return false
+}
+
 type ApplyResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For hints: how many more bytes of hints the receiver accepts from this sender in the next
@@ -390,8 +399,15 @@ type Read struct {
 	// that the new record will have.
 	BallotTime        uint64 `protobuf:"fixed64,6,opt,name=ballot_time,json=ballotTime,proto3" json:"ballot_time,omitempty"`
 	BallotIncarnation uint64 `protobuf:"varint,7,opt,name=ballot_incarnation,json=ballotIncarnation,proto3" json:"ballot_incarnation,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// If the key is the head of a partition: the stored rows to read after it. With header_only, only
+	// their digest is returned. Rows that the head carries are left out.
+	Rows *RowQuery `protobuf:"bytes,8,opt,name=rows,proto3" json:"rows,omitempty"`
+	// Return the head with only the rows that the query selects, even with header_only.
+	TrimHead bool `protobuf:"varint,9,opt,name=trim_head,json=trimHead,proto3" json:"trim_head,omitempty"`
+	// Do not read the head.
+	SkipHead      bool `protobuf:"varint,10,opt,name=skip_head,json=skipHead,proto3" json:"skip_head,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Read) Reset() {
@@ -473,6 +489,199 @@ func (x *Read) GetBallotIncarnation() uint64 {
 	return 0
 }
 
+func (x *Read) GetRows() *RowQuery {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *Read) GetTrimHead() bool {
+	if x != nil {
+		return x.TrimHead
+	}
+	return false
+}
+
+func (x *Read) GetSkipHead() bool {
+	if x != nil {
+		return x.SkipHead
+	}
+	return false
+}
+
+// RowQuery selects rows of a partition: see partition.Query.
+type RowQuery struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keys          [][]byte               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	Start         []byte                 `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,3,opt,name=end,proto3" json:"end,omitempty"`
+	Reverse       bool                   `protobuf:"varint,4,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	Limit         uint32                 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
+	LimitBytes    uint32                 `protobuf:"varint,6,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
+	KeysOnly      bool                   `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RowQuery) Reset() {
+	*x = RowQuery{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RowQuery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RowQuery) ProtoMessage() {}
+
+func (x *RowQuery) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RowQuery.ProtoReflect.Descriptor instead.
+func (*RowQuery) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RowQuery) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *RowQuery) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *RowQuery) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *RowQuery) GetReverse() bool {
+	if x != nil {
+		return x.Reverse
+	}
+	return false
+}
+
+func (x *RowQuery) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *RowQuery) GetLimitBytes() uint32 {
+	if x != nil {
+		return x.LimitBytes
+	}
+	return 0
+}
+
+func (x *RowQuery) GetKeysOnly() bool {
+	if x != nil {
+		return x.KeysOnly
+	}
+	return false
+}
+
+// RowPage is the result of a RowQuery: see partition.Page.
+type RowPage struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Rows   []byte                 `protobuf:"bytes,1,opt,name=rows,proto3" json:"rows,omitempty"`
+	Last   []byte                 `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
+	Digest uint64                 `protobuf:"fixed64,3,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The promise of the vnode before the head was read: see Collect.
+	Promise uint64 `protobuf:"fixed64,4,opt,name=promise,proto3" json:"promise,omitempty"`
+	// Set if the partition has reached its greatest size.
+	Full          bool `protobuf:"varint,5,opt,name=full,proto3" json:"full,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RowPage) Reset() {
+	*x = RowPage{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RowPage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RowPage) ProtoMessage() {}
+
+func (x *RowPage) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RowPage.ProtoReflect.Descriptor instead.
+func (*RowPage) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *RowPage) GetRows() []byte {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *RowPage) GetLast() []byte {
+	if x != nil {
+		return x.Last
+	}
+	return nil
+}
+
+func (x *RowPage) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
+}
+
+func (x *RowPage) GetPromise() uint64 {
+	if x != nil {
+		return x.Promise
+	}
+	return 0
+}
+
+func (x *RowPage) GetFull() bool {
+	if x != nil {
+		return x.Full
+	}
+	return false
+}
+
 type ReadResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Found bool                   `protobuf:"varint,1,opt,name=found,proto3" json:"found,omitempty"`
@@ -480,16 +689,17 @@ type ReadResult struct {
 	Record []byte `protobuf:"bytes,2,opt,name=record,proto3" json:"record,omitempty"`
 	// Only if now was set: the certificate and the promise of the vnode, see Collect, and the
 	// receiver's hybrid clock.
-	Certificate   uint64 `protobuf:"fixed64,3,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	Promise       uint64 `protobuf:"fixed64,4,opt,name=promise,proto3" json:"promise,omitempty"`
-	Clock         uint64 `protobuf:"fixed64,5,opt,name=clock,proto3" json:"clock,omitempty"`
+	Certificate   uint64   `protobuf:"fixed64,3,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	Promise       uint64   `protobuf:"fixed64,4,opt,name=promise,proto3" json:"promise,omitempty"`
+	Clock         uint64   `protobuf:"fixed64,5,opt,name=clock,proto3" json:"clock,omitempty"`
+	Rows          *RowPage `protobuf:"bytes,6,opt,name=rows,proto3" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadResult) Reset() {
 	*x = ReadResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[4]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -501,7 +711,7 @@ func (x *ReadResult) String() string {
 func (*ReadResult) ProtoMessage() {}
 
 func (x *ReadResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[4]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -514,7 +724,7 @@ func (x *ReadResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadResult.ProtoReflect.Descriptor instead.
 func (*ReadResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{4}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReadResult) GetFound() bool {
@@ -552,6 +762,581 @@ func (x *ReadResult) GetClock() uint64 {
 	return 0
 }
 
+func (x *ReadResult) GetRows() *RowPage {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+// Propose asks the receiver to apply a change in one of its Paxos rounds, so that the rounds of
+// several nodes do not refuse each other.
+type Propose struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace uint32                 `protobuf:"varint,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The key whose rounds apply the change: the head of a partition, or a key that is by itself.
+	Register    []byte  `protobuf:"bytes,2,opt,name=register,proto3" json:"register,omitempty"`
+	Change      *Change `protobuf:"bytes,3,opt,name=change,proto3" json:"change,omitempty"`
+	WriteQuorum string  `protobuf:"bytes,4,opt,name=write_quorum,json=writeQuorum,proto3" json:"write_quorum,omitempty"`
+	TimeoutMs   uint32  `protobuf:"varint,5,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	// The hybrid clock of the sender. The receiver's clock moves to it.
+	Now uint64 `protobuf:"fixed64,6,opt,name=now,proto3" json:"now,omitempty"`
+	// Commands or a script of Redis, and the keys that these declare.
+	Program []byte   `protobuf:"bytes,7,opt,name=program,proto3" json:"program,omitempty"`
+	Keys    [][]byte `protobuf:"bytes,8,rep,name=keys,proto3" json:"keys,omitempty"`
+	// Rows to read in the round.
+	Query *RowQuery `protobuf:"bytes,9,opt,name=query,proto3" json:"query,omitempty"`
+	// Answer only once the rows of the head are stored.
+	Flush bool `protobuf:"varint,10,opt,name=flush,proto3" json:"flush,omitempty"`
+	// Transactions that lock no key, so that their commit records may be dropped.
+	Resolved []*Transaction `protobuf:"bytes,11,rep,name=resolved,proto3" json:"resolved,omitempty"`
+	// The name under which the sender knows the namespace.
+	NamespaceName string `protobuf:"bytes,12,opt,name=namespace_name,json=namespaceName,proto3" json:"namespace_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Propose) Reset() {
+	*x = Propose{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Propose) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Propose) ProtoMessage() {}
+
+func (x *Propose) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Propose.ProtoReflect.Descriptor instead.
+func (*Propose) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Propose) GetNamespace() uint32 {
+	if x != nil {
+		return x.Namespace
+	}
+	return 0
+}
+
+func (x *Propose) GetRegister() []byte {
+	if x != nil {
+		return x.Register
+	}
+	return nil
+}
+
+func (x *Propose) GetChange() *Change {
+	if x != nil {
+		return x.Change
+	}
+	return nil
+}
+
+func (x *Propose) GetWriteQuorum() string {
+	if x != nil {
+		return x.WriteQuorum
+	}
+	return ""
+}
+
+func (x *Propose) GetTimeoutMs() uint32 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
+func (x *Propose) GetNow() uint64 {
+	if x != nil {
+		return x.Now
+	}
+	return 0
+}
+
+func (x *Propose) GetProgram() []byte {
+	if x != nil {
+		return x.Program
+	}
+	return nil
+}
+
+func (x *Propose) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *Propose) GetQuery() *RowQuery {
+	if x != nil {
+		return x.Query
+	}
+	return nil
+}
+
+func (x *Propose) GetFlush() bool {
+	if x != nil {
+		return x.Flush
+	}
+	return false
+}
+
+func (x *Propose) GetResolved() []*Transaction {
+	if x != nil {
+		return x.Resolved
+	}
+	return nil
+}
+
+func (x *Propose) GetNamespaceName() string {
+	if x != nil {
+		return x.NamespaceName
+	}
+	return ""
+}
+
+// Transaction is a record.Transaction.
+type Transaction struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Contents      uint32                 `protobuf:"fixed32,2,opt,name=contents,proto3" json:"contents,omitempty"`
+	Since         uint64                 `protobuf:"fixed64,3,opt,name=since,proto3" json:"since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Transaction) Reset() {
+	*x = Transaction{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Transaction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Transaction) ProtoMessage() {}
+
+func (x *Transaction) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
+func (*Transaction) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Transaction) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Transaction) GetContents() uint32 {
+	if x != nil {
+		return x.Contents
+	}
+	return 0
+}
+
+func (x *Transaction) GetSince() uint64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+// Change is a caspaxos.Change.
+type Change struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Verb          uint32                 `protobuf:"varint,2,opt,name=verb,proto3" json:"verb,omitempty"`
+	When          uint32                 `protobuf:"varint,3,opt,name=when,proto3" json:"when,omitempty"`
+	Version       *v1.Version            `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
+	ExpiresAt     int64                  `protobuf:"varint,5,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
+	Value         []byte                 `protobuf:"bytes,6,opt,name=value,proto3" json:"value,omitempty"`
+	By            int64                  `protobuf:"zigzag64,7,opt,name=by,proto3" json:"by,omitempty"`
+	ExpiryAfter   int64                  `protobuf:"varint,8,opt,name=expiry_after,json=expiryAfter,proto3" json:"expiry_after,omitempty"`
+	ExpiryAt      int64                  `protobuf:"varint,9,opt,name=expiry_at,json=expiryAt,proto3" json:"expiry_at,omitempty"`
+	KeepExpiry    bool                   `protobuf:"varint,10,opt,name=keep_expiry,json=keepExpiry,proto3" json:"keep_expiry,omitempty"`
+	MaxValue      uint32                 `protobuf:"varint,11,opt,name=max_value,json=maxValue,proto3" json:"max_value,omitempty"`
+	Transaction   *Transaction           `protobuf:"bytes,12,opt,name=transaction,proto3" json:"transaction,omitempty"`
+	Parts         []*Change              `protobuf:"bytes,13,rep,name=parts,proto3" json:"parts,omitempty"`
+	ReadOnly      bool                   `protobuf:"varint,14,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	Sent          bool                   `protobuf:"varint,15,opt,name=sent,proto3" json:"sent,omitempty"`
+	Step          uint32                 `protobuf:"varint,16,opt,name=step,proto3" json:"step,omitempty"`
+	Age           uint64                 `protobuf:"fixed64,17,opt,name=age,proto3" json:"age,omitempty"`
+	Primary       []byte                 `protobuf:"bytes,18,opt,name=primary,proto3" json:"primary,omitempty"`
+	Secondaries   [][]byte               `protobuf:"bytes,19,rep,name=secondaries,proto3" json:"secondaries,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Change) Reset() {
+	*x = Change{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Change) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Change) ProtoMessage() {}
+
+func (x *Change) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Change.ProtoReflect.Descriptor instead.
+func (*Change) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Change) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Change) GetVerb() uint32 {
+	if x != nil {
+		return x.Verb
+	}
+	return 0
+}
+
+func (x *Change) GetWhen() uint32 {
+	if x != nil {
+		return x.When
+	}
+	return 0
+}
+
+func (x *Change) GetVersion() *v1.Version {
+	if x != nil {
+		return x.Version
+	}
+	return nil
+}
+
+func (x *Change) GetExpiresAt() int64 {
+	if x != nil {
+		return x.ExpiresAt
+	}
+	return 0
+}
+
+func (x *Change) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *Change) GetBy() int64 {
+	if x != nil {
+		return x.By
+	}
+	return 0
+}
+
+func (x *Change) GetExpiryAfter() int64 {
+	if x != nil {
+		return x.ExpiryAfter
+	}
+	return 0
+}
+
+func (x *Change) GetExpiryAt() int64 {
+	if x != nil {
+		return x.ExpiryAt
+	}
+	return 0
+}
+
+func (x *Change) GetKeepExpiry() bool {
+	if x != nil {
+		return x.KeepExpiry
+	}
+	return false
+}
+
+func (x *Change) GetMaxValue() uint32 {
+	if x != nil {
+		return x.MaxValue
+	}
+	return 0
+}
+
+func (x *Change) GetTransaction() *Transaction {
+	if x != nil {
+		return x.Transaction
+	}
+	return nil
+}
+
+func (x *Change) GetParts() []*Change {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+func (x *Change) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *Change) GetSent() bool {
+	if x != nil {
+		return x.Sent
+	}
+	return false
+}
+
+func (x *Change) GetStep() uint32 {
+	if x != nil {
+		return x.Step
+	}
+	return 0
+}
+
+func (x *Change) GetAge() uint64 {
+	if x != nil {
+		return x.Age
+	}
+	return 0
+}
+
+func (x *Change) GetPrimary() []byte {
+	if x != nil {
+		return x.Primary
+	}
+	return nil
+}
+
+func (x *Change) GetSecondaries() [][]byte {
+	if x != nil {
+		return x.Secondaries
+	}
+	return nil
+}
+
+type ProposeResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Why there is no outcome, and whether a replica may have accepted the change.
+	Failure *v1.Error `protobuf:"bytes,1,opt,name=failure,proto3" json:"failure,omitempty"`
+	Sent    bool      `protobuf:"varint,2,opt,name=sent,proto3" json:"sent,omitempty"`
+	// The hybrid clock of the receiver.
+	Now uint64 `protobuf:"fixed64,3,opt,name=now,proto3" json:"now,omitempty"`
+	// A caspaxos.Outcome.
+	Verdict     uint32      `protobuf:"varint,4,opt,name=verdict,proto3" json:"verdict,omitempty"`
+	Version     *v1.Version `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
+	Number      int64       `protobuf:"zigzag64,6,opt,name=number,proto3" json:"number,omitempty"`
+	Present     []byte      `protobuf:"bytes,7,opt,name=present,proto3" json:"present,omitempty"`
+	Repeated    bool        `protobuf:"varint,8,opt,name=repeated,proto3" json:"repeated,omitempty"`
+	Secondaries [][]byte    `protobuf:"bytes,9,rep,name=secondaries,proto3" json:"secondaries,omitempty"`
+	Reply       []byte      `protobuf:"bytes,10,opt,name=reply,proto3" json:"reply,omitempty"`
+	Receipt     *v1.Receipt `protobuf:"bytes,11,opt,name=receipt,proto3" json:"receipt,omitempty"`
+	// Of a change that settles a key: its record, and nodes that hold it.
+	Record  []byte   `protobuf:"bytes,12,opt,name=record,proto3" json:"record,omitempty"`
+	Holders []uint64 `protobuf:"varint,13,rep,packed,name=holders,proto3" json:"holders,omitempty"`
+	// Of a query: the rows, the ballot, the latest clock of the replicas, and their greatest promise.
+	Rows          *RowPage `protobuf:"bytes,14,opt,name=rows,proto3" json:"rows,omitempty"`
+	Ballot        uint64   `protobuf:"fixed64,15,opt,name=ballot,proto3" json:"ballot,omitempty"`
+	Clock         uint64   `protobuf:"fixed64,16,opt,name=clock,proto3" json:"clock,omitempty"`
+	Forgotten     uint64   `protobuf:"fixed64,17,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProposeResult) Reset() {
+	*x = ProposeResult{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProposeResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProposeResult) ProtoMessage() {}
+
+func (x *ProposeResult) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProposeResult.ProtoReflect.Descriptor instead.
+func (*ProposeResult) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ProposeResult) GetFailure() *v1.Error {
+	if x != nil {
+		return x.Failure
+	}
+	return nil
+}
+
+func (x *ProposeResult) GetSent() bool {
+	if x != nil {
+		return x.Sent
+	}
+	return false
+}
+
+func (x *ProposeResult) GetNow() uint64 {
+	if x != nil {
+		return x.Now
+	}
+	return 0
+}
+
+func (x *ProposeResult) GetVerdict() uint32 {
+	if x != nil {
+		return x.Verdict
+	}
+	return 0
+}
+
+func (x *ProposeResult) GetVersion() *v1.Version {
+	if x != nil {
+		return x.Version
+	}
+	return nil
+}
+
+func (x *ProposeResult) GetNumber() int64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *ProposeResult) GetPresent() []byte {
+	if x != nil {
+		return x.Present
+	}
+	return nil
+}
+
+func (x *ProposeResult) GetRepeated() bool {
+	if x != nil {
+		return x.Repeated
+	}
+	return false
+}
+
+func (x *ProposeResult) GetSecondaries() [][]byte {
+	if x != nil {
+		return x.Secondaries
+	}
+	return nil
+}
+
+func (x *ProposeResult) GetReply() []byte {
+	if x != nil {
+		return x.Reply
+	}
+	return nil
+}
+
+func (x *ProposeResult) GetReceipt() *v1.Receipt {
+	if x != nil {
+		return x.Receipt
+	}
+	return nil
+}
+
+func (x *ProposeResult) GetRecord() []byte {
+	if x != nil {
+		return x.Record
+	}
+	return nil
+}
+
+func (x *ProposeResult) GetHolders() []uint64 {
+	if x != nil {
+		return x.Holders
+	}
+	return nil
+}
+
+func (x *ProposeResult) GetRows() *RowPage {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *ProposeResult) GetBallot() uint64 {
+	if x != nil {
+		return x.Ballot
+	}
+	return 0
+}
+
+func (x *ProposeResult) GetClock() uint64 {
+	if x != nil {
+		return x.Clock
+	}
+	return 0
+}
+
+func (x *ProposeResult) GetForgotten() uint64 {
+	if x != nil {
+		return x.Forgotten
+	}
+	return 0
+}
+
 // Scan asks for one page of records, including tombstones, in the order of their keys over all
 // given vnodes.
 type Scan struct {
@@ -567,14 +1352,20 @@ type Scan struct {
 	LimitBytes   uint32   `protobuf:"varint,7,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
 	KeysOnly     bool     `protobuf:"varint,8,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// Return a checksum of the page.
-	Checksum      bool `protobuf:"varint,9,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	Checksum bool `protobuf:"varint,9,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	// Begin with the last key. Only for one vnode.
+	Reverse bool `protobuf:"varint,10,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	// Return only the open heads of partitions.
+	OpenHeads bool `protobuf:"varint,11,opt,name=open_heads,json=openHeads,proto3" json:"open_heads,omitempty"`
+	// Return a digest of the keys and headers. Without full_vnodes, it replaces the entries.
+	Digest        bool `protobuf:"varint,12,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Scan) Reset() {
 	*x = Scan{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[5]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -586,7 +1377,7 @@ func (x *Scan) String() string {
 func (*Scan) ProtoMessage() {}
 
 func (x *Scan) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[5]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -599,7 +1390,7 @@ func (x *Scan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scan.ProtoReflect.Descriptor instead.
 func (*Scan) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{5}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Scan) GetNamespace() uint32 {
@@ -665,6 +1456,27 @@ func (x *Scan) GetChecksum() bool {
 	return false
 }
 
+func (x *Scan) GetReverse() bool {
+	if x != nil {
+		return x.Reverse
+	}
+	return false
+}
+
+func (x *Scan) GetOpenHeads() bool {
+	if x != nil {
+		return x.OpenHeads
+	}
+	return false
+}
+
+func (x *Scan) GetDigest() bool {
+	if x != nil {
+		return x.Digest
+	}
+	return false
+}
+
 type ScanResult struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Entries []*Entry               `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
@@ -673,13 +1485,14 @@ type ScanResult struct {
 	Truncated bool `protobuf:"varint,2,opt,name=truncated,proto3" json:"truncated,omitempty"`
 	// CRC-32C over all keys and records, in their order, if the request asked for it.
 	Checksum      uint32 `protobuf:"fixed32,3,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	Digest        uint64 `protobuf:"fixed64,4,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScanResult) Reset() {
 	*x = ScanResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[6]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -691,7 +1504,7 @@ func (x *ScanResult) String() string {
 func (*ScanResult) ProtoMessage() {}
 
 func (x *ScanResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[6]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -704,7 +1517,7 @@ func (x *ScanResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResult.ProtoReflect.Descriptor instead.
 func (*ScanResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{6}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ScanResult) GetEntries() []*Entry {
@@ -724,6 +1537,13 @@ func (x *ScanResult) GetTruncated() bool {
 func (x *ScanResult) GetChecksum() uint32 {
 	if x != nil {
 		return x.Checksum
+	}
+	return 0
+}
+
+func (x *ScanResult) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
 	}
 	return 0
 }
@@ -749,7 +1569,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[7]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -761,7 +1581,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[7]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -774,7 +1594,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{7}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Digest) GetNamespace() uint32 {
@@ -832,7 +1652,7 @@ type DigestNode struct {
 
 func (x *DigestNode) Reset() {
 	*x = DigestNode{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[8]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -844,7 +1664,7 @@ func (x *DigestNode) String() string {
 func (*DigestNode) ProtoMessage() {}
 
 func (x *DigestNode) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[8]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -857,7 +1677,7 @@ func (x *DigestNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestNode.ProtoReflect.Descriptor instead.
 func (*DigestNode) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{8}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DigestNode) GetStart() []byte {
@@ -894,7 +1714,7 @@ type DigestResult struct {
 
 func (x *DigestResult) Reset() {
 	*x = DigestResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[9]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -906,7 +1726,7 @@ func (x *DigestResult) String() string {
 func (*DigestResult) ProtoMessage() {}
 
 func (x *DigestResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[9]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -919,7 +1739,7 @@ func (x *DigestResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResult.ProtoReflect.Descriptor instead.
 func (*DigestResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{9}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DigestResult) GetNodes() []*DigestNode {
@@ -963,7 +1783,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[10]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -975,7 +1795,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[10]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -988,7 +1808,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{10}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *List) GetNamespace() uint32 {
@@ -1057,7 +1877,7 @@ type ListResult struct {
 
 func (x *ListResult) Reset() {
 	*x = ListResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[11]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1069,7 +1889,7 @@ func (x *ListResult) String() string {
 func (*ListResult) ProtoMessage() {}
 
 func (x *ListResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[11]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1082,7 +1902,7 @@ func (x *ListResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResult.ProtoReflect.Descriptor instead.
 func (*ListResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{11}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListResult) GetEntries() []*Entry {
@@ -1117,7 +1937,7 @@ type Collect struct {
 
 func (x *Collect) Reset() {
 	*x = Collect{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1949,7 @@ func (x *Collect) String() string {
 func (*Collect) ProtoMessage() {}
 
 func (x *Collect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1962,7 @@ func (x *Collect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Collect.ProtoReflect.Descriptor instead.
 func (*Collect) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{12}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Collect) GetNamespace() uint32 {
@@ -1208,7 +2028,7 @@ type CollectResult struct {
 
 func (x *CollectResult) Reset() {
 	*x = CollectResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +2040,7 @@ func (x *CollectResult) String() string {
 func (*CollectResult) ProtoMessage() {}
 
 func (x *CollectResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +2053,7 @@ func (x *CollectResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectResult.ProtoReflect.Descriptor instead.
 func (*CollectResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{13}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CollectResult) GetClock() uint64 {
@@ -1323,7 +2143,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1335,7 +2155,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1348,7 +2168,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{14}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Changes) GetNamespace() uint32 {
@@ -1453,7 +2273,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1465,7 +2285,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1478,7 +2298,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{15}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Probe) GetVnode() uint32 {
@@ -1515,7 +2335,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1527,7 +2347,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1540,7 +2360,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{16}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Row) GetVnode() uint32 {
@@ -1588,7 +2408,7 @@ type ChangesResult struct {
 
 func (x *ChangesResult) Reset() {
 	*x = ChangesResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1600,7 +2420,7 @@ func (x *ChangesResult) String() string {
 func (*ChangesResult) ProtoMessage() {}
 
 func (x *ChangesResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1613,7 +2433,7 @@ func (x *ChangesResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResult.ProtoReflect.Descriptor instead.
 func (*ChangesResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{17}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ChangesResult) GetRows() []*Row {
@@ -1667,7 +2487,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1679,7 +2499,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1692,7 +2512,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{18}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Held) GetNamespace() uint32 {
@@ -1734,7 +2554,7 @@ type Cursor struct {
 
 func (x *Cursor) Reset() {
 	*x = Cursor{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1746,7 +2566,7 @@ func (x *Cursor) String() string {
 func (*Cursor) ProtoMessage() {}
 
 func (x *Cursor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1759,7 +2579,7 @@ func (x *Cursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
 func (*Cursor) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{19}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Cursor) GetCursor() uint64 {
@@ -1779,7 +2599,7 @@ type CursorResult struct {
 
 func (x *CursorResult) Reset() {
 	*x = CursorResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1791,7 +2611,7 @@ func (x *CursorResult) String() string {
 func (*CursorResult) ProtoMessage() {}
 
 func (x *CursorResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1804,7 +2624,7 @@ func (x *CursorResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CursorResult.ProtoReflect.Descriptor instead.
 func (*CursorResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{20}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CursorResult) GetKey() []byte {
@@ -1832,7 +2652,7 @@ type HeldResult struct {
 
 func (x *HeldResult) Reset() {
 	*x = HeldResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1844,7 +2664,7 @@ func (x *HeldResult) String() string {
 func (*HeldResult) ProtoMessage() {}
 
 func (x *HeldResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1857,7 +2677,7 @@ func (x *HeldResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldResult.ProtoReflect.Descriptor instead.
 func (*HeldResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *HeldResult) GetNamespaces() []uint32 {
@@ -1905,7 +2725,7 @@ type Ping struct {
 
 func (x *Ping) Reset() {
 	*x = Ping{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1917,7 +2737,7 @@ func (x *Ping) String() string {
 func (*Ping) ProtoMessage() {}
 
 func (x *Ping) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1930,7 +2750,7 @@ func (x *Ping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ping.ProtoReflect.Descriptor instead.
 func (*Ping) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Ping) GetWallMs() uint64 {
@@ -1949,7 +2769,7 @@ type PingResult struct {
 
 func (x *PingResult) Reset() {
 	*x = PingResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1961,7 +2781,7 @@ func (x *PingResult) String() string {
 func (*PingResult) ProtoMessage() {}
 
 func (x *PingResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1974,7 +2794,7 @@ func (x *PingResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingResult.ProtoReflect.Descriptor instead.
 func (*PingResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PingResult) GetWallMs() uint64 {
@@ -2003,6 +2823,7 @@ type Call struct {
 	//	*Call_Held
 	//	*Call_Cursor
 	//	*Call_Changes
+	//	*Call_Propose
 	Operation     isCall_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2010,7 +2831,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2022,7 +2843,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2035,7 +2856,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Call) GetId() uint64 {
@@ -2156,6 +2977,15 @@ func (x *Call) GetChanges() *Changes {
 	return nil
 }
 
+func (x *Call) GetPropose() *Propose {
+	if x != nil {
+		if x, ok := x.Operation.(*Call_Propose); ok {
+			return x.Propose
+		}
+	}
+	return nil
+}
+
 type isCall_Operation interface {
 	isCall_Operation()
 }
@@ -2200,6 +3030,10 @@ type Call_Changes struct {
 	Changes *Changes `protobuf:"bytes,13,opt,name=changes,proto3,oneof"`
 }
 
+type Call_Propose struct {
+	Propose *Propose `protobuf:"bytes,14,opt,name=propose,proto3,oneof"`
+}
+
 func (*Call_Apply) isCall_Operation() {}
 
 func (*Call_Read) isCall_Operation() {}
@@ -2220,6 +3054,8 @@ func (*Call_Cursor) isCall_Operation() {}
 
 func (*Call_Changes) isCall_Operation() {}
 
+func (*Call_Propose) isCall_Operation() {}
+
 type Reply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -2236,6 +3072,7 @@ type Reply struct {
 	//	*Reply_Held
 	//	*Reply_Cursor
 	//	*Reply_Changes
+	//	*Reply_Propose
 	Result        isReply_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2243,7 +3080,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2255,7 +3092,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2268,7 +3105,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Reply) GetId() uint64 {
@@ -2382,6 +3219,15 @@ func (x *Reply) GetChanges() *ChangesResult {
 	return nil
 }
 
+func (x *Reply) GetPropose() *ProposeResult {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_Propose); ok {
+			return x.Propose
+		}
+	}
+	return nil
+}
+
 type isReply_Result interface {
 	isReply_Result()
 }
@@ -2426,6 +3272,10 @@ type Reply_Changes struct {
 	Changes *ChangesResult `protobuf:"bytes,12,opt,name=changes,proto3,oneof"`
 }
 
+type Reply_Propose struct {
+	Propose *ProposeResult `protobuf:"bytes,13,opt,name=propose,proto3,oneof"`
+}
+
 func (*Reply_Apply) isReply_Result() {}
 
 func (*Reply_Read) isReply_Result() {}
@@ -2446,6 +3296,8 @@ func (*Reply_Cursor) isReply_Result() {}
 
 func (*Reply_Changes) isReply_Result() {}
 
+func (*Reply_Propose) isReply_Result() {}
+
 type LinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Calls         []*Call                `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
@@ -2455,7 +3307,7 @@ type LinkRequest struct {
 
 func (x *LinkRequest) Reset() {
 	*x = LinkRequest{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2467,7 +3319,7 @@ func (x *LinkRequest) String() string {
 func (*LinkRequest) ProtoMessage() {}
 
 func (x *LinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2480,7 +3332,7 @@ func (x *LinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkRequest.ProtoReflect.Descriptor instead.
 func (*LinkRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LinkRequest) GetCalls() []*Call {
@@ -2499,7 +3351,7 @@ type LinkResponse struct {
 
 func (x *LinkResponse) Reset() {
 	*x = LinkResponse{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2511,7 +3363,7 @@ func (x *LinkResponse) String() string {
 func (*LinkResponse) ProtoMessage() {}
 
 func (x *LinkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2524,7 +3376,7 @@ func (x *LinkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkResponse.ProtoReflect.Descriptor instead.
 func (*LinkResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LinkResponse) GetReplies() []*Reply {
@@ -2538,10 +3390,10 @@ var File_kvasir_replica_v1_replica_proto protoreflect.FileDescriptor
 
 const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\n" +
-	"\x1fkvasir/replica/v1/replica.proto\x12\x11kvasir.replica.v1\x1a\x18kvasir/kv/v1/error.proto\"1\n" +
+	"\x1fkvasir/replica/v1/replica.proto\x12\x11kvasir.replica.v1\x1a\x18kvasir/kv/v1/error.proto\x1a\x15kvasir/kv/v1/kv.proto\"1\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
-	"\x06record\x18\x02 \x01(\fR\x06record\"\xca\x02\n" +
+	"\x06record\x18\x02 \x01(\fR\x06record\"\xe6\x02\n" +
 	"\x05Apply\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x121\n" +
@@ -2553,11 +3405,12 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x04note\x18\b \x01(\fR\x04note\x12\x1a\n" +
 	"\brestored\x18\t \x01(\bR\brestored\x12\x18\n" +
 	"\afilling\x18\n" +
-	" \x01(\bR\afilling\"q\n" +
+	" \x01(\bR\afilling\x12\x1a\n" +
+	"\breclaims\x18\v \x01(\bR\breclaims\"q\n" +
 	"\vApplyResult\x12!\n" +
 	"\fcredit_bytes\x18\x01 \x01(\x04R\vcreditBytes\x12\x1c\n" +
 	"\tovertaken\x18\x02 \x03(\rR\tovertaken\x12!\n" +
-	"\fovertaken_by\x18\x03 \x01(\x06R\vovertakenBy\"\xcf\x01\n" +
+	"\fovertaken_by\x18\x03 \x01(\x06R\vovertakenBy\"\xba\x02\n" +
 	"\x04Read\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12\x10\n" +
@@ -2567,14 +3420,95 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x03now\x18\x05 \x01(\x06R\x03now\x12\x1f\n" +
 	"\vballot_time\x18\x06 \x01(\x06R\n" +
 	"ballotTime\x12-\n" +
-	"\x12ballot_incarnation\x18\a \x01(\x04R\x11ballotIncarnation\"\x8c\x01\n" +
+	"\x12ballot_incarnation\x18\a \x01(\x04R\x11ballotIncarnation\x12/\n" +
+	"\x04rows\x18\b \x01(\v2\x1b.kvasir.replica.v1.RowQueryR\x04rows\x12\x1b\n" +
+	"\ttrim_head\x18\t \x01(\bR\btrimHead\x12\x1b\n" +
+	"\tskip_head\x18\n" +
+	" \x01(\bR\bskipHead\"\xb4\x01\n" +
+	"\bRowQuery\x12\x12\n" +
+	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x14\n" +
+	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\fR\x03end\x12\x18\n" +
+	"\areverse\x18\x04 \x01(\bR\areverse\x12\x14\n" +
+	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x1f\n" +
+	"\vlimit_bytes\x18\x06 \x01(\rR\n" +
+	"limitBytes\x12\x1b\n" +
+	"\tkeys_only\x18\a \x01(\bR\bkeysOnly\"w\n" +
+	"\aRowPage\x12\x12\n" +
+	"\x04rows\x18\x01 \x01(\fR\x04rows\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\fR\x04last\x12\x16\n" +
+	"\x06digest\x18\x03 \x01(\x06R\x06digest\x12\x18\n" +
+	"\apromise\x18\x04 \x01(\x06R\apromise\x12\x12\n" +
+	"\x04full\x18\x05 \x01(\bR\x04full\"\xbc\x01\n" +
 	"\n" +
 	"ReadResult\x12\x14\n" +
 	"\x05found\x18\x01 \x01(\bR\x05found\x12\x16\n" +
 	"\x06record\x18\x02 \x01(\fR\x06record\x12 \n" +
 	"\vcertificate\x18\x03 \x01(\x06R\vcertificate\x12\x18\n" +
 	"\apromise\x18\x04 \x01(\x06R\apromise\x12\x14\n" +
-	"\x05clock\x18\x05 \x01(\x06R\x05clock\"\x82\x02\n" +
+	"\x05clock\x18\x05 \x01(\x06R\x05clock\x12.\n" +
+	"\x04rows\x18\x06 \x01(\v2\x1a.kvasir.replica.v1.RowPageR\x04rows\"\xa4\x03\n" +
+	"\aPropose\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x1a\n" +
+	"\bregister\x18\x02 \x01(\fR\bregister\x121\n" +
+	"\x06change\x18\x03 \x01(\v2\x19.kvasir.replica.v1.ChangeR\x06change\x12!\n" +
+	"\fwrite_quorum\x18\x04 \x01(\tR\vwriteQuorum\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x05 \x01(\rR\ttimeoutMs\x12\x10\n" +
+	"\x03now\x18\x06 \x01(\x06R\x03now\x12\x18\n" +
+	"\aprogram\x18\a \x01(\fR\aprogram\x12\x12\n" +
+	"\x04keys\x18\b \x03(\fR\x04keys\x121\n" +
+	"\x05query\x18\t \x01(\v2\x1b.kvasir.replica.v1.RowQueryR\x05query\x12\x14\n" +
+	"\x05flush\x18\n" +
+	" \x01(\bR\x05flush\x12:\n" +
+	"\bresolved\x18\v \x03(\v2\x1e.kvasir.replica.v1.TransactionR\bresolved\x12%\n" +
+	"\x0enamespace_name\x18\f \x01(\tR\rnamespaceName\"O\n" +
+	"\vTransaction\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1a\n" +
+	"\bcontents\x18\x02 \x01(\aR\bcontents\x12\x14\n" +
+	"\x05since\x18\x03 \x01(\x06R\x05since\"\xbc\x04\n" +
+	"\x06Change\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
+	"\x04verb\x18\x02 \x01(\rR\x04verb\x12\x12\n" +
+	"\x04when\x18\x03 \x01(\rR\x04when\x12/\n" +
+	"\aversion\x18\x04 \x01(\v2\x15.kvasir.kv.v1.VersionR\aversion\x12\x1d\n" +
+	"\n" +
+	"expires_at\x18\x05 \x01(\x03R\texpiresAt\x12\x14\n" +
+	"\x05value\x18\x06 \x01(\fR\x05value\x12\x0e\n" +
+	"\x02by\x18\a \x01(\x12R\x02by\x12!\n" +
+	"\fexpiry_after\x18\b \x01(\x03R\vexpiryAfter\x12\x1b\n" +
+	"\texpiry_at\x18\t \x01(\x03R\bexpiryAt\x12\x1f\n" +
+	"\vkeep_expiry\x18\n" +
+	" \x01(\bR\n" +
+	"keepExpiry\x12\x1b\n" +
+	"\tmax_value\x18\v \x01(\rR\bmaxValue\x12@\n" +
+	"\vtransaction\x18\f \x01(\v2\x1e.kvasir.replica.v1.TransactionR\vtransaction\x12/\n" +
+	"\x05parts\x18\r \x03(\v2\x19.kvasir.replica.v1.ChangeR\x05parts\x12\x1b\n" +
+	"\tread_only\x18\x0e \x01(\bR\breadOnly\x12\x12\n" +
+	"\x04sent\x18\x0f \x01(\bR\x04sent\x12\x12\n" +
+	"\x04step\x18\x10 \x01(\rR\x04step\x12\x10\n" +
+	"\x03age\x18\x11 \x01(\x06R\x03age\x12\x18\n" +
+	"\aprimary\x18\x12 \x01(\fR\aprimary\x12 \n" +
+	"\vsecondaries\x18\x13 \x03(\fR\vsecondaries\"\x94\x04\n" +
+	"\rProposeResult\x12-\n" +
+	"\afailure\x18\x01 \x01(\v2\x13.kvasir.kv.v1.ErrorR\afailure\x12\x12\n" +
+	"\x04sent\x18\x02 \x01(\bR\x04sent\x12\x10\n" +
+	"\x03now\x18\x03 \x01(\x06R\x03now\x12\x18\n" +
+	"\averdict\x18\x04 \x01(\rR\averdict\x12/\n" +
+	"\aversion\x18\x05 \x01(\v2\x15.kvasir.kv.v1.VersionR\aversion\x12\x16\n" +
+	"\x06number\x18\x06 \x01(\x12R\x06number\x12\x18\n" +
+	"\apresent\x18\a \x01(\fR\apresent\x12\x1a\n" +
+	"\brepeated\x18\b \x01(\bR\brepeated\x12 \n" +
+	"\vsecondaries\x18\t \x03(\fR\vsecondaries\x12\x14\n" +
+	"\x05reply\x18\n" +
+	" \x01(\fR\x05reply\x12/\n" +
+	"\areceipt\x18\v \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\x12\x16\n" +
+	"\x06record\x18\f \x01(\fR\x06record\x12\x18\n" +
+	"\aholders\x18\r \x03(\x04R\aholders\x12.\n" +
+	"\x04rows\x18\x0e \x01(\v2\x1a.kvasir.replica.v1.RowPageR\x04rows\x12\x16\n" +
+	"\x06ballot\x18\x0f \x01(\x06R\x06ballot\x12\x14\n" +
+	"\x05clock\x18\x10 \x01(\x06R\x05clock\x12\x1c\n" +
+	"\tforgotten\x18\x11 \x01(\x06R\tforgotten\"\xd3\x02\n" +
 	"\x04Scan\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
@@ -2586,12 +3520,18 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\vlimit_bytes\x18\a \x01(\rR\n" +
 	"limitBytes\x12\x1b\n" +
 	"\tkeys_only\x18\b \x01(\bR\bkeysOnly\x12\x1a\n" +
-	"\bchecksum\x18\t \x01(\bR\bchecksum\"z\n" +
+	"\bchecksum\x18\t \x01(\bR\bchecksum\x12\x18\n" +
+	"\areverse\x18\n" +
+	" \x01(\bR\areverse\x12\x1d\n" +
+	"\n" +
+	"open_heads\x18\v \x01(\bR\topenHeads\x12\x16\n" +
+	"\x06digest\x18\f \x01(\bR\x06digest\"\x92\x01\n" +
 	"\n" +
 	"ScanResult\x122\n" +
 	"\aentries\x18\x01 \x03(\v2\x18.kvasir.replica.v1.EntryR\aentries\x12\x1c\n" +
 	"\ttruncated\x18\x02 \x01(\bR\ttruncated\x12\x1a\n" +
-	"\bchecksum\x18\x03 \x01(\aR\bchecksum\"\x9c\x01\n" +
+	"\bchecksum\x18\x03 \x01(\aR\bchecksum\x12\x16\n" +
+	"\x06digest\x18\x04 \x01(\x06R\x06digest\"\x9c\x01\n" +
 	"\x06Digest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12 \n" +
@@ -2700,7 +3640,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"%\n" +
 	"\n" +
 	"PingResult\x12\x17\n" +
-	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"\xcf\x04\n" +
+	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"\x87\x05\n" +
 	"\x04Call\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -2716,8 +3656,9 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	" \x01(\v2\x1a.kvasir.replica.v1.CollectH\x00R\acollect\x12-\n" +
 	"\x04held\x18\v \x01(\v2\x17.kvasir.replica.v1.HeldH\x00R\x04held\x123\n" +
 	"\x06cursor\x18\f \x01(\v2\x19.kvasir.replica.v1.CursorH\x00R\x06cursor\x126\n" +
-	"\achanges\x18\r \x01(\v2\x1a.kvasir.replica.v1.ChangesH\x00R\achangesB\v\n" +
-	"\toperation\"\xff\x04\n" +
+	"\achanges\x18\r \x01(\v2\x1a.kvasir.replica.v1.ChangesH\x00R\achanges\x126\n" +
+	"\apropose\x18\x0e \x01(\v2\x1a.kvasir.replica.v1.ProposeH\x00R\aproposeB\v\n" +
+	"\toperation\"\xbd\x05\n" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12)\n" +
 	"\x05error\x18\x02 \x01(\v2\x13.kvasir.kv.v1.ErrorR\x05error\x126\n" +
@@ -2731,7 +3672,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x04held\x18\n" +
 	" \x01(\v2\x1d.kvasir.replica.v1.HeldResultH\x00R\x04held\x129\n" +
 	"\x06cursor\x18\v \x01(\v2\x1f.kvasir.replica.v1.CursorResultH\x00R\x06cursor\x12<\n" +
-	"\achanges\x18\f \x01(\v2 .kvasir.replica.v1.ChangesResultH\x00R\achangesB\b\n" +
+	"\achanges\x18\f \x01(\v2 .kvasir.replica.v1.ChangesResultH\x00R\achanges\x12<\n" +
+	"\apropose\x18\r \x01(\v2 .kvasir.replica.v1.ProposeResultH\x00R\aproposeB\b\n" +
 	"\x06result\"<\n" +
 	"\vLinkRequest\x12-\n" +
 	"\x05calls\x18\x01 \x03(\v2\x17.kvasir.replica.v1.CallR\x05calls\"B\n" +
@@ -2758,7 +3700,7 @@ func file_kvasir_replica_v1_replica_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_replica_v1_replica_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(Source)(0),           // 0: kvasir.replica.v1.Source
 	(Collect_Step)(0),     // 1: kvasir.replica.v1.Collect.Step
@@ -2766,71 +3708,93 @@ var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(*Apply)(nil),         // 3: kvasir.replica.v1.Apply
 	(*ApplyResult)(nil),   // 4: kvasir.replica.v1.ApplyResult
 	(*Read)(nil),          // 5: kvasir.replica.v1.Read
-	(*ReadResult)(nil),    // 6: kvasir.replica.v1.ReadResult
-	(*Scan)(nil),          // 7: kvasir.replica.v1.Scan
-	(*ScanResult)(nil),    // 8: kvasir.replica.v1.ScanResult
-	(*Digest)(nil),        // 9: kvasir.replica.v1.Digest
-	(*DigestNode)(nil),    // 10: kvasir.replica.v1.DigestNode
-	(*DigestResult)(nil),  // 11: kvasir.replica.v1.DigestResult
-	(*List)(nil),          // 12: kvasir.replica.v1.List
-	(*ListResult)(nil),    // 13: kvasir.replica.v1.ListResult
-	(*Collect)(nil),       // 14: kvasir.replica.v1.Collect
-	(*CollectResult)(nil), // 15: kvasir.replica.v1.CollectResult
-	(*Changes)(nil),       // 16: kvasir.replica.v1.Changes
-	(*Probe)(nil),         // 17: kvasir.replica.v1.Probe
-	(*Row)(nil),           // 18: kvasir.replica.v1.Row
-	(*ChangesResult)(nil), // 19: kvasir.replica.v1.ChangesResult
-	(*Held)(nil),          // 20: kvasir.replica.v1.Held
-	(*Cursor)(nil),        // 21: kvasir.replica.v1.Cursor
-	(*CursorResult)(nil),  // 22: kvasir.replica.v1.CursorResult
-	(*HeldResult)(nil),    // 23: kvasir.replica.v1.HeldResult
-	(*Ping)(nil),          // 24: kvasir.replica.v1.Ping
-	(*PingResult)(nil),    // 25: kvasir.replica.v1.PingResult
-	(*Call)(nil),          // 26: kvasir.replica.v1.Call
-	(*Reply)(nil),         // 27: kvasir.replica.v1.Reply
-	(*LinkRequest)(nil),   // 28: kvasir.replica.v1.LinkRequest
-	(*LinkResponse)(nil),  // 29: kvasir.replica.v1.LinkResponse
-	(*v1.Error)(nil),      // 30: kvasir.kv.v1.Error
+	(*RowQuery)(nil),      // 6: kvasir.replica.v1.RowQuery
+	(*RowPage)(nil),       // 7: kvasir.replica.v1.RowPage
+	(*ReadResult)(nil),    // 8: kvasir.replica.v1.ReadResult
+	(*Propose)(nil),       // 9: kvasir.replica.v1.Propose
+	(*Transaction)(nil),   // 10: kvasir.replica.v1.Transaction
+	(*Change)(nil),        // 11: kvasir.replica.v1.Change
+	(*ProposeResult)(nil), // 12: kvasir.replica.v1.ProposeResult
+	(*Scan)(nil),          // 13: kvasir.replica.v1.Scan
+	(*ScanResult)(nil),    // 14: kvasir.replica.v1.ScanResult
+	(*Digest)(nil),        // 15: kvasir.replica.v1.Digest
+	(*DigestNode)(nil),    // 16: kvasir.replica.v1.DigestNode
+	(*DigestResult)(nil),  // 17: kvasir.replica.v1.DigestResult
+	(*List)(nil),          // 18: kvasir.replica.v1.List
+	(*ListResult)(nil),    // 19: kvasir.replica.v1.ListResult
+	(*Collect)(nil),       // 20: kvasir.replica.v1.Collect
+	(*CollectResult)(nil), // 21: kvasir.replica.v1.CollectResult
+	(*Changes)(nil),       // 22: kvasir.replica.v1.Changes
+	(*Probe)(nil),         // 23: kvasir.replica.v1.Probe
+	(*Row)(nil),           // 24: kvasir.replica.v1.Row
+	(*ChangesResult)(nil), // 25: kvasir.replica.v1.ChangesResult
+	(*Held)(nil),          // 26: kvasir.replica.v1.Held
+	(*Cursor)(nil),        // 27: kvasir.replica.v1.Cursor
+	(*CursorResult)(nil),  // 28: kvasir.replica.v1.CursorResult
+	(*HeldResult)(nil),    // 29: kvasir.replica.v1.HeldResult
+	(*Ping)(nil),          // 30: kvasir.replica.v1.Ping
+	(*PingResult)(nil),    // 31: kvasir.replica.v1.PingResult
+	(*Call)(nil),          // 32: kvasir.replica.v1.Call
+	(*Reply)(nil),         // 33: kvasir.replica.v1.Reply
+	(*LinkRequest)(nil),   // 34: kvasir.replica.v1.LinkRequest
+	(*LinkResponse)(nil),  // 35: kvasir.replica.v1.LinkResponse
+	(*v1.Version)(nil),    // 36: kvasir.kv.v1.Version
+	(*v1.Error)(nil),      // 37: kvasir.kv.v1.Error
+	(*v1.Receipt)(nil),    // 38: kvasir.kv.v1.Receipt
 }
 var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	0,  // 0: kvasir.replica.v1.Apply.source:type_name -> kvasir.replica.v1.Source
 	2,  // 1: kvasir.replica.v1.Apply.entries:type_name -> kvasir.replica.v1.Entry
-	2,  // 2: kvasir.replica.v1.ScanResult.entries:type_name -> kvasir.replica.v1.Entry
-	10, // 3: kvasir.replica.v1.DigestResult.nodes:type_name -> kvasir.replica.v1.DigestNode
-	2,  // 4: kvasir.replica.v1.ListResult.entries:type_name -> kvasir.replica.v1.Entry
-	1,  // 5: kvasir.replica.v1.Collect.step:type_name -> kvasir.replica.v1.Collect.Step
-	17, // 6: kvasir.replica.v1.Changes.probes:type_name -> kvasir.replica.v1.Probe
-	18, // 7: kvasir.replica.v1.ChangesResult.rows:type_name -> kvasir.replica.v1.Row
-	3,  // 8: kvasir.replica.v1.Call.apply:type_name -> kvasir.replica.v1.Apply
-	5,  // 9: kvasir.replica.v1.Call.read:type_name -> kvasir.replica.v1.Read
-	7,  // 10: kvasir.replica.v1.Call.scan:type_name -> kvasir.replica.v1.Scan
-	24, // 11: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
-	9,  // 12: kvasir.replica.v1.Call.digest:type_name -> kvasir.replica.v1.Digest
-	12, // 13: kvasir.replica.v1.Call.list:type_name -> kvasir.replica.v1.List
-	14, // 14: kvasir.replica.v1.Call.collect:type_name -> kvasir.replica.v1.Collect
-	20, // 15: kvasir.replica.v1.Call.held:type_name -> kvasir.replica.v1.Held
-	21, // 16: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
-	16, // 17: kvasir.replica.v1.Call.changes:type_name -> kvasir.replica.v1.Changes
-	30, // 18: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
-	4,  // 19: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
-	6,  // 20: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
-	8,  // 21: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
-	25, // 22: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
-	11, // 23: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
-	13, // 24: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
-	15, // 25: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
-	23, // 26: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
-	22, // 27: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
-	19, // 28: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
-	26, // 29: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
-	27, // 30: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
-	28, // 31: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
-	29, // 32: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
-	32, // [32:33] is the sub-list for method output_type
-	31, // [31:32] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	6,  // 2: kvasir.replica.v1.Read.rows:type_name -> kvasir.replica.v1.RowQuery
+	7,  // 3: kvasir.replica.v1.ReadResult.rows:type_name -> kvasir.replica.v1.RowPage
+	11, // 4: kvasir.replica.v1.Propose.change:type_name -> kvasir.replica.v1.Change
+	6,  // 5: kvasir.replica.v1.Propose.query:type_name -> kvasir.replica.v1.RowQuery
+	10, // 6: kvasir.replica.v1.Propose.resolved:type_name -> kvasir.replica.v1.Transaction
+	36, // 7: kvasir.replica.v1.Change.version:type_name -> kvasir.kv.v1.Version
+	10, // 8: kvasir.replica.v1.Change.transaction:type_name -> kvasir.replica.v1.Transaction
+	11, // 9: kvasir.replica.v1.Change.parts:type_name -> kvasir.replica.v1.Change
+	37, // 10: kvasir.replica.v1.ProposeResult.failure:type_name -> kvasir.kv.v1.Error
+	36, // 11: kvasir.replica.v1.ProposeResult.version:type_name -> kvasir.kv.v1.Version
+	38, // 12: kvasir.replica.v1.ProposeResult.receipt:type_name -> kvasir.kv.v1.Receipt
+	7,  // 13: kvasir.replica.v1.ProposeResult.rows:type_name -> kvasir.replica.v1.RowPage
+	2,  // 14: kvasir.replica.v1.ScanResult.entries:type_name -> kvasir.replica.v1.Entry
+	16, // 15: kvasir.replica.v1.DigestResult.nodes:type_name -> kvasir.replica.v1.DigestNode
+	2,  // 16: kvasir.replica.v1.ListResult.entries:type_name -> kvasir.replica.v1.Entry
+	1,  // 17: kvasir.replica.v1.Collect.step:type_name -> kvasir.replica.v1.Collect.Step
+	23, // 18: kvasir.replica.v1.Changes.probes:type_name -> kvasir.replica.v1.Probe
+	24, // 19: kvasir.replica.v1.ChangesResult.rows:type_name -> kvasir.replica.v1.Row
+	3,  // 20: kvasir.replica.v1.Call.apply:type_name -> kvasir.replica.v1.Apply
+	5,  // 21: kvasir.replica.v1.Call.read:type_name -> kvasir.replica.v1.Read
+	13, // 22: kvasir.replica.v1.Call.scan:type_name -> kvasir.replica.v1.Scan
+	30, // 23: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
+	15, // 24: kvasir.replica.v1.Call.digest:type_name -> kvasir.replica.v1.Digest
+	18, // 25: kvasir.replica.v1.Call.list:type_name -> kvasir.replica.v1.List
+	20, // 26: kvasir.replica.v1.Call.collect:type_name -> kvasir.replica.v1.Collect
+	26, // 27: kvasir.replica.v1.Call.held:type_name -> kvasir.replica.v1.Held
+	27, // 28: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
+	22, // 29: kvasir.replica.v1.Call.changes:type_name -> kvasir.replica.v1.Changes
+	9,  // 30: kvasir.replica.v1.Call.propose:type_name -> kvasir.replica.v1.Propose
+	37, // 31: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
+	4,  // 32: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
+	8,  // 33: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
+	14, // 34: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
+	31, // 35: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
+	17, // 36: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
+	19, // 37: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
+	21, // 38: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
+	29, // 39: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
+	28, // 40: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
+	25, // 41: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
+	12, // 42: kvasir.replica.v1.Reply.propose:type_name -> kvasir.replica.v1.ProposeResult
+	32, // 43: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
+	33, // 44: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
+	34, // 45: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
+	35, // 46: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
+	46, // [46:47] is the sub-list for method output_type
+	45, // [45:46] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_replica_v1_replica_proto_init() }
@@ -2838,7 +3802,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 	if File_kvasir_replica_v1_replica_proto != nil {
 		return
 	}
-	file_kvasir_replica_v1_replica_proto_msgTypes[24].OneofWrappers = []any{
+	file_kvasir_replica_v1_replica_proto_msgTypes[30].OneofWrappers = []any{
 		(*Call_Apply)(nil),
 		(*Call_Read)(nil),
 		(*Call_Scan)(nil),
@@ -2849,8 +3813,9 @@ func file_kvasir_replica_v1_replica_proto_init() {
 		(*Call_Held)(nil),
 		(*Call_Cursor)(nil),
 		(*Call_Changes)(nil),
+		(*Call_Propose)(nil),
 	}
-	file_kvasir_replica_v1_replica_proto_msgTypes[25].OneofWrappers = []any{
+	file_kvasir_replica_v1_replica_proto_msgTypes[31].OneofWrappers = []any{
 		(*Reply_Apply)(nil),
 		(*Reply_Read)(nil),
 		(*Reply_Scan)(nil),
@@ -2861,6 +3826,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 		(*Reply_Held)(nil),
 		(*Reply_Cursor)(nil),
 		(*Reply_Changes)(nil),
+		(*Reply_Propose)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2868,7 +3834,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_replica_v1_replica_proto_rawDesc), len(file_kvasir_replica_v1_replica_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   28,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1020,7 +1020,10 @@ type Namespace struct {
 	// Each write of a key is a round of consensus, so writes can have conditions. It never changes.
 	Conditional bool `protobuf:"varint,19,opt,name=conditional,proto3" json:"conditional,omitempty"`
 	// Absent if the namespace keeps no log of changes.
-	Feed          *Feed `protobuf:"bytes,20,opt,name=feed,proto3" json:"feed,omitempty"`
+	Feed *Feed `protobuf:"bytes,20,opt,name=feed,proto3" json:"feed,omitempty"`
+	// Which part of a key is its partition key: tag, none or prefix:SEPARATOR:COUNT. Empty: the whole
+	// key. It never changes.
+	Partition     string `protobuf:"bytes,21,opt,name=partition,proto3" json:"partition,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1193,6 +1196,13 @@ func (x *Namespace) GetFeed() *Feed {
 		return x.Feed
 	}
 	return nil
+}
+
+func (x *Namespace) GetPartition() string {
+	if x != nil {
+		return x.Partition
+	}
+	return ""
 }
 
 // Feed says which changes of a namespace its replicas keep, for watches.
@@ -3144,7 +3154,7 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x123\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x1d.kvasir.topology.v1.CopyStateR\x05state\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x06R\x05since\"\xe1\x05\n" +
+	"\x05since\x18\x04 \x01(\x06R\x05since\"\xff\x05\n" +
 	"\tNamespace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\f\n" +
@@ -3168,7 +3178,8 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\treporting\x18\x11 \x01(\v2\x1d.kvasir.topology.v1.ReportingR\treporting\x123\n" +
 	"\x05audit\x18\x12 \x01(\x0e2\x1d.kvasir.topology.v1.AuditModeR\x05audit\x12 \n" +
 	"\vconditional\x18\x13 \x01(\bR\vconditional\x12,\n" +
-	"\x04feed\x18\x14 \x01(\v2\x18.kvasir.topology.v1.FeedR\x04feed\"w\n" +
+	"\x04feed\x18\x14 \x01(\v2\x18.kvasir.topology.v1.FeedR\x04feed\x12\x1c\n" +
+	"\tpartition\x18\x15 \x01(\tR\tpartition\"w\n" +
 	"\x04Feed\x12\x17\n" +
 	"\akeep_ms\x18\x01 \x01(\x04R\x06keepMs\x12\x1b\n" +
 	"\tkeys_only\x18\x02 \x01(\bR\bkeysOnly\x12\x14\n" +

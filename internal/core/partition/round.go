@@ -1,0 +1,193 @@
+package partition
+
+import (
+	"bytes"
+	"math"
+	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+)
+
+// MaxReplyBytes bounds the reply of a program that writes, since the ledger keeps it.
+const MaxReplyBytes = 1 << 20
+
+// Round is a Paxos round of a partition between the promises and the accept. It is used once.
+type Round struct {
+	Rule    Rule
+	HeadKey []byte
+	// Found has the head, with its payload.
+	Found caspaxos.Found
+	// Flushed is the ballot of a decided head whose rows a majority has stored, or 0.
+	Flushed hlc.Timestamp
+	// Rewrite asks for a new head even if nothing changes.
+	Rewrite bool
+	// Stored returns the greatest stored row of a majority, by rules 3 and 4. Its kind is 0 if there is none. It may then have been
+	// removed, up to the greatest promise of garbage collection.
+	Stored func(key []byte) (_ record.Record, promise hlc.Timestamp, _ error)
+	// Check returns an error if the ballot is too low for a row.
+	Check func(record.Record) error
+	// Index is kept from round to round, and must be reset after one that is not decided.
+	Index *LedgerIndex
+
+	ballot  record.Version
+	carried Rows
+	head    *caspaxos.State
+	rows    map[string]*roundRow
+	// touched are the rows of the current change, and sizeBytes is about the size of the new head and the replies.
+	touched   []*roundRow
+	sizeBytes int
+	err       error
+}
+
+// roundRow is a row that a round has read.
+type roundRow struct {
+	*caspaxos.State
+	// carried has the key, and the rest if the head that was found carries the row.
+	carried   Row
+	found     caspaxos.Found
+	sizeBytes int
+}
+
+// Proposal is the result of a round.
+type Proposal struct {
+	// Head and Outcomes are as in caspaxos.Found.Propose.
+	Head     record.Record
+	Outcomes []caspaxos.Outcome
+	// Rows are those of the head that was found, with the new ones over them.
+	Rows Rows
+	// Reclaims is set if the round writes no new value.
+	Reclaims bool
+}
+
+// Propose is caspaxos.Found.Propose for the rows of a partition. Errors are those of Stored and Check, or record.ErrCorrupt.
+func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p Proposal, err error) {
+	if r.carried, err = DecodeRows(r.Found.Record.Payload); err != nil {
+		return p, err
+	}
+	r.ballot, r.rows, r.sizeBytes = versions[len(versions)-1], map[string]*roundRow{}, r.carried.BytesAfter(r.Flushed)
+	r.Index.continueAt(r.Found.Forgotten)
+	r.Found.Earlier = r.earlier
+	r.head = r.Found.State(r.ballot.Time.Millis())
+	p.Outcomes = make([]caspaxos.Outcome, len(changes))
+	for i := 0; i < len(changes) && r.err == nil; i++ {
+		if r.sizeBytes > caspaxos.MaxRoundBytes || i > 0 && r.Found.Enough != nil && r.Found.Enough() {
+			p.Outcomes[i].Verdict = caspaxos.Postponed
+		} else {
+			p.Outcomes[i] = r.execute(&changes[i], versions[i])
+		}
+	}
+	written, values := r.written()
+	if p.Rows = r.carried; r.err != nil || len(written) == 0 && !r.head.Changed() && r.Found.Decided && !r.Rewrite {
+		return p, r.err
+	}
+	p.Head, p.Reclaims = r.head.Record(r.ballot, math.MaxInt), !values || r.Found.NoRoom == caspaxos.DiskFull
+	if page, ok := r.spill(&p.Head); ok {
+		written = append(written, page)
+	}
+	slices.SortFunc(written, func(a, b Row) int { return bytes.Compare(a.Key, b.Key) })
+	p.Rows = merge(r.carried, written, always)
+	p.Head = p.Head.WithRows(r.encode(p.Rows))
+	return p, nil
+}
+
+func (r *Round) execute(c *caspaxos.Change, version record.Version) caspaxos.Outcome {
+	o := r.head.Execute(c, version, r.state, MaxReplyBytes)
+	for _, row := range r.touched {
+		if row.Changed() {
+			size := len(row.carried.Key) + record.MaxHeaderLen + row.SizeBytes()
+			r.sizeBytes, row.sizeBytes = r.sizeBytes+size-row.sizeBytes, size
+		}
+	}
+	r.touched, r.sizeBytes = r.touched[:0], r.sizeBytes+len(o.Reply)
+	return o
+}
+
+// state is the caspaxos.Rows of the partition.
+func (r *Round) state(key []byte) *caspaxos.State {
+	row := r.rows[string(key)]
+	if row == nil {
+		if bytes.Equal(key, r.HeadKey) {
+			return r.head
+		}
+		if p, shared := r.Rule.Of(key); !shared || !bytes.Equal(p, ofReserved(r.HeadKey)) {
+			return nil
+		}
+		if row = r.load(bytes.Clone(key)); r.err != nil {
+			return nil
+		}
+		r.rows[string(key)], r.err = row, r.Check(row.found.Record)
+	}
+	r.touched = append(r.touched, row)
+	return row.State
+}
+
+// read returns the record of a row as it was found (rule 2).
+func (r *Round) read(key []byte) (rec record.Record, forgotten hlc.Timestamp, carried Row) {
+	carried, ok := r.carried.Find(key)
+	switch {
+	case r.err != nil:
+	case ok:
+		rec, r.err = carried.Decode()
+	default:
+		rec, forgotten, r.err = r.Stored(key)
+	}
+	return rec, forgotten, carried
+}
+
+func (r *Round) load(key []byte) *roundRow {
+	row := &roundRow{found: caspaxos.Found{Logged: r.Found.Logged, Resolved: r.Found.Resolved, NoRoom: r.Found.NoRoom}}
+	f := &row.found
+	if f.Record, f.Forgotten, row.carried = r.read(key); f.Record.Ledger != nil {
+		f.Forgotten = f.Record.Ledger.Forgotten
+	}
+	f.Decided, row.carried.Key = !r.undecided(row.carried), key
+	row.State = f.State(r.ballot.Time.Millis())
+	return row
+}
+
+// undecided reports whether a carried row may not have taken effect yet, and so has to be written again (rule 8).
+func (r *Round) undecided(row Row) bool {
+	return !r.Found.Decided && row.Record != nil && row.Time() == r.Found.Record.Version.Time && !r.Rule.Reserves(row.Key) && !mutant.On("undecided-rows-not-rewritten")
+}
+
+// written returns the rows that get the ballot of this round, and whether one of them is a new value.
+func (r *Round) written() (rows Rows, values bool) {
+	for _, row := range r.carried {
+		if r.undecided(row) {
+			r.state(row.Key)
+		}
+	}
+	for _, row := range r.rows {
+		if !row.Changed() && row.found.Decided {
+			continue
+		}
+		rec := row.Record(r.ballot, 0)
+		next := Row{Key: row.carried.Key, Record: record.Encode(rec)}
+		if r.Found.Logged {
+			note := row.Note(rec)
+			if !row.found.Decided && !mutant.On("note-not-inherited") {
+				note.Inherit(row.carried.Note)
+			}
+			next.Note = note.Encode()
+		}
+		rows, values = append(rows, next), values || row.Changed() && row.SizeBytes() > 0
+	}
+	return rows, values
+}
+
+// encode returns the payload of the new head: the rows that a majority may not have stored (rule 5).
+func (r *Round) encode(rows Rows) []byte {
+	b := make([]byte, 0, rows.BytesAfter(r.Flushed))
+	for _, row := range rows {
+		if row.Time() != r.ballot.Time {
+			if row.Note = nil; row.Time() <= r.Flushed || mutant.On("rows-not-carried") {
+				continue
+			}
+		}
+		b = row.Append(b)
+	}
+	return b
+}

@@ -1,0 +1,42 @@
+package topology
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+)
+
+// HasPartitions reports whether a namespace has a partition rule, so that vnodes may differ widely in size and load.
+func (t *Topology) HasPartitions() bool {
+	return t.Level >= LevelPartitions && slices.ContainsFunc(t.Namespaces, func(ns Namespace) bool { return ns.Partition.Groups() })
+}
+
+// HasHeads reports whether keys of the namespace can share their Paxos rounds: see package partition.
+func (ns *Namespace) HasHeads() bool { return ns.Conditional && ns.Partition.Groups() }
+
+// IsRow reports whether a key is written by the rounds of a partition's head, and has none of its own.
+func (ns *Namespace) IsRow(key []byte) bool {
+	if !ns.HasHeads() {
+		return false
+	}
+	_, shared := ns.Partition.Of(key)
+	return shared && !ns.Partition.IsHead(key)
+}
+
+// ErrNoPartition is the error of a scan in reverse whose keys do not share a partition.
+func (ns *Namespace) ErrNoPartition() error {
+	advice := "use a prefix that includes the partition key"
+	if !ns.Partition.Groups() {
+		advice = "use a namespace that was created with --partition"
+	}
+	return Refuse(Invalid, "NOT_ONE_PARTITION", fmt.Sprintf("a scan in reverse must stay within one partition, and in namespace %s %s: %s", ns.Name, ns.Partition.Describe(), advice), "field", "reverse")
+}
+
+// RegisterOf returns the key whose Paxos rounds write a key: the head of its partition, or the key itself.
+func (ns *Namespace) RegisterOf(key []byte) []byte {
+	if p, shared := ns.Partition.Of(key); shared {
+		return partition.HeadKey(p)
+	}
+	return key
+}

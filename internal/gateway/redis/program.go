@@ -1,0 +1,228 @@
+package redis
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// program is what a step runs. If its keys share a partition, or are one key, it runs within a Paxos round, at the node that has those
+// rounds. Otherwise it runs here, as an optimistic transaction.
+type program struct {
+	commands [][][]byte
+	// multi is set for EXEC, which has watches, and replies with an array.
+	multi   bool
+	watches []watch
+}
+
+func (c *call) asProgram() *program { return &program{commands: [][][]byte{c.args}} }
+
+func (p *program) run(s *step) error {
+	for _, w := range p.watches {
+		now, err := s.rows.get(w.key)
+		if err != nil && !errors.Is(err, client.ErrNotFound) {
+			return err
+		}
+		if !w.holds(now) {
+			s.nullArray()
+			return nil
+		}
+	}
+	if p.multi {
+		s.array(len(p.commands))
+	}
+	for _, args := range p.commands {
+		def := s.outer.commands.find(args)
+		if def == nil { // a node of a later version knows it
+			return errNotInRound
+		}
+		if err := s.do(def, args, &s.reply); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// fitsRound reports whether a program should run within a round. Reads of declared keys need none.
+// REQUIRES: the user has the right to it.
+func (c *call) fitsRound(p *program, ns *topology.Namespace, keys [][]byte, writes bool) bool {
+	scripts := false
+	for _, args := range p.commands {
+		def := c.commands.find(args)
+		if scripts = scripts || def.isScript(); !def.isScript() && !def.forScripts() || def.channels && !writes {
+			return false // it needs the connection, or other rights
+		}
+	}
+	if _, shared := ns.Partition.OfAll(keys); shared {
+		return writes || scripts
+	}
+	return writes && len(keys) == 1 && (c.cfg.Topology().Level >= topology.LevelFields || scripts && c.hasTransactions())
+}
+
+var errNotInRound = errors.New("the program cannot run within a round")
+
+// inRound runs a program within a round, and returns a step with its result. After errNotInRound, nothing was written.
+func (c *call) inRound(ctx context.Context, p *program, ns *topology.Namespace, keys [][]byte, writes bool) (*step, client.Receipt, error) {
+	result, receipt, err := c.cfg.Run(ctx, ns, keys, p.encode(c.reply.three), !writes)
+	_, shared := ns.Partition.OfAll(keys)
+	if e := kverror.AsError(err); err != nil && e.Reason == kverror.ReasonOutcomeUnknown {
+		return nil, client.Receipt{}, errors.Join(err, client.ErrOutcomeUnknown)
+	} else if err != nil && (shared || ctx.Err() != nil) {
+		return nil, client.Receipt{}, err
+	} else if result == nil { // the client library may find a node that is better off
+		return nil, client.Receipt{}, errNotInRound
+	}
+	in := decoder{b: result}
+	outcome, s := in.number(), &step{outer: c, reply: reply{three: c.reply.three}}
+	if s.b = in.word(); outcome == programFailed {
+		return nil, client.Receipt{}, refusal("%s", s.b)
+	}
+	for n := in.number(); n > 0 && !in.bad; n-- {
+		if s.written = append(s.written, in.word()); !shared {
+			s.written = keys
+		}
+	}
+	for len(in.b) > 0 {
+		m := heldMessage{&pubsub.Message{NamespaceId: ns.ID, Channel: in.word(), Payload: in.word()}, int(in.number()) - 1}
+		m.CountOnly = c.caller.Use(c.cfg.Topology(), "Publish", c.namespace, m.Channel, topology.Write) != nil // for the audit log, mostly
+		s.held = append(s.held, m)
+	}
+	return s, client.Receipt{N: int(receipt.GetN()), Needed: int(receipt.GetNeeded()), Version: versionOf(receipt)}, nil
+}
+
+func versionOf(r *kvv1.Receipt) client.Version {
+	return client.Version{Timestamp: r.GetVersion().GetTimestamp(), Incarnation: r.GetVersion().GetIncarnation()}
+}
+
+// Interpreter runs programs within the rounds of a node, which needs no port for Redis. Rights were checked where they came from.
+type Interpreter struct{ server Server }
+
+// NewInterpreter returns an interpreter. The arguments are as in Config.
+func NewInterpreter(topology func() *topology.Topology, hub *pubsub.Hub, scripts *script.Engine) *Interpreter {
+	return &Interpreter{Server{cfg: Config{Topology: topology, Hub: hub, Scripts: scripts}, commands: newTable()}}
+}
+
+// Run runs a program that was passed to Config.Run, and returns the result for that.
+func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte, tx Tx) (_ caspaxos.Verdict, result []byte) {
+	p, three, ok := decodeProgram(encoded)
+	if !ok {
+		return caspaxos.Declined, nil
+	}
+	rows := &roundRows{tx: tx}
+	s := &step{outer: &call{conn: &conn{Server: &i.server, ctx: ctx, namespace: namespace, three: three}}, rows: rows, round: rows, reply: reply{three: three}}
+	failure := p.run(s)
+	switch err := cmp.Or(rows.err, failure); {
+	case err == errNotInRound:
+		return caspaxos.Declined, nil
+	case err != nil:
+		return caspaxos.Aborted, appendWord([]byte{programFailed}, []byte(err.Error()))
+	}
+	written := distinct(s.written)
+	result = binary.AppendUvarint(appendWord([]byte{programRan}, s.b), uint64(len(written)))
+	for _, key := range written {
+		if !tx.InPartition(key) {
+			key = nil // it is the only one
+		}
+		result = appendWord(result, key)
+	}
+	for _, m := range s.held {
+		result = binary.AppendUvarint(appendWord(appendWord(result, m.Channel), m.Payload), uint64(m.at+1))
+	}
+	return caspaxos.Applied, result
+}
+
+// Programs and their results consist of uvarints, and of words, which are bytes after their length. Records keep results.
+//
+//	program  flags, count of watches, each: key, has value, timestamp, incarnation, expiry; then each command: count, words
+//	result   outcome, reply or error; count of written keys, each as a word; then each message: channel, payload, 1 + place in the reply
+const (
+	programRan = iota
+	programFailed
+
+	flagThree, flagMulti = 1, 2
+)
+
+func flag(set bool, bit uint64) uint64 {
+	if set {
+		return bit
+	}
+	return 0
+}
+
+func appendWord(b, word []byte) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(word))), word...)
+}
+
+func (p *program) encode(three bool) []byte {
+	b := binary.AppendUvarint(binary.AppendUvarint(make([]byte, 0, 128), flag(three, flagThree)|flag(p.multi, flagMulti)), uint64(len(p.watches)))
+	for _, w := range p.watches {
+		b = appendWord(b, w.key)
+		for _, n := range [...]uint64{flag(w.was.Value != nil, 1), w.was.Receipt.Version.Timestamp, w.was.Receipt.Version.Incarnation, millisOf(w.was.ExpiresAt)} {
+			b = binary.AppendUvarint(b, n)
+		}
+	}
+	for _, args := range p.commands {
+		b = binary.AppendUvarint(b, uint64(len(args)))
+		for _, a := range args {
+			b = appendWord(b, a)
+		}
+	}
+	return b
+}
+
+func decodeProgram(b []byte) (p program, three, ok bool) {
+	in := decoder{b: b}
+	flags := in.number()
+	for n := in.number(); n > 0 && !in.bad; n-- {
+		w := watch{key: in.word()}
+		if in.number() != 0 {
+			w.was.Value = []byte{}
+		}
+		w.was.Receipt.Version, w.was.ExpiresAt = client.Version{Timestamp: in.number(), Incarnation: in.number()}, timeOf(in.number())
+		p.watches = append(p.watches, w)
+	}
+	for len(in.b) > 0 {
+		args := make([][]byte, max(min(in.number(), uint64(len(b))), 1))
+		for i := range args {
+			args[i] = in.word()
+		}
+		p.commands = append(p.commands, args)
+	}
+	p.multi = flags&flagMulti != 0
+	return p, flags&flagThree != 0, !in.bad && flags&^(flagThree|flagMulti) == 0
+}
+
+// decoder takes parts off an encoding. Once something is missing, bad is set and all parts are empty.
+type decoder struct {
+	b   []byte
+	bad bool
+}
+
+func (in *decoder) number() uint64 {
+	v, n := binary.Uvarint(in.b)
+	if n <= 0 {
+		*in = decoder{bad: true}
+		return 0
+	}
+	in.b = in.b[n:]
+	return v
+}
+
+func (in *decoder) word() (word []byte) {
+	n := in.number()
+	if n > uint64(len(in.b)) {
+		*in = decoder{bad: true}
+		return nil
+	}
+	word, in.b = in.b[:n:n], in.b[n:]
+	return word
+}

@@ -1,0 +1,238 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// A head is flushed with the next accept once it has flushBytes of rows, or after flushInterval. It is flushed by itself after idleAfter
+// without a change, and above maxUnflushedBytes: the next head would have to carry all that once more.
+const (
+	flushBytes        = 1 << 10
+	maxUnflushedBytes = 64 << 10
+	flushInterval     = 100 * time.Millisecond
+	idleAfter         = 50 * time.Millisecond
+	// maxPrunes allows for one round that only gets a new ballot. If other nodes keep the head open, it is theirs to prune.
+	maxPrunes = 2
+)
+
+// decidedHead has the rows of a decided head. A majority has stored those up to flushed.
+type decidedHead struct {
+	ballot  record.Version
+	rows    partition.Rows
+	flushed hlc.Timestamp
+}
+
+// entries returns the rows that are not flushed, as they are stored.
+func (h decidedHead) entries() ([]*replicav1.Entry, error) {
+	rows, err := h.rows.Stamped(h.ballot, h.flushed)
+	return topology.Convert(rows, func(row partition.Row) *replicav1.Entry { return &replicav1.Entry{Key: row.Key, Record: row.Record} }), err
+}
+
+// headState is what a proposer knows of its partition. Losing it costs only time.
+type headState struct {
+	decidedHead
+	ns    *topology.Namespace
+	vnode uint32
+	open  bool
+	index partition.LedgerIndex
+	// flushing gets the result of the flush that is under way by itself.
+	flushing  chan flushResult
+	flushedAt time.Time
+	// failure is that of the last flush. rewrite is set if it needs a newer ballot.
+	failure error
+	rewrite bool
+	prunes  int
+}
+
+type flushResult struct {
+	ballot hlc.Timestamp
+	err    error
+}
+
+func (h *headState) unflushedBytes() int { return h.rows.BytesAfter(h.flushed) }
+
+func (h *headState) note(f flushResult) {
+	if h.failure, h.rewrite = f.err, reasonOf(f.err) == kverror.ReasonBelowPromise; f.err == nil || mutant.On("failed-flush-counts") {
+		h.flushed = max(h.flushed, f.ballot)
+	}
+}
+
+// flushRows returns when a majority has stored the rows of a head (rule 6).
+func (c *Coordinator) flushRows(r *run, ns *topology.Namespace, vnode uint32, head decidedHead, skipCopies bool) error {
+	entries, err := head.entries()
+	if err != nil || len(entries) == 0 {
+		return err
+	}
+	return retryOnStaleEpoch(r, func() error {
+		t := c.cfg.Fence.Topology()
+		now := t.NamespaceByID(ns.ID)
+		if now == nil {
+			return kverror.AsError(topology.ErrNamespaceNotFound(ns.Name))
+		}
+		w, err := c.newWrite(writeJob{
+			topology: t, namespace: now, vnode: vnode, goals: now.Writes(quorum.Spec{}), hints: now.Hints, run: r, entries: entries,
+			source: replicav1.Source_SOURCE_FIRST_HAND, decided: true, reclaims: true, skipCopies: skipCopies,
+		})
+		if err != nil {
+			return err
+		}
+		w.send()
+		return w.wait()
+	})
+}
+
+func (r *proposer) startFlush() {
+	h, done := r.head, make(chan flushResult, 1)
+	h.flushing, h.flushedAt = done, time.Now()
+	head, vnode := h.decidedHead, h.vnode
+	r.c.detach(func(own *run) {
+		done <- flushResult{head.ballot.Time, r.c.flushRows(own, h.ns, vnode, head, false)}
+		r.wake()
+	})
+}
+
+// pollFlush notes the result of the flush in the background, if that has ended.
+func (r *proposer) pollFlush() {
+	if h := r.head; len(h.flushing) > 0 {
+		h.note(<-h.flushing)
+		h.flushing = nil
+	}
+}
+
+// acceptAndFlush is accept. If a flush of the last head is due, its rows go with the new one, and share its message and its sync.
+func (o *paxosRound) acceptAndFlush() error {
+	h, p := o.head, o.prepare
+	due := h.unflushedBytes() >= flushBytes || time.Since(h.flushedAt) >= flushInterval
+	// Rows below the promise of garbage collection would have each further round refused, too. Copies for reports get no accepts.
+	if !due || o.refused > 0 || h.rewrite || h.flushing != nil || len(p.topology.Copies(p.vnode, p.namespace.ID)) > 0 {
+		return o.accept()
+	}
+	rows, err := h.entries()
+	if err == nil {
+		err = o.accept(rows...)
+	}
+	if err == nil || mutant.On("failed-flush-counts") {
+		h.flushed, h.flushedAt = h.ballot.Time, time.Now()
+	}
+	return err
+}
+
+// awaitRoom returns when the head, if there is one, is small enough for another round.
+func (r *proposer) awaitRoom() error {
+	for h := r.head; h != nil; r.wait(r.deadline) {
+		switch r.pollFlush(); {
+		case h.unflushedBytes() <= maxUnflushedBytes || h.rewrite:
+			return nil
+		case r.err() != nil:
+			return r.err()
+		case h.failure != nil:
+			err := h.failure
+			h.failure = nil
+			return err
+		case h.flushing == nil:
+			r.startFlush()
+		}
+	}
+	return nil
+}
+
+// whileIdle waits for changes while the head, if there is one, is open. If none comes, it flushes the head, and returns the change that
+// prunes it (rule 7). After a failure the head stays open, until the next change, a scan or anti-entropy finds it.
+func (r *proposer) whileIdle() (prune *keyChange) {
+	h := r.head
+	if h == nil || !h.open || mutant.On("heads-stay-open") {
+		return nil
+	}
+	for idleAt := time.Now().Add(idleAfter); r.c.queues.empty(r.at, &r.run); {
+		switch r.pollFlush(); {
+		case h.prunes == maxPrunes:
+			return nil
+		case time.Now().Before(idleAt):
+			r.wait(idleAt)
+		case h.flushing != nil:
+			r.wait(time.Now().Add(requestTimeout))
+		case h.unflushedBytes() == 0 || h.rewrite:
+			h.prunes++
+			return &keyChange{Change: caspaxos.Change{Key: []byte(r.at.key)}, deadline: time.Now().Add(time.Second), answer: func(decision, error) {}}
+		case h.failure != nil:
+			return nil
+		default:
+			r.startFlush()
+		}
+	}
+	h.prunes = 0
+	return nil
+}
+
+// flushBeforeAnswer flushes the head if a change asks for that, or if copies for reports must have its writes (rule 14).
+func (o *paxosRound) flushBeforeAnswer() error {
+	h, p, applied, asked := o.head, o.prepare, false, false
+	for i, c := range o.changes {
+		applied, asked = applied || !c.ReadOnly && o.outcomes[i].Verdict == caspaxos.Applied, asked || c.flush
+	}
+	copies := len(p.topology.Copies(p.vnode, p.namespace.ID)) > 0 && !mutant.On("copies-get-rows-later")
+	switch {
+	case !h.open && applied:
+		return o.sendToLearners() // or anti-entropy would find each head missing there
+	case !asked && !(applied && copies):
+		return nil
+	}
+	// A read must not wait for copies. But then its flush does not let the head drop rows.
+	result := flushResult{h.ballot.Time, o.c.flushRows(&o.run, h.ns, h.vnode, h.decidedHead, !applied)}
+	if !applied {
+		result.ballot = 0
+	}
+	h.note(result)
+	return result.err
+}
+
+// flushHead returns when a majority has stored all rows of a partition that were decided before.
+func (c *Coordinator) flushHead(r *run, ns *topology.Namespace, head []byte) error {
+	_, err := c.awaitRead(r, c.cfg.Fence.Topology(), ns, head, &keyChange{Change: caspaxos.Change{Verb: caspaxos.Run, ReadOnly: true}, flush: true})
+	return err
+}
+
+// flushHeads flushes the open heads that may carry keys of the scan (rule 13). A majority has each decided head or a later one.
+func (s *scan) flushHeads(ns *topology.Namespace) error {
+	list := &scan{
+		c: s.c, run: s.run, ns: ns, vnodes: s.vnodes, req: &kvv1.ScanRequest{KeysOnly: true}, mode: topology.RepairOff, page: &kvv1.ScanResponse{},
+		room: firstPageRecords, roomBytes: usualPageBytes, heads: true,
+	}
+	list.start, list.end = ns.Partition.HeadRange(s.start, s.end)
+	return list.readPage()
+}
+
+// flushListed takes the place of merge in a scan of heads.
+func (s *scan) flushListed(parts []*part) error {
+	var heads [][]byte
+	for _, p := range parts {
+		heads = append(heads, topology.Convert(p.entries, (*replicav1.Entry).GetKey)...)
+	}
+	heads = partition.KeysQuery(0, heads...).Keys
+	errs := make([]error, len(heads))
+	s.run.each(len(heads), func(r *run, i int) { errs[i] = s.c.flushHead(r, s.ns, heads[i]) })
+	s.last = s.bound(parts)
+	s.done = s.last == nil
+	return cmp.Or(errs...)
+}
+
+// FlushHeads returns when a majority has stored all rows of a vnode that were decided before.
+func (c *Coordinator) FlushHeads(ctx context.Context, ns *topology.Namespace, vnode uint32) error {
+	if !ns.HasHeads() {
+		return nil
+	}
+	return (&scan{c: c, run: c.ownGoroutine(ctx), vnodes: []uint32{vnode}}).flushHeads(ns)
+}
