@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -37,7 +38,9 @@ type linear struct {
 	running sync.WaitGroup
 	// events numbers the beginnings and ends of operations, because several happen at the same virtual time.
 	events atomic.Int64
-	mu     struct {
+	// counted has the greatest count of the bursts that a client was told.
+	counted atomic.Int64
+	mu      struct {
 		sync.Mutex
 		histories map[string][]porcupine.Operation // by key
 		groups    map[string][]porcupine.Operation
@@ -63,6 +66,9 @@ func (r *run) startLinear() *linear {
 	settings := &adminv1.NamespaceSettings{N: &n, Conditional: &yes}
 	if r.cfg.feeds() {
 		settings.FeedMs = new(uint64(linearFeed.Milliseconds()))
+	}
+	if r.cfg.partitioned() {
+		settings.Partition = new("tag")
 	}
 	var err error
 	for range 5 { // a process may be about to answer
@@ -103,7 +109,11 @@ func (r *run) startLinear() *linear {
 	}
 	for i := range linearLocks {
 		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0x10c4+uint64(i)))
-		l.running.Go(func() { l.lock(rng, fmt.Sprint("lock", i/2)) })
+		l.running.Go(func() { l.lock(rng, fmt.Sprint("lock", i/2, [...]string{"", "{b}"}[i/2])) })
+	}
+	for i := 0; i < burstClients && r.cfg.partitioned(); i++ {
+		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0xb057+uint64(i)))
+		l.running.Go(func() { l.burst(rng, i) })
 	}
 	return l
 }
@@ -120,7 +130,9 @@ func (l *linear) end() {
 	}
 }
 
-func linearKey(i int) string { return fmt.Sprint("key", i) }
+func linearKey(i int) string {
+	return fmt.Sprint("key", i, [linearKeys]string{"{a}", "{a}", "{b}", ""}[i])
+}
 
 // write makes one operation after the other. Mostly it uses any node, so that several coordinators write a key at the
 // same time.
@@ -222,6 +234,9 @@ func (l *linear) ask(ctx context.Context, c kvv1.KVServiceClient, key string, w 
 	when := l.condition(key, w)
 	switch w.verb {
 	case "get":
+		if id := at.GetRequestId(); id[len(id)-1] == '0' && strings.HasSuffix(key, "}") && l.r.cfg.partitioned() {
+			return l.getByScan(ctx, c, key)
+		}
 		var r *kvv1.GetResponse
 		r, err = c.Get(ctx, &kvv1.GetRequest{Namespace: linearSpace, Key: []byte(key)})
 		receipt, a.found, a.value = r.GetReceipt(), r.GetFound(), string(r.GetValue())

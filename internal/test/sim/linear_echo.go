@@ -14,7 +14,7 @@ import (
 func (l *linear) echo(rng *rand.Rand, client string) {
 	nodes := l.r.linearNodes()
 	for n := 0; !l.stop.Load(); n++ {
-		key, at := fmt.Sprintf("quiet%s.%d", client, n), l.attempt(rng)
+		key, at := fmt.Sprintf("quiet%s.%d%s", client, n, [...]string{"", "{a}", "{q" + client + "}"}[n%3]), l.attempt(rng)
 		w := linearWrite{verb: "append", name: fmt.Sprintf("%s.%d,", client, n)}
 		if first := l.doAs(at, rng, nodes, key, w); first.verdict != "done" {
 			continue

@@ -61,12 +61,12 @@ func (l *linear) transact(rng *rand.Rand, client string) {
 	seen := map[string]linearAnswer{}
 	for n := 0; !l.stop.Load(); n++ {
 		time.Sleep(time.Until(time.Now().Truncate(beat).Add(beat)) + time.Duration(rng.ExpFloat64()*float64(3*time.Millisecond)))
-		group := fmt.Sprint("group", time.Now().Truncate(groupLasts).Unix(), ".")
+		group := groupAt(time.Now())
 		var q groupRequest
 		reads := rng.IntN(5) < 2
 		for _, i := range rng.Perm(groupKeys)[:[]int{1, 2, 2, 3}[rng.IntN(4)]] {
 			w := linearWrite{verb: []string{"append", "append", "append", "append", "check", "delete"}[rng.IntN(6)], name: fmt.Sprintf("%s.%d,", client, n)}
-			switch known := seen[fmt.Sprint(group, i)]; {
+			switch known := seen[groupKey(group, i)]; {
 			case reads:
 				w = linearWrite{verb: "get"}
 			case w.verb != "check" && rng.IntN(6) > 0:
@@ -80,7 +80,7 @@ func (l *linear) transact(rng *rand.Rand, client string) {
 		if a := l.doInGroup(rng, group, q); reads && a.verdict == "done" {
 			for i, w := range q {
 				if w.verb != "" {
-					seen[fmt.Sprint(group, i)] = a.keys[i]
+					seen[groupKey(group, i)] = a.keys[i]
 				}
 			}
 		}
@@ -137,7 +137,7 @@ func (l *linear) askGroup(ctx context.Context, c kvv1.KVServiceClient, group str
 	var keys [][]byte
 	var ops []*kvv1.BatchOperation
 	for _, i := range order {
-		key, w := fmt.Sprint(group, i), q[i]
+		key, w := groupKey(group, i), q[i]
 		op := &kvv1.BatchOperation{Key: []byte(key), Check: w.verb == "check", Delete: w.verb == "delete", Append: w.verb == "append", Condition: l.condition(key, w)}
 		if op.Append {
 			op.Value = []byte(w.name)
@@ -145,6 +145,9 @@ func (l *linear) askGroup(ctx context.Context, c kvv1.KVServiceClient, group str
 		keys, ops = append(keys, op.Key), append(ops, op)
 	}
 	a.verdict = "done"
+	if _, shared := tagRule.OfAll(keys); shared && l.r.cfg.partitioned() && q[order[0]].verb == "get" && order[0] != 0 {
+		return l.scanGroup(ctx, c, group, order)
+	}
 	if q[order[0]].verb == "get" {
 		r, err := c.GetAll(ctx, &kvv1.GetAllRequest{Namespace: linearSpace, Keys: keys})
 		for j, v := range r.GetValues() {

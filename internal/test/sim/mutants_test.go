@@ -79,6 +79,17 @@ var mutants = []struct{ name, what, faults string }{
 	{"lock-not-looked-at", "a get returns the old value of a locked key, whatever became of the transaction", ""},
 	{"given-up-unmarked", "a transaction is given up without a refusal at a key", ""},
 	{"leftovers-stay", "nobody ends locks and marks of keys that are not touched again", ""},
+
+	{"head-not-overlaid", "a read of a partition ignores the rows in its head", ""},
+	{"rows-of-one-replica", "stored rows are read from one replica", ""},
+	{"rows-not-carried", "a new head drops rows that are not flushed", ""},
+	{"failed-flush-counts", "a head drops rows whose flush has failed", ""},
+	{"heads-stay-open", "the head of a quiet partition is never pruned", ""},
+	{"ledger-pages-ignored", "a request runs again once it has left the ledger of the head", ""},
+	{"rows-not-repaired", "anti-entropy leaves the rows of partitions out", ""},
+	{"head-not-logged", "the writes of a partition leave no rows in the log of changes", ""},
+	{"scan-without-flush", "a scan over partitions misses the rows in open heads", ""},
+	{"copies-get-rows-later", "a write of a partition is acknowledged before copies for reports have its rows", sim.Reporting},
 }
 
 // testedMutants are planted bugs that a run rarely finds, with the tests that do. Most break rules of
@@ -141,6 +152,14 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"feed-begin", "a log that was trimmed is read like a whole one", "feed", "TestShortLogsAreListed"},
 	{"feed-order", "a list is read before the logs close its time", "feed", "TestWritesDuringAList"},
 	{"feed-passes-locks", "a watermark passes a transaction that has locked a key", "changelog", "TestDecided"},
+	{"rows-before-head", "rows count that were read before the head was found", "coordinator", "TestRowsAreReadAfterTheHead"},
+	{"rows-above-head", "rows of a later round are mixed with those of the head", "coordinator", "TestRowsOfLaterRoundsAreNotMixedIn"},
+	{"undecided-head-flushed", "the rows of a head are stored before it is decided", "coordinator", "TestOnlyDecidedRowsAreStored"},
+	{"flush-below-promise", "a flush is accepted below the promise of garbage collection", "coordinator", "TestAFlushBelowThePromiseGetsANewBallot"},
+	{"undecided-rows-not-rewritten", "a round carries undecided rows with their old ballot", "partition", "TestFeedModel"},
+	{"undecided-rows-read", "a read returns rows of a head that one replica has accepted", "coordinator", "TestUndecidedRowsAreSettledBeforeTheyAreRead"},
+	{"note-not-inherited", "a note does not name the undecided rounds before the last", "partition", "TestFeedModel"},
+	{"forwarded-as-new", "a change whose proposer did not answer counts as never sent", "coordinator", "TestAProposerThatDoesNotAnswer"},
 }
 
 const envMutant = "KVASIR_MUTANT"
