@@ -34,6 +34,7 @@ var kinds = []kind{
 	{name: "kill-orch", minority: true, hits: killOrchestrator, heals: healPatience},
 	{name: "kill-all", hits: killAll, heals: healPatience},
 	{name: "wipe", minority: true, losesData: true, hits: wipe, heals: 2 * time.Minute},
+	{name: "move", minority: true, hits: movePartitions, heals: 2 * time.Minute},
 	{name: "pause", minority: true, hits: pause, heals: healPatience},
 	{name: "full-disk", minority: true, hits: fullDisk, heals: healPatience},
 	{name: "cut", minority: true, hits: cutOff(true, true), heals: healPatience},

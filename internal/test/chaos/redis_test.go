@@ -123,7 +123,7 @@ func (w *redisWorkers) count(r *redisClient, worker, which int) {
 // lock takes a lock and holds it for a while, which may be longer than it lasts.
 func (w *redisWorkers) lock(ctx context.Context, r *redisClient, worker int, rng *rand.Rand) {
 	which := rng.IntN(lockCount)
-	l, name, me := &w.locks[which], fmt.Sprint("redis-lock", which), fmt.Sprintf("%d-%d", worker, rng.Uint64())
+	l, name, me := &w.locks[which], fmt.Sprint("redis-lock", which, tagOf(which)), fmt.Sprintf("%d-%d", worker, rng.Uint64())
 	began := time.Now()
 	reply, _, err := r.do("set", name, me, "nx", "px", strconv.FormatInt(lockTTL.Milliseconds(), 10))
 	took := time.Since(began)

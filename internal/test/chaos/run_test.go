@@ -47,6 +47,7 @@ type run struct {
 	memory     *memoryWatch
 	accounting *accounting
 	bank       *bank
+	history    *partitionHistory
 	watchers   *watchers
 }
 
@@ -90,6 +91,8 @@ func (r *run) all(dir string) (err error) {
 	wg.Go(func() { r.accounting.run(loading, r.plan.seed) })
 	workers := &redisWorkers{world: r.world, accounting: r.accounting}
 	wg.Go(func() { workers.run(loading, r.plan.seed) })
+	r.history = &partitionHistory{world: r.world, clients: r.accounting.clients}
+	wg.Go(func() { r.history.run(loading, r.plan.seed) })
 	r.bank = &bank{world: r.world, clients: r.accounting.clients}
 	wg.Go(func() { r.bank.run(loading, r.plan.seed) })
 	wg.Go(func() { r.watchers.run(loading, r.plan.seed) })
@@ -217,7 +220,7 @@ func (r *run) check(ctx context.Context) error {
 		r.log.say("these nodes do not repair by themselves: reads do it")
 		how = client.RepairBlocking
 	}
-	if err := errors.Join(r.readAll(ctx, how), errors.Join(r.accounting.check(ctx), r.bank.check(ctx))); err != nil {
+	if err := errors.Join(r.readAll(ctx, how), errors.Join(r.accounting.check(ctx), r.bank.check(ctx), r.history.check())); err != nil {
 		return err
 	}
 	r.watchers.check(ctx)
