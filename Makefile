@@ -25,7 +25,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-large bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-large bench-partitions bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -189,6 +189,10 @@ bench-large: build ## Measure data that is larger than memory, beside PostgreSQL
 	@ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || { apt-get update >/dev/null && RUNLEVEL=1 apt-get install -y --no-install-recommends postgresql >/dev/null; }
 	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && $(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3
 	@sh $(PEERS)/../measured.sh $@-$(SIZE) $(BIN)/peers/bench-peers large -pictures docs/reference/pictures/large-$(SIZE) $(foreach o,RECORDS VALUES MEMORY BLOBS DURATION SYSTEMS PARTS DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
+
+bench-partitions: build ## Measure scans, transactions and scripts within partitions beside etcd, and a large partition (PARTS=scans,transactions,scripts,before,large ROWS=10000000 ROUNDS=3 DURATION=3s BEFORE=other-bin DIR=on-a-disk)
+	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && $(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3
+	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers partitions -picture docs/reference/pictures/partitions.png $(foreach o,PARTS ROWS ROUNDS DURATION BEFORE DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
 
 bench-feed: build ## Measure what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back (PARTS=puts,watches,latency,return DURATION=4s ROUNDS=3 WATCHES=1000 CHANGES=1000000 AWAY=1h DIR=on-a-disk)
 	@echo "building etcd into $(BIN)/peers/ (the first time this takes a few minutes) ..."

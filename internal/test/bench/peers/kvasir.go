@@ -228,3 +228,29 @@ func (k *kvasir) stop() error {
 	}
 	return err
 }
+
+// repair runs a round of anti-entropy on all nodes. After a restart, that reads all records of the node.
+func (k *kvasir) repair(ctx context.Context) error {
+	if err := k.command(ctx, "repair", "start"); err != nil {
+		return err
+	}
+	var before [replicas]float64
+	for first, waiting := true, true; waiting; first = false {
+		waiting = false
+		for i := range replicas {
+			m, err := k.metrics(ctx, i)
+			if err != nil {
+				return err
+			}
+			rounds := m["kvasir_repair_rounds_total"]
+			if first {
+				before[i] = rounds
+			}
+			waiting = waiting || rounds == before[i]
+		}
+		if err := rest(ctx, time.Second); err != nil {
+			return err
+		}
+	}
+	return nil
+}

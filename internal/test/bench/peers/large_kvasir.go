@@ -30,7 +30,7 @@ type largeKvasir struct {
 func (r *largeKvasir) measure(ctx context.Context) error {
 	parts := map[string]func(context.Context) error{
 		"gets": r.gets, "workloads": r.workloads, "reload": r.reload,
-		"restart": r.chore("restart", r.restart), "repair": r.chore("repair", r.repair), "backup": r.chore("backup", r.backup),
+		"restart": r.chore("restart", r.restart), "repair": r.chore("repair", r.cluster.repair), "backup": r.chore("backup", r.backup),
 		"replace": r.chore("replace", r.replace), "move": r.chore("move", r.move),
 	}
 	if err := r.load(ctx); err != nil {
@@ -226,32 +226,6 @@ func (r *largeKvasir) underSteadyLoad(ctx context.Context, name string, task fun
 }
 
 func (r *largeKvasir) restart(ctx context.Context) error { return r.cluster.restart(ctx, "node3") }
-
-// repair runs a round of anti-entropy on all nodes. After a restart, that reads all records of the node.
-func (r *largeKvasir) repair(ctx context.Context) error {
-	if err := r.cluster.command(ctx, "repair", "start"); err != nil {
-		return err
-	}
-	var before [replicas]float64
-	for first, waiting := true, true; waiting; first = false {
-		waiting = false
-		for i := range replicas {
-			m, err := r.cluster.metrics(ctx, i)
-			if err != nil {
-				return err
-			}
-			rounds := m["kvasir_repair_rounds_total"]
-			if first {
-				before[i] = rounds
-			}
-			waiting = waiting || rounds == before[i]
-		}
-		if err := rest(ctx, time.Second); err != nil {
-			return err
-		}
-	}
-	return nil
-}
 
 func (r *largeKvasir) backup(ctx context.Context) error {
 	target := filepath.Join(r.cluster.dir, "backup") // deleted with the cluster

@@ -1,7 +1,8 @@
 // Command bench-peers compares Kvasir to similar systems, with the same workloads, sizes of values and load
 // generator. Each system has three replicas on this machine, and is used through its own client library. The
 // command starts all servers itself, one system at a time, and leaves no process and no file behind. With the
-// argument feed it measures feeds and watches instead, and with large data that does not fit into memory.
+// argument feed it measures feeds and watches instead, with large data that does not fit into memory, and with
+// partitions those.
 //
 // It is a separate module, so that Kvasir does not depend on the other systems. The file of each system shows
 // which of its settings are not the defaults.
@@ -53,6 +54,9 @@ func run(ctx context.Context, args []string) error {
 	}
 	if len(args) > 0 && args[0] == largeCommand {
 		return measureLarge(ctx, args[1:])
+	}
+	if len(args) > 0 && args[0] == partitionsCommand {
+		return measurePartitions(ctx, args[1:])
 	}
 	cfg, err := parse(args)
 	if err != nil {

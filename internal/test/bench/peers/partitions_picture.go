@@ -1,0 +1,47 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+
+	"gonum.org/v1/plot"
+	"gonum.org/v1/plot/plotter"
+	"gonum.org/v1/plot/plotutil"
+	"gonum.org/v1/plot/vg"
+)
+
+// comparison has the operations per second of both systems in one load.
+type comparison struct {
+	name         string
+	kvasir, etcd float64
+}
+
+// drawComparisons writes a picture with a pair of bars for each comparison, if there is any.
+func drawComparisons(path string, all []comparison) error {
+	if len(all) == 0 {
+		return nil
+	}
+	const width = 16
+	p, names := plot.New(), make([]string, len(all))
+	p.Title.Text, p.X.Label.Text = "Within one partition of a conditional namespace", "operations per second"
+	for i, system := range []string{"Kvasir", "etcd"} {
+		var values plotter.Values
+		var texts plotter.XYLabels
+		for y, c := range all {
+			rate := [...]float64{c.kvasir, c.etcd}[i]
+			names[y], values = c.name, append(values, rate)
+			texts.XYs, texts.Labels = append(texts.XYs, plotter.XY{X: rate, Y: float64(y)}), append(texts.Labels, system+" "+number(rate))
+		}
+		bars, err1 := plotter.NewBarChart(values, width)
+		labels, err2 := plotter.NewLabels(texts)
+		if err := errors.Join(err1, err2); err != nil {
+			return fmt.Errorf("cannot draw %s: %w", path, err)
+		}
+		bars.Horizontal, bars.Offset, bars.Color, bars.LineStyle.Width = true, vg.Length(width/2-i*width), plotutil.DarkColors[2+i], 0
+		labels.Offset = vg.Point{X: 4, Y: bars.Offset - 4}
+		p.Add(bars, labels)
+	}
+	p.NominalY(names...)
+	p.X.Max *= 1.1
+	return p.Save(22*vg.Centimeter, 9*vg.Centimeter, path)
+}
