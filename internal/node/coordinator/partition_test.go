@@ -373,10 +373,10 @@ func TestAnOpenHeadFollowsItsNamespace(t *testing.T) {
 			return &topologyv1.Mutation{Kind: &topologyv1.Mutation_UpdateNamespace{UpdateNamespace: &topologyv1.UpdateNamespace{Namespace: ns}}}
 		})...)
 		c.publish(1, 2)
+		_, err = c.nodes[2].put("p/z", "v", "") // it has not heard of the swap
+		wantError(t, err, codes.NotFound, "NAMESPACE_NOT_FOUND")
 		if _, err := c.nodes[1].coord.Put(t.Context(), &kvv1.PutRequest{Namespace: "other", Key: []byte("p/y")}); err != nil {
 			t.Errorf("under the new name: %v", err)
 		}
-		_, err = c.nodes[2].put("p/z", "v", "") // it has not heard of the swap
-		wantError(t, err, codes.NotFound, "NAMESPACE_NOT_FOUND")
 	})
 }
