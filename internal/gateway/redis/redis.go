@@ -1,6 +1,7 @@
 // Package redis is the Redis gateway: it serves strings, counters, expiries, transactions, scripts and channels over RESP,
 // the Redis serialization protocol. It accesses records through the client library, and runs scripts and transactions
-// within Paxos rounds where it can. It refuses a command that is atomic in Redis if the namespace cannot make it atomic, and it never emulates other data types.
+// within Paxos rounds where it can. It refuses a command that is atomic in Redis if the namespace cannot make it atomic, and it
+// never emulates other data types.
 package redis
 
 import (

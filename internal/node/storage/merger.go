@@ -114,7 +114,7 @@ func (c *cursor) park() {
 type vnodeMerger struct {
 	base    *pebble.Iterator
 	cursors []*cursor
-	// scout finds the first records of all vnodes. It has limits instead of bounds for each, which would make it search every level anew.
+	// scout finds the first records of all vnodes. It has limits instead of bounds for each, which would make it search every level again.
 	scout *pebble.Iterator
 	// Cursors and their bytes are cut from larger allocations.
 	spare []cursor
