@@ -65,7 +65,7 @@ func TestSteps(t *testing.T) {
 				case "finished":
 					f.Resolved = func(record.Transaction) bool { return true }
 				}
-				next, outcomes := f.Propose([]record.Version{ballot}, []caspaxos.Change{c})
+				next, outcomes, _ := f.Propose([]record.Version{ballot}, []caspaxos.Change{c})
 				if got := verdicts[outcomes[0].Verdict]; got != words[2] {
 					t.Fatalf("step %d, %q, ends as %s", i+1, step, got)
 				}
@@ -83,7 +83,7 @@ func TestSteps(t *testing.T) {
 // Only one replica may have the promise by which a key without a record has forgotten. Others could still lock the key.
 func TestForgottenWithoutARecord(t *testing.T) {
 	f := caspaxos.Found{Full: true, Decided: true, Forgotten: at(5).Time}
-	next, outcomes := f.Propose([]record.Version{at(9)}, []caspaxos.Change{{Step: caspaxos.Abort, Transaction: record.Transaction{ID: 1, Since: at(2).Time}}})
+	next, outcomes, _ := f.Propose([]record.Version{at(9)}, []caspaxos.Change{{Step: caspaxos.Abort, Transaction: record.Transaction{ID: 1, Since: at(2).Time}}})
 	if outcomes[0].Verdict != caspaxos.RequestForgotten || next.Kind == 0 || next.Ledger.Forgotten != at(5).Time {
 		t.Errorf("%+v is written for %+v", next, outcomes[0])
 	}
@@ -93,7 +93,7 @@ func TestExpiredValuesAreNotLocked(t *testing.T) {
 	old := value("old", at(1))
 	old.ExpiresAt = now
 	f := caspaxos.Found{Record: old, Full: true, Decided: true}
-	next, _ := f.Propose([]record.Version{at(9)}, []caspaxos.Change{{Step: caspaxos.Lock, Verb: caspaxos.Check, Transaction: record.Transaction{ID: 1, Since: 1}}})
+	next, _, _ := f.Propose([]record.Version{at(9)}, []caspaxos.Change{{Step: caspaxos.Lock, Verb: caspaxos.Check, Transaction: record.Transaction{ID: 1, Since: 1}}})
 	if !next.Locked() || next.IsLive(now) {
 		t.Errorf("the record is %+v", next)
 	}
@@ -104,7 +104,7 @@ func TestMarksAreBounded(t *testing.T) {
 	for i := range 100 {
 		id := record.Transaction{ID: uint64(i + 1), Since: rec.Version.Time}
 		lock := caspaxos.Change{Transaction: id, Step: caspaxos.Lock, Verb: caspaxos.Delete, Secondaries: [][]byte{fmt.Appendf(nil, "%4000d", i)}}
-		rec, _ = caspaxos.Found{Record: rec, Full: true}.Propose([]record.Version{at(2*i + 2), at(2*i + 3)}, []caspaxos.Change{lock, {Transaction: id, Step: caspaxos.Resolve, Version: at(2*i + 2)}})
+		rec, _, _ = caspaxos.Found{Record: rec, Full: true}.Propose([]record.Version{at(2*i + 2), at(2*i + 3)}, []caspaxos.Change{lock, {Transaction: id, Step: caspaxos.Resolve, Version: at(2*i + 2)}})
 	}
 	if n := rec.CommitRecordBytes(); n < caspaxos.MaxCommitRecordBytes || n > caspaxos.MaxCommitRecordBytes+4100 {
 		t.Errorf("marks take %d bytes", n)

@@ -176,7 +176,7 @@ func (m *model) decide(s state, j int) {
 		found.Record.Ledger = &ledger
 	}
 	found.Decided = found.Decided || m.refuseEarly
-	next, outcomes := found.Propose([]record.Version{version(w.ballot)}, []caspaxos.Change{change})
+	next, outcomes, _ := found.Propose([]record.Version{version(w.ballot)}, []caspaxos.Change{change})
 	if outcomes[0].Verdict != caspaxos.Applied {
 		m.wrong = "an append is refused"
 		return

@@ -44,15 +44,9 @@ func (f Found) requests() record.Requests {
 // to be written, and the outcomes are final. Otherwise they are final once a majority has accepted the record.
 //
 // versions has the version of each change, in ascending order. All are greater than that of the record that was found. The last one is
-// the ballot that a majority has promised.
+// the ballot that a majority has promised. note is the encoded note for the log of changes, if there is such a log.
 // REQUIRES: f.Full, or not f.NeedsValue(changes).
-func (f Found) Propose(versions []record.Version, changes []Change) (next record.Record, outcomes []Outcome) {
-	next, outcomes, _ = f.ProposeWithNote(versions, changes)
-	return next, outcomes
-}
-
-// ProposeWithNote is Propose, and also returns the encoded note for the log of changes, if there is such a log.
-func (f Found) ProposeWithNote(versions []record.Version, changes []Change) (next record.Record, outcomes []Outcome, note []byte) {
+func (f Found) Propose(versions []record.Version, changes []Change) (next record.Record, outcomes []Outcome, note []byte) {
 	ballot := versions[len(versions)-1]
 	s := f.State(ballot.Time.Millis())
 	own := func(key []byte) *State {

@@ -56,7 +56,7 @@ func TestChanges(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			tc.change.MaxValue, tc.change.ID, tc.change.Since = 4, 1, 1
 			f := caspaxos.Found{Record: tc.found, Full: true, Decided: true}
-			next, out := f.Propose([]record.Version{at(9)}, []caspaxos.Change{tc.change})
+			next, out, _ := f.Propose([]record.Version{at(9)}, []caspaxos.Change{tc.change})
 			if out[0].Verdict != tc.verdict || out[0].Number != tc.number {
 				t.Errorf("outcome = %+v, want verdict %d and number %d", out[0], tc.verdict, tc.number)
 			}
@@ -83,7 +83,7 @@ func TestJoinedChanges(t *testing.T) {
 	put := func(id int, when caspaxos.When, text string) caspaxos.Change {
 		return caspaxos.Change{Verb: caspaxos.Put, When: when, Value: []byte(text), Transaction: record.Transaction{ID: uint64(id), Since: 1}}
 	}
-	next, out := caspaxos.Found{Full: true, Decided: true}.Propose([]record.Version{at(1), at(2), at(3)},
+	next, out, _ := caspaxos.Found{Full: true, Decided: true}.Propose([]record.Version{at(1), at(2), at(3)},
 		[]caspaxos.Change{put(1, caspaxos.IfAbsent, "a"), put(2, caspaxos.IfAbsent, "b"), put(3, caspaxos.IfPresent, "c")})
 	var got []string
 	for _, o := range out {
@@ -100,7 +100,7 @@ func TestJoinedChanges(t *testing.T) {
 func TestRequestsAreForgotten(t *testing.T) {
 	f := caspaxos.Found{Full: true, Decided: true}
 	for i := range caspaxos.MaxRequests + 5 {
-		next, _ := f.Propose([]record.Version{at(i + 1)}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Transaction: record.Transaction{ID: uint64(i + 1), Since: at(i+1).Time - 1}}})
+		next, _, _ := f.Propose([]record.Version{at(i + 1)}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Transaction: record.Transaction{ID: uint64(i + 1), Since: at(i+1).Time - 1}}})
 		f = caspaxos.Found{Record: next, Full: true, Decided: true, Forgotten: next.Ledger.Forgotten}
 	}
 	if n := f.Record.Ledger.Requests.Len(); n != caspaxos.MaxRequests || f.Forgotten != at(5).Time {
@@ -109,12 +109,12 @@ func TestRequestsAreForgotten(t *testing.T) {
 	again := caspaxos.Change{Verb: caspaxos.Add, By: 1, Sent: true}
 	for id, want := range map[int]caspaxos.Verdict{3: caspaxos.RequestForgotten, 6: caspaxos.Applied} {
 		again.ID, again.Since = uint64(id), at(id).Time-1
-		if next, out := f.Propose([]record.Version{at(900)}, []caspaxos.Change{again}); out[0].Verdict != want || next.Kind != 0 {
+		if next, out, _ := f.Propose([]record.Version{at(900)}, []caspaxos.Change{again}); out[0].Verdict != want || next.Kind != 0 {
 			t.Errorf("request %d again: %+v, writes %v", id, out[0], next)
 		}
 	}
 	later := record.Version{Time: hlc.At(now + caspaxos.KeepRequests.Milliseconds() + 1), Incarnation: 1}
-	next, _ := f.Propose([]record.Version{later}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Transaction: record.Transaction{ID: 1e6, Since: later.Time - 1}}})
+	next, _, _ := f.Propose([]record.Version{later}, []caspaxos.Change{{Verb: caspaxos.Add, By: 1, Transaction: record.Transaction{ID: 1e6, Since: later.Time - 1}}})
 	if n := next.Ledger.Requests.Len(); n != 1 {
 		t.Errorf("after %s %d requests are left, want the last one", time.Duration(caspaxos.KeepRequests), n)
 	}
@@ -123,7 +123,7 @@ func TestRequestsAreForgotten(t *testing.T) {
 // TestSettle: to write a key again does not change the version that clients know.
 func TestSettle(t *testing.T) {
 	f := caspaxos.Found{Record: value("a", at(1)), Full: true}
-	next, out := f.Propose([]record.Version{at(9)}, []caspaxos.Change{{Verb: caspaxos.Settle}})
+	next, out, _ := f.Propose([]record.Version{at(9)}, []caspaxos.Change{{Verb: caspaxos.Settle}})
 	if next.Version != at(9) || next.Written() != at(1) || out[0].Version != at(1) || string(next.Payload) != "a" {
 		t.Errorf("the record is %v, written as %s; outcome %+v", next, next.Written(), out[0])
 	}
@@ -134,12 +134,12 @@ func TestSettle(t *testing.T) {
 func TestRefusalOfASentRequest(t *testing.T) {
 	f := caspaxos.Found{Record: value("a", at(5)), Full: true, Decided: true}
 	put := caspaxos.Change{Verb: caspaxos.Put, When: caspaxos.IfAbsent, Value: []byte("b"), Transaction: record.Transaction{ID: 1, Since: 1}, Sent: true}
-	next, out := f.Propose([]record.Version{at(9)}, []caspaxos.Change{put})
+	next, out, _ := f.Propose([]record.Version{at(9)}, []caspaxos.Change{put})
 	if out[0].Verdict != caspaxos.ConditionFailed || next.Version != at(9) || next.Ledger.Requests.Len() != 1 || next.Written() != at(5) {
 		t.Fatalf("outcome %+v, writes %v", out[0], next)
 	}
 	f.Record = next
-	if _, out := f.Propose([]record.Version{at(10)}, []caspaxos.Change{put}); out[0].Verdict != caspaxos.ConditionFailed || !out[0].Repeated {
+	if _, out, _ := f.Propose([]record.Version{at(10)}, []caspaxos.Change{put}); out[0].Verdict != caspaxos.ConditionFailed || !out[0].Repeated {
 		t.Errorf("the request once more: %+v", out[0])
 	}
 }
@@ -192,8 +192,8 @@ func TestRecordsKeepOnlySmallReplies(t *testing.T) {
 		reads := []caspaxos.Change{{Verb: caspaxos.Run, Sent: true, Transaction: record.Transaction{ID: 1, Since: 1}, Program: func(*caspaxos.Tx) (caspaxos.Verdict, []byte) {
 			return caspaxos.Applied, make([]byte, size)
 		}}}
-		next, first := caspaxos.Found{}.Propose([]record.Version{at(1)}, reads)
-		_, again := caspaxos.Found{Record: next}.Propose([]record.Version{at(2)}, reads)
+		next, first, _ := caspaxos.Found{}.Propose([]record.Version{at(1)}, reads)
+		_, again, _ := caspaxos.Found{Record: next}.Propose([]record.Version{at(2)}, reads)
 		if len(first[0].Reply) != size || !again[0].Repeated || again[0].Verdict != want || len(next.Fields) > 100 {
 			t.Errorf("a reply of %d bytes leaves %d, and is repeated with verdict %d", size, len(next.Fields), again[0].Verdict)
 		}

@@ -127,7 +127,7 @@ type schedule struct {
 func (s *schedule) round(k *register, c caspaxos.Change, cleanup bool) caspaxos.Outcome {
 	s.millis++
 	f := caspaxos.Found{Record: k.rec, Full: true, Decided: true, Forgotten: k.rec.Ledger.Forgotten, Resolved: func(record.Transaction) bool { return cleanup }}
-	next, outcomes := f.Propose([]record.Version{{Time: hlc.At(s.millis)}}, []caspaxos.Change{c})
+	next, outcomes, _ := f.Propose([]record.Version{{Time: hlc.At(s.millis)}}, []caspaxos.Change{c})
 	if next.Kind != 0 {
 		k.rec = next
 	}

@@ -347,7 +347,7 @@ func (o *paxosRound) propose() {
 	if o.found.Record.CommitRecordBytes() > 0 {
 		o.found.Resolved = o.c.resolved.has
 	}
-	o.next, o.outcomes, o.note = o.found.ProposeWithNote(o.versions, o.asked)
+	o.next, o.outcomes, o.note = o.found.Propose(o.versions, o.asked)
 	if o.next.Kind != 0 && !o.found.Decided && o.found.Record.Kind != 0 {
 		o.prepare.trace.add(kvv1.TraceEvent_KIND_SETTLED, "", "only some replicas had version %s", o.found.Record.Version)
 	}
