@@ -140,7 +140,7 @@ func (f *frame) scan(c *replicav1.Call, op *replicav1.Scan) (*replicav1.Reply, e
 	var err error
 	if op.GetOpenHeads() {
 		err = f.cfg.Store.ScanOpenHeads(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), visit)
-	} else if len(vnodes) == 1 && !op.GetChecksum() { // a move, which asks for a checksum, yields to other work
+	} else if len(vnodes) == 1 && (op.GetDigest() || op.GetReverse()) { // a client scans a partition; all other scans yield to requests
 		keys := storage.Range{Place: storage.Place{Namespace: op.GetNamespace(), Vnode: vnodes[0]}, Start: op.GetStart(), End: op.GetEnd(), Reverse: op.GetReverse()}
 		err = f.cfg.Store.ScanRange(keys, func(key, rec []byte) bool { return visit(vnodes[0], key, rec) })
 	} else {
