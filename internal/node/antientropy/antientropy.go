@@ -104,12 +104,20 @@ func (r *Repairer) throttle(ctx context.Context, bytes int) error {
 }
 
 // throttleTreeReads waits for the bytes that were read for Merkle trees since its last call. After a start that is everything the
-// node stores.
+// node stores. After the load of a large partition it is many minutes, so Start ends the wait.
 func (r *Repairer) throttleTreeReads(ctx context.Context) {
 	read := r.cfg.Store.Trees.BytesRead()
-	due := read - r.treeBytesCharged
+	due := int(read - r.treeBytesCharged)
 	r.treeBytesCharged = read
-	r.throttle(ctx, int(due)) // fails when ctx ends, which Run sees
+	for due > 0 && !r.requested() && r.throttle(ctx, min(due, r.limiter.Burst())) == nil {
+		due -= r.limiter.Burst()
+	}
+}
+
+func (r *Repairer) requested() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.mu.requested
 }
 
 // Start ends a pause and begins a round at once, without waiting between vnodes.

@@ -116,3 +116,25 @@ func TestReadingForTreesIsPaced(t *testing.T) {
 		}
 	})
 }
+
+func TestStartDoesNotWaitForEarlierReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, memory, stable(1))
+		defer g.close()
+		m := g.members[0]
+		m.repairer = antientropy.New(antientropy.Config{
+			Self: 1, Store: m.store, Fence: replica.NewFence(g.topology), Peers: m, Logger: slog.New(slog.DiscardHandler), Metrics: prometheus.NewRegistry(),
+			Clock: func() hlc.Timestamp { return 1 }, Cycle: time.Second, BytesPerSecond: 1 << 20,
+		})
+		for i := range 10 { // each time, the leaf is read again
+			m.plant(map[string]record.Record{fmt.Sprint("key", i): value(1, strings.Repeat("x", 1<<20))})
+			if _, err := m.store.Trees.Spans(t.Context(), storage.Place{Namespace: 1}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.AfterFunc(3*time.Second, m.repairer.Start)
+		if g.run(10 * time.Second); m.repairer.Status().Rounds < 2 {
+			t.Error("the round that was started has not ended")
+		}
+	})
+}
