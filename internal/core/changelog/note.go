@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/varint"
 )
 
 // Write is a change of a key as clients see it.
@@ -114,7 +115,7 @@ func (n Note) Encode() []byte {
 		for _, v := range [...]uint64{uint64(w.At), uint64(w.Version.Time), w.Version.Incarnation, uint64(w.Kind)<<1 | uint64(flag(w.Found, 1)), uint64(w.ExpiresAt)} {
 			b = binary.AppendUvarint(b, v)
 		}
-		b = appendBytes(b, w.Value)
+		b = varint.AppendBytes(b, w.Value)
 	}
 	return b
 }
@@ -125,17 +126,17 @@ func decodeNote(b []byte) (n Note, _ error) {
 	if len(b) == 0 {
 		return n, errBadNote
 	}
-	in := reader{b: b[1:]}
-	for left := in.number(); left > 0 && !in.bad; left-- {
-		n.After = append(n.After, hlc.Timestamp(in.number()))
+	in := varint.Reader{Rest: b[1:]}
+	for left := in.Number(); left > 0 && !in.Bad; left-- {
+		n.After = append(n.After, hlc.Timestamp(in.Number()))
 	}
-	for len(in.b) > 0 {
-		w := Write{At: hlc.Timestamp(in.number()), Version: record.Version{Time: hlc.Timestamp(in.number()), Incarnation: in.number()}}
-		kind := in.number()
-		w.Kind, w.Found, w.ExpiresAt, w.Value = record.Kind(kind>>1), kind&1 != 0, int64(in.number()), in.bytes()
+	for len(in.Rest) > 0 {
+		w := Write{At: hlc.Timestamp(in.Number()), Version: record.Version{Time: hlc.Timestamp(in.Number()), Incarnation: in.Number()}}
+		kind := in.Number()
+		w.Kind, w.Found, w.ExpiresAt, w.Value = record.Kind(kind>>1), kind&1 != 0, int64(in.Number()), in.Bytes()
 		n.Writes = append(n.Writes, w)
 	}
-	if n.inRecord = b[0]&noteInRecord != 0; in.bad || len(n.After) < 2 || n.inRecord && len(n.Writes) == 0 {
+	if n.inRecord = b[0]&noteInRecord != 0; in.Bad || len(n.After) < 2 || n.inRecord && len(n.Writes) == 0 {
 		return Note{}, errBadNote
 	}
 	return n, nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/varint"
 )
 
 const (
@@ -124,7 +125,7 @@ var ErrCorrupt = errors.New("corrupt row of a log")
 func (r *Row) AppendContent(dst []byte) []byte {
 	flags := flag(r.Late, flagLate) | flag(r.Restored, flagRestored) | flag(r.WithoutValue, flagWithoutValue)
 	dst = append(binary.BigEndian.AppendUint16(append(dst, format, flags), r.Slots), r.Need)
-	return record.Append(appendBytes(binary.AppendUvarint(dst, uint64(r.Lock)), r.Note), r.Record)
+	return record.Append(varint.AppendBytes(binary.AppendUvarint(dst, uint64(r.Lock)), r.Note), r.Record)
 }
 
 // Decode returns the row that has some content. It aliases its arguments. The error is ErrCorrupt.
@@ -132,14 +133,14 @@ func Decode(vnode uint32, at hlc.Timestamp, key, content []byte) (*Row, error) {
 	if len(content) < 5 || content[0] != format {
 		return nil, fmt.Errorf("%w: key %q", ErrCorrupt, key)
 	}
-	flags, in := content[1], reader{b: content[5:]}
+	flags, in := content[1], varint.Reader{Rest: content[5:]}
 	r := &Row{
 		Vnode: vnode, Time: at, Key: key, Slots: binary.BigEndian.Uint16(content[2:]), Need: content[4],
 		Late: flags&flagLate != 0, Restored: flags&flagRestored != 0, WithoutValue: flags&flagWithoutValue != 0,
-		Lock: hlc.Timestamp(in.number()), Note: in.bytes(),
+		Lock: hlc.Timestamp(in.Number()), Note: in.Bytes(),
 	}
 	var err error
-	if r.Record, err = record.Decode(in.b); err == nil && r.Note != nil {
+	if r.Record, err = record.Decode(in.Rest); err == nil && r.Note != nil {
 		_, err = decodeNote(r.Note)
 	}
 	if err != nil {
@@ -153,35 +154,4 @@ func flag(set bool, bit byte) byte {
 		return bit
 	}
 	return 0
-}
-
-func appendBytes(dst, b []byte) []byte {
-	return append(binary.AppendUvarint(dst, uint64(len(b))), b...)
-}
-
-// reader takes parts off an encoding. Once something is missing, bad is set and all parts are zero.
-type reader struct {
-	b   []byte
-	bad bool
-}
-
-func (in *reader) number() uint64 {
-	v, n := binary.Uvarint(in.b)
-	if n <= 0 {
-		in.b, in.bad = nil, true
-		return 0
-	}
-	in.b = in.b[n:]
-	return v
-}
-
-// bytes returns nil for none.
-func (in *reader) bytes() (b []byte) {
-	switch n := in.number(); {
-	case n > uint64(len(in.b)):
-		in.b, in.bad = nil, true
-	case n > 0:
-		b, in.b = in.b[:n:n], in.b[n:]
-	}
-	return b
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/varint"
 )
 
 func second(n int64) hlc.Timestamp { return hlc.At(n * 1000) }
@@ -217,7 +218,7 @@ func TestContent(t *testing.T) {
 		{"restored", Row{Record: rec, Restored: true}, "\x01\x02\x00\x00\x00\x00\x00"},
 		{"without value", Row{Record: rec, WithoutValue: true}, "\x01\x04\x00\x00\x00\x00\x00"},
 		{"slots and lock", Row{Record: plain(1, "v"), Slots: 0x8001, Need: 9, Lock: 300}, "\x01\x00\x80\x01\x09\xac\x02\x00"},
-		{"note", Row{Record: noted.Record, Note: noted.Note}, "\x01\x00\x00\x00\x00\x00" + string(appendBytes(nil, noted.Note))},
+		{"note", Row{Record: noted.Record, Note: noted.Note}, "\x01\x00\x00\x00\x00\x00" + string(varint.AppendBytes(nil, noted.Note))},
 	} {
 		content := test.header + string(record.Encode(test.row.Record))
 		if got := test.row.AppendContent([]byte("before")); string(got) != "before"+content {
@@ -239,7 +240,7 @@ func TestContent(t *testing.T) {
 func TestDecodeRefuses(t *testing.T) {
 	const header = "\x01\x00\x00\x00\x00"
 	rec := string(record.Encode(plain(1, "v")))
-	note := func(b string) string { return header + "\x00" + string(appendBytes(nil, []byte(b))) + rec }
+	note := func(b string) string { return header + "\x00" + string(varint.AppendBytes(nil, []byte(b))) + rec }
 	if _, err := Decode(0, 0, nil, []byte(note("\x00\x02\x01\x01"))); err != nil {
 		t.Fatalf("the shortest note: %v", err)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/core/varint"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -81,18 +82,18 @@ func (c *call) inRound(ctx context.Context, p *program, ns *topology.Namespace, 
 	} else if result == nil { // the client library may find a node that is better off
 		return nil, client.Receipt{}, errNotInRound
 	}
-	in := decoder{b: result}
-	outcome, s := in.number(), &step{outer: c, reply: reply{three: c.reply.three}}
-	if s.b = in.word(); outcome == programFailed {
+	in := varint.Reader{Rest: result}
+	outcome, s := in.Number(), &step{outer: c, reply: reply{three: c.reply.three}}
+	if s.b = in.Bytes(); outcome == programFailed {
 		return nil, client.Receipt{}, refusal("%s", s.b)
 	}
-	for n := in.number(); n > 0 && !in.bad; n-- {
-		if s.written = append(s.written, in.word()); !shared {
+	for n := in.Number(); n > 0 && !in.Bad; n-- {
+		if s.written = append(s.written, in.Bytes()); !shared {
 			s.written = keys
 		}
 	}
-	for len(in.b) > 0 {
-		m := heldMessage{&pubsub.Message{NamespaceId: ns.ID, Channel: in.word(), Payload: in.word()}, int(in.number()) - 1}
+	for len(in.Rest) > 0 {
+		m := heldMessage{&pubsub.Message{NamespaceId: ns.ID, Channel: in.Bytes(), Payload: in.Bytes()}, int(in.Number()) - 1}
 		m.CountOnly = c.caller.Use(c.cfg.Topology(), "Publish", c.namespace, m.Channel, topology.Write) != nil // for the audit log, mostly
 		s.held = append(s.held, m)
 	}
@@ -124,18 +125,18 @@ func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte,
 	case err == errNotInRound:
 		return caspaxos.Declined, nil
 	case err != nil:
-		return caspaxos.Aborted, appendWord([]byte{programFailed}, []byte(err.Error()))
+		return caspaxos.Aborted, varint.AppendBytes([]byte{programFailed}, []byte(err.Error()))
 	}
 	written := distinct(s.written)
-	result = binary.AppendUvarint(appendWord([]byte{programRan}, s.b), uint64(len(written)))
+	result = binary.AppendUvarint(varint.AppendBytes([]byte{programRan}, s.b), uint64(len(written)))
 	for _, key := range written {
 		if !tx.InPartition(key) {
 			key = nil // it is the only one
 		}
-		result = appendWord(result, key)
+		result = varint.AppendBytes(result, key)
 	}
 	for _, m := range s.held {
-		result = binary.AppendUvarint(appendWord(appendWord(result, m.Channel), m.Payload), uint64(m.at+1))
+		result = binary.AppendUvarint(varint.AppendBytes(varint.AppendBytes(result, m.Channel), m.Payload), uint64(m.at+1))
 	}
 	return caspaxos.Applied, result
 }
@@ -158,14 +159,10 @@ func flag(set bool, bit uint64) uint64 {
 	return 0
 }
 
-func appendWord(b, word []byte) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(word))), word...)
-}
-
 func (p *program) encode(three bool) []byte {
 	b := binary.AppendUvarint(binary.AppendUvarint(make([]byte, 0, 128), flag(three, flagThree)|flag(p.multi, flagMulti)), uint64(len(p.watches)))
 	for _, w := range p.watches {
-		b = appendWord(b, w.key)
+		b = varint.AppendBytes(b, w.key)
 		for _, n := range [...]uint64{flag(w.was.Value != nil, 1), w.was.Receipt.Version.Timestamp, w.was.Receipt.Version.Incarnation, millisOf(w.was.ExpiresAt)} {
 			b = binary.AppendUvarint(b, n)
 		}
@@ -173,56 +170,30 @@ func (p *program) encode(three bool) []byte {
 	for _, args := range p.commands {
 		b = binary.AppendUvarint(b, uint64(len(args)))
 		for _, a := range args {
-			b = appendWord(b, a)
+			b = varint.AppendBytes(b, a)
 		}
 	}
 	return b
 }
 
 func decodeProgram(b []byte) (p program, three, ok bool) {
-	in := decoder{b: b}
-	flags := in.number()
-	for n := in.number(); n > 0 && !in.bad; n-- {
-		w := watch{key: in.word()}
-		if in.number() != 0 {
+	in := varint.Reader{Rest: b}
+	flags := in.Number()
+	for n := in.Number(); n > 0 && !in.Bad; n-- {
+		w := watch{key: in.Bytes()}
+		if in.Number() != 0 {
 			w.was.Value = []byte{}
 		}
-		w.was.Receipt.Version, w.was.ExpiresAt = client.Version{Timestamp: in.number(), Incarnation: in.number()}, timeOf(in.number())
+		w.was.Receipt.Version, w.was.ExpiresAt = client.Version{Timestamp: in.Number(), Incarnation: in.Number()}, timeOf(in.Number())
 		p.watches = append(p.watches, w)
 	}
-	for len(in.b) > 0 {
-		args := make([][]byte, max(min(in.number(), uint64(len(b))), 1))
+	for len(in.Rest) > 0 {
+		args := make([][]byte, max(min(in.Number(), uint64(len(b))), 1))
 		for i := range args {
-			args[i] = in.word()
+			args[i] = in.Bytes()
 		}
 		p.commands = append(p.commands, args)
 	}
 	p.multi = flags&flagMulti != 0
-	return p, flags&flagThree != 0, !in.bad && flags&^(flagThree|flagMulti) == 0
-}
-
-// decoder takes parts off an encoding. Once something is missing, bad is set and all parts are empty.
-type decoder struct {
-	b   []byte
-	bad bool
-}
-
-func (in *decoder) number() uint64 {
-	v, n := binary.Uvarint(in.b)
-	if n <= 0 {
-		*in = decoder{bad: true}
-		return 0
-	}
-	in.b = in.b[n:]
-	return v
-}
-
-func (in *decoder) word() (word []byte) {
-	n := in.number()
-	if n > uint64(len(in.b)) {
-		*in = decoder{bad: true}
-		return nil
-	}
-	word, in.b = in.b[:n:n], in.b[n:]
-	return word
+	return p, flags&flagThree != 0, !in.Bad && flags&^(flagThree|flagMulti) == 0
 }
