@@ -291,7 +291,8 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Refresh: n.refreshFrom,
 		Refuse:  n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
-		Reads: func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
+		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
+		Stored: n.store.Get,
 		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
 			return interpreter.Run(ctx, namespace, program, tx)
 		},

@@ -65,9 +65,10 @@ func newRound(head record.Record, decided bool) *partition.Round {
 	if head.Ledger != nil {
 		f.Forgotten = head.Ledger.Forgotten
 	}
+	none := func([]byte) (record.Record, hlc.Timestamp, error) { return record.Record{}, 0, nil }
 	return &partition.Round{
 		Rule: must(partition.Parse("none")), HeadKey: partition.HeadKey(nil), Found: f, Index: &partition.LedgerIndex{},
-		Stored: func([]byte) (record.Record, hlc.Timestamp, error) { return record.Record{}, 0, nil }, Check: func(record.Record) error { return nil },
+		Stored: none, Speculate: none, Confirm: func() error { return nil }, Check: func(record.Record) error { return nil },
 	}
 }
 

@@ -82,7 +82,7 @@ func (r *Round) earlier(c *caspaxos.Change) record.Record {
 		if name < c.Since || name == x.oldest && (len(x.older) >= 2*maxIndexed || !c.Sent && len(x.recent)+len(x.older) >= caspaxos.MaxRequests) {
 			break
 		}
-		page, _, _ := r.read(ledgerPageKey(ofReserved(r.HeadKey), name))
+		page, _, _ := r.read(ledgerPageKey(ofReserved(r.HeadKey), name), r.Stored)
 		if page.Ledger == nil {
 			break
 		}

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"bytes"
+	"cmp"
 	"math"
 	"slices"
 
@@ -26,7 +27,10 @@ type Round struct {
 	Rewrite bool
 	// Stored returns the greatest stored row of a majority, by rules 3 and 4. Its kind is 0 if there is none. It may then have been
 	// removed, up to the greatest promise of garbage collection.
-	Stored func(key []byte) (_ record.Record, promise hlc.Timestamp, _ error)
+	Stored Source
+	// Speculate is Stored, but its rows may be stale. Confirm returns an error if one of them was (rule 15).
+	Speculate Source
+	Confirm   func() error
 	// Check returns an error if the ballot is too low for a row.
 	Check func(record.Record) error
 	// Index is kept from round to round, and must be reset after one that is not decided.
@@ -41,6 +45,9 @@ type Round struct {
 	sizeBytes int
 	err       error
 }
+
+// Source reads stored rows.
+type Source func(key []byte) (_ record.Record, promise hlc.Timestamp, _ error)
 
 // roundRow is a row that a round has read.
 type roundRow struct {
@@ -62,7 +69,7 @@ type Proposal struct {
 	Reclaims bool
 }
 
-// Propose is caspaxos.Found.Propose for the rows of a partition. Errors are those of Stored and Check, or record.ErrCorrupt.
+// Propose is caspaxos.Found.Propose for the rows of a partition. Errors are those of the round's functions, or record.ErrCorrupt.
 func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p Proposal, err error) {
 	if r.carried, err = DecodeRows(r.Found.Record.Payload); err != nil {
 		return p, err
@@ -80,6 +87,7 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 		}
 	}
 	written, values := r.written()
+	r.err = cmp.Or(r.Confirm(), r.err)
 	if p.Rows = r.carried; r.err != nil || len(written) == 0 && !r.head.Changed() && r.Found.Decided && !r.Rewrite {
 		return p, r.err
 	}
@@ -125,14 +133,14 @@ func (r *Round) state(key []byte) *caspaxos.State {
 }
 
 // read returns the record of a row as it was found (rule 2).
-func (r *Round) read(key []byte) (rec record.Record, forgotten hlc.Timestamp, carried Row) {
+func (r *Round) read(key []byte, from Source) (rec record.Record, forgotten hlc.Timestamp, carried Row) {
 	carried, ok := r.carried.Find(key)
 	switch {
 	case r.err != nil:
 	case ok:
 		rec, r.err = carried.Decode()
 	default:
-		rec, forgotten, r.err = r.Stored(key)
+		rec, forgotten, r.err = from(key)
 	}
 	return rec, forgotten, carried
 }
@@ -140,7 +148,7 @@ func (r *Round) read(key []byte) (rec record.Record, forgotten hlc.Timestamp, ca
 func (r *Round) load(key []byte) *roundRow {
 	row := &roundRow{found: caspaxos.Found{Logged: r.Found.Logged, Resolved: r.Found.Resolved, NoRoom: r.Found.NoRoom}}
 	f := &row.found
-	if f.Record, f.Forgotten, row.carried = r.read(key); f.Record.Ledger != nil {
+	if f.Record, f.Forgotten, row.carried = r.read(key, r.Speculate); f.Record.Ledger != nil {
 		f.Forgotten = f.Record.Ledger.Forgotten
 	}
 	f.Decided, row.carried.Key = !r.undecided(row.carried), key

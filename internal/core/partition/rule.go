@@ -73,7 +73,7 @@ func (r Rule) String() string {
 // Describe says for people which keys share a partition.
 func (r Rule) Describe() string {
 	if r.kind == byPrefix {
-		return fmt.Sprintf("keys that are equal up to %q number %d share a partition", r.separator, r.count)
+		return fmt.Sprintf("keys that are equal up to their %d%s %q share a partition", r.count, [...]string{"st", "nd", "rd", "th"}[min(r.count, 4)-1], r.separator)
 	}
 	return [...]string{byKey: "each key is a partition by itself", byTag: "keys with the same {tag} share a partition", byNothing: "all keys share one partition"}[r.kind]
 }

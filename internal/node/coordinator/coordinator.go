@@ -49,6 +49,8 @@ type Config struct {
 	Stalled func() time.Duration
 	// Reads returns how many reads of single keys this node's replica has served.
 	Reads func() uint64
+	// Stored returns the encoded record that this node's replica has of a key. May be nil.
+	Stored func(namespace, vnode uint32, key []byte) ([]byte, error)
 	// Interpret runs the programs of Run, also those that other nodes pass on. May be nil.
 	Interpret func(ctx context.Context, namespace string, program []byte, tx *Tx) (_ caspaxos.Verdict, reply []byte)
 	// Pool runs the requests that have to wait. May be nil.

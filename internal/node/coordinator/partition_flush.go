@@ -99,7 +99,11 @@ func (r *proposer) startFlush() {
 	h.flushing, h.flushedAt = done, time.Now()
 	head, vnode := h.decidedHead, h.vnode
 	r.c.detach(func(own *run) {
-		done <- flushResult{head.ballot.Time, r.c.flushRows(own, h.ns, vnode, head, false)}
+		err := r.c.flushRows(own, h.ns, vnode, head, false)
+		if err != nil {
+			r.c.rounds.failedFlushes.Inc()
+		}
+		done <- flushResult{head.ballot.Time, err}
 		r.wake()
 	})
 }

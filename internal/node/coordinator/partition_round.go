@@ -30,7 +30,8 @@ type roundRows struct {
 	pages   map[*keyChange]partition.Page
 	failure error
 	// carried is partition.Proposal.Rows.
-	carried partition.Rows
+	carried     partition.Rows
+	speculation speculation
 }
 
 // askForRows has the prepare phase read the rows that the changes name.
@@ -124,11 +125,16 @@ func (o *paxosRound) proposeRows() (err error) {
 	f.Decided = f.Decided || f.Record.Kind != 0 && f.Record.Version == h.ballot
 	f.Resolved, f.NoRoom = o.c.resolved.has, o.noRoom()
 	f.Enough = func() bool { return rows.readBytes > maxRoundReadBytes || time.Since(began) > maxRoundWork }
-	round := partition.Round{
-		Rule: p.namespace.Partition, HeadKey: p.key, Found: f, Flushed: h.flushed, Rewrite: h.rewrite,
-		Stored: rows.stored, Check: o.checkExpiry, Index: &h.index,
+	var proposal partition.Proposal
+	for err = errStaleRows; err == errStaleRows; began = time.Now() {
+		round := partition.Round{
+			Rule: p.namespace.Partition, HeadKey: p.key, Found: f, Flushed: h.flushed, Rewrite: h.rewrite,
+			Stored: rows.stored, Speculate: rows.speculate, Confirm: rows.confirm, Check: o.checkExpiry, Index: &h.index,
+		}
+		if proposal, err = round.Propose(o.versions, o.asked); err == errStaleRows {
+			o.c.rounds.refusals.WithLabelValues("stale_rows").Inc()
+		}
 	}
-	proposal, err := round.Propose(o.versions, o.asked)
 	o.next, o.outcomes, o.reclaims, rows.carried = proposal.Head, proposal.Outcomes, proposal.Reclaims, proposal.Rows
 	return cmp.Or(err, rows.failure)
 }

@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -18,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -377,6 +379,36 @@ func TestAnOpenHeadFollowsItsNamespace(t *testing.T) {
 		wantError(t, err, codes.NotFound, "NAMESPACE_NOT_FOUND")
 		if _, err := c.nodes[1].coord.Put(t.Context(), &kvv1.PutRequest{Namespace: "other", Key: []byte("p/y")}); err != nil {
 			t.Errorf("under the new name: %v", err)
+		}
+	})
+}
+
+// followLinks is a program that takes each value for the next key, and replies with the last one.
+func followLinks(_ context.Context, _ string, key []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
+	for {
+		got, _ := tx.Get(key)
+		if !got.GetFound() {
+			return caspaxos.Applied, key
+		}
+		key = got.GetValue()
+	}
+}
+
+func TestUndeclaredRowsOfAStaleProposer(t *testing.T) {
+	withPartitions(t, func(t *testing.T, c *cluster) {
+		for i := range 40 {
+			key, next := fmt.Sprint("p/", i), rowAt(ago(time.Second), fmt.Sprint("p/", i+1))
+			c.nodes[1].plant(key, next)
+			c.nodes[2].plant(key, next)
+			if i%3 < 2 {
+				c.nodes[0].plant(key, []record.Record{next, rowAt(ago(time.Minute), "q/stale")}[i%3])
+			}
+		}
+		for _, first := range []string{"p/0", "p/36"} {
+			last, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte(first)}, []byte(first), true)
+			if string(last) != "p/40" {
+				t.Errorf("from %s, the links end at %q, %v", first, last, err)
+			}
 		}
 	})
 }

@@ -128,7 +128,7 @@ func (o *paxosRound) bindPrograms() {
 
 // The limits of a program. It may write txn.MaxBytes.
 const (
-	maxProgramKeys      = 1000
+	maxProgramKeys      = 10_000
 	maxProgramReadBytes = 32 << 20
 )
 

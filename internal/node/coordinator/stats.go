@@ -222,6 +222,7 @@ type roundMetrics struct {
 	settled  *prometheus.CounterVec
 	// transactions counts them by what became of them, ended the locks that somebody else had to end.
 	transactions, ended *prometheus.CounterVec
+	failedFlushes       prometheus.Counter
 }
 
 func newRoundMetrics(reg prometheus.Registerer) *roundMetrics {
@@ -234,11 +235,12 @@ func newRoundMetrics(reg prometheus.Registerer) *roundMetrics {
 			Namespace: "kvasir", Subsystem: "conditional", Name: "rounds", Help: "Rounds that writes of a key needed. More than 1 means that other nodes wrote the key at the same time.",
 			Buckets: []float64{1, 2, 3, 5, 10, 20, 50},
 		}),
-		refusals:     prometheus.NewCounterVec(opts("refusals_total", "Rounds that had to begin again, by reason: promise (another round was ahead) or epoch (the topology changed)."), []string{"why"}),
-		settled:      prometheus.NewCounterVec(opts("settled_total", "Keys that were written again because no majority of the replicas had the same record, by who noticed: get or repair."), []string{"by"}),
-		transactions: prometheus.NewCounterVec(opts("transactions_total", "Attempts of transactions, by outcome."), []string{"outcome"}),
-		ended:        prometheus.NewCounterVec(opts("locks_ended_total", "Locks of transactions that another request had to end, by how: carried_out or removed."), []string{"how"}),
+		refusals:      prometheus.NewCounterVec(opts("refusals_total", "Rounds that had to begin again, by reason: promise (another round was ahead), epoch (the topology changed) or stale_rows (this node lacked rows of a partition)."), []string{"why"}),
+		settled:       prometheus.NewCounterVec(opts("settled_total", "Keys that were written again because no majority of the replicas had the same record, by who noticed: get or repair."), []string{"by"}),
+		transactions:  prometheus.NewCounterVec(opts("transactions_total", "Attempts of transactions, by outcome."), []string{"outcome"}),
+		ended:         prometheus.NewCounterVec(opts("locks_ended_total", "Locks of transactions that another request had to end, by how: carried_out or removed."), []string{"how"}),
+		failedFlushes: prometheus.NewCounter(opts("failed_flushes_total", "Attempts in the background to store the rows of a partition's head that have failed. The head keeps the rows.")),
 	}
-	reg.MustRegister(m.requests, m.count, m.refusals, m.settled, m.transactions, m.ended)
+	reg.MustRegister(m.requests, m.count, m.refusals, m.settled, m.transactions, m.ended, m.failedFlushes)
 	return m
 }

@@ -153,6 +153,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"feed-passes-locks", "a watermark passes a transaction that has locked a key", "changelog", "TestDecided"},
 	{"rows-before-head", "rows count that were read before the head was found", "coordinator", "TestRowsAreReadAfterTheHead"},
 	{"rows-above-head", "rows of a later round are mixed with those of the head", "coordinator", "TestRowsOfLaterRoundsAreNotMixedIn"},
+	{"rows-not-confirmed", "a round believes the rows of its own replica", "coordinator", "TestUndeclaredRowsOfAStaleProposer"},
 	{"undecided-head-flushed", "the rows of a head are stored before it is decided", "coordinator", "TestOnlyDecidedRowsAreStored"},
 	{"failed-flush-counts", "a head drops rows whose flush has failed", "coordinator", "TestAFlushBelowThePromiseGetsANewBallot"},
 	{"flush-below-promise", "a flush is accepted below the promise of garbage collection", "coordinator", "TestAFlushBelowThePromiseGetsANewBallot"},
