@@ -25,7 +25,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-prometheus bench-peers bench-large bench-partitions bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench-peers bench-large bench-partitions bench-collections bench-queues bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -58,7 +58,7 @@ check: ## Run all tests and linters, also with real processes, earlier releases,
 	@$(MAKE) --no-print-directory -j 2 test-go test-deploy
 
 release-check: ## Run the long tests, one after the other: hours (needs root and Docker)
-	$(MAKE) -j 1 check check-proto race sim-long sim-mutants e2e chaos fuzz test-compose test-redis test-prometheus test-kubernetes test-packages
+	$(MAKE) -j 1 check check-proto race sim-long sim-mutants e2e chaos fuzz test-compose test-redis test-redis-suite test-prometheus test-kubernetes test-packages
 
 # test-deploy needs these from other modules.
 test-tools:
@@ -173,6 +173,10 @@ test-redis: ## Compare the port for clients of Redis with a redis-server, by SEE
 		if [ -n "$$missing" ]; then apt-get update >/dev/null && RUNLEVEL=1 apt-get install -y --no-install-recommends $$missing >/dev/null; fi
 	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients|Test.*BesideRedis)$$' ./internal/gateway/redis ./internal/gateway/redis/script
 
+test-redis-suite: ## Run Redis' own tests of its types against Kvasir (fetches Debian's source; needs tcl)
+	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && sh internal/gateway/redis/testdata/redis-source.sh "$$dir" && \
+		KVASIR_REDIS_SOURCE=$$dir $(GO) test -tags $(TAGS) -count=1 -timeout 30m -parallel 6 -v -run '^TestSuiteOfRedis$$' ./internal/gateway/redis
+
 test-prometheus: ## Test the alerts and the dashboard with Prometheus and a real cluster (from Debian's package where there is none)
 	@GO="$(GO)" TAGS="$(TAGS)" deploy/prometheus/test.sh
 
@@ -193,6 +197,17 @@ bench-large: build ## Measure data that is larger than memory, beside PostgreSQL
 bench-partitions: build ## Measure scans, transactions and scripts within partitions beside etcd, and a large partition (PARTS=scans,transactions,scripts,before,large ROWS=10000000 ROUNDS=3 DURATION=3s BEFORE=other-bin DIR=on-a-disk)
 	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && $(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3
 	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers partitions -picture docs/reference/pictures/partitions.png $(foreach o,PARTS ROWS ROUNDS DURATION BEFORE DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
+
+bench-collections: build ## Measure small and large collections with redis-benchmark, beside a Redis that syncs (MEMBERS=1000000 JOBS=10000000 ROUNDS=3 DIR=on-a-disk)
+	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers .
+	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers collections -picture docs/reference/pictures/collections.png $(foreach o,MEMBERS JOBS ROUNDS DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
+
+bench-queues: build ## Count the jobs that six programs lose while servers fail, with Kvasir and with Sentinel (JOBS=10000 SYSTEMS=kvasir,redis; root fetches the programs from Debian)
+	@for p in redis-server python3-celery python3-rq python3-channels-redis ruby-sidekiq php-cli php-redis php-illuminate-queue php-illuminate-redis php-illuminate-events; do \
+		dpkg -s $$p >/dev/null 2>&1 || missing="$$missing $$p"; done; \
+		if [ -n "$$missing" ]; then apt-get update >/dev/null && RUNLEVEL=1 apt-get install -y --no-install-recommends $$missing >/dev/null; fi
+	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers .
+	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers queues $(foreach o,JOBS SYSTEMS DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
 
 bench-feed: build ## Measure what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back (PARTS=puts,watches,latency,return DURATION=4s ROUNDS=3 WATCHES=1000 CHANGES=1000000 AWAY=1h DIR=on-a-disk)
 	@echo "building etcd into $(BIN)/peers/ (the first time this takes a few minutes) ..."

@@ -65,7 +65,7 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 			key: wire[0].Key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, bytes: size, attempt: at, transaction: true,
 			make: func(epoch, token uint64) *kvv1.SessionCall {
 				return &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: &kvv1.CommitRequest{
-					Namespace: cc.namespace, Operations: wire, Token: token, Epoch: epoch, Trace: cc.trace, Attempt: at.proto(token), Age: age,
+					Namespace: cc.namespace, Operations: wire, Token: token, Epoch: epoch, Trace: cc.trace, Attempt: at.proto(token), Age: age, Raw: cc.raw,
 				}}}
 			},
 		})
@@ -112,7 +112,7 @@ func (c *Client) GetAll(ctx context.Context, keys [][]byte, opts ...CallOption) 
 	a, err := c.do(ctx, request{
 		key: wire[0], namespace: cc.namespace, retry: true,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
-			return &kvv1.SessionCall{Request: &kvv1.SessionCall_GetAll{GetAll: &kvv1.GetAllRequest{Namespace: cc.namespace, Keys: wire, Token: token, Epoch: epoch}}}
+			return &kvv1.SessionCall{Request: &kvv1.SessionCall_GetAll{GetAll: &kvv1.GetAllRequest{Namespace: cc.namespace, Keys: wire, Token: token, Epoch: epoch, Raw: cc.raw}}}
 		},
 	})
 	if err != nil {

@@ -156,7 +156,7 @@ func (cc *callConfig) get(key []byte, epoch, token uint64) *kvv1.SessionCall {
 		get  kvv1.GetRequest
 	}{get: kvv1.GetRequest{
 		Namespace: cc.namespace, Key: key, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair),
-		MinVersion: cc.minVersion.proto(), Token: token, Epoch: epoch, Trace: cc.trace, Replica: cc.replica,
+		MinVersion: cc.minVersion.proto(), Token: token, Epoch: epoch, Trace: cc.trace, Replica: cc.replica, Raw: cc.raw,
 	}}
 	m.op.Get, m.call.Request = &m.get, &m.op
 	return &m.call
@@ -339,7 +339,7 @@ func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large boo
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{
 				Namespace: cc.namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), ResumeToken: resume,
 				KeysOnly: r.KeysOnly, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair), Token: clientToken, Epoch: epoch, LargePages: large,
-				Reverse: cc.reverse,
+				Reverse: cc.reverse, Raw: cc.raw,
 			}}}
 		},
 	})

@@ -96,6 +96,7 @@ type callConfig struct {
 	expiresAt  time.Time
 	trace      bool
 	reverse    bool
+	raw        bool
 	minVersion Version
 	replica    string
 	noRetries  bool

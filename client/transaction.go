@@ -18,6 +18,7 @@ import (
 type Transaction struct {
 	c         *Client
 	namespace string
+	raw       bool
 	// keys has the keys in the order in which they were first named.
 	keys    []string
 	reads   map[string]Value
@@ -49,7 +50,7 @@ func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) erro
 	defer cancel()
 	for tries := 0; ; tries++ {
 		began := time.Now()
-		tx := &Transaction{c: c, namespace: cc.namespace, reads: map[string]Value{}, writes: map[string]Operation{}}
+		tx := &Transaction{c: c, namespace: cc.namespace, raw: cc.raw, reads: map[string]Value{}, writes: map[string]Operation{}}
 		err := run(tx)
 		switch {
 		case tx.err != nil:
@@ -136,7 +137,7 @@ func (tx *Transaction) read(ctx context.Context, keys [][]byte) error {
 	for key := range tx.reads {
 		all = append(all, []byte(key))
 	}
-	values, err := tx.c.GetAll(ctx, all, Namespace(tx.namespace))
+	values, err := tx.c.GetAll(ctx, all, Namespace(tx.namespace), func(cc *callConfig) { cc.raw = tx.raw })
 	for i, now := range values {
 		key := string(all[i])
 		before, read := tx.reads[key]

@@ -72,11 +72,11 @@ type Change struct {
 
 // watchConfig has the options that only watches use.
 type watchConfig struct {
-	token                       []byte
-	from, until                 time.Time
-	fromStart, inOrder, noList  bool
-	share, shares, maxDelivered int
-	interrupted                 func(error)
+	token                           []byte
+	from, until                     time.Time
+	fromStart, inOrder, noList, raw bool
+	share, shares, maxDelivered     int
+	interrupted                     func(error)
 }
 
 // From makes a watch continue after the watermark that had a token. An empty token changes nothing. A token goes before
@@ -218,7 +218,7 @@ func endsWatch(e *kverror.Error) bool {
 
 func (w *watch) request() *kvv1.WatchRequest {
 	r := &kvv1.WatchRequest{
-		Namespace: w.namespace, Prefix: w.keys.Prefix, Start: w.keys.Start, End: w.keys.End, KeysOnly: w.keys.KeysOnly,
+		Namespace: w.namespace, Prefix: w.keys.Prefix, Start: w.keys.Start, End: w.keys.End, KeysOnly: w.keys.KeysOnly, Raw: w.raw,
 		Share: uint32(w.share), Shares: uint32(w.shares), InOrder: w.inOrder, NoList: w.noList, Epoch: w.client.view.Load().topology.Epoch,
 	}
 	switch {

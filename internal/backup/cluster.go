@@ -180,7 +180,8 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 		}
 		var failed error
 		// A copy may get the writes of a transaction long after it was done, and so after the time from which the feed is read.
-		stopped, copies := false, ns.Reporting.Copies > 0 && !(ns.Conditional && HasMoments(ns))
+		// Reports show no members of collections.
+		stopped, copies := false, ns.Reporting.Copies > 0 && !ns.HasHeads() && !(ns.Conditional && HasMoments(ns))
 		if copies {
 			failed, stopped = pass(c.Client.ReportRows(ctx, client.Report{}, client.RowOptions{}, client.Namespace(name)))
 			if failed != nil {
@@ -192,7 +193,7 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 			if mutant.On("backup-asks-one") {
 				r = 1
 			}
-			failed, stopped = pass(c.Client.Scan(ctx, client.Range{Start: next}, client.Namespace(name), client.R(strconv.Itoa(r))))
+			failed, stopped = pass(c.scan(ctx, ns, next, client.Namespace(name), client.R(strconv.Itoa(r)), client.Raw()))
 		}
 		if stopped {
 			return

@@ -168,7 +168,7 @@ func (f clusterFeed) Changes(ctx context.Context, from Mark) iter.Seq2[client.Ch
 		}
 		wall := time.UnixMilli(t.Settings.TimeAhead.Wall(from.Time.Millis()))
 		for c, err := range f.cluster.Client.Watch(ctx, client.Range{},
-			client.Namespace(f.namespace.Name), client.From(from.Token), client.FromTime(wall), client.InOrder(), client.NoList()) {
+			client.Namespace(f.namespace.Name), client.From(from.Token), client.FromTime(wall), client.InOrder(), client.NoList(), client.Raw()) {
 			if err != nil {
 				err = f.explain(ctx, err)
 			}

@@ -6,12 +6,15 @@ import (
 	"net/http"
 	"regexp"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
@@ -51,6 +54,8 @@ type recordData struct {
 	Saved   string
 	// Found is nil if the key has no value.
 	Found *foundRecord
+	// Collection is set instead for a collection of Redis.
+	Collection *foundCollection
 	// Editor is nil if the viewer may not write.
 	Editor *editor
 	// DefaultTTL says when a new record expires.
@@ -65,6 +70,35 @@ type foundRecord struct {
 	WrittenMillis, ExpiresMillis uint64
 	// Value is nil if the editor shows it.
 	Value *excerpt
+}
+
+type foundCollection struct {
+	Label, Expires string
+	// Members has lines for the first members. More is set if there are others.
+	Members string
+	More    bool
+}
+
+func (s *store) collection(name []byte) (*foundCollection, error) {
+	v, err := s.get(name, client.Raw()) // with the viewer's rights
+	if v == nil {
+		return nil, err
+	}
+	f := &foundCollection{Label: strings.Trim(string(partition.Shown(v.Value)), "()"), Expires: expiryText(v.ExpiresAt)}
+	key, err := dump.Open(s.ctx, s.db, s.Name, name)
+	if err != nil {
+		return nil, err
+	}
+	for members, err := range key.Pieces(true) {
+		if f.Members += dump.Lines(members); err != nil {
+			return nil, err
+		}
+		if f.More = len(f.Members) > excerptBytes; f.More {
+			f.Members = strings.ToValidUTF8(f.Members[:excerptBytes], "")
+			break
+		}
+	}
+	return f, nil
 }
 
 // drawRecord draws the record of the address, or that of a change which has failed.
@@ -89,7 +123,7 @@ func drawRecord(l *pageView, failed *change) (any, error) {
 			return err
 		})
 	}
-	if d.Problem == nil && l.viewer.May(name, topology.Write) == nil {
+	if d.Problem == nil && d.Collection == nil && l.viewer.May(name, topology.Write) == nil {
 		d.Editor = editorOf(present)
 	}
 	if failed != nil {
@@ -113,6 +147,10 @@ func (d *recordData) read(s *store, key []byte, saved string) (*client.Value, er
 		return nil, nil
 	}
 	present, err := s.get(key)
+	if dump.IsWrongType(err) {
+		d.Collection, err = s.collection(key)
+		return nil, err
+	}
 	if written, bad := client.ParseVersion(saved); bad == nil && err == nil {
 		switch {
 		case present == nil:

@@ -40,6 +40,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/scrub"
 	"github.com/kvasirdb/kvasir/internal/node/stalecopy"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/node/sweeper"
 	"github.com/kvasirdb/kvasir/internal/node/topocache"
 	"github.com/kvasirdb/kvasir/internal/sys/boottime"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
@@ -79,6 +80,8 @@ type Node struct {
 	assignments *handoff.Assignments
 	scrubber    *scrub.Scrubber
 	partitions  *partitionsize.Monitor
+	sweeper     *sweeper.Sweeper
+	interpreter *redis.Interpreter
 	// copyGuard finds out whether this directory is an old copy, and positions is a witness for those of other nodes.
 	copyGuard *stalecopy.Guard
 	positions *witness.Keeper
@@ -285,7 +288,6 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, Logger: cfg.Logger, Metrics: n.registry,
 	})
-	interpreter := redis.NewInterpreter(n.fence.Topology, n.hub, n.scripts)
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,
 		Refresh: n.refreshFrom,
@@ -294,8 +296,15 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
 		Stored: n.store.Get,
 		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
-			return interpreter.Run(ctx, namespace, program, tx)
+			if sweeper.Owns(program) {
+				return sweeper.Interpret(program, tx)
+			}
+			return n.interpreter.Run(ctx, namespace, program, tx)
 		},
+	})
+	n.interpreter = redis.NewInterpreter(redis.Config{Topology: n.fence.Topology, Run: n.coordinator.Run, Hub: n.hub, Scripts: n.scripts})
+	n.sweeper = sweeper.New(sweeper.Config{
+		Self: n.id.Incarnation, Store: n.store, Topology: n.fence.Topology, Coordinator: n.coordinator, NowMillis: n.clock.Now, Logger: cfg.Logger, Metrics: n.registry,
 	})
 	n.logKeeper = replica.NewLogKeeper(n.replica)
 	n.feed = feed.New(feed.Config{
@@ -464,6 +473,7 @@ func (n *Node) startWorkers(run context.Context) {
 	voter(n.replayer.Run)
 	voter(n.repairer.Run)
 	n.workers.Go(func() { n.partitions.Run(run) })
+	n.workers.Go(func() { n.sweeper.Run(run) })
 	n.workers.Go(func() { n.scrubber.Run(run) })
 	n.workers.Go(func() { n.scrubber.Repair(run) })
 	voter(n.collector.Run)

@@ -78,6 +78,13 @@ func (s kvService) Batch(ctx context.Context, r *kvv1.BatchRequest) (*kvv1.Batch
 	return s.Coordinator.Batch(ctx, time.Time{}, r)
 }
 
+func (s kvService) Redis(ctx context.Context, r *kvv1.RedisRequest) (*kvv1.RedisResponse, error) {
+	if r.GetEpoch() > s.node.fence.Topology().Epoch {
+		_ = s.node.refreshFrom(ctx, r.GetEpoch(), 0) // at worst, the namespace is not found
+	}
+	return s.node.interpreter.Serve(ctx, r)
+}
+
 // Session serves a client's stream. Batches, scans and restores get a goroutine each.
 func (s kvService) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, kvv1.SessionResponse]) error {
 	md := metadata.Pairs(rpc.MDCluster, s.node.id.ClusterID, rpc.MDIncarnation, strconv.FormatUint(s.node.id.Incarnation, 10),
@@ -231,6 +238,10 @@ func (s kvService) serve(ctx context.Context, a arrival, c *kvv1.SessionCall) *k
 	case *kvv1.SessionCall_Restore:
 		m := &kvv1.SessionReply_Restore{}
 		m.Restore, err = s.Coordinator.Restore(ctx, r.Restore)
+		reply.Response = m
+	case *kvv1.SessionCall_Redis:
+		m := &kvv1.SessionReply_Redis{}
+		m.Redis, err = s.Redis(ctx, r.Redis)
 		reply.Response = m
 	case *kvv1.SessionCall_Scan:
 		m := &kvv1.SessionReply_Scan{}

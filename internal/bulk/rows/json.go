@@ -108,6 +108,11 @@ func text(name string, raw json.RawMessage) ([]byte, error) {
 
 // ownRecord reads a record in the form that kvctl writes.
 func ownRecord(fields map[string]json.RawMessage) (rec Record, err error) {
+	if isCollection(fields) {
+		if err := rec.takeMembers(fields); err != nil {
+			return Record{}, err
+		}
+	}
 	for name := range fields {
 		if !slices.Contains(jsonFields, name) {
 			return Record{}, fmt.Errorf("unknown field %q: want key or key_base64, value or value_base64, and perhaps expires_at; for other objects, give the field of the key with --key-field", name)
@@ -137,6 +142,22 @@ func ownRecord(fields map[string]json.RawMessage) (rec Record, err error) {
 		return Record{}, err
 	}
 	return rec, nil
+}
+
+func isCollection(fields map[string]json.RawMessage) bool {
+	return fields["type"] != nil && fields["members"] != nil && fields["value"] == nil
+}
+
+// takeMembers reads the fields of a collection, and leaves the members as the value.
+func (r *Record) takeMembers(fields map[string]json.RawMessage) error {
+	if json.Unmarshal(fields["type"], &r.Type) != nil || r.Type == "" || fields["continued"] != nil && json.Unmarshal(fields["continued"], &r.Continued) != nil {
+		return errors.New(`want "type" to be a name, and "continued" to be true or false`)
+	}
+	fields["value"] = fields["members"]
+	for _, name := range []string{"type", "members", "continued"} {
+		delete(fields, name)
+	}
+	return nil
 }
 
 // readObject reads an object with nothing after it.
@@ -231,7 +252,14 @@ func AppendJSON(dst []byte, rec Record) ([]byte, error) {
 		return dst, errEmptyKey
 	}
 	dst = appendHalf(append(dst, '{'), "key", rec.Key)
-	dst = appendHalf(append(dst, ','), "value", rec.Value)
+	if rec.Continued {
+		dst = append(dst, `,"continued":true`...)
+	}
+	if rec.Type == "" {
+		dst = appendHalf(append(dst, ','), "value", rec.Value)
+	} else {
+		dst = fmt.Appendf(dst, `,"type":%q,"members":%s`, rec.Type, rec.Value)
+	}
 	switch {
 	case rec.Never:
 		dst = append(dst, `,"`+expiresAt+`":null`...)

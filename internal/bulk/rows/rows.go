@@ -39,6 +39,10 @@ type Record struct {
 	ExpiresAt time.Time
 	// Never is set if the row says that the record never expires, even in a namespace with a time to live.
 	Never bool
+	// Type is set for a collection of Redis, which only JSON can represent. Value is then a JSON array of members. With Continued, they are
+	// added to those of earlier rows.
+	Type      string
+	Continued bool
 }
 
 // Row is one row of input.

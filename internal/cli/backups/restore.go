@@ -26,6 +26,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -54,10 +55,21 @@ type restore struct {
 
 // records returns what is to be restored. Without a point, parts that end before start are left out.
 func (r *restore) records(ctx context.Context, ns *backup.Namespace, start []byte) iter.Seq2[backup.Record, error] {
-	if r.point != nil {
-		return r.from.RecordsAt(ctx, r.point, []byte(r.prefix))
+	read := func(prefix []byte) iter.Seq2[backup.Record, error] {
+		if r.point != nil {
+			return r.from.RecordsAt(ctx, r.point, prefix)
+		}
+		return r.from.RecordsFrom(ctx, ns, prefix, start)
 	}
-	return r.from.RecordsFrom(ctx, ns, []byte(r.prefix), start)
+	was, _, _ := restoredSettings(ns) // restoreNamespace reports bad settings and rules
+	rule, _ := partition.Parse(was.GetPartition())
+	if !rule.Groups() || !was.GetConditional() {
+		return read([]byte(r.prefix))
+	}
+	if r.partition != "" || r.file != "" {
+		rule, _ = partition.Parse(r.partition)
+	}
+	return backup.WithPages(read, []byte(r.prefix), rule)
 }
 
 func Restore(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {

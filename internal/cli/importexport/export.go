@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/reports"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 )
 
 // exportFlags are the flags of an export.
@@ -58,7 +59,7 @@ csv has two columns, the key and the value, in quotes if necessary. With --value
 --header of more than two names, a value that is itself a row, as kvctl import creates it from
 several columns, is written as its columns. tsv has the key, and the value unchanged. Records that
 the format cannot represent are reported, and the exit code is 1; jsonl and parquet can represent
-all records.
+all values, and jsonl also the collections of Redis.
 
 --header is a header row to write first, because kvctl import does not store it. --key-column can
 then name one of its columns. Values that are JSON objects are written as the columns that have the
@@ -207,14 +208,17 @@ type rowsFile struct {
 	expiring, notText int64
 }
 
-func (r *rowsFile) add(rec client.Record) (err error) {
-	record := rows.Record{
-		Key: rec.Key, Value: rec.Value, ExpiresAt: rec.ExpiresAt, Never: r.flags.usuallyExpire && rec.ExpiresAt.IsZero(),
-	}
+func (r *rowsFile) add(rec client.Record) error { return r.write(r.recordOf(rec)) }
+
+func (r *rowsFile) recordOf(rec client.Record) rows.Record {
+	return rows.Record{Key: rec.Key, Value: rec.Value, ExpiresAt: rec.ExpiresAt, Never: r.flags.usuallyExpire && rec.ExpiresAt.IsZero()}
+}
+
+func (r *rowsFile) write(rec rows.Record) (err error) {
 	if r.table.Format == rows.JSONL {
-		r.row, err = rows.AppendJSON(r.row[:0], record)
+		r.row, err = rows.AppendJSON(r.row[:0], rec)
 	} else {
-		r.row, err = r.table.Append(r.row[:0], record)
+		r.row, err = r.table.Append(r.row[:0], rec)
 	}
 	if err != nil {
 		return refusal{err}
@@ -314,6 +318,9 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 	if file, ok := out.(*rowsFile); ok && (f.columns || len(file.table.Names) > 2) {
 		records = file.shaped(records)
 	}
+	if ns := t.Namespace(f.Namespace); ns != nil && ns.HasHeads() {
+		out = withMembers{out, func(key []byte) (dump.Key, error) { return dump.Open(ctx, c, ns.Name, key) }}
+	}
 	p := terminal.StartProgress(term.Stderr, term.StderrIsTerminal && !term.StdoutIsTerminal, "exporting", 0)
 	refused := int64(0)
 	for rec, rerr := range records {
@@ -326,6 +333,10 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 			refused++
 			err = nil
 			continue
+		}
+		if failed, is := err.(readFailure); is {
+			err = failed.error
+			break
 		}
 		if err != nil {
 			err = terminal.WriteError(err)

@@ -46,6 +46,10 @@ recognised, and so are exports of DynamoDB to S3. Such a file is read twice, and
 copied to a temporary file. --format redis reads what redis-cli --csv answers to ECHO, GET and
 PEXPIRETIME of each key.
 
+A running Redis: instead of a file, name redis://HOST:PORT/DATABASE, or rediss:// for TLS. The
+password comes from the address or from REDISCLI_AUTH. All types are copied, with their expiry, into
+a namespace that was created with --redis. Redis is only read, and not at one moment.
+
 parquet: the columns key and value, or those of --key-column and --value-column. Without a column
 value, the value is a JSON object of all other columns. The column expires, or the one of
 --expires-column, has the time at which a record expires.
@@ -57,6 +61,7 @@ request (default 30s).`,
 		Example: `  kvctl import packages.tsv
   kvctl import people.csv --header --key-column email --value-as json
   kvctl import users.jsonl.gz --key-field id -n users
+  kvctl import redis://localhost:6379/0 -n redis
   etcdctl get "" --prefix -w json | kvctl import - -n users
   psql -c '\copy users to stdout csv' | kvctl import - --format csv -n users`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -76,7 +81,13 @@ request (default 30s).`,
 func importFile(
 	ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, file string, f *terminal.RecordFlags, flags *importFlags, timeout time.Duration,
 ) error {
-	in, err := openRows(ctx, term.Stdin, file, flags)
+	var in *rowsInput
+	var err error
+	if isRedisAddress(file) {
+		in, err = openRedis(ctx, file, cluster.Getenv("REDISCLI_AUTH"), timeout)
+	} else {
+		in, err = openRows(ctx, term.Stdin, file, flags)
+	}
 	if err != nil {
 		return err
 	}
@@ -97,7 +108,7 @@ func importFile(
 	}
 	defer c.Close()
 	im := &importer{
-		client: c, options: f.Options(), timeout: timeout,
+		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout,
 		maxValue: t.Settings.MaxValueBytes, maxBatch: min(batchBytes, t.Settings.MaxBatchBytes), maxRows: batchRows,
 		progress: terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "importing", in.size),
 		refusals: refusals{forPrograms: term.Format != terminal.OutputTable},

@@ -41,14 +41,15 @@ const (
 // rows in the order of the file, one batch after the other. So rows with the same key are stored in order,
 // although several batches are in flight.
 type importer struct {
-	client   *client.Client
-	options  []client.CallOption
-	timeout  time.Duration
-	maxValue int
-	maxBatch int
-	maxRows  int
-	progress *terminal.Progress
-	refusals refusals
+	client    *client.Client
+	namespace string
+	options   []client.CallOption
+	timeout   time.Duration
+	maxValue  int
+	maxBatch  int
+	maxRows   int
+	progress  *terminal.Progress
+	refusals  refusals
 
 	room               *semaphore.Weighted
 	seed               maphash.Seed
@@ -152,7 +153,7 @@ func (im *importer) itemOf(row rows.Row) (item, error) {
 		return item{}, row.Err
 	case len(row.Key) > topology.MaxKeyBytes:
 		return item{}, fmt.Errorf("the key has %d bytes: the limit is %d", len(row.Key), topology.MaxKeyBytes)
-	case len(row.Value) > im.maxValue:
+	case len(row.Value) > im.maxValue && row.Type == "":
 		return item{}, fmt.Errorf("the value has %d bytes: the limit is %d", len(row.Value), im.maxValue)
 	}
 	return item{row, maphash.Bytes(im.seed, row.Key), min(int64(len(row.Key)+len(row.Value)+rowOverhead), importBytes)}, nil
@@ -198,7 +199,7 @@ func (l *lane) run(ctx context.Context) error {
 }
 
 // collect waits for a row, and adds the rows that follow within fillTime and fit into the batch. Of rows with the same
-// key it keeps only the last one.
+// key it keeps only the last one. A row of a collection is a batch by itself.
 func (l *lane) collect(ctx context.Context) (batch []item, cost int64) {
 	places := map[string]int{}
 	size := 0
@@ -212,9 +213,12 @@ func (l *lane) collect(ctx context.Context) (batch []item, cost int64) {
 			late = time.After(fillTime)
 		}
 		bytes := len(it.Key) + len(it.Value)
-		if len(batch) > 0 && size+bytes > l.im.maxBatch {
+		if len(batch) > 0 && (size+bytes > l.im.maxBatch || it.Type != "") {
 			l.next = &it
 			break
+		}
+		if it.Type != "" {
+			return []item{it}, it.cost
 		}
 		size += bytes
 		cost += it.cost
@@ -247,6 +251,9 @@ func (l *lane) take(ctx context.Context, late <-chan time.Time) (it item, ok boo
 
 // store writes a batch. Rows that the cluster refuses are reported and left out, one by one.
 func (l *lane) store(ctx context.Context, batch []item) error {
+	if batch[0].Type != "" {
+		return l.storeMembers(ctx, batch[0])
+	}
 	for len(batch) > 0 {
 		ops := make([]client.Operation, len(batch))
 		for i, it := range batch {

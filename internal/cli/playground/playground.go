@@ -47,6 +47,7 @@ func Create(ctx context.Context, cluster *connect.Connection, isDatabase0 bool) 
 			resp, err := cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: name, Settings: settings})
 			return resp.GetEpoch(), err
 		}
+		settings.Partition = new("none") // as one Redis database
 		resp, err := cluster.Leader().CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: name, Settings: settings})
 		return resp.GetEpoch(), err
 	}

@@ -16,7 +16,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/console/view"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 )
 
 func Get(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -28,6 +30,7 @@ func Get(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 With --trace, the timeline goes to stderr. The exit code is 3 if the key has no value.
 
 With several keys, each record has a line with its key, a tab and its value, as in kvctl scan.
+Of a single key with a collection of Redis, each member has a line.
 
 With --replica, a node's own copy is read, without quorum or repair: this shows what the replica
 really has. A node is named by its name, or by its incarnation as #17.`,
@@ -68,6 +71,9 @@ really has. A node is named by its name, or by its incarnation as #17.`,
 
 func printValue(ctx context.Context, term *terminal.Terminal, c *client.Client, f *terminal.RecordFlags, key []byte) error {
 	v, err := c.Get(ctx, key, f.Options()...)
+	if dump.IsWrongType(err) && f.Replica == "" {
+		return printMembers(ctx, term, c, f.Namespace, key)
+	}
 	missing := errors.Is(err, client.ErrNotFound)
 	if err != nil && !missing {
 		explainFailure(ctx, term, c, err)
@@ -97,6 +103,25 @@ func printValue(ctx context.Context, term *terminal.Terminal, c *client.Client, 
 		return nil
 	}
 	return term.Print(doc, nil)
+}
+
+// printMembers writes a collection: a line for each member, or a document for each piece, which kvctl import reads.
+func printMembers(ctx context.Context, term *terminal.Terminal, c *client.Client, namespace string, name []byte) error {
+	key, err := dump.Open(ctx, c, namespace, name)
+	if err != nil {
+		return err
+	}
+	continued := false
+	for members, err := range key.Pieces(true) {
+		if err == nil {
+			doc := append(jsondoc.Bytes("key", name), "continued,omitempty", continued, "type", key.Type, "members", members)
+			err = term.Print(doc, func(w io.Writer) { io.WriteString(w, dump.Lines(members)) })
+		}
+		if continued = true; err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // writeValue writes a value unchanged.
@@ -131,6 +156,10 @@ func valuesOf(ctx context.Context, c *client.Client, f *terminal.RecordFlags, ke
 	return func(yield func(client.Record, error) bool) {
 		for _, key := range keys {
 			v, err := c.Get(ctx, []byte(key), f.Options()...)
+			if dump.IsWrongType(err) {
+				v, err = c.Get(ctx, []byte(key), append(f.Options(), client.Raw())...)
+				v.Value = partition.Shown(v.Value)
+			}
 			if errors.Is(err, client.ErrNotFound) {
 				*missing = append(*missing, key)
 				continue

@@ -1,6 +1,9 @@
 package settings
 
 import (
+	"cmp"
+	"time"
+
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
@@ -10,9 +13,11 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
+const redisFeed = 10 * time.Minute
+
 func NamespaceCreate(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &namespaceFlags{}
-	var conditional, database0 bool
+	var conditional, database0, redis bool
 	var rule string
 	cmd := &cobra.Command{
 		Use:   "create NAME",
@@ -35,6 +40,10 @@ be changed later:
   tag          the part in braces, as in Redis Cluster: 42 of user:{42}:cart
   none         the whole namespace is one partition
 
+With --redis, the namespace behaves as one Redis database, with hashes, sets, lists, sorted sets and
+streams. It is short for --conditional --partition none --feed 10m; backups and keyspace events need
+the feed. For programs that use {tags}, add --partition tag, which spreads them over the cluster.
+
 With --database-0 the namespace is conditional, too, and becomes database 0 for clients of Redis, so
 that they can use INCR, SET NX, EXPIRE and locks without a SELECT. What they have stored in the
 namespace that was database 0 stays there. Users who have a home keep it (kvctl user show).
@@ -45,10 +54,18 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
   kvctl namespace create accounts --conditional
   kvctl namespace create carts --conditional --partition prefix:/:2
   kvctl namespace create shop --feed 24h
-  kvctl namespace create redis --database-0`,
+  kvctl namespace create redis --redis --database-0`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			settings := f.settings(cmd)
-			if conditional || database0 {
+			if redis {
+				if !cmd.Flags().Changed("partition") {
+					rule = "none"
+				} else if rule == "key" {
+					return terminal.Usagef("--redis cannot be combined with --partition key: with tag, each key without a tag is a partition by itself")
+				}
+				settings.FeedMs = cmp.Or(settings.FeedMs, new(uint64(redisFeed.Milliseconds())))
+			}
+			if conditional || database0 || redis {
 				settings.Conditional = new(true)
 			}
 			if rule != "key" {
@@ -75,6 +92,7 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
 	f.add(cmd)
 	cmd.Flags().StringVar(&rule, "partition", "key", "the `RULE` for partition keys: key, prefix:SEPARATOR:COUNT, tag or none")
 	cmd.Flags().BoolVar(&conditional, "conditional", false, "let writes have conditions, and make reads linearizable")
+	cmd.Flags().BoolVar(&redis, "redis", false, "make it one Redis database, with collections")
 	cmd.Flags().BoolVar(&database0, "database-0", false, "make it database 0 for clients of Redis; includes --conditional")
 	return cmd
 }

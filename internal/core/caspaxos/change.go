@@ -80,6 +80,8 @@ const (
 	// DiskFull: there is no room for values. PartitionFull: there is none for more or longer ones.
 	DiskFull
 	PartitionFull
+	// WrongType: the value is or would become one of Found.Opaque.
+	WrongType
 )
 
 // Change is what a client wants done to a key.
@@ -97,6 +99,8 @@ type Change struct {
 	Expiry Expiry
 	// KeepExpiry makes Put leave the expiry of a present value as it is.
 	KeepExpiry bool
+	// Reclaims lets a program write a value despite Found.NoRoom, as a part of freeing space.
+	Reclaims bool
 	// MaxValue is how long a value may become.
 	MaxValue int
 	// Parts are for Commit, each with another key. Program is for Run. With ReadOnly it never writes, and may run any number of times.
@@ -263,11 +267,14 @@ func (s *State) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 				refused = TooLong
 			}
 		}
+		if opaque := s.found.Opaque; opaque != nil && (opaque(s.present().Payload) || opaque(next.Payload)) {
+			refused = WrongType
+		}
 		if refused != 0 {
 			return refused, 0
 		}
 	}
-	if next.Kind == record.Value && s.lacksRoom(next.Payload) {
+	if next.Kind == record.Value && !c.Reclaims && s.lacksRoom(next.Payload) {
 		return s.found.NoRoom, 0
 	}
 	ledger := *s.rec.Ledger

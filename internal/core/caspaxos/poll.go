@@ -99,6 +99,8 @@ type Found struct {
 	Resolved func(record.Transaction) bool
 	// NoRoom is DiskFull, PartitionFull or 0.
 	NoRoom Verdict
+	// Opaque, unless it is nil, reports whether Add and Append have to refuse a value.
+	Opaque func(value []byte) bool
 	// Earlier, unless it is nil, is asked for a request that the ledger may have dropped. It returns a record whose ledger has the
 	// request, or else says up to when requests are forgotten.
 	Earlier func(*Change) record.Record

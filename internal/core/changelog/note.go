@@ -40,6 +40,8 @@ type Note struct {
 	Writes []Write
 	// inRecord says that the value of the last write is that of the record, and is not repeated.
 	inRecord bool
+	// deltas is set by Compress.
+	deltas bool
 }
 
 // NewNote returns the note of a round that has found a record and proposes the next one, by some writes. held says that a majority
@@ -97,17 +99,20 @@ func (r *Row) Writes() (writes []Write, after []hlc.Timestamp) {
 	if n.inRecord {
 		n.Writes[len(n.Writes)-1].Value = r.Record.Payload
 	}
+	for i := len(n.Writes) - 2; i >= 0 && n.deltas; i-- {
+		n.Writes[i].Value = patch(n.Writes[i].Value, n.Writes[i+1].Value)
+	}
 	return n.Writes, n.After
 }
 
 // A note is encoded as uvarints, but for its first byte:
 //
 //	flags(1) count after...   then for each write: at time incarnation kind*2+found expiry length value
-const noteInRecord = 1
+const noteInRecord, noteDeltas = 1, 2
 
 // Encode returns the encoding of a note.
 func (n Note) Encode() []byte {
-	b := binary.AppendUvarint(append(make([]byte, 0, 64), flag(n.inRecord, noteInRecord)), uint64(len(n.After)))
+	b := binary.AppendUvarint(append(make([]byte, 0, 64), flag(n.inRecord, noteInRecord)|flag(n.deltas, noteDeltas)), uint64(len(n.After)))
 	for _, t := range n.After {
 		b = binary.AppendUvarint(b, uint64(t))
 	}
@@ -136,7 +141,7 @@ func decodeNote(b []byte) (n Note, _ error) {
 		w.Kind, w.Found, w.ExpiresAt, w.Value = record.Kind(kind>>1), kind&1 != 0, int64(in.Number()), in.Bytes()
 		n.Writes = append(n.Writes, w)
 	}
-	if n.inRecord = b[0]&noteInRecord != 0; in.Bad || len(n.After) < 2 || n.inRecord && len(n.Writes) == 0 {
+	if n.inRecord, n.deltas = b[0]&noteInRecord != 0, b[0]&noteDeltas != 0; in.Bad || len(n.After) < 2 || n.inRecord && len(n.Writes) == 0 {
 		return Note{}, errBadNote
 	}
 	return n, nil

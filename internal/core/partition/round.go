@@ -146,7 +146,7 @@ func (r *Round) read(key []byte, from Source) (rec record.Record, forgotten hlc.
 }
 
 func (r *Round) load(key []byte) *roundRow {
-	row := &roundRow{found: caspaxos.Found{Logged: r.Found.Logged, Resolved: r.Found.Resolved, NoRoom: r.Found.NoRoom}}
+	row := &roundRow{found: caspaxos.Found{Logged: r.Found.Logged, Resolved: r.Found.Resolved, NoRoom: r.Found.NoRoom, Opaque: IsCompound}}
 	f := &row.found
 	if f.Record, f.Forgotten, row.carried = r.read(key, r.Speculate); f.Record.Ledger != nil {
 		f.Forgotten = f.Record.Ledger.Forgotten
@@ -158,7 +158,7 @@ func (r *Round) load(key []byte) *roundRow {
 
 // undecided reports whether a carried row may not have taken effect yet, and so has to be written again (rule 8).
 func (r *Round) undecided(row Row) bool {
-	return !r.Found.Decided && row.Record != nil && row.Time() == r.Found.Record.Version.Time && !r.Rule.Reserves(row.Key) && !mutant.On("undecided-rows-not-rewritten")
+	return !r.Found.Decided && row.Record != nil && row.Time() == r.Found.Record.Version.Time && !isLedgerPage(row.Key) && !mutant.On("undecided-rows-not-rewritten")
 }
 
 // written returns the rows that get the ballot of this round, and whether one of them is a new value.
@@ -178,6 +178,9 @@ func (r *Round) written() (rows Rows, values bool) {
 			note := row.Note(rec)
 			if !row.found.Decided && !mutant.On("note-not-inherited") {
 				note.Inherit(row.carried.Note)
+			}
+			if IsPage(next.Key) || IsCompound(rec.Payload) {
+				note.Compress(rec.Payload)
 			}
 			next.Note = note.Encode()
 		}

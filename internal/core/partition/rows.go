@@ -148,7 +148,7 @@ func always(_, _ Row) bool { return true }
 func LogRows(vnode uint32, head record.Record) (out []changelog.Row, _ error) {
 	rows, err := DecodeRows(head.Payload)
 	for _, r := range rows {
-		if r.Time() != head.Version.Time || bytes.HasPrefix(r.Key, []byte(reserved)) {
+		if r.Time() != head.Version.Time || isLedgerPage(r.Key) {
 			continue
 		}
 		rec, err := r.Decode()

@@ -81,13 +81,14 @@ func (r Rule) Describe() string {
 // Groups reports whether a partition can have several keys.
 func (r Rule) Groups() bool { return r.kind != byKey }
 
-// Of returns the partition key of a key, which it aliases. shared is false if the key is a partition by itself.
+// Of returns the partition key of a key, which it aliases. shared is false if the rule is key. As in Redis Cluster, a key that
+// lacks the tag or the separators is its own partition key.
 func (r Rule) Of(key []byte) (partition []byte, shared bool) {
 	if r.Reserves(key) {
 		return ofReserved(key), true
 	}
 	if partition, _, shared = r.split(key); !shared {
-		return key, false
+		return key, r.Groups()
 	}
 	return partition, true
 }

@@ -22,7 +22,7 @@ func TestRules(t *testing.T) {
 		{"tag", "bull:{q}:wait", "q"}, {"tag", "{a}{b}", "a"}, {"tag", "{{a}}", "{a"}, {"tag", "{}{a}", alone}, {"tag", "a}{b", alone},
 	} {
 		rule := must(partition.Parse(tc[0]))
-		if got, shared := rule.Of([]byte(tc[1])); rule.String() != tc[0] || shared != (tc[2] != alone) || string(got) != strings.Replace(tc[2], alone, tc[1], 1) {
+		if got, shared := rule.Of([]byte(tc[1])); rule.String() != tc[0] || shared != (tc[0] != "key") || string(got) != strings.Replace(tc[2], alone, tc[1], 1) {
 			t.Errorf("%q: %s gives %q, %t", tc, rule, got, shared)
 		}
 	}

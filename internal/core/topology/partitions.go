@@ -16,13 +16,7 @@ func (t *Topology) HasPartitions() bool {
 func (ns *Namespace) HasHeads() bool { return ns.Conditional && ns.Partition.Groups() }
 
 // IsRow reports whether a key is written by the rounds of a partition's head, and has none of its own.
-func (ns *Namespace) IsRow(key []byte) bool {
-	if !ns.HasHeads() {
-		return false
-	}
-	_, shared := ns.Partition.Of(key)
-	return shared && !ns.Partition.IsHead(key)
-}
+func (ns *Namespace) IsRow(key []byte) bool { return ns.HasHeads() && !ns.Partition.IsHead(key) }
 
 // ErrNoPartition is the error of a scan in reverse whose keys do not share a partition.
 func (ns *Namespace) ErrNoPartition() error {

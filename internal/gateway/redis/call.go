@@ -51,8 +51,11 @@ func (c *call) run() {
 		c.fail(c.unauthenticated)
 	case def == nil:
 		c.refuse(unknownCommand(c.args))
+	case def.lacksSubcommand(c.args):
+		c.refuse(unknownSubcommand(c.args))
 	case !def.fits(c.args):
-		c.refuse(fmt.Sprintf("ERR wrong number of arguments for '%s' command", def.name))
+		name, _ = def.form(c.args)
+		c.refuse(fmt.Sprintf("ERR wrong number of arguments for '%s' command", name))
 	case c.onlyListens() && !def.forListeners():
 		c.refuse(notWhileListening(def, c.args))
 	case c.selectFailed && (def.reaches || def.channels):
@@ -61,7 +64,7 @@ func (c *call) run() {
 		c.refuse(errLoading)
 	case queued:
 		c.enqueue()
-	case def.edits(c.args) && c.isRow(c.args[1]):
+	case def.edits(c.args) && c.withinPartition(c.args[1:2]):
 		c.atomically(needs{read: c.args[1:2], writes: true}, "", c.asProgram())
 	default:
 		def.run(c)
@@ -69,11 +72,6 @@ func (c *call) run() {
 	if queued && c.b[0] == '-' {
 		c.queue.broken = true
 	}
-}
-
-func (c *call) isRow(key []byte) bool {
-	ns := c.cfg.Topology().Namespace(c.namespace)
-	return ns != nil && ns.IsRow(key)
 }
 
 const errLoading = "LOADING the node connects to the cluster: try again in a moment"

@@ -89,20 +89,7 @@ func (c *conn) serve() {
 			return
 		}
 		c.out = append(c.out, r.b...)
-		for len(commands) > 0 && !c.done {
-			if c.commands.find(commands[0]).blocks() && c.flush() != nil {
-				return
-			}
-			n := c.nextBatch(commands)
-			if err := c.run(commands[:n]); err != nil {
-				return
-			}
-			commands = commands[n:]
-			if len(c.out) >= flushBytes && c.flush() != nil {
-				return
-			}
-		}
-		if c.flush() != nil {
+		if c.runPipeline(commands, true) != nil || c.flush() != nil {
 			return
 		}
 	}
@@ -143,22 +130,26 @@ func (c *conn) logIn(login secure.Login) error {
 const maxBatchGets = 128
 
 // nextBatch returns how many of the next commands run at once. Each of them behaves as if it ran after the others before it: no
-// two have a key in common that one of them writes.
+// two have a key in common that one of them writes. Near commands for collections, that holds for partitions.
 func (c *conn) nextBatch(commands [][][]byte) int {
 	if n := c.publishing(commands); n > 0 {
 		return c.transport.Begin(n)
 	}
-	if len(commands) == 1 || c.queue != nil || c.commands.find(commands[0]).alone() {
+	if len(commands) == 1 || c.queue != nil || c.commands.find(commands[0]).alone(commands[0]) {
 		return c.transport.Begin(1)
 	}
 	touched := make(map[string]bool, len(commands)) // whether a key is written
 	n, gets, reads := 0, 0, 0
+	ns, byPartition := c.located.Namespace(c.namespace), c.hasDatatypes(commands)
 	for ; n < len(commands); n++ {
 		def := c.commands.find(commands[n])
-		if def.alone() || !def.fits(commands[n]) || n > 0 && def.showsOld(commands[n]) {
+		if def.alone(commands[n]) || !def.fits(commands[n]) || n > 0 && def.showsOld(commands[n]) {
 			break
 		}
 		keys := def.keys(commands[n])
+		if byPartition && ns != nil {
+			keys = topology.Convert(keys, ns.RegisterOf)
+		}
 		if def.name == "get" {
 			gets++
 		} else if !def.writes {
@@ -196,7 +187,6 @@ const crowdedBytes = 1 << 20
 
 // run runs commands at once, and appends their replies in order.
 func (c *conn) run(commands [][][]byte) error {
-	c.locate()
 	c.push()
 	calls := make([]call, len(commands))
 	var others sync.WaitGroup

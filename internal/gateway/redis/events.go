@@ -141,7 +141,7 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 	}
 	all.of[ns.ID] = f
 	f.Notifier = keyspace.New(keyspace.Config{
-		Cluster: s.cfg.Client(), Namespace: ns.Name, Logger: s.cfg.Logger,
+		Cluster: s.cfg.Client(), Namespace: ns.Name, Collections: ns.HasHeads(), Logger: s.cfg.Logger,
 		RoomBytes: func() int { return maxExpiryBytes / int(all.running.Load()) },
 		Emit:      func(event string, key []byte) { f.notify(s.cfg.Hub, event, key) },
 	})

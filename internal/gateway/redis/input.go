@@ -11,6 +11,7 @@ import (
 
 	"github.com/tidwall/redcon"
 
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
@@ -102,7 +103,7 @@ func number(b []byte, at int, tooLong, invalid string) (n, next int, _ error) {
 		return 0, 0, nil
 	}
 	text := b[at : at+end]
-	value, ok := integer(text)
+	value, ok := datatype.Integer(text)
 	if !ok || value > 1<<40 || value < -1<<40 || b[at+end+1] != '\n' {
 		return 0, 0, protocolError(invalid)
 	}
@@ -123,6 +124,7 @@ type input struct {
 	// buf[start:end] was read and not taken. Commands that were taken last are parts of buf.
 	buf        []byte
 	start, end int
+	ahead      bytes.Buffer // see watch
 	extent     extent
 	slots      [][]byte // of the arguments that were taken last
 	// broken is why nothing more can be taken, once all commands before that were.
@@ -249,7 +251,7 @@ func (in *input) read(half bool, need int) error {
 	if !in.keep {
 		in.accepted.End()
 	}
-	n, err := in.transport.Read(in.buf[in.end:])
+	n, err := in.Read(in.buf[in.end:])
 	if !in.keep && !in.accepted.Begin() {
 		return net.ErrClosed
 	}
@@ -285,7 +287,7 @@ func (in *input) drop(cause error) error {
 		in.waits = true
 		err := in.transport.SetReadDeadline(time.Now().Add(partialCommandTimeout + rpc.TransferTime(int64(missing))))
 		if err == nil {
-			_, err = io.CopyN(io.Discard, in.transport, int64(missing))
+			_, err = io.CopyN(io.Discard, in, int64(missing))
 		}
 		if err != nil {
 			return err

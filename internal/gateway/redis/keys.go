@@ -95,7 +95,7 @@ func typeOf(c *call) {
 	case rec == nil:
 		c.status("none")
 	default:
-		c.status("string")
+		c.status(c.typeOf(rec.Value).String())
 	}
 }
 

@@ -1,17 +1,16 @@
 package redis
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/core/varint"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/waiting"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -23,11 +22,15 @@ type program struct {
 	// multi is set for EXEC, which has watches, and replies with an array.
 	multi   bool
 	watches []watch
+	// awaits is set for a command that may block, and woken if it has. Without commands, a program only asks for hints.
+	awaits []waiting.Key
+	woken  bool
 }
 
 func (c *call) asProgram() *program { return &program{commands: [][][]byte{c.args}} }
 
 func (p *program) run(s *step) error {
+	s.program = p
 	for _, w := range p.watches {
 		now, err := s.rows.get(w.key)
 		if err != nil && !errors.Is(err, client.ErrNotFound) {
@@ -53,18 +56,19 @@ func (p *program) run(s *step) error {
 	return nil
 }
 
-// fitsRound reports whether a program should run within a round. Reads of declared keys need none.
+// fitsRound reports whether a program should run within a round. Reads of declared strings need none.
 // REQUIRES: the user has the right to it.
 func (c *call) fitsRound(p *program, ns *topology.Namespace, keys [][]byte, writes bool) bool {
-	scripts := false
+	scripts, pages := false, false
 	for _, args := range p.commands {
 		def := c.commands.find(args)
+		pages = pages || def.data != nil
 		if scripts = scripts || def.isScript(); !def.isScript() && !def.forScripts() || def.channels && !writes {
 			return false // it needs the connection, or other rights
 		}
 	}
 	if _, shared := ns.Partition.OfAll(keys); shared {
-		return writes || scripts
+		return writes || scripts || pages || len(keys) > txn.MaxKeys
 	}
 	return writes && len(keys) == 1 && (c.cfg.Topology().Level >= topology.LevelFields || scripts && c.hasTransactions())
 }
@@ -92,7 +96,7 @@ func (c *call) inRound(ctx context.Context, p *program, ns *topology.Namespace, 
 			s.written = keys
 		}
 	}
-	for len(in.Rest) > 0 {
+	for s.ready = in.Bytes(); len(in.Rest) > 0; {
 		m := heldMessage{&pubsub.Message{NamespaceId: ns.ID, Channel: in.Bytes(), Payload: in.Bytes()}, int(in.Number()) - 1}
 		m.CountOnly = c.caller.Use(c.cfg.Topology(), "Publish", c.namespace, m.Channel, topology.Write) != nil // for the audit log, mostly
 		s.held = append(s.held, m)
@@ -104,52 +108,16 @@ func versionOf(r *kvv1.Receipt) client.Version {
 	return client.Version{Timestamp: r.GetVersion().GetTimestamp(), Incarnation: r.GetVersion().GetIncarnation()}
 }
 
-// Interpreter runs programs within the rounds of a node, which needs no port for Redis. Rights were checked where they came from.
-type Interpreter struct{ server Server }
-
-// NewInterpreter returns an interpreter. The arguments are as in Config.
-func NewInterpreter(topology func() *topology.Topology, hub *pubsub.Hub, scripts *script.Engine) *Interpreter {
-	return &Interpreter{Server{cfg: Config{Topology: topology, Hub: hub, Scripts: scripts}, commands: newTable()}}
-}
-
-// Run runs a program that was passed to Config.Run, and returns the result for that.
-func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte, tx Tx) (_ caspaxos.Verdict, result []byte) {
-	p, three, ok := decodeProgram(encoded)
-	if !ok {
-		return caspaxos.Declined, nil
-	}
-	rows := &roundRows{tx: tx}
-	s := &step{outer: &call{conn: &conn{Server: &i.server, ctx: ctx, namespace: namespace, three: three}}, rows: rows, round: rows, reply: reply{three: three}}
-	failure := p.run(s)
-	switch err := cmp.Or(rows.err, failure); {
-	case err == errNotInRound:
-		return caspaxos.Declined, nil
-	case err != nil:
-		return caspaxos.Aborted, varint.AppendBytes([]byte{programFailed}, []byte(err.Error()))
-	}
-	written := distinct(s.written)
-	result = binary.AppendUvarint(varint.AppendBytes([]byte{programRan}, s.b), uint64(len(written)))
-	for _, key := range written {
-		if !tx.InPartition(key) {
-			key = nil // it is the only one
-		}
-		result = varint.AppendBytes(result, key)
-	}
-	for _, m := range s.held {
-		result = binary.AppendUvarint(varint.AppendBytes(varint.AppendBytes(result, m.Channel), m.Payload), uint64(m.at+1))
-	}
-	return caspaxos.Applied, result
-}
-
 // Programs and their results consist of uvarints, and of words, which are bytes after their length. Records keep results.
 //
-//	program  flags, count of watches, each: key, has value, timestamp, incarnation, expiry; then each command: count, words
-//	result   outcome, reply or error; count of written keys, each as a word; then each message: channel, payload, 1 + place in the reply
+//	program  flags, count of watches, each: key, has value, timestamp, incarnation, expiry; count of awaited keys, each;
+//	         then each command: count, words
+//	result   outcome, reply or error; count of written keys, each as a word; step.ready; then each message: channel, payload, 1 + place in the reply
 const (
 	programRan = iota
 	programFailed
 
-	flagThree, flagMulti = 1, 2
+	flagThree, flagMulti, flagWoken = 1, 2, 4
 )
 
 func flag(set bool, bit uint64) uint64 {
@@ -160,12 +128,16 @@ func flag(set bool, bit uint64) uint64 {
 }
 
 func (p *program) encode(three bool) []byte {
-	b := binary.AppendUvarint(binary.AppendUvarint(make([]byte, 0, 128), flag(three, flagThree)|flag(p.multi, flagMulti)), uint64(len(p.watches)))
+	b := binary.AppendUvarint(binary.AppendUvarint(make([]byte, 0, 128), flag(three, flagThree)|flag(p.multi, flagMulti)|flag(p.woken, flagWoken)), uint64(len(p.watches)))
 	for _, w := range p.watches {
 		b = varint.AppendBytes(b, w.key)
 		for _, n := range [...]uint64{flag(w.was.Value != nil, 1), w.was.Receipt.Version.Timestamp, w.was.Receipt.Version.Incarnation, millisOf(w.was.ExpiresAt)} {
 			b = binary.AppendUvarint(b, n)
 		}
+	}
+	b = binary.AppendUvarint(b, uint64(len(p.awaits)))
+	for _, k := range p.awaits {
+		b = binary.AppendUvarint(b, uint64(k))
 	}
 	for _, args := range p.commands {
 		b = binary.AppendUvarint(b, uint64(len(args)))
@@ -187,6 +159,9 @@ func decodeProgram(b []byte) (p program, three, ok bool) {
 		w.was.Receipt.Version, w.was.ExpiresAt = client.Version{Timestamp: in.Number(), Incarnation: in.Number()}, timeOf(in.Number())
 		p.watches = append(p.watches, w)
 	}
+	for n := in.Number(); n > 0 && !in.Bad; n-- {
+		p.awaits = append(p.awaits, waiting.Key(in.Number()))
+	}
 	for len(in.Rest) > 0 {
 		args := make([][]byte, max(min(in.Number(), uint64(len(b))), 1))
 		for i := range args {
@@ -194,6 +169,6 @@ func decodeProgram(b []byte) (p program, three, ok bool) {
 		}
 		p.commands = append(p.commands, args)
 	}
-	p.multi = flags&flagMulti != 0
-	return p, flags&flagThree != 0, !in.Bad && flags&^(flagThree|flagMulti) == 0
+	p.multi, p.woken = flags&flagMulti != 0, flags&flagWoken != 0
+	return p, flags&flagThree != 0, !in.Bad && flags&^(flagThree|flagMulti|flagWoken) == 0
 }

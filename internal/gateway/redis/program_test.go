@@ -42,7 +42,7 @@ func TestProgramsOfAPartition(t *testing.T) {
 		r.want("$1\r\n"+n+"\r\n", "eval_ro", "return redis.call('get', '{p}'..redis.call('get', KEYS[1]))", "1", "{p}")
 		for text, want := range map[string]string{
 			"redis.pcall('get', '{q}')": "not among its KEYS",
-			"for i = 1, 5 do redis.pcall('set', '{p}'..i, string.rep('x', 1000000)) end": "write 4 MiB",
+			"for i = 1, 9 do redis.pcall('set', '{p}'..i, string.rep('x', 1000000)) end": "write 8 MiB",
 			"redis.pcall('set', '{p}1', string.rep('x', 2000000))":                       "the limit is 1048576",
 			"redis.pcall('del', string.rep('\\255', 8)..'hp')":                           "reserved",
 		} {

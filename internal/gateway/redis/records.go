@@ -2,11 +2,13 @@ package redis
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -55,8 +57,10 @@ func (c *call) ns() client.CallOption { return client.Namespace(c.namespace) }
 
 // read returns the record of a key, or nil if the key has no value.
 func (c *call) read(key []byte) (*client.Record, error) {
-	if c.step != nil {
+	if c.step != nil && c.def.takesAnyType() {
 		return c.step.read(key)
+	} else if c.step != nil {
+		return c.step.readString(key)
 	}
 	done, err := c.allowed(func() *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Get{Get: &kvv1.GetRequest{Namespace: c.namespace, Key: key}}}
@@ -68,7 +72,11 @@ func (c *call) read(key []byte) (*client.Record, error) {
 		done(nil)
 		return c.ahead, nil
 	}
-	v, err := c.db().Get(c.ctx, bytes.Clone(key), c.ns()) // it may still be sent when Get has returned
+	options := append(make([]client.CallOption, 0, 2), c.ns())
+	if c.def.takesAnyType() {
+		options = append(options, client.Raw())
+	}
+	v, err := c.db().Get(c.ctx, bytes.Clone(key), options...) // it may still be sent when Get has returned
 	rec, err := recordOf(key, v, err)
 	done(err)
 	return rec, err
@@ -80,7 +88,7 @@ func (c *call) readAll(keys [][]byte) ([]client.Value, error) {
 	if err != nil {
 		return nil, err
 	}
-	values, err := c.db().GetAll(c.ctx, keys, c.ns())
+	values, err := c.db().GetAll(c.ctx, keys, c.ns(), client.Raw())
 	done(err)
 	return values, err
 }
@@ -221,7 +229,7 @@ func (c *call) extend(key, suffix []byte) (int64, error) {
 func (c *call) batch(ops []client.Operation) error {
 	if c.step != nil {
 		for _, op := range ops {
-			_ = c.step.put(op.Key, op.Value, lifetime{}, condition{}) // only conditions fail
+			c.abort = cmp.Or(c.abort, c.step.put(op.Key, op.Value, lifetime{}, condition{}))
 		}
 		return nil
 	}
@@ -253,26 +261,33 @@ func (c *call) batch(ops []client.Operation) error {
 // scanKeys yields the keys with a prefix, from start on, until yield returns false. With a limit it yields so many at most,
 // and reports whether there may be more.
 func (c *call) scanKeys(prefix, start []byte, limit int, yield func(key []byte) bool) (more bool, _ error) {
+	return c.scanRecords(client.Range{Prefix: prefix, Start: start, Limit: limit, KeysOnly: true}, func(rec client.Record) bool { return yield(rec.Key) })
+}
+
+func (c *call) scanRecords(r client.Range, yield func(client.Record) bool) (more bool, _ error) {
 	done, err := c.allowed(func() *kvv1.SessionCall {
-		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{Namespace: c.namespace, Prefix: prefix, KeysOnly: true}}}
+		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{Namespace: c.namespace, Prefix: r.Prefix, KeysOnly: true}}}
 	})
 	if err != nil {
 		return false, err
 	}
-	n := 0
-	for rec, err := range c.db().Scan(c.ctx, client.Range{Prefix: prefix, Start: start, Limit: limit, KeysOnly: true}, c.ns()) {
+	n, options := 0, []client.CallOption{c.ns()}
+	if !r.KeysOnly {
+		r.End, options = partition.PagePrefix(nil), append(options, client.Raw())
+	}
+	for rec, err := range c.db().Scan(c.ctx, r, options...) {
 		if err != nil {
 			done(err)
 			return false, err
 		}
 		n++
-		if !yield(rec.Key) {
+		if !yield(rec) {
 			done(nil)
 			return true, nil
 		}
 	}
 	done(nil)
-	return limit > 0 && n == limit, nil
+	return r.Limit > 0 && n == r.Limit, nil
 }
 
 // clear deletes every record of the namespace.
@@ -334,6 +349,9 @@ func (c *call) edit(key []byte, decide func(old *client.Record) (edit, error)) e
 		}
 		if old, err = conflict.Present, nil; ctx.Err() != nil {
 			return errAlwaysAhead
+		}
+		if c.hasCollections() { // the error does not tell the type
+			old, err = c.read(key)
 		}
 	}
 	return err

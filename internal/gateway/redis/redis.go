@@ -1,7 +1,6 @@
-// Package redis is the Redis gateway: it serves strings, counters, expiries, transactions, scripts and channels over RESP,
+// Package redis is the Redis gateway: it serves strings, collections, expiries, transactions, scripts and channels over RESP,
 // the Redis serialization protocol. It accesses records through the client library, and runs scripts and transactions
-// within Paxos rounds where it can. It refuses a command that is atomic in Redis if the namespace cannot make it atomic, and it
-// never emulates other data types.
+// within Paxos rounds where it can. It refuses a command that is atomic in Redis if the namespace cannot make it atomic.
 package redis
 
 import (
@@ -20,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/waiting"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -66,7 +66,8 @@ type Server struct {
 	metrics  metrics
 	commands table
 	lastID   atomic.Int64
-	blocked  atomic.Int64 // clients that wait for replicas
+	blocked  atomic.Int64 // clients that wait for replicas or keys
+	waiters  waiting.Queues
 	cursors  cursors
 	keyLocks keyLocks
 	feeds    feeds
@@ -84,6 +85,7 @@ func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, gateway: cfg.Transport.NewGateway(), started: time.Now(), most: rpc.MaxGatewayConns(), metrics: newMetrics(cfg.Metrics), commands: newTable()}
 	s.mu.open, s.keyLocks.of = map[net.Conn]struct{}{}, map[string]*keyLock{}
 	s.feeds.of = map[uint32]*feed{}
+	cfg.Hub.OnSignal(s.wake)
 	return s
 }
 

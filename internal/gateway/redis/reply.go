@@ -9,6 +9,7 @@ import (
 	"github.com/tidwall/redcon"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -90,6 +91,15 @@ func (r *reply) nullArray() {
 	}
 }
 
+// double answers with a number that may have a fraction.
+func (r *reply) double(text string) {
+	if r.three {
+		r.b = append(append(append(r.b, ','), text...), "\r\n"...)
+	} else {
+		r.text(text)
+	}
+}
+
 // page answers with a text for people.
 func (r *reply) page(text string) {
 	if !r.three {
@@ -102,10 +112,10 @@ func (r *reply) page(text string) {
 
 // Errors that Redis has, too. Clients know them by their first word, and some people by heart.
 const (
-	errSyntax       = "ERR syntax error"
-	errNotAnInteger = "ERR value is not an integer or out of range"
-	errNotAFloat    = "ERR value is not a valid float"
-	errOverflow     = "ERR increment or decrement would overflow"
+	errSyntax       = datatype.ErrSyntax
+	errNotAnInteger = datatype.ErrNotAnInteger
+	errNotAFloat    = datatype.ErrNotAFloat
+	errOverflow     = datatype.ErrOverflow
 	errNoAuth       = "NOAUTH Authentication required."
 	errWrongPass    = "WRONGPASS invalid username-password pair or user is disabled."
 )
@@ -133,6 +143,9 @@ func (r *reply) okOr(err error) {
 }
 
 func errorText(err error) string {
+	if text, is := err.(datatype.Error); is {
+		return string(text)
+	}
 	reason, message := "", ""
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		reason, message = e.Reason, e.Message
@@ -153,6 +166,8 @@ func errorText(err error) string {
 		return "WRONGPASS " + message
 	case kverror.ReasonNotAllowed:
 		return "NOPERM " + message
+	case kverror.ReasonWrongType:
+		return datatype.ErrWrongType
 	case kverror.ReasonNotANumber:
 		return errNotAnInteger
 	case kverror.ReasonNumberOverflow:

@@ -1,12 +1,15 @@
 package redis
 
 import (
+	"bytes"
 	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub/glob"
 )
 
@@ -20,7 +23,7 @@ func scan(c *call) {
 		c.refuse("ERR invalid cursor")
 		return
 	}
-	like, count, others := []byte("*"), int64(10), false
+	like, count, wanted := []byte("*"), int64(10), []byte(nil)
 	for rest := c.args[2:]; len(rest) > 0; rest = rest[2:] {
 		if len(rest) < 2 {
 			c.refuse(errSyntax)
@@ -31,7 +34,7 @@ func scan(c *call) {
 			like = rest[1]
 		case "count":
 			ok := false
-			if count, ok = integer(rest[1]); !ok {
+			if count, ok = datatype.Integer(rest[1]); !ok {
 				c.refuse(errNotAnInteger)
 				return
 			}
@@ -40,7 +43,7 @@ func scan(c *call) {
 				return
 			}
 		case "type":
-			others = !strings.EqualFold(string(rest[1]), "string")
+			wanted = rest[1]
 		default:
 			c.refuse(errSyntax)
 			return
@@ -55,9 +58,10 @@ func scan(c *call) {
 	}
 	var found [][]byte
 	var last []byte
-	more, err := c.scanKeys(glob.Literal(like), start, int(min(count, maxScanned)), func(key []byte) bool {
-		if last = key; !others && glob.Matches(like, key) {
-			found = append(found, key)
+	keys := client.Range{Prefix: glob.Literal(like), Start: start, Limit: int(min(count, maxScanned)), KeysOnly: wanted == nil || !c.hasCollections()}
+	more, err := c.scanRecords(keys, func(rec client.Record) bool {
+		if last = bytes.Clone(rec.Key); glob.Matches(like, last) && (wanted == nil || strings.EqualFold(string(wanted), c.typeOf(rec.Value).String())) {
+			found = append(found, last)
 		}
 		return true
 	})

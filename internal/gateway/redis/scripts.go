@@ -8,12 +8,13 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
 )
 
 // scriptKeys returns the keys that EVAL names, or why their number is wrong.
 func scriptKeys(args [][]byte) (keys [][]byte, refusal string) {
-	switch n, ok := integer(args[2]); {
+	switch n, ok := datatype.Integer(args[2]); {
 	case !ok:
 		return nil, errNotAnInteger
 	case n > int64(len(args)-3):
@@ -47,7 +48,7 @@ func eval(c *call) {
 		c.refuse("NOSCRIPT No matching script. Please use EVAL.")
 	case s.HasFlags && !s.NoWrites && !c.def.writes:
 		c.refuse("ERR Can not execute a script with write flag using *_ro command.")
-	case len(distinct(keys)) > txn.MaxKeys:
+	case len(distinct(keys)) > txn.MaxKeys && !c.withinPartition(keys):
 		c.refuse(fmt.Sprintf("ERR a script can have at most %d keys", txn.MaxKeys))
 	case c.step != nil:
 		c.abort = c.runScript(c.step, s, keys, &c.reply)
@@ -62,12 +63,12 @@ func (c *call) mayWrite(s *script.Script) bool { return c.def.writes && !s.NoWri
 func (c *call) runScript(st *step, s *script.Script, keys [][]byte, to *reply) error {
 	st.inScript = true
 	defer func() { st.inScript = false }()
-	result, err := c.cfg.Scripts.Run(c.ctx, s, script.Call{Keys: keys, Args: c.args[3+len(keys):], Three: to.three, Do: func(args [][]byte) ([]byte, error) {
-		var r reply
+	result, err := c.cfg.Scripts.Run(c.ctx, s, script.Call{Keys: keys, Args: c.args[3+len(keys):], Three: to.three, Do: func(args [][]byte, three bool) ([]byte, error) {
+		r := reply{three: three}
 		switch def := c.commands.find(args); {
 		case def == nil && missing[strings.ToLower(string(args[0]))] != "":
 			return nil, refusal("the script uses %s, and Kvasir has no %s: nothing was written", bytes.ToUpper(args[0]), missing[strings.ToLower(string(args[0]))])
-		case def == nil:
+		case def == nil || def.lacksSubcommand(args):
 			r.refuse("ERR Unknown Redis command called from script")
 		case !def.fits(args):
 			r.refuse("ERR Wrong number of args calling Redis command from script")
@@ -77,7 +78,7 @@ func (c *call) runScript(st *step, s *script.Script, keys [][]byte, to *reply) e
 			r.refuse("ERR Write commands are not allowed from read-only scripts.")
 		default:
 			for _, key := range def.keys(args) {
-				if !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) && (st.round == nil || !st.round.tx.InPartition(key)) {
+				if (st.round == nil || !st.round.tx.InPartition(key)) && !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) {
 					return nil, refusal("the script uses the key %s, which is not among its KEYS: name it there; nothing was written", parse.Quote(string(key[:min(len(key), 128)])))
 				}
 			}

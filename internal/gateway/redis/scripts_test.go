@@ -23,7 +23,7 @@ func TestAScriptWithNoWritesDoesNotWrite(t *testing.T) {
 		r.want("*1\r\n"+refused+"\r\n", "exec")
 	}
 	r.want("-ERR Can not execute a script with write flag using *_ro command.\r\n", "eval_ro", "#!lua\nreturn 1", "0")
-	if reply := r.do("eval", "redis.call('set', 'k', 'new') pcall(cmsgpack.pack, 1)", "1", "k"); !strings.Contains(reply, "cmsgpack.pack") {
+	if reply := r.do("eval", "redis.call('set', 'k', 'new') pcall(coroutine.wrap, 1)", "1", "k"); !strings.Contains(reply, "coroutine.wrap") {
 		t.Errorf("a missing function: %q", reply)
 	}
 	r.want("$3\r\nold\r\n", "eval_ro", noWrites+"return redis.call('get', 'k')", "1", "k")

@@ -1,15 +1,12 @@
 package redis
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -17,6 +14,8 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -24,12 +23,15 @@ import (
 // step is one try to run several commands in one step. They run as they always do, but on rows whose writes take effect together:
 // see program. If somebody else was faster, they run again in another step.
 type step struct {
-	outer *call
-	rows  rows
+	outer   *call
+	program *program
+	rows    rows
 	// round is rows if these are of a Paxos round, and else nil.
 	round *roundRows
 	reply
 	written [][]byte
+	// ready has a waiting.Key, as a uvarint, for each key that may now serve blocked clients.
+	ready []byte
 	// held are the messages of its commands, and inScript is set while a script runs these.
 	held      []heldMessage
 	heldBytes int
@@ -43,6 +45,8 @@ type needs struct {
 	writes       bool
 	// optional is set if the command can also be served key by key.
 	optional bool
+	// onlyInRound makes the step fail with errNotInRound rather than run as a transaction.
+	onlyInRound bool
 }
 
 func (n *needs) add(def *command, args [][]byte) {
@@ -89,44 +93,62 @@ func (c *call) atomically(n needs, prefix string, p *program) {
 }
 
 // inOneStep answers with the reply of a step, unless it returns an error.
-func (c *call) inOneStep(n needs, p *program) (err error) {
+func (c *call) inOneStep(n needs, p *program) error {
+	s, err := c.runStep(n, p)
+	if err == nil {
+		c.answerWith(s)
+	}
+	return err
+}
+
+func (c *call) answerWith(s *step) {
+	if c.counts(len(s.b)) {
+		c.b = append(c.b, s.b...)
+	}
+}
+
+// outcomeTimeout is how long a node tries to learn the outcome of a program. A pop whose outcome stays unknown may lose its job.
+const outcomeTimeout = 15 * time.Second
+
+// runStep returns the step that has taken effect.
+func (c *call) runStep(n needs, p *program) (_ *step, err error) {
 	ns, keys := c.cfg.Topology().Namespace(c.namespace), distinct(slices.Concat(n.read, n.others))
 	conditional := ns != nil && ns.Conditional
-	if len(keys) > 0 || conditional && ns.IsRow(nil) { // in a namespace of one partition, a script needs no KEYS
+	if len(keys) > 0 || c.withinPartition(nil) { // in a namespace of one partition, a script needs no KEYS
 		done, refused := c.allowed(func() *kvv1.SessionCall { return n.message(c.namespace) })
 		if refused != nil {
-			return refused
+			return nil, refused
 		}
 		defer func() { done(err) }()
 	}
 	if n.optional && !c.hasTransactions() {
-		return errKeyByKey
+		return nil, errKeyByKey
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, editTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, outcomeTimeout)
 	defer cancel()
 	s, r, err := (*step)(nil), client.Receipt{}, errNotInRound
 	if conditional && c.fitsRound(p, ns, keys, n.writes) {
 		s, r, err = c.inRound(ctx, p, ns, keys, n.writes)
 	}
-	if err == errNotInRound {
+	if err == errNotInRound && !n.onlyInRound {
 		s, r, err = c.optimistically(ctx, p, n)
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
 	r.Acknowledged = r.Needed // that is known of all keys
 	for _, key := range distinct(s.written) {
 		c.note(key, r, nil)
 	}
+	s.signalReady()
 	s.publishHeld()
-	if c.counts(len(s.b)) {
-		c.b = append(c.b, s.b...)
-	}
-	return nil
+	return s, nil
 }
 
 // optimistically runs a program as a transaction of the client library, and returns the step that has taken effect.
 func (c *call) optimistically(ctx context.Context, p *program, n needs) (s *step, _ client.Receipt, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, editTimeout)
+	defer cancel()
 	if n.writes {
 		leave, ok := c.keyLocks.acquire(ctx, c.namespace, n.read)
 		if !ok {
@@ -136,12 +158,15 @@ func (c *call) optimistically(ctx context.Context, p *program, n needs) (s *step
 	}
 	var last *client.Transaction
 	err := c.db().Transaction(ctx, func(tx *client.Transaction) error {
-		s, last = &step{outer: c, rows: optimisticRows{c.ctx, tx}, reply: reply{three: c.reply.three}}, tx
-		if _, err := tx.GetAll(ctx, distinct(n.read)...); err != nil {
+		rows, keys := &optimisticRows{ctx: ctx, call: c, tx: tx}, distinct(n.read)
+		s, last = &step{outer: c, rows: rows, reply: reply{three: c.reply.three}}, tx
+		values, err := tx.GetAll(ctx, keys...)
+		if err != nil {
 			return err
 		}
-		return p.run(s)
-	}, c.ns())
+		err = p.run(s)
+		return cmp.Or(rows.confirmPages(keys, values), rows.err, err)
+	}, c.ns(), client.Raw())
 	if errors.Is(err, client.ErrConflict) {
 		err = errAlwaysAhead
 	}
@@ -153,15 +178,15 @@ func (c *call) optimistically(ctx context.Context, p *program, n needs) (s *step
 
 // do runs a command, and appends its reply to another one.
 func (s *step) do(def *command, args [][]byte, to *reply) error {
+	if slices.ContainsFunc(def.keys(args), s.outer.isPage) {
+		return refusal("keys that begin with eight bytes 0xFF are reserved in namespaces with a partition rule")
+	}
 	inner := call{conn: s.outer.conn, reply: *to, def: def, args: args, step: s}
 	def.run(&inner)
 	if *to = inner.reply; len(to.b) > maxReplyBytes {
 		return refusal("the replies have more than %d MiB together: nothing was written", maxReplyBytes>>20)
 	}
-	if s.round != nil {
-		return cmp.Or(s.round.err, inner.abort)
-	}
-	return inner.abort
+	return cmp.Or(s.rows.failure(), inner.abort)
 }
 
 // refusal returns the error of a step that can never succeed.
@@ -174,6 +199,14 @@ func refusal(format string, args ...any) error {
 func (s *step) read(key []byte) (*client.Record, error) {
 	v, err := s.rows.get(key)
 	return recordOf(key, v, err)
+}
+
+func (s *step) readString(key []byte) (*client.Record, error) {
+	rec, err := s.read(key)
+	if rec != nil && s.outer.isCollection(rec.Value) {
+		return nil, errWrongType
+	}
+	return rec, err
 }
 
 // meets returns client.ErrConflict unless a condition is met. Nobody else can have changed what the step has read.
@@ -189,6 +222,9 @@ func (s *step) meets(key []byte, when condition) error {
 }
 
 func (s *step) put(key, value []byte, l lifetime, when condition) error {
+	if s.outer.isCollection(value) {
+		return refusal("the value begins with the 16 bytes that mark collections in this namespace")
+	}
 	err := s.meets(key, when)
 	if err == nil {
 		s.rows.put(key, value, l)
@@ -211,14 +247,22 @@ func (s *step) expire(key []byte, l lifetime) error {
 	if err != nil {
 		return err
 	}
-	return s.put(key, v.Value, l, condition{})
+	if event := "expire"; s.outer.isCollection(v.Value) {
+		if l.ttl == client.Never {
+			event = "persist"
+		}
+		v.Value = collection.WithEvent(v.Value, event)
+	}
+	s.rows.put(key, v.Value, l)
+	s.written = append(s.written, key)
+	return nil
 }
 
 func (s *step) add(key []byte, by int64) (int64, error) {
-	rec, err := s.read(key)
+	rec, err := s.readString(key)
 	n, ok := int64(0), true
 	if rec != nil {
-		n, ok = integer(rec.Value)
+		n, ok = datatype.Integer(rec.Value)
 	}
 	switch {
 	case err != nil:
@@ -232,7 +276,7 @@ func (s *step) add(key []byte, by int64) (int64, error) {
 }
 
 func (s *step) extend(key, suffix []byte) (int64, error) {
-	rec, err := s.read(key)
+	rec, err := s.readString(key)
 	if err != nil {
 		return 0, err
 	}
@@ -287,64 +331,4 @@ func (c *call) inStepOfItsOwn(keys [][]byte) bool {
 		c.fail(err)
 	}
 	return true
-}
-
-// keyLocks lets the steps of this node that read and write a key run one after the other. Side by side, all but one would be in vain.
-type keyLocks struct {
-	mu sync.Mutex
-	of map[string]*keyLock
-}
-
-type keyLock struct {
-	taken chan struct{}
-	users int
-}
-
-// acquire locks all keys. It locks them in key order, so no two steps wait for each other.
-func (t *keyLocks) acquire(ctx context.Context, namespace string, keys [][]byte) (leave func(), ok bool) {
-	var held []string
-	leave = func() {
-		for _, name := range held {
-			<-t.use(name, -1)
-		}
-	}
-	keys = distinct(keys)
-	slices.SortFunc(keys, bytes.Compare)
-	// A step that waits for a key without replicas must not hold up those for its other keys any longer than their locks would.
-	timeout := time.NewTimer(keyLockTimeout)
-	defer timeout.Stop()
-	for _, key := range keys {
-		name := fmt.Sprintf("%s/%s", namespace, key)
-		select {
-		case t.use(name, 1) <- struct{}{}:
-			held = append(held, name)
-			continue
-		case <-timeout.C:
-		case <-ctx.Done():
-		}
-		t.use(name, -1)
-		break
-	}
-	if ctx.Err() != nil {
-		leave()
-		return nil, false
-	}
-	return leave, true
-}
-
-// keyLockTimeout is how long a step waits for its key locks before it runs beside the others.
-const keyLockTimeout = time.Second
-
-// use counts those who have or want a turn, and returns its channel.
-func (t *keyLocks) use(name string, users int) chan struct{} {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.of[name] == nil {
-		t.of[name] = &keyLock{taken: make(chan struct{}, 1)}
-	}
-	one := t.of[name]
-	if one.users += users; one.users == 0 {
-		delete(t.of, name)
-	}
-	return one.taken
 }

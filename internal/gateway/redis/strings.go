@@ -6,20 +6,14 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
 )
-
-// integer reads a whole number of 64 bits as Redis does: "+7", "07" and " 7" are none.
-func integer(text []byte) (int64, bool) {
-	n, err := strconv.ParseInt(string(text), 10, 64)
-	return n, err == nil && string(strconv.AppendInt(nil, n, 10)) == string(text)
-}
 
 func get(c *call) { c.valueOr(c.read(c.args[1])) }
 
@@ -49,7 +43,7 @@ func mget(c *call) {
 			return
 		}
 		rec, err := c.read(key)
-		if errs[i] = err; rec != nil && sum.Add(int64(len(rec.Value))) <= maxReplyBytes {
+		if errs[i] = err; rec != nil && !c.isCollection(rec.Value) && sum.Add(int64(len(rec.Value))) <= maxReplyBytes {
 			found[i] = rec
 		}
 	})
@@ -126,8 +120,8 @@ func strlen(c *call) {
 }
 
 func getrange(c *call) {
-	start, ok := integer(c.args[2])
-	end, ok2 := integer(c.args[3])
+	start, ok := datatype.Integer(c.args[2])
+	end, ok2 := datatype.Integer(c.args[3])
 	if !ok || !ok2 {
 		c.refuse(errNotAnInteger)
 		return
@@ -218,7 +212,7 @@ func duration(millis int64) time.Duration {
 // moment reads when something expires, in milliseconds since 1970, and keeps it in expiresAt if the command names the moment
 // itself. It answers if the time is impossible.
 func (c *call) moment(text []byte, seconds, fromNow, mayPass bool) (at int64, ok bool) {
-	n, ok := integer(text)
+	n, ok := datatype.Integer(text)
 	if !ok {
 		c.refuse(errNotAnInteger)
 		return 0, false

@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
 )
 
 // command is an entry of the table of commands.
@@ -19,6 +21,8 @@ type command struct {
 	// channels says that it uses the channels of the namespace.
 	channels bool
 	run      func(*call)
+	// data is set for the commands of package datatype.
+	data *datatype.Command
 }
 
 // The table is made from these.
@@ -54,6 +58,8 @@ func newTable() table {
 		reads("mget", -2, 1, -1, 1, mget),
 		reads("strlen", 2, 1, 1, 1, strlen),
 		reads("getrange", 4, 1, 1, 1, getrange),
+		reads("substr", 4, 1, 1, 1, getrange),
+		reads("touch", -2, 1, -1, 1, exists),
 		reads("exists", -2, 1, -1, 1, exists),
 		reads("type", 2, 1, 1, 1, typeOf),
 		reads("ttl", 2, 1, 1, 1, ttl),
@@ -90,6 +96,7 @@ func newTable() table {
 		reads("dbsize", 1, 0, 0, 0, dbsize),
 		reads("randomkey", 1, 0, 0, 0, randomkey),
 		changes("flushdb", -1, 0, 0, 0, flushdb),
+		changes("flushall", -1, 0, 0, 0, flushdb),
 		reads("watch", -2, 0, 0, 0, watchKeys),
 		changes("eval", -3, 0, 0, 0, eval),
 		changes("evalsha", -3, 0, 0, 0, eval),
@@ -125,6 +132,9 @@ func newTable() table {
 	} {
 		t[c.name] = c
 	}
+	for _, cmd := range datatype.Commands() {
+		t[cmd.Name] = datatypeCommand(cmd)
+	}
 	return t
 }
 
@@ -135,13 +145,8 @@ func missingCommands() map[string]string {
 	out := map[string]string{}
 	for what, names := range map[string]string{
 		"functions":      "fcall fcall_ro function",
-		"lists":          "lpush rpush lpop rpop lrange llen lindex lset lrem ltrim linsert lmove rpoplpush brpoplpush blpop brpop blmove lpushx rpushx lpos lmpop blmpop",
-		"hashes":         "hset hget hmset hmget hgetall hdel hlen hexists hkeys hvals hincrby hincrbyfloat hsetnx hscan hstrlen hrandfield",
-		"sets":           "sadd srem smembers sismember smismember scard spop srandmember sinter sunion sdiff sinterstore sunionstore sdiffstore smove sscan sintercard",
-		"sorted sets":    "zadd zrem zscore zincrby zrange zrangebyscore zrevrange zrank zrevrank zcard zcount zpopmin zpopmax bzpopmin bzpopmax zscan zremrangebyscore zremrangebyrank zrangebylex zmscore",
-		"streams":        "xadd xread xrange xrevrange xlen xgroup xreadgroup xack xdel xtrim xpending xclaim xautoclaim xinfo",
 		"shard channels": "ssubscribe sunsubscribe spublish",
-		"bit fields":     "setbit getbit bitcount bitop bitpos bitfield bitfield_ro",
+		"HyperLogLogs":   "pfadd pfcount pfmerge",
 		"positions":      "geoadd geodist geohash geopos georadius geosearch",
 	} {
 		for _, name := range strings.Fields(names) {
@@ -168,7 +173,15 @@ func (t table) find(args [][]byte) *command {
 }
 
 // alone reports whether the command, which is nil if it is unknown, must not run beside others.
-func (c *command) alone() bool { return c == nil || c.first == 0 }
+func (c *command) alone(args [][]byte) bool { return c == nil || !c.namesKeys() || c.awaits(args) }
+
+// namesKeys reports whether the command is about keys that it names, and is no script.
+func (c *command) namesKeys() bool { return c.first > 0 || c.data != nil }
+
+// takesAnyType reports whether a command outside package datatype may read a key that has a collection.
+func (c *command) takesAnyType() bool {
+	return slices.Contains([]string{"exists", "touch", "type", "mget", "persist", "ttl", "pttl"}, c.name) || strings.Contains(c.name, "expire")
+}
 
 // blocks reports whether the command waits for long on purpose. Earlier replies must not wait for it.
 func (c *command) blocks() bool { return c != nil && (c.name == "wait" || c.name == "debug") }
@@ -197,7 +210,7 @@ func (c *command) outsideOnly() string {
 		return "all its keys must be in one namespace, so send SELECT before MULTI"
 	case c.blocks(), c.open, c.subscribes():
 		return "send it before MULTI or after EXEC"
-	case c.reaches && c.first == 0 && !c.isScript():
+	case c.reaches && !c.namesKeys() && !c.isScript():
 		return "it does not name its keys"
 	}
 	return ""
@@ -205,7 +218,7 @@ func (c *command) outsideOnly() string {
 
 // forScripts reports whether scripts may use the command.
 func (c *command) forScripts() bool {
-	return c.first > 0 || slices.Contains([]string{"time", "ping", "echo", "publish", "pubsub"}, c.name)
+	return c.namesKeys() || slices.Contains([]string{"time", "ping", "echo", "publish", "pubsub"}, c.name)
 }
 
 // onlyWrites reports whether the command mostly needs nothing of what its keys hold.
@@ -230,14 +243,32 @@ func (c *command) edits(args [][]byte) bool {
 	return c.name == "incrbyfloat" || c.name == "delifeq" || c.name != "getex" && c.showsOld(args)
 }
 
+// form returns the name and the arity of the command, or of its subcommand. The arity of an unknown subcommand is 0.
+func (c *command) form(args [][]byte) (name string, arity int) {
+	if c.data == nil || c.data.Subcommands == nil || len(args) < 2 {
+		return c.name, c.arity
+	}
+	sub := strings.ToLower(string(args[1]))
+	return c.name + "|" + sub, c.data.Subcommands[sub]
+}
+
+func (c *command) lacksSubcommand(args [][]byte) bool {
+	_, arity := c.form(args)
+	return arity == 0
+}
+
 // fits reports whether the number of words is right.
 func (c *command) fits(args [][]byte) bool {
-	return len(args) == c.arity || c.arity < 0 && len(args) >= -c.arity
+	_, arity := c.form(args)
+	return len(args) == arity || arity < 0 && len(args) >= -arity
 }
 
 // keys returns the keys in a command.
 // REQUIRES: fits.
 func (c *command) keys(args [][]byte) (keys [][]byte) {
+	if c.data != nil {
+		return c.data.Keys(args)
+	}
 	if c.first == 0 {
 		if c.isScript() {
 			keys, _ = scriptKeys(args) // if they are wrong, the script does not run

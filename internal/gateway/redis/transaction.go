@@ -56,7 +56,7 @@ func (c *call) enqueue() {
 		c.refuse(fmt.Sprintf("ERR %s cannot be part of a transaction: %s", strings.ToUpper(c.def.name), why))
 		return
 	}
-	if c.def.reaches && !c.transactional() {
+	if c.def.data != nil && !c.hasDatatype() || c.def.reaches && !c.transactional() {
 		return
 	}
 	if !q.broken { // else nobody needs it
@@ -69,7 +69,7 @@ func (c *call) enqueue() {
 			q.keys[string(key)] = true
 		}
 		q.commands = append(q.commands, args)
-		if len(q.keys) > txn.MaxKeys || q.bytes > maxQueuedBytes {
+		if len(q.keys) > txn.MaxKeys && !c.hasCollections() || q.bytes > maxQueuedBytes {
 			c.refuse(errTooMuch)
 			return
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
 )
 
 // written is a write that was acknowledged, with how many replicas had it then.
@@ -60,8 +61,8 @@ const (
 // wait answers how many replicas have all that this connection has written, besides one, since Redis does not count its
 // primary. It waits until there are as many as the client wants.
 func wait(c *call) {
-	want, ok := integer(c.args[1])
-	limit, ok2 := integer(c.args[2])
+	want, ok := datatype.Integer(c.args[1])
+	limit, ok2 := datatype.Integer(c.args[2])
 	switch {
 	case !ok:
 		c.refuse(errNotAnInteger)
@@ -131,7 +132,7 @@ func (c *call) copies(ctx context.Context, w written) int {
 	var count atomic.Int64
 	for _, s := range t.Slots(t.VnodeOf(ns, w.key), ns.N) {
 		asked.Go(func() {
-			v, err := c.db().Get(ctx, w.key, client.Namespace(w.namespace), client.FromReplica(fmt.Sprintf("#%d", s.Read)))
+			v, err := c.db().Get(ctx, w.key, client.Namespace(w.namespace), client.Raw(), client.FromReplica(fmt.Sprintf("#%d", s.Read)))
 			if (err == nil || errors.Is(err, client.ErrNotFound)) && v.Receipt.Version.Compare(w.version) >= 0 {
 				count.Add(1)
 			}

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
@@ -116,20 +117,27 @@ func (r *proposer) pollFlush() {
 	}
 }
 
-// acceptAndFlush is accept. If a flush of the last head is due, its rows go with the new one, and share its message and its sync.
+// acceptAndFlush is accept. If a flush of the last head is due, its rows go with the new one, and share its message and its sync. Rows that
+// the new head writes again are not needed once that is decided. They are stored only once in a flushInterval, for reads below a majority.
 func (o *paxosRound) acceptAndFlush() error {
 	h, p := o.head, o.prepare
-	due := h.unflushedBytes() >= flushBytes || time.Since(h.flushedAt) >= flushInterval
+	all := time.Since(h.flushedAt) >= flushInterval
+	due := all || h.unflushedBytes() >= flushBytes
 	// Rows below the promise of garbage collection would have each further round refused, too. Copies for reports get no accepts.
 	if !due || o.refused > 0 || h.rewrite || h.flushing != nil || len(p.topology.Copies(p.vnode, p.namespace.ID)) > 0 {
 		return o.accept()
 	}
 	rows, err := h.entries()
 	if err == nil {
-		err = o.accept(rows...)
+		err = o.accept(slices.DeleteFunc(rows, func(e *replicav1.Entry) bool {
+			row, _ := o.rows.carried.Find(e.GetKey())
+			return !all && row.Time() == o.ballot().Time
+		})...)
 	}
 	if err == nil || mutant.On("failed-flush-counts") {
-		h.flushed, h.flushedAt = h.ballot.Time, time.Now()
+		if h.flushed = h.ballot.Time; all {
+			h.flushedAt = time.Now()
+		}
 	}
 	return err
 }

@@ -27,7 +27,7 @@ func (c *Coordinator) forward(ns *topology.Namespace, register []byte, change *k
 	if !ns.Partition.IsHead(register) && change.program == nil || change.trace != nil || !change.named && !change.startBy.IsZero() {
 		return false
 	}
-	if c.proposerOf(ns, register, nil) == c.cfg.Self {
+	if c.Proposes(ns, register) {
 		return false
 	}
 	c.detach(func(r *run) {
@@ -57,6 +57,11 @@ func (c *Coordinator) forward(ns *topology.Namespace, register []byte, change *k
 // transient reports whether a change that has failed may succeed at another node, or later.
 func transient(err error) bool {
 	return err != nil && kverror.AsError(err).Code == codes.Unavailable && kverror.AsError(err).Details["final"] == ""
+}
+
+// Proposes reports whether the changes of a key are passed to this node.
+func (c *Coordinator) Proposes(ns *topology.Namespace, key []byte) bool {
+	return c.proposerOf(ns, key, nil) == c.cfg.Self
 }
 
 // proposerOf returns the first live replica of a key that has not failed, or else this node.

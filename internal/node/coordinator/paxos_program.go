@@ -68,29 +68,27 @@ func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitRespo
 // REQUIRES: the namespace is conditional, and the cluster has topology.LevelFields.
 func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, readOnly bool) (reply []byte, _ *kvv1.Receipt, err error) {
 	r, a := c.ownGoroutine(ctx), admission{c, opPut, time.Now()}
-	if err := c.admit(r.deadline, opPut, a.began); err != nil {
+	for err := c.admit(r.deadline, opPut, a.began); err != nil; err = c.admit(r.deadline, opPut, time.Now()) {
 		c.metrics.refused.Inc()
-		return nil, nil, err
+		if r.sleep(rand.N(patience / 10)); time.Since(a.began) > patience || r.err() != nil {
+			return nil, nil, err
+		}
 	}
 	defer func() { a.end(err) }()
 	for _, key := range keys {
-		if err := checkKeyOf(ns, key); err != nil {
+		if err := checkRawKey(ns, key, true); err != nil {
 			return nil, nil, err
 		}
-		c.noteKey(ns, key, !readOnly)
+		if !ns.Partition.Reserves(key) {
+			c.noteKey(ns, key, !readOnly)
+		}
 	}
 	register := partition.HeadKey(nil)
 	if len(keys) > 0 {
 		register = bytes.Clone(ns.RegisterOf(keys[0]))
 	}
 	change := &keyChange{program: program, keys: topology.Convert(keys, bytes.Clone), Change: caspaxos.Change{Verb: caspaxos.Run, ReadOnly: readOnly, Transaction: record.Transaction{ID: rand.Uint64()}}}
-	d, err := c.await(r, ns, register, change)
-	for pause := 10 * time.Millisecond; (change.Sent || pause < 100*time.Millisecond) && transient(err); pause *= 2 { // as a client would
-		if r.sleep(min(pause, 250*time.Millisecond)); r.err() != nil {
-			break
-		}
-		d, err = c.await(r, ns, register, change)
-	}
+	d, err := c.awaitPatiently(r, ns, register, change)
 	if err == nil {
 		err = c.refusal(d, "write")
 	}
@@ -102,6 +100,23 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 		return nil, nil, kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "an earlier attempt has run, but its reply is no longer known: read the keys")
 	}
 	return d.Reply, d.receipt, nil
+}
+
+// patience is how long a program is repeated after refusals, as the client library would repeat it.
+const patience = time.Second
+
+// awaitPatiently is await with repetitions. A change that may have taken effect is repeated until the deadline.
+func (c *Coordinator) awaitPatiently(r *run, ns *topology.Namespace, key []byte, change *keyChange) (decision, error) {
+	for pause, began, deadline := 10*time.Millisecond, time.Now(), r.deadline; ; pause = min(2*pause, 250*time.Millisecond) {
+		r.deadline = time.Now().Add(min(time.Until(deadline), requestTimeout))
+		d, err := c.await(r, ns, key, change)
+		if r.deadline = deadline; !transient(err) || !change.Sent && time.Since(began) > patience {
+			return d, err
+		}
+		if r.sleep(pause); r.err() != nil {
+			return d, err
+		}
+	}
 }
 
 // bindPrograms gives the changes with the verb Run their programs.
@@ -126,26 +141,27 @@ func (o *paxosRound) bindPrograms() {
 	}
 }
 
-// The limits of a program. It may write txn.MaxBytes.
+// The limits of a program. Pages do not count as keys.
 const (
-	maxProgramKeys      = 10_000
-	maxProgramReadBytes = 32 << 20
+	maxProgramKeys       = 10_000
+	maxProgramReadBytes  = 32 << 20
+	maxProgramWriteBytes = 8 << 20
 )
 
-// Tx is how a program reads and writes. After an error, it should end without being applied.
+// Tx is how a program reads and writes, also compound values and their pages. After an error, it should end without being applied.
 type Tx struct {
 	tx    *caspaxos.Tx
 	round *paxosRound
 	// sizes has the keys that were used, with the bytes that were last written to each.
-	sizes                   map[string]int
-	readBytes, writtenBytes int
+	sizes                         map[string]int
+	keys, readBytes, writtenBytes int
 }
 
 var errProgramEnded = errors.New("the program cannot continue in this round")
 
 // Get returns the value of a key, after the writes of the program so far. Its receipt has only the version. It must not be changed.
 func (tx *Tx) Get(key []byte) (*kvv1.GetResponse, error) {
-	if err := checkKeyOf(tx.round.prepare.namespace, key); err != nil {
+	if err := checkRawKey(tx.round.prepare.namespace, key, true); err != nil {
 		return nil, err
 	}
 	o, err := tx.apply(&caspaxos.Change{Key: key, Verb: caspaxos.Check})
@@ -155,15 +171,15 @@ func (tx *Tx) Get(key []byte) (*kvv1.GetResponse, error) {
 	}, err
 }
 
-// Write puts or deletes a key. It keeps the value.
-func (tx *Tx) Write(op *kvv1.BatchOperation) error {
+// Write puts or deletes a key. It keeps the value. reclaims is as in caspaxos.Change.
+func (tx *Tx) Write(op *kvv1.BatchOperation, reclaims bool) error {
 	c, p := tx.round.c, tx.round.prepare
-	of, err := c.mutationOf(op, p.topology, p.namespace)
+	of, err := c.mutationOf(op, true, p.topology, p.namespace)
 	if err != nil {
 		return withKey(err, op.GetKey())
 	}
 	change := c.changeOf(of, p.topology, p.namespace)
-	change.Key = op.GetKey()
+	change.Key, change.Reclaims = op.GetKey(), reclaims
 	_, err = tx.apply(&change)
 	return err
 }
@@ -186,14 +202,17 @@ func (tx *Tx) apply(c *caspaxos.Change) (caspaxos.Outcome, error) {
 	}
 	size, used := tx.sizes[string(c.Key)]
 	if !used {
-		tx.readBytes += len(o.Present.Payload)
+		if tx.readBytes += len(o.Present.Payload); !partition.IsPage(c.Key) {
+			tx.keys++
+		}
 	}
 	if c.Verb != caspaxos.Check {
 		tx.writtenBytes, size = tx.writtenBytes-size+len(c.Key)+len(c.Value), len(c.Key)+len(c.Value)
 	}
-	if tx.sizes[string(c.Key)] = size; len(tx.sizes) > maxProgramKeys || tx.readBytes > maxProgramReadBytes || tx.writtenBytes > txn.MaxBytes {
+	if tx.sizes[string(c.Key)] = size; tx.keys > maxProgramKeys || tx.readBytes > maxProgramReadBytes || tx.writtenBytes > maxProgramWriteBytes {
 		return o, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest,
-			"a script or transaction can use %d keys of a partition, read %d MiB and write %d MiB: nothing was written", maxProgramKeys, maxProgramReadBytes>>20, txn.MaxBytes>>20)
+			"a command, script or transaction can use %d keys of a partition, read %d MiB and write %d MiB: nothing was written; do it in smaller parts",
+			maxProgramKeys, maxProgramReadBytes>>20, maxProgramWriteBytes>>20)
 	}
 	return o, nil
 }

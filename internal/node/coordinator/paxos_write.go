@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
@@ -173,6 +174,8 @@ func (c *Coordinator) refusal(d decision, name string) error {
 		return refuse(kverror.ReasonNumberOverflow, "%s refused: the result would be outside the range of 64 bits; the value is %s", name, clipped(d.Present.Payload))
 	case caspaxos.TooLong:
 		return refuse(kverror.ReasonValueTooLong, "%s refused: the value would be longer than the limit (kvctl config show max_value_bytes)", name)
+	case caspaxos.WrongType:
+		return errWrongType(d.Present.Payload)
 	case caspaxos.PartitionFull:
 		return replica.ErrPartitionFull()
 	case caspaxos.DiskFull:
@@ -201,7 +204,7 @@ func (c *Coordinator) presentRecord(rec record.Record) *kvv1.PresentRecord {
 	}
 	v := rec.Written()
 	return &kvv1.PresentRecord{
-		Found: true, Value: bytes.Clone(rec.Payload), Timestamp: uint64(v.Time), Incarnation: v.Incarnation, ExpiresAtMs: uint64(c.cfg.Clock.ForClients(rec.ExpiresAt)),
+		Found: true, Value: bytes.Clone(partition.Shown(rec.Payload)), Timestamp: uint64(v.Time), Incarnation: v.Incarnation, ExpiresAtMs: uint64(c.cfg.Clock.ForClients(rec.ExpiresAt)),
 	}
 }
 

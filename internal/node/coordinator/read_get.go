@@ -25,18 +25,19 @@ func (c *Coordinator) Get(ctx context.Context, limits Limits, r *kvv1.GetRequest
 type getRequest struct {
 	*kvv1.GetRequest
 	c     *Coordinator
+	ns    *topology.Namespace
 	trace *trace
 	resp  *kvv1.GetResponse
 	done  func(*kvv1.GetResponse, error)
 }
 
 func (g *getRequest) execute(r *run) error {
-	if err := checkKey(g.GetKey()); err != nil {
+	if err := checkKey(g.GetKey()); err != nil && !g.GetRaw() {
 		return err
 	}
 	t, ns, err := g.c.namespaceRetry(r, g.GetNamespace())
 	if err == nil {
-		err = checkKeyOf(ns, g.GetKey())
+		g.ns, err = ns, checkRawKey(ns, g.GetKey(), g.GetRaw())
 	}
 	if err != nil {
 		return err
@@ -129,6 +130,8 @@ func (g *getRequest) answer(err error) {
 	if err != nil {
 		err = g.trace.failed(err)
 		g.trace.finish()
+	} else if err = checkPlain(g.ns, g.resp.GetValue(), g.GetRaw()); err != nil {
+		g.resp = nil
 	}
 	g.done(g.resp, err)
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -481,7 +482,9 @@ func (s *scan) emit(key []byte, rec record.Record) {
 	version.Timestamp, version.Incarnation, version.ChangedMs = uint64(v.Time), v.Incarnation, uint64(v.Changed)
 	s.spare, out.Key, out.Version, out.ExpiresAtMs = s.spare[1:], key, version, uint64(s.c.cfg.Clock.ForClients(rec.ExpiresAt))
 	if !s.req.GetKeysOnly() {
-		out.Value = rec.Payload
+		if out.Value = rec.Payload; s.ns.HasHeads() && !s.req.GetRaw() {
+			out.Value = partition.Shown(out.Value)
+		}
 	}
 	s.page.Records = append(s.page.Records, out)
 	s.returned++

@@ -16,7 +16,9 @@ import (
 func (s *scan) selectRange() error {
 	t, rule := s.c.cfg.Fence.Topology(), s.ns.Partition
 	s.start, s.end = record.Bounds(s.req.GetPrefix(), s.req.GetStart(), s.req.GetEnd())
-	s.end = rule.UserEnd(s.end)
+	if s.end = rule.RawEnd(s.end); !s.req.GetRaw() {
+		s.end = rule.UserEnd(s.end)
+	}
 	p, within := rule.OfRange(s.start, s.end)
 	switch {
 	case within:
@@ -79,7 +81,7 @@ func decodeResume(b []byte) (last []byte, returned uint64, err error) {
 		return nil, 0, fmt.Errorf("the resume token is not one of this cluster's")
 	}
 	returned, n := binary.Uvarint(b[1:])
-	if n <= 0 || len(b) > topology.MaxKeyBytes+1+binary.MaxVarintLen64 {
+	if n <= 0 || len(b) > topology.MaxKeyBytes+partition.PageKeyBytes+1+binary.MaxVarintLen64 {
 		return nil, 0, fmt.Errorf("the resume token is damaged")
 	}
 	return slices.Clone(b[1+n:]), returned, nil

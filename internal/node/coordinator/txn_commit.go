@@ -169,7 +169,7 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	all := xxhash.New()
 	all.Write(binary.BigEndian.AppendUint32(nil, ns.ID)) // the same request in another namespace is another transaction
 	for i, key := range tx.keys {
-		of, err := c.mutationOf(q.GetOperations()[q.operations[i]], t, ns)
+		of, err := c.mutationOf(q.GetOperations()[q.operations[i]], q.GetRaw(), t, ns)
 		var change *keyChange
 		if err == nil {
 			change, err = c.newChange(r, of, q.GetOperations()[q.conditions[i]].GetCondition(), q.GetAttempt(), t, ns)
@@ -254,7 +254,7 @@ func checkKeys(field string, keys [][]byte) error {
 }
 
 // mutationOf checks an operation, and returns what it asks for.
-func (c *Coordinator) mutationOf(op *kvv1.BatchOperation, t *topology.Topology, ns *topology.Namespace) (mutation, error) {
+func (c *Coordinator) mutationOf(op *kvv1.BatchOperation, raw bool, t *topology.Topology, ns *topology.Namespace) (mutation, error) {
 	of := mutation{verb: caspaxos.Put, value: op.GetValue(), by: op.GetIncrement(), ttlMillis: op.GetTtlMs(), moment: c.momentOf(op)}
 	verbs := 0
 	for verb, is := range [...]bool{caspaxos.Delete: op.GetDelete(), caspaxos.Add: op.Increment != nil, caspaxos.Append: op.GetAppend(), caspaxos.Check: op.GetCheck()} {
@@ -271,7 +271,7 @@ func (c *Coordinator) mutationOf(op *kvv1.BatchOperation, t *topology.Topology, 
 		return of, errEmptyCheck
 	}
 	of = of.withExpiry()
-	return of, checkWrite(op.GetKey(), of.value, of.ttlMillis, t, ns)
+	return of, checkRawWrite(op.GetKey(), of, raw, t, ns)
 }
 
 // init turns the changes into the lock steps of one transaction. It fails early if some key is known to be unwritable: the locks on the

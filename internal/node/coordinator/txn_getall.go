@@ -73,8 +73,11 @@ func (g *getAllRequest) execute(r *run) (err error) {
 		return err
 	}
 	resp, size := &kvv1.GetAllResponse{}, 0
-	for _, key := range g.GetKeys() {
+	for i, key := range g.GetKeys() {
 		s := snapshots[places[string(key)]]
+		if err := checkPlain(g.ns, s.value.Payload, g.GetRaw()); err != nil {
+			return aboutKey(err, key, i)
+		}
 		size += len(s.value.Payload)
 		resp.Values = append(resp.Values, &kvv1.GetResponse{
 			Found: s.value.Kind == record.Value, Value: s.value.Payload, ExpiresAtMs: uint64(g.c.cfg.Clock.ForClients(s.value.ExpiresAt)), Receipt: s.receipt,

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -149,15 +150,25 @@ func checkWrite(key, value []byte, ttlMillis uint64, t *topology.Topology, ns *t
 	if err := checkKeyOf(ns, key); err != nil {
 		return err
 	}
+	if err := checkTTL(ttlMillis); err != nil {
+		return err
+	}
+	if ns.HasHeads() && partition.IsCompound(value) {
+		return errCompoundMark()
+	}
+	if limit := t.Settings.MaxValueBytes; len(value) > limit {
+		return badRequest("value", len(value), limit, "value has %d bytes: the limit is %d; %s", len(value), limit, topology.RaiseValues(len(value)))
+	}
+	return nil
+}
+
+func checkTTL(ttlMillis uint64) error {
 	if ttlMillis == record.KeepsExpiry {
 		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "only a put to a conditional namespace can leave the expiry of a key as it is: create one with kvctl namespace create NAME --conditional").With("field", "ttl_ms")
 	}
 	if ttlMillis > uint64(maxTTL.Milliseconds()) && ttlMillis != record.NeverExpires {
 		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "TTL of %d ms is above %s", ttlMillis, maxTTL).
 			With("field", "ttl_ms").With("limit", maxTTL.Milliseconds())
-	}
-	if limit := t.Settings.MaxValueBytes; len(value) > limit {
-		return badRequest("value", len(value), limit, "value has %d bytes: the limit is %d; %s", len(value), limit, topology.RaiseValues(len(value)))
 	}
 	return nil
 }

@@ -51,7 +51,7 @@ func (c *Coordinator) restored(t *topology.Topology, ns *topology.Namespace, rec
 	out, size := map[uint32][]*replicav1.Entry{}, 0
 	for i, r := range records {
 		rec := record.Record{Kind: record.Value, Version: versionOf(r.GetVersion()), ExpiresAt: c.cfg.Clock.FromClients(int64(r.GetExpiresAtMs())), Payload: r.GetValue()}
-		err := checkKeyOf(ns, r.GetKey())
+		err := checkRawKey(ns, r.GetKey(), true)
 		if size, limit := len(r.GetValue()), topology.HardMaxValue; err == nil && size > limit {
 			err = badRequest("value", size, limit, "value has %d bytes: the limit is %d; %s", size, limit, topology.RaiseValues(size))
 		}

@@ -5,8 +5,10 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -34,11 +36,14 @@ type sender struct {
 
 func (w *watch) add(c *change) {
 	switch pb := c.Change; {
-	case c.at > w.until:
+	case c.at > w.until, w.labels && partition.IsPage(pb.Key):
 	case w.req.GetKeysOnly() && !pb.Deleted && !pb.WithoutValue:
 		w.changes = append(w.changes, &kvv1.Change{
 			Key: pb.Key, WithoutValue: true, Version: pb.Version, ExpiresAtMs: pb.ExpiresAtMs, Timestamp: pb.Timestamp, TimeMs: pb.TimeMs, Late: pb.Late,
 		})
+	case w.labels && partition.IsCompound(pb.Value):
+		shown := proto.CloneOf(pb)
+		shown.Value, w.changes = partition.Shown(pb.Value), append(w.changes, shown)
 	default:
 		w.changes = append(w.changes, pb)
 	}

@@ -22,7 +22,7 @@ func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 		return err
 	}
 	w.metrics.lists.WithLabelValues(why).Inc()
-	w.origin = originOf(t, ns)
+	w.setOrigin(t, ns)
 	w.updateStatus(func(s *kvv1.WatchStatus) { s.Listing = true })
 	defer w.updateStatus(func(s *kvv1.WatchStatus) { s.Listing = false })
 	// The logs close first. Otherwise a write could come after its key was read, with a time before the position.
@@ -66,6 +66,7 @@ func (w *watch) closeLogs(ctx context.Context, ns *topology.Namespace) error {
 func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topology.Namespace) error {
 	req := &kvv1.ScanRequest{
 		Namespace: w.namespace, Start: w.keys.start, End: w.keys.end, KeysOnly: w.req.GetKeysOnly(), ReadRepair: kvv1.ReadRepair_READ_REPAIR_BLOCKING,
+		Raw: w.req.GetRaw(),
 	}
 	// A watch may have the bound that follows a longest key, and a scan may not.
 	req.Start = req.Start[:min(len(req.Start), topology.MaxKeyBytes)]

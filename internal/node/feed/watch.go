@@ -36,6 +36,8 @@ type watch struct {
 	namespace string
 	keys      selection
 	inOrder   bool
+	// labels is set if the watch shows only the labels of compound values, and none of their pages.
+	labels bool
 	// until is the time of the last change to deliver.
 	until hlc.Timestamp
 	resumeToken
@@ -176,13 +178,18 @@ func (w *watch) current() (*topology.Namespace, error) {
 	return ns, cmp.Or(err, w.mayServe())
 }
 
+func (w *watch) setOrigin(t *topology.Topology, ns *topology.Namespace) {
+	w.origin, w.labels = originOf(t, ns), ns.HasHeads() && !w.req.GetRaw()
+}
+
 // begin gives the watch its first position.
 func (w *watch) begin(ctx context.Context) error {
 	t, ns, err := w.lookUp()
 	if err != nil {
 		return err
 	}
-	w.owner, w.origin = ownerOf(t, w.namespace, w.req), originOf(t, ns)
+	w.owner = ownerOf(t, w.namespace, w.req)
+	w.setOrigin(t, ns)
 	switch {
 	case w.req.GetFromStart():
 		return w.sendSnapshot(ctx, "asked")

@@ -180,8 +180,9 @@ func sum(a, b storage.Use) storage.Use {
 // sizes counts each span for the partition of its first key. It reads the largest of those that end in another partition instead.
 func (m *Monitor) sizes(p storage.Place, rule partition.Rule, spans []storage.Span) (sizes []Size, err error) {
 	uses := map[string]storage.Use{}
+	counts := func(key []byte) bool { return !rule.Reserves(key) || partition.IsPage(key) }
 	count := func(key []byte, u storage.Use) {
-		if name, shared := rule.Of(key); shared && !rule.Reserves(key) {
+		if name, _ := rule.Of(key); counts(key) {
 			uses[string(name)] = sum(uses[string(name)], u)
 		}
 	}
@@ -189,7 +190,7 @@ func (m *Monitor) sizes(p storage.Place, rule partition.Rule, spans []storage.Sp
 	spans = append(spans, storage.Span{}) // where the last one ends
 	for i, s := range spans[:len(spans)-1] {
 		start, end := []byte(s.Start), []byte(spans[i+1].Start)
-		if _, same := rule.OfAll([][]byte{start, end}); same && len(end) > 0 && !rule.Reserves(end) {
+		if _, same := rule.OfAll([][]byte{start, end}); same && len(end) > 0 && counts(end) {
 			count(start, s.Use)
 		} else {
 			mixed = append(mixed, i)
@@ -198,7 +199,7 @@ func (m *Monitor) sizes(p storage.Place, rule partition.Rule, spans []storage.Sp
 	slices.SortFunc(mixed, func(a, b int) int { return cmp.Compare(spans[b].Bytes, spans[a].Bytes) })
 	read := 0
 	for _, i := range mixed {
-		keys := storage.Range{Place: p, Start: []byte(spans[i].Start), End: rule.UserEnd([]byte(spans[i+1].Start)), Unsynced: true}
+		keys := storage.Range{Place: p, Start: []byte(spans[i].Start), End: rule.RawEnd([]byte(spans[i+1].Start)), Unsynced: true}
 		if read >= maxReadBytes || err != nil {
 			count(keys.Start, spans[i].Use)
 			continue
@@ -210,7 +211,9 @@ func (m *Monitor) sizes(p storage.Place, rule partition.Rule, spans []storage.Sp
 		})
 	}
 	for key, u := range uses {
-		sizes = append(sizes, Size{p.Namespace, key, u})
+		if s := (Size{p.Namespace, key, u}); u.Records > 1 || m.isLarge(s) {
+			sizes = append(sizes, s)
+		}
 	}
 	slices.SortFunc(sizes, largestFirst)
 	for len(sizes) > keptPerPlace && !m.isLarge(sizes[len(sizes)-1]) {

@@ -207,24 +207,26 @@ func (s *Service) notInSync(t *topology.Topology, ns *topology.Namespace, c topo
 
 // reportRun is a report that is being answered.
 type reportRun struct {
-	service   *Service
-	ctx       context.Context
-	stream    grpc.ServerStreamingServer[kvv1.ReportResponse]
-	query     *report.Query
-	nowMillis int64
-	groups    *report.Accumulator // nil where rows are asked for
-	page      *kvv1.ReportPage
-	pageBytes int
-	rows      uint64
-	sent      time.Time
-	seen      int
-	skipped   uint64 // values, of those that were sent
-	err       error
+	service     *Service
+	ctx         context.Context
+	stream      grpc.ServerStreamingServer[kvv1.ReportResponse]
+	query       *report.Query
+	nowMillis   int64
+	partitioned bool
+	groups      *report.Accumulator // nil where rows are asked for
+	page        *kvv1.ReportPage
+	pageBytes   int
+	rows        uint64
+	sent        time.Time
+	seen        int
+	skipped     uint64 // values, of those that were sent
+	err         error
 }
 
 // run reads the records of a snapshot, and sends what is asked for of them. reading is from
 // before it was taken.
 func (a *reportRun) run(snapshot *storage.Snapshot, reading uint64, c *copySet) error {
+	a.partitioned = c.rule.Groups()
 	if lower, upper, possible := a.query.Bounds(); possible {
 		scan := snapshot.Scan // rows come in the order of their keys
 		if a.groups != nil {
@@ -279,6 +281,9 @@ func (a *reportRun) visit(_ uint32, key, raw []byte) bool {
 	if err != nil {
 		a.err = fmt.Errorf("%w: record of key %q: %w", storage.ErrCorrupt, key, err)
 		return false
+	}
+	if a.partitioned && rec.Ledger != nil {
+		rec.Payload = partition.Shown(rec.Payload)
 	}
 	a.page.RecordsScanned++
 	a.page.BytesScanned += uint64(len(key) + len(raw))

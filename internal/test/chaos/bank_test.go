@@ -31,8 +31,8 @@ type bank struct {
 	audits        atomic.Int64
 }
 
-func bankAccount(i int) string { return fmt.Sprint("bank/account", i, tagOf(i)) }
-func tellerCount(i int) string { return fmt.Sprint("bank/teller", i, tagOf(i)) }
+func bankAccount(i int) string { return fmt.Sprint("bank/account", i) }
+func tellerCount(i int) string { return fmt.Sprint("bank/teller", i) }
 
 func wholeNumber(value []byte) int64 {
 	n, _ := strconv.ParseInt(string(value), 10, 64) // no value is 0, and anything else changes the sum

@@ -164,7 +164,7 @@ func (r *run) compareAll(t *topology.Topology) error {
 				r.log.wrong("replicas differ: vnode %d, %s:%s", v, d.key, d.text)
 			}
 			for node, h := range c {
-				if records += len(h.records); ns.Name != accounts {
+				if records += len(h.records); !ns.Conditional {
 					r.judgeCopy(t, node, uint32(v), h.records)
 				}
 			}

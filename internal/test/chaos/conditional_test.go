@@ -53,7 +53,12 @@ type guarded struct {
 func newAccounting(ctx context.Context, w *world) (*accounting, error) {
 	a, n, yes := &accounting{log: w.log}, uint32(3), true
 	if _, err := w.nodes[0].control.CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{
-		Name: accounts, Settings: &adminv1.NamespaceSettings{N: &n, Conditional: &yes, Partition: new("tag")},
+		Name: accounts, Settings: &adminv1.NamespaceSettings{N: &n, Conditional: &yes},
+	}); err != nil {
+		return nil, err
+	}
+	if _, err := w.nodes[0].control.CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{
+		Name: partitions, Settings: &adminv1.NamespaceSettings{N: &n, Conditional: &yes, Partition: new("tag")},
 	}); err != nil {
 		return nil, err
 	}
@@ -96,10 +101,7 @@ func (a *accounting) run(ctx context.Context, seed uint64) {
 	wg.Wait()
 }
 
-func counterName(i int) []byte { return fmt.Append(nil, "counter", i, tagOf(i)) }
-
-// tagOf makes every other key a row of one partition. The others are by themselves.
-func tagOf(i int) string { return [...]string{"", "{shared}"}[i%2] }
+func counterName(i int) []byte { return fmt.Append(nil, "counter", i) }
 
 // count adds 1 to a counter, or reads it.
 func (a *accounting) count(caller, which int, read bool) {
@@ -151,7 +153,7 @@ func (a *accounting) read(ctx context.Context, caller, which int) (int64, error)
 func (a *accounting) lock(ctx context.Context, caller int, rng *rand.Rand) {
 	which := rng.IntN(lockCount)
 	g, began := &a.locks[which], time.Now()
-	l, err := a.clients[caller].TryLock(context.Background(), fmt.Append(nil, "lock", which, tagOf(which)), lockTTL)
+	l, err := a.clients[caller].TryLock(context.Background(), fmt.Append(nil, "lock", which), lockTTL)
 	if err != nil {
 		return
 	}

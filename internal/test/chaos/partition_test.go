@@ -9,17 +9,22 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/test/harness/queuemodel"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 const (
+	partitions     = "partitions"
+	queueClients   = 4
 	historyClients = 8
 	historyRows    = 32
 	historyPrefix  = "{history}"
@@ -30,6 +35,7 @@ const (
 type partitionHistory struct {
 	world   *world
 	clients []*client.Client
+	queues  queuemodel.History
 	mu      sync.Mutex
 	answers []historyAnswer
 	unknown int64
@@ -50,7 +56,7 @@ func (h *partitionHistory) run(ctx context.Context, seed uint64) {
 	var wg sync.WaitGroup
 	for i := range historyClients {
 		wg.Go(func() {
-			rng, redis, c := rand.New(rand.NewPCG(seed, uint64(5000+i))), &redisClient{world: h.world, next: i}, h.clients[i%len(h.clients)]
+			rng, redis, c := rand.New(rand.NewPCG(seed, uint64(5000+i))), &redisClient{world: h.world, namespace: partitions, next: i}, h.clients[i%len(h.clients)]
 			defer redis.close()
 			for ; ctx.Err() == nil; time.Sleep(time.Duration(rng.Int64N(int64(200 * time.Millisecond)))) {
 				switch row := rng.IntN(historyRows); rng.IntN(3) {
@@ -64,7 +70,26 @@ func (h *partitionHistory) run(ctx context.Context, seed uint64) {
 			}
 		})
 	}
+	h.queues.Blocking = true
+	for i := range queueClients {
+		wg.Go(func() {
+			h.useQueues(ctx, rand.New(rand.NewPCG(seed, uint64(6000+i))), &redisClient{world: h.world, namespace: partitions, next: i})
+		})
+	}
 	wg.Wait()
+}
+
+func (h *partitionHistory) useQueues(ctx context.Context, rng *rand.Rand, r *redisClient) {
+	defer r.close()
+	for ; ctx.Err() == nil; time.Sleep(time.Duration(rng.Int64N(int64(400 * time.Millisecond)))) {
+		h.queues.Step(rng, func(words []string) (string, bool) {
+			reply, uncertain, err := r.do(words...)
+			if err != nil && !strings.Contains(reply, collection.ErrDamaged.Error()) {
+				reply = ""
+			}
+			return reply, uncertain
+		})
+	}
 }
 
 func (h *partitionHistory) note(a historyAnswer, unknown bool, err error) {
@@ -79,7 +104,8 @@ func (h *partitionHistory) note(a historyAnswer, unknown bool, err error) {
 
 func (h *partitionHistory) commit(c *client.Client, row int) {
 	a := historyAnswer{called: time.Now()}
-	done, err := c.Commit(context.Background(), []client.Operation{{Key: []byte(historyPrefix), Increment: true, By: 1}, {Key: []byte(historyRow(row)), Increment: true, By: 1}})
+	done, err := c.Commit(context.Background(), []client.Operation{{Key: []byte(historyPrefix), Increment: true, By: 1}, {Key: []byte(historyRow(row)), Increment: true, By: 1}},
+		client.Namespace(partitions))
 	if err == nil {
 		a.total, a.rows = done.Numbers[0], map[int]int64{row: done.Numbers[1]}
 	}
@@ -98,7 +124,7 @@ func (h *partitionHistory) script(r *redisClient, row int) {
 
 func (h *partitionHistory) scan(c *client.Client) error {
 	a, numbers, sum := historyAnswer{called: time.Now(), rows: map[int]int64{}}, map[string]int64{}, int64(0)
-	records, _, err := c.ScanPage(context.Background(), client.Range{Prefix: []byte(historyPrefix)}, nil)
+	records, _, err := c.ScanPage(context.Background(), client.Range{Prefix: []byte(historyPrefix)}, nil, client.Namespace(partitions))
 	for _, r := range records {
 		numbers[string(r.Key)] = wholeNumber(r.Value)
 	}
@@ -121,6 +147,11 @@ func (h *partitionHistory) check() error {
 		h.world.log.wrong("the history of a partition is not strictly serializable: %s", wrong)
 	}
 	h.world.log.say("partition: %d transactions, scripts and scans were replayed in one order; %d with unknown outcome", len(h.answers), h.unknown)
+	v := h.queues.Judge()
+	if len(v.Wrong) > 0 || v.Linearizable <= v.Undecided {
+		h.world.log.wrong("queues: %+v", v)
+	}
+	h.world.log.say("queues: %d commands for lists and sorted sets are linearizable; %d took too long to judge", v.Linearizable, v.Undecided)
 	return nil
 }
 
@@ -183,8 +214,8 @@ func (w *world) startMoves(ctx context.Context) (whyNot string) {
 		return err.Error()
 	}
 	moves := map[uint32]*topologyv1.Move{}
-	for _, key := range []string{historyPrefix, tagOf(1)} {
-		v := t.VnodeOf(t.Namespace(accounts), []byte(key))
+	for _, key := range []string{historyPrefix, "{queues}"} {
+		v := t.VnodeOf(t.Namespace(partitions), []byte(key))
 		for i, slot := range t.Ring[v].Slots {
 			for _, n := range t.Members() {
 				if moves[v] == nil && n.Incarnation != slot.Node && n.Zone == t.Node(slot.Node).Zone {

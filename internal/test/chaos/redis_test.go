@@ -34,9 +34,10 @@ type redisWorkers struct {
 
 // redisClient goes from node to node when a connection breaks, and repeats nothing: a counter would count twice.
 type redisClient struct {
-	world *world
-	next  int
-	conn  *resp.Conn // nil if there is none
+	world     *world
+	namespace string // or accounts
+	next      int
+	conn      *resp.Conn // nil if there is none
 }
 
 // do returns the reply to a command. uncertain is set if the command may have been served although it failed.
@@ -70,7 +71,7 @@ func (r *redisClient) connect() error {
 		return err
 	}
 	r.conn = resp.New(conn)
-	if reply, err := r.conn.Do("select", accounts); err != nil || reply != "+OK\r\n" {
+	if reply, err := r.conn.Do("select", cmp.Or(r.namespace, accounts)); err != nil || reply != "+OK\r\n" {
 		r.close()
 		return fmt.Errorf("select: %s, %w", reply, cmp.Or(err, errors.New("refused")))
 	}
@@ -123,7 +124,7 @@ func (w *redisWorkers) count(r *redisClient, worker, which int) {
 // lock takes a lock and holds it for a while, which may be longer than it lasts.
 func (w *redisWorkers) lock(ctx context.Context, r *redisClient, worker int, rng *rand.Rand) {
 	which := rng.IntN(lockCount)
-	l, name, me := &w.locks[which], fmt.Sprint("redis-lock", which, tagOf(which)), fmt.Sprintf("%d-%d", worker, rng.Uint64())
+	l, name, me := &w.locks[which], fmt.Sprint("redis-lock", which), fmt.Sprintf("%d-%d", worker, rng.Uint64())
 	began := time.Now()
 	reply, _, err := r.do("set", name, me, "nx", "px", strconv.FormatInt(lockTTL.Milliseconds(), 10))
 	took := time.Since(began)

@@ -32,8 +32,9 @@ var mayImport = map[string][]string{
 }
 
 // shared are the exceptions: packages that console and cli may import although their folders are closed to them. Both show the
-// orchestrators' state, plan changes of the ring, and print the JSON of the HTTP port; kvctl dev starts processes as kvorch does.
-var shared = []string{"control/clusterstate", "control/placement", "control/devcluster", "gateway/jsondoc"}
+// orchestrators' state, plan changes of the ring, print the JSON of the HTTP port, and read collections;
+// kvctl dev starts processes as kvorch does.
+var shared = []string{"control/clusterstate", "control/placement", "control/devcluster", "gateway/jsondoc", "gateway/redis/dump"}
 
 // layers has the order within the two largest folders, from the bottom up. A package imports lower layers only, so one protocol does
 // not use another, and neither does one group of commands. The package of the folder itself is above all of them.
@@ -42,7 +43,7 @@ var layers = map[string][][]string{
 		{"storage", "procstat"},
 		{"replica"},
 		{"coordinator", "handoff", "antientropy", "feed"},
-		{"reporting", "backupjob", "scrub", "partitionsize", "stalecopy", "topocache", "peers"},
+		{"reporting", "backupjob", "scrub", "partitionsize", "sweeper", "stalecopy", "topocache", "peers"},
 	},
 	"cli": {
 		{"terminal"},
@@ -54,7 +55,8 @@ var layers = map[string][][]string{
 }
 
 // pureOutsideCore are as pure as the packages of core: they do no I/O, start no goroutine and read no clock.
-var pureOutsideCore = []string{"control/clusterstate", "control/placement", "node/coordinator/request", "gateway/redis/pubsub/glob"}
+var pureOutsideCore = []string{"control/clusterstate", "control/placement", "node/coordinator/request", "gateway/redis/pubsub/glob",
+	"gateway/redis/btree", "gateway/redis/collection", "gateway/redis/datatype"}
 
 // unreachable are packages that a package must not depend on, directly or indirectly.
 var unreachable = map[string][]string{

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Checks the project's JavaScript, Python and Java with their linters and type checkers. Root installs Debian's packages where
+# Checks the project's JavaScript, Python, Java, Ruby and PHP with their linters and type checkers. Root installs Debian's packages where
 # they are missing; the tests of the clients and of the packages need them, too.
 set -e
 cd "$(dirname "$0")/../../.."
-for tool in eslint:eslint tsc:node-typescript flake8:flake8 mypy:mypy javac:default-jdk-headless curl:curl jq:jq rpm:rpm; do
+for tool in eslint:eslint tsc:node-typescript flake8:flake8 mypy:mypy javac:default-jdk-headless rubocop:rubocop phpcs:php-codesniffer curl:curl jq:jq rpm:rpm; do
 	command -v "${tool%:*}" >/dev/null || missing="$missing ${tool#*:}"
 done
 if [ -n "$missing" ]; then
@@ -29,7 +29,11 @@ if ! cmp -s "$out/client/javascript/kvasir.d.mts" client/javascript/kvasir.d.mts
 	exit 1
 fi
 
-flake8 --max-line-length 150 client/python internal/gateway/httpkv/testdata
+jobs=internal/test/bench/peers/testdata/jobs
+rubocop --cache false --disable-pending-cops --format emacs $jobs.rb
+phpcs --standard=PSR12 $jobs.php
+
+flake8 --max-line-length 150 client/python internal/gateway/httpkv/testdata $jobs.py
 mypy --strict --python-version 3.9 --cache-dir /dev/null --no-error-summary client/python internal/gateway/httpkv/testdata
 
 javac -Xlint:all -Werror --release 17 -J-XX:TieredStopAtLevel=1 -d "$out" client/java/*.java

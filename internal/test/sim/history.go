@@ -12,6 +12,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/test/harness/queuemodel"
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 )
 
@@ -102,7 +103,8 @@ func (v Violation) String() string {
 
 // History is everything that clients did and that happened to the cluster. It is safe for concurrent use.
 type History struct {
-	began time.Time
+	queues queuemodel.History
+	began  time.Time
 	// linear has the operations in the conditional namespace, by key.
 	linear map[string][]porcupine.Operation
 	// groups has the transactions there, by their group of keys.

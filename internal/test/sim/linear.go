@@ -115,6 +115,10 @@ func (r *run) startLinear() *linear {
 		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0xb057+uint64(i)))
 		l.running.Go(func() { l.burst(rng, i) })
 	}
+	for i := 0; i < queueClients && r.cfg.partitioned(); i++ {
+		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0x90e0+uint64(i)))
+		l.running.Go(func() { l.useQueues(rng) })
+	}
 	return l
 }
 

@@ -14,8 +14,7 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// partitioned reports whether the conditional namespace of a run has the partition rule tag. Its keys have their tags in all runs. Some
-// have none, so that transactions mix rows and keys that are by themselves.
+// partitioned reports whether the conditional namespace of a run has the partition rule tag. Its keys have their tags in all runs.
 func (c RunConfig) partitioned() bool { return c.Seed%2 == 1 }
 
 var tagRule, _ = partition.Parse("tag")

@@ -216,7 +216,7 @@ func (g *Guard) caller(ctx context.Context, method string) *Caller {
 func (g *Guard) Unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	t := g.cfg.Topology()
 	n, passesOn := needs[info.FullMethod], isForwarded(info.FullMethod)
-	n.right |= shown(request)
+	n.right |= furtherRights(request)
 	if idle := g.idle.Load(); idle != nil && idle == t && !passesOn && !n.changes {
 		if p := rpc.PeerOf(ctx); p.HasCertificate() || !p.Encrypted {
 			return next(ctx, request)

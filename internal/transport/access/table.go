@@ -53,6 +53,7 @@ var needs = map[string]need{
 	kvv1.KVService_Delete_FullMethodName:  {callers: withRight, right: topology.Write},
 	kvv1.KVService_SetTTL_FullMethodName:  {callers: withRight, right: topology.Write},
 	kvv1.KVService_Batch_FullMethodName:   {callers: withRight, right: topology.Write},
+	kvv1.KVService_Redis_FullMethodName:   {callers: withRight, right: topology.Read},
 	// Their results tell something of the value.
 	kvv1.KVService_Increment_FullMethodName: {callers: withRight, right: topology.Read | topology.Write},
 	kvv1.KVService_Append_FullMethodName:    {callers: withRight, right: topology.Read | topology.Write},
@@ -141,11 +142,11 @@ func operation(call *kvv1.SessionCall) (method string, _ request, _ topology.Rig
 	case *kvv1.SessionCall_Get:
 		return "Get", r.Get, topology.Read
 	case *kvv1.SessionCall_Put:
-		return "Put", r.Put, topology.Write | shown(r.Put)
+		return "Put", r.Put, topology.Write | furtherRights(r.Put)
 	case *kvv1.SessionCall_Delete:
-		return "Delete", r.Delete, topology.Write | shown(r.Delete)
+		return "Delete", r.Delete, topology.Write | furtherRights(r.Delete)
 	case *kvv1.SessionCall_SetTtl:
-		return "SetTTL", r.SetTtl, topology.Write | shown(r.SetTtl)
+		return "SetTTL", r.SetTtl, topology.Write | furtherRights(r.SetTtl)
 	case *kvv1.SessionCall_Increment:
 		return "Increment", r.Increment, topology.Read | topology.Write
 	case *kvv1.SessionCall_Append:
@@ -154,10 +155,12 @@ func operation(call *kvv1.SessionCall) (method string, _ request, _ topology.Rig
 		return "Commit", r.Commit, topology.Read | topology.Write
 	case *kvv1.SessionCall_GetAll:
 		return "GetAll", r.GetAll, topology.Read
+	case *kvv1.SessionCall_Redis:
+		return "Redis", r.Redis, topology.Read | furtherRights(r.Redis)
 	case *kvv1.SessionCall_Restore:
 		return "Restore", r.Restore, topology.Operate
 	case *kvv1.SessionCall_Batch:
-		return "Batch", r.Batch, topology.Write | shown(r.Batch)
+		return "Batch", r.Batch, topology.Write | furtherRights(r.Batch)
 	case *kvv1.SessionCall_Scan:
 		return "Scan", r.Scan, topology.Read
 	case *kvv1.SessionCall_Ping, nil:
@@ -168,12 +171,17 @@ func operation(call *kvv1.SessionCall) (method string, _ request, _ topology.Rig
 	return "", &kvv1.GetRequest{}, 0
 }
 
-// shown returns Read for writes with a condition: if that is not met, the error contains the present record.
-func shown(request any) topology.Rights {
+// furtherRights returns what a request needs besides the right of its method. If the condition of a write is not met, the error contains the
+// present record.
+func furtherRights(request any) topology.Rights {
 	switch r := request.(type) {
 	case interface{ GetCondition() *kvv1.Condition }:
 		if r.GetCondition() != nil {
 			return topology.Read
+		}
+	case *kvv1.RedisRequest:
+		if r.GetWrites() {
+			return topology.Write
 		}
 	case *kvv1.BatchRequest:
 		if slices.ContainsFunc(r.GetOperations(), func(op *kvv1.BatchOperation) bool { return op.GetCondition() != nil }) {

@@ -78,6 +78,8 @@ const (
 	ReasonNotANumber = "NOT_A_NUMBER"
 	// ReasonNumberOverflow: the result would need more than 64 bits.
 	ReasonNumberOverflow = "NUMBER_OVERFLOW"
+	// ReasonWrongType: the key has a collection of Redis, and the request is for plain values.
+	ReasonWrongType = "WRONG_TYPE"
 	// ReasonValueTooLong: the value would be longer than the cluster allows.
 	ReasonValueTooLong = "VALUE_TOO_LONG"
 	// ReasonContended: other writes of the key were ahead again and again. Nothing was written.
@@ -153,6 +155,7 @@ var effects = map[string]effect{
 	ReasonNotConditional:    decided,
 	ReasonNotANumber:        decided,
 	ReasonNumberOverflow:    decided,
+	ReasonWrongType:         decided,
 	ReasonValueTooLong:      decided,
 	ReasonContended:         nothingDone,
 	ReasonRequestForgotten:  maybeDone,

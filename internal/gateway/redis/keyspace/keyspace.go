@@ -1,4 +1,4 @@
-// Package keyspace implements Redis keyspace notifications (set, del, expire, persist and expired) from the feed of a
+// Package keyspace implements Redis keyspace notifications from the feed of a
 // namespace. It is a read-only client of the cluster, and knows nothing of channels, subscribers or rights.
 package keyspace
 
@@ -12,6 +12,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/collection"
 )
 
 // Cluster is what a notifier needs of a client.Client.
@@ -25,6 +27,8 @@ type Cluster interface {
 type Config struct {
 	Cluster   Cluster
 	Namespace string
+	// Collections is set if the namespace can have any. Their values name their events.
+	Collections bool
 	// Emit gets the events, one at a time. It must neither wait nor call the notifier, because a lock keeps them in order.
 	Emit func(event string, key []byte)
 	// RoomBytes returns how much memory the keys that will expire may take.
@@ -73,7 +77,11 @@ func (f *Notifier) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var since time.Time // zero until the watch has begun
-	for change, err := range f.cfg.Cluster.Watch(ctx, client.Range{KeysOnly: true}, client.Namespace(f.cfg.Namespace), client.NoList()) {
+	keys := client.Range{KeysOnly: true}
+	if f.cfg.Collections {
+		keys = client.Range{End: partition.PagePrefix(nil)}
+	}
+	for change, err := range f.cfg.Cluster.Watch(ctx, keys, client.Namespace(f.cfg.Namespace), client.NoList(), client.Raw()) {
 		switch {
 		case err != nil:
 			return err
@@ -105,6 +113,12 @@ func (f *Notifier) emitChange(c client.Change) {
 		f.cfg.Emit("del", c.Key)
 		return
 	case c.Version.Changed == 0 && c.Timestamp <= c.Version.Timestamp: // a change of an expiry is later than its value
+		if t, event := collection.Describe(c.Value); t != collection.TypeString {
+			if event != "" {
+				f.cfg.Emit(event, c.Key)
+			}
+			return
+		}
 		f.cfg.Emit("set", c.Key)
 	case c.ExpiresAt.IsZero():
 		f.cfg.Emit("persist", c.Key)
@@ -159,7 +173,9 @@ func (f *Notifier) checkDue(ctx context.Context) {
 		values, errs := make([]client.Value, len(due)), make([]error, len(due))
 		var reads sync.WaitGroup
 		for i, e := range due {
-			reads.Go(func() { values[i], errs[i] = f.cfg.Cluster.Get(ctx, []byte(e.key), client.Namespace(f.cfg.Namespace)) })
+			reads.Go(func() {
+				values[i], errs[i] = f.cfg.Cluster.Get(ctx, []byte(e.key), client.Namespace(f.cfg.Namespace), client.Raw())
+			})
 		}
 		reads.Wait()
 		for i, e := range due {

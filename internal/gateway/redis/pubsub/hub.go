@@ -10,6 +10,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
@@ -62,6 +63,7 @@ type Topic struct {
 
 // Hub has the subscriptions of one node, and forwards messages to the hubs of the others. It is safe for concurrent use.
 type Hub struct {
+	onSignal atomic.Pointer[func([]byte)]
 	adminv1.UnimplementedChannelServiceServer
 	cfg           Config
 	dropped, slow prometheus.Counter
@@ -130,6 +132,10 @@ func (h *Hub) Notify(m *Message, label string) { h.deliver(m, label) }
 
 // deliver returns how many subscriptions of this node a message matches. If there is a label, only those with it count.
 func (h *Hub) deliver(m *Message, label string) (receivers int) {
+	if handle := h.onSignal.Load(); handle != nil && m.GetNamespaceId() == signalNamespace {
+		(*handle)(m.GetPayload())
+		return 0
+	}
 	topics := []Topic{{m.GetNamespaceId(), string(m.GetChannel()), false}}
 	for _, pattern := range h.patterns(m.GetNamespaceId()) {
 		if matches(pattern, m.GetChannel()) {

@@ -1,10 +1,10 @@
 package script
 
 import (
+	"bytes"
 	"math"
+	"strconv"
 	"strings"
-
-	"github.com/tidwall/redcon"
 
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script/lua"
 )
@@ -154,37 +154,59 @@ func command(a lua.Args) lua.Value {
 		a.Charge(len(text))
 		args[i] = []byte(text)
 	}
-	reply, err := runOf(a.Thread).Do(args)
+	reply, err := runOf(a.Thread).Do(args, runOf(a.Thread).resp3)
 	if err != nil {
 		a.Abort(err)
 	}
 	a.Charge(len(reply))
 	a.Step(commandSteps)
-	_, parsed := redcon.ReadNextRESP(reply)
-	return fromReply(a.Thread, parsed)
+	return fromReply(a.Thread, &reply)
 }
 
-// fromReply converts a reply. For the commands that scripts can use, the two versions of the protocol differ only in their null.
-func fromReply(t *lua.Thread, reply redcon.RESP) lua.Value {
-	switch {
-	case reply.Type == redcon.Integer:
-		return float64(reply.Int())
-	case reply.Type == redcon.String:
-		return field(t, "ok", reply.String())
-	case reply.Type == redcon.Error:
-		return t.SetFields(field(t, "err", reply.String()), lua.Field{Name: "ignore_error_stats_update", Value: true})
-	case reply.Type == redcon.Array && reply.Count >= 0:
-		table, n := t.NewTable(0, 0), 0
-		reply.ForEach(func(item redcon.RESP) bool {
-			n++
-			t.SetElement(table, n, fromReply(t, item))
-			return true
-		})
-		return table
-	case reply.Data != nil:
-		return string(reply.Data)
-	case runOf(t).resp3:
+// fromReply takes a reply off the beginning of some bytes.
+func fromReply(t *lua.Thread, rest *[]byte) lua.Value {
+	line, after, _ := bytes.Cut(*rest, []byte("\r\n"))
+	kind, text := line[0], string(line[1:])
+	switch *rest = after; kind {
+	case '+':
+		return field(t, "ok", text)
+	case '-':
+		return t.SetFields(field(t, "err", text), lua.Field{Name: "ignore_error_stats_update", Value: true})
+	case '_':
 		return nil
 	}
-	return false
+	switch n, _ := strconv.ParseFloat(text, 64); {
+	case kind == ':':
+		return n
+	case kind == ',':
+		return t.Record(lua.Field{Name: "double", Value: n})
+	case n < 0:
+		return false
+	case kind == '$':
+		*rest = after[int(n)+2:]
+		return string(after[:int(n)])
+	default:
+		return fromAggregate(t, kind, int(n), rest)
+	}
+}
+
+func fromAggregate(t *lua.Thread, kind byte, n int, rest *[]byte) *lua.Table {
+	table := t.NewTable(0, 0)
+	for i := range n {
+		switch item := fromReply(t, rest); kind {
+		case '%':
+			t.Set(table, item, fromReply(t, rest))
+		case '~':
+			t.Set(table, item, true)
+		default:
+			t.SetElement(table, i+1, item)
+		}
+	}
+	switch kind {
+	case '%':
+		return t.Record(lua.Field{Name: "map", Value: table})
+	case '~':
+		return t.Record(lua.Field{Name: "set", Value: table})
+	}
+	return table
 }

@@ -98,8 +98,8 @@ type Call struct {
 	Keys, Args [][]byte
 	// Three is set if the reply has version 3 of the protocol.
 	Three bool
-	// Do executes a command, and returns its reply in version 2. An error ends the script, which cannot catch it.
-	Do func(args [][]byte) ([]byte, error)
+	// Do executes a command, and returns its reply in version 2 or 3. An error ends the script, which cannot catch it.
+	Do func(args [][]byte, three bool) ([]byte, error)
 }
 
 // run is the state of a script that runs.
@@ -175,8 +175,8 @@ var environment = sync.OnceValue(func() (env lua.Environment) {
 			{Name: "redis", Value: t.Library(redisLibrary...)},
 			{Name: "cjson", Value: t.Library(jsonLibrary(nil)...)},
 			{Name: "bit", Value: t.Library(bitLibrary...)},
-			{Name: "cmsgpack", Value: t.Library(missing("cmsgpack.", "pack unpack unpack_one unpack_limit")...)},
-			{Name: "struct", Value: t.Library(missing("struct.", "pack unpack size")...)},
+			{Name: "cmsgpack", Value: t.Library(msgpackLibrary...)},
+			{Name: "struct", Value: t.Library(structLibrary...)},
 			{Name: "coroutine", Value: t.Library(missing("coroutine.", "create resume running status wrap yield")...)},
 		}...)
 		t.SetFields(env.Globals, missing("", "collectgarbage gcinfo load loadstring")...)

@@ -20,7 +20,7 @@ import (
 
 // These tests are about what differs from Redis: the limits. like_redis_test.go has the rest.
 
-func noCommands([][]byte) ([]byte, error) { return nil, errors.New("no commands") }
+func noCommands([][]byte, bool) ([]byte, error) { return nil, errors.New("no commands") }
 
 func TestScriptsThatTakeAllMemory(t *testing.T) {
 	slow.Test(t)
@@ -84,7 +84,7 @@ func TestStacksAreCharged(t *testing.T) {
 			t.Fatal(err)
 		}
 		runtime.GC()
-		_, _ = e.Run(t.Context(), s, script.Call{Do: func([][]byte) ([]byte, error) {
+		_, _ = e.Run(t.Context(), s, script.Call{Do: func([][]byte, bool) ([]byte, error) {
 			runtime.GC() // it frees the stacks that were outgrown
 			var m runtime.MemStats
 			runtime.ReadMemStats(&m)
@@ -122,7 +122,7 @@ func TestEndlessScriptsAreInterrupted(t *testing.T) {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		_, err = e.Run(ctx, s, script.Call{Do: func([][]byte) ([]byte, error) {
+		_, err = e.Run(ctx, s, script.Call{Do: func([][]byte, bool) ([]byte, error) {
 			time.AfterFunc(50*time.Millisecond, cancel)
 			return []byte("+PONG\r\n"), nil
 		}})
@@ -141,7 +141,7 @@ func TestScriptsThatAreEnded(t *testing.T) {
 		"pcall(redis.call, 'get', 'k') return 1":                "no commands",
 		"local t = {} t[1], t[2] = t, t return t":               "more than 1000 tables within each other",
 	}
-	for _, name := range strings.Fields("cmsgpack.pack struct.unpack coroutine.wrap loadstring load collectgarbage gcinfo string.dump redis.acl_check_cmd") {
+	for _, name := range strings.Fields("coroutine.wrap loadstring load collectgarbage gcinfo string.dump redis.acl_check_cmd") {
 		cases["return pcall("+name+")"] = "the script calls " + name + ", which Kvasir does not have"
 	}
 	for text, want := range cases {
@@ -205,7 +205,7 @@ func FuzzScripts(f *testing.F) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		reply, err := e.Run(ctx, s, script.Call{Args: [][]byte{[]byte(argument)}, Do: func([][]byte) ([]byte, error) { return resp.Encode("a", "b"), nil }})
+		reply, err := e.Run(ctx, s, script.Call{Args: [][]byte{[]byte(argument)}, Do: func([][]byte, bool) ([]byte, error) { return resp.Encode("a", "b"), nil }})
 		if strings.Contains(fmt.Sprint(err), "the interpreter has failed") {
 			t.Fatal(err)
 		}

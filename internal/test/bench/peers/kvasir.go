@@ -254,3 +254,6 @@ func (k *kvasir) repair(ctx context.Context) error {
 	}
 	return nil
 }
+
+// redisPort returns that of a node, counted from 0.
+func (k *kvasir) redisPort(node int) int { return k.port + 10*node + 4 }

@@ -49,14 +49,12 @@ func main() {
 }
 
 func run(ctx context.Context, args []string) error {
-	if len(args) > 0 && args[0] == feedCommand {
-		return measureFeeds(ctx, args[1:])
+	commands := map[string]func(context.Context, []string) error{
+		feedCommand: measureFeeds, largeCommand: measureLarge, partitionsCommand: measurePartitions,
+		"collections": measureCollections, "queues": measureQueues, asynqCommand: runAsynq,
 	}
-	if len(args) > 0 && args[0] == largeCommand {
-		return measureLarge(ctx, args[1:])
-	}
-	if len(args) > 0 && args[0] == partitionsCommand {
-		return measurePartitions(ctx, args[1:])
+	if len(args) > 0 && commands[args[0]] != nil {
+		return commands[args[0]](ctx, args[1:])
 	}
 	cfg, err := parse(args)
 	if err != nil {

@@ -60,7 +60,7 @@ func measurePartitions(ctx context.Context, args []string) error {
 	if len(b.chores.rows) > 1 {
 		printTable(&b.chores, "A partition of %s rows, while it is written %d times a second", number(float64(b.rows)), choreRate)
 	}
-	return errors.Join(err, b.leftover, drawComparisons(b.picture, b.bars))
+	return errors.Join(err, b.leftover, drawComparisons(b.picture, "Within one partition of a conditional namespace", "etcd", b.bars))
 }
 
 func (b *partitionBench) parse(args []string) error {
@@ -272,8 +272,7 @@ func (b *partitionBench) scripts(ctx context.Context) error {
 	}
 	var nodes []*goredis.Client
 	for i := range replicas {
-		const redisPort = 4
-		nodes = append(nodes, goredis.NewClient(&goredis.Options{Addr: address(b.kvasir.port + 10*i + redisPort), PoolSize: manyThreads, MaxRetries: -1}))
+		nodes = append(nodes, goredis.NewClient(&goredis.Options{Addr: address(b.kvasir.redisPort(i)), PoolSize: manyThreads, MaxRetries: -1}))
 		defer nodes[i].Close()
 	}
 	if err := rest(ctx, time.Second); err != nil { // until all nodes know database 0

@@ -52,11 +52,14 @@ var redisKind = kind{
 type redisPrimary struct {
 	place
 	fleet
-	client *redis.Client
+	port         int // of the primary, which those of the replicas follow
+	sentinelPort int
+	client       *redis.Client
 }
 
 func (r *redisPrimary) start(ctx context.Context) error {
 	port := loopback.Base(nil, replicas)
+	r.port = port
 	for i := range replicas {
 		name := fmt.Sprintf("redis%d", i+1)
 		dir := filepath.Join(r.dir, name)

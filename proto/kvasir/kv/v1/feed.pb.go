@@ -47,7 +47,9 @@ type WatchRequest struct {
 	NoList   bool `protobuf:"varint,12,opt,name=no_list,json=noList,proto3" json:"no_list,omitempty"`
 	KeysOnly bool `protobuf:"varint,13,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// The epoch of the client's topology, or 0.
-	Epoch         uint64 `protobuf:"fixed64,14,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch uint64 `protobuf:"fixed64,14,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// As in GetRequest.
+	Raw           bool `protobuf:"varint,15,opt,name=raw,proto3" json:"raw,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -178,6 +180,13 @@ func (x *WatchRequest) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *WatchRequest) GetRaw() bool {
+	if x != nil {
+		return x.Raw
+	}
+	return false
 }
 
 // Change is a write, or a record of a list.
@@ -634,7 +643,7 @@ var File_kvasir_kv_v1_feed_proto protoreflect.FileDescriptor
 
 const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\n" +
-	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xea\x02\n" +
+	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xfc\x02\n" +
 	"\fWatchRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -651,7 +660,8 @@ const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\bin_order\x18\v \x01(\bR\ainOrder\x12\x17\n" +
 	"\ano_list\x18\f \x01(\bR\x06noList\x12\x1b\n" +
 	"\tkeys_only\x18\r \x01(\bR\bkeysOnly\x12\x14\n" +
-	"\x05epoch\x18\x0e \x01(\x06R\x05epoch\"\x8f\x02\n" +
+	"\x05epoch\x18\x0e \x01(\x06R\x05epoch\x12\x10\n" +
+	"\x03raw\x18\x0f \x01(\bR\x03raw\"\x8f\x02\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\bR\adeleted\x12\x14\n" +

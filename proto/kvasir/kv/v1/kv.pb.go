@@ -231,7 +231,7 @@ func (x TraceEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TraceEvent_Kind.Descriptor instead.
 func (TraceEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{30, 0}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{33, 0}
 }
 
 // Version orders the writes of one key. The greatest one wins.
@@ -852,7 +852,11 @@ type GetRequest struct {
 	Trace      bool     `protobuf:"varint,8,opt,name=trace,proto3" json:"trace,omitempty"`
 	// When set, only the copy on this node is read, without quorum or repair. The name of a node, or
 	// its incarnation as in "#17".
-	Replica       string `protobuf:"bytes,9,opt,name=replica,proto3" json:"replica,omitempty"`
+	Replica string `protobuf:"bytes,9,opt,name=replica,proto3" json:"replica,omitempty"`
+	// For Kvasir's own tools: collections of Redis are treated as they are stored, with their pages. That
+	// form may change. Without raw, a get of a collection fails with WRONG_TYPE, and scans and watches
+	// show a label such as "(list of 3)".
+	Raw           bool `protobuf:"varint,10,opt,name=raw,proto3" json:"raw,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -948,6 +952,13 @@ func (x *GetRequest) GetReplica() string {
 		return x.Replica
 	}
 	return ""
+}
+
+func (x *GetRequest) GetRaw() bool {
+	if x != nil {
+		return x.Raw
+	}
+	return false
 }
 
 type GetResponse struct {
@@ -1989,7 +2000,9 @@ type CommitRequest struct {
 	Attempt *Attempt `protobuf:"bytes,6,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// The since of the first try of a transaction that begins again, or 0. Of two transactions that wait
 	// for each other, the older one continues.
-	Age           uint64 `protobuf:"fixed64,7,opt,name=age,proto3" json:"age,omitempty"`
+	Age uint64 `protobuf:"fixed64,7,opt,name=age,proto3" json:"age,omitempty"`
+	// As in GetRequest.
+	Raw           bool `protobuf:"varint,8,opt,name=raw,proto3" json:"raw,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2073,6 +2086,13 @@ func (x *CommitRequest) GetAge() uint64 {
 	return 0
 }
 
+func (x *CommitRequest) GetRaw() bool {
+	if x != nil {
+		return x.Raw
+	}
+	return false
+}
+
 type CommitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// That of the first key. Its version is that of all writes.
@@ -2129,11 +2149,13 @@ func (x *CommitResponse) GetNumbers() []int64 {
 
 // GetAllRequest has the limits of CommitRequest.
 type GetAllRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Keys          [][]byte               `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
-	Token         uint64                 `protobuf:"fixed64,3,opt,name=token,proto3" json:"token,omitempty"`
-	Epoch         uint64                 `protobuf:"fixed64,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Keys      [][]byte               `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	Token     uint64                 `protobuf:"fixed64,3,opt,name=token,proto3" json:"token,omitempty"`
+	Epoch     uint64                 `protobuf:"fixed64,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// As in GetRequest.
+	Raw           bool `protobuf:"varint,5,opt,name=raw,proto3" json:"raw,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2194,6 +2216,13 @@ func (x *GetAllRequest) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *GetAllRequest) GetRaw() bool {
+	if x != nil {
+		return x.Raw
+	}
+	return false
 }
 
 type GetAllResponse struct {
@@ -2262,7 +2291,9 @@ type ScanRequest struct {
 	// beyond 1 MiB. That is faster.
 	LargePages bool `protobuf:"varint,12,opt,name=large_pages,json=largePages,proto3" json:"large_pages,omitempty"`
 	// Return the same records from the last key to the first. They must be within one partition.
-	Reverse       bool `protobuf:"varint,13,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	Reverse bool `protobuf:"varint,13,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	// As in GetRequest.
+	Raw           bool `protobuf:"varint,14,opt,name=raw,proto3" json:"raw,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2384,6 +2415,13 @@ func (x *ScanRequest) GetLargePages() bool {
 func (x *ScanRequest) GetReverse() bool {
 	if x != nil {
 		return x.Reverse
+	}
+	return false
+}
+
+func (x *ScanRequest) GetRaw() bool {
+	if x != nil {
+		return x.Raw
 	}
 	return false
 }
@@ -2630,6 +2668,173 @@ func (x *ScanResponse) GetEpoch() uint64 {
 	return 0
 }
 
+type RedisRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Commands  []*RedisCommand        `protobuf:"bytes,2,rep,name=commands,proto3" json:"commands,omitempty"`
+	// Without it, commands that can write are refused.
+	Writes bool   `protobuf:"varint,3,opt,name=writes,proto3" json:"writes,omitempty"`
+	Epoch  uint64 `protobuf:"fixed64,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// The commands may use this key, and the others of its partition.
+	Key           []byte `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RedisRequest) Reset() {
+	*x = RedisRequest{}
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RedisRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RedisRequest) ProtoMessage() {}
+
+func (x *RedisRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RedisRequest.ProtoReflect.Descriptor instead.
+func (*RedisRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *RedisRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *RedisRequest) GetCommands() []*RedisCommand {
+	if x != nil {
+		return x.Commands
+	}
+	return nil
+}
+
+func (x *RedisRequest) GetWrites() bool {
+	if x != nil {
+		return x.Writes
+	}
+	return false
+}
+
+func (x *RedisRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *RedisRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+type RedisCommand struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Words         [][]byte               `protobuf:"bytes,1,rep,name=words,proto3" json:"words,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RedisCommand) Reset() {
+	*x = RedisCommand{}
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RedisCommand) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RedisCommand) ProtoMessage() {}
+
+func (x *RedisCommand) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RedisCommand.ProtoReflect.Descriptor instead.
+func (*RedisCommand) Descriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *RedisCommand) GetWords() [][]byte {
+	if x != nil {
+		return x.Words
+	}
+	return nil
+}
+
+type RedisResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An array with the reply to each command, in RESP2.
+	Reply         []byte `protobuf:"bytes,1,opt,name=reply,proto3" json:"reply,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RedisResponse) Reset() {
+	*x = RedisResponse{}
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RedisResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RedisResponse) ProtoMessage() {}
+
+func (x *RedisResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RedisResponse.ProtoReflect.Descriptor instead.
+func (*RedisResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *RedisResponse) GetReply() []byte {
+	if x != nil {
+		return x.Reply
+	}
+	return nil
+}
+
 type TraceEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Microseconds since the coordinator received the request.
@@ -2644,7 +2849,7 @@ type TraceEvent struct {
 
 func (x *TraceEvent) Reset() {
 	*x = TraceEvent{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2656,7 +2861,7 @@ func (x *TraceEvent) String() string {
 func (*TraceEvent) ProtoMessage() {}
 
 func (x *TraceEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2669,7 +2874,7 @@ func (x *TraceEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceEvent.ProtoReflect.Descriptor instead.
 func (*TraceEvent) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TraceEvent) GetAtUs() uint64 {
@@ -2711,7 +2916,7 @@ type TraceRequest struct {
 
 func (x *TraceRequest) Reset() {
 	*x = TraceRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2723,7 +2928,7 @@ func (x *TraceRequest) String() string {
 func (*TraceRequest) ProtoMessage() {}
 
 func (x *TraceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2736,7 +2941,7 @@ func (x *TraceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceRequest.ProtoReflect.Descriptor instead.
 func (*TraceRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *TraceRequest) GetTraceId() uint64 {
@@ -2764,7 +2969,7 @@ type TraceResponse struct {
 
 func (x *TraceResponse) Reset() {
 	*x = TraceResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2776,7 +2981,7 @@ func (x *TraceResponse) String() string {
 func (*TraceResponse) ProtoMessage() {}
 
 func (x *TraceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2789,7 +2994,7 @@ func (x *TraceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceResponse.ProtoReflect.Descriptor instead.
 func (*TraceResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *TraceResponse) GetEvents() []*TraceEvent {
@@ -2826,6 +3031,7 @@ type SessionCall struct {
 	//	*SessionCall_Restore
 	//	*SessionCall_Commit
 	//	*SessionCall_GetAll
+	//	*SessionCall_Redis
 	Request isSessionCall_Request `protobuf_oneof:"request"`
 	// The uptime of the node, in milliseconds, by which a write must have begun. After that the node
 	// refuses the write. 0 means no limit.
@@ -2844,7 +3050,7 @@ type SessionCall struct {
 
 func (x *SessionCall) Reset() {
 	*x = SessionCall{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2856,7 +3062,7 @@ func (x *SessionCall) String() string {
 func (*SessionCall) ProtoMessage() {}
 
 func (x *SessionCall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2869,7 +3075,7 @@ func (x *SessionCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionCall.ProtoReflect.Descriptor instead.
 func (*SessionCall) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SessionCall) GetId() uint64 {
@@ -3010,6 +3216,15 @@ func (x *SessionCall) GetGetAll() *GetAllRequest {
 	return nil
 }
 
+func (x *SessionCall) GetRedis() *RedisRequest {
+	if x != nil {
+		if x, ok := x.Request.(*SessionCall_Redis); ok {
+			return x.Redis
+		}
+	}
+	return nil
+}
+
 func (x *SessionCall) GetStartByMs() uint64 {
 	if x != nil {
 		return x.StartByMs
@@ -3074,6 +3289,10 @@ type SessionCall_GetAll struct {
 	GetAll *GetAllRequest `protobuf:"bytes,16,opt,name=get_all,json=getAll,proto3,oneof"`
 }
 
+type SessionCall_Redis struct {
+	Redis *RedisRequest `protobuf:"bytes,17,opt,name=redis,proto3,oneof"`
+}
+
 func (*SessionCall_Put) isSessionCall_Request() {}
 
 func (*SessionCall_Get) isSessionCall_Request() {}
@@ -3100,6 +3319,8 @@ func (*SessionCall_Commit) isSessionCall_Request() {}
 
 func (*SessionCall_GetAll) isSessionCall_Request() {}
 
+func (*SessionCall_Redis) isSessionCall_Request() {}
+
 type PingRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The sender's wall clock, in milliseconds since 1970.
@@ -3110,7 +3331,7 @@ type PingRequest struct {
 
 func (x *PingRequest) Reset() {
 	*x = PingRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3343,7 @@ func (x *PingRequest) String() string {
 func (*PingRequest) ProtoMessage() {}
 
 func (x *PingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3356,7 @@ func (x *PingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingRequest.ProtoReflect.Descriptor instead.
 func (*PingRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{34}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PingRequest) GetWallMs() uint64 {
@@ -3157,7 +3378,7 @@ type PingResponse struct {
 
 func (x *PingResponse) Reset() {
 	*x = PingResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3169,7 +3390,7 @@ func (x *PingResponse) String() string {
 func (*PingResponse) ProtoMessage() {}
 
 func (x *PingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3182,7 +3403,7 @@ func (x *PingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingResponse.ProtoReflect.Descriptor instead.
 func (*PingResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{35}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PingResponse) GetWallMs() uint64 {
@@ -3225,6 +3446,7 @@ type SessionReply struct {
 	//	*SessionReply_Restore
 	//	*SessionReply_Commit
 	//	*SessionReply_GetAll
+	//	*SessionReply_Redis
 	Response isSessionReply_Response `protobuf_oneof:"response"`
 	// The node uses nearly all its CPU, so other replicas should coordinate a part of the requests.
 	Busy          bool `protobuf:"varint,16,opt,name=busy,proto3" json:"busy,omitempty"`
@@ -3234,7 +3456,7 @@ type SessionReply struct {
 
 func (x *SessionReply) Reset() {
 	*x = SessionReply{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3246,7 +3468,7 @@ func (x *SessionReply) String() string {
 func (*SessionReply) ProtoMessage() {}
 
 func (x *SessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3259,7 +3481,7 @@ func (x *SessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionReply.ProtoReflect.Descriptor instead.
 func (*SessionReply) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{36}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SessionReply) GetId() uint64 {
@@ -3400,6 +3622,15 @@ func (x *SessionReply) GetGetAll() *GetAllResponse {
 	return nil
 }
 
+func (x *SessionReply) GetRedis() *RedisResponse {
+	if x != nil {
+		if x, ok := x.Response.(*SessionReply_Redis); ok {
+			return x.Redis
+		}
+	}
+	return nil
+}
+
 func (x *SessionReply) GetBusy() bool {
 	if x != nil {
 		return x.Busy
@@ -3463,6 +3694,10 @@ type SessionReply_GetAll struct {
 	GetAll *GetAllResponse `protobuf:"bytes,15,opt,name=get_all,json=getAll,proto3,oneof"`
 }
 
+type SessionReply_Redis struct {
+	Redis *RedisResponse `protobuf:"bytes,17,opt,name=redis,proto3,oneof"`
+}
+
 func (*SessionReply_Put) isSessionReply_Response() {}
 
 func (*SessionReply_Get) isSessionReply_Response() {}
@@ -3489,6 +3724,8 @@ func (*SessionReply_Commit) isSessionReply_Response() {}
 
 func (*SessionReply_GetAll) isSessionReply_Response() {}
 
+func (*SessionReply_Redis) isSessionReply_Response() {}
+
 type SessionRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Calls         []*SessionCall         `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
@@ -3498,7 +3735,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3510,7 +3747,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3523,7 +3760,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{37}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SessionRequest) GetCalls() []*SessionCall {
@@ -3542,7 +3779,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3554,7 +3791,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3567,7 +3804,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{38}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SessionResponse) GetReplies() []*SessionReply {
@@ -3628,7 +3865,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	" \x01(\v2\x15.kvasir.kv.v1.AttemptR\aattempt\x12\"\n" +
 	"\rexpires_at_ms\x18\v \x01(\x04R\vexpiresAtMs\">\n" +
 	"\vPutResponse\x12/\n" +
-	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\"\xac\x02\n" +
+	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\"\xbe\x02\n" +
 	"\n" +
 	"GetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
@@ -3642,7 +3879,9 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05token\x18\x06 \x01(\x06R\x05token\x12\x14\n" +
 	"\x05epoch\x18\a \x01(\x06R\x05epoch\x12\x14\n" +
 	"\x05trace\x18\b \x01(\bR\x05trace\x12\x18\n" +
-	"\areplica\x18\t \x01(\tR\areplica\"\x8e\x01\n" +
+	"\areplica\x18\t \x01(\tR\areplica\x12\x10\n" +
+	"\x03raw\x18\n" +
+	" \x01(\bR\x03raw\"\x8e\x01\n" +
 	"\vGetResponse\x12\x14\n" +
 	"\x05found\x18\x01 \x01(\bR\x05found\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\"\n" +
@@ -3730,7 +3969,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\aversion\x18\x02 \x01(\v2\x15.kvasir.kv.v1.VersionR\aversion\"Z\n" +
 	"\rBatchResponse\x123\n" +
 	"\aresults\x18\x01 \x03(\v2\x19.kvasir.kv.v1.BatchResultR\aresults\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\"\xf0\x01\n" +
+	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\"\x82\x02\n" +
 	"\rCommitRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12<\n" +
 	"\n" +
@@ -3740,17 +3979,19 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\x12\x14\n" +
 	"\x05trace\x18\x05 \x01(\bR\x05trace\x12/\n" +
 	"\aattempt\x18\x06 \x01(\v2\x15.kvasir.kv.v1.AttemptR\aattempt\x12\x10\n" +
-	"\x03age\x18\a \x01(\x06R\x03age\"[\n" +
+	"\x03age\x18\a \x01(\x06R\x03age\x12\x10\n" +
+	"\x03raw\x18\b \x01(\bR\x03raw\"[\n" +
 	"\x0eCommitResponse\x12/\n" +
 	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\x12\x18\n" +
-	"\anumbers\x18\x02 \x03(\x12R\anumbers\"m\n" +
+	"\anumbers\x18\x02 \x03(\x12R\anumbers\"\x7f\n" +
 	"\rGetAllRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\fR\x04keys\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x14\n" +
-	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\"C\n" +
+	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\x12\x10\n" +
+	"\x03raw\x18\x05 \x01(\bR\x03raw\"C\n" +
 	"\x0eGetAllResponse\x121\n" +
-	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\x84\x03\n" +
+	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\x96\x03\n" +
 	"\vScanRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -3768,7 +4009,8 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x03end\x18\v \x01(\fR\x03end\x12\x1f\n" +
 	"\vlarge_pages\x18\f \x01(\bR\n" +
 	"largePages\x12\x18\n" +
-	"\areverse\x18\r \x01(\bR\areverse\"\x89\x01\n" +
+	"\areverse\x18\r \x01(\bR\areverse\x12\x10\n" +
+	"\x03raw\x18\x0e \x01(\bR\x03raw\"\x89\x01\n" +
 	"\n" +
 	"ScanRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
@@ -3785,7 +4027,17 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\fScanResponse\x122\n" +
 	"\arecords\x18\x01 \x03(\v2\x18.kvasir.kv.v1.ScanRecordR\arecords\x12!\n" +
 	"\fresume_token\x18\x02 \x01(\fR\vresumeToken\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x06R\x05epoch\"\xf5\x03\n" +
+	"\x05epoch\x18\x03 \x01(\x06R\x05epoch\"\xa4\x01\n" +
+	"\fRedisRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x126\n" +
+	"\bcommands\x18\x02 \x03(\v2\x1a.kvasir.kv.v1.RedisCommandR\bcommands\x12\x16\n" +
+	"\x06writes\x18\x03 \x01(\bR\x06writes\x12\x14\n" +
+	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\x12\x10\n" +
+	"\x03key\x18\x05 \x01(\fR\x03key\"$\n" +
+	"\fRedisCommand\x12\x14\n" +
+	"\x05words\x18\x01 \x03(\fR\x05words\"%\n" +
+	"\rRedisResponse\x12\x14\n" +
+	"\x05reply\x18\x01 \x01(\fR\x05reply\"\xf5\x03\n" +
 	"\n" +
 	"TraceEvent\x12\x13\n" +
 	"\x05at_us\x18\x01 \x01(\x04R\x04atUs\x121\n" +
@@ -3821,7 +4073,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\await_ms\x18\x02 \x01(\rR\x06waitMs\"]\n" +
 	"\rTraceResponse\x120\n" +
 	"\x06events\x18\x01 \x03(\v2\x18.kvasir.kv.v1.TraceEventR\x06events\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\x9c\x06\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xd0\x06\n" +
 	"\vSessionCall\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -3838,7 +4090,8 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x06append\x18\r \x01(\v2\x1b.kvasir.kv.v1.AppendRequestH\x00R\x06append\x128\n" +
 	"\arestore\x18\x0e \x01(\v2\x1c.kvasir.kv.v1.RestoreRequestH\x00R\arestore\x125\n" +
 	"\x06commit\x18\x0f \x01(\v2\x1b.kvasir.kv.v1.CommitRequestH\x00R\x06commit\x126\n" +
-	"\aget_all\x18\x10 \x01(\v2\x1b.kvasir.kv.v1.GetAllRequestH\x00R\x06getAll\x12\x1e\n" +
+	"\aget_all\x18\x10 \x01(\v2\x1b.kvasir.kv.v1.GetAllRequestH\x00R\x06getAll\x122\n" +
+	"\x05redis\x18\x11 \x01(\v2\x1a.kvasir.kv.v1.RedisRequestH\x00R\x05redis\x12\x1e\n" +
 	"\vstart_by_ms\x18\n" +
 	" \x01(\x04R\tstartByMsB\t\n" +
 	"\arequest\"&\n" +
@@ -3847,7 +4100,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\fPingResponse\x12\x17\n" +
 	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\x12\x1b\n" +
-	"\tuptime_ms\x18\x03 \x01(\x04R\buptimeMs\"\xab\x06\n" +
+	"\tuptime_ms\x18\x03 \x01(\x04R\buptimeMs\"\xe0\x06\n" +
 	"\fSessionReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12)\n" +
 	"\x05error\x18\x02 \x01(\v2\x13.kvasir.kv.v1.ErrorR\x05error\x12-\n" +
@@ -3864,7 +4117,8 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x06append\x18\f \x01(\v2\x1c.kvasir.kv.v1.AppendResponseH\x00R\x06append\x129\n" +
 	"\arestore\x18\r \x01(\v2\x1d.kvasir.kv.v1.RestoreResponseH\x00R\arestore\x126\n" +
 	"\x06commit\x18\x0e \x01(\v2\x1c.kvasir.kv.v1.CommitResponseH\x00R\x06commit\x127\n" +
-	"\aget_all\x18\x0f \x01(\v2\x1c.kvasir.kv.v1.GetAllResponseH\x00R\x06getAll\x12\x12\n" +
+	"\aget_all\x18\x0f \x01(\v2\x1c.kvasir.kv.v1.GetAllResponseH\x00R\x06getAll\x123\n" +
+	"\x05redis\x18\x11 \x01(\v2\x1b.kvasir.kv.v1.RedisResponseH\x00R\x05redis\x12\x12\n" +
 	"\x04busy\x18\x10 \x01(\bR\x04busyB\n" +
 	"\n" +
 	"\bresponse\"A\n" +
@@ -3882,7 +4136,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x14STRENGTH_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11STRENGTH_EVENTUAL\x10\x01\x12&\n" +
 	"\"STRENGTH_STRONG_WHILE_NOT_REPLACED\x10\x02\x12\x13\n" +
-	"\x0fSTRENGTH_STRONG\x10\x032\x81\a\n" +
+	"\x0fSTRENGTH_STRONG\x10\x032\xc3\a\n" +
 	"\tKVService\x12:\n" +
 	"\x03Put\x12\x18.kvasir.kv.v1.PutRequest\x1a\x19.kvasir.kv.v1.PutResponse\x12:\n" +
 	"\x03Get\x12\x18.kvasir.kv.v1.GetRequest\x1a\x19.kvasir.kv.v1.GetResponse\x12C\n" +
@@ -3895,6 +4149,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x06GetAll\x12\x1b.kvasir.kv.v1.GetAllRequest\x1a\x1c.kvasir.kv.v1.GetAllResponse\x12=\n" +
 	"\x04Scan\x12\x19.kvasir.kv.v1.ScanRequest\x1a\x1a.kvasir.kv.v1.ScanResponse\x12F\n" +
 	"\aRestore\x12\x1c.kvasir.kv.v1.RestoreRequest\x1a\x1d.kvasir.kv.v1.RestoreResponse\x12@\n" +
+	"\x05Redis\x12\x1a.kvasir.kv.v1.RedisRequest\x1a\x1b.kvasir.kv.v1.RedisResponse\x12@\n" +
 	"\x05Trace\x12\x1a.kvasir.kv.v1.TraceRequest\x1a\x1b.kvasir.kv.v1.TraceResponse\x12J\n" +
 	"\aSession\x12\x1c.kvasir.kv.v1.SessionRequest\x1a\x1d.kvasir.kv.v1.SessionResponse(\x010\x01B4Z2github.com/kvasirdb/kvasir/proto/kvasir/kv/v1;kvv1b\x06proto3"
 
@@ -3911,7 +4166,7 @@ func file_kvasir_kv_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_kv_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvasir_kv_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_kvasir_kv_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_kvasir_kv_v1_kv_proto_goTypes = []any{
 	(ReadRepair)(0),           // 0: kvasir.kv.v1.ReadRepair
 	(Strength)(0),             // 1: kvasir.kv.v1.Strength
@@ -3946,16 +4201,19 @@ var file_kvasir_kv_v1_kv_proto_goTypes = []any{
 	(*RestoreRequest)(nil),    // 30: kvasir.kv.v1.RestoreRequest
 	(*RestoreResponse)(nil),   // 31: kvasir.kv.v1.RestoreResponse
 	(*ScanResponse)(nil),      // 32: kvasir.kv.v1.ScanResponse
-	(*TraceEvent)(nil),        // 33: kvasir.kv.v1.TraceEvent
-	(*TraceRequest)(nil),      // 34: kvasir.kv.v1.TraceRequest
-	(*TraceResponse)(nil),     // 35: kvasir.kv.v1.TraceResponse
-	(*SessionCall)(nil),       // 36: kvasir.kv.v1.SessionCall
-	(*PingRequest)(nil),       // 37: kvasir.kv.v1.PingRequest
-	(*PingResponse)(nil),      // 38: kvasir.kv.v1.PingResponse
-	(*SessionReply)(nil),      // 39: kvasir.kv.v1.SessionReply
-	(*SessionRequest)(nil),    // 40: kvasir.kv.v1.SessionRequest
-	(*SessionResponse)(nil),   // 41: kvasir.kv.v1.SessionResponse
-	(*Error)(nil),             // 42: kvasir.kv.v1.Error
+	(*RedisRequest)(nil),      // 33: kvasir.kv.v1.RedisRequest
+	(*RedisCommand)(nil),      // 34: kvasir.kv.v1.RedisCommand
+	(*RedisResponse)(nil),     // 35: kvasir.kv.v1.RedisResponse
+	(*TraceEvent)(nil),        // 36: kvasir.kv.v1.TraceEvent
+	(*TraceRequest)(nil),      // 37: kvasir.kv.v1.TraceRequest
+	(*TraceResponse)(nil),     // 38: kvasir.kv.v1.TraceResponse
+	(*SessionCall)(nil),       // 39: kvasir.kv.v1.SessionCall
+	(*PingRequest)(nil),       // 40: kvasir.kv.v1.PingRequest
+	(*PingResponse)(nil),      // 41: kvasir.kv.v1.PingResponse
+	(*SessionReply)(nil),      // 42: kvasir.kv.v1.SessionReply
+	(*SessionRequest)(nil),    // 43: kvasir.kv.v1.SessionRequest
+	(*SessionResponse)(nil),   // 44: kvasir.kv.v1.SessionResponse
+	(*Error)(nil),             // 45: kvasir.kv.v1.Error
 }
 var file_kvasir_kv_v1_kv_proto_depIdxs = []int32{
 	1,  // 0: kvasir.kv.v1.Receipt.strength:type_name -> kvasir.kv.v1.Strength
@@ -3985,7 +4243,7 @@ var file_kvasir_kv_v1_kv_proto_depIdxs = []int32{
 	5,  // 24: kvasir.kv.v1.BatchOperation.condition:type_name -> kvasir.kv.v1.Condition
 	7,  // 25: kvasir.kv.v1.BatchOperation.attempt:type_name -> kvasir.kv.v1.Attempt
 	20, // 26: kvasir.kv.v1.BatchRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
-	42, // 27: kvasir.kv.v1.BatchResult.error:type_name -> kvasir.kv.v1.Error
+	45, // 27: kvasir.kv.v1.BatchResult.error:type_name -> kvasir.kv.v1.Error
 	3,  // 28: kvasir.kv.v1.BatchResult.version:type_name -> kvasir.kv.v1.Version
 	22, // 29: kvasir.kv.v1.BatchResponse.results:type_name -> kvasir.kv.v1.BatchResult
 	20, // 30: kvasir.kv.v1.CommitRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
@@ -3996,68 +4254,73 @@ var file_kvasir_kv_v1_kv_proto_depIdxs = []int32{
 	3,  // 35: kvasir.kv.v1.ScanRecord.version:type_name -> kvasir.kv.v1.Version
 	29, // 36: kvasir.kv.v1.RestoreRequest.records:type_name -> kvasir.kv.v1.ScanRecord
 	29, // 37: kvasir.kv.v1.ScanResponse.records:type_name -> kvasir.kv.v1.ScanRecord
-	2,  // 38: kvasir.kv.v1.TraceEvent.kind:type_name -> kvasir.kv.v1.TraceEvent.Kind
-	33, // 39: kvasir.kv.v1.TraceResponse.events:type_name -> kvasir.kv.v1.TraceEvent
-	8,  // 40: kvasir.kv.v1.SessionCall.put:type_name -> kvasir.kv.v1.PutRequest
-	10, // 41: kvasir.kv.v1.SessionCall.get:type_name -> kvasir.kv.v1.GetRequest
-	12, // 42: kvasir.kv.v1.SessionCall.delete:type_name -> kvasir.kv.v1.DeleteRequest
-	21, // 43: kvasir.kv.v1.SessionCall.batch:type_name -> kvasir.kv.v1.BatchRequest
-	28, // 44: kvasir.kv.v1.SessionCall.scan:type_name -> kvasir.kv.v1.ScanRequest
-	34, // 45: kvasir.kv.v1.SessionCall.trace:type_name -> kvasir.kv.v1.TraceRequest
-	37, // 46: kvasir.kv.v1.SessionCall.ping:type_name -> kvasir.kv.v1.PingRequest
-	14, // 47: kvasir.kv.v1.SessionCall.set_ttl:type_name -> kvasir.kv.v1.SetTTLRequest
-	16, // 48: kvasir.kv.v1.SessionCall.increment:type_name -> kvasir.kv.v1.IncrementRequest
-	18, // 49: kvasir.kv.v1.SessionCall.append:type_name -> kvasir.kv.v1.AppendRequest
-	30, // 50: kvasir.kv.v1.SessionCall.restore:type_name -> kvasir.kv.v1.RestoreRequest
-	24, // 51: kvasir.kv.v1.SessionCall.commit:type_name -> kvasir.kv.v1.CommitRequest
-	26, // 52: kvasir.kv.v1.SessionCall.get_all:type_name -> kvasir.kv.v1.GetAllRequest
-	42, // 53: kvasir.kv.v1.SessionReply.error:type_name -> kvasir.kv.v1.Error
-	9,  // 54: kvasir.kv.v1.SessionReply.put:type_name -> kvasir.kv.v1.PutResponse
-	11, // 55: kvasir.kv.v1.SessionReply.get:type_name -> kvasir.kv.v1.GetResponse
-	13, // 56: kvasir.kv.v1.SessionReply.delete:type_name -> kvasir.kv.v1.DeleteResponse
-	23, // 57: kvasir.kv.v1.SessionReply.batch:type_name -> kvasir.kv.v1.BatchResponse
-	32, // 58: kvasir.kv.v1.SessionReply.scan:type_name -> kvasir.kv.v1.ScanResponse
-	35, // 59: kvasir.kv.v1.SessionReply.trace:type_name -> kvasir.kv.v1.TraceResponse
-	38, // 60: kvasir.kv.v1.SessionReply.ping:type_name -> kvasir.kv.v1.PingResponse
-	15, // 61: kvasir.kv.v1.SessionReply.set_ttl:type_name -> kvasir.kv.v1.SetTTLResponse
-	17, // 62: kvasir.kv.v1.SessionReply.increment:type_name -> kvasir.kv.v1.IncrementResponse
-	19, // 63: kvasir.kv.v1.SessionReply.append:type_name -> kvasir.kv.v1.AppendResponse
-	31, // 64: kvasir.kv.v1.SessionReply.restore:type_name -> kvasir.kv.v1.RestoreResponse
-	25, // 65: kvasir.kv.v1.SessionReply.commit:type_name -> kvasir.kv.v1.CommitResponse
-	27, // 66: kvasir.kv.v1.SessionReply.get_all:type_name -> kvasir.kv.v1.GetAllResponse
-	36, // 67: kvasir.kv.v1.SessionRequest.calls:type_name -> kvasir.kv.v1.SessionCall
-	39, // 68: kvasir.kv.v1.SessionResponse.replies:type_name -> kvasir.kv.v1.SessionReply
-	8,  // 69: kvasir.kv.v1.KVService.Put:input_type -> kvasir.kv.v1.PutRequest
-	10, // 70: kvasir.kv.v1.KVService.Get:input_type -> kvasir.kv.v1.GetRequest
-	12, // 71: kvasir.kv.v1.KVService.Delete:input_type -> kvasir.kv.v1.DeleteRequest
-	14, // 72: kvasir.kv.v1.KVService.SetTTL:input_type -> kvasir.kv.v1.SetTTLRequest
-	16, // 73: kvasir.kv.v1.KVService.Increment:input_type -> kvasir.kv.v1.IncrementRequest
-	18, // 74: kvasir.kv.v1.KVService.Append:input_type -> kvasir.kv.v1.AppendRequest
-	21, // 75: kvasir.kv.v1.KVService.Batch:input_type -> kvasir.kv.v1.BatchRequest
-	24, // 76: kvasir.kv.v1.KVService.Commit:input_type -> kvasir.kv.v1.CommitRequest
-	26, // 77: kvasir.kv.v1.KVService.GetAll:input_type -> kvasir.kv.v1.GetAllRequest
-	28, // 78: kvasir.kv.v1.KVService.Scan:input_type -> kvasir.kv.v1.ScanRequest
-	30, // 79: kvasir.kv.v1.KVService.Restore:input_type -> kvasir.kv.v1.RestoreRequest
-	34, // 80: kvasir.kv.v1.KVService.Trace:input_type -> kvasir.kv.v1.TraceRequest
-	40, // 81: kvasir.kv.v1.KVService.Session:input_type -> kvasir.kv.v1.SessionRequest
-	9,  // 82: kvasir.kv.v1.KVService.Put:output_type -> kvasir.kv.v1.PutResponse
-	11, // 83: kvasir.kv.v1.KVService.Get:output_type -> kvasir.kv.v1.GetResponse
-	13, // 84: kvasir.kv.v1.KVService.Delete:output_type -> kvasir.kv.v1.DeleteResponse
-	15, // 85: kvasir.kv.v1.KVService.SetTTL:output_type -> kvasir.kv.v1.SetTTLResponse
-	17, // 86: kvasir.kv.v1.KVService.Increment:output_type -> kvasir.kv.v1.IncrementResponse
-	19, // 87: kvasir.kv.v1.KVService.Append:output_type -> kvasir.kv.v1.AppendResponse
-	23, // 88: kvasir.kv.v1.KVService.Batch:output_type -> kvasir.kv.v1.BatchResponse
-	25, // 89: kvasir.kv.v1.KVService.Commit:output_type -> kvasir.kv.v1.CommitResponse
-	27, // 90: kvasir.kv.v1.KVService.GetAll:output_type -> kvasir.kv.v1.GetAllResponse
-	32, // 91: kvasir.kv.v1.KVService.Scan:output_type -> kvasir.kv.v1.ScanResponse
-	31, // 92: kvasir.kv.v1.KVService.Restore:output_type -> kvasir.kv.v1.RestoreResponse
-	35, // 93: kvasir.kv.v1.KVService.Trace:output_type -> kvasir.kv.v1.TraceResponse
-	41, // 94: kvasir.kv.v1.KVService.Session:output_type -> kvasir.kv.v1.SessionResponse
-	82, // [82:95] is the sub-list for method output_type
-	69, // [69:82] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	34, // 38: kvasir.kv.v1.RedisRequest.commands:type_name -> kvasir.kv.v1.RedisCommand
+	2,  // 39: kvasir.kv.v1.TraceEvent.kind:type_name -> kvasir.kv.v1.TraceEvent.Kind
+	36, // 40: kvasir.kv.v1.TraceResponse.events:type_name -> kvasir.kv.v1.TraceEvent
+	8,  // 41: kvasir.kv.v1.SessionCall.put:type_name -> kvasir.kv.v1.PutRequest
+	10, // 42: kvasir.kv.v1.SessionCall.get:type_name -> kvasir.kv.v1.GetRequest
+	12, // 43: kvasir.kv.v1.SessionCall.delete:type_name -> kvasir.kv.v1.DeleteRequest
+	21, // 44: kvasir.kv.v1.SessionCall.batch:type_name -> kvasir.kv.v1.BatchRequest
+	28, // 45: kvasir.kv.v1.SessionCall.scan:type_name -> kvasir.kv.v1.ScanRequest
+	37, // 46: kvasir.kv.v1.SessionCall.trace:type_name -> kvasir.kv.v1.TraceRequest
+	40, // 47: kvasir.kv.v1.SessionCall.ping:type_name -> kvasir.kv.v1.PingRequest
+	14, // 48: kvasir.kv.v1.SessionCall.set_ttl:type_name -> kvasir.kv.v1.SetTTLRequest
+	16, // 49: kvasir.kv.v1.SessionCall.increment:type_name -> kvasir.kv.v1.IncrementRequest
+	18, // 50: kvasir.kv.v1.SessionCall.append:type_name -> kvasir.kv.v1.AppendRequest
+	30, // 51: kvasir.kv.v1.SessionCall.restore:type_name -> kvasir.kv.v1.RestoreRequest
+	24, // 52: kvasir.kv.v1.SessionCall.commit:type_name -> kvasir.kv.v1.CommitRequest
+	26, // 53: kvasir.kv.v1.SessionCall.get_all:type_name -> kvasir.kv.v1.GetAllRequest
+	33, // 54: kvasir.kv.v1.SessionCall.redis:type_name -> kvasir.kv.v1.RedisRequest
+	45, // 55: kvasir.kv.v1.SessionReply.error:type_name -> kvasir.kv.v1.Error
+	9,  // 56: kvasir.kv.v1.SessionReply.put:type_name -> kvasir.kv.v1.PutResponse
+	11, // 57: kvasir.kv.v1.SessionReply.get:type_name -> kvasir.kv.v1.GetResponse
+	13, // 58: kvasir.kv.v1.SessionReply.delete:type_name -> kvasir.kv.v1.DeleteResponse
+	23, // 59: kvasir.kv.v1.SessionReply.batch:type_name -> kvasir.kv.v1.BatchResponse
+	32, // 60: kvasir.kv.v1.SessionReply.scan:type_name -> kvasir.kv.v1.ScanResponse
+	38, // 61: kvasir.kv.v1.SessionReply.trace:type_name -> kvasir.kv.v1.TraceResponse
+	41, // 62: kvasir.kv.v1.SessionReply.ping:type_name -> kvasir.kv.v1.PingResponse
+	15, // 63: kvasir.kv.v1.SessionReply.set_ttl:type_name -> kvasir.kv.v1.SetTTLResponse
+	17, // 64: kvasir.kv.v1.SessionReply.increment:type_name -> kvasir.kv.v1.IncrementResponse
+	19, // 65: kvasir.kv.v1.SessionReply.append:type_name -> kvasir.kv.v1.AppendResponse
+	31, // 66: kvasir.kv.v1.SessionReply.restore:type_name -> kvasir.kv.v1.RestoreResponse
+	25, // 67: kvasir.kv.v1.SessionReply.commit:type_name -> kvasir.kv.v1.CommitResponse
+	27, // 68: kvasir.kv.v1.SessionReply.get_all:type_name -> kvasir.kv.v1.GetAllResponse
+	35, // 69: kvasir.kv.v1.SessionReply.redis:type_name -> kvasir.kv.v1.RedisResponse
+	39, // 70: kvasir.kv.v1.SessionRequest.calls:type_name -> kvasir.kv.v1.SessionCall
+	42, // 71: kvasir.kv.v1.SessionResponse.replies:type_name -> kvasir.kv.v1.SessionReply
+	8,  // 72: kvasir.kv.v1.KVService.Put:input_type -> kvasir.kv.v1.PutRequest
+	10, // 73: kvasir.kv.v1.KVService.Get:input_type -> kvasir.kv.v1.GetRequest
+	12, // 74: kvasir.kv.v1.KVService.Delete:input_type -> kvasir.kv.v1.DeleteRequest
+	14, // 75: kvasir.kv.v1.KVService.SetTTL:input_type -> kvasir.kv.v1.SetTTLRequest
+	16, // 76: kvasir.kv.v1.KVService.Increment:input_type -> kvasir.kv.v1.IncrementRequest
+	18, // 77: kvasir.kv.v1.KVService.Append:input_type -> kvasir.kv.v1.AppendRequest
+	21, // 78: kvasir.kv.v1.KVService.Batch:input_type -> kvasir.kv.v1.BatchRequest
+	24, // 79: kvasir.kv.v1.KVService.Commit:input_type -> kvasir.kv.v1.CommitRequest
+	26, // 80: kvasir.kv.v1.KVService.GetAll:input_type -> kvasir.kv.v1.GetAllRequest
+	28, // 81: kvasir.kv.v1.KVService.Scan:input_type -> kvasir.kv.v1.ScanRequest
+	30, // 82: kvasir.kv.v1.KVService.Restore:input_type -> kvasir.kv.v1.RestoreRequest
+	33, // 83: kvasir.kv.v1.KVService.Redis:input_type -> kvasir.kv.v1.RedisRequest
+	37, // 84: kvasir.kv.v1.KVService.Trace:input_type -> kvasir.kv.v1.TraceRequest
+	43, // 85: kvasir.kv.v1.KVService.Session:input_type -> kvasir.kv.v1.SessionRequest
+	9,  // 86: kvasir.kv.v1.KVService.Put:output_type -> kvasir.kv.v1.PutResponse
+	11, // 87: kvasir.kv.v1.KVService.Get:output_type -> kvasir.kv.v1.GetResponse
+	13, // 88: kvasir.kv.v1.KVService.Delete:output_type -> kvasir.kv.v1.DeleteResponse
+	15, // 89: kvasir.kv.v1.KVService.SetTTL:output_type -> kvasir.kv.v1.SetTTLResponse
+	17, // 90: kvasir.kv.v1.KVService.Increment:output_type -> kvasir.kv.v1.IncrementResponse
+	19, // 91: kvasir.kv.v1.KVService.Append:output_type -> kvasir.kv.v1.AppendResponse
+	23, // 92: kvasir.kv.v1.KVService.Batch:output_type -> kvasir.kv.v1.BatchResponse
+	25, // 93: kvasir.kv.v1.KVService.Commit:output_type -> kvasir.kv.v1.CommitResponse
+	27, // 94: kvasir.kv.v1.KVService.GetAll:output_type -> kvasir.kv.v1.GetAllResponse
+	32, // 95: kvasir.kv.v1.KVService.Scan:output_type -> kvasir.kv.v1.ScanResponse
+	31, // 96: kvasir.kv.v1.KVService.Restore:output_type -> kvasir.kv.v1.RestoreResponse
+	35, // 97: kvasir.kv.v1.KVService.Redis:output_type -> kvasir.kv.v1.RedisResponse
+	38, // 98: kvasir.kv.v1.KVService.Trace:output_type -> kvasir.kv.v1.TraceResponse
+	44, // 99: kvasir.kv.v1.KVService.Session:output_type -> kvasir.kv.v1.SessionResponse
+	86, // [86:100] is the sub-list for method output_type
+	72, // [72:86] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_kv_v1_kv_proto_init() }
@@ -4073,7 +4336,7 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		(*Condition_Unchanged)(nil),
 	}
 	file_kvasir_kv_v1_kv_proto_msgTypes[17].OneofWrappers = []any{}
-	file_kvasir_kv_v1_kv_proto_msgTypes[33].OneofWrappers = []any{
+	file_kvasir_kv_v1_kv_proto_msgTypes[36].OneofWrappers = []any{
 		(*SessionCall_Put)(nil),
 		(*SessionCall_Get)(nil),
 		(*SessionCall_Delete)(nil),
@@ -4087,8 +4350,9 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		(*SessionCall_Restore)(nil),
 		(*SessionCall_Commit)(nil),
 		(*SessionCall_GetAll)(nil),
+		(*SessionCall_Redis)(nil),
 	}
-	file_kvasir_kv_v1_kv_proto_msgTypes[36].OneofWrappers = []any{
+	file_kvasir_kv_v1_kv_proto_msgTypes[39].OneofWrappers = []any{
 		(*SessionReply_Put)(nil),
 		(*SessionReply_Get)(nil),
 		(*SessionReply_Delete)(nil),
@@ -4102,6 +4366,7 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		(*SessionReply_Restore)(nil),
 		(*SessionReply_Commit)(nil),
 		(*SessionReply_GetAll)(nil),
+		(*SessionReply_Redis)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4109,7 +4374,7 @@ func file_kvasir_kv_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_kv_v1_kv_proto_rawDesc), len(file_kvasir_kv_v1_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   39,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

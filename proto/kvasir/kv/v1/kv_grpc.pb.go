@@ -30,6 +30,7 @@ const (
 	KVService_GetAll_FullMethodName    = "/kvasir.kv.v1.KVService/GetAll"
 	KVService_Scan_FullMethodName      = "/kvasir.kv.v1.KVService/Scan"
 	KVService_Restore_FullMethodName   = "/kvasir.kv.v1.KVService/Restore"
+	KVService_Redis_FullMethodName     = "/kvasir.kv.v1.KVService/Redis"
 	KVService_Trace_FullMethodName     = "/kvasir.kv.v1.KVService/Trace"
 	KVService_Session_FullMethodName   = "/kvasir.kv.v1.KVService/Session"
 )
@@ -73,6 +74,9 @@ type KVServiceClient interface {
 	// Restore stores records of a backup with the versions that they had. A newer record of a key, a
 	// deletion included, remains, so the namespace should be new.
 	Restore(ctx context.Context, in *RestoreRequest, opts ...grpc.CallOption) (*RestoreResponse, error)
+	// Redis runs commands of Redis that name their keys, at one moment, as between MULTI and EXEC. Only
+	// conditional namespaces with a partition rule support it. A request that is sent twice runs twice.
+	Redis(ctx context.Context, in *RedisRequest, opts ...grpc.CallOption) (*RedisResponse, error)
 	// Trace returns the timeline of a traced request. It first waits for replicas that have not
 	// answered.
 	Trace(ctx context.Context, in *TraceRequest, opts ...grpc.CallOption) (*TraceResponse, error)
@@ -199,6 +203,16 @@ func (c *kVServiceClient) Restore(ctx context.Context, in *RestoreRequest, opts 
 	return out, nil
 }
 
+func (c *kVServiceClient) Redis(ctx context.Context, in *RedisRequest, opts ...grpc.CallOption) (*RedisResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RedisResponse)
+	err := c.cc.Invoke(ctx, KVService_Redis_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *kVServiceClient) Trace(ctx context.Context, in *TraceRequest, opts ...grpc.CallOption) (*TraceResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TraceResponse)
@@ -261,6 +275,9 @@ type KVServiceServer interface {
 	// Restore stores records of a backup with the versions that they had. A newer record of a key, a
 	// deletion included, remains, so the namespace should be new.
 	Restore(context.Context, *RestoreRequest) (*RestoreResponse, error)
+	// Redis runs commands of Redis that name their keys, at one moment, as between MULTI and EXEC. Only
+	// conditional namespaces with a partition rule support it. A request that is sent twice runs twice.
+	Redis(context.Context, *RedisRequest) (*RedisResponse, error)
 	// Trace returns the timeline of a traced request. It first waits for replicas that have not
 	// answered.
 	Trace(context.Context, *TraceRequest) (*TraceResponse, error)
@@ -309,6 +326,9 @@ func (UnimplementedKVServiceServer) Scan(context.Context, *ScanRequest) (*ScanRe
 }
 func (UnimplementedKVServiceServer) Restore(context.Context, *RestoreRequest) (*RestoreResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Restore not implemented")
+}
+func (UnimplementedKVServiceServer) Redis(context.Context, *RedisRequest) (*RedisResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Redis not implemented")
 }
 func (UnimplementedKVServiceServer) Trace(context.Context, *TraceRequest) (*TraceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Trace not implemented")
@@ -535,6 +555,24 @@ func _KVService_Restore_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _KVService_Redis_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RedisRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServiceServer).Redis(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KVService_Redis_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServiceServer).Redis(ctx, req.(*RedisRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _KVService_Trace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TraceRequest)
 	if err := dec(in); err != nil {
@@ -610,6 +648,10 @@ var KVService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Restore",
 			Handler:    _KVService_Restore_Handler,
+		},
+		{
+			MethodName: "Redis",
+			Handler:    _KVService_Redis_Handler,
 		},
 		{
 			MethodName: "Trace",

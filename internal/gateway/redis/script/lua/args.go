@@ -59,7 +59,8 @@ func (a Args) Number(i int) float64 {
 // Int returns a number as C converts it to an int of 32 bits.
 func (a Args) Int(i int) int { return int(int32(Truncate(a.Number(i)))) }
 
-func (a Args) optionalInt(i, otherwise int) int {
+// OptionalInt is Int for an argument that may be missing.
+func (a Args) OptionalInt(i, otherwise int) int {
 	if a.At(i) == nil {
 		return otherwise
 	}

@@ -56,7 +56,7 @@ func assert(a Args) []Value {
 }
 
 func raise(a Args) []Value {
-	level := a.optionalInt(2, 1)
+	level := a.OptionalInt(2, 1)
 	if message, ok := ToText(a.At(1)); ok && level > 0 {
 		a.raiseAt(level, message)
 	}
@@ -160,7 +160,7 @@ func selectValues(a Args) []Value {
 
 func unpack(a Args) []Value {
 	table := a.table(1)
-	first, last := a.optionalInt(2, 1), a.optionalInt(3, a.length(table))
+	first, last := a.OptionalInt(2, 1), a.OptionalInt(3, a.length(table))
 	if last-first+1+len(a.Values) > maxNativeValues {
 		a.Errorf("too many results to unpack")
 	}
@@ -186,7 +186,7 @@ func toString(a Args) []Value {
 func toNumber(a Args) []Value {
 	var n float64
 	var ok bool
-	if base := a.optionalInt(2, 10); base == 10 {
+	if base := a.OptionalInt(2, 10); base == 10 {
 		n, ok = a.ToNumber(a.Any(1))
 	} else {
 		s := a.Text(1)

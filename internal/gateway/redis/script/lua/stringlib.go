@@ -162,7 +162,7 @@ func gmatch(a Args) []Value {
 
 func gsub(a Args) []Value {
 	m := a.newMatcher()
-	most, with := a.optionalInt(4, len(m.subject)+1), a.At(3)
+	most, with := a.OptionalInt(4, len(m.subject)+1), a.At(3)
 	a.Check(isText(with) || TypeName(with) == "table" || TypeName(with) == "function", 3, "string/function/table expected")
 	anchored, b := m.takeAnchor(), Buffer{Thread: a.Thread}
 	replaced, copied := 0, 0

@@ -11,7 +11,7 @@ func concat(a Args) []Value {
 		between = a.Text(2)
 	}
 	table, b := a.table(1), Buffer{Thread: a.Thread}
-	for i, last := a.optionalInt(3, 1), a.optionalInt(4, a.length(table)); i <= last; i++ {
+	for i, last := a.OptionalInt(3, 1), a.OptionalInt(4, a.length(table)); i <= last; i++ {
 		s, ok := ToText(a.Element(table, i))
 		if !ok {
 			a.Errorf("invalid value (%s) at index %d in table for 'concat'", TypeName(a.Element(table, i)), i)
@@ -80,7 +80,7 @@ func insert(a Args) []Value {
 func remove(a Args) []Value {
 	table := a.table(1)
 	last := a.length(table)
-	position := a.optionalInt(2, last)
+	position := a.OptionalInt(2, last)
 	if position < 1 || position > last {
 		return nil
 	}

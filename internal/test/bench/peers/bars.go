@@ -12,23 +12,23 @@ import (
 
 // comparison has the operations per second of both systems in one load.
 type comparison struct {
-	name         string
-	kvasir, etcd float64
+	name          string
+	kvasir, other float64
 }
 
 // drawComparisons writes a picture with a pair of bars for each comparison, if there is any.
-func drawComparisons(path string, all []comparison) error {
+func drawComparisons(path, title, other string, all []comparison) error {
 	if len(all) == 0 {
 		return nil
 	}
 	const width = 16
 	p, names := plot.New(), make([]string, len(all))
-	p.Title.Text, p.X.Label.Text = "Within one partition of a conditional namespace", "operations per second"
-	for i, system := range []string{"Kvasir", "etcd"} {
+	p.Title.Text, p.X.Label.Text = title, "operations per second"
+	for i, system := range []string{"Kvasir", other} {
 		var values plotter.Values
 		var texts plotter.XYLabels
 		for y, c := range all {
-			rate := [...]float64{c.kvasir, c.etcd}[i]
+			rate := [...]float64{c.kvasir, c.other}[i]
 			names[y], values = c.name, append(values, rate)
 			texts.XYs, texts.Labels = append(texts.XYs, plotter.XY{X: rate, Y: float64(y)}), append(texts.Labels, system+" "+number(rate))
 		}

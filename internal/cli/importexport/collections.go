@@ -1,0 +1,80 @@
+package importexport
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/bulk/rows"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
+)
+
+// rowsOf yields the rows of a collection. rec has their key and expiry.
+func rowsOf(key dump.Key, rec rows.Record) iter.Seq2[rows.Record, error] {
+	return func(yield func(rows.Record, error) bool) {
+		for members, err := range key.Pieces(false) {
+			if rec.Type = key.Type; err == nil {
+				rec.Value, err = json.Marshal(members)
+			}
+			if !yield(rec, err) {
+				return
+			}
+			rec.Continued = true
+		}
+	}
+}
+
+// readFailure is an error of a destination that is not about writing.
+type readFailure struct{ error }
+
+// withMembers is a destination that writes the members of collections in the place of their labels.
+type withMembers struct {
+	destination
+	open func(key []byte) (dump.Key, error)
+}
+
+func (w withMembers) add(rec client.Record) error {
+	if !dump.MayBeLabel(rec.Value) {
+		return w.destination.add(rec)
+	}
+	key, err := w.open(rec.Key)
+	file, _ := w.destination.(*rowsFile)
+	switch {
+	case err != nil:
+		return readFailure{err}
+	case key.Type == "string":
+		return w.destination.add(rec)
+	case file == nil || file.table.Format != rows.JSONL:
+		return refusal{errors.New("it is a collection, which needs --format jsonl")}
+	}
+	for row, err := range rowsOf(key, file.recordOf(rec)) {
+		if _, is := err.(dump.Refusal); is {
+			return refusal{err}
+		} else if err != nil {
+			return readFailure{err}
+		}
+		if err := file.write(row); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// storeMembers stores a row of a collection.
+func (l *lane) storeMembers(ctx context.Context, it item) error {
+	a := dump.Addition{Key: it.Key, Type: it.Type, Replace: !it.Continued, ExpiresAt: it.ExpiresAt, Never: it.Never}
+	if err := json.Unmarshal(it.Value, &a.Members); err != nil {
+		l.im.refuse(it.Line, fmt.Errorf("members: %w", err))
+		return nil
+	}
+	err := a.Write(ctx, l.im.client, l.im.namespace)
+	if _, is := err.(dump.Refusal); is {
+		l.im.refuse(it.Line, err)
+	} else if err != nil || !it.Continued {
+		return l.note([]item{it}, []client.Result{{Err: err}})
+	}
+	return nil
+}

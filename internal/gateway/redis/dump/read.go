@@ -1,0 +1,147 @@
+package dump
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+)
+
+// batchMembers is how many members are read at one moment, unless they are too large for that.
+const batchMembers = 10_000
+
+// reader reads a key.
+type reader struct {
+	Key
+	count int
+	yield func([]Member, error) bool
+	ended bool
+}
+
+// Pieces yields the members in small portions, none of which is empty. Of a hash or set that changes meanwhile, it yields those that stay
+// at least once. So it does for a sorted set, unless that is wanted by rank. What is read by rank fails if the ranks shift.
+func (k Key) Pieces(byRank bool) iter.Seq2[[]Member, error] {
+	return func(yield func([]Member, error) bool) {
+		switch r := (&reader{Key: k, count: batchMembers, yield: yield}); {
+		case k.Type == "list":
+			r.byRank("lrange")
+		case k.Type == "zset" && byRank:
+			r.byRank("zrange", "withscores")
+		case widths[k.Type] > 0:
+			r.scan()
+		case k.Type == "stream":
+			r.stream()
+		case k.Type != "none":
+			r.fail(Refusal("the type " + k.Type + " is no collection that Kvasir has"))
+		}
+	}
+}
+
+func (r *reader) fail(err error) {
+	if !r.ended {
+		r.yield(nil, err)
+	}
+	r.ended = true
+}
+
+func (r *reader) emit(members ...Member) {
+	for piece := range pieces(members) {
+		r.ended = r.ended || !r.yield(piece, nil)
+	}
+}
+
+// batch runs a command for r.count members, or for fewer if those are refused. Once the reader has ended, it returns nothing.
+func (r *reader) batch(command func(count string) []string) []any {
+	for ; !r.ended; r.count /= 10 {
+		reply, err := r.Do(command(strconv.Itoa(r.count))...)
+		if err == nil {
+			return list(reply)
+		}
+		if r.count == 1 || !errors.Is(err, client.ErrInvalidArgument) {
+			r.fail(err)
+		}
+	}
+	return nil
+}
+
+func (r *reader) members(reply any) []Member {
+	return slices.Collect(slices.Chunk(words(reply), widths[r.Type]))
+}
+
+func (r *reader) scan() {
+	for cursor := "0"; ; {
+		reply := r.batch(func(count string) []string { return []string{r.Type[:1] + "scan", r.Name, cursor, "count", count} })
+		if len(reply) != 2 {
+			return
+		}
+		r.emit(r.members(reply[1])...)
+		if cursor = text(reply[0]); cursor == "0" {
+			return
+		}
+	}
+}
+
+// byRank reads batches that overlap by one member.
+func (r *reader) byRank(command string, options ...string) {
+	var next Member
+	for from := 0; ; from += r.count {
+		members := r.members(r.batch(func(string) []string {
+			return append([]string{command, r.Name, strconv.Itoa(from), strconv.Itoa(from + r.count)}, options...)
+		}))
+		if next != nil && (len(members) == 0 || !slices.Equal(members[0], next)) {
+			r.fail(Refusal("the " + r.Type + " has changed while it was read, so only its beginning is there: pause the programs that use it, and try again"))
+		}
+		if r.emit(members[:min(len(members), r.count)]...); len(members) <= r.count {
+			return
+		}
+		next = members[r.count]
+	}
+}
+
+// byID reads items that begin with an ID, up to a last one.
+func (r *reader) byID(command func(from, count string) []string, convert func(item Member) Member) {
+	for from := "-"; ; {
+		items := topology.Convert(r.batch(func(count string) []string { return command(from, count) }), words)
+		if r.emit(topology.Convert(items, convert)...); len(items) < max(r.count, 1) {
+			return
+		}
+		from = "(" + items[len(items)-1][0]
+	}
+}
+
+func (r *reader) info(what string, group ...string) []any {
+	return r.batch(func(string) []string { return append([]string{"xinfo", what, r.Name}, group...) })
+}
+
+// field returns a field of a reply of XINFO, or "".
+func field(reply any, name string) string {
+	for pair := range slices.Chunk(list(reply), 2) {
+		if text(pair[0]) == name {
+			return text(pair[len(pair)-1])
+		}
+	}
+	return ""
+}
+
+// stream reads the positions of the groups first. So an entry that is delivered meanwhile is delivered again, and not lost.
+func (r *reader) stream() {
+	groups, info := r.info("groups"), r.info("stream")
+	last := field(info, "last-generated-id")
+	r.byID(func(from, count string) []string { return []string{"xrange", r.Name, from, last, "count", count} }, slices.Clip)
+	r.emit(Member{"history", last, cmp.Or(field(info, "entries-added"), field(info, "length")), cmp.Or(field(info, "max-deleted-entry-id"), "0-0")})
+	for _, g := range groups {
+		name := field(g, "name")
+		r.emit(Member{"group", name, field(g, "last-delivered-id"), cmp.Or(field(g, "entries-read"), "-1")})
+		r.emit(topology.Convert(r.info("consumers", name), func(c any) Member { return Member{"consumer", name, field(c, "name")} })...)
+		r.byID(func(from, count string) []string { return []string{"xpending", r.Name, name, from, last, count} }, func(p Member) Member {
+			idle, _ := strconv.ParseInt(p[2], 10, 64)
+			return Member{"pending", name, p[1], p[0], fmt.Sprint(time.Now().UnixMilli() - idle), p[3]}
+		})
+	}
+}

@@ -1,0 +1,86 @@
+package dump
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/kvasirdb/kvasir/client"
+)
+
+// Addition is members that a key of a cluster gets.
+type Addition struct {
+	Key     []byte
+	Type    string
+	Members []Member
+	// Replace deletes the key first.
+	Replace bool
+	// Without ExpiresAt and Never, the key has the time to live of its namespace.
+	ExpiresAt time.Time
+	Never     bool
+}
+
+// Write stores the members, piece by piece. The error is a Refusal if they do not fit the type.
+func (a Addition) Write(ctx context.Context, c *client.Client, namespace string) error {
+	key := string(a.Key)
+	if _, err := a.commands(a.Members); err != nil { // before anything is deleted
+		return err
+	}
+	for piece := range pieces(a.Members) {
+		commands, _ := a.commands(piece)
+		if a.Replace {
+			commands, a.Replace = slices.Insert(commands, 0, []string{"del", key}), false
+		}
+		if a.Never {
+			commands = append(commands, []string{"persist", key})
+		} else if !a.ExpiresAt.IsZero() {
+			commands = append(commands, []string{"pexpireat", key, fmt.Sprint(a.ExpiresAt.UnixMilli())})
+		}
+		if _, err := run(ctx, c, namespace, client.RedisCall{Key: a.Key, Commands: commands, Writes: true}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+var adds = map[string]string{"list": "rpush", "set": "sadd", "hash": "hset", "zset": "zadd"}
+
+func (a Addition) commands(members []Member) (commands [][]string, _ error) {
+	add := []string{adds[a.Type], string(a.Key)}
+	if len(members) == 0 || add[0] == "" && a.Type != "stream" {
+		return nil, Refusal(fmt.Sprintf("type %q with %d members: want list, set, hash, zset or stream, with at least one", a.Type, len(members)))
+	}
+	for _, m := range members {
+		switch {
+		case a.Type == "stream" && streamCommands(add[1], m) != nil:
+			commands = append(commands, streamCommands(add[1], m)...)
+		case len(m) == 0 || len(m) != widths[a.Type]:
+			return nil, Refusal(fmt.Sprintf("%.40q is no member of a %s", m[:min(len(m), 6)], a.Type))
+		case a.Type == "zset":
+			add = append(add, m[1], m[0])
+		default:
+			add = append(add, m...)
+		}
+	}
+	if a.Type == "stream" {
+		return commands, nil
+	}
+	return [][]string{add}, nil
+}
+
+func streamCommands(key string, m Member) [][]string {
+	switch {
+	case len(m) == 4 && m[0] == "history": // only a group can create a stream without entries
+		return [][]string{{"xgroup", "create", key, "", "0", "mkstream"}, {"xgroup", "destroy", key, ""}, {"xsetid", key, m[1], "entriesadded", m[2], "maxdeletedid", m[3]}}
+	case len(m) == 4 && m[0] == "group":
+		return [][]string{{"xgroup", "create", key, m[1], m[2], "entriesread", m[3]}}
+	case len(m) == 3 && m[0] == "consumer":
+		return [][]string{{"xgroup", "createconsumer", key, m[1], m[2]}}
+	case len(m) == 6 && m[0] == "pending":
+		return [][]string{{"xclaim", key, m[1], m[2], "0", m[3], "time", m[4], "retrycount", m[5], "force", "justid"}}
+	case len(m) >= 3 && len(m)%2 == 1:
+		return [][]string{append([]string{"xadd", key}, m...)}
+	}
+	return nil
+}
