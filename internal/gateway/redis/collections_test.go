@@ -232,3 +232,17 @@ func TestOtherDoorsSeeNoPages(t *testing.T) {
 	r.says("is damaged", "lrange", "q", "0", "-1")
 	r.want(":1\r\n", "del", "q")
 }
+
+func TestAFullPartitionCanBeWorkedOff(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	r := c.partitioned(t, "none")[0]
+	r.fill("rpush", "q", 15_000)
+	if _, err := c.control.UpdateSettings(t.Context(), &adminv1.UpdateSettingsRequest{Values: map[string]string{"max_partition_bytes": "1MiB"}}); err != nil {
+		t.Fatal(err)
+	}
+	until(t, "pushes are refused", func() bool { return strings.HasPrefix(r.do("rpush", "q", "job"), "-OOM") })
+	r.says("\n0 ", "lmove", "q", "taken", "left", "right")
+	r.says("\n1 ", "lpop", "q")
+}

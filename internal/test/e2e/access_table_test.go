@@ -48,7 +48,7 @@ var whoMay = []struct {
 	}},
 	{"reader editor node", []string{
 		"KVService/Get", "session get", "kvctl get k -n shop",
-		"KVService/GetAll", "session get_all",
+		"KVService/GetAll", "session get_all", "KVService/Redis", "session redis",
 		"KVService/Scan", "session scan", "kvctl scan -n shop",
 		"FeedService/Watch",
 	}},

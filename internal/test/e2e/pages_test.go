@@ -26,6 +26,7 @@ var pages = map[string]string{
 	"docs/use/import-export.md":      "kvctl dev --nodes 1 --detach; printf 'id,email,name\\n1,a@x,Ann\\n' > users.csv",
 	"docs/operate/monitoring.md":     "kvctl dev --nodes 1 --detach; kvctl namespace create payroll",
 	"docs/use/partitions.md":         "kvctl dev --nodes 1 --detach",
+	"docs/use/collections.md":        "kvctl dev --nodes 1 --detach",
 	"docs/use/redis.md":              "",
 	"docs/use/reports.md":            "kvctl dev --nodes 1 --detach; kvctl namespace create bank; kvctl namespace create orders --reporting degrade; for n in bank orders; do kvctl put 2026/1 '{\"country\":\"Peru\",\"total\":1200,\"balance\":5}' -n $n; done",
 	"docs/start/tour.md":             "printf 'email,name\\na@x,Ann\\n' > people.csv",

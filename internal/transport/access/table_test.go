@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -57,5 +58,11 @@ func TestEveryOperationIsChecked(t *testing.T) {
 				t.Errorf("%s needs %s in a session, and %s as the method %q", name, want, n.right, method)
 			}
 		}
+	}
+}
+
+func TestCommandsOfRedisThatWriteNeedBothRights(t *testing.T) {
+	if _, _, got := operation(&kvv1.SessionCall{Request: &kvv1.SessionCall_Redis{Redis: &kvv1.RedisRequest{Writes: true}}}); got != topology.Read|topology.Write {
+		t.Errorf("they need %s", got)
 	}
 }
