@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -172,13 +173,17 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(old []byte)
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
 	var present *Record
-	switch v, err := c.Get(ctx, key, opts...); {
-	case err == nil:
-		present = &Record{Value: v.Value, Version: v.Receipt.Version}
-	case !errors.Is(err, ErrNotFound):
-		return Receipt{}, err
-	}
-	for {
+	for known := false; ; {
+		if !known {
+			switch v, err := c.Get(ctx, key, opts...); {
+			case err == nil:
+				present = &Record{Value: v.Value, Version: v.Receipt.Version}
+			case errors.Is(err, ErrNotFound):
+				present = nil
+			default:
+				return Receipt{}, err
+			}
+		}
 		var old []byte
 		when := IfAbsent()
 		if present != nil {
@@ -206,5 +211,6 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(old []byte)
 			return r, err
 		}
 		present = conflict.Present
+		known = present == nil || !partition.MayBeLabel(present.Value) // only a get tells a collection from a text
 	}
 }

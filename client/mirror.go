@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Mirror is a copy of a range of keys in memory, which follows their changes. Reading it takes no request, and also works
@@ -58,7 +60,12 @@ func (c *Client) Mirror(ctx context.Context, keys Range, opts ...CallOption) (*M
 	var get valueGetter
 	if !keys.KeysOnly {
 		get = func(ctx context.Context, key []byte) (Value, error) {
-			return c.Get(ctx, key, Namespace(cc.namespace), R("quorum"))
+			v, err := c.Get(ctx, key, Namespace(cc.namespace), R("quorum"))
+			if e, ok := errors.AsType[*Error](err); ok && e.Reason == kverror.ReasonWrongType { // a watch would have its label
+				v, err = c.Get(ctx, key, Namespace(cc.namespace), R("quorum"), Raw())
+				v.Value = partition.Shown(v.Value)
+			}
+			return v, err
 		}
 	}
 	return startMirror(ctx, func(ctx context.Context) iter.Seq2[Change, error] { return c.Watch(ctx, keys, following) }, get)

@@ -1,14 +1,15 @@
 package importexport
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"iter"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 )
 
@@ -37,7 +38,7 @@ type withMembers struct {
 }
 
 func (w withMembers) add(rec client.Record) error {
-	if !dump.MayBeLabel(rec.Value) {
+	if !partition.MayBeLabel(rec.Value) {
 		return w.destination.add(rec)
 	}
 	key, err := w.open(rec.Key)
@@ -64,14 +65,18 @@ func (w withMembers) add(rec client.Record) error {
 }
 
 // storeMembers stores a row of a collection.
-func (l *lane) storeMembers(ctx context.Context, it item) error {
-	a := dump.Addition{Key: it.Key, Type: it.Type, Replace: !it.Continued, ExpiresAt: it.ExpiresAt, Never: it.Never}
-	if err := json.Unmarshal(it.Value, &a.Members); err != nil {
-		l.im.refuse(it.Line, fmt.Errorf("members: %w", err))
-		return nil
+func (l *lane) storeMembers(ctx context.Context, it item) (err error) {
+	a := dump.Addition{Key: it.Key, Type: it.Type, Replace: !it.Continued, ExpiresAt: it.ExpiresAt, Never: it.Never, MaxWordBytes: l.im.maxValue}
+	switch malformed := json.Unmarshal(it.Value, &a.Members); {
+	case it.Continued && bytes.Equal(it.Key, l.refused):
+		err = dump.Refusal("it continues a row that was refused")
+	case malformed != nil:
+		err = dump.Refusal("members: " + malformed.Error())
+	default:
+		l.refused, err = nil, a.Write(ctx, l.im.client, l.im.namespace)
 	}
-	err := a.Write(ctx, l.im.client, l.im.namespace)
 	if _, is := err.(dump.Refusal); is {
+		l.refused = it.Key
 		l.im.refuse(it.Line, err)
 	} else if err != nil || !it.Continued {
 		return l.note([]item{it}, []client.Result{{Err: err}})

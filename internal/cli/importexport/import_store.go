@@ -181,6 +181,8 @@ type lane struct {
 	keys map[uint64]struct{}
 	// next is a row that did not fit into the last batch.
 	next *item
+	// refused is the key of the last row of a collection, if that was refused.
+	refused []byte
 }
 
 // run stores the rows of the lane until there are no more.

@@ -60,7 +60,7 @@ func printTTL(ctx context.Context, term *terminal.Terminal, cluster *connect.Con
 		return err
 	}
 	defer c.Close()
-	v, err := c.Get(ctx, []byte(key), f.Options()...)
+	v, err := c.Get(ctx, []byte(key), append(f.Options(), client.Raw())...)
 	if err != nil {
 		return f.Missing(key, err)
 	}

@@ -112,7 +112,7 @@ func rebalance(s *clusterstate.State, v view) *topologyv1.Command {
 	}
 	var held placement.Holdings
 	strategy := t.Settings.Placement
-	if strategy == topology.PlaceWeighted || t.HasPartitions() { // with partitions, the number of slots says little
+	if strategy == topology.PlaceWeighted || t.WeighsPartitions() { // with partitions, the number of slots says little
 		if strategy, held = topology.PlaceWeighted, v.held(); held == nil {
 			return nil
 		}

@@ -38,7 +38,7 @@ const busyPerSecond = 1000
 
 // Weights returns the holdings with the loads of all nodes added, as bytes. Without partitions, load follows the bytes, and is left out.
 func (h Holdings) Weights(t *topology.Topology, loads []*adminv1.VnodeLoad) Holdings {
-	if h == nil || !t.HasPartitions() {
+	if h == nil || !t.WeighsPartitions() {
 		return h
 	}
 	out, bytes, perSecond := NewHoldings(t), 0.0, 0.0

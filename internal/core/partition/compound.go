@@ -3,6 +3,7 @@ package partition
 import (
 	"bytes"
 	"encoding/binary"
+	"regexp"
 
 	"github.com/kvasirdb/kvasir/internal/core/varint"
 )
@@ -12,6 +13,7 @@ import (
 //
 //	mark(16) label id body, the middle two after their lengths
 type Compound struct {
+	// Label has the form "(list of 3)".
 	Label []byte
 	// ID is in the keys of the pages, and empty if there are none. An ID that no live value has is never used again.
 	ID   []byte
@@ -56,6 +58,11 @@ func Shown(value []byte) []byte {
 	}
 	return value
 }
+
+var labelForm = regexp.MustCompile(`^\([a-z]+ of \d+\)$`)
+
+// MayBeLabel reports whether a value that a user sees may stand for a compound one.
+func MayBeLabel(value []byte) bool { return labelForm.Match(value) }
 
 // PagePrefix returns what the keys of a value's pages begin with. Without an ID, it is for those of all values.
 func PagePrefix(id []byte) []byte { return append([]byte(pagePrefix), id...) }

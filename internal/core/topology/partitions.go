@@ -12,6 +12,11 @@ func (t *Topology) HasPartitions() bool {
 	return t.Level >= LevelPartitions && slices.ContainsFunc(t.Namespaces, func(ns Namespace) bool { return ns.Partition.Groups() })
 }
 
+// WeighsPartitions is HasPartitions without the playground, which nobody has asked to change how vnodes are placed.
+func (t *Topology) WeighsPartitions() bool {
+	return t.HasPartitions() && slices.ContainsFunc(t.Namespaces, func(ns Namespace) bool { return ns.Partition.Groups() && ns.Name != PlaygroundNamespace })
+}
+
 // HasHeads reports whether keys of the namespace can share their Paxos rounds: see package partition.
 func (ns *Namespace) HasHeads() bool { return ns.Conditional && ns.Partition.Groups() }
 

@@ -95,7 +95,7 @@ func unknownCommand(args [][]byte) string {
 // conditional refuses a command that reads before it writes, unless the namespace does both in one step.
 func (c *call) conditional() bool {
 	ns := c.cfg.Topology().Namespace(c.namespace)
-	if ns == nil || ns.Conditional { // if it is missing, the cluster knows it, or says so
+	if c.step != nil || ns == nil || ns.Conditional { // the cluster refuses a step or a missing namespace itself
 		return true
 	}
 	c.refuse(fmt.Sprintf("ERR %s reads before it writes, and namespace %s cannot do both in one step: %s", strings.ToUpper(string(c.args[0])), c.namespace, c.better()))

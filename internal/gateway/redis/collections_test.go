@@ -175,6 +175,14 @@ func TestLimitsOfCollections(t *testing.T) {
 	if got := r.read() + r.read()[:4] + r.read(); got != ":34\r\n-ERR:35\r\n" {
 		t.Errorf("a pipeline of which one command is refused: %q", got)
 	}
+	r.do("eval", "for i = 1, 500 do redis.call('xadd', KEYS[1], i, 'f', 'v') end redis.call('xgroup', 'create', KEYS[1], 'g', 0)", "1", "x")
+	r.says("can visit", "xreadgroup", "group", "g", large[:100_000], "streams", "x", ">")
+	r.fill("rpush", "list", 10_000)
+	r.do("multi")
+	for range 400 {
+		r.do("lpos", "list", "missing")
+	}
+	r.says("can visit", "exec")
 	r.do("multi")
 	for i := range 300 {
 		r.do("hset", fmt.Sprint("{q}", i), "f", "v")
@@ -218,6 +226,10 @@ func TestOtherDoorsSeeNoPages(t *testing.T) {
 	if !dump.IsWrongType(get) || !dump.IsWrongType(getAll) || !dump.IsWrongType(appended) {
 		t.Errorf("%v; %v; %v", get, getAll, appended)
 	}
+	_, err := c.Update(ctx, []byte("late"), func([]byte) ([]byte, error) { r.do("sadd", "late", "m"); return key, nil }, in)
+	if r.do("del", "late"); !dump.IsWrongType(err) {
+		t.Errorf("an update of a key that becomes a set meanwhile: %v", err)
+	}
 	stored, _, _ := c.ScanPage(ctx, client.Range{}, nil, in, client.Raw())
 	for text, args := range map[string][]string{"mark collections": {"set", "forged", string(stored[0].Value)}, "reserved": {"set", string(stored[2].Key), "v"}} {
 		r.says(text, args...)
@@ -245,4 +257,26 @@ func TestAFullPartitionCanBeWorkedOff(t *testing.T) {
 	until(t, "pushes are refused", func() bool { return strings.HasPrefix(r.do("rpush", "q", "job"), "-OOM") })
 	r.says("\n0 ", "lmove", "q", "taken", "left", "right")
 	r.says("\n1 ", "lpop", "q")
+}
+
+func TestAMirrorFollowsCollectionsInAFeedWithoutValues(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	settings := &adminv1.NamespaceSettings{Conditional: new(true), Partition: new("none"), FeedMs: new(uint64(3600_000)), FeedValues: new(false)}
+	if _, err := c.control.CreateNamespace(t.Context(), &adminv1.CreateNamespaceRequest{Name: "keys", Settings: settings}); err != nil {
+		t.Fatal(err)
+	}
+	r := dial(t, c.gateways[0])
+	r.becomes("+OK\r\n", "select", "keys")
+	m, err := c.Mirror(t.Context(), client.Range{}, client.Namespace("keys"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	r.fill("sadd", "s", 2)
+	until(t, "the mirror has the label", func() bool {
+		rec, _ := m.Get([]byte("s"))
+		return string(rec.Value) == "(set of 2)"
+	})
 }

@@ -93,7 +93,7 @@ func (s *step) runDatatype(c *call) error {
 	}
 	reply, err := cmd.Run(datatype.Env{
 		Rows: datatypeRows{s}, Rule: ns.Partition, NowMillis: time.Now().UnixMilli(), MaxValueBytes: t.Settings.MaxValueBytes,
-		Three: c.reply.three, Scripted: s.inScript, Woken: s.program.woken,
+		Steps: &s.work, Three: c.reply.three, Scripted: s.inScript, Woken: s.program.woken,
 	}, c.args)
 	if err == collection.ErrDamaged || err == collection.ErrTooMuchWork {
 		return refusal("%s; nothing was written", err)

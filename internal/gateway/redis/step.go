@@ -32,6 +32,8 @@ type step struct {
 	written [][]byte
 	// ready has a waiting.Key, as a uvarint, for each key that may now serve blocked clients.
 	ready []byte
+	// work is datatype.Env.Steps.
+	work int
 	// held are the messages of its commands, and inScript is set while a script runs these.
 	held      []heldMessage
 	heldBytes int

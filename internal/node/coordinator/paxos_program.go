@@ -135,7 +135,11 @@ func (o *paxosRound) bindPrograms() {
 			o.asked[i].Program = func(tx *caspaxos.Tx) (caspaxos.Verdict, []byte) {
 				ctx, cancel := context.WithDeadline(o.ctx, c.deadline)
 				defer cancel()
-				return o.c.cfg.Interpret(ctx, c.namespace, c.program, &Tx{tx: tx, round: o})
+				verdict, reply := o.c.cfg.Interpret(ctx, c.namespace, c.program, &Tx{tx: tx, round: o})
+				if now := o.c.cfg.Fence.Topology().Namespace(c.namespace); now == nil || now.ID != o.at.namespace {
+					return caspaxos.Declined, nil // it may have gone by the settings of the namespace that has the name now
+				}
+				return verdict, reply
 			}
 		}
 	}

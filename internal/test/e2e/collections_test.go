@@ -41,6 +41,9 @@ grep -q 'list of 10050' page.html
 grep -qx 1234 page.html
 says 'needs --format jsonl' kvctl export -n 1
 kvctl export -n 1 --format jsonl | kvctl import - -n 2
+printf '{"key":"zset","type":"zset",%s}\n' '"members":[["a","high"]]' '"continued":true,"members":[["b",1]]' >bad.jsonl
+says '2 refused' kvctl import bad.jsonl -n 2
+kvctl ttl -n 2 hash
 [ "$(content -p 7404 -n 2)" = "$want" ]
 
 mkdir mnt

@@ -65,22 +65,28 @@ func Catch(err *error) {
 	}
 }
 
-// MaxSteps bounds the members and pages that the collections of a Space visit, which takes a second or two.
-const MaxSteps = 4_000_000
+// MaxSteps bounds the members and pages that a program visits, which takes a second or two. maxChangedBytes bounds the pages that
+// wait for Save.
+const (
+	MaxSteps        = 4_000_000
+	maxChangedBytes = 32 << 20
+)
 
-// ErrTooMuchWork is the failure at MaxSteps.
-var ErrTooMuchWork = errors.New("the command visits more than 4,000,000 members and pages: use smaller ranges, or a scan")
+// ErrTooMuchWork is the failure at these limits.
+var ErrTooMuchWork = errors.New("a command, script or transaction can visit 4,000,000 members and pages, and write 8 MiB: use smaller ranges, or a scan")
 
 // Space is a namespace during one command.
 type Space struct {
 	Store Store
 	Rule  partition.Rule
-	steps int
+	// Steps counts the work, and is shared by the commands of a program.
+	Steps        *int
+	changedBytes int
 }
 
 // Step counts a unit of work.
 func (s *Space) Step() {
-	if s.steps++; s.steps > MaxSteps {
+	if *s.Steps++; *s.Steps > MaxSteps {
 		Fail(ErrTooMuchWork)
 	}
 }

@@ -45,6 +45,13 @@ func (p *pages) Read(number uint64) []byte {
 
 // Write implements btree.Pages.
 func (p *pages) Write(number uint64, content []byte) {
+	space := p.of.space
+	if old := p.known[number]; old.changed {
+		space.changedBytes -= len(old.content)
+	}
+	if space.changedBytes += len(content); space.changedBytes > maxChangedBytes {
+		Fail(ErrTooMuchWork)
+	}
 	p.keep(number, page{content, content != nil || number <= p.lastStored})
 }
 

@@ -8,10 +8,14 @@ import (
 // bitmap is a string as a row of bits, the highest of each byte first. It is followed by zeros.
 type bitmap []byte
 
+const bytesPerStep = 2 << 10
+
 // bitmap returns nil if the key has no value.
 func (c *call) bitmap(key []byte) bitmap {
 	value, _ := c.get(key)
 	require(!c.isCollection(value), ErrWrongType)
+	*c.Steps += len(value) / bytesPerStep
+	c.space.Step()
 	return value
 }
 
@@ -153,7 +157,7 @@ func bitop(c *call) any {
 			case operation == xor:
 				out[i] ^= x
 			}
-			if i%256 == 0 {
+			if i%bytesPerStep == 0 {
 				c.space.Step()
 			}
 		}

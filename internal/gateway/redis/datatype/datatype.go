@@ -38,6 +38,8 @@ type Env struct {
 	Rule          partition.Rule
 	NowMillis     int64
 	MaxValueBytes int
+	// Steps is as in collection.Space.
+	Steps *int
 	// Three is set for RESP3, in which some replies have another shape.
 	Three bool
 	// Scripted is set within a script, and Woken for a command that was Blocked before.
@@ -86,7 +88,7 @@ const (
 // REQUIRES: the arguments fit the arity.
 func (cmd *Command) Run(env Env, args [][]byte) (any, error) {
 	c := &call{Env: env, name: cmd.Name, args: args}
-	c.space = collection.Space{Store: c, Rule: env.Rule}
+	c.space = collection.Space{Store: c, Rule: env.Rule, Steps: env.Steps}
 	reply, err := c.run(cmd)
 	if refusal, is := err.(Error); is {
 		return refusal, nil

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"regexp"
 	"strconv"
 	"strings"
 	"unicode"
@@ -108,11 +107,6 @@ func IsWrongType(err error) bool {
 	e, ok := errors.AsType[*client.Error](err)
 	return ok && e.Reason == kverror.ReasonWrongType
 }
-
-var label = regexp.MustCompile(`^\((list|set|zset|hash|stream) of \d+\)$`)
-
-// MayBeLabel reports whether a value of a scan looks like what a collection is shown as.
-func MayBeLabel(value []byte) bool { return label.Match(value) }
 
 // Refusal says why members cannot be read or written, if that is no failure of the server.
 type Refusal string

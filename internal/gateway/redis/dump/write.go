@@ -3,7 +3,10 @@ package dump
 import (
 	"context"
 	"fmt"
+	"math"
+	"regexp"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
@@ -19,6 +22,8 @@ type Addition struct {
 	// Without ExpiresAt and Never, the key has the time to live of its namespace.
 	ExpiresAt time.Time
 	Never     bool
+	// MaxWordBytes is the setting max_value_bytes.
+	MaxWordBytes int
 }
 
 // Write stores the members, piece by piece. The error is a Refusal if they do not fit the type.
@@ -53,9 +58,11 @@ func (a Addition) commands(members []Member) (commands [][]string, _ error) {
 	}
 	for _, m := range members {
 		switch {
+		case slices.ContainsFunc(m, func(word string) bool { return len(word) > a.MaxWordBytes }):
+			return nil, Refusal(fmt.Sprintf("a member is longer than the limit of %d bytes", a.MaxWordBytes))
 		case a.Type == "stream" && streamCommands(add[1], m) != nil:
 			commands = append(commands, streamCommands(add[1], m)...)
-		case len(m) == 0 || len(m) != widths[a.Type]:
+		case len(m) == 0 || len(m) != widths[a.Type] || a.Type == "zset" && !isScore(m[1]):
 			return nil, Refusal(fmt.Sprintf("%.40q is no member of a %s", m[:min(len(m), 6)], a.Type))
 		case a.Type == "zset":
 			add = append(add, m[1], m[0])
@@ -69,6 +76,13 @@ func (a Addition) commands(members []Member) (commands [][]string, _ error) {
 	return [][]string{add}, nil
 }
 
+func isScore(word string) bool {
+	f, err := strconv.ParseFloat(word, 64)
+	return err == nil && !math.IsNaN(f)
+}
+
+var entryID = regexp.MustCompile(`^\d+-\d+$`)
+
 func streamCommands(key string, m Member) [][]string {
 	switch {
 	case len(m) == 4 && m[0] == "history": // only a group can create a stream without entries
@@ -79,7 +93,7 @@ func streamCommands(key string, m Member) [][]string {
 		return [][]string{{"xgroup", "createconsumer", key, m[1], m[2]}}
 	case len(m) == 6 && m[0] == "pending":
 		return [][]string{{"xclaim", key, m[1], m[2], "0", m[3], "time", m[4], "retrycount", m[5], "force", "justid"}}
-	case len(m) >= 3 && len(m)%2 == 1:
+	case len(m) >= 3 && len(m)%2 == 1 && entryID.MatchString(m[0]):
 		return [][]string{append([]string{"xadd", key}, m...)}
 	}
 	return nil
