@@ -71,9 +71,11 @@ func TestBlockingPops(t *testing.T) {
 	c := startCluster(t, 3)
 	for _, rule := range []string{"none", "tag"} {
 		nodes, worker := c.partitioned(t, rule), c.dialTo(t, 1, rule)
+		worker.want("+OK\r\n", "xgroup", "create", "u", "g", "0", "mkstream")
 		for _, tc := range [][3]string{
 			{"brpop a b 0", "lpush b job", "[b job]"}, {"blmove a c left left 0", "lpush a job", "job"}, {"blmpop 0 2 a b left", "rename c b", "[b [job]]"},
 			{"bzpopmin y z 0", "zadd z 1 job", "[z job 1]"}, {"xread block 0 streams s t $ $", "xadd t 1 f v", "[[t [[1-0 [f v]]]]]"},
+			{"xreadgroup group g ann block 0 streams u >", "set u v", "UNBLOCKED the stream key no longer exists"},
 		} {
 			worker.send(resp.Encode(strings.Fields(tc[0])...))
 			nodes[1].awaitBlocked(t, 1)

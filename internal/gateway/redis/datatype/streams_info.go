@@ -32,8 +32,9 @@ func (c *call) describeStream(s collection.Stream, w words) Map {
 	entries := func(count int, reverse bool) []any {
 		return each(s.Range(collection.ID{}, collection.MaxID, count, reverse), entryReply)
 	}
+	blocks := (s.Len() + trimBlock - 1) / trimBlock // there is no radix tree, but clients expect its size
 	out := Map{
-		"length", s.Len(), "radix-tree-keys", 0, "radix-tree-nodes", 0, // there is no such tree, but clients expect the fields
+		"length", s.Len(), "radix-tree-keys", blocks, "radix-tree-nodes", blocks,
 		"last-generated-id", h.Last.String(), "max-deleted-entry-id", h.MaxDeleted.String(), "entries-added", h.Added, "recorded-first-entry-id", s.First().String(),
 	}
 	if len(w) == 0 {
