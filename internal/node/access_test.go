@@ -108,7 +108,7 @@ var mayCall = map[string][]string{
 	"nothing reader writer reporter manager operator node": {
 		"KVService/Session", "KVService/Trace", "TopologyService/GetTopology", "TopologyService/WatchTopology", "TunnelService/Connect",
 	},
-	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Scan", "FeedService/Watch"},
+	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Redis", "KVService/Scan", "FeedService/Watch"},
 	"writer node":   {"KVService/Put", "KVService/Delete", "KVService/SetTTL", "KVService/Batch"},
 	"reporter node": {"ReportService/Report"},
 	"manager node":  {"ControlService/UpdateNamespace", "ControlService/DropNamespace"},

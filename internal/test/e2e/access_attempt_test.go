@@ -38,6 +38,7 @@ var requests = map[string]proto.Message{
 	"KVService/Batch":                &kvv1.BatchRequest{Namespace: "shop", Operations: []*kvv1.BatchOperation{{Key: []byte("k")}}},
 	"KVService/Commit":               &kvv1.CommitRequest{Namespace: "shop", Operations: []*kvv1.BatchOperation{{Key: []byte("k")}, {Key: []byte("k3")}}},
 	"KVService/GetAll":               &kvv1.GetAllRequest{Namespace: "shop", Keys: [][]byte{[]byte("k"), []byte("k3")}},
+	"KVService/Redis":                &kvv1.RedisRequest{Namespace: "shop", Key: []byte("k")},
 	"KVService/Delete":               &kvv1.DeleteRequest{Namespace: "shop", Key: []byte("k")},
 	"KVService/Trace":                &kvv1.TraceRequest{TraceId: 1},
 	"KVService/Session":              &kvv1.SessionRequest{Calls: []*kvv1.SessionCall{{Request: &kvv1.SessionCall_Ping{Ping: &kvv1.PingRequest{}}}}},
