@@ -77,7 +77,7 @@ func (m *Member) UnmarshalJSON(b []byte) error {
 		case json.Unmarshal(word, &encoded) == nil && encoded.Base64 != nil:
 			(*m)[i] = string(encoded.Base64)
 		case word[0] != '"' || json.Unmarshal(word, &(*m)[i]) != nil:
-			return fmt.Errorf(`%.60s is no part of a member: want a string, a number or {"base64": …}`, word)
+			return fmt.Errorf(`%.60s cannot be part of a member: want a string, a number or {"base64": …}`, word)
 		}
 	}
 	return nil

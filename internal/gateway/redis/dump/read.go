@@ -38,7 +38,7 @@ func (k Key) Pieces(byRank bool) iter.Seq2[[]Member, error] {
 		case k.Type == "stream":
 			r.stream()
 		case k.Type != "none":
-			r.fail(Refusal("the type " + k.Type + " is no collection that Kvasir has"))
+			r.fail(Refusal("the type " + k.Type + " is not a collection that Kvasir has"))
 		}
 	}
 }

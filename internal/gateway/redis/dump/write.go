@@ -63,7 +63,7 @@ func (a Addition) commands(members []Member) (commands [][]string, _ error) {
 		case a.Type == "stream" && streamCommands(add[1], m) != nil:
 			commands = append(commands, streamCommands(add[1], m)...)
 		case len(m) == 0 || len(m) != widths[a.Type] || a.Type == "zset" && !isScore(m[1]):
-			return nil, Refusal(fmt.Sprintf("%.40q is no member of a %s", m[:min(len(m), 6)], a.Type))
+			return nil, Refusal(fmt.Sprintf("%.40q is not a member of a %s", m[:min(len(m), 6)], a.Type))
 		case a.Type == "zset":
 			add = append(add, m[1], m[0])
 		default:
