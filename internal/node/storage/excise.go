@@ -23,7 +23,7 @@ func (r *BitRot) exciseQuarantined(ctx context.Context) error {
 		return err
 	}
 	for _, q := range union(r.quarantines.List()) {
-		if err := r.restructure(r.db.Flush); err != nil {
+		if err := r.restructure(func() error { return r.flush(ctx) }); err != nil {
 			return err // what is cut out of the log would be cut out again by a flush
 		}
 		if err := r.checkSeeks(ctx, q.ends); err != nil {
@@ -188,4 +188,20 @@ func (r *BitRot) rewriteRemnants(ctx context.Context, before map[string]bool) er
 		}
 	}
 	return ctx.Err()
+}
+
+// flush writes the memtables to tables. It does not wait for that once the store is given up: a flush that has met damage never ends.
+func (r *BitRot) flush(ctx context.Context) error {
+	flushed, err := r.db.AsyncFlush()
+	if err != nil {
+		return err
+	}
+	select {
+	case <-flushed:
+		return nil
+	case <-r.damaged:
+		return fmt.Errorf("%w: %s", ErrCorrupt, r.Damage())
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }

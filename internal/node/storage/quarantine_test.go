@@ -740,3 +740,18 @@ func TestQuarantinedVnodes(t *testing.T) {
 		}
 	}
 }
+
+func TestARepairEndsWhenTheStoreIsGivenUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := open(t, vfs.NewMem())
+		defer closeStore(t, s)
+		if err := s.BitRot.quarantine(recordKey(1002), recordKey(2002), "a test"); err != nil {
+			t.Fatal(err)
+		}
+		s.retryAt.Store(new(time.Now().Add(time.Hour))) // no flush ends before
+		time.AfterFunc(time.Second, func() { s.BitRot.setDamage("a test") })
+		if err := s.BitRot.exciseQuarantined(t.Context()); !errors.Is(err, ErrCorrupt) {
+			t.Errorf("the repair has waited for the flush, and returns %v", err)
+		}
+	})
+}

@@ -21,6 +21,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
@@ -193,13 +194,19 @@ func (r *rotten) flip() {
 	if _, err := f.ReadAt(b, at); err != nil && !errors.Is(err, io.EOF) { // it has just been created
 		r.t.Fatal(err)
 	}
-	b[0] ^= 1 << r.rng.IntN(8)
-	if _, err := f.WriteAt(b, at); err != nil {
+	if _, err := f.WriteAt([]byte{b[0] ^ 1<<r.rng.IntN(8)}, at); err != nil {
 		r.t.Fatal(err)
 	}
-	if err := f.Close(); err != nil {
-		r.t.Fatal(err)
-	}
+	// A node ends its process when it gives a store up. A test has to close the store, and every write may be waiting for a flush that meets
+	// the damage again and again.
+	go func() {
+		defer f.Close()
+		if chans.Await(r.t.Context(), r.s.BitRot.Damaged()) {
+			if _, err := f.WriteAt(b, at); err != nil {
+				r.t.Error(err)
+			}
+		}
+	}()
 }
 
 // mend does what a node does, with peers that have everything.
