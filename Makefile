@@ -5,9 +5,9 @@ GO       ?= go
 TAGS     := pebblegozstd
 BIN      := bin
 # The packages whose tests take longest or mostly wait come first, so that the others fill the time in which they wait.
-PACKAGES := $(addprefix ./internal/,test/e2e test/sim test/released node gateway/httpkv gateway/redis cli/nodes test/nameservers control/provision console cli node/storage) ./...
+PACKAGES := $(addprefix ./internal/,test/e2e test/sim test/regions test/released node gateway/httpkv gateway/redis cli/nodes test/nameservers control/provision console cli node/storage) ./...
 # The tests of these packages run whole clusters, releases or deployments, so make test leaves them to make check.
-NOT_QUICK := /deploy|/test/(bench|chaos|e2e|nameservers|released|sim$$)|/cli/(access|backups|bench$$|connect|dev|habits|importexport|nodes|records|ring|settings|watch)
+NOT_QUICK := /deploy|/test/(bench|chaos|e2e|nameservers|regions|released|sim$$)|/cli/(access|backups|bench$$|connect|dev|habits|importexport|nodes|records|ring|settings|watch)
 QUICK    = $$($(GO) list -tags $(TAGS) $(addprefix ./internal/,gateway/httpkv gateway/redis node/storage console) ./... | grep -vE '$(NOT_QUICK)')
 PEERS    := internal/test/bench/peers
 BUF      := $(GO) tool -modfile=proto/buf.mod buf
@@ -25,7 +25,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-mutants day e2e chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench-peers bench-large bench-partitions bench-collections bench-queues bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench-peers bench-large bench-partitions bench-collections bench-regions bench-queues bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -58,7 +58,7 @@ check: ## Run all tests and linters, also with real processes, earlier releases,
 	@$(MAKE) --no-print-directory -j 2 test-go test-deploy
 
 release-check: ## Run the long tests, one after the other: hours (needs root and Docker)
-	$(MAKE) -j 1 check check-proto race sim-long sim-mutants e2e chaos fuzz test-compose test-redis test-redis-suite test-prometheus test-kubernetes test-packages
+	$(MAKE) -j 1 check check-proto race sim-long sim-regions sim-mutants e2e e2e-link chaos fuzz test-compose test-redis test-redis-suite test-prometheus test-kubernetes test-packages
 
 # test-deploy needs these from other modules.
 test-tools:
@@ -109,6 +109,9 @@ sim: ## Simulate whole clusters under faults: SEEDS seeds from FIRST on, MINUTES
 sim-long: ## Simulate 12 cluster hours under faults
 	@$(MAKE) --no-print-directory sim SEEDS=180
 
+sim-regions: ## Simulate linked clusters, and a cluster over three regions, under faults: SEEDS seeds of each
+	KVASIR_REGIONS_SEEDS=$(SEEDS) $(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run UnderFaults ./internal/test/regions
+
 day: ## Simulate a day of the policy and the planner with NODES=1000 nodes, from SEED=1
 	KVASIR_DAY_NODES=$(or $(NODES),1000) KVASIR_DAY_SEED=$(or $(SEED),1) $(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestADay$$' ./internal/control/orchestrator
 
@@ -118,6 +121,9 @@ sim-mutants: ## Check the simulation's checker: it finds every planted bug (MUTA
 
 e2e: build ## Kill, pause and restart real processes under load, in full length
 	KVASIR_E2E=full $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run 'TestE2E' ./internal/test/e2e
+
+e2e-link: ## Write to two linked clusters of real processes for 20 minutes, with a cut of 10 and a node killed in each
+	KVASIR_LINK_RUN=20m $(GO) test -tags $(TAGS) -count=1 -timeout 40m -v -run '^TestLinkedClusters$$' ./internal/test/e2e
 
 chaos: MINUTES = 10
 chaos: ## Break real processes, networks and disks for MINUTES, each fault at least 5 times (needs root)
@@ -201,6 +207,10 @@ bench-partitions: build ## Measure scans, transactions and scripts within partit
 bench-collections: build ## Measure small and large collections with redis-benchmark, beside a Redis that syncs (MEMBERS=1000000 JOBS=10000000 ROUNDS=3 DIR=on-a-disk)
 	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers .
 	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers collections -picture docs/reference/pictures/collections.png $(foreach o,MEMBERS JOBS ROUNDS DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
+
+bench-regions: build ## Measure quorums over three regions, and a link between two clusters (PARTS=quorums,link,before BEFORE=other-bin ROUNDS=9 DURATION=20s DIR=on-a-disk)
+	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers .
+	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers regions -picture docs/reference/pictures/regions.png $(foreach o,PARTS ROUNDS DURATION BEFORE DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
 
 bench-queues: build ## Count the jobs that six programs lose while servers fail, with Kvasir and with Sentinel (JOBS=10000 SYSTEMS=kvasir,redis; root fetches the programs from Debian)
 	@for p in redis-server python3-celery python3-rq python3-channels-redis ruby-sidekiq php-cli php-redis php-illuminate-queue php-illuminate-redis php-illuminate-events; do \

@@ -102,6 +102,9 @@ func New(ctx context.Context, endpoints []string, opts ...Option) (*Client, erro
 	c.budget.fill()
 	c.overflowGets = semaphore.NewWeighted(maxOverflowGets)
 	t, err := c.firstTopology(ctx)
+	if err == nil {
+		err = c.findRegion(ctx, t)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -213,7 +216,7 @@ func (c *Client) watchTopology(ctx context.Context) {
 		func(_ context.Context, u topowatch.Update) error { return c.applyUpdate(u.Topology, u.Health) }, func(string, error) {})
 }
 
-// watchable returns the addresses to watch the topology at: first the healthy nodes, in a circle that begins at number
+// watchable returns the addresses to watch the topology at: first the healthy nodes of its region, in a circle that begins at number
 // first, then the endpoints, then the other nodes.
 func (c *Client) watchable(first int) []string {
 	return c.addressesOf(first, func(*topology.Node) bool { return true })
@@ -226,7 +229,7 @@ func (c *Client) addressesOf(first int, wanted func(*topology.Node) bool) []stri
 	for i := range v.topology.Nodes {
 		switch n := &v.topology.Nodes[i]; {
 		case !wanted(n):
-		case v.unhealthy[n.Incarnation]:
+		case v.unhealthy[n.Incarnation] || c.isFar(v.topology, n.Region):
 			other = append(other, n.Address)
 		default:
 			healthy = append(healthy, n.Address)

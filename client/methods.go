@@ -64,7 +64,7 @@ func (c *Client) aboveW(cc *callConfig) bool {
 		ns = topology.FoundingNamespace(topology.DefaultN)
 	}
 	asked, _ := quorum.Parse(cc.w) // W has checked it
-	return asked.Need(ns.N) > ns.W.Need(ns.N)
+	return asked.Need(ns.N) > ns.W.Need(ns.N) || asked.Place() != ns.W.Place()
 }
 
 // checkExpiry returns an error if the options of a call name an expiry that one of its values would not get.

@@ -29,6 +29,7 @@ type config struct {
 	dial        rpc.Dialer
 	wall        func() int64
 	own         rpc.OwnNode
+	region      string
 }
 
 // WithNamespace sets the namespace of calls without the option Namespace. Default "default".

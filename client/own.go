@@ -6,8 +6,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -121,4 +123,12 @@ func (c *Client) GetWithinNode(ctx context.Context, keys [][]byte, got func(i in
 			got(i, value, err)
 		}
 	}
+}
+
+// DialWithinNode is for Kvasir's links between clusters. It returns a connection to a node, which the caller must close, and the
+// identifier of the cluster. Consecutive turns lead to all nodes and endpoints, the healthy nodes first.
+func (c *Client) DialWithinNode(turn int) (_ *grpc.ClientConn, cluster string, _ error) {
+	addresses := c.addressesOf(0, func(n *topology.Node) bool { return n.Role != topology.Reporting })
+	conn, err := c.router.Transport().NewConn(addresses[turn%len(addresses)])
+	return conn, c.view.Load().topology.ClusterID, err
 }

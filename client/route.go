@@ -117,7 +117,7 @@ func (c *Client) spread(address string) {
 	}
 }
 
-// replicas calls visit for each node that is read for a key.
+// replicas calls visit for each node of the client's region that is read for a key.
 func (c *Client) replicas(v *view, req request, visit func(*topology.Node)) {
 	t := v.topology
 	n := t.Width()
@@ -126,11 +126,14 @@ func (c *Client) replicas(v *view, req request, visit func(*topology.Node)) {
 		n = ns.N
 	}
 	for _, s := range t.Slots(t.VnodeOf(ns, req.key), n) {
-		if node := t.Node(s.Read); node != nil {
+		if node := t.Node(s.Read); node != nil && !c.isFar(t, node.Region) {
 			visit(node)
 		}
 	}
 }
+
+// unanswering is added to the rank of a candidate that does not answer.
+const unanswering = 8
 
 // candidates returns the addresses to try, the best one first: replicas of the key that answer, then other nodes that answer,
 // then the rest.
@@ -154,7 +157,7 @@ func (c *Client) candidates(req request) []string {
 			cand.load = float64(l.Pending())
 			cand.latency, cand.queueing = l.latencies[req.class].now(now)
 		case l.tried():
-			cand.rank += 8 // does not answer
+			cand.rank += unanswering
 		default:
 			cand.rank += 1
 		}
@@ -181,6 +184,7 @@ func (c *Client) candidates(req request) []string {
 			add(e, 3, false)
 		}
 	}
+	out = c.nearOnly(t, out)
 	weigh(out)
 	slices.SortFunc(out, candidate.compare)
 	addresses := make([]string, len(out))

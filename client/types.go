@@ -115,6 +115,9 @@ type Receipt struct {
 	// the result was sent.
 	N, Needed, Acknowledged int
 	Strength                Strength
+	// In a cluster over several regions, Regions are those whose replicas had answered, separated by commas. StrongIn is a region among
+	// whose requests the result is strong, although Strength is Eventual.
+	Regions, StrongIn string
 	// Version is that of the record that was read or written.
 	Version Version
 	// Vnode is the part of the ring that the key belongs to.
@@ -134,6 +137,7 @@ func receiptFromProto(r *kvv1.Receipt, address string) Receipt {
 		Epoch: r.GetEpoch(), N: int(r.GetN()), Needed: int(r.GetNeeded()), Acknowledged: int(r.GetAcknowledged()),
 		Strength: Strength(r.GetStrength()), Version: versionFromProto(r.GetVersion()), Vnode: int(r.GetVnode()),
 		Coordinator: r.GetCoordinator(), Repaired: int(r.GetRepaired()), TraceID: r.GetTraceId(), address: address,
+		Regions: r.GetRegions(), StrongIn: r.GetStrongIn(),
 	}
 }
 

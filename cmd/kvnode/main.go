@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
+	"github.com/kvasirdb/kvasir/internal/transport/wan"
 )
 
 type config struct {
@@ -58,6 +59,7 @@ func main() {
 			c.Config.Console = h.AdminPages(c.Settings.For(console.Process{
 				Name: c.Name, Listen: c.Listen, Address: c.Advertise, AdminListen: c.AdminListen, AdminAddress: c.AdminAdvertise, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
 			}))
+			c.Seams.Dial = wan.Dialer(os.Getenv)
 			c.AuditLog = access.OpenAuditLog(c.Audit, c.DataDir, c.Name, h.Logger)
 			defer c.AuditLog.Close()
 			return node.Run(ctx, c.Config)

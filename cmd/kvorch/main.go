@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/provision"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
+	"github.com/kvasirdb/kvasir/internal/transport/wan"
 )
 
 type config struct {
@@ -67,6 +68,7 @@ func main() {
 				Name: c.Name, Address: self.Address, AdminListen: c.AdminListen, AdminAddress: self.AdminAddress, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
 				Orchestrator: true,
 			}))
+			c.Seams.Dial = wan.Dialer(os.Getenv)
 			c.AuditLog = access.OpenAuditLog(c.Audit, c.DataDir, c.Name, h.Logger)
 			defer c.AuditLog.Close()
 			return orchestrator.Run(ctx, c.Config)

@@ -428,6 +428,37 @@ groups:
           summary: "A watch at node {{ $labels.name }} is falling behind, and has less than an hour of the log of changes left."
           description: "Once it falls out of the log, it gets all present records again instead of the changes, or fails if it has --no-list. `kvctl watch ls` shows which consumer is behind. Make it faster, or divide its keys among several with --share. To gain time, keep changes for longer (`kvctl namespace set NAME --feed 48h`) and check the setting max_feed_bytes."
 
+  - name: kvasir-links
+    rules:
+      - alert: KvasirLinkInterrupted
+        expr: min by (cluster, link) (kvasir_link_up) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Link {{ $labels.link }} is cut, paused or stopped."
+          description: "Writes do not reach the other cluster, and deleted records stay on the disks. `kvctl link ls` says why, and what to do."
+      - alert: KvasirLinkBehind
+        expr: max by (cluster, link) (kvasir_link_behind_seconds and kvasir_link_up == 1) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Link {{ $labels.link }} is more than a minute behind."
+          description: "The writes of that time would be lost with the other cluster. This is normal for a while after a cut. Otherwise check the clocks with `kvctl link ls`, the bandwidth, and the load of this cluster."
+      - alert: KvasirLinkAboutToBeGivenUp
+        expr: max by (cluster, link) (kvasir_link_interrupted_seconds / kvasir_link_max_age_seconds) > 0.5
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Link {{ $labels.link }} has been interrupted for half of max_link_age."
+          description: "After that time it needs a reset, which sets writes aside or brings deleted records back. Mend what `kvctl link ls` names, or raise the setting max_link_age in both clusters."
+      - alert: KvasirLinkConflicts
+        expr: sum by (cluster, link) (rate(kvasir_link_conflicts_total[5m])) > 0.1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Link {{ $labels.link }} keeps having conflicts."
+          description: "Both clusters write the same keys at the same time, and the earlier writes are lost. `kvctl link add` with --keep-conflicts shows which. Send the writes of such a key to one cluster."
+
   - name: kvasir-access
     rules:
       - alert: KvasirWithoutTLS

@@ -457,6 +457,28 @@ tests:
           - {labels: '{alertname="KvasirWatchFallsBehind", cluster="c", name="stuck"}', value: 1}
           - {labels: '{alertname="KvasirWatchFallsBehind", cluster="c", name="full log"}', value: 1}
 
+  - name: links
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'kvasir_link_up{cluster="c", link="cut"}', values: '1x10 0x50'}
+      - {series: 'kvasir_link_behind_seconds{cluster="c", link="cut"}', values: '0x10 60+60x50'}
+      - {series: 'kvasir_link_interrupted_seconds{cluster="c", link="cut"}', values: '0x10 60+60x50'}
+      - {series: 'kvasir_link_max_age_seconds{cluster="c", link="cut"}', values: '1500x60'}
+      - {series: 'kvasir_link_up{cluster="c", link="slow"}', values: '1x60'}
+      - {series: 'kvasir_link_behind_seconds{cluster="c", link="slow"}', values: '0x10 90x50'}
+      - {series: 'kvasir_link_conflicts_total{cluster="c", link="slow"}', values: '0+60x60'}
+      - {series: 'kvasir_link_conflicts_total{cluster="c", link="healed"}', values: '0x15 5000x45'}
+    promql_expr_test:
+      - {<<: *firing, eval_time: 10m}
+      - <<: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="KvasirLinkInterrupted", cluster="c"}', value: 1}
+          - {labels: '{alertname="KvasirLinkAboutToBeGivenUp", cluster="c"}', value: 1}
+          - {labels: '{alertname="KvasirLinkBehind", cluster="c"}', value: 1}
+          - {labels: '{alertname="KvasirLinkConflicts", cluster="c"}', value: 1}
+
   - name: access
     interval: 1m
     input_series:

@@ -375,7 +375,7 @@ components:
     namespace: {name: namespace, in: path, required: true, schema: {type: string}, example: default}
     key: {name: key, in: path, required: true, schema: {type: string}, description: "Any bytes, escaped. A / may stay as it is."}
     keyParameter: {name: key, in: query, schema: {type: string}, description: "The key, if the path ends with the namespace."}
-    w: {name: w, in: query, schema: {type: string}, description: "The write quorum: a count, a share such as 0.4, one, quorum or all."}
+    w: {name: w, in: query, schema: {type: string}, description: "The write quorum: a count, a share such as 0.4, one, quorum or all. It may have a place, as in quorum@local."}
     r: {name: r, in: query, schema: {type: string}, description: "The read quorum, written like w."}
     ttl: {name: ttl, in: query, schema: {type: string}, description: "The time to live, such as 30s or 7d; never; or keep."}
     timeout: {name: timeout, in: query, schema: {type: string, default: 5s}, description: More than 1m counts as 1m.}
@@ -466,6 +466,8 @@ components:
         needed: {type: integer}
         acknowledged: {type: integer}
         strength: {type: string}
+        regions: {type: string, description: "In a cluster over several regions: those whose replicas had answered, separated by commas."}
+        strong_in: {type: string, description: A region among whose requests the result is strong although strength is eventual.}
         vnode: {type: integer}
         coordinator: {type: string}
         repaired: {type: integer}

@@ -189,7 +189,7 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 			}
 		}
 		if !copies || failed != nil {
-			r := max(ns.R.Need(ns.N), ns.N-ns.LeastWrites()+1)
+			r := max(ns.Need(ns.R), ns.N-ns.LeastWrites()+1)
 			if mutant.On("backup-asks-one") {
 				r = 1
 			}

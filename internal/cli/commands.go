@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/dev"
 	"github.com/kvasirdb/kvasir/internal/cli/importexport"
+	"github.com/kvasirdb/kvasir/internal/cli/links"
 	"github.com/kvasirdb/kvasir/internal/cli/nodes"
 	"github.com/kvasirdb/kvasir/internal/cli/records"
 	"github.com/kvasirdb/kvasir/internal/cli/recovery"
@@ -76,6 +77,10 @@ repair, hints, time to live, copies for reports, and a feed of its changes.`, ` 
   kvctl backup ls s3://company/kvasir
   kvctl backup restore /mnt/backups -n orders --as orders-restored`,
 			backups.Create, backups.Ls, backups.Show, backups.Verify, backups.Restore, backups.Delete, backups.Schedule, backups.Key),
+		connect.Parent("link", "Keep namespaces equal in several clusters", links.Help, `  kvctl link add us -n orders
+  kvctl link ls
+  kvctl link rm us`,
+			links.Add, links.Ls, links.Pause, links.Resume, links.Rm, links.Reset),
 		connect.Parent("config", "Show and change the cluster's settings",
 			`Shows and changes the settings that all processes of the cluster share. A change takes effect
 without a restart, and is kept as a new version. The settings of a single process are in its own

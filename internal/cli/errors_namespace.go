@@ -11,6 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // withNamespaceAdvice adds to the error of a missing namespace how to create it, and which existing one was
@@ -20,7 +21,8 @@ func withNamespaceAdvice(cluster *connect.Connection, cmd *cobra.Command, err er
 	if flag == nil || !terminal.LacksNamespace(err, flag.Value.String()) {
 		return err
 	}
-	name, meant := cmp.Or(flag.Value.String(), topology.DefaultNamespace), "" // a bench copies the settings of the default
+	// The flag may be a list, and a bench without it copies the settings of the default.
+	name, meant := cmp.Or(kverror.AsError(err).Details["namespace"], flag.Value.String(), topology.DefaultNamespace), ""
 	if t, terr := cluster.Topology(context.WithoutCancel(cmd.Context())); terr == nil {
 		if like := parse.Nearest(name, namespaceNames(t)); like != "" {
 			meant = fmt.Sprintf("did you mean %q? If not, ", like)

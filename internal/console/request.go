@@ -202,7 +202,7 @@ func (q *request) put(ctx context.Context, l *pageView, c *client.Client, t *top
 		if w <= len(acknowledged) {
 			took = millisText(acknowledged[w-1])
 		}
-		q.Choices = append(q.Choices, choice{fmt.Sprint("W=", w), took, quorum.StrengthOf(ns.N, w, ns.R.Need(ns.N)).String(), ns.N - w, w == q.Timeline.Receipt.Needed})
+		q.Choices = append(q.Choices, choice{fmt.Sprint("W=", w), took, quorum.StrengthOf(ns.N, w, ns.Need(ns.R)).String(), ns.N - w, w == q.Timeline.Receipt.Needed})
 	}
 	return err
 }
@@ -236,7 +236,7 @@ func (q *request) get(ctx context.Context, l *pageView, c *client.Client, t *top
 		}
 	}
 	for r := 1; r <= ns.N; r++ {
-		next := choice{fmt.Sprint("R=", r), "fails", quorum.StrengthOf(ns.N, ns.W.Need(ns.N), r).String(), ns.N - r, r == q.Timeline.Receipt.Needed}
+		next := choice{fmt.Sprint("R=", r), "fails", quorum.StrengthOf(ns.N, ns.Need(ns.W), r).String(), ns.N - r, r == q.Timeline.Receipt.Needed}
 		if ns.Conditional && r > ns.N/2 {
 			next.Reads = view.ReadsText(ns)
 		}

@@ -108,12 +108,12 @@ var mayCall = map[string][]string{
 	"nothing reader writer reporter manager operator node": {
 		"KVService/Session", "KVService/Trace", "TopologyService/GetTopology", "TopologyService/WatchTopology", "TunnelService/Connect",
 	},
-	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Redis", "KVService/Scan", "FeedService/Watch"},
+	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Redis", "KVService/Scan", "FeedService/Watch", "ClusterLinkService/GetReport", "ClusterLinkService/Pull", "ClusterLinkService/Copy"},
 	"writer node":   {"KVService/Put", "KVService/Delete", "KVService/SetTTL", "KVService/Batch"},
 	"reporter node": {"ReportService/Report"},
 	"manager node":  {"ControlService/UpdateNamespace", "ControlService/DropNamespace"},
 	"operator node": {
-		"FeedService/ListWatches",
+		"FeedService/ListWatches", "StatusService/ListLinks", "ControlService/ChangeLinks",
 		"KVService/Restore", "ControlService/CreateNamespace", "ControlService/RenameNamespace", "ControlService/ListChanges", "ControlService/GetClusterStatus", "ControlService/StartOperation",
 		"ControlService/SteerOperation", "ControlService/ListOperations", "ControlService/ReportOperation", "ControlService/UpdateSettings", "ControlService/ListSettings",
 		"ControlService/GetCapacity", "ControlService/ListProvisions", "ControlService/AcceptLoss", "ControlService/HoldBack",
@@ -123,7 +123,7 @@ var mayCall = map[string][]string{
 		"RecoveryService/GetRecoveryState", "RecoveryService/Seal", "ProcessService/GetProcess", "ProcessService/Restart",
 	},
 	"node": {
-		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare",
+		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",
 		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
 		"KVService/Increment", "KVService/Append", "KVService/Commit", // for users who may read and write
 	},

@@ -19,6 +19,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
@@ -33,6 +34,7 @@ import (
 type Config struct {
 	Name          string   `yaml:"name" help:"how people call the node (required)"`
 	Zone          string   `yaml:"zone" help:"failure domain replicas are spread over; may be another one at the next start"`
+	Region        string   `yaml:"region,omitempty" help:"region of the node, in a cluster with the setting regions; default: that of the other nodes of its zone"`
 	Role          string   `yaml:"role" help:"data, or reporting: hold copies for reports only, and serve no reads and writes; a data directory keeps its role"`
 	DataDir       string   `yaml:"data_dir" help:"data directory (required)"`
 	Orchestrators []string `yaml:"orchestrators" help:"gRPC addresses of orchestrators, host:port (required)"`
@@ -153,6 +155,9 @@ func (c *Config) Validate() error {
 	}
 	bad("name", topology.CheckName("node", c.Name))
 	bad("zone", topology.CheckName("zone", c.Zone))
+	if c.Region != "" {
+		bad("region", quorum.CheckRegion(c.Region))
+	}
 	if c.role() == 0 {
 		bad("role", fmt.Errorf("%q: want data or reporting", c.Role))
 	}
@@ -221,7 +226,7 @@ func (c *Config) role() topology.Role {
 // hash returns a hash that is equal on nodes with equal settings. It leaves out settings that differ on each
 // node, such as the name. Of secrets and their files it only includes whether they are set.
 func (c Config) hash() uint64 {
-	c.Name, c.Zone, c.DataDir = "", "", ""
+	c.Name, c.Zone, c.Region, c.DataDir = "", "", "", ""
 	c.RedisListen, c.HTTPListen, c.HTTPHosts = "", "", nil
 	c.ReadyWhen, c.OnRemoved = "", "" // they are about the supervisor, and older versions do not have them
 	c.Listen, c.AdminListen, c.GossipListen, c.Advertise, c.AdminAdvertise, c.GossipAdvertise = "", "", "", "", "", ""

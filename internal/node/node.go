@@ -29,6 +29,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
 	"github.com/kvasirdb/kvasir/internal/node/antientropy"
 	"github.com/kvasirdb/kvasir/internal/node/backupjob"
+	"github.com/kvasirdb/kvasir/internal/node/clusterlink"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/feed"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
@@ -118,6 +119,7 @@ type Node struct {
 	coordinator *coordinator.Coordinator
 	feed        *feed.Service
 	logKeeper   *replica.LogKeeper
+	links       *clusterlink.Service
 	leases      *reporting.Leases
 	replayer    *handoff.Replayer
 	repairer    *antientropy.Repairer
@@ -271,13 +273,14 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		},
 		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.gateways.cursor, Applied: n.topologies.Applied,
 		PartitionFull: n.partitions.Full,
+		Relay:         func(call *replicav1.Call, done func(*replicav1.RelayResult)) { n.coordinator.Relay(call, done) },
 		Propose: func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult)) {
 			n.coordinator.Propose(epoch, op, done)
 		},
 	})
 	n.peers = peers.New(peers.Config{
 		Self: n.id.Incarnation, Cluster: n.id.ClusterID, Address: cfg.Advertise, Clock: n.clock, Pool: n.pool, Cached: n.replica.ReadCached, Health: n.topologies.Observed,
-		Link: rpc.LinkConfig{Transport: n.transport, WallClock: cfg.Seams.WallClock},
+		Link: rpc.LinkConfig{Transport: n.meteredTransport(), WallClock: cfg.Seams.WallClock},
 		Handle: func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 			return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
 		},
@@ -311,7 +314,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Fence: n.fence, Clock: n.clock, Peers: n.peers, Current: n.coordinator.Current, Scan: n.coordinator.Scan,
 		Refresh: n.refreshFrom, Refuse: n.refuseClients, Metrics: n.registry,
 	})
-	n.replayer = handoff.New(handoff.Config{Fence: n.fence, Hints: n.hints, Peers: n.peers, Logger: cfg.Logger})
+	n.replayer = handoff.New(handoff.Config{Self: n.id.Incarnation, Fence: n.fence, Hints: n.hints, Peers: n.peers, Logger: cfg.Logger})
 	n.repairer = antientropy.New(antientropy.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
 		Clock: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Settle: n.coordinator.Settle, CleanupTxns: n.coordinator.CleanupTxns,
@@ -319,6 +322,11 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.collector = antientropy.NewCollector(antientropy.CollectorConfig{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
 		Sync: n.repairer.Sync, Paused: n.repairer.Paused,
+	})
+	n.links = clusterlink.New(clusterlink.Config{
+		Self: n.id.Incarnation, Topology: n.fence.Topology, Clock: n.clock, Coordinator: n.coordinator, Feed: n.feed, Collector: n.collector,
+		Alive: n.peers.Alive, Reachable: n.peers.Reachable,
+		Leader: adminv1.NewControlServiceClient(n.leader), Connect: n.newClient, Dial: cfg.Seams.Dial, Logger: cfg.Logger, Metrics: n.registry,
 	})
 	n.filler = handoff.NewFiller(handoff.FillerConfig{
 		Self: n.id.Incarnation, Store: n.store, Assignments: n.assignments, Fence: n.fence, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
@@ -415,6 +423,7 @@ func (n *Node) startServer() {
 	healthv1.RegisterHealthServer(n.server, n.health)
 	kvv1.RegisterKVServiceServer(n.server, kvService{Coordinator: n.coordinator, node: n})
 	kvv1.RegisterFeedServiceServer(n.server, n.feed)
+	replicav1.RegisterClusterLinkServiceServer(n.server, n.links)
 	replicav1.RegisterReplicaServiceServer(n.server, replicaService{node: n})
 	if n.cfg.role() == topology.Reporting {
 		kvv1.RegisterReportServiceServer(n.server, reporting.NewService(n.leases, n.copies))
@@ -477,6 +486,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.scrubber.Run(run) })
 	n.workers.Go(func() { n.scrubber.Repair(run) })
 	voter(n.collector.Run)
+	voter(n.links.Run)
 	voter(n.filler.Run)
 	n.workers.Go(func() { n.leases.RunEvictions(run) })
 	if n.cfg.role() == topology.Reporting {

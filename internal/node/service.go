@@ -365,7 +365,7 @@ func (s topologyService) GetTopology(ctx context.Context, r *topologyv1.GetTopol
 	if err := s.check(r.GetClusterId()); err != nil {
 		return nil, err
 	}
-	resp := &topologyv1.GetTopologyResponse{}
+	resp := &topologyv1.GetTopologyResponse{Region: s.node.fence.Topology().RegionOf(s.node.id.Incarnation)}
 	var err error
 	resp.Topology, resp.Delta, err = access.Update(ctx, &s.node.topologies.Recent, r.GetKnownEpoch(), s.node.fence.Topology())
 	return resp, err

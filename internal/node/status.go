@@ -110,7 +110,7 @@ func (n *Node) status() *adminv1.NodeStatus {
 		Queues: n.queues(), Corruptions: n.store.BitRot.Corruptions(),
 		SettingsHash: n.topologies.SettingsHash(), ProcessSettingsHash: n.processHash,
 		OldestSyncMs: uint64(n.store.Disk.OldestSync().Milliseconds()),
-		Access:       n.accessStatus(), SupportsConditional: true, Level: uint32(topology.Supported),
+		Access:       n.accessStatus(), SupportsConditional: true, Level: uint32(topology.Supported), Links: n.links.Supervised(),
 	}
 	for namespace, bytes := range n.partitions.Large() {
 		s.LargePartitions = append(s.LargePartitions, &adminv1.PartitionSize{NamespaceId: namespace, Bytes: bytes})
@@ -295,4 +295,8 @@ func (n *Node) diskFull() string {
 		return fmt.Sprintf("refuses new values because its disk is almost full (%s): delete data, free space, or add nodes", reason)
 	}
 	return ""
+}
+
+func (s statusService) ListLinks(ctx context.Context, _ *adminv1.ListLinksRequest) (*adminv1.ListLinksResponse, error) {
+	return s.node.links.List(ctx)
 }

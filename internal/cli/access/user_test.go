@@ -84,7 +84,7 @@ func TestTokens(t *testing.T) {
 	operator("user", "token", "add", "shop").Want(t, 3, "there is no user shop")
 	operator("user", "add", "shop").Want(t, 0)
 	secret := strings.TrimSpace(operator("user", "token", "add", "shop", "--id", "ci", "--expires", "90d").Want(t, 0, "kvctl user token rm shop ci").Stdout)
-	if !strings.HasPrefix(secret, access.TokenPrefix) || strings.ContainsAny(secret, " \n") {
+	if !strings.HasPrefix(secret, connect.TokenPrefix) || strings.ContainsAny(secret, " \n") {
 		t.Errorf("stdout is not a token alone: %q", secret)
 	}
 	stored := clitest.TopologyAt(t, endpoint, files).Access.User("shop").Tokens[0]

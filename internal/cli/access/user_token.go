@@ -21,9 +21,6 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// tokenPrefix begins every token, so that people and programs that search for secrets recognize one.
-const tokenPrefix = "kvasir_"
-
 // newTokenDoc is a token that was added, with its secret.
 type newTokenDoc struct {
 	User      string  `json:"user"`
@@ -52,7 +49,7 @@ Without USER it is a token of your own, for which you need no right.`,
 			if err != nil {
 				return err
 			}
-			secret := tokenPrefix + rand.Text()
+			secret := connect.TokenPrefix + rand.Text()
 			hash := sha256.Sum256([]byte(secret))
 			id = cmp.Or(id, strings.ToLower(rand.Text()[:8]))
 			token := &topologyv1.Token{Id: id, Hash: hash[:]}
@@ -117,7 +114,7 @@ func UserTokenRm(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 		Long:    "Removes a token. TOKEN is its name, which kvctl user show lists, not the secret.",
 		Example: "  kvctl user token rm shop-backend k3f9qa7x",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if strings.HasPrefix(args[1], tokenPrefix) {
+			if strings.HasPrefix(args[1], connect.TokenPrefix) {
 				return terminal.Usagef("TOKEN is the name of the token, not the secret: list the names with kvctl user show %s",
 					parse.ShellWord(args[0]))
 			}

@@ -316,6 +316,11 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	if r.n > 0 {
 		settings.N = new(uint32(r.n))
 	}
+	for _, q := range []*string{settings.WriteQuorum, settings.ReadQuorum} {
+		if q != nil && t.Settings.Regions == "" {
+			*q, _, _ = strings.Cut(*q, "@")
+		}
+	}
 	if r.partition != "" {
 		settings.Partition = &r.partition
 	}

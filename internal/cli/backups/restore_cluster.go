@@ -42,6 +42,7 @@ func (r *restore) restoreCluster(ctx context.Context) error {
 	checked := state.Settings["access"]
 	delete(state.Settings, "access")
 	delete(state.Settings, "backup.target")
+	delete(state.Settings, "regions")                                // they are about the nodes of the old cluster
 	database0, hasDatabase0 := state.Settings[topology.KeyDatabase0] // it follows its namespace
 	delete(state.Settings, topology.KeyDatabase0)
 	if _, err := r.cluster.Leader().UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: state.Settings}); err != nil {

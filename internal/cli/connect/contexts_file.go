@@ -44,6 +44,9 @@ type Context struct {
 	Token string `yaml:"token,omitempty"`
 }
 
+// TokenPrefix begins every token, so that people and scanners for secrets recognize one.
+const TokenPrefix = "kvasir_"
+
 // Contexts is the content of the contexts file.
 type Contexts struct {
 	// Current names the context of commands that name none; it may be empty.

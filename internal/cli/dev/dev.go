@@ -70,6 +70,8 @@ last.`,
   kvctl dev --reporting 1 --detach    with a node that answers reports
   kvctl dev --autonomy --detach       a cluster that replaces dead nodes, and scales itself
   kvctl dev --secure                  with TLS, users and rights
+  kvctl dev --regions eu,us,ap        one cluster over three regions; see also --delay
+  kvctl dev --link                    two linked clusters
   kvctl dev kill node2                what a crash looks like
   kvctl dev stop`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -102,8 +104,12 @@ last.`,
 		"give a new cluster the namespace playground; turn it off if versions without feeds are to join the cluster")
 	l.BoolVar(&f.Secure, "secure", false,
 		"encrypt all connections with certificates made on the spot, and check who may do what; you are the user admin")
+	l.StringVar(&f.Regions, "regions", "", "regions that the cluster is spread over, such as eu,us,ap; each gets 3 nodes unless --nodes is given")
+	l.BoolVar(&f.Link, "link", false, "start a second cluster 200 ports above, and link the namespaces default")
+	l.Var(terminal.DurationFlag(&f.Delay, 0, 0), "delay", "time of a round trip between two regions, or over the link, such as 40ms")
 	l.BoolVar(&f.detach, "detach", false, "return when the cluster is ready, and leave it running")
 	cmd.AddCommand(d.processCommands()...)
+	cmd.AddCommand(d.networkCommands()...)
 	return cmd
 }
 
@@ -135,22 +141,15 @@ func (d *Commands) run(cmd *cobra.Command, f devFlags) error {
 	if err == nil && len(started) == 0 { // another kvctl was faster
 		return d.alreadyRunning(cluster)
 	}
+	name, partner, hasPlayground := "", "", false
 	if err == nil {
-		d.Term.Sayf("starting %s in %s", strings.Join(started, ", "), cluster.Dir())
-		err = cluster.WaitReady(ctx)
+		name, hasPlayground, err = d.complete(ctx, cluster, started, true)
+	}
+	if err == nil && cluster.Settings().Link {
+		partner, err = d.startPartner(ctx, cluster, name)
 	}
 	if err == nil {
-		err = addAdministrator(ctx, cluster)
-	}
-	name, hasPlayground := "", false
-	if err == nil {
-		hasPlayground, err = d.addPlayground(ctx, cluster)
-	}
-	if err == nil {
-		name, err = d.saveContext(cluster, true)
-	}
-	if err == nil {
-		err = d.welcome(cluster, name, f.detach, hasPlayground)
+		err = d.welcome(cluster, name, partner, f.detach, hasPlayground)
 	}
 	if err != nil {
 		return d.stopStarted(ctx, cluster, started, err)
@@ -159,6 +158,21 @@ func (d *Commands) run(cmd *cobra.Command, f devFlags) error {
 		return nil
 	}
 	return d.supervise(ctx, cluster)
+}
+
+// complete waits for a cluster that is starting, gives it what a new one needs, and returns its context. use is that of saveContext.
+func (d *Commands) complete(ctx context.Context, cluster *devcluster.Cluster, started []string, use bool) (name string, hasPlayground bool, err error) {
+	d.Term.Sayf("starting %s in %s", strings.Join(started, ", "), cluster.Dir())
+	if err = cluster.WaitReady(ctx); err == nil {
+		err = addAdministrator(ctx, cluster)
+	}
+	if err == nil {
+		hasPlayground, err = d.addPlayground(ctx, cluster)
+	}
+	if err == nil {
+		name, err = d.saveContext(cluster, use)
+	}
+	return name, hasPlayground, err
 }
 
 // openOrCreate returns the cluster in the directory that --data names, and creates one if there is none.
@@ -173,6 +187,9 @@ func (d *Commands) openOrCreate(ctx context.Context, changed func(flag string) b
 	}
 	if !errors.Is(err, devcluster.ErrNoCluster) {
 		return nil, err
+	}
+	if regions := f.RegionNames(); len(regions) > 0 && !changed("nodes") {
+		f.Nodes = devcluster.NodesPerRegion * len(regions)
 	}
 	if !changed("zones") {
 		f.Zones = devcluster.DefaultZones(f.Nodes)
@@ -204,7 +221,7 @@ func checkDevFlags(cluster *devcluster.Cluster, changed func(flag string) bool, 
 		{"nodes", f.Nodes, have.Nodes}, {"orchestrators", f.Orchestrators, have.Orchestrators}, {"reporting", f.Reporting, have.Reporting},
 		{"zones", f.Zones, have.Zones}, {"port", f.Port, have.Port}, {"autonomy", f.Autonomy, have.Autonomy},
 		{"cpu-limit", f.CPULimit, have.CPULimit}, {"secure", f.Secure, have.Secure}, {"database-0", f.Database0, have.Database0},
-		{"playground", f.Playground, have.Playground},
+		{"playground", f.Playground, have.Playground}, {"regions", f.Regions, have.Regions}, {"link", f.Link, have.Link}, {"delay", f.Delay, have.Delay},
 	} {
 		// The present number of nodes is right as well: the same command must keep working after kvctl dev add.
 		if changed(flag.name) && flag.given != flag.have && (flag.name != "nodes" || f.Nodes != nodes) {
@@ -240,10 +257,7 @@ func (d *Commands) stopStarted(ctx context.Context, cluster *devcluster.Cluster,
 	hurry, release := untilEndSignal(context.Background())
 	defer release()
 	d.Term.Sayf("stopping %s", strings.Join(started, ", "))
-	_, err := cluster.Stop(hurry, started...)
-	if err == nil {
-		err = d.removeContext(cluster)
-	}
+	_, err := d.stopAll(hurry, cluster, started...)
 	return errors.Join(why, err)
 }
 
@@ -263,10 +277,7 @@ func (d *Commands) supervise(ctx context.Context, cluster *devcluster.Cluster) e
 		return errors.Join(err, stopErr)
 	}
 	d.Term.Say("stopping the nodes, then the orchestrators (Ctrl-C again kills them)")
-	if _, err := cluster.Stop(hurry); err != nil {
-		return err
-	}
-	if err := d.removeContext(cluster); err != nil {
+	if _, err := d.stopAll(hurry, cluster); err != nil {
 		return err
 	}
 	d.Term.Sayf("stopped; the data is in %s, and `%s dev` with the same directory starts the cluster again", cluster.Dir(), d.invocation())

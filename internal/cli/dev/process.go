@@ -82,7 +82,7 @@ func someProcess(cmd *cobra.Command, args []string) error {
 }
 
 func (d *Commands) stop(ctx context.Context, c *devcluster.Cluster, _ []string) error {
-	stopped, err := c.Stop(ctx)
+	stopped, err := d.stopAll(ctx, c)
 	switch {
 	case err != nil:
 		return err
@@ -91,7 +91,7 @@ func (d *Commands) stop(ctx context.Context, c *devcluster.Cluster, _ []string) 
 	default:
 		d.Term.Sayf("stopped %s; the data is in %s", strings.Join(stopped, ", "), c.Dir())
 	}
-	return d.removeContext(c)
+	return nil
 }
 
 func (d *Commands) start() *cobra.Command {

@@ -74,7 +74,7 @@ func writeDevStatus(w io.Writer, status []devcluster.Status) {
 }
 
 // welcome says what was started and what to try. For programs it prints the status.
-func (d *Commands) welcome(cluster *devcluster.Cluster, context string, detached, hasPlayground bool) error {
+func (d *Commands) welcome(cluster *devcluster.Cluster, context, partner string, detached, hasPlayground bool) error {
 	what, err := cluster.Describe()
 	if err != nil {
 		return err
@@ -106,6 +106,7 @@ func (d *Commands) welcome(cluster *devcluster.Cluster, context string, detached
 	if err != nil {
 		return err
 	}
+	others += d.regionsToTry(cluster, partner)
 	if hasPlayground {
 		count, err := otherClients(cluster, status[0], "curl -X POST %s/v1/incr/playground/clicks", "redis-cli %s -n "+topology.PlaygroundDatabase+" incr clicks")
 		if err != nil {

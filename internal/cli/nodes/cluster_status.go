@@ -176,7 +176,7 @@ func versionsOf(v *view.Cluster) (out []string) {
 func nodeTable(v *view.Cluster) *display.Table {
 	tab := display.NewTable("NODE", "ROLE", "ZONE", "STATE", "HEALTH", ">SLOTS", ">CPU", ">DISK", ">OPS/S")
 	for _, n := range v.All() {
-		cells := []any{n.Name, n.Role, n.Zone, n.StateText(), n.HealthText(), v.Slots[n.Incarnation]}
+		cells := []any{n.Name, n.Role, n.Where(), n.StateText(), n.HealthText(), v.Slots[n.Incarnation]}
 		if st := n.Status; st != nil {
 			cells = append(cells, CpuText(st), display.SizeText(st.GetDiskUsedBytes()), display.RateText(view.OperationsPerSecond(st)))
 		}

@@ -28,7 +28,7 @@ func NodeLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 			return term.Print(v.NodeDocs(), func(w io.Writer) {
 				tab := display.NewTable("NODE", "INCARNATION", "ROLE", "ZONE", "ADDRESS", "ADMIN", "HEALTH", ">SLOTS")
 				for _, n := range v.All() {
-					tab.Add(n.Name, fmt.Sprintf("#%d", n.Incarnation), n.Role, n.Zone, n.Address, n.AdminAddress, n.HealthText(),
+					tab.Add(n.Name, fmt.Sprintf("#%d", n.Incarnation), n.Role, n.Where(), n.Address, n.AdminAddress, n.HealthText(),
 						v.Slots[n.Incarnation])
 				}
 				tab.Write(w)
@@ -137,7 +137,7 @@ func writeNodes(w io.Writer, v *view.Cluster) {
 // writeNode writes everything that is known about one node.
 func writeNode(w io.Writer, v *view.Cluster, n *view.Node) {
 	pairs := []string{
-		"node", fmt.Sprintf("%s (#%d), %s, zone %s", n.Name, n.Incarnation, n.Role, n.Zone),
+		"node", fmt.Sprintf("%s (#%d), %s, zone %s", n.Name, n.Incarnation, n.Role, n.Where()),
 		"address", fmt.Sprintf("%s, admin %s", n.Address, n.AdminAddress),
 		"health", n.HealthLine(),
 	}

@@ -65,7 +65,8 @@ func vnodeDoc(t *topology.Topology, vnode uint32, n int) display.Object {
 				incoming = t.NodeName(s.Incoming)
 			}
 			return display.Object{
-				"node", t.NodeName(s.Node), "incarnation", s.Node, "zone", zone, "phase", s.Phase.String(), "incoming,omitempty", incoming,
+				"node", t.NodeName(s.Node), "incarnation", s.Node, "zone", zone, "region,omitempty", t.RegionOf(s.Node),
+				"phase", s.Phase.String(), "incoming,omitempty", incoming,
 			}
 		}),
 	}
@@ -118,7 +119,7 @@ func printPlace(term *terminal.Terminal, v *view.Cluster, ns *topology.Namespace
 		tab := display.NewTable(">SLOT", "NODE", "ZONE", "ADDRESS", "HEALTH", "PHASE")
 		add := func(slot string, incarnation uint64, phase string) {
 			for _, n := range v.Pick(func(n *view.Node) bool { return n.Incarnation == incarnation }) {
-				tab.Add(slot, n.Name, n.Zone, n.Address, n.HealthText(), phase)
+				tab.Add(slot, n.Name, n.Where(), n.Address, n.HealthText(), phase)
 				return
 			}
 			tab.Add(slot, t.NodeName(incarnation), "", "-", "removed", phase)

@@ -55,7 +55,7 @@ func describeDistribution(t *topology.Topology, uses ringUse) (doc display.Objec
 	}
 	nodes := slices.DeleteFunc(slices.Clone(t.Nodes), func(n topology.Node) bool { return n.Role != topology.Data })
 	slices.SortStableFunc(nodes, func(a, b topology.Node) int {
-		return cmp.Or(display.CompareNames(a.Zone, b.Zone), display.CompareNames(a.Name, b.Name))
+		return cmp.Or(display.CompareNames(a.Where(), b.Where()), display.CompareNames(a.Name, b.Name))
 	})
 	tab := display.NewTable("NODE", "ZONE", ">SLOTS", ">SHARE", ">RECORDS", ">DATA", ">OPS/S", "")
 	var ofSlots, ofRecords, ofBytes, ofOperations []float64 // of the nodes with slots
@@ -66,17 +66,17 @@ func describeDistribution(t *topology.Topology, uses ringUse) (doc display.Objec
 			bar = strings.Repeat("█", int(float64(slots)/float64(most)*terminal.BarWidth+0.5))
 			ofSlots = append(ofSlots, float64(slots))
 		}
-		doc := display.Object{"node", n.Name, "incarnation", n.Incarnation, "zone", n.Zone, "slots", slots, "share", share}
+		doc := display.Object{"node", n.Name, "incarnation", n.Incarnation, "zone", n.Zone, "region,omitempty", n.Region, "slots", slots, "share", share}
 		u := uses[n.Incarnation]
 		if u == nil {
-			tab.Add(n.Name, n.Zone, slots, fmt.Sprintf("%.1f%%", share*100), "-", "-", "-", bar)
+			tab.Add(n.Name, n.Where(), slots, fmt.Sprintf("%.1f%%", share*100), "-", "-", "-", bar)
 			return append(doc, "records", nil, "bytes", nil, "operations_per_second", nil)
 		}
 		if slots > 0 {
 			ofRecords, ofBytes = append(ofRecords, float64(u.records)), append(ofBytes, float64(u.bytes))
 			ofOperations = append(ofOperations, u.perSecond)
 		}
-		tab.Add(n.Name, n.Zone, slots, fmt.Sprintf("%.1f%%", share*100), display.CountText(u.records), display.SizeText(u.bytes), display.RateText(u.perSecond), bar)
+		tab.Add(n.Name, n.Where(), slots, fmt.Sprintf("%.1f%%", share*100), display.CountText(u.records), display.SizeText(u.bytes), display.RateText(u.perSecond), bar)
 		return append(doc, "records", u.records, "bytes", u.bytes, "operations_per_second", display.Number(u.perSecond))
 	})
 	mean := float64(sum) / float64(len(counts))

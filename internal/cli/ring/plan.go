@@ -295,7 +295,7 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 		c.Loads = append(c.Loads, n.loads...)
 	}
 	p, err := c.Plan(t, holds.holdings(t))
-	if few, ok := errors.AsType[*placement.TooFewNodesError](err); ok {
+	if few, ok := errors.AsType[*placement.TooFewNodesError](err); ok && few.Region == "" {
 		return nil, tooFewNodesError{tooFewNodes(t, few.Nodes), few.Nodes}
 	}
 	if err != nil {

@@ -43,7 +43,7 @@ func planReplicas(t *topology.Topology, asked string, holds ringUse) (*replicasD
 		return nil, terminal.Usagef("--replicas %s: namespace %s has N=%d already", asked, name, n)
 	}
 	p, err := placement.PlanReplicas(t, ns, n, holds.holdings(t))
-	if few, ok := errors.AsType[*placement.TooFewNodesError](err); ok {
+	if few, ok := errors.AsType[*placement.TooFewNodesError](err); ok && few.Region == "" {
 		return nil, terminal.Usagef("N=%d needs %d nodes with slots, there are %d: start some, and give them slots with kvctl ring apply --add",
 			n, n, few.Nodes)
 	}

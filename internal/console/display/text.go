@@ -200,8 +200,8 @@ func Enumeration(words []string, conjunction string) string {
 // QuorumText writes a quorum with the number of replicas that it stands for: 2 (quorum), 2 (40%), 3.
 func QuorumText(q quorum.Spec, n int) string {
 	need := strconv.Itoa(q.Need(n))
-	if q.String() == need {
-		return need
+	if q.String() == need || q.Place() != "" {
+		return q.String()
 	}
 	return fmt.Sprintf("%s (%s)", need, q)
 }

@@ -42,6 +42,11 @@ type HealthDoc struct {
 	ExpiringLogins []expiringDoc `json:"expiring_logins"`
 	// LargePartitions are those that near their limit, or have reached it. They do not change the status.
 	LargePartitions []largePartitionDoc `json:"large_partitions,omitempty"`
+	// RegionsCutOff are those in which all nodes are down. MisplacedSlots are not in their regions yet.
+	RegionsCutOff  []string `json:"regions_cut_off,omitempty"`
+	MisplacedSlots int      `json:"misplaced_slots,omitempty"`
+	// Links are those with other clusters.
+	Links []LinkDoc `json:"links,omitempty"`
 	// BackupProblems say what is wrong with the regular backups. They do not change the status.
 	BackupProblems []string             `json:"backup_problems"`
 	Namespaces     []NamespaceHealthDoc `json:"namespaces"`
@@ -56,7 +61,11 @@ func (v *Cluster) Assess() HealthDoc {
 		Status: HealthOK, ControlPlaneAvailable: v.Controlled, ControlProblems: v.ControlProblems(),
 		NodesDown: []display.Object{}, ClocksOff: []display.Object{}, Limitations: []display.Object{}, Disconnected: []display.Object{},
 		Spares: v.spares(), PlainText: v.plainText(), ExpiringLogins: v.expiring(), BackupProblems: []string{},
-		LargePartitions: v.largePartitions(), joins: v.Topology.Settings.JoinsAuto(),
+		LargePartitions: v.largePartitions(), Links: v.links(), joins: v.Topology.Settings.JoinsAuto(),
+	}
+	d.RegionsCutOff, d.MisplacedSlots = v.regionsCutOff(), v.Topology.Misplaced(v.Topology.Settings.Layout())
+	for _, region := range d.RegionsCutOff {
+		d.down = append(d.down, fmt.Sprintf("region %s is cut off: none of its nodes answers, and no node is replaced until it is back", region))
 	}
 	for _, n := range v.All() {
 		d.addNode(n, n.Availability())
@@ -68,8 +77,9 @@ func (v *Cluster) Assess() HealthDoc {
 		d.Disconnected = append(d.Disconnected, display.Object{"node", node, "from", from})
 		d.remarks = append(d.remarks, fmt.Sprintf("node %s has no connection to %s", node, strings.Join(from, ", ")))
 	}
+	d.remarks = append(d.remarks, display.Convert(d.Links, LinkDoc.String)...)
 	d.Namespaces = NamespaceHealth(v.Topology, availability)
-	if len(d.NodesDown)+len(d.Limitations)+len(d.Disconnected)+len(d.ControlProblems) > 0 {
+	if len(d.NodesDown)+len(d.Limitations)+len(d.Disconnected)+len(d.ControlProblems) > 0 || slices.ContainsFunc(d.Links, LinkDoc.Interrupted) {
 		d.Status = HealthDegraded
 	}
 	if !v.Topology.Formed() || len(d.Failures()) > 0 {
@@ -97,6 +107,8 @@ func (v *Cluster) summary(d *HealthDoc) string {
 	switch down := v.NamesOf(func(n *Node) bool { return n.Down() != "" }); {
 	case !v.Topology.Formed():
 		return "the ring has not formed yet; no key can be read or written"
+	case len(d.RegionsCutOff) > 0:
+		return "region " + strings.Join(d.RegionsCutOff, " is cut off, and region ") + " is cut off; " + service
 	case len(down) == 1:
 		return down[0] + " is down; " + service
 	case len(down) > maxNamed:
@@ -109,15 +121,24 @@ func (v *Cluster) summary(d *HealthDoc) string {
 		return "some nodes cannot reach each other; " + service
 	case len(d.Limitations) > 0:
 		return "some nodes refuse a part of their work; " + service
+	case slices.ContainsFunc(d.Links, LinkDoc.Interrupted):
+		return "a link with another cluster is interrupted; " + service
 	}
 	return service
+}
+
+func (v *Cluster) regionsCutOff() []string {
+	up := v.NamesOf(func(n *Node) bool { return n.Down() == "" })
+	return v.Topology.CutOff(func(n *topology.Node) bool { return !slices.Contains(up, n.Name) })
 }
 
 // addNode adds the problems of a node.
 func (d *HealthDoc) addNode(n *Node, s topology.Availability) {
 	if s.Down != "" {
 		d.NodesDown = append(d.NodesDown, display.Object{"node", n.Name, "reason", s.Down})
-		d.down = append(d.down, fmt.Sprintf("node %s is down: %s", n.Name, s.Down))
+		if !slices.Contains(d.RegionsCutOff, n.Region) {
+			d.down = append(d.down, fmt.Sprintf("node %s is down: %s", n.Name, s.Down))
+		}
 		return
 	}
 	if why := n.Status.GetClockProblem(); why != "" { // it may still coordinate requests
@@ -166,7 +187,7 @@ func (d *HealthDoc) Write(w io.Writer, forPeople bool) {
 	display.Lines(w, slices.Concat([]string{first}, d.down, d.remarks, namespaces, d.Advice()))
 }
 
-// Remarks says what is wrong with nodes that are up.
+// Remarks says what is wrong with nodes that are up, and how the links are.
 func (d *HealthDoc) Remarks() []string { return d.remarks }
 
 // served says which namespaces meet their quorums.
@@ -190,6 +211,9 @@ func (d *HealthDoc) Advice() []string {
 			"kvctl ring plan shows the moves that correct this",
 			ns.SharingZones, display.Plural(ns.Vnodes, "vnode"))}
 	})
+	if d.MisplacedSlots > 0 {
+		out = append(out, topology.MisplacedText(d.MisplacedSlots))
+	}
 	if len(d.Spares) > 0 {
 		how := "to change that: kvctl ring apply --add " + strings.Join(d.Spares, ",")
 		if d.joins {

@@ -33,12 +33,12 @@ func NamespaceHealth(t *topology.Topology, availability *topology.ServiceEvaluat
 	for i := range t.Namespaces {
 		ns := &t.Namespaces[i]
 		if _, ok := crowded[ns.N]; !ok {
-			crowded[ns.N] = placement.Crowded(placement.Of(t), placement.Members(t), ns.N)
+			crowded[ns.N] = placement.CrowdedIn(ns.Layout, placement.Of(t), placement.Members(t), ns.N)
 		}
 		s := availability.Service(ns)
 		docs = append(docs, NamespaceHealthDoc{
 			Name: ns.Name, Vnodes: len(t.Ring), NotWritable: s.NotWritable, NotReadable: s.NotReadable, HeldUp: s.HeldUp,
-			SharingZones: crowded[ns.N], N: ns.N, W: ns.Writes(quorum.Spec{})[0].Need, R: ns.R.Need(ns.N),
+			SharingZones: crowded[ns.N], N: ns.N, W: ns.Writes(quorum.Spec{})[0].Need, R: ns.Need(ns.R),
 			fewestWriting: s.FewestWriting, mends: ns.ReadRepair == topology.RepairBlocking,
 		})
 	}

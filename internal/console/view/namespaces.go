@@ -24,6 +24,9 @@ func SettingsLike(ns *topologyv1.Namespace) *adminv1.NamespaceSettings {
 	}
 	if !ns.GetConditional() { // otherwise they cannot be chosen
 		s.WriteQuorum, s.ReadQuorum = &ns.WriteQuorum, &ns.ReadQuorum
+		if placed, err := topology.NamespaceFromProto(ns); err == nil && placed.Placed() {
+			s.WriteQuorum, s.ReadQuorum = new(placed.W.String()), new(placed.R.String())
+		}
 	}
 	if r := ns.GetReporting(); r.GetCopies() > 0 {
 		s.ReportingPolicy, s.ReportingCopies, s.ReportingTimeoutMs = &r.Policy, &r.Copies, &r.TimeoutMs
@@ -37,7 +40,7 @@ func NamespaceDocs(t *topology.Topology) []display.Object {
 
 func NamespaceDoc(ns *topology.Namespace) display.Object {
 	return display.Object{
-		"name", ns.Name, "id", ns.ID, "n", ns.N, "w", ns.W.String(), "r", ns.R.String(), "w_needs", ns.W.Need(ns.N), "r_needs", ns.R.Need(ns.N),
+		"name", ns.Name, "id", ns.ID, "n", ns.N, "w", ns.W.String(), "r", ns.R.String(), "w_needs", ns.Need(ns.W), "r_needs", ns.Need(ns.R),
 		"strength", ns.Strength().String(), "read_repair", ns.ReadRepair.String(), "repair_chance", ns.RepairChance,
 		"hints", ns.Hints, "ttl_ms", ns.TTL.Milliseconds(), "changed_epoch", ns.ChangedEpoch,
 		// While N, or W and R, change, writes need these as well.
@@ -55,7 +58,7 @@ func ReadsText(ns *topology.Namespace) string {
 	if ns.Conditional {
 		return "linearizable"
 	}
-	return ns.Strength().String()
+	return ns.StrengthText()
 }
 
 func WriteNamespaces(w io.Writer, all []topology.Namespace) {

@@ -14,7 +14,7 @@ func (v *Cluster) NodeDoc(n *Node) display.Object {
 		since = display.TimeDoc(n.sinceMs)
 	}
 	return display.Object{
-		"name", n.Name, "incarnation", n.Incarnation, "role", n.Role.String(), "zone", n.Zone, "address", n.Address,
+		"name", n.Name, "incarnation", n.Incarnation, "role", n.Role.String(), "zone", n.Zone, "region,omitempty", n.Region, "address", n.Address,
 		"admin_address", n.AdminAddress, "slots", v.Slots[n.Incarnation],
 		"drained", v.Drained(n.Incarnation), // it is given no data until somebody asks for it; only orchestrators know
 		"state", topology.StateText(n.Status.GetState()), "state_reason", n.Status.GetReason(),

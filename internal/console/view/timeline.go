@@ -78,10 +78,17 @@ func (t Timeline) Facts() []string {
 	if r.Version.IsZero() {
 		version = "none"
 	}
+	strength := strengthLine(t.kind, r.Strength)
+	if r.StrongIn != "" {
+		strength = fmt.Sprintf("strong in %s, eventual elsewhere", r.StrongIn)
+	}
+	if r.Regions != "" {
+		verb += ", in " + display.Enumeration(strings.Split(r.Regions, ","), "and")
+	}
 	return []string{
 		"quorum", fmt.Sprintf("%s=%d of N=%d: the answer was sent as soon as %s %s", letter, r.Needed, r.N, display.Plural(r.Needed, "replica"), verb),
 		others, fate,
-		"strength", strengthLine(t.kind, r.Strength),
+		"strength", strength,
 		"version", fmt.Sprintf("%s, in vnode %d, epoch %d", version, r.Vnode, r.Epoch),
 	}
 }

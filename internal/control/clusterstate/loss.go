@@ -77,6 +77,7 @@ func (d *draft) acceptLoss(m *topologyv1.AcceptLoss, atMillis int64) error {
 			t.Ring[i] = topology.Vnode{Slots: t.Ring[i].Slots, ChangedEpoch: t.Epoch, Copies: t.Ring[i].Copies}
 		}
 	}
+	d.renewTerms()
 	d.Losses = append(d.Losses, l)
 	if extra := len(d.Losses) - maxLosses; extra > 0 {
 		d.Losses = slices.Delete(d.Losses, 0, extra)

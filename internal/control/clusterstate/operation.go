@@ -216,7 +216,7 @@ func (d *draft) startOperation(pb *topologyv1.StartOperation, atMillis int64) er
 			return topology.Refuse(topology.Invalid, "NOTHING_TO_DO", "the operation changes neither N nor W nor R of a namespace")
 		}
 		for _, q := range []quorum.Spec{op.TargetW, op.TargetR} {
-			if err := q.Check(ns.N); err != nil {
+			if err := ns.Layout.Check(q, ns.N); err != nil {
 				return topology.Refuse(topology.Invalid, "QUORUM_ABOVE_N", err.Error(), "n", ns.N)
 			}
 		}
@@ -250,6 +250,7 @@ func checkMoves(t *topology.Topology, moves []Move) (after [][]uint64, _ error) 
 	for i := range t.Ring {
 		after = append(after, topology.Convert(t.Ring[i].Slots, func(s topology.Slot) uint64 { return cmp.Or(s.Incoming, s.Node) }))
 	}
+	layout := t.Settings.Layout()
 	for _, m := range moves {
 		bad := func(format string, args ...any) error {
 			return topology.Refuse(topology.Invalid, "BAD_MOVE", fmt.Sprintf("vnode %d slot %d: ", m.Vnode, m.Slot)+fmt.Sprintf(format, args...), "vnode", m.Vnode)
@@ -263,6 +264,8 @@ func checkMoves(t *topology.Topology, moves []Move) (after [][]uint64, _ error) 
 			return nil, bad("the slot is on %s, not on %s", t.NodeName(nodes[m.Slot]), t.NodeName(m.From))
 		case to == nil || to.Role != topology.Data:
 			return nil, bad("%s is not a data node", t.NodeName(m.To))
+		case leavesRegion(t, layout, m):
+			return nil, bad("the slot belongs to region %s, and %s does not", layout.RegionOf(m.Slot), to.Name)
 		case t.Resolve(to.Name).Incarnation != m.To: // its slots go to the new directory
 			return nil, bad("#%d has replaced %s, #%d", t.Resolve(to.Name).Incarnation, to.Name, to.Incarnation)
 		}

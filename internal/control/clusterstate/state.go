@@ -105,6 +105,7 @@ func (s *State) Apply(cmd *topologyv1.Command) (*State, Result, error) {
 	if level := topology.Level(cmd.GetLevel()); level > next.Topology.Level {
 		next.Topology.Level, d.changed = level, true
 	}
+	d.followLayout()
 	if !d.changed {
 		next.Topology.Epoch = s.Topology.Epoch
 	}
@@ -253,6 +254,9 @@ func (d *draft) mutate(m *topologyv1.Mutation, change *topologyv1.Change) error 
 	case *topologyv1.Mutation_SetOrchestrators:
 		d.setOrchestrators(m.SetOrchestrators)
 		return nil
+	case *topologyv1.Mutation_SetLinks:
+		d.setLinks(m.SetLinks)
+		return nil
 	case *topologyv1.Mutation_SetVnodes:
 		return d.setVnodes(m.SetVnodes)
 	case *topologyv1.Mutation_SetCopies:
@@ -294,6 +298,9 @@ func (d *draft) register(r *topologyv1.Register) error {
 	}
 	if err := topology.CheckName("zone", n.Zone); err != nil {
 		return topology.Refuse(topology.Invalid, "BAD_NAME", err.Error(), "name", n.Zone)
+	}
+	if err := d.checkRegion(&n); err != nil {
+		return err
 	}
 	i := slices.IndexFunc(d.Topology.Nodes, func(o topology.Node) bool { return o.DataID == n.DataID })
 	if i < 0 {

@@ -364,6 +364,7 @@ func TestStateSurvivesItsEncoding(t *testing.T) {
 	}
 	opts := cmp.Options{
 		cmp.AllowUnexported(quorum.Spec{}, partition.Rule{}),
+		cmp.Comparer(func(a, b quorum.Layout) bool { return a == b }),
 		cmpopts.IgnoreUnexported(clusterstate.State{}, topology.Topology{}, topology.Vnode{}),
 	}
 	if diff := cmp.Diff(c.state, back, opts); diff != "" {

@@ -22,6 +22,7 @@ import (
 type nodeConfig struct {
 	Name          string   `yaml:"name"`
 	Zone          string   `yaml:"zone"`
+	Region        string   `yaml:"region,omitempty"`
 	Role          string   `yaml:"role,omitempty"`
 	DataDir       string   `yaml:"data_dir"`
 	Orchestrators []string `yaml:"orchestrators"`
@@ -83,6 +84,7 @@ type bootstrap struct {
 	AutoScalingGroup *autoScalingGroup `yaml:"auto_scaling_group,omitempty"`
 	Redis            *redis            `yaml:"redis,omitempty"`
 	Access           string            `yaml:"access,omitempty"`
+	Regions          string            `yaml:"regions,omitempty"`
 }
 
 type redis struct {
@@ -158,6 +160,7 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 			ElectionTimeout: devElectionTimeout,
 			TLS:             s.tls, AdminTLS: s.adminTLS, GossipKey: s.gossipKey,
 		}
+		c.Bootstrap.Regions = st.Settings.layout()
 		if name := st.Settings.Database0; name != "" {
 			c.Bootstrap.Redis = &redis{name}
 		}
@@ -175,7 +178,7 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 		role = "" // the default
 	}
 	c := nodeConfig{
-		Name: m.Name, Zone: m.Zone, Role: role, DataDir: dataDir(dir, m.Name), Orchestrators: orchestrators,
+		Name: m.Name, Zone: m.Zone, Region: st.Settings.regionOf(m), Role: role, DataDir: dataDir(dir, m.Name), Orchestrators: orchestrators,
 		Listen: m.clientAddr(), AdminListen: m.adminAddr(), GossipListen: m.gossipAddr(), RedisListen: m.gatewayAddr(redisPort), HTTPListen: m.gatewayAddr(httpPort),
 		CPULimit: st.Settings.allowance(runtime.NumCPU()), TLS: s.tls, AdminTLS: s.adminTLS, GossipKey: s.gossipKey,
 	}

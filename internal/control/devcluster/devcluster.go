@@ -211,6 +211,9 @@ func (c *Cluster) Describe() (string, error) {
 		}
 	}
 	out := fmt.Sprintf("%s, %s, %s, port %d", count(nodes, "node"), count(s.Orchestrators, "orchestrator"), count(s.Zones, "zone"), s.Port)
+	if s.Regions != "" {
+		out += ", regions " + s.Regions
+	}
 	if s.Reporting > 0 {
 		out += ", " + count(s.Reporting, "reporting node")
 	}

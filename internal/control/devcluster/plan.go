@@ -61,6 +61,12 @@ type Settings struct {
 	// Listen is the host on which data nodes listen for clients and for admin HTTP. Default Host. Containers use
 	// another one, because their ports are published one by one.
 	Listen string `json:"listen,omitempty"`
+	// Regions are those that the nodes are spread over, separated by commas. Zones then counts the zones of each.
+	Regions string `json:"regions,omitempty"`
+	// Link is set in both clusters of a linked pair. The caller links them.
+	Link bool `json:"link,omitempty"`
+	// Delay is the time of a round trip between two regions, or to the linked cluster.
+	Delay time.Duration `json:"delay,omitempty"`
 }
 
 // DefaultZones returns the number of zones for a number of nodes.
@@ -94,7 +100,7 @@ func (s Settings) Validate() error {
 	if len(errs) == 0 && (lowest < 1 || highest > 65535) {
 		bad("--port %d: the cluster would need the ports %d to %d, but only 1 to 65535 exist", s.Port, lowest, highest)
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, s.validateRegions())...)
 }
 
 // members returns the processes of a new cluster, orchestrators first.
@@ -122,8 +128,13 @@ func (s Settings) node(i int, zone string) member {
 	return member{Name: fmt.Sprintf("node%d", i), Role: RoleData, Zone: zone, Port: s.Port + portStride*(i-1)}
 }
 
-// zone returns the zone of node i. The zones take turns.
-func (s Settings) zone(i int) string { return fmt.Sprintf("z%d", (i-1)%s.Zones+1) }
+// zone returns the zone of node i. The regions take turns, and so do the zones.
+func (s Settings) zone(i int) string {
+	if regions := s.RegionNames(); len(regions) > 0 {
+		return fmt.Sprintf("%s.z%d", regions[(i-1)%len(regions)], (i-1)/len(regions)%s.Zones+1)
+	}
+	return fmt.Sprintf("z%d", (i-1)%s.Zones+1)
+}
 
 // nextNode returns the node with the lowest free number, for data or for reports. Without a zone, the zones take turns.
 func (s Settings) nextNode(members []member, zone string, reporting bool) (member, error) {
@@ -142,6 +153,9 @@ func (s Settings) nextNode(members []member, zone string, reporting bool) (membe
 		return member{}, fmt.Errorf("--zone: %w", err)
 	}
 	m := node(i, zone)
+	if s.Regions != "" && !slices.Contains(s.RegionNames(), s.regionOf(m)) {
+		return member{}, fmt.Errorf("--zone %s: want a zone of a region, such as %s", zone, s.zone(1))
+	}
 	if i > most || m.Port+portsPerNode-1 > 65535 || m.Port < 1024 {
 		return member{}, fmt.Errorf("%s is not possible: a development cluster has at most %d nodes and %d reporting nodes, and ports from 1024 to 65535", m.Name, MaxNodes, MaxReporting)
 	}

@@ -49,6 +49,9 @@ func (c *Cluster) Start(ctx context.Context, names ...string) (started []string,
 	if err := checkPorts(members); err != nil {
 		return nil, err
 	}
+	if err := st.writeNetwork(c.dir); err != nil {
+		return nil, err
+	}
 	binDir, err := filepath.Abs(c.opts.BinDir)
 	if err != nil {
 		return nil, err
@@ -115,7 +118,7 @@ func (c *Cluster) spawn(p *process, binary string) error {
 	}
 	cmd := exec.Command(binary, args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = c.dir, log, log
-	cmd.Env = childEnviron(c.opts.Environ)
+	cmd.Env = append(childEnviron(c.opts.Environ), c.Settings().networkEnviron(c.dir, p.member)...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("cannot start %s: %w", p.Name, err)

@@ -34,6 +34,8 @@ type state struct {
 	Processes []process `json:"processes"`
 	// PlaygroundCreated is set once the playground has existed, so that it does not come back after it was dropped.
 	PlaygroundCreated bool `json:"playground_created,omitempty"`
+	// Cut are the regions that are cut off.
+	Cut []string `json:"cut,omitempty"`
 }
 
 // process is a member, with the process that was last started for it.

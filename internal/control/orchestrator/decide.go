@@ -87,7 +87,7 @@ func founders(t *topology.Topology, healthy func(incarnation uint64) bool) []*to
 // formRing returns the command that assigns slots to the founding nodes and creates the first
 // namespaces.
 func formRing(t *topology.Topology, nodes []*topology.Node) (*topologyv1.Command, error) {
-	n := min(topology.DefaultN, t.FoundingNodes, len(nodes))
+	n := min(cmp.Or(t.Settings.Layout().Width(), topology.DefaultN), t.FoundingNodes, len(nodes))
 	ring, err := widen(t, topology.Convert(nodes, placement.NodeOf), n)
 	if err != nil {
 		return nil, err
@@ -102,9 +102,9 @@ func formRing(t *topology.Topology, nodes []*topology.Node) (*topologyv1.Command
 // widen returns a ring whose vnodes have at least width slots on the given nodes. New slots are
 // stable at once: no namespace has used them, so they lack no records.
 func widen(t *topology.Topology, nodes []placement.Node, width int) (*topologyv1.SetRing, error) {
-	wide, err := placement.Widen(placement.Of(t), int(t.Vnodes), nodes, width)
+	wide, err := placement.WidenRing(t, placement.Of(t), nodes, width)
 	if err != nil {
-		return nil, err
+		return nil, topology.Refuse(topology.Precondition, "N_ABOVE_NODES", err.Error(), "n", width)
 	}
 	ring := make([]topology.Vnode, t.Vnodes)
 	for v := range ring {
@@ -163,6 +163,11 @@ func updateNamespace(t *topology.Topology, name string, set topology.NamespaceSe
 	ns, wanted, warnings, err := t.ChangedNamespace(name, set, allowEventual)
 	if err != nil {
 		return nil, nil, err
+	}
+	if t.Settings.Regions != "" && wanted.N > len(t.Ring[0].Slots) { // a region may have too few nodes
+		if _, err := widen(t, placement.Members(t), wanted.N); err != nil {
+			return nil, nil, err
+		}
 	}
 	changes := wanted.ChangesFrom(t.Namespace(name))
 	if wanted.N != ns.N {

@@ -63,6 +63,8 @@ func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, c
 		what = "feeds need"
 	case topology.LevelPartitions:
 		what = "partitions need"
+	case topology.LevelRegions:
+		what = "links and regions need"
 	}
 	return c.allSupport(what, func(s processStatus) bool { return s.GetLevel() >= cmd.GetLevel() })
 }

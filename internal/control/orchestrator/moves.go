@@ -154,7 +154,7 @@ func barrier(t *topology.Topology, vnode uint32, slot int, endpoint uint64, v vi
 	}
 	for _, ns := range t.Widths() {
 		if slot < ns.Wide() {
-			if why := quorumsApplied(t, ns, vnode, epoch, majority, v); why != "" {
+			if why := quorumsApplied(t, ns, vnode, 1<<slot, epoch, majority, v); why != "" {
 				return why
 			}
 		}
@@ -165,25 +165,31 @@ func barrier(t *topology.Topology, vnode uint32, slot int, endpoint uint64, v vi
 func majority(n int) int { return quorum.Majority.Need(n) }
 
 // quorumsApplied returns the reason why too few slots of a namespace's vnode have applied an epoch,
-// or "". N−q+1 slots must have, and while N changes, that holds for both numbers of slots.
-func quorumsApplied(t *topology.Topology, ns *topology.Namespace, vnode uint32, epoch uint64, q func(n int) int, v view) string {
-	for _, n := range []int{ns.N, ns.AlsoN} {
-		if n == 0 {
-			continue
-		}
-		have, want := 0, n-q(n)+1
-		for j, s := range t.Slots(vnode, n) {
-			slot := t.Ring[vnode].Slots[j]
-			old := slot.Phase != topology.WriteNewReadNone || t.Node(slot.Node) != nil && hasApplied(t, slot.Node, epoch, v)
-			if old && hasApplied(t, s.Write[0], epoch, v) && hasApplied(t, s.Write[1], epoch, v) {
-				have++
-			}
-		}
-		if have < want {
-			return fmt.Sprintf("%d replicas of namespace %s have applied epoch %s, and %d must have", have, ns.Name, topology.EpochString(epoch), want)
+// or "". N−q+1 slots must have, and while N changes, that holds for both numbers of slots. If its
+// quorums have places, it also holds within each region that has one of the changing slots.
+func quorumsApplied(t *topology.Topology, ns *topology.Namespace, vnode uint32, changing quorum.Set, epoch uint64, q func(n int) int, v view) string {
+	applied := quorum.First(ns.Wide()).Where(func(j int) bool {
+		slot, s := t.Ring[vnode].Slots[j], t.Slots(vnode, ns.Wide())[j]
+		old := slot.Phase != topology.WriteNewReadNone || t.Node(slot.Node) != nil && hasApplied(t, slot.Node, epoch, v)
+		return old && hasApplied(t, s.Write[0], epoch, v) && hasApplied(t, s.Write[1], epoch, v)
+	})
+	why := ""
+	check := func(slots quorum.Set, where string) {
+		if have, want := (applied & slots).Len(), slots.Len()-q(slots.Len())+1; have < want && why == "" {
+			why = fmt.Sprintf("%d replicas of namespace %s%s have applied epoch %s, and %d must have", have, ns.Name, where, topology.EpochString(epoch), want)
 		}
 	}
-	return ""
+	for _, n := range []int{ns.N, cmp.Or(ns.AlsoN, ns.N)} {
+		check(quorum.First(n), "")
+		for region, slots := range ns.Layout.Regions(n) {
+			// The only slot of a region could never be replaced if it had to apply the change.
+			exempt := slots.Len() == 1 && (changing == slots || slots.Where(func(j int) bool { return v.dead(t, t.Ring[vnode].Slots[j].Node) }) != 0)
+			if ns.Placed() && slots&changing != 0 && !exempt && !mutant.On("barrier-over-all-regions") {
+				check(slots, " in region "+region)
+			}
+		}
+	}
+	return why
 }
 
 // allApplied returns which live node has not applied an epoch, or "".

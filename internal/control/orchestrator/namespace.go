@@ -93,7 +93,7 @@ func namespaceBarrier(t *topology.Topology, ns *topology.Namespace, op *clusters
 		return why
 	}
 	for i := range t.Ring {
-		if why := quorumsApplied(t, ns, uint32(i), ns.ChangedEpoch, q, v); why != "" {
+		if why := quorumsApplied(t, ns, uint32(i), quorum.First(ns.Wide()), ns.ChangedEpoch, q, v); why != "" {
 			return why
 		}
 	}

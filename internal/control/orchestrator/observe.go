@@ -116,10 +116,14 @@ func (v view) knows(t *topology.Topology) bool {
 // seem to be dead, the network or an overload is the more likely cause, and replacing nodes would
 // make it worse.
 func frozen(t *topology.Topology, v view) string {
+	silent := func(n *topology.Node) bool { return v.unhealthy(n.Incarnation) && n.LostEpoch == 0 }
+	if cut := t.CutOff(silent); len(cut) > 0 && !mutant.On("cut-region-replaced") {
+		return fmt.Sprintf("region %s is cut off: no node is replaced, launched, ended or drained, and nothing rebalanced, until it is back", strings.Join(cut, ", "))
+	}
 	members := t.Members()
 	var suspects []string
 	for _, n := range members {
-		if v.unhealthy(n.Incarnation) && n.LostEpoch == 0 { // people gave up the others, so they are really dead
+		if silent(n) { // people gave up the others, so they are really dead
 			suspects = append(suspects, n.Name)
 		}
 	}

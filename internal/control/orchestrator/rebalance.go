@@ -125,7 +125,7 @@ func rebalance(s *clusterstate.State, v view) *topologyv1.Command {
 		if held != nil {
 			slots = bytes
 		}
-		return slots.MaxOverMean - 1, placement.Crowded(a, nodes, placement.Uses(t)...)
+		return slots.MaxOverMean - 1, placement.CrowdedIn(t.Settings.Layout(), a, nodes, placement.Uses(t)...)
 	}
 	before, crowded := measure(current)
 	if before < r.Threshold && crowded == 0 {

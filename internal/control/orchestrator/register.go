@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -49,6 +50,10 @@ func (s controlService) RegisterNode(ctx context.Context, r *adminv1.RegisterNod
 			return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 				"node %s is of an older version that does not understand all that the cluster uses: upgrade it", r.GetName())
 		}
+		// Provisioners know only zones.
+		if n.Region = r.GetRegion(); t.Settings.Regions != "" {
+			n.Region = cmp.Or(n.Region, t.RegionOfZone(n.Zone))
+		}
 		if err := launchedOnce(state, n, s.o.cfg.Seams.WallClock(), s.o.cfg.Provision.LaunchTimeout); err != nil {
 			return nil, err
 		}
@@ -65,10 +70,14 @@ func (s controlService) RegisterNode(ctx context.Context, r *adminv1.RegisterNod
 		if err := nameFree(t, n, health); err != nil {
 			return nil, err
 		}
-		return command(t, "node", r.GetName(), registration(t, n),
+		cmd := command(t, "node", r.GetName(), registration(t, n),
 			&topologyv1.Mutation{Kind: &topologyv1.Mutation_Register{Register: &topologyv1.Register{
 				Node: n, Boot: r.GetBoot(), BootId: r.GetBootId(),
-			}}}), nil
+			}}})
+		if n.Region != "" { // older orchestrators would not store it
+			cmd.Level = uint32(topology.LevelRegions)
+		}
+		return cmd, nil
 	})
 	if err != nil {
 		return nil, err

@@ -151,7 +151,7 @@ func spareFor(s *clusterstate.State, d *topology.Node, v view) *topology.Node {
 		}
 		return 2
 	}
-	all := spares(s.Topology, v)
+	all := slices.DeleteFunc(spares(s.Topology, v), func(n *topology.Node) bool { return !mayTakeOver(s.Topology, n, d) })
 	if len(all) == 0 {
 		return nil
 	}
@@ -162,18 +162,23 @@ func spareFor(s *clusterstate.State, d *topology.Node, v view) *topology.Node {
 	return best
 }
 
+// mayTakeOver reports whether all slots of a node would be in their regions on another one.
+func mayTakeOver(t *topology.Topology, n, from *topology.Node) bool {
+	return t.Settings.Regions == "" || n.Region == from.Region && !t.LayoutInUse().IsZero()
+}
+
 // sharesZone reports whether a spare of another zone would put two replicas into one zone although the
 // surviving nodes can keep them in separate zones.
 func sharesZone(t *topology.Topology, d, spare *topology.Node, v view) bool {
 	zone := map[uint64]string{}
 	for i := range t.Nodes {
-		zone[t.Nodes[i].Incarnation] = t.Nodes[i].Zone
+		zone[t.Nodes[i].Incarnation] = t.Nodes[i].Where()
 	}
 	for _, slots := range placement.Substitute(placement.Of(t), d.Incarnation, spare.Incarnation) {
 		if !slices.Contains(slots, spare.Incarnation) {
 			continue
 		}
-		if slices.ContainsFunc(slots, func(n uint64) bool { return n != spare.Incarnation && zone[n] == spare.Zone }) {
+		if slices.ContainsFunc(slots, func(n uint64) bool { return n != spare.Incarnation && zone[n] == spare.Where() }) {
 			_, err := placement.Place(t, placement.StrategyEven, survivors(t, v), nil)
 			return err == nil
 		}

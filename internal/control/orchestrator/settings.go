@@ -81,6 +81,9 @@ func updateSettings(s *clusterstate.State, r *adminv1.UpdateSettingsRequest) (se
 	if u.warnings, err = t.CheckSettings(next); err != nil {
 		return u, badSettings(err)
 	}
+	if next.Regions != t.Settings.Regions && changing(s) {
+		return u, kverror.Errorf(codes.FailedPrecondition, "RING_CHANGING", "regions cannot change during an operation: see kvctl operation ls")
+	}
 	what := topology.DescribeChanges(topology.DiffSettings(t.Settings, next))
 	u.after = u.before
 	mutations, version := clusterstate.SettingsMutations(t.Settings, next)

@@ -60,7 +60,7 @@ func newBalancer(current Assignment, nodes []Node, uses []int) (*balancer, error
 		}
 	}
 	if width > len(nodes) {
-		return nil, &TooFewNodesError{width, len(nodes)}
+		return nil, &TooFewNodesError{Slots: width, Nodes: len(nodes)}
 	}
 	e.moves = make([]int, len(e.slots))
 	for _, slots := range e.slots {

@@ -14,12 +14,12 @@ import (
 
 // Node is a node as placement sees it.
 type Node struct {
-	ID   uint64
-	Zone string
+	ID           uint64
+	Zone, Region string
 }
 
 // NodeOf returns a registered node as placement sees it.
-func NodeOf(n *topology.Node) Node { return Node{n.Incarnation, n.Zone} }
+func NodeOf(n *topology.Node) Node { return Node{n.Incarnation, n.Zone, n.Region} }
 
 // Members returns the nodes that have slots.
 func Members(t *topology.Topology) []Node { return topology.Convert(t.Members(), NodeOf) }
@@ -42,9 +42,15 @@ func Uses(t *topology.Topology) []int {
 }
 
 // TooFewNodesError is returned when a vnode would need one node twice.
-type TooFewNodesError struct{ Slots, Nodes int }
+type TooFewNodesError struct {
+	Slots, Nodes int
+	Region       string
+}
 
 func (e *TooFewNodesError) Error() string {
+	if e.Region != "" {
+		return fmt.Sprintf("vnodes have %d slots in region %s, which need as many nodes there, and it has %d", e.Slots, e.Region, e.Nodes)
+	}
 	return fmt.Sprintf("vnodes have %d slots, which need as many nodes, and there are %d", e.Slots, e.Nodes)
 }
 
@@ -59,13 +65,16 @@ const (
 // Place assigns all slots of a ring to some nodes by a strategy. StrategyWeighted is
 // StrategyEven where held is nil.
 func Place(t *topology.Topology, strategy string, nodes []Node, held Holdings) (Assignment, error) {
-	switch {
-	case strategy == StrategySplit:
-		return Split(Of(t), nodes, Uses(t))
-	case strategy == StrategyWeighted && held != nil:
-		return Weighted(Of(t), nodes, Uses(t), held)
-	}
-	return Even(Of(t), nodes, Uses(t))
+	return byRegion(t, Of(t), nodes, len(t.Ring[0].Slots), func(r region) (Assignment, error) {
+		uses, held := r.uses(Uses(t), held)
+		switch {
+		case strategy == StrategySplit:
+			return Split(r.current, r.nodes, uses)
+		case strategy == StrategyWeighted && held != nil:
+			return Weighted(r.current, r.nodes, uses, held)
+		}
+		return Even(r.current, r.nodes, uses)
+	})
 }
 
 // Substitute returns an assignment in which one node has the slots of another.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -46,13 +47,15 @@ type Plan struct {
 	Bytes *uint64
 	Takes time.Duration
 
-	size func(clusterstate.Move) uint64
+	size   func(clusterstate.Move) uint64
+	layout quorum.Layout
 }
 
 // PlannedNode is what a node has before and after a plan.
 type PlannedNode struct {
-	Name string `json:"node"`
-	Zone string `json:"zone"`
+	Name   string `json:"node"`
+	Zone   string `json:"zone"`
+	Region string `json:"region,omitempty"`
 	// Exists is false for a node that is still to be started.
 	Exists bool `json:"exists"`
 	Before int  `json:"slots_before"`
@@ -137,7 +140,7 @@ func PlanReplicas(t *topology.Topology, ns *topology.Namespace, n int, held Hold
 	next := slices.Clone(current)
 	for w := len(current[0]) + 1; w <= width; w++ {
 		var err error
-		if next, err = Widen(next, len(next), Members(t), w); err != nil {
+		if next, err = WidenRing(t, next, Members(t), w); err != nil {
 			return nil, err
 		}
 	}
@@ -175,7 +178,7 @@ func (c *Change) nodes(t *topology.Topology) (out []PlannedNode, _ error) {
 		if last = n.Incarnation; n.Role != topology.Data {
 			continue // it has no slots
 		}
-		s := PlannedNode{Name: n.Name, Zone: n.Zone, Exists: true, ID: n.Incarnation, member: has[n.Incarnation]}
+		s := PlannedNode{Name: n.Name, Zone: n.Zone, Region: n.Region, Exists: true, ID: n.Incarnation, member: has[n.Incarnation]}
 		if slices.Contains(c.Remove, s.ID) {
 			if !s.member && (!c.Leave || c.Strategy == StrategyReplace) {
 				return nil, fmt.Errorf("%s has no slots: there is nothing to remove", s.Name)
@@ -212,16 +215,16 @@ func (c *Change) nodes(t *topology.Topology) (out []PlannedNode, _ error) {
 			zone = slices.MinFunc(slices.Sorted(maps.Keys(zones)), func(a, b string) int { return zones[a] - zones[b] })
 		}
 		zones[zone]++
-		out = append(out, PlannedNode{Name: fmt.Sprint("new", i+1), Zone: zone, ID: last + uint64(i) + 1, member: true})
+		out = append(out, PlannedNode{Name: fmt.Sprint("new", i+1), Zone: zone, Region: t.RegionOfZone(zone), ID: last + uint64(i) + 1, member: true})
 	}
 	return out, nil
 }
 
-func (s *PlannedNode) node() Node { return Node{s.ID, s.Zone} }
+func (s *PlannedNode) node() Node { return Node{s.ID, s.Zone, s.Region} }
 
 // newPlan returns a plan with what it makes of some nodes.
 func newPlan(t *topology.Topology, nodes []PlannedNode, current, next Assignment, held Holdings) *Plan {
-	p := &Plan{}
+	p := &Plan{layout: t.Settings.Layout()}
 	was, will := loads(t, current, held), loads(t, next, held)
 	data := &DataEvenness{}
 	for _, n := range nodes {
@@ -261,10 +264,10 @@ func (p *Plan) nodes(which func(PlannedNode) bool) (out []Node) {
 // end.
 func (p *Plan) crowding(current, next Assignment, was, n int) {
 	share := func(a Assignment, nodes []Node, n int) (vnodes, zones int) {
-		if zones = len(newZones(nodes).names); zones < n {
+		if zones = len(newZones(nodes).names); zones < n && p.layout.IsZero() {
 			return len(a), zones
 		}
-		return Crowded(a, nodes, n), zones
+		return CrowdedIn(p.layout, a, nodes, n), zones
 	}
 	c := Crowding{N: n}
 	c.Before, _ = share(current, p.nodes(PlannedNode.had), was)

@@ -22,7 +22,7 @@ const attempts = 8
 // later slots or with others, until the shares are even.
 func Widen(current Assignment, vnodes int, nodes []Node, width int) (Assignment, error) {
 	if width > len(nodes) {
-		return nil, &TooFewNodesError{width, len(nodes)}
+		return nil, &TooFewNodesError{Slots: width, Nodes: len(nodes)}
 	}
 	for attempt := 0; ; attempt++ {
 		out, even, err := widen(current, vnodes, nodes, width, attempt)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"slices"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
@@ -154,4 +155,13 @@ func flag(set bool, bit byte) byte {
 		return bit
 	}
 	return 0
+}
+
+// MadeAt reports whether the content of a row is that of a put or delete at one of some sites.
+func MadeAt(content, sites []byte) bool {
+	in := varint.Reader{Rest: content[min(5, len(content)):]}
+	in.Number()
+	in.Bytes()
+	rec, err := record.Decode(in.Rest)
+	return err == nil && rec.Version.Changed == 0 && slices.Contains(sites, rec.Version.Site())
 }

@@ -30,10 +30,11 @@ const (
 )
 
 // Spec is a quorum as people write it: a count, a percent of N, one, quorum (a
-// majority) or all. The zero Spec is unset and stands for a default.
+// majority) or all. It may have a place: see Layout. The zero Spec is unset and stands for a default.
 type Spec struct {
 	kind  kind
 	value uint8
+	place string
 }
 
 // The named quorums.
@@ -46,7 +47,7 @@ var (
 // Parse reads "2", "40%", "one", "quorum" or "all", in any case; "0.4" and "40 %" are 40%, and
 // "majority" is quorum. The empty string gives the unset Spec. Counts are 1 to MaxN, percents 1 to
 // 100, whole numbers only. A count is written without a point: 1.0 may be meant as one replica or
-// as all of them, and is refused.
+// as all of them, and is refused. A place follows an @: "quorum@local", "2@eu".
 func Parse(s string) (Spec, error) {
 	switch s { // as most requests have it
 	case "":
@@ -59,6 +60,13 @@ func Parse(s string) (Spec, error) {
 		return All, nil
 	}
 	text := strings.ToLower(strings.TrimSpace(s))
+	if size, place, placed := strings.Cut(text, "@"); placed {
+		spec, err := Parse(size)
+		if err == nil && (spec.IsZero() || place != Local && place != Each && CheckRegion(place) != nil) {
+			err = fmt.Errorf("bad quorum %q: want a size and a place, such as quorum@local, quorum@each or 2@eu", s)
+		}
+		return spec.At(place), err
+	}
 	switch text {
 	case "one", "quorum", "all":
 		return Parse(text)
@@ -75,7 +83,7 @@ func Parse(s string) (Spec, error) {
 	if v < 1 || v > MaxN {
 		return Spec{}, fmt.Errorf("bad quorum %q: a count is between 1 and %d, and a percent has a %% sign", s, MaxN)
 	}
-	return Spec{count, uint8(v)}, nil
+	return Spec{kind: count, value: uint8(v)}, nil
 }
 
 // parsePercent reads a percent of given, which is text without spaces around it.
@@ -93,7 +101,7 @@ func parsePercent(given, text string) (Spec, error) {
 	case p < 1 || p > 100:
 		return Spec{}, fmt.Errorf("bad quorum %q: a percent is between 1%% and 100%%", given)
 	}
-	return Spec{percent, uint8(p)}, nil
+	return Spec{kind: percent, value: uint8(p)}, nil
 }
 
 func errNoQuorum(given string) error {
@@ -113,6 +121,9 @@ func (s Spec) Or(def Spec) Spec {
 
 // String writes a quorum as Parse reads it.
 func (s Spec) String() string {
+	if s.place != "" {
+		return s.At("").String() + "@" + s.place
+	}
 	switch s.kind {
 	case count:
 		return strconv.Itoa(int(s.value))
@@ -233,27 +244,22 @@ func LiveSlots(slots []Slot, alive func(node uint64) bool) int {
 }
 
 // Goal asks for Need of the first N slots. With N=0 it asks for nothing.
-type Goal struct{ N, Need int }
+type Goal struct {
+	N, Need int
+	// Parts say where these must be, if the quorum has a place.
+	Parts [MaxRegions]Part
+}
 
-// Goals are two goals, of which the second is empty unless N is changing.
+// Goals are two goals, of which the second is empty unless N or a place is changing.
 type Goals [2]Goal
 
 // Met reports whether slots that have says have what is asked for are enough.
 // REQUIRES: no goal's N is above the number of slots.
 func (g Goals) Met(slots []Slot, have func(slot int) bool) bool {
-	for _, goal := range g {
-		n := 0
-		for i := range slots[:goal.N] {
-			if have(i) {
-				n++
-			}
-		}
-		if n < goal.Need {
-			return false
-		}
-	}
-	return true
+	return g.metBy(First(len(slots)).Where(have))
 }
+
+func (g *Goals) metBy(have Set) bool { return g[0].MetBy(have) && (g[1].N == 0 || g[1].MetBy(have)) }
 
 // Counter counts the slots whose nodes have all acknowledged. Counting slots and
 // not nodes is what makes quorums of neighbouring epochs intersect while a slot
@@ -262,7 +268,7 @@ type Counter struct {
 	slots []Slot
 	// acked has a bit for each of a slot's Write nodes.
 	acked [MaxN]uint8
-	full  [MaxN]bool
+	full  Set
 	goals Goals
 }
 
@@ -291,21 +297,18 @@ func (c *Counter) Ack(node uint64) (reached bool) {
 			}
 		}
 		c.acked[i] = got
-		c.full[i] = got == want && want != 0
+		if got == want && want != 0 {
+			c.full |= 1 << i
+		}
 	}
 	return !before && c.Reached()
 }
 
 // Acked returns how many slots of the first goal have acknowledged.
-func (c *Counter) Acked() int {
-	n := 0
-	for _, full := range c.full[:c.goals[0].N] {
-		if full {
-			n++
-		}
-	}
-	return n
-}
+func (c *Counter) Acked() int { return (c.full & c.goals[0].Counted()).Len() }
+
+// Full returns all slots that have acknowledged.
+func (c *Counter) Full() Set { return c.full }
 
 // Reached reports whether the quorums are reached.
 func (c *Counter) Reached() bool {
@@ -316,5 +319,5 @@ func (c *Counter) Reached() bool {
 		}
 		return acked >= c.goals[0].Need
 	}
-	return c.goals.Met(c.slots, func(slot int) bool { return c.full[slot] })
+	return c.goals.metBy(c.full)
 }

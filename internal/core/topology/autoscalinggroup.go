@@ -41,6 +41,9 @@ func (t *Topology) CheckSettings(s Settings) (warnings []string, err error) {
 			return nil, fmt.Errorf("%s: %w", KeyDatabase0, err)
 		}
 	}
+	if warnings, err = t.checkLayout(s.Layout()); err != nil {
+		return nil, fmt.Errorf("regions: %w", err)
+	}
 	g := s.AutoScalingGroup
 	if s.ReplaceAfter == 0 {
 		warnings = append(warnings, "replace_after is 0s: dead nodes are not replaced")

@@ -27,20 +27,34 @@ func (t *Topology) Unsealed(among func(incarnation uint64) bool) []Shortage {
 }
 
 // Short returns the vnodes of which fewer than N−q+1 voting replicas of a namespace are left: too
-// few to have every write that a majority has acknowledged.
+// few to have every write that a majority has acknowledged. If its quorums have places, that holds for each region.
 func (t *Topology) Short(left func(incarnation uint64) bool) []Shortage {
-	return t.shortages(rebuiltFrom, votingOn(left))
+	return append(t.shortages(rebuiltFrom, votingOn(left)), t.shortInRegions(votingOn(left))...)
 }
 
 // ShortVnodes counts the vnodes that Short returns.
-func (t *Topology) ShortVnodes(left func(incarnation uint64) bool) (count int) {
-	last := -1
-	t.eachShort(rebuiltFrom, votingOn(left), func(vnode, _, _ int) {
-		if vnode != last {
-			count, last = count+1, vnode
+func (t *Topology) ShortVnodes(left func(incarnation uint64) bool) int {
+	short := map[uint32]bool{}
+	t.eachShort(rebuiltFrom, votingOn(left), func(vnode, _, _ int) { short[uint32(vnode)] = true })
+	for _, s := range t.shortInRegions(votingOn(left)) {
+		short[s.Vnode] = true
+	}
+	return len(short)
+}
+
+func (t *Topology) shortInRegions(counts func(quorum.Slot) bool) (out []Shortage) {
+	for i := range t.Namespaces {
+		ns := &t.Namespaces[i]
+		for v := uint32(0); ns.Placed() && int(v) < len(t.Ring); v++ {
+			for _, region := range ns.Layout.Regions(ns.N) {
+				have := region.Where(func(slot int) bool { return counts(t.Slots(v, ns.N)[slot]) }).Len()
+				if need := rebuiltFrom(region.Len()); have < need && region.Len() > 1 {
+					out = append(out, Shortage{v, ns.Name, have, need})
+				}
+			}
 		}
-	})
-	return count
+	}
+	return out
 }
 
 // rebuiltFrom is how many voting replicas are needed to rebuild another one.

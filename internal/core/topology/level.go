@@ -19,10 +19,12 @@ const (
 	LevelFeed
 	// LevelPartitions: namespaces may have a partition rule.
 	LevelPartitions
+	// LevelRegions: namespaces may be linked with other clusters, and slots may have regions.
+	LevelRegions
 )
 
 // Supported is the level of this version.
-const Supported = LevelPartitions
+const Supported = LevelRegions
 
 // Level returns the least level that these settings need.
 func (s Settings) Level() Level {
@@ -32,6 +34,9 @@ func (s Settings) Level() Level {
 	}
 	if s.Backup.Continuous == On {
 		level = max(level, LevelFeed)
+	}
+	if s.Regions != "" {
+		level = max(level, LevelRegions)
 	}
 	return level
 }

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -67,6 +68,8 @@ type Namespace struct {
 	Feed        Feed
 	// Partition says which keys share a vnode. It never changes.
 	Partition partition.Rule
+	// Layout is Topology.LayoutInUse.
+	Layout quorum.Layout
 }
 
 // NChange says whether N grows or shrinks, or that W and R change.
@@ -103,16 +106,18 @@ func (ns *Namespace) Filled(slot int) (filled, keep bool) {
 // Wide returns how many slots of a vnode hold records of the namespace.
 func (ns *Namespace) Wide() int { return max(ns.N, ns.AlsoN) }
 
-// Writes returns how many slots must acknowledge a write with some quorum. The zero quorum stands
-// for the namespace's default.
-func (ns *Namespace) Writes(asked quorum.Spec) quorum.Goals {
-	spec := asked.Or(ns.W)
-	goals := quorum.Goals{{N: ns.N, Need: min(spec.Need(ns.N), ns.N)}}
+// Writes is WritesFrom where the region of the coordinator does not matter.
+func (ns *Namespace) Writes(asked quorum.Spec) quorum.Goals { return ns.WritesFrom("", asked) }
+
+// WritesFrom returns which slots must acknowledge a write with some quorum, at a coordinator in a region. The zero quorum stands for the
+// namespace's default.
+func (ns *Namespace) WritesFrom(region string, asked quorum.Spec) quorum.Goals {
+	goals := quorum.Goals{ns.Goal(asked.Or(ns.W), region)}
 	switch {
-	case ns.AlsoN == ns.N:
-		goals[0].Need = max(goals[0].Need, min(asked.Or(ns.AlsoW).Need(ns.N), ns.N))
+	case ns.AlsoN == ns.N && !ns.Placed():
+		goals[0].Need = max(goals[0].Need, ns.Need(asked.Or(ns.AlsoW)))
 	case ns.AlsoN > 0:
-		goals[1] = quorum.Goal{N: ns.AlsoN, Need: min(spec.Need(ns.AlsoN), ns.AlsoN)}
+		goals[1] = ns.Layout.Goal(asked.Or(ns.AlsoW).Or(ns.W), ns.AlsoN, region)
 	}
 	return goals
 }
@@ -123,7 +128,7 @@ func (ns *Namespace) LeastWrites() int {
 	if ns.AlsoW.IsZero() {
 		return ns.LeastWriteAcks
 	}
-	return min(ns.LeastWriteAcks, ns.W.Need(ns.N))
+	return min(ns.LeastWriteAcks, ns.Need(ns.W))
 }
 
 // validate returns an error that names the first broken rule.
@@ -158,7 +163,7 @@ func (ns *Namespace) validate() error {
 		return fmt.Errorf("namespace %s: W and R are also %q and %q, change %d", ns.Name, ns.AlsoW, ns.AlsoR, ns.Change)
 	}
 	for i, q := range []quorum.Spec{ns.W, ns.R, ns.AlsoW, ns.AlsoR} {
-		if err := q.Check(ns.N); err != nil {
+		if err := ns.Layout.Check(q, ns.N); err != nil {
 			return fmt.Errorf("namespace %s: %s %w", ns.Name, []string{"write", "read"}[i%2], err)
 		}
 	}
@@ -187,7 +192,7 @@ type NamespaceSettings struct {
 	FeedValues *bool
 }
 
-// DefaultN is the default N, if there are enough nodes.
+// DefaultN is the default N, if there are enough nodes and no regions.
 const DefaultN = 3
 
 // NewNamespace checks the settings of a new namespace and returns it, without identifier and epoch,
@@ -202,7 +207,9 @@ func (t *Topology) NewNamespace(name string, set NamespaceSettings) (ns Namespac
 	if !t.Formed() {
 		return ns, nil, errNotFormed(t)
 	}
-	ns = defaultsOf(name, min(DefaultN, len(t.Members())))
+	layout := t.LayoutInUse()
+	ns = defaultsOf(name, min(cmp.Or(layout.Width(), DefaultN), len(t.Members())))
+	ns.Layout = layout
 	ns.Conditional = set.Conditional != nil && *set.Conditional
 	if err := set.applyTo(&ns); err != nil {
 		return ns, nil, err
@@ -210,7 +217,7 @@ func (t *Topology) NewNamespace(name string, set NamespaceSettings) (ns Namespac
 	if err := t.checkNamespace(&ns); err != nil {
 		return ns, nil, err
 	}
-	ns.LeastWriteAcks = ns.W.Need(ns.N)
+	ns.LeastWriteAcks = ns.Need(ns.W)
 	return ns, ns.Warnings(), nil
 }
 
@@ -258,6 +265,9 @@ func (t *Topology) ChangedNamespace(name string, set NamespaceSettings, allowEve
 		return ns, wanted, nil, Refuse(Precondition, "PARTITION_IS_FIXED",
 			fmt.Sprintf("the partition rule of namespace %s cannot change: restore a backup into another namespace with kvctl backup restore --partition", name), "namespace", name)
 	}
+	if err := t.checkLinkedFeed(&wanted); err != nil {
+		return ns, wanted, nil, err
+	}
 	ns = wanted
 	ns.N = old.N
 	for _, s := range []*Namespace{&ns, &wanted} {
@@ -273,7 +283,7 @@ func (t *Topology) ChangedNamespace(name string, set NamespaceSettings, allowEve
 	if n != old.N && old.Strength() == quorum.Strong && wanted.Strength() != quorum.Strong && !allowEventual {
 		return ns, wanted, nil, Refuse(Precondition, "WOULD_WEAKEN_READS",
 			fmt.Sprintf("reads of namespace %s are strong, and would become %s with N=%d, W=%d, R=%d: set W and R to quorum, or allow weaker reads with --allow-eventual",
-				name, wanted.Strength(), n, wanted.W.Need(n), wanted.R.Need(n)), "namespace", name, "n", n)
+				name, wanted.Strength(), n, wanted.Need(wanted.W), wanted.Need(wanted.R)), "namespace", name, "n", n)
 	}
 	if !old.ChangesAtOnce(ns.W, ns.R) {
 		if n != old.N {
@@ -282,7 +292,7 @@ func (t *Topology) ChangedNamespace(name string, set NamespaceSettings, allowEve
 		}
 		ns.W, ns.R = old.W, old.R
 	}
-	ns.LeastWriteAcks = min(old.LeastWriteAcks, ns.W.Need(ns.N))
+	ns.LeastWriteAcks = min(old.LeastWriteAcks, ns.Need(ns.W))
 	return ns, wanted, wanted.Warnings(), nil
 }
 
@@ -308,9 +318,9 @@ func (ns Namespace) StepN(target int) Namespace {
 	default:
 		// If default writes have never needed fewer slots than now, as many slots as they need now
 		// have every acknowledged write.
-		full := ns.LeastWriteAcks >= ns.W.Need(ns.N)
+		full := ns.LeastWriteAcks >= ns.Need(ns.W)
 		ns.N, ns.AlsoN = ns.AlsoN, ns.N
-		need := min(ns.W.Need(ns.N), ns.N)
+		need := ns.Need(ns.W)
 		switch {
 		case full:
 			ns.LeastWriteAcks = need
@@ -325,6 +335,9 @@ func (ns Namespace) StepN(target int) Namespace {
 // need as many slots as before, or reads are eventual before and after.
 func (ns *Namespace) ChangesAtOnce(w, r quorum.Spec) bool {
 	n, other := ns.N, Namespace{N: ns.N, W: w, R: r}
+	if ns.Placed() || other.Placed() {
+		return w == ns.W && r == ns.R
+	}
 	return w.Need(n) == ns.W.Need(n) && r.Need(n) == ns.R.Need(n) || ns.Strength() == quorum.Eventual && other.Strength() == quorum.Eventual
 }
 
@@ -338,13 +351,13 @@ func (ns Namespace) StepQuorums(w, r quorum.Spec) Namespace {
 		ns.AlsoN, ns.AlsoW, ns.AlsoR, ns.Change = ns.N, w, r, Requiring
 		// An acknowledged write is on at least LeastWriteAcks slots. What a read has returned is on
 		// N−R+1 slots, through read repair.
-		least := min(ns.LeastWriteAcks, ns.N-ns.R.Need(ns.N)+1)
-		if next := r.Need(ns.N); least+next <= ns.N && w.Need(ns.N)+next > ns.N {
+		least := min(ns.LeastWriteAcks, ns.N-ns.Need(ns.R)+1)
+		if next := r.Need(ns.N); least+next <= ns.N && w.Need(ns.N)+next > ns.N || ns.Placed() {
 			ns.Change = Leveling
 		}
 	case ns.W == w && ns.R == r:
 		ns.AlsoN, ns.AlsoW, ns.AlsoR, ns.Change = 0, quorum.Spec{}, quorum.Spec{}, 0
-		ns.LeastWriteAcks = min(ns.LeastWriteAcks, ns.W.Need(ns.N))
+		ns.LeastWriteAcks = min(ns.LeastWriteAcks, ns.Need(ns.W))
 	default:
 		ns.W, ns.AlsoW = ns.AlsoW, ns.W
 		ns.R, ns.AlsoR = ns.AlsoR, ns.R
@@ -369,7 +382,7 @@ func (t *Topology) DroppableNamespace(name string) (*Namespace, error) {
 	if name == t.Settings.Database0 {
 		return nil, errIsDatabase0(name)
 	}
-	return ns, nil
+	return ns, t.checkLinksKeepState(name)
 }
 
 // errIsDatabase0 refuses to take a namespace away from clients of Redis.
@@ -431,7 +444,7 @@ func (t *Topology) checkNamespace(ns *Namespace) error {
 			fmt.Sprintf("N=%d needs %d data nodes with slots, and the ring has %d", ns.N, ns.N, nodes), "n", ns.N, "data_nodes", nodes)
 	}
 	for flag, q := range map[string]quorum.Spec{"W": ns.W, "R": ns.R} {
-		if err := q.Check(ns.N); err != nil {
+		if err := ns.Layout.Check(q, ns.N); err != nil {
 			return Refuse(Invalid, "QUORUM_ABOVE_N", flag+": "+err.Error(), "value", q, "n", ns.N, "limit", ns.N)
 		}
 	}
@@ -464,15 +477,16 @@ func (ns *Namespace) Warnings() []string {
 			out = append(out, q.name+": "+w)
 		}
 	}
-	if s := ns.Strength(); s != quorum.Strong {
-		out = append(out, fmt.Sprintf("reads are %s: N=%d, W=%d, R=%d", s, ns.N, ns.W.Need(ns.N), ns.R.Need(ns.N)))
+	if ns.Strength() != quorum.Strong {
+		out = append(out, fmt.Sprintf("reads are %s: N=%d, W=%d, R=%d", ns.StrengthText(), ns.N, ns.Need(ns.W), ns.Need(ns.R)))
 	}
 	return out
 }
 
 // Strength rates the namespace's default reads against its default writes.
 func (ns *Namespace) Strength() quorum.Strength {
-	return quorum.StrengthOf(ns.N, ns.W.Need(ns.N), ns.R.Need(ns.N))
+	everywhere, _ := ns.strengths()
+	return everywhere
 }
 
 // ErrNamespaceNotFound returns the refusal of a request that names a namespace

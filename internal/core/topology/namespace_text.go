@@ -62,6 +62,8 @@ func replicasText(n int) string {
 
 func quorumText(q quorum.Spec, n int) string {
 	switch spec := q.String(); {
+	case q.Place() != "":
+		return spec
 	case q == quorum.Majority:
 		return "a majority"
 	case spec == "all":

@@ -149,7 +149,7 @@ func (x *namespaceIndex) findWidths(was []*Namespace, fresh []int32, fewer bool)
 func widths(found []*Namespace, all []Namespace) []*Namespace {
 	for i := range all {
 		ns := &all[i]
-		if !slices.ContainsFunc(found, func(o *Namespace) bool { return o.N == ns.N && o.AlsoN == ns.AlsoN }) {
+		if !slices.ContainsFunc(found, func(o *Namespace) bool { return o.N == ns.N && o.AlsoN == ns.AlsoN && o.Placed() == ns.Placed() }) {
 			found = append(slices.Clip(found), ns)
 		}
 	}
@@ -162,7 +162,7 @@ const fieldNamespaces = 7
 // Marshal encodes the result of Proto, at less cost if there are many namespaces or users.
 func (t *Topology) Marshal() ([]byte, error) {
 	pb := t.restProto()
-	pb.Ring, pb.Partial = RingProto(t.Ring), t.Partial
+	pb.Ring, pb.Partial, pb.Links = RingProto(t.Ring), t.Partial, Convert(t.Links, Link.Proto)
 	b, err := proto.Marshal(pb)
 	if err != nil {
 		return nil, err
@@ -197,7 +197,7 @@ func (t *Topology) NamespaceByID(id uint32) *Namespace {
 	return nil
 }
 
-// Widths returns one namespace for every pair of N and AlsoN in use. All namespaces with the same
+// Widths returns one namespace for every pair of N and AlsoN in use, with places and without. All namespaces with the same
 // pair use the same slots of a vnode.
 func (t *Topology) Widths() []*Namespace {
 	if t.namespaces.of(t.Namespaces) {

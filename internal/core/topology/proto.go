@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -36,6 +37,7 @@ func FromProto(pb *topologyv1.Topology) (*Topology, error) {
 		Orchestrators: Convert(pb.GetOrchestrators(), OrchestratorFromProto),
 		Access:        accessFromProto(pb.GetAccess()),
 		Partial:       pb.GetPartial(),
+		Links:         Convert(pb.GetLinks(), LinkFromProto),
 	}
 	for _, n := range pb.GetNamespaces() {
 		ns, err := NamespaceFromProto(n)
@@ -60,10 +62,11 @@ func FromProto(pb *topologyv1.Topology) (*Topology, error) {
 func (t *Topology) Proto() *topologyv1.Topology {
 	pb := t.restProto()
 	pb.Ring, pb.Namespaces, pb.Access, pb.Partial = RingProto(t.Ring), Convert(t.Namespaces, Namespace.Proto), t.Access.Proto(), t.Partial
+	pb.Links = Convert(t.Links, Link.Proto)
 	return pb
 }
 
-// restProto converts everything but vnodes, namespaces and Access.
+// restProto converts everything but vnodes, namespaces, links and Access.
 func (t *Topology) restProto() *topologyv1.Topology {
 	return &topologyv1.Topology{
 		ClusterId:     t.ClusterID,
@@ -84,6 +87,7 @@ func NodeFromProto(n *topologyv1.Node) Node {
 		Incarnation:   n.GetIncarnation(),
 		Name:          n.GetName(),
 		Zone:          n.GetZone(),
+		Region:        n.GetRegion(),
 		Role:          Role(n.GetRole()),
 		Address:       n.GetAddress(),
 		AdminAddress:  n.GetAdminAddress(),
@@ -99,6 +103,7 @@ func (n Node) Proto() *topologyv1.Node {
 		Incarnation:   n.Incarnation,
 		Name:          n.Name,
 		Zone:          n.Zone,
+		Region:        n.Region,
 		Role:          topologyv1.Role(n.Role),
 		Address:       n.Address,
 		AdminAddress:  n.AdminAddress,
@@ -139,13 +144,17 @@ func (v *Vnode) checkPhases(at int) error {
 func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 	var specs [4]quorum.Spec
 	for i, text := range []string{pb.GetWriteQuorum(), pb.GetReadQuorum(), pb.GetAlsoWriteQuorum(), pb.GetAlsoReadQuorum()} {
+		if places := pb.GetPlaces(); i < len(places) && places[i] != "" {
+			text += "@" + places[i]
+		}
 		var err error
 		if specs[i], err = quorum.Parse(text); err != nil {
 			return Namespace{}, fmt.Errorf("namespace %s: %s: %w", pb.GetName(), []string{"write", "read"}[i%2], err)
 		}
 	}
-	rule, err := partition.Parse(pb.GetPartition())
-	if err != nil {
+	rule, badRule := partition.Parse(pb.GetPartition())
+	layout, badLayout := quorum.ParseLayout(pb.GetRegions())
+	if err := cmp.Or(badRule, badLayout); err != nil {
 		return Namespace{}, fmt.Errorf("namespace %s: %w", pb.GetName(), err)
 	}
 	return Namespace{
@@ -169,6 +178,7 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 		Audit:          AuditMode(pb.GetAudit()),
 		Conditional:    pb.GetConditional(),
 		Feed:           feedFromProto(pb.GetFeed()),
+		Layout:         layout,
 		Partition:      rule,
 	}, nil
 }
@@ -179,12 +189,16 @@ func (ns Namespace) Proto() *topologyv1.Namespace {
 	if ns.Partition.Groups() {
 		rule = ns.Partition.String()
 	}
+	var places []string
+	if ns.Placed() {
+		places = []string{ns.W.Place(), ns.R.Place(), ns.AlsoW.Place(), ns.AlsoR.Place()}
+	}
 	return &topologyv1.Namespace{
 		Id:             ns.ID,
 		Name:           ns.Name,
 		N:              uint32(ns.N),
-		WriteQuorum:    ns.W.String(),
-		ReadQuorum:     ns.R.String(),
+		WriteQuorum:    ns.W.At("").String(),
+		ReadQuorum:     ns.R.At("").String(),
 		ReadRepair:     topologyv1.ReadRepairMode(ns.ReadRepair),
 		RepairChance:   ns.RepairChance,
 		Hints:          ns.Hints,
@@ -195,12 +209,14 @@ func (ns Namespace) Proto() *topologyv1.Namespace {
 		Change:         topologyv1.NChange(ns.Change),
 		Since:          ns.Since,
 
-		AlsoWriteQuorum: ns.AlsoW.String(),
-		AlsoReadQuorum:  ns.AlsoR.String(),
+		AlsoWriteQuorum: ns.AlsoW.At("").String(),
+		AlsoReadQuorum:  ns.AlsoR.At("").String(),
 		Reporting:       ns.Reporting.proto(),
 		Audit:           topologyv1.AuditMode(ns.Audit),
 		Conditional:     ns.Conditional,
 		Feed:            ns.Feed.proto(),
+		Regions:         ns.Layout.String(),
+		Places:          places,
 		Partition:       rule,
 	}
 }

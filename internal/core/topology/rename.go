@@ -11,6 +11,9 @@ import (
 // the first. The rights and homes of users are for names: access is the change by which they stay with them, or nil. Errors are
 // *Refusal.
 func (t *Topology) RenamedNamespace(name, to string, swap bool) (ns, other *Namespace, access *topologyv1.AccessChange, _ error) {
+	if err := t.checkLinksKeepState(name, to); err != nil {
+		return nil, nil, nil, err
+	}
 	from, at := t.Namespace(name), t.Namespace(to)
 	switch {
 	case from == nil:

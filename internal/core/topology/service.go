@@ -41,6 +41,7 @@ type ServiceEvaluator struct {
 // coordinatorView says what a coordinator can coordinate, and which nodes it cannot reach.
 type coordinatorView struct {
 	writes, reads bool
+	region        string
 	cut           []uint64 // the nodes that are up but cannot be reached, sorted
 }
 
@@ -70,9 +71,10 @@ func (t *Topology) Evaluator(nodes map[uint64]Availability) *ServiceEvaluator {
 			writes: !own.Has(adminv1.Limitation_KIND_COORDINATES_NO_WRITES),
 			reads:  !own.Has(adminv1.Limitation_KIND_COORDINATES_NO_READS),
 			cut:    j.cutFrom(n.Incarnation),
+			region: n.Region,
 		}
 		same := func(o coordinatorView) bool {
-			return o.writes == s.writes && o.reads == s.reads && slices.Equal(o.cut, s.cut)
+			return o.writes == s.writes && o.reads == s.reads && o.region == s.region && slices.Equal(o.cut, s.cut)
 		}
 		if (s.writes || s.reads) && !slices.ContainsFunc(j.coordinators, same) {
 			j.coordinators = append(j.coordinators, s)
@@ -80,7 +82,7 @@ func (t *Topology) Evaluator(nodes map[uint64]Availability) *ServiceEvaluator {
 	}
 	// A coordinator that reaches all nodes and coordinates everything can serve whatever any other
 	// can.
-	if i := slices.IndexFunc(j.coordinators, func(s coordinatorView) bool { return s.writes && s.reads && len(s.cut) == 0 }); i >= 0 {
+	if i := slices.IndexFunc(j.coordinators, func(s coordinatorView) bool { return s.writes && s.reads && len(s.cut) == 0 && s.region == "" }); i >= 0 {
 		j.coordinators = j.coordinators[i : i+1]
 	}
 	return j
@@ -138,7 +140,7 @@ func (j *ServiceEvaluator) Service(ns *Namespace) Service {
 	if j.alone(ns) {
 		return j.service(ns)
 	}
-	like := serviceKey{wide: ns.Wide(), n: ns.N, reads: ns.R.Need(ns.N), writes: ns.Writes(quorum.Spec{})}
+	like := serviceKey{wide: ns.Wide(), n: ns.N, reads: ns.Need(ns.R), writes: ns.Writes(quorum.Spec{})}
 	s, ok := j.known[like]
 	if !ok {
 		s = j.service(ns)
@@ -147,10 +149,10 @@ func (j *ServiceEvaluator) Service(ns *Namespace) Service {
 	return s
 }
 
-// alone reports whether a namespace has to be evaluated by itself, because some node treats it
+// alone reports whether a namespace has to be evaluated by itself, because some node or region treats it
 // differently.
 func (j *ServiceEvaluator) alone(ns *Namespace) bool {
-	return ns.Reporting.Policy == ReportingBlock || j.closed[ns.ID] || slices.ContainsFunc(j.quarantines, func(r *adminv1.VnodeRange) bool {
+	return ns.Reporting.Policy == ReportingBlock || ns.Placed() || j.closed[ns.ID] || slices.ContainsFunc(j.quarantines, func(r *adminv1.VnodeRange) bool {
 		return r.GetFirstNamespaceId() <= ns.ID && ns.ID <= r.GetLastNamespaceId()
 	})
 }
@@ -195,10 +197,11 @@ func (j *ServiceEvaluator) reaches(from *coordinatorView, node uint64) bool {
 
 // readable reports whether a coordinator can read a vnode with the namespace's R.
 func (j *ServiceEvaluator) readable(ns *Namespace, p vnodePlace, from *coordinatorView) bool {
-	return reading(j.t.Slots(p.vnode, ns.N), func(node uint64) bool {
-		s := j.nodes[node]
-		return j.reaches(from, node) && s.answers(p)
-	}) >= ns.R.Need(ns.N)
+	slots := j.t.Slots(p.vnode, ns.N)
+	return quorum.Goals{ns.Goal(ns.R, from.region)}.Met(slots, func(slot int) bool {
+		s := j.nodes[slots[slot].Read]
+		return j.reaches(from, slots[slot].Read) && s.answers(p)
+	})
 }
 
 // writable returns how many of the first N slots could acknowledge a coordinator's write, and
@@ -206,7 +209,7 @@ func (j *ServiceEvaluator) readable(ns *Namespace, p vnodePlace, from *coordinat
 func (j *ServiceEvaluator) writable(ns *Namespace, p vnodePlace, from *coordinatorView) (live int, enough bool) {
 	slots := j.t.Slots(p.vnode, ns.Wide())
 	takes := func(node uint64) bool { return j.takes(from, node, p) }
-	return quorum.LiveSlots(slots[:ns.N], takes), ns.Writes(quorum.Spec{}).Met(slots, func(slot int) bool { return slots[slot].Live(takes) })
+	return quorum.LiveSlots(slots[:ns.N], takes), ns.WritesFrom(from.region, quorum.Spec{}).Met(slots, func(slot int) bool { return slots[slot].Live(takes) })
 }
 
 func (j *ServiceEvaluator) takes(from *coordinatorView, node uint64, p vnodePlace) bool {

@@ -32,6 +32,8 @@ type Settings struct {
 	MaxFeedBytes int64
 	// MaxPartitionBytes is the size at which a partition takes no more records.
 	MaxPartitionBytes int64
+	// MaxLinkAge is after how long an interruption a link with another cluster is given up.
+	MaxLinkAge time.Duration
 	// Version is 1 when the cluster is founded, and grows by one with every change.
 	Version uint64
 	// ReplaceAfter is how long a node is unhealthy before it is replaced. 0 means never.
@@ -41,6 +43,8 @@ type Settings struct {
 	Join             JoinPolicy
 	// Placement is the strategy by which the orchestrators assign slots: even or weighted.
 	Placement string
+	// Regions is a quorum.Layout, or empty.
+	Regions   string
 	Rebalance Rebalance
 	// Access says whether nodes and orchestrators check who may do what.
 	Access AccessMode

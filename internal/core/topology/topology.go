@@ -37,7 +37,9 @@ type Node struct {
 	Incarnation uint64
 	Name        string
 	Zone        string
-	Role        Role
+	// Region is empty in most clusters.
+	Region string
+	Role   Role
 	// Address is the host:port of the gRPC server, AdminAddress that of the admin
 	// HTTP server, GossipAddress that of the gossip listener.
 	Address       string
@@ -150,6 +152,8 @@ type Topology struct {
 	Namespaces    []Namespace
 	Settings      Settings
 	Orchestrators []Orchestrator
+	// Links are those with other clusters. Only operators see them, and only processes their tokens.
+	Links []Link
 	// Access says who may do what. It is nil if nobody was ever named, and where a user gets the
 	// topology: see SeenBy.
 	Access *Access

@@ -64,7 +64,12 @@ func (t *Topology) seen(r *UserRights) *Topology {
 	}
 	v := *t
 	v.Access, v.Partial, v.holders, v.userViews = nil, true, &holders{}, &userViews{}
+	v.Links = Convert(t.Links, func(l Link) Link {
+		l.Route.Token = ""
+		return l
+	})
 	if r.viewKey != seesAll {
+		v.Links = nil
 		var positions []int
 		for _, id := range r.namespaces() {
 			if i, ok := t.namespaceAt(id); ok {

@@ -57,25 +57,32 @@ func (t *Topology) Witnesses(incarnation uint64) []uint64 {
 // node2 alone, node1 could have acknowledged writes together with node3. A node that holds no vnodes needs one witness,
 // because it may hold some by a later topology.
 func (t *Topology) Witnessed(incarnation uint64, heard func(incarnation uint64) bool) bool {
-	type width struct{ n, w int }
+	type width struct {
+		n, w  int
+		among quorum.Set
+	}
 	widths := map[width]bool{}
 	for i := range t.Namespaces {
 		ns := &t.Namespaces[i]
-		w := ns.W.Need(ns.N)
+		w := ns.Need(ns.W)
 		if ns.Conditional {
 			w = quorum.Majority.Need(ns.N)
 		}
-		widths[width{ns.Wide(), w}] = true
+		among := quorum.First(ns.Wide())
+		if near := ns.Layout.Slots(t.RegionOf(incarnation), ns.Wide()); ns.W.Place() != "" && near != 0 { // its acknowledgement counts only there
+			w, among = ns.W.Need(near.Len()), near
+		}
+		widths[width{ns.Wide(), w, among}] = true
 	}
 	holds := false
 	for v := range t.Ring {
 		for width := range widths {
 			mine, silent := false, 0
-			for _, s := range t.Slots(uint32(v), width.n) {
+			for i, s := range t.Slots(uint32(v), width.n) {
 				switch {
 				case slices.Contains(s.Write[:], incarnation):
 					mine = true
-				case s.Write == [2]uint64{}: // it has no node
+				case s.Write == [2]uint64{} || !width.among.Has(i):
 				case !slices.ContainsFunc(s.Write[:], func(n uint64) bool { return n != 0 && heard(n) }):
 					silent++
 				}

@@ -1,6 +1,10 @@
 package topology
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+)
 
 // WriteTargets returns the write targets of a vnode: the nodes that its writes in a namespace go to, in ascending order,
 // including incoming and reporting nodes. stable is true while no slot of the vnode moves, the
@@ -21,4 +25,14 @@ func (t *Topology) WriteTargets(vnode uint32, ns *Namespace) (nodes []uint64, st
 	}
 	slices.Sort(nodes)
 	return nodes, stable
+}
+
+// CertifiedFor returns what a GC certificate of a vnode must name: its write targets, and one more number that stands for the linked
+// clusters. So a new term makes certificates void, as a new replica does.
+func (t *Topology) CertifiedFor(vnode uint32, ns *Namespace) (endpoints []uint64, stable bool) {
+	endpoints, stable = t.WriteTargets(vnode, ns)
+	if term := t.Term(ns.ID); term != 0 && !mutant.On("link-keeps-certificates") {
+		endpoints = append(endpoints, 1<<63|term)
+	}
+	return endpoints, stable
 }

@@ -33,6 +33,7 @@ func Receipt(r client.Receipt) Object {
 	return Object{
 		"version", r.Version.String(), "epoch", r.Epoch, "n", r.N, "needed", r.Needed, "acknowledged", r.Acknowledged,
 		"strength", r.Strength.String(), "vnode", r.Vnode, "coordinator", r.Coordinator, "repaired", r.Repaired,
+		"regions,omitempty", r.Regions, "strong_in,omitempty", r.StrongIn,
 	}
 }
 

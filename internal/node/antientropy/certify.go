@@ -21,6 +21,9 @@ type certification struct {
 	namespace *topology.Namespace
 	vnode     uint32
 	targets   []uint64
+	// linked has the timestamps for a linked namespace, or is nil. hasDead is then set if a replica has dead records.
+	linked  *replicav1.CertifyRequest
+	hasDead bool
 }
 
 // run goes through the steps of a certification.
@@ -51,6 +54,10 @@ func (r *certification) run(ctx context.Context) *voidError {
 		return err
 	}
 	ts, known := r.chooseTimestamp(states)
+	bound := ts
+	if r.linked != nil {
+		ts, bound = r.linkedTimestamps(states)
+	}
 	if known > 0 {
 		if err := r.certify(ctx, known); err != nil {
 			return err
@@ -78,10 +85,13 @@ func (r *certification) run(ctx context.Context) *voidError {
 	if err := r.confirm(ts, first, second); err != nil {
 		return err
 	}
-	if !replica.ValidCertificate(r.c.cfg.Fence.Topology(), r.namespace.ID, r.vnode, r.targets) {
+	if endpoints, _ := r.t.CertifiedFor(r.vnode, r.namespace); !replica.ValidCertificate(r.c.cfg.Fence.Topology(), r.namespace.ID, r.vnode, endpoints) {
 		return void("transition", "the endpoints of vnode %d have changed", r.vnode)
 	}
-	if err := r.certify(ctx, ts); err != nil {
+	if bound == 0 {
+		return nil
+	}
+	if err := r.certify(ctx, bound); err != nil {
 		return err
 	}
 	r.c.metrics.certificates.Inc()
@@ -105,7 +115,7 @@ func (r *certification) chooseTimestamp(states []*replicav1.CollectResult) (ts, 
 		oldest := hlc.Timestamp(s.GetOldestDead())
 		wanted = wanted || oldest > greatest && oldest <= ts || oldest != 0 && oldest <= ts && greatest == 0
 	}
-	if !wanted || ts <= greatest {
+	if !wanted || ts <= greatest || r.linked != nil {
 		return 0, known
 	}
 	return ts, 0 // all replicas get the new certificate
@@ -153,10 +163,11 @@ func (c *Collector) ask(ctx context.Context, t *topology.Topology, namespace, vn
 	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
 		deadline = d
 	}
+	certifiedFor, _ := t.CertifiedFor(vnode, t.NamespaceByID(namespace))
 	var replies []func(context.Context) (*replicav1.Reply, error)
 	for _, e := range endpoints {
 		replies = append(replies, replica.Send(c.cfg.Peers, e, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Collect{Collect: &replicav1.Collect{
-			Namespace: namespace, Vnode: vnode, Step: step, Timestamp: uint64(ts), Endpoints: endpoints,
+			Namespace: namespace, Vnode: vnode, Step: step, Timestamp: uint64(ts), Endpoints: certifiedFor,
 		}}}, deadline))
 	}
 	for i, wait := range replies {

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
@@ -37,6 +38,8 @@ const (
 	certifyTimeout = time.Minute
 	// stepTimeout bounds the answer to one step of it.
 	stepTimeout = 10 * time.Second
+	// collectHaste is how much less a pass yields to clients if it frees space, since it has to keep up with them.
+	collectHaste = 10
 	// collectReadBytes bounds how much the search for dead records reads in a second.
 	collectReadBytes = 32 << 20
 	// A vnode is compacted once compactRecords were removed from it, or records that take compactBytes on disk, and at least a
@@ -176,11 +179,11 @@ func (c *Collector) lead(ctx context.Context) {
 		before, haste := c.cfg.Store.Trees.TimeSpent(), time.Duration(1)
 		certified := c.cfg.Store.GC.State(p).Certificate
 		t = c.cfg.Fence.Topology() // a pass over a large store takes long
-		if ns := t.NamespaceByID(p.Namespace); ns != nil && c.leads(t, ns, p.Vnode) && c.due(ctx, p) {
-			c.attempt(ctx, t, ns, p.Vnode)
+		if ns := t.NamespaceByID(p.Namespace); ns != nil && c.leads(t, ns, p.Vnode) && !waitsForLinks(t, ns) && c.due(ctx, p) {
+			c.attempt(ctx, &certification{c: c, t: t, namespace: ns, vnode: p.Vnode})
 		}
 		if c.cfg.Store.GC.State(p).Certificate > certified {
-			haste = 10 // the pass frees space, and has to keep up with the clients
+			haste = collectHaste
 		}
 		yieldToClients(ctx, c.cfg.Store.Operations, (c.cfg.Store.Trees.TimeSpent()-before)/haste, c.cfg.Store.Disk.Short)
 	}
@@ -218,9 +221,11 @@ func (c *Collector) due(ctx context.Context, p storage.Place) bool {
 			s.asked = time.Now()
 		}
 	})
-	if s.void != "" || time.Since(s.asked) >= recheckInterval {
-		return true
-	}
+	return s.void != "" || time.Since(s.asked) >= recheckInterval || c.hasDead(ctx, p, hlc.Max)
+}
+
+// hasDead reports whether this node has records in a place that are dead by a time, and that no certificate covers.
+func (c *Collector) hasDead(ctx context.Context, p storage.Place, by hlc.Timestamp) bool {
 	before := c.cfg.Store.Trees.BytesRead()
 	dead, err := c.cfg.Store.Trees.Dead(ctx, p, c.cfg.Store.GC.State(p).Certificate)
 	if read := c.cfg.Store.Trees.BytesRead() - before; err == nil {
@@ -229,14 +234,15 @@ func (c *Collector) due(ctx context.Context, p storage.Place) bool {
 	if err != nil && ctx.Err() == nil {
 		c.cfg.Logger.Warn("cannot look for dead records", "namespace_id", p.Namespace, "vnode", p.Vnode, "err", err)
 	}
-	return err == nil && dead.Records > 0
+	return err == nil && dead.Records > 0 && dead.Oldest <= by
 }
 
 // attempt makes a certification and notes how it ended.
-func (c *Collector) attempt(ctx context.Context, t *topology.Topology, ns *topology.Namespace, vnode uint32) {
+func (c *Collector) attempt(ctx context.Context, r *certification) (ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, certifyTimeout)
 	defer cancel()
-	err := (&certification{c: c, t: t, namespace: ns, vnode: vnode}).run(ctx)
+	ns, vnode := r.namespace, r.vnode
+	err := r.run(ctx)
 	reason := ""
 	if err != nil {
 		reason = err.Error()
@@ -251,6 +257,7 @@ func (c *Collector) attempt(ctx context.Context, t *topology.Topology, ns *topol
 			s.voidSince = s.asked
 		}
 	})
+	return err == nil
 }
 
 // pinned returns for how long all certifications of a vnode have failed: the longest time of all vnodes that

@@ -145,6 +145,9 @@ func (e *explanation) pins(hints []replica.HintGroup, self uint64, lastVoid stri
 	if missing {
 		return
 	}
+	for l := range e.t.LinksOf(e.namespace.ID) {
+		pin("link %s: dead records stay until both clusters have all earlier writes of each other; see kvctl link ls", l.Name)
+	}
 	e.pinnedByProgress(pin)
 	if lastVoid != "" {
 		pin("the last attempt of %s to certify its dead records failed: %s", e.t.NodeName(self), lastVoid)

@@ -82,10 +82,16 @@ func (r *Repairer) refill(ctx context.Context, p storage.Place, others map[uint6
 		out, err := r.Sync(ctx, t, p, peer)
 		if err != nil {
 			errs = append(errs, err)
+			delete(slots, peer)
 			continue
 		}
 		joined += n
 		r.cfg.Logger.Info("filled again after bit rot", "namespace", ns.Name, "vnode", p.Vnode, "peer", t.NodeName(peer), "received", out.Received)
+	}
+	all := t.Slots(p.Vnode, ns.N)
+	near, need := ns.NearSources(slices.IndexFunc(all, func(s quorum.Slot) bool { return s.Read == r.cfg.Self }))
+	if have := near.Where(func(i int) bool { return slots[all[i].Read] > 0 }).Len(); have < need {
+		joined, needed = have, need
 	}
 	if joined < needed {
 		few := fmt.Errorf("joined with %d other voting replicas, %d are needed (N=%d)", joined, needed, ns.N)

@@ -27,15 +27,16 @@ const rereads = 3
 // evaluateExpiry returns by which time a client is told whether what a read found has expired, not before now. Mostly that is
 // now. Near the expiry, what one client has been told to be expired must not be there for a later one that asks a node
 // whose clock is behind. So a majority of the replicas first moves its clocks to the time, and if one of them is later
-// already, that counts. Rule 11 of package caspaxos is the same for conditional namespaces.
+// already, that counts. Rule 11 of package caspaxos is the same for conditional namespaces. A read of one region does without,
+// since it must not wait for the others.
 //
 // The result of the read is another one if the key was written meanwhile: it may never have been without a value.
 func (c *Coordinator) evaluateExpiry(r *run, res *keyRead, now int64) (*keyRead, int64, error) {
-	for tries := 0; expiresNear(res.winner, now); {
+	for tries := 0; expiresNear(res.winner, now) && res.goal.Counted() == quorum.First(res.goal.N); {
 		f, err := c.moveClocks(r, res, now)
 		if err != nil {
 			majority := quorum.Majority.Need(res.namespace.N)
-			if res.need < majority || kverror.AsError(err).Reason == kverror.ReasonClockSkew {
+			if res.goal.Need < majority || kverror.AsError(err).Reason == kverror.ReasonClockSkew {
 				break // such a read promises less, and needs no majority; or the clocks are off by more than the window
 			}
 			return nil, 0, err
@@ -61,7 +62,7 @@ func (c *Coordinator) evaluateExpiry(r *run, res *keyRead, now int64) (*keyRead,
 // replicas hold, and the latest clock.
 func (c *Coordinator) moveClocks(r *run, res *keyRead, now int64) (f caspaxos.Found, err error) {
 	timeout := time.Until(r.deadline)
-	if res.need < quorum.Majority.Need(res.namespace.N) {
+	if res.goal.Need < quorum.Majority.Need(res.namespace.N) {
 		timeout = slowRead
 	}
 	err = r.within(timeout, func() error {

@@ -55,7 +55,7 @@ func (g *getRequest) execute(r *run) error {
 	}
 	if g.trace = g.c.traces.begin(r.ctx, g.GetTrace()); g.trace != nil {
 		g.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "get of a key in vnode %d of namespace %s: R=%d of N=%d",
-			t.VnodeOf(ns, g.GetKey()), ns.Name, spec.Or(ns.R).Need(ns.N), ns.N)
+			t.VnodeOf(ns, g.GetKey()), ns.Name, ns.Need(spec.Or(ns.R)), ns.N)
 	}
 	job := readJob{
 		namespace: ns.Name, key: g.GetKey(), quorum: spec, repair: repairMode(g.GetReadRepair(), ns), trace: g.trace,

@@ -33,8 +33,8 @@ type readJob struct {
 type keyRead struct {
 	replicaQuery
 	job readJob
-	// need is how many slots the read's quorum is by this topology.
-	need int
+	// goal is the read's quorum by this topology.
+	goal quorum.Goal
 	// readAt is this node's clock before any slot was asked.
 	readAt hlc.Timestamp
 	// fullAsked is set once a slot has been asked for the whole record. The others send headers.
@@ -92,15 +92,15 @@ func (c *Coordinator) newRead(r *run, job readJob) (*keyRead, error) {
 		return nil, err
 	}
 	k := c.readOf(r, t, ns, job)
-	k.slots, k.need, k.readAt = t.Slots(k.vnode, ns.N), min(job.quorum.Or(ns.R).Need(ns.N), ns.N), hlc.At(c.cfg.Clock.Now())
-	k.setCandidates(c.readOrder(k.slots), 1)
-	k.found = make([]*reply, 0, len(k.order))
+	k.slots, k.goal, k.readAt = t.Slots(k.vnode, ns.N), ns.Goal(job.quorum.Or(ns.R), c.regionIn(t, ns)), hlc.At(c.cfg.Clock.Now())
 	want := k.slotsToAsk()
-	if len(k.order) < want {
+	k.setCandidates(want.Prefer(c.readOrder(k.slots)), 1)
+	k.found = make([]*reply, 0, len(k.order))
+	if live := setOf(k.order); !want.MetBy(live) {
 		c.metrics.notEnough.Inc()
-		return nil, notEnough(len(k.order), want, k.slots, t, c.cfg.Peers.Alive)
+		return nil, shortOf(&want, live, k.slots, t, c.cfg.Peers.Alive)
 	}
-	k.gathering.Want, k.gathering.Late = want, k.hedgeDelay(want)
+	k.gathering.Want, k.gathering.Late = want.Need, k.hedgeDelay(want.Need)
 	c.latency.earn()
 	return k, nil
 }
@@ -115,7 +115,7 @@ func (c *Coordinator) readOf(r *run, t *topology.Topology, ns *topology.Namespac
 // again returns a read of the same record from other slots.
 func (k *keyRead) again(r *run, order []int) *keyRead {
 	next := k.c.readOf(r, k.topology, k.namespace, k.job)
-	next.slots, next.need, next.readAt = k.slots, k.need, k.readAt
+	next.slots, next.goal, next.readAt = k.slots, k.goal, k.readAt
 	next.setCandidates(order, 1)
 	return next
 }
@@ -164,12 +164,31 @@ func (k *keyRead) collect() error {
 		case k.stale != nil:
 			return 0, 0, &staleError{k.tooFew(k.lastErr), k.stale.epoch, k.stale.node}
 		}
-		return len(k.found), k.failed, nil
+		surplus := k.surplus()
+		return len(k.found) - surplus, k.failed + surplus, nil
 	})
 	if enough || k.ahead.Err() != nil || k.stale != nil {
 		return err
 	}
 	return k.tooFew(cmp.Or(err, k.lastErr))
+}
+
+// surplus counts the replies from regions that had given enough. They help as little as failures.
+func (k *keyRead) surplus() (n int) {
+	if !k.goal.Placed() {
+		return 0
+	}
+	for _, p := range k.slotsToAsk().Parts {
+		n += max(0, (k.replied()&p.Slots).Len()-int(p.Need))
+	}
+	return n
+}
+
+func (k *keyRead) replied() (slots quorum.Set) {
+	for _, r := range k.found {
+		slots |= 1 << r.slot
+	}
+	return slots
 }
 
 func (k *keyRead) tooFew(cause error) error {
@@ -204,6 +223,11 @@ func (k *keyRead) take() {
 
 // askNext asks the next slot for its record, or only for the record's header.
 func (k *keyRead) askNext(hedge bool) {
+	if rest := k.order[k.asked:]; k.goal.Placed() && k.asked >= k.gathering.Want { // a spare of a region that lacks a reply
+		want := k.slotsToAsk()
+		i := max(0, slices.IndexFunc(rest, want.Short(k.replied()).Slots.Has))
+		rest[0], rest[i] = rest[i], rest[0]
+	}
 	slot, now := k.next()
 	node := k.slots[slot].Read
 	if hedge {
@@ -242,17 +266,27 @@ func (k *keyRead) fetch() error {
 	return readFailed(0, 1, len(k.slots), lastErr)
 }
 
-// slotsToAsk is how many slots must reply. Where reads promise never to go back (R+W>N and R>1, with
+// slotsToAsk says which slots must reply. Where reads promise never to go back (R+W>N and R>1, with
 // blocking repair), slotsToHold of them must be known to hold what is returned, even if the first R
 // agree. With majorities that is no more.
-func (k *keyRead) slotsToAsk() int {
-	if mutant.On("repair-only-stale") {
-		return k.need
+func (k *keyRead) slotsToAsk() quorum.Goal {
+	want := k.goal
+	switch {
+	case k.job.repair != topology.RepairBlocking || want.Need == 1 || mutant.On("repair-only-stale"):
+	case want.Placed(): // as below, within each region
+		return want.Resized(heldInRegion)
+	case quorum.StrengthOf(k.namespace.N, k.namespace.LeastWrites(), want.Need) != quorum.Eventual:
+		want.Need = max(want.Need, k.slotsToHold())
 	}
-	if k.job.repair == topology.RepairBlocking && k.need > 1 && quorum.StrengthOf(k.namespace.N, k.namespace.LeastWrites(), k.need) != quorum.Eventual {
-		return max(k.need, k.slotsToHold())
+	return want
+}
+
+// heldInRegion is how many slots of a region must hold what a read of some of them returns. That is a majority at least.
+func heldInRegion(size, read int) int {
+	if read == 1 {
+		return read
 	}
-	return k.need
+	return max(read, size-read+1)
 }
 
 // slotsToHold is how many slots must hold what a read returns, so that later reads do not go back:
@@ -267,6 +301,9 @@ func (k *keyRead) slotsToHold() int {
 // slotsToHoldOf is slotsToHold where n slots are read.
 func (k *keyRead) slotsToHoldOf(n int) int {
 	least := min(k.job.quorum.Or(k.namespace.R).Need(n), n)
+	if k.namespace.Placed() { // later reads may ask any region
+		return max(least, n-least+1)
+	}
 	for _, spec := range []quorum.Spec{k.namespace.R, k.namespace.AlsoR.Or(k.namespace.R)} {
 		if usual := min(spec.Need(n), n); usual > 1 {
 			least = min(least, usual)
@@ -300,11 +337,12 @@ func (k *keyRead) agreed() bool {
 
 // receipt says what the answer is based on.
 func (k *keyRead) receipt(self uint64) *kvv1.Receipt {
-	ns := k.namespace
+	ns, region := k.namespace, k.c.regionIn(k.topology, k.namespace)
+	strength, inRegion := ns.RateRead(k.goal, region)
 	return &kvv1.Receipt{
-		Epoch: k.topology.Epoch, N: uint32(ns.N), Needed: uint32(k.need), Acknowledged: uint32(len(k.found)),
-		Strength: kvv1.Strength(quorum.StrengthOf(ns.N, ns.LeastWrites(), k.need)),
-		Version:  versionProto(k.winner.Written()), Vnode: k.vnode,
+		Epoch: k.topology.Epoch, N: uint32(ns.N), Needed: uint32(k.goal.Need), Acknowledged: uint32(len(k.found)),
+		Strength: kvv1.Strength(strength), Regions: ns.Layout.Names(k.replied()), StrongIn: strongIn(region, strength, inRegion),
+		Version: versionProto(k.winner.Written()), Vnode: k.vnode,
 		Coordinator: k.name(self), Repaired: uint32(k.repaired),
 	}
 }

@@ -36,7 +36,7 @@ func (k readRepair) repair() error {
 	for _, n := range stale {
 		k.trace.add(kvv1.TraceEvent_KIND_STALE, k.name(n), "does not have %s", k.winner.Version)
 	}
-	blocking := k.job.repair == topology.RepairBlocking && k.need > 1
+	blocking := k.job.repair == topology.RepairBlocking && k.goal.Need > 1
 	targets := k.repairTargets(holders, stale, blocking)
 	if len(targets) == 0 {
 		return nil
@@ -126,6 +126,13 @@ func (k readRepair) holders() (holders, stale []uint64) {
 // goals are the slots that must hold what is repaired: while N changes, for reads of either number of
 // slots.
 func (k readRepair) goals() quorum.Goals {
+	if k.goal.Placed() && !mutant.On("repair-waits-for-far-slots") { // no slot is waited for that the quorum does not count
+		goals := k.namespace.WritesFrom(k.c.regionIn(k.topology, k.namespace), k.job.quorum.Or(k.namespace.R))
+		for i, g := range goals {
+			goals[i] = g.Resized(heldInRegion)
+		}
+		return goals
+	}
 	goals := quorum.Goals{{N: k.namespace.N, Need: k.slotsToHold()}}
 	if n := k.namespace.AlsoN; n > 0 {
 		goals[1] = quorum.Goal{N: n, Need: k.slotsToHoldOf(n)}
@@ -158,6 +165,9 @@ func (k readRepair) repairTargets(holders, stale []uint64, blocking bool) []uint
 		// Reads of the other number of slots must find it as well.
 		add(writeTargets(k.topology.Slots(k.vnode, k.namespace.Wide())))
 		return targets
+	}
+	if k.goal.Placed() {
+		return targets // slotsToAsk has seen to it that these are enough
 	}
 	have := len(k.found)
 	for _, live := range []bool{true, false} {

@@ -144,8 +144,12 @@ func (c *Coordinator) catchUpWithClient(r *run, op operation, m message) error {
 // quorumOf returns the quorum that a request asks for, unset for the namespace's.
 func quorumOf(field, q string, ns *topology.Namespace) (quorum.Spec, error) {
 	spec, err := quorum.Parse(q)
-	if err == nil {
-		err = spec.Check(ns.N)
+	switch {
+	case err != nil:
+	case ns.Conditional && spec.Place() != "":
+		err = fmt.Errorf("quorum %s has a place, but namespace %s is conditional, and needs majorities of all replicas", spec, ns.Name)
+	default:
+		err = ns.Layout.Check(spec, ns.N)
 	}
 	if err != nil {
 		return quorum.Spec{}, kverror.Errorf(codes.InvalidArgument, "BAD_QUORUM", "%s", err).

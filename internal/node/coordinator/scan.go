@@ -113,7 +113,7 @@ type scan struct {
 	spec quorum.Spec
 	mode topology.ReadRepair
 	ns   *topology.Namespace
-	// vnodes are those that may have keys of the range. head is set if these share a partition.
+	// vnodes are those that may have keys of the range, at equal distances. head is set if these share a partition.
 	vnodes []uint32
 	head   []byte
 	// digests is set while the replicas of a partition are expected to agree, so that only one sends its records.
@@ -139,6 +139,8 @@ type scan struct {
 	decided bool
 	// spare is where the next records of the page are put.
 	spare []scanRecord
+	// visit, if it is set, gets all records instead of the page, also dead ones.
+	visit func(key []byte, rec record.Record)
 	done  bool
 }
 
@@ -241,7 +243,8 @@ func (s *scan) round() error {
 // assign chooses the nodes to ask for every vnode: one for whole records, the others for headers.
 func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) ([]*part, []asked, error) {
 	alive := func(n uint64) bool { return s.c.cfg.Peers.Alive(n) && !slices.Contains(s.failed, n) }
-	ask := (&keyRead{replicaQuery: replicaQuery{namespace: ns}, job: readJob{quorum: s.spec, repair: s.mode}, need: min(s.spec.Or(ns.R).Need(ns.N), ns.N)}).slotsToAsk()
+	goal := ns.Goal(s.spec.Or(ns.R), s.c.regionIn(t, ns))
+	ask := (&keyRead{replicaQuery: replicaQuery{namespace: ns}, job: readJob{quorum: s.spec, repair: s.mode}, goal: goal}).slotsToAsk()
 	parts := map[uint64]*part{}
 	vnodes := make([]asked, len(s.vnodes))
 	chosen := map[[quorum.MaxN]quorum.Slot]asked{} // in a small cluster, many vnodes have the same slots
@@ -252,10 +255,10 @@ func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) ([]*part, []
 		a, known := chosen[same]
 		if !known {
 			order := slices.DeleteFunc(s.c.readOrder(slots), func(i int) bool { return !alive(slots[i].Read) })
-			if len(order) < ask {
-				return nil, nil, notEnough(len(order), ask, slots, t, alive)
+			if live := setOf(order); !ask.MetBy(live) {
+				return nil, nil, shortOf(&ask, live, slots, t, alive)
 			}
-			for _, slot := range order[:ask] {
+			for _, slot := range ask.Prefer(order)[:ask.Need] {
 				n := slots[slot].Read
 				if parts[n] == nil {
 					parts[n] = &part{node: n}
@@ -348,7 +351,7 @@ func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error 
 		}
 		v := vnodes[0]
 		if len(vnodes) > 1 {
-			v = vnodes[t.VnodeOf(s.ns, key)]
+			v = vnodes[t.VnodeOf(s.ns, key)/(s.vnodes[1]-s.vnodes[0])]
 		}
 		agreed, rec, err := take(v.parts, key)
 		if err != nil {
@@ -472,6 +475,11 @@ func (s *scan) reserve(n int) {
 func (s *scan) emit(key []byte, rec record.Record) {
 	s.last = key
 	s.newest = max(s.newest, rec.Version.Latest())
+	if s.visit != nil {
+		s.visit(key, rec)
+		s.bytes += len(key) + len(rec.Payload) + 32
+		return
+	}
 	if !rec.IsLive(s.nowMilli) {
 		return
 	}

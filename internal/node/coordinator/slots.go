@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -75,6 +76,38 @@ func notEnough(live, need int, slots []quorum.Slot, t *topology.Topology, alive 
 	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "%d of %d replicas are live, %d are needed; down: %s",
 		live, len(slots), need, strings.Join(down, ", ")).
 		With("live", live).With("needed", need).With("n", len(slots)).With("down", strings.Join(down, ","))
+}
+
+// shortOf is notEnough for a goal that the live slots do not meet. It names the region that has too few.
+func shortOf(goal *quorum.Goal, live quorum.Set, slots []quorum.Slot, t *topology.Topology, alive func(uint64) bool) error {
+	short := goal.Short(live)
+	var there []quorum.Slot
+	for i, s := range slots {
+		if short.Slots.Has(i) {
+			there = append(there, s)
+		}
+	}
+	e := kverror.AsError(notEnough((live & short.Slots).Len(), int(short.Need), there, t, alive))
+	if region := t.RegionOf(there[0].Write[0]); goal.Placed() {
+		e.Message = fmt.Sprintf("in region %s, %s", region, e.Message)
+		return e.With("region", region)
+	}
+	return e
+}
+
+func setOf(slots []int) (set quorum.Set) {
+	for _, slot := range slots {
+		set |= 1 << slot
+	}
+	return set
+}
+
+// strongIn returns the region for a receipt that is strong only there, or "".
+func strongIn(region string, everywhere, there quorum.Strength) string {
+	if everywhere == quorum.Eventual && there == quorum.Strong {
+		return region
+	}
+	return ""
 }
 
 // readFailed is the error of a read that too few slots have replied to.

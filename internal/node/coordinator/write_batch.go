@@ -164,7 +164,7 @@ func (p *batchPart) encode(only []uint32) ([]*replicav1.Entry, error) {
 }
 
 func (p *batchPart) encodeOne(op *kvv1.BatchOperation) (*replicav1.Entry, record.Version, error) {
-	v, err := p.c.newVersion(p.run, p.startBy)
+	v, err := p.c.newVersionIn(p.ns, p.run, p.startBy)
 	rec := record.Record{Version: v, Kind: record.Tombstone}
 	if !op.GetDelete() {
 		rec = valueRecord(v, op.GetValue(), op.GetTtlMs(), 0, p.ns)

@@ -27,9 +27,15 @@ const (
 func (c *Coordinator) awaitStragglers(parts map[uint32]*batchPart, deadline time.Time) {
 	until := time.Now().Add(min(maxStragglerWait, time.Until(deadline)/2))
 	for _, p := range parts {
-		for p.err == nil && c.writing.Load() > flowControlBytes && p.last().awaitsReplies() && p.run.err() == nil && time.Now().Before(until) {
-			p.run.wait(until)
+		if p.err == nil {
+			p.last().awaitStragglers(until)
 		}
+	}
+}
+
+func (w *replicatedWrite) awaitStragglers(until time.Time) {
+	for w.c.writing.Load() > flowControlBytes && w.awaitsReplies() && w.run.err() == nil && time.Now().Before(until) {
+		w.run.wait(until)
 	}
 }
 

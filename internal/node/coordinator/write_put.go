@@ -126,12 +126,12 @@ func (w *writeRequest) encode([]uint32) ([]*replicav1.Entry, error) {
 }
 
 func (w *writeRequest) newValue(r *run) (record.Record, error) {
-	v, err := w.c.newVersion(r, w.startBy)
+	v, err := w.c.newVersionIn(w.ns, r, w.startBy)
 	return valueRecord(v, w.value, w.ttlMillis, w.moment, w.ns), err
 }
 
 func (w *writeRequest) newTombstone(r *run) (record.Record, error) {
-	v, err := w.c.newVersion(r, w.startBy)
+	v, err := w.c.newVersionIn(w.ns, r, w.startBy)
 	return record.Record{Version: v, Kind: record.Tombstone}, err
 }
 

@@ -31,9 +31,9 @@ type writeJob struct {
 	source    replicav1.Source
 	// readAt is when a repair's records were read.
 	readAt hlc.Timestamp
-	// note, restored and reclaims are those of replicav1.Apply.
-	note               []byte
-	restored, reclaims bool
+	// note, restored, reclaims and linked are those of replicav1.Apply.
+	note                       []byte
+	restored, reclaims, linked bool
 	// decided is set for the rows of a partition, which copies for reports get, too, unless skipCopies is set.
 	decided, skipCopies bool
 	// goals are how many slots must have the records. holders are the nodes that are known to have
@@ -84,6 +84,9 @@ func (c *Coordinator) newWrite(job writeJob) (*replicatedWrite, error) {
 	w := &replicatedWrite{writeJob: job, c: c}
 	w.slots = job.topology.Slots(job.vnode, job.namespace.Wide())
 	if job.source == replicav1.Source_SOURCE_FIRST_HAND {
+		if err := checkWritable(&w.writeJob); err != nil {
+			return nil, err
+		}
 		if !job.skipCopies {
 			w.copies = job.topology.Copies(job.vnode, job.namespace.ID)
 		}
@@ -118,20 +121,25 @@ func (w *replicatedWrite) check() error {
 	alive, full := w.c.cfg.Peers.Alive, w.c.cfg.Full()
 	for _, goal := range w.goals {
 		slots := w.slots[:goal.N]
-		if live := quorum.LiveSlots(slots, alive); live < goal.Need {
-			return notEnough(live, goal.Need, slots, w.topology, alive)
+		liveBy := func(up func(uint64) bool) quorum.Set {
+			return quorum.First(goal.N).Where(func(i int) bool { return slots[i].Live(up) })
+		}
+		if live := liveBy(alive); !goal.MetBy(live) {
+			return shortOf(&goal, live, slots, w.topology, alive)
 		}
 		if len(full) == 0 || w.reclaims || !slices.ContainsFunc(w.entries, isValue) {
 			continue
 		}
-		if live := quorum.LiveSlots(slots, func(n uint64) bool { return !full[n] && alive(n) }); live < goal.Need {
-			message := fmt.Sprintf("%d of %d replicas can store the value, %d are needed", live, len(slots), goal.Need)
+		if storing := liveBy(func(n uint64) bool { return !full[n] && alive(n) }); !goal.MetBy(storing) {
+			short := goal.Short(storing)
+			live := (storing & short.Slots).Len()
+			message := fmt.Sprintf("%d of %d replicas can store the value, %d are needed", live, short.Slots.Len(), short.Need)
 			if down := names(slots, w.topology, func(n uint64) bool { return !alive(n) }); len(down) > 0 {
 				message += "; down: " + strings.Join(down, ", ")
 			}
 			nearlyFull := strings.Join(names(slots, w.topology, func(n uint64) bool { return full[n] }), ", ")
 			return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonDiskFull, "%s; disk is nearly full: %s (delete data, free space, or add nodes)", message, nearlyFull).
-				With("live", live).With("needed", goal.Need).With("full", nearlyFull).RetryIn(time.Second) // a disk that has space again is known by then
+				With("live", live).With("needed", int(short.Need)).With("full", nearlyFull).RetryIn(time.Second) // a disk that has space again is known by then
 		}
 	}
 	return w.checkCopies()
@@ -175,7 +183,9 @@ func (w *replicatedWrite) send() {
 		case w.isCopy(n):
 			w.trace.add(kvv1.TraceEvent_KIND_FAILED, w.name(n), "down: repair will bring its copy for reports up to date")
 		case w.hints:
-			w.hinted = append(w.hinted, n)
+			if !w.hintedNearby(n) {
+				w.hinted = append(w.hinted, n)
+			}
 			w.trace.add(kvv1.TraceEvent_KIND_HINT, w.name(n), "down: a hint is kept for it")
 		default:
 			w.trace.add(kvv1.TraceEvent_KIND_FAILED, w.name(n), "down, and hints are off")
@@ -186,17 +196,20 @@ func (w *replicatedWrite) send() {
 	if slices.Contains(live, w.c.cfg.Self) {
 		w.carrier = w.c.cfg.Self
 	} else if len(live) > 0 {
-		w.carrier = live[0]
+		w.carrier = live[max(0, slices.IndexFunc(live, func(n uint64) bool { return w.farRegion(n) == "" }))]
 	}
 	w.mu.Waiting = len(live) + 1 // one for the sending itself
 	w.mu.Acked = make([]uint64, 0, len(live))
 	now := time.Now()
 	deadline := now.Add(writeTimeout + rpc.TransferTime(w.size))
+	for i := 0; w.trace != nil && i < len(live); i++ {
+		w.trace.add(kvv1.TraceEvent_KIND_SENT, w.name(live[i]), "")
+	}
+	if !w.namespace.Layout.IsZero() {
+		live = w.sendThroughRelays(live, now, deadline)
+	}
 	for _, n := range live {
-		if w.trace != nil {
-			w.trace.add(kvv1.TraceEvent_KIND_SENT, w.name(n), "")
-		}
-		w.sendTo(n, now, deadline, notReadyBackoff)
+		w.newDelivery(n, now, deadline, notReadyBackoff).send()
 	}
 	w.targetDone()
 }
@@ -220,18 +233,23 @@ type delivery struct {
 	apply          replicav1.Apply
 }
 
-func (w *replicatedWrite) sendTo(n uint64, now, deadline time.Time, pause time.Duration) {
+func (w *replicatedWrite) newDelivery(n uint64, now, deadline time.Time, pause time.Duration) *delivery {
 	d := &delivery{
 		replicatedWrite: w, node: n, sent: now, deadline: deadline, pause: pause,
 		apply: replicav1.Apply{Namespace: w.namespace.ID, Vnode: w.vnode, Source: w.source, Entries: w.entries, ReadAt: uint64(w.readAt), Note: w.note, Restored: w.restored, Reclaims: w.reclaims},
 	}
+	d.apply.Linked = w.linked
 	if n == w.carrier {
 		d.apply.HintTargets = w.hinted
 	}
 	d.op.Apply = &d.apply
 	d.call.Epoch, d.call.Operation = w.topology.Epoch, &d.op
-	if err := w.c.cfg.Peers.Go(n, &d.call, deadline, d.answered); err != nil {
-		w.replied(n, err)
+	return d
+}
+
+func (d *delivery) send() {
+	if err := d.c.cfg.Peers.Go(d.node, &d.call, d.deadline, d.answered); err != nil {
+		d.replied(d.node, err)
 	}
 }
 
@@ -241,7 +259,7 @@ func (d *delivery) answered(reply *replicav1.Reply, err error) {
 		d.c.commits.observe(now, now.Sub(d.sent))
 	}
 	if err != nil && kverror.AsError(err).Reason == kverror.ReasonNotReady && d.pause <= maxNotReadyBackoff {
-		time.AfterFunc(d.pause, func() { d.sendTo(d.node, time.Now(), d.deadline, 2*d.pause) })
+		time.AfterFunc(d.pause, func() { d.newDelivery(d.node, time.Now(), d.deadline, 2*d.pause).send() })
 		return
 	}
 	if result := reply.GetApply(); err == nil && result.GetOvertakenBy() != 0 {
@@ -523,142 +541,20 @@ func (w *replicatedWrite) unknownOutcome(sentence string) error {
 // receipt says what a successful write is based on.
 func (w *replicatedWrite) receipt(v record.Version) *kvv1.Receipt {
 	w.mu.Lock()
-	acked := w.mu.AckedSlots()
+	acked, full := w.mu.AckedSlots(), w.mu.Full()
 	w.mu.Unlock()
 	ns := w.namespace
-	strength := quorum.Eventual
+	strength, inRegion, region := quorum.Eventual, quorum.Eventual, w.c.regionIn(w.topology, ns)
 	least := ns.LeastWriteAcks
 	if !ns.AlsoW.IsZero() { // reads already use the new R with both W
 		least = max(least, ns.Writes(quorum.Spec{})[0].Need)
 	}
 	if w.need() >= least {
-		strength = quorum.StrengthOf(ns.N, w.need(), ns.R.Need(ns.N))
+		strength, inRegion = ns.RateWrite(w.goals[0], region)
 	}
 	return &kvv1.Receipt{
 		Epoch: w.topology.Epoch, N: uint32(ns.N), Needed: uint32(w.need()), Acknowledged: uint32(acked),
 		Strength: kvv1.Strength(strength), Version: versionProto(v), Vnode: w.vnode, Coordinator: w.name(w.c.cfg.Self),
+		Regions: ns.Layout.Names(full), StrongIn: strongIn(region, strength, inRegion),
 	}
-}
-
-// Copies for reports get every write, and count in no quorum. No write is acknowledged while a copy lacks
-// it that writes have to wait for, until the topology says otherwise. By then the lease of the copy's node
-// is over (invariant ExactReports).
-
-// checkCopies refuses a write that has to wait for a copy whose node is down.
-func (w *replicatedWrite) checkCopies() error {
-	if w.namespace.Reporting.Policy != topology.ReportingBlock {
-		return nil
-	}
-	var down []string
-	for _, c := range w.copies {
-		if w.awaited(c) && !w.c.cfg.Peers.Alive(c.Node) {
-			down = append(down, w.name(c.Node))
-		}
-	}
-	if len(down) == 0 {
-		return nil
-	}
-	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas,
-		"writes to namespace %s wait for its copies on reporting nodes, and %s is down: start it, or let writes continue without it with kvctl namespace set %s --reporting degrade",
-		w.namespace.Name, strings.Join(down, ", "), w.namespace.Name).
-		With("down", strings.Join(down, ",")).With("reporting", true)
-}
-
-// isCopy reports whether a node has one of the copies.
-func (w *replicatedWrite) isCopy(node uint64) bool {
-	return slices.ContainsFunc(w.copies, func(c topology.Copy) bool { return c.Node == node })
-}
-
-// awaited reports whether the write has to wait for a copy: it had to when it began, and the
-// present topology still says so.
-func (w *replicatedWrite) awaited(c topology.Copy) bool {
-	if !c.State.Awaited() {
-		return false
-	}
-	now := w.c.cfg.Fence.Topology()
-	if now.Epoch <= w.topology.Epoch {
-		return true
-	}
-	if int(w.vnode) >= len(now.Ring) {
-		return false
-	}
-	present, ok := now.Copy(w.vnode, w.namespace.ID, c.Node)
-	return ok && present.State.Awaited() && !(present.State == topology.Evicting && mutant.On("ack-before-eviction"))
-}
-
-// lacking returns the nodes whose copies the write has to wait for and that have not acknowledged it.
-// REQUIRES: w.mu is held.
-func (w *replicatedWrite) lacking() (nodes []uint64) {
-	for _, c := range w.copies {
-		if !slices.Contains(w.mu.Acked, c.Node) && w.awaited(c) {
-			nodes = append(nodes, c.Node)
-		}
-	}
-	return nodes
-}
-
-// evaluateCopies is evaluate for a write that enough slots have.
-// REQUIRES: w.mu is held.
-func (w *replicatedWrite) evaluateCopies() (settled bool, _ error) {
-	lacking := w.lacking()
-	failed := len(lacking) > 0 && !slices.ContainsFunc(lacking, func(n uint64) bool { return !slices.Contains(w.mu.Failed, n) })
-	switch {
-	case len(lacking) == 0:
-		return true, nil
-	case failed && w.mu.Stale > 0:
-		w.mu.abandoned = true
-		return true, &staleError{w.withoutCopies(lacking, copyStale), w.mu.Stale, w.mu.StaleBy}
-	case failed && w.namespace.Reporting.Policy == topology.ReportingBlock:
-		return true, w.withoutCopies(lacking, copyFailed)
-	}
-	return false, nil
-}
-
-// Why the outcome of a write is unknown that enough slots have, but not all copies.
-const (
-	copyFailed = "write outcome unknown: %d replicas acknowledged, of %d required, but the copy for reports on %s failed; " +
-		"the write may or may not have taken effect"
-	copyStale = "write outcome unknown: %d replicas acknowledged, of %d required, but the copy for reports on %s did not before the topology changed; " +
-		"the write may or may not have taken effect"
-	copyLate = "write outcome unknown: %d replicas acknowledged, of %d required, but the copy for reports on %s did not in time; " +
-		"the write may or may not have taken effect"
-	copyNotEvicted = "write outcome unknown: %d replicas acknowledged, of %d required, but the copy for reports on %s did not in time, and was not evicted " +
-		"(kvctl cluster status shows whether the orchestrators have a leader); the write may or may not have taken effect"
-)
-
-// withoutCopies is the error of such a write. sentence is one of the above.
-// REQUIRES: w.mu is held.
-func (w *replicatedWrite) withoutCopies(lacking []uint64, sentence string) error {
-	names := topology.Convert(lacking, w.name)
-	acked := w.mu.AckedSlots()
-	return kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, sentence, acked, w.need(), strings.Join(names, ", ")).
-		With("acknowledged", acked).With("needed", w.need()).With("n", w.goals[0].N).With("reporting", strings.Join(names, ","))
-}
-
-// wakeOnNewTopology wakes the write when another topology may no longer ask for its copies.
-func (w *replicatedWrite) wakeOnNewTopology() (stop func()) {
-	if len(w.copies) == 0 {
-		return func() {}
-	}
-	return w.c.cfg.Fence.OnAdvance(w.run.wake)
-}
-
-// evict asks for the eviction of the copies that the write still waits for, if writes may continue without them. It is
-// called again and again, since the orchestrators may have no leader.
-func (w *replicatedWrite) evict() {
-	if w.namespace.Reporting.Policy != topology.ReportingDegrade {
-		return
-	}
-	w.mu.Lock()
-	lacking := w.lacking()
-	w.mu.Unlock()
-	for _, n := range lacking {
-		w.c.cfg.Evict(Laggard{Namespace: w.namespace.ID, Vnode: w.vnode, Node: n})
-	}
-}
-
-// Laggard is a copy that writes wait for.
-type Laggard struct {
-	Namespace, Vnode uint32
-	Node             uint64
 }

@@ -33,6 +33,9 @@ func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *k
 		if err != nil {
 			return err
 		}
+		if t.Linked(ns.ID) {
+			return errRestoreLinked(ns)
+		}
 		entries, err := c.restored(t, ns, r.GetRecords())
 		if err != nil {
 			return err
@@ -40,7 +43,8 @@ func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *k
 		if resp.Epoch = t.Epoch; ns.HasHeads() || ns.Conditional && t.Level >= topology.LevelTransactions && !mutant.On("restored-over-locks") {
 			return c.conditionalRestore(own, ns, r.GetRecords())
 		}
-		return c.storeRestored(ctx, t, ns, entries)
+		_, err = c.storeAsRepairs(ctx, writeJob{topology: t, namespace: ns, goals: ns.WritesFrom(c.regionIn(t, ns), quorum.Spec{}), restored: true}, entries)
+		return err
 	})
 	return resp, err
 }
@@ -97,24 +101,22 @@ func (c *Coordinator) conditionalRestore(r *run, ns *topology.Namespace, records
 	return nil
 }
 
-// storeRestored writes the records as repairs, which replicas accept whatever they have promised.
-func (c *Coordinator) storeRestored(ctx context.Context, t *topology.Topology, ns *topology.Namespace, entries map[uint32][]*replicav1.Entry) (failure error) {
-	var writes []*replicatedWrite
+// storeAsRepairs does a job for the records of each vnode. Replicas accept repairs whatever they have promised.
+func (c *Coordinator) storeAsRepairs(ctx context.Context, job writeJob, entries map[uint32][]*replicav1.Entry) (writes []*replicatedWrite, failure error) {
+	job.hints, job.source, job.readAt = job.namespace.Hints, replicav1.Source_SOURCE_REPAIR, hlc.At(c.cfg.Clock.Now())
 	for v, some := range entries {
-		w, err := c.newWrite(writeJob{
-			topology: t, namespace: ns, vnode: v, entries: some, goals: ns.Writes(quorum.Spec{}), hints: ns.Hints,
-			source: replicav1.Source_SOURCE_REPAIR, restored: true, readAt: hlc.At(c.cfg.Clock.Now()), run: c.ownGoroutine(ctx),
-		})
+		job.vnode, job.entries, job.run = v, some, c.ownGoroutine(ctx)
+		w, err := c.newWrite(job)
 		if err != nil {
 			failure = err
 			break
 		}
-		w.copies = t.Copies(v, ns.ID)
+		w.copies = job.topology.Copies(v, job.namespace.ID)
 		w.send()
 		writes = append(writes, w)
 	}
 	for _, w := range writes {
 		failure = cmp.Or(failure, w.wait())
 	}
-	return failure
+	return writes, failure
 }

@@ -38,7 +38,7 @@ func (v *vnodeWrite) start() error {
 		return errSwapped(ns.Name)
 	}
 	w, err := v.c.newWrite(writeJob{
-		topology: t, namespace: ns, vnode: v.vnode, goals: ns.Writes(v.quorum), trace: v.trace, run: v.run,
+		topology: t, namespace: ns, vnode: v.vnode, goals: ns.WritesFrom(v.c.regionIn(t, ns), v.quorum), trace: v.trace, run: v.run,
 		entries: v.entries, source: replicav1.Source_SOURCE_FIRST_HAND, hints: ns.Hints,
 	})
 	if err != nil {

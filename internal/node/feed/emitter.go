@@ -67,6 +67,14 @@ func idOf(e changelog.Effect) writeID {
 	return writeID{string(e.Row.Key), e.At, e.Version, e.ExpiresAt}
 }
 
+func (t *emitter) newChange(e changelog.Effect) *change {
+	return &change{vnode: e.Row.Vnode, at: e.At, version: e.Version, row: e.Row.Time, Change: &kvv1.Change{
+		Key: e.Row.Key, Deleted: e.Kind == record.Tombstone, Value: e.Value, WithoutValue: e.Row.WithoutValue && e.Kind == record.Value,
+		Version:     &kvv1.Version{Timestamp: uint64(e.Version.Time), Incarnation: e.Version.Incarnation, ChangedMs: uint64(e.Version.Changed)},
+		ExpiresAtMs: uint64(t.clock.ForClients(e.ExpiresAt)), Timestamp: uint64(e.At), TimeMs: uint64(t.clock.ForClients(e.At.Millis())),
+	}}
+}
+
 // emit returns the change of a write. A new one is added to the unordered stream, unless a later write of its key was emitted.
 func (t *emitter) emit(e changelog.Effect, b *batch) *change {
 	id := idOf(e)
@@ -75,11 +83,7 @@ func (t *emitter) emit(e changelog.Effect, b *batch) *change {
 		c.row = max(c.row, e.Row.Time)
 		return c
 	}
-	c = &change{vnode: e.Row.Vnode, at: e.At, version: e.Version, row: e.Row.Time, Change: &kvv1.Change{
-		Key: e.Row.Key, Deleted: e.Kind == record.Tombstone, Value: e.Value, WithoutValue: e.Row.WithoutValue && e.Kind == record.Value,
-		Version:     &kvv1.Version{Timestamp: uint64(e.Version.Time), Incarnation: e.Version.Incarnation, ChangedMs: uint64(e.Version.Changed)},
-		ExpiresAtMs: uint64(t.clock.ForClients(e.ExpiresAt)), Timestamp: uint64(e.At), TimeMs: uint64(t.clock.ForClients(e.At.Millis())),
-	}}
+	c = t.newChange(e)
 	t.emitted[id] = c
 	if last := t.latest[id.key]; last == nil || cmp.Or(c.version.Compare(last.version), compareChanges(c, last)) > 0 {
 		t.latest[id.key], b.unordered = c, append(b.unordered, c)

@@ -26,7 +26,7 @@ func (r *reader) queryLogs(ctx context.Context, from *sources, call func(*source
 			continue
 		}
 		op := call(s)
-		op.Namespace, op.Vnodes, op.LimitBytes = r.namespace.ID, s.vnodes, pageBytes
+		op.Namespace, op.Vnodes, op.LimitBytes, op.SkippedSites = r.namespace.ID, s.vnodes, pageBytes, r.keys.skippedSites
 		waits[s] = replica.Send(r.cfg.Peers, s.node, &replicav1.Call{Epoch: r.topology.Epoch, Operation: &replicav1.Call_Changes{Changes: op}}, now.Add(logCallTimeout))
 	}
 	for s, wait := range waits {

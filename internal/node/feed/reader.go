@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -46,6 +47,8 @@ type reader struct {
 	origin   origin
 	keys     selection
 	keysOnly bool
+	// unordered says that the consumer needs only batch.unordered, in any order, and as fast as possible.
+	unordered bool
 	// follow says that rows are read as they arrive, and not only once they are closed. It does not hold before followAgainAt.
 	follow        bool
 	followAgainAt time.Time
@@ -159,6 +162,9 @@ func (r *reader) applyTopology() error {
 func (r *reader) restart(t *topology.Topology, ns *topology.Namespace) {
 	r.sources = newSources(t, ns, r.keys.vnodes(t, ns))
 	r.replies, r.rows = make(chan reply, len(r.byNode)), rowSet{}
+	if r.unordered && !ns.Conditional {
+		r.rows.passed = map[record.Version]struct{}{}
+	}
 }
 
 // following reports whether rows are read before they are closed.
@@ -180,7 +186,10 @@ func (r *reader) pollSources() {
 		}
 		op := &replicav1.Changes{
 			Namespace: r.namespace.ID, Vnodes: s.vnodes, Start: r.keys.start, End: r.keys.end, KeysOnly: r.keysOnly,
-			After: uint64(max(s.through, r.read)), Close: uint64(closing), LimitBytes: pageBytes,
+			After: uint64(max(s.through, r.read)), Close: uint64(closing), LimitBytes: pageBytes, SkippedSites: r.keys.skippedSites,
+		}
+		if r.unordered {
+			op.LimitBytes = aheadBytes
 		}
 		switch {
 		case r.following() && len(s.vnodes) > 0 && s.unread != 0:
@@ -193,6 +202,9 @@ func (r *reader) pollSources() {
 			continue
 		default:
 			op.Until, s.followCursor, s.unread = uint64(closing), 0, 0
+			if s.span != 0 {
+				op.Until = min(op.Until, op.After+uint64(s.span))
+			}
 		}
 		r.send(s, op, now)
 	}
@@ -240,7 +252,12 @@ func (r *reader) handleReply(ctx context.Context, a reply) {
 	if s.unread == 0 { // rows that arrive from here on may be missing in later pages, and come with this cursor
 		s.followCursor, s.closed = res.GetCursor(), hlc.Timestamp(res.GetClosed())
 	}
+	if r.unordered && a.call.GetUntil() != 0 {
+		s.adaptSpan(a.call, res)
+	}
 	switch cut := hlc.Timestamp(res.GetCut()); {
+	case cut == 0 && a.call.GetUntil() != 0:
+		s.through = hlc.Timestamp(a.call.GetUntil())
 	case cut == 0:
 		s.through, s.unread = s.closed, 0
 	case cut <= s.closed:

@@ -101,6 +101,8 @@ type selection struct {
 	// An empty end means no end.
 	start, end    []byte
 	share, shares uint32
+	// skippedSites are linked clusters whose writes are left out.
+	skippedSites []byte
 }
 
 func (s *selection) hasVnode(v uint32) bool { return s.shares == 0 || v%s.shares == s.share }

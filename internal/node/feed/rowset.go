@@ -5,6 +5,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -15,6 +16,10 @@ type rowSet struct {
 	bytes int
 	// quorumAcked has the rows that have reached a majority since it was last emptied.
 	quorumAcked []*changelog.Row
+	// passed, unless it is nil, makes the set let go of a put or delete once a majority has it. Its row then waits in passing, and only the
+	// version stays, which no other write has. That is for consumers that need no order.
+	passed  map[record.Version]struct{}
+	passing []*changelog.Row
 }
 
 func (s *rowSet) add(rows []*replicav1.Row, after hlc.Timestamp) error {
@@ -25,6 +30,10 @@ func (s *rowSet) add(rows []*replicav1.Row, after hlc.Timestamp) error {
 		row, err := changelog.Decode(pb.GetVnode(), hlc.Timestamp(pb.GetTime()), pb.GetKey(), pb.GetContent())
 		if err != nil {
 			return err
+		}
+		passes := s.passed != nil && !row.Late && row.Record.Version.Changed == 0
+		if _, known := s.passed[row.Record.Version]; known && passes {
+			continue
 		}
 		if s.byKey == nil {
 			s.byKey = map[string][]*changelog.Row{}
@@ -39,14 +48,35 @@ func (s *rowSet) add(rows []*replicav1.Row, after hlc.Timestamp) error {
 		} else {
 			s.byKey[string(row.Key)] = slices.Insert(known, i, row)
 		}
-		if s.bytes += row.SizeBytes(); row.OnMajority() && !wasOnMajority {
+		if passes && row.OnMajority() {
+			s.pass(row, i)
+		} else if s.bytes += row.SizeBytes(); row.OnMajority() && !wasOnMajority {
 			s.quorumAcked = append(s.quorumAcked, row)
 		}
 	}
 	return nil
 }
 
+// passedBytes is about how much memory a version in passed takes.
+const passedBytes = 40
+
+// pass lets go of a row, which has some index among those of its key.
+func (s *rowSet) pass(row *changelog.Row, index int) {
+	if rows := s.byKey[string(row.Key)]; len(rows) == 1 {
+		delete(s.byKey, string(row.Key))
+	} else {
+		s.byKey[string(row.Key)] = slices.Delete(rows, index, index+1)
+	}
+	s.passed[row.Record.Version], s.passing, s.bytes = struct{}{}, append(s.passing, row), s.bytes+passedBytes
+}
+
 func (s *rowSet) drop(upTo hlc.Timestamp) {
+	for v := range s.passed {
+		if v.Time <= upTo {
+			delete(s.passed, v)
+			s.bytes -= passedBytes
+		}
+	}
 	for key, rows := range s.byKey {
 		n := 0
 		for ; n < len(rows) && rows[n].Time <= upTo; n++ {

@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
 // source is a node whose log is read.
@@ -27,6 +28,18 @@ type source struct {
 	// asked is when the call that is under way was sent, or zero. None is sent before next.
 	asked, next time.Time
 	failure     error
+	// span is about how much time a page of its log covers, or 0. A replica that is asked for more reads several pages to find the first.
+	span hlc.Timestamp
+}
+
+// adaptSpan aims at pages that are nearly full.
+func (s *source) adaptSpan(call *replicav1.Changes, page *replicav1.ChangesResult) {
+	switch {
+	case page.GetCut() > call.GetAfter():
+		s.span = hlc.Timestamp(page.GetCut()-call.GetAfter())/4*3 + 1
+	case page.SizeVT() < int(call.GetLimitBytes())/4 && call.GetUntil() < call.GetClose():
+		s.span *= 2
+	}
 }
 
 // sources are the nodes of some vnodes, by one topology.

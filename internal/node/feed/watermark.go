@@ -19,6 +19,10 @@ const maxLookups = 16
 
 // emitQuorumAcked emits the writes that a majority has stored, without waiting for the closed timestamp to pass them.
 func (r *reader) emitQuorumAcked(b *batch) {
+	for _, row := range r.rows.passing {
+		b.unordered = append(b.unordered, r.newChange(changelog.Effect{Write: changelog.WriteOf(row.Record), Row: row}))
+	}
+	r.rows.passing = nil
 	if !r.following() || r.fresh || len(r.rows.quorumAcked) == 0 || !r.live() {
 		return
 	}

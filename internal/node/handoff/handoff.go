@@ -20,6 +20,7 @@ import (
 
 // Config is the configuration of a replayer. All fields are required.
 type Config struct {
+	Self   uint64
 	Fence  *replica.Fence
 	Hints  *replica.Hints
 	Peers  replica.Peers

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -81,6 +82,7 @@ func (r *Replayer) replay(ctx context.Context, t *topology.Topology, d *delivery
 func (r *Replayer) send(ctx context.Context, t *topology.Topology, target uint64, all []*hintBatch) {
 	deadline := time.Now().Add(callTimeout)
 	for _, l := range all {
+		l.apply.HintTargets = r.neighbours(t, target, l.apply)
 		l.wait = replica.Send(r.cfg.Peers, target, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Apply{Apply: l.apply}}, deadline)
 	}
 	for _, l := range all {
@@ -106,4 +108,16 @@ func refused(err error) (replica.HintLoss, bool) {
 func ofVnode(err error) bool {
 	e, ok := errors.AsType[*kverror.Error](err)
 	return ok && (e.Reason == kverror.ReasonStaleEpoch || e.Reason == kverror.ReasonNotOwner || e.Reason == kverror.ReasonCorrupt)
+}
+
+// neighbours returns the other replicas in the region of a far target. One hint stands for all of them, and the target passes it on.
+func (r *Replayer) neighbours(t *topology.Topology, target uint64, op *replicav1.Apply) []uint64 {
+	ns, region := t.NamespaceByID(op.GetNamespace()), t.RegionOf(target)
+	if ns == nil || ns.Layout.IsZero() || region == t.RegionOf(r.cfg.Self) {
+		return nil
+	}
+	nodes, _ := t.WriteTargets(op.GetVnode(), ns)
+	return slices.DeleteFunc(nodes, func(n uint64) bool {
+		return n == target || t.RegionOf(n) != region || !t.Owns(n, op.GetVnode(), ns.Wide())
+	})
 }

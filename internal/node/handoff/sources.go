@@ -63,7 +63,7 @@ func (f *Filler) sourcesWanted(j job, ns *topology.Namespace) int {
 	}
 	if j.Namespace != 0 {
 		n := ns.N
-		w := ns.W.Need(n)
+		w := ns.Need(ns.W)
 		if ns.Change == topology.Leveling {
 			w = ns.LeastWriteAcks
 		}
@@ -157,7 +157,27 @@ func (f *Filler) sources(t *topology.Topology, j job, ns *topology.Namespace, fa
 	}
 	// Neighbouring vnodes begin with different sources.
 	turn := int(j.Vnode) % len(out)
-	return append(out[turn:len(out):len(out)], out[:turn]...), nil
+	return nearFirst(t, j, ns, append(out[turn:len(out):len(out)], out[:turn]...))
+}
+
+// nearFirst puts the sources in this node's region first, and returns an error if these are too few.
+func nearFirst(t *topology.Topology, j job, ns *topology.Namespace, sources []uint64) ([]uint64, error) {
+	slots := t.Slots(j.Vnode, ns.N)
+	region, need := ns.NearSources(j.slot)
+	region = region.Where(func(i int) bool { return !t.Lost(slots[i].Read) })
+	var near, far []uint64
+	for _, n := range sources {
+		if region.Where(func(i int) bool { return slots[i].Read == n }) != 0 {
+			near = append(near, n)
+		} else {
+			far = append(far, n)
+		}
+	}
+	if need = min(need, region.Len()); len(near) < need && !j.old && j.Namespace == 0 {
+		return nil, fmt.Errorf("%d of the voting replicas of vnode %d in region %s can be read, namespace %s needs %d (if they are lost for good: kvctl recover --accept-loss)",
+			len(near), j.Vnode, ns.Layout.RegionOf(j.slot), ns.Name, need)
+	}
+	return append(near, far...), nil
 }
 
 // checkSource returns why a node cannot be a source yet, or nil: it must have applied epoch, and have ended all
@@ -192,7 +212,7 @@ type sourceSet struct {
 // of returns as many sources as a namespace needs.
 func (s sourceFinder) of(ns *topology.Namespace) ([]uint64, error) {
 	// The sources of a whole slot depend only on N, and on the epoch that they have applied.
-	shared := s.job.Namespace == 0 && ns.ChangedEpoch <= s.t.Ring[s.job.Vnode].ChangedEpoch
+	shared := s.job.Namespace == 0 && !ns.Placed() && ns.ChangedEpoch <= s.t.Ring[s.job.Vnode].ChangedEpoch
 	if known, ok := s.found[ns.N]; shared && ok {
 		return known.sources, known.err
 	}

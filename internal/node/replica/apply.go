@@ -118,6 +118,10 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ 
 	}
 	oldest, ns := hlc.Max, f.topology.NamespaceByID(op.GetNamespace())
 	repair := op.GetSource() == replicav1.Source_SOURCE_REPAIR
+	site := f.topology.Site(ns.ID)
+	if site != 0 && op.GetSource() != replicav1.Source_SOURCE_FIRST_HAND && f.keepsVoidCertificate(op) {
+		return writes, 0, f.notReady(op.GetVnode())
+	}
 	if ns.HasHeads() && !repair {
 		bulk = len(op.GetEntries()) >= bulkRows
 	}
@@ -154,6 +158,12 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ 
 				}
 				return writes, 0, kverror.Errorf(codes.InvalidArgument, kverror.ReasonKeyNotFound, "the value expired before the change of its TTL arrived")
 			}
+		}
+		if site != 0 && w.ReadAt != 0 {
+			w.ReadAt = 1 // a certificate may have waited for a link, so its timestamp does not say which reads came before it
+		}
+		if op.GetLinked() {
+			w.Site = site
 		}
 		if err := f.addRows(&w, ns, op); err != nil {
 			return writes, 0, err

@@ -155,6 +155,9 @@ func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Re
 	if err != nil {
 		return nil, err
 	}
+	if sites := op.GetSkippedSites(); len(sites) > 0 {
+		rows = slices.DeleteFunc(rows, func(r storage.Row) bool { return changelog.MadeAt(r.Content, sites) })
+	}
 	out := make([]replicav1.Row, len(rows))
 	res.Rows = make([]*replicav1.Row, len(rows))
 	for i, r := range rows {

@@ -77,7 +77,7 @@ func (f *frame) collect(ctx context.Context, c *replicav1.Call, op *replicav1.Co
 // is moving, or it is above the promise of this node.
 func (f *frame) checkCertificate(op *replicav1.Collect) error {
 	ns := f.topology.NamespaceByID(op.GetNamespace())
-	endpoints, stable := f.topology.WriteTargets(op.GetVnode(), ns)
+	endpoints, stable := f.topology.CertifiedFor(op.GetVnode(), ns)
 	promise := f.cfg.Store.GC.State(storage.Place{Namespace: op.GetNamespace(), Vnode: op.GetVnode()}).Promise
 	switch {
 	case !stable:
@@ -121,8 +121,15 @@ func ValidCertificate(t *topology.Topology, namespace, vnode uint32, endpoints [
 	if ns == nil || int(vnode) >= len(t.Ring) {
 		return false
 	}
-	now, stable := t.WriteTargets(vnode, ns)
+	now, stable := t.CertifiedFor(vnode, ns)
 	return stable && slices.Equal(now, endpoints)
+}
+
+// keepsVoidCertificate reports whether VoidCertificates has yet to delete the certificate of a vnode. Until then, the store would take the
+// old records of a newly linked cluster for deleted ones.
+func (f *frame) keepsVoidCertificate(op *replicav1.Apply) bool {
+	state := f.cfg.Store.GC.State(storage.Place{Namespace: op.GetNamespace(), Vnode: op.GetVnode()})
+	return state.Certificate != 0 && !ValidCertificate(f.topology, op.GetNamespace(), op.GetVnode(), state.WriteTargets)
 }
 
 // VoidCertificates deletes the GC certificates that a new topology makes void.

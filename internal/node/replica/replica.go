@@ -54,7 +54,8 @@ type Config struct {
 	Applied func() uint64
 	// Cursor returns the key for a cursor of a client of Redis: see replicav1.Cursor. May be nil.
 	Cursor func(cursor uint64) []byte
-	// Propose passes a call to the coordinator of this node. It does not block. May be nil.
+	// Relay and Propose pass a call to the coordinator of this node. They do not block. May be nil.
+	Relay   func(call *replicav1.Call, done func(*replicav1.RelayResult))
 	Propose func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult))
 	// PartitionFull reports whether a partition has reached its greatest size. May be nil.
 	PartitionFull func(p storage.Place, partition []byte) bool
@@ -124,6 +125,13 @@ func (f *frame) serveImmediate(calls []*replicav1.Call) (left []*replicav1.Call)
 			id, reply := c.GetId(), f.reply
 			f.cfg.Propose(c.GetEpoch(), op, func(r *replicav1.ProposeResult) {
 				reply(&replicav1.Reply{Id: id, Result: &replicav1.Reply_Propose{Propose: r}})
+			})
+			return true
+		}
+		if c.GetRelay() != nil && f.cfg.Relay != nil {
+			id, reply := c.GetId(), f.reply
+			f.cfg.Relay(c, func(r *replicav1.RelayResult) {
+				reply(&replicav1.Reply{Id: id, Result: &replicav1.Reply_Relay{Relay: r}})
 			})
 			return true
 		}

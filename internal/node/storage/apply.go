@@ -28,6 +28,8 @@ type Write struct {
 	// FirstHand is set for a client's put or delete that its coordinator sends, and may send again with a later
 	// version: see Overtaken.
 	FirstHand bool
+	// Site is that of this cluster if the record comes from a linked one. A later write of this site counts as having overtaken it.
+	Site uint8
 	// Bulk is set for one of many records, as of an import or a restore. Only its header is cached: more would
 	// take a third of the time, and replace keys that are in use.
 	Bulk bool
@@ -42,6 +44,9 @@ type Write struct {
 	NoBallot bool
 	// Reclaims lets a disk that is nearly full admit the record like a tombstone.
 	Reclaims bool
+	// If looked is set, stored is the version that the key had before, or zero for one that is known to be lower.
+	stored record.Version
+	looked bool
 }
 
 // Place returns where the record belongs.
@@ -135,6 +140,10 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 			l.lateJoins.Add(1)
 		}
 	}()
+	for i := range writes { // before the batch raises the times that say so
+		w := &writes[i]
+		w.stored, w.looked = record.Version{}, w.Site != 0 && s.latches.at(c.keys[i]).isLatest(c.keys[i], w.Decoded.Version.Time)
+	}
 	changed := make([]bool, len(writes))
 	for i := range writes {
 		w := &writes[i]
@@ -145,7 +154,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 		if w.Repair && s.collected(c, c.keys[i], w) {
 			continue
 		}
-		if w.FirstHand {
+		if w.FirstHand || w.Site != 0 {
 			if by := s.overtakenBy(c, c.keys[i], w); by != 0 {
 				c.overtaken = append(c.overtaken, Overtaken{i, by})
 			}
@@ -280,6 +289,15 @@ func (s *Store) addRecord(c *Commit, k storeKey, w *Write) error {
 		c.behind = append(c.behind, p)
 	}
 	return nil
+}
+
+// storedBefore is storedVersion for the checks before a write is added to the batch. Together they read once.
+func (s *Store) storedBefore(c *Commit, key storeKey, w *Write) (_ record.Version, err error) {
+	if !w.looked {
+		w.stored, err = s.storedVersion(c, key)
+		w.looked = err == nil
+	}
+	return w.stored, err
 }
 
 // storedVersion returns the version of a key's stored record, or zero.

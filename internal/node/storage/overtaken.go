@@ -19,7 +19,7 @@ type Overtaken struct {
 	By hlc.Timestamp
 }
 
-// Overtaken returns the first-hand writes that were overtaken.
+// Overtaken returns the first-hand and linked writes that were overtaken.
 func (c *Commit) Overtaken() []Overtaken { return c.overtaken }
 
 // syncedTimes has, for each group of keys, the latest time of a record that is on disk, apart from those up to the floor of
@@ -51,11 +51,11 @@ func (s *Store) overtakenBy(c *Commit, k storeKey, w *Write) hlc.Timestamp {
 	}
 	if !e.exact {
 		var err error
-		if e.version, err = s.storedVersion(c, k); err != nil {
+		if e.version, err = s.storedBefore(c, k, w); err != nil {
 			return synced
 		}
 	}
-	if e.version.Compare(w.Decoded.Version) <= 0 {
+	if e.version.Compare(w.Decoded.Version) <= 0 || w.Site != 0 && e.version.Site() != w.Site {
 		return 0
 	}
 	return e.version.Time

@@ -60,8 +60,8 @@ func (s *Store) addRows(c *Commit, key storeKey, w *Write) error {
 	if len(w.Rows) == 0 {
 		return nil
 	}
-	if w.IfNew {
-		if stored, err := s.storedVersion(c, key); err == nil && stored.Compare(w.Decoded.Version) >= 0 {
+	if w.IfNew && !s.latches.at(key).isLatest(key, w.Decoded.Version.Time) {
+		if stored, err := s.storedBefore(c, key, w); err == nil && stored.Compare(w.Decoded.Version) >= 0 {
 			return nil
 		}
 	}

@@ -281,10 +281,10 @@ func TestHints(t *testing.T) {
 		}
 		return out
 	}
-	if diff := cmp.Diff([]Hint{a, c}, list(2, 0)); diff != "" {
+	if diff := cmp.Diff([]Hint{a, c}, list(2, 0), cmp.AllowUnexported(Write{})); diff != "" {
 		t.Errorf("hints for 2 (-want +got):\n%s", diff)
 	}
-	if diff := cmp.Diff([]Hint{c}, list(2, a.Seq)); diff != "" {
+	if diff := cmp.Diff([]Hint{c}, list(2, a.Seq), cmp.AllowUnexported(Write{})); diff != "" {
 		t.Errorf("hints for 2 after the first (-want +got):\n%s", diff)
 	}
 	if got := s.Hints.NextSeq(); got <= c.Seq {
@@ -520,7 +520,7 @@ func FuzzDecodeHint(f *testing.F) {
 			return
 		}
 		again, err := decodeHint(hintKey(h.Target, h.Seq), encodeHint(h))
-		if err != nil || !cmp.Equal(h, again) {
+		if err != nil || !cmp.Equal(h, again, cmp.AllowUnexported(Write{})) {
 			t.Fatalf("%+v becomes %+v, %v", h, again, err)
 		}
 	})

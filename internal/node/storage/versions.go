@@ -194,12 +194,18 @@ func (l *latches) raise(t hlc.Timestamp) {
 	}
 }
 
+// isLatest reports whether a time is known to be later than that of a key's record.
+// REQUIRES: the latch is held.
+func (s *stripe) isLatest(key storeKey, t hlc.Timestamp) bool {
+	return t > max(s.mu.newest[key.slot()], s.mu.floor)
+}
+
 // raise notes that a record of a key is stored, and reports whether it is later than all
 // before it.
 // REQUIRES: the latch is held.
 func (s *stripe) raise(key storeKey, t hlc.Timestamp) bool {
 	newest := &s.mu.newest[key.slot()]
-	later := t > max(*newest, s.mu.floor)
+	later := s.isLatest(key, t)
 	*newest = max(*newest, t)
 	return later
 }

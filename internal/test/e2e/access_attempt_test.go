@@ -25,6 +25,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
 // requests are those that would mean nothing if they were empty, or do harm if they were allowed.
@@ -43,6 +44,9 @@ var requests = map[string]proto.Message{
 	"KVService/Trace":                &kvv1.TraceRequest{TraceId: 1},
 	"KVService/Session":              &kvv1.SessionRequest{Calls: []*kvv1.SessionCall{{Request: &kvv1.SessionCall_Ping{Ping: &kvv1.PingRequest{}}}}},
 	"FeedService/Watch":              &kvv1.WatchRequest{Namespace: "shop"},
+	"ClusterLinkService/GetReport":   &replicav1.GetReportRequest{Namespace: "shop"},
+	"ClusterLinkService/Pull":        &replicav1.PullRequest{Namespace: "shop"},
+	"ClusterLinkService/Copy":        &replicav1.CopyRequest{Namespace: "shop"},
 	"ReportService/Report":           &kvv1.ReportRequest{Namespace: "shop", Query: &kvv1.ReportQuery{What: &kvv1.ReportQuery_Rows{Rows: &kvv1.ReportRows{}}}},
 	"ControlService/UpdateNamespace": &adminv1.UpdateNamespaceRequest{Name: "shop", IfChangedEpoch: 1},
 	"ControlService/DropNamespace":   &adminv1.DropNamespaceRequest{Name: "attic"},
@@ -57,7 +61,7 @@ var requests = map[string]proto.Message{
 var servers = map[string][]string{
 	"ControlService/DropNamespace": {"node1"}, // it works once
 	"KVService":                    {"node1"}, "BackupService": {"node1"}, "RepairService": {"node1"}, "RecoveryService": {"node1"}, "ReplicaService": {"node1"}, "TunnelService": {"node1"},
-	"ReportService": {"report1"}, "FeedService": {"node1"}, "ChannelService": {"node1"}, "ScriptService": {"node1"},
+	"ReportService": {"report1"}, "FeedService": {"node1"}, "ChannelService": {"node1"}, "ScriptService": {"node1"}, "ClusterLinkService": {"node1"},
 }
 
 func serversOf(method string) []string {

@@ -50,7 +50,7 @@ var whoMay = []struct {
 		"KVService/Get", "session get", "kvctl get k -n shop",
 		"KVService/GetAll", "session get_all", "KVService/Redis", "session redis",
 		"KVService/Scan", "session scan", "kvctl scan -n shop",
-		"FeedService/Watch",
+		"FeedService/Watch", "ClusterLinkService/GetReport", "ClusterLinkService/Pull", "ClusterLinkService/Copy",
 	}},
 	{"writer editor node", []string{
 		"KVService/Put", "session put", "kvctl put k v -n shop",
@@ -74,7 +74,7 @@ var whoMay = []struct {
 	{"operator node", []string{
 		"ControlService/CreateNamespace", "ControlService/RenameNamespace",
 		"KVService/Restore", "session restore",
-		"FeedService/ListWatches",
+		"FeedService/ListWatches", "StatusService/ListLinks", "ControlService/ChangeLinks",
 		"ControlService/UpdateSettings", "kvctl config set join manual",
 		"ControlService/ListSettings", "kvctl config history",
 		"ControlService/ListChanges", "kvctl events",
@@ -91,7 +91,7 @@ var whoMay = []struct {
 		"ProcessService/GetProcess", "ProcessService/Restart",
 	}},
 	{"node", []string{
-		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare",
+		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",
 		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
 		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel",
 		"raft",

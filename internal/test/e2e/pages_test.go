@@ -28,6 +28,7 @@ var pages = map[string]string{
 	"docs/use/partitions.md":         "kvctl dev --nodes 1 --detach",
 	"docs/use/collections.md":        "kvctl dev --nodes 1 --detach",
 	"docs/use/redis.md":              "",
+	"docs/start/regions.md":          `sleep() { [ $SECONDS -lt 300 ]; command sleep "$1"; }`,
 	"docs/use/reports.md":            "kvctl dev --nodes 1 --detach; kvctl namespace create bank; kvctl namespace create orders --reporting degrade; for n in bank orders; do kvctl put 2026/1 '{\"country\":\"Peru\",\"total\":1200,\"balance\":5}' -n $n; done",
 	"docs/start/tour.md":             "printf 'email,name\\na@x,Ann\\n' > people.csv",
 	"docs/use/transactions.md":       "kvctl dev --nodes 1 --detach",
@@ -63,10 +64,10 @@ func TestPages(t *testing.T) {
 				commands = append(commands, m[2])
 			}
 		}
-		if len(commands) == 0 || strings.HasPrefix(name, "docs/start/") && name != "docs/start/tour.md" { // TestFirstTenMinutes runs those
+		before, known := pages[name]
+		if len(commands) == 0 || strings.HasPrefix(name, "docs/start/") && !known { // TestFirstTenMinutes runs those
 			continue
 		}
-		before, known := pages[name]
 		if !known {
 			t.Errorf("%s has commands: say in pages what they need, or before the block why they cannot run (<!-- not tested: … -->)", name)
 			continue

@@ -43,13 +43,13 @@ var layers = map[string][][]string{
 		{"storage", "procstat"},
 		{"replica"},
 		{"coordinator", "handoff", "antientropy", "feed"},
-		{"reporting", "backupjob", "scrub", "partitionsize", "sweeper", "stalecopy", "topocache", "peers"},
+		{"reporting", "backupjob", "scrub", "partitionsize", "sweeper", "clusterlink", "stalecopy", "topocache", "peers"},
 	},
 	"cli": {
 		{"terminal"},
 		{"connect"},
 		{"habits", "events"},
-		{"operation", "playground", "reports"},
+		{"operation", "playground", "reports", "links"},
 		{"records", "watch", "importexport", "bench", "ring", "nodes", "access", "settings", "backups", "recovery", "dev"},
 	},
 }

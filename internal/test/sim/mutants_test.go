@@ -165,6 +165,32 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"undecided-rows-read", "a read returns rows of a head that one replica has accepted", "coordinator", "TestUndecidedRowsAreSettledBeforeTheyAreRead"},
 	{"note-not-inherited", "a note does not name the undecided rounds before the last", "partition", "TestFeedModel"},
 	{"forwarded-as-new", "a change whose proposer did not answer counts as never sent", "coordinator", "TestAProposerThatDoesNotAnswer"},
+	// These break rules of internal/node/clusterlink/DESIGN.md.
+	{"link-renews-versions", "records get new versions where they arrive", "regions", "TestConflicts"},
+	{"link-without-sites", "versions do not say in which cluster they were made", "regions", "TestConflicts"},
+	{"link-echoes", "a cluster sends back what it has received", "regions", "TestMovingToAnotherCluster"},
+	{"link-unsettled", "a cluster counts as settled although its replicas were not compared", "regions", "TestTombstonesWaitUntilThePeerHasSettled"},
+	{"link-believes-early", "a report counts before the changes up to its time are stored", "regions", "TestAClockThatIsAhead"},
+	{"link-holds-nothing", "each cluster removes tombstones by itself", "regions", "TestALongCut"},
+	{"link-collects-unsent", "a tombstone is removed before the peer has it", "regions", "TestOneWay"},
+	{"link-collects-unreceived", "a tombstone is removed while older writes may arrive", "regions", "TestTombstonesWaitUntilThePeerHasSettled"},
+	{"link-takes-repeats", "old changes are stored again", "clusterlink", "TestRepeatsAreDropped"},
+	{"link-ignores-gaps", "a link continues where a trimmed log begins", "regions", "TestALongCut"},
+	{"link-copies-no-tombstones", "a copy has only values", "regions", "TestALongCut"},
+	{"link-keeps-certificates", "certificates from before a link stay in force", "regions", "TestRecordsFromBeforeTheLink"},
+	{"link-keeps-term", "nothing is copied when a third cluster leaves", "regions", "TestThreeClusters"},
+	{"link-in-a-row", "clusters may be linked in a row", "regions", "TestThreeClusters"},
+	{"link-takes-the-future", "records from the future are stored at once", "regions", "TestAClockThatIsAhead"},
+	{"link-ignores-rollback", "a link continues with a cluster whose disks were restored", "regions", "TestAClusterThatIsSetBack"},
+	{"link-ignores-swaps", "a link continues after its namespace was swapped", "regions", "TestASwapStopsTheLink"},
+	// These break the rules for regions of internal/core/topology/DESIGN.md.
+	{"regions-counted-together", "a quorum with a place counts the slots of any region", "regions", "TestQuorumsWithPlaces"},
+	{"slots-leave-regions", "slots are placed without regard to regions", "regions", "TestSlotsStayInTheirRegions"},
+	{"cut-region-replaced", "the nodes of a region that is cut off count as dead", "regions", "TestARegionThatIsCutOffIsNotDead"},
+	{"filled-from-any-region", "a newcomer needs no sources in its own region", "regions", "TestANewcomerIsFilledFromItsRegion"},
+	{"barrier-over-all-regions", "a barrier counts the slots of all regions together", "regions", "TestBarriersCountByRegion"},
+	{"repair-waits-for-far-slots", "the repair of a local read waits for a majority of all slots", "regions", "TestNothingLocalWaitsForFarRegions"},
+	{"write-crosses-thrice", "a write is sent to each far replica", "regions", "TestAWriteCrossesOnce"},
 }
 
 const envMutant = "KVASIR_MUTANT"
@@ -238,7 +264,7 @@ func TestMutantsOfRules(t *testing.T) {
 	if err != nil {
 		t.Fatalf("go list: %v", err)
 	}
-	sources := map[string]string{}
+	sources, ranWithout := map[string]string{}, map[string]bool{}
 	for line := range strings.Lines(string(out)) {
 		name, source, _ := strings.Cut(strings.TrimSpace(line), " ")
 		sources[name] = source
@@ -256,6 +282,10 @@ func TestMutantsOfRules(t *testing.T) {
 		}
 		t.Run(m.name, func(t *testing.T) {
 			for _, planted := range []string{"", m.name} {
+				if planted == "" && ranWithout[m.pkg+m.test] {
+					continue
+				}
+				ranWithout[m.pkg+m.test] = true
 				cmd := exec.Command(programs[m.pkg], "-test.timeout=10m", "-test.run", "^"+m.test+"$")
 				cmd.Dir, cmd.Env = sources[m.pkg], append(os.Environ(), envMutant+"="+planted)
 				out, err := cmd.CombinedOutput()

@@ -62,15 +62,19 @@ type Config struct {
 	Logger   *slog.Logger
 	// Backups returns the target that a node finds under a name.
 	Backups func(node, name string) (backup.Target, error)
+	// Beside, when set, is the last of the clusters whose network this one shares.
+	Beside *World
 	// fleet, when set, puts the control loops to work.
 	fleet *fleet
 }
 
 // World is a cluster with its network, disks and clocks.
 type World struct {
-	t         testing.TB
-	cfg       Config
-	Net       *simnet.Network
+	t   testing.TB
+	cfg Config
+	Net *simnet.Network
+	// subnet is the second byte of its addresses.
+	subnet    int
 	processes map[string]*process
 	rng       *rand.Rand
 	// orchestrators are the addresses of those that AddOrchestrator has added.
@@ -134,12 +138,15 @@ func New(t testing.TB, cfg Config) *World {
 		t: t, cfg: cfg, Net: simnet.New(cfg.Seed), processes: map[string]*process{},
 		rng: rand.New(rand.NewPCG(cfg.Seed, 0xd15c)),
 	}
+	if cfg.Beside != nil {
+		w.Net, w.subnet = cfg.Beside.Net, cfg.Beside.subnet+1
+	}
 	var peers []orchestrator.Peer
 	for i, name := range numbered("orch", cfg.Orchestrators) {
-		peers = append(peers, peerAt(name, fmt.Sprintf("10.0.1.%d", i+1)))
+		peers = append(peers, peerAt(name, fmt.Sprintf("10.%d.1.%d", w.subnet, i+1)))
 	}
 	for i, p := range peers {
-		w.addOrchestrator(p.Name, fmt.Sprintf("10.0.1.%d", i+1), peers)
+		w.addOrchestrator(p.Name, fmt.Sprintf("10.%d.1.%d", w.subnet, i+1), peers)
 	}
 	for i := range cfg.Nodes {
 		w.AddNode(fmt.Sprintf("node%d", i+1), fmt.Sprintf("z%d", i%cfg.Zones+1))
@@ -212,7 +219,7 @@ func (w *World) addOrchestrator(name, host string, peers []orchestrator.Peer) {
 
 // AddOrchestrator adds an orchestrator of another control plane. It does not start it.
 func (w *World) AddOrchestrator(name string) {
-	h := fmt.Sprintf("10.0.1.%d", len(w.processes)+1)
+	h := fmt.Sprintf("10.%d.1.%d", w.subnet, len(w.processes)+1)
 	w.orchestrators = append(w.orchestrators, h+":7390")
 	w.addOrchestrator(name, h, []orchestrator.Peer{peerAt(name, h)})
 }
@@ -222,7 +229,7 @@ func (w *World) Recover(name string, s *clusterstate.State) { w.process(name).re
 
 // AddNode adds a node, and does not start it.
 func (w *World) AddNode(name, zone string) {
-	host := fmt.Sprintf("10.0.0.%d", len(w.processes)+1)
+	host := fmt.Sprintf("10.%d.0.%d", w.subnet, len(w.processes)+1)
 	p := &process{w: w, name: name, host: host, disk: vfs.NewCrashableMem(), rng: w.stream("crash of " + name), zone: zone, node: name}
 	p.run = func(in *instance) (func(), error) {
 		cfg := node.Defaults()
@@ -236,7 +243,7 @@ func (w *World) AddNode(name, zone string) {
 		}
 		cfg.CacheBytes, cfg.RecordCacheBytes, cfg.MemTableBytes = 1<<20, 1<<20, 1<<20
 		for i := range w.cfg.Orchestrators {
-			cfg.Orchestrators = append(cfg.Orchestrators, fmt.Sprintf("10.0.1.%d:7390", i+1))
+			cfg.Orchestrators = append(cfg.Orchestrators, fmt.Sprintf("10.%d.1.%d:7390", w.subnet, i+1))
 		}
 		cfg.Orchestrators = append(cfg.Orchestrators, w.orchestrators...)
 		cfg.Logger, cfg.Software, cfg.Fatal = w.logger(name), "sim", in.fatal
@@ -504,7 +511,7 @@ func (w *World) hostOf(user string) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.mu.clients++
-	host := fmt.Sprintf("10.0.2.%d", w.mu.clients)
+	host := fmt.Sprintf("10.%d.2.%d", w.subnet, w.mu.clients)
 	w.users.Store(host, user)
 	return host
 }
@@ -586,7 +593,7 @@ func (w *World) Conn(name string) *grpc.ClientConn {
 func (w *World) connAs(user, name string) *grpc.ClientConn {
 	w.t.Helper()
 	port := ":7400"
-	if w.process(name).host[:7] == "10.0.1." {
+	if w.process(name).node == "" {
 		port = ":7390"
 	}
 	cc, err := rpc.Transport{Dial: w.Dialer(user)}.NewConn(w.process(name).host + port)

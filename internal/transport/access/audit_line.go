@@ -141,7 +141,7 @@ type describer struct {
 }
 
 var (
-	secretText = regexp.MustCompile(`password|secret|hash`)
+	secretText = regexp.MustCompile(`password|secret|hash|^token$`)
 	// keyField matches keys of records, and the messages with keys inside a request.
 	keyField = regexp.MustCompile(`^(keys?|prefix|start|end|operations|query)$`)
 )

@@ -66,6 +66,14 @@ var needs = map[string]need{
 	kvv1.FeedService_Watch_FullMethodName:       {callers: withRight, right: topology.Read},
 	kvv1.FeedService_ListWatches_FullMethodName: {callers: withRight, right: topology.Operate},
 
+	// A linked cluster is a user.
+	replicav1.ClusterLinkService_GetReport_FullMethodName: {callers: withRight, right: topology.Read},
+	replicav1.ClusterLinkService_Pull_FullMethodName:      {callers: withRight, right: topology.Read},
+	replicav1.ClusterLinkService_Copy_FullMethodName:      {callers: withRight, right: topology.Read},
+	replicav1.ClusterLinkService_Certify_FullMethodName:   {callers: onlyProcesses},
+	adminv1.ControlService_ChangeLinks_FullMethodName:     {callers: withRight, right: topology.Operate, changes: true},
+	adminv1.StatusService_ListLinks_FullMethodName:        {callers: withRight, right: topology.Operate},
+
 	// Users get only the namespaces that they have a right to.
 	topologyv1.TopologyService_GetTopology_FullMethodName:   {callers: knownUsers},
 	topologyv1.TopologyService_WatchTopology_FullMethodName: {callers: knownUsers},

@@ -95,6 +95,8 @@ const (
 	ReasonTokenTooOld = "TOKEN_TOO_OLD"
 	// ReasonTokenForeign: the token of a watch belongs to another cluster or to other keys.
 	ReasonTokenForeign = "TOKEN_FOREIGN"
+	// ReasonLinked: a link with another cluster rules the write out.
+	ReasonLinked = "LINKED"
 	// ReasonBadRequest: a field has an invalid value. The details name the field.
 	ReasonBadRequest = "BAD_REQUEST"
 	// ReasonNotAllowed: the user has no right to what the request asks for.
@@ -163,6 +165,7 @@ var effects = map[string]effect{
 	ReasonFeedOff:           nothingDone,
 	ReasonTokenTooOld:       nothingDone,
 	ReasonTokenForeign:      nothingDone,
+	ReasonLinked:            decided,
 	ReasonBadRequest:        maybeDone,
 	ReasonNotAllowed:        nothingDone,
 	ReasonNotKnown:          nothingDone,

@@ -85,6 +85,9 @@ func (w *Write) Reached() bool { return w.counter.Reached() }
 // AckedSlots returns how many slots have the records.
 func (w *Write) AckedSlots() int { return w.counter.Acked() }
 
+// Full returns the slots that have the records.
+func (w *Write) Full() quorum.Set { return w.counter.Full() }
+
 // Verdict returns what can be said by now.
 func (w *Write) Verdict() Verdict {
 	mayHave := func(n uint64) bool { return !slices.Contains(w.Failed, n) || slices.Contains(w.Holders, n) }

@@ -18,19 +18,23 @@ type comparison struct {
 
 // drawComparisons writes a picture with a pair of bars for each comparison, if there is any.
 func drawComparisons(path, title, other string, all []comparison) error {
+	return drawBars(path, title, "operations per second", [2]string{"Kvasir", other}, all, number)
+}
+
+func drawBars(path, title, unit string, series [2]string, all []comparison, text func(float64) string) error {
 	if len(all) == 0 {
 		return nil
 	}
 	const width = 16
 	p, names := plot.New(), make([]string, len(all))
-	p.Title.Text, p.X.Label.Text = title, "operations per second"
-	for i, system := range []string{"Kvasir", other} {
+	p.Title.Text, p.X.Label.Text = title, unit
+	for i, system := range series {
 		var values plotter.Values
 		var texts plotter.XYLabels
 		for y, c := range all {
 			rate := [...]float64{c.kvasir, c.other}[i]
 			names[y], values = c.name, append(values, rate)
-			texts.XYs, texts.Labels = append(texts.XYs, plotter.XY{X: rate, Y: float64(y)}), append(texts.Labels, system+" "+number(rate))
+			texts.XYs, texts.Labels = append(texts.XYs, plotter.XY{X: rate, Y: float64(y)}), append(texts.Labels, system+" "+text(rate))
 		}
 		bars, err1 := plotter.NewBarChart(values, width)
 		labels, err2 := plotter.NewLabels(texts)
@@ -42,6 +46,6 @@ func drawComparisons(path, title, other string, all []comparison) error {
 		p.Add(bars, labels)
 	}
 	p.NominalY(names...)
-	p.X.Max *= 1.1
-	return p.Save(22*vg.Centimeter, 9*vg.Centimeter, path)
+	p.X.Max *= 1.15
+	return p.Save(22*vg.Centimeter, max(9, 1.5*vg.Length(len(all))+1)*vg.Centimeter, path)
 }

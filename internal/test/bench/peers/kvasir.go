@@ -41,17 +41,19 @@ type kvasir struct {
 	place
 	// nodeSettings is YAML for the first three nodes, until they are killed.
 	nodeSettings string
-	client       *client.Client
-	endpoint     string // of the first node
-	port         int    // of the first node
-	added        int    // nodes
-	procs        []server
+	// flags are further ones of kvctl dev, with which it may have more processes.
+	flags    []string
+	client   *client.Client
+	endpoint string // of the first node
+	port     int    // of the first node
+	added    int    // nodes
+	procs    []server
 }
 
 func (k *kvasir) start(ctx context.Context) error {
-	first := loopback.Base(nil, 60)
+	first := loopback.Base(nil, 60+200*min(1, len(k.flags)))
 	port := first + 10 // node i has the ports from port+10(i-1), the orchestrator those from port-10
-	if err := k.kvctl(ctx, "--nodes", strconv.Itoa(replicas), "--port", strconv.Itoa(port), "--detach"); err != nil {
+	if err := k.kvctl(ctx, append([]string{"--nodes", strconv.Itoa(replicas), "--port", strconv.Itoa(port), "--detach"}, k.flags...)...); err != nil {
 		return err
 	}
 	if err := k.readProcesses(); err != nil {

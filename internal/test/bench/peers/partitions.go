@@ -322,9 +322,9 @@ func (b *partitionBench) withoutPartitions(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			b.figure("no partitions, "+name+": scan of 100 records, µs of CPU", c[0].cpuMicros, "before", c[1].cpuMicros)
-			b.figure("no partitions, "+name+": gets per second", c[2].perSecond, "before", c[3].perSecond)
-			b.figure("no partitions, "+name+": puts per second", c[4].perSecond, "before", c[5].perSecond)
+			b.figure(name+": scan of 100 records, µs of CPU", c[0].cpuMicros, "before", c[1].cpuMicros)
+			b.figure(name+": gets per second", c[2].perSecond, "before", c[3].perSecond)
+			b.figure(name+": puts per second", c[4].perSecond, "before", c[5].perSecond)
 		}
 		return nil
 	})

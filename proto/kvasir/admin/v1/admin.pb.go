@@ -1495,6 +1495,7 @@ type RegisterNodeRequest struct {
 	Found *Position `protobuf:"bytes,14,opt,name=found,proto3" json:"found,omitempty"`
 	// As in NodeStatus. Nodes with a lower level than the topology has are not admitted.
 	Level         uint32 `protobuf:"varint,15,opt,name=level,proto3" json:"level,omitempty"`
+	Region        string `protobuf:"bytes,16,opt,name=region,proto3" json:"region,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1632,6 +1633,13 @@ func (x *RegisterNodeRequest) GetLevel() uint32 {
 		return x.Level
 	}
 	return 0
+}
+
+func (x *RegisterNodeRequest) GetRegion() string {
+	if x != nil {
+		return x.Region
+	}
+	return ""
 }
 
 type RegisterNodeResponse struct {
@@ -4642,8 +4650,10 @@ type NodeStatus struct {
 	// For each namespace, its largest partition if that has half of max_partition_bytes or more. The
 	// key is left out.
 	LargePartitions []*PartitionSize `protobuf:"bytes,57,rep,name=large_partitions,json=largePartitions,proto3" json:"large_partitions,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The links with other clusters that this node supervises.
+	Links         []*LinkStatus `protobuf:"bytes,58,rep,name=links,proto3" json:"links,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -4952,6 +4962,13 @@ func (x *NodeStatus) GetExpiring() []*ExpiringLogin {
 func (x *NodeStatus) GetLargePartitions() []*PartitionSize {
 	if x != nil {
 		return x.LargePartitions
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetLinks() []*LinkStatus {
+	if x != nil {
+		return x.Links
 	}
 	return nil
 }
@@ -7083,6 +7100,333 @@ func (x *HintGroup) GetOldestMs() uint64 {
 	return 0
 }
 
+type ChangeLinksRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each replaces the link of its namespace with the same cluster, if there is one.
+	Add []*v1.Link `protobuf:"bytes,1,rep,name=add,proto3" json:"add,omitempty"`
+	// Identifiers of links.
+	Remove []uint64 `protobuf:"fixed64,2,rep,packed,name=remove,proto3" json:"remove,omitempty"`
+	Pause  []uint64 `protobuf:"fixed64,3,rep,packed,name=pause,proto3" json:"pause,omitempty"`
+	Resume []uint64 `protobuf:"fixed64,4,rep,packed,name=resume,proto3" json:"resume,omitempty"`
+	// The reasons, by identifier.
+	GiveUp        map[uint64]string `protobuf:"bytes,5,rep,name=give_up,json=giveUp,proto3" json:"give_up,omitempty" protobuf_key:"fixed64,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeLinksRequest) Reset() {
+	*x = ChangeLinksRequest{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[98]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeLinksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeLinksRequest) ProtoMessage() {}
+
+func (x *ChangeLinksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[98]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeLinksRequest.ProtoReflect.Descriptor instead.
+func (*ChangeLinksRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+}
+
+func (x *ChangeLinksRequest) GetAdd() []*v1.Link {
+	if x != nil {
+		return x.Add
+	}
+	return nil
+}
+
+func (x *ChangeLinksRequest) GetRemove() []uint64 {
+	if x != nil {
+		return x.Remove
+	}
+	return nil
+}
+
+func (x *ChangeLinksRequest) GetPause() []uint64 {
+	if x != nil {
+		return x.Pause
+	}
+	return nil
+}
+
+func (x *ChangeLinksRequest) GetResume() []uint64 {
+	if x != nil {
+		return x.Resume
+	}
+	return nil
+}
+
+func (x *ChangeLinksRequest) GetGiveUp() map[uint64]string {
+	if x != nil {
+		return x.GiveUp
+	}
+	return nil
+}
+
+type ChangeLinksResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Epoch         uint64                 `protobuf:"fixed64,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeLinksResponse) Reset() {
+	*x = ChangeLinksResponse{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[99]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeLinksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeLinksResponse) ProtoMessage() {}
+
+func (x *ChangeLinksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[99]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeLinksResponse.ProtoReflect.Descriptor instead.
+func (*ChangeLinksResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+}
+
+func (x *ChangeLinksResponse) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+type ListLinksRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLinksRequest) Reset() {
+	*x = ListLinksRequest{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[100]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLinksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLinksRequest) ProtoMessage() {}
+
+func (x *ListLinksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[100]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLinksRequest.ProtoReflect.Descriptor instead.
+func (*ListLinksRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+}
+
+type ListLinksResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Links []*LinkStatus          `protobuf:"bytes,1,rep,name=links,proto3" json:"links,omitempty"`
+	// The hybrid clock of the node.
+	Now           uint64 `protobuf:"fixed64,2,opt,name=now,proto3" json:"now,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLinksResponse) Reset() {
+	*x = ListLinksResponse{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[101]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLinksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLinksResponse) ProtoMessage() {}
+
+func (x *ListLinksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[101]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLinksResponse.ProtoReflect.Descriptor instead.
+func (*ListLinksResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+}
+
+func (x *ListLinksResponse) GetLinks() []*LinkStatus {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+func (x *ListLinksResponse) GetNow() uint64 {
+	if x != nil {
+		return x.Now
+	}
+	return 0
+}
+
+type LinkStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	// One of starting, copying, running, paused, cut, stalled and stopped.
+	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	// What is wrong and what to do, for people. Mostly empty.
+	Problem string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
+	// How far this cluster is behind the other one, and that one behind this, where it is known.
+	BehindMs     *uint64 `protobuf:"varint,4,opt,name=behind_ms,json=behindMs,proto3,oneof" json:"behind_ms,omitempty"`
+	PeerBehindMs *uint64 `protobuf:"varint,5,opt,name=peer_behind_ms,json=peerBehindMs,proto3,oneof" json:"peer_behind_ms,omitempty"`
+	// For how long the link has not worked.
+	InterruptedMs uint64 `protobuf:"varint,6,opt,name=interrupted_ms,json=interruptedMs,proto3" json:"interrupted_ms,omitempty"`
+	// How many writes of the other cluster have lost against concurrent ones of this cluster, and the
+	// other way round.
+	Conflicts     uint64 `protobuf:"varint,7,opt,name=conflicts,proto3" json:"conflicts,omitempty"`
+	PeerConflicts uint64 `protobuf:"varint,8,opt,name=peer_conflicts,json=peerConflicts,proto3" json:"peer_conflicts,omitempty"`
+	// Every write that the other cluster has acknowledged up to this time of its clock is here.
+	Watermark     uint64 `protobuf:"fixed64,9,opt,name=watermark,proto3" json:"watermark,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LinkStatus) Reset() {
+	*x = LinkStatus{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[102]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LinkStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LinkStatus) ProtoMessage() {}
+
+func (x *LinkStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[102]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LinkStatus.ProtoReflect.Descriptor instead.
+func (*LinkStatus) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+}
+
+func (x *LinkStatus) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *LinkStatus) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *LinkStatus) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *LinkStatus) GetBehindMs() uint64 {
+	if x != nil && x.BehindMs != nil {
+		return *x.BehindMs
+	}
+	return 0
+}
+
+func (x *LinkStatus) GetPeerBehindMs() uint64 {
+	if x != nil && x.PeerBehindMs != nil {
+		return *x.PeerBehindMs
+	}
+	return 0
+}
+
+func (x *LinkStatus) GetInterruptedMs() uint64 {
+	if x != nil {
+		return x.InterruptedMs
+	}
+	return 0
+}
+
+func (x *LinkStatus) GetConflicts() uint64 {
+	if x != nil {
+		return x.Conflicts
+	}
+	return 0
+}
+
+func (x *LinkStatus) GetPeerConflicts() uint64 {
+	if x != nil {
+		return x.PeerConflicts
+	}
+	return 0
+}
+
+func (x *LinkStatus) GetWatermark() uint64 {
+	if x != nil {
+		return x.Watermark
+	}
+	return 0
+}
+
 var File_kvasir_admin_v1_admin_proto protoreflect.FileDescriptor
 
 const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
@@ -7167,7 +7511,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\x12\x12\n" +
 	"\x04what\x18\x03 \x01(\tR\x04what\x12\x16\n" +
 	"\x06behind\x18\x04 \x03(\tR\x06behind\x12\x1a\n" +
-	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"\x89\x04\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"\xa1\x04\n" +
 	"\x13RegisterNodeRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -7185,7 +7529,8 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06access\x18\f \x01(\v2\x1d.kvasir.admin.v1.AccessStatusR\x06access\x121\n" +
 	"\x14supports_conditional\x18\r \x01(\bR\x13supportsConditional\x12/\n" +
 	"\x05found\x18\x0e \x01(\v2\x19.kvasir.admin.v1.PositionR\x05found\x12\x14\n" +
-	"\x05level\x18\x0f \x01(\rR\x05level\"r\n" +
+	"\x05level\x18\x0f \x01(\rR\x05level\x12\x16\n" +
+	"\x06region\x18\x10 \x01(\tR\x06region\"r\n" +
 	"\x14RegisterNodeResponse\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x128\n" +
 	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\x88\a\n" +
@@ -7424,7 +7769,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06target\x18\x01 \x01(\x04R\x06target\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1b\n" +
-	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\xd1\x0e\n" +
+	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\x84\x0f\n" +
 	"\n" +
 	"NodeStatus\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -7469,7 +7814,8 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x14supports_conditional\x186 \x01(\bR\x13supportsConditional\x12\x14\n" +
 	"\x05level\x187 \x01(\rR\x05level\x12:\n" +
 	"\bexpiring\x188 \x03(\v2\x1e.kvasir.admin.v1.ExpiringLoginR\bexpiring\x12I\n" +
-	"\x10large_partitions\x189 \x03(\v2\x1e.kvasir.admin.v1.PartitionSizeR\x0flargePartitions\"\xa8\x01\n" +
+	"\x10large_partitions\x189 \x03(\v2\x1e.kvasir.admin.v1.PartitionSizeR\x0flargePartitions\x121\n" +
+	"\x05links\x18: \x03(\v2\x1b.kvasir.admin.v1.LinkStatusR\x05links\"\xa8\x01\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eSTATE_STARTING\x10\x01\x12\x11\n" +
@@ -7668,12 +8014,42 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x05vnode\x18\x03 \x01(\rR\x05vnode\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x12\x14\n" +
 	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x12\x1b\n" +
-	"\toldest_ms\x18\x06 \x01(\x04R\boldestMs2\xf6\x11\n" +
+	"\toldest_ms\x18\x06 \x01(\x04R\boldestMs\"\x8b\x02\n" +
+	"\x12ChangeLinksRequest\x12*\n" +
+	"\x03add\x18\x01 \x03(\v2\x18.kvasir.topology.v1.LinkR\x03add\x12\x16\n" +
+	"\x06remove\x18\x02 \x03(\x06R\x06remove\x12\x14\n" +
+	"\x05pause\x18\x03 \x03(\x06R\x05pause\x12\x16\n" +
+	"\x06resume\x18\x04 \x03(\x06R\x06resume\x12H\n" +
+	"\agive_up\x18\x05 \x03(\v2/.kvasir.admin.v1.ChangeLinksRequest.GiveUpEntryR\x06giveUp\x1a9\n" +
+	"\vGiveUpEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x06R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"+\n" +
+	"\x13ChangeLinksResponse\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\"\x12\n" +
+	"\x10ListLinksRequest\"X\n" +
+	"\x11ListLinksResponse\x121\n" +
+	"\x05links\x18\x01 \x03(\v2\x1b.kvasir.admin.v1.LinkStatusR\x05links\x12\x10\n" +
+	"\x03now\x18\x02 \x01(\x06R\x03now\"\xc4\x02\n" +
+	"\n" +
+	"LinkStatus\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\x12 \n" +
+	"\tbehind_ms\x18\x04 \x01(\x04H\x00R\bbehindMs\x88\x01\x01\x12)\n" +
+	"\x0epeer_behind_ms\x18\x05 \x01(\x04H\x01R\fpeerBehindMs\x88\x01\x01\x12%\n" +
+	"\x0einterrupted_ms\x18\x06 \x01(\x04R\rinterruptedMs\x12\x1c\n" +
+	"\tconflicts\x18\a \x01(\x04R\tconflicts\x12%\n" +
+	"\x0epeer_conflicts\x18\b \x01(\x04R\rpeerConflicts\x12\x1c\n" +
+	"\twatermark\x18\t \x01(\x06R\twatermarkB\f\n" +
+	"\n" +
+	"_behind_msB\x11\n" +
+	"\x0f_peer_behind_ms2\xd5\x12\n" +
 	"\x0eControlService\x12`\n" +
 	"\fRegisterNode\x12$.kvasir.admin.v1.RegisterNodeRequest\x1a%.kvasir.admin.v1.RegisterNodeResponse\"\x03\x90\x02\x02\x12i\n" +
 	"\x0fCreateNamespace\x12'.kvasir.admin.v1.CreateNamespaceRequest\x1a(.kvasir.admin.v1.CreateNamespaceResponse\"\x03\x90\x02\x00\x12i\n" +
 	"\x0fUpdateNamespace\x12'.kvasir.admin.v1.UpdateNamespaceRequest\x1a(.kvasir.admin.v1.UpdateNamespaceResponse\"\x03\x90\x02\x00\x12c\n" +
-	"\rDropNamespace\x12%.kvasir.admin.v1.DropNamespaceRequest\x1a&.kvasir.admin.v1.DropNamespaceResponse\"\x03\x90\x02\x00\x12i\n" +
+	"\rDropNamespace\x12%.kvasir.admin.v1.DropNamespaceRequest\x1a&.kvasir.admin.v1.DropNamespaceResponse\"\x03\x90\x02\x00\x12]\n" +
+	"\vChangeLinks\x12#.kvasir.admin.v1.ChangeLinksRequest\x1a$.kvasir.admin.v1.ChangeLinksResponse\"\x03\x90\x02\x02\x12i\n" +
 	"\x0fRenameNamespace\x12'.kvasir.admin.v1.RenameNamespaceRequest\x1a(.kvasir.admin.v1.RenameNamespaceResponse\"\x03\x90\x02\x00\x12]\n" +
 	"\vListChanges\x12#.kvasir.admin.v1.ListChangesRequest\x1a$.kvasir.admin.v1.ListChangesResponse\"\x03\x90\x02\x01\x12l\n" +
 	"\x10GetClusterStatus\x12(.kvasir.admin.v1.GetClusterStatusRequest\x1a).kvasir.admin.v1.GetClusterStatusResponse\"\x03\x90\x02\x01\x12f\n" +
@@ -7695,14 +8071,15 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\bHoldBack\x12 .kvasir.admin.v1.HoldBackRequest\x1a!.kvasir.admin.v1.HoldBackResponse\"\x03\x90\x02\x02\x12W\n" +
 	"\tGetAccess\x12!.kvasir.admin.v1.GetAccessRequest\x1a\".kvasir.admin.v1.GetAccessResponse\"\x03\x90\x02\x01\x12`\n" +
 	"\fChangeAccess\x12$.kvasir.admin.v1.ChangeAccessRequest\x1a%.kvasir.admin.v1.ChangeAccessResponse\"\x03\x90\x02\x00\x12W\n" +
-	"\tGetLogins\x12!.kvasir.admin.v1.GetLoginsRequest\x1a\".kvasir.admin.v1.GetLoginsResponse\"\x03\x90\x02\x012\x95\x03\n" +
+	"\tGetLogins\x12!.kvasir.admin.v1.GetLoginsRequest\x1a\".kvasir.admin.v1.GetLoginsResponse\"\x03\x90\x02\x012\xee\x03\n" +
 	"\rStatusService\x12^\n" +
 	"\rGetNodeStatus\x12%.kvasir.admin.v1.GetNodeStatusRequest\x1a&.kvasir.admin.v1.GetNodeStatusResponse\x12v\n" +
 	"\x15GetOrchestratorStatus\x12-.kvasir.admin.v1.GetOrchestratorStatusRequest\x1a..kvasir.admin.v1.GetOrchestratorStatusResponse\x12U\n" +
 	"\n" +
 	"GetNodeUse\x12\".kvasir.admin.v1.GetNodeUseRequest\x1a#.kvasir.admin.v1.GetNodeUseResponse\x12U\n" +
 	"\n" +
-	"GetHotKeys\x12\".kvasir.admin.v1.GetHotKeysRequest\x1a#.kvasir.admin.v1.GetHotKeysResponse2\xe9\x03\n" +
+	"GetHotKeys\x12\".kvasir.admin.v1.GetHotKeysRequest\x1a#.kvasir.admin.v1.GetHotKeysResponse\x12W\n" +
+	"\tListLinks\x12!.kvasir.admin.v1.ListLinksRequest\x1a\".kvasir.admin.v1.ListLinksResponse\"\x03\x90\x02\x012\xe9\x03\n" +
 	"\rRepairService\x12d\n" +
 	"\x0fGetRepairStatus\x12'.kvasir.admin.v1.GetRepairStatusRequest\x1a(.kvasir.admin.v1.GetRepairStatusResponse\x12X\n" +
 	"\vStartRepair\x12#.kvasir.admin.v1.StartRepairRequest\x1a$.kvasir.admin.v1.StartRepairResponse\x12X\n" +
@@ -7725,7 +8102,7 @@ func file_kvasir_admin_v1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_admin_v1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvasir_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 99)
+var file_kvasir_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
 var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(NodeStatus_State)(0),                 // 0: kvasir.admin.v1.NodeStatus.State
 	(Limitation_Kind)(0),                  // 1: kvasir.admin.v1.Limitation.Kind
@@ -7828,87 +8205,94 @@ var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(*ListHintsRequest)(nil),              // 98: kvasir.admin.v1.ListHintsRequest
 	(*ListHintsResponse)(nil),             // 99: kvasir.admin.v1.ListHintsResponse
 	(*HintGroup)(nil),                     // 100: kvasir.admin.v1.HintGroup
-	nil,                                   // 101: kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
-	(*v1.User)(nil),                       // 102: kvasir.topology.v1.User
-	(v1.AccessMode)(0),                    // 103: kvasir.topology.v1.AccessMode
-	(v1.Right)(0),                         // 104: kvasir.topology.v1.Right
-	(*v1.Access)(nil),                     // 105: kvasir.topology.v1.Access
-	(*v1.AccessVersion)(nil),              // 106: kvasir.topology.v1.AccessVersion
-	(*v1.Token)(nil),                      // 107: kvasir.topology.v1.Token
-	(*v1.RevokedCertificate)(nil),         // 108: kvasir.topology.v1.RevokedCertificate
-	(v1.Role)(0),                          // 109: kvasir.topology.v1.Role
-	(*Position)(nil),                      // 110: kvasir.admin.v1.Position
-	(*v1.Topology)(nil),                   // 111: kvasir.topology.v1.Topology
-	(v1.ReadRepairMode)(0),                // 112: kvasir.topology.v1.ReadRepairMode
-	(v1.ReportingPolicy)(0),               // 113: kvasir.topology.v1.ReportingPolicy
-	(v1.AuditMode)(0),                     // 114: kvasir.topology.v1.AuditMode
-	(*v1.Namespace)(nil),                  // 115: kvasir.topology.v1.Namespace
-	(*v1.Operation)(nil),                  // 116: kvasir.topology.v1.Operation
-	(*v1.SettingsVersion)(nil),            // 117: kvasir.topology.v1.SettingsVersion
-	(*v1.Settings)(nil),                   // 118: kvasir.topology.v1.Settings
-	(*v1.Provision)(nil),                  // 119: kvasir.topology.v1.Provision
-	(*v1.Loss)(nil),                       // 120: kvasir.topology.v1.Loss
-	(*v1.Change)(nil),                     // 121: kvasir.topology.v1.Change
-	(v1.Operation_State)(0),               // 122: kvasir.topology.v1.Operation.State
-	(*BackupStatus)(nil),                  // 123: kvasir.admin.v1.BackupStatus
-	(*v1.Move)(nil),                       // 124: kvasir.topology.v1.Move
-	(v1.Phase)(0),                         // 125: kvasir.topology.v1.Phase
-	(*v1.NodeHealth)(nil),                 // 126: kvasir.topology.v1.NodeHealth
-	(*v1.Condition)(nil),                  // 127: kvasir.topology.v1.Condition
-	(*v1.FoundHealth)(nil),                // 128: kvasir.topology.v1.FoundHealth
+	(*ChangeLinksRequest)(nil),            // 101: kvasir.admin.v1.ChangeLinksRequest
+	(*ChangeLinksResponse)(nil),           // 102: kvasir.admin.v1.ChangeLinksResponse
+	(*ListLinksRequest)(nil),              // 103: kvasir.admin.v1.ListLinksRequest
+	(*ListLinksResponse)(nil),             // 104: kvasir.admin.v1.ListLinksResponse
+	(*LinkStatus)(nil),                    // 105: kvasir.admin.v1.LinkStatus
+	nil,                                   // 106: kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
+	nil,                                   // 107: kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
+	(*v1.User)(nil),                       // 108: kvasir.topology.v1.User
+	(v1.AccessMode)(0),                    // 109: kvasir.topology.v1.AccessMode
+	(v1.Right)(0),                         // 110: kvasir.topology.v1.Right
+	(*v1.Access)(nil),                     // 111: kvasir.topology.v1.Access
+	(*v1.AccessVersion)(nil),              // 112: kvasir.topology.v1.AccessVersion
+	(*v1.Token)(nil),                      // 113: kvasir.topology.v1.Token
+	(*v1.RevokedCertificate)(nil),         // 114: kvasir.topology.v1.RevokedCertificate
+	(v1.Role)(0),                          // 115: kvasir.topology.v1.Role
+	(*Position)(nil),                      // 116: kvasir.admin.v1.Position
+	(*v1.Topology)(nil),                   // 117: kvasir.topology.v1.Topology
+	(v1.ReadRepairMode)(0),                // 118: kvasir.topology.v1.ReadRepairMode
+	(v1.ReportingPolicy)(0),               // 119: kvasir.topology.v1.ReportingPolicy
+	(v1.AuditMode)(0),                     // 120: kvasir.topology.v1.AuditMode
+	(*v1.Namespace)(nil),                  // 121: kvasir.topology.v1.Namespace
+	(*v1.Operation)(nil),                  // 122: kvasir.topology.v1.Operation
+	(*v1.SettingsVersion)(nil),            // 123: kvasir.topology.v1.SettingsVersion
+	(*v1.Settings)(nil),                   // 124: kvasir.topology.v1.Settings
+	(*v1.Provision)(nil),                  // 125: kvasir.topology.v1.Provision
+	(*v1.Loss)(nil),                       // 126: kvasir.topology.v1.Loss
+	(*v1.Change)(nil),                     // 127: kvasir.topology.v1.Change
+	(v1.Operation_State)(0),               // 128: kvasir.topology.v1.Operation.State
+	(*BackupStatus)(nil),                  // 129: kvasir.admin.v1.BackupStatus
+	(*v1.Move)(nil),                       // 130: kvasir.topology.v1.Move
+	(v1.Phase)(0),                         // 131: kvasir.topology.v1.Phase
+	(*v1.NodeHealth)(nil),                 // 132: kvasir.topology.v1.NodeHealth
+	(*v1.Condition)(nil),                  // 133: kvasir.topology.v1.Condition
+	(*v1.FoundHealth)(nil),                // 134: kvasir.topology.v1.FoundHealth
+	(*v1.Link)(nil),                       // 135: kvasir.topology.v1.Link
 }
 var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
-	102, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
-	103, // 1: kvasir.admin.v1.WhoAmIResponse.mode:type_name -> kvasir.topology.v1.AccessMode
+	108, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
+	109, // 1: kvasir.admin.v1.WhoAmIResponse.mode:type_name -> kvasir.topology.v1.AccessMode
 	15,  // 2: kvasir.admin.v1.WhoAmIResponse.grants:type_name -> kvasir.admin.v1.NamedGrant
-	104, // 3: kvasir.admin.v1.NamedGrant.rights:type_name -> kvasir.topology.v1.Right
-	105, // 4: kvasir.admin.v1.GetAccessResponse.access:type_name -> kvasir.topology.v1.Access
-	106, // 5: kvasir.admin.v1.GetAccessResponse.versions:type_name -> kvasir.topology.v1.AccessVersion
+	110, // 3: kvasir.admin.v1.NamedGrant.rights:type_name -> kvasir.topology.v1.Right
+	111, // 4: kvasir.admin.v1.GetAccessResponse.access:type_name -> kvasir.topology.v1.Access
+	112, // 5: kvasir.admin.v1.GetAccessResponse.versions:type_name -> kvasir.topology.v1.AccessVersion
 	19,  // 6: kvasir.admin.v1.ChangeAccessRequest.edits:type_name -> kvasir.admin.v1.AccessEdit
 	20,  // 7: kvasir.admin.v1.AccessEdit.add:type_name -> kvasir.admin.v1.AddEdit
 	21,  // 8: kvasir.admin.v1.AccessEdit.remove:type_name -> kvasir.admin.v1.RemoveEdit
 	15,  // 9: kvasir.admin.v1.AccessEdit.grant:type_name -> kvasir.admin.v1.NamedGrant
 	15,  // 10: kvasir.admin.v1.AccessEdit.revoke:type_name -> kvasir.admin.v1.NamedGrant
-	107, // 11: kvasir.admin.v1.AccessEdit.add_token:type_name -> kvasir.topology.v1.Token
-	108, // 12: kvasir.admin.v1.AccessEdit.revoke_certificate:type_name -> kvasir.topology.v1.RevokedCertificate
-	109, // 13: kvasir.admin.v1.RegisterNodeRequest.role:type_name -> kvasir.topology.v1.Role
+	113, // 11: kvasir.admin.v1.AccessEdit.add_token:type_name -> kvasir.topology.v1.Token
+	114, // 12: kvasir.admin.v1.AccessEdit.revoke_certificate:type_name -> kvasir.topology.v1.RevokedCertificate
+	115, // 13: kvasir.admin.v1.RegisterNodeRequest.role:type_name -> kvasir.topology.v1.Role
 	73,  // 14: kvasir.admin.v1.RegisterNodeRequest.access:type_name -> kvasir.admin.v1.AccessStatus
-	110, // 15: kvasir.admin.v1.RegisterNodeRequest.found:type_name -> kvasir.admin.v1.Position
-	111, // 16: kvasir.admin.v1.RegisterNodeResponse.topology:type_name -> kvasir.topology.v1.Topology
-	112, // 17: kvasir.admin.v1.NamespaceSettings.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
-	113, // 18: kvasir.admin.v1.NamespaceSettings.reporting_policy:type_name -> kvasir.topology.v1.ReportingPolicy
-	114, // 19: kvasir.admin.v1.NamespaceSettings.audit:type_name -> kvasir.topology.v1.AuditMode
+	116, // 15: kvasir.admin.v1.RegisterNodeRequest.found:type_name -> kvasir.admin.v1.Position
+	117, // 16: kvasir.admin.v1.RegisterNodeResponse.topology:type_name -> kvasir.topology.v1.Topology
+	118, // 17: kvasir.admin.v1.NamespaceSettings.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
+	119, // 18: kvasir.admin.v1.NamespaceSettings.reporting_policy:type_name -> kvasir.topology.v1.ReportingPolicy
+	120, // 19: kvasir.admin.v1.NamespaceSettings.audit:type_name -> kvasir.topology.v1.AuditMode
 	25,  // 20: kvasir.admin.v1.CreateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
-	115, // 21: kvasir.admin.v1.CreateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	121, // 21: kvasir.admin.v1.CreateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
 	25,  // 22: kvasir.admin.v1.UpdateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
-	115, // 23: kvasir.admin.v1.UpdateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
-	116, // 24: kvasir.admin.v1.UpdateNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
-	101, // 25: kvasir.admin.v1.UpdateSettingsRequest.values:type_name -> kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
-	117, // 26: kvasir.admin.v1.UpdateSettingsResponse.before:type_name -> kvasir.topology.v1.SettingsVersion
-	117, // 27: kvasir.admin.v1.UpdateSettingsResponse.after:type_name -> kvasir.topology.v1.SettingsVersion
-	117, // 28: kvasir.admin.v1.ListSettingsResponse.versions:type_name -> kvasir.topology.v1.SettingsVersion
-	118, // 29: kvasir.admin.v1.GetCapacityResponse.settings:type_name -> kvasir.topology.v1.Settings
+	121, // 23: kvasir.admin.v1.UpdateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	122, // 24: kvasir.admin.v1.UpdateNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
+	106, // 25: kvasir.admin.v1.UpdateSettingsRequest.values:type_name -> kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
+	123, // 26: kvasir.admin.v1.UpdateSettingsResponse.before:type_name -> kvasir.topology.v1.SettingsVersion
+	123, // 27: kvasir.admin.v1.UpdateSettingsResponse.after:type_name -> kvasir.topology.v1.SettingsVersion
+	123, // 28: kvasir.admin.v1.ListSettingsResponse.versions:type_name -> kvasir.topology.v1.SettingsVersion
+	124, // 29: kvasir.admin.v1.GetCapacityResponse.settings:type_name -> kvasir.topology.v1.Settings
 	42,  // 30: kvasir.admin.v1.GetCapacityResponse.nodes:type_name -> kvasir.admin.v1.CapacityNode
-	119, // 31: kvasir.admin.v1.GetCapacityResponse.launching:type_name -> kvasir.topology.v1.Provision
+	125, // 31: kvasir.admin.v1.GetCapacityResponse.launching:type_name -> kvasir.topology.v1.Provision
 	43,  // 32: kvasir.admin.v1.GetCapacityResponse.signals:type_name -> kvasir.admin.v1.CapacitySignal
 	40,  // 33: kvasir.admin.v1.GetCapacityResponse.load_history:type_name -> kvasir.admin.v1.LoadHistory
 	41,  // 34: kvasir.admin.v1.LoadHistory.samples:type_name -> kvasir.admin.v1.LoadSample
-	119, // 35: kvasir.admin.v1.ListProvisionsResponse.provisions:type_name -> kvasir.topology.v1.Provision
-	120, // 36: kvasir.admin.v1.AcceptLossResponse.loss:type_name -> kvasir.topology.v1.Loss
-	121, // 37: kvasir.admin.v1.ListChangesResponse.changes:type_name -> kvasir.topology.v1.Change
-	116, // 38: kvasir.admin.v1.StartOperationRequest.operation:type_name -> kvasir.topology.v1.Operation
-	116, // 39: kvasir.admin.v1.StartOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
-	122, // 40: kvasir.admin.v1.SteerOperationRequest.state:type_name -> kvasir.topology.v1.Operation.State
-	116, // 41: kvasir.admin.v1.SteerOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
+	125, // 35: kvasir.admin.v1.ListProvisionsResponse.provisions:type_name -> kvasir.topology.v1.Provision
+	126, // 36: kvasir.admin.v1.AcceptLossResponse.loss:type_name -> kvasir.topology.v1.Loss
+	127, // 37: kvasir.admin.v1.ListChangesResponse.changes:type_name -> kvasir.topology.v1.Change
+	122, // 38: kvasir.admin.v1.StartOperationRequest.operation:type_name -> kvasir.topology.v1.Operation
+	122, // 39: kvasir.admin.v1.StartOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
+	128, // 40: kvasir.admin.v1.SteerOperationRequest.state:type_name -> kvasir.topology.v1.Operation.State
+	122, // 41: kvasir.admin.v1.SteerOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
 	58,  // 42: kvasir.admin.v1.ListOperationsResponse.operations:type_name -> kvasir.admin.v1.ObservedOperation
-	123, // 43: kvasir.admin.v1.ListOperationsResponse.backup:type_name -> kvasir.admin.v1.BackupStatus
+	129, // 43: kvasir.admin.v1.ListOperationsResponse.backup:type_name -> kvasir.admin.v1.BackupStatus
 	58,  // 44: kvasir.admin.v1.ListOperationsResponse.backups:type_name -> kvasir.admin.v1.ObservedOperation
 	58,  // 45: kvasir.admin.v1.ReportOperationRequest.operation:type_name -> kvasir.admin.v1.ObservedOperation
-	122, // 46: kvasir.admin.v1.ReportOperationResponse.state:type_name -> kvasir.topology.v1.Operation.State
-	116, // 47: kvasir.admin.v1.ObservedOperation.operation:type_name -> kvasir.topology.v1.Operation
+	128, // 46: kvasir.admin.v1.ReportOperationResponse.state:type_name -> kvasir.topology.v1.Operation.State
+	122, // 47: kvasir.admin.v1.ObservedOperation.operation:type_name -> kvasir.topology.v1.Operation
 	59,  // 48: kvasir.admin.v1.ObservedOperation.moving:type_name -> kvasir.admin.v1.MoveProgress
-	124, // 49: kvasir.admin.v1.MoveProgress.move:type_name -> kvasir.topology.v1.Move
-	125, // 50: kvasir.admin.v1.MoveProgress.phase:type_name -> kvasir.topology.v1.Phase
+	130, // 49: kvasir.admin.v1.MoveProgress.move:type_name -> kvasir.topology.v1.Move
+	131, // 50: kvasir.admin.v1.MoveProgress.phase:type_name -> kvasir.topology.v1.Phase
 	63,  // 51: kvasir.admin.v1.GetHotKeysResponse.keys:type_name -> kvasir.admin.v1.HotKey
 	63,  // 52: kvasir.admin.v1.GetHotKeysResponse.partitions:type_name -> kvasir.admin.v1.HotKey
 	62,  // 53: kvasir.admin.v1.GetHotKeysResponse.largest:type_name -> kvasir.admin.v1.PartitionSize
@@ -7927,95 +8311,103 @@ var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
 	73,  // 66: kvasir.admin.v1.NodeStatus.access:type_name -> kvasir.admin.v1.AccessStatus
 	72,  // 67: kvasir.admin.v1.NodeStatus.expiring:type_name -> kvasir.admin.v1.ExpiringLogin
 	62,  // 68: kvasir.admin.v1.NodeStatus.large_partitions:type_name -> kvasir.admin.v1.PartitionSize
-	1,   // 69: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
-	71,  // 70: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
-	73,  // 71: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
-	81,  // 72: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	126, // 73: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
-	71,  // 74: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
-	85,  // 75: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
-	81,  // 76: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	111, // 77: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
-	84,  // 78: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
-	86,  // 79: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
-	127, // 80: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
-	128, // 81: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
-	120, // 82: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
-	90,  // 83: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
-	2,   // 84: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
-	97,  // 85: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
-	100, // 86: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
-	23,  // 87: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
-	26,  // 88: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
-	28,  // 89: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
-	30,  // 90: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
-	32,  // 91: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
-	48,  // 92: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
-	83,  // 93: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
-	50,  // 94: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
-	52,  // 95: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
-	54,  // 96: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
-	56,  // 97: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
-	34,  // 98: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
-	36,  // 99: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
-	38,  // 100: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
-	44,  // 101: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
-	46,  // 102: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
-	5,   // 103: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
-	7,   // 104: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
-	9,   // 105: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
-	11,  // 106: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
-	16,  // 107: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
-	18,  // 108: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
-	3,   // 109: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
-	68,  // 110: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
-	80,  // 111: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
-	64,  // 112: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
-	60,  // 113: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
-	88,  // 114: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
-	91,  // 115: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
-	93,  // 116: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
-	95,  // 117: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
-	98,  // 118: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
-	13,  // 119: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
-	24,  // 120: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
-	27,  // 121: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
-	29,  // 122: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
-	31,  // 123: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
-	33,  // 124: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
-	49,  // 125: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
-	87,  // 126: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
-	51,  // 127: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
-	53,  // 128: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
-	55,  // 129: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
-	57,  // 130: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
-	35,  // 131: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
-	37,  // 132: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
-	39,  // 133: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
-	45,  // 134: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
-	47,  // 135: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
-	6,   // 136: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
-	8,   // 137: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
-	10,  // 138: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
-	12,  // 139: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
-	17,  // 140: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
-	22,  // 141: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
-	4,   // 142: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
-	79,  // 143: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
-	82,  // 144: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
-	65,  // 145: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
-	61,  // 146: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
-	89,  // 147: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
-	92,  // 148: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
-	94,  // 149: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
-	96,  // 150: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
-	99,  // 151: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
-	14,  // 152: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
-	120, // [120:153] is the sub-list for method output_type
-	87,  // [87:120] is the sub-list for method input_type
-	87,  // [87:87] is the sub-list for extension type_name
-	87,  // [87:87] is the sub-list for extension extendee
-	0,   // [0:87] is the sub-list for field type_name
+	105, // 69: kvasir.admin.v1.NodeStatus.links:type_name -> kvasir.admin.v1.LinkStatus
+	1,   // 70: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
+	71,  // 71: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
+	73,  // 72: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
+	81,  // 73: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	132, // 74: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
+	71,  // 75: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
+	85,  // 76: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
+	81,  // 77: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	117, // 78: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
+	84,  // 79: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
+	86,  // 80: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
+	133, // 81: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
+	134, // 82: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
+	126, // 83: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
+	90,  // 84: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
+	2,   // 85: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
+	97,  // 86: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
+	100, // 87: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
+	135, // 88: kvasir.admin.v1.ChangeLinksRequest.add:type_name -> kvasir.topology.v1.Link
+	107, // 89: kvasir.admin.v1.ChangeLinksRequest.give_up:type_name -> kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
+	105, // 90: kvasir.admin.v1.ListLinksResponse.links:type_name -> kvasir.admin.v1.LinkStatus
+	23,  // 91: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
+	26,  // 92: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
+	28,  // 93: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
+	30,  // 94: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
+	101, // 95: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
+	32,  // 96: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
+	48,  // 97: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
+	83,  // 98: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
+	50,  // 99: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
+	52,  // 100: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
+	54,  // 101: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
+	56,  // 102: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
+	34,  // 103: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
+	36,  // 104: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
+	38,  // 105: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
+	44,  // 106: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
+	46,  // 107: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
+	5,   // 108: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
+	7,   // 109: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
+	9,   // 110: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
+	11,  // 111: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
+	16,  // 112: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
+	18,  // 113: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
+	3,   // 114: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
+	68,  // 115: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
+	80,  // 116: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
+	64,  // 117: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
+	60,  // 118: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
+	103, // 119: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
+	88,  // 120: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
+	91,  // 121: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
+	93,  // 122: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
+	95,  // 123: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
+	98,  // 124: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
+	13,  // 125: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
+	24,  // 126: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
+	27,  // 127: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
+	29,  // 128: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
+	31,  // 129: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
+	102, // 130: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
+	33,  // 131: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
+	49,  // 132: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
+	87,  // 133: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
+	51,  // 134: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
+	53,  // 135: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
+	55,  // 136: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
+	57,  // 137: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
+	35,  // 138: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
+	37,  // 139: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
+	39,  // 140: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
+	45,  // 141: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
+	47,  // 142: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
+	6,   // 143: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
+	8,   // 144: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
+	10,  // 145: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
+	12,  // 146: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
+	17,  // 147: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
+	22,  // 148: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
+	4,   // 149: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
+	79,  // 150: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
+	82,  // 151: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
+	65,  // 152: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
+	61,  // 153: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
+	104, // 154: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
+	89,  // 155: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
+	92,  // 156: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
+	94,  // 157: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
+	96,  // 158: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
+	99,  // 159: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
+	14,  // 160: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
+	126, // [126:161] is the sub-list for method output_type
+	91,  // [91:126] is the sub-list for method input_type
+	91,  // [91:91] is the sub-list for extension type_name
+	91,  // [91:91] is the sub-list for extension extendee
+	0,   // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_admin_v1_admin_proto_init() }
@@ -8045,13 +8437,14 @@ func file_kvasir_admin_v1_admin_proto_init() {
 		(*ExplainCollectionRequest_Key)(nil),
 		(*ExplainCollectionRequest_Vnode)(nil),
 	}
+	file_kvasir_admin_v1_admin_proto_msgTypes[102].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_admin_v1_admin_proto_rawDesc), len(file_kvasir_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   99,
+			NumMessages:   105,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

@@ -23,6 +23,7 @@ const (
 	ControlService_CreateNamespace_FullMethodName  = "/kvasir.admin.v1.ControlService/CreateNamespace"
 	ControlService_UpdateNamespace_FullMethodName  = "/kvasir.admin.v1.ControlService/UpdateNamespace"
 	ControlService_DropNamespace_FullMethodName    = "/kvasir.admin.v1.ControlService/DropNamespace"
+	ControlService_ChangeLinks_FullMethodName      = "/kvasir.admin.v1.ControlService/ChangeLinks"
 	ControlService_RenameNamespace_FullMethodName  = "/kvasir.admin.v1.ControlService/RenameNamespace"
 	ControlService_ListChanges_FullMethodName      = "/kvasir.admin.v1.ControlService/ListChanges"
 	ControlService_GetClusterStatus_FullMethodName = "/kvasir.admin.v1.ControlService/GetClusterStatus"
@@ -62,6 +63,8 @@ type ControlServiceClient interface {
 	CreateNamespace(ctx context.Context, in *CreateNamespaceRequest, opts ...grpc.CallOption) (*CreateNamespaceResponse, error)
 	UpdateNamespace(ctx context.Context, in *UpdateNamespaceRequest, opts ...grpc.CallOption) (*UpdateNamespaceResponse, error)
 	DropNamespace(ctx context.Context, in *DropNamespaceRequest, opts ...grpc.CallOption) (*DropNamespaceResponse, error)
+	// ChangeLinks changes this cluster's ends of links with other clusters: all of them or none.
+	ChangeLinks(ctx context.Context, in *ChangeLinksRequest, opts ...grpc.CallOption) (*ChangeLinksResponse, error)
 	// RenameNamespace gives a namespace another name. If one has that name, the two change places.
 	RenameNamespace(ctx context.Context, in *RenameNamespaceRequest, opts ...grpc.CallOption) (*RenameNamespaceResponse, error)
 	ListChanges(ctx context.Context, in *ListChangesRequest, opts ...grpc.CallOption) (*ListChangesResponse, error)
@@ -143,6 +146,16 @@ func (c *controlServiceClient) DropNamespace(ctx context.Context, in *DropNamesp
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DropNamespaceResponse)
 	err := c.cc.Invoke(ctx, ControlService_DropNamespace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *controlServiceClient) ChangeLinks(ctx context.Context, in *ChangeLinksRequest, opts ...grpc.CallOption) (*ChangeLinksResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChangeLinksResponse)
+	err := c.cc.Invoke(ctx, ControlService_ChangeLinks_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -357,6 +370,8 @@ type ControlServiceServer interface {
 	CreateNamespace(context.Context, *CreateNamespaceRequest) (*CreateNamespaceResponse, error)
 	UpdateNamespace(context.Context, *UpdateNamespaceRequest) (*UpdateNamespaceResponse, error)
 	DropNamespace(context.Context, *DropNamespaceRequest) (*DropNamespaceResponse, error)
+	// ChangeLinks changes this cluster's ends of links with other clusters: all of them or none.
+	ChangeLinks(context.Context, *ChangeLinksRequest) (*ChangeLinksResponse, error)
 	// RenameNamespace gives a namespace another name. If one has that name, the two change places.
 	RenameNamespace(context.Context, *RenameNamespaceRequest) (*RenameNamespaceResponse, error)
 	ListChanges(context.Context, *ListChangesRequest) (*ListChangesResponse, error)
@@ -415,6 +430,9 @@ func (UnimplementedControlServiceServer) UpdateNamespace(context.Context, *Updat
 }
 func (UnimplementedControlServiceServer) DropNamespace(context.Context, *DropNamespaceRequest) (*DropNamespaceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DropNamespace not implemented")
+}
+func (UnimplementedControlServiceServer) ChangeLinks(context.Context, *ChangeLinksRequest) (*ChangeLinksResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ChangeLinks not implemented")
 }
 func (UnimplementedControlServiceServer) RenameNamespace(context.Context, *RenameNamespaceRequest) (*RenameNamespaceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RenameNamespace not implemented")
@@ -562,6 +580,24 @@ func _ControlService_DropNamespace_Handler(srv interface{}, ctx context.Context,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ControlServiceServer).DropNamespace(ctx, req.(*DropNamespaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ControlService_ChangeLinks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ChangeLinksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServiceServer).ChangeLinks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ControlService_ChangeLinks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServiceServer).ChangeLinks(ctx, req.(*ChangeLinksRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -932,6 +968,10 @@ var ControlService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _ControlService_DropNamespace_Handler,
 		},
 		{
+			MethodName: "ChangeLinks",
+			Handler:    _ControlService_ChangeLinks_Handler,
+		},
+		{
 			MethodName: "RenameNamespace",
 			Handler:    _ControlService_RenameNamespace_Handler,
 		},
@@ -1017,6 +1057,7 @@ const (
 	StatusService_GetOrchestratorStatus_FullMethodName = "/kvasir.admin.v1.StatusService/GetOrchestratorStatus"
 	StatusService_GetNodeUse_FullMethodName            = "/kvasir.admin.v1.StatusService/GetNodeUse"
 	StatusService_GetHotKeys_FullMethodName            = "/kvasir.admin.v1.StatusService/GetHotKeys"
+	StatusService_ListLinks_FullMethodName             = "/kvasir.admin.v1.StatusService/ListLinks"
 )
 
 // StatusServiceClient is the client API for StatusService service.
@@ -1029,6 +1070,8 @@ type StatusServiceClient interface {
 	GetOrchestratorStatus(ctx context.Context, in *GetOrchestratorStatusRequest, opts ...grpc.CallOption) (*GetOrchestratorStatusResponse, error)
 	GetNodeUse(ctx context.Context, in *GetNodeUseRequest, opts ...grpc.CallOption) (*GetNodeUseResponse, error)
 	GetHotKeys(ctx context.Context, in *GetHotKeysRequest, opts ...grpc.CallOption) (*GetHotKeysResponse, error)
+	// ListLinks returns the state of the links with other clusters. Any node serves it.
+	ListLinks(ctx context.Context, in *ListLinksRequest, opts ...grpc.CallOption) (*ListLinksResponse, error)
 }
 
 type statusServiceClient struct {
@@ -1079,6 +1122,16 @@ func (c *statusServiceClient) GetHotKeys(ctx context.Context, in *GetHotKeysRequ
 	return out, nil
 }
 
+func (c *statusServiceClient) ListLinks(ctx context.Context, in *ListLinksRequest, opts ...grpc.CallOption) (*ListLinksResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListLinksResponse)
+	err := c.cc.Invoke(ctx, StatusService_ListLinks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // StatusServiceServer is the server API for StatusService service.
 // All implementations must embed UnimplementedStatusServiceServer
 // for forward compatibility.
@@ -1089,6 +1142,8 @@ type StatusServiceServer interface {
 	GetOrchestratorStatus(context.Context, *GetOrchestratorStatusRequest) (*GetOrchestratorStatusResponse, error)
 	GetNodeUse(context.Context, *GetNodeUseRequest) (*GetNodeUseResponse, error)
 	GetHotKeys(context.Context, *GetHotKeysRequest) (*GetHotKeysResponse, error)
+	// ListLinks returns the state of the links with other clusters. Any node serves it.
+	ListLinks(context.Context, *ListLinksRequest) (*ListLinksResponse, error)
 	mustEmbedUnimplementedStatusServiceServer()
 }
 
@@ -1110,6 +1165,9 @@ func (UnimplementedStatusServiceServer) GetNodeUse(context.Context, *GetNodeUseR
 }
 func (UnimplementedStatusServiceServer) GetHotKeys(context.Context, *GetHotKeysRequest) (*GetHotKeysResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetHotKeys not implemented")
+}
+func (UnimplementedStatusServiceServer) ListLinks(context.Context, *ListLinksRequest) (*ListLinksResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListLinks not implemented")
 }
 func (UnimplementedStatusServiceServer) mustEmbedUnimplementedStatusServiceServer() {}
 func (UnimplementedStatusServiceServer) testEmbeddedByValue()                       {}
@@ -1204,6 +1262,24 @@ func _StatusService_GetHotKeys_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _StatusService_ListLinks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListLinksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StatusServiceServer).ListLinks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: StatusService_ListLinks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StatusServiceServer).ListLinks(ctx, req.(*ListLinksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // StatusService_ServiceDesc is the grpc.ServiceDesc for StatusService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1226,6 +1302,10 @@ var StatusService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetHotKeys",
 			Handler:    _StatusService_GetHotKeys_Handler,
+		},
+		{
+			MethodName: "ListLinks",
+			Handler:    _StatusService_ListLinks_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -316,7 +316,11 @@ type Receipt struct {
 	// How many stale replicas had been repaired when the response was sent.
 	Repaired uint32 `protobuf:"varint,9,opt,name=repaired,proto3" json:"repaired,omitempty"`
 	// Not 0 if the request was traced: see Trace.
-	TraceId       uint64 `protobuf:"fixed64,10,opt,name=trace_id,json=traceId,proto3" json:"trace_id,omitempty"`
+	TraceId uint64 `protobuf:"fixed64,10,opt,name=trace_id,json=traceId,proto3" json:"trace_id,omitempty"`
+	// In a cluster over several regions: those whose replicas had answered, separated by commas.
+	Regions string `protobuf:"bytes,11,opt,name=regions,proto3" json:"regions,omitempty"`
+	// A region among whose requests the response is strong, although strength is eventual.
+	StrongIn      string `protobuf:"bytes,12,opt,name=strong_in,json=strongIn,proto3" json:"strong_in,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -419,6 +423,20 @@ func (x *Receipt) GetTraceId() uint64 {
 		return x.TraceId
 	}
 	return 0
+}
+
+func (x *Receipt) GetRegions() string {
+	if x != nil {
+		return x.Regions
+	}
+	return ""
+}
+
+func (x *Receipt) GetStrongIn() string {
+	if x != nil {
+		return x.StrongIn
+	}
+	return ""
 }
 
 // Condition says when a write takes effect. If the condition is not met, nothing is written. The
@@ -3823,7 +3841,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\ttimestamp\x18\x01 \x01(\x06R\ttimestamp\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x1d\n" +
 	"\n" +
-	"changed_ms\x18\x03 \x01(\x04R\tchangedMs\"\xbd\x02\n" +
+	"changed_ms\x18\x03 \x01(\x04R\tchangedMs\"\xf4\x02\n" +
 	"\aReceipt\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12\f\n" +
 	"\x01n\x18\x02 \x01(\rR\x01n\x12\x16\n" +
@@ -3835,7 +3853,9 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\vcoordinator\x18\b \x01(\tR\vcoordinator\x12\x1a\n" +
 	"\brepaired\x18\t \x01(\rR\brepaired\x12\x19\n" +
 	"\btrace_id\x18\n" +
-	" \x01(\x06R\atraceId\"\xb5\x01\n" +
+	" \x01(\x06R\atraceId\x12\x18\n" +
+	"\aregions\x18\v \x01(\tR\aregions\x12\x1b\n" +
+	"\tstrong_in\x18\f \x01(\tR\bstrongIn\"\xb5\x01\n" +
 	"\tCondition\x12\x18\n" +
 	"\x06absent\x18\x01 \x01(\bH\x00R\x06absent\x12\x1a\n" +
 	"\apresent\x18\x02 \x01(\bH\x00R\apresent\x121\n" +

@@ -208,7 +208,9 @@ type Apply struct {
 	// For repairs: the records fill a newcomer, which gets their rows by Changes.
 	Filling bool `protobuf:"varint,10,opt,name=filling,proto3" json:"filling,omitempty"`
 	// The records add no value that was not accepted before, so a disk that is nearly full admits them.
-	Reclaims      bool `protobuf:"varint,11,opt,name=reclaims,proto3" json:"reclaims,omitempty"`
+	Reclaims bool `protobuf:"varint,11,opt,name=reclaims,proto3" json:"reclaims,omitempty"`
+	// For repairs: the records come from a linked cluster.
+	Linked        bool `protobuf:"varint,12,opt,name=linked,proto3" json:"linked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -320,13 +322,21 @@ func (x *Apply) GetReclaims() bool {
 	return false
 }
 
+func (x *Apply) GetLinked() bool {
+	if x != nil {
+		return x.Linked
+	}
+	return false
+}
+
 type ApplyResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For hints: how many more bytes of hints the receiver accepts from this sender in the next
 	// second.
 	CreditBytes uint64 `protobuf:"varint,1,opt,name=credit_bytes,json=creditBytes,proto3" json:"credit_bytes,omitempty"`
 	// For clients' writes: the indexes of the entries whose key had a later record on the receiver's
-	// disk when they arrived, and the greatest time of those records. See Coordinator.
+	// disk when they arrived, and the greatest time of those records. See Coordinator. For linked
+	// records: those that have lost against a write of this cluster.
 	Overtaken     []uint32 `protobuf:"varint,2,rep,packed,name=overtaken,proto3" json:"overtaken,omitempty"`
 	OvertakenBy   uint64   `protobuf:"fixed64,3,opt,name=overtaken_by,json=overtakenBy,proto3" json:"overtaken_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2136,7 +2146,9 @@ type Changes struct {
 	Cursor uint64 `protobuf:"fixed64,11,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	WaitMs uint32 `protobuf:"varint,12,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
 	// Instead of the above: for each probe, the row of a key at a time, without values.
-	Probes        []*Probe `protobuf:"bytes,13,rep,name=probes,proto3" json:"probes,omitempty"`
+	Probes []*Probe `protobuf:"bytes,13,rep,name=probes,proto3" json:"probes,omitempty"`
+	// Leave out the writes that were made in these linked clusters.
+	SkippedSites  []byte `protobuf:"bytes,14,opt,name=skipped_sites,json=skippedSites,proto3" json:"skipped_sites,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2258,6 +2270,13 @@ func (x *Changes) GetWaitMs() uint32 {
 func (x *Changes) GetProbes() []*Probe {
 	if x != nil {
 		return x.Probes
+	}
+	return nil
+}
+
+func (x *Changes) GetSkippedSites() []byte {
+	if x != nil {
+		return x.SkippedSites
 	}
 	return nil
 }
@@ -2824,6 +2843,7 @@ type Call struct {
 	//	*Call_Cursor
 	//	*Call_Changes
 	//	*Call_Propose
+	//	*Call_Relay
 	Operation     isCall_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2986,6 +3006,15 @@ func (x *Call) GetPropose() *Propose {
 	return nil
 }
 
+func (x *Call) GetRelay() *Relay {
+	if x != nil {
+		if x, ok := x.Operation.(*Call_Relay); ok {
+			return x.Relay
+		}
+	}
+	return nil
+}
+
 type isCall_Operation interface {
 	isCall_Operation()
 }
@@ -3034,6 +3063,10 @@ type Call_Propose struct {
 	Propose *Propose `protobuf:"bytes,14,opt,name=propose,proto3,oneof"`
 }
 
+type Call_Relay struct {
+	Relay *Relay `protobuf:"bytes,15,opt,name=relay,proto3,oneof"`
+}
+
 func (*Call_Apply) isCall_Operation() {}
 
 func (*Call_Read) isCall_Operation() {}
@@ -3056,6 +3089,8 @@ func (*Call_Changes) isCall_Operation() {}
 
 func (*Call_Propose) isCall_Operation() {}
 
+func (*Call_Relay) isCall_Operation() {}
+
 type Reply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -3073,6 +3108,7 @@ type Reply struct {
 	//	*Reply_Cursor
 	//	*Reply_Changes
 	//	*Reply_Propose
+	//	*Reply_Relay
 	Result        isReply_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3228,6 +3264,15 @@ func (x *Reply) GetPropose() *ProposeResult {
 	return nil
 }
 
+func (x *Reply) GetRelay() *RelayResult {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_Relay); ok {
+			return x.Relay
+		}
+	}
+	return nil
+}
+
 type isReply_Result interface {
 	isReply_Result()
 }
@@ -3276,6 +3321,10 @@ type Reply_Propose struct {
 	Propose *ProposeResult `protobuf:"bytes,13,opt,name=propose,proto3,oneof"`
 }
 
+type Reply_Relay struct {
+	Relay *RelayResult `protobuf:"bytes,14,opt,name=relay,proto3,oneof"`
+}
+
 func (*Reply_Apply) isReply_Result() {}
 
 func (*Reply_Read) isReply_Result() {}
@@ -3297,6 +3346,8 @@ func (*Reply_Cursor) isReply_Result() {}
 func (*Reply_Changes) isReply_Result() {}
 
 func (*Reply_Propose) isReply_Result() {}
+
+func (*Reply_Relay) isReply_Result() {}
 
 type LinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3386,6 +3437,104 @@ func (x *LinkResponse) GetReplies() []*Reply {
 	return nil
 }
 
+// Relay has the receiver pass records on to nodes of its region, of which it is one.
+type Relay struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Apply         *Apply                 `protobuf:"bytes,1,opt,name=apply,proto3" json:"apply,omitempty"`
+	Targets       []uint64               `protobuf:"varint,2,rep,packed,name=targets,proto3" json:"targets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Relay) Reset() {
+	*x = Relay{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Relay) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Relay) ProtoMessage() {}
+
+func (x *Relay) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Relay.ProtoReflect.Descriptor instead.
+func (*Relay) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *Relay) GetApply() *Apply {
+	if x != nil {
+		return x.Apply
+	}
+	return nil
+}
+
+func (x *Relay) GetTargets() []uint64 {
+	if x != nil {
+		return x.Targets
+	}
+	return nil
+}
+
+type RelayResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id of each is the target. Targets that are late are missing.
+	Replies       []*Reply `protobuf:"bytes,1,rep,name=replies,proto3" json:"replies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RelayResult) Reset() {
+	*x = RelayResult{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RelayResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RelayResult) ProtoMessage() {}
+
+func (x *RelayResult) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RelayResult.ProtoReflect.Descriptor instead.
+func (*RelayResult) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *RelayResult) GetReplies() []*Reply {
+	if x != nil {
+		return x.Replies
+	}
+	return nil
+}
+
 var File_kvasir_replica_v1_replica_proto protoreflect.FileDescriptor
 
 const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
@@ -3393,7 +3542,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x1fkvasir/replica/v1/replica.proto\x12\x11kvasir.replica.v1\x1a\x18kvasir/kv/v1/error.proto\x1a\x15kvasir/kv/v1/kv.proto\"1\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
-	"\x06record\x18\x02 \x01(\fR\x06record\"\xe6\x02\n" +
+	"\x06record\x18\x02 \x01(\fR\x06record\"\xfe\x02\n" +
 	"\x05Apply\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x121\n" +
@@ -3406,7 +3555,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\brestored\x18\t \x01(\bR\brestored\x12\x18\n" +
 	"\afilling\x18\n" +
 	" \x01(\bR\afilling\x12\x1a\n" +
-	"\breclaims\x18\v \x01(\bR\breclaims\"q\n" +
+	"\breclaims\x18\v \x01(\bR\breclaims\x12\x16\n" +
+	"\x06linked\x18\f \x01(\bR\x06linked\"q\n" +
 	"\vApplyResult\x12!\n" +
 	"\fcredit_bytes\x18\x01 \x01(\x04R\vcreditBytes\x12\x1c\n" +
 	"\tovertaken\x18\x02 \x03(\rR\tovertaken\x12!\n" +
@@ -3586,7 +3736,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"oldestDead\x12!\n" +
 	"\fdead_records\x18\x06 \x01(\x04R\vdeadRecords\x12\x10\n" +
 	"\x03run\x18\a \x01(\x04R\x03run\x12\x16\n" +
-	"\x06closed\x18\b \x01(\x06R\x06closed\"\xe2\x02\n" +
+	"\x06closed\x18\b \x01(\x06R\x06closed\"\x87\x03\n" +
 	"\aChanges\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x16\n" +
 	"\x06vnodes\x18\x02 \x03(\rR\x06vnodes\x12\x14\n" +
@@ -3602,7 +3752,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	" \x01(\bR\x06follow\x12\x16\n" +
 	"\x06cursor\x18\v \x01(\x06R\x06cursor\x12\x17\n" +
 	"\await_ms\x18\f \x01(\rR\x06waitMs\x120\n" +
-	"\x06probes\x18\r \x03(\v2\x18.kvasir.replica.v1.ProbeR\x06probes\"C\n" +
+	"\x06probes\x18\r \x03(\v2\x18.kvasir.replica.v1.ProbeR\x06probes\x12#\n" +
+	"\rskipped_sites\x18\x0e \x01(\fR\fskippedSites\"C\n" +
 	"\x05Probe\x12\x14\n" +
 	"\x05vnode\x18\x01 \x01(\rR\x05vnode\x12\x12\n" +
 	"\x04time\x18\x02 \x01(\x06R\x04time\x12\x10\n" +
@@ -3640,7 +3791,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"%\n" +
 	"\n" +
 	"PingResult\x12\x17\n" +
-	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"\x87\x05\n" +
+	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"\xb9\x05\n" +
 	"\x04Call\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -3657,8 +3808,9 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x04held\x18\v \x01(\v2\x17.kvasir.replica.v1.HeldH\x00R\x04held\x123\n" +
 	"\x06cursor\x18\f \x01(\v2\x19.kvasir.replica.v1.CursorH\x00R\x06cursor\x126\n" +
 	"\achanges\x18\r \x01(\v2\x1a.kvasir.replica.v1.ChangesH\x00R\achanges\x126\n" +
-	"\apropose\x18\x0e \x01(\v2\x1a.kvasir.replica.v1.ProposeH\x00R\aproposeB\v\n" +
-	"\toperation\"\xbd\x05\n" +
+	"\apropose\x18\x0e \x01(\v2\x1a.kvasir.replica.v1.ProposeH\x00R\apropose\x120\n" +
+	"\x05relay\x18\x0f \x01(\v2\x18.kvasir.replica.v1.RelayH\x00R\x05relayB\v\n" +
+	"\toperation\"\xf5\x05\n" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12)\n" +
 	"\x05error\x18\x02 \x01(\v2\x13.kvasir.kv.v1.ErrorR\x05error\x126\n" +
@@ -3673,11 +3825,17 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	" \x01(\v2\x1d.kvasir.replica.v1.HeldResultH\x00R\x04held\x129\n" +
 	"\x06cursor\x18\v \x01(\v2\x1f.kvasir.replica.v1.CursorResultH\x00R\x06cursor\x12<\n" +
 	"\achanges\x18\f \x01(\v2 .kvasir.replica.v1.ChangesResultH\x00R\achanges\x12<\n" +
-	"\apropose\x18\r \x01(\v2 .kvasir.replica.v1.ProposeResultH\x00R\aproposeB\b\n" +
+	"\apropose\x18\r \x01(\v2 .kvasir.replica.v1.ProposeResultH\x00R\apropose\x126\n" +
+	"\x05relay\x18\x0e \x01(\v2\x1e.kvasir.replica.v1.RelayResultH\x00R\x05relayB\b\n" +
 	"\x06result\"<\n" +
 	"\vLinkRequest\x12-\n" +
 	"\x05calls\x18\x01 \x03(\v2\x17.kvasir.replica.v1.CallR\x05calls\"B\n" +
 	"\fLinkResponse\x122\n" +
+	"\areplies\x18\x01 \x03(\v2\x18.kvasir.replica.v1.ReplyR\areplies\"Q\n" +
+	"\x05Relay\x12.\n" +
+	"\x05apply\x18\x01 \x01(\v2\x18.kvasir.replica.v1.ApplyR\x05apply\x12\x18\n" +
+	"\atargets\x18\x02 \x03(\x04R\atargets\"A\n" +
+	"\vRelayResult\x122\n" +
 	"\areplies\x18\x01 \x03(\v2\x18.kvasir.replica.v1.ReplyR\areplies*[\n" +
 	"\x06Source\x12\x16\n" +
 	"\x12SOURCE_UNSPECIFIED\x10\x00\x12\x15\n" +
@@ -3700,7 +3858,7 @@ func file_kvasir_replica_v1_replica_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_replica_v1_replica_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(Source)(0),           // 0: kvasir.replica.v1.Source
 	(Collect_Step)(0),     // 1: kvasir.replica.v1.Collect.Step
@@ -3738,9 +3896,11 @@ var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(*Reply)(nil),         // 33: kvasir.replica.v1.Reply
 	(*LinkRequest)(nil),   // 34: kvasir.replica.v1.LinkRequest
 	(*LinkResponse)(nil),  // 35: kvasir.replica.v1.LinkResponse
-	(*v1.Version)(nil),    // 36: kvasir.kv.v1.Version
-	(*v1.Error)(nil),      // 37: kvasir.kv.v1.Error
-	(*v1.Receipt)(nil),    // 38: kvasir.kv.v1.Receipt
+	(*Relay)(nil),         // 36: kvasir.replica.v1.Relay
+	(*RelayResult)(nil),   // 37: kvasir.replica.v1.RelayResult
+	(*v1.Version)(nil),    // 38: kvasir.kv.v1.Version
+	(*v1.Error)(nil),      // 39: kvasir.kv.v1.Error
+	(*v1.Receipt)(nil),    // 40: kvasir.kv.v1.Receipt
 }
 var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	0,  // 0: kvasir.replica.v1.Apply.source:type_name -> kvasir.replica.v1.Source
@@ -3750,12 +3910,12 @@ var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	11, // 4: kvasir.replica.v1.Propose.change:type_name -> kvasir.replica.v1.Change
 	6,  // 5: kvasir.replica.v1.Propose.query:type_name -> kvasir.replica.v1.RowQuery
 	10, // 6: kvasir.replica.v1.Propose.resolved:type_name -> kvasir.replica.v1.Transaction
-	36, // 7: kvasir.replica.v1.Change.version:type_name -> kvasir.kv.v1.Version
+	38, // 7: kvasir.replica.v1.Change.version:type_name -> kvasir.kv.v1.Version
 	10, // 8: kvasir.replica.v1.Change.transaction:type_name -> kvasir.replica.v1.Transaction
 	11, // 9: kvasir.replica.v1.Change.parts:type_name -> kvasir.replica.v1.Change
-	37, // 10: kvasir.replica.v1.ProposeResult.failure:type_name -> kvasir.kv.v1.Error
-	36, // 11: kvasir.replica.v1.ProposeResult.version:type_name -> kvasir.kv.v1.Version
-	38, // 12: kvasir.replica.v1.ProposeResult.receipt:type_name -> kvasir.kv.v1.Receipt
+	39, // 10: kvasir.replica.v1.ProposeResult.failure:type_name -> kvasir.kv.v1.Error
+	38, // 11: kvasir.replica.v1.ProposeResult.version:type_name -> kvasir.kv.v1.Version
+	40, // 12: kvasir.replica.v1.ProposeResult.receipt:type_name -> kvasir.kv.v1.Receipt
 	7,  // 13: kvasir.replica.v1.ProposeResult.rows:type_name -> kvasir.replica.v1.RowPage
 	2,  // 14: kvasir.replica.v1.ScanResult.entries:type_name -> kvasir.replica.v1.Entry
 	16, // 15: kvasir.replica.v1.DigestResult.nodes:type_name -> kvasir.replica.v1.DigestNode
@@ -3774,27 +3934,31 @@ var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	27, // 28: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
 	22, // 29: kvasir.replica.v1.Call.changes:type_name -> kvasir.replica.v1.Changes
 	9,  // 30: kvasir.replica.v1.Call.propose:type_name -> kvasir.replica.v1.Propose
-	37, // 31: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
-	4,  // 32: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
-	8,  // 33: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
-	14, // 34: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
-	31, // 35: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
-	17, // 36: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
-	19, // 37: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
-	21, // 38: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
-	29, // 39: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
-	28, // 40: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
-	25, // 41: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
-	12, // 42: kvasir.replica.v1.Reply.propose:type_name -> kvasir.replica.v1.ProposeResult
-	32, // 43: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
-	33, // 44: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
-	34, // 45: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
-	35, // 46: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
-	46, // [46:47] is the sub-list for method output_type
-	45, // [45:46] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	36, // 31: kvasir.replica.v1.Call.relay:type_name -> kvasir.replica.v1.Relay
+	39, // 32: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
+	4,  // 33: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
+	8,  // 34: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
+	14, // 35: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
+	31, // 36: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
+	17, // 37: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
+	19, // 38: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
+	21, // 39: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
+	29, // 40: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
+	28, // 41: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
+	25, // 42: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
+	12, // 43: kvasir.replica.v1.Reply.propose:type_name -> kvasir.replica.v1.ProposeResult
+	37, // 44: kvasir.replica.v1.Reply.relay:type_name -> kvasir.replica.v1.RelayResult
+	32, // 45: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
+	33, // 46: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
+	3,  // 47: kvasir.replica.v1.Relay.apply:type_name -> kvasir.replica.v1.Apply
+	33, // 48: kvasir.replica.v1.RelayResult.replies:type_name -> kvasir.replica.v1.Reply
+	34, // 49: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
+	35, // 50: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
+	50, // [50:51] is the sub-list for method output_type
+	49, // [49:50] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_replica_v1_replica_proto_init() }
@@ -3814,6 +3978,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 		(*Call_Cursor)(nil),
 		(*Call_Changes)(nil),
 		(*Call_Propose)(nil),
+		(*Call_Relay)(nil),
 	}
 	file_kvasir_replica_v1_replica_proto_msgTypes[31].OneofWrappers = []any{
 		(*Reply_Apply)(nil),
@@ -3827,6 +3992,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 		(*Reply_Cursor)(nil),
 		(*Reply_Changes)(nil),
 		(*Reply_Propose)(nil),
+		(*Reply_Relay)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3834,7 +4000,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_replica_v1_replica_proto_rawDesc), len(file_kvasir_replica_v1_replica_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   34,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

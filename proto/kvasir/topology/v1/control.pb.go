@@ -1180,6 +1180,7 @@ type Mutation struct {
 	//	*Mutation_NoteScaling
 	//	*Mutation_SetCopies
 	//	*Mutation_HoldBack
+	//	*Mutation_SetLinks
 	//	*Mutation_Recover
 	//	*Mutation_AcceptLoss
 	Kind          isMutation_Kind `protobuf_oneof:"kind"`
@@ -1395,6 +1396,15 @@ func (x *Mutation) GetHoldBack() *HoldBack {
 	return nil
 }
 
+func (x *Mutation) GetSetLinks() *SetLinks {
+	if x != nil {
+		if x, ok := x.Kind.(*Mutation_SetLinks); ok {
+			return x.SetLinks
+		}
+	}
+	return nil
+}
+
 func (x *Mutation) GetRecover() *Recover {
 	if x != nil {
 		if x, ok := x.Kind.(*Mutation_Recover); ok {
@@ -1493,6 +1503,10 @@ type Mutation_HoldBack struct {
 	HoldBack *HoldBack `protobuf:"bytes,19,opt,name=hold_back,json=holdBack,proto3,oneof"`
 }
 
+type Mutation_SetLinks struct {
+	SetLinks *SetLinks `protobuf:"bytes,20,opt,name=set_links,json=setLinks,proto3,oneof"`
+}
+
 type Mutation_Recover struct {
 	Recover *Recover `protobuf:"bytes,60,opt,name=recover,proto3,oneof"`
 }
@@ -1538,6 +1552,8 @@ func (*Mutation_NoteScaling) isMutation_Kind() {}
 func (*Mutation_SetCopies) isMutation_Kind() {}
 
 func (*Mutation_HoldBack) isMutation_Kind() {}
+
+func (*Mutation_SetLinks) isMutation_Kind() {}
 
 func (*Mutation_Recover) isMutation_Kind() {}
 
@@ -2975,6 +2991,51 @@ func (x *SetOrchestrators) GetOrchestrators() []*Orchestrator {
 	return nil
 }
 
+// SetLinks replaces all links with other clusters.
+type SetLinks struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Links         []*Link                `protobuf:"bytes,1,rep,name=links,proto3" json:"links,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetLinks) Reset() {
+	*x = SetLinks{}
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetLinks) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetLinks) ProtoMessage() {}
+
+func (x *SetLinks) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetLinks.ProtoReflect.Descriptor instead.
+func (*SetLinks) Descriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *SetLinks) GetLinks() []*Link {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
 var File_kvasir_topology_v1_control_proto protoreflect.FileDescriptor
 
 const file_kvasir_topology_v1_control_proto_rawDesc = "" +
@@ -3082,7 +3143,7 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"\x06change\x18\x02 \x01(\v2\x1a.kvasir.topology.v1.ChangeR\x06change\x12:\n" +
 	"\tmutations\x18\x03 \x03(\v2\x1c.kvasir.topology.v1.MutationR\tmutations\x128\n" +
 	"\x06access\x18\x04 \x01(\v2 .kvasir.topology.v1.AccessChangeR\x06access\x12\x14\n" +
-	"\x05level\x18\x05 \x01(\rR\x05level\"\xcd\v\n" +
+	"\x05level\x18\x05 \x01(\rR\x05level\"\x8a\f\n" +
 	"\bMutation\x121\n" +
 	"\x05found\x18\x01 \x01(\v2\x19.kvasir.topology.v1.FoundH\x00R\x05found\x12:\n" +
 	"\bregister\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.RegisterH\x00R\bregister\x128\n" +
@@ -3106,7 +3167,8 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"\fnote_scaling\x18\x11 \x01(\v2\x1f.kvasir.topology.v1.NoteScalingH\x00R\vnoteScaling\x12>\n" +
 	"\n" +
 	"set_copies\x18\x12 \x01(\v2\x1d.kvasir.topology.v1.SetCopiesH\x00R\tsetCopies\x12;\n" +
-	"\thold_back\x18\x13 \x01(\v2\x1c.kvasir.topology.v1.HoldBackH\x00R\bholdBack\x127\n" +
+	"\thold_back\x18\x13 \x01(\v2\x1c.kvasir.topology.v1.HoldBackH\x00R\bholdBack\x12;\n" +
+	"\tset_links\x18\x14 \x01(\v2\x1c.kvasir.topology.v1.SetLinksH\x00R\bsetLinks\x127\n" +
 	"\arecover\x18< \x01(\v2\x1b.kvasir.topology.v1.RecoverH\x00R\arecover\x12A\n" +
 	"\vaccept_loss\x18= \x01(\v2\x1e.kvasir.topology.v1.AcceptLossH\x00R\n" +
 	"acceptLossB\x06\n" +
@@ -3214,7 +3276,9 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"\rDropNamespace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\"Z\n" +
 	"\x10SetOrchestrators\x12F\n" +
-	"\rorchestrators\x18\x01 \x03(\v2 .kvasir.topology.v1.OrchestratorR\rorchestratorsB@Z>github.com/kvasirdb/kvasir/proto/kvasir/topology/v1;topologyv1b\x06proto3"
+	"\rorchestrators\x18\x01 \x03(\v2 .kvasir.topology.v1.OrchestratorR\rorchestrators\":\n" +
+	"\bSetLinks\x12.\n" +
+	"\x05links\x18\x01 \x03(\v2\x18.kvasir.topology.v1.LinkR\x05linksB@Z>github.com/kvasirdb/kvasir/proto/kvasir/topology/v1;topologyv1b\x06proto3"
 
 var (
 	file_kvasir_topology_v1_control_proto_rawDescOnce sync.Once
@@ -3229,7 +3293,7 @@ func file_kvasir_topology_v1_control_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_topology_v1_control_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvasir_topology_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_kvasir_topology_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_kvasir_topology_v1_control_proto_goTypes = []any{
 	(Provision_Kind)(0),      // 0: kvasir.topology.v1.Provision.Kind
 	(Provision_State)(0),     // 1: kvasir.topology.v1.Provision.State
@@ -3270,19 +3334,21 @@ var file_kvasir_topology_v1_control_proto_goTypes = []any{
 	(*UpdateNamespace)(nil),  // 36: kvasir.topology.v1.UpdateNamespace
 	(*DropNamespace)(nil),    // 37: kvasir.topology.v1.DropNamespace
 	(*SetOrchestrators)(nil), // 38: kvasir.topology.v1.SetOrchestrators
-	(*Topology)(nil),         // 39: kvasir.topology.v1.Topology
-	(NodeHealth_State)(0),    // 40: kvasir.topology.v1.NodeHealth.State
-	(*Settings)(nil),         // 41: kvasir.topology.v1.Settings
-	(*AccessChange)(nil),     // 42: kvasir.topology.v1.AccessChange
-	(*Node)(nil),             // 43: kvasir.topology.v1.Node
-	(*Vnode)(nil),            // 44: kvasir.topology.v1.Vnode
-	(*Slot)(nil),             // 45: kvasir.topology.v1.Slot
-	(*Copy)(nil),             // 46: kvasir.topology.v1.Copy
-	(*Namespace)(nil),        // 47: kvasir.topology.v1.Namespace
-	(*Orchestrator)(nil),     // 48: kvasir.topology.v1.Orchestrator
+	(*SetLinks)(nil),         // 39: kvasir.topology.v1.SetLinks
+	(*Topology)(nil),         // 40: kvasir.topology.v1.Topology
+	(NodeHealth_State)(0),    // 41: kvasir.topology.v1.NodeHealth.State
+	(*Settings)(nil),         // 42: kvasir.topology.v1.Settings
+	(*AccessChange)(nil),     // 43: kvasir.topology.v1.AccessChange
+	(*Node)(nil),             // 44: kvasir.topology.v1.Node
+	(*Vnode)(nil),            // 45: kvasir.topology.v1.Vnode
+	(*Slot)(nil),             // 46: kvasir.topology.v1.Slot
+	(*Copy)(nil),             // 47: kvasir.topology.v1.Copy
+	(*Namespace)(nil),        // 48: kvasir.topology.v1.Namespace
+	(*Orchestrator)(nil),     // 49: kvasir.topology.v1.Orchestrator
+	(*Link)(nil),             // 50: kvasir.topology.v1.Link
 }
 var file_kvasir_topology_v1_control_proto_depIdxs = []int32{
-	39, // 0: kvasir.topology.v1.ControlState.topology:type_name -> kvasir.topology.v1.Topology
+	40, // 0: kvasir.topology.v1.ControlState.topology:type_name -> kvasir.topology.v1.Topology
 	10, // 1: kvasir.topology.v1.ControlState.boots:type_name -> kvasir.topology.v1.Boot
 	11, // 2: kvasir.topology.v1.ControlState.history:type_name -> kvasir.topology.v1.Change
 	28, // 3: kvasir.topology.v1.ControlState.operations:type_name -> kvasir.topology.v1.Operation
@@ -3292,14 +3358,14 @@ var file_kvasir_topology_v1_control_proto_depIdxs = []int32{
 	5,  // 7: kvasir.topology.v1.ControlState.conditions:type_name -> kvasir.topology.v1.Condition
 	8,  // 8: kvasir.topology.v1.ControlState.access_versions:type_name -> kvasir.topology.v1.AccessVersion
 	4,  // 9: kvasir.topology.v1.ControlState.losses:type_name -> kvasir.topology.v1.Loss
-	40, // 10: kvasir.topology.v1.FoundHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
-	41, // 11: kvasir.topology.v1.SettingsVersion.settings:type_name -> kvasir.topology.v1.Settings
-	42, // 12: kvasir.topology.v1.AccessVersion.undo:type_name -> kvasir.topology.v1.AccessChange
+	41, // 10: kvasir.topology.v1.FoundHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
+	42, // 11: kvasir.topology.v1.SettingsVersion.settings:type_name -> kvasir.topology.v1.Settings
+	43, // 12: kvasir.topology.v1.AccessVersion.undo:type_name -> kvasir.topology.v1.AccessChange
 	0,  // 13: kvasir.topology.v1.Provision.kind:type_name -> kvasir.topology.v1.Provision.Kind
 	1,  // 14: kvasir.topology.v1.Provision.state:type_name -> kvasir.topology.v1.Provision.State
 	11, // 15: kvasir.topology.v1.Command.change:type_name -> kvasir.topology.v1.Change
 	13, // 16: kvasir.topology.v1.Command.mutations:type_name -> kvasir.topology.v1.Mutation
-	42, // 17: kvasir.topology.v1.Command.access:type_name -> kvasir.topology.v1.AccessChange
+	43, // 17: kvasir.topology.v1.Command.access:type_name -> kvasir.topology.v1.AccessChange
 	14, // 18: kvasir.topology.v1.Mutation.found:type_name -> kvasir.topology.v1.Found
 	18, // 19: kvasir.topology.v1.Mutation.register:type_name -> kvasir.topology.v1.Register
 	19, // 20: kvasir.topology.v1.Mutation.set_ring:type_name -> kvasir.topology.v1.SetRing
@@ -3319,32 +3385,34 @@ var file_kvasir_topology_v1_control_proto_depIdxs = []int32{
 	32, // 34: kvasir.topology.v1.Mutation.note_scaling:type_name -> kvasir.topology.v1.NoteScaling
 	22, // 35: kvasir.topology.v1.Mutation.set_copies:type_name -> kvasir.topology.v1.SetCopies
 	17, // 36: kvasir.topology.v1.Mutation.hold_back:type_name -> kvasir.topology.v1.HoldBack
-	15, // 37: kvasir.topology.v1.Mutation.recover:type_name -> kvasir.topology.v1.Recover
-	16, // 38: kvasir.topology.v1.Mutation.accept_loss:type_name -> kvasir.topology.v1.AcceptLoss
-	41, // 39: kvasir.topology.v1.Found.settings:type_name -> kvasir.topology.v1.Settings
-	3,  // 40: kvasir.topology.v1.Recover.state:type_name -> kvasir.topology.v1.ControlState
-	43, // 41: kvasir.topology.v1.Register.node:type_name -> kvasir.topology.v1.Node
-	44, // 42: kvasir.topology.v1.SetRing.ring:type_name -> kvasir.topology.v1.Vnode
-	21, // 43: kvasir.topology.v1.SetVnodes.vnodes:type_name -> kvasir.topology.v1.VnodeSlots
-	45, // 44: kvasir.topology.v1.VnodeSlots.slots:type_name -> kvasir.topology.v1.Slot
-	23, // 45: kvasir.topology.v1.SetCopies.changes:type_name -> kvasir.topology.v1.CopyChange
-	46, // 46: kvasir.topology.v1.CopyChange.copy:type_name -> kvasir.topology.v1.Copy
-	28, // 47: kvasir.topology.v1.StartOperation.operation:type_name -> kvasir.topology.v1.Operation
-	2,  // 48: kvasir.topology.v1.SteerOperation.state:type_name -> kvasir.topology.v1.Operation.State
-	2,  // 49: kvasir.topology.v1.Operation.state:type_name -> kvasir.topology.v1.Operation.State
-	27, // 50: kvasir.topology.v1.Operation.moves:type_name -> kvasir.topology.v1.Move
-	6,  // 51: kvasir.topology.v1.FindHealth.nodes:type_name -> kvasir.topology.v1.FoundHealth
-	9,  // 52: kvasir.topology.v1.AskProvision.provision:type_name -> kvasir.topology.v1.Provision
-	1,  // 53: kvasir.topology.v1.SteerProvision.state:type_name -> kvasir.topology.v1.Provision.State
-	41, // 54: kvasir.topology.v1.SetSettings.settings:type_name -> kvasir.topology.v1.Settings
-	47, // 55: kvasir.topology.v1.CreateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
-	47, // 56: kvasir.topology.v1.UpdateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
-	48, // 57: kvasir.topology.v1.SetOrchestrators.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	58, // [58:58] is the sub-list for method output_type
-	58, // [58:58] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	39, // 37: kvasir.topology.v1.Mutation.set_links:type_name -> kvasir.topology.v1.SetLinks
+	15, // 38: kvasir.topology.v1.Mutation.recover:type_name -> kvasir.topology.v1.Recover
+	16, // 39: kvasir.topology.v1.Mutation.accept_loss:type_name -> kvasir.topology.v1.AcceptLoss
+	42, // 40: kvasir.topology.v1.Found.settings:type_name -> kvasir.topology.v1.Settings
+	3,  // 41: kvasir.topology.v1.Recover.state:type_name -> kvasir.topology.v1.ControlState
+	44, // 42: kvasir.topology.v1.Register.node:type_name -> kvasir.topology.v1.Node
+	45, // 43: kvasir.topology.v1.SetRing.ring:type_name -> kvasir.topology.v1.Vnode
+	21, // 44: kvasir.topology.v1.SetVnodes.vnodes:type_name -> kvasir.topology.v1.VnodeSlots
+	46, // 45: kvasir.topology.v1.VnodeSlots.slots:type_name -> kvasir.topology.v1.Slot
+	23, // 46: kvasir.topology.v1.SetCopies.changes:type_name -> kvasir.topology.v1.CopyChange
+	47, // 47: kvasir.topology.v1.CopyChange.copy:type_name -> kvasir.topology.v1.Copy
+	28, // 48: kvasir.topology.v1.StartOperation.operation:type_name -> kvasir.topology.v1.Operation
+	2,  // 49: kvasir.topology.v1.SteerOperation.state:type_name -> kvasir.topology.v1.Operation.State
+	2,  // 50: kvasir.topology.v1.Operation.state:type_name -> kvasir.topology.v1.Operation.State
+	27, // 51: kvasir.topology.v1.Operation.moves:type_name -> kvasir.topology.v1.Move
+	6,  // 52: kvasir.topology.v1.FindHealth.nodes:type_name -> kvasir.topology.v1.FoundHealth
+	9,  // 53: kvasir.topology.v1.AskProvision.provision:type_name -> kvasir.topology.v1.Provision
+	1,  // 54: kvasir.topology.v1.SteerProvision.state:type_name -> kvasir.topology.v1.Provision.State
+	42, // 55: kvasir.topology.v1.SetSettings.settings:type_name -> kvasir.topology.v1.Settings
+	48, // 56: kvasir.topology.v1.CreateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
+	48, // 57: kvasir.topology.v1.UpdateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
+	49, // 58: kvasir.topology.v1.SetOrchestrators.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	50, // 59: kvasir.topology.v1.SetLinks.links:type_name -> kvasir.topology.v1.Link
+	60, // [60:60] is the sub-list for method output_type
+	60, // [60:60] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_topology_v1_control_proto_init() }
@@ -3373,6 +3441,7 @@ func file_kvasir_topology_v1_control_proto_init() {
 		(*Mutation_NoteScaling)(nil),
 		(*Mutation_SetCopies)(nil),
 		(*Mutation_HoldBack)(nil),
+		(*Mutation_SetLinks)(nil),
 		(*Mutation_Recover)(nil),
 		(*Mutation_AcceptLoss)(nil),
 	}
@@ -3382,7 +3451,7 @@ func file_kvasir_topology_v1_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_topology_v1_control_proto_rawDesc), len(file_kvasir_topology_v1_control_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   36,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

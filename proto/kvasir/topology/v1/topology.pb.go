@@ -675,7 +675,7 @@ func (x NodeHealth_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeHealth_State.Descriptor instead.
 func (NodeHealth_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{24, 0}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{25, 0}
 }
 
 type Node struct {
@@ -690,6 +690,7 @@ type Node struct {
 	GossipAddress string `protobuf:"bytes,7,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
 	// The random identity of the data directory.
 	DataId string `protobuf:"bytes,8,opt,name=data_id,json=dataId,proto3" json:"data_id,omitempty"`
+	Region string `protobuf:"bytes,9,opt,name=region,proto3" json:"region,omitempty"`
 	// The epoch in which the node was given up as lost, or 0.
 	LostEpoch     uint64 `protobuf:"fixed64,60,opt,name=lost_epoch,json=lostEpoch,proto3" json:"lost_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -778,6 +779,13 @@ func (x *Node) GetGossipAddress() string {
 func (x *Node) GetDataId() string {
 	if x != nil {
 		return x.DataId
+	}
+	return ""
+}
+
+func (x *Node) GetRegion() string {
+	if x != nil {
+		return x.Region
 	}
 	return ""
 }
@@ -1023,7 +1031,12 @@ type Namespace struct {
 	Feed *Feed `protobuf:"bytes,20,opt,name=feed,proto3" json:"feed,omitempty"`
 	// Which part of a key is its partition key: tag, none or prefix:SEPARATOR:COUNT. Empty: the whole
 	// key. It never changes.
-	Partition     string `protobuf:"bytes,21,opt,name=partition,proto3" json:"partition,omitempty"`
+	Partition string `protobuf:"bytes,21,opt,name=partition,proto3" json:"partition,omitempty"`
+	// The setting regions, once all slots are in their regions.
+	Regions string `protobuf:"bytes,22,opt,name=regions,proto3" json:"regions,omitempty"`
+	// The places of write_quorum, read_quorum, also_write_quorum and also_read_quorum, if one of them
+	// has a place. Released clients could not read them as a part of those.
+	Places        []string `protobuf:"bytes,23,rep,name=places,proto3" json:"places,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1203,6 +1216,20 @@ func (x *Namespace) GetPartition() string {
 		return x.Partition
 	}
 	return ""
+}
+
+func (x *Namespace) GetRegions() string {
+	if x != nil {
+		return x.Regions
+	}
+	return ""
+}
+
+func (x *Namespace) GetPlaces() []string {
+	if x != nil {
+		return x.Places
+	}
+	return nil
 }
 
 // Feed says which changes of a namespace its replicas keep, for watches.
@@ -2477,6 +2504,187 @@ func (x *Orchestrator) GetGossipAddress() string {
 	return ""
 }
 
+// Link is one cluster's end of the link of a namespace with another cluster, its peer.
+type Link struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Random, and the same at both ends.
+	Id uint64 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	// What people call the peer.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The name of the namespace in both clusters, and its identifier in this one.
+	Namespace     string `protobuf:"bytes,3,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	NamespaceId   uint32 `protobuf:"varint,4,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
+	Prefix        []byte `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Sends         bool   `protobuf:"varint,6,opt,name=sends,proto3" json:"sends,omitempty"`
+	Receives      bool   `protobuf:"varint,7,opt,name=receives,proto3" json:"receives,omitempty"`
+	PeerClusterId string `protobuf:"bytes,8,opt,name=peer_cluster_id,json=peerClusterId,proto3" json:"peer_cluster_id,omitempty"`
+	// The numbers, 1 to 255, by which versions say in which of the two clusters they were made.
+	Site     uint32 `protobuf:"varint,9,opt,name=site,proto3" json:"site,omitempty"`
+	PeerSite uint32 `protobuf:"varint,10,opt,name=peer_site,json=peerSite,proto3" json:"peer_site,omitempty"`
+	// How to reach the peer. The authority is in PEM. Users get no token.
+	Endpoints []string `protobuf:"bytes,11,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
+	Authority string   `protobuf:"bytes,12,opt,name=authority,proto3" json:"authority,omitempty"`
+	Token     string   `protobuf:"bytes,13,opt,name=token,proto3" json:"token,omitempty"`
+	// How long values that lose a conflict are kept. 0: not at all.
+	KeepConflictsMs uint64 `protobuf:"varint,14,opt,name=keep_conflicts_ms,json=keepConflictsMs,proto3" json:"keep_conflicts_ms,omitempty"`
+	Paused          bool   `protobuf:"varint,15,opt,name=paused,proto3" json:"paused,omitempty"`
+	// Why the link was given up, or empty.
+	GivenUp string `protobuf:"bytes,16,opt,name=given_up,json=givenUp,proto3" json:"given_up,omitempty"`
+	// The epoch in which the clusters that the namespace receives from have last changed.
+	Term          uint64 `protobuf:"fixed64,17,opt,name=term,proto3" json:"term,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Link) Reset() {
+	*x = Link{}
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Link) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Link) ProtoMessage() {}
+
+func (x *Link) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Link.ProtoReflect.Descriptor instead.
+func (*Link) Descriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *Link) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Link) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Link) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Link) GetNamespaceId() uint32 {
+	if x != nil {
+		return x.NamespaceId
+	}
+	return 0
+}
+
+func (x *Link) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *Link) GetSends() bool {
+	if x != nil {
+		return x.Sends
+	}
+	return false
+}
+
+func (x *Link) GetReceives() bool {
+	if x != nil {
+		return x.Receives
+	}
+	return false
+}
+
+func (x *Link) GetPeerClusterId() string {
+	if x != nil {
+		return x.PeerClusterId
+	}
+	return ""
+}
+
+func (x *Link) GetSite() uint32 {
+	if x != nil {
+		return x.Site
+	}
+	return 0
+}
+
+func (x *Link) GetPeerSite() uint32 {
+	if x != nil {
+		return x.PeerSite
+	}
+	return 0
+}
+
+func (x *Link) GetEndpoints() []string {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
+}
+
+func (x *Link) GetAuthority() string {
+	if x != nil {
+		return x.Authority
+	}
+	return ""
+}
+
+func (x *Link) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+func (x *Link) GetKeepConflictsMs() uint64 {
+	if x != nil {
+		return x.KeepConflictsMs
+	}
+	return 0
+}
+
+func (x *Link) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
+func (x *Link) GetGivenUp() string {
+	if x != nil {
+		return x.GivenUp
+	}
+	return ""
+}
+
+func (x *Link) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
 type Topology struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -2500,14 +2708,16 @@ type Topology struct {
 	// What all processes can do: NodeStatus.level. The orchestrators admit no process below it.
 	Level uint32 `protobuf:"varint,12,opt,name=level,proto3" json:"level,omitempty"`
 	// The recovery of the control plane that began this generation. Empty in the first one.
-	Recovery      string `protobuf:"bytes,60,opt,name=recovery,proto3" json:"recovery,omitempty"`
+	Recovery string `protobuf:"bytes,60,opt,name=recovery,proto3" json:"recovery,omitempty"`
+	// Not part of the checksum or of deltas: after a change, the whole topology is sent.
+	Links         []*Link `protobuf:"bytes,13,rep,name=links,proto3" json:"links,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Topology) Reset() {
 	*x = Topology{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2519,7 +2729,7 @@ func (x *Topology) String() string {
 func (*Topology) ProtoMessage() {}
 
 func (x *Topology) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2532,7 +2742,7 @@ func (x *Topology) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Topology.ProtoReflect.Descriptor instead.
 func (*Topology) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Topology) GetClusterId() string {
@@ -2626,6 +2836,13 @@ func (x *Topology) GetRecovery() string {
 	return ""
 }
 
+func (x *Topology) GetLinks() []*Link {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
 // TopologyDelta is the difference between two topologies of a cluster.
 type TopologyDelta struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -2655,7 +2872,7 @@ type TopologyDelta struct {
 
 func (x *TopologyDelta) Reset() {
 	*x = TopologyDelta{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2667,7 +2884,7 @@ func (x *TopologyDelta) String() string {
 func (*TopologyDelta) ProtoMessage() {}
 
 func (x *TopologyDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2680,7 +2897,7 @@ func (x *TopologyDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopologyDelta.ProtoReflect.Descriptor instead.
 func (*TopologyDelta) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TopologyDelta) GetClusterId() string {
@@ -2777,7 +2994,7 @@ type VnodeChange struct {
 
 func (x *VnodeChange) Reset() {
 	*x = VnodeChange{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2789,7 +3006,7 @@ func (x *VnodeChange) String() string {
 func (*VnodeChange) ProtoMessage() {}
 
 func (x *VnodeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2802,7 +3019,7 @@ func (x *VnodeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeChange.ProtoReflect.Descriptor instead.
 func (*VnodeChange) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *VnodeChange) GetIndex() uint32 {
@@ -2834,7 +3051,7 @@ type NodeHealth struct {
 
 func (x *NodeHealth) Reset() {
 	*x = NodeHealth{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2846,7 +3063,7 @@ func (x *NodeHealth) String() string {
 func (*NodeHealth) ProtoMessage() {}
 
 func (x *NodeHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2859,7 +3076,7 @@ func (x *NodeHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHealth.ProtoReflect.Descriptor instead.
 func (*NodeHealth) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *NodeHealth) GetIncarnation() uint64 {
@@ -2902,7 +3119,7 @@ type GetTopologyRequest struct {
 
 func (x *GetTopologyRequest) Reset() {
 	*x = GetTopologyRequest{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2914,7 +3131,7 @@ func (x *GetTopologyRequest) String() string {
 func (*GetTopologyRequest) ProtoMessage() {}
 
 func (x *GetTopologyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2927,7 +3144,7 @@ func (x *GetTopologyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTopologyRequest.ProtoReflect.Descriptor instead.
 func (*GetTopologyRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetTopologyRequest) GetClusterId() string {
@@ -2947,16 +3164,18 @@ func (x *GetTopologyRequest) GetKnownEpoch() uint64 {
 // GetTopologyResponse holds the whole topology, or the difference from the known one. It is empty
 // if the server has no newer one.
 type GetTopologyResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topology      *Topology              `protobuf:"bytes,1,opt,name=topology,proto3" json:"topology,omitempty"`
-	Delta         *TopologyDelta         `protobuf:"bytes,2,opt,name=delta,proto3" json:"delta,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Topology *Topology              `protobuf:"bytes,1,opt,name=topology,proto3" json:"topology,omitempty"`
+	Delta    *TopologyDelta         `protobuf:"bytes,2,opt,name=delta,proto3" json:"delta,omitempty"`
+	// The region of the node that answers.
+	Region        string `protobuf:"bytes,3,opt,name=region,proto3" json:"region,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetTopologyResponse) Reset() {
 	*x = GetTopologyResponse{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2968,7 +3187,7 @@ func (x *GetTopologyResponse) String() string {
 func (*GetTopologyResponse) ProtoMessage() {}
 
 func (x *GetTopologyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2981,7 +3200,7 @@ func (x *GetTopologyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTopologyResponse.ProtoReflect.Descriptor instead.
 func (*GetTopologyResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetTopologyResponse) GetTopology() *Topology {
@@ -2998,6 +3217,13 @@ func (x *GetTopologyResponse) GetDelta() *TopologyDelta {
 	return nil
 }
 
+func (x *GetTopologyResponse) GetRegion() string {
+	if x != nil {
+		return x.Region
+	}
+	return ""
+}
+
 type WatchTopologyRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -3009,7 +3235,7 @@ type WatchTopologyRequest struct {
 
 func (x *WatchTopologyRequest) Reset() {
 	*x = WatchTopologyRequest{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3021,7 +3247,7 @@ func (x *WatchTopologyRequest) String() string {
 func (*WatchTopologyRequest) ProtoMessage() {}
 
 func (x *WatchTopologyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3034,7 +3260,7 @@ func (x *WatchTopologyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchTopologyRequest.ProtoReflect.Descriptor instead.
 func (*WatchTopologyRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WatchTopologyRequest) GetClusterId() string {
@@ -3069,7 +3295,7 @@ type WatchTopologyResponse struct {
 
 func (x *WatchTopologyResponse) Reset() {
 	*x = WatchTopologyResponse{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3081,7 +3307,7 @@ func (x *WatchTopologyResponse) String() string {
 func (*WatchTopologyResponse) ProtoMessage() {}
 
 func (x *WatchTopologyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3094,7 +3320,7 @@ func (x *WatchTopologyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchTopologyResponse.ProtoReflect.Descriptor instead.
 func (*WatchTopologyResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WatchTopologyResponse) GetTopology() *Topology {
@@ -3129,7 +3355,7 @@ var File_kvasir_topology_v1_topology_proto protoreflect.FileDescriptor
 
 const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\n" +
-	"!kvasir/topology/v1/topology.proto\x12\x12kvasir.topology.v1\"\x9c\x02\n" +
+	"!kvasir/topology/v1/topology.proto\x12\x12kvasir.topology.v1\"\xb4\x02\n" +
 	"\x04Node\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3138,7 +3364,8 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12#\n" +
 	"\radmin_address\x18\x06 \x01(\tR\fadminAddress\x12%\n" +
 	"\x0egossip_address\x18\a \x01(\tR\rgossipAddress\x12\x17\n" +
-	"\adata_id\x18\b \x01(\tR\x06dataId\x12\x1d\n" +
+	"\adata_id\x18\b \x01(\tR\x06dataId\x12\x16\n" +
+	"\x06region\x18\t \x01(\tR\x06region\x12\x1d\n" +
 	"\n" +
 	"lost_epoch\x18< \x01(\x06R\tlostEpoch\"}\n" +
 	"\x04Slot\x12\x12\n" +
@@ -3154,7 +3381,7 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x123\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x1d.kvasir.topology.v1.CopyStateR\x05state\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x06R\x05since\"\xff\x05\n" +
+	"\x05since\x18\x04 \x01(\x06R\x05since\"\xb1\x06\n" +
 	"\tNamespace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\f\n" +
@@ -3179,7 +3406,9 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\x05audit\x18\x12 \x01(\x0e2\x1d.kvasir.topology.v1.AuditModeR\x05audit\x12 \n" +
 	"\vconditional\x18\x13 \x01(\bR\vconditional\x12,\n" +
 	"\x04feed\x18\x14 \x01(\v2\x18.kvasir.topology.v1.FeedR\x04feed\x12\x1c\n" +
-	"\tpartition\x18\x15 \x01(\tR\tpartition\"w\n" +
+	"\tpartition\x18\x15 \x01(\tR\tpartition\x12\x18\n" +
+	"\aregions\x18\x16 \x01(\tR\aregions\x12\x16\n" +
+	"\x06places\x18\x17 \x03(\tR\x06places\"w\n" +
 	"\x04Feed\x12\x17\n" +
 	"\akeep_ms\x18\x01 \x01(\x04R\x06keepMs\x12\x1b\n" +
 	"\tkeys_only\x18\x02 \x01(\bR\bkeysOnly\x12\x14\n" +
@@ -3291,7 +3520,26 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12#\n" +
 	"\radmin_address\x18\x03 \x01(\tR\fadminAddress\x12%\n" +
-	"\x0egossip_address\x18\x04 \x01(\tR\rgossipAddress\"\x9e\x04\n" +
+	"\x0egossip_address\x18\x04 \x01(\tR\rgossipAddress\"\xd3\x03\n" +
+	"\x04Link\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
+	"\tnamespace\x18\x03 \x01(\tR\tnamespace\x12!\n" +
+	"\fnamespace_id\x18\x04 \x01(\rR\vnamespaceId\x12\x16\n" +
+	"\x06prefix\x18\x05 \x01(\fR\x06prefix\x12\x14\n" +
+	"\x05sends\x18\x06 \x01(\bR\x05sends\x12\x1a\n" +
+	"\breceives\x18\a \x01(\bR\breceives\x12&\n" +
+	"\x0fpeer_cluster_id\x18\b \x01(\tR\rpeerClusterId\x12\x12\n" +
+	"\x04site\x18\t \x01(\rR\x04site\x12\x1b\n" +
+	"\tpeer_site\x18\n" +
+	" \x01(\rR\bpeerSite\x12\x1c\n" +
+	"\tendpoints\x18\v \x03(\tR\tendpoints\x12\x1c\n" +
+	"\tauthority\x18\f \x01(\tR\tauthority\x12\x14\n" +
+	"\x05token\x18\r \x01(\tR\x05token\x12*\n" +
+	"\x11keep_conflicts_ms\x18\x0e \x01(\x04R\x0fkeepConflictsMs\x12\x16\n" +
+	"\x06paused\x18\x0f \x01(\bR\x06paused\x12\x19\n" +
+	"\bgiven_up\x18\x10 \x01(\tR\agivenUp\x12\x12\n" +
+	"\x04term\x18\x11 \x01(\x06R\x04term\"\xce\x04\n" +
 	"\bTopology\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -3309,7 +3557,8 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	" \x01(\v2\x1a.kvasir.topology.v1.AccessR\x06access\x12\x18\n" +
 	"\apartial\x18\v \x01(\bR\apartial\x12\x14\n" +
 	"\x05level\x18\f \x01(\rR\x05level\x12\x1a\n" +
-	"\brecovery\x18< \x01(\tR\brecovery\"\xad\x04\n" +
+	"\brecovery\x18< \x01(\tR\brecovery\x12.\n" +
+	"\x05links\x18\r \x03(\v2\x18.kvasir.topology.v1.LinkR\x05links\"\xad\x04\n" +
 	"\rTopologyDelta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -3346,10 +3595,11 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1f\n" +
 	"\vknown_epoch\x18\x02 \x01(\x06R\n" +
-	"knownEpoch\"\x88\x01\n" +
+	"knownEpoch\"\xa0\x01\n" +
 	"\x13GetTopologyResponse\x128\n" +
 	"\btopology\x18\x01 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\x127\n" +
-	"\x05delta\x18\x02 \x01(\v2!.kvasir.topology.v1.TopologyDeltaR\x05delta\"V\n" +
+	"\x05delta\x18\x02 \x01(\v2!.kvasir.topology.v1.TopologyDeltaR\x05delta\x12\x16\n" +
+	"\x06region\x18\x03 \x01(\tR\x06region\"V\n" +
 	"\x14WatchTopologyRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1f\n" +
@@ -3432,7 +3682,7 @@ func file_kvasir_topology_v1_topology_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_topology_v1_topology_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_kvasir_topology_v1_topology_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_kvasir_topology_v1_topology_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_kvasir_topology_v1_topology_proto_goTypes = []any{
 	(Role)(0),                     // 0: kvasir.topology.v1.Role
 	(Phase)(0),                    // 1: kvasir.topology.v1.Phase
@@ -3467,15 +3717,16 @@ var file_kvasir_topology_v1_topology_proto_goTypes = []any{
 	(*AutoScalingGroup)(nil),      // 30: kvasir.topology.v1.AutoScalingGroup
 	(*Rebalance)(nil),             // 31: kvasir.topology.v1.Rebalance
 	(*Orchestrator)(nil),          // 32: kvasir.topology.v1.Orchestrator
-	(*Topology)(nil),              // 33: kvasir.topology.v1.Topology
-	(*TopologyDelta)(nil),         // 34: kvasir.topology.v1.TopologyDelta
-	(*VnodeChange)(nil),           // 35: kvasir.topology.v1.VnodeChange
-	(*NodeHealth)(nil),            // 36: kvasir.topology.v1.NodeHealth
-	(*GetTopologyRequest)(nil),    // 37: kvasir.topology.v1.GetTopologyRequest
-	(*GetTopologyResponse)(nil),   // 38: kvasir.topology.v1.GetTopologyResponse
-	(*WatchTopologyRequest)(nil),  // 39: kvasir.topology.v1.WatchTopologyRequest
-	(*WatchTopologyResponse)(nil), // 40: kvasir.topology.v1.WatchTopologyResponse
-	nil,                           // 41: kvasir.topology.v1.Settings.ValuesEntry
+	(*Link)(nil),                  // 33: kvasir.topology.v1.Link
+	(*Topology)(nil),              // 34: kvasir.topology.v1.Topology
+	(*TopologyDelta)(nil),         // 35: kvasir.topology.v1.TopologyDelta
+	(*VnodeChange)(nil),           // 36: kvasir.topology.v1.VnodeChange
+	(*NodeHealth)(nil),            // 37: kvasir.topology.v1.NodeHealth
+	(*GetTopologyRequest)(nil),    // 38: kvasir.topology.v1.GetTopologyRequest
+	(*GetTopologyResponse)(nil),   // 39: kvasir.topology.v1.GetTopologyResponse
+	(*WatchTopologyRequest)(nil),  // 40: kvasir.topology.v1.WatchTopologyRequest
+	(*WatchTopologyResponse)(nil), // 41: kvasir.topology.v1.WatchTopologyResponse
+	nil,                           // 42: kvasir.topology.v1.Settings.ValuesEntry
 }
 var file_kvasir_topology_v1_topology_proto_depIdxs = []int32{
 	0,  // 0: kvasir.topology.v1.Node.role:type_name -> kvasir.topology.v1.Role
@@ -3495,7 +3746,7 @@ var file_kvasir_topology_v1_topology_proto_depIdxs = []int32{
 	31, // 14: kvasir.topology.v1.Settings.rebalance:type_name -> kvasir.topology.v1.Rebalance
 	7,  // 15: kvasir.topology.v1.Settings.access:type_name -> kvasir.topology.v1.AccessMode
 	21, // 16: kvasir.topology.v1.Settings.backups:type_name -> kvasir.topology.v1.Backups
-	41, // 17: kvasir.topology.v1.Settings.values:type_name -> kvasir.topology.v1.Settings.ValuesEntry
+	42, // 17: kvasir.topology.v1.Settings.values:type_name -> kvasir.topology.v1.Settings.ValuesEntry
 	8,  // 18: kvasir.topology.v1.Grant.rights:type_name -> kvasir.topology.v1.Right
 	22, // 19: kvasir.topology.v1.User.grants:type_name -> kvasir.topology.v1.Grant
 	25, // 20: kvasir.topology.v1.User.tokens:type_name -> kvasir.topology.v1.Token
@@ -3514,28 +3765,29 @@ var file_kvasir_topology_v1_topology_proto_depIdxs = []int32{
 	20, // 33: kvasir.topology.v1.Topology.settings:type_name -> kvasir.topology.v1.Settings
 	32, // 34: kvasir.topology.v1.Topology.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
 	27, // 35: kvasir.topology.v1.Topology.access:type_name -> kvasir.topology.v1.Access
-	12, // 36: kvasir.topology.v1.TopologyDelta.nodes:type_name -> kvasir.topology.v1.Node
-	35, // 37: kvasir.topology.v1.TopologyDelta.vnodes:type_name -> kvasir.topology.v1.VnodeChange
-	16, // 38: kvasir.topology.v1.TopologyDelta.namespaces:type_name -> kvasir.topology.v1.Namespace
-	20, // 39: kvasir.topology.v1.TopologyDelta.settings:type_name -> kvasir.topology.v1.Settings
-	32, // 40: kvasir.topology.v1.TopologyDelta.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	28, // 41: kvasir.topology.v1.TopologyDelta.access:type_name -> kvasir.topology.v1.AccessChange
-	14, // 42: kvasir.topology.v1.VnodeChange.vnode:type_name -> kvasir.topology.v1.Vnode
-	11, // 43: kvasir.topology.v1.NodeHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
-	33, // 44: kvasir.topology.v1.GetTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
-	34, // 45: kvasir.topology.v1.GetTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
-	33, // 46: kvasir.topology.v1.WatchTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
-	36, // 47: kvasir.topology.v1.WatchTopologyResponse.health:type_name -> kvasir.topology.v1.NodeHealth
-	34, // 48: kvasir.topology.v1.WatchTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
-	37, // 49: kvasir.topology.v1.TopologyService.GetTopology:input_type -> kvasir.topology.v1.GetTopologyRequest
-	39, // 50: kvasir.topology.v1.TopologyService.WatchTopology:input_type -> kvasir.topology.v1.WatchTopologyRequest
-	38, // 51: kvasir.topology.v1.TopologyService.GetTopology:output_type -> kvasir.topology.v1.GetTopologyResponse
-	40, // 52: kvasir.topology.v1.TopologyService.WatchTopology:output_type -> kvasir.topology.v1.WatchTopologyResponse
-	51, // [51:53] is the sub-list for method output_type
-	49, // [49:51] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	33, // 36: kvasir.topology.v1.Topology.links:type_name -> kvasir.topology.v1.Link
+	12, // 37: kvasir.topology.v1.TopologyDelta.nodes:type_name -> kvasir.topology.v1.Node
+	36, // 38: kvasir.topology.v1.TopologyDelta.vnodes:type_name -> kvasir.topology.v1.VnodeChange
+	16, // 39: kvasir.topology.v1.TopologyDelta.namespaces:type_name -> kvasir.topology.v1.Namespace
+	20, // 40: kvasir.topology.v1.TopologyDelta.settings:type_name -> kvasir.topology.v1.Settings
+	32, // 41: kvasir.topology.v1.TopologyDelta.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	28, // 42: kvasir.topology.v1.TopologyDelta.access:type_name -> kvasir.topology.v1.AccessChange
+	14, // 43: kvasir.topology.v1.VnodeChange.vnode:type_name -> kvasir.topology.v1.Vnode
+	11, // 44: kvasir.topology.v1.NodeHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
+	34, // 45: kvasir.topology.v1.GetTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
+	35, // 46: kvasir.topology.v1.GetTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
+	34, // 47: kvasir.topology.v1.WatchTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
+	37, // 48: kvasir.topology.v1.WatchTopologyResponse.health:type_name -> kvasir.topology.v1.NodeHealth
+	35, // 49: kvasir.topology.v1.WatchTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
+	38, // 50: kvasir.topology.v1.TopologyService.GetTopology:input_type -> kvasir.topology.v1.GetTopologyRequest
+	40, // 51: kvasir.topology.v1.TopologyService.WatchTopology:input_type -> kvasir.topology.v1.WatchTopologyRequest
+	39, // 52: kvasir.topology.v1.TopologyService.GetTopology:output_type -> kvasir.topology.v1.GetTopologyResponse
+	41, // 53: kvasir.topology.v1.TopologyService.WatchTopology:output_type -> kvasir.topology.v1.WatchTopologyResponse
+	52, // [52:54] is the sub-list for method output_type
+	50, // [50:52] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_topology_v1_topology_proto_init() }
@@ -3549,7 +3801,7 @@ func file_kvasir_topology_v1_topology_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_topology_v1_topology_proto_rawDesc), len(file_kvasir_topology_v1_topology_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
