@@ -215,7 +215,9 @@ func TestAuthorityIsReplaced(t *testing.T) {
 }
 
 // A process can start at the moment at which its certificate has been replaced and the key has not.
-func TestStartWhileFilesAreReplaced(t *testing.T) {
+func TestStartWhileFilesAreReplaced(t *testing.T) { synctest.Test(t, startWhileFilesAreReplaced) }
+
+func startWhileFilesAreReplaced(t *testing.T) {
 	authority := pki.NewAuthority(t, "authority")
 	files, next := pki.Write(t, authority.Issue(t), authority), pki.Write(t, authority.Issue(t), authority)
 	if err := os.Rename(next.Cert, files.Cert); err != nil {
