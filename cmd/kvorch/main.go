@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/console"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/control/kubernetes"
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/control/provision"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
@@ -96,6 +98,9 @@ func provisioner(c *orchestrator.Config, logger *slog.Logger) (orchestrator.Prov
 	switch c.Provision.Kind {
 	case provision.KindDocker:
 		return provision.NewDocker(c.Provision, c.Addresses(), logger)
+	case provision.KindKubernetes:
+		server := net.JoinHostPort(os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT"))
+		return kubernetes.New(c.Provision, "https://"+server, kubernetes.AccountDir)
 	case provision.KindExec:
 		return provision.NewExec(c.Provision, c.Addresses()), nil
 	case provision.KindProcess:

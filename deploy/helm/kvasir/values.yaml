@@ -13,6 +13,12 @@ selectByInstance: true
 # If it is not empty, it replaces the security context of all Pods, which has the user, group and fsGroup 65532.
 podSecurityContext: {}
 
+autonomy:
+  # The orchestrators add and remove nodes, replace lost disks, and upgrade the nodes. They get a Role in the namespace.
+  enabled: false
+  # Keys of auto_scaling_group, such as max_capacity: 9. They override kvctl config set. min_capacity is nodes.replicas or more.
+  scaling: {}
+
 tls:
   # Without TLS there are no users, and everybody in the namespace can read and write everything.
   enabled: true
@@ -22,7 +28,7 @@ tls:
   gossipSecret: ""
 
 nodes:
-  # Raise it at any time. To lower it, see docs/operate/kubernetes.md.
+  # The nodes that always run. Raise it at any time. To lower it, see docs/operate/kubernetes-by-hand.md.
   replicas: 3
   # The zones that nodes and orchestrators must spread over: their names, or their number, which must divide replicas. With 0 they only try to.
   zones: 0
@@ -30,8 +36,10 @@ nodes:
   cpu: 1
   # Request and limit; at least 512Mi. The caches follow it.
   memory: 2Gi
-  # The size of each disk. It cannot be changed by an upgrade alone: see docs/operate/kubernetes.md.
+  # The first size of each disk. Kubernetes refuses to change it.
   storage: 20Gi
+  # With autonomy, smaller disks grow to this size.
+  growTo: ""
   # The class of the disks; empty for the default.
   storageClass: ""
   # The machines that may run nodes.
@@ -62,6 +70,8 @@ orchestrators:
   memory: 512Mi
   # The size of each disk.
   storage: 2Gi
+  # With autonomy, smaller disks grow to this size.
+  growTo: ""
   # The class of the disks; empty for the default.
   storageClass: ""
   # The machines that may run orchestrators.

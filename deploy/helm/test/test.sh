@@ -1,7 +1,7 @@
 #!/bin/sh
 # Tests the chart. Kubernetes is a module of its own here, so that Kvasir's stays small.
 # usage: deploy/helm/test/test.sh chart [-update]   by the rules of the API server, without a server
-#        deploy/helm/test/test.sh cluster           on a real API server, with containers; needs Docker and root
+#        deploy/helm/test/test.sh cluster [-run X]  on a real API server, with containers; needs Docker and root
 set -e
 cd "$(dirname "$0")"
 root="$(cd ../../.. && pwd)"
@@ -22,8 +22,11 @@ go build "$quickly" -ldflags="-s -w -X k8s.io/component-base/version.gitVersion=
 export KVASIR_KUBERNETES="$root/bin/kubernetes" KVASIR_IMAGE="kvasir:test-$$"
 KVASIR_RELEASED="$(mktemp -d)"
 export KVASIR_RELEASED
-trap 'rm -rf "$KVASIR_RELEASED"; docker rmi "$KVASIR_IMAGE" "$KVASIR_IMAGE-released" >/dev/null' EXIT
+trap 'rm -rf "$KVASIR_RELEASED"; docker rmi "$KVASIR_IMAGE" "$KVASIR_IMAGE-released" "$KVASIR_IMAGE-next" >/dev/null' EXIT
 git -C "$root" archive "$(cat released.txt)" | tar -x -C "$KVASIR_RELEASED"
 "$KVASIR_RELEASED/deploy/docker/build.sh" "$KVASIR_IMAGE-released"
 "$root/deploy/docker/build.sh" "$KVASIR_IMAGE"
-go test "$quickly" -count=1 -timeout 60m -v ./cluster
+docker tag "$KVASIR_IMAGE" "$KVASIR_IMAGE-next"
+CGO_ENABLED=0 go build -C "$root" -trimpath -o bin/kubernetes/ ./internal/test/harness/counters
+shift
+go test "$quickly" -vet=off -count=1 -timeout 90m -v ./cluster "$@"

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -123,31 +122,8 @@ func (v *rollView) behind() string {
 		if !n.Healthy() { // a new leader may not have checked it yet
 			return fmt.Sprintf("node %s has not been checked by the orchestrators yet", n.Name)
 		}
-		if why := v.behindOf(v.reports[i].Answer); why != "" {
+		if why := v.Topology.Behind(v.reports[i].Answer.status, v.reports[i].Answer.repair); why != "" {
 			return fmt.Sprintf("node %s %s", n.Name, why)
-		}
-	}
-	return ""
-}
-
-// behindOf returns what a node still has to catch up with, or to deliver to others, or "".
-func (v *rollView) behindOf(r nodeReport) string {
-	st := r.status
-	switch {
-	case st.GetEpoch() < v.Topology.Epoch:
-		return fmt.Sprintf("has epoch %s of %s", topology.EpochString(st.GetEpoch()), topology.EpochString(v.Topology.Epoch))
-	case len(st.GetUnreachable()) > 0:
-		return "cannot reach " + v.Topology.NodeName(st.GetUnreachable()[0])
-	case len(st.GetConnecting()) > 0:
-		return "is connecting to " + v.Topology.NodeName(st.GetConnecting()[0])
-	case r.repair.GetDirtyVnodes() > 0:
-		return "is comparing " + display.Plural(r.repair.GetDirtyVnodes(), "vnode") + " whose hints were lost"
-	case slices.ContainsFunc(st.GetFillings(), func(f *adminv1.Filling) bool { return !f.GetComplete() }):
-		return "is being filled"
-	}
-	for _, h := range st.GetHints() {
-		if h.GetCount() > 0 && v.Topology.Node(h.GetTarget()) != nil {
-			return fmt.Sprintf("keeps %s for %s", display.Plural(h.GetCount(), "hint"), v.Topology.NodeName(h.GetTarget()))
 		}
 	}
 	return ""

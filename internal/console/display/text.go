@@ -102,21 +102,10 @@ func RateText(perSecond float64) string {
 }
 
 // CountText writes a number with commas between the thousands.
-func CountText[T int | int64 | uint64](n T) string {
-	s := strconv.FormatInt(int64(n), 10)
-	for i := len(s) - 3; i > 0 && s[i-1] != '-'; i -= 3 {
-		s = s[:i] + "," + s[i:]
-	}
-	return s
-}
+func CountText[T int | int64 | uint64](n T) string { return parse.CountText(n) }
 
-// Plural writes a number with its noun, which takes an s unless the number is one.
-func Plural[T int | int64 | uint64](n T, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return CountText(n) + " " + noun + "s"
-}
+// Plural writes a number with its noun.
+func Plural[T int | int64 | uint64](n T, noun string) string { return parse.Plural(n, noun) }
 
 func OnOff(b bool) string {
 	if b {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 )
@@ -47,6 +48,8 @@ type HealthDoc struct {
 	MisplacedSlots int      `json:"misplaced_slots,omitempty"`
 	// Links are those with other clusters.
 	Links []LinkDoc `json:"links,omitempty"`
+	// Provisioner says what that of Kubernetes waits for, or cannot do. It does not change the status.
+	Provisioner []string `json:"provisioner,omitempty"`
 	// BackupProblems say what is wrong with the regular backups. They do not change the status.
 	BackupProblems []string             `json:"backup_problems"`
 	Namespaces     []NamespaceHealthDoc `json:"namespaces"`
@@ -78,6 +81,12 @@ func (v *Cluster) Assess() HealthDoc {
 		d.remarks = append(d.remarks, fmt.Sprintf("node %s has no connection to %s", node, strings.Join(from, ", ")))
 	}
 	d.remarks = append(d.remarks, display.Convert(d.Links, LinkDoc.String)...)
+	for _, c := range v.Conditions {
+		if c.GetKind() == clusterstate.ConditionProvision {
+			d.Provisioner = strings.Split(c.GetText(), "\n")
+		}
+	}
+	d.remarks = append(d.remarks, d.Provisioner...)
 	d.Namespaces = NamespaceHealth(v.Topology, availability)
 	if len(d.NodesDown)+len(d.Limitations)+len(d.Disconnected)+len(d.ControlProblems) > 0 || slices.ContainsFunc(d.Links, LinkDoc.Interrupted) {
 		d.Status = HealthDegraded
@@ -187,7 +196,7 @@ func (d *HealthDoc) Write(w io.Writer, forPeople bool) {
 	display.Lines(w, slices.Concat([]string{first}, d.down, d.remarks, namespaces, d.Advice()))
 }
 
-// Remarks says what is wrong with nodes that are up, and how the links are.
+// Remarks says what is wrong with nodes that are up, and how the links and the provisioner are.
 func (d *HealthDoc) Remarks() []string { return d.remarks }
 
 // served says which namespaces meet their quorums.

@@ -19,6 +19,8 @@ const (
 	ConditionRecovery = "recovery"
 	// ConditionCapacity: another number of nodes is recommended, and there is no provisioner.
 	ConditionCapacity = "capacity"
+	// ConditionProvision: what the provisioner of Kubernetes waits for or cannot do, a line each.
+	ConditionProvision = "provision"
 )
 
 // Condition describes a state of the cluster that lasts for a while, such as a lack of replicas.

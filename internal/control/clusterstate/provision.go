@@ -118,14 +118,22 @@ const nodePrefix = "node"
 // greatestNodeNumber returns the greatest number in a node's name.
 func (d *draft) greatestNodeNumber() (most uint64) {
 	for _, n := range d.Topology.Nodes {
-		if digits, ok := strings.CutPrefix(n.Name, nodePrefix); ok {
-			if k, err := strconv.ParseUint(digits, 10, 32); err == nil {
-				most = max(most, k)
-			}
-		}
+		most = max(most, nodeNumber(n.Name))
 	}
 	return most
 }
+
+// nodeNumber returns the number in a name such as node4, or 0.
+func nodeNumber(name string) uint64 {
+	digits, ok := strings.CutPrefix(name, nodePrefix)
+	if k, err := strconv.ParseUint(digits, 10, 32); ok && err == nil {
+		return k
+	}
+	return 0
+}
+
+// LaunchedName reports whether a name has the form of those that launched nodes get.
+func LaunchedName(name string) bool { return nodeNumber(name) > 0 }
 
 // steerProvision records the progress of a provision. One that has ended does not change again.
 func (d *draft) steerProvision(pb *topologyv1.SteerProvision, atMillis int64) error {

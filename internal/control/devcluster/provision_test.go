@@ -2,10 +2,13 @@ package devcluster
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/contract"
 )
 
 func TestProvisioner(t *testing.T) {
@@ -98,4 +101,33 @@ func TestWipe(t *testing.T) {
 		t.Errorf("its data are there still: %v", err)
 	}
 	startAll(t, c)
+}
+
+func TestContract(t *testing.T) {
+	c, _ := create(t, 1, 1)
+	startAll(t, c)
+	p := &Provisioner{c}
+	contract.Test(t, contract.Provisioner{
+		Launch: func(ctx context.Context, name string) error {
+			if err := p.Launch(ctx, name, "z1"); err != nil {
+				return err
+			}
+			return os.MkdirAll(dataDir(c.dir, name), 0o700) // as a real node does
+		},
+		End: p.End,
+		HasDisk: func(name string) bool {
+			_, err := os.Stat(dataDir(c.dir, name))
+			return err == nil
+		},
+		Running: func(context.Context) (map[string]string, error) {
+			all, err := p.List()
+			running := map[string]string{}
+			for _, s := range all {
+				if s.State == Running {
+					running[s.Name] = fmt.Sprint(s.PID)
+				}
+			}
+			return running, err
+		},
+	})
 }

@@ -90,7 +90,7 @@ func observeLoad(s *clusterstate.State, v view) capacity.Observation {
 		}
 		st := v.status(n.Incarnation)
 		o.Nodes = append(o.Nodes, capacity.Node{
-			Incarnation: n.Incarnation, Zone: n.Zone, Member: t.HasDataOn(n.Incarnation) || s.HeldBack(n.Incarnation),
+			Incarnation: n.Incarnation, Zone: n.Zone, Member: t.HasDataOn(n.Incarnation) || s.HeldBack(n.Incarnation), Fixed: v.fixed(n.Name),
 			Leaving: !o.Frozen && v.dead(t, n.Incarnation) || op != nil && slices.Contains(op.Remove, n.Incarnation),
 			Known:   v.healthy(n.Incarnation) && v.fresh(n.Incarnation),
 			CPU:     st.GetCpuUtilization(), DiskUsed: st.GetDiskUsedBytes(), DiskTotal: st.GetDiskUsedBytes() + st.GetDiskAvailableBytes(),

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/control/placement"
+	"github.com/kvasirdb/kvasir/internal/control/provision"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -200,6 +201,7 @@ func (h *probes) view() view {
 		c := t.Settings.HealthChecks
 		stale = 2*c.Interval + c.Timeout
 	}
+	_, operated := h.o.cfg.Provisioner.(provision.Operator)
 	all := h.all()
 	return view{
 		state:  func(incarnation uint64) topologyv1.NodeHealth_State { return all[incarnation].verdict.state },
@@ -217,7 +219,7 @@ func (h *probes) view() view {
 		},
 		held:       func() placement.Holdings { return nil },
 		nowMillis:  h.o.cfg.Seams.WallClock(),
-		provisions: h.o.cfg.Provisioner != nil, launchTimeout: h.o.cfg.Provision.LaunchTimeout,
+		provisions: h.o.cfg.Provisioner != nil, launchTimeout: h.o.cfg.Provision.LaunchTimeout, operated: operated,
 	}
 }
 

@@ -321,6 +321,9 @@ func endOperation(s *clusterstate.State, v view) *topologyv1.Command {
 				what = append(what, fmt.Sprintf("%s, #%d, has left", s.Topology.NodeName(inc), inc))
 			}
 		}
+		if cmd, wait := endDrained(s, op, remove.Incarnations, v); wait {
+			return cmd
+		}
 		if len(remove.Incarnations) > 0 {
 			mutations = append(mutations, &topologyv1.Mutation{Kind: &topologyv1.Mutation_RemoveNodes{RemoveNodes: remove}})
 			if v.provisions {
@@ -333,6 +336,12 @@ func endOperation(s *clusterstate.State, v view) *topologyv1.Command {
 	}):
 		end.State = topologyv1.Operation_STATE_ABORTED
 		what[0] = fmt.Sprintf("operation %d is aborted: %s", op.ID, op.Title)
+		for _, inc := range op.Remove {
+			if v.operated && s.Topology.Node(inc) != nil && endOf(s, inc) != nil { // its disk is being deleted, so it must not get slots again
+				remove := &topologyv1.RemoveNodes{Incarnations: []uint64{inc}}
+				mutations = append(mutations, &topologyv1.Mutation{Kind: &topologyv1.Mutation_RemoveNodes{RemoveNodes: remove}})
+			}
+		}
 	default:
 		return nil
 	}

@@ -90,6 +90,9 @@ func noteConditions(s *clusterstate.State, v view) *topologyv1.Command {
 			return cmd
 		}
 	}
+	if !v.operated {
+		return condition(s, clusterstate.ConditionProvision, "provision", "", "the orchestrators no longer operate the chart")
+	}
 	return nil
 }
 

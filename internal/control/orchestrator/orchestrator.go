@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/kvasirdb/kvasir/internal/control/provision"
 	"github.com/kvasirdb/kvasir/internal/control/raftgroup"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/boottime"
@@ -193,6 +194,9 @@ func (o *Orchestrator) open(run context.Context) error {
 	o.workers.Go(func() { o.archive.run(run) })
 	if o.cfg.Provisioner != nil {
 		o.workers.Go(func() { newProvisioning(o).run(run) })
+	}
+	if operator, ok := o.cfg.Provisioner.(provision.Operator); ok {
+		o.workers.Go(func() { o.operate(run, operator) })
 	}
 	o.startServer(guard)
 	return nil

@@ -136,6 +136,35 @@ func endRemoved(s *clusterstate.State, op *clusterstate.Operation, removed []uin
 	return ms
 }
 
+// stopTimeout is how long a drained node may take to stop before it is removed.
+const stopTimeout = time.Minute
+
+// endDrained ends the nodes of a scale-down before they are removed, if the platform balances requests over them. A removed node refuses
+// requests at once, while one that is stopped leaves the balancer first.
+func endDrained(s *clusterstate.State, op *clusterstate.Operation, drained []uint64, v view) (_ *topologyv1.Command, wait bool) {
+	if !v.operated || op.Kind != kindShrink {
+		return nil, false
+	}
+	for _, inc := range drained {
+		end, name := endOf(s, inc), s.Topology.NodeName(inc)
+		if end == nil {
+			return command(s.Topology, "provision", name, name+" is drained, and is to be ended", endRemoved(s, op, []uint64{inc})...), true
+		}
+		wait = wait || !end.State.Ended() && v.age(end) < stopTimeout
+	}
+	return nil, wait
+}
+
+// endOf returns the request to end a node, or nil.
+func endOf(s *clusterstate.State, incarnation uint64) *clusterstate.Provision {
+	for i, p := range s.Provisions {
+		if p.Kind == clusterstate.End && p.Incarnation == incarnation {
+			return &s.Provisions[i]
+		}
+	}
+	return nil
+}
+
 // kindShrink is the kind of operations by which the leader removes nodes that are no longer needed.
 const kindShrink = "shrink"
 
@@ -293,7 +322,7 @@ func (p *provisioning) endStrays(ctx context.Context, before []uint64) (now []ui
 	for _, stray := range strays(p.o.machine.state.Load(), all) {
 		now = append(now, stray.ID)
 		if slices.Contains(before, stray.ID) && p.o.leads() {
-			err := p.o.cfg.Provisioner.End(ctx, provision.Node{Name: stray.Node, Zone: stray.Zone})
+			err := p.o.cfg.Provisioner.End(ctx, provision.Node{Name: stray.Node, Zone: stray.Zone, ClusterID: p.o.clusterID()})
 			p.o.cfg.Logger.Warn("ending a node whose launch was given up but took effect later", "node", stray.Node, "err", err)
 		}
 	}
@@ -321,10 +350,14 @@ func strays(s *clusterstate.State, all []provision.Instance) (launches []cluster
 
 // call makes one call and records the result.
 func (p *provisioning) call(ctx context.Context, was clusterstate.Provision) {
-	node := provision.Node{Name: was.Node, Zone: was.Zone, Incarnation: was.Incarnation}
+	node := provision.Node{Name: was.Node, Zone: was.Zone, Incarnation: was.Incarnation, ClusterID: p.o.clusterID()}
 	call, done := p.o.cfg.Provisioner.Launch, clusterstate.Launched
 	if was.Kind == clusterstate.End {
 		call, done = p.o.cfg.Provisioner.End, clusterstate.Provided
+		// A StatefulSet has one disk. If the node has returned with a new one, the old one is gone.
+		if n := p.o.machine.topology().Resolve(was.Node); n != nil && n.Incarnation != was.Incarnation && p.o.health.view().operated {
+			call = func(context.Context, provision.Node) error { return nil }
+		}
 	}
 	bounded, cancel := context.WithTimeout(ctx, p.o.cfg.Provision.Timeout)
 	defer cancel()

@@ -21,12 +21,12 @@ type observed struct {
 	// lost are those of the dead that have been so for longer than anybody waits.
 	lost []uint64
 	now  time.Duration // since 1970
-	// provisions says that there is a provisioner.
-	provisions bool
-	held       placement.Holdings
-	cpu        float64 // of every node
-	epochs     map[uint64]uint64
-	fillings   map[uint64][]*adminv1.Filling
+	// provisions says that there is a provisioner, and operated that it is an operator.
+	provisions, operated bool
+	held                 placement.Holdings
+	cpu                  float64 // of every node
+	epochs               map[uint64]uint64
+	fillings             map[uint64][]*adminv1.Filling
 }
 
 func (o observed) view() view {
@@ -60,7 +60,7 @@ func (o observed) view() view {
 		},
 		fresh:     func(inc uint64) bool { return !slices.Contains(o.dead, inc) },
 		held:      func() placement.Holdings { return o.held },
-		nowMillis: o.now.Milliseconds(), provisions: o.provisions, launchTimeout: time.Minute,
+		nowMillis: o.now.Milliseconds(), provisions: o.provisions, operated: o.operated, launchTimeout: time.Minute,
 	}
 }
 

@@ -3,6 +3,7 @@ package orchestrator
 import (
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -34,7 +35,12 @@ type view struct {
 	// register.
 	provisions    bool
 	launchTimeout time.Duration
+	// operated is set if the provisioner is a provision.Operator.
+	operated bool
 }
+
+// fixed reports whether the platform runs a node by itself, and would start it again if it were ended.
+func (v view) fixed(name string) bool { return v.operated && !clusterstate.LaunchedName(name) }
 
 // unhealthySourceWait is how long a move waits for an unhealthy node that the slot moves away from. A restart
 // takes less time, and the new node keeps what it has copied.

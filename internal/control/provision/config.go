@@ -13,22 +13,23 @@ import (
 )
 
 // The kinds of provisioners. With KindRecommend there is none: the orchestrators only say
-// what they would do. The one of KindProcess is in package devcluster.
+// what they would do. The one of KindProcess is in package devcluster, and that of KindKubernetes in package kubernetes.
 const (
-	KindRecommend = "recommend"
-	KindProcess   = "process"
-	KindDocker    = "docker"
-	KindExec      = "exec"
+	KindRecommend  = "recommend"
+	KindProcess    = "process"
+	KindDocker     = "docker"
+	KindExec       = "exec"
+	KindKubernetes = "kubernetes"
 )
 
 // Config holds an orchestrator's settings for launching and ending nodes. They must
 // be the same on every orchestrator.
 type Config struct {
 	// Kind is one of the kinds. Default recommend.
-	Kind string `yaml:"kind" help:"who launches and ends nodes: recommend (nobody), process, docker or exec"`
+	Kind string `yaml:"kind" help:"who launches and ends nodes: recommend (nobody), process, docker, kubernetes or exec"`
 	// Cluster distinguishes the cluster's instances from those of other clusters that use the same
-	// engine or hook. Required for docker and exec, and never to be changed.
-	Cluster string `yaml:"cluster" help:"name that tells this cluster's instances from others' (required for docker and exec)"`
+	// engine or hook. Required for docker, kubernetes and exec, and never to be changed.
+	Cluster string `yaml:"cluster" help:"name that tells this cluster's instances from others' (required for docker, kubernetes and exec)"`
 	// Timeout bounds one launch, end or list. Default 1 min.
 	Timeout time.Duration `yaml:"timeout" help:"how long a launch, an end or a list may take"`
 	// LaunchTimeout is how long a launched node may take to register before it is ended again.
@@ -106,6 +107,8 @@ func (c *Config) Validate() error {
 	case KindDocker:
 		bad("cluster", topology.CheckName("cluster", c.Cluster))
 		c.Docker.validate(bad)
+	case KindKubernetes:
+		bad("cluster", topology.CheckName("cluster", c.Cluster))
 	case KindExec:
 		bad("cluster", topology.CheckName("cluster", c.Cluster))
 		if len(c.Exec.Command) == 0 {
@@ -114,7 +117,7 @@ func (c *Config) Validate() error {
 			bad("exec.command", fmt.Errorf("%q: want an absolute path", c.Exec.Command[0]))
 		}
 	default:
-		bad("kind", fmt.Errorf("%q: want recommend, process, docker or exec", c.Kind))
+		bad("kind", fmt.Errorf("%q: want recommend, process, docker, kubernetes or exec", c.Kind))
 	}
 	if c.Timeout < time.Second || c.Timeout > time.Hour {
 		bad("timeout", fmt.Errorf("%s: want 1s to 1h", c.Timeout))

@@ -36,7 +36,7 @@ func TestValidate(t *testing.T) {
 		change func(*Config)
 		want   string
 	}{
-		{"kind", Defaults(), func(c *Config) { c.Kind = "magic" }, `provisioner.kind: "magic": want recommend, process, docker or exec`},
+		{"kind", Defaults(), func(c *Config) { c.Kind = "magic" }, `provisioner.kind: "magic": want recommend, process, docker, kubernetes or exec`},
 		{"no kind", Defaults(), func(c *Config) { c.Kind = "" }, "provisioner.kind"},
 		{"short timeout", Defaults(), func(c *Config) { c.Timeout = time.Millisecond }, "provisioner.timeout: 1ms"},
 		{"long timeout", Defaults(), func(c *Config) { c.Timeout = 2 * time.Hour }, "provisioner.timeout"},

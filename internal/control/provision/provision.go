@@ -31,6 +31,8 @@ type Node struct {
 	Zone string
 	// Incarnation is that of a node that is ended; 0 when it never registered.
 	Incarnation uint64
+	// ClusterID identifies its cluster.
+	ClusterID string
 }
 
 // Instance is a node as its provisioner sees it.

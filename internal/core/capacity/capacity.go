@@ -53,6 +53,8 @@ type Node struct {
 	Zone        string
 	// Member is set if it has slots. A node without slots is a spare that waits to join.
 	Member bool
+	// Fixed is set if it cannot be ended, and so never leaves.
+	Fixed bool
 	// Leaving is set if it is being drained or was given up for lost. It does not count as
 	// capacity.
 	Leaving bool

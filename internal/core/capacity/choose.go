@@ -54,10 +54,13 @@ func leavers(o *Observation, n int) []uint64 {
 		})
 	}
 	var out []uint64
+	mayLeave := func(n *Node) bool { return !n.Fixed }
 	for range n {
+		names = slices.DeleteFunc(names, func(zone string) bool { return !slices.ContainsFunc(zones[zone], mayLeave) })
 		zone := slices.MaxFunc(names, func(a, b string) int { return len(zones[a]) - len(zones[b]) })
-		out = append(out, zones[zone][0].Incarnation)
-		zones[zone] = zones[zone][1:]
+		i := slices.IndexFunc(zones[zone], mayLeave)
+		out = append(out, zones[zone][i].Incarnation)
+		zones[zone] = slices.Delete(zones[zone], i, i+1)
 	}
 	return out
 }

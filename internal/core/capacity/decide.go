@@ -23,8 +23,8 @@ func (r *Rules) persistDown() time.Duration { return min(persistDown, 3*r.ScaleD
 type view struct {
 	r *Rules
 	o *Observation
-	// have is how many nodes stay, including those that are being launched.
-	have int
+	// have is how many nodes stay, including those that are being launched. fixed of them cannot leave.
+	have, fixed int
 	totals
 	unknown int
 	// motion describes the changes in progress for people. idle says that spares wait to join.
@@ -47,6 +47,9 @@ func newView(r *Rules, o *Observation) *view {
 		}
 		if !n.Leaving {
 			v.have++
+		}
+		if !n.Leaving && n.Fixed {
+			v.fixed++
 		}
 		if n.good(r) {
 			v.add(n)
@@ -102,7 +105,7 @@ func Decide(r Rules, s State, o Observation) (State, Decision) {
 	if why := v.blind(); why != "" {
 		d.Waits = append(d.Waits, why)
 	}
-	fewest := max(r.MinCapacity, o.LargestN)
+	fewest := max(r.MinCapacity, o.LargestN, v.fixed)
 	switch {
 	case v.have < r.MinCapacity:
 		d.Why = fmt.Sprintf("%s there, fewer than min_capacity, which is %d", count(v.have, "node", " is", " are"), r.MinCapacity)

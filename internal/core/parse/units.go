@@ -121,3 +121,20 @@ func Duration(s string) (time.Duration, error) {
 	}
 	return sum, nil
 }
+
+// CountText writes a number with commas between the thousands.
+func CountText[T int | int64 | uint64](n T) string {
+	s := strconv.FormatInt(int64(n), 10)
+	for i := len(s) - 3; i > 0 && s[i-1] != '-'; i -= 3 {
+		s = s[:i] + "," + s[i:]
+	}
+	return s
+}
+
+// Plural writes a number with its noun, which takes an s unless the number is one.
+func Plural[T int | int64 | uint64](n T, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return CountText(n) + " " + noun + "s"
+}

@@ -7,6 +7,20 @@ lacks is read with get or hasKey, and has its default here, too. */}}
 {{ int (ternary (get .Values "stopWaitSeconds") 3600 (hasKey .Values "stopWaitSeconds")) }}
 {{- end }}
 
+{{/* Not empty if the orchestrators operate the release. */}}
+{{- define "kvasir.autonomy" -}}
+{{ if get (get .Values "autonomy" | default dict) "enabled" }}yes{{ end }}
+{{- end }}
+
+{{/* autonomy.scaling as a JSON object of strings, or nothing. */}}
+{{- define "kvasir.scaling" -}}
+{{- with get (get .Values "autonomy" | default dict) "scaling" }}
+{{- $group := dict "min_capacity" (toString $.Values.nodes.replicas) }}
+{{- range $key, $value := . }}{{ $_ := set $group $key (toString $value) }}{{ end }}
+{{- toJson $group }}
+{{- end }}
+{{- end }}
+
 {{/* The number of zones that were asked for. */}}
 {{- define "kvasir.zones" -}}
 {{ if kindIs "slice" .Values.nodes.zones }}{{ len .Values.nodes.zones }}{{ else }}{{ int .Values.nodes.zones }}{{ end }}

@@ -1,6 +1,7 @@
 {{- $zones := include "kvasir.zones" . | int }}
 {{- $stopWait := include "kvasir.stopWait" . | int }}
 {{- $byInstance := ternary (get .Values "selectByInstance") true (hasKey .Values "selectByInstance") }}
+{{- $autonomy := include "kvasir.autonomy" . }}
 {{- range $role := list "node" "orch" }}
 {{- $isNode := eq $role "node" }}
 {{- $set := ternary $.Values.nodes $.Values.orchestrators $isNode }}
@@ -16,15 +17,29 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "kvasir.selector" $of | nindent 4 }}
-  {{- if $byInstance }}
-  # Claims get the labels of the selector. Argo CD may take them for its own by these, and spares them only while this set exists.
-  annotations: {argocd.argoproj.io/sync-options: "Prune=false,Delete=false"}
+  {{- $scaling := and $isNode (include "kvasir.scaling" $) }}
+  {{- if or $byInstance $scaling (get $set "growTo") }}
+  annotations:
+    {{- if $byInstance }}
+    # Claims get the labels of the selector. Argo CD may take them for its own by these, and spares them only while this set exists.
+    argocd.argoproj.io/sync-options: "Prune=false,Delete=false"
+    {{- end }}
+    {{- with $scaling }}
+    kvasir.io/auto-scaling-group: {{ quote . }}
+    {{- end }}
+    {{- with get $set "growTo" }}
+    kvasir.io/storage: {{ . }}
+    {{- end }}
   {{- end }}
 spec:
   replicas: {{ int $set.replicas }}
   serviceName: {{ $name }}
   # After a full stop, no Pod gets ready before the others run.
   podManagementPolicy: Parallel
+  {{- if and $autonomy $isNode }}
+  # The orchestrators replace the Pods. The null removes what Kubernetes has filled in for a release without autonomy.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  {{- end }}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
     matchLabels: {{- ternary $labels (omit $labels "app.kubernetes.io/instance") $byInstance | toYaml | nindent 6 }}
@@ -42,7 +57,11 @@ spec:
       {{- with get $set "serviceAccountName" }}
       serviceAccountName: {{ quote . }}
       {{- end }}
+      {{- if and $autonomy (not $isNode) }}
+      serviceAccountName: {{ $name }}
+      {{- else }}
       automountServiceAccountToken: false
+      {{- end }}
       enableServiceLinks: false
       # Enough for the wait, and then for a stop with the longest drain_timeout. A process ends a stop that hangs by itself.
       terminationGracePeriodSeconds: {{ add $stopWait (ternary 1320 90 $isNode) }}
@@ -95,7 +114,12 @@ spec:
           {{- else }}
           whenUnsatisfiable: ScheduleAnyway
           {{- end }}
+          {{- if and $autonomy $zones }}
+          # Launched nodes do not count, or they could keep a Pod out of the zone of its disk.
+          labelSelector: {matchLabels: {kvasir.io/set: {{ $name }}}}
+          {{- else }}
           labelSelector: {matchLabels: {{ toJson $labels }}}
+          {{- end }}
       containers:
         - name: kv{{ $role }}
           image: {{ quote $.Values.image }}
@@ -110,6 +134,11 @@ spec:
             {{- if $stopWait }}
             # Not in the file, where an older image would refuse it.
             - {name: {{ $prefix }}STOP_WAIT, value: {{ $stopWait }}s}
+            {{- end }}
+            {{- if and $autonomy (not $isNode) }}
+            # Not in the file, which older Pods without the ServiceAccount read, too.
+            - {name: KVORCH_PROVISIONER__KIND, value: kubernetes}
+            - {name: KVORCH_PROVISIONER__CLUSTER, value: {{ quote $.Release.Name }}}
             {{- end }}
             {{- if $isNode }}
             {{- $host := printf "$(KVNODE_NAME).%s" (include "kvasir.domain" $of) }}

@@ -26,12 +26,17 @@ import (
 	"k8s.io/kubernetes/pkg/apis/policy"
 	_ "k8s.io/kubernetes/pkg/apis/policy/install"
 	policyvalidation "k8s.io/kubernetes/pkg/apis/policy/validation"
+	"k8s.io/kubernetes/pkg/apis/rbac"
+	_ "k8s.io/kubernetes/pkg/apis/rbac/install"
+	rbacvalidation "k8s.io/kubernetes/pkg/apis/rbac/validation"
 )
 
 var update = flag.Bool("update", false, "write the golden files")
 
 func TestRendered(t *testing.T) {
-	for name, versions := range map[string][]string{"trial": {"v1.30.0", "v1.37.0"}, "secure": {"v1.30.0", "v1.37.0"}, "everything": {"v1.35.1-vendor.1", "v1.37.0"}} {
+	for name, versions := range map[string][]string{
+		"trial": {"v1.30.0", "v1.37.0"}, "secure": {"v1.30.0", "v1.37.0"}, "everything": {"v1.35.1-vendor.1", "v1.37.0"}, "autonomy": {"v1.37.0"},
+	} {
 		for _, version := range versions {
 			t.Run(name+" on "+version, func(t *testing.T) {
 				manifests, notes, err := render(parse(read("testdata/"+name+".yaml")), version)
@@ -79,6 +84,12 @@ func validate(t *testing.T, doc string) field.ErrorList {
 		return append(strictly(err), appsvalidation.ValidateStatefulSet(o, appsvalidation.StatefulSetValidationOptions{}, options)...)
 	case *core.Service:
 		return append(strictly(err), corevalidation.ValidateServiceCreate(o)...)
+	case *core.ServiceAccount:
+		return append(strictly(err), corevalidation.ValidateServiceAccount(o)...)
+	case *rbac.Role:
+		return append(strictly(err), rbacvalidation.ValidateRole(o)...)
+	case *rbac.RoleBinding:
+		return append(strictly(err), rbacvalidation.ValidateRoleBinding(o)...)
 	case *core.ConfigMap:
 		checkSettings(t, o.Data)
 		return append(strictly(err), corevalidation.ValidateConfigMap(o)...)
@@ -132,6 +143,9 @@ func TestRefusals(t *testing.T) {
 		`orchestrators: {replicas: 2}`: "/orchestrators/replicas", `nodes: {replicas: 4, zones: 3}`: "multiple of", `nodes: {replicas: 6, zones: 3}`: "1.35",
 		`nodes: {zones: [a, b]}`: "multiple of", `nodes: {zones: [a, a, b]}`: "/nodes/zones", `nodes: {settings: {stop_wait: 1h}}`: "stopWaitSeconds",
 		`nodes: {podLabels: {kvasir.io/set: other}}`: "/nodes/podLabels", `orchestrators: {podAnnotations: {inject: false}}`: "want string",
+		`nodes: {growTo: 50Gi}`: "autonomy.enabled", `autonomy: {enabled: true, scaling: {max: 5}}`: "'max' not allowed",
+		`autonomy: {enabled: true, scaling: {min_capacity: 2, max_capacity: 5}}`:     "nodes.replicas",
+		`{nodes: {zones: 3}, autonomy: {enabled: true, scaling: {max_capacity: 6}}}`: "1.35",
 	} {
 		if _, _, err := render(overlay(parse(read("testdata/trial.yaml")), parse(given)), "v1.34.0"); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", given, err, want)

@@ -41,7 +41,7 @@ func TestArgoCDKeepsClaims(t *testing.T) {
 			t.Errorf("Argo CD may delete %s, and then its claims", name)
 		}
 	}
-	before, _, _ := strings.Cut(read(manual), "kubectl delete statefulset")
+	before, _, _ := strings.Cut(read(strings.Replace(manual, ".md", "-by-hand.md", 1)), "kubectl delete statefulset")
 	if recipe := before[strings.LastIndex(before, "```sh"):]; !regexp.MustCompile(`annotate pvc,pod .*` + annotation + "=" + keep + ` &&\n(.* &&\n)*$`).MatchString(recipe) {
 		t.Errorf("the manual deletes a StatefulSet whose claims and Pods may be unprotected:\n%s", recipe)
 	}

@@ -23,9 +23,9 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// TestCluster follows docs/operate/kubernetes.md with its own commands, under load.
+// TestCluster follows the manual with its own commands, without autonomy and under load.
 func TestCluster(t *testing.T) {
-	w := start(t)
+	w := start(t, false)
 	w.sameAsGolden()
 	w.scheduling()
 	w.trial()
@@ -74,7 +74,8 @@ func TestCluster(t *testing.T) {
 // commands returns the commands under a heading of the manual.
 func (w *world) commands(heading string) string {
 	w.t.Helper()
-	_, section, _ := strings.Cut(string(must(os.ReadFile("../../../../docs/operate/kubernetes.md"))), "# "+heading+"\n")
+	const pages = "../../../../docs/operate/kubernetes"
+	_, section, _ := strings.Cut(string(must(os.ReadFile(pages+".md")))+string(must(os.ReadFile(pages+"-by-hand.md"))), "# "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n#")
 	block := regexp.MustCompile("(?s)```sh\n(.*?)```").FindStringSubmatch(section)
 	if block == nil {
@@ -102,7 +103,7 @@ func (w *world) sameAsGolden() {
 		}
 		return all
 	}
-	for _, name := range []string{"trial", "secure", "everything"} {
+	for _, name := range []string{"trial", "secure", "everything", "autonomy"} {
 		file := "deploy/helm/test/chart/testdata/" + name
 		w.sh("helm lint --strict --kube-version 1.37.0 deploy/helm/kvasir -f " + file + ".yaml")
 		if got := w.sh("helm template shop deploy/helm/kvasir --kube-version 1.37.0 -f " + file + ".yaml"); !reflect.DeepEqual(objects(got+"\n"), objects(w.sh("cat "+file+".golden"))) {

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -25,7 +27,7 @@ var network = fmt.Sprint("kvasir-kubernetes-", os.Getpid())
 
 const machines = 4
 
-// kubelet is the scheduler, the kubelets and the disks of some machines, each in a zone of its own. Claims are directories. It
+// kubelet is the kubelets and the disks of some machines, and their scheduler unless the world has one. Claims are directories. It
 // never starts a Pod that has its own name in the annotation stuck.
 type kubelet struct {
 	*world
@@ -34,6 +36,11 @@ type kubelet struct {
 	gateway string
 	// off is set while the machines have no power.
 	off atomic.Bool
+	// down has the names of machines that are lost, and of Pods that are not started.
+	down sync.Map
+	// proxy is the API server of the Pods.
+	proxy             *httptest.Server
+	apiAway, noImages atomic.Bool
 	// exits counts the containers that have ended by themselves, and starts all that were started.
 	exits, starts atomic.Int64
 }
@@ -50,19 +57,33 @@ func startKubelet(w *world) *kubelet {
 	must(docker("network", "create", "--internal", network))
 	ctx, stop := context.WithCancel(context.Background())
 	k := &kubelet{world: w, ctx: ctx, gateway: must(docker("network", "inspect", "--format", "{{(index .IPAM.Config 0).Gateway}}", network))}
-	for i := range machines {
-		name := fmt.Sprint("machine", i)
-		labels := map[string]string{core.LabelHostname: name, core.LabelTopologyZone: fmt.Sprint("zone", i)}
-		must(w.api.CoreV1().Nodes().Create(ctx, &core.Node{ObjectMeta: meta.ObjectMeta{Name: name, Labels: labels}}, meta.CreateOptions{}))
-	}
 	var running sync.WaitGroup
+	count := machines
+	if w.scheduled {
+		count = 3
+		k.serveAPI()
+		w.daemon("kube-scheduler", "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0")
+		running.Go(k.runMachines)
+	}
+	for i := range count {
+		k.addMachine(i, i)
+	}
 	running.Go(k.serveNames())
 	running.Go(func() {
-		for seen := map[types.UID]bool{}; k.sleep(200 * time.Millisecond); {
+		ended := map[string]chan struct{}{}
+		for seen := map[types.UID]bool{}; k.sleep(500 * time.Millisecond); {
 			for _, pod := range k.pods() {
-				if !seen[pod.UID] {
+				if !seen[pod.UID] && (!w.scheduled || pod.Spec.NodeName != "") {
 					seen[pod.UID] = true
-					running.Go(func() { k.run(&pod) })
+					predecessor, done := ended[pod.Name], make(chan struct{})
+					ended[pod.Name] = done
+					running.Go(func() {
+						defer close(done)
+						if predecessor != nil { // its container has the same name
+							<-predecessor
+						}
+						k.run(&pod)
+					})
 				}
 			}
 		}
@@ -92,7 +113,7 @@ func (k *kubelet) run(pod *core.Pod) {
 	pods, uid, container := k.api.CoreV1().Pods(namespace), pod.UID, network+"-"+pod.Name
 	index, _ := strconv.Atoi(pod.Labels["apps.kubernetes.io/pod-index"])
 	machine := core.ObjectReference{Kind: "Node", Name: fmt.Sprint("machine", index%machines)}
-	if pods.Bind(k.ctx, &core.Binding{ObjectMeta: meta.ObjectMeta{Name: pod.Name}, Target: machine}, meta.CreateOptions{}) != nil {
+	if !k.scheduled && pods.Bind(k.ctx, &core.Binding{ObjectMeta: meta.ObjectMeta{Name: pod.Name}, Target: machine}, meta.CreateOptions{}) != nil {
 		return // it has been deleted
 	}
 	id, address, failures := "", "", 0
@@ -103,9 +124,9 @@ func (k *kubelet) run(pod *core.Pod) {
 		}
 		_, _ = docker("rm", "--force", id)
 	}()
-	for probed := (time.Time{}); k.sleep(200 * time.Millisecond); {
+	for probed := (time.Time{}); k.sleep(500 * time.Millisecond); {
 		pod, err := pods.Get(k.ctx, pod.Name, meta.GetOptions{})
-		if err != nil || pod.UID != uid {
+		if err != nil || pod.UID != uid || k.isDown(pod.Spec.NodeName) {
 			return
 		}
 		c := pod.Spec.Containers[0]
@@ -148,7 +169,12 @@ func (k *kubelet) run(pod *core.Pod) {
 			id = ""
 			k.report(pod, address, false)
 			continue
-		case err != nil || k.off.Load() || pod.Annotations["stuck"] == pod.Name:
+		case err != nil || k.off.Load() || pod.Annotations["stuck"] == pod.Name || k.isDown(pod.Name):
+			continue
+		case k.noImages.Load() || !strings.HasPrefix(c.Image, os.Getenv("KVASIR_IMAGE")):
+			waiting := &core.ContainerStateWaiting{Reason: "ErrImagePull", Message: "there is no image " + c.Image}
+			pod.Status.ContainerStatuses = []core.ContainerStatus{{Name: c.Name, State: core.ContainerState{Waiting: waiting}}}
+			_, _ = pods.UpdateStatus(k.ctx, pod, meta.UpdateOptions{}) // as in report
 			continue
 		}
 		if id, err = docker(slices.Concat([]string{"run", "--detach", "--name", container}, mounts, k.arguments(pod))...); err != nil {
@@ -189,7 +215,8 @@ func (k *kubelet) report(pod *core.Pod, address string, ready bool) {
 	}
 	status := map[bool]core.ConditionStatus{true: core.ConditionTrue, false: core.ConditionFalse}[ready]
 	pod.Status.Phase, pod.Status.PodIP, pod.Status.PodIPs = core.PodRunning, address, nil
-	pod.Status.Conditions = []core.PodCondition{{Type: core.PodReady, Status: status, LastTransitionTime: meta.Now()}}
+	pod.Status.Conditions = []core.PodCondition{{Type: core.PodReady, Status: status, LastTransitionTime: meta.Now()}, {Type: core.ContainersReady, Status: status}}
+	pod.Status.ContainerStatuses = []core.ContainerStatus{{Name: pod.Spec.Containers[0].Name, State: core.ContainerState{Running: &core.ContainerStateRunning{}}}}
 	_, _ = k.api.CoreV1().Pods(namespace).UpdateStatus(k.ctx, pod, meta.UpdateOptions{})
 }
 
@@ -201,6 +228,10 @@ func (k *kubelet) arguments(pod *core.Pod) []string {
 		"--hostname", pod.Spec.Hostname, "--no-healthcheck", "--user", fmt.Sprint(*user.RunAsUser, ":", *user.RunAsGroup),
 		"--read-only=" + fmt.Sprint(*c.SecurityContext.ReadOnlyRootFilesystem), "--cap-drop", string(c.SecurityContext.Capabilities.Drop[0]),
 		"--security-opt", "no-new-privileges", "--memory", fmt.Sprint(c.Resources.Limits.Memory().Value()),
+	}
+	if k.proxy != nil {
+		host, port, _ := net.SplitHostPort(k.proxy.Listener.Addr().String())
+		args = append(args, "--env", "KUBERNETES_SERVICE_HOST="+host, "--env", "KUBERNETES_SERVICE_PORT="+port)
 	}
 	var known []string
 	for _, e := range c.Env {
@@ -241,6 +272,11 @@ func (k *kubelet) mount(pod *core.Pod) (args []string, _ error) {
 			}
 			for name, text := range config.Data {
 				files[name] = []byte(text)
+			}
+		case v.Projected != nil:
+			var err error
+			if files, err = k.accountFiles(pod.Spec.ServiceAccountName); err != nil {
+				return nil, err
 			}
 		case v.Secret != nil:
 			secret, err := api.Secrets(namespace).Get(k.ctx, v.Secret.SecretName, meta.GetOptions{})

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"k8s.io/client-go/kubernetes"
+	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 )
 
@@ -34,6 +35,9 @@ type world struct {
 	env     []string
 	api     *kubernetes.Clientset
 	kubelet *kubelet
+	config  *rest.Config
+	// scheduled is set if the real scheduler places the Pods, on machines that have local disks and can be lost.
+	scheduled bool
 	// stopControllers ends the controller manager.
 	stopControllers func()
 }
@@ -51,13 +55,13 @@ func freeAddress() string {
 	return l.Addr().String()
 }
 
-func start(t *testing.T) *world {
+func start(t *testing.T, scheduled bool) *world {
 	bin := os.Getenv("KVASIR_KUBERNETES")
 	if bin == "" {
 		t.Skip("make test-kubernetes runs it")
 	}
 	root := must(filepath.Abs("../../../.."))
-	w := &world{t: t, dir: t.TempDir()}
+	w := &world{t: t, dir: t.TempDir(), scheduled: scheduled}
 	w.env = []string{"PATH=" + bin + ":" + root + "/bin:" + os.Getenv("PATH"), "HOME=" + w.dir, "KUBECONFIG=" + w.dir + "/kubeconfig", "KVASIR_IMAGE=" + os.Getenv("KVASIR_IMAGE")}
 	must(0, os.Symlink(os.Getenv("KVASIR_RELEASED"), w.dir+"/released"))
 	must(0, os.Symlink(root+"/deploy", w.dir+"/deploy"))
@@ -78,12 +82,12 @@ contexts: [{name: test, context: {cluster: test, user: test, namespace: %s}}]`, 
 		etcd, strings.TrimPrefix(server, "127.0.0.1:"))
 	w.eventually("the API server is ready", func() error { _, err := w.try("kubectl get --raw /readyz"); return err })
 	w.runControllers("")
-	config := must(clientcmd.BuildConfigFromFlags("", w.dir+"/kubeconfig"))
-	config.QPS = -1
-	w.api = must(kubernetes.NewForConfig(config))
+	w.config = must(clientcmd.BuildConfigFromFlags("", w.dir+"/kubeconfig"))
+	w.config.QPS = -1
+	w.api = must(kubernetes.NewForConfig(w.config))
 	// The namespace has the strictest of the standards for the security of Pods.
 	w.sh(`kubectl create namespace prod && kubectl label namespace prod pod-security.kubernetes.io/enforce=restricted
-echo '{apiVersion: storage.k8s.io/v1, kind: StorageClass, provisioner: test, allowVolumeExpansion: true,
+echo '{apiVersion: storage.k8s.io/v1, kind: StorageClass, provisioner: test, allowVolumeExpansion: true, volumeBindingMode: WaitForFirstConsumer,
 	metadata: {name: disks, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}}' | sed '1i---' | kubectl create -f -`)
 	w.kubelet = startKubelet(w)
 	return w
@@ -94,8 +98,12 @@ func (w *world) runControllers(gates string) {
 	if w.stopControllers != nil {
 		w.stopControllers()
 	}
+	more := ""
+	if w.scheduled {
+		more = ",persistentvolume-binder,nodelifecycle,taint-eviction-controller,podgc,resourcequota --node-monitor-grace-period=25s"
+	}
 	w.stopControllers = w.daemon("kube-controller-manager", "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0 --feature-gates=%s "+
-		"--controllers=statefulset,disruption,garbagecollector,pvc-protection,serviceaccount,endpointslice", gates)
+		"--controllers=statefulset,disruption,garbagecollector,pvc-protection,serviceaccount,endpointslice%s", gates, more)
 }
 
 // daemon runs a program of Kubernetes until stop is called or the test ends.
@@ -147,7 +155,7 @@ func (w *world) sh(script string) string {
 
 func (w *world) eventually(what string, check func() error) {
 	w.t.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(300 * time.Millisecond) {
+	for end := time.Now().Add(patience); ; time.Sleep(time.Second) {
 		err := check()
 		if err == nil {
 			return

@@ -1,0 +1,61 @@
+package kubernetes
+
+import (
+	"slices"
+	"strings"
+)
+
+// renew takes one step to give a Pod of a lost machine another one, with its disk if that can follow, and otherwise with an empty one.
+func (p *plan) renew(all []replica) {
+	replacing := slices.ContainsFunc(all, func(r replica) bool { return r.pod != nil && r.claim.doomed() })
+	for _, r := range all {
+		if !p.down(r) {
+			continue
+		}
+		m, since := p.Members[r.name], p.now.Add(-p.ReplaceAfter/2)
+		overdue := p.ReplaceAfter > 0 && r.pod.condition("Ready").LastTransitionTime.Before(since)
+		switch {
+		case p.protects(r):
+			p.note("claim %s is deleted, and only its Pod keeps the disk: do not delete that Pod, because %s", r.claim.Name, m.Needed)
+			continue
+		case overdue && r.pod.abandoned(since): // rule 1
+			p.add(r.name, deletion(pods, r.pod.metadata, object{"gracePeriodSeconds": 0}),
+				"deleting Pod %s by force, because machine %s does not answer", r.podName, r.pod.Spec.NodeName)
+		case r.claim.doomed() && !r.pod.terminating():
+			p.add(r.name, deletion(pods, r.pod.metadata, object{}), "deleting Pod %s, so that it gets a new disk", r.podName)
+		case !overdue || !r.claim.bound() || r.set.Labels[labelNode] != "": // a launched node is replaced by another one
+			continue
+		case p.obsolete(r.name, r.claim):
+			p.deleteObsolete(r.name, r.claim)
+		case !m.Dead || !heldByDisk(r.pod, all) || replacing: // rules 1 and 3
+			continue
+		case m.Needed != "": // rule 2
+			p.note("claim %s is kept, although no machine can run its Pod: %s", r.claim.Name, m.Needed)
+			continue
+		default:
+			p.add(r.name, deletion(claims, r.claim.metadata, object{}),
+				"deleting claim %s: %s is dead, no machine can run it with that disk, and the others can refill it", r.claim.Name, r.name)
+		}
+		return
+	}
+}
+
+// heldByDisk reports whether a Pod has no machine, and its template is not to blame. Not every scheduler says that it is the volume.
+func heldByDisk(p *pod, all []replica) bool {
+	return p.unschedulable() && (strings.Contains(strings.ToLower(p.condition("PodScheduled").Message), "volume") ||
+		slices.ContainsFunc(all, func(r replica) bool { return r.pod.ready() && r.pod.revision() == p.revision() }))
+}
+
+// protects reports whether a disk that is needed would vanish with its Pod (rule 3).
+func (p *plan) protects(r replica) bool {
+	return r.claim != nil && r.claim.terminating() && r.pod.Spec.NodeName != "" && p.Members[r.name].Needed != ""
+}
+
+// obsolete reports whether a claim is that of a node which other nodes have replaced.
+func (p *plan) obsolete(name string, c *claim) bool {
+	return c.CreationTimestamp.Before(p.Members[name].Ended) && p.Members[name].Needed == ""
+}
+
+func (p *plan) deleteObsolete(name string, c *claim) {
+	p.add(name, deletion(claims, c.metadata, object{}), "deleting claim %s, because other nodes have replaced %s", c.Name, name)
+}
