@@ -246,7 +246,7 @@ func LiveSlots(slots []Slot, alive func(node uint64) bool) int {
 // Goal asks for Need of the first N slots. With N=0 it asks for nothing.
 type Goal struct {
 	N, Need int
-	// Parts say where these must be, if the quorum has a place.
+	// Parts say where these must be, if the quorum has a place. Unused ones come last.
 	Parts [MaxRegions]Part
 }
 

@@ -142,6 +142,9 @@ func (l Layout) Slots(region string, n int) Set {
 
 // Names returns the regions of some slots, separated by commas.
 func (l Layout) Names(of Set) string {
+	if l.IsZero() { // every receipt asks
+		return ""
+	}
 	var names []string
 	for name, slots := range l.Regions(MaxN) {
 		if slots&of != 0 {
@@ -216,8 +219,8 @@ func (g *Goal) Counted() (slots Set) {
 
 // Short returns a part for which some slots are too few, or the zero Part if they meet the goal.
 func (g *Goal) Short(have Set) Part {
-	for _, p := range g.Parts {
-		if (have&p.Slots).Len() < int(p.Need) && !mutant.On("regions-counted-together") {
+	for i := 0; i < MaxRegions && g.Parts[i].Slots != 0; i++ {
+		if p := g.Parts[i]; (have&p.Slots).Len() < int(p.Need) && !mutant.On("regions-counted-together") {
 			return p
 		}
 	}

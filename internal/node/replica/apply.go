@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -27,7 +28,9 @@ func (f *frame) apply() {
 	}
 	f.cfg.Store.Disk.Pace(records, bytes)
 	bulk := records >= bulkRecords*len(f.applies)
-	writes := make([]storage.Write, 0, records)
+	buffer := f.borrowWrites(records)
+	defer f.returnWrites(buffer)
+	writes := (*buffer)[:0]
 	var hints []storage.Hint
 	var lost []storage.Place
 	var newest hlc.Timestamp
@@ -72,6 +75,26 @@ func (f *frame) apply() {
 			result = withOvertaken(usual, c.GetApply(), commit.Overtaken(), ends[i])
 		}
 		f.answer(c, &replicav1.Reply{Result: result}, callErr)
+	}
+}
+
+// borrowWrites returns a buffer of n writes. It would be the largest allocation of a small put.
+func (r *Replica) borrowWrites(n int) *[]storage.Write {
+	buffer, ok := r.writeBuffers.Get().(*[]storage.Write)
+	if !ok {
+		buffer = new([]storage.Write)
+	}
+	*buffer = slices.Grow((*buffer)[:0], n)[:n]
+	return buffer
+}
+
+// maxKeptWrites keeps the buffers of an import from staying in memory after it.
+const maxKeptWrites = 256
+
+func (r *Replica) returnWrites(buffer *[]storage.Write) {
+	if len(*buffer) <= maxKeptWrites {
+		clear(*buffer)
+		r.writeBuffers.Put(buffer)
 	}
 }
 

@@ -75,7 +75,8 @@ type Replica struct {
 	refusedClosed atomic.Uint64
 	credits       *hintCredits
 	// calls is how many are being served.
-	calls atomic.Int64
+	calls        atomic.Int64
+	writeBuffers sync.Pool
 }
 
 func New(cfg Config) *Replica {

@@ -45,8 +45,8 @@ type Write struct {
 	// Reclaims lets a disk that is nearly full admit the record like a tombstone.
 	Reclaims bool
 	// If looked is set, stored is the version that the key had before, or zero for one that is known to be lower.
-	stored record.Version
 	looked bool
+	stored record.Version
 }
 
 // Place returns where the record belongs.
@@ -79,7 +79,7 @@ type Commit struct {
 // caller must not tell others about them before Commit.Wait. Apply does not write records that are known to be
 // older than the stored ones, nor repairs that the garbage collection has removed here. Errors are ErrDiskFull (see
 // Disk.Admits), ErrCorrupt for a record that does not decode (then nothing is applied), the error that Config.Fatal
-// was called with, or one of Pebble.
+// was called with, or one of Pebble. Apply does not keep the slice of writes.
 func (s *Store) Apply(writes []Write, hints []Hint) (*Commit, error) {
 	if err := s.failure(); err != nil {
 		return nil, err
