@@ -65,18 +65,18 @@ func (p *Poll) slotReplies(s quorum.Slot) (_ [2]*Reply, ok bool) {
 	return out, true
 }
 
-// Replied returns how many slots have replied.
-func (p *Poll) Replied() (n int) {
-	for _, s := range p.slots {
+// Replied returns the slots that have replied.
+func (p *Poll) Replied() (slots quorum.Set) {
+	for i, s := range p.slots {
 		if _, ok := p.slotReplies(s); ok {
-			n++
+			slots |= 1 << i
 		}
 	}
-	return n
+	return slots
 }
 
 // Reached reports whether enough slots have replied.
-func (p *Poll) Reached() bool { return p.Replied() >= p.need }
+func (p *Poll) Reached() bool { return p.Replied().Len() >= p.need }
 
 // Found is what the slots of a poll that have replied hold together.
 type Found struct {

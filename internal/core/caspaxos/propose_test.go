@@ -177,8 +177,8 @@ func TestPoll(t *testing.T) {
 			if f, ok := p.Agreed(); ok {
 				agreed = text(f)
 			}
-			if p.Replied() != tc.told || text(p.Found()) != tc.found || agreed != tc.agreed {
-				t.Errorf("%d slots told, found %s, agreed %s; want %d, %s, %s", p.Replied(), text(p.Found()), agreed, tc.told, tc.found, tc.agreed)
+			if p.Replied().Len() != tc.told || text(p.Found()) != tc.found || agreed != tc.agreed {
+				t.Errorf("%d slots told, found %s, agreed %s; want %d, %s, %s", p.Replied().Len(), text(p.Found()), agreed, tc.told, tc.found, tc.agreed)
 			}
 			if tc.agreed == "none" && p.Found().Forgotten != at(6).Time {
 				t.Errorf("forgotten up to %s", p.Found().Forgotten)

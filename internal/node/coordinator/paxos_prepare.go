@@ -68,7 +68,7 @@ func (p *preparePhase) collect() error {
 	if enough || err != nil && p.run.err() == nil {
 		return err
 	}
-	return readFailed(p.Replied(), p.need, len(p.slots), cmp.Or(err, p.lastErr))
+	return readFailed(p.Replied().Len(), p.need, len(p.slots), cmp.Or(err, p.lastErr))
 }
 
 // collectAll asks all slots, and returns when they have replied or failed, or a moment after a majority has.
@@ -98,7 +98,7 @@ func (p *preparePhase) take() (replied, failed int, _ error) {
 			p.failed, p.lastErr = append(p.failed, r.node), r.err
 		}
 	}
-	return p.Replied(), p.failedSlots(), nil
+	return p.Replied().Len(), p.failedSlots(), nil
 }
 
 func (p *preparePhase) failedSlots() (n int) {
@@ -162,8 +162,10 @@ func (p *preparePhase) newRepair(d decision, targets []uint64, goals quorum.Goal
 
 // receipt says what an answer is based on that needed no write.
 func (p *preparePhase) receipt(v record.Version) *kvv1.Receipt {
+	replied := p.Replied()
 	return &kvv1.Receipt{
-		Epoch: p.topology.Epoch, N: uint32(p.namespace.N), Needed: uint32(p.need), Acknowledged: uint32(p.Replied()),
+		Epoch: p.topology.Epoch, N: uint32(p.namespace.N), Needed: uint32(p.need),
+		Acknowledged: uint32(replied.Len()), Regions: p.namespace.Layout.Names(replied),
 		Strength: kvv1.Strength_STRENGTH_STRONG, Version: versionProto(v), Vnode: p.vnode, Coordinator: p.topology.NodeName(p.c.cfg.Self),
 	}
 }

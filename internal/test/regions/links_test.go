@@ -197,6 +197,17 @@ func TestAClockThatIsAhead(t *testing.T) {
 	})
 }
 
+func TestAClockThatIsHoursAheadStallsTheLink(t *testing.T) {
+	pair(t, func(t *testing.T, eu, us *cluster) {
+		us.setClocks(3 * time.Hour)
+		us.do("link add eu -n default --one-way")
+		us.do("put a 1")
+		eu.eventually("health", "holds up all later ones: check the clocks")
+		us.eventually("link ls", "holds up all later ones: check the clocks")
+		has("", eu)
+	})
+}
+
 func TestThreeClusters(t *testing.T) {
 	bubble(t, func(t *testing.T, start func(string, sim.Config) *cluster) {
 		eu, us, ap := start("eu", sim.Config{}), start("us", sim.Config{Nodes: 1}), start("ap", sim.Config{Nodes: 1})

@@ -91,6 +91,12 @@ func TestQuorumsWithPlaces(t *testing.T) {
 		c.refuses("put b 1"+c.in("ap"), "3 of 9 replicas are live")
 		c.do("put b 1")
 		c.do("incr n -n accounts", "1")
+		c.do("get n -n accounts -o json", `"regions": "eu,us"`)
+		c.do("put n 2 -n accounts -o json", `"regions": "eu,us"`)
+		values, err := c.client.GetAll(t.Context(), [][]byte{[]byte("n"), []byte("m")}, client.Namespace("accounts"))
+		if err != nil || values[0].Receipt.Regions != "eu,us" {
+			t.Errorf("a get of two keys returns %+v, %v", values, err)
+		}
 		c.Join(c.processesIn("ap"))
 		c.eventually("get a -n local", "3")
 	})
@@ -227,6 +233,35 @@ func TestBarriersCountByRegion(t *testing.T) {
 		c.eventually("operation show 1", "in region eu have applied")
 		c.Join(behind)
 		c.eventually("operation ls"+c.in("us"), "done")
+	})
+}
+
+// No barrier may wait for the node that is being replaced.
+func TestTheOnlyNodeOfARegionIsReplaced(t *testing.T) {
+	spread(t, 1, 3, "eu=1,us=1,ap=1", func(t *testing.T, c *cluster) {
+		c.do(createLocal)
+		c.do("put a 1 -n local --w all")
+		c.Crash("node3", sim.Kill)
+		c.Wipe("node3")
+		c.Start("node3")
+		c.awaitReplacement()
+		c.do("get a -n local"+c.in("ap"), "1")
+	})
+}
+
+// Two reads of two slots in a region of four need not meet.
+func TestLocalReadsDoNotGoBack(t *testing.T) {
+	spread(t, 1, 10, "eu=4,us=1,ap=1", func(t *testing.T, c *cluster) {
+		c.do("namespace create wide --w 3@eu --r 2@eu --hints off")
+		c.do("repair pause")
+		holders := []string{"node1", "node4"}
+		c.Partition(holders)
+		time.Sleep(10 * time.Second)
+		c.do("put a 1 -n wide --w 2@eu")
+		c.refuses("get a -n wide", "in region eu, 2 of 4 replicas are live")
+		c.Join(holders)
+		time.Sleep(10 * time.Second)
+		c.do("get a -n wide -o json", `"acknowledged": 3`)
 	})
 }
 
