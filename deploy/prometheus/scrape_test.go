@@ -23,7 +23,10 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/cli"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
@@ -31,8 +34,8 @@ import (
 // for is there.
 const patience = 2 * time.Minute
 
-// startCluster starts three nodes and three orchestrators, and puts and gets keys.
-func startCluster(t *testing.T) *devcluster.Cluster {
+// startCluster starts some nodes and as many orchestrators, and puts and gets keys.
+func startCluster(t *testing.T, nodes int) *devcluster.Cluster {
 	t.Helper()
 	bin, err := filepath.Abs("../../bin")
 	if err != nil {
@@ -42,7 +45,7 @@ func startCluster(t *testing.T) *devcluster.Cluster {
 	var c *devcluster.Cluster
 	for try := range 5 {
 		c, err = devcluster.Create(t.Context(), filepath.Join(dir, fmt.Sprint(try)), devcluster.Settings{
-			Nodes: 3, Orchestrators: 3, Zones: 3, Port: loopback.Base(t, 70) + 30, // and a node more
+			Nodes: nodes, Orchestrators: nodes, Zones: nodes, Port: loopback.Base(t, 70) + 30, // and a node more
 		}, devcluster.Options{BinDir: bin, ReadyTimeout: patience})
 		var busy *devcluster.PortsBusyError
 		if !errors.As(err, &busy) {
@@ -73,6 +76,16 @@ func startCluster(t *testing.T) *devcluster.Cluster {
 		}
 	}
 	return c
+}
+
+// link links two clusters for keys that they do not have, so its counters stay at zero. The first one calls the link "far".
+func link(t *testing.T, near, far *devcluster.Cluster) {
+	t.Helper()
+	config := t.TempDir()
+	for name, c := range map[string]*devcluster.Cluster{"near": near, "far": far} {
+		clitest.SaveContext(t, config, name, connect.Context{Endpoints: []string{addresses(t, c, "data")[0].ClientAddr}})
+	}
+	clitest.Run(t, func(a *cli.App) { a.ConfigDir = config }, strings.Fields("--context near link add far -n default --prefix shared/")...).Want(t, 0)
 }
 
 // up starts processes that do not run, all by default, and waits until they serve.
@@ -259,7 +272,7 @@ func (s *server) alerting() (out map[string]string, wrong string) {
 	out = map[string]string{}
 	for _, a := range got.Alerts {
 		if name := a.Labels["alertname"]; !machine.MatchString(name) {
-			out[strings.TrimSpace(name+" "+a.Labels["name"]+a.Labels["node"])] = a.Annotations["summary"] + " " + a.Annotations["description"]
+			out[strings.TrimSpace(name+" "+a.Labels["name"]+a.Labels["node"]+a.Labels["link"])] = a.Annotations["summary"] + " " + a.Annotations["description"]
 		}
 	}
 	maps.Copy(s.texts, out)
@@ -330,10 +343,11 @@ func lint(t *testing.T, promtool, address string) {
 }
 
 // A real Prometheus with the profile finds all processes of a real cluster and every
-// metric that alerts ask for, sees a node die, answers the dashboard, and finds a node that comes.
+// metric that alerts ask for, sees a node die, answers the dashboard, finds a node that comes, and sees a link break.
 func TestScrapesACluster(t *testing.T) {
 	program, promtool := tool(t, "prometheus"), tool(t, "promtool")
-	c := startCluster(t)
+	c, far := startCluster(t, 3), startCluster(t, 1)
+	link(t, c, far)
 	lint(t, promtool, addresses(t, c, "data")[0].AdminAddr)
 	lint(t, promtool, addresses(t, c, "orchestrator")[0].AdminAddr)
 	s := startPrometheus(t, program, profileFor(t, c))
@@ -370,4 +384,10 @@ func TestScrapesACluster(t *testing.T) {
 		return s.targets(slices.Insert(slices.Clone(whole), 3, "data "+added)...)
 	})
 	s.sees("these alerts have ended", false, telling...) // others look at the last ten minutes
+
+	s.sees("the link works", false, "KvasirLinkInterrupted far")
+	if err := far.Kill(t.Context(), "node1"); err != nil {
+		t.Fatal(err)
+	}
+	s.sees("an alert tells of a linked cluster that is gone", true, "KvasirLinkInterrupted far")
 }

@@ -39,6 +39,13 @@ func newMetrics(r prometheus.Registerer) metrics {
 	}
 }
 
+// begin shows the counters of a link at zero. Prometheus would see no increase in a series that appears with its first count.
+func (m metrics) begin(l *topology.Link) {
+	for _, c := range []*prometheus.CounterVec{m.records, m.conflicts, m.copies} {
+		c.WithLabelValues(l.Name, l.Namespace)
+	}
+}
+
 func (m metrics) show(l *topology.Link, status *adminv1.LinkStatus, limit, clockAhead time.Duration) {
 	up := 0.0
 	if works(status) {

@@ -57,6 +57,7 @@ type puller struct {
 }
 
 func (s *Service) pull(ctx context.Context, l *topology.Link, share int) {
+	s.metrics.begin(l)
 	for ; ctx.Err() == nil; sleep(ctx, checkpointInterval) {
 		p := &puller{Service: s, link: l, holder: rand.Uint64() | 1, of: &replicav1.LinkShare{Link: l.ID, Share: uint32(share)}}
 		switch err := p.acquire(ctx); {
