@@ -46,9 +46,13 @@ func measurePartitions(ctx context.Context, args []string) error {
 	if err := b.parse(args); err != nil {
 		return err
 	}
-	parts := map[string]func(context.Context) error{"scans": b.scans, "transactions": b.tenKeys, "scripts": b.scripts, "before": b.withoutPartitions, "large": b.large}
+	parts := map[string]func(context.Context) error{"scans": b.scans, "transactions": b.tenKeys, "scripts": b.scripts, "large": b.large}
 	err := b.on(ctx, etcdKind, func(e system) (err error) {
 		for i := 0; i < len(b.parts) && err == nil; i++ {
+			if b.parts[i] == "before" {
+				err = b.besideBefore(ctx, b.duration)
+				continue
+			}
 			err = b.on(ctx, kvasirKind, func(k system) error {
 				b.kvasir, b.etcd = k.(*kvasir), e.(*etcd)
 				return parts[b.parts[i]](ctx)
@@ -81,7 +85,7 @@ func (b *partitionBench) parse(args []string) error {
 	if f.Parse(args) != nil {
 		return flag.ErrHelp // Parse has printed the error
 	}
-	b.parts = slices.DeleteFunc(split(*parts), func(p string) bool { return p == "before" && b.before == "" })
+	b.parts = split(*parts)
 	switch {
 	case f.NArg() > 0:
 		return fmt.Errorf("unexpected argument %q", f.Arg(0))
@@ -300,32 +304,4 @@ func (b *partitionBench) scripts(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// withoutPartitions compares namespaces without a partition rule with those of another version.
-func (b *partitionBench) withoutPartitions(ctx context.Context) error {
-	other := kvasirKind
-	other.create = func(p place) system {
-		p.bin = b.before
-		return &kvasir{place: p}
-	}
-	return b.on(ctx, other, func(s system) error {
-		for _, name := range []string{"ordinary", "conditional"} {
-			flag := fmt.Sprint("--conditional=", name == "conditional")
-			now, err1 := b.filled(ctx, b.kvasir, name, b.records, smallValue, flag)
-			was, err2 := b.filled(ctx, s.(*kvasir), name, b.records, smallValue, flag)
-			if err := errors.Join(err1, err2); err != nil {
-				return err
-			}
-			c, err := b.inTurns(ctx, append(s.(*kvasir).nodes(), b.kvasir.nodes()...), b.scansOf100(now), b.scansOf100(was),
-				b.gets(now, manyThreads), b.gets(was, manyThreads), b.puts(now, manyThreads, b.records), b.puts(was, manyThreads, b.records))
-			if err != nil {
-				return err
-			}
-			b.figure(name+": scan of 100 records, µs of CPU", c[0].cpuMicros, "before", c[1].cpuMicros)
-			b.figure(name+": gets per second", c[2].perSecond, "before", c[3].perSecond)
-			b.figure(name+": puts per second", c[4].perSecond, "before", c[5].perSecond)
-		}
-		return nil
-	})
 }

@@ -19,7 +19,7 @@ type regionBench struct{ partitionBench }
 
 func measureRegions(ctx context.Context, args []string) error {
 	b := &regionBench{}
-	b.records, b.figures.rows = 100_000, [][]string{{"in one region", "measured", "beside", "measured", "ratio"}}
+	b.records = 100_000
 	f := b.flags("regions")
 	parts := f.String("parts", "quorums,link,before", "what to measure, separated by commas")
 	f.StringVar(&b.before, "before", "", "directory with the programs of another version, to compare a cluster in one region with")
@@ -37,7 +37,7 @@ func measureRegions(ctx context.Context, args []string) error {
 		case "link":
 			err = b.links(ctx)
 		case "before":
-			err = b.with(ctx, "", b.oneRegion)
+			err = b.besideBefore(ctx, 2*time.Second)
 		default:
 			err = fmt.Errorf("part %q: want quorums, link or before", part)
 		}
@@ -56,17 +56,6 @@ func (b *regionBench) with(ctx context.Context, flags string, measure func(conte
 		return b.kvasir
 	}
 	return b.on(ctx, k, func(system) error { return measure(ctx) })
-}
-
-func (b *regionBench) oneRegion(ctx context.Context) error {
-	if b.before == "" {
-		return nil
-	}
-	short := b.partitionBench
-	short.duration = time.Second
-	err := short.withoutPartitions(ctx)
-	printTable(&short.figures, "Beside the other version: medians of %d runs of 1 s, in turns", b.settings.rounds)
-	return errors.Join(err, short.leftover)
 }
 
 // percentiles are in milliseconds. They are 0 for requests that fail.
