@@ -13,7 +13,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 )
 
-// What is written reads back as the same records, without a word on how it was written.
+// What is written reads back as the same records, without a word on how it was written. Only TSV, which cannot quote, may need a flag
+// that the export or the import names.
 func TestReadsBack(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		text := rapid.OneOf(
@@ -45,7 +46,14 @@ func TestReadsBack(t *testing.T) {
 		if format == rows.JSONL {
 			got, err = objects(bytes.NewReader(out), rows.Fields{})
 		} else {
-			got, err = table(bytes.NewReader(out), rows.Asked{Format: format}, rows.Columns{})
+			asked := rows.Asked{Format: format}
+			if sheet.NeedsQuotesOff() {
+				asked.Quotes = "off"
+			}
+			got, err = table(bytes.NewReader(out), asked, rows.Columns{})
+			if asked.NoHeader = format == rows.TSV && err != nil && strings.Contains(err.Error(), "--header=false"); asked.NoHeader {
+				got, err = table(bytes.NewReader(out), asked, rows.Columns{})
+			}
 		}
 		if err != nil || len(got) != len(want) {
 			rt.Fatalf("%q reads back as %+v, %v", out, got, err)
@@ -56,6 +64,33 @@ func TestReadsBack(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestLooseQuotesInTSV(t *testing.T) {
+	for name, c := range map[string]struct {
+		keyColumn int
+		values    []string
+		want      string
+		quotesOff bool
+	}{
+		"rows of one width":     {1, []string{`5" nail`, "screw"}, "k\t5\" nail\nk\tscrew\n", false},
+		"in the widest row":     {1, []string{"a\t5\"", "b"}, "k\ta\t5\"\nk\tb\n", false},
+		"before a wider row":    {1, []string{`5"`, "a\tb"}, "k\t5\"\nk\ta\tb\n", true},
+		"after a wider row":     {1, []string{"a\tb", `5"`}, "k\ta\tb\nk\t5\"\n", true},
+		"the end of a cell":     {1, []string{`"a`, `b"`}, "k\t\"a\n", false},
+		"after a refused value": {3, []string{"a\t\"b", "short", "c\"\td"}, "a\t\"b\tk\n", false},
+	} {
+		sheet := rows.Spreadsheet{Format: rows.TSV, KeyColumn: c.keyColumn}
+		var out []byte
+		for _, value := range c.values {
+			if row, err := sheet.Append(out, rows.Record{Key: []byte("k"), Value: []byte(value)}); err == nil {
+				out = append(row, '\n')
+			}
+		}
+		if string(out) != c.want || sheet.NeedsQuotesOff() != c.quotesOff {
+			t.Errorf("%s: %q, needs --quotes off: %t; want %q, %t", name, out, sheet.NeedsQuotesOff(), c.want, c.quotesOff)
+		}
+	}
 }
 
 // FuzzRead: whatever comes is read or refused, line by line.

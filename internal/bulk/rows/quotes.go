@@ -21,6 +21,9 @@ type enclosing struct {
 
 func oddQuotes(text []byte) bool { return bytes.Count(text, []byte{'"'})%2 == 1 }
 
+// hasLooseQuote reports whether a row with these first and last cells could continue a cell in quotes, or end within one.
+func hasLooseQuote(first, last []byte) bool { return oddQuotes(first) || oddQuotes(last) }
+
 // closing returns the first cell from some on that could end a cell in quotes, or the number of cells.
 func closing(c *cells, from int) int {
 	for from < c.len() && !oddQuotes(c.at(from)) {

@@ -26,10 +26,12 @@ type Spreadsheet struct {
 	Expires bool
 	// open is set if the last row of TSV ends with a cell that begins with a quote and does not end with one.
 	open bool
+	// widest is the number of columns of the widest row of TSV, and narrowestLoose that of the narrowest one with a loose quote, or 0.
+	widest, narrowestLoose int
 }
 
 // Append appends the row of a record to dst, without a line break. If reading the row would not return the same record,
-// it returns an error and dst unchanged.
+// it returns an error and dst unchanged. See also NeedsQuotesOff.
 func (s *Spreadsheet) Append(dst []byte, rec Record) ([]byte, error) {
 	if len(rec.Key) == 0 {
 		return dst, errEmptyKey
@@ -43,9 +45,7 @@ func (s *Spreadsheet) Append(dst []byte, rec Record) ([]byte, error) {
 		if why := notTSV(rec); why != nil {
 			return dst, why
 		}
-		if values = bytes.Split(rec.Value, []byte{'\t'}); s.seemsEnclosed(slices.Concat([][]byte{rec.Key}, values)) {
-			return dst, errNotTSV
-		}
+		values = bytes.Split(rec.Value, []byte{'\t'})
 	case s.Spread && len(s.Names) > 1 && isObject(rec.Value):
 		var err error
 		if values, err = s.objectCells(rec.Value); err != nil {
@@ -64,11 +64,13 @@ func (s *Spreadsheet) Append(dst []byte, rec Record) ([]byte, error) {
 	if len(values) < s.KeyColumn-1 {
 		return dst, fmt.Errorf("the value has %d columns, too few to make the key column %d", len(values), s.KeyColumn)
 	}
-	d := Dialect{Separator: '\t'}
+	row, d := slices.Insert(values, s.KeyColumn-1, rec.Key), Dialect{Separator: '\t'}
 	if s.Format == CSV {
 		d = Dialect{Separator: cmp.Or(s.Separator, ','), Quotes: true}
+	} else if !s.admitTSV(row) {
+		return dst, errNotTSV
 	}
-	for i, cell := range slices.Insert(values, s.KeyColumn-1, rec.Key) {
+	for i, cell := range row {
 		if i > 0 {
 			dst = append(dst, d.Separator)
 		}
@@ -98,9 +100,9 @@ func looksOdd(cell []byte) bool {
 
 var errNotTSV = errors.New("reading the record from tsv would change it: write it as csv or jsonl")
 
-// seemsEnclosed reports whether quotes in the cells of a row would be taken for those around a cell with a tab or a line break: see
-// enclosing.
-func (s *Spreadsheet) seemsEnclosed(cells [][]byte) bool {
+// admitTSV notes the next row of the file. It reports false instead if quotes in its cells would be taken for those around a cell with
+// a tab or a line break: see enclosing.
+func (s *Spreadsheet) admitTSV(cells [][]byte) bool {
 	odd, begins := 0, false
 	for _, c := range cells {
 		if oddQuotes(c) {
@@ -109,10 +111,21 @@ func (s *Spreadsheet) seemsEnclosed(cells [][]byte) bool {
 		}
 	}
 	if odd > 0 && s.open || odd > 1 && begins {
-		return true
+		return false
 	}
-	s.open = begins
-	return false
+	n := len(cells)
+	s.open, s.widest = begins, max(s.widest, n)
+	if hasLooseQuote(cells[0], cells[n-1]) {
+		s.narrowestLoose = min(cmp.Or(s.narrowestLoose, n), n)
+	}
+	return true
+}
+
+// NeedsQuotesOff reports whether an import may refuse some of the rows so far, unless it is told that quotes are part of the text. A
+// short row with a loose quote looks just like a piece of a row with a line break. Append cannot refuse it, because only later rows
+// may make it short.
+func (s *Spreadsheet) NeedsQuotesOff() bool {
+	return s.narrowestLoose > 0 && s.narrowestLoose < s.widest
 }
 
 // notTSV returns why TSV cannot represent a record, or nil.

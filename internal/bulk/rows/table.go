@@ -101,7 +101,7 @@ func (t *Table) record(c *cells) (rec Record, err error) {
 	if !t.style.Bytes && !utf8.Valid(c.text) {
 		return rec, errNotUTF8
 	}
-	if n := c.len(); t.style.Guessed && n < t.style.Width && (oddQuotes(c.at(0)) || oddQuotes(c.at(n-1))) {
+	if n := c.len(); t.style.Guessed && n < t.style.Width && hasLooseQuote(c.at(0), c.at(n-1)) {
 		return rec, errors.New("a cell in quotes seems to have a line break: import the file again with --quotes on, or with --quotes off if the quote is part of the text")
 	}
 	n := c.len()

@@ -364,6 +364,17 @@ func testExportIsImported(t *testing.T, f *clitest.Cluster) {
 	if got := f.Values("default"); got["a"] != "Zo\xeb" {
 		t.Errorf("bytes came back as %q", got)
 	}
+	f.Clear()
+	want = map[string]string{"nail": `5"`, "screw": "M4\tsteel"}
+	for key, value := range want {
+		f.Run("put", key, value).Want(t, 0)
+	}
+	r = f.Run("export", "--format", "tsv").Want(t, 0, "import this file with --quotes off")
+	f.Clear()
+	f.Run("import", clitest.File(t, r.Stdout), "--format", "tsv", "--quotes", "off").Want(t, 0)
+	if got := f.Values("default"); !maps.Equal(got, want) {
+		t.Errorf("%q came back as %q", r.Stdout, got)
+	}
 }
 
 // Values that are rows of several columns are written as such where the flags name them.

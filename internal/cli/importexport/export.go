@@ -256,6 +256,10 @@ func (r *rowsFile) remark() string {
 		remarks = append(remarks, "tabs separate the columns, as in the table that was imported: "+
 			"let the name of the file end with .tsv")
 	}
+	if r.table.NeedsQuotesOff() {
+		remarks = append(remarks, "the rows differ in their number of columns, and some have a lone quote: "+
+			"import this file with --quotes off, or export as csv or jsonl")
+	}
 	if r.notText > 0 {
 		remarks = append(remarks, display.Plural(r.notText, "record")+" not UTF-8: "+
 			"import this file with --encoding bytes, or export as jsonl or parquet")
