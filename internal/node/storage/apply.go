@@ -113,7 +113,12 @@ func (s *Store) Apply(writes []Write, hints []Hint) (*Commit, error) {
 	if err := s.reserveFor(newest); err != nil {
 		return nil, err
 	}
-	c := &Commit{store: s, batch: s.db.NewBatch(), keys: keys, newest: newest, done: make(chan struct{}), begun: time.Now()}
+	// Pebble reuses only small batches. A large one that grows by doubling is copied into fresh memory again and again.
+	records, others := commitBytes(writes, hints)
+	c := &Commit{store: s, batch: s.db.NewBatchWithSize(records + others), keys: keys, newest: newest, done: make(chan struct{}), begun: time.Now()}
+	if others > 0 { // the caller has paced the records
+		s.Disk.pacer.charge(others, c.begun)
+	}
 	for _, h := range hints {
 		if err := c.batch.Set(hintKey(h.Target, h.Seq), encodeHint(h), nil); err != nil {
 			return nil, errors.Join(err, c.batch.Close())
@@ -126,6 +131,22 @@ func (s *Store) Apply(writes []Write, hints []Hint) (*Commit, error) {
 		return nil, err
 	}
 	return c, nil
+}
+
+// commitBytes returns about how much of a memtable the records of a commit take, and how much its rows and hints.
+func commitBytes(writes []Write, hints []Hint) (records, others int) {
+	for i := range writes {
+		w := &writes[i]
+		records += memTableOverhead + len(w.Key) + len(w.Record)
+		for j := range w.Rows {
+			row := &w.Rows[j]
+			others += memTableOverhead + rowKeyLen + len(row.Key) + len(row.Note) + len(row.Record.Payload)
+		}
+	}
+	for i := range hints {
+		others += memTableOverhead + len(hints[i].Key) + len(hints[i].Record)
+	}
+	return records, others
 }
 
 // apply decides how to write each record, and makes them visible. The latches of all keys are held meanwhile.

@@ -84,6 +84,24 @@ func (p *pacer) rotated() {
 func (p *pacer) admit(bytes int, now time.Time) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	wait := p.reserve(bytes, now)
+	if wait < time.Millisecond { // a later commit pays for it
+		return 0
+	}
+	p.mu.delayed += wait
+	return wait
+}
+
+// charge counts bytes that are written without waiting. Later commits pay for them.
+func (p *pacer) charge(bytes int, now time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.reserve(bytes, now)
+}
+
+// reserve adds bytes to what was written, and returns how long it is until all earlier ones are paid for.
+// REQUIRES: p.mu is held.
+func (p *pacer) reserve(bytes int, now time.Time) time.Duration {
 	m := &p.mu
 	m.written, m.total = m.written+int64(bytes), m.total+uint64(bytes)
 	headroom := float64(max(m.room-m.written, 0))
@@ -94,10 +112,6 @@ func (p *pacer) admit(bytes int, now time.Time) time.Duration {
 	rate = max(rate, minPaceRate)
 	wait := min(max(m.next.Sub(now), 0), maxPaceDelay)
 	m.next = now.Add(wait + time.Duration(float64(bytes)/rate*float64(time.Second)))
-	if wait < time.Millisecond { // a later commit pays for it
-		return 0
-	}
-	m.delayed += wait
 	return wait
 }
 

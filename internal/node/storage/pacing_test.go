@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // pacedLoad simulates a writer that could write 1 GiB a second, and compactions that empty level 0 at a far lower rate. After each, the
@@ -86,6 +89,36 @@ func TestNoPacingWhileTheFirstMemtablesFill(t *testing.T) {
 		m := s.Metrics()
 		if _, behind := shapeOf(m, cfg.MemTableBytes).headroom(); behind {
 			t.Fatalf("writes are paced with %d memtables of %d bytes in all", m.MemTable.Count, m.MemTable.Size)
+		}
+	}
+}
+
+// With a feed, or while a replica is down, memtables fill twice as fast as records arrive.
+func TestPacerCountsRowsAndHints(t *testing.T) {
+	const valueBytes = 32 << 10
+	s := open(t, vfs.NewMem())
+	defer closeStore(t, s)
+	plain := write("k", value(1, string(make([]byte, valueBytes))))
+	rec, err := record.Decode(plain.Record)
+	noError(t, err)
+	logged := plain
+	logged.Rows = []changelog.Row{changelog.NewRow(plain.Vnode, plain.Key, rec, nil)}
+	for name, c := range map[string]struct {
+		write  Write
+		hints  []Hint
+		values uint64
+	}{
+		"a record":   {plain, nil, 1},
+		"with a row": {logged, nil, 2},
+		"with hints": {plain, []Hint{{Target: 2, Seq: 1, Write: plain}, {Target: 3, Seq: 2, Write: plain}}, 3},
+	} {
+		before, _ := s.Disk.pacer.demand()
+		s.Disk.Pace(1, len(c.write.Key)+len(c.write.Record))
+		commit, err := s.Apply([]Write{c.write}, c.hints)
+		noError(t, err)
+		noError(t, commit.Wait())
+		if after, _ := s.Disk.pacer.demand(); (after-before)/valueBytes != c.values {
+			t.Errorf("%s: the pacer has counted %d bytes, want %d values of %d", name, after-before, c.values, valueBytes)
 		}
 	}
 }
