@@ -1,6 +1,7 @@
 package feed_test
 
 import (
+	"bytes"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -101,6 +102,30 @@ func TestLateRecordsAreTold(t *testing.T) {
 			c.must(c.send(id+1, hint, "k", value("1", settle)))
 		}
 		s.want(settle, "k=1(late)")
+	})
+}
+
+// A late row has its value only if the record may be gone by the time the row is read.
+func TestLateRowsLeaveValuesToRecords(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		from := c.all()
+		time.Sleep(2 * settle)
+		lasting, expiring := value("lasting", settle), value("expiring", settle)
+		expiring.ExpiresAt = time.Now().Add(time.Second).UnixMilli()
+		for id := range uint64(3) {
+			c.must(c.send(id+1, hint, "k", lasting))
+		}
+		rows, _, err := c.nodes[1].store.Logs.Of(1).Read(storage.RowQuery{Vnodes: []uint32{0, 1, 2, 3}, Until: hlc.Max, LimitBytes: 1 << 20})
+		if len(rows) != 1 || err != nil || bytes.Contains(rows[0].Content, lasting.Payload) {
+			t.Errorf("node 1 has the rows %+v, want one without the value: %v", rows, err)
+		}
+		s := c.watch(from)
+		s.want(settle, "k=lasting(late)")
+		for id := range uint64(3) {
+			c.must(c.send(id+1, hint, "e", expiring))
+			c.must(c.nodes[id+1].store.Wipe([]storage.Place{{Namespace: 1, Vnode: c.state.Topology.VnodeOf(nil, []byte("e"))}}))
+		}
+		s.want(settle, "e=expiring(late)")
 	})
 }
 

@@ -49,10 +49,12 @@ func (f *frame) addRows(w *storage.Write, ns *topology.Namespace, op *replicav1.
 		if s := slots[slot]; s.Read == f.cfg.Self && s.Write[1] == 0 && slot < ns.N && !(ns.Conditional && ns.AlsoN != 0) {
 			row.Slots = 1 << slot
 		}
-		if ns.Feed.KeysOnly {
+		err = f.placeRow(w, row)
+		// A reader takes the value of a late row from the current record, unless that has expired and was collected. Leaving it out
+		// halves what a replica writes while it catches up with hints or a link.
+		if ns.Feed.KeysOnly || row.Late && !ns.Conditional && row.Record.ExpiresAt == 0 {
 			row.DropValues()
 		}
-		err = f.placeRow(w, row)
 	}
 	return err
 }
