@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"time"
@@ -57,6 +56,8 @@ type Commit struct {
 	store *Store
 	batch *pebble.Batch
 	keys  []storeKey
+	// repeated is nil until addedVersion needs it.
+	repeated map[string]*record.Version
 	// applied is set when the batch has something to sync.
 	applied bool
 	// refused are the writes that were not stored because of a greater ballot.
@@ -186,7 +187,9 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 			s.forget(c.keys[:i+1])
 			return errors.Join(err, c.batch.Close())
 		}
-		changed[i] = c.batch.Count() > before
+		if changed[i] = c.batch.Count() > before; changed[i] {
+			c.noteAdded(c.keys[i].bytes, w.Decoded.Version)
+		}
 		if !w.Repair || !changed[i] {
 			continue
 		}
@@ -344,34 +347,6 @@ func (s *Store) storedVersion(c *Commit, key storeKey) (record.Version, error) {
 		greatest = rec.Version
 	}
 	return greatest, nil
-}
-
-// addedVersion returns the greatest version of a key among the records that were added to the batch so far, or zero.
-func (c *Commit) addedVersion(key storeKey) (greatest record.Version, _ error) {
-	writes := 0
-	for i := range c.keys {
-		if c.keys[i].hash == key.hash {
-			writes++
-		}
-	}
-	if writes < 2 { // decoding a large batch for each of its keys would take long
-		return greatest, nil
-	}
-	for r := c.batch.Reader(); ; {
-		_, k, value, ok, err := r.Next()
-		if err != nil || !ok {
-			return greatest, err
-		}
-		if bytes.Equal(k, key.bytes) {
-			rec, err := record.Decode(value)
-			if err != nil {
-				return greatest, err
-			}
-			if greatest.Compare(rec.Version) < 0 {
-				greatest = rec.Version
-			}
-		}
-	}
 }
 
 // begin registers a commit before it becomes visible, so that readers of its records find it.
