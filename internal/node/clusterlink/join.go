@@ -21,9 +21,6 @@ const maxWait = time.Hour
 
 // store joins changes of the peer into this cluster. It tries until ctx ends. Changes up to seen may be repeats, and count as no conflicts.
 func (p *puller) store(ctx context.Context, changes []*kvv1.Change, seen hlc.Timestamp) error {
-	if len(changes) == 0 {
-		return nil
-	}
 	newest := hlc.Timestamp(0)
 	for _, c := range changes {
 		if c.WithoutValue || !bytes.HasPrefix(c.Key, []byte(p.link.Prefix)) {
@@ -31,7 +28,7 @@ func (p *puller) store(ctx context.Context, changes []*kvv1.Change, seen hlc.Tim
 		}
 		newest = max(newest, versionOf(c).Latest())
 	}
-	for ctx.Err() == nil {
+	for len(changes) > 0 && ctx.Err() == nil {
 		// Rule 10: a version from the future would move the clocks of the replicas, and stop their writes.
 		if early := time.Duration(newest.Millis()-p.cfg.Clock.Now()) * time.Millisecond; early > 0 && !mutant.On("link-takes-the-future") {
 			if early > maxWait {
@@ -40,38 +37,37 @@ func (p *puller) store(ctx context.Context, changes []*kvv1.Change, seen hlc.Tim
 			sleep(ctx, min(early, time.Second))
 			continue
 		}
-		lost, err := p.join(ctx, changes, seen)
-		if err != nil {
+		var err error
+		if changes, err = p.window.joinFirst(changes, func(some []*kvv1.Change) error { return p.join(ctx, some, seen) }); err != nil {
 			p.hindered(fmt.Sprintf("the records of %s cannot be stored: %s", p.link.Name, err))
 			sleep(ctx, retryPause)
-			continue
 		}
-		p.metrics.records.WithLabelValues(p.link.Name, p.link.Namespace).Add(float64(len(changes)))
-		p.metrics.conflicts.WithLabelValues(p.link.Name, p.link.Namespace).Add(float64(lost))
-		p.mu.Lock()
-		p.mu.checkpoint.Conflicts += uint64(lost)
-		p.mu.checkpoint.Newest = max(p.mu.checkpoint.Newest, uint64(newest))
-		p.mu.Unlock()
-		return nil
 	}
-	return ctx.Err()
+	if len(changes) > 0 {
+		return ctx.Err()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.checkpoint.Newest = max(p.mu.checkpoint.Newest, uint64(newest))
+	return nil
 }
 
-// join makes one attempt, and returns the number of conflicts.
-func (p *puller) join(ctx context.Context, changes []*kvv1.Change, seen hlc.Timestamp) (conflicts int, _ error) {
+// join makes one attempt. If that succeeds, it counts the records and the conflicts.
+func (p *puller) join(ctx context.Context, changes []*kvv1.Change, seen hlc.Timestamp) error {
 	p.mu.Lock()
 	complete, leaseEnd := p.mu.complete, p.mu.leaseEnd
 	p.mu.Unlock()
 	ctx, cancel := context.WithDeadline(ctx, leaseEnd)
 	defer cancel()
 	if err := p.cfg.Clock.CheckOffset(); err != nil {
-		return 0, err
+		return err
 	}
 	lost, err := p.cfg.Coordinator.Join(ctx, p.link.NamespaceID, p.link.Term, entriesOf(changes, complete, p.cfg.Clock))
 	if err != nil {
-		return 0, err
+		return err
 	}
 	var kept []*replicav1.Entry
+	conflicts := 0
 	for _, e := range lost {
 		rec, _ := record.Decode(e.Record) // entriesOf has encoded it
 		if site := rec.Version.Site(); rec.Version.Time <= seen || site != p.link.PeerSite && site != 0 {
@@ -81,7 +77,15 @@ func (p *puller) join(ctx context.Context, changes []*kvv1.Change, seen hlc.Time
 			kept = append(kept, p.setAside(e.Key, rec))
 		}
 	}
-	return conflicts, p.keep(ctx, kept)
+	if err := p.keep(ctx, kept); err != nil {
+		return err
+	}
+	p.metrics.records.WithLabelValues(p.link.Name, p.link.Namespace).Add(float64(len(changes)))
+	p.metrics.conflicts.WithLabelValues(p.link.Name, p.link.Namespace).Add(float64(conflicts))
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.checkpoint.Conflicts += uint64(conflicts)
+	return nil
 }
 
 func versionOf(c *kvv1.Change) record.Version {

@@ -43,6 +43,7 @@ type puller struct {
 	link   *topology.Link
 	holder uint64
 	of     *replicav1.LinkShare
+	window joinWindow
 	mu     struct {
 		sync.Mutex
 		checkpoint *replicav1.LinkCheckpoint
