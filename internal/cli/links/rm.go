@@ -95,7 +95,7 @@ func drain(ctx context.Context, term *terminal.Terminal, own, peer *side, links 
 		ownBegin, peerBegin = cmp.Or(ownBegin, ownNow+margin), cmp.Or(peerBegin, peerNow+margin)
 		for _, l := range links {
 			if d := view.DescribeLink(l, here[l.ID]); d.Interrupted() {
-				return "", kverror.Errorf(codes.FailedPrecondition, "LINK_INTERRUPTED", "link %s of namespace %s is %s", l.Name, l.Namespace, d.State)
+				return "", kverror.Errorf(codes.FailedPrecondition, "LINK_INTERRUPTED", "%s", d)
 			}
 			if here[l.ID].GetWatermark() < uint64(peerBegin) || there[l.ID].GetWatermark() < uint64(ownBegin) {
 				progress = fmt.Sprintf("waiting for the last writes between %s and %s", own.name, peer.name)

@@ -61,7 +61,7 @@ func TestConflicts(t *testing.T) {
 		eu.do("del b")
 		time.Sleep(time.Second)
 		has("a=first calm=eu", eu)
-		eu.refuses("link rm us", "is paused", "--force")
+		eu.refuses("link rm us", "paused", "continue with kvctl link resume us", "--force")
 		eu.do("link resume us")
 		time.Sleep(20 * time.Second)
 		has("a=second calm=eu", eu, us)
