@@ -40,6 +40,7 @@ var tracks = []track{
 	{name: "held-disks", every: 25 * time.Second, fault: soonOnNode((*faults).heldDisk)},
 	{name: "late-hints", every: 50 * time.Second, fault: soonOnNode((*faults).lateHints)},
 	{name: "absences", every: 20 * time.Second, fault: (*faults).absence},
+	{name: "last-deletes", every: time.Second, fault: (*faults).lastDeletes},
 	{name: "lonely-writes", every: 40 * time.Second, fault: (*faults).lonely},
 	{name: "broken-logs", every: 40 * time.Second, fault: onNode((*faults).brokenLog)},
 	{name: "full-disks", every: 50 * time.Second, fault: onNode((*faults).fullDisk)},

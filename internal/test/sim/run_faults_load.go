@@ -121,6 +121,22 @@ func (f *faults) absence(rng *rand.Rand) {
 		return
 	}
 	f.note("absence", "%s for %s", name, d)
+	f.missDeletes(name, d)
+}
+
+// lastDeletes stops a node for the last seconds of the load, so that only anti-entropy can bring it the tombstones that it has missed.
+// Earlier in a run, clients write or repair those keys again.
+func (f *faults) lastDeletes(rng *rand.Rand) {
+	time.Sleep(time.Until(f.until) - 12*time.Second)
+	if name := f.claimSoon(rng); name != "" {
+		defer f.release(name)
+		f.note("last deletes", "%s", name)
+		f.missDeletes(name, time.Until(f.until))
+	}
+}
+
+// missDeletes stops a node, and has a client delete many records of a namespace without hints. The node starts again some time later.
+func (f *faults) missDeletes(name string, d time.Duration) {
 	f.end(name, Kill)
 	time.Sleep(3 * time.Second) // by then it is known to be missing
 	f.mu.Lock()
