@@ -59,6 +59,7 @@ type Error struct {
 	// RetryAfter, when above zero, says that a retry after this time may succeed.
 	RetryAfter time.Duration
 	// Present is the record by which a write of a conditional namespace was refused. It is nil if the key had no value.
+	// If Details["repeated"] is set, a reply was lost and Present was read after the refusal: it may meet the condition by now.
 	Present *Record
 	// Key is the key of a transaction that the error is about, or nil.
 	Key []byte

@@ -75,6 +75,7 @@ const (
 	refusing     // calls are refused before anything is done
 	stalled      // writes take 1.5 s, as on a disk that hangs
 	dying        // found alive once more, then down
+	unsure       // writes arrive, and the connection breaks 100 ms later without a reply
 )
 
 type node struct {
@@ -367,6 +368,11 @@ func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func
 			}
 		})
 		return nil
+	}
+	if n.c.way(n.id, id) == unsure && call.GetApply() != nil {
+		return target.Go(call, deadline, func(*replicav1.Reply, error) {
+			time.AfterFunc(100*time.Millisecond, func() { done(nil, broken) })
+		})
 	}
 	if n.c.way(n.id, id) == stalled && call.GetApply() != nil {
 		return target.Go(call, deadline, func(r *replicav1.Reply, err error) {

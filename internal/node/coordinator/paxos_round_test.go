@@ -1,12 +1,15 @@
 package coordinator_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"runtime"
 	"sync"
 	"testing"
 	"time"
+
+	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -76,6 +79,45 @@ func TestJoinedRequestsWithOtherQuorums(t *testing.T) {
 			})
 		}
 		wg.Wait()
+	})
+}
+
+// A node repeats a round whose outcome it has not learned, so even the first attempt of a client can get a refusal that
+// the ledger recalls. Its record is a later one, which may meet the condition. The error has to say so.
+func TestRefusalOfAnEarlierRound(t *testing.T) {
+	run(t, 3, conditional, func(t *testing.T, c *cluster) {
+		refused := func() *kverror.Error {
+			_, err := c.nodes[0].putIf("k", "new", ifAbsent)
+			return wantError(t, err, codes.FailedPrecondition, kverror.ReasonConditionFailed)
+		}
+		c.nodes[0].mustPut("k", "old", "all")
+		if e := refused(); !e.Present.GetFound() || e.Details["repeated"] != "" {
+			t.Errorf("in one round: record %v, details %v, want the value and no mark", e.Present, e.Details)
+		}
+
+		undecided := *c.nodes[0].own("k") // so the next round has to write
+		undecided.Version.Time += 1 << 16
+		c.nodes[0].plant("k", undecided)
+		c.set(down, 3)
+		c.set(unsure, 2)
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() {
+			for range 3000 {
+				time.Sleep(time.Millisecond)
+				if bytes.Equal(c.nodes[1].own("k").Ledger.Requests, undecided.Ledger.Requests) {
+					continue // the refusal is not noted yet
+				}
+				c.set(open, 2)
+				if _, err := c.nodes[1].coord.Delete(context.Background(), &kvv1.DeleteRequest{Key: []byte("k")}); err != nil {
+					t.Error(err)
+				}
+				return
+			}
+		})
+		if e := refused(); e.Present.GetFound() || e.Details["repeated"] != "true" {
+			t.Errorf("%q has the record %v and the details %v, want no value and the mark", e.Message, e.Present, e.Details)
+		}
 	})
 }
 

@@ -153,7 +153,9 @@ func (c *Coordinator) refusal(d decision, name string) error {
 	now := c.presentRecord(d.Present)
 	refuse := func(reason, format string, args ...any) error {
 		e := kverror.Errorf(codes.FailedPrecondition, reason, format, args...)
-		e.Present = now
+		if e.Present = now; d.Repeated {
+			return e.With("repeated", true)
+		}
 		return e
 	}
 	switch d.Verdict {
@@ -162,7 +164,7 @@ func (c *Coordinator) refusal(d decision, name string) error {
 		if now.GetFound() {
 			has = "has version " + d.Present.Written().String()
 		}
-		if d.Repeated { // the answer to an earlier attempt was lost
+		if d.Repeated { // the answer to an earlier attempt or round was lost
 			return refuse(kverror.ReasonConditionFailed, "%s refused when it was first sent; now the key %s", name, has)
 		}
 		return refuse(kverror.ReasonConditionFailed, "%s refused: the key %s", name, has)

@@ -211,11 +211,10 @@ func (l *linear) doAs(at *kvv1.Attempt, rng *rand.Rand, nodes []string, key stri
 	if a.verdict == "failed" {
 		return linearAnswer{}
 	}
-	if a.verdict == "refused" && at.GetAgain() {
+	if a.verdict == refusedBefore {
 		seen := op
 		seen.Input, seen.Output = linearWrite{verb: "get"}, linearAnswer{verdict: "done", found: a.found, value: a.value}
 		l.mu.histories[key] = append(l.mu.histories[key], seen)
-		op.Output = linearAnswer{verdict: refusedBefore}
 	}
 	l.mu.histories[key] = append(l.mu.histories[key], op)
 	l.r.history.Note("%s %s [%d-%d]: %s %q when %s %q -> %s %v %q %d bytes %v", linearSpace, key, op.Call, l.events.Load(), w.verb, tail(w.name), w.when, tail(w.seen), a.verdict, a.found, tail(a.value), a.size, failure)
@@ -262,6 +261,9 @@ func (l *linear) ask(ctx context.Context, c kvv1.KVServiceClient, key string, w 
 	if e := kverror.AsError(err); e != nil && e.Reason == kverror.ReasonConditionFailed {
 		p := e.Present
 		a, err = linearAnswer{verdict: "refused", found: p.GetFound(), value: string(p.GetValue())}, nil
+		if e.Details["repeated"] != "" {
+			a.verdict = refusedBefore
+		}
 		version = &kvv1.Version{Timestamp: p.GetTimestamp(), Incarnation: p.GetIncarnation()}
 	}
 	if err == nil {

@@ -26,7 +26,7 @@ type linearWrite struct {
 
 // linearAnswer is the response to a request.
 type linearAnswer struct {
-	verdict string // done, refused or unknown
+	verdict string // done, refused, refusedBefore or unknown
 	// value is what the key has after a write, or had otherwise. found is false if it has no value.
 	found bool
 	value string
@@ -34,8 +34,8 @@ type linearAnswer struct {
 	size int
 }
 
-// refusedBefore is the verdict if an earlier attempt was refused and its response was lost. The response to the next
-// attempt has a later record, so it counts as the response to a get.
+// refusedBefore is the verdict if an earlier attempt, of the client or of a node, was refused and its response was lost. The
+// response to the next attempt says so. It has a later record, so it counts as the response to a get.
 const refusedBefore = "refused before"
 
 // linearState is the state of a key between two operations.
