@@ -22,6 +22,10 @@ func signUp(ctx context.Context, c *client.Client, name, account string) error {
 		{Key: []byte("user/" + account), Value: []byte(name), If: client.IfAbsent()},
 	})
 	if e, ok := errors.AsType[*client.Error](err); ok && errors.Is(err, client.ErrConflict) {
+		if e.Present == nil { // it was deleted after the refusal
+			fmt.Printf("%s was taken a moment ago: try again\n", e.Key)
+			return nil
+		}
 		fmt.Printf("%s is taken: it has %s\n", e.Key, e.Present.Value)
 		return nil
 	}
