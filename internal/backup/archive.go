@@ -33,6 +33,8 @@ type segmentHead struct {
 	Token []byte `json:"token"`
 	// Gap says why changes before the segment are missing, if they are.
 	Gap string `json:"gap,omitempty"`
+	// WholeBy is that of the last watermark: see Mark.
+	WholeBy hlc.Timestamp `json:"whole_by,omitempty"`
 }
 
 var segmentFile = regexp.MustCompile(`^changes/[0-9a-f]{2}/([0-9a-f]{16})-([0-9a-f]{8})-([0-9a-f]{16})-([0-9a-f]{16})$`)

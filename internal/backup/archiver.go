@@ -113,7 +113,7 @@ func (a *archiver) resume(ctx context.Context, segments []segment) (Mark, error)
 		}
 		a.stretch = Stretch{first.from, last.to, firstHead.Gap}
 		a.wrote(a.stretch)
-		return Mark{last.to, head.Token}, nil
+		return Mark{Time: last.to, Token: head.Token}, nil
 	}
 	return Mark{}, nil
 }
@@ -129,7 +129,7 @@ func (a *archiver) write(ctx context.Context, from Mark) error {
 			return nil
 		}
 		s := segment{a.name, a.feed.ID(), a.stretch.To, mark.Time}
-		if err := a.putSegment(ctx, s, segmentHead{mark.Token, a.gap}, changes[:complete]); err != nil {
+		if err := a.putSegment(ctx, s, segmentHead{mark.Token, a.gap, mark.WholeBy}, changes[:complete]); err != nil {
 			return err
 		}
 		changes, size, complete, due = nil, 0, 0, time.Now().Add(a.every)

@@ -95,18 +95,21 @@ func (r *Repository) PointAt(ctx context.Context, backups []*Manifest, name stri
 }
 
 // changesUpTo yields the changes between the backup and the moment. It also yields those that the first segment has from before the
-// backup: versions decide, and without them a late record could come back although a deletion followed it.
+// backup: versions decide, and without them a late record could come back although a deletion followed it. From the segments after
+// the moment it takes the late writes of transactions before it, as far as the archive has those segments.
 func (r *Repository) changesUpTo(ctx context.Context, p *Point, use func(change) error) error {
 	reached := p.Namespace.Moment.Time
 	var damage error
+	var open openTransactions
 	for _, s := range p.segments {
-		if reached >= p.until || s.from > reached {
+		beyond := reached >= p.until
+		if beyond && !open.any() || s.from > reached {
 			break
 		}
 		if s.id != p.Namespace.Moment.ID || s.to <= reached {
 			continue
 		}
-		_, changes, err := r.getSegment(ctx, s)
+		head, changes, err := r.getSegment(ctx, s)
 		if isDamage(err) {
 			damage = cmp.Or(damage, err) // another segment may have the same changes
 			continue
@@ -115,13 +118,17 @@ func (r *Repository) changesUpTo(ctx context.Context, p *Point, use func(change)
 			return err
 		}
 		for _, c := range changes {
-			if c.time > p.until {
+			if c.time > p.until || beyond && !open.awaits(c) {
 				continue
+			}
+			if !beyond && head.WholeBy > p.until {
+				open.note(c)
 			}
 			if err := use(c); err != nil {
 				return err
 			}
 		}
+		open.pass(Mark{Time: s.to, WholeBy: head.WholeBy})
 		reached, damage = s.to, nil
 	}
 	if reached < p.until {
