@@ -4,11 +4,9 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 )
 
@@ -270,13 +268,10 @@ func (c *Conn) release(condition func() bool) bool {
 // SetUserTimeout makes Linux end the connection if the peer acknowledges nothing of what was sent for some time. gRPC does that
 // itself only for a *net.TCPConn.
 func (c *Conn) SetUserTimeout(d time.Duration) {
-	const tcpUserTimeout = 18 // TCP_USER_TIMEOUT
-	if tcp, ok := c.Conn.(*net.TCPConn); ok && runtime.GOOS == "linux" {
+	if tcp, ok := c.Conn.(*net.TCPConn); ok {
 		if raw, err := tcp.SyscallConn(); err == nil {
 			// If this fails, pings notice a dead peer a little later.
-			_ = raw.Control(func(fd uintptr) {
-				_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpUserTimeout, int(d.Milliseconds()))
-			})
+			_ = raw.Control(func(fd uintptr) { _ = setUserTimeout(fd, d) })
 		}
 	}
 }

@@ -6,7 +6,6 @@ package port
 import (
 	"log/slog"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -80,14 +79,7 @@ type Counts struct {
 func (s *Set) Counts(k Kind) *Counts { return &s.counts[k] }
 
 // OpenFiles returns how many files the process may open.
-func OpenFiles() int {
-	const most = 4 << 20
-	var limit syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil || limit.Cur > most {
-		return most
-	}
-	return int(limit.Cur)
-}
+func OpenFiles() int { return int(min(openFileLimit(), 4<<20)) }
 
 // limits returns how many connections a port may have, and how many of them may be idle.
 func (s *Set) limits(k Kind) (all, idle int) {
