@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/console"
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
+	"github.com/kvasirdb/kvasir/internal/sys/directio"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/wan"
@@ -26,6 +27,7 @@ type config struct {
 }
 
 func main() {
+	directio.ServeProbe()
 	os.Exit(process.Program[config]{
 		Name:      "kvnode",
 		Short:     "A node of a Kvasir cluster: it stores records and serves clients",
@@ -55,7 +57,7 @@ func main() {
 		},
 		Run: func(ctx context.Context, c config, h process.Host) error {
 			c.Logger, c.Software, c.Fatal, c.Restart = h.Logger, h.Software, h.Fatal, h.Restart
-			c.Background, c.DiskWaits = h.Background, h.DiskWaits
+			c.Background, c.DiskWaits, c.ProbeDirectReads = h.Background, h.DiskWaits, directio.Probe
 			c.Config.Console = h.AdminPages(c.Settings.For(console.Process{
 				Name: c.Name, Listen: c.Listen, Address: c.Advertise, AdminListen: c.AdminListen, AdminAddress: c.AdminAdvertise, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
 			}))

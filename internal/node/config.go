@@ -80,6 +80,8 @@ type Config struct {
 	Background *background.Tasks `yaml:"-"`
 	// DiskWaits counts the nanoseconds that system calls on files take, for the same purpose. May be nil.
 	DiskWaits *atomic.Int64 `yaml:"-"`
+	// ProbeDirectReads is that of storage.Config.
+	ProbeDirectReads func() error `yaml:"-"`
 	// AuditLog gets who changes the cluster, logs in or is refused something. May be nil.
 	AuditLog *access.AuditLog `yaml:"-"`
 	// Console returns the web pages of the admin port, or nil. May be nil.

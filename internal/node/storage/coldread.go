@@ -42,11 +42,17 @@ func (e *engine) adaptColdReads(files int, bytes uint64, maxOpenFiles int) {
 	if wanted && c.reader == nil && !c.unsupported {
 		c.failed = func(err error) {
 			c.logged.Do(func() {
-				e.cfg.Logger.Info("direct reads are not possible, so gets that read the disk take more CPU: they need Linux 6.5, and ext4 or XFS", "err", err)
+				e.cfg.Logger.Info("direct reads are not possible, so gets that read the disk take more CPU: they need Linux 6.5, ext4 or XFS, and permission for cachestat and asynchronous I/O", "err", err)
 			})
 		}
 		var err error
-		if c.reader, err = directio.NewReader(); err != nil {
+		if e.cfg.ProbeDirectReads != nil {
+			err = e.cfg.ProbeDirectReads()
+		}
+		if err == nil {
+			c.reader, err = directio.NewReader()
+		}
+		if err != nil {
 			c.unsupported = true
 			c.failed(err)
 		}

@@ -48,6 +48,8 @@ type Config struct {
 	Dir string
 	// MemoryBytes is how much memory the process may use, with its page cache. 0: not known.
 	MemoryBytes uint64
+	// ProbeDirectReads returns an error if direct reads must not even be tried. It is called at most once. May be nil.
+	ProbeDirectReads func() error
 	// CacheBytes is the size of the block cache, without memtables. Default 64 MiB.
 	CacheBytes int64
 	// RecordCacheBytes is the size of the cache of records that are read often or were written

@@ -100,6 +100,12 @@ func NewReader() (*Reader, error) {
 	}
 	r.running.Go(r.submit)
 	r.running.Go(r.complete)
+	// A filter may refuse single calls. Without requests, these do nothing.
+	for name, call := range map[string]uintptr{"io_submit": unix.SYS_IO_SUBMIT, "io_getevents": unix.SYS_IO_GETEVENTS} {
+		if _, _, errno := unix.Syscall6(call, r.context, 0, 0, 0, 0, 0); errno != 0 && errno != unix.EINTR {
+			return nil, errors.Join(fmt.Errorf("%s: %w", name, errno), r.Close())
+		}
+	}
 	return r, nil
 }
 
