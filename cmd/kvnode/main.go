@@ -62,6 +62,7 @@ func main() {
 				Name: c.Name, Listen: c.Listen, Address: c.Advertise, AdminListen: c.AdminListen, AdminAddress: c.AdminAdvertise, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
 			}))
 			c.Seams.Dial = wan.Dialer(os.Getenv)
+			process.MakePrivate(c.DataDir, h.Logger)
 			c.AuditLog = access.OpenAuditLog(c.Audit, c.DataDir, c.Name, h.Logger)
 			defer c.AuditLog.Close()
 			return node.Run(ctx, c.Config)

@@ -71,6 +71,7 @@ func main() {
 				Orchestrator: true,
 			}))
 			c.Seams.Dial = wan.Dialer(os.Getenv)
+			process.MakePrivate(c.DataDir, h.Logger)
 			c.AuditLog = access.OpenAuditLog(c.Audit, c.DataDir, c.Name, h.Logger)
 			defer c.AuditLog.Close()
 			return orchestrator.Run(ctx, c.Config)
