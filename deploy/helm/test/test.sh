@@ -23,7 +23,7 @@ export KVASIR_KUBERNETES="$root/bin/kubernetes" KVASIR_IMAGE="kvasir:test-$$"
 KVASIR_RELEASED="$(mktemp -d)"
 export KVASIR_RELEASED
 trap 'rm -rf "$KVASIR_RELEASED"; docker rmi "$KVASIR_IMAGE" "$KVASIR_IMAGE-released" "$KVASIR_IMAGE-next" >/dev/null' EXIT
-git -C "$root" archive "$(cat released.txt)" | tar -x -C "$KVASIR_RELEASED"
+git -C "$root" archive "$(head -n 1 released.txt)" | tar -x -C "$KVASIR_RELEASED"
 "$KVASIR_RELEASED/deploy/docker/build.sh" "$KVASIR_IMAGE-released"
 "$root/deploy/docker/build.sh" "$KVASIR_IMAGE"
 docker tag "$KVASIR_IMAGE" "$KVASIR_IMAGE-next"

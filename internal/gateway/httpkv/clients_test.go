@@ -18,8 +18,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
-// releaseOfClients is the commit whose clients have to work with today's nodes.
-const releaseOfClients = "019388ee"
+// releasesOfClients are the commits whose clients have to work with today's nodes.
+var releasesOfClients = []string{"019388ee", "dae25091"}
 
 // TestClients makes the calls of client/cases.jsonl with the client of each language, while a proxy misbehaves, a node is paused and one is
 // killed. Then the released clients make the calls of their own table.
@@ -58,14 +58,16 @@ func TestClients(t *testing.T) {
 		b.run(t, drivers, cases)
 	}
 	t.Run("today", func(t *testing.T) { run(t, "../../../client", "", languages) })
-	t.Run("released", func(t *testing.T) {
-		dir := t.TempDir()
-		extract := exec.Command("sh", "-c", `git -C ../../.. archive "$0" client | tar -x -C "$1"`, releaseOfClients, dir)
-		if out, err := extract.CombinedOutput(); err != nil {
-			t.Fatalf("the history of the clone has to be complete (git fetch --unshallow): %v: %s", err, out)
-		}
-		run(t, filepath.Join(dir, "client"), "-released", languages[:3])
-	})
+	for _, release := range releasesOfClients {
+		t.Run(release, func(t *testing.T) {
+			dir := t.TempDir()
+			extract := exec.Command("sh", "-c", `git -C ../../.. archive "$0" client | tar -x -C "$1"`, release, dir)
+			if out, err := extract.CombinedOutput(); err != nil {
+				t.Fatalf("the history of the clone has to be complete (git fetch --unshallow): %v: %s", err, out)
+			}
+			run(t, filepath.Join(dir, "client"), "-"+release, languages[:3])
+		})
+	}
 	// What only one language has is tested in that language.
 	for _, l := range languages[:2] {
 		t.Run("only "+l.name, func(t *testing.T) {

@@ -27,9 +27,9 @@ var documents = map[string][]string{
 // Today's programs open what a release stored: the same records in every namespace, also for
 // reports, and the same settings.
 func TestData(t *testing.T) {
-	for _, release := range releases(t, "data.tar.gz") {
+	for _, release := range releases(t, "data.tar.*") {
 		t.Run(filepath.Base(release), func(t *testing.T) {
-			c := newCluster(t, buildToday(t), unpack(t, release, "data.tar.gz"))
+			c := newCluster(t, buildToday(t), unpack(t, release, "data.tar.*"))
 			c.start()
 			for name, args := range documents {
 				if !has(t, release, name) {
@@ -167,10 +167,15 @@ func lost(path string, before, after any) (out []string) {
 	return nil
 }
 
+// deliveryTime matches the minutes and below of the time at which a stream delivered a pending entry. An export computes that time from
+// the entry's age, so it varies with the delay of the request.
+var deliveryTime = regexp.MustCompile(`(\["pending",(?:"[^"]*",){3}"\d{7})\d{6}`)
+
 // rowsLost returns how the rows of an export differ from those that the release gave. Rows may
 // have more fields.
 func rowsLost(t *testing.T, before, after string) (out []string) {
 	t.Helper()
+	before, after = deliveryTime.ReplaceAllString(before, "$1"), deliveryTime.ReplaceAllString(after, "$1")
 	b, a := strings.Split(before, "\n"), strings.Split(after, "\n")
 	if len(a) != len(b) {
 		return []string{"other rows (-stored +read):\n" + cmp.Diff(b, a)}
@@ -204,11 +209,15 @@ func has(t *testing.T, release, name string) bool {
 	return err == nil
 }
 
-// unpack returns a directory with the contents of an archive.
+// unpack returns a directory with the contents of an archive, whose name may be a pattern.
 func unpack(t *testing.T, release, name string) string {
 	t.Helper()
 	dir := t.TempDir()
-	if out, err := exec.Command("tar", "-xzf", filepath.Join(release, name), "-C", dir).CombinedOutput(); err != nil {
+	found, err := filepath.Glob(filepath.Join(release, name))
+	if err != nil || len(found) != 1 {
+		t.Fatalf("%s has %d files %s: %v", release, len(found), name, err)
+	}
+	if out, err := exec.Command("tar", "-xf", found[0], "-C", dir).CombinedOutput(); err != nil {
 		t.Fatalf("unpack %s: %v: %s", name, err, out)
 	}
 	return dir

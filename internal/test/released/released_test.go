@@ -6,12 +6,13 @@
 //     words that programs rely on: reasons of errors and environment variables. Today's
 //     lists may have more lines, and must have all of these. routes.txt and metrics.txt do the same for HTTP and metrics.
 //   - kvnode.yaml and kvorch.yaml have every setting of a process with its default.
-//   - data.tar.gz is a cluster as `kvctl dev` left it. NAMESPACE.jsonl is what export gives of
+//   - data.tar.gz or .xz is a cluster as `kvctl dev` left it. NAMESPACE.jsonl is what export gives of
 //     each namespace, config.json, namespaces.json and users.json what kvctl says of the settings.
 //   - backup.tar.gz is a backup of namespace accounts, backup.txt what it has.
 //
 // A directory whose name continues after the commit has a second cluster of that release. That of 019388e has feeds, transactions,
-// keys with braces, and in watch-position the resume token of a watch.
+// keys with braces, and in watch-position the resume token of a watch. That of dae2509 has each partition rule, and collections of
+// all types with many pages.
 //
 // To add a release, check out its commit and run
 //

@@ -40,9 +40,7 @@ var lists = map[string]func(*testing.T) []string{
 
 // changed has the lines of releases that are no longer true on purpose, and why nobody is
 // harmed.
-var changed = map[string]string{
-	"func WithinNode(github.com/kvasirdb/kvasir/internal/rpc.OwnNode) Option": "the type has moved within internal, where no program can name it",
-}
+var changed = map[string]string{}
 
 // Nothing that a release offered is gone or different.
 func TestLists(t *testing.T) {

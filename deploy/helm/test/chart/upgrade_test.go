@@ -16,9 +16,9 @@ import (
 	corevalidation "k8s.io/kubernetes/pkg/apis/core/validation"
 )
 
-// releasedHelm returns a directory with deploy/helm of the commit in ../released.txt.
-func releasedHelm(t *testing.T) string {
-	dir, commit := t.TempDir(), strings.TrimSpace(read("../released.txt"))
+// releasedHelm returns a directory with deploy/helm of a commit.
+func releasedHelm(t *testing.T, commit string) string {
+	dir := t.TempDir()
 	archive := exec.Command("sh", "-ec", `git -C ../../../.. archive --output="$2/archive.tar" "$1:deploy/helm"; tar -xf "$2/archive.tar" -C "$2"`, "sh", commit, dir)
 	if out, err := archive.CombinedOutput(); err != nil {
 		t.Fatalf("this clone lacks commit %s; fetch the whole history with git fetch --unshallow: %v: %s", commit, err, out)
@@ -60,7 +60,12 @@ func validateUpdate(t *testing.T, before, after string) (problems field.ErrorLis
 // What was installed from the released chart takes today's. With today's defaults that is helm upgrade, and also helm template, since
 // the chart sees no cluster. With the released ones it is helm upgrade --reuse-values.
 func TestUpgradeFromRelease(t *testing.T) {
-	dir := releasedHelm(t)
+	for commit := range strings.FieldsSeq(read("../released.txt")) {
+		t.Run(commit, func(t *testing.T) { upgradeFrom(t, releasedHelm(t, commit)) })
+	}
+}
+
+func upgradeFrom(t *testing.T, dir string) {
 	released := dir + "/kvasir"
 	for _, name := range []string{"trial", "secure", "everything"} {
 		given := func() values { return parse(read(dir + "/test/chart/testdata/" + name + ".yaml")) }
