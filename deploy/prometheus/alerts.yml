@@ -476,7 +476,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A {{ $labels.by }} of user {{ $labels.user }} expires in {{ $value | humanizeDuration }}, or has expired if that is below 0."
-          description: "After that, programs that have it cannot connect. `kvctl tls issue client NAME` makes another certificate, and `kvctl user token add NAME` another token. Give it to all of them: the alert ends when nobody is connected with the old one."
+          description: "After that, programs that have it cannot connect. `kvctl tls issue client NAME` makes another certificate, and `kvctl user token add NAME` another token. Give it to all of them: the alert ends when the old one is revoked, and at most 25 hours after its last use."
       - alert: KvasirAuditLinesLost
         expr: increase(kvasir_audit_lost_lines_total[1h]) > 0
         labels: {severity: warning}

@@ -116,7 +116,7 @@ func (n *Node) status() *adminv1.NodeStatus {
 		s.LargePartitions = append(s.LargePartitions, &adminv1.PartitionSize{NamespaceId: namespace, Bytes: bytes})
 	}
 	for _, e := range n.guard.Expiring() {
-		s.Expiring = append(s.Expiring, &adminv1.ExpiringLogin{User: e.User, By: e.By, ExpiresMs: uint64(e.At.UnixMilli())})
+		s.Expiring = append(s.Expiring, &adminv1.ExpiringLogin{User: e.User, By: e.By, ExpiresMs: uint64(e.Expires.UnixMilli())})
 	}
 	for _, q := range n.store.Quarantines.List() {
 		if q.OfLogs() {

@@ -1,17 +1,14 @@
 package view
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/access"
 )
 
 // The results of health.
@@ -41,6 +38,8 @@ type HealthDoc struct {
 	PlainText []string `json:"plain_text"`
 	// ExpiringLogins are the certificates and tokens of users that expire soon. They do not change the status.
 	ExpiringLogins []expiringDoc `json:"expiring_logins"`
+	// ExpiringProcesses are the same for nodes and orchestrators.
+	ExpiringProcesses []expiringProcessDoc `json:"expiring_processes,omitempty"`
 	// LargePartitions are those that near their limit, or have reached it. They do not change the status.
 	LargePartitions []largePartitionDoc `json:"large_partitions,omitempty"`
 	// RegionsCutOff are those in which all nodes are down. MisplacedSlots are not in their regions yet.
@@ -63,7 +62,7 @@ func (v *Cluster) Assess() HealthDoc {
 	d := HealthDoc{
 		Status: HealthOK, ControlPlaneAvailable: v.Controlled, ControlProblems: v.ControlProblems(),
 		NodesDown: []display.Object{}, ClocksOff: []display.Object{}, Limitations: []display.Object{}, Disconnected: []display.Object{},
-		Spares: v.spares(), PlainText: v.plainText(), ExpiringLogins: v.expiring(), BackupProblems: []string{},
+		Spares: v.spares(), PlainText: v.plainText(), ExpiringLogins: v.expiring(), ExpiringProcesses: v.expiringProcesses(), BackupProblems: []string{},
 		LargePartitions: v.largePartitions(), Links: v.links(), joins: v.Topology.Settings.JoinsAuto(),
 	}
 	d.RegionsCutOff, d.MisplacedSlots = v.regionsCutOff(), v.Topology.Misplaced(v.Topology.Settings.Layout())
@@ -234,47 +233,7 @@ func (d *HealthDoc) Advice() []string {
 		out = append(out, fmt.Sprintf("other machines can connect without TLS to %s: "+
 			"set tls.cert, tls.key and tls.ca there, or let only trusted machines reach them", strings.Join(d.PlainText, ", ")))
 	}
+	out = append(out, display.Convert(d.ExpiringProcesses, expiringProcessDoc.String)...)
 	return slices.Concat(out, display.Convert(d.ExpiringLogins, expiringDoc.String), display.Convert(d.LargePartitions, largePartitionDoc.String),
 		d.BackupProblems, d.ControlProblems)
-}
-
-// expiringDoc is a certificate or token that expires soon, and with which a user is connected.
-type expiringDoc struct {
-	User string `json:"user"`
-	// By is certificate or token.
-	By        string `json:"by"`
-	ExpiresAt string `json:"expires_at"`
-	expires   uint64
-}
-
-// expiring returns what the nodes report, with one entry for the certificates and one for the tokens of a user.
-func (v *Cluster) expiring() []expiringDoc {
-	out := []expiringDoc{}
-	for _, n := range v.All() {
-		for _, e := range n.Status.GetExpiring() {
-			doc := expiringDoc{e.GetUser(), e.GetBy(), display.TimeDoc(e.GetExpiresMs()), e.GetExpiresMs()}
-			same := slices.IndexFunc(out, func(o expiringDoc) bool { return o.User == doc.User && o.By == doc.By })
-			switch {
-			case same < 0:
-				out = append(out, doc)
-			case doc.expires < out[same].expires:
-				out[same] = doc
-			}
-		}
-	}
-	slices.SortStableFunc(out, func(a, b expiringDoc) int { return cmp.Compare(a.expires, b.expires) })
-	return out
-}
-
-func (e expiringDoc) String() string {
-	how := "kvctl tls issue client"
-	if e.By == access.ByToken {
-		how = "kvctl user token add"
-	}
-	verb := "expires"
-	if e.expires <= uint64(time.Now().UnixMilli()) {
-		verb = "expired"
-	}
-	return fmt.Sprintf("a %s of user %s %s at %s: after that, programs cannot connect with it. Make another one with %s %s",
-		e.By, e.User, verb, display.LocalTime(e.expires), how, display.Quoted([]byte(e.User)))
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 )
 
 // kvctl dev --secure makes a cluster in which the user admin may do everything, and others what they were granted. It
@@ -56,6 +57,17 @@ func TestE2ESecureCluster(t *testing.T) {
 	want(0, "hello", "--token", "@"+file, "get", "greeting")
 	want(6, "may not write", "--token", "@"+file, "put", "greeting", "bye")
 	want(6, "may not operate", "--token", "@"+file, "user", "ls")
+
+	// A job that has connected once, and a node, have certificates that expire soon.
+	tls := filepath.Join(dir, "tls")
+	want(0, "", "tls", "issue", "client", "alice", "--dir", tls, "--valid", "5d")
+	want(0, "hello", "--tls-cert", tls+"/client/alice/kvasir.pem", "--tls-key", tls+"/client/alice/kvasir.key", "--tls-ca", tls+"/ca.pem", "get", "greeting")
+	want(0, "a certificate of user alice expires at", "health")
+	want(0, "", "tls", "issue", "node", "node1", "--dir", tls, "--valid", "5d")
+	await.Until(t, "health names the certificate of node1", func() bool {
+		out, _ := kvctl("health")
+		return strings.Contains(out, "the certificate of node1 expires at")
+	})
 
 	want(0, "", "config", "set", "auto_scaling_group.min_capacity=4")
 	for end := time.Now().Add(time.Minute); ; time.Sleep(250 * time.Millisecond) {

@@ -38,5 +38,8 @@ func (g *Guard) Identify(ctx context.Context, peer secure.Peer, login secure.Log
 	return g.identify(ctx, func() secure.Peer { return peer }, login)
 }
 
-// Visit is visit.
-func (g *Guard) Visit(ctx context.Context, c *Caller) { g.cacheCaller(ctx, c) }
+// Visit is what Enter does with a caller who gets in.
+func (g *Guard) Visit(ctx context.Context, c *Caller) {
+	g.rememberLogin(c, g.cfg.Topology())
+	g.cacheCaller(ctx, c)
+}

@@ -53,6 +53,7 @@ type Guard struct {
 		streams  map[*openStream]struct{}
 		// visitors are the callers that Enter has let in, by the contexts of their connections.
 		visitors map[context.Context]*Caller
+		recent   map[loginSource]recentLogin
 	}
 }
 
@@ -63,6 +64,7 @@ func New(cfg Config) *Guard {
 	}, []string{"reason"})}
 	g.warnMode.init(cfg.Logger)
 	g.mu.streams, g.mu.visitors = map[*openStream]struct{}{}, map[context.Context]*Caller{}
+	g.mu.recent = map[loginSource]recentLogin{}
 	cfg.Metrics.MustRegister(g.refused, g.warnMode.counted, newExpiryMetric(g))
 	g.Follow(cfg.Topology())
 	return g
@@ -218,7 +220,7 @@ func (g *Guard) Unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 	n, passesOn := needs[info.FullMethod], isForwarded(info.FullMethod)
 	n.right |= furtherRights(request)
 	if idle := g.idle.Load(); idle != nil && idle == t && !passesOn && !n.changes {
-		if p := rpc.PeerOf(ctx); p.HasCertificate() || !p.Encrypted {
+		if p := rpc.PeerOf(ctx); !p.Encrypted || p.HasCertificate() && (p.Process || !p.ExpiresSoon(time.Now())) {
 			return next(ctx, request)
 		}
 	}
@@ -266,6 +268,7 @@ func isDryRun(request any) bool {
 
 // noteLogin notes the first call of a user on a connection.
 func (g *Guard) noteLogin(ctx context.Context, c *Caller, t *topology.Topology) {
+	g.rememberLogin(c, t)
 	if who := c.Who(); who.User != "" && !who.Process && !c.forwarded && !g.isOff(t) && rpc.FirstOn(ctx, who.User) {
 		g.note(Event{Kind: Login, Who: who})
 	}

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -665,9 +666,10 @@ func TestHomeStays(t *testing.T) {
 	}
 }
 
-// What a connected user can soon no longer connect with is reported while the connection is open: 14 days before its end, or in the
-// last third of a shorter lifetime.
-func TestExpiringLogins(t *testing.T) {
+// What a user can soon no longer connect with is reported while the connection is open, and for a day after the login.
+func TestExpiringLogins(t *testing.T) { synctest.Test(t, testExpiringLogins) }
+
+func testExpiringLogins(t *testing.T) {
 	const day = 24 * time.Hour
 	c := newCluster(t, on)
 	now := time.Now()
@@ -692,6 +694,8 @@ func TestExpiringLogins(t *testing.T) {
 		{certificate("reader", -300*day, 2*day), secure.Login{}},
 		{certificate("manager", -300*day, 20*day), secure.Login{}},
 		{certificate("operator", -time.Hour, 23*time.Hour), secure.Login{}},
+		{certificate("weekly", -day, 6*day), secure.Login{}},
+		{certificate("proxy", -300*day, 4*day), secure.Login{Token: "unlimited"}},
 		{secure.Peer{Encrypted: true}, secure.Login{Token: "soon"}},
 		{secure.Peer{Encrypted: true}, secure.Login{Token: "late"}},
 		{secure.Peer{Encrypted: true}, secure.Login{Token: "unlimited"}},
@@ -700,26 +704,32 @@ func TestExpiringLogins(t *testing.T) {
 		defer end()
 		c.guard.Visit(visit, c.identify(tc.peer, tc.login))
 	}
-	var got []string
-	for _, e := range c.guard.Expiring() {
-		got = append(got, fmt.Sprintf("%s %s %.0f", e.User, e.By, e.At.Sub(now).Hours()/24))
+	expect := func(when string, want ...string) {
+		t.Helper()
+		synctest.Wait()
+		var got []string
+		for _, e := range c.guard.Expiring() {
+			got = append(got, fmt.Sprintf("%s %s %.0f", e.User, e.By, e.Expires.Sub(now).Hours()/24))
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s, what expires is %q, want %q", when, got, want)
+		}
 	}
-	if want := []string{"reader certificate 2", "writer token 5"}; !slices.Equal(got, want) {
-		t.Errorf("what expires is %q, want %q", got, want)
-	}
+	expect("while all are connected", "reader certificate 2", "proxy certificate 4", "writer token 5", "weekly certificate 6")
 	families, err := c.reg.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !slices.ContainsFunc(families, func(f *dto.MetricFamily) bool {
-		return f.GetName() == "kvasir_access_expiry_timestamp_seconds" && len(f.GetMetric()) == len(got)
+		return f.GetName() == "kvasir_access_expiry_timestamp_seconds" && len(f.GetMetric()) == 3 // the renewal of weekly is not overdue
 	}) {
 		t.Errorf("the metrics are %v", families)
 	}
 	leave()
-	for end := time.Now().Add(10 * time.Second); len(c.guard.Expiring()) > 0; time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("after the end of the connections: %v", c.guard.Expiring())
-		}
-	}
+	time.Sleep(day)
+	expect("a day after the connections", "reader certificate 2", "proxy certificate 4", "weekly certificate 6") // writer came back with a later token
+	c.guard.Visit(t.Context(), c.identify(certificate("reader", 0, 365*day), secure.Login{}))
+	expect("after a renewal", "proxy certificate 4", "weekly certificate 6")
+	time.Sleep(2 * time.Hour)
+	expect("after 26 hours")
 }

@@ -29,15 +29,15 @@ func (c *Caller) changesOwnLogin(t *topology.Topology, request any) (bool, error
 	if c.forwarded || c.Who().By != ByToken { // the process that forwarded it has checked it
 		return true, nil
 	}
-	own, _ := c.expiry(t)
-	if own.At.IsZero() {
+	own := c.tokenValidity(t)
+	if own.Expires.IsZero() {
 		return true, nil
 	}
 	for _, e := range r.GetEdits() {
 		token := e.GetAddToken()
-		if e.GetPasswordHash() != "" || token != nil && (token.GetExpiresMs() == 0 || token.GetExpiresMs() > uint64(own.At.UnixMilli())) {
+		if e.GetPasswordHash() != "" || token != nil && (token.GetExpiresMs() == 0 || token.GetExpiresMs() > uint64(own.Expires.UnixMilli())) {
 			return false, kverror.Errorf(codes.PermissionDenied, kverror.ReasonNotAllowed,
-				"your token expires at %s, so you can only add tokens that expire before: use another token, a certificate or a password, or ask an operator", own.At.UTC().Format("2006-01-02 15:04 MST"))
+				"your token expires at %s, so you can only add tokens that expire before: use another token, a certificate or a password, or ask an operator", own.Expires.UTC().Format("2006-01-02 15:04 MST"))
 		}
 	}
 	return true, nil

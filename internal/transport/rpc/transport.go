@@ -140,7 +140,11 @@ func (t Transport) NotAProcess() string {
 // AccessStatus returns what this process knows about checking who may do what.
 func (t Transport) AccessStatus() *adminv1.AccessStatus {
 	s := cmp.Or(t.Security, &secure.TLS{})
-	return &adminv1.AccessStatus{NotAProcess: t.NotAProcess(), PlainText: s.Exposed(), Cluster: s.Cluster()}
+	status := &adminv1.AccessStatus{NotAProcess: t.NotAProcess(), PlainText: s.Exposed(), Cluster: s.Cluster()}
+	if at, ofAuthority, soon := s.Expiring(time.Now()); soon {
+		status.ExpiresMs, status.AuthorityExpires = uint64(at.UnixMilli()), ofAuthority
+	}
+	return status
 }
 
 // MeantFor returns a context for calls to a cluster. Processes of other clusters refuse such calls. With ""

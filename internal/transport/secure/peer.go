@@ -9,7 +9,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc/credentials"
 )
@@ -30,8 +29,8 @@ type Peer struct {
 	Encrypted bool
 	// Certificate is the SHA-256 of the certificate, or zero.
 	Certificate [sha256.Size]byte
-	// Since and Expires are when the certificate begins and ends to be valid.
-	Since, Expires time.Time
+	// Validity is that of the certificate, or of an intermediate authority that expires before it.
+	Validity
 }
 
 // HasCertificate reports whether the peer has shown a certificate.
@@ -49,7 +48,8 @@ func (s *TLS) Peer(address net.Addr, info credentials.AuthInfo) Peer {
 	p.Encrypted = ok
 	if ok && len(secure.State.PeerCertificates) > 0 {
 		certificate := secure.State.PeerCertificates[0]
-		p.Since, p.Expires = certificate.NotBefore, certificate.NotAfter
+		first := slices.MinFunc(secure.State.PeerCertificates, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
+		p.Validity = Validity{first.NotBefore, first.NotAfter}
 		name, kind := s.nameOf(secure.State)
 		p.Name, p.Process, p.User, p.Certificate = name, kind == ofProcess, kind == ofUser, sha256.Sum256(certificate.Raw)
 	}

@@ -4645,7 +4645,8 @@ type NodeStatus struct {
 	// What the process supports, beyond the fields above. Each level includes those below it.
 	// package topology says what they are.
 	Level uint32 `protobuf:"varint,55,opt,name=level,proto3" json:"level,omitempty"`
-	// The certificates and tokens that expire soon and with which users are connected to this node.
+	// The certificates and tokens that expire soon and with which users are connected to this node, or were
+	// within the last day.
 	Expiring []*ExpiringLogin `protobuf:"bytes,56,rep,name=expiring,proto3" json:"expiring,omitempty"`
 	// For each namespace, its largest partition if that has half of max_partition_bytes or more. The
 	// key is left out.
@@ -5044,9 +5045,13 @@ type AccessStatus struct {
 	PlainText bool `protobuf:"varint,2,opt,name=plain_text,json=plainText,proto3" json:"plain_text,omitempty"`
 	// The cluster that the URI of the process's certificate names. All processes must name the same one.
 	// Empty: none, or an authority of their own tells processes from users.
-	Cluster       string `protobuf:"bytes,3,opt,name=cluster,proto3" json:"cluster,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Cluster string `protobuf:"bytes,3,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	// When the certificate of the process or its authority expires, if that is soon. Otherwise 0.
+	ExpiresMs uint64 `protobuf:"varint,4,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	// It is the authority that expires then.
+	AuthorityExpires bool `protobuf:"varint,5,opt,name=authority_expires,json=authorityExpires,proto3" json:"authority_expires,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *AccessStatus) Reset() {
@@ -5098,6 +5103,20 @@ func (x *AccessStatus) GetCluster() string {
 		return x.Cluster
 	}
 	return ""
+}
+
+func (x *AccessStatus) GetExpiresMs() uint64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *AccessStatus) GetAuthorityExpires() bool {
+	if x != nil {
+		return x.AuthorityExpires
+	}
+	return false
 }
 
 // Limitation is something that a node does not do at present although it serves.
@@ -7830,12 +7849,15 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x12\x1d\n" +
 	"\n" +
-	"expires_ms\x18\x03 \x01(\x04R\texpiresMs\"k\n" +
+	"expires_ms\x18\x03 \x01(\x04R\texpiresMs\"\xb7\x01\n" +
 	"\fAccessStatus\x12\"\n" +
 	"\rnot_a_process\x18\x01 \x01(\tR\vnotAProcess\x12\x1d\n" +
 	"\n" +
 	"plain_text\x18\x02 \x01(\bR\tplainText\x12\x18\n" +
-	"\acluster\x18\x03 \x01(\tR\acluster\"\xe8\x01\n" +
+	"\acluster\x18\x03 \x01(\tR\acluster\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x18\x04 \x01(\x04R\texpiresMs\x12+\n" +
+	"\x11authority_expires\x18\x05 \x01(\bR\x10authorityExpires\"\xe8\x01\n" +
 	"\n" +
 	"Limitation\x124\n" +
 	"\x04kind\x18\x01 \x01(\x0e2 .kvasir.admin.v1.Limitation.KindR\x04kind\x12\x16\n" +
