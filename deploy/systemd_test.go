@@ -43,7 +43,7 @@ func TestProduction(t *testing.T) {
 	run := func(program string, args ...string) {
 		t.Helper()
 		cmd := exec.Command(program, args...)
-		cmd.Dir = dir
+		cmd.Dir, cmd.Env = dir, programs.Environ(t)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("%s: %v\n%s", cmd, err, out)
 		}

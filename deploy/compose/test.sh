@@ -9,6 +9,10 @@ if ! docker info >/dev/null 2>&1; then
 	exit 0
 fi
 export COMPOSE_PROJECT_NAME="kvasir-test-$$" KVASIR_IMAGE="kvasir:test-$$"
+# kvctl gets neither the user's contexts nor their variables. The go command keeps its settings, which lie beside them.
+for variable in $(env | sed -n 's/^\(KVCTL_[A-Z_]*\)=.*/\1/p'); do unset "$variable"; done
+GOENV="$(go env GOENV)"
+export GOENV XDG_CONFIG_HOME="$PWD/bin/no-contexts"
 # Other ports than usual, so that the test does not disturb a running cluster.
 for i in 1 2 3 4 5 6; do export "KVASIR_PORT_$i=$((7700 + 10 * (i - 1)))" "KVASIR_REDIS_$i=$((7704 + 10 * (i - 1)))" "KVASIR_HTTP_$i=$((7705 + 10 * (i - 1)))"; done
 all=127.0.0.1:7700,127.0.0.1:7710,127.0.0.1:7720,127.0.0.1:7730,127.0.0.1:7740

@@ -3,7 +3,6 @@ package console_test
 import (
 	"bufio"
 	"context"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -32,7 +31,7 @@ func start(t *testing.T, flags ...string) (*rig, string) {
 	}
 	home := t.TempDir()
 	r := &rig{t: t, bin: bin, dir: filepath.Join(home, "cluster")}
-	r.env = append(os.Environ(), "HOME="+home, "XDG_CONFIG_HOME="+home, "XDG_CACHE_HOME="+home, "KVCTL_ENDPOINTS=")
+	r.env = programs.Environ(t)
 	t.Cleanup(func() {
 		if c, err := devcluster.Open(r.dir, devcluster.Options{BinDir: bin}); err == nil {
 			hurry, cancel := context.WithCancel(context.Background())

@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/dev"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 )
 
 // container runs what a container does, until stop is called, which returns what it said and its error.
@@ -67,7 +68,7 @@ func TestDevContainerIsKvnode(t *testing.T) {
 	b := newDevBench(t)
 	var said bytes.Buffer
 	cmd := exec.Command(filepath.Join(b.bin, "kvctl"), "dev", "container")
-	cmd.Env = append(os.Environ(), "KVNODE_DATA_DIR=/data", "KVNODE_NAME=node1")
+	cmd.Env = append(programs.Environ(t), "KVNODE_DATA_DIR=/data", "KVNODE_NAME=node1")
 	cmd.Stderr = &said
 	if err := cmd.Run(); err == nil || !strings.Contains(said.String(), "arguments []: want --config FILE") {
 		t.Errorf("%v, and no word of the pretended kvnode in %q", err, &said)

@@ -24,6 +24,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/harness/fakedaemon"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
@@ -382,7 +383,7 @@ func (b *devBench) foreground(env []string, args ...string) (cmd *exec.Cmd, said
 	b.t.Helper()
 	said = &devTalk{}
 	cmd = exec.Command(filepath.Join(b.bin, "kvctl"), append([]string{"dev"}, args...)...)
-	cmd.Env = append(slices.Concat(os.Environ(), env), "TEST_CONFIG_DIR="+b.config, "XDG_CACHE_HOME="+b.cache)
+	cmd.Env = append(slices.Concat(programs.Environ(b.t), env), "TEST_CONFIG_DIR="+b.config, "XDG_CACHE_HOME="+b.cache)
 	cmd.Stdout, cmd.Stderr = said, said
 	if err := cmd.Start(); err != nil {
 		b.t.Fatal(err)

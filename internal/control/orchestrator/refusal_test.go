@@ -7,6 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 )
 
@@ -26,8 +27,7 @@ func TestNewLeaderIsNotReadyYet(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer o.raft.Close()
-	for !<-o.raft.LeaderChanges() {
-	}
+	await.Until(t, "it leads", func() bool { return o.raft.IsLeader() })
 	if err := o.refusal(); err == nil || !strings.Contains(err.Error(), "has just been elected") {
 		t.Errorf("before it has applied earlier changes: %v", err)
 	}

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 )
 
 // provisioner is what the orchestrators ask for.
@@ -229,7 +231,7 @@ func documented(t *testing.T, home, kvnode string) *Exec {
 	t.Setenv("HOOK_HOME", home)
 	e := hook(t, script)
 	e.command = e.command[:2]
-	e.timeout = time.Hour // it starts many processes, and the machine may be busy
+	e.timeout = 5 * time.Minute // it starts many processes, and the machine may be busy
 	return e
 }
 
@@ -280,7 +282,7 @@ func TestDocumentedHook(t *testing.T) {
 	if n := processesWith(t, "KVNODE_DATA_DIR="+home+"/node6"); n != 1 {
 		t.Errorf("node6 has %d processes", n)
 	}
-	env := await(t, filepath.Join(home, "node7", "env"))
+	env := awaitFile(t, filepath.Join(home, "node7", "env"))
 	for _, want := range []string{"KVNODE_NAME=node7", "KVNODE_ZONE=z2", "KVNODE_ORCHESTRATORS=orch1:7390,orch2:7390"} {
 		if !slices.Contains(strings.Split(env, "\n"), want) {
 			t.Errorf("no %s in\n%s", want, env)
@@ -313,36 +315,36 @@ func processesWith(t *testing.T, variable string) int {
 	return n
 }
 
-// await returns the contents of a file once it exists.
-func await(t *testing.T, path string) string {
+// awaitFile returns the contents of a file once it exists.
+func awaitFile(t *testing.T, path string) string {
 	t.Helper()
-	for {
-		b, err := os.ReadFile(path)
-		if err == nil {
-			return string(b)
-		}
-		if !errors.Is(err, os.ErrNotExist) {
+	var b []byte
+	await.Until(t, path+" exists", func() bool {
+		var err error
+		if b, err = os.ReadFile(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 			t.Fatal(err)
 		}
-		time.Sleep(10 * time.Millisecond)
-	}
+		return err == nil
+	})
+	return string(b)
 }
 
 // A node that does not start holds up nobody, and shows as what it is.
 func TestDocumentedHookSeesAFailedStart(t *testing.T) {
-	e := documented(t, t.TempDir(), "#!/nowhere\n")
+	// The file has to be executable: after a missing interpreter, the search of the PATH would continue to an installed kvnode.
+	e := documented(t, t.TempDir(), "#!/bin/sh\nexit 1\n")
 	for range 2 {
 		// Whether the hook has noticed is a matter of luck.
 		if err := e.Launch(t.Context(), node6); err != nil && !strings.Contains(err.Error(), "node6.log") {
 			t.Fatal(err)
 		}
-		for running := true; running; {
+		await.Until(t, "the node has ended", func() bool {
 			all, err := e.List(t.Context())
 			if err != nil || len(all) != 1 || all[0].Name != "node6" {
 				t.Fatalf("%v %v", all, err)
 			}
-			running = all[0].Running
-		}
+			return !all[0].Running
+		})
 	}
 	if err := e.End(t.Context(), node6); err != nil {
 		t.Error(err)

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
@@ -282,7 +283,10 @@ func TestLeaderChanges(t *testing.T) {
 		}
 		// Nobody reads while leadership moves about: the latest value is there.
 		c.net.setCut(c.address(old), false)
-		for c.leader() != old {
+		for elections := 0; c.leader() != old; elections++ {
+			if elections == 1000 {
+				t.Fatal("the first leader is never elected again")
+			}
 			next := c.leader()
 			c.net.setCut(c.address(next), true)
 			time.Sleep(3 * time.Second)
@@ -442,9 +446,7 @@ func TestCloseAnswersCommittedCalls(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for !r.IsLeader() {
-			time.Sleep(10 * time.Millisecond)
-		}
+		await.Until(t, "it leads", func() bool { return r.IsLeader() })
 		var calls sync.WaitGroup
 		for i := range 20 {
 			calls.Go(func() {

@@ -385,8 +385,11 @@ func TestCountersAndLocks(t *testing.T) {
 			r, me := dial(t, c.gateways[w%2]), fmt.Sprint("worker", w)
 			r.want("+OK\r\n", "select", "1")
 			for range rounds {
-				for r.do("set", "lock", me, "nx", "px", "60000") != "+OK\r\n" {
-					time.Sleep(time.Millisecond)
+				for end := time.Now().Add(5 * time.Minute); r.do("set", "lock", me, "nx", "px", "60000") != "+OK\r\n"; time.Sleep(time.Millisecond) {
+					if time.Now().After(end) {
+						t.Errorf("%s never gets the lock", me)
+						return
+					}
 				}
 				if !holder.TryLock() {
 					t.Error("two workers hold the lock")

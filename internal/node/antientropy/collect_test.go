@@ -403,9 +403,7 @@ func TestLateRepairsVoidARound(t *testing.T) {
 func TestCertificatesNameTheirEndpoints(t *testing.T) {
 	runCollecting(t, func(t *testing.T, c *collecting) {
 		c.write("k", nil, 0, 1, 2, 3)
-		for c.nodes[0].store.GC.State(storage.Place{Namespace: 1}).Certificate == 0 {
-			time.Sleep(time.Second)
-		}
+		awaitCertificate(t, c.nodes[0].store)
 		promise := c.nodes[0].store.GC.State(storage.Place{Namespace: 1}).Promise
 		c.move(append(stableSlots(1, 2), &topologyv1.Slot{Node: 3, Incoming: 4, Phase: topologyv1.Phase_PHASE_WRITE_BOTH_READ_OLD, Since: 1})...)
 		time.Sleep(10 * time.Minute)
@@ -465,9 +463,7 @@ func TestCertificatesSurviveACrash(t *testing.T) {
 	runCollecting(t, func(t *testing.T, c *collecting) {
 		c.write("k", nil, 0, 1, 2, 3)
 		n := c.nodes[1]
-		for n.store.GC.State(storage.Place{Namespace: 1}).Certificate == 0 {
-			time.Sleep(time.Second)
-		}
+		awaitCertificate(t, n.store)
 		crashed := n.fs.CrashClone(vfs.CrashCloneCfg{})
 		n.stop()
 		c.set(true, 1, 3)
@@ -529,9 +525,7 @@ func TestExplainCollection(t *testing.T) {
 			t.Errorf("%q", res.GetPinnedBy())
 		}
 		c.move(stableSlots(1, 2, 3)...)
-		for c.nodes[0].store.GC.State(storage.Place{Namespace: 1}).Certificate == 0 {
-			time.Sleep(time.Second)
-		}
+		awaitCertificate(t, c.nodes[0].store)
 		want(explain("k"), "certified: each node removes it 15s")
 		want(explain(""), "certified: each node removes it 15s")
 		time.Sleep(5 * time.Minute)
@@ -541,4 +535,14 @@ func TestExplainCollection(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// awaitCertificate lets virtual time pass until a store has a GC certificate for the first vnode.
+func awaitCertificate(t *testing.T, s *storage.Store) {
+	t.Helper()
+	for end := time.Now().Add(24 * time.Hour); s.GC.State(storage.Place{Namespace: 1}).Certificate == 0; time.Sleep(time.Second) {
+		if time.Now().After(end) {
+			t.Fatal("there is no certificate after a day")
+		}
+	}
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -219,9 +219,7 @@ func TestPromisesRaceWrites(t *testing.T) {
 	}
 	var given []promise
 	for i := range uint64(40) {
-		for issued.Load() < 100*(i+1) {
-			runtime.Gosched()
-		}
+		await.Until(t, "more writes were issued", func() bool { return issued.Load() >= 100*(i+1) })
 		p := hlc.Timestamp(issued.Load())
 		if e := call(r, collectCall(replicav1.Collect_STEP_PROMISE, p)).GetError(); e != nil {
 			t.Fatal(e)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -19,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -95,9 +95,7 @@ func TestClockReservesForAllWhoWait(t *testing.T) {
 				t.Error(err)
 			}
 		})
-		for c.Last() == last {
-			runtime.Gosched()
-		}
+		await.Until(t, "the clock has ticked", func() bool { return c.Last() != last })
 	}
 	close(slow)
 	waiting.Wait()

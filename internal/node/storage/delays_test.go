@@ -11,6 +11,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 )
 
 func TestCommitDelay(t *testing.T) {
@@ -144,9 +146,7 @@ func TestStalled(t *testing.T) {
 			put(t, s, write(fmt.Sprint("k", i), value(1, strings.Repeat("x", 100<<10))))
 		}
 	}()
-	for stalled() < 20*time.Millisecond { // it grows while the stall goes on
-		time.Sleep(time.Millisecond)
-	}
+	await.Until(t, "the stall is counted", func() bool { return stalled() >= 20*time.Millisecond }) // it grows while the stall goes on
 	close(release)
 	<-written
 	after := stalled()

@@ -17,6 +17,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -481,6 +482,7 @@ func TestE2EExportEqualsImport(t *testing.T) {
 	kvctl := func(args ...string) string {
 		t.Helper()
 		cmd := exec.Command(filepath.Join(bin, "kvctl"), append([]string{"--endpoints", strings.Join(r.endpoints(), ",")}, args...)...)
+		cmd.Env = programs.Environ(t)
 		var talk strings.Builder
 		cmd.Stderr = &talk
 		out, err := cmd.Output()

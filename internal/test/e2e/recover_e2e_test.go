@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 )
 
 // kvctlCode runs a command against the cluster and returns what it wrote to stdout, and its exit
@@ -23,7 +25,7 @@ func (r *rig) kvctlCode(args ...string) (string, int) {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, filepath.Join(bin, "kvctl"), append(args, "--endpoints", strings.Join(r.endpoints(), ","), "--timeout", "20s")...)
-	cmd.Env = append(os.Environ(), "HOME="+r.t.TempDir())
+	cmd.Env = programs.Environ(r.t)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()

@@ -25,6 +25,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -352,6 +353,7 @@ func TestE2EParquetEqualsImport(t *testing.T) {
 	}
 	defer out.Close()
 	export := exec.Command(filepath.Join(bin, "kvctl"), "--endpoints", strings.Join(r.endpoints(), ","), "export", "--from", "reporting", "--format", "parquet")
+	export.Env = programs.Environ(t)
 	export.Stdout = out
 	if err := export.Start(); err != nil {
 		t.Fatal(err)

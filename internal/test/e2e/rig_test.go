@@ -207,6 +207,7 @@ func (r *rig) kvctl(args ...string) []byte {
 		r.t.Fatal(err)
 	}
 	cmd := exec.Command(filepath.Join(bin, "kvctl"), append([]string{"--endpoints", strings.Join(r.endpoints(), ",")}, args...)...)
+	cmd.Env = programs.Environ(r.t)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()

@@ -133,6 +133,7 @@ func inside(t *testing.T, bin string) {
 
 	// Each command is a new process, which knows no addresses yet.
 	kvctl := exec.Command(filepath.Join(bin, "kvctl"), "--endpoints", address(2, 7400), "get", "key")
+	kvctl.Env = programs.Environ(t)
 	if out, err := kvctl.CombinedOutput(); err != nil || !strings.Contains(string(out), "after the restarts") {
 		t.Errorf("kvctl get: %v: %s", err, out)
 	}

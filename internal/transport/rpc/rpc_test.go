@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/test/sim/simnet"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -355,17 +356,13 @@ func TestLinkNoticesSilenceWhileIdle(t *testing.T) {
 			time.Sleep(phase)
 			w.net.Cut("server", "client")
 			cut := time.Now()
-			for l.Up() {
-				time.Sleep(time.Millisecond)
-			}
+			await.Until(t, "the link is down", func() bool { return !l.Up() })
 			// A frame that was under way when the silence began was the last one heard.
 			if took := time.Since(cut); took < stall-100*time.Millisecond || took > interval+stall+100*time.Millisecond {
 				t.Errorf("silence that began after %s was noticed after %s", phase, took)
 			}
 			w.net.Heal("server", "client")
-			for !l.Up() {
-				time.Sleep(time.Millisecond)
-			}
+			await.Until(t, "the link is up", func() bool { return l.Up() })
 		}
 		l.Close()
 		w.end()

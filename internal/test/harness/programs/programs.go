@@ -8,21 +8,37 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"sync"
 	"syscall"
+	"testing"
 )
 
 // Today returns a directory with the programs as the source has them now.
 //
 // It is the same directory every time, bin/test of the project: the go command links only
 // what has changed since. Test packages that run at once take turns.
+//
+// It removes the settings of the programs from the environment: they are meant for the user's own cluster.
 var Today = sync.OnceValues(func() (string, error) {
+	for _, variable := range os.Environ() {
+		if name := setting.FindString(variable); name != "" {
+			os.Unsetenv(name)
+		}
+	}
 	root, err := Root()
 	if err != nil {
 		return "", err
 	}
 	return Build(filepath.Join(root, "bin", "test"), func() (string, error) { return root, nil })
 })
+
+var setting = regexp.MustCompile(`^KV(CTL|NODE|ORCH)_[^=]*`)
+
+// Environ returns an environment in which kvctl knows neither the user's contexts nor a cluster of make run.
+func Environ(t testing.TB) []string {
+	return []string{"HOME=" + t.TempDir(), "PATH=" + os.Getenv("PATH"), "TMPDIR=" + os.TempDir()}
+}
 
 // Build builds the programs into a directory from the source that find returns, and returns
 // the directory. find is called once no other process builds there. flags are further ones of go build.
