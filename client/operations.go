@@ -337,7 +337,7 @@ func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large boo
 		key: key, namespace: cc.namespace, retry: true,
 		make: func(epoch, clientToken uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{
-				Namespace: cc.namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), ResumeToken: resume,
+				Namespace: cc.namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), ResumeToken: resume, Fallback: kvv1.Fallback(cc.fallback),
 				KeysOnly: r.KeysOnly, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair), Token: clientToken, Epoch: epoch, LargePages: large,
 				Reverse: cc.reverse, Raw: cc.raw,
 			}}}

@@ -93,6 +93,7 @@ type callConfig struct {
 	namespace  string
 	w, r       string
 	repair     ReadRepair
+	fallback   Fallback
 	ttl        time.Duration
 	expiresAt  time.Time
 	trace      bool
@@ -146,6 +147,20 @@ const (
 
 // Repair sets the read repair of a call, instead of that of the namespace.
 func Repair(r ReadRepair) CallOption { return func(c *callConfig) { c.repair = r } }
+
+// Fallback says what a scan does where too few replicas are live for its R. With the zero value it fails.
+type Fallback uint8
+
+// The fallbacks of scans.
+const (
+	// FallbackComplete reads all live replicas, if these together have every write that was acknowledged with the namespace's W.
+	FallbackComplete = Fallback(kvv1.Fallback_FALLBACK_COMPLETE)
+	// FallbackReachable reads all live replicas, if there is one. Acknowledged writes may be missing.
+	FallbackReachable = Fallback(kvv1.Fallback_FALLBACK_REACHABLE)
+)
+
+// ScanFallback sets the fallback of Scan and ScanPage. Conditional namespaces and nodes of older versions ignore it.
+func ScanFallback(f Fallback) CallOption { return func(c *callConfig) { c.fallback = f } }
 
 // Never is the time to live of a value that does not expire, even if the namespace has a default. It can be used
 // with TTL, Operation.TTL and SetTTL.

@@ -193,7 +193,7 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 			if mutant.On("backup-asks-one") {
 				r = 1
 			}
-			failed, stopped = pass(c.scan(ctx, ns, next, client.Namespace(name), client.R(strconv.Itoa(r)), client.Raw()))
+			failed, stopped = pass(c.scan(ctx, ns, next, client.Namespace(name), client.R(strconv.Itoa(r)), client.ScanFallback(client.FallbackComplete), client.Raw()))
 		}
 		if stopped {
 			return

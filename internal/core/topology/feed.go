@@ -38,9 +38,13 @@ func (f Feed) String() string {
 	return f.Keep.String()
 }
 
-// FeedQuorum returns in how many slots of a vnode a watch has to read the log, so that one of them has each acknowledged write.
-func (ns *Namespace) FeedQuorum() int {
-	return min(ns.N, max(quorum.Majority.Need(ns.N), ns.N-ns.LeastWrites()+1))
+// Cover says which slots of a vnode a watch, a backup or a link has to read, so that one of them has each acknowledged write. Earlier
+// places of W do not matter, since such a change copies all records to all slots before W switches: see StepQuorums.
+func (ns *Namespace) Cover() quorum.Cover {
+	if least := ns.LeastWrites(); ns.W.Place() == "" || least < ns.Need(ns.W) {
+		return ns.Layout.Cover(quorum.Count(max(1, least)), ns.N)
+	}
+	return ns.Layout.Cover(ns.W, ns.N)
 }
 
 func (set NamespaceSettings) applyToFeed(f *Feed) error {

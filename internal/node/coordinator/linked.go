@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strconv"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -83,14 +82,14 @@ func (c *Coordinator) Join(ctx context.Context, namespace uint32, term uint64, e
 // ScanShare visits a page of the records in a share of the vnodes, also dead ones. No record is older than an acknowledged write. It
 // returns the resume token of the next page, or nil.
 func (c *Coordinator) ScanShare(ctx context.Context, ns *topology.Namespace, r *kvv1.ScanRequest, of *replicav1.LinkShare, visit func([]byte, record.Record)) ([]byte, error) {
-	spec, err := quorum.Parse(strconv.Itoa(ns.FeedQuorum()))
-	if err = cmp.Or(err, c.cfg.Refuse()); err != nil {
+	if err := c.cfg.Refuse(); err != nil {
 		return nil, err
 	}
-	s, err := c.newScan(c.ownGoroutine(ctx), r, ns, spec)
+	s, err := c.newScan(c.ownGoroutine(ctx), r, ns, quorum.Count(ns.Cover().Any()))
 	if err != nil {
 		return nil, err
 	}
+	s.fallback = kvv1.Fallback_FALLBACK_COMPLETE
 	s.vnodes = slices.DeleteFunc(s.vnodes, func(v uint32) bool { return v%of.GetShares() != of.GetShare() })
 	s.room, s.visit, s.done = usualPageRecords, visit, s.done || len(s.vnodes) == 0
 	if err := c.scans.Acquire(ctx, 1); err != nil {

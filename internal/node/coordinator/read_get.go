@@ -3,7 +3,6 @@ package coordinator
 import (
 	"cmp"
 	"context"
-	"strconv"
 
 	"google.golang.org/grpc/codes"
 
@@ -190,11 +189,7 @@ func (c *Coordinator) Current(ctx context.Context, ns *topology.Namespace, key [
 		d, err := c.readAfterPush(r, ns, key)
 		return d.record, err
 	}
-	spec, err := quorum.Parse(strconv.Itoa(ns.FeedQuorum()))
-	if err != nil {
-		return record.Record{}, err
-	}
-	k, err := c.read(r, readJob{namespace: ns.Name, key: key, quorum: spec, repair: topology.RepairBlocking})
+	k, err := c.read(r, readJob{namespace: ns.Name, key: key, quorum: quorum.Count(ns.Cover().Any()), fallback: kvv1.Fallback_FALLBACK_COMPLETE, repair: topology.RepairBlocking})
 	if err != nil {
 		return record.Record{}, err
 	}

@@ -22,8 +22,9 @@ type readJob struct {
 	namespace string
 	key       []byte
 	// quorum is unset for the namespace's.
-	quorum quorum.Spec
-	repair topology.ReadRepair
+	quorum   quorum.Spec
+	fallback kvv1.Fallback
+	repair   topology.ReadRepair
 	// least is the version that the answer must not be older than.
 	least record.Version
 	trace *trace
@@ -33,8 +34,9 @@ type readJob struct {
 type keyRead struct {
 	replicaQuery
 	job readJob
-	// goal is the read's quorum by this topology.
-	goal quorum.Goal
+	// goal is the read's quorum by this topology. fellBack says that it is all live slots instead.
+	goal     quorum.Goal
+	fellBack bool
 	// readAt is this node's clock before any slot was asked.
 	readAt hlc.Timestamp
 	// fullAsked is set once a slot has been asked for the whole record. The others send headers.
@@ -93,8 +95,9 @@ func (c *Coordinator) newRead(r *run, job readJob) (*keyRead, error) {
 	}
 	k := c.readOf(r, t, ns, job)
 	k.slots, k.goal, k.readAt = t.Slots(k.vnode, ns.N), ns.Goal(job.quorum.Or(ns.R), c.regionIn(t, ns)), hlc.At(c.cfg.Clock.Now())
-	want := k.slotsToAsk()
-	k.setCandidates(want.Prefer(c.readOrder(k.slots)), 1)
+	order := c.readOrder(k.slots)
+	want := k.chooseGoal(setOf(order))
+	k.setCandidates(want.Prefer(order), 1)
 	k.found = make([]*reply, 0, len(k.order))
 	if live := setOf(k.order); !want.MetBy(live) {
 		c.metrics.notEnough.Inc()
@@ -266,6 +269,20 @@ func (k *keyRead) fetch() error {
 	return readFailed(0, 1, len(k.slots), lastErr)
 }
 
+// chooseGoal is slotsToAsk, but applies the fallback if the live slots are too few. The read then asks no other slots and needs the
+// replies of all these, so a count is enough to say in which regions they must be.
+func (k *keyRead) chooseGoal(live quorum.Set) quorum.Goal {
+	want := k.slotsToAsk()
+	if k.job.fallback == kvv1.Fallback_FALLBACK_UNSPECIFIED || k.namespace.Conditional || want.MetBy(live) {
+		return want
+	}
+	if cover := k.namespace.Cover(); k.job.fallback != kvv1.Fallback_FALLBACK_REACHABLE && !cover.MetBy(live) {
+		return cover.Missed(live)
+	}
+	k.goal, k.fellBack = quorum.Goal{N: k.namespace.N, Need: max(1, live.Len())}, true
+	return k.goal
+}
+
 // slotsToAsk says which slots must reply. Where reads promise never to go back (R+W>N and R>1, with
 // blocking repair), slotsToHold of them must be known to hold what is returned, even if the first R
 // agree. With majorities that is no more.
@@ -300,6 +317,9 @@ func (k *keyRead) slotsToHold() int {
 
 // slotsToHoldOf is slotsToHold where n slots are read.
 func (k *keyRead) slotsToHoldOf(n int) int {
+	if k.fellBack {
+		return (setOf(k.order) & quorum.First(n)).Len()
+	}
 	least := min(k.job.quorum.Or(k.namespace.R).Need(n), n)
 	if k.namespace.Placed() { // later reads may ask any region
 		return max(least, n-least+1)

@@ -113,6 +113,8 @@ type scan struct {
 	spec quorum.Spec
 	mode topology.ReadRepair
 	ns   *topology.Namespace
+	// fallback applies where too few slots are live for spec.
+	fallback kvv1.Fallback
 	// vnodes are those that may have keys of the range, at equal distances. head is set if these share a partition.
 	vnodes []uint32
 	head   []byte
@@ -145,7 +147,7 @@ type scan struct {
 }
 
 func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namespace, spec quorum.Spec) (*scan, error) {
-	s := &scan{c: c, run: run, req: r, ns: ns, spec: spec, mode: repairMode(r.GetReadRepair(), ns), page: &kvv1.ScanResponse{}}
+	s := &scan{c: c, run: run, req: r, ns: ns, spec: spec, fallback: r.GetFallback(), mode: repairMode(r.GetReadRepair(), ns), page: &kvv1.ScanResponse{}}
 	for field, b := range map[string][]byte{"prefix": r.GetPrefix(), "start": r.GetStart(), "end": r.GetEnd()} {
 		if len(b) > topology.MaxKeyBytes {
 			return nil, badRequest(field, len(b), topology.MaxKeyBytes, "%s has %d bytes: the limit is %d", field, len(b), topology.MaxKeyBytes)
@@ -244,7 +246,6 @@ func (s *scan) round() error {
 func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) ([]*part, []asked, error) {
 	alive := func(n uint64) bool { return s.c.cfg.Peers.Alive(n) && !slices.Contains(s.failed, n) }
 	goal := ns.Goal(s.spec.Or(ns.R), s.c.regionIn(t, ns))
-	ask := (&keyRead{replicaQuery: replicaQuery{namespace: ns}, job: readJob{quorum: s.spec, repair: s.mode}, goal: goal}).slotsToAsk()
 	parts := map[uint64]*part{}
 	vnodes := make([]asked, len(s.vnodes))
 	chosen := map[[quorum.MaxN]quorum.Slot]asked{} // in a small cluster, many vnodes have the same slots
@@ -255,7 +256,9 @@ func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) ([]*part, []
 		a, known := chosen[same]
 		if !known {
 			order := slices.DeleteFunc(s.c.readOrder(slots), func(i int) bool { return !alive(slots[i].Read) })
-			if live := setOf(order); !ask.MetBy(live) {
+			live := setOf(order)
+			ask := (&keyRead{replicaQuery: replicaQuery{namespace: ns}, job: s.readJob(nil), goal: goal}).chooseGoal(live)
+			if !ask.MetBy(live) {
 				return nil, nil, shortOf(&ask, live, slots, t, alive)
 			}
 			for _, slot := range ask.Prefer(order)[:ask.Need] {
@@ -273,6 +276,10 @@ func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) ([]*part, []
 		}
 	}
 	return slices.Collect(maps.Values(parts)), vnodes, nil
+}
+
+func (s *scan) readJob(key []byte) readJob {
+	return readJob{namespace: s.req.GetNamespace(), key: key, quorum: s.spec, fallback: s.fallback, repair: s.mode}
 }
 
 // wanted is how many records are still wanted on this page.
@@ -367,7 +374,7 @@ func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error 
 		} else if !s.decided && (!agreed || v.moving && s.mode == topology.RepairBlocking || expiresNear(rec, s.nowMilli)) {
 			// Its replicas differ, or only one node of a moving slot was asked, or clocks may disagree on its expiry.
 			// A quorum read of the key decides, and repairs.
-			res, err := s.c.read(s.run, readJob{namespace: s.req.GetNamespace(), key: key, quorum: s.spec, repair: s.mode})
+			res, err := s.c.read(s.run, s.readJob(key))
 			if err != nil {
 				return err
 			}

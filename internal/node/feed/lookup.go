@@ -1,6 +1,7 @@
 package feed
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -40,27 +42,26 @@ func (r *reader) queryLogs(ctx context.Context, from *sources, call func(*source
 	return rows
 }
 
-// page reads a page of at least so many logs of each vnode. It has all their rows up to the time that it returns.
-func (r *reader) page(ctx context.Context, from *sources, op *replicav1.Changes, logs int) (rowSet, hlc.Timestamp, error) {
+// page reads a page of enough logs of each vnode. It has all their rows up to the time that it returns.
+func (r *reader) page(ctx context.Context, from *sources, op *replicav1.Changes, enough func(quorum.Set) bool) (rowSet, hlc.Timestamp, error) {
 	rows := r.queryLogs(ctx, from, func(*source) *replicav1.Changes { return proto.CloneOf(op) })
 	to := hlc.Timestamp(op.GetUntil())
 	for _, slots := range from.slots {
 		var failures error
-		left := len(slots)
-		for _, slot := range slots {
+		var read quorum.Set
+		for i, slot := range slots {
 			switch s := slot.reader; {
 			case s == nil:
-				left--
 			case s.failure != nil:
-				left, failures = left-1, errors.Join(failures, fmt.Errorf("%s: %w", r.topology.NodeName(s.node), s.failure))
+				failures = errors.Join(failures, fmt.Errorf("%s: %w", r.topology.NodeName(s.node), s.failure))
 			case s.closed < hlc.Timestamp(op.GetClose()):
-				left, failures = left-1, errSlowClock
-			case s.unread != 0:
-				to = min(to, s.unread)
+				failures = errSlowClock
+			default:
+				read, to = read|1<<i, min(to, cmp.Or(s.unread, to))
 			}
 		}
-		if left < logs {
-			return rows, 0, fmt.Errorf("%d logs of a vnode can be read, and %d are needed: %v", left, logs, failures)
+		if !enough(read) {
+			return rows, 0, fmt.Errorf("only %d of the %d logs of a vnode can be read: %v", read.Len(), len(slots), failures)
 		}
 	}
 	return rows, to, nil

@@ -289,7 +289,7 @@ func (r *reader) live() bool {
 // advance evaluates the rows that enough logs have closed, and then those that were skipped. again says that there is more to do at once.
 func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
 	from, now := r.neededAfter(), r.drainedAt
-	if begins := r.coveredFrom(r.quorum()); begins > from {
+	if begins := r.coveredFrom(r.enough); begins > from {
 		return false, &gapError{begins, r.watermark}
 	}
 	to, all := r.through(from)

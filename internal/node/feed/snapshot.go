@@ -75,7 +75,7 @@ func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topol
 	}
 	for w.moved = time.Now(); ; {
 		if !ns.Conditional {
-			req.ReadQuorum = strconv.Itoa(ns.FeedQuorum())
+			req.ReadQuorum, req.Fallback = strconv.Itoa(ns.Cover().Any()), kvv1.Fallback_FALLBACK_COMPLETE
 		}
 		short, cancel := context.WithTimeout(ctx, logCallTimeout)
 		page, err := w.cfg.Scan(short, req)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -46,6 +47,7 @@ func (s *source) adaptSpan(call *replicav1.Changes, page *replicav1.ChangesResul
 type sources struct {
 	topology  *topology.Topology
 	namespace *topology.Namespace
+	cover     quorum.Cover
 	byNode    map[uint64]*source
 	// slots has those of each vnode.
 	slots [][]slotSource
@@ -58,7 +60,7 @@ type slotSource struct {
 }
 
 func newSources(t *topology.Topology, ns *topology.Namespace, vnodes []uint32) *sources {
-	s := &sources{topology: t, namespace: ns, byNode: map[uint64]*source{}}
+	s := &sources{topology: t, namespace: ns, cover: ns.Cover(), byNode: map[uint64]*source{}}
 	of := func(node uint64) *source {
 		if s.byNode[node] == nil {
 			s.byNode[node] = &source{node: node}
@@ -109,36 +111,41 @@ func (s slotSource) through(from hlc.Timestamp) hlc.Timestamp {
 	return s.reader.through
 }
 
-func (s *sources) quorum() int {
-	if mutant.On("feed-one") {
-		return 1
-	}
-	return s.namespace.FeedQuorum()
+// enough reports whether the logs of some slots let the watermark advance (rule 3).
+func (s *sources) enough(logs quorum.Set) bool {
+	return s.cover.MetBy(logs) || mutant.On("feed-one") && logs != 0
+}
+
+func slotsWhere(slots []slotSource, meets func(slotSource) bool) quorum.Set {
+	return quorum.First(len(slots)).Where(func(i int) bool { return meets(slots[i]) })
 }
 
 // through returns up to when enough slots of every vnode are closed and read, and up to when all are.
 func (s *sources) through(from hlc.Timestamp) (enough, all hlc.Timestamp) {
 	enough, all = hlc.Max, hlc.Max
-	times, need := make([]hlc.Timestamp, s.namespace.N), s.quorum()
 	for _, slots := range s.slots {
-		for i, slot := range slots {
-			times[i] = slot.through(from)
+		var best hlc.Timestamp
+		for _, slot := range slots {
+			t := min(enough, slot.through(from))
+			if all = min(all, t); t > best && s.enough(slotsWhere(slots, func(o slotSource) bool { return o.through(from) >= t })) {
+				best = t
+			}
 		}
-		slices.Sort(times)
-		enough, all = min(enough, times[len(times)-need]), min(all, times[0])
+		enough = best
 	}
 	return enough, all
 }
 
-// coveredFrom returns the earliest time after which so many logs of every vnode may have all rows (rule 7).
-func (s *sources) coveredFrom(logs int) (latest hlc.Timestamp) {
-	times := make([]hlc.Timestamp, s.namespace.N)
+// coveredFrom returns the earliest time after which enough logs of every vnode may have all rows (rule 7).
+func (s *sources) coveredFrom(enough func(quorum.Set) bool) (latest hlc.Timestamp) {
 	for _, slots := range s.slots {
-		for i, slot := range slots {
-			times[i] = slot.begins()
+		best := hlc.Max
+		for _, slot := range slots {
+			if t := max(latest, slot.begins()); t < best && enough(slotsWhere(slots, func(o slotSource) bool { return o.begins() <= t })) {
+				best = t
+			}
 		}
-		slices.Sort(times)
-		latest = max(latest, times[logs-1])
+		latest = best
 	}
 	return latest
 }
@@ -164,18 +171,17 @@ func (s *sources) allResponsive(now time.Time) bool {
 // stallReason returns why too few logs can be read from a time on, or "" if enough can.
 func (s *sources) stallReason(from hlc.Timestamp, now time.Time) string {
 	silent := func(n *source) bool { return n != nil && !n.responsive(now) }
-	short, fewest, down := 0, s.namespace.N, map[string]bool{}
+	short, fewest, down := 0, quorum.First(s.namespace.N), map[string]bool{}
 	for _, slots := range s.slots {
-		usable := 0
-		for _, slot := range slots {
-			if slot.reader != nil && slot.begins() <= from && !silent(slot.reader) && !silent(slot.other) {
-				usable++
-			}
-		}
-		if usable >= s.quorum() {
+		usable := slotsWhere(slots, func(slot slotSource) bool {
+			return slot.reader != nil && slot.begins() <= from && !silent(slot.reader) && !silent(slot.other)
+		})
+		if s.enough(usable) {
 			continue
 		}
-		short, fewest = short+1, min(fewest, usable)
+		if short++; usable.Len() < fewest.Len() {
+			fewest = usable
+		}
 		for _, slot := range slots {
 			for _, n := range []*source{slot.reader, slot.other} {
 				if silent(n) {
@@ -187,7 +193,12 @@ func (s *sources) stallReason(from hlc.Timestamp, now time.Time) string {
 	if short == 0 {
 		return ""
 	}
-	text := fmt.Sprintf("too few replicas are live in %d of %d vnodes: some have %d, and %d are needed", short, len(s.slots), fewest, s.quorum())
+	missed, where := s.cover.Missed(fewest), ""
+	part := missed.Short(fewest)
+	if missed.Placed() {
+		where = " in region " + s.namespace.Layout.Names(part.Slots)
+	}
+	text := fmt.Sprintf("too few replicas are live in %d of %d vnodes: some have %d%s, and %d are needed", short, len(s.slots), (fewest & part.Slots).Len(), where, part.Need)
 	if len(down) > 0 {
 		text += "; down: " + strings.Join(slices.Sorted(maps.Keys(down)), ", ")
 	}

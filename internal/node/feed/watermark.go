@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -170,7 +171,7 @@ func (r *reader) resolveByRead(ctx context.Context, e *changelog.Evidence) ([]ch
 		} else if e.Complete {
 			return nil, fmt.Errorf("key %q is locked by a transaction that cannot be ended yet", first.Key)
 		}
-		page, to, err := r.page(ctx, newSources(r.topology, r.namespace, []uint32{first.Vnode}), op, r.quorum())
+		page, to, err := r.page(ctx, newSources(r.topology, r.namespace, []uint32{first.Vnode}), op, r.enough)
 		if err != nil {
 			return nil, err
 		}
@@ -220,9 +221,9 @@ func (r *reader) stillCurrent(ctx context.Context, late []changelog.Effect) ([]c
 	return kept, err
 }
 
-// seenByEveryReader reports whether so many logs have a row that every quorum of logs includes one of them.
+// seenByEveryReader reports whether so many logs have a row that every cover includes one of them.
 func (r *reader) seenByEveryReader(row *changelog.Row) bool {
-	return !row.Late && row.Holders() > r.namespace.N-r.namespace.FeedQuorum() && row.OnMajority()
+	return !row.Late && !r.cover.MetBy(^quorum.Set(row.Slots)) && row.OnMajority()
 }
 
 // undelivered returns the writes whose rows did not reach enough logs in time. Without this, a replica that gets an hour of hints
@@ -257,11 +258,11 @@ func (r *reader) undelivered(ctx context.Context, late []changelog.Effect) (out 
 func (r *reader) rereadSkipped(ctx context.Context, b *batch) error {
 	all := newSources(r.topology, r.namespace, r.keys.vnodes(r.topology, r.namespace))
 	op := &replicav1.Changes{Start: r.keys.start, End: r.keys.end, After: uint64(r.allRead), Until: uint64(r.read), Close: uint64(r.read), KeysOnly: true}
-	page, to, err := r.page(ctx, all, op, r.namespace.N)
+	page, to, err := r.page(ctx, all, op, func(logs quorum.Set) bool { return logs.Len() == r.namespace.N })
 	if err != nil {
 		return err
 	}
-	if begins := all.coveredFrom(1); begins > max(r.allRead, r.baseline) {
+	if begins := all.coveredFrom(func(logs quorum.Set) bool { return logs != 0 }); begins > max(r.allRead, r.baseline) {
 		return &gapError{begins, r.allRead}
 	}
 	var late []changelog.Effect

@@ -36,6 +36,8 @@ type cluster struct {
 	name, config string
 	client       *client.Client
 	dial         func(*cli.App)
+	// startBeside starts another cluster. Only spread sets it.
+	startBeside func(name string, cfg sim.Config) *cluster
 }
 
 // bubble runs a test in virtual time. start starts a cluster in the network of the earlier ones.

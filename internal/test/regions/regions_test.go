@@ -32,6 +32,7 @@ func spread(t *testing.T, seed uint64, nodes int, layout string, test func(t *te
 			Node:         func(cfg *node.Config) { cfg.Region = regionOf(cfg.Name) },
 			Orchestrator: func(cfg *orchestrator.Config) { cfg.Bootstrap.Settings.Regions = layout },
 		})
+		c.startBeside = start
 		hosts := map[string]string{}
 		for _, region := range regionNames {
 			for _, name := range c.processesIn(region) {

@@ -129,6 +129,59 @@ func (Strength) EnumDescriptor() ([]byte, []int) {
 	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{1}
 }
 
+// Fallback says what a scan does where too few replicas are live for its read quorum.
+type Fallback int32
+
+const (
+	// It fails.
+	Fallback_FALLBACK_UNSPECIFIED Fallback = 0
+	// It reads all live replicas, if these together have every acknowledged write.
+	Fallback_FALLBACK_COMPLETE Fallback = 1
+	// It reads all live replicas, if there is one. Acknowledged writes may be missing.
+	Fallback_FALLBACK_REACHABLE Fallback = 2
+)
+
+// Enum value maps for Fallback.
+var (
+	Fallback_name = map[int32]string{
+		0: "FALLBACK_UNSPECIFIED",
+		1: "FALLBACK_COMPLETE",
+		2: "FALLBACK_REACHABLE",
+	}
+	Fallback_value = map[string]int32{
+		"FALLBACK_UNSPECIFIED": 0,
+		"FALLBACK_COMPLETE":    1,
+		"FALLBACK_REACHABLE":   2,
+	}
+)
+
+func (x Fallback) Enum() *Fallback {
+	p := new(Fallback)
+	*p = x
+	return p
+}
+
+func (x Fallback) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Fallback) Descriptor() protoreflect.EnumDescriptor {
+	return file_kvasir_kv_v1_kv_proto_enumTypes[2].Descriptor()
+}
+
+func (Fallback) Type() protoreflect.EnumType {
+	return &file_kvasir_kv_v1_kv_proto_enumTypes[2]
+}
+
+func (x Fallback) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Fallback.Descriptor instead.
+func (Fallback) EnumDescriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{2}
+}
+
 type TraceEvent_Kind int32
 
 const (
@@ -218,11 +271,11 @@ func (x TraceEvent_Kind) String() string {
 }
 
 func (TraceEvent_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_kv_v1_kv_proto_enumTypes[2].Descriptor()
+	return file_kvasir_kv_v1_kv_proto_enumTypes[3].Descriptor()
 }
 
 func (TraceEvent_Kind) Type() protoreflect.EnumType {
-	return &file_kvasir_kv_v1_kv_proto_enumTypes[2]
+	return &file_kvasir_kv_v1_kv_proto_enumTypes[3]
 }
 
 func (x TraceEvent_Kind) Number() protoreflect.EnumNumber {
@@ -2311,7 +2364,9 @@ type ScanRequest struct {
 	// Return the same records from the last key to the first. They must be within one partition.
 	Reverse bool `protobuf:"varint,13,opt,name=reverse,proto3" json:"reverse,omitempty"`
 	// As in GetRequest.
-	Raw           bool `protobuf:"varint,14,opt,name=raw,proto3" json:"raw,omitempty"`
+	Raw bool `protobuf:"varint,14,opt,name=raw,proto3" json:"raw,omitempty"`
+	// Conditional namespaces and nodes of older versions ignore it.
+	Fallback      Fallback `protobuf:"varint,16,opt,name=fallback,proto3,enum=kvasir.kv.v1.Fallback" json:"fallback,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2442,6 +2497,13 @@ func (x *ScanRequest) GetRaw() bool {
 		return x.Raw
 	}
 	return false
+}
+
+func (x *ScanRequest) GetFallback() Fallback {
+	if x != nil {
+		return x.Fallback
+	}
+	return Fallback_FALLBACK_UNSPECIFIED
 }
 
 type ScanRecord struct {
@@ -4011,7 +4073,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\x12\x10\n" +
 	"\x03raw\x18\x05 \x01(\bR\x03raw\"C\n" +
 	"\x0eGetAllResponse\x121\n" +
-	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\x96\x03\n" +
+	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\xca\x03\n" +
 	"\vScanRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -4030,7 +4092,8 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\vlarge_pages\x18\f \x01(\bR\n" +
 	"largePages\x12\x18\n" +
 	"\areverse\x18\r \x01(\bR\areverse\x12\x10\n" +
-	"\x03raw\x18\x0e \x01(\bR\x03raw\"\x89\x01\n" +
+	"\x03raw\x18\x0e \x01(\bR\x03raw\x122\n" +
+	"\bfallback\x18\x10 \x01(\x0e2\x16.kvasir.kv.v1.FallbackR\bfallback\"\x89\x01\n" +
 	"\n" +
 	"ScanRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
@@ -4156,7 +4219,11 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x14STRENGTH_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11STRENGTH_EVENTUAL\x10\x01\x12&\n" +
 	"\"STRENGTH_STRONG_WHILE_NOT_REPLACED\x10\x02\x12\x13\n" +
-	"\x0fSTRENGTH_STRONG\x10\x032\xc3\a\n" +
+	"\x0fSTRENGTH_STRONG\x10\x03*S\n" +
+	"\bFallback\x12\x18\n" +
+	"\x14FALLBACK_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11FALLBACK_COMPLETE\x10\x01\x12\x16\n" +
+	"\x12FALLBACK_REACHABLE\x10\x022\xc3\a\n" +
 	"\tKVService\x12:\n" +
 	"\x03Put\x12\x18.kvasir.kv.v1.PutRequest\x1a\x19.kvasir.kv.v1.PutResponse\x12:\n" +
 	"\x03Get\x12\x18.kvasir.kv.v1.GetRequest\x1a\x19.kvasir.kv.v1.GetResponse\x12C\n" +
@@ -4185,162 +4252,164 @@ func file_kvasir_kv_v1_kv_proto_rawDescGZIP() []byte {
 	return file_kvasir_kv_v1_kv_proto_rawDescData
 }
 
-var file_kvasir_kv_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_kvasir_kv_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_kvasir_kv_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_kvasir_kv_v1_kv_proto_goTypes = []any{
 	(ReadRepair)(0),           // 0: kvasir.kv.v1.ReadRepair
 	(Strength)(0),             // 1: kvasir.kv.v1.Strength
-	(TraceEvent_Kind)(0),      // 2: kvasir.kv.v1.TraceEvent.Kind
-	(*Version)(nil),           // 3: kvasir.kv.v1.Version
-	(*Receipt)(nil),           // 4: kvasir.kv.v1.Receipt
-	(*Condition)(nil),         // 5: kvasir.kv.v1.Condition
-	(*Unchanged)(nil),         // 6: kvasir.kv.v1.Unchanged
-	(*Attempt)(nil),           // 7: kvasir.kv.v1.Attempt
-	(*PutRequest)(nil),        // 8: kvasir.kv.v1.PutRequest
-	(*PutResponse)(nil),       // 9: kvasir.kv.v1.PutResponse
-	(*GetRequest)(nil),        // 10: kvasir.kv.v1.GetRequest
-	(*GetResponse)(nil),       // 11: kvasir.kv.v1.GetResponse
-	(*DeleteRequest)(nil),     // 12: kvasir.kv.v1.DeleteRequest
-	(*DeleteResponse)(nil),    // 13: kvasir.kv.v1.DeleteResponse
-	(*SetTTLRequest)(nil),     // 14: kvasir.kv.v1.SetTTLRequest
-	(*SetTTLResponse)(nil),    // 15: kvasir.kv.v1.SetTTLResponse
-	(*IncrementRequest)(nil),  // 16: kvasir.kv.v1.IncrementRequest
-	(*IncrementResponse)(nil), // 17: kvasir.kv.v1.IncrementResponse
-	(*AppendRequest)(nil),     // 18: kvasir.kv.v1.AppendRequest
-	(*AppendResponse)(nil),    // 19: kvasir.kv.v1.AppendResponse
-	(*BatchOperation)(nil),    // 20: kvasir.kv.v1.BatchOperation
-	(*BatchRequest)(nil),      // 21: kvasir.kv.v1.BatchRequest
-	(*BatchResult)(nil),       // 22: kvasir.kv.v1.BatchResult
-	(*BatchResponse)(nil),     // 23: kvasir.kv.v1.BatchResponse
-	(*CommitRequest)(nil),     // 24: kvasir.kv.v1.CommitRequest
-	(*CommitResponse)(nil),    // 25: kvasir.kv.v1.CommitResponse
-	(*GetAllRequest)(nil),     // 26: kvasir.kv.v1.GetAllRequest
-	(*GetAllResponse)(nil),    // 27: kvasir.kv.v1.GetAllResponse
-	(*ScanRequest)(nil),       // 28: kvasir.kv.v1.ScanRequest
-	(*ScanRecord)(nil),        // 29: kvasir.kv.v1.ScanRecord
-	(*RestoreRequest)(nil),    // 30: kvasir.kv.v1.RestoreRequest
-	(*RestoreResponse)(nil),   // 31: kvasir.kv.v1.RestoreResponse
-	(*ScanResponse)(nil),      // 32: kvasir.kv.v1.ScanResponse
-	(*RedisRequest)(nil),      // 33: kvasir.kv.v1.RedisRequest
-	(*RedisCommand)(nil),      // 34: kvasir.kv.v1.RedisCommand
-	(*RedisResponse)(nil),     // 35: kvasir.kv.v1.RedisResponse
-	(*TraceEvent)(nil),        // 36: kvasir.kv.v1.TraceEvent
-	(*TraceRequest)(nil),      // 37: kvasir.kv.v1.TraceRequest
-	(*TraceResponse)(nil),     // 38: kvasir.kv.v1.TraceResponse
-	(*SessionCall)(nil),       // 39: kvasir.kv.v1.SessionCall
-	(*PingRequest)(nil),       // 40: kvasir.kv.v1.PingRequest
-	(*PingResponse)(nil),      // 41: kvasir.kv.v1.PingResponse
-	(*SessionReply)(nil),      // 42: kvasir.kv.v1.SessionReply
-	(*SessionRequest)(nil),    // 43: kvasir.kv.v1.SessionRequest
-	(*SessionResponse)(nil),   // 44: kvasir.kv.v1.SessionResponse
-	(*Error)(nil),             // 45: kvasir.kv.v1.Error
+	(Fallback)(0),             // 2: kvasir.kv.v1.Fallback
+	(TraceEvent_Kind)(0),      // 3: kvasir.kv.v1.TraceEvent.Kind
+	(*Version)(nil),           // 4: kvasir.kv.v1.Version
+	(*Receipt)(nil),           // 5: kvasir.kv.v1.Receipt
+	(*Condition)(nil),         // 6: kvasir.kv.v1.Condition
+	(*Unchanged)(nil),         // 7: kvasir.kv.v1.Unchanged
+	(*Attempt)(nil),           // 8: kvasir.kv.v1.Attempt
+	(*PutRequest)(nil),        // 9: kvasir.kv.v1.PutRequest
+	(*PutResponse)(nil),       // 10: kvasir.kv.v1.PutResponse
+	(*GetRequest)(nil),        // 11: kvasir.kv.v1.GetRequest
+	(*GetResponse)(nil),       // 12: kvasir.kv.v1.GetResponse
+	(*DeleteRequest)(nil),     // 13: kvasir.kv.v1.DeleteRequest
+	(*DeleteResponse)(nil),    // 14: kvasir.kv.v1.DeleteResponse
+	(*SetTTLRequest)(nil),     // 15: kvasir.kv.v1.SetTTLRequest
+	(*SetTTLResponse)(nil),    // 16: kvasir.kv.v1.SetTTLResponse
+	(*IncrementRequest)(nil),  // 17: kvasir.kv.v1.IncrementRequest
+	(*IncrementResponse)(nil), // 18: kvasir.kv.v1.IncrementResponse
+	(*AppendRequest)(nil),     // 19: kvasir.kv.v1.AppendRequest
+	(*AppendResponse)(nil),    // 20: kvasir.kv.v1.AppendResponse
+	(*BatchOperation)(nil),    // 21: kvasir.kv.v1.BatchOperation
+	(*BatchRequest)(nil),      // 22: kvasir.kv.v1.BatchRequest
+	(*BatchResult)(nil),       // 23: kvasir.kv.v1.BatchResult
+	(*BatchResponse)(nil),     // 24: kvasir.kv.v1.BatchResponse
+	(*CommitRequest)(nil),     // 25: kvasir.kv.v1.CommitRequest
+	(*CommitResponse)(nil),    // 26: kvasir.kv.v1.CommitResponse
+	(*GetAllRequest)(nil),     // 27: kvasir.kv.v1.GetAllRequest
+	(*GetAllResponse)(nil),    // 28: kvasir.kv.v1.GetAllResponse
+	(*ScanRequest)(nil),       // 29: kvasir.kv.v1.ScanRequest
+	(*ScanRecord)(nil),        // 30: kvasir.kv.v1.ScanRecord
+	(*RestoreRequest)(nil),    // 31: kvasir.kv.v1.RestoreRequest
+	(*RestoreResponse)(nil),   // 32: kvasir.kv.v1.RestoreResponse
+	(*ScanResponse)(nil),      // 33: kvasir.kv.v1.ScanResponse
+	(*RedisRequest)(nil),      // 34: kvasir.kv.v1.RedisRequest
+	(*RedisCommand)(nil),      // 35: kvasir.kv.v1.RedisCommand
+	(*RedisResponse)(nil),     // 36: kvasir.kv.v1.RedisResponse
+	(*TraceEvent)(nil),        // 37: kvasir.kv.v1.TraceEvent
+	(*TraceRequest)(nil),      // 38: kvasir.kv.v1.TraceRequest
+	(*TraceResponse)(nil),     // 39: kvasir.kv.v1.TraceResponse
+	(*SessionCall)(nil),       // 40: kvasir.kv.v1.SessionCall
+	(*PingRequest)(nil),       // 41: kvasir.kv.v1.PingRequest
+	(*PingResponse)(nil),      // 42: kvasir.kv.v1.PingResponse
+	(*SessionReply)(nil),      // 43: kvasir.kv.v1.SessionReply
+	(*SessionRequest)(nil),    // 44: kvasir.kv.v1.SessionRequest
+	(*SessionResponse)(nil),   // 45: kvasir.kv.v1.SessionResponse
+	(*Error)(nil),             // 46: kvasir.kv.v1.Error
 }
 var file_kvasir_kv_v1_kv_proto_depIdxs = []int32{
 	1,  // 0: kvasir.kv.v1.Receipt.strength:type_name -> kvasir.kv.v1.Strength
-	3,  // 1: kvasir.kv.v1.Receipt.version:type_name -> kvasir.kv.v1.Version
-	3,  // 2: kvasir.kv.v1.Condition.version:type_name -> kvasir.kv.v1.Version
-	6,  // 3: kvasir.kv.v1.Condition.unchanged:type_name -> kvasir.kv.v1.Unchanged
-	3,  // 4: kvasir.kv.v1.Unchanged.version:type_name -> kvasir.kv.v1.Version
-	5,  // 5: kvasir.kv.v1.PutRequest.condition:type_name -> kvasir.kv.v1.Condition
-	7,  // 6: kvasir.kv.v1.PutRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	4,  // 7: kvasir.kv.v1.PutResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	4,  // 1: kvasir.kv.v1.Receipt.version:type_name -> kvasir.kv.v1.Version
+	4,  // 2: kvasir.kv.v1.Condition.version:type_name -> kvasir.kv.v1.Version
+	7,  // 3: kvasir.kv.v1.Condition.unchanged:type_name -> kvasir.kv.v1.Unchanged
+	4,  // 4: kvasir.kv.v1.Unchanged.version:type_name -> kvasir.kv.v1.Version
+	6,  // 5: kvasir.kv.v1.PutRequest.condition:type_name -> kvasir.kv.v1.Condition
+	8,  // 6: kvasir.kv.v1.PutRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 7: kvasir.kv.v1.PutResponse.receipt:type_name -> kvasir.kv.v1.Receipt
 	0,  // 8: kvasir.kv.v1.GetRequest.read_repair:type_name -> kvasir.kv.v1.ReadRepair
-	3,  // 9: kvasir.kv.v1.GetRequest.min_version:type_name -> kvasir.kv.v1.Version
-	4,  // 10: kvasir.kv.v1.GetResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	5,  // 11: kvasir.kv.v1.DeleteRequest.condition:type_name -> kvasir.kv.v1.Condition
-	7,  // 12: kvasir.kv.v1.DeleteRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	4,  // 13: kvasir.kv.v1.DeleteResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	3,  // 14: kvasir.kv.v1.SetTTLRequest.min_version:type_name -> kvasir.kv.v1.Version
-	5,  // 15: kvasir.kv.v1.SetTTLRequest.condition:type_name -> kvasir.kv.v1.Condition
-	7,  // 16: kvasir.kv.v1.SetTTLRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	4,  // 17: kvasir.kv.v1.SetTTLResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	5,  // 18: kvasir.kv.v1.IncrementRequest.condition:type_name -> kvasir.kv.v1.Condition
-	7,  // 19: kvasir.kv.v1.IncrementRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	4,  // 20: kvasir.kv.v1.IncrementResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	5,  // 21: kvasir.kv.v1.AppendRequest.condition:type_name -> kvasir.kv.v1.Condition
-	7,  // 22: kvasir.kv.v1.AppendRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	4,  // 23: kvasir.kv.v1.AppendResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	5,  // 24: kvasir.kv.v1.BatchOperation.condition:type_name -> kvasir.kv.v1.Condition
-	7,  // 25: kvasir.kv.v1.BatchOperation.attempt:type_name -> kvasir.kv.v1.Attempt
-	20, // 26: kvasir.kv.v1.BatchRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
-	45, // 27: kvasir.kv.v1.BatchResult.error:type_name -> kvasir.kv.v1.Error
-	3,  // 28: kvasir.kv.v1.BatchResult.version:type_name -> kvasir.kv.v1.Version
-	22, // 29: kvasir.kv.v1.BatchResponse.results:type_name -> kvasir.kv.v1.BatchResult
-	20, // 30: kvasir.kv.v1.CommitRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
-	7,  // 31: kvasir.kv.v1.CommitRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	4,  // 32: kvasir.kv.v1.CommitResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	11, // 33: kvasir.kv.v1.GetAllResponse.values:type_name -> kvasir.kv.v1.GetResponse
+	4,  // 9: kvasir.kv.v1.GetRequest.min_version:type_name -> kvasir.kv.v1.Version
+	5,  // 10: kvasir.kv.v1.GetResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	6,  // 11: kvasir.kv.v1.DeleteRequest.condition:type_name -> kvasir.kv.v1.Condition
+	8,  // 12: kvasir.kv.v1.DeleteRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 13: kvasir.kv.v1.DeleteResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	4,  // 14: kvasir.kv.v1.SetTTLRequest.min_version:type_name -> kvasir.kv.v1.Version
+	6,  // 15: kvasir.kv.v1.SetTTLRequest.condition:type_name -> kvasir.kv.v1.Condition
+	8,  // 16: kvasir.kv.v1.SetTTLRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 17: kvasir.kv.v1.SetTTLResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	6,  // 18: kvasir.kv.v1.IncrementRequest.condition:type_name -> kvasir.kv.v1.Condition
+	8,  // 19: kvasir.kv.v1.IncrementRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 20: kvasir.kv.v1.IncrementResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	6,  // 21: kvasir.kv.v1.AppendRequest.condition:type_name -> kvasir.kv.v1.Condition
+	8,  // 22: kvasir.kv.v1.AppendRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 23: kvasir.kv.v1.AppendResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	6,  // 24: kvasir.kv.v1.BatchOperation.condition:type_name -> kvasir.kv.v1.Condition
+	8,  // 25: kvasir.kv.v1.BatchOperation.attempt:type_name -> kvasir.kv.v1.Attempt
+	21, // 26: kvasir.kv.v1.BatchRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
+	46, // 27: kvasir.kv.v1.BatchResult.error:type_name -> kvasir.kv.v1.Error
+	4,  // 28: kvasir.kv.v1.BatchResult.version:type_name -> kvasir.kv.v1.Version
+	23, // 29: kvasir.kv.v1.BatchResponse.results:type_name -> kvasir.kv.v1.BatchResult
+	21, // 30: kvasir.kv.v1.CommitRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
+	8,  // 31: kvasir.kv.v1.CommitRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 32: kvasir.kv.v1.CommitResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	12, // 33: kvasir.kv.v1.GetAllResponse.values:type_name -> kvasir.kv.v1.GetResponse
 	0,  // 34: kvasir.kv.v1.ScanRequest.read_repair:type_name -> kvasir.kv.v1.ReadRepair
-	3,  // 35: kvasir.kv.v1.ScanRecord.version:type_name -> kvasir.kv.v1.Version
-	29, // 36: kvasir.kv.v1.RestoreRequest.records:type_name -> kvasir.kv.v1.ScanRecord
-	29, // 37: kvasir.kv.v1.ScanResponse.records:type_name -> kvasir.kv.v1.ScanRecord
-	34, // 38: kvasir.kv.v1.RedisRequest.commands:type_name -> kvasir.kv.v1.RedisCommand
-	2,  // 39: kvasir.kv.v1.TraceEvent.kind:type_name -> kvasir.kv.v1.TraceEvent.Kind
-	36, // 40: kvasir.kv.v1.TraceResponse.events:type_name -> kvasir.kv.v1.TraceEvent
-	8,  // 41: kvasir.kv.v1.SessionCall.put:type_name -> kvasir.kv.v1.PutRequest
-	10, // 42: kvasir.kv.v1.SessionCall.get:type_name -> kvasir.kv.v1.GetRequest
-	12, // 43: kvasir.kv.v1.SessionCall.delete:type_name -> kvasir.kv.v1.DeleteRequest
-	21, // 44: kvasir.kv.v1.SessionCall.batch:type_name -> kvasir.kv.v1.BatchRequest
-	28, // 45: kvasir.kv.v1.SessionCall.scan:type_name -> kvasir.kv.v1.ScanRequest
-	37, // 46: kvasir.kv.v1.SessionCall.trace:type_name -> kvasir.kv.v1.TraceRequest
-	40, // 47: kvasir.kv.v1.SessionCall.ping:type_name -> kvasir.kv.v1.PingRequest
-	14, // 48: kvasir.kv.v1.SessionCall.set_ttl:type_name -> kvasir.kv.v1.SetTTLRequest
-	16, // 49: kvasir.kv.v1.SessionCall.increment:type_name -> kvasir.kv.v1.IncrementRequest
-	18, // 50: kvasir.kv.v1.SessionCall.append:type_name -> kvasir.kv.v1.AppendRequest
-	30, // 51: kvasir.kv.v1.SessionCall.restore:type_name -> kvasir.kv.v1.RestoreRequest
-	24, // 52: kvasir.kv.v1.SessionCall.commit:type_name -> kvasir.kv.v1.CommitRequest
-	26, // 53: kvasir.kv.v1.SessionCall.get_all:type_name -> kvasir.kv.v1.GetAllRequest
-	33, // 54: kvasir.kv.v1.SessionCall.redis:type_name -> kvasir.kv.v1.RedisRequest
-	45, // 55: kvasir.kv.v1.SessionReply.error:type_name -> kvasir.kv.v1.Error
-	9,  // 56: kvasir.kv.v1.SessionReply.put:type_name -> kvasir.kv.v1.PutResponse
-	11, // 57: kvasir.kv.v1.SessionReply.get:type_name -> kvasir.kv.v1.GetResponse
-	13, // 58: kvasir.kv.v1.SessionReply.delete:type_name -> kvasir.kv.v1.DeleteResponse
-	23, // 59: kvasir.kv.v1.SessionReply.batch:type_name -> kvasir.kv.v1.BatchResponse
-	32, // 60: kvasir.kv.v1.SessionReply.scan:type_name -> kvasir.kv.v1.ScanResponse
-	38, // 61: kvasir.kv.v1.SessionReply.trace:type_name -> kvasir.kv.v1.TraceResponse
-	41, // 62: kvasir.kv.v1.SessionReply.ping:type_name -> kvasir.kv.v1.PingResponse
-	15, // 63: kvasir.kv.v1.SessionReply.set_ttl:type_name -> kvasir.kv.v1.SetTTLResponse
-	17, // 64: kvasir.kv.v1.SessionReply.increment:type_name -> kvasir.kv.v1.IncrementResponse
-	19, // 65: kvasir.kv.v1.SessionReply.append:type_name -> kvasir.kv.v1.AppendResponse
-	31, // 66: kvasir.kv.v1.SessionReply.restore:type_name -> kvasir.kv.v1.RestoreResponse
-	25, // 67: kvasir.kv.v1.SessionReply.commit:type_name -> kvasir.kv.v1.CommitResponse
-	27, // 68: kvasir.kv.v1.SessionReply.get_all:type_name -> kvasir.kv.v1.GetAllResponse
-	35, // 69: kvasir.kv.v1.SessionReply.redis:type_name -> kvasir.kv.v1.RedisResponse
-	39, // 70: kvasir.kv.v1.SessionRequest.calls:type_name -> kvasir.kv.v1.SessionCall
-	42, // 71: kvasir.kv.v1.SessionResponse.replies:type_name -> kvasir.kv.v1.SessionReply
-	8,  // 72: kvasir.kv.v1.KVService.Put:input_type -> kvasir.kv.v1.PutRequest
-	10, // 73: kvasir.kv.v1.KVService.Get:input_type -> kvasir.kv.v1.GetRequest
-	12, // 74: kvasir.kv.v1.KVService.Delete:input_type -> kvasir.kv.v1.DeleteRequest
-	14, // 75: kvasir.kv.v1.KVService.SetTTL:input_type -> kvasir.kv.v1.SetTTLRequest
-	16, // 76: kvasir.kv.v1.KVService.Increment:input_type -> kvasir.kv.v1.IncrementRequest
-	18, // 77: kvasir.kv.v1.KVService.Append:input_type -> kvasir.kv.v1.AppendRequest
-	21, // 78: kvasir.kv.v1.KVService.Batch:input_type -> kvasir.kv.v1.BatchRequest
-	24, // 79: kvasir.kv.v1.KVService.Commit:input_type -> kvasir.kv.v1.CommitRequest
-	26, // 80: kvasir.kv.v1.KVService.GetAll:input_type -> kvasir.kv.v1.GetAllRequest
-	28, // 81: kvasir.kv.v1.KVService.Scan:input_type -> kvasir.kv.v1.ScanRequest
-	30, // 82: kvasir.kv.v1.KVService.Restore:input_type -> kvasir.kv.v1.RestoreRequest
-	33, // 83: kvasir.kv.v1.KVService.Redis:input_type -> kvasir.kv.v1.RedisRequest
-	37, // 84: kvasir.kv.v1.KVService.Trace:input_type -> kvasir.kv.v1.TraceRequest
-	43, // 85: kvasir.kv.v1.KVService.Session:input_type -> kvasir.kv.v1.SessionRequest
-	9,  // 86: kvasir.kv.v1.KVService.Put:output_type -> kvasir.kv.v1.PutResponse
-	11, // 87: kvasir.kv.v1.KVService.Get:output_type -> kvasir.kv.v1.GetResponse
-	13, // 88: kvasir.kv.v1.KVService.Delete:output_type -> kvasir.kv.v1.DeleteResponse
-	15, // 89: kvasir.kv.v1.KVService.SetTTL:output_type -> kvasir.kv.v1.SetTTLResponse
-	17, // 90: kvasir.kv.v1.KVService.Increment:output_type -> kvasir.kv.v1.IncrementResponse
-	19, // 91: kvasir.kv.v1.KVService.Append:output_type -> kvasir.kv.v1.AppendResponse
-	23, // 92: kvasir.kv.v1.KVService.Batch:output_type -> kvasir.kv.v1.BatchResponse
-	25, // 93: kvasir.kv.v1.KVService.Commit:output_type -> kvasir.kv.v1.CommitResponse
-	27, // 94: kvasir.kv.v1.KVService.GetAll:output_type -> kvasir.kv.v1.GetAllResponse
-	32, // 95: kvasir.kv.v1.KVService.Scan:output_type -> kvasir.kv.v1.ScanResponse
-	31, // 96: kvasir.kv.v1.KVService.Restore:output_type -> kvasir.kv.v1.RestoreResponse
-	35, // 97: kvasir.kv.v1.KVService.Redis:output_type -> kvasir.kv.v1.RedisResponse
-	38, // 98: kvasir.kv.v1.KVService.Trace:output_type -> kvasir.kv.v1.TraceResponse
-	44, // 99: kvasir.kv.v1.KVService.Session:output_type -> kvasir.kv.v1.SessionResponse
-	86, // [86:100] is the sub-list for method output_type
-	72, // [72:86] is the sub-list for method input_type
-	72, // [72:72] is the sub-list for extension type_name
-	72, // [72:72] is the sub-list for extension extendee
-	0,  // [0:72] is the sub-list for field type_name
+	2,  // 35: kvasir.kv.v1.ScanRequest.fallback:type_name -> kvasir.kv.v1.Fallback
+	4,  // 36: kvasir.kv.v1.ScanRecord.version:type_name -> kvasir.kv.v1.Version
+	30, // 37: kvasir.kv.v1.RestoreRequest.records:type_name -> kvasir.kv.v1.ScanRecord
+	30, // 38: kvasir.kv.v1.ScanResponse.records:type_name -> kvasir.kv.v1.ScanRecord
+	35, // 39: kvasir.kv.v1.RedisRequest.commands:type_name -> kvasir.kv.v1.RedisCommand
+	3,  // 40: kvasir.kv.v1.TraceEvent.kind:type_name -> kvasir.kv.v1.TraceEvent.Kind
+	37, // 41: kvasir.kv.v1.TraceResponse.events:type_name -> kvasir.kv.v1.TraceEvent
+	9,  // 42: kvasir.kv.v1.SessionCall.put:type_name -> kvasir.kv.v1.PutRequest
+	11, // 43: kvasir.kv.v1.SessionCall.get:type_name -> kvasir.kv.v1.GetRequest
+	13, // 44: kvasir.kv.v1.SessionCall.delete:type_name -> kvasir.kv.v1.DeleteRequest
+	22, // 45: kvasir.kv.v1.SessionCall.batch:type_name -> kvasir.kv.v1.BatchRequest
+	29, // 46: kvasir.kv.v1.SessionCall.scan:type_name -> kvasir.kv.v1.ScanRequest
+	38, // 47: kvasir.kv.v1.SessionCall.trace:type_name -> kvasir.kv.v1.TraceRequest
+	41, // 48: kvasir.kv.v1.SessionCall.ping:type_name -> kvasir.kv.v1.PingRequest
+	15, // 49: kvasir.kv.v1.SessionCall.set_ttl:type_name -> kvasir.kv.v1.SetTTLRequest
+	17, // 50: kvasir.kv.v1.SessionCall.increment:type_name -> kvasir.kv.v1.IncrementRequest
+	19, // 51: kvasir.kv.v1.SessionCall.append:type_name -> kvasir.kv.v1.AppendRequest
+	31, // 52: kvasir.kv.v1.SessionCall.restore:type_name -> kvasir.kv.v1.RestoreRequest
+	25, // 53: kvasir.kv.v1.SessionCall.commit:type_name -> kvasir.kv.v1.CommitRequest
+	27, // 54: kvasir.kv.v1.SessionCall.get_all:type_name -> kvasir.kv.v1.GetAllRequest
+	34, // 55: kvasir.kv.v1.SessionCall.redis:type_name -> kvasir.kv.v1.RedisRequest
+	46, // 56: kvasir.kv.v1.SessionReply.error:type_name -> kvasir.kv.v1.Error
+	10, // 57: kvasir.kv.v1.SessionReply.put:type_name -> kvasir.kv.v1.PutResponse
+	12, // 58: kvasir.kv.v1.SessionReply.get:type_name -> kvasir.kv.v1.GetResponse
+	14, // 59: kvasir.kv.v1.SessionReply.delete:type_name -> kvasir.kv.v1.DeleteResponse
+	24, // 60: kvasir.kv.v1.SessionReply.batch:type_name -> kvasir.kv.v1.BatchResponse
+	33, // 61: kvasir.kv.v1.SessionReply.scan:type_name -> kvasir.kv.v1.ScanResponse
+	39, // 62: kvasir.kv.v1.SessionReply.trace:type_name -> kvasir.kv.v1.TraceResponse
+	42, // 63: kvasir.kv.v1.SessionReply.ping:type_name -> kvasir.kv.v1.PingResponse
+	16, // 64: kvasir.kv.v1.SessionReply.set_ttl:type_name -> kvasir.kv.v1.SetTTLResponse
+	18, // 65: kvasir.kv.v1.SessionReply.increment:type_name -> kvasir.kv.v1.IncrementResponse
+	20, // 66: kvasir.kv.v1.SessionReply.append:type_name -> kvasir.kv.v1.AppendResponse
+	32, // 67: kvasir.kv.v1.SessionReply.restore:type_name -> kvasir.kv.v1.RestoreResponse
+	26, // 68: kvasir.kv.v1.SessionReply.commit:type_name -> kvasir.kv.v1.CommitResponse
+	28, // 69: kvasir.kv.v1.SessionReply.get_all:type_name -> kvasir.kv.v1.GetAllResponse
+	36, // 70: kvasir.kv.v1.SessionReply.redis:type_name -> kvasir.kv.v1.RedisResponse
+	40, // 71: kvasir.kv.v1.SessionRequest.calls:type_name -> kvasir.kv.v1.SessionCall
+	43, // 72: kvasir.kv.v1.SessionResponse.replies:type_name -> kvasir.kv.v1.SessionReply
+	9,  // 73: kvasir.kv.v1.KVService.Put:input_type -> kvasir.kv.v1.PutRequest
+	11, // 74: kvasir.kv.v1.KVService.Get:input_type -> kvasir.kv.v1.GetRequest
+	13, // 75: kvasir.kv.v1.KVService.Delete:input_type -> kvasir.kv.v1.DeleteRequest
+	15, // 76: kvasir.kv.v1.KVService.SetTTL:input_type -> kvasir.kv.v1.SetTTLRequest
+	17, // 77: kvasir.kv.v1.KVService.Increment:input_type -> kvasir.kv.v1.IncrementRequest
+	19, // 78: kvasir.kv.v1.KVService.Append:input_type -> kvasir.kv.v1.AppendRequest
+	22, // 79: kvasir.kv.v1.KVService.Batch:input_type -> kvasir.kv.v1.BatchRequest
+	25, // 80: kvasir.kv.v1.KVService.Commit:input_type -> kvasir.kv.v1.CommitRequest
+	27, // 81: kvasir.kv.v1.KVService.GetAll:input_type -> kvasir.kv.v1.GetAllRequest
+	29, // 82: kvasir.kv.v1.KVService.Scan:input_type -> kvasir.kv.v1.ScanRequest
+	31, // 83: kvasir.kv.v1.KVService.Restore:input_type -> kvasir.kv.v1.RestoreRequest
+	34, // 84: kvasir.kv.v1.KVService.Redis:input_type -> kvasir.kv.v1.RedisRequest
+	38, // 85: kvasir.kv.v1.KVService.Trace:input_type -> kvasir.kv.v1.TraceRequest
+	44, // 86: kvasir.kv.v1.KVService.Session:input_type -> kvasir.kv.v1.SessionRequest
+	10, // 87: kvasir.kv.v1.KVService.Put:output_type -> kvasir.kv.v1.PutResponse
+	12, // 88: kvasir.kv.v1.KVService.Get:output_type -> kvasir.kv.v1.GetResponse
+	14, // 89: kvasir.kv.v1.KVService.Delete:output_type -> kvasir.kv.v1.DeleteResponse
+	16, // 90: kvasir.kv.v1.KVService.SetTTL:output_type -> kvasir.kv.v1.SetTTLResponse
+	18, // 91: kvasir.kv.v1.KVService.Increment:output_type -> kvasir.kv.v1.IncrementResponse
+	20, // 92: kvasir.kv.v1.KVService.Append:output_type -> kvasir.kv.v1.AppendResponse
+	24, // 93: kvasir.kv.v1.KVService.Batch:output_type -> kvasir.kv.v1.BatchResponse
+	26, // 94: kvasir.kv.v1.KVService.Commit:output_type -> kvasir.kv.v1.CommitResponse
+	28, // 95: kvasir.kv.v1.KVService.GetAll:output_type -> kvasir.kv.v1.GetAllResponse
+	33, // 96: kvasir.kv.v1.KVService.Scan:output_type -> kvasir.kv.v1.ScanResponse
+	32, // 97: kvasir.kv.v1.KVService.Restore:output_type -> kvasir.kv.v1.RestoreResponse
+	36, // 98: kvasir.kv.v1.KVService.Redis:output_type -> kvasir.kv.v1.RedisResponse
+	39, // 99: kvasir.kv.v1.KVService.Trace:output_type -> kvasir.kv.v1.TraceResponse
+	45, // 100: kvasir.kv.v1.KVService.Session:output_type -> kvasir.kv.v1.SessionResponse
+	87, // [87:101] is the sub-list for method output_type
+	73, // [73:87] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_kv_v1_kv_proto_init() }
@@ -4393,7 +4462,7 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_kv_v1_kv_proto_rawDesc), len(file_kvasir_kv_v1_kv_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      4,
 			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,

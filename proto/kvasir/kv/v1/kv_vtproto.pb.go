@@ -1928,6 +1928,13 @@ func (m *ScanRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Fallback != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Fallback))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x80
+	}
 	if m.Raw {
 		i--
 		if m.Raw {
@@ -4333,6 +4340,9 @@ func (m *ScanRequest) SizeVT() (n int) {
 	}
 	if m.Raw {
 		n += 2
+	}
+	if m.Fallback != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.Fallback))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -10028,6 +10038,25 @@ func (m *ScanRequest) UnmarshalVTUnsafe(dAtA []byte) error {
 				}
 			}
 			m.Raw = bool(v != 0)
+		case 16:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Fallback", wireType)
+			}
+			m.Fallback = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Fallback |= Fallback(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
