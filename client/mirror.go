@@ -210,6 +210,8 @@ func (m *Mirror) apply(c Change, list *mirrorRecords) *mirrorRecords {
 			list.differences(former, m.notify)
 		}
 	case former == nil: // no list has begun yet
+	case c.Kind == Watermark && c.Timestamp == 0 && c.Stalled != "":
+		m.mu.watermark = time.Time{}
 	case c.Kind == Watermark:
 		m.mu.watermark = c.Time
 		former.forgetDeletions(c.Timestamp)
@@ -265,7 +267,8 @@ func (m *Mirror) Len() int {
 }
 
 // Watermark returns the time up to which the mirror has every acknowledged write, or a later one of its key. It is about 5 s
-// ago while all is well, although changes arrive within milliseconds. It is zero for a moment after the first list.
+// ago while all is well, although changes arrive within milliseconds. It is zero for a moment after the first list,
+// and for as long as the records are only those of the reachable replicas, as when the mirror began while a region was cut off.
 func (m *Mirror) Watermark() time.Time {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"maps"
 	"math/rand/v2"
 	"time"
 
@@ -31,7 +32,8 @@ const (
 	Deleted
 	// Listing: all present records follow, each as Stored. If the list breaks off, another Listing begins it again.
 	Listing
-	// Listed: the list is complete. Keys that it has not named do not exist.
+	// Listed: the list is complete. Keys that it has not named do not exist. But if Stalled is set, the list is that of the reachable
+	// replicas only. Watermarks then have the Timestamp 0, until the others are back and a complete list has followed.
 	Listed
 	// Watermark: every acknowledged write up to Time has been delivered, or a later one of its key.
 	Watermark
@@ -64,7 +66,7 @@ type Change struct {
 	Late bool
 	// Token is where a watch continues after a watermark: see From. Store it once the changes before it are dealt with.
 	Token []byte
-	// Stalled says why a watermark does not advance, for people. It is mostly empty.
+	// Stalled says why a watermark does not advance or a list is incomplete, for people. It is mostly empty.
 	Stalled string
 	// Now is when the node sent a watermark, by the clock of Timestamp. A watermark may be any time behind that.
 	Now uint64
@@ -294,7 +296,7 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 		}
 	}
 	if resp.GetListed() {
-		if w.listing = false; !w.yield(Change{Kind: Listed}, nil) {
+		if w.listing = false; !w.yield(Change{Kind: Listed, Stalled: resp.GetWatermark().GetStalled()}, nil) {
 			return false
 		}
 	}
@@ -302,12 +304,10 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 	if watermark == nil {
 		return true
 	}
-	w.token = bytes.Clone(watermark.GetToken())
-	for key, t := range w.delivered {
-		if t.timestamp <= watermark.GetTimestamp() {
-			delete(w.delivered, key)
-		}
+	if watermark.GetStalled() == "" || !bytes.Equal(w.token, watermark.GetToken()) { // in a long stall, there are many to search
+		maps.DeleteFunc(w.delivered, func(_ string, d deliveredChange) bool { return d.timestamp <= watermark.GetTimestamp() })
 	}
+	w.token = bytes.Clone(watermark.GetToken())
 	// The last stream may have broken within a transaction. A caller that takes its copy for one moment at each watermark must get
 	// the rest first.
 	if w.ordered() && watermark.GetTimestamp() < w.newest {

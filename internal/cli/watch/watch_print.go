@@ -53,7 +53,11 @@ func (p *changePrinter) note(c client.Change) {
 	case c.Kind != client.Watermark:
 	case c.Stalled != "" && time.Since(p.stalledAt) >= remindEvery:
 		p.stalledAt, p.stalledMark = time.Now(), c.Timestamp
-		p.term.Warn("the watermark stands at %s: %s", c.Time.Format(time.TimeOnly), c.Stalled)
+		if c.Timestamp == 0 {
+			p.term.Warn("records may be missing, and will be listed again when their replicas are back: %s", c.Stalled)
+		} else {
+			p.term.Warn("the watermark stands at %s: %s", c.Time.Format(time.TimeOnly), c.Stalled)
+		}
 	case c.Stalled == "" && !p.stalledAt.IsZero() && c.Timestamp > p.stalledMark:
 		p.stalledAt = time.Time{}
 		p.term.Warn("the watermark advances again")
@@ -108,6 +112,9 @@ func (p *changePrinter) text(c client.Change) string {
 	case client.Listing:
 		return "-- all present records follow"
 	case client.Listed:
+		if c.Stalled != "" {
+			return "-- the list is incomplete, with " + display.Plural(p.listed, "record") + "; replicas that are out of reach may have others"
+		}
 		return "-- the list is complete, with " + display.Plural(p.listed, "record") + "; other keys do not exist"
 	case client.Watermark:
 		return "-- all changes up to " + changeTime(c.Time) + " have been shown"

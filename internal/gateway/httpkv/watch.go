@@ -38,6 +38,9 @@ func (x *exchange) readWatchOptions() ([]client.CallOption, error) {
 	return append(options, client.From(token)), nil
 }
 
+// maxWatchRefusals is how many nodes are tried for a watch that lacks replicas to begin.
+const maxWatchRefusals = 3
+
 // watch sends server-sent events. Watermarks have their token as identifier, so a client that connects again continues there.
 func (x *exchange) watch() error {
 	keys, err := x.readRange()
@@ -60,6 +63,15 @@ func (x *exchange) watch() error {
 	defer cancel()
 	defer context.AfterFunc(x.r.Context(), cancel)()
 	defer context.AfterFunc(x.stopping, cancel)()
+	// A watch that cannot begin would leave the client without any answer. A single node that says so may just be cut off.
+	var refusals []error
+	options = append(options, client.Interrupted(func(cause error) {
+		if e, ok := errors.AsType[*client.Error](cause); ok && e.Reason == kverror.ReasonNotEnoughReplicas && x.status == 0 {
+			if refusals = append(refusals, cause); len(refusals) == maxWatchRefusals {
+				cancel()
+			}
+		}
+	}))
 	var change client.Change
 	for change, err = range x.db.Watch(ctx, keys, options...) {
 		if err == nil {
@@ -77,6 +89,9 @@ func (x *exchange) watch() error {
 	}
 	if errors.Is(err, context.Canceled) && x.stopping.Err() != nil {
 		err = errStopping()
+	}
+	if len(refusals) >= maxWatchRefusals {
+		return refusals[0]
 	}
 	if x.status == 0 {
 		return err

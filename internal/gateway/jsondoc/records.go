@@ -87,7 +87,7 @@ func Change(c client.Change) Object {
 	at := time.UnixMilli(c.Time.UnixMilli()).UTC().Format(time.RFC3339Nano)
 	switch c.Kind {
 	case client.Listing, client.Listed:
-		return Object{"kind", c.Kind.String()}
+		return Object{"kind", c.Kind.String(), "stalled,omitempty", c.Stalled}
 	case client.Watermark:
 		return Object{"kind", "watermark", "at", at, "token", Token(c.Token), "stalled,omitempty", c.Stalled}
 	}

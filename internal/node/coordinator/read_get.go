@@ -180,8 +180,8 @@ func (g *getRequest) readOwnCopy(r *run, t *topology.Topology, ns *topology.Name
 }
 
 // Current returns the record of a key for a watch, dead or not, once a majority holds it. Its kind is 0 if there is none. It is not
-// older than any acknowledged write. An old lock is ended first.
-func (c *Coordinator) Current(ctx context.Context, ns *topology.Namespace, key []byte) (record.Record, error) {
+// older than any acknowledged write. With FALLBACK_REACHABLE, both hold only among the live replicas. An old lock is ended first.
+func (c *Coordinator) Current(ctx context.Context, ns *topology.Namespace, key []byte, fallback kvv1.Fallback) (record.Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	r := c.ownGoroutine(ctx)
@@ -189,7 +189,7 @@ func (c *Coordinator) Current(ctx context.Context, ns *topology.Namespace, key [
 		d, err := c.readAfterPush(r, ns, key)
 		return d.record, err
 	}
-	k, err := c.read(r, readJob{namespace: ns.Name, key: key, quorum: quorum.Count(ns.Cover().Any()), fallback: kvv1.Fallback_FALLBACK_COMPLETE, repair: topology.RepairBlocking})
+	k, err := c.read(r, readJob{namespace: ns.Name, key: key, quorum: quorum.Count(ns.Cover().Any()), fallback: fallback, repair: topology.RepairBlocking})
 	if err != nil {
 		return record.Record{}, err
 	}

@@ -27,11 +27,21 @@ func (w *watch) catchUp(ctx context.Context, ns *topology.Namespace) error {
 	}
 	w.due = w.due || len(w.changes) > 0 && b.position != w.position
 	w.position = b.position
-	// Under heavy load a watch may never catch up, so it has to yield. A time slice without progress would only be repeated.
-	if len(w.catchUpSlots) == maxCatchUpReaders && time.Since(w.catchUpBegan) > catchUpTimeSlice && w.watermark > r.began {
+	state := r.state()
+	// Under heavy load a watch may never catch up, so it has to yield. A time slice without progress would only be repeated,
+	// but a reader that waits for replicas must not hold up other watches.
+	if len(w.catchUpSlots) == maxCatchUpReaders && time.Since(w.catchUpBegan) > catchUpTimeSlice && (w.watermark > r.began || state.stalled != "") {
 		w.dropReader()
 	}
-	return w.flush(r.stalled())
+	// The shared reader also has other vnodes. While these have no cover, it would send the watch back into a preview.
+	if state.covered && w.shared != nil {
+		shared, _, _ := w.shared.state()
+		state.covered = shared.covered
+	}
+	if err = w.flush(state.stalled); err == nil {
+		w.switchPreview(ctx, state)
+	}
+	return err
 }
 
 // nextOf returns the next batch of a reader, and keeps the stream alive meanwhile. A reader may have to look up thousands of keys. A
@@ -72,7 +82,7 @@ func (w *watch) catchUpReader(ctx context.Context, ns *topology.Namespace) *read
 		return nil
 	}
 	r := w.newReader(w.origin, ns, w.keys, w.position)
-	r.keysOnly = w.req.GetKeysOnly()
+	r.keysOnly, r.preview = w.req.GetKeysOnly(), w.preview != nil
 	w.own.Store(r)
 	w.catchUpBegan = time.Now()
 	return r

@@ -24,7 +24,7 @@ type Config struct {
 	Clock *replica.Clock
 	Peers replica.Peers
 	// Current and Scan are those of the coordinator.
-	Current func(ctx context.Context, ns *topology.Namespace, key []byte) (record.Record, error)
+	Current func(ctx context.Context, ns *topology.Namespace, key []byte, fallback kvv1.Fallback) (record.Record, error)
 	Scan    func(context.Context, *kvv1.ScanRequest) (*kvv1.ScanResponse, error)
 	// Refresh fetches a topology of at least this epoch from a peer, or from any node if peer is 0.
 	Refresh func(ctx context.Context, epoch, peer uint64) error
@@ -46,7 +46,7 @@ type Service struct {
 	running      sync.WaitGroup // shared readers
 	mu           struct {
 		sync.Mutex
-		shared  map[origin]*sharedReader
+		shared  map[sharedKey]*sharedReader
 		watches map[*watch]struct{}
 	}
 }
@@ -61,7 +61,7 @@ const (
 func New(cfg Config) *Service {
 	cfg.SharedReaderBytes = cmp.Or(cfg.SharedReaderBytes, 32<<20)
 	s := &Service{cfg: cfg, catchUpSlots: make(chan struct{}, maxCatchUpReaders)}
-	s.mu.shared, s.mu.watches = map[origin]*sharedReader{}, map[*watch]struct{}{}
+	s.mu.shared, s.mu.watches = map[sharedKey]*sharedReader{}, map[*watch]struct{}{}
 	s.register(cfg.Metrics)
 	return s
 }

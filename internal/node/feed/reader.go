@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -41,12 +42,15 @@ func (e *gapError) Error() string {
 
 // reader reads the logs of some keys from a position on. One goroutine uses it. It has one call under way for each node.
 //
-// Invariant WatchMissesNothing: when next returns a position, every acknowledged write up to its watermark has been returned.
+// Invariant WatchMissesNothing: when next returns a position, every acknowledged write up to its watermark has been returned. A preview
+// reader does not keep it.
 type reader struct {
 	*Service
 	origin   origin
 	keys     selection
 	keysOnly bool
+	// preview says that the reachable logs are enough: see preview.go.
+	preview bool
 	// unordered says that the consumer needs only batch.unordered, in any order, and as fast as possible.
 	unordered bool
 	// follow says that rows are read as they arrive, and not only once they are closed. It does not hold before followAgainAt.
@@ -286,13 +290,28 @@ func (r *reader) live() bool {
 	return true
 }
 
+func (r *reader) answers(s *source) bool { return s.responsive(r.drainedAt) }
+
+// enough reports whether the reader can continue with the logs of some slots.
+func (r *reader) enough(logs quorum.Set) bool {
+	if r.preview {
+		return r.worthPreview(logs)
+	}
+	return r.isCover(logs)
+}
+
 // advance evaluates the rows that enough logs have closed, and then those that were skipped. again says that there is more to do at once.
 func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
 	from, now := r.neededAfter(), r.drainedAt
-	if begins := r.coveredFrom(r.enough); begins > from {
+	if begins := r.coveredFrom(r.isCover); begins > from {
 		return false, &gapError{begins, r.watermark}
 	}
-	to, all := r.through(from)
+	if r.preview {
+		if r.rows.maxNeed = r.previewNeed(); r.rows.maxNeed == 0 {
+			return false, nil
+		}
+	}
+	to, all := r.through(from, r.enough)
 	// A fresh reader that holds many rows from before its position has to evaluate them, or it would never ask for the rest.
 	if r.fresh = r.fresh && to < r.watermark; r.fresh && r.rows.bytes <= aheadBytes || now.Before(r.retryAt) {
 		return false, nil
@@ -308,7 +327,7 @@ func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
 	case to > r.read:
 		// Consumers skip older versions of a deleted key until a watermark has passed the deletion, so one has to come in between.
 		to = min(to, r.targetClosedTimestamp(), r.rows.firstRegression(r.cfg.Clock.Now())-1)
-		err = r.advanceWatermark(ctx, to, all < to, b)
+		err = r.advanceWatermark(ctx, to, all < to && !r.preview, b)
 	case r.gap && r.allResponsive(now) && r.read >= r.watermark:
 		err = r.rereadSkipped(ctx, b)
 		again = err == nil
@@ -326,10 +345,18 @@ func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
 
 // stalled returns why the watermark does not advance, or "" if it does.
 func (r *reader) stalled() string {
-	if r.sources == nil || r.since(r.watermark) < changelog.ClosedTimestampLag+2*slowNodeTimeout {
+	if r.sources == nil {
 		return ""
 	}
-	if why := r.stallReason(r.neededAfter(), r.drainedAt); why != "" {
+	if r.since(r.watermark) < changelog.ClosedTimestampLag+2*slowNodeTimeout { // other failures may pass in a moment
+		for _, s := range r.byNode {
+			if s.failure == errDown {
+				return r.stallReason(r.neededAfter(), func(s *source) bool { return s.failure != errDown }, r.enough)
+			}
+		}
+		return ""
+	}
+	if why := r.stallReason(r.neededAfter(), r.answers, r.enough); why != "" {
 		return why
 	}
 	if r.failure != nil {

@@ -14,6 +14,8 @@ type rowSet struct {
 	// byKey has the rows of each key, in order.
 	byKey map[string][]*changelog.Row
 	bytes int
+	// maxNeed, unless it is 0, is how many slots count as a majority at most.
+	maxNeed uint8
 	// quorumAcked has the rows that have reached a majority since it was last emptied.
 	quorumAcked []*changelog.Row
 	// passed, unless it is nil, makes the set let go of a put or delete once a majority has it. Its row then waits in passing, and only the
@@ -30,6 +32,9 @@ func (s *rowSet) add(rows []*replicav1.Row, after hlc.Timestamp) error {
 		row, err := changelog.Decode(pb.GetVnode(), hlc.Timestamp(pb.GetTime()), pb.GetKey(), pb.GetContent())
 		if err != nil {
 			return err
+		}
+		if s.maxNeed != 0 {
+			row.Need = min(row.Need, s.maxNeed)
 		}
 		passes := s.passed != nil && !row.Late && row.Record.Version.Changed == 0
 		if _, known := s.passed[row.Record.Version]; known && passes {

@@ -1,6 +1,7 @@
 package feed
 
 import (
+	"cmp"
 	"time"
 
 	"google.golang.org/grpc"
@@ -8,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -53,10 +55,13 @@ func (w *watch) add(c *change) {
 func (w *watch) flush(stalled string) error { return w.flushWith(&kvv1.WatchResponse{}, stalled) }
 
 func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
+	t, why := w.resumeToken, stalled
+	if w.preview != nil && !mutant.On("feed-preview") {
+		t, why = w.preview.held, cmp.Or(stalled, w.preview.why)
+	}
 	if w.due || w.last == 0 || time.Since(w.sent) > heartbeat {
-		t := w.resumeToken
 		t.watermark, t.allRead = min(t.watermark, w.until), min(t.allRead, w.until)
-		resp.Watermark = &kvv1.Watermark{Token: t.encode(), Timestamp: uint64(t.watermark), TimeMs: uint64(w.cfg.Clock.ForClients(max(0, (t.watermark+1).Millis()-1))), Stalled: stalled}
+		resp.Watermark = &kvv1.Watermark{Token: t.encode(), Timestamp: uint64(t.watermark), TimeMs: uint64(w.cfg.Clock.ForClients(max(0, (t.watermark+1).Millis()-1))), Stalled: why}
 		resp.Watermark.Now = uint64(w.now())
 	}
 	if len(w.changes) == 0 && resp.Watermark == nil {
@@ -69,7 +74,7 @@ func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
 		w.last, w.moved = max(w.watermark, 1), w.sent
 	}
 	w.updateStatus(func(s *kvv1.WatchStatus) {
-		s.WatermarkMs, s.Stalled, w.status.watermark = resp.Watermark.TimeMs, stalled, w.watermark
+		s.WatermarkMs, s.Stalled, w.status.watermark = resp.Watermark.TimeMs, why, t.watermark
 	})
 	return w.failIfStalled(stalled)
 }
@@ -111,6 +116,14 @@ func (w *watch) keepAlive(stalled string) error {
 	}
 	w.sent = time.Now()
 	return w.failIfStalled(stalled)
+}
+
+// errCannotBegin ends a stalled stream that has no position yet, since only a watermark or an error can tell the client why it waits.
+func errCannotBegin(stalled string) error {
+	if stalled == "" {
+		return nil
+	}
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "the watch has to wait: %s", stalled)
 }
 
 func (w *watch) failIfStalled(stalled string) error {

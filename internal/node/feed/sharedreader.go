@@ -42,13 +42,13 @@ type sharedBatch struct {
 	bytes int
 }
 
-type readerState struct {
-	stalled       string
-	allResponsive bool
+type sharedKey struct {
+	origin
+	preview bool
 }
 
 // acquireShared returns the shared reader of a log, and starts it if necessary. releaseShared must be called.
-func (s *Service) acquireShared(o origin, ns *topology.Namespace) *sharedReader {
+func (s *Service) acquireShared(o sharedKey, ns *topology.Namespace) *sharedReader {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.mu.shared[o]
@@ -56,8 +56,8 @@ func (s *Service) acquireShared(o origin, ns *topology.Namespace) *sharedReader 
 		ctx, cancel := context.WithCancel(context.Background())
 		t = &sharedReader{cancel: cancel}
 		t.mu.first, t.mu.changed = 1, make(chan struct{})
-		r := s.freshReader(o, ns, selection{})
-		r.follow = true
+		r := s.freshReader(o.origin, ns, selection{})
+		r.follow, r.preview = true, o.preview
 		s.mu.shared[o] = t
 		s.running.Go(func() {
 			t.run(ctx, r)
@@ -69,7 +69,7 @@ func (s *Service) acquireShared(o origin, ns *topology.Namespace) *sharedReader 
 	return t
 }
 
-func (s *Service) releaseShared(o origin, t *sharedReader) {
+func (s *Service) releaseShared(o sharedKey, t *sharedReader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t.users--; t.users == 0 {
@@ -80,7 +80,7 @@ func (s *Service) releaseShared(o origin, t *sharedReader) {
 	}
 }
 
-func (s *Service) forgetShared(o origin, t *sharedReader) {
+func (s *Service) forgetShared(o sharedKey, t *sharedReader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.shared[o] == t {
@@ -119,7 +119,7 @@ func (t *sharedReader) run(ctx context.Context, r *reader) {
 		// A watch from now must not get earlier changes, so those are emitted first. A reader that has fallen back to closed rows may not
 		// follow again for as long as the load lasts.
 		ready = ready || !r.fresh && (!r.following() || r.live() && len(r.rows.quorumAcked) == 0)
-		state := readerState{r.stalled(), r.allResponsive(r.drainedAt)}
+		state := r.state()
 		t.update(func() {
 			if t.mu.first == 1 {
 				start.baseline = r.baseline

@@ -1,6 +1,7 @@
 package feed
 
 import (
+	"cmp"
 	"context"
 	"strconv"
 	"time"
@@ -17,6 +18,7 @@ import (
 // they lack (rule 7).
 func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 	w.detach()
+	w.preview = nil
 	t, ns, err := w.lookUp()
 	if err != nil {
 		return err
@@ -48,7 +50,7 @@ func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 // closeLogs makes enough logs close a recent timestamp, which becomes the position.
 func (w *watch) closeLogs(ctx context.Context, ns *topology.Namespace) error {
 	r := w.freshReader(w.origin, ns, w.keys)
-	r.keysOnly, r.read, w.moved = true, r.watermark, time.Now()
+	r.keysOnly, r.preview, r.read = true, w.preview != nil, r.watermark
 	for start := r.position; ; {
 		if _, err := w.nextOf(ctx, r); err != nil {
 			return err
@@ -57,7 +59,13 @@ func (w *watch) closeLogs(ctx context.Context, ns *topology.Namespace) error {
 			w.position, w.baseline = start, r.baseline
 			return nil
 		}
-		if err := w.keepAlive(r.stalled()); err != nil {
+		state := r.state()
+		if state.needsPreview && !w.inOrder && !w.req.GetNoList() {
+			// The snapshot may lack writes of any age. So its watermark is 0, and its token is of no log, which leads to another snapshot.
+			w.beginPreview(resumeToken{owner: w.owner}, state.stalled)
+			return w.closeLogs(ctx, ns)
+		}
+		if err := cmp.Or(errCannotBegin(state.stalled), w.keepAlive("")); err != nil {
 			return err
 		}
 	}
@@ -75,7 +83,7 @@ func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topol
 	}
 	for w.moved = time.Now(); ; {
 		if !ns.Conditional {
-			req.ReadQuorum, req.Fallback = strconv.Itoa(ns.Cover().Any()), kvv1.Fallback_FALLBACK_COMPLETE
+			req.ReadQuorum, req.Fallback = strconv.Itoa(ns.Cover().Any()), fallbackOf(w.preview != nil)
 		}
 		short, cancel := context.WithTimeout(ctx, logCallTimeout)
 		page, err := w.cfg.Scan(short, req)

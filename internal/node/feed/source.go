@@ -91,6 +91,11 @@ func (s *sources) unchangedIn(t *topology.Topology, ns *topology.Namespace) bool
 	return ns.ChangedEpoch <= s.topology.Epoch && !slices.ContainsFunc(t.Ring, func(v topology.Vnode) bool { return v.ChangedEpoch > s.topology.Epoch })
 }
 
+// allNodes reports whether a slot has a log, and its nodes meet a condition.
+func (s slotSource) allNodes(meet func(*source) bool) bool {
+	return s.reader != nil && meet(s.reader) && (s.other == nil || meet(s.other))
+}
+
 // begins returns after when the log of a slot has all rows, or 0 if that is not known.
 func (s slotSource) begins() hlc.Timestamp {
 	if s.reader == nil || s.index >= len(s.reader.begins) || mutant.On("feed-begin") {
@@ -111,8 +116,8 @@ func (s slotSource) through(from hlc.Timestamp) hlc.Timestamp {
 	return s.reader.through
 }
 
-// enough reports whether the logs of some slots let the watermark advance (rule 3).
-func (s *sources) enough(logs quorum.Set) bool {
+// isCover reports whether the logs of some slots let the watermark advance (rule 3).
+func (s *sources) isCover(logs quorum.Set) bool {
 	return s.cover.MetBy(logs) || mutant.On("feed-one") && logs != 0
 }
 
@@ -121,13 +126,13 @@ func slotsWhere(slots []slotSource, meets func(slotSource) bool) quorum.Set {
 }
 
 // through returns up to when enough slots of every vnode are closed and read, and up to when all are.
-func (s *sources) through(from hlc.Timestamp) (enough, all hlc.Timestamp) {
+func (s *sources) through(from hlc.Timestamp, suffice func(quorum.Set) bool) (enough, all hlc.Timestamp) {
 	enough, all = hlc.Max, hlc.Max
 	for _, slots := range s.slots {
 		var best hlc.Timestamp
 		for _, slot := range slots {
 			t := min(enough, slot.through(from))
-			if all = min(all, t); t > best && s.enough(slotsWhere(slots, func(o slotSource) bool { return o.through(from) >= t })) {
+			if all = min(all, t); t > best && suffice(slotsWhere(slots, func(o slotSource) bool { return o.through(from) >= t })) {
 				best = t
 			}
 		}
@@ -169,14 +174,11 @@ func (s *sources) allResponsive(now time.Time) bool {
 }
 
 // stallReason returns why too few logs can be read from a time on, or "" if enough can.
-func (s *sources) stallReason(from hlc.Timestamp, now time.Time) string {
-	silent := func(n *source) bool { return n != nil && !n.responsive(now) }
+func (s *sources) stallReason(from hlc.Timestamp, answers func(*source) bool, enough func(quorum.Set) bool) string {
 	short, fewest, down := 0, quorum.First(s.namespace.N), map[string]bool{}
 	for _, slots := range s.slots {
-		usable := slotsWhere(slots, func(slot slotSource) bool {
-			return slot.reader != nil && slot.begins() <= from && !silent(slot.reader) && !silent(slot.other)
-		})
-		if s.enough(usable) {
+		usable := slotsWhere(slots, func(slot slotSource) bool { return slot.allNodes(answers) && slot.begins() <= from })
+		if enough(usable) {
 			continue
 		}
 		if short++; usable.Len() < fewest.Len() {
@@ -184,7 +186,7 @@ func (s *sources) stallReason(from hlc.Timestamp, now time.Time) string {
 		}
 		for _, slot := range slots {
 			for _, n := range []*source{slot.reader, slot.other} {
-				if silent(n) {
+				if n != nil && !answers(n) {
 					down[s.topology.NodeName(n.node)] = true
 				}
 			}

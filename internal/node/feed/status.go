@@ -91,7 +91,7 @@ func (s *Service) register(with prometheus.Registerer) {
 	}
 	s.metrics.readFirst = prometheus.NewCounter(prometheus.CounterOpts(opts("read_first_total", "Keys that were read before a change was sent, because too few logs had it.")))
 	s.metrics.lists = prometheus.NewCounterVec(prometheus.CounterOpts(opts("lists_total", "Lists of all present records that watches began, by cause.")), []string{"why"})
-	for _, why := range []string{"asked", "log_too_short", "replaced"} {
+	for _, why := range []string{"asked", "log_too_short", "replaced", "incomplete"} {
 		s.metrics.lists.WithLabelValues(why)
 	}
 	with.MustRegister(s.metrics.readFirst, s.metrics.lists,

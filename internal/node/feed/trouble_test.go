@@ -136,9 +136,9 @@ func TestNoSilenceWhileKeysAreLookedUp(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
 		c.reconfigure(func(cfg *feed.Config) {
 			current := cfg.Current
-			cfg.Current = func(ctx context.Context, ns *topology.Namespace, key []byte) (record.Record, error) {
+			cfg.Current = func(ctx context.Context, ns *topology.Namespace, key []byte, fallback kvv1.Fallback) (record.Record, error) {
 				time.Sleep(2 * time.Second)
-				return current(ctx, ns, key)
+				return current(ctx, ns, key, fallback)
 			}
 		})
 		want, last := c.inOneLog(100), time.Now()

@@ -41,6 +41,8 @@ type watch struct {
 	// until is the time of the last change to deliver.
 	until hlc.Timestamp
 	resumeToken
+	// preview is nil while the position is that of a cover.
+	preview *preview
 	// shared is nil until the watch is within maxAttachLag.
 	shared *sharedReader
 	// own is the catch-up reader, or nil. It holds one of Service.catchUpSlots. A timer may take it away: see transmit.
@@ -78,6 +80,11 @@ func (s *Service) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[
 			return w.tooOld(gap)
 		case lacking:
 			err = w.sendSnapshot(ctx, "log_too_short")
+		case err == errReplaced && w.origin == origin{} && r.GetNoList():
+			return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonTokenTooOld,
+				"the token follows a list that was incomplete, because replicas were out of reach. Without --no-list, all present records are sent first")
+		case err == errReplaced && w.origin == origin{}:
+			err = w.sendSnapshot(ctx, "incomplete")
 		case err == errReplaced && r.GetNoList():
 			if _, _, err := w.lookUp(); err != nil {
 				return err
@@ -218,11 +225,20 @@ func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
 	asked := w.now()
 	for {
 		if w.shared == nil {
-			w.shared = w.acquireShared(w.origin, ns)
+			w.shared = w.acquireShared(w.sharedKey(), ns)
 		}
 		state, changed, ok := w.shared.state()
+		if state.needsPreview {
+			w.beginPreview(resumeToken{}, state.stalled)
+			continue
+		}
 		if s, at := w.shared.cursorAtEnd(); s != (cursor{}) {
-			w.position, w.due = at, true
+			if w.position, w.due = at, true; w.preview != nil {
+				if w.preview.held = w.resumeToken; w.inOrder { // it only needs a position at which to wait
+					w.endPreview()
+					return nil
+				}
+			}
 			return w.streamLive(ctx, s, func(c *change) bool { return c.follows(asked, s.lateFrom) })
 		}
 		if !ok {
@@ -232,15 +248,17 @@ func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
 		if _, err := w.current(); err != nil {
 			return err
 		}
-		if err := cmp.Or(w.wait(ctx, changed), w.keepAlive(state.stalled)); err != nil {
+		if err := cmp.Or(errCannotBegin(state.stalled), w.wait(ctx, changed), w.keepAlive("")); err != nil {
 			return err
 		}
 	}
 }
 
+func (w *watch) sharedKey() sharedKey { return sharedKey{w.origin, w.preview != nil} }
+
 func (w *watch) detach() {
 	if w.shared != nil {
-		w.releaseShared(w.origin, w.shared)
+		w.releaseShared(w.sharedKey(), w.shared)
 		w.shared = nil
 	}
 }
@@ -292,12 +310,12 @@ func (w *watch) attach(ns *topology.Namespace) cursor {
 		return cursor{}
 	}
 	if w.shared == nil {
-		w.shared = w.acquireShared(w.origin, ns)
+		w.shared = w.acquireShared(w.sharedKey(), ns)
 	}
 	return w.shared.cursorAt(w.position, w.inOrder)
 }
 
-// streamLive delivers the wanted changes of the shared reader. It returns nil when the watch has to catch up, or has reached its end.
+// streamLive delivers the wanted changes of the shared reader. It returns nil when the watch needs another reader, or has reached its end.
 func (w *watch) streamLive(ctx context.Context, s cursor, wanted func(*change) bool) error {
 	from, skipped := w.watermark, false
 	for w.watermark < w.until {
@@ -326,7 +344,7 @@ func (w *watch) streamLive(ctx context.Context, s cursor, wanted func(*change) b
 			}
 			before, s.next = b.position, s.next+1
 		}
-		if err := w.flush(state.stalled); err != nil || skipped && state.allResponsive {
+		if err := w.flush(state.stalled); err != nil || w.switchPreview(ctx, state) || skipped && state.allResponsive {
 			return err
 		}
 		if delay := min(time.Duration(w.watching())*batchDelayPerWatch, maxBatchDelay); delay > 2*time.Millisecond && changed != closedChannel {

@@ -182,7 +182,7 @@ func (r *reader) resolveByRead(ctx context.Context, e *changelog.Evidence) ([]ch
 
 func (r *reader) current(ctx context.Context, key []byte) (record.Record, error) {
 	r.metrics.readFirst.Inc()
-	return r.cfg.Current(ctx, r.namespace, key)
+	return r.cfg.Current(ctx, r.namespace, key, fallbackOf(r.preview))
 }
 
 // stillCurrent filters writes that the watermark has passed. It keeps those that were not delivered in time and are still the current

@@ -180,11 +180,15 @@ func (c *cluster) nodes() (names []string) {
 	return names
 }
 
+func (c *cluster) web() *http.Client {
+	dial := c.Net.Dialer("10.9.9.9")
+	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, to string) (net.Conn, error) { return dial(ctx, to) }}}
+}
+
 // metric returns the sum of a metric over all nodes and labels.
 func (c *cluster) metric(name string) (sum float64) {
 	c.t.Helper()
-	dial := c.Net.Dialer("10.9.9.9")
-	web := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, to string) (net.Conn, error) { return dial(ctx, to) }}}
+	web := c.web()
 	for _, node := range c.nodes() {
 		resp, err := web.Get("http://" + c.Host(node) + ":7401/metrics")
 		if err != nil {

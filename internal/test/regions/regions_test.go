@@ -29,7 +29,9 @@ func spread(t *testing.T, seed uint64, nodes int, layout string, test func(t *te
 	bubble(t, func(t *testing.T, start func(string, sim.Config) *cluster) {
 		c := start("world", sim.Config{
 			Seed: seed, Nodes: nodes, Orchestrators: 3,
-			Node:         func(cfg *node.Config) { cfg.Region = regionOf(cfg.Name) },
+			Node: func(cfg *node.Config) {
+				cfg.Region, cfg.HTTPListen = regionOf(cfg.Name), strings.Replace(cfg.Listen, ":7400", ":7405", 1)
+			},
 			Orchestrator: func(cfg *orchestrator.Config) { cfg.Bootstrap.Settings.Regions = layout },
 		})
 		c.startBeside = start

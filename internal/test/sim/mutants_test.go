@@ -152,6 +152,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"feed-adopt", "a newcomer knows of no closed time", "feed", "TestNewcomersGetLogs"},
 	{"feed-copy", "a newcomer gets records without their rows", "feed", "TestNewcomersGetLogs"},
 	{"feed-anew", "no new row is made where the sources of a newcomer differ", "feed", "TestSourcesThatDifferMakeARow"},
+	{"feed-preview", "a consumer gets the watermark of the reachable logs", "feed", "TestPreviewSkipsNothing"},
 	{"feed-begin", "a log that was trimmed is read like a whole one", "feed", "TestShortLogsAreListed"},
 	{"feed-order", "a list is read before the logs close its time", "feed", "TestWritesDuringAList"},
 	{"feed-passes-locks", "a watermark passes a transaction that has locked a key", "changelog", "TestDecided"},

@@ -390,7 +390,9 @@ type WatchResponse struct {
 	// A list of all present records begins.
 	Listing bool      `protobuf:"varint,1,opt,name=listing,proto3" json:"listing,omitempty"`
 	Changes []*Change `protobuf:"bytes,2,rep,name=changes,proto3" json:"changes,omitempty"`
-	// The list is complete. Keys that it has not named do not exist.
+	// The list is complete. Keys that it has not named do not exist. But if the watermark of this
+	// response is stalled, the list is that of the reachable replicas only. Watermarks then have the
+	// time 0, until the others are back and a complete list has followed.
 	Listed        bool       `protobuf:"varint,3,opt,name=listed,proto3" json:"listed,omitempty"`
 	Watermark     *Watermark `protobuf:"bytes,4,opt,name=watermark,proto3" json:"watermark,omitempty"`
 	unknownFields protoimpl.UnknownFields
