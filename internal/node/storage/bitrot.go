@@ -32,6 +32,9 @@ type BitRot struct {
 	damaged     chan struct{}
 	corruptions atomic.Uint64
 	attention   chan struct{}
+	// cutting is set while a range is checked and cut out. failedCuts counts the failures in a row.
+	cutting    atomic.Bool
+	failedCuts atomic.Int32
 	// rewriting is the blob file whose rewrite began last. checking is held while it is checked, so that the store stays open.
 	rewriting atomic.Pointer[blobFile]
 	checking  chanMutex

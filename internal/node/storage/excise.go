@@ -14,8 +14,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
+// maxFailedCuts allows for a fault that passes, and for damage that only the cut has met.
+const maxFailedCuts = 3
+
 // exciseQuarantined removes what is left of the ranges in quarantine, then has what is left of the damaged tables
-// rewritten. If a range cannot be cut out, the store is damaged as a whole. After other errors more
+// rewritten. If cuts keep failing, the store is damaged as a whole. After other errors more
 // may have to be inspected before the next try.
 func (r *BitRot) exciseQuarantined(ctx context.Context) error {
 	before, err := r.partialTables()
@@ -26,15 +29,8 @@ func (r *BitRot) exciseQuarantined(ctx context.Context) error {
 		if err := r.restructure(func() error { return r.flush(ctx) }); err != nil {
 			return err // what is cut out of the log would be cut out again by a flush
 		}
-		if err := r.checkSeeks(ctx, q.ends); err != nil {
+		if err := r.checkAndExcise(ctx, &q); err != nil {
 			return err
-		}
-		if err := r.excise(ctx, &q); err != nil {
-			if ctx.Err() != nil {
-				return err
-			}
-			r.setDamage(fmt.Sprintf("%s cannot be cut out: %s", &q, err))
-			return nil
 		}
 		err := r.quarantines.change(func(l []Quarantine) []Quarantine {
 			for i := range l {
@@ -62,6 +58,29 @@ func union(l []Quarantine) (out []Quarantine) {
 		}
 	}
 	return out
+}
+
+func (r *BitRot) checkAndExcise(ctx context.Context, q *Quarantine) error {
+	r.cutting.Store(true)
+	defer r.cutting.Store(false)
+	if err := r.checkSeeks(ctx, q.ends); err != nil {
+		return err
+	}
+	err := r.excise(context.WithoutCancel(ctx), q) // a cancelled read is a failed one: see tableReadFailed
+	if err == nil {
+		r.failedCuts.Store(0)
+	} else if r.failedCuts.Add(1) >= maxFailedCuts {
+		r.setDamage(fmt.Sprintf("%s cannot be cut out: %s", q, err))
+	}
+	return err
+}
+
+// tableReadFailed ends the process if the caller is a seek of Excise. Pebble would take the failure for the end of the table, and drop all
+// records on that side of the cut, which no quarantine covers. It offers no way to stop the cut, but has written nothing of it yet.
+func (e *engine) tableReadFailed(path string, err error) {
+	if calledBy(".determineLeftTableBounds", ".determineRightTableBounds") {
+		e.fatal(fmt.Errorf("cannot read %s while damage is cut out: %w: the cut was not made, and nothing more is lost; start the node again, and check its disk", path, err))
+	}
 }
 
 func (r *BitRot) excise(ctx context.Context, q *Quarantine) error {

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
@@ -63,6 +64,7 @@ func (s *Store) pebbleOptions() *pebble.Options {
 		EventListener: &pebble.EventListener{
 			BackgroundError: s.backgroundError,
 			DataCorruption: func(info pebble.DataCorruptionInfo) {
+				s.tableReadFailed(info.Path, info.Details)
 				s.BitRot.reportDamage(filepath.Base(info.Path), info.String())
 			},
 			WALCreated: func(pebble.WALCreateInfo) {
@@ -123,6 +125,8 @@ func (s *Store) pebbleOptions() *pebble.Options {
 	}
 	o.Experimental.SpanPolicyFunc, o.Experimental.ValueSeparationPolicy = spanPolicy, s.separationPolicy
 	o.Experimental.CompactionScheduler = newScheduler(s.backoff)
+	// A cut that waits in the log would be made after a restart, too, without checkSeeks.
+	o.Experimental.DisableIngestAsFlushable = s.BitRot.cutting.Load
 	// The last level has no filters: Pebble's Get does not use them there. An iterator would, which makes
 	// reads of absent keys up to three times as fast, but all others up to a third slower: see
 	// BenchmarkLastLevelFilters.
@@ -189,12 +193,15 @@ var fileInError = regexp.MustCompile(`file ([0-9]{6,}): block`)
 // collectsTableStats reports whether the caller is Pebble's collection of table statistics. When that
 // meets damage it reports the error nowhere else. It also starts again at once, without opening a file
 // or holding a lock, so that only a pause in the caller can slow it down.
-func collectsTableStats() bool {
-	pcs := make([]uintptr, 16)
+func collectsTableStats() bool { return calledBy(".collectTableStats") }
+
+// calledBy reports whether a function on the stack has a name with one of the suffixes.
+func calledBy(suffixes ...string) bool {
+	pcs := make([]uintptr, 64)
 	frames := runtime.CallersFrames(pcs[:runtime.Callers(2, pcs)])
 	for {
 		f, more := frames.Next()
-		if strings.HasSuffix(f.Function, ".collectTableStats") {
+		if slices.ContainsFunc(suffixes, func(s string) bool { return strings.HasSuffix(f.Function, s) }) {
 			return true
 		}
 		if !more {

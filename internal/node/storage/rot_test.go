@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -170,6 +171,7 @@ func (r *rotten) flip() {
 	if err != nil {
 		r.t.Fatal(err)
 	}
+	slices.Sort(names)
 	var tables []string
 	for _, n := range names {
 		if strings.HasSuffix(n, ".sst") {
@@ -284,7 +286,8 @@ func (r *rotten) run() {
 	flips := 1 + r.rng.IntN(2)
 	// A store that must be given up is closed, as by a node: a flush that fails without end lets no virtual time pass.
 	for second := 1; second <= 60 && r.s.BitRot.Damage() == ""; second++ {
-		if flips > 0 && r.rng.IntN(5) == 0 {
+		// A flip within a cut can end the process: see TestASecondFaultDuringACut. A late one would leave no time for the repair.
+		if synctest.Wait(); flips > 0 && r.rng.IntN(5) == 0 && second <= 40 && !r.s.BitRot.cutting.Load() {
 			flips--
 			r.flip()
 		}

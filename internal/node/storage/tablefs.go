@@ -66,9 +66,26 @@ func (t tableFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	case err != nil:
 		return nil, err
 	case sequential:
-		return t.store.inputBuffers.attach(f), nil
+		f = t.store.inputBuffers.attach(f)
+	default:
+		f = t.withColdReads(f, name)
 	}
-	return t.withColdReads(f, name), nil
+	return &tableFile{f, &t.store.engine, name}, nil
+}
+
+// tableFile is a table that is being read. It reports I/O errors, as Pebble does only for damage.
+type tableFile struct {
+	vfs.File
+	engine *engine
+	path   string
+}
+
+func (f *tableFile) ReadAt(b []byte, at int64) (int, error) {
+	n, err := f.File.ReadAt(b, at)
+	if err != nil {
+		f.engine.tableReadFailed(f.path, err)
+	}
+	return n, err
 }
 
 // outputBufferBytes is how much is written at once. Pebble writes 4 KiB, so that system calls would take half the time of a compaction.
