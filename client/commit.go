@@ -55,7 +55,7 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 	if err := c.needConditional(ctx, cc.namespace); err != nil {
 		return Committed{}, err
 	}
-	for age := uint64(0); ; {
+	for age := cc.age; ; {
 		at, err := c.newAttempt(ctx, cc)
 		if err != nil {
 			return Committed{}, err

@@ -105,6 +105,7 @@ type callConfig struct {
 	condition  *kvv1.Condition
 	requestID  string
 	first      time.Time
+	age        uint64 // see CommitRequest.age
 	startBy    time.Time
 	watch      watchConfig
 	err        error

@@ -62,6 +62,10 @@ func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) erro
 			done, err = c.Commit(ctx, tx.operations(), opts...)
 			tx.receipt = done.Receipt
 		}
+		if tries == 0 { // it keeps its age, so it becomes the oldest, which waits for no other
+			age := c.lastTimestamp.Load()
+			opts = append(slices.Clip(opts), func(cc *callConfig) { cc.age = age })
+		}
 		// Those that have met each other pause for different times.
 		if !errors.Is(err, ErrConflict) || !sleep(ctx, rand.N(1+min(time.Since(began)<<min(tries, 4), maxBackoff))) {
 			return err
@@ -134,6 +138,20 @@ func (tx *Transaction) read(ctx context.Context, keys [][]byte) error {
 	if len(all) == 0 {
 		return nil
 	}
+	return tx.reread(ctx, all)
+}
+
+// Validate checks that nobody has changed what the transaction has read so far. It is for a function that also reads outside of the
+// transaction. After an error the function should return; if that is ErrConflict, it is called again.
+func (tx *Transaction) Validate(ctx context.Context) error {
+	if tx.err == nil {
+		tx.err = tx.reread(ctx, nil)
+	}
+	return tx.err
+}
+
+// reread reads some new keys, and all that were read before.
+func (tx *Transaction) reread(ctx context.Context, all [][]byte) error {
 	for key := range tx.reads {
 		all = append(all, []byte(key))
 	}
