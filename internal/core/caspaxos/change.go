@@ -82,6 +82,8 @@ const (
 	PartitionFull
 	// WrongType: the value is or would become one of Found.Opaque.
 	WrongType
+	// TooLarge: a Commit or a Run exceeds its limits.
+	TooLarge
 )
 
 // Change is what a client wants done to a key.
@@ -180,6 +182,8 @@ type State struct {
 	// changed is set if the key has to be written. writes are for the log of changes, if there is one.
 	changed bool
 	writes  []changelog.Write
+	// presentBytes is the size of the values in the outcomes of a register's round.
+	presentBytes int
 }
 
 // remember adds the outcome of a request to the key's ledger.

@@ -14,6 +14,7 @@ type Rows func(key []byte) *State
 // Execute applies a change to the rows of the register s, whose ledger notes the request. The steps of a transaction are noted by their
 // rows instead. A program that writes is declined if its reply has more than replyBytes.
 func (s *State) Execute(c *Change, version record.Version, rows Rows, replyBytes int) (o Outcome) {
+	defer func() { s.presentBytes += len(o.Present.Payload) }()
 	row := s
 	if c.Verb != Commit && c.Verb != Run {
 		if row = rows(c.Key); row == nil {
@@ -36,7 +37,7 @@ func (s *State) Execute(c *Change, version record.Version, rows Rows, replyBytes
 	}
 	var wrote bool
 	if c.Verb == Commit || c.Verb == Run {
-		o, wrote = (&Tx{rows: rows, version: version, readOnly: c.ReadOnly}).run(c, replyBytes)
+		o, wrote = (&Tx{rows: rows, version: version, verb: c.Verb, readOnly: c.ReadOnly}).run(c, replyBytes)
 	} else {
 		o = row.change(c, version)
 		wrote = o.Verdict == Applied

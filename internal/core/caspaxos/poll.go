@@ -97,6 +97,8 @@ type Found struct {
 	Logged bool
 	// Resolved, unless it is nil, reports whether a transaction is known to lock no key, so that Propose may drop its commit record.
 	Resolved func(record.Transaction) bool
+	// Page is set for a row that does not count towards MaxKeys.
+	Page bool
 	// NoRoom is DiskFull, PartitionFull or 0.
 	NoRoom Verdict
 	// Opaque, unless it is nil, reports whether Add and Append have to refuse a value.

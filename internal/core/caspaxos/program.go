@@ -15,7 +15,9 @@ type Program func(*Tx) (_ Verdict, reply []byte)
 type Tx struct {
 	rows     Rows
 	version  record.Version
+	verb     Verb
 	readOnly bool
+	used     usage
 	// copies has the rows that were written, by their originals.
 	copies map[*State]*State
 	// ended, unless its verdict is 0, is the outcome whatever the program returns.
@@ -23,7 +25,7 @@ type Tx struct {
 }
 
 // Apply applies a change to one key. Check reads it. Apply reports false if the program has to end, because the key is locked, belongs
-// to another register, or finds no room.
+// to another register, finds no room, or exceeds a limit.
 func (tx *Tx) Apply(c *Change) (o Outcome, ok bool) {
 	if tx.ended.Verdict != 0 {
 		return o, false
@@ -52,6 +54,8 @@ func (tx *Tx) Apply(c *Change) (o Outcome, ok bool) {
 	o.Present, o.Version = row.present(), row.rec.Written()
 	if o.Verdict, o.Number = row.apply(c, tx.version, row.at); o.Verdict == DiskFull || o.Verdict == PartitionFull {
 		tx.ended.Verdict = o.Verdict
+	} else if tx.used.add(c, original, row); tx.used.exceeds(tx.verb) && o.Verdict == Applied {
+		tx.ended.Verdict = TooLarge
 	}
 	return o, tx.ended.Verdict == 0
 }

@@ -58,7 +58,7 @@ func (f Found) Propose(versions []record.Version, changes []Change) (next record
 	outcomes = make([]Outcome, len(changes))
 	size := 0
 	for i := range changes {
-		if size > MaxRoundBytes || i > 0 && f.Enough != nil && f.Enough() {
+		if s.Postpones(i, size) {
 			outcomes[i].Verdict = Postponed
 			continue
 		}
@@ -76,9 +76,6 @@ func (f Found) Propose(versions []record.Version, changes []Change) (next record
 	}
 	return next, outcomes, note
 }
-
-// MaxRoundBytes is after how many bytes of values and replies a round makes no further change.
-const MaxRoundBytes = 1 << 20
 
 // State returns the key as it is at a time, in milliseconds since 1970, with a ledger of its own.
 func (f *Found) State(at int64) *State {

@@ -80,7 +80,7 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 	r.head = r.Found.State(r.ballot.Time.Millis())
 	p.Outcomes = make([]caspaxos.Outcome, len(changes))
 	for i := 0; i < len(changes) && r.err == nil; i++ {
-		if r.sizeBytes > caspaxos.MaxRoundBytes || i > 0 && r.Found.Enough != nil && r.Found.Enough() {
+		if r.head.Postpones(i, r.sizeBytes) {
 			p.Outcomes[i].Verdict = caspaxos.Postponed
 		} else {
 			p.Outcomes[i] = r.execute(&changes[i], versions[i])
@@ -146,7 +146,7 @@ func (r *Round) read(key []byte, from Source) (rec record.Record, forgotten hlc.
 }
 
 func (r *Round) load(key []byte) *roundRow {
-	row := &roundRow{found: caspaxos.Found{Logged: r.Found.Logged, Resolved: r.Found.Resolved, NoRoom: r.Found.NoRoom, Opaque: IsCompound}}
+	row := &roundRow{found: caspaxos.Found{Logged: r.Found.Logged, Resolved: r.Found.Resolved, NoRoom: r.Found.NoRoom, Opaque: IsCompound, Page: IsPage(key)}}
 	f := &row.found
 	if f.Record, f.Forgotten, row.carried = r.read(key, r.Speculate); f.Record.Ledger != nil {
 		f.Forgotten = f.Record.Ledger.Forgotten
@@ -176,7 +176,8 @@ func (r *Round) written() (rows Rows, values bool) {
 		next := Row{Key: row.carried.Key, Record: record.Encode(rec)}
 		if r.Found.Logged {
 			note := row.Note(rec)
-			if !row.found.Decided && !mutant.On("note-not-inherited") {
+			// Notes grow with each round that fails, but the head has to fit into a message.
+			if !row.found.Decided && len(r.Found.Record.Payload) <= caspaxos.MaxProposalBytes && !mutant.On("note-not-inherited") {
 				note.Inherit(row.carried.Note)
 			}
 			if IsPage(next.Key) || IsCompound(rec.Payload) {

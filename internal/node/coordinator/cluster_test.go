@@ -76,6 +76,7 @@ const (
 	stalled      // writes take 1.5 s, as on a disk that hangs
 	dying        // found alive once more, then down
 	unsure       // writes arrive, and the connection breaks 100 ms later without a reply
+	narrow       // calls take a second for each MiB
 )
 
 type node struct {
@@ -349,6 +350,10 @@ func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func
 	}
 	target := n.c.nodes[id-1].loop
 	broken := kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "the connection broke")
+	size := call.GetApply().SizeVT() + call.GetRead().SizeVT()
+	if id != n.id && size > 48<<20 { // as on a link
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the request has %d bytes", size)
+	}
 	switch n.c.way(n.id, id) {
 	case down, refusing:
 		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "not reachable")
@@ -357,8 +362,8 @@ func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func
 		return nil
 	case mute:
 		return target.Go(call, deadline, func(*replicav1.Reply, error) { done(nil, broken) })
-	case slowly, near:
-		time.AfterFunc(map[way]time.Duration{slowly: 100 * time.Millisecond, near: 200 * time.Microsecond}[n.c.way(n.id, id)], func() {
+	case slowly, near, narrow:
+		time.AfterFunc(map[way]time.Duration{slowly: 100 * time.Millisecond, near: 200 * time.Microsecond, narrow: rpc.TransferTime(int64(size))}[n.c.way(n.id, id)], func() {
 			if time.Now().After(deadline) { // a link gives up then
 				done(nil, context.DeadlineExceeded)
 				return

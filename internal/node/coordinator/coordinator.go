@@ -94,6 +94,7 @@ type Coordinator struct {
 	// spare takes from the budget for asking another replica.
 	spare              func() bool
 	queues             keyQueues
+	backlog            backlog
 	resolved           resolvedTxns
 	resolveBatcher     resolveBatcher
 	rounds             *roundMetrics
@@ -121,7 +122,7 @@ func New(cfg Config) *Coordinator {
 	c.spare = c.latency.spend
 	c.traces.byID = map[uint64]*trace{}
 	c.queues.waiting, c.queues.blocked, c.resolved.cleaning = map[namespacedKey][]*keyChange{}, map[namespacedKey]*lockWaiters{}, map[namespacedKey]bool{}
-	c.queues.idle = map[namespacedKey]*run{}
+	c.queues.idle, c.backlog.bytes = map[namespacedKey]*run{}, map[namespacedKey]int64{}
 	c.rounds = newRoundMetrics(cfg.Metrics)
 	cfg.Metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "kvasir", Subsystem: "coordinator", Name: "hottest_key_ratio", Help: "Share of the keys asked for that is one and the same key, over the last ten seconds or so.",

@@ -77,6 +77,7 @@ func (c *Coordinator) flushRows(r *run, ns *topology.Namespace, vnode uint32, he
 	if err != nil || len(entries) == 0 {
 		return err
 	}
+	r.allowTransfer(head.rows.BytesAfter(head.flushed))
 	return retryOnStaleEpoch(r, func() error {
 		t := c.cfg.Fence.Topology()
 		now := t.NamespaceByID(ns.ID)

@@ -45,8 +45,17 @@ func (o *paxosRound) askForRows() {
 			keys = append(keys, c.Parts[i].Key)
 		}
 	}
-	o.rows = &roundRows{declared: partition.KeysQuery(maxRoundReadBytes/2, keys...)}
+	o.rows = &roundRows{declared: partition.KeysQuery(maxRoundReadBytes/2, firstKeys(keys)...)}
 	o.prepare.rows = o.rows.declared.Proto()
+}
+
+// firstKeys returns as many keys as one query names.
+func firstKeys(keys [][]byte) [][]byte {
+	n := 0
+	for size := 0; n < len(keys) && size < caspaxos.MaxRoundBytes; n++ {
+		size += len(keys[n]) + 4
+	}
+	return keys[:n]
 }
 
 // read returns stored rows, from the first page if that has them.

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -64,6 +65,7 @@ func (r *roundRows) confirm() error {
 	err := r.readEach(keys, true, func(key []byte, row partition.Row) {
 		if row.Time() != record.TimeOf(rows[string(key)]) {
 			stale = append(stale, key)
+			delete(rows, string(key))
 		}
 	})
 	if err != nil || len(stale) == 0 && s.promise == r.promise {
@@ -75,15 +77,17 @@ func (r *roundRows) confirm() error {
 	return cmp.Or(err, errStaleRows)
 }
 
-// readEach reads stored rows from a majority. Those that are absent are zero.
+// readEach reads stored rows from a majority. Those that are absent are zero. With values, it stops after caspaxos.MaxReadBytes: a program
+// that has found rows missing here may have named any number of large ones.
 func (r *roundRows) readEach(keys [][]byte, headers bool, visit func(key []byte, row partition.Row)) error {
 	slices.SortFunc(keys, bytes.Compare)
-	for len(keys) > 0 {
-		page, err := r.askAgain(&partition.Query{Keys: keys, KeysOnly: headers})
+	for before := r.readBytes; len(keys) > 0 && (headers || r.readBytes-before <= caspaxos.MaxReadBytes); {
+		q := &partition.Query{Keys: firstKeys(keys), KeysOnly: headers}
+		page, err := r.askAgain(q)
 		if err != nil {
 			return err
 		}
-		for ; len(keys) > 0 && (len(page.Last) == 0 || bytes.Compare(keys[0], page.Last) <= 0); keys = keys[1:] {
+		for ; len(keys) > 0 && q.Covers(page.Last, keys[0]); keys = keys[1:] {
 			row, _ := page.Rows.Find(keys[0])
 			visit(keys[0], row)
 		}

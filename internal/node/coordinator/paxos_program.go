@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -24,7 +25,8 @@ import (
 // maxRoundWork is after how long a round makes no further change.
 const maxRoundWork = 10 * time.Millisecond
 
-// await submits a change, and returns when it is answered. That is soon after the deadline at the latest.
+// await submits a change, and returns when it is answered. That is soon after the deadline at the latest, or after a large write that is
+// under way then.
 func (c *Coordinator) await(r *run, ns *topology.Namespace, key []byte, change *keyChange) (d decision, err error) {
 	var answered atomic.Bool
 	change.deadline, change.answer = r.deadline, func(result decision, failure error) {
@@ -41,7 +43,7 @@ func (c *Coordinator) await(r *run, ns *topology.Namespace, key []byte, change *
 // commitInRound applies a transaction whose keys share a partition.
 func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitResponse, error) {
 	all := &keyChange{named: tx.changes[0].named, trace: q.trace.about(tx.keys[0]), Change: caspaxos.Change{
-		Verb: caspaxos.Commit, Parts: make([]caspaxos.Change, len(tx.keys)), Transaction: tx.id, Sent: tx.changes[0].Sent,
+		Verb: caspaxos.Commit, Parts: make([]caspaxos.Change, len(tx.keys)), Transaction: tx.id, Sent: tx.changes[0].Sent, Age: hlc.Timestamp(q.GetAge()),
 	}}
 	for i, change := range tx.changes {
 		all.Parts[i] = change.Change
@@ -110,7 +112,7 @@ func (c *Coordinator) awaitPatiently(r *run, ns *topology.Namespace, key []byte,
 	for pause, began, deadline := 10*time.Millisecond, time.Now(), r.deadline; ; pause = min(2*pause, 250*time.Millisecond) {
 		r.deadline = time.Now().Add(min(time.Until(deadline), requestTimeout))
 		d, err := c.await(r, ns, key, change)
-		if r.deadline = deadline; !transient(err) || !change.Sent && time.Since(began) > patience {
+		if r.deadline = deadline; !transient(err) && reasonOf(err) != kverror.ReasonOverloaded || !change.Sent && time.Since(began) > patience {
 			return d, err
 		}
 		if r.sleep(pause); r.err() != nil {
@@ -145,20 +147,10 @@ func (o *paxosRound) bindPrograms() {
 	}
 }
 
-// The limits of a program. Pages do not count as keys.
-const (
-	maxProgramKeys       = 10_000
-	maxProgramReadBytes  = 32 << 20
-	maxProgramWriteBytes = 8 << 20
-)
-
 // Tx is how a program reads and writes, also compound values and their pages. After an error, it should end without being applied.
 type Tx struct {
 	tx    *caspaxos.Tx
 	round *paxosRound
-	// sizes has the keys that were used, with the bytes that were last written to each.
-	sizes                         map[string]int
-	keys, readBytes, writtenBytes int
 }
 
 var errProgramEnded = errors.New("the program cannot continue in this round")
@@ -198,25 +190,16 @@ func (tx *Tx) apply(c *caspaxos.Change) (caspaxos.Outcome, error) {
 	if !ok {
 		return o, errProgramEnded
 	}
-	if tx.round.rows == nil {
-		return o, nil // the limits of one key suffice
-	}
-	if tx.sizes == nil {
-		tx.sizes = map[string]int{}
-	}
-	size, used := tx.sizes[string(c.Key)]
-	if !used {
-		if tx.readBytes += len(o.Present.Payload); !partition.IsPage(c.Key) {
-			tx.keys++
-		}
-	}
-	if c.Verb != caspaxos.Check {
-		tx.writtenBytes, size = tx.writtenBytes-size+len(c.Key)+len(c.Value), len(c.Key)+len(c.Value)
-	}
-	if tx.sizes[string(c.Key)] = size; tx.keys > maxProgramKeys || tx.readBytes > maxProgramReadBytes || tx.writtenBytes > maxProgramWriteBytes {
-		return o, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest,
-			"a command, script or transaction can use %d keys of a partition, read %d MiB and write %d MiB: nothing was written; do it in smaller parts",
-			maxProgramKeys, maxProgramReadBytes>>20, maxProgramWriteBytes>>20)
-	}
 	return o, nil
+}
+
+// errTooLarge is the error of caspaxos.TooLarge. Clients that repeat a request know by VALUE_TOO_LONG that no attempt has taken effect.
+func errTooLarge(verb caspaxos.Verb, t *topology.Topology) error {
+	code, reason, read := codes.FailedPrecondition, kverror.ReasonValueTooLong, caspaxos.MaxLoadBytes
+	if verb == caspaxos.Run {
+		code, reason, read = codes.InvalidArgument, kverror.ReasonBadRequest, caspaxos.MaxReadBytes
+	}
+	return kverror.Errorf(code, reason,
+		"a command, script or transaction can use %d keys of a partition, read %d MiB and write %d MiB, counting whole values: nothing was written; do it in smaller parts",
+		caspaxos.MaxKeys, read>>20, caspaxos.MaxWriteBytes(t.Settings.MaxValueBytes)>>20)
 }

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -47,9 +49,13 @@ func (c *Coordinator) submit(ns *topology.Namespace, key []byte, change *keyChan
 	}
 }
 
-// enqueue queues a change at this node.
+// enqueue queues a change at this node, or fails it if too much waits.
 func (c *Coordinator) enqueue(ns *topology.Namespace, register []byte, change *keyChange) {
-	if at := (namespacedKey{ns.ID, string(register)}); c.queues.enqueue(at, change) {
+	at := namespacedKey{ns.ID, string(register)}
+	if err := c.backlog.enter(at, change, c.inFlightLimit()); err != nil {
+		c.metrics.refused.Inc()
+		change.fail(err)
+	} else if c.queues.enqueue(at, change) {
 		c.serveQueue(ns, at)
 	}
 }
@@ -136,6 +142,8 @@ func (r *proposer) handleFailure(err error) {
 	c := r.c
 	e := kverror.AsError(err)
 	switch {
+	case err == errProposalTooLarge:
+		return
 	case kverror.NewerEpoch(err) > 0:
 		err = kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this node cannot fetch epoch %s: %s", topology.EpochString(kverror.NewerEpoch(err)), err)
 	case e.Reason == kverror.ReasonBelowPromise:
@@ -353,9 +361,35 @@ func (o *paxosRound) propose() {
 	}
 }
 
+var errProposalTooLarge = errors.New("the record of the round is too large")
+
+// checkProposal keeps a record that cannot be sent from this node's own replica, where each later round would find it. It fails the last
+// change that was made, since those before it have at most caspaxos.MaxRoundBytes. What was found has to be proposed in any case.
+func (o *paxosRound) checkProposal(sizeBytes int) error {
+	for i := len(o.changes) - 1; i >= 0 && sizeBytes > caspaxos.MaxProposalBytes; i-- {
+		if last := o.changes[i]; o.outcomes[i].Verdict != caspaxos.Postponed {
+			o.failIf(func(c *keyChange) bool { return c == last }, errTooLarge(last.Verb, o.prepare.topology))
+			return errProposalTooLarge
+		}
+	}
+	return nil
+}
+
+// allowTransfer extends the deadline of a run by the time that a large write may take. Otherwise, on a slow line, each attempt would be
+// given up, the ballot of the next one would overtake it, and that would have to send the same bytes.
+func (r *run) allowTransfer(sizeBytes int) {
+	if sizeBytes > rpc.LargeBytes {
+		r.deadline = r.deadline.Add(rpc.TransferTime(int64(sizeBytes)))
+	}
+}
+
 // accept returns when a majority has accepted the new record, and has stored some decided rows with it.
 func (o *paxosRound) accept(rows ...*replicav1.Entry) error {
-	p := o.prepare
+	p, encoded := o.prepare, record.Encode(o.next)
+	if err := o.checkProposal(len(encoded) + len(o.note)); err != nil {
+		return err
+	}
+	o.allowTransfer(len(encoded) + len(o.note))
 	goals := p.namespace.Writes(quorum.Spec{})
 	if spec := o.changes[0].quorum; !spec.IsZero() { // all have the same one
 		for i, g := range p.namespace.Writes(spec) {
@@ -365,7 +399,7 @@ func (o *paxosRound) accept(rows ...*replicav1.Entry) error {
 	var err error
 	o.write, err = o.c.newWrite(writeJob{
 		topology: p.topology, namespace: p.namespace, vnode: p.vnode, goals: goals, trace: p.trace, hints: p.namespace.Hints, run: p.run,
-		entries: append(rows, &replicav1.Entry{Key: p.key, Record: record.Encode(o.next)}),
+		entries: append(rows, &replicav1.Entry{Key: p.key, Record: encoded}),
 		source:  replicav1.Source_SOURCE_FIRST_HAND, note: o.note, reclaims: o.reclaims,
 	})
 	if err != nil {
@@ -442,7 +476,12 @@ func (o *paxosRound) answer() {
 		case d.Verdict == caspaxos.Blocked:
 		case d.Verdict == caspaxos.Postponed:
 			remaining = append(remaining, change)
+		case d.Verdict == caspaxos.TooLarge: // as an error, which older nodes understand, too
+			change.answer(decision{}, errTooLarge(change.Verb, o.prepare.topology))
 		case d.Verdict != caspaxos.RequestForgotten || change.Step != caspaxos.NoStep:
+			if d.Verdict == caspaxos.Locked && (change.Verb != caspaxos.Check || change.When != caspaxos.Always) {
+				d.Present = record.Record{} // only readByLocking needs it, and a transaction would keep the old values of all its keys
+			}
 			change.trace.step(change.Step, d.Outcome)
 			d.receipt = receipt(d.Version)
 			change.answer(o.withRows(change, d))

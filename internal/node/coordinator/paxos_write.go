@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -229,6 +230,9 @@ func outcomeLabel(err error) string {
 // batchRounds is how many keys of a batch are written at a time.
 const batchRounds = 256
 
+// maxRefusalBytes bounds the present values that the refusals of a batch return, so that the response fits into a message.
+const maxRefusalBytes = 40 << 20
+
 // conditionalBatch writes each key of a batch in a round of its own.
 func (c *Coordinator) conditionalBatch(run *run, startBy time.Time, r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespace) (*kvv1.BatchResponse, error) {
 	changes := make([]*keyChange, len(r.GetOperations()))
@@ -244,12 +248,17 @@ func (c *Coordinator) conditionalBatch(run *run, startBy time.Time, r *kvv1.Batc
 		changes[i].deadline, changes[i].startBy = run.deadline, startBy
 	}
 	resp := &kvv1.BatchResponse{Results: make([]*kvv1.BatchResult, len(changes)), Epoch: t.Epoch}
+	var refusalBytes atomic.Int64
 	free := make(chan struct{}, batchRounds)
 	for i, change := range changes {
 		name := map[bool]string{true: "delete", false: "put"}[change.Verb == caspaxos.Delete]
 		change.answer = func(d decision, err error) {
 			if err == nil {
 				err = c.refusal(d, name)
+			}
+			if size := int64(len(partition.Shown(d.Present.Payload))); err != nil && size > 0 && refusalBytes.Add(size) > maxRefusalBytes {
+				err = kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest,
+					"%s; its value cannot be returned, because the refusals of the batch have more than %d MiB: send smaller batches", err, maxRefusalBytes>>20)
 			}
 			c.rounds.requests.WithLabelValues(outcomeLabel(err)).Inc()
 			resp.Results[i] = &kvv1.BatchResult{Error: kverror.AsError(err).Proto()}
