@@ -86,7 +86,7 @@ func (n *Node) startGateways() {
 	if g.redisListener != nil {
 		g.redis.Store(redis.New(redis.Config{
 			Client: g.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Run: n.coordinator.Run, Ask: n.lookupCursor, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
-			Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
+			Hold: n.coordinator.Hold, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
 		}))
 		serve(g.redis.Load().Serve, g.redisListener)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
@@ -36,6 +37,8 @@ type Config struct {
 	RaiseLevel func(context.Context, topology.Level) error
 	// Run has an Interpreter run a program within a Paxos round: see coordinator.Run.
 	Run func(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, readOnly bool) ([]byte, *kvv1.Receipt, error)
+	// Hold makes other writes of some keys wait for a moment: see coordinator.Hold.
+	Hold func(ctx context.Context, namespace string, keys [][]byte, age *hlc.Timestamp) (release func())
 	// Ask asks the other nodes for the key of a cursor: see Server.Cursor. May be nil.
 	Ask func(ctx context.Context, cursor uint64) []byte
 	// Hub has the channels.

@@ -5,7 +5,10 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -45,7 +48,10 @@ type optimisticRows struct {
 	call *call
 	tx   *client.Transaction
 	// written has the pages that the transaction writes, and nil for those that it deletes.
-	written   map[string][]byte
+	written map[string][]byte
+	// pages are the keys of those that were read, and ahead has those of readAhead.
+	pages     [][]byte
+	ahead     sync.Map
 	readBytes int
 	err       error
 }
@@ -64,12 +70,37 @@ func (r *optimisticRows) get(key []byte) (client.Value, error) {
 	if page, written := r.written[string(key)]; written {
 		return client.Value{Value: page}, nil
 	}
-	v, err := r.call.db().Get(r.ctx, key, r.call.ns(), client.Raw())
+	v, err := r.readPage(key)
+	r.pages = append(r.pages, key)
 	if r.readBytes += len(key) + len(v.Value); !errors.Is(err, client.ErrNotFound) {
 		r.err = cmp.Or(r.err, err)
 	}
 	r.checkLimits()
 	return v, r.err
+}
+
+func (r *optimisticRows) readPage(key []byte) (client.Value, error) {
+	if v, ok := r.ahead.Load(string(key)); ok {
+		return v.(client.Value), nil
+	}
+	return r.call.db().Get(r.ctx, key, r.call.ns(), client.Raw())
+}
+
+// readAhead reads the pages of the last try, many at once. One after the other, they would take longer than other writes wait.
+// REQUIRES: the transaction has read their owners.
+func (r *optimisticRows) readAhead(pages [][]byte) {
+	var reads errgroup.Group
+	reads.SetLimit(64)
+	for _, key := range distinct(pages) {
+		reads.Go(func() error {
+			v, err := r.readPage(key)
+			if err == nil {
+				r.ahead.Store(string(key), v)
+			}
+			return err
+		})
+	}
+	_ = reads.Wait() // a page that is needed is read again
 }
 
 func (r *optimisticRows) put(key, value []byte, l lifetime) {
@@ -98,20 +129,6 @@ func (r *optimisticRows) checkLimits() {
 		r.err = refusal("what spans partitions, or writes and replies with more than 1 MiB, can read %d MiB of collections and write %d pages of 1 to 4 KiB: "+
 			"nothing was written; give the keys one {tag}, or do it in smaller parts", maxReplyBytes>>20, maxTransactionPages)
 	}
-}
-
-// confirmPages returns client.ErrConflict if the pages that were read may not be those of the values that keys had at first.
-func (r *optimisticRows) confirmPages(keys [][]byte, first []client.Value) error {
-	if r.readBytes == 0 {
-		return nil
-	}
-	values, err := r.call.db().GetAll(r.ctx, keys, r.call.ns(), client.Raw())
-	for i, now := range values {
-		if !(watch{was: first[i]}).holds(now) {
-			return client.ErrConflict
-		}
-	}
-	return err
 }
 
 // Tx has the keys of a Paxos round: see coordinator.Tx.

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/collection"
@@ -147,6 +148,10 @@ func (c *call) runStep(n needs, p *program) (_ *step, err error) {
 	return s, nil
 }
 
+// triesWithoutHold is how often a step runs before it makes other writes wait. Those within a partition never lose a conflict, so a step
+// on a busy key would always do so.
+const triesWithoutHold = 2
+
 // optimistically runs a program as a transaction of the client library, and returns the step that has taken effect.
 func (c *call) optimistically(ctx context.Context, p *program, n needs) (s *step, _ client.Receipt, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, editTimeout)
@@ -159,17 +164,28 @@ func (c *call) optimistically(ctx context.Context, p *program, n needs) (s *step
 		defer leave()
 	}
 	var last *client.Transaction
+	var pages [][]byte
+	tries, age, release := 0, hlc.Timestamp(0), func() {}
+	defer func() { release() }()
 	err := c.db().Transaction(ctx, func(tx *client.Transaction) error {
 		rows, keys := &optimisticRows{ctx: ctx, call: c, tx: tx}, distinct(n.read)
 		s, last = &step{outer: c, rows: rows, reply: reply{three: c.reply.three}}, tx
-		values, err := tx.GetAll(ctx, keys...)
-		if err != nil {
+		if tries++; tries > triesWithoutHold {
+			release()
+			release = c.cfg.Hold(ctx, c.namespace, keys, &age) // the commit is older, so it goes before the writes that wait
+		}
+		if _, err := tx.GetAll(ctx, keys...); err != nil {
 			return err
 		}
-		err = p.run(s)
-		return cmp.Or(rows.confirmPages(keys, values), rows.err, err)
+		rows.readAhead(pages)
+		err := p.run(s)
+		pages = rows.pages
+		if err = cmp.Or(rows.err, err); rows.readBytes > 0 { // the pages may be later than their owners
+			err = cmp.Or(tx.Validate(ctx), err)
+		}
+		return err
 	}, c.ns(), client.Raw())
-	if errors.Is(err, client.ErrConflict) {
+	if errors.Is(err, client.ErrConflict) || tries > 1 && errors.Is(err, client.ErrTimeout) && !errors.Is(err, client.ErrOutcomeUnknown) {
 		err = errAlwaysAhead
 	}
 	if err != nil {

@@ -110,7 +110,7 @@ func (g *getAllRequest) snapshot(r *run) ([]keySnapshot, error) {
 	age := hlc.Timestamp(0)
 	for reads := 0; r.err() == nil; reads++ {
 		if reads >= maxOptimisticReads {
-			if tx := g.readOnlyTxn(r, &age); tx != nil {
+			if tx := g.c.readOnlyTxn(r, g.ns, g.keys, &age); tx != nil {
 				if snapshots, err := g.readByLocking(r, tx); snapshots != nil || err != nil {
 					return snapshots, err
 				}
@@ -128,13 +128,13 @@ func (g *getAllRequest) snapshot(r *run) ([]keySnapshot, error) {
 
 // readOnlyTxn returns a transaction that only checks the keys, or nil if they cannot be locked now. A read must neither fail like a
 // write, nor raise the level of the cluster. age is set by the first one.
-func (g *getAllRequest) readOnlyTxn(r *run, age *hlc.Timestamp) *txnAttempt {
+func (c *Coordinator) readOnlyTxn(r *run, ns *topology.Namespace, keys [][]byte, age *hlc.Timestamp) *txnAttempt {
 	id, err := newTransaction(r)
-	if err != nil || g.c.cfg.Fence.Topology().Level < topology.LevelTransactions {
+	if err != nil || c.cfg.Fence.Topology().Level < topology.LevelTransactions {
 		return nil
 	}
-	tx := &txnAttempt{c: g.c, namespace: g.ns, keys: g.keys}
-	for range g.keys {
+	tx := &txnAttempt{c: c, namespace: ns, keys: keys}
+	for range keys {
 		tx.changes = append(tx.changes, &keyChange{Change: caspaxos.Change{Verb: caspaxos.Check}})
 	}
 	if *age = cmp.Or(*age, id.Since); tx.init(r, id, *age) != nil {
