@@ -69,9 +69,7 @@ func TestScanOfLargeValuesKeepsFewBlocks(t *testing.T) {
 		put(t, s, w)
 		keys = append(keys, string(w.Key))
 	}
-	if err := s.db.Flush(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.db.Compact(t.Context(), []byte{0}, []byte{0xff}, false)) // or the iterators of a compaction would count, too
 	var visited []string
 	err := s.Scan(1, vnodes, nil, nil, func(_ uint32, key, rec []byte) bool {
 		// After the first large values all cursors are at small ones.
