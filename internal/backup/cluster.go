@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -35,9 +36,14 @@ type Cluster struct {
 	Latest func(context.Context) (*topology.Topology, error)
 	// Rate is how many bytes a second are read at most.
 	Rate int
-	// Say tells people what they should know.
+	// Say tells people what they should know. Several goroutines may call it.
 	Say func(string)
+	// Leader turns on the feed of a namespace that cannot be backed up without one.
+	Leader adminv1.ControlServiceClient
+	// Reachable has a namespace that cannot be read in full read in the regions that answer.
+	Reachable bool
 
+	origins map[string]*origin
 	limiter *rate.Limiter
 }
 
@@ -77,21 +83,30 @@ func (c *Cluster) Chosen(names []string) ([]Namespace, error) {
 
 func (c *Cluster) namespaces(wanted func(name string) bool) ([]Namespace, error) {
 	var out []Namespace
+	c.origins = map[string]*origin{}
 	for i := range c.Topology.Namespaces {
 		ns := &c.Topology.Namespaces[i]
 		if !wanted(ns.Name) {
 			continue
 		}
-		settings, err := protojson.Marshal(ns.Proto())
+		c.origins[ns.Name] = &origin{cluster: c, namespace: ns}
+		described, err := c.origins[ns.Name].describe()
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, Namespace{Name: ns.Name, Settings: settings})
-		if HasMoments(ns) {
-			out[len(out)-1].Feed = clusterFeed{c, ns}
-		}
+		out = append(out, described)
 	}
 	return out, nil
+}
+
+func (o *origin) describe() (ns Namespace, err error) {
+	ns = Namespace{Name: o.namespace.Name, Raw: true, origin: o}
+	if HasMoments(o.namespace) {
+		ns.Feed = clusterFeed{o.cluster, o.namespace}
+	}
+	ns.Settings, err = protojson.Marshal(o.namespace.Proto())
+	ns.readKind()
+	return ns, err
 }
 
 // State returns what else a new cluster needs. access is who may do what, or nil if that is not known.
@@ -160,7 +175,8 @@ func accessEdits(t *topology.Topology, a *topologyv1.Access) (out []*adminv1.Acc
 // every acknowledged write.
 func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		ns := c.Topology.Namespace(name)
+		o := cmp.Or(c.origins[name], &origin{namespace: c.Topology.Namespace(name)})
+		ns := o.namespace
 		var next []byte // after the last key
 		pass := func(records iter.Seq2[client.Record, error]) (failed error, stopped bool) {
 			for rec, err := range records {
@@ -179,9 +195,7 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 			c.Say(fmt.Sprintf("the feed of namespace %s keeps no values, so the backup is not one moment of it", name))
 		}
 		var failed error
-		// A copy may get the writes of a transaction long after it was done, and so after the time from which the feed is read.
-		// Reports show no members of collections.
-		stopped, copies := false, ns.Reporting.Copies > 0 && !ns.HasHeads() && !(ns.Conditional && HasMoments(ns))
+		stopped, copies := false, readsCopies(ns) && o.regions == nil
 		if copies {
 			failed, stopped = pass(c.Client.ReportRows(ctx, client.Report{}, client.RowOptions{}, client.Namespace(name)))
 			if failed != nil {
@@ -189,14 +203,17 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 			}
 		}
 		if !copies || failed != nil {
-			r := max(ns.Need(ns.R), ns.N-ns.LeastWrites()+1)
-			if mutant.On("backup-asks-one") {
-				r = 1
+			fallback := client.FallbackComplete
+			if o.regions != nil {
+				fallback = client.FallbackReachable
 			}
-			failed, stopped = pass(c.scan(ctx, ns, next, client.Namespace(name), client.R(strconv.Itoa(r)), client.ScanFallback(client.FallbackComplete), client.Raw()))
+			failed, stopped = pass(c.scan(ctx, ns, next, client.Namespace(name), client.R(readQuorum(ns)), client.ScanFallback(fallback), client.Raw()))
 		}
 		if stopped {
 			return
+		}
+		for _, region := range o.regions { // the scan continues if one of them is lost, too
+			failed = cmp.Or(failed, o.probeRegion(ctx, region))
 		}
 		if failed == nil {
 			failed = c.checkName(ctx, ns)
@@ -209,6 +226,20 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 			yield(Record{}, failed)
 		}
 	}
+}
+
+// readsCopies reports whether the copies for reports can stand in for the replicas. A copy may get the writes of a transaction long after it
+// was done, and so after the time from which the feed is read. Reports show no members of collections.
+func readsCopies(ns *topology.Namespace) bool {
+	return ns.Reporting.Copies > 0 && !ns.HasHeads() && !(ns.Conditional && HasMoments(ns))
+}
+
+// readQuorum returns the quorum that sees every acknowledged write.
+func readQuorum(ns *topology.Namespace) string {
+	if mutant.On("backup-asks-one") {
+		return "1"
+	}
+	return strconv.Itoa(max(ns.Need(ns.R), ns.N-ns.LeastWrites()+1))
 }
 
 // checkName returns an error unless the name of a namespace still belongs to it. Requests contain the name, so a scan that began

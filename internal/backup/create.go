@@ -49,7 +49,7 @@ type creation struct {
 
 // Create makes a backup of namespaces, of which the names and settings are given, and of the state of the cluster, which may be nil.
 // What has not changed since the last one is not written again. If Create fails, the next one continues
-// from there.
+// from there. If only some namespaces fail, it returns both the backup of the others and an error.
 func (r *Repository) Create(ctx context.Context, namespaces []Namespace, state *State, read Source, p *Progress) (*Manifest, error) {
 	began := time.Now().UTC()
 	if state != nil && r.key == nil {
@@ -65,7 +65,7 @@ func (r *Repository) Create(ctx context.Context, namespaces []Namespace, state *
 		return nil, err
 	}
 	defer end()
-	earlier, present, err := r.before(ctx)
+	bases, present, err := r.before(ctx, namespaces)
 	if err != nil {
 		return nil, err
 	}
@@ -73,40 +73,13 @@ func (r *Repository) Create(ctx context.Context, namespaces []Namespace, state *
 		_ = r.putManifest(ctx, m)
 	}
 	namespaces = slices.Clone(namespaces)
-	dropped := make([]bool, len(namespaces))
-	var ending errgroup.Group
-	ending.SetLimit(capturesAtOnce)
-	for i := 0; i < len(namespaces) && ctx.Err() == nil; i++ {
-		ns := &namespaces[i]
-		ended := func(err error) {
-			if errors.Is(err, ErrDropped) && len(namespaces) > 1 {
-				dropped[i] = true // the backup of the others is whole
-			} else if err != nil {
-				cancel(fmt.Errorf("namespace %s: %w", ns.Name, cause(ctx, err)))
-			}
-		}
-		c := &creation{Repository: r, progress: p, ctx: ctx, present: present}
-		if changes, err := c.scan(ns, lastOf(earlier, ns.Name), read); changes == nil {
-			ended(err)
-		} else {
-			ending.Go(func() error {
-				ended(c.makeMoment(ns, changes))
-				return nil
-			})
-		}
-	}
-	if _ = ending.Wait(); ctx.Err() != nil {
+	errs := (&creation{Repository: r, progress: p, ctx: ctx, present: present}).readAll(namespaces, bases, read, cancel)
+	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	for i, ns := range namespaces {
-		if dropped[i] {
-			m.Missed = append(m.Missed, ns.Name)
-			continue
-		}
-		for _, part := range ns.Parts {
-			ns.Records, ns.Bytes = ns.Records+part.Records, ns.Bytes+part.Bytes
-		}
-		m.Namespaces = append(m.Namespaces, ns)
+	failures := m.fill(namespaces, errs)
+	if failures != nil && len(m.Namespaces) == 0 {
+		return nil, failures
 	}
 	m.Ended = time.Now().UTC()
 	err = (&creation{Repository: r, progress: p, ctx: ctx}).divide(m) // without present: an earlier list may be damaged
@@ -116,17 +89,7 @@ func (r *Repository) Create(ctx context.Context, namespaces []Namespace, state *
 	if err != nil {
 		return nil, fmt.Errorf("cannot write the manifest to %s: %w", r.target, cause(ctx, err))
 	}
-	return m, nil
-}
-
-// lastOf returns a namespace as the first of some backups has it, or an empty one.
-func lastOf(backups []*Manifest, name string) *Namespace {
-	for _, m := range backups {
-		if ns := m.Namespace(name); ns != nil {
-			return ns
-		}
-	}
-	return &Namespace{}
+	return m, failures
 }
 
 // scan reads a namespace and writes its parts. If it has a feed, the result is for makeMoment.
@@ -173,23 +136,23 @@ func newID(began time.Time) string {
 	return began.Format("20060102-150405-") + string([]byte{digits[f>>10], digits[f>>5&31], digits[f&31]}) + strings.ToLower(rand.Text()[:3])
 }
 
-// before returns the newest backup that can be read, and if that has some namespaces only, the newest one of the cluster, too. It
-// also returns the files of all objects.
-func (r *Repository) before(ctx context.Context) (earlier []*Manifest, present map[string]File, _ error) {
-	last, err := r.NewestReadable(ctx, func(*Manifest) bool { return true })
-	if last != nil {
-		earlier = append(earlier, last)
-	}
-	if last != nil && last.Partial {
-		if last, err = r.NewestReadable(ctx, (*Manifest).Complete); last != nil {
-			earlier = append(earlier, last)
+// before returns the namespaces as the newest backups have them, back to the last complete one, and the files of all objects.
+func (r *Repository) before(ctx context.Context, namespaces []Namespace) (bases map[string]Namespace, present map[string]File, _ error) {
+	bases = map[string]Namespace{}
+	_, err := r.NewestReadable(ctx, func(m *Manifest) bool {
+		for _, ns := range namespaces {
+			_, found := bases[ns.Name]
+			// A label has the version of its collection, and would count as unchanged.
+			if old := m.Namespace(ns.Name); !found && old != nil && (old.Raw || !ns.Kind.HasCollections()) {
+				bases[ns.Name] = *old
+			}
 		}
+		return !m.Partial || len(bases) == len(namespaces)
+	})
+	if err == nil && !r.Full {
+		present, err = r.storedObjects(ctx)
 	}
-	if err != nil || r.Full {
-		return earlier, nil, err
-	}
-	present, err = r.storedObjects(ctx)
-	return earlier, present, err
+	return bases, present, err
 }
 
 // usable reports whether all files of some layers are there, and not cut short.
@@ -403,7 +366,7 @@ func changes(known, now []entry) (out []entry) {
 			out, known = append(out, entry{key: known[0].key, deleted: true}), known[1:]
 		}
 		if len(known) > 0 && bytes.Equal(known[0].key, now[i].key) {
-			same := known[0].version == now[i].version && known[0].expiresAt == now[i].expiresAt
+			same := known[0].version == now[i].version && known[0].expiresAt == now[i].expiresAt && known[0].length == now[i].length
 			if known = known[1:]; same {
 				continue
 			}
@@ -446,6 +409,9 @@ func (c *creation) add(p *Part, entries []entry) error {
 	return nil
 }
 
+// errTarget is the error for an object that the target does not accept.
+var errTarget = errors.New("cannot write to")
+
 // put writes an object, unless a backup that ended early has done so.
 func (c *creation) put(content []byte) (Object, error) {
 	o := Object{Name: c.key.nameOf(content)}
@@ -461,7 +427,7 @@ func (c *creation) put(content []byte) (Object, error) {
 		}
 	}
 	if err := c.target.Put(c.ctx, o.path(), file); err != nil {
-		return o, fmt.Errorf("cannot write to %s: %w", c.target, err)
+		return o, fmt.Errorf("%w %s: %w", errTarget, c.target, err)
 	}
 	c.progress.Sent.Add(o.Size)
 	return o, nil

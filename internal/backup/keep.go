@@ -18,14 +18,16 @@ type tally struct {
 }
 
 func (t *tally) add(m *Manifest) {
-	if !m.Complete() {
+	if !m.OfCluster() {
 		for i := range m.Namespaces {
-			t.others[m.Namespaces[i].Name]++
+			if ns := &m.Namespaces[i]; ns.whole() {
+				t.others[ns.Name]++
+			}
 		}
 		return
 	}
 	t.complete++
-	for _, name := range m.leftOut() {
+	for _, name := range m.LeftOut() {
 		t.others[name]--
 	}
 }
@@ -33,7 +35,7 @@ func (t *tally) add(m *Manifest) {
 // replaces reports whether a backup can be deleted because all of its namespaces have enough later ones. The settings and users of
 // the cluster, which complete backups have, must not be lost either.
 func (t *tally) replaces(m *Manifest, keep int) bool {
-	if m.Complete() && t.complete < keep {
+	if m.OfCluster() && t.complete < keep {
 		return false
 	}
 	for i := range m.Namespaces {
@@ -44,15 +46,23 @@ func (t *tally) replaces(m *Manifest, keep int) bool {
 	return true
 }
 
-// leftOut returns the namespaces that a complete backup lacks, though they may exist: those that the schedule leaves out, and those
-// that were dropped or renamed while the backup was made.
-func (m *Manifest) leftOut() (out []string) {
-	names := m.Missed
+// LeftOut returns the namespaces that a backup of the cluster lacks, though they may exist: those that the schedule leaves out, those
+// that were dropped or renamed while the backup was made, and those that could not be read in full.
+func (m *Manifest) LeftOut() (out []string) {
+	names := slices.Clone(m.Missed)
+	for _, f := range m.Failed {
+		names = append(names, f.Namespace)
+	}
+	for _, ns := range m.Namespaces {
+		if !ns.whole() {
+			out = append(out, ns.Name)
+		}
+	}
 	if m.Cluster != nil {
 		names = append(strings.Split(m.Cluster.Settings["backup.except"], ","), names...)
 	}
 	for _, name := range names {
-		if m.Namespace(name) == nil && !slices.Contains(out, name) {
+		if name != "" && name != "-" && m.Namespace(name) == nil && !slices.Contains(out, name) {
 			out = append(out, name)
 		}
 	}

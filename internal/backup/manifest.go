@@ -22,8 +22,12 @@ type Manifest struct {
 	// Sent is how many bytes were written to the target for this backup. In the file, they are without the manifest.
 	Sent       int64       `json:"sent"`
 	Namespaces []Namespace `json:"namespaces"`
-	// Partial is true if somebody chose the namespaces, so that the backup does not replace one of the cluster.
+	// Partial is true if somebody chose the namespaces, or with Incomplete. Earlier programs then take it for no backup of the cluster.
 	Partial bool `json:"partial,omitempty"`
+	// Incomplete is true for a backup of the cluster that has Shortfalls.
+	Incomplete bool `json:"incomplete,omitempty"`
+	// Failed are the namespaces that could not be read.
+	Failed []Failure `json:"failed,omitempty"`
 	// Missed are namespaces that were dropped or renamed during the backup. If one was renamed, its records are not in here.
 	Missed []string `json:"missed,omitempty"`
 	// Cluster has what else a new cluster needs, or nil.
@@ -39,6 +43,8 @@ type State struct {
 	// Access are the changes by which users, roles and rights can be created again, and certificates are revoked again, as
 	// JSON of AccessEdit.
 	Access []json.RawMessage `json:"access"`
+	// NoAccess says why Access could not be read, if so.
+	NoAccess string `json:"no_access,omitempty"`
 	// Logins are the users with the hashes of their tokens and passwords, as JSON of User. Only encrypted backups have them.
 	Logins []json.RawMessage `json:"logins,omitempty"`
 }
@@ -46,7 +52,7 @@ type State struct {
 // Namespace is a namespace of a backup.
 type Namespace struct {
 	Name string `json:"name"`
-	// Settings are those by which it can be created again. The package does not look into them.
+	// Settings are those by which it can be created again.
 	Settings json.RawMessage `json:"settings"`
 	Records  int64           `json:"records"`
 	// Bytes is the size of all keys and values.
@@ -58,6 +64,16 @@ type Namespace struct {
 	Moment *Moment `json:"moment,omitempty"`
 	// Feed has Create make a moment. It is nil for a namespace without a feed with values, and in manifests that were read.
 	Feed Feed `json:"-"`
+	// Raw says that collections were read with their members, and that no layer is from a backup that may have labels instead.
+	Raw bool `json:"raw,omitempty"`
+	// Regions is nil unless only the replicas in these regions were read.
+	Regions []string `json:"regions,omitempty"`
+	// Kind and id are those in the settings. With ruleRecovered, the partition rule is from another backup.
+	Kind          Kind `json:"-"`
+	id            uint32
+	ruleRecovered bool
+	// origin is nil unless a Cluster has returned the namespace.
+	origin *origin
 }
 
 // Namespace returns one of the backup's namespaces, or nil.
@@ -70,8 +86,8 @@ func (m *Manifest) Namespace(name string) *Namespace {
 	return nil
 }
 
-// Complete reports whether the backup is one of the cluster.
-func (m *Manifest) Complete() bool { return !m.Partial }
+// OfCluster reports whether the backup was meant to have all namespaces.
+func (m *Manifest) OfCluster() bool { return !m.Partial || m.Incomplete }
 
 // Part is a range of keys. It ends where the next one begins.
 type Part struct {
@@ -240,5 +256,8 @@ func (m *Manifest) decode(key *Key, content []byte) error {
 		return fmt.Errorf("it cannot be read: %w", err)
 	}
 	m.divided = divided
+	for i := range m.Namespaces {
+		m.Namespaces[i].readKind()
+	}
 	return nil
 }

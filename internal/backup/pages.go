@@ -40,8 +40,7 @@ func (c *Cluster) scan(ctx context.Context, ns *topology.Namespace, start []byte
 			c.throttle(ctx, int64(len(rec.Key)+len(rec.Value)))
 		}
 		if owners != 0 {
-			yield(client.Record{}, fmt.Errorf("large collections have changed during the backup, which needs a feed with values to read them at one moment: "+
-				"run kvctl namespace set %s --feed 10m", ns.Name))
+			yield(client.Record{}, errNeedsFeed)
 		}
 	}
 }

@@ -104,6 +104,9 @@ func (r *Repository) Verify(ctx context.Context, m *Manifest, progress *Progress
 	for i := range m.Namespaces {
 		ns, before := &m.Namespaces[i], records
 		for rec, err := range r.Records(ctx, ns, nil) {
+			if err == nil && m.MayHaveLabels(ns) && rec.LooksLikeLabel() {
+				err = errLabel(rec)
+			}
 			if err != nil {
 				return records, fmt.Errorf("backup %s, namespace %s: %w", m.ID, ns.Name, err)
 			}

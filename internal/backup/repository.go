@@ -294,6 +294,7 @@ func (r *Repository) Backups(ctx context.Context) ([]*Manifest, error) {
 		}
 		out = append(out, m)
 	}
+	recoverRules(out)
 	return out, errors.Join(errs...)
 }
 

@@ -38,7 +38,7 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 	jobs.SetLimit(batchesAtOnce)
 	var batch []client.Record
 	var sent []sentBatch
-	size, firstStep, lastStep, now := 0, 0, 0, time.Now().UnixMilli()
+	size, firstStep, lastStep, now := 0, 0, 0, time.Now()
 	send := func() error {
 		for len(sent) > 0 && sent[0].firstStep < lastStep-stepsAtOnce {
 			if err := <-sent[0].stored; err != nil {
@@ -64,7 +64,7 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 		if err == nil {
 			err = ctx.Err()
 		}
-		if err == nil && rec.ExpiresAt != 0 && rec.ExpiresAt <= now {
+		if err == nil && rec.Expired(now) {
 			continue
 		}
 		// A batch may be stored in part, so Plan.Continue must not find a record of it too far behind its first one.

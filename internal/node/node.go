@@ -436,6 +436,7 @@ func (n *Node) startServer() {
 	adminv1.RegisterBackupServiceServer(n.server, &backupjob.Service{Config: backupjob.Config{
 		Name: n.cfg.Name, DataDir: n.cfg.DataDir, KeyFile: n.cfg.BackupKeyFile, BytesPerSecond: n.cfg.MoveBytesPerSecond, Store: n.store, Fence: n.fence,
 		Refresh: n.topologies.Refresh, OpenTarget: n.cfg.Seams.Backups, Connect: n.newClient, Logger: n.cfg.Logger,
+		Leader: adminv1.NewControlServiceClient(n.leader),
 	}})
 	adminv1.RegisterRecoveryServiceServer(n.server, recoveryService{node: n})
 	adminv1.RegisterPositionServiceServer(n.server, n.positions)

@@ -70,6 +70,9 @@ type backupDoc struct {
 	Namespaces []backupNamespaceDoc `json:"namespaces"`
 	// ReadBackBy are the nodes that have read the backup back, or kvctl.
 	ReadBackBy []string `json:"read_back_by,omitempty"`
+	// Failed are the namespaces that the backup lacks. Shortfalls are sentences about these, and then about those with Regions.
+	Failed     []backup.Failure `json:"failed,omitempty"`
+	Shortfalls []string         `json:"shortfalls,omitempty"`
 }
 
 type backupNamespaceDoc struct {
@@ -81,12 +84,14 @@ type backupNamespaceDoc struct {
 	// ChangesUntil is up to when the archive has all changes after the moment. Gap says why the next ones are missing.
 	ChangesUntil time.Time `json:"changes_until,omitzero"`
 	Gap          string    `json:"gap,omitempty"`
+	// Regions is missing unless only the replicas in these regions were read.
+	Regions []string `json:"regions,omitempty"`
 }
 
 func backupDocOf(m *backup.Manifest) backupDoc {
-	d := backupDoc{ID: m.ID, Began: m.Began, Ended: m.Ended, Sent: m.Sent}
+	d := backupDoc{ID: m.ID, Began: m.Began, Ended: m.Ended, Sent: m.Sent, Failed: m.Failed, Shortfalls: m.Shortfalls()}
 	for _, ns := range m.Namespaces {
-		doc := backupNamespaceDoc{Name: ns.Name, Records: ns.Records, Bytes: ns.Bytes}
+		doc := backupNamespaceDoc{Name: ns.Name, Records: ns.Records, Bytes: ns.Bytes, Regions: ns.Regions}
 		if ns.Moment != nil {
 			doc.Moment = ns.Moment.At().UTC()
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
@@ -21,7 +22,7 @@ import (
 )
 
 func Create(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
-	f, names, rate, full := &backupFlags{}, "", backup.DefaultRate, false
+	f, names, rate, full, reachable := &backupFlags{}, "", backup.DefaultRate, false, false
 	cmd := &cobra.Command{
 		Use:   "create TARGET",
 		Short: "Back up namespaces",
@@ -29,6 +30,10 @@ func Create(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 acknowledged before it began, and perhaps later ones. Of a namespace with a feed it has one moment,
 with all of a transaction or nothing. Of others it is no snapshot. If namespaces have copies for
 reports, these are read, so that the data nodes have no work.
+
+If a namespace cannot be read, the backup has the others, and the command fails. While a region is
+cut off, --reachable reads such a namespace in the other regions, and marks the backup accordingly.
+A namespace whose large collections change during the backup gets a feed, and is read again.
 
 At the end, the command reads a sample of the backup back. If it is interrupted, run it again: it
 does not send again what is there.`,
@@ -42,7 +47,7 @@ does not send again what is there.`,
 			if err != nil {
 				return err
 			}
-			source := &backup.Cluster{Topology: t, Latest: cluster.Topology, Rate: rate}
+			source := &backup.Cluster{Topology: t, Latest: cluster.Topology, Leader: cluster.Leader(), Rate: rate, Reachable: reachable}
 			chosen := strings.FieldsFunc(names, func(r rune) bool { return r == ',' })
 			namespaces, err := backedUp(source, chosen)
 			if err != nil {
@@ -59,10 +64,7 @@ does not send again what is there.`,
 				return err
 			}
 			defer source.Client.Close()
-			access, err := cluster.Leader().GetAccess(cmd.Context(), &adminv1.GetAccessRequest{})
-			if kverror.AsError(err) != nil {
-				term.Warn("the backup will not have the users and their rights: %s", kverror.AsError(err).Message)
-			}
+			access, noAccess := cluster.Leader().GetAccess(cmd.Context(), &adminv1.GetAccessRequest{})
 			state, err := source.State(access.GetAccess())
 			if err == nil && f.keyFile != "" {
 				err = addLogins(cmd.Context(), term, cluster, state)
@@ -70,13 +72,23 @@ does not send again what is there.`,
 			if err != nil {
 				return err
 			}
-			return runBackup(cmd.Context(), term, cluster, r, namespaces, state, source)
+			if noAccess != nil {
+				state.NoAccess = kverror.AsError(noAccess).Message
+				term.Warn("the backup will not have the users and their rights: %s", state.NoAccess)
+			}
+			err = runBackup(cmd.Context(), term, cluster, r, namespaces, state, source)
+			// A user who may only read records, or who names namespaces, has not asked for more.
+			if err == nil && noAccess != nil && !r.Partial && kverror.AsError(noAccess).Code != codes.PermissionDenied {
+				return fmt.Errorf("the backup has all records, but not the users and their rights: %w", noAccess)
+			}
+			return err
 		},
 	}
 	f.add(cmd)
 	cmd.Flags().StringVarP(&names, "namespace", "n", "", "namespaces to back up, separated by commas (default all)")
 	cmd.Flags().Var(terminal.SizeFlag(&rate, 1<<40), "rate", "how much to read in a second at most (default 64MiB)")
 	cmd.Flags().BoolVar(&full, "full", false, "send everything again, and replace damaged files of earlier backups")
+	cmd.Flags().BoolVar(&reachable, "reachable", false, "while a region is cut off, back up what the other regions have")
 	return cmd
 }
 
@@ -129,7 +141,14 @@ func runBackup(
 	m, err := r.Create(own.ctx, namespaces, state, own.records(source.Read), &p)
 	err = own.end(err)
 	bar.End()
+	if errors.Is(err, backup.ErrUnreachable) {
+		err = fmt.Errorf("%w\nkvctl health shows which nodes are down", err)
+		if source.Topology.Settings.Regions != "" && !source.Reachable {
+			err = fmt.Errorf("%w. If a region is cut off, --reachable backs up what the other regions have", err)
+		}
+	}
 	switch {
+	case m != nil:
 	case errors.Is(err, context.Canceled):
 		return terminal.InterruptedError{Text: "interrupted: there is no new backup; the next one does not send again what is there"}
 	case errors.Is(err, errAborted):
@@ -145,6 +164,13 @@ func runBackup(
 		term.Warn("%s", err)
 	}
 	doc := backupDocOf(m)
-	return term.PrintLine(doc, "backup %s has %s (%s) of %s; %s were sent in %s", doc.ID, display.Plural(doc.Records, "record"), display.SizeText(doc.Bytes),
+	for _, text := range doc.Shortfalls[len(m.Failed):] { // the error names the others
+		term.Warn("%s", text)
+	}
+	printed := term.PrintLine(doc, "backup %s has %s (%s) of %s; %s were sent in %s", doc.ID, display.Plural(doc.Records, "record"), display.SizeText(doc.Bytes),
 		display.Plural(len(doc.Namespaces), "namespace"), display.SizeText(m.Sent), display.DurationText(time.Since(bar.Start)))
+	if err != nil {
+		return fmt.Errorf("backup %s is incomplete: %w", m.ID, err)
+	}
+	return printed
 }

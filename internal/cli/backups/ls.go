@@ -40,7 +40,15 @@ command needs no cluster.`,
 			addWindows(docs, windows)
 			t := display.NewTable("BACKUP", "BEGAN", ">RECORDS", ">SIZE", ">SENT", "NAMESPACES")
 			for _, d := range docs {
-				names := display.Convert(d.Namespaces, func(n backupNamespaceDoc) string { return n.Name })
+				names := display.Convert(d.Namespaces, func(n backupNamespaceDoc) string {
+					if n.Regions != nil {
+						return fmt.Sprintf("%s (only %s)", n.Name, strings.Join(n.Regions, " and "))
+					}
+					return n.Name
+				})
+				for _, f := range d.Failed {
+					names = append(names, f.Namespace+" (FAILED)")
+				}
 				t.Add(d.ID, display.LocalTime(d.Began.UnixMilli()), display.CountText(d.Records), display.SizeText(d.Bytes), display.SizeText(d.Sent), strings.Join(names, ", "))
 			}
 			if err := term.Print(docs, func(w io.Writer) {
@@ -80,6 +88,7 @@ func Show(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 					t.Add(ns.Name, display.CountText(ns.Records), display.SizeText(ns.Bytes))
 				}
 				t.Write(w)
+				display.Lines(w, doc.Shortfalls)
 				for _, ns := range doc.Namespaces {
 					if !ns.Moment.IsZero() {
 						fmt.Fprintf(w, "the backup has namespace %s as it was at %s\n", ns.Name, momentText(ns.Moment))

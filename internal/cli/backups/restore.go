@@ -162,7 +162,7 @@ func (f *restoreFlags) newestFor(
 ) (*backup.Manifest, error) {
 	fits := func(m *backup.Manifest) bool { return m.Namespace(f.namespace) != nil }
 	if f.everything {
-		fits = (*backup.Manifest).Complete
+		fits = func(m *backup.Manifest) bool { return !m.Partial }
 	}
 	if !newest.Partial || fits(newest) {
 		return newest, nil

@@ -39,6 +39,9 @@ type backups struct {
 		// retryAt is when the next attempt begins after a failure, and failures counts those in a row.
 		retryAt  time.Time
 		failures int
+		// runFailure is why the last node that was asked for a backup has failed, or "". It may have made one that lacks namespaces,
+		// so nodes are asked until one succeeds, however recent the newest backup is.
+		runFailure string
 		// readings counts the attempts to have a backup read back. Each begins with another node, so that all nodes prove in time
 		// that they reach the target.
 		readings int
@@ -88,10 +91,10 @@ func (b *backups) due() *topology.Topology {
 	set := t.Settings.Backup
 	if b.mu.target != set.Target {
 		b.mu.target, b.mu.since, b.mu.failures, b.mu.retryAt = set.Target, time.Now(), 0, time.Time{}
-		b.mu.status = &adminv1.BackupStatus{Target: set.Target}
+		b.mu.status, b.mu.runFailure = &adminv1.BackupStatus{Target: set.Target}, ""
 	}
 	newest := time.UnixMilli(int64(b.mu.status.GetNewestMs()))
-	if set.Paused == topology.On || time.Since(newest) < set.Every || time.Now().Before(b.mu.retryAt) {
+	if set.Paused == topology.On || time.Since(newest) < set.Every && b.mu.runFailure == "" || time.Now().Before(b.mu.retryAt) {
 		return nil
 	}
 	return t
@@ -122,7 +125,7 @@ func (b *backups) make(ctx context.Context, t *topology.Topology) {
 		}
 		cancel()
 	})
-	unread := b.unread(t)
+	unread, began := b.unread(t), time.Now()
 	var err error
 	if unread != nil {
 		err = b.haveRead(ctx, t, unread)
@@ -137,20 +140,34 @@ func (b *backups) make(ctx context.Context, t *topology.Topology) {
 	if s == nil || s.Target != target {
 		return
 	}
+	if unread == nil && err != nil {
+		b.mu.runFailure = err.Error()
+	}
 	if unread == nil && err == nil {
+		b.mu.runFailure = ""
 		s.CleanupFailure = s.Progress.GetCleanupFailure() // of a node of an earlier version: it has deleted old backups itself
 	}
 	s.Node, s.Progress = "", nil
 	switch {
 	case err == nil && s.UnreadMs != 0:
 		b.mu.retryAt = time.Time{} // it is read next, and a failure of an earlier reading remains until then
+	case err == nil && b.mu.runFailure != "":
+		s.Failure = b.mu.runFailure
 	case err == nil:
 		s.Failure, b.mu.failures, b.mu.retryAt = "", 0, time.Time{}
 	case b.wanted(target):
 		s.Failure = err.Error()
 		b.mu.retryAt = time.Now().Add(min(backupRetry<<min(b.mu.failures, 10), backupMaxRetry))
+		// A namespace that keeps failing delays neither the reading of the backup of the others, nor their next one.
+		if next := time.UnixMilli(int64(max(s.NewestMs, s.UnreadMs))).Add(t.Settings.Backup.Every); unread == nil && began.Before(next) {
+			if s.UnreadMs != 0 {
+				b.mu.retryAt = time.Time{}
+			} else if next.Before(b.mu.retryAt) {
+				b.mu.retryAt = next
+			}
+		}
 		b.mu.failures++
-		b.o.cfg.Logger.Warn("no backup was made", "target", target, "read", unread == nil, "err", err)
+		b.o.cfg.Logger.Warn("no complete backup was made", "target", target, "read", unread == nil, "err", err)
 	}
 }
 

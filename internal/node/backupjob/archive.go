@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"iter"
 	"maps"
 	"slices"
 	"sync"
@@ -50,7 +51,9 @@ type archivedNamespace struct {
 	unwantedSince        time.Time
 	stretch              backup.Stretch
 	failure, baseFailure string
-	baseTried            time.Time
+	// stalled says why the watermark of the feed stands still.
+	stalled   string
+	baseTried time.Time
 }
 
 // Archive writes the changes of all archived namespaces to the target, until the leader ends the call.
@@ -126,7 +129,16 @@ func (a *archiver) reconcile(ctx context.Context) error {
 // write archives the changes of a namespace until ctx ends.
 func (a *archiver) write(ctx context.Context, ns *backup.Namespace, state *archivedNamespace) {
 	log, gap := a.service.Config.Logger.With("namespace", ns.Name), backup.Stretch{}
+	stalled := func(why string) {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		state.stalled = why
+	}
+	ns.Feed = observedFeed{ns.Feed, stalled}
 	for {
+		if err := ns.Probe(ctx); err != nil { // a watch that cannot begin sends no watermark
+			stalled(err.Error())
+		}
 		a.mu.Lock()
 		_, newest := a.mu.moments.Of(ns.Name, state.id, 0)
 		a.mu.Unlock()
@@ -151,6 +163,29 @@ func (a *archiver) write(ctx context.Context, ns *backup.Namespace, state *archi
 	}
 }
 
+// observedFeed reports why each watermark is stalled, or "". Archive fails only after minutes of that.
+type observedFeed struct {
+	backup.Feed
+	stalled func(why string)
+}
+
+func (f observedFeed) Changes(ctx context.Context, from backup.Mark) iter.Seq2[client.Change, error] {
+	return func(yield func(client.Change, error) bool) {
+		var last uint64
+		for c, err := range f.Feed.Changes(ctx, from) {
+			if c.Kind == client.Watermark {
+				if c.Stalled != "" || last != 0 && c.Timestamp > last { // a new stream does not know of a stall at first
+					f.stalled(c.Stalled)
+				}
+				last = max(last, c.Timestamp)
+			}
+			if !yield(c, err) {
+				return
+			}
+		}
+	}
+}
+
 // maintainBaseBackups backs up the namespaces that have no backup, or none since their last gap. Otherwise they could not be restored
 // until the next scheduled backup. The base backup is partial, so it does not count among the backups that the schedule keeps.
 func (a *archiver) maintainBaseBackups(ctx context.Context) {
@@ -168,13 +203,12 @@ func (a *archiver) maintainBaseBackups(ctx context.Context) {
 		if len(lacking) == 0 {
 			continue
 		}
-		failure := ""
-		if err := a.backUp(ctx, slices.Collect(maps.Keys(lacking))); err != nil {
-			failure = "the backup that the changes begin with has failed: " + err.Error()
-		}
+		m, err := a.backUp(ctx, slices.Collect(maps.Keys(lacking)))
 		a.mu.Lock()
-		for _, ns := range lacking {
-			ns.baseTried, ns.baseFailure = time.Now(), failure
+		for name, ns := range lacking {
+			if ns.baseTried, ns.baseFailure = time.Now(), ""; err != nil && (m == nil || m.Namespace(name) == nil) {
+				ns.baseFailure = "the backup that the changes begin with has failed: " + err.Error()
+			}
 		}
 		a.mu.Unlock()
 		listed = time.Time{}
@@ -211,23 +245,12 @@ func (a *archiver) withoutBase() map[string]*archivedNamespace {
 	return out
 }
 
-func (a *archiver) backUp(ctx context.Context, names []string) error {
+func (a *archiver) backUp(ctx context.Context, names []string) (*backup.Manifest, error) {
 	b, _, err := a.service.open(ctx, 0, true)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	source := b.cfg.source(a.client, b.topology)
-	namespaces, err := source.Chosen(names)
-	if err != nil || len(namespaces) == 0 {
-		return err
-	}
-	b.repository.Partial = true
-	m, err := b.repository.Create(ctx, namespaces, nil, source.Read, &b.progress)
-	if err != nil {
-		return err
-	}
-	b.cfg.Logger.Info("made a backup for the archive of changes", "backup", m.ID, "namespaces", names, "sent", m.Sent)
-	return b.repository.ReadBack(ctx, m)
+	return b.makeOf(ctx, a.client, names)
 }
 
 func (a *archiver) response() *adminv1.ArchiveResponse {
@@ -239,12 +262,12 @@ func (a *archiver) response() *adminv1.ArchiveResponse {
 		if !ns.unwantedSince.IsZero() {
 			continue
 		}
-		pb := &adminv1.ArchivedNamespace{Name: name, Gap: ns.stretch.Gap, Failure: ns.failure}
+		pb := &adminv1.ArchivedNamespace{Name: name, Gap: ns.stretch.Gap, Failure: cmp.Or(ns.failure, ns.stalled)}
 		if ns.stretch.To != 0 {
 			pb.WrittenMs = uint64(ns.stretch.Until().UnixMilli())
 		}
 		if first, _ := a.mu.moments.Of(name, ns.id, ns.stretch.From); first == nil {
-			pb.Failure = cmp.Or(ns.failure, ns.baseFailure)
+			pb.Failure = cmp.Or(pb.Failure, ns.baseFailure)
 		} else if first.Time < ns.stretch.To {
 			pb.FromMs, pb.UntilMs = uint64(first.At().UnixMilli()), pb.WrittenMs
 		}

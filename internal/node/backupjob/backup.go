@@ -33,6 +33,7 @@ type Config struct {
 	Refresh                func(ctx context.Context, epoch uint64, first ...string) error // waits for the topology of an epoch
 	OpenTarget             func(name string) (backup.Target, error)
 	Connect                func(context.Context, ...client.Option) (*client.Client, error) // returns a new client of the cluster
+	Leader                 adminv1.ControlServiceClient
 	Logger                 *slog.Logger
 }
 
@@ -49,21 +50,33 @@ const (
 	requestTimeout = 30 * time.Second
 )
 
-// Run makes a backup, unless the newest one is recent enough.
+// Run makes a backup, unless the newest one is recent enough. If that one lacks namespaces, it backs up only those. It fails as long as
+// a namespace is missing, so that the leader asks again.
 func (s *Service) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingServer[adminv1.RunResponse]) error {
 	if !s.running.TryLock() {
 		return kverror.Errorf(codes.Aborted, "BACKUP_RUNNING", "%s is making a backup already", s.Config.Name)
 	}
 	defer s.running.Unlock()
 	ctx := stream.Context()
-	b, _, err := s.open(ctx, r.GetEpoch(), r.GetKnown())
+	b, last, err := s.open(ctx, r.GetEpoch(), r.GetKnown())
 	if err != nil {
 		return backupFailed(err)
 	}
 	b.selfVerify = !r.GetReadBack()
-	if !b.newest.IsZero() {
-		if err := stream.Send(b.response()); err != nil || time.Since(b.newest) < b.schedule.Every {
+	var owed []string
+	if last != nil {
+		if err := stream.Send(b.response()); err != nil {
 			return err
+		}
+		if time.Since(b.newest) < b.schedule.Every {
+			if owed, err = b.repository.Owed(ctx, last); err != nil {
+				return backupFailed(err)
+			}
+			except := strings.Split(b.schedule.Except, ",")
+			owed = slices.DeleteFunc(owed, func(name string) bool { return b.topology.Namespace(name) == nil || slices.Contains(except, name) })
+			if len(owed) == 0 {
+				return nil
+			}
 		}
 	}
 	type result struct {
@@ -72,20 +85,23 @@ func (s *Service) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingServer[a
 	}
 	made := make(chan result, 1)
 	go func() {
-		began, err := b.make(ctx)
+		began, err := b.make(ctx, owed)
 		made <- result{began, err}
 	}()
 	tick := time.Tick(progressEvery)
 	for {
 		select {
 		case r := <-made:
+			if !r.began.IsZero() {
+				b.newest, b.readByOther = r.began, false
+				last := b.response()
+				last.CleanupFailure = b.pruneFailure
+				err = stream.Send(last)
+			}
 			if r.err != nil {
 				return backupFailed(r.err)
 			}
-			b.newest, b.readByOther = r.began, false
-			last := b.response()
-			last.CleanupFailure = b.pruneFailure
-			return stream.Send(last)
+			return err
 		case <-tick:
 			if err := stream.Send(b.response()); err != nil {
 				<-made // ctx has ended
@@ -196,7 +212,7 @@ func (s *Service) open(ctx context.Context, epoch uint64, known bool) (*schedule
 			return nil, nil, err
 		}
 	}
-	last, err := b.repository.NewestReadable(ctx, (*backup.Manifest).Complete)
+	last, err := b.repository.NewestReadable(ctx, (*backup.Manifest).OfCluster)
 	if err != nil || last == nil {
 		return b, nil, err
 	}
@@ -219,18 +235,26 @@ func (s *Service) open(ctx context.Context, epoch uint64, known bool) (*schedule
 func (cfg *Config) source(c *client.Client, t *topology.Topology) *backup.Cluster {
 	return &backup.Cluster{
 		Client: c, Topology: t, Latest: func(context.Context) (*topology.Topology, error) { return cfg.Fence.Topology(), nil },
-		Rate: cfg.BytesPerSecond, Say: func(text string) { cfg.Logger.Warn("backup: " + text) },
+		Leader: cfg.Leader, Rate: cfg.BytesPerSecond, Say: func(text string) { cfg.Logger.Warn("backup: " + text) },
 	}
 }
 
-// make returns when the backup began.
-func (b *scheduledBackup) make(ctx context.Context) (began time.Time, _ error) {
+// make backs up the namespaces that the last backup owes, or else the cluster. It returns when a backup of the cluster began, even if that
+// is incomplete.
+func (b *scheduledBackup) make(ctx context.Context, owed []string) (began time.Time, _ error) {
 	c, err := b.cfg.Connect(ctx, client.WithTimeout(requestTimeout))
 	if err != nil {
 		return began, err
 	}
 	defer c.Close()
+	if len(owed) > 0 {
+		if _, err := b.makeOf(ctx, c, owed); err != nil {
+			return began, fmt.Errorf("the newest backup is incomplete: %w", err)
+		}
+		return began, nil
+	}
 	cluster := b.cfg.source(c, b.topology)
+	cluster.Reachable = true // a cut may last for days
 	namespaces, err := cluster.Namespaces(strings.Split(b.schedule.Except, ",")...)
 	if err != nil {
 		return began, err
@@ -243,7 +267,7 @@ func (b *scheduledBackup) make(ctx context.Context) (began time.Time, _ error) {
 		return began, err
 	}
 	m, err := b.repository.Create(ctx, namespaces, state, cluster.Read, &b.progress)
-	if err != nil {
+	if m == nil {
 		return began, err
 	}
 	b.cfg.Logger.Info("made a backup", "backup", m.ID, "target", b.schedule.Target, "sent", m.Sent)
@@ -253,7 +277,29 @@ func (b *scheduledBackup) make(ctx context.Context) (began time.Time, _ error) {
 		}
 		b.prune(ctx)
 	}
+	if lacks := m.Shortfalls(); len(lacks) > 0 {
+		return m.Began, errors.New(strings.Join(lacks, "; "))
+	}
 	return m.Began, nil
+}
+
+// makeOf makes a partial backup, and reads it back. Like Create, it may return both a backup and an error.
+func (b *scheduledBackup) makeOf(ctx context.Context, c *client.Client, names []string) (*backup.Manifest, error) {
+	source := b.cfg.source(c, b.topology)
+	namespaces, err := source.Chosen(names)
+	if err != nil || len(namespaces) == 0 {
+		return nil, err
+	}
+	b.repository.Partial = true
+	m, failures := b.repository.Create(ctx, namespaces, nil, source.Read, &b.progress)
+	if m == nil {
+		return nil, failures
+	}
+	b.cfg.Logger.Info("made a backup of some namespaces", "backup", m.ID, "namespaces", names, "sent", m.Sent)
+	if err := b.repository.ReadBack(ctx, m); err != nil {
+		return nil, err
+	}
+	return m, failures
 }
 
 // prune deletes the backups that the schedule no longer keeps. It must follow a backup that was read back.
