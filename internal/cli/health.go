@@ -73,7 +73,7 @@ func checkHealth(ctx context.Context, term *terminal.Terminal, cluster *connect.
 func backupProblems(ctx context.Context, c *connect.Connection, v *view.Cluster) []string {
 	if v.Topology.Settings.Backup.Target != "" && v.Controlled {
 		if resp, err := c.Leader().ListOperations(ctx, &adminv1.ListOperationsRequest{}); err == nil {
-			return view.BackupProblems(v.Topology.Settings.Backup, resp.GetBackup(), time.Now())
+			return view.BackupProblems(v.Topology, resp.GetBackup(), time.Now())
 		}
 	}
 	return []string{}

@@ -66,7 +66,7 @@ func drawNow(l *pageView) (any, error) {
 	health := s.health
 	d := &nowData{Status: health.Status, Summary: health.Summary, Count: len(s.Nodes)}
 	if operations, err := l.session.operations.get(l.ctx); err == nil {
-		health.BackupProblems = view.BackupProblems(s.Topology.Settings.Backup, operations.GetBackup(), l.now)
+		health.BackupProblems = view.BackupProblems(s.Topology, operations.GetBackup(), l.now)
 		d.Operations = underWay(s.Topology, slices.Concat(operations.GetOperations(), operations.GetBackups()))
 	} else if s.Topology.Settings.Backup.Target != "" {
 		health.BackupProblems = []string{"whether regular backups succeed is not known while the orchestrators' leader does not answer"}

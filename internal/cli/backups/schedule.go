@@ -2,9 +2,11 @@ package backups
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -37,8 +39,9 @@ shows the schedule and the progress.
 A backup counts as made once another node has read it back: its manifest, and a sample of the
 records. Older backups are deleted only then.
 
-With --continuous, a node also writes the changes of all namespaces with a feed to the target, every
-minute. kvctl backup restore --at can then restore them to any moment since their oldest backup.
+With --continuous, a node also writes the changes of the namespaces to the target, every minute.
+kvctl backup restore --at can then restore them to any moment since their oldest backup. That needs
+feeds with values, so the flag turns on those that are missing.
 
 The orchestrators' leader asks one node at a time. If that node or the leader fails, another one
 goes on. --pause interrupts a backup under way, and --resume continues it. The schedule is part of
@@ -86,6 +89,13 @@ the cluster settings (kvctl config show).`,
 					term.Warn("there is no namespace %s to leave out", parse.Quote(name))
 				}
 			}
+			var unarchived error
+			if continuous { // first, so that the first backup is one that changes can be applied to
+				if _, err := cluster.Leader().UpdateSettings(cmd.Context(), &adminv1.UpdateSettingsRequest{Values: values, DryRun: true}); err != nil {
+					return err
+				}
+				unarchived = turnFeedsOn(cmd.Context(), term, cluster, t, strings.Split(cmp.Or(values["backup.except"], t.Settings.Backup.Except), ","))
+			}
 			if len(values) > 0 {
 				if _, err := cluster.Leader().UpdateSettings(cmd.Context(), &adminv1.UpdateSettingsRequest{Values: values}); err != nil {
 					return err
@@ -98,9 +108,11 @@ the cluster settings (kvctl config show).`,
 			if err != nil {
 				return err
 			}
-			warnOfFeeds(term, t)
+			for _, text := range view.Unarchived(t) {
+				term.Warn("%s", text)
+			}
 			scheduled := scheduleOf(t.Settings.Backup, resp.GetBackup())
-			return term.Print(scheduled.doc(), scheduled.write)
+			return cmp.Or(term.Print(scheduled.doc(), scheduled.write), unarchived)
 		},
 	}
 	l := cmd.Flags()
@@ -210,19 +222,22 @@ func (d *scheduledBackups) write(w io.Writer) {
 	d.writeArchive(w)
 }
 
-// warnOfFeeds names what a continuous schedule does not archive, although people may expect it.
-func warnOfFeeds(term *terminal.Terminal, t *topology.Topology) {
-	if set := t.Settings.Backup; set.Target == "" || set.Continuous == topology.Off {
-		return
-	}
-	for i := range t.Namespaces {
-		if ns := &t.Namespaces[i]; ns.Feed.KeysOnly {
-			term.Warn("the feed of namespace %s keeps no values, so the namespace cannot be restored to a moment", ns.Name)
+// archiveFeed is how long a feed keeps changes if the schedule turns it on. The archive may stop for that long without a gap.
+const archiveFeed = 24 * time.Hour
+
+// turnFeedsOn gives each namespace of a continuous schedule a feed with values.
+func turnFeedsOn(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, t *topology.Topology, except []string) (failures error) {
+	for _, ns := range t.Namespaces {
+		if backup.HasMoments(&ns) || backup.Unfinished(ns.Name) || slices.Contains(except, ns.Name) {
+			continue
+		}
+		if changed, err := backup.TurnFeedOn(ctx, cluster.Leader(), &ns, archiveFeed); err != nil {
+			failures = errors.Join(failures, fmt.Errorf("the schedule is set, but does not archive namespace %s: %w", ns.Name, err))
+		} else {
+			term.Sayf("namespace %s now keeps its changes for %s, so that they can be archived", ns.Name, display.DurationText(changed.Feed.Keep))
 		}
 	}
-	if len(backup.ToArchive(t)) == 0 {
-		term.Warn("no changes are archived, because no namespace of the schedule has a feed with values: run kvctl namespace set NAME --feed 24h")
-	}
+	return failures
 }
 
 func archiveDoc(a *adminv1.ArchiveStatus) display.Object {

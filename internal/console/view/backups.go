@@ -2,6 +2,8 @@ package view
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/console/display"
@@ -27,7 +29,8 @@ func AloneText(b *adminv1.BackupStatus) string {
 }
 
 // BackupProblems says what is wrong with the regular backups. A pause is no failure, but people may forget it.
-func BackupProblems(s topology.BackupSchedule, b *adminv1.BackupStatus, now time.Time) []string {
+func BackupProblems(t *topology.Topology, b *adminv1.BackupStatus, now time.Time) []string {
+	s := t.Settings.Backup
 	b, out := BackupsOf(s, b), []string{}
 	switch age := now.Sub(time.UnixMilli(int64(b.GetNewestMs()))); {
 	case s.Target == "":
@@ -45,6 +48,31 @@ func BackupProblems(s topology.BackupSchedule, b *adminv1.BackupStatus, now time
 	}
 	if lag := display.Millis(b.GetArchive().GetLagMs()); s.Paused != topology.On && lag > maxArchiveLag {
 		out = append(out, fmt.Sprintf("the archive of changes is %s behind: kvctl backup schedule shows the reason", display.DurationText(lag)))
+	}
+	if a := b.GetArchive(); s.Paused != topology.On {
+		if a.GetFailure() != "" {
+			out = append(out, "the last attempt to archive changes failed: "+a.GetFailure())
+		}
+		for _, ns := range a.GetNamespaces() {
+			if ns.GetFailure() != "" {
+				out = append(out, fmt.Sprintf("the changes of namespace %s cannot be archived: %s", ns.GetName(), ns.GetFailure()))
+			}
+		}
+	}
+	return append(out, Unarchived(t)...)
+}
+
+// Unarchived names the namespaces that a continuous schedule backs up, but cannot archive.
+func Unarchived(t *topology.Topology) (out []string) {
+	if s := t.Settings.Backup; s.Target == "" || s.Continuous != topology.On {
+		return nil
+	}
+	except := strings.Split(t.Settings.Backup.Except, ",")
+	for _, ns := range t.Namespaces {
+		if !slices.Contains(except, ns.Name) && !strings.HasPrefix(ns.Name, "restoring-") && (!ns.Feed.On() || ns.Feed.KeysOnly) {
+			out = append(out, fmt.Sprintf("namespace %s has no feed with values, so its changes are not archived: "+
+				"run kvctl namespace set %[1]s --feed 24h --feed-values", ns.Name))
+		}
 	}
 	return out
 }
