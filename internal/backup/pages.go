@@ -3,7 +3,6 @@ package backup
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"iter"
 
 	"github.com/cespare/xxhash/v2"
@@ -53,9 +52,11 @@ func ownerHash(rec client.Record) uint64 {
 	return xxhash.Sum64String(rec.Version.String() + string(rec.Key))
 }
 
-// WithPages returns the records with a prefix, and then their pages, for a namespace with a rule. read returns the records of a backup of a
+// WithPages returns the records with a prefix, and then their pages, for a namespace of a kind. read returns the records of a backup of a
 // namespace with heads.
-func WithPages(read func(prefix []byte) iter.Seq2[Record, error], prefix []byte, rule partition.Rule) iter.Seq2[Record, error] {
+//
+// REQUIRES: CheckFit.
+func WithPages(read func(prefix []byte) iter.Seq2[Record, error], prefix []byte, to Kind) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		var owner, owned []byte
 		pass := func(records iter.Seq2[Record, error], withPages bool) (more bool) {
@@ -65,12 +66,10 @@ func WithPages(read func(prefix []byte) iter.Seq2[Record, error], prefix []byte,
 					if number == partition.OwnerPage {
 						owner, owned = rec.Value, id
 					}
-					if !withPages || !rule.Groups() || !bytes.Equal(id, owned) || !bytes.HasPrefix(owner, prefix) {
+					if !withPages || !to.HasCollections() || !bytes.Equal(id, owned) || !bytes.HasPrefix(owner, prefix) {
 						continue
 					}
-					rec.Key = rule.PageKey(owner, id, number)
-				} else if partition.IsCompound(rec.Value) && !rule.Groups() {
-					err = fmt.Errorf("key %q has a collection, which can be restored only into a namespace with a partition rule; kvctl export writes that to a file", rec.Key)
+					rec.Key = to.Rule.PageKey(owner, id, number)
 				}
 				if !yield(rec, err) || err != nil {
 					return false

@@ -35,6 +35,9 @@ func sortedBytes(records, bytes int64) int64 { return bytes + 16*records }
 // Plan is the order of a restore, and where it begins. It is cut into steps, which are about as large as parts or larger: the slices of
 // the first stretch, then those of the next one.
 type Plan struct {
+	// Point is set if archived changes may be restored, too.
+	Point *Point
+
 	repository *Repository
 	namespace  *Namespace
 	prefix     []byte
@@ -104,6 +107,10 @@ func (p *Plan) Continue(ctx context.Context, c Store, into string) error {
 	last, step, err := p.lastStored(ctx, c, into)
 	if err != nil || step <= stepsAtOnce {
 		return err
+	}
+	if at := last.Version.Timestamp; p.Point != nil && p.Point.Replays() && at > uint64(p.namespace.Moment.Time) && at <= uint64(p.Point.until) {
+		p.first = step - stepsAtOnce // the record is from the archive
+		return nil
 	}
 	for rec, err := range p.repository.RecordsFrom(ctx, p.namespace, p.prefix, last.Key) {
 		if err != nil {

@@ -111,14 +111,14 @@ func TestBestOrder(t *testing.T) {
 	}
 	t.Setenv("TMPDIR", "")
 	small, large := &backup.Namespace{Records: 1000, Bytes: 1 << 20}, &backup.Namespace{Records: 1000, Bytes: 100 << 20}
-	if r.BestOrder(small) != backup.ByKeys || r.BestOrder(large) != backup.ByRing {
-		t.Errorf("the orders are %d for a small namespace and %d for a large one", r.BestOrder(small), r.BestOrder(large))
+	if r.BestOrder(&backup.Point{Namespace: small}) != backup.ByKeys || r.BestOrder(&backup.Point{Namespace: large}) != backup.ByRing {
+		t.Errorf("the orders are %d for a small namespace and %d for a large one", r.BestOrder(&backup.Point{Namespace: small}), r.BestOrder(&backup.Point{Namespace: large}))
 	}
-	if r.TempDir = filepath.Join(t.TempDir(), "missing"); r.BestOrder(large) != backup.ByKeys {
+	if r.TempDir = filepath.Join(t.TempDir(), "missing"); r.BestOrder(&backup.Point{Namespace: large}) != backup.ByKeys {
 		t.Error("it would sort without a directory")
 	}
 	r.TempDir = ""
-	if r.SortInStretches(1 << 58); r.BestOrder(&backup.Namespace{Bytes: 1 << 58}) != backup.ByKeys {
+	if r.SortInStretches(1 << 58); r.BestOrder(&backup.Point{Namespace: &backup.Namespace{Bytes: 1 << 58}}) != backup.ByKeys {
 		t.Error("it would sort without space")
 	}
 }

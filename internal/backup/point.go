@@ -16,13 +16,36 @@ import (
 type Point struct {
 	Backup    *Manifest
 	Namespace *Namespace
-	// At is the last millisecond whose writes count.
+	// At is the last millisecond whose writes count. For a backup without a moment, it is when that began.
 	At time.Time
 	// Gap is set for the latest moment if the target has later changes that cannot be reached. It says why.
 	Gap string
 
 	until    hlc.Timestamp
 	segments []segment
+	// changedBytes is the size of the changes, once ReadChanges has returned.
+	changedBytes int64
+}
+
+// PointOf returns a namespace as a backup has it, without later changes.
+func PointOf(m *Manifest, ns *Namespace) *Point {
+	p := &Point{Backup: m, Namespace: ns, At: m.Began}
+	if ns.Moment != nil {
+		p.At = ns.Moment.At()
+	}
+	return p
+}
+
+// Replays reports whether the point is later than its backup.
+func (p *Point) Replays() bool { return p.Namespace.Moment != nil && p.until > p.Namespace.Moment.Time }
+
+// Shortfalls returns sentences about the writes that the point lacks, although they were meant to be in the target.
+func (p *Point) Shortfalls() []string {
+	out := p.Backup.shortfallsOf(p.Namespace)
+	if p.Gap != "" {
+		out = append(out, fmt.Sprintf("the target has later changes of namespace %s, but those right after %s are missing, because %s", p.Namespace.Name, timeText(p.At), p.Gap))
+	}
+	return out
 }
 
 // ErrNotCovered is the error for a moment to which a namespace cannot be restored.
@@ -44,7 +67,7 @@ func (r *Repository) PointAt(ctx context.Context, backups []*Manifest, name stri
 	var scan *Manifest
 	for _, m := range backups {
 		switch ns := m.Namespace(name); {
-		case ns == nil:
+		case ns == nil, ns.Regions != nil:
 		case ns.Moment == nil:
 			scan = m
 		case ns.Moment.Time > p.until:
@@ -59,7 +82,7 @@ func (r *Repository) PointAt(ctx context.Context, backups []*Manifest, name stri
 	case p.Backup == nil && next != nil:
 		return refuse("the earliest moment in a backup is %s", timeText(next.At().Add(time.Second-time.Millisecond)))
 	case p.Backup == nil && scan == nil:
-		return refuse("no backup has it")
+		return refuse("no backup has it in full")
 	case p.Backup == nil, at.IsZero() && scan != nil && scan.ID > p.Backup.ID:
 		return refuse("it had no feed with values when backup %s was made", scan.ID)
 	}
@@ -97,8 +120,11 @@ func (r *Repository) PointAt(ctx context.Context, backups []*Manifest, name stri
 // changesUpTo yields the changes between the backup and the moment. It also yields those that the first segment has from before the
 // backup: versions decide, and without them a late record could come back although a deletion followed it. From the segments after
 // the moment it takes the late writes of transactions before it, as far as the archive has those segments.
-func (r *Repository) changesUpTo(ctx context.Context, p *Point, use func(change) error) error {
-	reached := p.Namespace.Moment.Time
+func (r *Repository) changesUpTo(ctx context.Context, p *Point, use func(change) error) (reached hlc.Timestamp, _ error) {
+	if !p.Replays() {
+		return 0, nil
+	}
+	reached = p.Namespace.Moment.Time
 	var damage error
 	var open openTransactions
 	for _, s := range p.segments {
@@ -115,7 +141,7 @@ func (r *Repository) changesUpTo(ctx context.Context, p *Point, use func(change)
 			continue
 		}
 		if err != nil {
-			return err
+			return 0, err
 		}
 		for _, c := range changes {
 			if c.time > p.until || beyond && !open.awaits(c) {
@@ -125,21 +151,34 @@ func (r *Repository) changesUpTo(ctx context.Context, p *Point, use func(change)
 				open.note(c)
 			}
 			if err := use(c); err != nil {
-				return err
+				return 0, err
 			}
 		}
 		open.pass(Mark{Time: s.to, WholeBy: head.WholeBy})
 		reached, damage = s.to, nil
 	}
 	if reached < p.until {
-		return fmt.Errorf("the changes after %s cannot be read: %w", timeText(lastMillisecond(reached)), damage)
+		return reached, fmt.Errorf("the changes after %s cannot be read: %w", timeText(lastMillisecond(reached)), damage)
 	}
+	return reached, nil
+}
+
+// ReadChanges reads the changes of a point. If a file is damaged, it moves the point back to the last moment before that, and sets Gap.
+func (r *Repository) ReadChanges(ctx context.Context, p *Point) error {
+	reached, err := r.changesUpTo(ctx, p, func(c change) error {
+		p.changedBytes += sortedBytes(1, int64(len(c.key)+len(c.value)))
+		return ctx.Err()
+	})
+	if !isDamage(err) {
+		return err
+	}
+	p.until, p.At, p.Gap = reached, lastMillisecond(reached), "a file is unusable: "+errors.Unwrap(err).Error()
 	return nil
 }
 
 // VerifyChanges reads the changes between a backup and a moment, and returns how many there are.
 func (r *Repository) VerifyChanges(ctx context.Context, p *Point) (n int64, err error) {
-	err = r.changesUpTo(ctx, p, func(c change) error {
+	_, err = r.changesUpTo(ctx, p, func(c change) error {
 		if c.time > p.Namespace.Moment.Time {
 			n++
 		}
@@ -155,11 +194,16 @@ func (r *Repository) VerifyChanges(ctx context.Context, p *Point) (n int64, err 
 // RecordsAt returns the records with a prefix that a namespace had at a moment, in the order of their keys. Before the first one, it reads
 // and sorts all changes.
 func (r *Repository) RecordsAt(ctx context.Context, p *Point, prefix []byte) iter.Seq2[Record, error] {
+	return r.RecordsAtFrom(ctx, p, prefix, nil)
+}
+
+// RecordsAtFrom is RecordsAt without the records before a key at which a part begins.
+func (r *Repository) RecordsAtFrom(ctx context.Context, p *Point, prefix, start []byte) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		changes := sorter{repository: r}
 		defer changes.close()
-		err := r.changesUpTo(ctx, p, func(c change) error {
-			if !bytes.HasPrefix(c.key, prefix) {
+		_, err := r.changesUpTo(ctx, p, func(c change) error {
+			if !bytes.HasPrefix(c.key, prefix) || bytes.Compare(c.key, start) < 0 {
 				return nil
 			}
 			return cmp.Or(ctx.Err(), changes.add(c))
@@ -181,7 +225,7 @@ func (r *Repository) RecordsAt(ctx context.Context, p *Point, prefix []byte) ite
 			}
 			return err == nil
 		}
-		for rec, failed := range r.Records(ctx, p.Namespace, prefix) {
+		for rec, failed := range r.RecordsFrom(ctx, p.Namespace, prefix, start) {
 			if err = cmp.Or(err, failed); !pass(rec.Key) {
 				return
 			}

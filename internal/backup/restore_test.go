@@ -297,3 +297,51 @@ func TestRestoreReportsTheCause(t *testing.T) {
 		}
 	})
 }
+
+// A restore with archived changes continues, too, whether its last record is from the backup or from the archive.
+func TestARestoreToAMomentContinues(t *testing.T) {
+	slow.Test(t)
+	synctest.Test(t, func(t *testing.T) {
+		ctx, l, r := t.Context(), newLogged(1), openEmpty(t, &memory{files: map[string][]byte{}}, nil)
+		r.SortInStretches(2 << 20)
+		l.second(110_000, 1_000_000)
+		m := l.mustBackUp(t, r)
+		l.second(60_000, 1_000_000)
+		l.archive(t, r, m)
+		p, err := r.PointAt(ctx, []*backup.Manifest{m}, "shop", time.Time{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, order := range []backup.Order{backup.ByKeys, backup.ByRing} {
+			c := &cluster{records: map[string]client.Record{}, rng: rand.New(rand.NewPCG(17, 18))}
+			for run, last := range []int{len(l.present) * 9 / 10, len(l.present) + 1} {
+				plan, err := r.Plan(ctx, p.Namespace, nil, order)
+				if err != nil {
+					t.Fatal(err)
+				}
+				plan.Point = p
+				if err := plan.Continue(ctx, c, "restored"); err != nil || plan.Continues() != (run > 0) {
+					t.Fatalf("order %d, run %d continues: %t, %v", order, run, plan.Continues(), err)
+				}
+				killed, kill := context.WithCancel(ctx)
+				records := plan.Arrange(ctx, func(ctx context.Context) iter.Seq2[backup.Record, error] {
+					return r.RecordsAtFrom(ctx, p, nil, plan.Start())
+				})
+				err = backup.Restore(killed, c, func(yield func(backup.Record, error) bool) {
+					records(func(rec backup.Record, err error) bool {
+						if last--; last == 0 {
+							kill()
+						}
+						return yield(rec, err)
+					})
+				}, "restored", &backup.Progress{})
+				if kill(); (err == nil) != (run > 0) {
+					t.Fatalf("order %d, run %d: %v", order, run, err)
+				}
+			}
+			if !maps.EqualFunc(c.records, l.present, func(got client.Record, want backup.Record) bool { return got.Version == want.Client().Version }) {
+				t.Errorf("order %d restores %d records, and not the %d that were there", order, len(c.records), len(l.present))
+			}
+		}
+	})
+}

@@ -18,9 +18,12 @@ const (
 	sliceBuffersBytes = 16 << 20
 )
 
-// BestOrder returns the order in which this machine should restore a namespace.
-func (r *Repository) BestOrder(ns *Namespace) Order {
-	if sortedBytes(ns.Records, ns.Bytes) >= ringOrderBytes && r.sortingDir(ns) != "" {
+// BestOrder returns the order in which this machine should restore a point. Stretches are cut by the backup alone, and all changes may
+// fall into one of them. So the changes must fit into the space that sortingSpace leaves spare.
+//
+// REQUIRES: ReadChanges.
+func (r *Repository) BestOrder(p *Point) Order {
+	if ns := p.Namespace; sortedBytes(ns.Records, ns.Bytes) >= ringOrderBytes && p.changedBytes <= r.sortingSpace(ns)/4 && r.sortingDir(ns) != "" {
 		return ByRing
 	}
 	return ByKeys
@@ -55,7 +58,7 @@ func (r *Repository) sortingDir(ns *Namespace) string {
 // stretch is sorted while the one before it is sent.
 func (p *Plan) Arrange(ctx context.Context, source func(context.Context) iter.Seq2[Record, error]) iter.Seq2[Record, error] {
 	if p.inKeyOrder() {
-		return source(ctx)
+		return p.withSteps(source(ctx))
 	}
 	return func(yield func(Record, error) bool) {
 		var sorting sync.WaitGroup
@@ -76,6 +79,21 @@ func (p *Plan) Arrange(ctx context.Context, source func(context.Context) iter.Se
 		}
 		if failure != nil {
 			yield(Record{}, failure)
+		}
+	}
+}
+
+// withSteps gives each record the step that Continue derives from its key. Archived changes are from no part.
+func (p *Plan) withSteps(records iter.Seq2[Record, error]) iter.Seq2[Record, error] {
+	return func(yield func(Record, error) bool) {
+		step := 0
+		for rec, err := range records {
+			for step < len(p.stretches)-1 && bytes.Compare(rec.Key, p.stretches[step].to) >= 0 {
+				step++
+			}
+			if rec.step = step; !yield(rec, err) {
+				return
+			}
 		}
 	}
 }

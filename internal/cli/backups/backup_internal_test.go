@@ -24,9 +24,9 @@ func TestPartialName(t *testing.T) {
 	m, ns, long := &backup.Manifest{ID: "20261222-101500-k3v9qd"}, &backup.Namespace{Name: "orders"}, strings.Repeat("n", 63)
 	seen := map[string]bool{}
 	for _, name := range []string{
-		partialName(m, ns, long, &restoreFlags{}, backup.ByKeys), partialName(m, ns, long, &restoreFlags{prefix: "a"}, backup.ByKeys), partialName(m, ns, long, &restoreFlags{n: 1}, backup.ByKeys),
-		partialName(m, &backup.Namespace{Name: "users"}, long, &restoreFlags{}, backup.ByKeys), partialName(&backup.Manifest{ID: "20261223-101500-k3v9qd"}, ns, long, &restoreFlags{}, backup.ByKeys),
-		partialName(m, ns, long, &restoreFlags{}, backup.ByRing),
+		partialName(backup.PointOf(m, ns), long, &restoreFlags{}, backup.ByKeys), partialName(backup.PointOf(m, ns), long, &restoreFlags{prefix: "a"}, backup.ByKeys), partialName(backup.PointOf(m, ns), long, &restoreFlags{n: 1}, backup.ByKeys),
+		partialName(backup.PointOf(m, &backup.Namespace{Name: "users"}), long, &restoreFlags{}, backup.ByKeys), partialName(backup.PointOf(&backup.Manifest{ID: "20261223-101500-k3v9qd"}, ns), long, &restoreFlags{}, backup.ByKeys),
+		partialName(backup.PointOf(m, ns), long, &restoreFlags{}, backup.ByRing), partialName(backup.PointOf(m, ns), long, &restoreFlags{conditional: true}, backup.ByKeys),
 	} {
 		if seen[name] || len(name) > 63 || !backup.Unfinished(name) {
 			t.Errorf("%s is too long, or that of another restore, or not recognized", name)
@@ -38,7 +38,7 @@ func TestPartialName(t *testing.T) {
 // The restore of a cluster can leave a namespace default-restored, which the next backup has, too.
 func TestSpareName(t *testing.T) {
 	m := &backup.Manifest{Namespaces: []backup.Namespace{{Name: "default-restored"}, {Name: "default"}}}
-	if got := spareName(m, "default"); got != "default-restored-restored" {
+	if got := spareName(backup.SelectionOf(m), "default"); got != "default-restored-restored" {
 		t.Errorf("default is restored as %s first", got)
 	}
 }

@@ -18,6 +18,6 @@ var UnorderedName = unorderedName
 var ParseMoment = parseMoment
 
 func DropReplaced(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, timeout time.Duration) error {
-	r := &restore{term: term, cluster: cluster, backup: &backup.Manifest{}, timeout: timeout}
+	r := &restore{term: term, cluster: cluster, selection: &backup.Selection{}, timeout: timeout}
 	return r.dropReplaced(ctx, topology.FoundingNamespaceID, topology.DefaultNamespace)
 }

@@ -2,7 +2,6 @@ package backups
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -27,38 +26,6 @@ func parseMoment(text string, now time.Time) (time.Time, error) {
 		return at.Truncate(time.Millisecond), nil
 	}
 	return time.Time{}, terminal.Usagef("--at is %q: want a time such as 14:05, '2026-12-22 14:05:30' or 2026-12-22T13:05:30Z, or latest", text)
-}
-
-// findPoint finds the backup and the changes for --at. A command may name the backup, in case the last one before the moment is damaged.
-func (f *restoreFlags) findPoint(ctx context.Context, term *terminal.Terminal, getenv func(string) string, args []string) (*backup.Repository, *backup.Point, error) {
-	at, err := parseMoment(f.at, time.Now())
-	if err != nil {
-		return nil, nil, err
-	}
-	r, err := f.open(ctx, getenv, args[0], "")
-	if err != nil {
-		return nil, nil, err
-	}
-	var all []*backup.Manifest
-	if len(args) > 1 {
-		m, err := r.Backup(ctx, args[1])
-		if err != nil {
-			return nil, nil, err
-		}
-		all = append(all, m)
-	} else if all, err = r.Backups(ctx); len(all) > 0 && errors.Is(err, backup.ErrDamaged) {
-		term.Warn("%s", err)
-	} else if err != nil {
-		return nil, nil, err
-	}
-	p, err := r.PointAt(ctx, all, f.namespace, at)
-	if errors.Is(err, backup.ErrNotCovered) {
-		err = fmt.Errorf("%w\nkvctl backup ls shows the moments that can be restored. "+
-			"They need a namespace with a feed, and kvctl backup schedule --continuous, which writes changes every minute", err)
-	} else if err == nil && p.Gap != "" {
-		term.Warn("the target has later changes, but those right after %s are missing, because %s", momentText(p.At), p.Gap)
-	}
-	return r, p, err
 }
 
 // momentText writes a moment so that --at takes it.

@@ -36,9 +36,9 @@ import (
 // restoreFlags are the flags of a restore.
 type restoreFlags struct {
 	backupFlags
-	namespace, as, prefix, file, at, partition string
-	n                                          int
-	everything                                 bool
+	namespace, as, prefix, file, at, partition, labels string
+	n                                                  int
+	conditional, everything                            bool
 }
 
 // restore is a restore from a backup into a cluster.
@@ -47,29 +47,10 @@ type restore struct {
 	term    *terminal.Terminal
 	cluster *connect.Connection
 	from    *backup.Repository
-	backup  *backup.Manifest
-	// point is nil without --at.
-	point   *backup.Point
-	timeout time.Duration
-}
-
-// records returns what is to be restored. Without a point, parts that end before start are left out.
-func (r *restore) records(ctx context.Context, ns *backup.Namespace, start []byte) iter.Seq2[backup.Record, error] {
-	read := func(prefix []byte) iter.Seq2[backup.Record, error] {
-		if r.point != nil {
-			return r.from.RecordsAt(ctx, r.point, prefix)
-		}
-		return r.from.RecordsFrom(ctx, ns, prefix, start)
-	}
-	was, _, _ := restoredSettings(ns) // restoreNamespace reports bad settings and rules
-	rule, _ := partition.Parse(was.GetPartition())
-	if !rule.Groups() || !was.GetConditional() {
-		return read([]byte(r.prefix))
-	}
-	if r.partition != "" || r.file != "" {
-		rule, _ = partition.Parse(r.partition)
-	}
-	return backup.WithPages(read, []byte(r.prefix), rule)
+	// point is the namespace that is being restored. selection is nil without --cluster.
+	point     *backup.Point
+	selection *backup.Selection
+	timeout   time.Duration
 }
 
 func Restore(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -93,86 +74,92 @@ command names those that are missing, and how to give them back.
 '2026-12-22 14:05:30', 2026-12-22T13:05:30Z, or latest. That needs a feed, and kvctl backup schedule
 --continuous. kvctl backup ls shows the moments that can be restored.
 
-With --cluster, everything is restored after the loss of a whole cluster: see
-docs/operate/recovery.md. With --file the records are written to a file as kvctl export writes them
-(jsonl), - for stdout.`,
+--conditional and --partition give the new namespace another kind. If a record does not fit that
+kind, the restore is refused before it begins.
+
+With --cluster, everything is restored after the loss of a whole cluster, with the archived changes
+up to the newest moment, or up to --at: see docs/operate/recovery.md. With --file the records are
+written to a file as kvctl export writes them (jsonl), - for stdout.
+
+If the archive has a gap or a backup is incomplete, the command restores what there is, says what is
+missing, and fails.`,
 		Example: `  kvctl backup restore /mnt/backups -n orders --as orders-restored
   kvctl namespace swap orders orders-restored
   kvctl backup restore /mnt/backups -n orders --at 14:05 --as orders-1405
   kvctl backup restore s3://company/kvasir 20261222-101500-k3v9qd -n orders --prefix 2026/ --file -`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			to := &restore{restoreFlags: f, term: term, cluster: cluster, timeout: connect.BulkTimeoutOf(cluster, cmd)}
-			if err := to.find(cmd.Context(), args, cmd.Flags().Changed("at")); err != nil {
+			at, err := f.validate(cmd)
+			if err == nil {
+				to.from, err = f.open(cmd.Context(), cluster.Getenv, args[0], "")
+			}
+			if err != nil {
 				return err
 			}
-			m := to.backup
 			if f.everything {
-				return to.restoreCluster(cmd.Context())
+				return to.restoreCluster(cmd.Context(), append(args, "")[1], at)
 			}
-			ns := m.Namespace(f.namespace)
-			if ns == nil {
-				return fmt.Errorf("backup %s has no namespace %s: kvctl backup ls shows those that it has", m.ID, f.namespace)
-			}
-			if f.file != "" {
-				return restoreToFile(term, to.records(cmd.Context(), ns, nil), f)
-			}
-			name := cmp.Or(f.as, ns.Name)
-			if err := to.restoreNamespace(cmd.Context(), ns, name); err != nil {
-				return err
-			}
-			sayMissingRights(cmd.Context(), term, cluster, m, ns.Name, name)
-			return nil
+			return to.restoreOne(cmd.Context(), append(args, "")[1], at)
 		},
 	}
 	f.add(cmd)
 	l := cmd.Flags()
 	l.VarP(terminal.NameFlag(&f.namespace, topology.DefaultNamespace), "namespace", "n", "namespace to restore")
 	l.Var(terminal.NameFlag(&f.as, ""), "as", "name of the new namespace (default: the one that it had)")
-	l.StringVar(&f.at, "at", "", "restore the namespace as it was at this time, such as 14:05, or latest")
+	l.StringVar(&f.at, "at", "", "restore the records as they were at this time, such as 14:05, or latest")
 	l.StringVar(&f.prefix, "prefix", "", "only keys that begin with this")
 	l.StringVar(&f.file, "file", "", "write the records to a file, or to stdout (-), instead of a namespace")
 	l.Var(terminal.CountFlag(&f.n, 1, math.MaxInt), "n", "replicas of each key (default: as many as it had)")
 	l.StringVar(&f.partition, "partition", "", "the `RULE` for partition keys, as in kvctl namespace create (default: the one that it had)")
+	l.BoolVar(&f.conditional, "conditional", false, "make the new namespace conditional, as in kvctl namespace create")
+	l.StringVar(&f.labels, "labels", "", "skip or keep values such as (list of 3), which an older kvctl saved for collections")
 	l.BoolVar(&f.everything, "cluster", false, "restore everything into a new, empty cluster: settings, users, and all namespaces")
-	terminal.Excludes(cmd, "cluster", "namespace", "as", "prefix", "file", "at", "partition")
-	terminal.Excludes(cmd, "file", "as", "n", "partition")
+	terminal.Excludes(cmd, "cluster", "namespace", "as", "prefix", "file", "partition", "conditional")
+	terminal.Excludes(cmd, "file", "as", "n", "partition", "conditional")
 	return cmd
 }
 
-// find opens the target, and chooses the backup.
-func (r *restore) find(ctx context.Context, args []string, toMoment bool) (err error) {
-	if toMoment {
-		if r.from, r.point, err = r.findPoint(ctx, r.term, r.cluster.Getenv, args); err == nil {
-			r.backup = r.point.Backup
-			r.term.Sayf("restoring namespace %s as it was at %s", r.namespace, momentText(r.point.At))
-		}
-		return err
+// validate checks the flags, and returns the time of --at. That is zero without the flag, and for latest.
+func (f *restoreFlags) validate(cmd *cobra.Command) (at time.Time, _ error) {
+	switch _, err := partition.Parse(f.partition); {
+	case err != nil:
+		return at, terminal.UsageError{Err: err}
+	case f.labels != "" && f.labels != "skip" && f.labels != "keep":
+		return at, terminal.Usagef("--labels is %q: want skip or keep", f.labels)
+	case cmd.Flags().Changed("conditional") && !f.conditional:
+		return at, terminal.Usagef("a restore cannot make a conditional namespace ordinary: restore it with --file, and import that")
+	case cmd.Flags().Changed("at"):
+		return parseMoment(f.at, time.Now())
 	}
-	r.from, r.backup, err = r.openBackup(ctx, r.cluster, args)
-	if err == nil && len(args) == 1 {
-		r.backup, err = r.newestFor(ctx, r.term, r.from, r.backup)
-	}
-	return err
+	return at, nil
 }
 
-// newestFor returns the newest backup that has what is to be restored, or else the newest one: somebody may have made later
-// backups of other namespaces.
-func (f *restoreFlags) newestFor(
-	ctx context.Context, term *terminal.Terminal, r *backup.Repository, newest *backup.Manifest,
-) (*backup.Manifest, error) {
-	fits := func(m *backup.Manifest) bool { return m.Namespace(f.namespace) != nil }
-	if f.everything {
-		fits = func(m *backup.Manifest) bool { return !m.Partial }
+// restoreOne restores one namespace. id names the backup, or is empty.
+func (r *restore) restoreOne(ctx context.Context, id string, at time.Time) (err error) {
+	if r.at != "" {
+		r.point, err = r.findMoment(ctx, id, at)
+	} else {
+		r.point, err = r.findBackup(ctx, id)
 	}
-	if !newest.Partial || fits(newest) {
-		return newest, nil
+	if err != nil {
+		return err
 	}
-	m, err := r.NewestReadable(ctx, fits)
-	if err != nil || m == nil {
-		return newest, err
+	if name := cmp.Or(r.as, r.namespace); r.file == "" {
+		if err = r.restoreNamespace(ctx, name); err == nil {
+			sayMissingRights(ctx, r.term, r.cluster, r.point.Backup, r.namespace, name)
+		}
+	} else if err = r.checkFit(ctx); err == nil {
+		err = restoreToFile(r.term, r.records(ctx, nil), r.restoreFlags)
 	}
-	term.Sayf("using backup %s, because the newest one, %s, has other namespaces only", m.ID, newest.ID)
-	return m, nil
+	return cmp.Or(err, incomplete("the records were restored, but some writes may be missing", r.point.Shortfalls()))
+}
+
+// incomplete returns an error with a line for each shortfall, or nil if there is none.
+func incomplete(summary string, shortfalls []string) error {
+	if len(shortfalls) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%s:\n  %s", summary, strings.Join(shortfalls, "\n  "))
 }
 
 // RestoreCommand is a short form of kvctl backup restore.
@@ -214,12 +201,12 @@ func restoreToFile(term *terminal.Terminal, records iter.Seq2[backup.Record, err
 
 // writeRecords writes the records of a namespace as lines of JSON, without those that have expired.
 func writeRecords(out io.Writer, records iter.Seq2[backup.Record, error]) (n int, err error) {
-	w, now := bufio.NewWriterSize(out, 256<<10), time.Now().UnixMilli()
+	w, now := bufio.NewWriterSize(out, 256<<10), time.Now()
 	for rec, failed := range records {
 		if err = failed; err != nil {
 			break
 		}
-		if rec.ExpiresAt != 0 && rec.ExpiresAt <= now {
+		if rec.Expired(now) {
 			continue
 		}
 		c := rec.Client()
@@ -250,42 +237,45 @@ func restoredSettings(ns *backup.Namespace) (settings, feed *adminv1.NamespaceSe
 
 // partialName returns the name that a namespace has until it is complete. Only the same restore continues with it: another
 // backup, namespace or prefix would add its records to those that are there, and another order would leave some out.
-func partialName(m *backup.Manifest, ns *backup.Namespace, name string, f *restoreFlags, order backup.Order) string {
-	return backup.UnfinishedName(name, restoreText(m, ns, name, f)+orderTexts[order])
+func partialName(p *backup.Point, name string, f *restoreFlags, order backup.Order) string {
+	return backup.UnfinishedName(name, restoreText(p, name, f)+orderTexts[order])
 }
 
 var orderTexts = []string{backup.ByKeys: " in order", backup.ByRing: " by the ring"}
 
 // unorderedName is the partialName of earlier versions. They did not store the parts in order, so backup.Plan cannot
 // tell what is missing in such a namespace.
-func unorderedName(m *backup.Manifest, ns *backup.Namespace, name string, f *restoreFlags) string {
-	return backup.UnfinishedName(name, restoreText(m, ns, name, f))
+func unorderedName(p *backup.Point, name string, f *restoreFlags) string {
+	return backup.UnfinishedName(name, restoreText(p, name, f))
 }
 
-func restoreText(m *backup.Manifest, ns *backup.Namespace, name string, f *restoreFlags) string {
-	return fmt.Sprintf("%q %q %q %q %d", m.ID, ns.Name, name, f.prefix, f.n) + f.partition
+func restoreText(p *backup.Point, name string, f *restoreFlags) string {
+	text := fmt.Sprintf("%q %q %q %q %d", p.Backup.ID, p.Namespace.Name, name, f.prefix, f.n) + f.partition + f.labels
+	if f.conditional {
+		text += " conditional"
+	}
+	if f.at != "" || p.Replays() {
+		text += fmt.Sprint(" at ", p.At.UnixMilli())
+	}
+	return text
 }
 
 // partial returns the name of the namespace that the records go to, their order, and whether those that are there tell how far
 // an earlier restore came.
-func (r *restore) partial(t *topology.Topology, ns *backup.Namespace, name string, partitioned bool) (_ string, _ backup.Order, continues bool) {
-	// Stored records do not tell how far a restore to a moment has come, and the backup does not tell how much it would have to sort.
-	if r.point != nil {
-		return backup.UnfinishedName(name, fmt.Sprint(restoreText(r.backup, ns, name, r.restoreFlags), " at ", r.point.At.UnixMilli())), backup.ByKeys, false
-	}
-	best := r.from.BestOrder(ns)
+func (r *restore) partial(t *topology.Topology, name string, partitioned bool) (_ string, _ backup.Order, continues bool) {
+	best := r.from.BestOrder(r.point)
 	if partitioned { // neighbouring keys mostly share a vnode
 		best = backup.ByKeys
 	}
-	if earlier := unorderedName(r.backup, ns, name, r.restoreFlags); t.Namespace(earlier) != nil {
+	if earlier := unorderedName(r.point, name, r.restoreFlags); t.Namespace(earlier) != nil {
 		return earlier, best, false
 	}
 	for _, order := range []backup.Order{backup.ByRing, backup.ByKeys} {
-		if begun := partialName(r.backup, ns, name, r.restoreFlags, order); t.Namespace(begun) != nil {
+		if begun := partialName(r.point, name, r.restoreFlags, order); t.Namespace(begun) != nil {
 			return begun, order, true
 		}
 	}
-	return partialName(r.backup, ns, name, r.restoreFlags, best), best, false
+	return partialName(r.point, name, r.restoreFlags, best), best, false
 }
 
 func (r *restore) sayPlan(plan *backup.Plan, order backup.Order) {
@@ -300,8 +290,9 @@ func (r *restore) sayPlan(plan *backup.Plan, order backup.Order) {
 	}
 }
 
-// restoreNamespace restores a namespace under a name. If that was begun before, it continues.
-func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, name string) error {
+// restoreNamespace restores the point under a name. If that was begun before, it continues.
+func (r *restore) restoreNamespace(ctx context.Context, name string) error {
+	ns, id := r.point.Namespace, r.point.Backup.ID
 	t, err := r.cluster.FormedTopology(ctx)
 	if err != nil {
 		return err
@@ -310,6 +301,9 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 		return fmt.Errorf("namespace %s exists: restore it under another name with --as, and use kvctl namespace swap", name)
 	}
 	settings, feed, err := restoredSettings(ns)
+	if err == nil {
+		err = r.checkFit(ctx)
+	}
 	if err != nil {
 		return err
 	}
@@ -321,10 +315,14 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 			*q, _, _ = strings.Cut(*q, "@")
 		}
 	}
-	if r.partition != "" {
-		settings.Partition = &r.partition
+	kind := r.kind()
+	if r.partition != "" || kind.Rule.Groups() {
+		settings.Partition = new(kind.Rule.String())
 	}
-	partial, order, continues := r.partial(t, ns, name, cmp.Or(settings.GetPartition(), "key") != "key")
+	if r.conditional {
+		settings.Conditional, settings.WriteQuorum, settings.ReadQuorum = new(true), nil, nil
+	}
+	partial, order, continues := r.partial(t, name, kind.Rule.Groups())
 	if t.Namespace(partial) == nil {
 		_, err := r.cluster.Leader().CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: partial, Settings: settings})
 		if err != nil && kverror.AsError(err).Reason != "NAMESPACE_EXISTS" { // the same restore, started twice, creates it once
@@ -339,6 +337,7 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	defer c.Close()
 	plan, err := r.from.Plan(ctx, ns, []byte(r.prefix), order)
 	if err == nil && continues {
+		plan.Point = r.point
 		err = plan.Continue(ctx, c, partial)
 	}
 	if err != nil {
@@ -349,7 +348,7 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	var p backup.Progress
 	own := beginOperation(ctx, r.cluster, clusterstate.KindRestore, fmt.Sprintf("%s from %s", name, r.from), bar, &p.Sent)
 	records := own.records(func(ctx context.Context, _ string) iter.Seq2[backup.Record, error] {
-		return plan.Arrange(ctx, func(ctx context.Context) iter.Seq2[backup.Record, error] { return r.records(ctx, ns, plan.Start()) })
+		return plan.Arrange(ctx, func(ctx context.Context) iter.Seq2[backup.Record, error] { return r.records(ctx, plan.Start()) })
 	})
 	err = own.end(backup.Restore(own.ctx, c, records(own.ctx, ns.Name), partial, &p))
 	bar.End()
@@ -358,7 +357,9 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 	}
 	if err != nil {
 		advice := fmt.Sprintf("namespace %s is not complete: run the restore again to continue, or kvctl namespace drop %s", partial, partial)
-		if r.point != nil { // the latest moment is another one by then
+		if unusable(err) {
+			advice = fmt.Sprintf("namespace %s is not complete: run kvctl namespace drop %[1]s, and restore namespace %s from another backup", partial, ns.Name)
+		} else if r.at != "" && !r.everything { // the latest moment is another one by then
 			advice = fmt.Sprintf("namespace %s is not complete: run the restore again with --at '%s', or kvctl namespace drop %[1]s", partial, momentText(r.point.At))
 		}
 		if errors.Is(err, context.Canceled) {
@@ -389,13 +390,13 @@ func (r *restore) restoreNamespace(ctx context.Context, ns *backup.Namespace, na
 		format = "restored the rest of namespace %s from backup %s: %s (%s) in %s"
 	}
 	var moment *string
-	if r.point != nil {
+	if r.point.Replays() || r.at != "" && ns.Moment != nil {
 		format, moment = "restored namespace %s from backup %s and the changes after it: %s (%s) in %s", display.OptionalTime(r.point.At.UnixMilli())
 	}
 	return r.term.PrintLine(display.Object{
-		"namespace", name, "backup", r.backup.ID, "records", p.Records.Load(), "bytes", p.Bytes.Load(), "epoch", resp.GetEpoch(),
+		"namespace", name, "backup", id, "records", p.Records.Load(), "bytes", p.Bytes.Load(), "epoch", resp.GetEpoch(),
 		"continued,omitempty", plan.Continues(), "at,omitempty", moment,
-	}, format, name, r.backup.ID, display.Plural(p.Records.Load(), "record"), display.SizeText(p.Bytes.Load()), display.DurationText(time.Since(began)))
+	}, format, name, id, display.Plural(p.Records.Load(), "record"), display.SizeText(p.Bytes.Load()), display.DurationText(time.Since(began)))
 }
 
 // restoreOvertaken returns what to do if a restore failed because of what somebody else did with its namespaces, or nil if

@@ -22,11 +22,15 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// restoreCluster restores all namespaces, settings, users and rights of a backup. If it is interrupted, it can be run again.
-func (r *restore) restoreCluster(ctx context.Context) error {
-	state := r.backup.Cluster
+// restoreCluster restores all namespaces, settings, users and rights. If it is interrupted, it can be run again. id names the backup, or is empty.
+func (r *restore) restoreCluster(ctx context.Context, id string, at time.Time) (err error) {
+	if r.selection, err = r.findAll(ctx, id, at); err != nil {
+		return err
+	}
+	m := r.selection.Backup
+	state := m.Cluster
 	if state == nil {
-		return fmt.Errorf("backup %s has no settings and users: restore its namespaces one by one", r.backup.ID)
+		return fmt.Errorf("backup %s has no settings and users: restore its namespaces one by one", m.ID)
 	}
 	t, err := r.cluster.FormedTopology(ctx)
 	if err != nil {
@@ -35,7 +39,7 @@ func (r *restore) restoreCluster(ctx context.Context) error {
 	if t.ClusterID == r.from.Cluster() {
 		return fmt.Errorf("this is the cluster that the backup was made of: restore its namespaces one by one")
 	}
-	if err := checkNew(ctx, r.cluster, t, r.backup, r.timeout); err != nil {
+	if err := checkNew(ctx, r.cluster, t, r.selection, r.timeout); err != nil {
 		return fmt.Errorf("%w: --cluster is for a new cluster, whose settings it replaces; restore namespaces one by one into others", err)
 	}
 	// The schedule would write to a target that belongs to the old cluster, and rights are checked once people can log in.
@@ -48,6 +52,9 @@ func (r *restore) restoreCluster(ctx context.Context) error {
 	if _, err := r.cluster.Leader().UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: state.Settings}); err != nil {
 		return fmt.Errorf("the settings cannot be restored: %w", err)
 	}
+	for _, text := range r.selection.Shortfalls {
+		r.term.Warn("%s", text)
+	}
 	if err := r.restoreAll(ctx); err != nil {
 		return err
 	}
@@ -56,7 +63,12 @@ func (r *restore) restoreCluster(ctx context.Context) error {
 			return err
 		}
 	}
-	if hasDatabase0 {
+	if t, err = r.cluster.FormedTopology(ctx); err != nil {
+		return err
+	}
+	if hasDatabase0 && database0 != "-" && database0 != "" && t.Namespace(database0) == nil {
+		r.lacks(fmt.Sprintf("namespace %s was database 0 of Redis: once it exists, run kvctl config set %s %[1]s", database0, topology.KeyDatabase0))
+	} else if hasDatabase0 {
 		values := map[string]string{topology.KeyDatabase0: database0}
 		if _, err := r.cluster.Leader().UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: values}); err != nil {
 			return fmt.Errorf("the settings cannot be restored: %w", err)
@@ -65,16 +77,35 @@ func (r *restore) restoreCluster(ctx context.Context) error {
 	if err := restoreAccess(ctx, r.term, r.cluster, state); err != nil {
 		return fmt.Errorf("the users cannot be restored: %w", err)
 	}
-	if len(state.Logins) > 0 {
+	if state.NoAccess != "" {
+		r.lacks(fmt.Sprintf("the users and their rights are missing, because backup %s could not read them: %s", m.ID, state.NoAccess))
+	} else if len(state.Logins) > 0 {
 		r.term.Say("restored the settings, and the users with their rights, tokens and passwords")
 	} else {
 		r.term.Say("restored the settings, users and rights. " +
 			"This backup has no tokens and passwords, which only encrypted backups have: give users new ones")
 	}
+	r.term.Sayf("the settings and users are those of backup %s, which began at %s", m.ID, display.LocalTime(m.Began.UnixMilli()))
+	for _, p := range r.selection.Points { // an earlier run may have restored the users without this namespace
+		sayMissingRights(ctx, r.term, r.cluster, m, p.Namespace.Name, p.Namespace.Name)
+	}
+	for _, name := range m.LeftOut() {
+		if !r.selection.Has(name) && m.FailureOf(name) == "" {
+			r.term.Warn("namespace %s was not restored: the schedule left it out, or it was dropped or renamed during the backup", name)
+		}
+	}
 	if checked != "" && checked != topology.AccessOff.String() {
 		r.term.Sayf("the old cluster had access: %s. Once everybody can log in, set it again: kvctl config set access %s", checked, checked)
 	}
-	return nil
+	return incomplete("the cluster was restored, but not completely", r.selection.Shortfalls)
+}
+
+// lacks notes what the restored cluster lacks. The restore may take hours, so it also says that at once.
+func (r *restore) lacks(shortfalls ...string) {
+	for _, text := range shortfalls {
+		r.term.Warn("%s", text)
+	}
+	r.selection.Shortfalls = append(r.selection.Shortfalls, shortfalls...)
 }
 
 // founded reports whether a cluster has had a namespace from the beginning: default, or database 0 of Redis.
@@ -83,7 +114,7 @@ func founded(t *topology.Topology, ns *topology.Namespace) bool {
 }
 
 // checkNew returns an error if a cluster has anything but what an interrupted restore has left.
-func checkNew(ctx context.Context, cluster *connect.Connection, t *topology.Topology, m *backup.Manifest, timeout time.Duration) error {
+func checkNew(ctx context.Context, cluster *connect.Connection, t *topology.Topology, s *backup.Selection, timeout time.Duration) error {
 	for i := range t.Namespaces {
 		ns := &t.Namespaces[i]
 		if founded(t, ns) || playground.Original(t, ns) {
@@ -100,7 +131,7 @@ func checkNew(ctx context.Context, cluster *connect.Connection, t *topology.Topo
 			}
 			continue
 		}
-		if m.Namespace(strings.TrimSuffix(ns.Name, "-restored")) == nil && !backup.Unfinished(ns.Name) {
+		if !s.Has(ns.Name) && !s.Has(strings.TrimSuffix(ns.Name, "-restored")) && !backup.Unfinished(ns.Name) {
 			return fmt.Errorf("the cluster has namespace %s, which is not in the backup", ns.Name)
 		}
 	}
@@ -108,14 +139,22 @@ func checkNew(ctx context.Context, cluster *connect.Connection, t *topology.Topo
 }
 
 // restoreAll restores all namespaces. default is the first, so that no other one gets the identifier by which founded knows
-// database 0.
+// database 0. A namespace whose backup is unusable does not stop the others.
 func (r *restore) restoreAll(ctx context.Context) error {
 	for _, isDefault := range []bool{true, false} {
-		for i := range r.backup.Namespaces {
-			if ns := &r.backup.Namespaces[i]; (ns.Name == topology.DefaultNamespace) == isDefault {
-				if err := r.restoreOneOfAll(ctx, ns); err != nil {
-					return err
-				}
+		for _, r.point = range r.selection.Points {
+			ns := r.point.Namespace
+			if (ns.Name == topology.DefaultNamespace) != isDefault {
+				continue
+			}
+			if err := r.from.ReadChanges(ctx, r.point); err != nil {
+				return err
+			}
+			r.lacks(r.point.Shortfalls()...)
+			if err := r.restoreOneOfAll(ctx, ns); unusable(err) {
+				r.lacks(fmt.Sprintf("namespace %s was not restored: %s", ns.Name, err))
+			} else if err != nil {
+				return err
 			}
 		}
 	}
@@ -132,14 +171,15 @@ func (r *restore) restoreOneOfAll(ctx context.Context, ns *backup.Namespace) err
 	name, present := ns.Name, t.Namespace(ns.Name)
 	founding := present != nil && founded(t, present)
 	if present != nil && !founding && !playground.Original(t, present) {
-		r.term.Sayf("namespace %s is there already", name)
-		return nil
+		r.term.Sayf("namespace %s is there already, and stays as it is", name)
+		return r.checkRestored(ctx, name)
 	}
+	r.term.Sayf("restoring namespace %s as it was at %s", name, momentText(r.point.At))
 	if founding {
-		name = spareName(r.backup, name)
+		name = spareName(r.selection, name)
 	}
 	if !founding || t.Namespace(name) == nil {
-		if err := r.restoreNamespace(ctx, ns, name); err != nil || !founding {
+		if err := r.restoreNamespace(ctx, name); err != nil || !founding {
 			return err
 		}
 	}
@@ -150,10 +190,43 @@ func (r *restore) restoreOneOfAll(ctx context.Context, ns *backup.Namespace) err
 	return err
 }
 
+// checkRestored notes a shortfall unless a namespace has one of the first records of the point. A script that sets up the cluster may have
+// created the namespace, rather than an earlier run of the restore.
+func (r *restore) checkRestored(ctx context.Context, name string) error {
+	const sample = 100
+	c, err := r.cluster.OpenClient(ctx, r.timeout)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	missing := 0
+	for rec, err := range r.records(ctx, nil) {
+		if err != nil {
+			return err
+		}
+		if rec.Expired(time.Now()) || r.kind().Rule.Reserves(rec.Key) {
+			continue
+		}
+		for found, err := range c.Scan(ctx, client.Range{Prefix: rec.Key, Limit: 1, KeysOnly: true}, client.Namespace(name), client.Raw()) {
+			if err != nil || found.Version.Timestamp == uint64(rec.Version.Time) {
+				return err
+			}
+		}
+		if missing++; missing == sample {
+			break
+		}
+	}
+	if missing > 0 {
+		r.lacks(fmt.Sprintf("namespace %s exists, but does not have the records of the backup: "+
+			"restore it under another name with -n %[1]s --as NAME, and use kvctl namespace swap", name))
+	}
+	return nil
+}
+
 // dropReplaced drops a namespace that the new cluster had from the beginning under the name was, once it has changed places with
 // the restored one. If clients wrote to it in the meantime, it remains.
 func (r *restore) dropReplaced(ctx context.Context, id uint32, was string) error {
-	cluster, name := r.cluster, spareName(r.backup, was)
+	cluster, name := r.cluster, spareName(r.selection, was)
 	t, err := cluster.FormedTopology(ctx)
 	if err != nil {
 		return err
@@ -195,8 +268,8 @@ func (r *restore) dropReplaced(ctx context.Context, id uint32, was string) error
 // spareName returns the name under which a namespace is restored before it changes places with the present one. The backup
 // may have a namespace default-restored: the restore of a cluster can leave one. To restore default under that name, too,
 // would mix up the two.
-func spareName(m *backup.Manifest, name string) string {
-	for name += "-restored"; m.Namespace(name) != nil; {
+func spareName(s *backup.Selection, name string) string {
+	for name += "-restored"; s.Has(name); {
 		name += "-restored"
 	}
 	return name

@@ -83,7 +83,7 @@ func TestRestoreContinues(t *testing.T) {
 			clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
 				dir, m := backupOfOrders(t, f, records, 0)
 				if earlier {
-					f.Run("namespace", "create", backups.UnorderedName(m, m.Namespace("orders"), "orders", &backups.RestoreFlags{})).Want(t, 0)
+					f.Run("namespace", "create", backups.UnorderedName(backup.PointOf(m, m.Namespace("orders")), "orders", &backups.RestoreFlags{})).Want(t, 0)
 				}
 				loseConnectionAfter(f, 20) // four fifths of the records
 				f.Run("restore", dir, "-n", "orders").Want(t, 1, "the connection is lost", "run the restore again to continue")

@@ -48,6 +48,9 @@ It also reads the archived changes that follow the backup. The command needs no 
 			if changes > 0 {
 				term.Sayf("read %s that followed the backup, and found no damage", display.Plural(changes, "archived change"))
 			}
+			if err := incomplete("the files are intact, but the backup is incomplete", doc.Shortfalls); err != nil {
+				return err
+			}
 			return term.PrintLine(doc, "backup %s is whole: %s (%s), read in %s",
 				m.ID, display.Plural(doc.Records, "record"), display.SizeText(doc.Bytes), display.DurationText(time.Since(bar.Start)))
 		},
