@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
@@ -39,11 +40,13 @@ func (c change) detached() change {
 // its time, whether it is a deletion, and its value.
 func appendChanges(b []byte, changes []change) []byte {
 	var keys []byte
+	size := binary.MaxVarintLen64
 	for i := range changes {
 		e := changes[i].entry
 		e.deleted = false
-		keys = appendEntry(keys, &e)
+		keys, size = appendEntry(keys, &e), size+8+1+len(e.value)
 	}
+	b = slices.Grow(b, size+len(keys))
 	b = append(binary.AppendUvarint(b, uint64(len(keys))), keys...)
 	for i := range changes {
 		c, flags := &changes[i], byte(0)

@@ -387,18 +387,19 @@ func (c *creation) add(p *Part, entries []entry) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	var keys, values []byte
+	var keys []byte
+	pieces := make([][]byte, len(entries))
 	l := Layer{}
 	for i := range entries {
 		keys = appendEntry(keys, &entries[i])
-		values = append(values, entries[i].value...)
+		pieces[i] = entries[i].value
 		l.Bytes += int64(len(entries[i].key) + entries[i].length)
 	}
 	var err error
 	if l.Keys, err = c.put(keys); err != nil {
 		return err
 	}
-	if len(values) > 0 {
+	if values := bytes.Join(pieces, nil); len(values) > 0 {
 		o, err := c.put(values)
 		if err != nil {
 			return err
