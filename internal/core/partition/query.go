@@ -90,6 +90,21 @@ func (q *Query) Overlay(stored Page, head Rows) Page {
 	return stored
 }
 
+// Truncate ends a page with the row that takes it above limitBytes, in the direction of the query.
+func (q *Query) Truncate(p Page, limitBytes int) Page {
+	for n := 1; n < len(p.Rows); n++ {
+		kept, last := p.Rows[:n], p.Rows[n-1]
+		if q.Reverse {
+			kept = p.Rows[len(p.Rows)-n:]
+			last = kept[0]
+		}
+		if limitBytes -= len(last.Key) + len(last.Record); limitBytes < 0 {
+			return Page{kept, last.Key}
+		}
+	}
+	return p
+}
+
 // Latest returns the time of the latest row, or 0.
 func (rows Rows) Latest() (latest hlc.Timestamp) {
 	for _, r := range rows {

@@ -59,6 +59,8 @@ type cluster struct {
 	wg    sync.WaitGroup
 	// pool runs the requests that wait.
 	pool *rpc.Pool
+	// memTableBytes is 0 for the smallest memtables.
+	memTableBytes uint64
 }
 
 const usualHang = 1500 * time.Millisecond
@@ -98,6 +100,8 @@ type node struct {
 	scanned, scans atomic.Int64
 	// accepts counts the heads of partitions that it has sent to itself.
 	accepts atomic.Int64
+	// receivedBytes counts the replies of other nodes.
+	receivedBytes atomic.Int64
 }
 
 // disk is a disk that can be full.
@@ -124,9 +128,14 @@ func (n *node) fill(full bool) {
 // default namespace, whose N is n unless it says otherwise.
 func run(t *testing.T, n int, change func(*topology.NamespaceSettings), test func(t *testing.T, c *cluster)) {
 	t.Helper()
+	runWithMemTables(t, 0, n, change, test)
+}
+
+func runWithMemTables(t *testing.T, sizeBytes uint64, n int, change func(*topology.NamespaceSettings), test func(t *testing.T, c *cluster)) {
+	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
-		c := &cluster{t: t, ways: map[[2]uint64]way{}, hangs: usualHang, stop: cancel, pool: rpc.NewPool()}
+		c := &cluster{t: t, ways: map[[2]uint64]way{}, hangs: usualHang, stop: cancel, pool: rpc.NewPool(), memTableBytes: sizeBytes}
 		c.form(n, change)
 		for i := range n {
 			c.nodes = append(c.nodes, c.newNode(ctx, uint64(i+1)))
@@ -233,7 +242,7 @@ func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 	n := &node{c: c, id: id, disk: &disk{FS: vfs.NewMem()}}
 	var err error
 	n.store, err = storage.Open(storage.Config{
-		FS: n.disk, Dir: "data", MemTableBytes: 256 << 10, CacheBytes: 1 << 20, RecordCacheBytes: 1 << 20,
+		FS: n.disk, Dir: "data", MemTableBytes: max(c.memTableBytes, 256<<10), CacheBytes: 1 << 20, RecordCacheBytes: 1 << 20,
 		Logger: logger, Fatal: func(err error) { panic(err) },
 	})
 	if err != nil {
@@ -345,6 +354,15 @@ func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func
 		done = func(r *replicav1.Reply, err error) {
 			n.scans.Add(1)
 			n.scanned.Add(int64(len(r.GetScan().GetEntries())))
+			deliver(r, err)
+		}
+	}
+	if deliver := done; id != n.id {
+		done = func(r *replicav1.Reply, err error) {
+			size := r.SizeVT()
+			if n.receivedBytes.Add(int64(size)); size > 48<<20 {
+				n.c.t.Errorf("a reply of node %d has %d bytes, more than a message", id, size)
+			}
 			deliver(r, err)
 		}
 	}

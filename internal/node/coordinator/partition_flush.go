@@ -56,6 +56,8 @@ type headState struct {
 	failure error
 	rewrite bool
 	prunes  int
+	// large is set after replica.LargeHead, until a round succeeds.
+	large bool
 }
 
 type flushResult struct {

@@ -45,6 +45,9 @@ func (o *paxosRound) askForRows() {
 			keys = append(keys, c.Parts[i].Key)
 		}
 	}
+	if o.head.large {
+		keys = nil
+	}
 	o.rows = &roundRows{declared: partition.KeysQuery(maxRoundReadBytes/2, firstKeys(keys)...)}
 	o.prepare.rows = o.rows.declared.Proto()
 }
@@ -107,7 +110,7 @@ func (o *paxosRound) decideRows() error {
 	}
 	head := o.decided().record
 	h.ballot, h.rows, h.open, h.vnode = head.Version, o.rows.carried, head.Kind == record.Value, o.prepare.vnode
-	h.rewrite, h.failure = false, nil
+	h.rewrite, h.large, h.failure = false, false, nil
 	if err := o.flushBeforeAnswer(); err != nil {
 		return err
 	}
@@ -179,7 +182,8 @@ func (o *paxosRound) afterSteps() {
 func (o *paxosRound) withRows(c *keyChange, d decision) (_ decision, err error) {
 	switch {
 	case c.query != nil:
-		d.rows = &partitionPage{Page: c.query.Overlay(o.rows.pages[c], o.rows.carried), now: o.ballot().Time, clock: o.found.Clock, forgotten: o.rows.promise}
+		page := c.query.Truncate(c.query.Overlay(o.rows.pages[c], o.rows.carried), maxRoundReadBytes) // it may be sent to another node
+		d.rows = &partitionPage{Page: page, now: o.ballot().Time, clock: o.found.Clock, forgotten: o.rows.promise}
 	case o.rows != nil && c.settles() && string(c.Key) != o.at.key:
 		d.record, err = o.rows.carried.Record(c.Key)
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -37,6 +38,8 @@ type proposer struct {
 	began time.Time
 	// wrote is set if the last round has written something, and so has waited.
 	wrote bool
+	// filledBy is the last request that the last round has executed, if it has postponed others.
+	filledBy record.Transaction
 	// head is set if the key is the head of a partition.
 	head *headState
 }
@@ -92,10 +95,28 @@ func (r *proposer) serve(*run) {
 			}
 			if len(r.changes) > 0 {
 				r.changes = append(r.changes, r.c.queues.take(r.at, r.changes)...)
+				r.rotate()
 			}
 		}
 		r.c.rounds.count.Observe(float64(r.rounds))
 	}
+}
+
+// rotate moves the steps of the transaction that has filled the last round behind the other changes. Each step writes its whole row, so a
+// small request that names 100 large values would otherwise take 100 rounds in a row, and as many again to end its locks.
+func (r *proposer) rotate() {
+	if r.filledBy == (record.Transaction{}) {
+		return
+	}
+	var others, steps []*keyChange
+	for _, c := range r.changes {
+		if c.Transaction == r.filledBy {
+			steps = append(steps, c)
+		} else {
+			others = append(others, c)
+		}
+	}
+	r.changes, r.filledBy = append(others, steps...), record.Transaction{}
 }
 
 func (r *proposer) answered() { r.c.background.Done() }
@@ -143,6 +164,9 @@ func (r *proposer) handleFailure(err error) {
 	e := kverror.AsError(err)
 	switch {
 	case err == errProposalTooLarge:
+		return
+	case e.Details[replica.LargeHead] != "":
+		r.head.large = true
 		return
 	case kverror.NewerEpoch(err) > 0:
 		err = kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this node cannot fetch epoch %s: %s", topology.EpochString(kverror.NewerEpoch(err)), err)
@@ -475,6 +499,9 @@ func (o *paxosRound) answer() {
 		switch d.Outcome = o.outcomes[i]; {
 		case d.Verdict == caspaxos.Blocked:
 		case d.Verdict == caspaxos.Postponed:
+			if i > 0 && o.outcomes[i-1].Verdict != caspaxos.Postponed {
+				o.filledBy = o.asked[i-1].Transaction
+			}
 			remaining = append(remaining, change)
 		case d.Verdict == caspaxos.TooLarge: // as an error, which older nodes understand, too
 			change.answer(decision{}, errTooLarge(change.Verb, o.prepare.topology))

@@ -9,6 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -104,6 +105,10 @@ func (f *frame) newRowRead(op *replicav1.Read) *rowRead {
 	return r
 }
 
+// LargeHead is a detail of the error for a head that leaves no room for the rows in a reply. The error is that of a refused ballot, after
+// which readers of all versions have a round read for them. A proposer has to ask for the rows separately.
+const LargeHead = "large_head"
+
 // answer reads the rows, and returns them with the encoded head, which may be nil.
 func (r *rowRead) answer(encoded []byte, get func(key []byte) ([]byte, error)) (*replicav1.Reply, error) {
 	head, carried, err := decodeHead(encoded)
@@ -120,6 +125,9 @@ func (r *rowRead) answer(encoded []byte, get func(key []byte) ([]byte, error)) (
 	res := reply.GetRead()
 	if encoded != nil && r.op.GetTrimHead() {
 		res.Record = record.Encode(record.Record{Version: head.Version, Kind: head.Kind, Payload: r.query.Select(carried, nil).Encode()})
+	}
+	if len(res.Record) > 0 && len(r.page.Rows) > 0 && len(res.Record)+len(r.page.Rows) > caspaxos.MaxProposalBytes {
+		return nil, kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "the head of the partition and the rows do not fit into one reply").With(LargeHead, true)
 	}
 	r.digest.Write(r.page.Last)
 	res.Rows, r.page.Digest, r.page.Promise = &r.page, r.digest.Sum64(), uint64(r.promise)
