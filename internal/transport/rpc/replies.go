@@ -130,6 +130,14 @@ func (c *caller) readsPages() (done func()) {
 	return func() { add(-1) }
 }
 
+// TolerateSlowLine keeps the connection of a call open while TCP cannot send for a long time, as behind a proxy with a slow line. Pings
+// still find a caller that is gone.
+func TolerateSlowLine(ctx context.Context) {
+	if accepted := port.Of(callerOf(ctx).conn); accepted != nil {
+		accepted.SetUserTimeout(pagedReaderTimeout)
+	}
+}
+
 // callerStream counts what is sent on a stream.
 type callerStream struct {
 	grpc.ServerStream
