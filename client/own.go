@@ -125,8 +125,10 @@ func (c *Client) GetWithinNode(ctx context.Context, keys [][]byte, got func(i in
 	}
 }
 
-// DialWithinNode is for Kvasir's links between clusters. It returns a connection to a node, which the caller must close, and the
-// identifier of the cluster. Consecutive turns lead to all nodes and endpoints, the healthy nodes first.
+// DialWithinNode returns a connection to a node, which the caller must close, and the identifier of the cluster. Consecutive turns lead
+// to all nodes and endpoints, the healthy nodes first.
+//
+// Deprecated: a process of another cluster may answer on the connection.
 func (c *Client) DialWithinNode(turn int) (_ *grpc.ClientConn, cluster string, _ error) {
 	addresses := c.addressesOf(0, func(n *topology.Node) bool { return n.Role != topology.Reporting })
 	conn, err := c.router.Transport().NewConn(addresses[turn%len(addresses)])

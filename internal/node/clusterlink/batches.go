@@ -5,7 +5,6 @@ import (
 	"context"
 	"iter"
 	"sync"
-	"time"
 
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -19,31 +18,32 @@ const (
 
 // batches yields the responses of a stream, and in the end an error. Responses that have had to wait become one, so a puller gets more
 // efficient as it falls behind.
-func batches(ctx context.Context, from replicav1.ClusterLinkServiceClient, r *replicav1.PullRequest) iter.Seq2[*replicav1.PullResponse, error] {
+func batches(ctx context.Context, from *peer, r *replicav1.PullRequest) iter.Seq2[*replicav1.PullResponse, error] {
 	return func(yield func(*replicav1.PullResponse, error) bool) {
 		var receiver sync.WaitGroup
 		defer receiver.Wait()
 		ctx, end := context.WithCancelCause(ctx)
 		defer end(nil)
 		responses := make(chan *replicav1.PullResponse, readAhead)
-		receiver.Go(func() { end(receive(ctx, from, r, responses)) })
-		for ctx.Err() == nil {
-			select {
-			case <-ctx.Done():
-			case <-time.After(idleTimeout):
-				end(context.DeadlineExceeded)
-			case batch := <-responses:
-				for len(responses) > 0 && batch.SizeVT() < batchBytes {
-					next := <-responses
-					batch.Changes, batch.Gap = append(batch.Changes, next.Changes...), batch.Gap || next.Gap
-					batch.Position, batch.Stalled = cmp.Or(next.Position, batch.Position), next.Stalled
+		receiver.Go(func() { end(receive(ctx, replicav1.NewClusterLinkServiceClient(from.conn), r, responses)) })
+		for {
+			var batch *replicav1.PullResponse
+			err := from.await(ctx, func(ctx context.Context) error {
+				select {
+				case <-ctx.Done():
+				case batch = <-responses:
 				}
-				if !yield(batch, nil) {
-					return
-				}
+				return context.Cause(ctx)
+			})
+			for err == nil && len(responses) > 0 && batch.SizeVT() < batchBytes {
+				next := <-responses
+				batch.Changes, batch.Gap = append(batch.Changes, next.Changes...), batch.Gap || next.Gap
+				batch.Position, batch.Stalled = cmp.Or(next.Position, batch.Position), next.Stalled
+			}
+			if !yield(batch, err) || err != nil {
+				return
 			}
 		}
-		yield(nil, context.Cause(ctx))
 	}
 }
 

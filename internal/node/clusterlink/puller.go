@@ -26,9 +26,10 @@ const (
 	// leaseTime is for how long after a checkpoint its puller may store records. That is less than replicas wait before they use a new
 	// certificate (rule 6).
 	leaseTime = 10 * time.Second
-	// idleTimeout is after how much silence a stream counts as broken.
+	// idleTimeout is after how much silence a stream that has caught up counts as broken.
 	idleTimeout = 10 * time.Second
-	copyTimeout = 2 * time.Minute
+	// copyTimeout is enough for the largest page at a few kbit/s. The stream on the same connection notices a broken line.
+	copyTimeout = 12 * time.Hour
 	retryPause  = 250 * time.Millisecond
 )
 
@@ -136,7 +137,7 @@ func (p *puller) run(ctx context.Context) {
 }
 
 func (p *puller) keepPulling(ctx context.Context) {
-	from := &peer{link: p.link, dial: p.cfg.Dial, turn: 2 * int(p.of.Share)}
+	from := &peer{link: p.link, line: line{dialer: p.cfg.Dial, minSilence: idleTimeout}, turn: int(p.of.Share)}
 	for ; ctx.Err() == nil; sleep(ctx, retryPause) {
 		p.mu.Lock()
 		progress := p.mu.progress
@@ -148,12 +149,13 @@ func (p *puller) keepPulling(ctx context.Context) {
 		if idle {
 			continue
 		}
-		service, err := from.connect(ctx, progress.Report)
+		err := from.connect(ctx, progress.Report)
 		if err == nil {
 			group, ctx := errgroup.WithContext(ctx)
 			begun := make(chan struct{}, 1)
-			group.Go(func() error { return p.follow(ctx, service, begun) })
-			group.Go(func() error { return p.copy(ctx, service, begun) })
+			group.Go(func() error { return from.keepAlive(ctx, from.conn) })
+			group.Go(func() error { return p.follow(ctx, from, begun) })
+			group.Go(func() error { return p.copy(ctx, replicav1.NewClusterLinkServiceClient(from.conn), begun) })
 			err = group.Wait()
 		}
 		if from.hangUp(); ctx.Err() == nil {
@@ -173,7 +175,7 @@ func (p *puller) hindered(problem string) {
 }
 
 // follow stores the changes of one stream. It signals each position, since a copy may only begin after one. It always returns an error.
-func (p *puller) follow(ctx context.Context, from replicav1.ClusterLinkServiceClient, positioned chan<- struct{}) error {
+func (p *puller) follow(ctx context.Context, from *peer, positioned chan<- struct{}) error {
 	p.mu.Lock()
 	token, seen := p.mu.checkpoint.Position.GetToken(), p.mu.checkpoint.Newest
 	p.mu.Unlock()
@@ -186,7 +188,7 @@ func (p *puller) follow(ctx context.Context, from replicav1.ClusterLinkServiceCl
 			return err
 		}
 		if resp.Position != nil {
-			p.advance(resp)
+			from.observeDelay(p.advance(resp))
 			chans.Signal(positioned)
 		}
 		if resp.Stalled == "" {
@@ -198,8 +200,8 @@ func (p *puller) follow(ctx context.Context, from replicav1.ClusterLinkServiceCl
 	return io.ErrUnexpectedEOF
 }
 
-// advance moves the checkpoint past a response whose changes are stored.
-func (p *puller) advance(resp *replicav1.PullResponse) {
+// advance moves the checkpoint past a response whose changes are stored. It returns how far the share is behind, at least.
+func (p *puller) advance(resp *replicav1.PullResponse) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.mu.checkpoint
@@ -211,6 +213,7 @@ func (p *puller) advance(resp *replicav1.PullResponse) {
 	if resp.Stalled == "" && !c.Copying {
 		c.Problem, p.mu.worked = "", time.Now()
 	}
+	return time.Duration(max(c.LagMs, p.mu.progress.CopyingMs)) * time.Millisecond
 }
 
 // copy makes the copies that become due. It always returns an error.

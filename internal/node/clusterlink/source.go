@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -25,7 +26,7 @@ const (
 	// batch, and little for each record.
 	batchInterval = 100 * time.Millisecond
 	// responseBytes bounds a response, but for its last change.
-	responseBytes = 1 << 20
+	responseBytes = batchBytes / readAhead
 	heartbeat     = time.Second
 )
 
@@ -61,6 +62,7 @@ func (s *Service) GetReport(ctx context.Context, r *replicav1.GetReportRequest) 
 	if err = cmp.Or(err, s.cfg.Clock.CheckOffset()); err != nil {
 		return nil, err
 	}
+	rpc.TolerateSlowLine(ctx)
 	st, err := s.states.read(ctx, l.NamespaceID)
 	if err != nil {
 		return nil, err
@@ -73,6 +75,7 @@ func (s *Service) GetReport(ctx context.Context, r *replicav1.GetReportRequest) 
 
 // Pull implements replicav1.ClusterLinkServiceServer.
 func (s *Service) Pull(r *replicav1.PullRequest, stream grpc.ServerStreamingServer[replicav1.PullResponse]) error {
+	rpc.TolerateSlowLine(stream.Context())
 	responses := make(chan *replicav1.PullResponse)
 	group, ctx := errgroup.WithContext(stream.Context())
 	group.Go(func() error { return s.readFeed(ctx, r, responses) })

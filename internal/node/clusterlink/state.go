@@ -99,6 +99,24 @@ func least(p *replicav1.LinkProgress, of func(*replicav1.LinkPosition) uint64) h
 // errRolledBack says that the peer remembers a later state of this cluster than the present one (rule 11).
 var errRolledBack = errors.New("this cluster has gone back to an earlier state, as after its disks were restored")
 
+// errConfused says that the progress of a link may be about this cluster's own feed. Tombstones may be gone that the peer never got, so a
+// copy would not be enough (rule 11).
+var errConfused = errors.New("records may be missing, because both clusters advertise the same addresses, and an earlier version did not check which one answers")
+
+// sharedAddress returns an address by which a version that does not check who answers can take its own cluster for the peer, or "". With
+// TLS it cannot, since the link's token is valid only in the peer.
+func (s state) sharedAddress(l *topology.Link, r *replicav1.LinkReport) string {
+	if l.Route.Authority != "" {
+		return ""
+	}
+	return s.t.SharedAddress(r.GetAddresses())
+}
+
+// confused reports whether the peer may take itself for this cluster. What it says to have heard and received then means nothing.
+func (s state) confused(l *topology.Link, r *replicav1.LinkReport) bool {
+	return r.GetClusterId() == "" && s.sharedAddress(l, r) != ""
+}
+
 // maxSkew is more than the clocks within a cluster differ.
 const maxSkew = 2 * time.Second
 
@@ -107,7 +125,7 @@ func (s state) hear(l *topology.Link, r *replicav1.LinkReport) error {
 	p := s.Links[l.ID]
 	switch {
 	case mutant.On("link-ignores-rollback"):
-	case r.Echo > p.Report.GetSequence():
+	case r.Echo > p.Report.GetSequence() && !s.confused(l, r):
 		return errRolledBack
 	case r.Sequence < p.Report.GetSequence() || r.Heard < p.Report.GetHeard() || r.Term < p.Report.GetTerm():
 		return nil // it was overtaken, or the peer has gone back and will find that out
@@ -124,7 +142,7 @@ func (s state) hear(l *topology.Link, r *replicav1.LinkReport) error {
 		return nil
 	}
 	p.Received = max(p.Received, p.Pending.Settled)
-	if p.Pending.PeerTerm == s.Term {
+	if p.Pending.PeerTerm == s.Term && !s.confused(l, r) {
 		p.Acknowledged = max(p.Acknowledged, p.Pending.Complete)
 	}
 	p.Pending = nil
@@ -149,7 +167,7 @@ func (s state) report(l *topology.Link, now hlc.Timestamp) *replicav1.LinkReport
 	p, members := s.Links[l.ID], s.t.Members()
 	return &replicav1.LinkReport{
 		Term: s.Term, PeerTerm: p.PeerTerm, Sequence: s.Sequence, Heard: p.Report.GetSequence(), Echo: p.Report.GetHeard(),
-		Settled: s.Settled, Complete: uint64(s.complete()), Now: uint64(now), HasDead: s.HasDead,
+		Settled: s.Settled, Complete: uint64(s.complete()), Now: uint64(now), HasDead: s.HasDead, ClusterId: s.t.ClusterID,
 		Sources: topology.Convert(s.t.Sources(s.namespace), func(l *topology.Link) *replicav1.LinkSource {
 			return &replicav1.LinkSource{ClusterId: l.Peer, Name: l.Name, Prefix: []byte(l.Prefix)}
 		}),

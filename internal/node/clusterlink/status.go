@@ -73,9 +73,13 @@ func (s state) status(l *topology.Link, now hlc.Timestamp) *adminv1.LinkStatus {
 		out.State, out.Problem = topology.LinkPaused, "continue with kvctl link resume in cluster "+l.Name
 	case out.Problem != "":
 		out.State = topology.LinkStalled
+	case l.Sends && s.confused(l, p.Report):
+		out.State, out.PeerBehindMs = topology.LinkStalled, nil
+		out.Problem = fmt.Sprintf("%s may receive nothing, because both clusters advertise %s, and its version does not check which one answers: upgrade it",
+			l.Name, s.sharedAddress(l, p.Report))
 	case p.Report.GetProblem() != "":
 		out.State, out.Problem = topology.LinkStalled, fmt.Sprintf("%s reports: %s", l.Name, p.Report.GetProblem())
-	case p.PeerTerm == 0 || p.Report.GetPeerTerm() != s.Term:
+	case p.PeerTerm == 0 || p.Report.GetPeerTerm() != s.Term && !s.confused(l, p.Report):
 		out.State = topology.LinkStarting
 	case ahead > maxClockDifference:
 		out.Problem = fmt.Sprintf("the clock of %s is %s ahead, so its writes wait that long: check the clocks of both clusters", l.Name, ahead.Round(time.Second))
@@ -112,8 +116,12 @@ func conflicts(p *replicav1.LinkProgress) (sum uint64) {
 	return sum
 }
 
-// behind returns how many milliseconds the writes of the peer take to arrive, or nil if that is not known.
+// behind returns how many milliseconds the writes of the peer take to arrive, or nil if that is not known. During a long copy, the
+// records that are missing are at least as old as the copy.
 func behind(p *replicav1.LinkProgress, now hlc.Timestamp) *uint64 {
+	if copying(p) && p.CopyingMs > uint64(topology.LinkFarBehind.Milliseconds()) {
+		return new(p.CopyingMs)
+	}
 	sent := least(p, (*replicav1.LinkPosition).GetSent)
 	if sent == 0 || sent == hlc.Max {
 		return nil

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// reportInterval is how often the peer is asked for its report, and reportTimeout how long that may take.
+	// reportInterval is how often the peer is asked for its report, and reportTimeout how long a quick line may be silent then.
 	reportInterval = time.Second
 	reportTimeout  = 4 * time.Second
 	// patience is how long failures last before people are told. The death of one node is over by then.
@@ -30,7 +30,7 @@ type supervisor struct {
 }
 
 func (s *Service) supervise(ctx context.Context, l *topology.Link) {
-	v := &supervisor{Service: s, peer: peer{link: l, dial: s.cfg.Dial}, heard: time.Now(), updated: time.Now()}
+	v := &supervisor{Service: s, peer: peer{link: l, line: line{dialer: s.cfg.Dial, minSilence: reportTimeout}}, heard: time.Now(), updated: time.Now()}
 	defer v.hangUp()
 	defer s.metrics.hide(l)
 	defer s.supervised.Delete(l.ID)
@@ -56,12 +56,17 @@ func (v *supervisor) step(ctx context.Context) (*adminv1.LinkStatus, error) {
 	if l.GivenUp != "" {
 		return stopped(l, l.GivenUp), nil
 	}
+	// Times are added up, so that no jump of a clock gives a link up.
+	longestStep := patience + v.timeout()
 	report, clockAhead, failure := v.ask(ctx)
+	elapsedMs := uint64(min(time.Since(v.updated), longestStep).Milliseconds())
 	st, err := v.states.update(ctx, l.NamespaceID, l.Term, func(st state) error {
 		p := st.Links[l.ID]
 		switch {
 		case p == nil:
 			return errOtherTerm
+		case !p.Identified && st.sharedAddress(l, p.Report) != "":
+			return errConfused
 		case failure == nil:
 			p.Problem, p.Cut, p.ClockAheadMs = "", false, clockAhead
 			if err := st.hear(l, report); err != nil {
@@ -71,13 +76,16 @@ func (v *supervisor) step(ctx context.Context) (*adminv1.LinkStatus, error) {
 			p.Problem, p.Cut = v.explain(failure)
 			p.InterruptedMs = max(p.InterruptedMs, uint64(patience.Milliseconds()))
 		}
-		// The time is added up, so that no jump of a clock gives a link up.
-		if p.InterruptedMs += uint64(min(time.Since(v.updated), patience).Milliseconds()); works(st.status(l, v.now())) {
+		p.Identified = true
+		if p.CopyingMs += elapsedMs; !copying(p) {
+			p.CopyingMs = 0
+		}
+		if p.InterruptedMs += elapsedMs; works(st.status(l, v.now())) {
 			p.InterruptedMs = 0
 		}
 		return nil
 	})
-	if errors.Is(err, errRolledBack) {
+	if errors.Is(err, errRolledBack) || errors.Is(err, errConfused) {
 		return v.giveUp(ctx, err.Error())
 	}
 	if err != nil {
@@ -95,24 +103,26 @@ func works(s *adminv1.LinkStatus) bool {
 }
 
 // ask returns the report of the peer, and about how many milliseconds its clock is ahead.
-func (v *supervisor) ask(ctx context.Context) (_ *replicav1.LinkReport, clockAhead int64, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
-	defer cancel()
-	var resp *replicav1.GetReportResponse
-	service, err := v.connect(ctx, v.progress.GetReport())
-	asked := v.cfg.Clock.Now()
+func (v *supervisor) ask(ctx context.Context) (report *replicav1.LinkReport, clockAhead int64, _ error) {
+	err := v.connect(ctx, v.progress.GetReport())
+	asked := time.Now()
 	if err == nil {
-		resp, err = service.GetReport(ctx, &replicav1.GetReportRequest{Namespace: v.link.Namespace, Link: v.link.ID})
-	}
-	if err == nil && resp.Report == nil {
-		err = errors.New("the report is empty")
+		err = v.await(ctx, func(ctx context.Context) (err error) {
+			report, err = v.getReport(ctx, v.conn)
+			return err
+		})
 	}
 	if err != nil {
 		v.hangUp()
 		return nil, 0, err
 	}
 	v.heard = time.Now()
-	return resp.Report, hlc.Timestamp(resp.Report.Now).Millis() - (asked+v.cfg.Clock.Now())/2, nil
+	took, least := v.heard.Sub(asked), hlc.Timestamp(report.Now).Millis()-v.cfg.Clock.Now()
+	v.observeDelay(took)
+	if took > reportInterval { // a full line delays one direction only, so the last estimate stays if it is possible
+		return report, min(max(v.progress.GetClockAheadMs(), least), least+took.Milliseconds()), nil
+	}
+	return report, least + took.Milliseconds()/2, nil
 }
 
 // giveUp ends the link for good, so that dead records are removed again.

@@ -139,11 +139,13 @@ type LinkReport struct {
 	// Some of the sender's nodes.
 	Addresses []string `protobuf:"bytes,11,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	// For people.
-	Paused        bool    `protobuf:"varint,12,opt,name=paused,proto3" json:"paused,omitempty"`
-	Copying       bool    `protobuf:"varint,13,opt,name=copying,proto3" json:"copying,omitempty"`
-	Problem       string  `protobuf:"bytes,14,opt,name=problem,proto3" json:"problem,omitempty"`
-	BehindMs      *uint64 `protobuf:"varint,15,opt,name=behind_ms,json=behindMs,proto3,oneof" json:"behind_ms,omitempty"`
-	Conflicts     uint64  `protobuf:"varint,16,opt,name=conflicts,proto3" json:"conflicts,omitempty"`
+	Paused    bool    `protobuf:"varint,12,opt,name=paused,proto3" json:"paused,omitempty"`
+	Copying   bool    `protobuf:"varint,13,opt,name=copying,proto3" json:"copying,omitempty"`
+	Problem   string  `protobuf:"bytes,14,opt,name=problem,proto3" json:"problem,omitempty"`
+	BehindMs  *uint64 `protobuf:"varint,15,opt,name=behind_ms,json=behindMs,proto3,oneof" json:"behind_ms,omitempty"`
+	Conflicts uint64  `protobuf:"varint,16,opt,name=conflicts,proto3" json:"conflicts,omitempty"`
+	// The sender. It is empty from a version that does not check who answers.
+	ClusterId     string `protobuf:"bytes,17,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -288,6 +290,13 @@ func (x *LinkReport) GetConflicts() uint64 {
 		return x.Conflicts
 	}
 	return 0
+}
+
+func (x *LinkReport) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
 }
 
 // LinkSource is a cluster that another one receives from.
@@ -986,7 +995,11 @@ type LinkProgress struct {
 	Cut           bool   `protobuf:"varint,8,opt,name=cut,proto3" json:"cut,omitempty"`
 	InterruptedMs uint64 `protobuf:"varint,9,opt,name=interrupted_ms,json=interruptedMs,proto3" json:"interrupted_ms,omitempty"`
 	// How far the clock of the peer is ahead.
-	ClockAheadMs  int64 `protobuf:"zigzag64,10,opt,name=clock_ahead_ms,json=clockAheadMs,proto3" json:"clock_ahead_ms,omitempty"`
+	ClockAheadMs int64 `protobuf:"zigzag64,10,opt,name=clock_ahead_ms,json=clockAheadMs,proto3" json:"clock_ahead_ms,omitempty"`
+	// A version that checks who answers has supervised the link.
+	Identified bool `protobuf:"varint,11,opt,name=identified,proto3" json:"identified,omitempty"`
+	// For how long a copy has been under way.
+	CopyingMs     uint64 `protobuf:"varint,12,opt,name=copying_ms,json=copyingMs,proto3" json:"copying_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1087,6 +1100,20 @@ func (x *LinkProgress) GetInterruptedMs() uint64 {
 func (x *LinkProgress) GetClockAheadMs() int64 {
 	if x != nil {
 		return x.ClockAheadMs
+	}
+	return 0
+}
+
+func (x *LinkProgress) GetIdentified() bool {
+	if x != nil {
+		return x.Identified
+	}
+	return false
+}
+
+func (x *LinkProgress) GetCopyingMs() uint64 {
+	if x != nil {
+		return x.CopyingMs
 	}
 	return 0
 }
@@ -1219,7 +1246,7 @@ const file_kvasir_replica_v1_clusterlink_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\x06R\x04link\"J\n" +
 	"\x11GetReportResponse\x125\n" +
-	"\x06report\x18\x01 \x01(\v2\x1d.kvasir.replica.v1.LinkReportR\x06report\"\xd7\x03\n" +
+	"\x06report\x18\x01 \x01(\v2\x1d.kvasir.replica.v1.LinkReportR\x06report\"\xf6\x03\n" +
 	"\n" +
 	"LinkReport\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x06R\x04term\x12\x1b\n" +
@@ -1238,7 +1265,9 @@ const file_kvasir_replica_v1_clusterlink_proto_rawDesc = "" +
 	"\acopying\x18\r \x01(\bR\acopying\x12\x18\n" +
 	"\aproblem\x18\x0e \x01(\tR\aproblem\x12 \n" +
 	"\tbehind_ms\x18\x0f \x01(\x04H\x00R\bbehindMs\x88\x01\x01\x12\x1c\n" +
-	"\tconflicts\x18\x10 \x01(\x04R\tconflictsB\f\n" +
+	"\tconflicts\x18\x10 \x01(\x04R\tconflicts\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x11 \x01(\tR\tclusterIdB\f\n" +
 	"\n" +
 	"_behind_ms\"W\n" +
 	"\n" +
@@ -1294,7 +1323,7 @@ const file_kvasir_replica_v1_clusterlink_proto_rawDesc = "" +
 	"\n" +
 	"LinksEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x06R\x03key\x125\n" +
-	"\x05value\x18\x02 \x01(\v2\x1f.kvasir.replica.v1.LinkProgressR\x05value:\x028\x01\"\x99\x03\n" +
+	"\x05value\x18\x02 \x01(\v2\x1f.kvasir.replica.v1.LinkProgressR\x05value:\x028\x01\"\xd8\x03\n" +
 	"\fLinkProgress\x125\n" +
 	"\x06report\x18\x01 \x01(\v2\x1d.kvasir.replica.v1.LinkReportR\x06report\x127\n" +
 	"\apending\x18\x02 \x01(\v2\x1d.kvasir.replica.v1.LinkReportR\apending\x12\x1b\n" +
@@ -1306,7 +1335,12 @@ const file_kvasir_replica_v1_clusterlink_proto_rawDesc = "" +
 	"\x03cut\x18\b \x01(\bR\x03cut\x12%\n" +
 	"\x0einterrupted_ms\x18\t \x01(\x04R\rinterruptedMs\x12$\n" +
 	"\x0eclock_ahead_ms\x18\n" +
-	" \x01(\x12R\fclockAheadMs\"\xd2\x02\n" +
+	" \x01(\x12R\fclockAheadMs\x12\x1e\n" +
+	"\n" +
+	"identified\x18\v \x01(\bR\n" +
+	"identified\x12\x1d\n" +
+	"\n" +
+	"copying_ms\x18\f \x01(\x04R\tcopyingMs\"\xd2\x02\n" +
 	"\x0eLinkCheckpoint\x12;\n" +
 	"\bposition\x18\x01 \x01(\v2\x1f.kvasir.replica.v1.LinkPositionR\bposition\x12\x18\n" +
 	"\acopying\x18\x02 \x01(\bR\acopying\x12\x1d\n" +
