@@ -26,7 +26,7 @@ CONFLICTS counts the writes that have lost against a concurrent write in either 
 
   starting  the clusters have not heard of each other yet
   copying   new writes arrive, and older records are being copied
-  running   all is well
+  running   writes arrive; a line says if they take more than a minute
   paused    by kvctl link pause, on either side
   cut       the other cluster does not answer
   stalled   something else is wrong, and a line says what

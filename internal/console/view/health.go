@@ -90,6 +90,9 @@ func (v *Cluster) Assess() HealthDoc {
 	if len(d.NodesDown)+len(d.Limitations)+len(d.Disconnected)+len(d.ControlProblems) > 0 || slices.ContainsFunc(d.Links, LinkDoc.Interrupted) {
 		d.Status = HealthDegraded
 	}
+	if slices.ContainsFunc(d.Links, LinkDoc.FarBehind) {
+		d.Status = HealthDegraded
+	}
 	if !v.Topology.Formed() || len(d.Failures()) > 0 {
 		d.Status = HealthUnavailable
 	}
@@ -131,6 +134,8 @@ func (v *Cluster) summary(d *HealthDoc) string {
 		return "some nodes refuse a part of their work; " + service
 	case slices.ContainsFunc(d.Links, LinkDoc.Interrupted):
 		return "a link with another cluster is interrupted; " + service
+	case slices.ContainsFunc(d.Links, LinkDoc.FarBehind):
+		return "a link with another cluster is far behind; " + service
 	}
 	return service
 }

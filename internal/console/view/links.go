@@ -39,7 +39,21 @@ func DescribeLink(l topology.Link, s *adminv1.LinkStatus) LinkDoc {
 	case !l.Sends:
 		d.Direction = "in"
 	}
+	if d.FarBehind() && d.Problem == "" {
+		from, to := d.Link, "this cluster"
+		if s.GetPeerBehindMs() > s.GetBehindMs() {
+			from, to = to, from
+		}
+		d.Problem = fmt.Sprintf("%s is far behind, and lacks writes that %s took %s ago. If that lasts, check the bandwidth between the clusters, and their load",
+			to, from, display.MillisText(max(s.GetBehindMs(), s.GetPeerBehindMs())/1000*1000))
+	}
 	return d
+}
+
+// FarBehind reports whether writes travel, but take long in some direction.
+func (d LinkDoc) FarBehind() bool {
+	far := func(ms *uint64) bool { return ms != nil && *ms > uint64(topology.LinkFarBehind.Milliseconds()) }
+	return !d.Interrupted() && (far(d.BehindMs) || far(d.OtherSideBehindMs))
 }
 
 // Interrupted reports whether writes do not travel, and will not in a moment.
