@@ -55,8 +55,11 @@ func remove(ctx context.Context, term *terminal.Terminal, own *side, links []top
 	for _, name := range distinct(topology.Convert(links, func(l topology.Link) string { return l.Name })) {
 		shared := slices.DeleteFunc(slices.Clone(links), func(l topology.Link) bool { return l.Name != name })
 		peer, err := own.other(ctx, name)
+		if err == nil && slices.ContainsFunc(shared, func(l topology.Link) bool { return l.Peer != peer.t.ClusterID }) {
+			err = interrupted("context %s leads to another cluster than the link of that name: correct its endpoints", name)
+		}
 		if err == nil && !force {
-			err = drain(ctx, term, own, peer, shared)
+			err = complete(ctx, term, own, peer, shared)
 		}
 		switch {
 		case err == nil && slices.ContainsFunc(shared, func(l topology.Link) bool { return peer.t.Link(l.ID) != nil }):
@@ -70,13 +73,43 @@ func remove(ctx context.Context, term *terminal.Terminal, own *side, links []top
 			return e
 		}
 	}
-	err := own.change(ctx, nil, links)
+	if err := own.change(ctx, nil, links); err != nil {
+		return err
+	}
+	if force {
+		term.Warn("the clusters may differ: --force has left out all writes that had not arrived")
+	}
 	for peer, shared := range byPeer {
-		if err == nil {
-			err = peer.change(ctx, nil, shared)
+		if err := peer.change(ctx, nil, shared); err != nil {
+			e := kverror.AsError(err)
+			e.Message += fmt.Sprintf("; the link was removed in %s: run kvctl link rm --force in the other clusters that still list it", own.name)
+			return e
+		}
+	}
+	return nil
+}
+
+// complete returns nil once each of two clusters has the records that the other one sends.
+func complete(ctx context.Context, term *terminal.Terminal, own, peer *side, links []topology.Link) error {
+	wait := func() error { return drain(ctx, term, own, peer, links) }
+	err := wait()
+	if err != nil || !confusable(own.t, peer.t) {
+		return err
+	}
+	term.Sayf("comparing the keys of %s and %s, because they advertise the same addresses", own.name, peer.name)
+	for _, l := range links {
+		if err == nil && l.Sends {
+			err = compare(ctx, own, peer, l, wait)
+		}
+		if err == nil && l.Receives {
+			err = compare(ctx, peer, own, l, wait)
 		}
 	}
 	return err
+}
+
+func interrupted(format string, args ...any) error {
+	return kverror.Errorf(codes.FailedPrecondition, "LINK_INTERRUPTED", format, args...)
 }
 
 // clockMargin is more than the clocks within a cluster differ.
@@ -94,11 +127,18 @@ func drain(ctx context.Context, term *terminal.Terminal, own, peer *side, links 
 		margin := hlc.At(clockMargin.Milliseconds())
 		ownBegin, peerBegin = cmp.Or(ownBegin, ownNow+margin), cmp.Or(peerBegin, peerNow+margin)
 		for _, l := range links {
-			if d := view.DescribeLink(l, here[l.ID]); d.Interrupted() {
-				return "", kverror.Errorf(codes.FailedPrecondition, "LINK_INTERRUPTED", "%s", d)
+			d := view.DescribeLink(l, here[l.ID])
+			if d.Interrupted() {
+				return "", interrupted("%s", d)
+			}
+			if here[l.ID] == nil {
+				return "", interrupted("link %s of namespace %s was removed or reset meanwhile: see kvctl link ls", l.Name, l.Namespace)
 			}
 			if here[l.ID].GetWatermark() < uint64(peerBegin) || there[l.ID].GetWatermark() < uint64(ownBegin) {
 				progress = fmt.Sprintf("waiting for the last writes between %s and %s", own.name, peer.name)
+				if d.FarBehind() {
+					progress += ": " + d.Problem
+				}
 			}
 		}
 		return progress, nil

@@ -42,6 +42,10 @@ type cluster struct {
 
 // bubble runs a test in virtual time. start starts a cluster in the network of the earlier ones.
 func bubble(t *testing.T, test func(t *testing.T, start func(name string, cfg sim.Config) *cluster)) {
+	bubbleIn(t, true, test)
+}
+
+func bubbleIn(t *testing.T, oneNetwork bool, test func(t *testing.T, start func(name string, cfg sim.Config) *cluster)) {
 	slow.Test(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -55,7 +59,7 @@ func bubble(t *testing.T, test func(t *testing.T, start func(name string, cfg si
 		}()
 		config := t.TempDir()
 		test(t, func(name string, cfg sim.Config) *cluster {
-			if cfg.Nodes, cfg.Orchestrators, cfg.Vnodes = cmp.Or(cfg.Nodes, 3), max(1, cfg.Orchestrators), cmp.Or(cfg.Vnodes, vnodes); len(all) > 0 {
+			if cfg.Nodes, cfg.Orchestrators, cfg.Vnodes = cmp.Or(cfg.Nodes, 3), max(1, cfg.Orchestrators), cmp.Or(cfg.Vnodes, vnodes); oneNetwork && len(all) > 0 {
 				cfg.Beside = all[len(all)-1].World
 			}
 			c := &cluster{World: sim.New(t, cfg), t: t, name: name, config: config}
