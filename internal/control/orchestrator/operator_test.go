@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -91,6 +92,17 @@ func TestNotesEndWithTheOperator(t *testing.T) {
 	for _, operated := range []bool{true, false} {
 		if s, _ = play(t, s, cfg, func(o *observed) { o.operated = operated }); (s.Condition(clusterstate.ConditionProvision) != "") != operated {
 			t.Errorf("with an operator: %t, the conditions are %v", operated, s.Conditions)
+		}
+	}
+}
+
+func TestALaunchedNodeWaitsForItsDisk(t *testing.T) {
+	top := &topology.Topology{Settings: topology.DefaultSettings(), Nodes: []topology.Node{{Incarnation: 1, Name: "node1"}}}
+	v := observed{dead: []uint64{1}, operated: true}.view()
+	for extra, want := range map[time.Duration]bool{v.launchTimeout / 2: false, 2 * v.launchTimeout: true} {
+		v.down = func(uint64) time.Duration { return top.Settings.ReplaceAfter + extra }
+		if v.dead(top, 1) != want {
+			t.Errorf("%s after replace_after: want dead to be %t", extra, want)
 		}
 	}
 }

@@ -59,8 +59,8 @@ func (v view) dead(t *topology.Topology, incarnation uint64) bool {
 		return successor(t, incarnation, v) == nil
 	}
 	after := t.Settings.ReplaceAfter
-	if after > 0 && v.operated && v.fixed(t.NodeName(incarnation)) {
-		after += v.launchTimeout // the operator first tries to bring it back under its name
+	if after > 0 && v.operated {
+		after += v.launchTimeout // the operator first tries to bring it back under its name, and a disk takes 6 minutes to leave a silent machine
 	}
 	return after > 0 && v.grace == 0 && v.unhealthy(incarnation) && v.down(incarnation) > after && successor(t, incarnation, v) == nil
 }
