@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -56,12 +57,26 @@ func newAPI(server, account string) (*api, error) {
 	if err != nil {
 		return nil, err
 	}
+	if _, err := readAuthority(account); err != nil {
+		return nil, err
+	}
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		roots, err := readAuthority(account) // the kubelet renews it
+		if err != nil {
+			return nil, err
+		}
+		return (&tls.Dialer{NetDialer: &net.Dialer{Timeout: requestTimeout}, Config: &tls.Config{RootCAs: roots}}).DialContext(ctx, network, address)
+	}
+	return &api{server, account, strings.TrimSpace(string(namespace)), &http.Transport{DialTLSContext: dial}}, nil
+}
+
+func readAuthority(account string) (*x509.CertPool, error) {
 	authority, err := os.ReadFile(filepath.Join(account, "ca.crt"))
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(authority) {
 		return nil, cmp.Or(err, fmt.Errorf("ca.crt in %s holds no certificate", account))
 	}
-	return &api{server, account, strings.TrimSpace(string(namespace)), &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}, nil
+	return roots, nil
 }
 
 // temporary matches provision.ErrTryAgain without saying so: people read these errors, and need not repeat anything.

@@ -2,9 +2,18 @@ package kubernetes
 
 import (
 	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
 	"encoding/json"
+	"encoding/pem"
 	"errors"
 	"flag"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -142,22 +151,93 @@ func TestUnusedClaims(t *testing.T) {
 }
 
 func TestWhatOnlyLooksLikeALostMachine(t *testing.T) {
-	unschedulable := healthy.with(0, modelReplica{pod: modelPod{phase: pending, revision: 1}, claim: intact.claim, machineLost: true})
-	unschedulable.revision = 1
+	const name, trial = "shop-node-0", "shop-node-0-trial"
+	tried := healthy.with(0, modelReplica{pod: modelPod{phase: pending}, claim: intact.claim, machineLost: true, trial: modelPod{phase: serving}})
 	terminating := healthy.with(0, modelReplica{pod: modelPod{phase: starting, terminating: true}, claim: intact.claim})
-	for name, tc := range map[string]struct {
-		world
-		change func(*pod, *provision.Cluster)
-	}{
-		"a template that fits nowhere": {unschedulable, func(p *pod, _ *provision.Cluster) { p.Status.Conditions[2].Message = "Insufficient cpu" }},
-		"a freeze":                     {unschedulable, func(_ *pod, c *provision.Cluster) { c.ReplaceAfter = 0 }},
-		"not dead yet":                 {unschedulable, func(_ *pod, c *provision.Cluster) { clear(c.Members) }},
-		"just deleted":                 {terminating, func(p *pod, _ *provision.Cluster) { p.DeletionTimestamp = time.Unix(1, 0) }},
-	} {
-		s, c := tc.observe()
-		lost := newPlan(s, c).steps
-		if tc.change(s.pods["shop-node-0"], &c); len(lost) != 1 || len(newPlan(s, c).steps) != 0 {
-			t.Errorf("%s: %v, and for a lost machine %v", name, newPlan(s, c).steps, lost)
+	ended := func(ago time.Duration) func(*plan) {
+		return func(p *plan) { p.pods[trial].Status.ContainerStatuses[0].State.Terminated.FinishedAt = p.now.Add(-ago) }
+	}
+	keep := func(text string) func(*plan) {
+		return func(p *plan) {
+			p.chart(roleNode).Annotations = map[string]string{annotationKeepClaims: text}
+			p.pods[name].Status.Conditions[0].LastTransitionTime = p.now.Add(-time.Hour)
 		}
 	}
+	for what, tc := range map[string]struct {
+		world
+		change func(*plan)
+	}{
+		"no trial yet":           {tried, func(p *plan) { delete(p.pods, trial) }},
+		"a trial without room":   {tried, func(p *plan) { p.pods[trial] = &pod{metadata: p.pods[trial].metadata} }},
+		"a failed trial":         {tried, func(p *plan) { p.pods[trial].Status.ContainerStatuses[0].State.Terminated.Reason = "Error" }},
+		"a trial in its place":   {tried, func(p *plan) { p.pods[trial].Status.Phase = "Running" }},
+		"a place just freed":     {tried, ended(time.Second)},
+		"an old trial":           {tried, ended(time.Hour)},
+		"a trial of another Pod": {tried, func(p *plan) { p.pods[name].UID = "next" }},
+		"a place that is taken":  {tried, func(p *plan) { p.pods["shop-node-1"].Status.Conditions[2].LastTransitionTime = p.now }},
+		"a static volume":        {tried, func(p *plan) { p.claims[claimPrefix+name].Annotations = nil }},
+		"replaced, without room": {tried, func(p *plan) { p.Members[name] = provision.Member{Ended: p.now}; delete(p.pods, trial) }},
+		"kept for a while":       {tried, keep("2h")},
+		"kept forever":           {tried, keep("forever")},
+		"a freeze":               {tried, func(p *plan) { p.ReplaceAfter = 0 }},
+		"not dead yet":           {tried, func(p *plan) { clear(p.Members) }},
+		"just deleted":           {terminating, func(p *plan) { p.pods[name].DeletionTimestamp = p.now }},
+		"draining for 10 minutes": {terminating, func(p *plan) {
+			p.pods[name].DeletionTimestamp, p.pods[name].DeletionGracePeriodSeconds = p.now.Add(72*time.Minute), 82*60
+		}},
+	} {
+		lost := newPlan(tc.observe())
+		tc.change(lost)
+		steps := slices.DeleteFunc(newPlan(lost.snapshot, lost.Cluster).steps, func(s step) bool { return strings.Contains(s.what, trial) })
+		if len(lost.steps) != 1 || lost.steps[0].method != http.MethodDelete || len(steps) != 0 {
+			t.Errorf("%s: %v, and for a lost machine %v", what, steps, lost.steps)
+		}
+	}
+}
+
+func TestTrialPod(t *testing.T) {
+	r := replica{podName: "shop-node-0", pod: &pod{}}
+	must(t, json.Unmarshal([]byte(chartSet), &r.set))
+	r.set.Spec.Template = []byte(`{"metadata": {"labels": {"app.kubernetes.io/component": "node", "kvasir.io/set": "shop-node"}},
+		"spec": {"affinity": {}, "containers": [{"name": "kvnode", "command": ["/bin/kvnode", "--config"], "startupProbe": {}, "resources": {}}]}}`)
+	body, err := json.Marshal(r.trialCreation().body)
+	must(t, err)
+	for text, want := range map[string]bool{
+		`"args":["version"],"command":["/bin/kvnode"],"name":"kvnode","resources":{}}`: true, "affinity": true, "20Gi": true, labelSet: true, labelComponent: false,
+	} {
+		if strings.Contains(string(body), text) != want {
+			t.Errorf("%s in %s: want %t", text, body, want)
+		}
+	}
+}
+
+func TestALaunchedSetIsScaledBack(t *testing.T) {
+	for _, replicas := range []int{0, 2} {
+		s, c := healthy.observe()
+		set := &statefulSet{metadata: metadata{Name: "shop-node6", Labels: map[string]string{labelRelease: "shop", labelNode: "node6"}}}
+		s.sets[set.Name], set.Spec.Replicas = set, replicas
+		if steps := newPlan(s, c).steps; len(steps) != 1 || !strings.Contains(fmt.Sprint(steps[0].body), "path:/spec/replicas value:1") {
+			t.Errorf("%d replicas: %v", replicas, steps)
+		}
+	}
+}
+
+func TestANewAuthorityNeedsNoRestart(t *testing.T) {
+	server, dir := httptest.NewTLSServer(nil), t.TempDir()
+	defer server.Close()
+	trust := func(der []byte) {
+		must(t, os.WriteFile(dir+"/ca.crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
+	}
+	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	former, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, key.Public(), key)
+	must(t, errors.Join(err, os.WriteFile(dir+"/token", nil, 0o600), os.WriteFile(dir+"/namespace", []byte("prod"), 0o600)))
+	trust(former)
+	a, err := newAPI(server.URL, dir)
+	must(t, err)
+	if _, err := get[pod](t.Context(), a, pods, "a"); err == nil {
+		t.Error("an unknown authority is trusted")
+	}
+	trust(server.Certificate().Raw)
+	_, err = get[pod](t.Context(), a, pods, "a")
+	must(t, err)
 }

@@ -4,14 +4,17 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/control/provision"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // The model explores the real plan with three replicas: two losses of machines, which may return, and two changes of the template, in
-// any order with what Kubernetes does. A step may arrive arbitrarily late. Every timeout is over at once.
+// any order with what Kubernetes does. A step may arrive arbitrarily late. Every timeout is over at once. There may be no room for
+// an empty replica at first. A step for a trial arrives at once, since a late one only repeats the trial.
 
 type phase uint8
 
@@ -36,6 +39,8 @@ type modelReplica struct {
 	pod                   modelPod
 	claim                 modelClaim
 	machineLost, complete bool
+	// trial is absent, pending, or serving once it has ended. It goes with the Pod.
+	trial modelPod
 }
 
 func (r modelReplica) up() bool { return r.pod.phase == serving && !r.machineLost }
@@ -53,14 +58,17 @@ const (
 type world struct {
 	replicas                  [3]modelReplica
 	revision, losses, changes uint8
+	// full is set while no machine has room for a replica with an empty disk.
+	full bool
 	// sent is on its way to the API server.
 	sent   verb
 	sentTo int
 }
 
 var (
-	intact  = modelReplica{pod: modelPod{phase: serving}, claim: modelClaim{exists: true, bound: true}, complete: true}
-	healthy = world{replicas: [3]modelReplica{intact, intact, intact}}
+	provisioned = map[string]string{annotationProvisioner: "disks"}
+	intact      = modelReplica{pod: modelPod{phase: serving}, claim: modelClaim{exists: true, bound: true}, complete: true}
+	healthy     = world{replicas: [3]modelReplica{intact, intact, intact}}
 )
 
 func (w world) others(i int, are func(modelReplica) bool) bool {
@@ -85,8 +93,17 @@ func (w world) observe() (snapshot, provision.Cluster) {
 			}
 			s.pods[name] = p
 		}
+		if r.trial.phase != absent {
+			p := &pod{metadata: metadata{Annotations: map[string]string{annotationTrialOf: fmt.Sprint("/", r.trial.revision)}}}
+			if r.trial.phase == serving {
+				p.Spec.NodeName, p.Status.Phase, p.Status.ContainerStatuses = "machine", "Succeeded", []containerStatus{{Name: "kvnode"}}
+				end := &p.Status.ContainerStatuses[0].State.Terminated
+				end.Reason, end.FinishedAt = "Completed", s.now.Add(-trialSettle)
+			}
+			s.pods[name+"-trial"] = p
+		}
 		if r.claim.exists {
-			s.claims[claimPrefix+name] = &claim{metadata: metadata{DeletionTimestamp: deleted[r.claim.terminating]}}
+			s.claims[claimPrefix+name] = &claim{metadata: metadata{DeletionTimestamp: deleted[r.claim.terminating], Annotations: provisioned}}
 			s.claims[claimPrefix+name].Status.Phase = map[bool]string{true: "Bound"}[r.claim.bound]
 		}
 	}
@@ -97,6 +114,9 @@ func (w world) observe() (snapshot, provision.Cluster) {
 func (w world) with(i int, r modelReplica) world {
 	if old := w.replicas[i]; w.sentTo == i && (w.sent == removeClaim && old.claim != r.claim || w.sent != removeClaim && old.pod != r.pod) {
 		w.sent, w.sentTo = nothing, 0
+	}
+	if r.pod.phase == absent {
+		r.trial = modelPod{}
 	}
 	w.replicas[i] = r
 	return w
@@ -112,6 +132,8 @@ func (w world) kubernetes(i int) world {
 		r.pod = modelPod{}
 	case r.pod.phase == absent:
 		r.pod, r.claim.exists = modelPod{phase: pending, revision: w.revision}, true
+	case r.trial.phase == pending && !w.full:
+		r.trial.phase = serving
 	case r.machineLost:
 		r.pod.terminating = r.pod.phase > pending
 	case r.pod.phase == pending && r.claim.exists:
@@ -137,7 +159,12 @@ func (w world) leader(t *testing.T) world {
 		return w.with(i, r)
 	}
 	for _, st := range newPlan(w.observe()).steps {
-		switch w.sentTo = int(st.name[len(st.name)-1] - '0'); {
+		i := int(st.name[len(st.name)-1] - '0')
+		if strings.Contains(st.what, "-trial") {
+			w.replicas[i].trial = map[string]modelPod{http.MethodPost: {phase: pending, revision: w.revision}}[st.method]
+			continue
+		}
+		switch w.sentTo = i; {
 		case w.sent != nothing:
 			t.Fatalf("two steps at once in %+v", w)
 		case st.collection == claims:
@@ -158,6 +185,8 @@ func (w world) checkStep(t *testing.T) {
 	staysUp := func(r modelReplica) bool { return r.up() && !r.pod.terminating }
 	isBad := func(r modelReplica) bool { return r.pod.revision == badRevision }
 	switch r, all := w.replicas[w.sentTo], w.replicas[:]; {
+	case w.sent == removeClaim && w.full:
+		t.Fatalf("a claim is deleted in vain in %+v", w)
 	case r.up() && (w.sent != evict || !w.others(w.sentTo, staysUp)):
 		t.Fatalf("a second node is stopped in %+v", w)
 	case r.claim.terminating && r.pod.phase > pending && !w.others(w.sentTo, modelReplica.up):
@@ -168,6 +197,10 @@ func (w world) checkStep(t *testing.T) {
 }
 
 func (w world) faults() (next []world) {
+	if n := w; w.full {
+		n.full = false
+		next = append(next, n)
+	}
 	for i, r := range w.replicas {
 		if n := w; r.machineLost || w.losses < 2 && r.claim.bound {
 			if r.machineLost = !r.machineLost; r.machineLost {
@@ -198,14 +231,18 @@ func (w world) check(t *testing.T, stuck bool) {
 		t.Fatalf("two disks are given up in %+v", w)
 	case w.losses == 0 && down > 1:
 		t.Fatalf("an upgrade has stopped two nodes in %+v", w)
-	case stuck && done < 3 && damaged <= 1 && w.revision != badRevision && (damaged == 0 || bad == 0):
+	case stuck && done == 3 && slices.ContainsFunc(w.replicas[:], func(r modelReplica) bool { return r.trial.phase != absent }):
+		t.Fatalf("a trial is left in %+v", w)
+	case stuck && done < 3 && damaged <= 1 && w.revision != badRevision && (damaged == 0 || bad == 0 && !w.full):
 		t.Fatalf("stuck in %+v", w)
 	}
 }
 
 func TestModel(t *testing.T) {
-	seen := map[world]bool{healthy: true}
-	for queue := []world{healthy}; len(queue) > 0; queue = queue[1:] {
+	slow.Test(t)
+	first := world{replicas: healthy.replicas, full: true}
+	seen := map[world]bool{first: true}
+	for queue := []world{first}; len(queue) > 0; queue = queue[1:] {
 		w := queue[0]
 		steps := [4]world{w.leader(t), w.kubernetes(0), w.kubernetes(1), w.kubernetes(2)}
 		w.check(t, steps == [4]world{w, w, w, w})

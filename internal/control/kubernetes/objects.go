@@ -45,17 +45,22 @@ type containerState struct {
 	Running    *struct{}
 	Waiting    struct{ Reason, Message string }
 	Terminated struct {
-		Reason   string
-		ExitCode int
+		Reason     string
+		ExitCode   int
+		FinishedAt time.Time
 	}
 }
 
-type containerStatus struct{ State, LastState containerState }
+type containerStatus struct {
+	Name             string
+	State, LastState containerState
+}
 
 type pod struct {
 	metadata `json:"metadata"`
 	Spec     struct{ NodeName string }
 	Status   struct {
+		Phase             string
 		Conditions        []condition
 		ContainerStatuses []containerStatus
 	}
@@ -82,11 +87,31 @@ func (p *pod) unschedulable() bool {
 	return p.Spec.NodeName == "" && p.condition("PodScheduled").Reason == "Unschedulable"
 }
 
+// completedAt returns when a Pod has given up its place after Kvasir's container succeeded, or zero. Containers that people have added may
+// run until the deadline of the Pod, which then counts as failed.
+func (p *pod) completedAt() (at time.Time) {
+	for _, c := range p.Status.ContainerStatuses {
+		end := c.State.Terminated
+		if isMain(c.Name) && end.Reason != "Completed" || p.Status.Phase != "Succeeded" && p.Status.Phase != "Failed" {
+			return time.Time{}
+		}
+		if end.FinishedAt.After(at) {
+			at = end.FinishedAt
+		}
+	}
+	return at
+}
+
+// longestStop is how long a process may take to stop once it no longer serves. The chart adds as much to the grace period.
+const longestStop = 22 * time.Minute
+
 // abandoned reports whether no kubelet has looked after an unready Pod since a time. When a machine falls silent, Kubernetes marks its Pods as
 // unready, but not their containers. Five minutes later it deletes them, and waits for the kubelet to confirm that.
 func (p *pod) abandoned(since time.Time) bool {
 	deleted := p.DeletionTimestamp.Add(-time.Duration(p.DeletionGracePeriodSeconds) * time.Second)
-	return p.terminating() && deleted.Before(since) || p.condition("ContainersReady").Status == "True"
+	began := since.Add(-longestStop)
+	overdue := p.DeletionTimestamp.Before(since) || deleted.Before(began) && p.condition("Ready").LastTransitionTime.Before(began)
+	return p.terminating() && overdue || p.condition("ContainersReady").Status == "True"
 }
 
 // problem returns why a Pod does not run, as far as its status says.
@@ -120,6 +145,11 @@ type claim struct {
 func (c *claim) doomed() bool { return c == nil || c.terminating() }
 
 func (c *claim) bound() bool { return !c.doomed() && c.Status.Phase == "Bound" }
+
+// provisioned reports whether the volume was made for the claim, so that another one can be made.
+func (c *claim) provisioned() bool { return c.Annotations[annotationProvisioner] != "" }
+
+const annotationProvisioner = "volume.kubernetes.io/storage-provisioner"
 
 // smaller compares quantities such as 20Gi. It reports false if one is not a size.
 func smaller(a, b string) bool {

@@ -16,6 +16,8 @@ type plan struct {
 	steps    []step
 	notes    []string
 	settings map[string]string
+	// trials is by the names of the Pods that they are for.
+	trials map[string]trialState
 }
 
 type step struct {
@@ -25,12 +27,13 @@ type step struct {
 
 // REQUIRES: both sets of the chart exist.
 func newPlan(s snapshot, c provision.Cluster) *plan {
-	p := &plan{snapshot: s, Cluster: c, settings: map[string]string{}}
+	p := &plan{snapshot: s, Cluster: c, settings: map[string]string{}, trials: map[string]trialState{}}
 	p.renew(s.nodes())
 	p.renew(s.orchestrators())
 	if len(p.steps) == 0 {
 		p.upgrade()
 	}
+	p.settleTrials()
 	p.updateCopies()
 	p.settleUnusedClaims()
 	p.grow(s.nodes(), s.chart(roleNode))
@@ -53,7 +56,12 @@ func (p *plan) down(r replica) bool { return r.pod != nil && !r.pod.ready() && !
 func (p *plan) updateCopies() {
 	chart := p.chart(roleNode)
 	for _, r := range p.launched() {
-		if !r.set.terminating() && r.set.Annotations[annotationCopyOf] != chart.fingerprint() {
+		switch {
+		case r.set.terminating():
+		case r.set.Spec.Replicas != 1:
+			p.add(r.name, patch(sets, r.set.metadata, object{"/spec/replicas": 1}),
+				"scaling StatefulSet %s back to one Pod: to change the number of nodes, set autonomy.scaling", r.set.Name)
+		case r.set.Annotations[annotationCopyOf] != chart.fingerprint():
 			p.add(r.name, p.release.update(chart, r.set), "copying the chart's template to StatefulSet %s", r.set.Name)
 		}
 	}

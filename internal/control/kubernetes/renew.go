@@ -2,7 +2,7 @@ package kubernetes
 
 import (
 	"slices"
-	"strings"
+	"time"
 )
 
 // renew takes one step to give a Pod of a lost machine another one, with its disk if that can follow, and otherwise with an empty one.
@@ -26,24 +26,39 @@ func (p *plan) renew(all []replica) {
 		case !overdue || !r.claim.bound() || r.set.Labels[labelNode] != "": // a launched node is replaced by another one
 			continue
 		case p.obsolete(r.name, r.claim):
+			if !p.mayDelete(r) {
+				continue
+			}
 			p.deleteObsolete(r.name, r.claim)
-		case !m.Dead || !heldByDisk(r.pod, all) || replacing: // rules 1 and 3
+		case !m.Dead || !r.pod.unschedulable() || replacing: // rules 1 and 3
 			continue
 		case m.Needed != "": // rule 2
 			p.note("claim %s is kept, although no machine can run its Pod: %s", r.claim.Name, m.Needed)
 			continue
+		case !p.mayDelete(r):
+			continue
 		default:
 			p.add(r.name, deletion(claims, r.claim.metadata, object{}),
-				"deleting claim %s: %s is dead, no machine can run it with that disk, and the others can refill it", r.claim.Name, r.name)
+				"deleting claim %s: %s is dead, a trial has shown that it can run only with an empty disk, and the others can refill it", r.claim.Name, r.name)
 		}
 		return
 	}
 }
 
-// heldByDisk reports whether a Pod has no machine, and its template is not to blame. Not every scheduler says that it is the volume.
-func heldByDisk(p *pod, all []replica) bool {
-	return p.unschedulable() && (strings.Contains(strings.ToLower(p.condition("PodScheduled").Message), "volume") ||
-		slices.ContainsFunc(all, func(r replica) bool { return r.pod.ready() && r.pod.revision() == p.revision() }))
+// mayDelete reports whether the chart allows the deletion of a claim that the cluster can do without, and whether that helps (rule 7).
+func (p *plan) mayDelete(r replica) bool {
+	if text := r.set.Annotations[annotationKeepClaims]; text != "" {
+		if keep, err := time.ParseDuration(text); err != nil || p.now.Sub(r.pod.condition("Ready").LastTransitionTime) < keep {
+			p.note("claim %s is kept, because autonomy.keepClaims is %s: if its disk is lost, delete the claim", r.claim.Name, text)
+			return false
+		}
+	}
+	if !r.claim.provisioned() { // a trial could use up the last spare volume, and a released one may take no claim again
+		p.note("claim %s is kept, because no provisioner has made its volume: if that is lost, add another one, and delete the claim", r.claim.Name)
+		return false
+	}
+	// A Pod that has a machine gets here only after its node was replaced.
+	return r.pod.Spec.NodeName != "" || p.newDiskHelps(r)
 }
 
 // protects reports whether a disk that is needed would vanish with its Pod (rule 3).

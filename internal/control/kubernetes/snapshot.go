@@ -59,7 +59,11 @@ func (s snapshot) chart(role string) *statefulSet { return s.sets[s.release.set(
 
 // replicas returns those of a set, the last one first.
 func (s snapshot) replicas(set *statefulSet) (all []replica) {
-	for i := set.Spec.Replicas - 1; i >= 0; i-- {
+	count := set.Spec.Replicas
+	if set.Labels[labelNode] != "" { // a launched set is one node, however it was scaled
+		count = 1
+	}
+	for i := count - 1; i >= 0; i-- {
 		name := podName(set.Name, i)
 		all = append(all, replica{cmp.Or(set.Labels[labelNode], name), name, set, s.pods[name], s.claims[claimPrefix+name]})
 	}

@@ -12,19 +12,23 @@ import (
 )
 
 const (
-	labelName = "app.kubernetes.io/name"
-	labelSet  = "kvasir.io/set"
+	labelName      = "app.kubernetes.io/name"
+	labelComponent = "app.kubernetes.io/component"
+	labelSet       = "kvasir.io/set"
 	// The set, Pod and claim of a launched node have these.
 	labelRelease = "kvasir.io/release"
 	labelCluster = "kvasir.io/cluster"
 	labelNode    = "kvasir.io/node"
 
 	// The chart's sets may have these.
-	annotationStorage = "kvasir.io/storage"
-	annotationScaling = "kvasir.io/auto-scaling-group"
+	annotationStorage    = "kvasir.io/storage"
+	annotationScaling    = "kvasir.io/auto-scaling-group"
+	annotationKeepClaims = "kvasir.io/keep-claims"
 	// Launched sets have these.
 	annotationZone   = "kvasir.io/zone"
 	annotationCopyOf = "kvasir.io/copy-of"
+	// Trial Pods have this.
+	annotationTrialOf = "kvasir.io/trial-of"
 )
 
 // release is the name of a release of the chart.
@@ -102,10 +106,12 @@ func (s *statefulSet) asOwner() []object {
 
 func (s *statefulSet) image() any { return mainContainer(decode(s.Spec.Template))["image"] }
 
+func isMain(container any) bool { return container == "kvnode" || container == "kvorch" }
+
 // mainContainer returns Kvasir's container. People may have added others.
 func mainContainer(template object) object {
 	for _, c := range items(field(template, "spec")["containers"]) {
-		if name := field(c)["name"]; name == "kvnode" || name == "kvorch" {
+		if isMain(field(c)["name"]) {
 			return field(c)
 		}
 	}
