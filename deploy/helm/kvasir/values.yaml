@@ -8,6 +8,8 @@ clusterDomain: cluster.local
 onePerMachine: false
 # How long a Pod that is to stop continues to serve while another replica or orchestrator is down. 0 stops it at once.
 stopWaitSeconds: 3600
+# The PriorityClass of all Pods. With a high one, other Pods do not take the machines that have their disks.
+priorityClassName: ""
 # With false, claims lack the label by which Argo CD may take them for its own. It cannot be changed after the installation.
 selectByInstance: true
 # If it is not empty, it replaces the security context of all Pods, which has the user, group and fsGroup 65532.
@@ -18,6 +20,8 @@ autonomy:
   enabled: false
   # Keys of auto_scaling_group, such as max_capacity: 9. They override kvctl config set. min_capacity is nodes.replicas or more.
   scaling: {}
+  # How long a Pod must be down, at least, before its claim is deleted: such as 2h, or forever. If empty, replace_after decides.
+  keepClaims: ""
 
 tls:
   # Without TLS there are no users, and everybody in the namespace can read and write everything.
@@ -87,6 +91,12 @@ orchestrators:
 
 # Cluster settings to begin with, such as backup: {target: /mnt/backups}. Later, use kvctl config set.
 bootstrap: {}
+
+externalService:
+  # LoadBalancer or NodePort adds the Service RELEASE-external, by which linked clusters reach the gRPC port.
+  type: ""
+  # Its annotations, such as the one for a balancer that is not public.
+  annotations: {}
 
 networkPolicy:
   # Lets only Pods of this namespace connect. Without TLS it is always on.

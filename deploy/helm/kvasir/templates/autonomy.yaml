@@ -30,7 +30,7 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 rules:
   - {apiGroups: [apps], resources: [statefulsets], verbs: [get, list, create, patch, delete]}
-  - {apiGroups: [""], resources: [pods], verbs: [get, list, delete]}
+  - {apiGroups: [""], resources: [pods], verbs: [get, list, create, delete]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, patch, delete]}
   - {apiGroups: [""], resources: [events], verbs: [list]}

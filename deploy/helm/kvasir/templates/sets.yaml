@@ -2,6 +2,7 @@
 {{- $stopWait := include "kvasir.stopWait" . | int }}
 {{- $byInstance := ternary (get .Values "selectByInstance") true (hasKey .Values "selectByInstance") }}
 {{- $autonomy := include "kvasir.autonomy" . }}
+{{- $keepClaims := get (get .Values "autonomy" | default dict) "keepClaims" }}
 {{- range $role := list "node" "orch" }}
 {{- $isNode := eq $role "node" }}
 {{- $set := ternary $.Values.nodes $.Values.orchestrators $isNode }}
@@ -18,7 +19,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "kvasir.selector" $of | nindent 4 }}
   {{- $scaling := and $isNode (include "kvasir.scaling" $) }}
-  {{- if or $byInstance $scaling (get $set "growTo") }}
+  {{- if or $byInstance $scaling $keepClaims (get $set "growTo") }}
   annotations:
     {{- if $byInstance }}
     # Claims get the labels of the selector. Argo CD may take them for its own by these, and spares them only while this set exists.
@@ -26,6 +27,9 @@ metadata:
     {{- end }}
     {{- with $scaling }}
     kvasir.io/auto-scaling-group: {{ quote . }}
+    {{- end }}
+    {{- with $keepClaims }}
+    kvasir.io/keep-claims: {{ . }}
     {{- end }}
     {{- with get $set "growTo" }}
     kvasir.io/storage: {{ . }}
@@ -61,6 +65,9 @@ spec:
       serviceAccountName: {{ $name }}
       {{- else }}
       automountServiceAccountToken: false
+      {{- end }}
+      {{- with get $.Values "priorityClassName" }}
+      priorityClassName: {{ quote . }}
       {{- end }}
       enableServiceLinks: false
       # Enough for the wait, and then for a stop with the longest drain_timeout. A process ends a stop that hangs by itself.

@@ -67,6 +67,9 @@ func decode(doc string) (runtime.Object, error) {
 	if s, ok := object.(*core.Service); ok && s.Spec.ClusterIP == core.ClusterIPNone {
 		s.Spec.ClusterIPs = []string{core.ClusterIPNone} // the server does this outside its defaults
 	}
+	if s, ok := object.(*core.Service); ok && s.Spec.Type == core.ServiceTypeLoadBalancer {
+		s.Spec.HealthCheckNodePort = 30000 // the server allocates it
+	}
 	return object, err
 }
 
@@ -143,6 +146,7 @@ func TestRefusals(t *testing.T) {
 		`orchestrators: {replicas: 2}`: "/orchestrators/replicas", `nodes: {replicas: 4, zones: 3}`: "multiple of", `nodes: {replicas: 6, zones: 3}`: "1.35",
 		`nodes: {zones: [a, b]}`: "multiple of", `nodes: {zones: [a, a, b]}`: "/nodes/zones", `nodes: {settings: {stop_wait: 1h}}`: "stopWaitSeconds",
 		`nodes: {podLabels: {kvasir.io/set: other}}`: "/nodes/podLabels", `orchestrators: {podAnnotations: {inject: false}}`: "want string",
+		`autonomy: {keepClaims: 2d}`: "/autonomy/keepClaims", `externalService: {type: NodePort}`: "networkPolicy.from",
 		`nodes: {growTo: 50Gi}`: "autonomy.enabled", `autonomy: {enabled: true, scaling: {max: 5}}`: "'max' not allowed",
 		`autonomy: {enabled: true, scaling: {min_capacity: 2, max_capacity: 5}}`:     "nodes.replicas",
 		`{nodes: {zones: 3}, autonomy: {enabled: true, scaling: {max_capacity: 6}}}`: "1.35",

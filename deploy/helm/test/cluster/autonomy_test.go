@@ -47,6 +47,7 @@ func TestAutonomyHeals(t *testing.T) {
 	s.step("versions that do not start", 4, s.badVersions)
 	s.step("upgrade while a Pod is down", 4, s.upgradeWithPodDown)
 	s.step("uninstall and install again", 4, s.installAgain)
+	s.step("no room for a node", 4, s.keepClaimWithoutRoom)
 	s.step("lose a machine with a node and an orchestrator", 4, s.loseMachineOfChart)
 	s.step("lose the machine of a launched node", 4, func() {
 		s.cutPower(w.pod("shop-node1-0"), 7)
@@ -167,6 +168,17 @@ func (s *shop) installAgain() {
 	s.sh("helm get values shop -o yaml > values.yaml && helm uninstall shop")
 	s.says("kubectl get statefulset,pod,role -o name", "^$")
 	s.sh("helm install shop deploy/helm/kvasir -f values.yaml")
+	if s.settled(4); s.sh(claimIDs) != claims {
+		s.t.Error("the claims have changed")
+	}
+}
+
+func (s *shop) keepClaimWithoutRoom() {
+	claims, node := s.sh(claimIDs), s.pod("shop-node-1")
+	zone := " -l " + core.LabelTopologyZone + "=" + node.Labels[core.LabelTopologyZone]
+	s.sh("kubectl cordon" + zone + " && kubectl delete pod shop-node-1")
+	s.says(kvctl+"health", "claim data-shop-node-1 is kept until .*Unschedulable")
+	s.sh("kubectl uncordon" + zone)
 	if s.settled(4); s.sh(claimIDs) != claims {
 		s.t.Error("the claims have changed")
 	}

@@ -144,6 +144,10 @@ func (k *kubelet) run(pod *core.Pod) {
 			_ = pods.Delete(k.ctx, pod.Name, meta.DeleteOptions{GracePeriodSeconds: new(int64(0)), Preconditions: &meta.Preconditions{UID: &uid}})
 			return
 		}
+		if pod.Spec.RestartPolicy == core.RestartPolicyNever {
+			k.runOnce(pod)
+			continue
+		}
 		if time.Since(probed) < time.Duration(c.ReadinessProbe.PeriodSeconds)*time.Second {
 			continue
 		}
@@ -186,6 +190,19 @@ func (k *kubelet) run(pod *core.Pod) {
 		address, _ = docker("inspect", "--format", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", id) // empty if it has ended
 		k.report(pod, address, false)
 	}
+}
+
+// runOnce runs a trial Pod to its end.
+func (k *kubelet) runOnce(pod *core.Pod) {
+	if pod.Status.Phase != core.PodPending {
+		return
+	}
+	if _, err := docker(append([]string{"run", "--rm"}, k.arguments(pod)...)...); err != nil {
+		k.t.Error(err)
+	}
+	end := core.ContainerState{Terminated: &core.ContainerStateTerminated{Reason: "Completed", FinishedAt: meta.Now()}}
+	pod.Status.Phase, pod.Status.ContainerStatuses = core.PodSucceeded, []core.ContainerStatus{{Name: pod.Spec.Containers[0].Name, State: end}}
+	_, _ = k.api.CoreV1().Pods(namespace).UpdateStatus(k.ctx, pod, meta.UpdateOptions{}) // as in report
 }
 
 func isRunning(id string) bool {

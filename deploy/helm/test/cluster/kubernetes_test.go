@@ -103,7 +103,7 @@ func (w *world) runControllers(gates string) {
 		more = ",persistentvolume-binder,nodelifecycle,taint-eviction-controller,podgc,resourcequota --node-monitor-grace-period=25s"
 	}
 	w.stopControllers = w.daemon("kube-controller-manager", "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0 --feature-gates=%s "+
-		"--controllers=statefulset,disruption,garbagecollector,pvc-protection,serviceaccount,endpointslice%s", gates, more)
+		"--controllers=statefulset,disruption,garbagecollector,pvc-protection,ephemeral-volume,serviceaccount,endpointslice%s", gates, more)
 }
 
 // daemon runs a program of Kubernetes until stop is called or the test ends.

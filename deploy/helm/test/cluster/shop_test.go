@@ -32,7 +32,7 @@ type shop struct {
 func openShop(w *world, values string) *shop {
 	w.page("Certificates")
 	w.sh(strings.TrimSpace(strings.ReplaceAll(w.commands("Installation"), "REGISTRY/kvasir:VERSION", "$KVASIR_IMAGE")) +
-		" --set nodes.zones=3,bootstrap.vnodes=32,bootstrap.replace_after=60s,orchestrators.settings.provisioner.launch_timeout=150s " + values)
+		" --set nodes.zones=3,bootstrap.vnodes=32,bootstrap.replace_after=60s,orchestrators.settings.provisioner.launch_timeout=200s " + values)
 	w.healthy()
 	for zone := range 3 {
 		w.kubelet.addMachine(3+zone, zone)

@@ -1,6 +1,8 @@
 image: images.example/kvasir:1
 onePerMachine: true
 stopWaitSeconds: 86400
+priorityClassName: databases
+externalService: {type: LoadBalancer, annotations: {balancer.example/internal: "true"}}
 selectByInstance: false
 podSecurityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
 imagePullSecrets: [images]
