@@ -85,7 +85,7 @@ func upgradeFrom(t *testing.T, dir string) {
 		if !maps.EqualFunc(objects[*core.ConfigMap](before), objects[*core.ConfigMap](after), func(a, b *core.ConfigMap) bool { return reflect.DeepEqual(a, b) }) {
 			t.Errorf("%s: the files of the programs have changed", name)
 		}
-		other, _, _ := render(overlay(given(), parse("selectByInstance: false")), "")
+		other, _, _ := render(overlay(given(), values{"selectByInstance": given()["selectByInstance"] == false}), "")
 		if problems := fmt.Sprint(validateUpdate(t, before, other)); !strings.Contains(problems, "spec.selector") {
 			t.Errorf("%s: another selector is accepted: %s", name, problems)
 		}
