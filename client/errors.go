@@ -86,6 +86,7 @@ func publicError(e *kverror.Error, address string, sent bool, too ...error) erro
 	if p := e.Present; p.GetFound() {
 		out.Present = &Record{
 			Value: p.GetValue(), Version: Version{Timestamp: p.GetTimestamp(), Incarnation: p.GetIncarnation()}, ExpiresAt: expiry(p.GetExpiresAtMs()),
+			Type: collectionType(e.Details["type"]),
 		}
 	}
 	if e.TraceID != 0 {

@@ -59,19 +59,20 @@ func (c *Client) Mirror(ctx context.Context, keys Range, opts ...CallOption) (*M
 	}
 	var get valueGetter
 	if !keys.KeysOnly {
-		get = func(ctx context.Context, key []byte) (Value, error) {
+		get = func(ctx context.Context, key []byte) (Record, error) {
+			kind := ""
 			v, err := c.Get(ctx, key, Namespace(cc.namespace), R("quorum"))
 			if e, ok := errors.AsType[*Error](err); ok && e.Reason == kverror.ReasonWrongType { // a watch would have its label
 				v, err = c.Get(ctx, key, Namespace(cc.namespace), R("quorum"), Raw())
-				v.Value = partition.Shown(v.Value)
+				kind, v.Value = collectionType(partition.TypeOf(v.Value)), partition.Shown(v.Value)
 			}
-			return v, err
+			return Record{Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt, Type: kind}, err
 		}
 	}
 	return startMirror(ctx, func(ctx context.Context) iter.Seq2[Change, error] { return c.Watch(ctx, keys, following) }, get)
 }
 
-type valueGetter func(ctx context.Context, key []byte) (Value, error)
+type valueGetter func(ctx context.Context, key []byte) (Record, error)
 
 // startMirror starts two goroutines: one reads the watch, and the other applies what it read. Between them is a queue of
 // mirrorAhead changes; when that is full, the watch waits. get is nil if values are not wanted.
@@ -129,12 +130,12 @@ func readAhead(ctx context.Context, watch iter.Seq2[Change, error], get valueGet
 func complete(ctx context.Context, c Change, get valueGetter) completedChange {
 	for pause := minBackoff; ; pause = min(2*pause, maxBackoff) {
 		v, err := get(ctx, c.Key)
-		if v.Receipt.Version.Compare(c.Version) > 0 {
-			c.Version, c.Timestamp = v.Receipt.Version, max(c.Timestamp, v.Receipt.Version.Timestamp)
+		if v.Version.Compare(c.Version) > 0 {
+			c.Version, c.Timestamp = v.Version, max(c.Timestamp, v.Version.Timestamp)
 		}
 		switch {
 		case err == nil:
-			c.Value, c.ExpiresAt = v.Value, v.ExpiresAt
+			c.Value, c.Type, c.ExpiresAt = v.Value, v.Type, v.ExpiresAt
 			return completedChange{Change: c}
 		case errors.Is(err, ErrNamespaceNotFound), errors.Is(err, ErrNotAllowed), errors.Is(err, ErrInvalidArgument), errors.Is(err, ErrClosed):
 			return completedChange{err: err}

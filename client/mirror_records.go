@@ -22,6 +22,7 @@ type mirrorRecords struct {
 type mirrorRecord struct {
 	key       string
 	value     []byte
+	kind      string // Record.Type
 	version   Version
 	expiresAt time.Time
 	timestamp uint64
@@ -38,7 +39,7 @@ func newMirrorRecords() *mirrorRecords {
 }
 
 func (r *mirrorRecord) record() Record {
-	return Record{Key: []byte(r.key), Value: r.value, Version: r.version, ExpiresAt: r.expiresAt}
+	return Record{Key: []byte(r.key), Value: r.value, Version: r.version, ExpiresAt: r.expiresAt, Type: r.kind}
 }
 
 func (r *mirrorRecord) expired(now time.Time) bool {
@@ -71,7 +72,7 @@ func (m *mirrorRecords) apply(c Change) (changed bool) {
 		m.deleted[key] = mirrorDeletion{c.Version, c.Timestamp}
 		return former != nil
 	}
-	r := &mirrorRecord{key: key, value: c.Value, version: c.Version, expiresAt: c.ExpiresAt, timestamp: c.Timestamp}
+	r := &mirrorRecord{key: key, value: c.Value, kind: c.Type, version: c.Version, expiresAt: c.ExpiresAt, timestamp: c.Timestamp}
 	delete(m.deleted, key)
 	if m.present[key] = r; !r.expiresAt.IsZero() {
 		heap.Push(&m.expiring, r)

@@ -163,17 +163,17 @@ func TestMirrorHidesExpiredValues(t *testing.T) {
 
 func TestMirrorGetsValues(t *testing.T) {
 	asked := 0
-	get := func(_ context.Context, key []byte) (Value, error) {
+	get := func(_ context.Context, key []byte) (Record, error) {
 		switch string(key) {
 		case "gone":
-			return Value{}, ErrNotFound
+			return Record{}, ErrNotFound
 		case "secret":
-			return Value{}, ErrNotAllowed
+			return Record{}, ErrNotAllowed
 		}
 		if asked++; asked == 1 {
-			return Value{}, ErrUnavailable
+			return Record{}, ErrUnavailable
 		}
-		return Value{Value: []byte("read"), Receipt: Receipt{Version: Version{Timestamp: 7}}}, nil
+		return Record{Value: []byte("read"), Version: Version{Timestamp: 7}}, nil
 	}
 	bare := func(key string) Change {
 		c := storedAt(key, "", 5)

@@ -253,6 +253,9 @@ func (c *Client) Restore(ctx context.Context, records []Record, opts ...CallOpti
 		if err := checkExpiry("Restore", cc, []Operation{{ExpiresAt: r.ExpiresAt}}); err != nil {
 			return err
 		}
+		if r.Type != "" {
+			return invalid("records", "the record of key %.100q has only the label of a %s, and not its members: copy collections with kvctl backup or kvctl export", r.Key, r.Type)
+		}
 		message[i] = &kvv1.ScanRecord{Key: r.Key, Value: r.Value, Version: r.Version.proto()}
 		if !r.ExpiresAt.IsZero() {
 			message[i].ExpiresAtMs = uint64(r.ExpiresAt.UnixMilli())
@@ -339,7 +342,7 @@ func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large boo
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{
 				Namespace: cc.namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), ResumeToken: resume, Fallback: kvv1.Fallback(cc.fallback),
 				KeysOnly: r.KeysOnly, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair), Token: clientToken, Epoch: epoch, LargePages: large,
-				Reverse: cc.reverse, Raw: cc.raw,
+				Reverse: cc.reverse, Raw: cc.raw, Labels: true,
 			}}}
 		},
 	})
@@ -351,6 +354,7 @@ func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large boo
 	for _, rec := range s.GetRecords() {
 		records = append(records, Record{
 			Key: rec.GetKey(), Value: rec.GetValue(), Version: versionFromProto(rec.GetVersion()), ExpiresAt: expiry(rec.GetExpiresAtMs()),
+			Type: c.typeOf(cc.namespace, cc.raw, rec.GetType(), rec.GetValue()),
 		})
 	}
 	records, all := within(records, r.End)

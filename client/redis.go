@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -11,6 +12,23 @@ import (
 // Raw is for Kvasir's own ports and backups. Gets, scans, watches and transactions then treat the collections of Redis as they are stored,
 // with their pages. That form may change.
 func Raw() CallOption { return func(c *callConfig) { c.raw, c.watch.raw = true, true } }
+
+// typeOf returns Record.Type, given the type that a node has sent. An older node sends none, so what looks like a label counts as one.
+func (c *Client) typeOf(namespace string, raw bool, sent string, value []byte) string {
+	if sent == "" && !raw && partition.MayBeLabel(value) {
+		if ns := c.view.Load().topology.Namespace(namespace); ns == nil || ns.HasHeads() {
+			return partition.LabelType(value)
+		}
+	}
+	return collectionType(sent)
+}
+
+func collectionType(sent string) string {
+	if sent == partition.PlainType {
+		return ""
+	}
+	return sent
+}
 
 // RedisCall is the argument of Client.Redis.
 type RedisCall struct {

@@ -162,6 +162,9 @@ type Record struct {
 	Version    Version
 	// ExpiresAt is zero for a value that does not expire.
 	ExpiresAt time.Time
+	// Type is "hash", "list", "set", "zset" or "stream" if the key has a collection of Redis. Value is then only a label such as
+	// "(list of 3)": do not copy it. Type is empty for other values, and if values were left out.
+	Type string
 }
 
 // Operation is one put or delete of a batch, or one operation of Commit.

@@ -51,6 +51,8 @@ func (k ChangeKind) String() string {
 type Change struct {
 	Kind       ChangeKind
 	Key, Value []byte
+	// Type is set if Value is only the label of a collection: see Record.
+	Type string
 	// WithoutValue says that the value was left out: by Range.KeysOnly, or because the feed of the namespace keeps no values.
 	WithoutValue bool
 	Version      Version
@@ -220,7 +222,7 @@ func endsWatch(e *kverror.Error) bool {
 
 func (w *watch) request() *kvv1.WatchRequest {
 	r := &kvv1.WatchRequest{
-		Namespace: w.namespace, Prefix: w.keys.Prefix, Start: w.keys.Start, End: w.keys.End, KeysOnly: w.keys.KeysOnly, Raw: w.raw,
+		Namespace: w.namespace, Prefix: w.keys.Prefix, Start: w.keys.Start, End: w.keys.End, KeysOnly: w.keys.KeysOnly, Raw: w.raw, Labels: true,
 		Share: uint32(w.share), Shares: uint32(w.shares), InOrder: w.inOrder, NoList: w.noList, Epoch: w.client.view.Load().topology.Epoch,
 	}
 	switch {
@@ -291,7 +293,9 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 		}
 	}
 	for _, pb := range resp.GetChanges() {
-		if !w.deliverChange(changeFromProto(pb)) {
+		change := changeFromProto(pb)
+		change.Type = w.client.typeOf(w.namespace, w.raw, pb.GetType(), change.Value)
+		if !w.deliverChange(change) {
 			return false
 		}
 	}

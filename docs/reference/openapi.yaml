@@ -480,6 +480,7 @@ components:
         key_base64: {type: string, format: byte}
         value: {type: string}
         value_base64: {type: string, format: byte}
+        type: {type: string, description: "hash, list, set, zset or stream if the value is only the label of a collection; string if it merely looks like one."}
         version: {type: string}
         expires_at: {type: string, format: date-time}
         receipt: {$ref: "#/components/schemas/Receipt"}
@@ -527,6 +528,7 @@ components:
         key_base64: {type: string, format: byte}
         value: {type: string}
         value_base64: {type: string, format: byte}
+        type: {type: string, description: "hash, list, set, zset or stream if the value is only the label of a collection; string if it merely looks like one."}
         version: {type: string}
         expires_at: {type: string, format: date-time}
         late: {type: boolean}

@@ -72,6 +72,9 @@ func replicate(ctx context.Context, c *client.Client, file string, done func(*ta
 		if err != nil {
 			return err // failures of nodes do not end up here: the library continues by itself
 		}
+		if change.Type != "" || change.Kind == client.Stored && change.WithoutValue {
+			return fmt.Errorf("cannot copy %s: it has a collection of Redis, or the feed keeps no values", change.Key)
+		}
 		if t.apply(change); change.Kind != client.Watermark {
 			continue
 		}

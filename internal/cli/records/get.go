@@ -156,15 +156,16 @@ func valuesOf(ctx context.Context, c *client.Client, f *terminal.RecordFlags, ke
 	return func(yield func(client.Record, error) bool) {
 		for _, key := range keys {
 			v, err := c.Get(ctx, []byte(key), f.Options()...)
+			kind := ""
 			if dump.IsWrongType(err) {
 				v, err = c.Get(ctx, []byte(key), append(f.Options(), client.Raw())...)
-				v.Value = partition.Shown(v.Value)
+				kind, v.Value = partition.TypeOf(v.Value), partition.Shown(v.Value)
 			}
 			if errors.Is(err, client.ErrNotFound) {
 				*missing = append(*missing, key)
 				continue
 			}
-			if !yield(client.Record{Key: []byte(key), Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt}, err) || err != nil {
+			if !yield(client.Record{Key: []byte(key), Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt, Type: kind}, err) || err != nil {
 				return
 			}
 		}

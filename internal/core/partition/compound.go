@@ -2,6 +2,7 @@ package partition
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"regexp"
 
@@ -59,10 +60,34 @@ func Shown(value []byte) []byte {
 	return value
 }
 
-var labelForm = regexp.MustCompile(`^\([a-z]+ of \d+\)$`)
+// PlainType is the type of a plain value that has the form of a label.
+const PlainType = "string"
+
+// TypeOf returns what a node tells users beside Shown: the type of a compound value, PlainType, or "" for all other values.
+func TypeOf(value []byte) string {
+	switch {
+	case IsCompound(value):
+		return cmp.Or(LabelType(Shown(value)), "unknown")
+	case MayBeLabel(value):
+		return PlainType
+	}
+	return ""
+}
+
+var labelForm = regexp.MustCompile(`^\((hash|list|set|zset|stream) of \d+\)$`)
 
 // MayBeLabel reports whether a value that a user sees may stand for a compound one.
-func MayBeLabel(value []byte) bool { return labelForm.Match(value) }
+func MayBeLabel(value []byte) bool {
+	return len(value) > 0 && value[0] == '(' && labelForm.Match(value)
+}
+
+// LabelType returns the type that a label names, or "" for a value of another form.
+func LabelType(value []byte) string {
+	if !MayBeLabel(value) {
+		return ""
+	}
+	return string(value[1:bytes.IndexByte(value, ' ')])
+}
 
 // PagePrefix returns what the keys of a value's pages begin with. Without an ID, it is for those of all values.
 func PagePrefix(id []byte) []byte { return append([]byte(pagePrefix), id...) }

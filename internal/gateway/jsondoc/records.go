@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -37,11 +38,23 @@ func Receipt(r client.Receipt) Object {
 	}
 }
 
+// typedValue is a value, after its type if it is a label or looks like one. A label stays in the field value, because released clients
+// take a row without that for an empty value.
+func typedValue(kind string, value []byte) Object {
+	if kind == "" && partition.MayBeLabel(value) {
+		kind = partition.PlainType
+	}
+	if kind == "" {
+		return Bytes("value", value)
+	}
+	return append(Object{"type", kind}, Bytes("value", value)...)
+}
+
 // Record is a record of a scan.
 func Record(r client.Record, keysOnly bool) Object {
 	d := Bytes("key", r.Key)
 	if !keysOnly {
-		d = append(d, Bytes("value", r.Value)...)
+		d = append(d, typedValue(r.Type, r.Value)...)
 	}
 	return append(d, "version", r.Version.String(), "expires_at,omitempty", Expiry(r.ExpiresAt))
 }
@@ -95,7 +108,7 @@ func Change(c client.Change) Object {
 	if c.Kind == client.Deleted {
 		d[1] = "del"
 	} else if !c.WithoutValue {
-		d = append(d, Bytes("value", c.Value)...)
+		d = append(d, typedValue(c.Type, c.Value)...)
 	}
 	return append(d, "version", c.Version.String(), "expires_at,omitempty", Expiry(c.ExpiresAt), "late,omitempty", c.Late)
 }

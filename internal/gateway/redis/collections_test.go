@@ -279,6 +279,6 @@ func TestAMirrorFollowsCollectionsInAFeedWithoutValues(t *testing.T) {
 	r.fill("sadd", "s", 2)
 	until(t, "the mirror has the label", func() bool {
 		rec, _ := m.Get([]byte("s"))
-		return string(rec.Value) == "(set of 2)"
+		return string(rec.Value) == "(set of 2)" && rec.Type == "set"
 	})
 }

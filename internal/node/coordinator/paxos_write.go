@@ -154,6 +154,9 @@ func (c *Coordinator) refusal(d decision, name string) error {
 	now := c.presentRecord(d.Present)
 	refuse := func(reason, format string, args ...any) error {
 		e := kverror.Errorf(codes.FailedPrecondition, reason, format, args...)
+		if kind := partition.TypeOf(d.Present.Payload); kind != "" {
+			e = e.With("type", kind)
+		}
 		if e.Present = now; d.Repeated {
 			return e.With("repeated", true)
 		}

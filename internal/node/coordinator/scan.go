@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
+	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -75,6 +76,9 @@ func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.Sc
 		s.room, s.roomBytes = int(min(s.returned, largePageRecords)), largePageBytes
 	}
 	if err := s.read(); err != nil {
+		return nil, err
+	}
+	if err := labels.Check(r.GetLabels(), c.cfg.UnaskedLabels, s.page.Records...); err != nil {
 		return nil, err
 	}
 	if err := c.observeTimestamp(run, s.newest); err != nil {
@@ -498,7 +502,7 @@ func (s *scan) emit(key []byte, rec record.Record) {
 	s.spare, out.Key, out.Version, out.ExpiresAtMs = s.spare[1:], key, version, uint64(s.c.cfg.Clock.ForClients(rec.ExpiresAt))
 	if !s.req.GetKeysOnly() {
 		if out.Value = rec.Payload; s.ns.HasHeads() && !s.req.GetRaw() {
-			out.Value = partition.Shown(out.Value)
+			out.Value, out.Type = partition.Shown(rec.Payload), partition.TypeOf(rec.Payload)
 		}
 	}
 	s.page.Records = append(s.page.Records, out)

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -23,6 +24,8 @@ type Config struct {
 	Fence *replica.Fence
 	Clock *replica.Clock
 	Peers replica.Peers
+	// UnaskedLabels may be nil.
+	UnaskedLabels labels.Unasked
 	// Current and Scan are those of the coordinator.
 	Current func(ctx context.Context, ns *topology.Namespace, key []byte, fallback kvv1.Fallback) (record.Record, error)
 	Scan    func(context.Context, *kvv1.ScanRequest) (*kvv1.ScanResponse, error)

@@ -11,6 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -43,9 +44,9 @@ func (w *watch) add(c *change) {
 		w.changes = append(w.changes, &kvv1.Change{
 			Key: pb.Key, WithoutValue: true, Version: pb.Version, ExpiresAtMs: pb.ExpiresAtMs, Timestamp: pb.Timestamp, TimeMs: pb.TimeMs, Late: pb.Late,
 		})
-	case w.labels && partition.IsCompound(pb.Value):
+	case w.labels && partition.TypeOf(pb.Value) != "":
 		shown := proto.CloneOf(pb)
-		shown.Value, w.changes = partition.Shown(pb.Value), append(w.changes, shown)
+		shown.Value, shown.Type, w.changes = partition.Shown(pb.Value), partition.TypeOf(pb.Value), append(w.changes, shown)
 	default:
 		w.changes = append(w.changes, pb)
 	}
@@ -83,6 +84,9 @@ func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
 func (w *watch) send(last *kvv1.WatchResponse) error {
 	changes := w.changes
 	w.changes = nil
+	if err := labels.Check(w.req.GetLabels(), w.cfg.UnaskedLabels, changes...); err != nil {
+		return err
+	}
 	w.updateStatus(func(s *kvv1.WatchStatus) { s.Changes += uint64(len(changes)) })
 	for n, size := 0, 0; n < len(changes); n++ {
 		if size > responseBytes {

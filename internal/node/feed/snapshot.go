@@ -74,7 +74,7 @@ func (w *watch) closeLogs(ctx context.Context, ns *topology.Namespace) error {
 func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topology.Namespace) error {
 	req := &kvv1.ScanRequest{
 		Namespace: w.namespace, Start: w.keys.start, End: w.keys.end, KeysOnly: w.req.GetKeysOnly(), ReadRepair: kvv1.ReadRepair_READ_REPAIR_BLOCKING,
-		Raw: w.req.GetRaw(),
+		Raw: w.req.GetRaw(), Labels: true,
 	}
 	// A watch may have the bound that follows a longest key, and a scan may not.
 	req.Start = req.Start[:min(len(req.Start), topology.MaxKeyBytes)]
@@ -110,7 +110,7 @@ func (w *watch) sendRecords(ctx context.Context, t *topology.Topology, ns *topol
 				at := max(hlc.Timestamp(v.GetTimestamp()), hlc.At(int64(v.GetChangedMs())))
 				w.changes = append(w.changes, &kvv1.Change{
 					Key: rec.GetKey(), Value: rec.GetValue(), WithoutValue: req.KeysOnly, Version: v, ExpiresAtMs: rec.GetExpiresAtMs(),
-					Timestamp: uint64(at), TimeMs: uint64(w.cfg.Clock.ForClients(at.Millis())),
+					Timestamp: uint64(at), TimeMs: uint64(w.cfg.Clock.ForClients(at.Millis())), Type: rec.GetType(),
 				})
 			}
 		}

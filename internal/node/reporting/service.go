@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/report"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
+	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -110,7 +111,7 @@ func (s *Service) report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServe
 	if err := stream.Send(&kvv1.ReportResponse{Part: &kvv1.ReportResponse_Snapshot{Snapshot: c.header}}); err != nil {
 		return err
 	}
-	a := &reportRun{service: s, ctx: ctx, stream: stream, query: q, nowMillis: s.cfg.Clock.Now(), page: &kvv1.ReportPage{}, sent: time.Now()}
+	a := &reportRun{service: s, ctx: ctx, stream: stream, query: q, asked: r.GetQuery().GetRows(), nowMillis: s.cfg.Clock.Now(), page: &kvv1.ReportPage{}, sent: time.Now()}
 	if q.IsAggregate() {
 		a.groups = q.NewAccumulator(maxGroups)
 	}
@@ -211,6 +212,7 @@ type reportRun struct {
 	ctx         context.Context
 	stream      grpc.ServerStreamingServer[kvv1.ReportResponse]
 	query       *report.Query
+	asked       *kvv1.ReportRows
 	nowMillis   int64
 	partitioned bool
 	groups      *report.Accumulator // nil where rows are asked for
@@ -282,8 +284,9 @@ func (a *reportRun) visit(_ uint32, key, raw []byte) bool {
 		a.err = fmt.Errorf("%w: record of key %q: %w", storage.ErrCorrupt, key, err)
 		return false
 	}
+	kind := ""
 	if a.partitioned && rec.Ledger != nil {
-		rec.Payload = partition.Shown(rec.Payload)
+		kind, rec.Payload = partition.TypeOf(rec.Payload), partition.Shown(rec.Payload)
 	}
 	a.page.RecordsScanned++
 	a.page.BytesScanned += uint64(len(key) + len(raw))
@@ -296,6 +299,12 @@ func (a *reportRun) visit(_ uint32, key, raw []byte) bool {
 	}
 	row := a.query.Row(bytes.Clone(key), rec)
 	row.Value = bytes.Clone(row.GetValue())
+	if !a.asked.GetKeysOnly() {
+		row.Type = kind
+	}
+	if a.err = labels.Check(a.asked.GetLabels(), a.service.cfg.UnaskedLabels, row); a.err != nil {
+		return false
+	}
 	a.page.Rows = append(a.page.Rows, row)
 	a.pageBytes += len(row.GetKey()) + len(row.GetValue())
 	a.rows++

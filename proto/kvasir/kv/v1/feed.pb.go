@@ -49,7 +49,9 @@ type WatchRequest struct {
 	// The epoch of the client's topology, or 0.
 	Epoch uint64 `protobuf:"fixed64,14,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// As in GetRequest.
-	Raw           bool `protobuf:"varint,15,opt,name=raw,proto3" json:"raw,omitempty"`
+	Raw bool `protobuf:"varint,15,opt,name=raw,proto3" json:"raw,omitempty"`
+	// As in ScanRequest.
+	Labels        bool `protobuf:"varint,20,opt,name=labels,proto3" json:"labels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -189,6 +191,13 @@ func (x *WatchRequest) GetRaw() bool {
 	return false
 }
 
+func (x *WatchRequest) GetLabels() bool {
+	if x != nil {
+		return x.Labels
+	}
+	return false
+}
+
 // Change is a write, or a record of a list.
 type Change struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -206,7 +215,9 @@ type Change struct {
 	TimeMs    uint64 `protobuf:"varint,8,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// A watermark has passed the time of the change: it was restored from a backup, or its client was
 	// told that the outcome is unknown.
-	Late          bool `protobuf:"varint,9,opt,name=late,proto3" json:"late,omitempty"`
+	Late bool `protobuf:"varint,9,opt,name=late,proto3" json:"late,omitempty"`
+	// As in ScanRecord.
+	Type          string `protobuf:"bytes,12,opt,name=type,proto3" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -302,6 +313,13 @@ func (x *Change) GetLate() bool {
 		return x.Late
 	}
 	return false
+}
+
+func (x *Change) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
 }
 
 // Watermark says that every acknowledged write up to a time has been sent.
@@ -645,7 +663,7 @@ var File_kvasir_kv_v1_feed_proto protoreflect.FileDescriptor
 
 const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\n" +
-	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xfc\x02\n" +
+	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\x94\x03\n" +
 	"\fWatchRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -663,7 +681,8 @@ const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\ano_list\x18\f \x01(\bR\x06noList\x12\x1b\n" +
 	"\tkeys_only\x18\r \x01(\bR\bkeysOnly\x12\x14\n" +
 	"\x05epoch\x18\x0e \x01(\x06R\x05epoch\x12\x10\n" +
-	"\x03raw\x18\x0f \x01(\bR\x03raw\"\x8f\x02\n" +
+	"\x03raw\x18\x0f \x01(\bR\x03raw\x12\x16\n" +
+	"\x06labels\x18\x14 \x01(\bR\x06labels\"\xa3\x02\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\bR\adeleted\x12\x14\n" +
@@ -673,7 +692,8 @@ const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\rexpires_at_ms\x18\x06 \x01(\x04R\vexpiresAtMs\x12\x1c\n" +
 	"\ttimestamp\x18\a \x01(\x06R\ttimestamp\x12\x17\n" +
 	"\atime_ms\x18\b \x01(\x04R\x06timeMs\x12\x12\n" +
-	"\x04late\x18\t \x01(\bR\x04late\"\x84\x01\n" +
+	"\x04late\x18\t \x01(\bR\x04late\x12\x12\n" +
+	"\x04type\x18\f \x01(\tR\x04type\"\x84\x01\n" +
 	"\tWatermark\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x1c\n" +
 	"\ttimestamp\x18\x02 \x01(\x06R\ttimestamp\x12\x17\n" +

@@ -925,8 +925,7 @@ type GetRequest struct {
 	// its incarnation as in "#17".
 	Replica string `protobuf:"bytes,9,opt,name=replica,proto3" json:"replica,omitempty"`
 	// For Kvasir's own tools: collections of Redis are treated as they are stored, with their pages. That
-	// form may change. Without raw, a get of a collection fails with WRONG_TYPE, and scans and watches
-	// show a label such as "(list of 3)".
+	// form may change. Without raw, a get of a collection fails with WRONG_TYPE.
 	Raw           bool `protobuf:"varint,10,opt,name=raw,proto3" json:"raw,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2365,6 +2364,10 @@ type ScanRequest struct {
 	Reverse bool `protobuf:"varint,13,opt,name=reverse,proto3" json:"reverse,omitempty"`
 	// As in GetRequest.
 	Raw bool `protobuf:"varint,14,opt,name=raw,proto3" json:"raw,omitempty"`
+	// A collection of Redis is returned with its type, and a label such as "(list of 3)" in the place of
+	// the value. Without labels, raw and keys_only, a page with a collection fails with WRONG_TYPE.
+	// Nodes of older versions always return labels, and no type.
+	Labels bool `protobuf:"varint,15,opt,name=labels,proto3" json:"labels,omitempty"`
 	// Conditional namespaces and nodes of older versions ignore it.
 	Fallback      Fallback `protobuf:"varint,16,opt,name=fallback,proto3,enum=kvasir.kv.v1.Fallback" json:"fallback,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2499,6 +2502,13 @@ func (x *ScanRequest) GetRaw() bool {
 	return false
 }
 
+func (x *ScanRequest) GetLabels() bool {
+	if x != nil {
+		return x.Labels
+	}
+	return false
+}
+
 func (x *ScanRequest) GetFallback() Fallback {
 	if x != nil {
 		return x.Fallback
@@ -2507,11 +2517,14 @@ func (x *ScanRequest) GetFallback() Fallback {
 }
 
 type ScanRecord struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	Version       *Version               `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
-	ExpiresAtMs   uint64                 `protobuf:"varint,4,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Key         []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Value       []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	Version     *Version               `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	ExpiresAtMs uint64                 `protobuf:"varint,4,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
+	// "hash", "list", "set", "zset" or "stream" if value is only the label of a collection, and must not
+	// be copied. "string" for a value that could be mistaken for a label. Otherwise empty.
+	Type          string `protobuf:"bytes,5,opt,name=type,proto3" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2572,6 +2585,13 @@ func (x *ScanRecord) GetExpiresAtMs() uint64 {
 		return x.ExpiresAtMs
 	}
 	return 0
+}
+
+func (x *ScanRecord) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
 }
 
 type RestoreRequest struct {
@@ -4073,7 +4093,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\x12\x10\n" +
 	"\x03raw\x18\x05 \x01(\bR\x03raw\"C\n" +
 	"\x0eGetAllResponse\x121\n" +
-	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\xca\x03\n" +
+	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\xe2\x03\n" +
 	"\vScanRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -4092,14 +4112,16 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\vlarge_pages\x18\f \x01(\bR\n" +
 	"largePages\x12\x18\n" +
 	"\areverse\x18\r \x01(\bR\areverse\x12\x10\n" +
-	"\x03raw\x18\x0e \x01(\bR\x03raw\x122\n" +
-	"\bfallback\x18\x10 \x01(\x0e2\x16.kvasir.kv.v1.FallbackR\bfallback\"\x89\x01\n" +
+	"\x03raw\x18\x0e \x01(\bR\x03raw\x12\x16\n" +
+	"\x06labels\x18\x0f \x01(\bR\x06labels\x122\n" +
+	"\bfallback\x18\x10 \x01(\x0e2\x16.kvasir.kv.v1.FallbackR\bfallback\"\x9d\x01\n" +
 	"\n" +
 	"ScanRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12/\n" +
 	"\aversion\x18\x03 \x01(\v2\x15.kvasir.kv.v1.VersionR\aversion\x12\"\n" +
-	"\rexpires_at_ms\x18\x04 \x01(\x04R\vexpiresAtMs\"\x8e\x01\n" +
+	"\rexpires_at_ms\x18\x04 \x01(\x04R\vexpiresAtMs\x12\x12\n" +
+	"\x04type\x18\x05 \x01(\tR\x04type\"\x8e\x01\n" +
 	"\x0eRestoreRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x122\n" +
 	"\arecords\x18\x02 \x03(\v2\x18.kvasir.kv.v1.ScanRecordR\arecords\x12\x14\n" +

@@ -680,7 +680,9 @@ type ReportRows struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	KeysOnly bool                   `protobuf:"varint,1,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// The greatest number of rows, or 0 for all.
-	Limit         uint64 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit uint64 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// As in ScanRequest.
+	Labels        bool `protobuf:"varint,3,opt,name=labels,proto3" json:"labels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -727,6 +729,13 @@ func (x *ReportRows) GetLimit() uint64 {
 		return x.Limit
 	}
 	return 0
+}
+
+func (x *ReportRows) GetLabels() bool {
+	if x != nil {
+		return x.Labels
+	}
+	return false
 }
 
 // ReportAggregate asks for measures of groups of records. Records with the same values in the
@@ -930,7 +939,9 @@ type ReportRow struct {
 	Value   []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Version *Version               `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
 	// In milliseconds since 1970. 0 means never.
-	ExpiresAtMs   uint64 `protobuf:"varint,4,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
+	ExpiresAtMs uint64 `protobuf:"varint,4,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
+	// As in ScanRecord.
+	Type          string `protobuf:"bytes,5,opt,name=type,proto3" json:"type,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -991,6 +1002,13 @@ func (x *ReportRow) GetExpiresAtMs() uint64 {
 		return x.ExpiresAtMs
 	}
 	return 0
+}
+
+func (x *ReportRow) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
 }
 
 type ReportGroup struct {
@@ -1220,11 +1238,12 @@ const file_kvasir_kv_v1_report_proto_rawDesc = "" +
 	"comparison\x18\x02 \x01(\x0e2\x1e.kvasir.kv.v1.ReportComparisonR\n" +
 	"comparison\x12\x18\n" +
 	"\aliteral\x18\x03 \x01(\fR\aliteral\x12\x16\n" +
-	"\x06quoted\x18\x04 \x01(\bR\x06quoted\"?\n" +
+	"\x06quoted\x18\x04 \x01(\bR\x06quoted\"W\n" +
 	"\n" +
 	"ReportRows\x12\x1b\n" +
 	"\tkeys_only\x18\x01 \x01(\bR\bkeysOnly\x12\x14\n" +
-	"\x05limit\x18\x02 \x01(\x04R\x05limit\"e\n" +
+	"\x05limit\x18\x02 \x01(\x04R\x05limit\x12\x16\n" +
+	"\x06labels\x18\x03 \x01(\bR\x06labels\"e\n" +
 	"\x0fReportAggregate\x12\x19\n" +
 	"\bgroup_by\x18\x01 \x03(\tR\agroupBy\x127\n" +
 	"\bmeasures\x18\x02 \x03(\v2\x1b.kvasir.kv.v1.ReportMeasureR\bmeasures\"\xea\x01\n" +
@@ -1245,12 +1264,13 @@ const file_kvasir_kv_v1_report_proto_rawDesc = "" +
 	"\x0frecords_scanned\x18\x03 \x01(\x04R\x0erecordsScanned\x12#\n" +
 	"\rbytes_scanned\x18\x04 \x01(\x04R\fbytesScanned\x12%\n" +
 	"\x0evalues_skipped\x18\x05 \x01(\x04R\rvaluesSkipped\x12\x12\n" +
-	"\x04last\x18\x06 \x01(\bR\x04last\"\x88\x01\n" +
+	"\x04last\x18\x06 \x01(\bR\x04last\"\x9c\x01\n" +
 	"\tReportRow\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12/\n" +
 	"\aversion\x18\x03 \x01(\v2\x15.kvasir.kv.v1.VersionR\aversion\x12\"\n" +
-	"\rexpires_at_ms\x18\x04 \x01(\x04R\vexpiresAtMs\"u\n" +
+	"\rexpires_at_ms\x18\x04 \x01(\x04R\vexpiresAtMs\x12\x12\n" +
+	"\x04type\x18\x05 \x01(\tR\x04type\"u\n" +
 	"\vReportGroup\x12-\n" +
 	"\x04keys\x18\x01 \x03(\v2\x19.kvasir.kv.v1.ReportValueR\x04keys\x127\n" +
 	"\bmeasures\x18\x02 \x03(\v2\x1b.kvasir.kv.v1.ReportPartialR\bmeasures\"\xd5\x01\n" +
