@@ -144,7 +144,7 @@ final class Cases {
         }).filter(Objects::nonNull).toArray(Kvasir.Option[]::new);
     }
 
-    private static String shown(Optional<Kvasir.Stored> got) { return got.map(r -> hex(r.value()) + (r.expiresAt() == null ? "" : " expires")).orElse("none"); }
+    private static String shown(Optional<Kvasir.Stored> got) { return got.map(r -> hex(r.value()) + (r.expiresAt() == null ? "" : " expires") + (r.type() == null ? "" : r.type())).orElse("none"); }
     private static String shown(Kvasir.Failure e) { return "error " + e.reason + (e.present == null ? "" : " " + hex(e.present.value())) + " # " + e.getMessage(); }
 
     private static SSLContext trusting(String authority) throws Exception {

@@ -15,7 +15,9 @@ import javax.net.ssl.*;
  * can share a client. Each call tries the endpoints in turn until the timeout has passed. Endpoints with https:// use TLS.
  */
 public final class Kvasir {
-    public record Stored(byte[] key, byte[] value, String version, Instant expiresAt) {
+    /** The type is null, or for a collection of Redis hash, list, set, zset or stream. The value is then only a label: do not copy it. */
+    public record Stored(byte[] key, byte[] value, String version, Instant expiresAt, String type) {
+        public Stored(byte[] key, byte[] value, String version, Instant expiresAt) { this(key, value, version, expiresAt, null); }
         public String text() { return new String(value, UTF_8); }
         public String keyText() { return new String(key, UTF_8); }
     }
@@ -576,7 +578,8 @@ public final class Kvasir {
 
     private static Stored stored(Map<?, ?> doc) {
         var expiresAt = doc.get("expires_at") instanceof String at ? Instant.parse(at) : null;
-        return new Stored(field(doc, "key"), field(doc, "value"), Objects.requireNonNull((String) doc.get("version")), expiresAt);
+        var type = doc.get("type") instanceof String name && !name.equals("string") ? name : null;
+        return new Stored(field(doc, "key"), field(doc, "value"), Objects.requireNonNull((String) doc.get("version")), expiresAt, type);
     }
 
     // Returns numbers that compare as versions do. A version is MILLISECONDS.COUNTER@INCARNATION, perhaps with /CHANGED.

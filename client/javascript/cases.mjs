@@ -9,7 +9,7 @@ const clients = {}, locks = [];
 let changes, seen, mirror, version;
 
 const hex = (bytes) => `<${Buffer.from(bytes).toString("hex")}>`;
-const shown = (got) => (got === null ? "none" : got.value ? hex(got.value) + (got.expiresAt ? " expires" : "") : String(got));
+const shown = (got) => (got === null ? "none" : got.value ? hex(got.value) + (got.expiresAt ? " expires" : "") + (got.type || "") : String(got));
 
 // A call that returns no string is answered with ok.
 const calls = {

@@ -2,7 +2,7 @@
 /** @typedef {number | string} Quorum A count, a share such as "40%", "one", "quorum" or "all". */
 /** @typedef {number | "keep"} Ttl Milliseconds, Infinity for a value that does not expire, or KEEP. */
 /** @typedef {{ key: Uint8Array, value: Uint8Array, text: string, version: string, expiresAt: Date | null }} StoredRecord */
-/** @typedef {StoredRecord & { keyText: string }} ReadRecord */
+/** @typedef {StoredRecord & { keyText: string, type?: string }} ReadRecord */
 /** @typedef {{ kind: ReadChange["kind"], record: StoredRecord | null, token: string | null }} Change */
 /** @typedef {{ version: string, acknowledged: number, needed: number }} Receipt */
 /**
@@ -258,6 +258,7 @@ export type StoredRecord = {
 };
 export type ReadRecord = StoredRecord & {
     keyText: string;
+    type?: string;
 };
 export type Change = {
     kind: ReadChange["kind"];

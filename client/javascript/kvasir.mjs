@@ -9,7 +9,7 @@
 /** @typedef {number | string} Quorum A count, a share such as "40%", "one", "quorum" or "all". */
 /** @typedef {number | "keep"} Ttl Milliseconds, Infinity for a value that does not expire, or KEEP. */
 /** @typedef {{ key: Uint8Array, value: Uint8Array, text: string, version: string, expiresAt: Date | null }} StoredRecord */
-/** @typedef {StoredRecord & { keyText: string }} ReadRecord */
+/** @typedef {StoredRecord & { keyText: string, type?: string }} ReadRecord */
 /** @typedef {{ kind: ReadChange["kind"], record: StoredRecord | null, token: string | null }} Change */
 /** @typedef {{ version: string, acknowledged: number, needed: number }} Receipt */
 /**
@@ -787,7 +787,8 @@ function record(doc) {
   if (!doc.version) throw new SyntaxError("it is no record");
   const key = field(doc, "key"), value = field(doc, "value");
   const keyText = "key" in doc ? doc.key : new TextDecoder().decode(key), text = "value" in doc ? doc.value : new TextDecoder().decode(value);
-  return { keyText, text, key, value, version: doc.version, expiresAt: doc.expires_at ? new Date(doc.expires_at) : null };
+  const collection = doc.type && doc.type !== "string" ? { type: doc.type } : {}; // its value is only a label
+  return { ...collection, keyText, text, key, value, version: doc.version, expiresAt: doc.expires_at ? new Date(doc.expires_at) : null };
 }
 
 /** @param {Uint8Array} key @param {string} text */

@@ -91,7 +91,7 @@ async def each(items: Any) -> AsyncIterator[Any]:
 
 def shown(got: Any) -> str:
     if isinstance(got, kvasir.Record):
-        return f"<{got.value.hex()}>" + (" expires" if got.expires_at else "")
+        return f"<{got.value.hex()}>" + (" expires" if got.expires_at else "") + (got.type or "")
     return str(got).lower()
 
 

@@ -56,12 +56,21 @@ class Record(NamedTuple):
     expires_at: datetime | None
 
     @property
+    def type(self) -> str | None:
+        """hash, list, set, zset or stream if the key has a collection of Redis. The value is then only a label: do not copy it."""
+        return getattr(self, "_type", None)
+
+    @property
     def text(self) -> str:
         return self.value.decode()
 
     @property
     def key_text(self) -> str:
         return self.key.decode()
+
+
+class _Collection(Record):  # a fifth field would break programs that unpack a record
+    _type: str
 
 
 class Receipt(NamedTuple):
@@ -1177,7 +1186,12 @@ def _moment(text: str | None) -> datetime | None:
 
 
 def _record(doc: dict[str, Any]) -> Record:
-    return Record(_field(doc, "key"), _field(doc, "value"), doc["version"], _moment(doc.get("expires_at")))
+    record = Record(_field(doc, "key"), _field(doc, "value"), doc["version"], _moment(doc.get("expires_at")))
+    if doc.get("type", "string") == "string":
+        return record
+    collection = _Collection(*record)
+    collection._type = doc["type"]
+    return collection
 
 
 def _record_of(key: bytes, body: bytes) -> Record:

@@ -105,6 +105,7 @@ func newBench(t *testing.T) *bench {
 func (b *bench) prepare(t *testing.T, d *driver) {
 	b.kvctl(t, "namespace", "create", "shop-"+d.name, "--conditional", "--feed", "1h")
 	b.kvctl(t, "namespace", "create", "lean-"+d.name, "--feed", "1h", "--feed-values=false")
+	b.kvctl(t, "namespace", "create", "redis-"+d.name, "--redis")
 	b.kvctl(t, "namespace", "create", "plain-"+d.name)
 	b.kvctl(t, "namespace", "create", "parted-"+d.name, "--conditional", "--partition", "prefix:/:1")
 	var all []client.Operation
@@ -113,6 +114,10 @@ func (b *bench) prepare(t *testing.T, d *driver) {
 	}
 	for i := range 5 { // more than a page
 		all = append(all, client.Operation{Key: fmt.Appendf(nil, "large/%d", i), Value: bytes.Repeat([]byte{0xff}, 600_000)})
+	}
+	for _, command := range [][]string{{"sadd", "k/set", "m"}, {"set", "k/text", "(set of 1)"}} {
+		_, err := b.db.Redis(t.Context(), client.RedisCall{Key: []byte("k/"), Commands: [][]string{command}, Writes: true}, client.Namespace("redis-"+d.name))
+		must(t, err)
 	}
 	for _, name := range []string{"plain-", "parted-"} {
 		_, err := b.db.Batch(t.Context(), all, client.Namespace(name+d.name))

@@ -290,7 +290,7 @@ func (d *goDriver) change() (string, error) {
 		case c.WithoutValue:
 			return fmt.Sprintf("put <%x> without value", c.Key), nil
 		}
-		return fmt.Sprintf("put <%x> %s", c.Key, shown(c.Value, c.ExpiresAt)), nil
+		return fmt.Sprintf("put <%x> %s", c.Key, shown(c.Value, c.ExpiresAt)+c.Type), nil
 	}
 }
 
