@@ -50,6 +50,9 @@ type columns struct {
 	Expires *int64 `parquet:"expires,timestamp(millisecond),zstd"`
 }
 
+// plainValues is in the metadata of a file in which no value is the label of a collection. Files of older versions may have labels.
+const plainValues = "kvasir.plain_values"
+
 const optionalPresent = 1 // the definition level of a value that is not null
 
 func (c Config) schema() *parquet.Schema {
@@ -79,6 +82,7 @@ func NewWriter(w io.Writer, cfg Config) *Writer {
 	out := parquet.NewGenericWriter[columns](w, cfg.schema(),
 		parquet.PageBufferSize(pageBytes),
 		parquet.SkipPageBounds("value"),
+		parquet.KeyValueMetadata(plainValues, "true"),
 		parquet.CreatedBy("kvasir", "", ""),
 	)
 	return &Writer{cfg: cfg, out: out, rows: [1]parquet.Row{make(parquet.Row, 0, 4)}}

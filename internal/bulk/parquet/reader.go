@@ -36,6 +36,7 @@ type Reader struct {
 	buffer  []parquet.Row
 	left    []parquet.Row // read and not yet returned
 	row     int
+	plain   bool // see plainValues
 
 	key, value, expires int // columns, from 0; value and expires may be -1
 	zone                *time.Location
@@ -59,6 +60,7 @@ func NewReader(in io.ReaderAt, size int64, c Columns) (_ *Reader, err error) {
 		return nil, fmt.Errorf("cannot read the parquet file: %w", err)
 	}
 	r := &Reader{value: -1, expires: -1, zone: c.Zone, buffer: make([]parquet.Row, rowsAtOnce)}
+	_, r.plain = file.Lookup(plainValues)
 	var names rows.Header
 	for _, f := range file.Schema().Fields() {
 		if !f.Leaf() || f.Repeated() {
@@ -153,7 +155,7 @@ func (r *Reader) record(row parquet.Row) (rec rows.Record, err error) {
 		}
 	}
 	if r.value >= 0 {
-		rec.Value = r.columns[r.value].text(row[r.value])
+		rec.Value, rec.Plain = r.columns[r.value].text(row[r.value]), r.plain
 		return rec, nil
 	}
 	object := map[string]json.RawMessage{}

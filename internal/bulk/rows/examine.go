@@ -287,6 +287,9 @@ func dialectOf(head []byte, whole bool, a Asked, linesBefore int) (Dialect, erro
 		d.Quotes = a.Quotes == "on"
 	case a.Format == TSV:
 		found := survey(head, whole, d)
+		if !a.Spreadsheet && !a.Header && slices.ContainsFunc(found.rows, func(c cells) bool { return c.escaped() }) {
+			return d, Ambiguous(escapedCell)
+		}
 		d.Quotes = a.Spreadsheet || found.quotedTabs(bytes.Contains(head, []byte("\r\n")))
 		if !d.Quotes && d.Separator == '\t' {
 			var err error

@@ -113,6 +113,14 @@ func ownRecord(fields map[string]json.RawMessage) (rec Record, err error) {
 			return Record{}, err
 		}
 	}
+	switch kind := string(fields["type"]); kind {
+	case `"string"`:
+		rec.Plain = true
+		delete(fields, "type")
+	case `"hash"`, `"list"`, `"set"`, `"zset"`, `"stream"`:
+		key, _ := half(fields, "key")
+		return Record{}, fmt.Errorf("key %.100q has a %s, and the row lacks its members: copy collections with kvctl export --format jsonl", key, strings.Trim(kind, `"`))
+	}
 	for name := range fields {
 		if !slices.Contains(jsonFields, name) {
 			return Record{}, fmt.Errorf("unknown field %q: want key or key_base64, value or value_base64, and perhaps expires_at; for other objects, give the field of the key with --key-field", name)
@@ -129,6 +137,7 @@ func ownRecord(fields map[string]json.RawMessage) (rec Record, err error) {
 	}
 	raw, ok := fields[expiresAt]
 	if !ok {
+		rec.Never = fields["version"] != nil // a scan names every expiry
 		return rec, nil
 	}
 	if rec.Never = string(raw) == "null"; rec.Never {
@@ -254,6 +263,9 @@ func AppendJSON(dst []byte, rec Record) ([]byte, error) {
 	dst = appendHalf(append(dst, '{'), "key", rec.Key)
 	if rec.Continued {
 		dst = append(dst, `,"continued":true`...)
+	}
+	if rec.Plain {
+		dst = append(dst, `,"type":"string"`...)
 	}
 	if rec.Type == "" {
 		dst = appendHalf(append(dst, ','), "value", rec.Value)

@@ -3,6 +3,9 @@ package rows
 import (
 	"bytes"
 	"cmp"
+	"strconv"
+	"strings"
+	"unicode/utf8"
 )
 
 // In a table with tabs, a quote may be part of a text, or enclose a cell that contains a line break or a tab. The second shows
@@ -96,3 +99,18 @@ func (a Asked) encloses(head []byte, whole bool, width, linesBefore int) (bool, 
 	}
 	return e.decide(linesBefore)
 }
+
+const escapedCell = "a cell has quotes and backslashes, as kvctl scan prints them for people: copy records with kvctl export --format jsonl, " +
+	"or import the backslashes as text with --quotes off or --quotes on"
+
+// isEscaped reports whether kvctl scan could have printed a cell for bytes that it does not show as they are.
+func isEscaped(cell []byte) bool {
+	if !isQuoted(cell) || bytes.IndexByte(cell, '\\') < 0 {
+		return false
+	}
+	text, err := strconv.Unquote(string(cell))
+	return err == nil && (text[0] == '"' || !utf8.ValidString(text) || strings.ContainsFunc(text, func(r rune) bool { return !strconv.IsPrint(r) }))
+}
+
+// escaped reports whether a row could be a line of kvctl scan with such a cell.
+func (c *cells) escaped() bool { return c.len() == 2 && (isEscaped(c.at(0)) || isEscaped(c.at(1))) }

@@ -64,7 +64,7 @@ func redisRecord(answers [3]string) (rec Record, err error) {
 	if err != nil {
 		return rec, fmt.Errorf("key %q: %w", key, err)
 	}
-	rec.Value = []byte(value)
+	rec.Value, rec.Plain = []byte(value), true
 	millis, err := strconv.ParseInt(answers[2], 10, 64)
 	switch {
 	case err != nil:

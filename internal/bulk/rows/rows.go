@@ -43,6 +43,8 @@ type Record struct {
 	// added to those of earlier rows.
 	Type      string
 	Continued bool
+	// Plain is set if the row says that its value is no label of a collection, whatever it looks like.
+	Plain bool
 }
 
 // Row is one row of input.

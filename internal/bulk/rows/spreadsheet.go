@@ -26,6 +26,8 @@ type Spreadsheet struct {
 	Expires bool
 	// open is set if the last row of TSV ends with a cell that begins with a quote and does not end with one.
 	open bool
+	// escaped is set if a row of TSV could be taken for a line of kvctl scan with escapes.
+	escaped bool
 	// widest is the number of columns of the widest row of TSV, and narrowestLoose that of the narrowest one with a loose quote, or 0.
 	widest, narrowestLoose int
 }
@@ -114,6 +116,7 @@ func (s *Spreadsheet) admitTSV(cells [][]byte) bool {
 		return false
 	}
 	n := len(cells)
+	s.escaped = s.escaped || n == 2 && slices.ContainsFunc(cells, isEscaped)
 	s.open, s.widest = begins, max(s.widest, n)
 	if hasLooseQuote(cells[0], cells[n-1]) {
 		s.narrowestLoose = min(cmp.Or(s.narrowestLoose, n), n)
@@ -125,7 +128,7 @@ func (s *Spreadsheet) admitTSV(cells [][]byte) bool {
 // short row with a loose quote looks just like a piece of a row with a line break. Append cannot refuse it, because only later rows
 // may make it short.
 func (s *Spreadsheet) NeedsQuotesOff() bool {
-	return s.narrowestLoose > 0 && s.narrowestLoose < s.widest
+	return s.escaped || s.narrowestLoose > 0 && s.narrowestLoose < s.widest
 }
 
 // notTSV returns why TSV cannot represent a record, or nil.

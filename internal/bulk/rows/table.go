@@ -104,6 +104,9 @@ func (t *Table) record(c *cells) (rec Record, err error) {
 	if n := c.len(); t.style.Guessed && n < t.style.Width && hasLooseQuote(c.at(0), c.at(n-1)) {
 		return rec, errors.New("a cell in quotes seems to have a line break: import the file again with --quotes on, or with --quotes off if the quote is part of the text")
 	}
+	if t.style.Guessed && t.columns.Names == nil && c.escaped() {
+		return rec, errors.New(escapedCell)
+	}
 	n := c.len()
 	for t.style.Width > 0 && n > t.style.Width && len(c.at(n-1)) == 0 {
 		n--

@@ -28,7 +28,7 @@ func (i *interrupting) Next() (rows.Row, error) {
 func TestFileIsReadNoLonger(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	in := &interrupting{interrupt: cancel}
-	im := &importer{maxRows: batchRows, progress: terminal.StartProgress(io.Discard, false, "importing", 1)}
+	im := &importer{flags: &importFlags{}, maxRows: batchRows, progress: terminal.StartProgress(io.Discard, false, "importing", 1)}
 	if err := im.run(ctx, &rowsInput{Source: in, size: 1}); err == nil || !in.read.Load() {
 		t.Errorf("the import ended with %v; the read had ended: %v", err, in.read.Load())
 	}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
-	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 )
 
@@ -35,10 +34,11 @@ type readFailure struct{ error }
 type withMembers struct {
 	destination
 	open func(key []byte) (dump.Key, error)
+	get  func(key []byte) (client.Value, error)
 }
 
 func (w withMembers) add(rec client.Record) error {
-	if !partition.MayBeLabel(rec.Value) {
+	if rec.Type == "" {
 		return w.destination.add(rec)
 	}
 	key, err := w.open(rec.Key)
@@ -46,8 +46,8 @@ func (w withMembers) add(rec client.Record) error {
 	switch {
 	case err != nil:
 		return readFailure{err}
-	case key.Type == "string":
-		return w.destination.add(rec)
+	case key.Type == "string": // it has been overwritten since the scan, or an older node has not told the type
+		return w.addPresent(rec.Key)
 	case file == nil || file.table.Format != rows.JSONL:
 		return refusal{errors.New("it is a collection, which needs --format jsonl")}
 	}
@@ -62,6 +62,16 @@ func (w withMembers) add(rec client.Record) error {
 		}
 	}
 	return nil
+}
+
+func (w withMembers) addPresent(key []byte) error {
+	v, err := w.get(key)
+	if errors.Is(err, client.ErrNotFound) {
+		return nil
+	} else if err != nil {
+		return readFailure{err}
+	}
+	return w.destination.add(client.Record{Key: key, Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt})
 }
 
 // storeMembers stores a row of a collection.

@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/reports"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 )
 
@@ -211,7 +212,10 @@ type rowsFile struct {
 func (r *rowsFile) add(rec client.Record) error { return r.write(r.recordOf(rec)) }
 
 func (r *rowsFile) recordOf(rec client.Record) rows.Record {
-	return rows.Record{Key: rec.Key, Value: rec.Value, ExpiresAt: rec.ExpiresAt, Never: r.flags.usuallyExpire && rec.ExpiresAt.IsZero()}
+	return rows.Record{
+		Key: rec.Key, Value: rec.Value, ExpiresAt: rec.ExpiresAt, Never: r.flags.usuallyExpire && rec.ExpiresAt.IsZero(),
+		Plain: rec.Type == "" && partition.MayBeLabel(rec.Value),
+	}
 }
 
 func (r *rowsFile) write(rec rows.Record) (err error) {
@@ -257,7 +261,7 @@ func (r *rowsFile) remark() string {
 			"let the name of the file end with .tsv")
 	}
 	if r.table.NeedsQuotesOff() {
-		remarks = append(remarks, "the rows differ in their number of columns, and some have a lone quote: "+
+		remarks = append(remarks, "some values have quotes that an import could misread: "+
 			"import this file with --quotes off, or export as csv or jsonl")
 	}
 	if r.notText > 0 {
@@ -322,8 +326,9 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 	if file, ok := out.(*rowsFile); ok && (f.columns || len(file.table.Names) > 2) {
 		records = file.shaped(records)
 	}
-	if ns := t.Namespace(f.Namespace); ns != nil && ns.HasHeads() {
-		out = withMembers{out, func(key []byte) (dump.Key, error) { return dump.Open(ctx, c, ns.Name, key) }}
+	out = withMembers{
+		out, func(key []byte) (dump.Key, error) { return dump.Open(ctx, c, f.Namespace, key) },
+		func(key []byte) (client.Value, error) { return c.Get(ctx, key, f.Options()...) },
 	}
 	p := terminal.StartProgress(term.Stderr, term.StderrIsTerminal && !term.StdoutIsTerminal, "exporting", 0)
 	refused := int64(0)

@@ -39,7 +39,7 @@ func (r *rowsFile) shaped(records iter.Seq2[client.Record, error]) iter.Seq2[cli
 				continue
 			}
 			first = append(first, client.Record{
-				Key: bytes.Clone(rec.Key), Value: bytes.Clone(rec.Value), Version: rec.Version, ExpiresAt: rec.ExpiresAt,
+				Key: bytes.Clone(rec.Key), Value: bytes.Clone(rec.Value), Version: rec.Version, ExpiresAt: rec.ExpiresAt, Type: rec.Type,
 			})
 			if size += len(rec.Value); len(first) >= shapeRecords || size >= shapeBytes {
 				if !decide() {

@@ -108,12 +108,14 @@ func importFile(
 	}
 	defer c.Close()
 	im := &importer{
-		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout,
+		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout, flags: flags,
 		maxValue: t.Settings.MaxValueBytes, maxBatch: min(batchBytes, t.Settings.MaxBatchBytes), maxRows: batchRows,
 		progress: terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "importing", in.size),
 		refusals: refusals{forPrograms: term.Format != terminal.OutputTable},
 	}
-	if ns := t.Namespace(cmp.Or(f.Namespace, topology.DefaultNamespace)); ns != nil && ns.Conditional {
+	ns := t.Namespace(cmp.Or(f.Namespace, topology.DefaultNamespace))
+	im.usuallyExpire = ns == nil || ns.TTL > 0
+	if ns != nil && ns.Conditional {
 		im.maxRows = conditionalBatchRows
 	}
 	err = im.run(ctx, in)

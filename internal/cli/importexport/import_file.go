@@ -322,6 +322,9 @@ func (in *rowsInput) openTable(text input.Text, kind fileKind, again func() (*bu
 	if isJSON(head) && f.keyField == "" {
 		return rows.Ambiguous("the file contains JSON objects: use --format jsonl")
 	}
+	if f.kind == kindGuessed && (bytes.HasPrefix(head, []byte("- key: ")) || bytes.HasPrefix(head, []byte("- key_base64: "))) {
+		return rows.Ambiguous("the file contains YAML, which kvctl import cannot read: copy records with kvctl export --format jsonl")
+	}
 	if f.kind == kindGuessed && keysInTurn(head) {
 		return rows.Ambiguous("the lines seem to be keys and values in turn, as etcdctl get prints them: " +
 			"export the keys with etcdctl get -w json, or use --format csv if each line is a row")

@@ -26,6 +26,7 @@ type importFlags struct {
 	skipLines                int
 	keyColumnGiven, skipping bool
 	noHeader                 bool // --header=false
+	labelsAsText             bool
 }
 
 func (f *importFlags) add(cmd *cobra.Command) {
@@ -63,6 +64,7 @@ func (f *importFlags) add(cmd *cobra.Command) {
 	}), "quotes", "remove quotes around cells: on or off (default: on for csv, detected for tsv)")
 	l.StringVar(&f.encoding, "encoding", "",
 		"encoding of a text that is not UTF-8, such as windows-1252 or gbk; bytes stores cells unchanged")
+	l.BoolVar(&f.labelsAsText, "labels-as-text", false, "store values such as (list of 3), although they look like the labels of collections")
 	l.StringVar(&f.sheet, "sheet", "", "sheet of an Excel workbook (default: the only one with rows)")
 	l.Var(terminal.CountFlag(&f.skipLines, 0, 1<<20), "skip-lines", "number of lines to skip before the table")
 }

@@ -99,7 +99,7 @@ func (s *redisSource) do(words ...string) (any, error) {
 
 // yieldKey yields the rows of a key that had so many milliseconds to live at a time.
 func yieldKey(key dump.Key, value []byte, at time.Time, left int64, yield func(rows.Row, error) bool) (more bool) {
-	rec := rows.Record{Key: []byte(key.Name), Value: value, Never: left == -1}
+	rec := rows.Record{Key: []byte(key.Name), Value: value, Never: left == -1, Plain: true}
 	if !rec.Never {
 		rec.ExpiresAt = time.UnixMilli(at.UnixMilli() + left)
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -50,6 +51,9 @@ type importer struct {
 	maxRows   int
 	progress  *terminal.Progress
 	refusals  refusals
+	flags     *importFlags
+	// usuallyExpire is set if the namespace has a default time to live.
+	usuallyExpire bool
 
 	room               *semaphore.Weighted
 	seed               maphash.Seed
@@ -155,6 +159,9 @@ func (im *importer) itemOf(row rows.Row) (item, error) {
 		return item{}, fmt.Errorf("the key has %d bytes: the limit is %d", len(row.Key), topology.MaxKeyBytes)
 	case len(row.Value) > im.maxValue && row.Type == "":
 		return item{}, fmt.Errorf("the value has %d bytes: the limit is %d", len(row.Value), im.maxValue)
+	case !row.Plain && !im.flags.labelsAsText && partition.MayBeLabel(row.Value):
+		return item{}, fmt.Errorf("key %.100q has the label of a collection, %s, instead of its members: "+
+			"copy collections with kvctl export --format jsonl, or use --labels-as-text if this is a text", row.Key, row.Value)
 	}
 	return item{row, maphash.Bytes(im.seed, row.Key), min(int64(len(row.Key)+len(row.Value)+rowOverhead), importBytes)}, nil
 }
@@ -261,7 +268,7 @@ func (l *lane) store(ctx context.Context, batch []item) error {
 		for i, it := range batch {
 			ops[i] = client.Operation{Key: it.Key, Value: it.Value}
 			switch {
-			case it.Never:
+			case it.Never && l.im.usuallyExpire: // nodes of the first release refuse Never
 				ops[i].TTL = client.Never
 			case !it.ExpiresAt.IsZero():
 				ops[i].TTL = max(time.Millisecond, time.Until(it.ExpiresAt))

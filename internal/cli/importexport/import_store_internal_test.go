@@ -10,7 +10,7 @@ import (
 // Rows that come more slowly than the cluster stores them still share batches, and do not wait for the end of the input.
 func TestBatchesFill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &lane{im: &importer{maxRows: batchRows, maxBatch: batchBytes}, in: make(chan item, batchRows)}
+		l := &lane{im: &importer{flags: &importFlags{}, maxRows: batchRows, maxBatch: batchBytes}, in: make(chan item, batchRows)}
 		go func() {
 			for i := range 100 {
 				var it item

@@ -3,10 +3,13 @@ package importexport_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
@@ -88,5 +91,51 @@ func TestTheClientTellsLabels(t *testing.T) {
 		})
 		f.Run("scan", "-n", "r", "-o", "json").Want(t, 0, `"type":"hash"`)
 		f.Run("export", "-n", "r", "--format", "jsonl").Want(t, 0, `"members":[`, `"value":"(list of 3)"`)
+	})
+}
+
+// imported runs an import of a text from a pipe.
+func imported(f *clitest.Cluster, text string, args ...string) clitest.Ran {
+	return f.RunWith(func(a *cli.App) { a.Stdin = iotest.OneByteReader(strings.NewReader(text)) }, append([]string{"import", "-"}, args...)...)
+}
+
+func TestALabelIsNeverImported(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+		withLabels(t, f)
+		for _, c := range []struct{ from, flags string }{
+			{"scan -o json", ""}, {"scan -o json", "--labels-as-text"}, {"scan -o json", "--key-field key --value-field value"}, {"scan", ""},
+			{"get hash text -o json", ""}, {"get hash text", ""}, {"watch --from start --until +1s -o json", "--key-field key --value-field value"},
+		} {
+			out := f.Run(strings.Fields(c.from+" -n r")...).Want(t, 0).Stdout
+			imported(f, out, strings.Fields(c.flags+" -n r")...).Want(t, 1, `key "hash" has`, "kvctl export --format jsonl")
+		}
+		imported(f, `{"key":"hash","value":"(hash of 2)"}`, "-n", "r").Want(t, 1, "--labels-as-text") // of an older version
+		imported(f, f.Run("scan", "-n", "r", "-o", "yaml").Stdout).Want(t, 2, "YAML")
+		if f.Records("r")["hash"].Type != "hash" {
+			t.Error("the hash is destroyed")
+		}
+		for from, flags := range map[string]string{"scan -o json": "", "export --format jsonl": "", "export --format parquet": "", "export": "--labels-as-text"} {
+			imported(f, f.Run(strings.Fields(from+" -n r --prefix text")...).Stdout, strings.Fields(flags)...).Want(t, 0, "1 key stored")
+		}
+
+		clitest.Intercept(f, func(*kvv1.RedisRequest) error { redisIn(t, f, "r", []string{"set", "hash", "later"}); return nil })
+		f.Run("export", "-n", "r", "--format", "jsonl").Want(t, 0, `{"key":"hash","value":"later"}`)
+	})
+}
+
+func TestAScanIsImportedExactlyOrRefused(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+		f.Run("namespace", "create", "brief", "--ttl", "1h").Want(t, 0)
+		f.PutAll("a", "b", "c")
+		for _, value := range []string{"\xff", "two\nlines", `"quoted"`} {
+			f.Run("put", "z", value, "--ttl", "1d").Want(t, 0)
+			lines := f.Run("scan").Want(t, 0, "do not say when records expire").Stdout
+			imported(f, lines, "-n", "brief").Want(t, 1, "line 4: a cell has quotes and backslashes")
+			f.Run("import", clitest.File(t, lines), "-n", "brief").Want(t, 2, "--quotes off")
+			imported(f, f.Run("scan", "-o", "json").Stdout, "-n", "brief").Want(t, 0)
+			if got := f.Records("brief"); string(got["z"].Value) != value || time.Until(got["z"].ExpiresAt) < 23*time.Hour || !got["a"].ExpiresAt.IsZero() {
+				t.Errorf("%q: %v", value, got)
+			}
+		}
 	})
 }

@@ -39,16 +39,21 @@ func (f *ListFlags) AddLimit(cmd *cobra.Command) {
 // PrintRecords prints records as they arrive, and returns how many. It keeps no more than a page in memory.
 func PrintRecords(term *Terminal, records iter.Seq2[client.Record, error], keysOnly bool) (n int, err error) {
 	w := bufio.NewWriterSize(term.Stdout, 64<<10)
+	expiring := false
 	for rec, rerr := range records {
 		if err = rerr; err != nil {
 			break
 		}
 		if term.Format == OutputTable {
 			writeRecordLine(w, rec, keysOnly, term.StdoutIsTerminal)
+			expiring = expiring || !rec.ExpiresAt.IsZero()
 		} else if err = writeRecordDoc(w, rec, keysOnly, n == 0, term.Format); err != nil {
 			break
 		}
 		n++
+	}
+	if expiring && !keysOnly && !term.StdoutIsTerminal {
+		defer term.Warn("these lines do not say when records expire: to copy records, use kvctl export --format jsonl")
 	}
 	switch {
 	case term.Format == OutputTable || err != nil:
