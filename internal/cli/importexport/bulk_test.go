@@ -452,7 +452,8 @@ func testExpiryIsImported(t *testing.T, f *clitest.Cluster) {
 			t.Errorf("%s: expires at %s, want %s", c.export, at, end)
 		}
 	}
-	f.Run("export", "--format", "csv").Want(t, 0, "1 record will expire", "--expires")
+	f.Run("export", "--format", "csv").Want(t, 1, "1 record will expire", "--expires")
+	f.Run("export", "--format", "tsv", "--expires=false").Want(t, 0)
 	f.Run("export", "--format", "csv", "--expires").Want(t, 0, "with --expires-column 3")
 }
 

@@ -35,6 +35,8 @@ type exportFlags struct {
 	header string
 	// spread writes a value that is itself a row as its columns, expires adds a column.
 	spread, expires bool
+	// dropExpiries is set by --expires=false.
+	dropExpiries bool
 	// parquet is set for that format, text if it has columns of text.
 	parquet, text bool
 	// reporting is set if the records come from the reporting nodes.
@@ -68,7 +70,8 @@ names of their fields. If the header uses semicolons, as many spreadsheets write
 use them.
 
 jsonl (expires_at) and parquet (expires) include the time at which a record expires, and so does csv
-with --expires. --timeout applies to each request (default 30s).
+with --expires. If a table leaves such times out, the exit code is 1, unless --expires=false is
+given. --timeout applies to each request (default 30s).
 
 --from reporting reads the reporting nodes, so the export does not slow down reads and writes. The
 rows of each node belong to one snapshot, and include every write that was acknowledged before (see
@@ -103,7 +106,7 @@ kvctl report).`,
 	l.StringVar(&f.header, "header", "", "header row of tsv or csv to write first, unchanged")
 	l.StringVar(&valueAs, "value-as", "", "with csv: text writes the value as one column, row as the columns that it contains "+
 		"(default: depends on --header and --key-column)")
-	l.BoolVar(&f.expires, "expires", false, "with csv: add a column with the time at which each record expires")
+	l.BoolVar(&f.expires, "expires", false, "with csv: add a column with the time at which each record expires; false: csv and tsv may leave it out")
 	l.BoolVar(&f.text, "text", false, "with parquet: columns of text instead of bytes; records that are not UTF-8 are refused")
 	l.StringVar(&f.Prefix, "prefix", "", "only keys that begin with this")
 	f.AddStaleness(cmd)
@@ -114,6 +117,7 @@ kvctl report).`,
 func (f *exportFlags) complete(cmd *cobra.Command, format, from, valueAs string) error {
 	changed := cmd.Flags().Changed
 	f.parquet, f.reporting = format == "parquet", from == "reporting"
+	f.dropExpiries = changed("expires") && !f.expires
 	switch {
 	case from != "nodes" && from != "reporting":
 		return terminal.Usagef("--from %q: want nodes or reporting", from)
@@ -206,7 +210,8 @@ type rowsFile struct {
 	flags *exportFlags
 	// expiring counts records that expire although the rows do not say so, notText those that are not UTF-8, which
 	// kvctl import only accepts with a flag.
-	expiring, notText int64
+	// lasting counts records that never expire, against the default of their namespace, if the rows do not say that either.
+	expiring, notText, lasting int64
 }
 
 func (r *rowsFile) add(rec client.Record) error { return r.write(r.recordOf(rec)) }
@@ -227,8 +232,12 @@ func (r *rowsFile) write(rec rows.Record) (err error) {
 	if err != nil {
 		return refusal{err}
 	}
-	if r.table.Format != rows.JSONL && !r.table.Expires && !rec.ExpiresAt.IsZero() {
-		r.expiring++
+	if r.table.Format != rows.JSONL && !r.table.Expires && !r.flags.dropExpiries {
+		if rec.Never {
+			r.lasting++
+		} else if !rec.ExpiresAt.IsZero() {
+			r.expiring++
+		}
 	}
 	if r.table.Format != rows.JSONL && !utf8.Valid(r.row) {
 		r.notText++
@@ -241,7 +250,10 @@ func (r *rowsFile) remark() string {
 	var remarks []string
 	if r.expiring > 0 {
 		remarks = append(remarks, display.Plural(r.expiring, "record")+" will expire, but the file does not say when: "+
-			"use --format csv --expires, jsonl or parquet to keep that")
+			"use --format csv --expires, jsonl or parquet to keep that, or --expires=false to leave it out")
+	} else if r.lasting > 0 {
+		remarks = append(remarks, display.Plural(r.lasting, "record")+" will never expire, in spite of the namespace's time to live, but the file does not say so: "+
+			"use --format csv --expires, jsonl or parquet to keep that, or --expires=false to leave it out")
 	}
 	objects := r.flags.columns && len(r.table.Names) > 0
 	switch column := 2 + max(r.table.Columns, 1); {
@@ -259,6 +271,9 @@ func (r *rowsFile) remark() string {
 	if r.flags.columns && r.table.Format == rows.TSV {
 		remarks = append(remarks, "tabs separate the columns, as in the table that was imported: "+
 			"let the name of the file end with .tsv")
+	}
+	if r.flags.columns && r.table.Format == rows.CSV && r.table.Tabs {
+		remarks = append(remarks, "commas separate the columns, where the values have tabs: --format jsonl keeps the records as they are")
 	}
 	if r.table.NeedsQuotesOff() {
 		remarks = append(remarks, "some values have quotes that an import could misread: "+
@@ -323,7 +338,8 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 	} else {
 		records = c.Scan(ctx, client.Range{Prefix: []byte(f.Prefix)}, f.Options()...)
 	}
-	if file, ok := out.(*rowsFile); ok && (f.columns || len(file.table.Names) > 2) {
+	file, isText := out.(*rowsFile)
+	if isText && (f.columns || len(file.table.Names) > 2) {
 		records = file.shaped(records)
 	}
 	out = withMembers{
@@ -367,7 +383,7 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 	switch {
 	case err != nil:
 		return fmt.Errorf("the export ended early: %w", err)
-	case refused > 0:
+	case refused > 0, isText && file.expiring+file.lasting > 0:
 		return terminal.ExitCodeError(terminal.ExitError)
 	}
 	return nil

@@ -137,5 +137,6 @@ func TestAScanIsImportedExactlyOrRefused(t *testing.T) {
 				t.Errorf("%q: %v", value, got)
 			}
 		}
+		f.Run("export", "-n", "brief", "--prefix", "a").Want(t, 1, "will never expire")
 	})
 }
