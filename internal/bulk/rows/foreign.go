@@ -232,14 +232,19 @@ func (r *Foreign) record() (Row, error) {
 	return out, nil
 }
 
-// Notes returns remarks about a file that has been read to its end.
-func (r *Foreign) Notes() (out []string) {
+// Omissions returns what the database has and the records lack, once the file has been read to its end.
+func (r *Foreign) Omissions() (out []string) {
 	if r.partial {
 		out = append(out, fmt.Sprintf("the file is not complete: %s says at its end that there are further records", r.origin))
 	}
 	if r.flagged > 0 {
 		out = append(out, fmt.Sprintf("the flags of Consul are not stored: %d of the keys have some", r.flagged))
 	}
+	return out
+}
+
+// Notes returns other remarks about such a file.
+func (r *Foreign) Notes() (out []string) {
 	if r.origin == Etcd && r.rows > 0 && r.valued == 0 {
 		out = append(out, "no key of the file has a value: if they have values in etcd, export them again without --keys-only")
 	}

@@ -36,7 +36,7 @@ func foreign(t *testing.T, in string, f rows.ForeignFields) (origin string, out 
 	if out = text(all); err != nil {
 		out = append(out, "!"+err.Error())
 	}
-	return string(o), out, s.Notes()
+	return string(o), out, append(s.Omissions(), s.Notes()...)
 }
 
 // What another database exports is stored value by value as it was there.

@@ -159,13 +159,16 @@ func isCollection(fields map[string]json.RawMessage) bool {
 
 // takeMembers reads the fields of a collection, and leaves the members as the value.
 func (r *Record) takeMembers(fields map[string]json.RawMessage) error {
-	if json.Unmarshal(fields["type"], &r.Type) != nil || r.Type == "" || fields["continued"] != nil && json.Unmarshal(fields["continued"], &r.Continued) != nil {
-		return errors.New(`want "type" to be a name, and "continued" to be true or false`)
-	}
-	fields["value"] = fields["members"]
-	for _, name := range []string{"type", "members", "continued"} {
+	valid := true
+	for name, to := range map[string]any{"type": &r.Type, "continued": &r.Continued, "offset": &r.Offset, "more": &r.More} {
+		valid = valid && (fields[name] == nil || json.Unmarshal(fields[name], to) == nil)
 		delete(fields, name)
 	}
+	if !valid || r.Type == "" || r.Offset < 0 {
+		return errors.New(`want "type" to be a name, "offset" a number from 0, and "continued" and "more" true or false`)
+	}
+	r.Continued, fields["value"] = r.Continued || r.Offset > 0, fields["members"]
+	delete(fields, "members")
 	return nil
 }
 
@@ -262,7 +265,10 @@ func AppendJSON(dst []byte, rec Record) ([]byte, error) {
 	}
 	dst = appendHalf(append(dst, '{'), "key", rec.Key)
 	if rec.Continued {
-		dst = append(dst, `,"continued":true`...)
+		dst = fmt.Appendf(dst, `,"continued":true,"offset":%d`, rec.Offset)
+	}
+	if rec.More {
+		dst = append(dst, `,"more":true`...)
 	}
 	if rec.Plain {
 		dst = append(dst, `,"type":"string"`...)

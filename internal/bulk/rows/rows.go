@@ -43,6 +43,9 @@ type Record struct {
 	// added to those of earlier rows.
 	Type      string
 	Continued bool
+	// Offset is the number of members in earlier rows; older files lack it. More is set if a later row continues this one.
+	Offset int
+	More   bool
 	// Plain is set if the row says that its value is no label of a collection, whatever it looks like.
 	Plain bool
 }

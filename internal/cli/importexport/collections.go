@@ -1,8 +1,6 @@
 package importexport
 
 import (
-	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"iter"
@@ -15,14 +13,14 @@ import (
 // rowsOf yields the rows of a collection. rec has their key and expiry.
 func rowsOf(key dump.Key, rec rows.Record) iter.Seq2[rows.Record, error] {
 	return func(yield func(rows.Record, error) bool) {
-		for members, err := range key.Pieces(false) {
+		for row, err := range key.Rows(false) {
+			rec.Continued, rec.Offset, rec.More = row.Offset > 0, row.Offset, row.More
 			if rec.Type = key.Type; err == nil {
-				rec.Value, err = json.Marshal(members)
+				rec.Value, err = json.Marshal(row.Members)
 			}
 			if !yield(rec, err) {
 				return
 			}
-			rec.Continued = true
 		}
 	}
 }
@@ -72,24 +70,4 @@ func (w withMembers) addPresent(key []byte) error {
 		return readFailure{err}
 	}
 	return w.destination.add(client.Record{Key: key, Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt})
-}
-
-// storeMembers stores a row of a collection.
-func (l *lane) storeMembers(ctx context.Context, it item) (err error) {
-	a := dump.Addition{Key: it.Key, Type: it.Type, Replace: !it.Continued, ExpiresAt: it.ExpiresAt, Never: it.Never, MaxWordBytes: l.im.maxValue}
-	switch malformed := json.Unmarshal(it.Value, &a.Members); {
-	case it.Continued && bytes.Equal(it.Key, l.refused):
-		err = dump.Refusal("it continues a row that was refused")
-	case malformed != nil:
-		err = dump.Refusal("members: " + malformed.Error())
-	default:
-		l.refused, err = nil, a.Write(ctx, l.im.client, l.im.namespace)
-	}
-	if _, is := err.(dump.Refusal); is {
-		l.refused = it.Key
-		l.im.refuse(it.Line, err)
-	} else if err != nil || !it.Continued {
-		return l.note([]item{it}, []client.Result{{Err: err}})
-	}
-	return nil
 }

@@ -145,6 +145,13 @@ func importFile(
 	if note := im.total(); note != "" {
 		term.Warn("%s", note)
 	}
+	omissions := append(in.omissions, im.unfinished()...)
+	for _, omission := range omissions {
+		term.Warn("%s", omission)
+	}
+	if len(omissions) > 0 && !flags.partial {
+		return errors.New("the import is not complete: see the warnings above, and use --partial if that is intended")
+	}
 	if refused > 0 {
 		return terminal.ExitCodeError(terminal.ExitError)
 	}

@@ -53,11 +53,13 @@ func parseFileKind(s string) (fileKind, error) {
 type rowsInput struct {
 	rows.Source
 	// style says how the file is read, if that was detected; notes are remarks about it.
-	style   string
-	notes   []string
-	size    int64        // 0 if it is not known
-	read    atomic.Int64 // bytes
-	closers []io.Closer
+	style string
+	notes []string
+	// omissions say what the source has and the import leaves out.
+	omissions []string
+	size      int64        // 0 if it is not known
+	read      atomic.Int64 // bytes
+	closers   []io.Closer
 }
 
 func (in *rowsInput) close() {

@@ -26,7 +26,7 @@ type importFlags struct {
 	skipLines                int
 	keyColumnGiven, skipping bool
 	noHeader                 bool // --header=false
-	labelsAsText             bool
+	labelsAsText, partial    bool
 }
 
 func (f *importFlags) add(cmd *cobra.Command) {
@@ -65,6 +65,7 @@ func (f *importFlags) add(cmd *cobra.Command) {
 	l.StringVar(&f.encoding, "encoding", "",
 		"encoding of a text that is not UTF-8, such as windows-1252 or gbk; bytes stores cells unchanged")
 	l.BoolVar(&f.labelsAsText, "labels-as-text", false, "store values such as (list of 3), although they look like the labels of collections")
+	l.BoolVar(&f.partial, "partial", false, "only warn if the import is known to be incomplete; refused rows still give exit code 1")
 	l.StringVar(&f.sheet, "sheet", "", "sheet of an Excel workbook (default: the only one with rows)")
 	l.Var(terminal.CountFlag(&f.skipLines, 0, 1<<20), "skip-lines", "number of lines to skip before the table")
 }

@@ -61,7 +61,7 @@ func (in *rowsInput) openForeign(text input.Text, origin rows.Origin, regular *o
 	if err := understand(survey, origin); err != nil {
 		return err
 	}
-	in.notes = append(in.notes, survey.Notes()...)
+	in.notes, in.omissions = append(in.notes, survey.Notes()...), survey.Omissions()
 	in.Source = rows.NewForeign(second, origin, fields, maxRowBytes(rows.JSONL))
 	return nil
 }

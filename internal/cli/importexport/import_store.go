@@ -55,6 +55,7 @@ type importer struct {
 	// usuallyExpire is set if the namespace has a default time to live.
 	usuallyExpire bool
 
+	lanes              [importLanes]*lane
 	room               *semaphore.Weighted
 	seed               maphash.Seed
 	stored, duplicates atomic.Int64
@@ -81,7 +82,8 @@ func (im *importer) run(ctx context.Context, in *rowsInput) error {
 	var storing sync.WaitGroup
 	for i := range lanes {
 		lanes[i] = make(chan item, im.maxRows)
-		l := &lane{im: im, in: lanes[i], keys: map[uint64]struct{}{}}
+		l := &lane{im: im, in: lanes[i], keys: map[uint64]struct{}{}, offsets: map[uint64]int{}, unfinished: map[uint64]rows.Row{}}
+		im.lanes[i] = l
 		storing.Go(func() {
 			if err := l.run(ctx); err != nil {
 				fail(err)
@@ -131,10 +133,10 @@ func (im *importer) read(ctx context.Context, in *rowsInput, lanes []chan item) 
 			if ctx.Err() != nil {
 				return nil
 			}
-			im.refuse(row.Line, err)
+			im.refuse(row, err)
 			continue
 		}
-		if !it.ExpiresAt.IsZero() && !it.ExpiresAt.After(time.Now()) {
+		if hasExpired(row) {
 			im.expired.Add(1)
 			continue
 		}
@@ -166,8 +168,11 @@ func (im *importer) itemOf(row rows.Row) (item, error) {
 	return item{row, maphash.Bytes(im.seed, row.Key), min(int64(len(row.Key)+len(row.Value)+rowOverhead), importBytes)}, nil
 }
 
-func (im *importer) refuse(line int, why error) {
-	im.refusals.add(im.progress, line, why)
+func (im *importer) refuse(row rows.Row, why error) {
+	if row.Type != "" {
+		why = fmt.Errorf("key %.100q: %w", row.Key, why)
+	}
+	im.refusals.add(im.progress, row.Line, why)
 }
 
 // total returns a remark if the last row seems to be the sum of the others, as in many spreadsheets.
@@ -188,8 +193,9 @@ type lane struct {
 	keys map[uint64]struct{}
 	// next is a row that did not fit into the last batch.
 	next *item
-	// refused is the key of the last row of a collection, if that was refused.
-	refused []byte
+	// offsets has the number of members so far, by the hashes of the keys of collections. unfinished has their last rows, if more must follow.
+	offsets    map[uint64]int
+	unfinished map[uint64]rows.Row
 }
 
 // run stores the rows of the lane until there are no more.
@@ -284,7 +290,7 @@ func (l *lane) store(ctx context.Context, batch []item) error {
 		if !ok {
 			return err
 		}
-		l.im.refuse(batch[culprit].Line, err)
+		l.im.refuse(batch[culprit].Row, err)
 		batch = append(batch[:culprit], batch[culprit+1:]...)
 	}
 	return nil
@@ -307,7 +313,7 @@ func (l *lane) note(batch []item, results []client.Result) error {
 	for i, r := range results {
 		switch {
 		case errors.Is(r.Err, client.ErrInvalidArgument):
-			l.im.refuse(batch[i].Line, r.Err)
+			l.im.refuse(batch[i].Row, r.Err)
 			continue
 		case r.Err != nil:
 			return fmt.Errorf("line %d: %w", batch[i].Line, r.Err)

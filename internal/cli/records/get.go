@@ -111,13 +111,17 @@ func printMembers(ctx context.Context, term *terminal.Terminal, c *client.Client
 	if err != nil {
 		return err
 	}
-	continued := false
-	for members, err := range key.Pieces(true) {
+	v, err := c.Get(ctx, name, client.Namespace(namespace), client.Raw())
+	if err != nil {
+		return err
+	}
+	for row, err := range key.Rows(true) {
 		if err == nil {
-			doc := append(jsondoc.Bytes("key", name), "continued,omitempty", continued, "type", key.Type, "members", members)
-			err = term.Print(doc, func(w io.Writer) { io.WriteString(w, dump.Lines(members)) })
+			doc := append(jsondoc.Bytes("key", name), "continued,omitempty", row.Offset > 0, "offset,omitempty", row.Offset, "more,omitempty", row.More,
+				"type", key.Type, "members", row.Members, "expires_at", jsondoc.Expiry(v.ExpiresAt))
+			err = term.Print(doc, func(w io.Writer) { io.WriteString(w, dump.Lines(row.Members)) })
 		}
-		if continued = true; err != nil {
+		if err != nil {
 			return err
 		}
 	}

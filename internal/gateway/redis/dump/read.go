@@ -43,6 +43,47 @@ func (k Key) Pieces(byRank bool) iter.Seq2[[]Member, error] {
 	}
 }
 
+// Row is a piece with its place in the collection.
+type Row struct {
+	Members []Member
+	// Offset is the number of members before it.
+	Offset int
+	// More is set unless the collection is known to end with it.
+	More bool
+}
+
+// Rows is Pieces for files, whose rows may get lost or be reordered.
+func (k Key) Rows(byRank bool) iter.Seq2[Row, error] {
+	return func(yield func(Row, error) bool) {
+		var held Row
+		for members, err := range k.Pieces(byRank) {
+			if held.More = true; held.Members != nil && !yield(held, nil) {
+				return
+			}
+			if err != nil {
+				yield(Row{}, err)
+				return
+			}
+			held = Row{Members: members, Offset: held.Offset + len(held.Members)}
+		}
+		if held.Members != nil {
+			yield(held, nil)
+		}
+	}
+}
+
+var lengths = map[string]string{"list": "llen", "set": "scard", "hash": "hlen", "zset": "zcard", "stream": "xlen"}
+
+// Len returns the number of members, or of a stream's entries. It is 0 unless the key has a collection.
+func (k Key) Len() (int, error) {
+	if lengths[k.Type] == "" {
+		return 0, nil
+	}
+	reply, err := k.Do(lengths[k.Type], k.Name)
+	n, _ := reply.(int64)
+	return int(n), err
+}
+
 func (r *reader) fail(err error) {
 	if !r.ended {
 		r.yield(nil, err)
