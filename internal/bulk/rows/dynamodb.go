@@ -1,6 +1,7 @@
 package rows
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"strconv"
@@ -147,8 +148,8 @@ func plainAttribute(item gjson.Result, name string) (kind string, out []byte, er
 }
 
 // item reads an item of DynamoDB, which is valid JSON.
-func (f ForeignFields) item(raw json.RawMessage) (rec Record, err error) {
-	item := gjson.ParseBytes(raw)
+func (r *Foreign) item(raw json.RawMessage) (rec Record, err error) {
+	f, item := r.fields, gjson.ParseBytes(raw)
 	if !item.IsObject() {
 		return rec, fmt.Errorf("%s is no item of DynamoDB", shortJSON(raw))
 	}
@@ -170,6 +171,11 @@ func (f ForeignFields) item(raw json.RawMessage) (rec Record, err error) {
 		if i > 0 {
 			rec.Key = append(rec.Key, '/')
 		}
+		if i > 0 && kind == "N" {
+			if part, err = r.sortKey(part); err != nil {
+				return rec, err
+			}
+		}
 		rec.Key = append(rec.Key, part...)
 	}
 	if f.Expires != "" {
@@ -182,6 +188,18 @@ func (f ForeignFields) item(raw json.RawMessage) (rec Record, err error) {
 	}
 	rec.Value, err = appendValues(make([]byte, 0, len(raw)), "M", item)
 	return rec, err
+}
+
+// sortKey returns the part of a key for a sort key that is a number. Keys are ordered as bytes, so only leading zeros keep 9 before 10.
+func (r *Foreign) sortKey(number []byte) ([]byte, error) {
+	digits := r.fields.SortDigits
+	if r.unordered = digits == 0; r.unordered {
+		return number, nil
+	}
+	if len(number) > digits || bytes.ContainsAny(number, "-.eE") {
+		return nil, Ambiguous("the sort key %s cannot keep its order: --sort-digits %d needs whole numbers from 0 with at most so many digits", number, digits)
+	}
+	return append(bytes.Repeat([]byte{'0'}, digits-len(number)), number...), nil
 }
 
 // expiryOf returns when an item expires, and zero if it never does. As in DynamoDB, only numbers count, in seconds

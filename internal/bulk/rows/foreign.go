@@ -117,6 +117,8 @@ type ForeignFields struct {
 	Fields
 	// Expires is the attribute of DynamoDB with the time at which an item expires.
 	Expires string
+	// SortDigits is the length to which zeros fill a sort key of DynamoDB that is a number, or 0.
+	SortDigits int
 	// LeaseTTL is how long keys of etcd with a lease have to live. It is zero if that is not known, and negative if
 	// they are to be kept.
 	LeaseTTL time.Duration
@@ -136,6 +138,8 @@ type Foreign struct {
 	partial         bool
 	flagged, valued int
 	rows            int
+	// unordered is set if keys have numbers without leading zeros.
+	unordered bool
 }
 
 type foreignPlace uint8
@@ -214,7 +218,7 @@ func (r *Foreign) record() (Row, error) {
 	case hasLoneSurrogate(raw):
 		out.Err = errHalfPair
 	case r.origin == DynamoDB:
-		out.Record, out.Err = r.fields.item(raw)
+		out.Record, out.Err = r.item(raw)
 	case r.origin == Etcd:
 		out.Record, out.Err = r.etcd(raw)
 	default:
@@ -245,6 +249,9 @@ func (r *Foreign) Omissions() (out []string) {
 
 // Notes returns other remarks about such a file.
 func (r *Foreign) Notes() (out []string) {
+	if r.unordered {
+		out = append(out, "the sort key is a number, but scans order keys as text, with 10 before 9: use --sort-digits 20 to keep the order by leading zeros")
+	}
 	if r.origin == Etcd && r.rows > 0 && r.valued == 0 {
 		out = append(out, "no key of the file has a value: if they have values in etcd, export them again without --keys-only")
 	}

@@ -60,7 +60,7 @@ func TestForeign(t *testing.T) {
 		},
 		"dynamodb, keys of two parts": {
 			"{\n \"Items\": [\n  {\"p\": {\"S\": \"u\"}, \"s\": {\"N\": \"9007199254740993\"}},\n  {\"p\": {\"B\": \"/w==\"}, \"s\": {\"N\": \"2\"}}\n ]\n}\n", rows.ForeignFields{Fields: rows.Fields{Key: "p,s", Value: "p"}}, "DynamoDB",
-			[]string{"3 u/9007199254740993=u", "4 \xff/2=\xff"}, "",
+			[]string{"3 u/9007199254740993=u", "4 \xff/2=\xff"}, "with 10 before 9",
 		},
 		"dynamodb, from S3": {
 			`{"Item":{"id":{"S":"a"},"ttl":{"N":"2000000060"}}}` + "\n" + `{"Item":{"id":{"S":"b"}}}` + "\n" + `{"Item":{"id":{"S":"c"},"ttl":{"N":"0"}}}` + "\n" + `{"Item":{"id":{"M":{}}}}` + "\n" + `{"Item":{"id":{"N":"1x"}}}`,

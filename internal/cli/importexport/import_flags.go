@@ -2,6 +2,7 @@ package importexport
 
 import (
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -23,7 +24,7 @@ type importFlags struct {
 	zone                     *time.Location
 	separator, decimal       byte
 	quotes, encoding, sheet  string
-	skipLines                int
+	skipLines, sortDigits    int
 	keyColumnGiven, skipping bool
 	noHeader                 bool // --header=false
 	labelsAsText, partial    bool
@@ -44,6 +45,7 @@ func (f *importFlags) add(cmd *cobra.Command) {
 		"field of JSON objects that contains the key, or a path such as user.id; of DynamoDB also PARTITION,SORT")
 	l.StringVar(&f.valueField, "value-field", "", "field of JSON objects that is the value (default: the whole object)")
 	l.StringVar(&f.expiresField, "expires-field", "", "attribute of DynamoDB's items with their time to live")
+	l.Var(terminal.CountFlag(&f.sortDigits, 0, 38), "sort-digits", "length to which zeros fill a numeric sort key of DynamoDB, so that scans keep its order")
 	l.Var(terminal.TTLFlag(&f.leaseTTL), "lease-ttl",
 		"time to live of etcd's keys with a lease, whose end etcdctl does not write: 60s, 12h, or never")
 	l.Var(terminal.Parsed(&f.zone, "zone", parseZone), "time-zone",
@@ -153,6 +155,8 @@ func (f *importFlags) fitOrigin(o rows.Origin) error {
 	switch {
 	case f.expiresField != "" && o != rows.DynamoDB:
 		return terminal.Usagef("--expires-field needs a file of DynamoDB")
+	case f.sortDigits != 0 && (o != rows.DynamoDB || !strings.Contains(f.keyField, ",")):
+		return terminal.Usagef("--sort-digits needs a file of DynamoDB, and --key-field PARTITION,SORT")
 	case f.leaseTTL != 0 && o != rows.Etcd:
 		return terminal.Usagef("--lease-ttl needs the output of etcdctl get -w json")
 	}

@@ -53,6 +53,7 @@ func (in *rowsInput) openForeign(text input.Text, origin rows.Origin, regular *o
 	}
 	fields := rows.ForeignFields{
 		Fields: rows.Fields{Key: f.keyField, Value: f.valueField}, Expires: f.expiresField, LeaseTTL: f.leaseTTL, Now: time.Now,
+		SortDigits: f.sortDigits,
 	}
 	if f.leaseTTL == client.Never {
 		fields.LeaseTTL = -1
