@@ -48,3 +48,20 @@ func TestRowsOfACollectionMustFit(t *testing.T) {
 		}
 	})
 }
+
+func TestTrimmedPendingEntriesAreCopied(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+		f.Run("namespace", "create", "r", "--redis").Want(t, 0)
+		for _, command := range []string{"xadd s 1 f v", "xadd s 2 f v", "xgroup create s g 0", "xreadgroup group g ann streams s >", "xtrim s maxlen 1"} {
+			redisIn(t, f, "r", strings.Fields(command))
+		}
+		state := func() string {
+			return redisIn(t, f, "r", strings.Fields("xpending s g"), strings.Fields("xrange s - +"))
+		}
+		want := state()
+		imported(f, f.Run("export", "-n", "r", "--format", "jsonl").Stdout, "-n", "r").Want(t, 0, "1 key stored")
+		if got := state(); got != want {
+			t.Errorf("%q, want %q", got, want)
+		}
+	})
+}

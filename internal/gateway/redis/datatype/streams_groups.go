@@ -149,6 +149,8 @@ type claim struct {
 	deliveries       int
 	force, justID    bool
 	claimed, deleted []any
+	// trimmed also claims entries that the stream no longer has. Only Kvasir has this option, for kvctl import.
+	trimmed bool
 }
 
 func (c *call) claimArgument(text []byte, what string) int {
@@ -159,6 +161,7 @@ func (c *call) claim(k *claim, id collection.ID) {
 	p, pending := k.group.Find(id)
 	entries := k.group.Stream.Range(id, id, 1, false)
 	switch {
+	case k.trimmed && k.force && k.justID && !pending:
 	case entries == nil && k.group.Acknowledge(id):
 		k.deleted = append(k.deleted, id.String())
 		return
@@ -209,6 +212,8 @@ func (c *call) claimOptions(k *claim, w words) (last collection.ID) {
 			k.force = true
 		case w.has("justid", 0):
 			k.justID = true
+		case w.has("trimmed", 0):
+			k.trimmed = true
 		case w.has("idle", 1):
 			k.at = c.NowMillis - int64(c.claimArgument(w.next(), "IDLE option"))
 		case w.has("time", 1):

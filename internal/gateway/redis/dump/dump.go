@@ -95,7 +95,11 @@ type Key struct {
 // Open returns a key of a cluster.
 func Open(ctx context.Context, c *client.Client, namespace string, name []byte) (Key, error) {
 	k := Key{Name: string(name), Do: func(words ...string) (any, error) {
-		return run(ctx, c, namespace, client.RedisCall{Key: name, Commands: [][]string{words}})
+		replies, err := run(ctx, c, namespace, client.RedisCall{Key: name, Commands: [][]string{words}})
+		if len(replies) == 0 {
+			return nil, err
+		}
+		return replies[0], err
 	}}
 	kind, err := k.Do("type", k.Name)
 	k.Type = text(kind)
@@ -114,15 +118,16 @@ type Refusal string
 // Error implements error.
 func (r Refusal) Error() string { return string(r) }
 
-// run returns the last reply, or the first error among them.
-func run(ctx context.Context, c *client.Client, namespace string, call client.RedisCall) (last any, _ error) {
+// run returns the replies, or the first error among them.
+func run(ctx context.Context, c *client.Client, namespace string, call client.RedisCall) ([]any, error) {
 	b, err := c.Redis(ctx, call, client.Namespace(namespace))
-	for _, last = range list(Parse(b)) {
-		if refusal, is := last.(Refusal); is {
+	replies := list(Parse(b))
+	for _, reply := range replies {
+		if refusal, is := reply.(Refusal); is {
 			return nil, refusal
 		}
 	}
-	return last, err
+	return replies, err
 }
 
 // Parse decodes a reply in RESP2, as Key.Do returns it. An error is a Refusal.

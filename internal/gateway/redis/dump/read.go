@@ -152,8 +152,20 @@ func (r *reader) byID(command func(from, count string) []string, convert func(it
 		if r.emit(topology.Convert(items, convert)...); len(items) < max(r.count, 1) {
 			return
 		}
-		from = "(" + items[len(items)-1][0]
+		if from = nextID(items[len(items)-1][0]); from == "0-0" {
+			return
+		}
 	}
+}
+
+// nextID returns the least ID after one, or 0-0 after the greatest. Redis 6.0 has no ranges that exclude their start.
+func nextID(id string) string {
+	var millis, sequence uint64
+	_, _ = fmt.Sscanf(id, "%d-%d", &millis, &sequence) // a server has written it
+	if sequence++; sequence == 0 {
+		millis++
+	}
+	return fmt.Sprintf("%d-%d", millis, sequence)
 }
 
 func (r *reader) info(what string, group ...string) []any {
