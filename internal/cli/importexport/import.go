@@ -48,7 +48,8 @@ PEXPIRETIME of each key.
 
 A running Redis: instead of a file, name redis://HOST:PORT/DATABASE, or rediss:// for TLS. The
 password comes from the address or from REDISCLI_AUTH. All types are copied, with their expiry, into
-a namespace that was created with --redis. Redis is only read, and not at one moment.
+a namespace that was created with --redis. Redis is only read, and not at one moment. Any node of a
+Redis Cluster leads to all its primaries. valkey:// and valkeys:// work, too.
 
 parquet: the columns key and value, or those of --key-column and --value-column. Without a column
 value, the value is a JSON object of all other columns. The column expires, or the one of
@@ -83,9 +84,13 @@ func importFile(
 ) error {
 	var in *rowsInput
 	var err error
-	if isRedisAddress(file) {
-		in, err = openRedis(ctx, file, cluster.Getenv("REDISCLI_AUTH"), timeout)
-	} else {
+	fromRedis := anyAddress.MatchString(file)
+	switch {
+	case fromRedis:
+		in, err = openRedis(ctx, file, cluster.Getenv("REDISCLI_AUTH"), flags.redis, timeout)
+	case flags.redis != redisFlags{}:
+		err = terminal.Usagef("--replace and the flags that begin with --redis need a running Redis, not a file")
+	default:
 		in, err = openRows(ctx, term.Stdin, file, flags)
 	}
 	if err != nil {
@@ -108,7 +113,7 @@ func importFile(
 	}
 	defer c.Close()
 	im := &importer{
-		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout, flags: flags,
+		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout, flags: flags, fromRedis: fromRedis,
 		maxValue: t.Settings.MaxValueBytes, maxBatch: min(batchBytes, t.Settings.MaxBatchBytes), maxRows: batchRows,
 		progress: terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "importing", in.size),
 		refusals: refusals{forPrograms: term.Format != terminal.OutputTable},
@@ -139,20 +144,33 @@ func importFile(
 	if err != nil { // the input may still be read, so im.last must not be used
 		return fmt.Errorf("the import ended early; run it again: %w", err)
 	}
-	if n == 0 {
+	return im.conclude(ctx, term, in)
+}
+
+// conclude reports what an import that has read all its input has left out.
+func (im *importer) conclude(ctx context.Context, term *terminal.Terminal, in *rowsInput) error {
+	if im.progress.Rows.Load() == 0 {
 		term.Warn("the input has no rows")
 	}
-	if note := im.total(); note != "" {
+	if note := im.total(); note != "" && !im.fromRedis {
 		term.Warn("%s", note)
 	}
 	omissions := append(in.omissions, im.unfinished()...)
 	for _, omission := range omissions {
 		term.Warn("%s", omission)
 	}
-	if len(omissions) > 0 && !flags.partial {
-		return errors.New("the import is not complete: see the warnings above, and use --partial if that is intended")
+	incomplete, refused := len(omissions) > 0 && !im.flags.partial, im.refusals.count() > 0
+	if im.flags.redis.replace && (incomplete || refused) {
+		term.Warn("--replace has deleted nothing, because the import is not complete")
+	} else if im.fromRedis {
+		if err := im.otherKeys(ctx, term); err != nil {
+			return err
+		}
 	}
-	if refused > 0 {
+	switch {
+	case incomplete:
+		return errors.New("the import is not complete: see the warnings above, and use --partial if that is intended")
+	case refused:
 		return terminal.ExitCodeError(terminal.ExitError)
 	}
 	return nil

@@ -27,10 +27,12 @@ type importFlags struct {
 	skipLines, sortDigits    int
 	keyColumnGiven, skipping bool
 	noHeader                 bool // --header=false
+	redis                    redisFlags
 	labelsAsText, partial    bool
 }
 
 func (f *importFlags) add(cmd *cobra.Command) {
+	f.redis.add(cmd)
 	l := cmd.Flags()
 	l.Var(terminal.Parsed(&f.kind, "format", parseFileKind), "format", "tsv, csv, xlsx, jsonl, json, parquet, or redis for answers of redis-cli --csv "+
 		"(default: detected from the file's name or content)")

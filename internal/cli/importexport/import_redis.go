@@ -7,47 +7,69 @@ import (
 	"fmt"
 	"io"
 	"iter"
-	"net/url"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/gomodule/redigo/redis"
 
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
-	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 )
 
-func isRedisAddress(file string) bool {
-	return strings.HasPrefix(file, "redis://") || strings.HasPrefix(file, "rediss://")
-}
-
 // redisKeys is how many keys are asked for at once.
 const redisKeys = 200
 
-// redisSource is a database of a running Redis. Its lines are its rows, as an export would have them.
+// redisSource is a database of a running Redis, or a Redis Cluster. Its lines are its rows, as an export would have them.
 type redisSource struct {
-	conn redis.Conn
-	next func() (rows.Row, error, bool)
-	line int
+	dialer *redisDialer
+	// hosts are the servers to read, and conn leads to the present one. owners is set if they are the primaries of a cluster.
+	hosts, owners []string
+	conn          redis.Conn
+	next          func() (rows.Row, error, bool)
+	line          int
+	// lacksFieldExpiry is set once the present server has not known HPEXPIRETIME. expiring is set if the present key has fields that expire.
+	lacksFieldExpiry, expiring bool
 }
 
-func openRedis(ctx context.Context, address, password string, timeout time.Duration) (*rowsInput, error) {
-	u, err := url.Parse(address)
-	if err != nil { // it would show the password
-		return nil, terminal.Usagef("bad address of Redis: want redis://[USER:PASSWORD@]HOST:PORT/DATABASE")
+func openRedis(ctx context.Context, address, password string, f redisFlags, timeout time.Duration) (*rowsInput, error) {
+	d, err := newRedisDialer(address, password, f, timeout)
+	if err != nil {
+		return nil, err
 	}
-	if _, has := u.User.Password(); !has && password != "" {
-		u.User = url.UserPassword(u.User.Username(), password)
+	conn, err := d.dial(ctx, d.url.Host)
+	if err != nil {
+		return nil, err
 	}
-	conn, err := redis.DialURLContext(ctx, u.String(), redis.DialConnectTimeout(timeout), redis.DialReadTimeout(timeout), redis.DialWriteTimeout(timeout))
-	if u.User = nil; err != nil {
-		return nil, fmt.Errorf("cannot connect to %s: %w", u, err)
+	defer conn.Close()
+	s := &redisSource{dialer: d, hosts: []string{d.url.Host}}
+	in := &rowsInput{Source: s, style: d.name(d.url.Host)}
+	if !f.oneNode && isCluster(conn) {
+		if s.owners, err = d.owners(conn); err != nil {
+			return nil, errPrimaries(err)
+		}
+		s.hosts = slices.Compact(slices.Sorted(slices.Values(s.owners)))
+		in.style += ", a Redis Cluster of " + display.Plural(len(s.hosts), "shard")
 	}
-	s := &redisSource{conn: conn}
-	s.next, _ = iter.Pull2(s.rows) // like the reader of a pipe, it may be left behind
-	return &rowsInput{Source: s, style: u.String(), closers: []io.Closer{conn}}, nil
+	others, err := d.otherDatabases(conn)
+	switch named := len(d.url.Path) > 1; {
+	case others != "" && named:
+		in.notes = []string{others}
+	case others != "":
+		in.omissions = []string{others}
+	case err != nil && !named && s.owners == nil:
+		in.notes = []string{"only database 0 is imported, and Redis does not say whether others have keys: " + err.Error()}
+	}
+	s.next, _ = iter.Pull2(func(yield func(rows.Row, error) bool) { // like the reader of a pipe, it may be left behind
+		for _, host := range s.hosts {
+			if err := s.readServer(ctx, host, func(row rows.Row) { yield(row, nil) }); err != nil { // nobody stops the iterator
+				yield(rows.Row{}, err)
+				return
+			}
+		}
+	})
+	return in, nil
 }
 
 // Next implements rows.Source.
@@ -62,58 +84,112 @@ func (s *redisSource) Next() (rows.Row, error) {
 	return row, nil
 }
 
-func (s *redisSource) rows(yield func(rows.Row, error) bool) {
+func (s *redisSource) readServer(ctx context.Context, host string, emit func(rows.Row)) error {
+	conn, err := s.dialer.dial(ctx, host)
+	if err != nil && s.owners != nil {
+		return errPrimaries(err)
+	} else if err != nil {
+		return err
+	}
+	defer conn.Close()
+	s.conn, s.lacksFieldExpiry = conn, false
+	_, _ = conn.Do("readonly") // only a replica of a cluster needs it, and others may refuse it
 	for cursor := ""; cursor != "0"; {
 		var keys []string
-		replies, err := redis.Values(s.conn.Do("scan", cmp.Or(cursor, "0"), "count", redisKeys))
+		replies, err := redis.Values(conn.Do("scan", cmp.Or(cursor, "0"), "count", redisKeys))
 		if err == nil {
 			_, err = redis.Scan(replies, &cursor, &keys)
 		}
-		for _, key := range keys {
-			err = errors.Join(err, s.conn.Send("type", key), s.conn.Send("pttl", key), s.conn.Send("mget", key))
-		}
-		asked := time.Now()
 		if err == nil && len(keys) > 0 {
-			replies, err = redis.Values(s.conn.Do(""))
-		}
-		for i := 0; i < len(keys) && err == nil; i++ {
-			key, left, value := dump.Key{Name: keys[i], Do: s.do}, int64(0), [][]byte{}
-			if replies, err = redis.Scan(replies, &key.Type, &left, &value); err == nil && !yieldKey(key, value[0], asked, left, yield) {
-				return
-			}
+			err = s.readKeys(keys, emit)
 		}
 		if err != nil {
-			yield(rows.Row{}, err)
-			return
+			return err
 		}
 	}
+	if s.owners == nil {
+		return nil
+	}
+	return s.dialer.checkSettled(conn, s.owners)
+}
+
+func (s *redisSource) readKeys(keys []string, emit func(rows.Row)) error {
+	for _, key := range keys {
+		if err := errors.Join(s.conn.Send("type", key), s.conn.Send("pttl", key), s.conn.Send("mget", key)); err != nil {
+			return err
+		}
+	}
+	asked := time.Now()
+	replies, err := redis.Values(s.conn.Do(""))
+	for i := 0; i < len(keys) && err == nil; i++ {
+		err = s.readKey(keys[i], replies[3*i:][:3], asked, emit)
+		if _, is := err.(dump.Refusal); is {
+			emit(rows.Row{Err: fmt.Errorf("key %.100q: %w", keys[i], err)})
+			err = nil
+		}
+	}
+	return err
+}
+
+// readKey emits the rows of a key, given the replies to TYPE, PTTL and MGET at a time. A dump.Refusal concerns only this key.
+func (s *redisSource) readKey(name string, replies []any, at time.Time, emit func(rows.Row)) error {
+	for _, reply := range replies {
+		if refusal, is := reply.(redis.Error); is {
+			return dump.Refusal(refusal)
+		}
+	}
+	key, left, values := dump.Key{Name: name, Do: s.do}, int64(0), [][]byte{}
+	if _, err := redis.Scan(replies, &key.Type, &left, &values); err != nil {
+		return err
+	}
+	rec := rows.Record{Key: []byte(name), Value: values[0], Never: left == -1, Plain: true}
+	if !rec.Never {
+		rec.ExpiresAt = time.UnixMilli(at.UnixMilli() + left)
+	}
+	if key.Type == "string" {
+		if rec.Value != nil { // it may just have been deleted
+			emit(rows.Row{Record: rec})
+		}
+		return nil
+	}
+	s.expiring = false
+	for rec, err := range rowsOf(key, rec) {
+		if err != nil {
+			return err
+		}
+		emit(rows.Row{Record: rec})
+	}
+	if s.expiring {
+		return dump.Refusal("fields of the hash expire, which Kvasir does not support: they are stored without their expiry, so your program must delete them")
+	}
+	return nil
 }
 
 func (s *redisSource) do(words ...string) (any, error) {
 	reply, err := s.conn.Do(words[0], redis.Args{}.AddFlat(words[1:])...)
+	if page, _ := reply.([]any); words[0] == "hscan" && len(page) == 2 && !s.lacksFieldExpiry && !s.expiring {
+		pairs, _ := page[1].([]any)
+		err = s.noteFieldExpiry(words[1], pairs)
+	}
 	if refusal, is := err.(redis.Error); is {
 		return nil, dump.Refusal(refusal)
 	}
 	return reply, err
 }
 
-// yieldKey yields the rows of a key that had so many milliseconds to live at a time.
-func yieldKey(key dump.Key, value []byte, at time.Time, left int64, yield func(rows.Row, error) bool) (more bool) {
-	rec := rows.Record{Key: []byte(key.Name), Value: value, Never: left == -1, Plain: true}
-	if !rec.Never {
-		rec.ExpiresAt = time.UnixMilli(at.UnixMilli() + left)
+// noteFieldExpiry asks whether some fields of a hash expire, as they can since Redis 7.4.
+func (s *redisSource) noteFieldExpiry(key string, pairs []any) error {
+	if len(pairs) == 0 {
+		return nil
 	}
-	if key.Type == "string" {
-		return value == nil || yield(rows.Row{Record: rec}, nil) // it may just have been deleted
+	args := redis.Args{key, "fields", len(pairs) / 2}
+	for pair := range slices.Chunk(pairs, 2) {
+		args = append(args, pair[0])
 	}
-	for rec, err := range rowsOf(key, rec) {
-		row := rows.Row{Record: rec}
-		if _, is := err.(dump.Refusal); is {
-			row, err = rows.Row{Err: fmt.Errorf("key %s: %w", display.Quoted(rec.Key), err)}, nil
-		}
-		if !yield(row, err) {
-			return false
-		}
+	times, err := redis.Int64s(s.conn.Do("hpexpiretime", args...))
+	if refusal, is := err.(redis.Error); is && strings.HasPrefix(string(refusal), "ERR") {
+		s.lacksFieldExpiry, err = true, nil
 	}
-	return true
+	s.expiring = slices.ContainsFunc(times, func(at int64) bool { return at >= 0 })
+	return err
 }

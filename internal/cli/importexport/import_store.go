@@ -52,6 +52,8 @@ type importer struct {
 	progress  *terminal.Progress
 	refusals  refusals
 	flags     *importFlags
+	// fromRedis is set if the user cannot look lines up.
+	fromRedis bool
 	// usuallyExpire is set if the namespace has a default time to live.
 	usuallyExpire bool
 
@@ -169,7 +171,7 @@ func (im *importer) itemOf(row rows.Row) (item, error) {
 }
 
 func (im *importer) refuse(row rows.Row, why error) {
-	if row.Type != "" {
+	if row.Type != "" || im.fromRedis && row.Err == nil {
 		why = fmt.Errorf("key %.100q: %w", row.Key, why)
 	}
 	im.refusals.add(im.progress, row.Line, why)

@@ -12,7 +12,7 @@ import (
 )
 
 // StartRedis returns the address of a redis-server that runs until the test ends. It skips the test if there is none.
-func StartRedis(t *testing.T) string {
+func StartRedis(t *testing.T, flags ...string) string {
 	t.Helper()
 	slow.Test(t)
 	program, err := exec.LookPath("redis-server")
@@ -22,6 +22,7 @@ func StartRedis(t *testing.T) string {
 	address := loopback.Addresses(t, 1)[0]
 	host, port, _ := net.SplitHostPort(address)
 	cmd := exec.Command(program, "--port", port, "--bind", host, "--save", "", "--dir", t.TempDir())
+	cmd.Args = append(cmd.Args, flags...)
 	cmd.Env = append(os.Environ(), "LC_ALL=C") // scripts compare strings by the locale
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
