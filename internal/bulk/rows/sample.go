@@ -14,6 +14,8 @@ const sampleRows = 1000
 // sample is the beginning of a table, read in one dialect.
 type sample struct {
 	rows []cells
+	// cut is set if another row has begun after them.
+	cut bool
 	// width is the number of columns that most rows have. fit is the share of these rows, and 0 if width is 1.
 	width int
 	fit   float64
@@ -33,7 +35,7 @@ func survey(head []byte, whole bool, d Dialect) sample {
 		s.rows = append(s.rows, cells{bytes.Clone(c.text), append([]int(nil), c.ends...), append([]bool(nil), c.inQuotes...), c.line, c.last, c.err})
 	}
 	if n := len(s.rows); n > 1 && (!whole || n > sampleRows) {
-		s.rows = s.rows[:n-1]
+		s.rows, s.cut = s.rows[:n-1], true
 	}
 	rowsOf := map[int]int{}
 	for i := range s.rows {
@@ -221,7 +223,7 @@ func (s sample) assignment() byte {
 // unnamed reports whether the first row seems to be a header row: its first name is a common one, or a column contains
 // numbers in all other rows.
 func (s sample) unnamed() bool {
-	if len(s.rows) < 2 || s.rows[0].filled() < s.width || s.width < 2 {
+	if len(s.rows) < 2 && !s.cut || s.rows[0].filled() < s.width || s.width < 2 {
 		return false
 	}
 	switch strings.ToLower(string(s.rows[0].at(0))) {

@@ -12,6 +12,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -255,11 +256,14 @@ func kindOf(file string, text input.Text) fileKind {
 		return kindJSON
 	}
 	first, _, _ := bytes.Cut(head, []byte{'\n'})
-	if bytes.IndexByte(first, '\t') >= 0 {
+	if bytes.IndexByte(first, '\t') >= 0 && !quotedTab.Match(first) {
 		return kindTSV
 	}
 	return kindCSV
 }
+
+// quotedTab matches a line of CSV whose first tab is within a cell in quotes.
+var quotedTab = regexp.MustCompile(`^(?:(?:[^"\t,]*|(?:"[^"\t]*")+),)+"(?:[^"\t]|"")*\t|^(?:"[^"]*")+,`)
 
 // isJSON reports whether a text contains JSON objects or an array, as far as its beginning shows. A cell of a table may
 // be an object as well, but then something else follows on the same line.

@@ -140,3 +140,20 @@ func TestAScanIsImportedExactlyOrRefused(t *testing.T) {
 		f.Run("export", "-n", "brief", "--prefix", "a").Want(t, 1, "will never expire")
 	})
 }
+
+func TestAnExportedTableIsNotMisread(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+		for key, value := range map[string]string{"k": "a\tb", "k\tl": "v", "k,l": "\"a\"\tb", "lines": "a\r\nb"} {
+			f.Run("put", key, value).Want(t, 0)
+			table := f.Run("export", "--format", "csv").Stdout
+			f.Clear()
+			f.Run("import", clitest.File(t, table)).Want(t, 0)
+			if got := f.Values("default"); got[key] != value {
+				t.Errorf("%q is read as %q", table, got)
+			}
+			f.Clear()
+		}
+		f.Run("put", "k", `{"a":1}`).Want(t, 0)
+		imported(f, f.Run("export").Stdout).Want(t, 2, "use --header")
+	})
+}
