@@ -7,7 +7,7 @@ BIN      := bin
 # The packages whose tests take longest or mostly wait come first, so that the others fill the time in which they wait.
 PACKAGES := $(addprefix ./internal/,test/e2e test/sim test/regions test/released node gateway/httpkv gateway/redis cli/nodes test/nameservers control/provision console cli node/storage) ./...
 # The tests of these packages run whole clusters, releases or deployments, so make test leaves them to make check.
-NOT_QUICK := /deploy|/test/(bench|chaos|e2e|nameservers|regions|released|sim$$)|/cli/(access|backups|bench$$|connect|dev|habits|importexport|nodes|records|ring|settings|watch)
+NOT_QUICK := /deploy|/test/(bench|chaos|e2e|nameservers|regions|released|shipped|sim$$)|/cli/(access|backups|bench$$|connect|dev|habits|importexport|nodes|records|ring|settings|watch)
 QUICK    = $$($(GO) list -tags $(TAGS) $(addprefix ./internal/,gateway/httpkv gateway/redis node/storage console) ./... | grep -vE '$(NOT_QUICK)')
 PEERS    := internal/test/bench/peers
 BUF      := $(GO) tool -modfile=proto/buf.mod buf
@@ -25,7 +25,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages packages lint lint-go lint-languages race sim sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench-peers bench-large bench-partitions bench-collections bench-regions bench-queues bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages test-shipped portable packages lint lint-go lint-languages race sim sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench-peers bench-large bench-partitions bench-collections bench-regions bench-queues bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -58,7 +58,7 @@ check: ## Run all tests and linters, also with real processes, earlier releases,
 	@$(MAKE) --no-print-directory -j 2 test-go test-deploy
 
 release-check: ## Run the long tests, one after the other: hours (needs root and Docker)
-	$(MAKE) -j 1 check check-proto race sim-long sim-regions sim-mutants e2e e2e-link chaos fuzz test-compose test-redis test-redis-suite test-prometheus test-kubernetes test-packages
+	$(MAKE) -j 1 check check-proto race sim-long sim-regions sim-mutants e2e e2e-link chaos fuzz test-compose test-redis test-redis-suite test-prometheus test-shipped test-kubernetes test-packages
 
 # test-deploy needs these from other modules.
 test-tools:
@@ -89,6 +89,10 @@ lint-go: export GOGC = 400
 lint-go: export GOMEMLIMIT = 3GiB
 lint-go: format compile
 	$(GO) run internal/test/lint/main.go -tags $(TAGS) ./...
+
+portable: ## Check that the Go client compiles for Windows, and the programs for macOS
+	GOOS=windows GOARCH=amd64 $(GO) build '-gcflags=all=-N -l -dwarf=false' ./client/...
+	GOOS=darwin GOARCH=arm64 $(GO) build '-gcflags=all=-N -l -dwarf=false' -tags $(TAGS) ./cmd/...
 
 format:
 	@unformatted="$$(gofmt -l cmd client deploy internal)"; if [ -n "$$unformatted" ]; then echo "gofmt: $$unformatted"; exit 1; fi
@@ -168,6 +172,9 @@ test-kubernetes: build ## Follow docs/operate/kubernetes.md on a real API server
 
 test-packages: ## Check packages and units, and install, upgrade and remove the deb in a fresh Debian (needs root)
 	@deploy/packages/test.sh installation
+
+test-shipped: ## Run the deb under its units' filter of system calls, and the image, with more data than memory (needs root)
+	@internal/test/shipped/test.sh
 
 test-console: ## Test the console in Chromium (root fetches it from Debian), and draw docs/operate/pictures/console-*.png (PICTURES=dir: all pages in all sizes)
 	@command -v chromium >/dev/null || { apt-get update >/dev/null && apt-get install -y --no-install-recommends chromium fonts-dejavu-core >/dev/null; }
