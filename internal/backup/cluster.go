@@ -112,6 +112,9 @@ func (o *origin) describe() (ns Namespace, err error) {
 // State returns what else a new cluster needs. access is who may do what, or nil if that is not known.
 func (c *Cluster) State(access *topologyv1.Access) (*State, error) {
 	out := &State{Settings: c.Topology.Settings.Values()}
+	for _, l := range c.Topology.Links {
+		out.Links = append(out.Links, Link{l.Namespace, l.Name})
+	}
 	for _, edit := range accessEdits(c.Topology, access) {
 		b, err := protojson.Marshal(edit)
 		if err != nil {
@@ -136,14 +139,14 @@ func (s *State) AddLogins(users []*topologyv1.User) error {
 
 // accessEdits returns the changes that create roles and users with their rights, and revoke certificates.
 func accessEdits(t *topology.Topology, a *topologyv1.Access) (out []*adminv1.AccessEdit) {
-	add := func(role, user string, grants []*topologyv1.Grant, roles []string) {
+	add := func(role, user, home string, grants []*topologyv1.Grant, roles []string) {
 		edit := func(e *adminv1.AccessEdit) {
 			if e.Of = (&adminv1.AccessEdit_Role{Role: role}); user != "" {
 				e.Of = &adminv1.AccessEdit_User{User: user}
 			}
 			out = append(out, e)
 		}
-		edit(&adminv1.AccessEdit{Edit: &adminv1.AccessEdit_Add{Add: &adminv1.AddEdit{}}})
+		edit(&adminv1.AccessEdit{Edit: &adminv1.AccessEdit_Add{Add: &adminv1.AddEdit{Home: home}}})
 		for _, g := range grants {
 			name := topology.AllNamespaces
 			if g.GetNamespace() != 0 {
@@ -160,10 +163,14 @@ func accessEdits(t *topology.Topology, a *topologyv1.Access) (out []*adminv1.Acc
 		}
 	}
 	for _, r := range a.GetRoles() {
-		add(r.GetName(), "", r.GetGrants(), nil)
+		add(r.GetName(), "", "", r.GetGrants(), nil)
 	}
 	for _, u := range a.GetUsers() {
-		add("", u.GetName(), u.GetGrants(), u.GetRoles())
+		home := "" // it followed from the order of the grants, which a restore makes all at once
+		if ns := t.NamespaceByID(u.GetHome()); ns != nil {
+			home = ns.Name
+		}
+		add("", u.GetName(), home, u.GetGrants(), u.GetRoles())
 	}
 	for _, c := range a.GetRevoked() {
 		out = append(out, &adminv1.AccessEdit{Edit: &adminv1.AccessEdit_RevokeCertificate{RevokeCertificate: c}})

@@ -47,6 +47,14 @@ type State struct {
 	NoAccess string `json:"no_access,omitempty"`
 	// Logins are the users with the hashes of their tokens and passwords, as JSON of User. Only encrypted backups have them.
 	Logins []json.RawMessage `json:"logins,omitempty"`
+	// Links are only named: a peer does not accept a new cluster in the place of the old one.
+	Links []Link `json:"links,omitempty"`
+}
+
+// Link is a link of a namespace with another cluster.
+type Link struct {
+	Namespace string `json:"namespace"`
+	Peer      string `json:"peer"`
 }
 
 // Namespace is a namespace of a backup.

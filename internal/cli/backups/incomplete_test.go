@@ -132,3 +132,17 @@ func redis(t *testing.T, c *clitest.Cluster, namespace string, command ...string
 	}
 	return reply
 }
+
+// An application with rights for two namespaces must not find another database 0 after a restore.
+func TestUsersKeepTheirHomes(t *testing.T) {
+	dir := t.TempDir()
+	var lost time.Time
+	clitest.Simulate(t, sharing(1), func(t *testing.T, c *clitest.Cluster) {
+		run(t, c, "namespace create shop", "user add app", "user grant app read,write -n shop", "user grant app read -n default", "backup create "+dir)
+		lost = time.Now()
+	})
+	inNewCluster(t, lost, func(t *testing.T, c *clitest.Cluster) {
+		run(t, c, "restore --cluster "+dir)
+		c.Run("user", "ls", "-o", "json").Want(t, 0, `"home": "shop"`)
+	})
+}

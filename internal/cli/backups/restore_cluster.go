@@ -94,6 +94,9 @@ func (r *restore) restoreCluster(ctx context.Context, id string, at time.Time) (
 			r.term.Warn("namespace %s was not restored: the schedule left it out, or it was dropped or renamed during the backup", name)
 		}
 	}
+	for _, l := range state.Links {
+		r.term.Warn("namespace %s was linked with %s, and is not now: remove the old link in that cluster, and run kvctl link add", l.Namespace, l.Peer)
+	}
 	if checked != "" && checked != topology.AccessOff.String() {
 		r.term.Sayf("the old cluster had access: %s. Once everybody can log in, set it again: kvctl config set access %s", checked, checked)
 	}

@@ -193,6 +193,9 @@ func (e *accessEditor) editUser(name string, edit *adminv1.AccessEdit) error {
 			return topology.Refuse(topology.Invalid, "BAD_NAME", err.Error(), "name", name)
 		}
 		e.users[name] = &topology.User{Name: name}
+		if home := edit.GetAdd().GetHome(); home != "" && e.t.Namespace(home) != nil {
+			e.users[name].Home = e.t.Namespace(home).ID
+		}
 		return nil
 	}
 	if err != nil {

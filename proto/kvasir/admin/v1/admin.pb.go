@@ -1319,7 +1319,10 @@ func (*AccessEdit_RevokeCertificate) isAccessEdit_Edit() {}
 func (*AccessEdit_AcceptCertificate) isAccessEdit_Edit() {}
 
 type AddEdit struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace for the user's clients of Redis that select none. If there is none of this name,
+	// the user's first right decides.
+	Home          string `protobuf:"bytes,1,opt,name=home,proto3" json:"home,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1352,6 +1355,13 @@ func (x *AddEdit) ProtoReflect() protoreflect.Message {
 // Deprecated: Use AddEdit.ProtoReflect.Descriptor instead.
 func (*AddEdit) Descriptor() ([]byte, []int) {
 	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *AddEdit) GetHome() string {
+	if x != nil {
+		return x.Home
+	}
+	return ""
 }
 
 type RemoveEdit struct {
@@ -7521,8 +7531,9 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x12revoke_certificate\x18\f \x01(\v2&.kvasir.topology.v1.RevokedCertificateH\x01R\x11revokeCertificate\x12/\n" +
 	"\x12accept_certificate\x18\r \x01(\fH\x01R\x11acceptCertificateB\x04\n" +
 	"\x02ofB\x06\n" +
-	"\x04edit\"\t\n" +
-	"\aAddEdit\"\f\n" +
+	"\x04edit\"\x1d\n" +
+	"\aAddEdit\x12\x12\n" +
+	"\x04home\x18\x01 \x01(\tR\x04home\"\f\n" +
 	"\n" +
 	"RemoveEdit\"\x8e\x01\n" +
 	"\x14ChangeAccessResponse\x12\x18\n" +
