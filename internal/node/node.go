@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,6 +33,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/feed"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
+	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/node/partitionsize"
 	"github.com/kvasirdb/kvasir/internal/node/peers"
 	"github.com/kvasirdb/kvasir/internal/node/procstat"
@@ -291,7 +291,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.leases = reporting.NewLeases(reporting.Config{
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, Logger: cfg.Logger, Metrics: n.registry,
-		UnaskedLabels: n.unaskedLabels,
+		UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
 	})
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,
@@ -299,7 +299,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Refuse:  n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
 		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
-		Stored: n.store.Get, UnaskedLabels: n.unaskedLabels,
+		Stored: n.store.Get, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
 		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
 			if sweeper.Owns(program) {
 				return sweeper.Interpret(program, tx)
@@ -313,7 +313,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.logKeeper = replica.NewLogKeeper(n.replica)
 	n.feed = feed.New(feed.Config{
-		Fence: n.fence, Clock: n.clock, Peers: n.peers, Current: n.coordinator.Current, Scan: n.coordinator.Scan, UnaskedLabels: n.unaskedLabels,
+		Fence: n.fence, Clock: n.clock, Peers: n.peers, Current: n.coordinator.Current, Scan: n.coordinator.Scan, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
 		Refresh: n.refreshFrom, Refuse: n.refuseClients, Metrics: n.registry,
 	})
 	n.replayer = handoff.New(handoff.Config{Self: n.id.Incarnation, Fence: n.fence, Hints: n.hints, Peers: n.peers, Logger: cfg.Logger})
@@ -407,15 +407,7 @@ func (n *Node) startGossip() error {
 
 func (n *Node) meta() gossip.Meta {
 	s, _ := n.state()
-	return gossip.Meta{Incarnation: n.id.Incarnation, Epoch: n.fence.Topology().Epoch, State: byte(s), Full: n.store.Disk.RefusesRecords() != "", AsksForLabels: true}
-}
-
-// unaskedLabels implements labels.Unasked. The HTTP port and the console of an older node are clients of this one, and must work during a roll.
-func (n *Node) unaskedLabels() bool {
-	g := n.peers.Gossip.Load()
-	return n.cfg.UnaskedLabels == "on" || g != nil && slices.ContainsFunc(g.Members(), func(m gossip.Member) bool {
-		return m.Alive && m.Meta.Incarnation != 0 && !m.Meta.AsksForLabels
-	})
+	return gossip.Meta{Incarnation: n.id.Incarnation, Epoch: n.fence.Topology().Epoch, State: byte(s), Full: n.store.Disk.RefusesRecords() != ""}
 }
 
 // announce sends the state of the node to the others by gossip.

@@ -36,7 +36,7 @@ func withLabels(t *testing.T, f *clitest.Cluster, flags ...string) {
 }
 
 func TestLabelsOnlyOnRequest(t *testing.T) {
-	for setting, code := range map[string]int{"off": 2, "on": 0} {
+	for setting, code := range map[string]int{"off": 2, "on": 0, "": 0} {
 		t.Run(setting, func(t *testing.T) {
 			cfg := sim.Config{Nodes: 1, Reporting: 1, Node: func(c *node.Config) { c.UnaskedLabels = setting }}
 			clitest.Simulate(t, cfg, func(t *testing.T, f *clitest.Cluster) {
@@ -55,6 +55,7 @@ func TestLabelsOnlyOnRequest(t *testing.T) {
 					f.Run(append(args, "-n", "r", "--keys-only")...).Want(t, 0)
 					f.Run(append(args, "-n", "r", "--prefix", "text")...).Want(t, 0)
 				}
+				f.Run("scan", "-n", "r", "-r", "1").Want(t, map[bool]int{true: 2}[setting != "on"]) // as an older backup does
 			})
 		})
 	}

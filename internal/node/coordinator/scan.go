@@ -78,7 +78,7 @@ func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.Sc
 	if err := s.read(); err != nil {
 		return nil, err
 	}
-	if err := labels.Check(r.GetLabels(), c.cfg.UnaskedLabels, s.page.Records...); err != nil {
+	if err := labels.Check(r.GetLabels(), c.cfg.UnaskedLabels.ForScan(r), s.page.Records...); err != nil {
 		return nil, err
 	}
 	if err := c.observeTimestamp(run, s.newest); err != nil {

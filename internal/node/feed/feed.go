@@ -24,8 +24,8 @@ type Config struct {
 	Fence *replica.Fence
 	Clock *replica.Clock
 	Peers replica.Peers
-	// UnaskedLabels may be nil.
-	UnaskedLabels labels.Unasked
+	// UnaskedLabels is for clients that do not ask for labels.
+	UnaskedLabels labels.Policy
 	// Current and Scan are those of the coordinator.
 	Current func(ctx context.Context, ns *topology.Namespace, key []byte, fallback kvv1.Fallback) (record.Record, error)
 	Scan    func(context.Context, *kvv1.ScanRequest) (*kvv1.ScanResponse, error)

@@ -32,7 +32,7 @@ type Config struct {
 	Leader        adminv1.ControlServiceClient
 	Refresh       func(ctx context.Context, epoch uint64, first ...string) error // waits for the topology of an epoch
 	Refuse        func() error                                                   // why the node must not serve records, or nil
-	UnaskedLabels labels.Unasked
+	UnaskedLabels labels.Policy
 	Logger        *slog.Logger
 	Metrics       prometheus.Registerer
 }

@@ -21,15 +21,10 @@ type Meta struct {
 	State byte
 	// Full is set for a node that stores no new values because its disk is full.
 	Full bool
-	// AsksForLabels is set for a node whose own scans and watches ask for the labels of collections. Older software does not.
-	AsksForLabels bool
 }
 
-// The bits that stand for Meta.Full and Meta.AsksForLabels.
-const (
-	flagFull = 1 << iota
-	flagAsksForLabels
-)
+// flagFull is the bit that stands for Meta.Full.
+const flagFull = 1
 
 // encode writes version, state, incarnation, epoch and flags, in at most 23 bytes.
 func (m Meta) encode() []byte {
@@ -39,9 +34,6 @@ func (m Meta) encode() []byte {
 	flags := byte(0)
 	if m.Full {
 		flags |= flagFull
-	}
-	if m.AsksForLabels {
-		flags |= flagAsksForLabels
 	}
 	return append(b, flags)
 }
@@ -64,7 +56,7 @@ func decodeMeta(b []byte) (Meta, error) {
 		*field, b = v, b[n:]
 	}
 	if len(b) > 0 { // older software has no flags
-		m.Full, m.AsksForLabels = b[0]&flagFull != 0, b[0]&flagAsksForLabels != 0
+		m.Full = b[0]&flagFull != 0
 	}
 	return m, nil
 }

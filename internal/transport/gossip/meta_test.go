@@ -17,7 +17,6 @@ func TestMeta(t *testing.T) {
 		{Meta{Incarnation: 17, Epoch: 300, State: 2}, "010211ac0200"},
 		{Meta{Incarnation: math.MaxUint64, Epoch: math.MaxUint64, State: 255}, "01ffffffffffffffffffff01ffffffffffffffffff0100"},
 		{Meta{Incarnation: 17, Epoch: 300, State: 2, Full: true}, "010211ac0201"},
-		{Meta{Incarnation: 17, Epoch: 300, State: 2, AsksForLabels: true}, "010211ac0202"},
 	} {
 		b := tc.meta.encode()
 		if got := hex.EncodeToString(b); got != tc.want || len(b) > 64 {
