@@ -51,6 +51,17 @@ func (c *Config) blockCacheBytes() int64 {
 // leastMemory is what a node needs.
 const leastMemory = 512 << 20
 
+// versionCacheEntries returns 0 for the usual size, about 20 MiB, unless memory is scarce.
+func (c *Config) versionCacheEntries() int {
+	if c.MemoryBytes >= leastMemory {
+		return 0
+	}
+	return int(c.MemoryBytes >> 13)
+}
+
+// maxStalledBytes returns how many bytes of writes may wait for a stalled store. With their frames and batches they take four times as much.
+func (c *Config) maxStalledBytes() int64 { return int64(c.MemoryBytes / (4 * cacheShare)) }
+
 // maxExtension returns by how many bytes the cache of records may exceed its size. On a small machine it may double: a header saves a disk
 // read with 20 bytes, and the page cache needs the whole record for that.
 func (c *Config) maxExtension() int64 {

@@ -267,14 +267,15 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.topologies.Adopted, n.topologies.Prepare, n.topologies.Cleanup = n.adopted, n.prepare, n.cleanup
 	n.pool = rpc.NewPool()
 	n.partitions = partitionsize.New(partitionsize.Config{Self: n.id.Incarnation, Store: n.store, Topology: n.fence.Topology, Logger: cfg.Logger, Metrics: n.registry})
+	stalled := func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }
 	n.replica = replica.New(replica.Config{
 		Self: n.id.Incarnation, Store: n.store, Clock: n.clock, Fence: n.fence, Hints: n.hints, Logger: cfg.Logger,
 		CatchUp: func(ctx context.Context, epoch uint64, address string) error {
 			return n.topologies.Refresh(ctx, epoch, address)
 		},
 		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.gateways.cursor, Applied: n.topologies.Applied,
-		PartitionFull: n.partitions.Full,
-		Relay:         func(call *replicav1.Call, done func(*replicav1.RelayResult)) { n.coordinator.Relay(call, done) },
+		PartitionFull: n.partitions.Full, Stalled: stalled, MaxStalledBytes: cfg.maxStalledBytes(),
+		Relay: func(call *replicav1.Call, done func(*replicav1.RelayResult)) { n.coordinator.Relay(call, done) },
 		Propose: func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult)) {
 			n.coordinator.Propose(epoch, op, done)
 		},
@@ -296,7 +297,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,
 		Refresh: n.refreshFrom,
-		Refuse:  n.refuseClients, Stalled: func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
+		Refuse:  n.refuseClients, Stalled: stalled, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
 		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
 		Stored: n.store.Get, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),

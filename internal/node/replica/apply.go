@@ -26,6 +26,13 @@ func (f *frame) apply() {
 			records, bytes = records+1, bytes+len(e.GetKey())+len(e.GetRecord())
 		}
 	}
+	defer f.waitingBytes.Add(-int64(bytes))
+	if err := f.admitBehind(f.waitingBytes.Add(int64(bytes)) - int64(bytes)); err != nil {
+		for _, c := range f.applies {
+			f.answer(c, nil, err)
+		}
+		return
+	}
 	f.cfg.Store.Disk.Pace(records, bytes)
 	bulk := records >= bulkRecords*len(f.applies)
 	buffer := f.borrowWrites(records)
@@ -76,6 +83,16 @@ func (f *frame) apply() {
 		}
 		f.answer(c, &replicav1.Reply{Result: result}, callErr)
 	}
+}
+
+// admitBehind refuses a write that would wait behind too many others while the store has stopped for a flush or a compaction. The other
+// replicas form quorums meanwhile, so nothing else slows a load down. Its writes would fill the memory, and the garbage collector would
+// take the CPU that the compaction needs. The coordinators keep hints instead.
+func (r *Replica) admitBehind(waitingBytes int64) error {
+	if limit := r.cfg.MaxStalledBytes; limit == 0 || waitingBytes < limit || r.cfg.Stalled() == 0 {
+		return nil
+	}
+	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "the replica is overloaded: %d MiB of writes wait for a flush or a compaction", waitingBytes>>20)
 }
 
 // borrowWrites returns a buffer of n writes. It would be the largest allocation of a small put.

@@ -42,6 +42,9 @@ type Config struct {
 	Load func() float64
 	// HintBytesPerSecond is how many bytes of hints the node accepts when it is idle. Default 16 MiB.
 	HintBytesPerSecond int
+	// MaxStalledBytes is how many bytes of writes may wait while Stalled is above 0. Both may be zero, for no limit.
+	MaxStalledBytes int64
+	Stalled         func() time.Duration
 	// Open reports whether a vnode that has been moving to this node since an epoch accepts records yet.
 	// Default: always.
 	Open func(namespace, vnode uint32, since uint64) bool
@@ -77,6 +80,8 @@ type Replica struct {
 	// calls is how many are being served.
 	calls        atomic.Int64
 	writeBuffers sync.Pool
+	// waitingBytes is the size of the writes that are not on disk yet.
+	waitingBytes atomic.Int64
 }
 
 func New(cfg Config) *Replica {
