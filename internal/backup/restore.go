@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/sys/retry"
 )
 
 // Records are restored in batches, several at a time. Those of a batch that belong to one vnode share a write.
@@ -50,7 +51,7 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 		sent = append(sent, sentBatch{firstStep, stored})
 		batch, size = nil, 0
 		jobs.Go(func() error {
-			err := c.Restore(ctx, some, client.Namespace(into))
+			err := retry.On(ctx, func() error { return c.Restore(ctx, some, client.Namespace(into)) }, client.ErrTimeout, client.ErrOutcomeUnknown)
 			if stored <- err; err != nil {
 				return err
 			}

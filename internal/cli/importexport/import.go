@@ -58,7 +58,7 @@ value, the value is a JSON object of all other columns. The column expires, or t
 If several rows have the same key, the last one is kept. Rows that cannot be stored are reported
 with their line number; the others are stored, and the exit code is 1. Rows that have already
 expired are not stored. After an interruption, run the import again. --timeout applies to each
-request (default 30s).`,
+request (default 30s); a batch of values that times out is sent up to five times.`,
 		Example: `  kvctl import packages.tsv
   kvctl import people.csv --header --key-column email --value-as json
   kvctl import users.jsonl.gz --key-field id -n users

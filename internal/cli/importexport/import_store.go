@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/sys/retry"
 )
 
 // Limits of an import. The rows that were read and are not stored yet have at most importBytes; a single larger
@@ -272,19 +273,11 @@ func (l *lane) store(ctx context.Context, batch []item) error {
 		return l.storeMembers(ctx, batch[0])
 	}
 	for len(batch) > 0 {
-		ops := make([]client.Operation, len(batch))
-		for i, it := range batch {
-			ops[i] = client.Operation{Key: it.Key, Value: it.Value}
-			switch {
-			case it.Never && l.im.usuallyExpire: // nodes of the first release refuse Never
-				ops[i].TTL = client.Never
-			case !it.ExpiresAt.IsZero():
-				ops[i].TTL = max(time.Millisecond, time.Until(it.ExpiresAt))
-			}
-		}
-		sending, cancel := context.WithTimeout(ctx, l.im.timeout)
-		results, err := l.im.client.Batch(sending, ops, l.im.options...)
-		cancel()
+		var results []client.Result
+		err := retry.On(ctx, func() (err error) {
+			results, err = l.send(ctx, batch)
+			return err
+		}, client.ErrTimeout, client.ErrOutcomeUnknown)
 		if err == nil {
 			return l.note(batch, results)
 		}
@@ -296,6 +289,29 @@ func (l *lane) store(ctx context.Context, batch []item) error {
 		batch = append(batch[:culprit], batch[culprit+1:]...)
 	}
 	return nil
+}
+
+// send makes one attempt to write a batch. It fails if the outcome of any row is unknown, as while a node waits for its compactions.
+func (l *lane) send(ctx context.Context, batch []item) ([]client.Result, error) {
+	ops := make([]client.Operation, len(batch))
+	for i, it := range batch {
+		ops[i] = client.Operation{Key: it.Key, Value: it.Value}
+		switch {
+		case it.Never && l.im.usuallyExpire: // nodes of the first release refuse Never
+			ops[i].TTL = client.Never
+		case !it.ExpiresAt.IsZero():
+			ops[i].TTL = max(time.Millisecond, time.Until(it.ExpiresAt))
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, l.im.timeout)
+	defer cancel()
+	results, err := l.im.client.Batch(ctx, ops, l.im.options...)
+	for i, r := range results {
+		if errors.Is(r.Err, client.ErrTimeout) || errors.Is(r.Err, client.ErrOutcomeUnknown) {
+			return nil, fmt.Errorf("line %d: %w", batch[i].Line, r.Err)
+		}
+	}
+	return results, err
 }
 
 // culpritOf returns the operation for which a batch was refused, if it was a single one.
