@@ -84,6 +84,8 @@ const (
 	WrongType
 	// TooLarge: a Commit or a Run exceeds its limits.
 	TooLarge
+	// NotWritable: the namespace is read-only.
+	NotWritable
 )
 
 // Change is what a client wants done to a key.
@@ -106,6 +108,7 @@ type Change struct {
 	// MaxValue is how long a value may become.
 	MaxValue int
 	// Parts are for Commit, each with another key. Program is for Run. With ReadOnly it never writes, and may run any number of times.
+	// A Lock is ReadOnly if its transaction writes no key.
 	Parts    []Change
 	Program  Program
 	ReadOnly bool
@@ -230,6 +233,9 @@ func (s *State) meets(c *Change) bool {
 
 // apply changes the key, unless the verdict is a refusal. at is the time of the change.
 func (s *State) apply(c *Change, version record.Version, at int64) (_ Verdict, number int64) {
+	if s.found.NoRoom == NotWritable && c.Verb != Check {
+		return NotWritable, 0
+	}
 	if !s.meets(c) {
 		return ConditionFailed, 0
 	}
@@ -289,7 +295,7 @@ func (s *State) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 
 // lacksRoom reports whether Found.NoRoom refuses a new value.
 func (s *State) lacksRoom(value []byte) bool {
-	return s.found.NoRoom == DiskFull || s.found.NoRoom == PartitionFull && (!s.live || len(value) > len(s.rec.Payload))
+	return s.found.NoRoom == DiskFull || s.found.NoRoom == NotWritable || s.found.NoRoom == PartitionFull && (!s.live || len(value) > len(s.rec.Payload))
 }
 
 // sum adds to a number in decimal digits.

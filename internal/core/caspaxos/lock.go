@@ -92,6 +92,9 @@ func (s *State) lockFor(c *Change, version record.Version, at int64) (_ Outcome,
 	if _, taken := s.rec.Ledger.Requests.Find(c.ID); taken || s.lock != nil && s.lock.ID == c.ID {
 		return s.refuse(c, RequestReused, version), true
 	}
+	if s.found.NoRoom == NotWritable && !c.ReadOnly { // also for a Check: its lock could be the last one, which commits the writes
+		return s.refuse(c, NotWritable, version), true
+	}
 	if s.lock != nil {
 		return Outcome{Verdict: Blocked, Lock: s.lock}, false
 	}

@@ -14,7 +14,7 @@ import (
 func TestSteps(t *testing.T) {
 	verdicts := map[caspaxos.Verdict]string{
 		caspaxos.Applied: "done", caspaxos.Locked: "locked", caspaxos.Blocked: "blocked", caspaxos.Aborted: "aborted",
-		caspaxos.ConditionFailed: "failed", caspaxos.RequestForgotten: "forgotten", caspaxos.RequestReused: "reused",
+		caspaxos.ConditionFailed: "failed", caspaxos.RequestForgotten: "forgotten", caspaxos.RequestReused: "reused", caspaxos.NotWritable: "unwritable",
 	}
 	for _, tc := range []struct{ name, steps, value string }{
 		{"the old value stays while it is locked", "T lock locked, T lock locked, U lock blocked, - put blocked", "old"},
@@ -28,6 +28,8 @@ func TestSteps(t *testing.T) {
 		{"a refusal that was dropped", "T abort aborted, - later done, T lock forgotten", "old"},
 		{"the mark outlasts requests and writes", "T lock locked, T resolve done, - later done, - put done, T abort done", "put"},
 		{"until the transaction is finished", "T lock locked, T resolve done, - finished done, - later done, T abort forgotten", "old+T"},
+		{"read-only: a lock from before is resolved", "T lock locked, T lock locked read-only, T resolve done read-only", "old+T"},
+		{"read-only: no condition completes a transaction", "T check unwritable read-only, T check unwritable", "old"},
 		{"other contents", "T lock locked, T other reused, T resolve done, T other reused, T lock done", "old+T"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -36,6 +38,9 @@ func TestSteps(t *testing.T) {
 				words := strings.Fields(step)
 				ballot.Time++
 				f := caspaxos.Found{Record: rec, Full: true, Decided: true, Forgotten: rec.Ledger.Forgotten}
+				if len(words) > 3 {
+					f.NoRoom = caspaxos.NotWritable
+				}
 				c := caspaxos.Change{
 					Transaction: record.Transaction{ID: uint64(words[0][0]), Since: at(1).Time}, Step: caspaxos.Lock, Secondaries: [][]byte{[]byte("other")},
 					Verb: caspaxos.Append, Value: []byte("+" + words[0]), MaxValue: 100,

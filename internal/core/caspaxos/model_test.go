@@ -24,6 +24,9 @@ func TestModel(t *testing.T) {
 		{"accepts below a promise", rules{noPromise: true}, false},
 		{"requests are not kept", rules{noRequests: true}, false},
 		{"refusals without a majority", rules{refuseEarly: true}, false},
+		{"read-only", rules{readOnly: true}, true},
+		{"read-only, and copied without settling", rules{readOnly: true, noSettle: true}, false},
+		{"read-only, and older epochs are accepted", rules{readOnly: true, noBarrier: true}, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			m := &model{rules: tc.rules, seen: map[state]bool{}}
@@ -41,7 +44,12 @@ func TestModel(t *testing.T) {
 	}
 }
 
-type rules struct{ noPromise, noRequests, refuseEarly bool }
+type rules struct {
+	noPromise, noRequests, refuseEarly bool
+	// With readOnly, the second write makes the namespace read-only when it begins, and settles the key. Its answer is a copy, which
+	// must have the first write if and only if that is ever acknowledged (rule 13).
+	readOnly, noSettle, noBarrier bool
+}
 
 const (
 	replicas = 3
@@ -56,6 +64,7 @@ type state struct {
 	records [ballots + 1]string // encoded, by ballot
 	taken   uint8               // ballots, as bits
 	longest string              // the longest answer
+	stale   uint8               // ballots from before the namespace was read-only, as bits
 }
 
 type phase uint8
@@ -68,11 +77,12 @@ const (
 )
 
 type write struct {
-	phase  phase
-	ballot uint8
-	told   [replicas]uint8 // 1 + what the replica has, by the prepare
-	acked  uint8           // replicas, as bits
-	sent   bool
+	phase   phase
+	ballot  uint8
+	told    [replicas]uint8 // 1 + what the replica has, by the prepare
+	acked   uint8           // replicas, as bits
+	sent    bool
+	refused bool
 	// began is the longest answer when the write did.
 	began uint8
 }
@@ -110,6 +120,9 @@ func (m *model) steps(s state) {
 					began = uint8(len(s.longest))
 				}
 				n.taken |= 1 << b
+				if m.readOnly && j == 0 && (s.writes[1].phase == idle || m.noBarrier) {
+					n.stale |= 1 << b
+				}
 				n.writes[j] = write{phase: preparing, ballot: b, sent: w.sent, began: began}
 				m.add(n)
 			}
@@ -125,7 +138,7 @@ func (m *model) steps(s state) {
 		}
 	}
 	for b := uint8(1); b <= ballots; b++ { // an accept arrives, even if its writer has given up
-		if s.records[b] == "" {
+		if s.records[b] == "" || s.stale>>b&1 == 1 && s.writes[1].phase != idle && !m.noBarrier {
 			continue
 		}
 		for i := range s.nodes {
@@ -175,13 +188,25 @@ func (m *model) decide(s state, j int) {
 		ledger.Requests = nil
 		found.Record.Ledger = &ledger
 	}
+	if m.readOnly && s.stale>>w.ballot&1 == 0 {
+		found.NoRoom = caspaxos.NotWritable
+	}
+	if m.readOnly && j == 1 {
+		if change.Verb = caspaxos.Settle; m.noSettle && found.Record.Kind == 0 {
+			m.answer(&s, j, "")
+			m.add(s)
+			return
+		}
+	}
 	found.Decided = found.Decided || m.refuseEarly
 	next, outcomes, _ := found.Propose([]record.Version{version(w.ballot)}, []caspaxos.Change{change})
-	if outcomes[0].Verdict != caspaxos.Applied {
+	if w.refused = outcomes[0].Verdict != caspaxos.Applied; w.refused && !m.readOnly {
 		m.wrong = "an append is refused"
 		return
 	}
-	if next.Kind == 0 {
+	if next.Kind == 0 && found.Record.Kind == 0 {
+		m.answer(&s, j, "")
+	} else if next.Kind == 0 {
 		m.answer(&s, j, string(record.Encode(found.Record)))
 	} else {
 		s.records[w.ballot] = string(record.Encode(next))
@@ -206,6 +231,10 @@ func (m *model) answer(s *state, j int, encoded string) {
 	value := string(decode(encoded).Payload)
 	began := s.longest[:min(int(s.writes[j].began), len(s.longest))]
 	switch {
+	case m.readOnly:
+		if s.writes[1-j].phase == over && value != s.longest || j == 0 && s.writes[j].refused != (value == "") {
+			m.wrong = "the copy, the key and the outcome of the write disagree"
+		}
 	case !strings.HasPrefix(value, began), !strings.HasPrefix(value, s.longest) && !strings.HasPrefix(s.longest, value):
 		m.wrong = "the answer is " + value + " after " + s.longest
 	case strings.Count(value, "ab"[j:j+1]) != 1:

@@ -26,7 +26,7 @@ const (
 // NeedsValue reports whether Propose needs the payload of what was found.
 func (f Found) NeedsValue(changes []Change) bool {
 	c := &changes[0]
-	if c.When != Always || c.Verb != Put && c.Verb != Delete || f.Forgotten >= c.Since || c.Step != NoStep || f.Record.Locked() {
+	if c.When != Always || c.Verb != Put && c.Verb != Delete || f.Forgotten >= c.Since || c.Step != NoStep || f.Record.Locked() || f.NoRoom != 0 {
 		return true
 	}
 	_, known := f.requests().Find(c.ID)
