@@ -33,6 +33,8 @@ var (
 	// ErrNotAllowed: the cluster does not know the user, or the user has no right to the request. Nothing
 	// was done.
 	ErrNotAllowed = errors.New("not allowed")
+	// ErrReadOnly: the namespace is read-only. The error also matches ErrNotAllowed.
+	ErrReadOnly = errors.New("namespace is read-only")
 	// ErrNotInSync: copies for reports may lack acknowledged writes, and are staler than
 	// Report.MaxStaleness allows.
 	ErrNotInSync = errors.New("not in sync")
@@ -112,6 +114,9 @@ func publicError(e *kverror.Error, address string, sent bool, too ...error) erro
 		out.is = append(out.is, ErrInvalidArgument)
 	case codes.PermissionDenied, codes.Unauthenticated:
 		out.is = append(out.is, ErrNotAllowed)
+		if e.Reason == kverror.ReasonReadOnly {
+			out.is = append(out.is, ErrReadOnly)
+		}
 	case codes.Unavailable:
 		out.is = append(out.is, ErrUnavailable)
 	case codes.DeadlineExceeded:

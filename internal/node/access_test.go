@@ -111,7 +111,7 @@ var mayCall = map[string][]string{
 	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Redis", "KVService/Scan", "FeedService/Watch", "ClusterLinkService/GetReport", "ClusterLinkService/Pull", "ClusterLinkService/Copy"},
 	"writer node":   {"KVService/Put", "KVService/Delete", "KVService/SetTTL", "KVService/Batch"},
 	"reporter node": {"ReportService/Report"},
-	"manager node":  {"ControlService/UpdateNamespace", "ControlService/DropNamespace"},
+	"manager node":  {"ControlService/UpdateNamespace", "ControlService/DropNamespace", "RepairService/SettleNamespace"},
 	"operator node": {
 		"FeedService/ListWatches", "StatusService/ListLinks", "ControlService/ChangeLinks",
 		"KVService/Restore", "ControlService/CreateNamespace", "ControlService/RenameNamespace", "ControlService/ListChanges", "ControlService/GetClusterStatus", "ControlService/StartOperation",

@@ -13,7 +13,7 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// SettingsLike returns the settings that make a new namespace like another one.
+// SettingsLike returns the settings that make a new namespace like another one. It is writable, so that it can be filled.
 func SettingsLike(ns *topologyv1.Namespace) *adminv1.NamespaceSettings {
 	s := &adminv1.NamespaceSettings{
 		N: &ns.N, ReadRepair: &ns.ReadRepair, RepairChance: &ns.RepairChance, Hints: &ns.Hints, TtlMs: &ns.TtlMs, Audit: &ns.Audit,
@@ -49,7 +49,7 @@ func NamespaceDoc(ns *topology.Namespace) display.Object {
 		"reporting", ns.Reporting.Policy.String(), "reporting_copies", ns.Reporting.Copies,
 		"reporting_timeout_ms", ns.Reporting.Timeout.Milliseconds(),
 		"audit", ns.Audit.String(), "conditional", ns.Conditional, "partition", ns.Partition.String(),
-		"feed_ms", ns.Feed.Keep.Milliseconds(), "feed_values", ns.Feed.On() && !ns.Feed.KeysOnly,
+		"feed_ms", ns.Feed.Keep.Milliseconds(), "feed_values", ns.Feed.On() && !ns.Feed.KeysOnly, "read_only,omitempty", ns.ReadOnly,
 	}
 }
 
@@ -74,7 +74,11 @@ func WriteNamespaces(w io.Writer, all []topology.Namespace) {
 		if ns.RepairChance > 0 {
 			repair += " " + ChanceText(ns.RepairChance)
 		}
-		t.Add(ns.Name, ns.N, display.QuorumText(ns.W, ns.N), display.QuorumText(ns.R, ns.N), reads,
+		writes := display.QuorumText(ns.W, ns.N)
+		if ns.ReadOnly {
+			writes = "read-only"
+		}
+		t.Add(ns.Name, ns.N, writes, display.QuorumText(ns.R, ns.N), reads,
 			repair, display.OnOff(ns.Hints), TTLText(ns.TTL), ns.Reporting.Policy)
 	}
 	t.Write(w)

@@ -65,6 +65,8 @@ func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, c
 		what = "partitions need"
 	case topology.LevelRegions:
 		what = "links and regions need"
+	case topology.LevelReadOnly:
+		what = "read-only namespaces need"
 	}
 	return c.allSupport(what, func(s processStatus) bool { return s.GetLevel() >= cmd.GetLevel() })
 }

@@ -219,7 +219,7 @@ func settings(pb *adminv1.NamespaceSettings) topology.NamespaceSettings {
 	if pb.FeedMs != nil {
 		out.Feed = new(time.Duration(min(pb.GetFeedMs(), uint64(2*topology.MaxFeed.Milliseconds()))) * time.Millisecond)
 	}
-	out.Conditional, out.Partition, out.FeedValues = pb.Conditional, pb.Partition, pb.FeedValues
+	out.Conditional, out.Partition, out.FeedValues, out.ReadOnly = pb.Conditional, pb.Partition, pb.FeedValues, pb.ReadOnly
 	return out
 }
 

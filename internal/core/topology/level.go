@@ -21,10 +21,12 @@ const (
 	LevelPartitions
 	// LevelRegions: namespaces may be linked with other clusters, and slots may have regions.
 	LevelRegions
+	// LevelReadOnly: namespaces may be read-only.
+	LevelReadOnly
 )
 
 // Supported is the level of this version.
-const Supported = LevelRegions
+const Supported = LevelReadOnly
 
 // Level returns the least level that these settings need.
 func (s Settings) Level() Level {

@@ -70,6 +70,8 @@ type Namespace struct {
 	Partition partition.Rule
 	// Layout is Topology.LayoutInUse.
 	Layout quorum.Layout
+	// ReadOnly: writes of clients and links are refused. Repair and expiry continue.
+	ReadOnly bool
 }
 
 // NChange says whether N grows or shrinks, or that W and R change.
@@ -190,6 +192,7 @@ type NamespaceSettings struct {
 	// Feed is how long changes are kept, 0 for not at all.
 	Feed       *time.Duration
 	FeedValues *bool
+	ReadOnly   *bool
 }
 
 // DefaultN is the default N, if there are enough nodes and no regions.
@@ -255,7 +258,7 @@ func (t *Topology) ChangedNamespace(name string, set NamespaceSettings, allowEve
 	}
 	if set.Conditional != nil && *set.Conditional != old.Conditional {
 		return ns, wanted, nil, Refuse(Precondition, "CONDITIONAL_IS_FIXED",
-			fmt.Sprintf("namespace %s cannot become conditional, or stop being so: create another namespace and copy the records with kvctl export and kvctl import", name), "namespace", name)
+			fmt.Sprintf("namespace %s cannot become conditional, or stop being so: move its records to another one, as kvctl namespace swap --help shows", name), "namespace", name)
 	}
 	wanted = *old
 	if err := set.applyTo(&wanted); err != nil {
@@ -263,7 +266,7 @@ func (t *Topology) ChangedNamespace(name string, set NamespaceSettings, allowEve
 	}
 	if wanted.Partition != old.Partition {
 		return ns, wanted, nil, Refuse(Precondition, "PARTITION_IS_FIXED",
-			fmt.Sprintf("the partition rule of namespace %s cannot change: restore a backup into another namespace with kvctl backup restore --partition", name), "namespace", name)
+			fmt.Sprintf("the partition rule of namespace %s cannot change: restore a backup into another namespace with kvctl backup restore --partition, as kvctl namespace swap --help shows", name), "namespace", name)
 	}
 	if err := t.checkLinkedFeed(&wanted); err != nil {
 		return ns, wanted, nil, err
@@ -421,6 +424,7 @@ func (set NamespaceSettings) applyTo(ns *Namespace) error {
 	assign(&ns.Hints, set.Hints)
 	assign(&ns.TTL, set.TTL)
 	assign(&ns.Audit, set.Audit)
+	assign(&ns.ReadOnly, set.ReadOnly)
 	if err := set.applyToFeed(&ns.Feed); err != nil {
 		return err
 	}
@@ -459,6 +463,9 @@ func (t *Topology) checkNamespace(ns *Namespace) error {
 	}
 	if ns.Conditional && (ns.W != quorum.Majority || ns.R != quorum.Majority) {
 		return Refuse(Invalid, "BAD_QUORUM", fmt.Sprintf("W is %s and R is %s: namespace %s is conditional, where both are always quorum", ns.W, ns.R, ns.Name), "field", "write_quorum")
+	}
+	if ns.ReadOnly && ns.Name == LinksNamespace {
+		return Refuse(Precondition, "NAMESPACE_IN_USE", "namespace "+ns.Name+" has the progress of links, and cannot be read-only: use kvctl link pause", "namespace", ns.Name)
 	}
 	if ns.Audit > AuditAll {
 		return Refuse(Invalid, "BAD_AUDIT", fmt.Sprintf("unknown %s: want off, writes or all", ns.Audit), "field", "audit")

@@ -41,6 +41,7 @@ func (ns *Namespace) phrases() []string {
 	return []string{
 		either(ns.Conditional, "conditional", "not conditional"),
 		"partition rule " + ns.Partition.String(),
+		either(ns.ReadOnly, "read-only", "writable"),
 		"writes wait for " + quorumText(ns.W, ns.N),
 		"reads ask " + quorumText(ns.R, ns.N),
 		"read repair " + ns.ReadRepair.String(),

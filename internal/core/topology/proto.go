@@ -180,6 +180,7 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 		Feed:           feedFromProto(pb.GetFeed()),
 		Layout:         layout,
 		Partition:      rule,
+		ReadOnly:       pb.GetReadOnly(),
 	}, nil
 }
 
@@ -218,6 +219,7 @@ func (ns Namespace) Proto() *topologyv1.Namespace {
 		Regions:         ns.Layout.String(),
 		Places:          places,
 		Partition:       rule,
+		ReadOnly:        ns.ReadOnly,
 	}
 }
 

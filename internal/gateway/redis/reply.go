@@ -166,6 +166,8 @@ func errorText(err error) string {
 		return "WRONGPASS " + message
 	case kverror.ReasonNotAllowed:
 		return "NOPERM " + message
+	case kverror.ReasonReadOnly:
+		return "READONLY " + message
 	case kverror.ReasonWrongType:
 		return datatype.ErrWrongType
 	case kverror.ReasonNotANumber:

@@ -60,6 +60,11 @@ func (c *Coordinator) Join(ctx context.Context, namespace uint32, term uint64, e
 		if err := cmp.Or(c.cfg.Refuse(), r.err()); err != nil {
 			return err
 		}
+		if ns.ReadOnly {
+			if err := c.checkNothingNew(r, ns, entries); err != nil {
+				return err
+			}
+		}
 		byVnode := map[uint32][]*replicav1.Entry{}
 		for _, e := range entries {
 			v := t.VnodeOf(ns, e.GetKey())

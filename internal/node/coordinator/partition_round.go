@@ -135,7 +135,7 @@ func (o *paxosRound) proposeRows() (err error) {
 	o.pollFlush()
 	began, f := time.Now(), o.found
 	f.Decided = f.Decided || f.Record.Kind != 0 && f.Record.Version == h.ballot
-	f.Resolved, f.NoRoom = o.c.resolved.has, o.noRoom()
+	f.Resolved, f.NoRoom = o.c.resolved.has, cmp.Or(f.NoRoom, o.noRoom())
 	f.Enough = func() bool { return rows.readBytes > maxRoundReadBytes || time.Since(began) > maxRoundWork }
 	var proposal partition.Proposal
 	for err = errStaleRows; err == errStaleRows; began = time.Now() {

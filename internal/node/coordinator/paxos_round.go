@@ -319,6 +319,9 @@ func (o *paxosRound) onPromises() error {
 		return err
 	}
 	o.found.Logged = o.prepare.namespace.Feed.On()
+	if o.prepare.namespace.ReadOnly {
+		o.found.NoRoom = caspaxos.NotWritable
+	}
 	if !o.found.Full && (o.rows != nil || o.found.NeedsValue(o.asked) || o.found.Logged && !o.found.Decided) {
 		var err error
 		if o.found.Record, err = o.prepare.fetch(o.found); err != nil {

@@ -182,6 +182,8 @@ func (c *Coordinator) refusal(d decision, name string) error {
 		return refuse(kverror.ReasonValueTooLong, "%s refused: the value would be longer than the limit (kvctl config show max_value_bytes)", name)
 	case caspaxos.WrongType:
 		return errWrongType(d.Present.Payload)
+	case caspaxos.NotWritable:
+		return errReadOnly()
 	case caspaxos.PartitionFull:
 		return replica.ErrPartitionFull()
 	case caspaxos.DiskFull:

@@ -148,6 +148,8 @@ type scan struct {
 	// visit, if it is set, gets all records instead of the page, also dead ones.
 	visit func(key []byte, rec record.Record)
 	done  bool
+	// settles is set for SettleNamespace.
+	settles bool
 }
 
 func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namespace, spec quorum.Spec) (*scan, error) {
@@ -368,7 +370,13 @@ func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error 
 		if err != nil {
 			return err
 		}
-		if s.decided && (!agreed || v.moving || s.expiresSoon(rec) || rec.Locked()) {
+		if s.settles {
+			if !agreed {
+				if err := s.settle(t, key); err != nil {
+					return err
+				}
+			}
+		} else if s.decided && (!agreed || v.moving || s.expiresSoon(rec) || rec.Locked()) {
 			p, d, err := s.c.readThroughLock(s.run, s.req.GetNamespace(), key, hlc.At(s.nowMilli), nil)
 			if err != nil {
 				return err

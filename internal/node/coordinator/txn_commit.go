@@ -280,13 +280,14 @@ func (tx *txnAttempt) init(r *run, id record.Transaction, age hlc.Timestamp) err
 	tx.id = id
 	// The remaining time is for aborting, so that the client learns the outcome.
 	deadline := r.deadline.Add(-min(time.Until(r.deadline)/5, time.Second))
+	writes := slices.ContainsFunc(tx.changes, func(c *keyChange) bool { return c.Verb != caspaxos.Check })
 	for i, change := range tx.changes {
 		change.Transaction, change.named, change.deadline, change.trace = id, true, deadline, tx.trace.about(tx.keys[i])
 		if len(tx.keys) == 1 {
 			change.deadline = r.deadline
 			return nil
 		}
-		change.Step, change.Age, change.withdrawn = caspaxos.Lock, cmp.Or(age, id.Since), &tx.aborted
+		change.Step, change.Age, change.withdrawn, change.ReadOnly = caspaxos.Lock, cmp.Or(age, id.Since), &tx.aborted, !writes
 		if i == 0 {
 			change.Secondaries = tx.keys[1:]
 		} else {

@@ -33,6 +33,9 @@ func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *k
 		if err != nil {
 			return err
 		}
+		if ns.ReadOnly {
+			return errReadOnly()
+		}
 		if t.Linked(ns.ID) {
 			return errRestoreLinked(ns)
 		}

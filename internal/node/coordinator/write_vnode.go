@@ -37,6 +37,9 @@ func (v *vnodeWrite) start() error {
 	if ns.Partition != v.rule {
 		return errSwapped(ns.Name)
 	}
+	if ns.ReadOnly {
+		return errReadOnly()
+	}
 	w, err := v.c.newWrite(writeJob{
 		topology: t, namespace: ns, vnode: v.vnode, goals: ns.WritesFrom(v.c.regionIn(t, ns), v.quorum), trace: v.trace, run: v.run,
 		entries: v.entries, source: replicav1.Source_SOURCE_FIRST_HAND, hints: ns.Hints,

@@ -82,7 +82,7 @@ func (s *Sweeper) pass(ctx context.Context) error {
 	places, err := s.cfg.Store.Held()
 	for _, p := range places {
 		// A restore may store pages before their owners.
-		if ns := t.NamespaceByID(p.Namespace); ns != nil && ns.HasHeads() && !backup.Unfinished(ns.Name) && t.Holds(s.cfg.Self, p.Vnode, ns) {
+		if ns := t.NamespaceByID(p.Namespace); ns != nil && ns.HasHeads() && !ns.ReadOnly && !backup.Unfinished(ns.Name) && t.Holds(s.cfg.Self, p.Vnode, ns) {
 			err = cmp.Or(s.sweep(ctx, ns, p), err)
 		}
 	}

@@ -50,6 +50,7 @@ var requests = map[string]proto.Message{
 	"ReportService/Report":           &kvv1.ReportRequest{Namespace: "shop", Query: &kvv1.ReportQuery{What: &kvv1.ReportQuery_Rows{Rows: &kvv1.ReportRows{}}}},
 	"ControlService/UpdateNamespace": &adminv1.UpdateNamespaceRequest{Name: "shop", IfChangedEpoch: 1},
 	"ControlService/DropNamespace":   &adminv1.DropNamespaceRequest{Name: "attic"},
+	"RepairService/SettleNamespace":  &adminv1.SettleNamespaceRequest{Namespace: "shop"},
 	"ControlService/RegisterNode":    &adminv1.RegisterNodeRequest{ClusterId: "another"},
 	"ControlService/UpdateSettings":  &adminv1.UpdateSettingsRequest{Values: map[string]string{"join": "manual"}, DryRun: true},
 	"ControlService/AcceptLoss":      &adminv1.AcceptLossRequest{DryRun: true},

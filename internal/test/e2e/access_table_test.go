@@ -69,7 +69,7 @@ var whoMay = []struct {
 	}},
 	{"manager node", []string{
 		"ControlService/UpdateNamespace", "kvctl namespace set shop --ttl 1h",
-		"ControlService/DropNamespace",
+		"ControlService/DropNamespace", "RepairService/SettleNamespace",
 	}},
 	{"operator node", []string{
 		"ControlService/CreateNamespace", "ControlService/RenameNamespace",

@@ -111,6 +111,7 @@ var needs = map[string]need{
 	adminv1.RepairService_StartRepair_FullMethodName:       {callers: withRight, right: topology.Operate, changes: true},
 	adminv1.RepairService_PauseRepair_FullMethodName:       {callers: withRight, right: topology.Operate, changes: true},
 	adminv1.RepairService_ExplainCollection_FullMethodName: {callers: withRight, right: topology.Operate},
+	adminv1.RepairService_SettleNamespace_FullMethodName:   {callers: withRight, right: topology.Manage},
 	adminv1.RepairService_ListHints_FullMethodName:         {callers: withRight, right: topology.Operate},
 
 	adminv1.RecoveryService_GetRecoveryState_FullMethodName: {callers: withRight, right: topology.Operate},

@@ -97,6 +97,8 @@ const (
 	ReasonTokenForeign = "TOKEN_FOREIGN"
 	// ReasonLinked: a link with another cluster rules the write out.
 	ReasonLinked = "LINKED"
+	// ReasonReadOnly: the namespace is read-only.
+	ReasonReadOnly = "READ_ONLY"
 	// ReasonBadRequest: a field has an invalid value. The details name the field.
 	ReasonBadRequest = "BAD_REQUEST"
 	// ReasonNotAllowed: the user has no right to what the request asks for.
@@ -166,6 +168,7 @@ var effects = map[string]effect{
 	ReasonTokenTooOld:       nothingDone,
 	ReasonTokenForeign:      nothingDone,
 	ReasonLinked:            decided,
+	ReasonReadOnly:          decided,
 	ReasonBadRequest:        maybeDone,
 	ReasonNotAllowed:        nothingDone,
 	ReasonNotKnown:          nothingDone,

@@ -1726,7 +1726,9 @@ type NamespaceSettings struct {
 	FeedMs     *uint64 `protobuf:"varint,13,opt,name=feed_ms,json=feedMs,proto3,oneof" json:"feed_ms,omitempty"`
 	FeedValues *bool   `protobuf:"varint,14,opt,name=feed_values,json=feedValues,proto3,oneof" json:"feed_values,omitempty"`
 	// Only for new namespaces: key, tag, none or prefix:SEPARATOR:COUNT.
-	Partition     *string `protobuf:"bytes,15,opt,name=partition,proto3,oneof" json:"partition,omitempty"`
+	Partition *string `protobuf:"bytes,15,opt,name=partition,proto3,oneof" json:"partition,omitempty"`
+	// Writes may still be acknowledged until RepairService.SettleNamespace has succeeded.
+	ReadOnly      *bool `protobuf:"varint,16,opt,name=read_only,json=readOnly,proto3,oneof" json:"read_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1864,6 +1866,13 @@ func (x *NamespaceSettings) GetPartition() string {
 		return *x.Partition
 	}
 	return ""
+}
+
+func (x *NamespaceSettings) GetReadOnly() bool {
+	if x != nil && x.ReadOnly != nil {
+		return *x.ReadOnly
+	}
+	return false
 }
 
 type CreateNamespaceRequest struct {
@@ -6540,6 +6549,112 @@ func (*StartRepairResponse) Descriptor() ([]byte, []int) {
 	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
+type SettleNamespaceRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// An epoch in which the namespace is read-only.
+	Epoch         uint64 `protobuf:"fixed64,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	ResumeToken   []byte `protobuf:"bytes,3,opt,name=resume_token,json=resumeToken,proto3" json:"resume_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettleNamespaceRequest) Reset() {
+	*x = SettleNamespaceRequest{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettleNamespaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettleNamespaceRequest) ProtoMessage() {}
+
+func (x *SettleNamespaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettleNamespaceRequest.ProtoReflect.Descriptor instead.
+func (*SettleNamespaceRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+}
+
+func (x *SettleNamespaceRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *SettleNamespaceRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *SettleNamespaceRequest) GetResumeToken() []byte {
+	if x != nil {
+		return x.ResumeToken
+	}
+	return nil
+}
+
+type SettleNamespaceResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty after the last page.
+	ResumeToken   []byte `protobuf:"bytes,1,opt,name=resume_token,json=resumeToken,proto3" json:"resume_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettleNamespaceResponse) Reset() {
+	*x = SettleNamespaceResponse{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettleNamespaceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettleNamespaceResponse) ProtoMessage() {}
+
+func (x *SettleNamespaceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettleNamespaceResponse.ProtoReflect.Descriptor instead.
+func (*SettleNamespaceResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+}
+
+func (x *SettleNamespaceResponse) GetResumeToken() []byte {
+	if x != nil {
+		return x.ResumeToken
+	}
+	return nil
+}
+
 type PauseRepairRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -6548,7 +6663,7 @@ type PauseRepairRequest struct {
 
 func (x *PauseRepairRequest) Reset() {
 	*x = PauseRepairRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6560,7 +6675,7 @@ func (x *PauseRepairRequest) String() string {
 func (*PauseRepairRequest) ProtoMessage() {}
 
 func (x *PauseRepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6573,7 +6688,7 @@ func (x *PauseRepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRepairRequest.ProtoReflect.Descriptor instead.
 func (*PauseRepairRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 type PauseRepairResponse struct {
@@ -6584,7 +6699,7 @@ type PauseRepairResponse struct {
 
 func (x *PauseRepairResponse) Reset() {
 	*x = PauseRepairResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6596,7 +6711,7 @@ func (x *PauseRepairResponse) String() string {
 func (*PauseRepairResponse) ProtoMessage() {}
 
 func (x *PauseRepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6609,7 +6724,7 @@ func (x *PauseRepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRepairResponse.ProtoReflect.Descriptor instead.
 func (*PauseRepairResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 type ExplainCollectionRequest struct {
@@ -6626,7 +6741,7 @@ type ExplainCollectionRequest struct {
 
 func (x *ExplainCollectionRequest) Reset() {
 	*x = ExplainCollectionRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6638,7 +6753,7 @@ func (x *ExplainCollectionRequest) String() string {
 func (*ExplainCollectionRequest) ProtoMessage() {}
 
 func (x *ExplainCollectionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6651,7 +6766,7 @@ func (x *ExplainCollectionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCollectionRequest.ProtoReflect.Descriptor instead.
 func (*ExplainCollectionRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ExplainCollectionRequest) GetNamespace() string {
@@ -6719,7 +6834,7 @@ type ExplainCollectionResponse struct {
 
 func (x *ExplainCollectionResponse) Reset() {
 	*x = ExplainCollectionResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6731,7 +6846,7 @@ func (x *ExplainCollectionResponse) String() string {
 func (*ExplainCollectionResponse) ProtoMessage() {}
 
 func (x *ExplainCollectionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6744,7 +6859,7 @@ func (x *ExplainCollectionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCollectionResponse.ProtoReflect.Descriptor instead.
 func (*ExplainCollectionResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ExplainCollectionResponse) GetVnode() uint32 {
@@ -6805,7 +6920,7 @@ type CollectionReplica struct {
 
 func (x *CollectionReplica) Reset() {
 	*x = CollectionReplica{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6817,7 +6932,7 @@ func (x *CollectionReplica) String() string {
 func (*CollectionReplica) ProtoMessage() {}
 
 func (x *CollectionReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6830,7 +6945,7 @@ func (x *CollectionReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectionReplica.ProtoReflect.Descriptor instead.
 func (*CollectionReplica) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *CollectionReplica) GetIncarnation() uint64 {
@@ -6899,7 +7014,7 @@ type ListHintsRequest struct {
 
 func (x *ListHintsRequest) Reset() {
 	*x = ListHintsRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6911,7 +7026,7 @@ func (x *ListHintsRequest) String() string {
 func (*ListHintsRequest) ProtoMessage() {}
 
 func (x *ListHintsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6924,7 +7039,7 @@ func (x *ListHintsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHintsRequest.ProtoReflect.Descriptor instead.
 func (*ListHintsRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ListHintsRequest) GetTarget() uint64 {
@@ -6953,7 +7068,7 @@ type ListHintsResponse struct {
 
 func (x *ListHintsResponse) Reset() {
 	*x = ListHintsResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6965,7 +7080,7 @@ func (x *ListHintsResponse) String() string {
 func (*ListHintsResponse) ProtoMessage() {}
 
 func (x *ListHintsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6978,7 +7093,7 @@ func (x *ListHintsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHintsResponse.ProtoReflect.Descriptor instead.
 func (*ListHintsResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ListHintsResponse) GetGroups() []*HintGroup {
@@ -7059,7 +7174,7 @@ type HintGroup struct {
 
 func (x *HintGroup) Reset() {
 	*x = HintGroup{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7071,7 +7186,7 @@ func (x *HintGroup) String() string {
 func (*HintGroup) ProtoMessage() {}
 
 func (x *HintGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7084,7 +7199,7 @@ func (x *HintGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintGroup.ProtoReflect.Descriptor instead.
 func (*HintGroup) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *HintGroup) GetTarget() uint64 {
@@ -7145,7 +7260,7 @@ type ChangeLinksRequest struct {
 
 func (x *ChangeLinksRequest) Reset() {
 	*x = ChangeLinksRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7157,7 +7272,7 @@ func (x *ChangeLinksRequest) String() string {
 func (*ChangeLinksRequest) ProtoMessage() {}
 
 func (x *ChangeLinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7170,7 +7285,7 @@ func (x *ChangeLinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeLinksRequest.ProtoReflect.Descriptor instead.
 func (*ChangeLinksRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ChangeLinksRequest) GetAdd() []*v1.Link {
@@ -7217,7 +7332,7 @@ type ChangeLinksResponse struct {
 
 func (x *ChangeLinksResponse) Reset() {
 	*x = ChangeLinksResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7229,7 +7344,7 @@ func (x *ChangeLinksResponse) String() string {
 func (*ChangeLinksResponse) ProtoMessage() {}
 
 func (x *ChangeLinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7242,7 +7357,7 @@ func (x *ChangeLinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeLinksResponse.ProtoReflect.Descriptor instead.
 func (*ChangeLinksResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ChangeLinksResponse) GetEpoch() uint64 {
@@ -7260,7 +7375,7 @@ type ListLinksRequest struct {
 
 func (x *ListLinksRequest) Reset() {
 	*x = ListLinksRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7272,7 +7387,7 @@ func (x *ListLinksRequest) String() string {
 func (*ListLinksRequest) ProtoMessage() {}
 
 func (x *ListLinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7285,7 +7400,7 @@ func (x *ListLinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLinksRequest.ProtoReflect.Descriptor instead.
 func (*ListLinksRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 type ListLinksResponse struct {
@@ -7299,7 +7414,7 @@ type ListLinksResponse struct {
 
 func (x *ListLinksResponse) Reset() {
 	*x = ListLinksResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7311,7 +7426,7 @@ func (x *ListLinksResponse) String() string {
 func (*ListLinksResponse) ProtoMessage() {}
 
 func (x *ListLinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7324,7 +7439,7 @@ func (x *ListLinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLinksResponse.ProtoReflect.Descriptor instead.
 func (*ListLinksResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ListLinksResponse) GetLinks() []*LinkStatus {
@@ -7365,7 +7480,7 @@ type LinkStatus struct {
 
 func (x *LinkStatus) Reset() {
 	*x = LinkStatus{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7377,7 +7492,7 @@ func (x *LinkStatus) String() string {
 func (*LinkStatus) ProtoMessage() {}
 
 func (x *LinkStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7390,7 +7505,7 @@ func (x *LinkStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkStatus.ProtoReflect.Descriptor instead.
 func (*LinkStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *LinkStatus) GetId() uint64 {
@@ -7563,7 +7678,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06region\x18\x10 \x01(\tR\x06region\"r\n" +
 	"\x14RegisterNodeResponse\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x128\n" +
-	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\x88\a\n" +
+	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xb8\a\n" +
 	"\x11NamespaceSettings\x12\x11\n" +
 	"\x01n\x18\x01 \x01(\rH\x00R\x01n\x88\x01\x01\x12&\n" +
 	"\fwrite_quorum\x18\x02 \x01(\tH\x01R\vwriteQuorum\x88\x01\x01\x12$\n" +
@@ -7584,7 +7699,8 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\afeed_ms\x18\r \x01(\x04H\fR\x06feedMs\x88\x01\x01\x12$\n" +
 	"\vfeed_values\x18\x0e \x01(\bH\rR\n" +
 	"feedValues\x88\x01\x01\x12!\n" +
-	"\tpartition\x18\x0f \x01(\tH\x0eR\tpartition\x88\x01\x01B\x04\n" +
+	"\tpartition\x18\x0f \x01(\tH\x0eR\tpartition\x88\x01\x01\x12 \n" +
+	"\tread_only\x18\x10 \x01(\bH\x0fR\breadOnly\x88\x01\x01B\x04\n" +
 	"\x02_nB\x0f\n" +
 	"\r_write_quorumB\x0e\n" +
 	"\f_read_quorumB\x0e\n" +
@@ -7601,7 +7717,9 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\b_feed_msB\x0e\n" +
 	"\f_feed_valuesB\f\n" +
 	"\n" +
-	"_partition\"l\n" +
+	"_partitionB\f\n" +
+	"\n" +
+	"_read_only\"l\n" +
 	"\x16CreateNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\bsettings\x18\x02 \x01(\v2\".kvasir.admin.v1.NamespaceSettingsR\bsettings\"\x88\x01\n" +
@@ -8002,7 +8120,13 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\fSTATE_FAILED\x10\x05\"*\n" +
 	"\x12StartRepairRequest\x12\x14\n" +
 	"\x05scrub\x18\x01 \x01(\bR\x05scrub\"\x15\n" +
-	"\x13StartRepairResponse\"\x14\n" +
+	"\x13StartRepairResponse\"o\n" +
+	"\x16SettleNamespaceRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\x12!\n" +
+	"\fresume_token\x18\x03 \x01(\fR\vresumeToken\"<\n" +
+	"\x17SettleNamespaceResponse\x12!\n" +
+	"\fresume_token\x18\x01 \x01(\fR\vresumeToken\"\x14\n" +
 	"\x12PauseRepairRequest\"\x15\n" +
 	"\x13PauseRepairResponse\"n\n" +
 	"\x18ExplainCollectionRequest\x12\x1c\n" +
@@ -8112,13 +8236,14 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"GetNodeUse\x12\".kvasir.admin.v1.GetNodeUseRequest\x1a#.kvasir.admin.v1.GetNodeUseResponse\x12U\n" +
 	"\n" +
 	"GetHotKeys\x12\".kvasir.admin.v1.GetHotKeysRequest\x1a#.kvasir.admin.v1.GetHotKeysResponse\x12W\n" +
-	"\tListLinks\x12!.kvasir.admin.v1.ListLinksRequest\x1a\".kvasir.admin.v1.ListLinksResponse\"\x03\x90\x02\x012\xe9\x03\n" +
+	"\tListLinks\x12!.kvasir.admin.v1.ListLinksRequest\x1a\".kvasir.admin.v1.ListLinksResponse\"\x03\x90\x02\x012\xcf\x04\n" +
 	"\rRepairService\x12d\n" +
 	"\x0fGetRepairStatus\x12'.kvasir.admin.v1.GetRepairStatusRequest\x1a(.kvasir.admin.v1.GetRepairStatusResponse\x12X\n" +
 	"\vStartRepair\x12#.kvasir.admin.v1.StartRepairRequest\x1a$.kvasir.admin.v1.StartRepairResponse\x12X\n" +
 	"\vPauseRepair\x12#.kvasir.admin.v1.PauseRepairRequest\x1a$.kvasir.admin.v1.PauseRepairResponse\x12j\n" +
 	"\x11ExplainCollection\x12).kvasir.admin.v1.ExplainCollectionRequest\x1a*.kvasir.admin.v1.ExplainCollectionResponse\x12R\n" +
-	"\tListHints\x12!.kvasir.admin.v1.ListHintsRequest\x1a\".kvasir.admin.v1.ListHintsResponse2_\n" +
+	"\tListHints\x12!.kvasir.admin.v1.ListHintsRequest\x1a\".kvasir.admin.v1.ListHintsResponse\x12d\n" +
+	"\x0fSettleNamespace\x12'.kvasir.admin.v1.SettleNamespaceRequest\x1a(.kvasir.admin.v1.SettleNamespaceResponse2_\n" +
 	"\rAccessService\x12N\n" +
 	"\x06WhoAmI\x12\x1e.kvasir.admin.v1.WhoAmIRequest\x1a\x1f.kvasir.admin.v1.WhoAmIResponse\"\x03\x90\x02\x01B:Z8github.com/kvasirdb/kvasir/proto/kvasir/admin/v1;adminv1b\x06proto3"
 
@@ -8135,7 +8260,7 @@ func file_kvasir_admin_v1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_admin_v1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvasir_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
+var file_kvasir_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 107)
 var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(NodeStatus_State)(0),                 // 0: kvasir.admin.v1.NodeStatus.State
 	(Limitation_Kind)(0),                  // 1: kvasir.admin.v1.Limitation.Kind
@@ -8230,102 +8355,104 @@ var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(*VnodeRepair)(nil),                   // 90: kvasir.admin.v1.VnodeRepair
 	(*StartRepairRequest)(nil),            // 91: kvasir.admin.v1.StartRepairRequest
 	(*StartRepairResponse)(nil),           // 92: kvasir.admin.v1.StartRepairResponse
-	(*PauseRepairRequest)(nil),            // 93: kvasir.admin.v1.PauseRepairRequest
-	(*PauseRepairResponse)(nil),           // 94: kvasir.admin.v1.PauseRepairResponse
-	(*ExplainCollectionRequest)(nil),      // 95: kvasir.admin.v1.ExplainCollectionRequest
-	(*ExplainCollectionResponse)(nil),     // 96: kvasir.admin.v1.ExplainCollectionResponse
-	(*CollectionReplica)(nil),             // 97: kvasir.admin.v1.CollectionReplica
-	(*ListHintsRequest)(nil),              // 98: kvasir.admin.v1.ListHintsRequest
-	(*ListHintsResponse)(nil),             // 99: kvasir.admin.v1.ListHintsResponse
-	(*HintGroup)(nil),                     // 100: kvasir.admin.v1.HintGroup
-	(*ChangeLinksRequest)(nil),            // 101: kvasir.admin.v1.ChangeLinksRequest
-	(*ChangeLinksResponse)(nil),           // 102: kvasir.admin.v1.ChangeLinksResponse
-	(*ListLinksRequest)(nil),              // 103: kvasir.admin.v1.ListLinksRequest
-	(*ListLinksResponse)(nil),             // 104: kvasir.admin.v1.ListLinksResponse
-	(*LinkStatus)(nil),                    // 105: kvasir.admin.v1.LinkStatus
-	nil,                                   // 106: kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
-	nil,                                   // 107: kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
-	(*v1.User)(nil),                       // 108: kvasir.topology.v1.User
-	(v1.AccessMode)(0),                    // 109: kvasir.topology.v1.AccessMode
-	(v1.Right)(0),                         // 110: kvasir.topology.v1.Right
-	(*v1.Access)(nil),                     // 111: kvasir.topology.v1.Access
-	(*v1.AccessVersion)(nil),              // 112: kvasir.topology.v1.AccessVersion
-	(*v1.Token)(nil),                      // 113: kvasir.topology.v1.Token
-	(*v1.RevokedCertificate)(nil),         // 114: kvasir.topology.v1.RevokedCertificate
-	(v1.Role)(0),                          // 115: kvasir.topology.v1.Role
-	(*Position)(nil),                      // 116: kvasir.admin.v1.Position
-	(*v1.Topology)(nil),                   // 117: kvasir.topology.v1.Topology
-	(v1.ReadRepairMode)(0),                // 118: kvasir.topology.v1.ReadRepairMode
-	(v1.ReportingPolicy)(0),               // 119: kvasir.topology.v1.ReportingPolicy
-	(v1.AuditMode)(0),                     // 120: kvasir.topology.v1.AuditMode
-	(*v1.Namespace)(nil),                  // 121: kvasir.topology.v1.Namespace
-	(*v1.Operation)(nil),                  // 122: kvasir.topology.v1.Operation
-	(*v1.SettingsVersion)(nil),            // 123: kvasir.topology.v1.SettingsVersion
-	(*v1.Settings)(nil),                   // 124: kvasir.topology.v1.Settings
-	(*v1.Provision)(nil),                  // 125: kvasir.topology.v1.Provision
-	(*v1.Loss)(nil),                       // 126: kvasir.topology.v1.Loss
-	(*v1.Change)(nil),                     // 127: kvasir.topology.v1.Change
-	(v1.Operation_State)(0),               // 128: kvasir.topology.v1.Operation.State
-	(*BackupStatus)(nil),                  // 129: kvasir.admin.v1.BackupStatus
-	(*v1.Move)(nil),                       // 130: kvasir.topology.v1.Move
-	(v1.Phase)(0),                         // 131: kvasir.topology.v1.Phase
-	(*v1.NodeHealth)(nil),                 // 132: kvasir.topology.v1.NodeHealth
-	(*v1.Condition)(nil),                  // 133: kvasir.topology.v1.Condition
-	(*v1.FoundHealth)(nil),                // 134: kvasir.topology.v1.FoundHealth
-	(*v1.Link)(nil),                       // 135: kvasir.topology.v1.Link
+	(*SettleNamespaceRequest)(nil),        // 93: kvasir.admin.v1.SettleNamespaceRequest
+	(*SettleNamespaceResponse)(nil),       // 94: kvasir.admin.v1.SettleNamespaceResponse
+	(*PauseRepairRequest)(nil),            // 95: kvasir.admin.v1.PauseRepairRequest
+	(*PauseRepairResponse)(nil),           // 96: kvasir.admin.v1.PauseRepairResponse
+	(*ExplainCollectionRequest)(nil),      // 97: kvasir.admin.v1.ExplainCollectionRequest
+	(*ExplainCollectionResponse)(nil),     // 98: kvasir.admin.v1.ExplainCollectionResponse
+	(*CollectionReplica)(nil),             // 99: kvasir.admin.v1.CollectionReplica
+	(*ListHintsRequest)(nil),              // 100: kvasir.admin.v1.ListHintsRequest
+	(*ListHintsResponse)(nil),             // 101: kvasir.admin.v1.ListHintsResponse
+	(*HintGroup)(nil),                     // 102: kvasir.admin.v1.HintGroup
+	(*ChangeLinksRequest)(nil),            // 103: kvasir.admin.v1.ChangeLinksRequest
+	(*ChangeLinksResponse)(nil),           // 104: kvasir.admin.v1.ChangeLinksResponse
+	(*ListLinksRequest)(nil),              // 105: kvasir.admin.v1.ListLinksRequest
+	(*ListLinksResponse)(nil),             // 106: kvasir.admin.v1.ListLinksResponse
+	(*LinkStatus)(nil),                    // 107: kvasir.admin.v1.LinkStatus
+	nil,                                   // 108: kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
+	nil,                                   // 109: kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
+	(*v1.User)(nil),                       // 110: kvasir.topology.v1.User
+	(v1.AccessMode)(0),                    // 111: kvasir.topology.v1.AccessMode
+	(v1.Right)(0),                         // 112: kvasir.topology.v1.Right
+	(*v1.Access)(nil),                     // 113: kvasir.topology.v1.Access
+	(*v1.AccessVersion)(nil),              // 114: kvasir.topology.v1.AccessVersion
+	(*v1.Token)(nil),                      // 115: kvasir.topology.v1.Token
+	(*v1.RevokedCertificate)(nil),         // 116: kvasir.topology.v1.RevokedCertificate
+	(v1.Role)(0),                          // 117: kvasir.topology.v1.Role
+	(*Position)(nil),                      // 118: kvasir.admin.v1.Position
+	(*v1.Topology)(nil),                   // 119: kvasir.topology.v1.Topology
+	(v1.ReadRepairMode)(0),                // 120: kvasir.topology.v1.ReadRepairMode
+	(v1.ReportingPolicy)(0),               // 121: kvasir.topology.v1.ReportingPolicy
+	(v1.AuditMode)(0),                     // 122: kvasir.topology.v1.AuditMode
+	(*v1.Namespace)(nil),                  // 123: kvasir.topology.v1.Namespace
+	(*v1.Operation)(nil),                  // 124: kvasir.topology.v1.Operation
+	(*v1.SettingsVersion)(nil),            // 125: kvasir.topology.v1.SettingsVersion
+	(*v1.Settings)(nil),                   // 126: kvasir.topology.v1.Settings
+	(*v1.Provision)(nil),                  // 127: kvasir.topology.v1.Provision
+	(*v1.Loss)(nil),                       // 128: kvasir.topology.v1.Loss
+	(*v1.Change)(nil),                     // 129: kvasir.topology.v1.Change
+	(v1.Operation_State)(0),               // 130: kvasir.topology.v1.Operation.State
+	(*BackupStatus)(nil),                  // 131: kvasir.admin.v1.BackupStatus
+	(*v1.Move)(nil),                       // 132: kvasir.topology.v1.Move
+	(v1.Phase)(0),                         // 133: kvasir.topology.v1.Phase
+	(*v1.NodeHealth)(nil),                 // 134: kvasir.topology.v1.NodeHealth
+	(*v1.Condition)(nil),                  // 135: kvasir.topology.v1.Condition
+	(*v1.FoundHealth)(nil),                // 136: kvasir.topology.v1.FoundHealth
+	(*v1.Link)(nil),                       // 137: kvasir.topology.v1.Link
 }
 var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
-	108, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
-	109, // 1: kvasir.admin.v1.WhoAmIResponse.mode:type_name -> kvasir.topology.v1.AccessMode
+	110, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
+	111, // 1: kvasir.admin.v1.WhoAmIResponse.mode:type_name -> kvasir.topology.v1.AccessMode
 	15,  // 2: kvasir.admin.v1.WhoAmIResponse.grants:type_name -> kvasir.admin.v1.NamedGrant
-	110, // 3: kvasir.admin.v1.NamedGrant.rights:type_name -> kvasir.topology.v1.Right
-	111, // 4: kvasir.admin.v1.GetAccessResponse.access:type_name -> kvasir.topology.v1.Access
-	112, // 5: kvasir.admin.v1.GetAccessResponse.versions:type_name -> kvasir.topology.v1.AccessVersion
+	112, // 3: kvasir.admin.v1.NamedGrant.rights:type_name -> kvasir.topology.v1.Right
+	113, // 4: kvasir.admin.v1.GetAccessResponse.access:type_name -> kvasir.topology.v1.Access
+	114, // 5: kvasir.admin.v1.GetAccessResponse.versions:type_name -> kvasir.topology.v1.AccessVersion
 	19,  // 6: kvasir.admin.v1.ChangeAccessRequest.edits:type_name -> kvasir.admin.v1.AccessEdit
 	20,  // 7: kvasir.admin.v1.AccessEdit.add:type_name -> kvasir.admin.v1.AddEdit
 	21,  // 8: kvasir.admin.v1.AccessEdit.remove:type_name -> kvasir.admin.v1.RemoveEdit
 	15,  // 9: kvasir.admin.v1.AccessEdit.grant:type_name -> kvasir.admin.v1.NamedGrant
 	15,  // 10: kvasir.admin.v1.AccessEdit.revoke:type_name -> kvasir.admin.v1.NamedGrant
-	113, // 11: kvasir.admin.v1.AccessEdit.add_token:type_name -> kvasir.topology.v1.Token
-	114, // 12: kvasir.admin.v1.AccessEdit.revoke_certificate:type_name -> kvasir.topology.v1.RevokedCertificate
-	115, // 13: kvasir.admin.v1.RegisterNodeRequest.role:type_name -> kvasir.topology.v1.Role
+	115, // 11: kvasir.admin.v1.AccessEdit.add_token:type_name -> kvasir.topology.v1.Token
+	116, // 12: kvasir.admin.v1.AccessEdit.revoke_certificate:type_name -> kvasir.topology.v1.RevokedCertificate
+	117, // 13: kvasir.admin.v1.RegisterNodeRequest.role:type_name -> kvasir.topology.v1.Role
 	73,  // 14: kvasir.admin.v1.RegisterNodeRequest.access:type_name -> kvasir.admin.v1.AccessStatus
-	116, // 15: kvasir.admin.v1.RegisterNodeRequest.found:type_name -> kvasir.admin.v1.Position
-	117, // 16: kvasir.admin.v1.RegisterNodeResponse.topology:type_name -> kvasir.topology.v1.Topology
-	118, // 17: kvasir.admin.v1.NamespaceSettings.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
-	119, // 18: kvasir.admin.v1.NamespaceSettings.reporting_policy:type_name -> kvasir.topology.v1.ReportingPolicy
-	120, // 19: kvasir.admin.v1.NamespaceSettings.audit:type_name -> kvasir.topology.v1.AuditMode
+	118, // 15: kvasir.admin.v1.RegisterNodeRequest.found:type_name -> kvasir.admin.v1.Position
+	119, // 16: kvasir.admin.v1.RegisterNodeResponse.topology:type_name -> kvasir.topology.v1.Topology
+	120, // 17: kvasir.admin.v1.NamespaceSettings.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
+	121, // 18: kvasir.admin.v1.NamespaceSettings.reporting_policy:type_name -> kvasir.topology.v1.ReportingPolicy
+	122, // 19: kvasir.admin.v1.NamespaceSettings.audit:type_name -> kvasir.topology.v1.AuditMode
 	25,  // 20: kvasir.admin.v1.CreateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
-	121, // 21: kvasir.admin.v1.CreateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	123, // 21: kvasir.admin.v1.CreateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
 	25,  // 22: kvasir.admin.v1.UpdateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
-	121, // 23: kvasir.admin.v1.UpdateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
-	122, // 24: kvasir.admin.v1.UpdateNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
-	106, // 25: kvasir.admin.v1.UpdateSettingsRequest.values:type_name -> kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
-	123, // 26: kvasir.admin.v1.UpdateSettingsResponse.before:type_name -> kvasir.topology.v1.SettingsVersion
-	123, // 27: kvasir.admin.v1.UpdateSettingsResponse.after:type_name -> kvasir.topology.v1.SettingsVersion
-	123, // 28: kvasir.admin.v1.ListSettingsResponse.versions:type_name -> kvasir.topology.v1.SettingsVersion
-	124, // 29: kvasir.admin.v1.GetCapacityResponse.settings:type_name -> kvasir.topology.v1.Settings
+	123, // 23: kvasir.admin.v1.UpdateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	124, // 24: kvasir.admin.v1.UpdateNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
+	108, // 25: kvasir.admin.v1.UpdateSettingsRequest.values:type_name -> kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
+	125, // 26: kvasir.admin.v1.UpdateSettingsResponse.before:type_name -> kvasir.topology.v1.SettingsVersion
+	125, // 27: kvasir.admin.v1.UpdateSettingsResponse.after:type_name -> kvasir.topology.v1.SettingsVersion
+	125, // 28: kvasir.admin.v1.ListSettingsResponse.versions:type_name -> kvasir.topology.v1.SettingsVersion
+	126, // 29: kvasir.admin.v1.GetCapacityResponse.settings:type_name -> kvasir.topology.v1.Settings
 	42,  // 30: kvasir.admin.v1.GetCapacityResponse.nodes:type_name -> kvasir.admin.v1.CapacityNode
-	125, // 31: kvasir.admin.v1.GetCapacityResponse.launching:type_name -> kvasir.topology.v1.Provision
+	127, // 31: kvasir.admin.v1.GetCapacityResponse.launching:type_name -> kvasir.topology.v1.Provision
 	43,  // 32: kvasir.admin.v1.GetCapacityResponse.signals:type_name -> kvasir.admin.v1.CapacitySignal
 	40,  // 33: kvasir.admin.v1.GetCapacityResponse.load_history:type_name -> kvasir.admin.v1.LoadHistory
 	41,  // 34: kvasir.admin.v1.LoadHistory.samples:type_name -> kvasir.admin.v1.LoadSample
-	125, // 35: kvasir.admin.v1.ListProvisionsResponse.provisions:type_name -> kvasir.topology.v1.Provision
-	126, // 36: kvasir.admin.v1.AcceptLossResponse.loss:type_name -> kvasir.topology.v1.Loss
-	127, // 37: kvasir.admin.v1.ListChangesResponse.changes:type_name -> kvasir.topology.v1.Change
-	122, // 38: kvasir.admin.v1.StartOperationRequest.operation:type_name -> kvasir.topology.v1.Operation
-	122, // 39: kvasir.admin.v1.StartOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
-	128, // 40: kvasir.admin.v1.SteerOperationRequest.state:type_name -> kvasir.topology.v1.Operation.State
-	122, // 41: kvasir.admin.v1.SteerOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
+	127, // 35: kvasir.admin.v1.ListProvisionsResponse.provisions:type_name -> kvasir.topology.v1.Provision
+	128, // 36: kvasir.admin.v1.AcceptLossResponse.loss:type_name -> kvasir.topology.v1.Loss
+	129, // 37: kvasir.admin.v1.ListChangesResponse.changes:type_name -> kvasir.topology.v1.Change
+	124, // 38: kvasir.admin.v1.StartOperationRequest.operation:type_name -> kvasir.topology.v1.Operation
+	124, // 39: kvasir.admin.v1.StartOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
+	130, // 40: kvasir.admin.v1.SteerOperationRequest.state:type_name -> kvasir.topology.v1.Operation.State
+	124, // 41: kvasir.admin.v1.SteerOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
 	58,  // 42: kvasir.admin.v1.ListOperationsResponse.operations:type_name -> kvasir.admin.v1.ObservedOperation
-	129, // 43: kvasir.admin.v1.ListOperationsResponse.backup:type_name -> kvasir.admin.v1.BackupStatus
+	131, // 43: kvasir.admin.v1.ListOperationsResponse.backup:type_name -> kvasir.admin.v1.BackupStatus
 	58,  // 44: kvasir.admin.v1.ListOperationsResponse.backups:type_name -> kvasir.admin.v1.ObservedOperation
 	58,  // 45: kvasir.admin.v1.ReportOperationRequest.operation:type_name -> kvasir.admin.v1.ObservedOperation
-	128, // 46: kvasir.admin.v1.ReportOperationResponse.state:type_name -> kvasir.topology.v1.Operation.State
-	122, // 47: kvasir.admin.v1.ObservedOperation.operation:type_name -> kvasir.topology.v1.Operation
+	130, // 46: kvasir.admin.v1.ReportOperationResponse.state:type_name -> kvasir.topology.v1.Operation.State
+	124, // 47: kvasir.admin.v1.ObservedOperation.operation:type_name -> kvasir.topology.v1.Operation
 	59,  // 48: kvasir.admin.v1.ObservedOperation.moving:type_name -> kvasir.admin.v1.MoveProgress
-	130, // 49: kvasir.admin.v1.MoveProgress.move:type_name -> kvasir.topology.v1.Move
-	131, // 50: kvasir.admin.v1.MoveProgress.phase:type_name -> kvasir.topology.v1.Phase
+	132, // 49: kvasir.admin.v1.MoveProgress.move:type_name -> kvasir.topology.v1.Move
+	133, // 50: kvasir.admin.v1.MoveProgress.phase:type_name -> kvasir.topology.v1.Phase
 	63,  // 51: kvasir.admin.v1.GetHotKeysResponse.keys:type_name -> kvasir.admin.v1.HotKey
 	63,  // 52: kvasir.admin.v1.GetHotKeysResponse.partitions:type_name -> kvasir.admin.v1.HotKey
 	62,  // 53: kvasir.admin.v1.GetHotKeysResponse.largest:type_name -> kvasir.admin.v1.PartitionSize
@@ -8344,33 +8471,33 @@ var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
 	73,  // 66: kvasir.admin.v1.NodeStatus.access:type_name -> kvasir.admin.v1.AccessStatus
 	72,  // 67: kvasir.admin.v1.NodeStatus.expiring:type_name -> kvasir.admin.v1.ExpiringLogin
 	62,  // 68: kvasir.admin.v1.NodeStatus.large_partitions:type_name -> kvasir.admin.v1.PartitionSize
-	105, // 69: kvasir.admin.v1.NodeStatus.links:type_name -> kvasir.admin.v1.LinkStatus
+	107, // 69: kvasir.admin.v1.NodeStatus.links:type_name -> kvasir.admin.v1.LinkStatus
 	1,   // 70: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
 	71,  // 71: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
 	73,  // 72: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
 	81,  // 73: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	132, // 74: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
+	134, // 74: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
 	71,  // 75: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
 	85,  // 76: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
 	81,  // 77: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	117, // 78: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
+	119, // 78: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
 	84,  // 79: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
 	86,  // 80: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
-	133, // 81: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
-	134, // 82: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
-	126, // 83: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
+	135, // 81: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
+	136, // 82: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
+	128, // 83: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
 	90,  // 84: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
 	2,   // 85: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
-	97,  // 86: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
-	100, // 87: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
-	135, // 88: kvasir.admin.v1.ChangeLinksRequest.add:type_name -> kvasir.topology.v1.Link
-	107, // 89: kvasir.admin.v1.ChangeLinksRequest.give_up:type_name -> kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
-	105, // 90: kvasir.admin.v1.ListLinksResponse.links:type_name -> kvasir.admin.v1.LinkStatus
+	99,  // 86: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
+	102, // 87: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
+	137, // 88: kvasir.admin.v1.ChangeLinksRequest.add:type_name -> kvasir.topology.v1.Link
+	109, // 89: kvasir.admin.v1.ChangeLinksRequest.give_up:type_name -> kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
+	107, // 90: kvasir.admin.v1.ListLinksResponse.links:type_name -> kvasir.admin.v1.LinkStatus
 	23,  // 91: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
 	26,  // 92: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
 	28,  // 93: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
 	30,  // 94: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
-	101, // 95: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
+	103, // 95: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
 	32,  // 96: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
 	48,  // 97: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
 	83,  // 98: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
@@ -8394,50 +8521,52 @@ var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
 	80,  // 116: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
 	64,  // 117: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
 	60,  // 118: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
-	103, // 119: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
+	105, // 119: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
 	88,  // 120: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
 	91,  // 121: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
-	93,  // 122: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
-	95,  // 123: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
-	98,  // 124: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
-	13,  // 125: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
-	24,  // 126: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
-	27,  // 127: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
-	29,  // 128: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
-	31,  // 129: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
-	102, // 130: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
-	33,  // 131: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
-	49,  // 132: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
-	87,  // 133: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
-	51,  // 134: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
-	53,  // 135: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
-	55,  // 136: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
-	57,  // 137: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
-	35,  // 138: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
-	37,  // 139: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
-	39,  // 140: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
-	45,  // 141: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
-	47,  // 142: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
-	6,   // 143: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
-	8,   // 144: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
-	10,  // 145: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
-	12,  // 146: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
-	17,  // 147: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
-	22,  // 148: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
-	4,   // 149: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
-	79,  // 150: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
-	82,  // 151: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
-	65,  // 152: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
-	61,  // 153: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
-	104, // 154: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
-	89,  // 155: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
-	92,  // 156: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
-	94,  // 157: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
-	96,  // 158: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
-	99,  // 159: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
-	14,  // 160: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
-	126, // [126:161] is the sub-list for method output_type
-	91,  // [91:126] is the sub-list for method input_type
+	95,  // 122: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
+	97,  // 123: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
+	100, // 124: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
+	93,  // 125: kvasir.admin.v1.RepairService.SettleNamespace:input_type -> kvasir.admin.v1.SettleNamespaceRequest
+	13,  // 126: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
+	24,  // 127: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
+	27,  // 128: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
+	29,  // 129: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
+	31,  // 130: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
+	104, // 131: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
+	33,  // 132: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
+	49,  // 133: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
+	87,  // 134: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
+	51,  // 135: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
+	53,  // 136: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
+	55,  // 137: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
+	57,  // 138: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
+	35,  // 139: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
+	37,  // 140: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
+	39,  // 141: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
+	45,  // 142: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
+	47,  // 143: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
+	6,   // 144: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
+	8,   // 145: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
+	10,  // 146: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
+	12,  // 147: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
+	17,  // 148: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
+	22,  // 149: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
+	4,   // 150: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
+	79,  // 151: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
+	82,  // 152: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
+	65,  // 153: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
+	61,  // 154: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
+	106, // 155: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
+	89,  // 156: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
+	92,  // 157: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
+	96,  // 158: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
+	98,  // 159: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
+	101, // 160: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
+	94,  // 161: kvasir.admin.v1.RepairService.SettleNamespace:output_type -> kvasir.admin.v1.SettleNamespaceResponse
+	14,  // 162: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
+	127, // [127:163] is the sub-list for method output_type
+	91,  // [91:127] is the sub-list for method input_type
 	91,  // [91:91] is the sub-list for extension type_name
 	91,  // [91:91] is the sub-list for extension extendee
 	0,   // [0:91] is the sub-list for field type_name
@@ -8466,18 +8595,18 @@ func file_kvasir_admin_v1_admin_proto_init() {
 		(*AccessEdit_AcceptCertificate)(nil),
 	}
 	file_kvasir_admin_v1_admin_proto_msgTypes[22].OneofWrappers = []any{}
-	file_kvasir_admin_v1_admin_proto_msgTypes[92].OneofWrappers = []any{
+	file_kvasir_admin_v1_admin_proto_msgTypes[94].OneofWrappers = []any{
 		(*ExplainCollectionRequest_Key)(nil),
 		(*ExplainCollectionRequest_Vnode)(nil),
 	}
-	file_kvasir_admin_v1_admin_proto_msgTypes[102].OneofWrappers = []any{}
+	file_kvasir_admin_v1_admin_proto_msgTypes[104].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_admin_v1_admin_proto_rawDesc), len(file_kvasir_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   105,
+			NumMessages:   107,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

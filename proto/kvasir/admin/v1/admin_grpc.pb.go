@@ -1318,6 +1318,7 @@ const (
 	RepairService_PauseRepair_FullMethodName       = "/kvasir.admin.v1.RepairService/PauseRepair"
 	RepairService_ExplainCollection_FullMethodName = "/kvasir.admin.v1.RepairService/ExplainCollection"
 	RepairService_ListHints_FullMethodName         = "/kvasir.admin.v1.RepairService/ListHints"
+	RepairService_SettleNamespace_FullMethodName   = "/kvasir.admin.v1.RepairService/SettleNamespace"
 )
 
 // RepairServiceClient is the client API for RepairService service.
@@ -1332,6 +1333,9 @@ type RepairServiceClient interface {
 	PauseRepair(ctx context.Context, in *PauseRepairRequest, opts ...grpc.CallOption) (*PauseRepairResponse, error)
 	ExplainCollection(ctx context.Context, in *ExplainCollectionRequest, opts ...grpc.CallOption) (*ExplainCollectionResponse, error)
 	ListHints(ctx context.Context, in *ListHintsRequest, opts ...grpc.CallOption) (*ListHintsResponse, error)
+	// Settles a page of the keys of a read-only namespace. After the last page, a quorum read sees
+	// every write that was or will be acknowledged. It needs all nodes that have slots.
+	SettleNamespace(ctx context.Context, in *SettleNamespaceRequest, opts ...grpc.CallOption) (*SettleNamespaceResponse, error)
 }
 
 type repairServiceClient struct {
@@ -1392,6 +1396,16 @@ func (c *repairServiceClient) ListHints(ctx context.Context, in *ListHintsReques
 	return out, nil
 }
 
+func (c *repairServiceClient) SettleNamespace(ctx context.Context, in *SettleNamespaceRequest, opts ...grpc.CallOption) (*SettleNamespaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SettleNamespaceResponse)
+	err := c.cc.Invoke(ctx, RepairService_SettleNamespace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // RepairServiceServer is the server API for RepairService service.
 // All implementations must embed UnimplementedRepairServiceServer
 // for forward compatibility.
@@ -1404,6 +1418,9 @@ type RepairServiceServer interface {
 	PauseRepair(context.Context, *PauseRepairRequest) (*PauseRepairResponse, error)
 	ExplainCollection(context.Context, *ExplainCollectionRequest) (*ExplainCollectionResponse, error)
 	ListHints(context.Context, *ListHintsRequest) (*ListHintsResponse, error)
+	// Settles a page of the keys of a read-only namespace. After the last page, a quorum read sees
+	// every write that was or will be acknowledged. It needs all nodes that have slots.
+	SettleNamespace(context.Context, *SettleNamespaceRequest) (*SettleNamespaceResponse, error)
 	mustEmbedUnimplementedRepairServiceServer()
 }
 
@@ -1428,6 +1445,9 @@ func (UnimplementedRepairServiceServer) ExplainCollection(context.Context, *Expl
 }
 func (UnimplementedRepairServiceServer) ListHints(context.Context, *ListHintsRequest) (*ListHintsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListHints not implemented")
+}
+func (UnimplementedRepairServiceServer) SettleNamespace(context.Context, *SettleNamespaceRequest) (*SettleNamespaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SettleNamespace not implemented")
 }
 func (UnimplementedRepairServiceServer) mustEmbedUnimplementedRepairServiceServer() {}
 func (UnimplementedRepairServiceServer) testEmbeddedByValue()                       {}
@@ -1540,6 +1560,24 @@ func _RepairService_ListHints_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _RepairService_SettleNamespace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SettleNamespaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RepairServiceServer).SettleNamespace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: RepairService_SettleNamespace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RepairServiceServer).SettleNamespace(ctx, req.(*SettleNamespaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // RepairService_ServiceDesc is the grpc.ServiceDesc for RepairService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1566,6 +1604,10 @@ var RepairService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListHints",
 			Handler:    _RepairService_ListHints_Handler,
+		},
+		{
+			MethodName: "SettleNamespace",
+			Handler:    _RepairService_SettleNamespace_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

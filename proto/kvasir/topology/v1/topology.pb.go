@@ -1036,7 +1036,9 @@ type Namespace struct {
 	Regions string `protobuf:"bytes,22,opt,name=regions,proto3" json:"regions,omitempty"`
 	// The places of write_quorum, read_quorum, also_write_quorum and also_read_quorum, if one of them
 	// has a place. Released clients could not read them as a part of those.
-	Places        []string `protobuf:"bytes,23,rep,name=places,proto3" json:"places,omitempty"`
+	Places []string `protobuf:"bytes,23,rep,name=places,proto3" json:"places,omitempty"`
+	// Writes are refused.
+	ReadOnly      bool `protobuf:"varint,24,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1230,6 +1232,13 @@ func (x *Namespace) GetPlaces() []string {
 		return x.Places
 	}
 	return nil
+}
+
+func (x *Namespace) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
 }
 
 // Feed says which changes of a namespace its replicas keep, for watches.
@@ -3381,7 +3390,7 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x123\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x1d.kvasir.topology.v1.CopyStateR\x05state\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x06R\x05since\"\xb1\x06\n" +
+	"\x05since\x18\x04 \x01(\x06R\x05since\"\xce\x06\n" +
 	"\tNamespace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\f\n" +
@@ -3408,7 +3417,8 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\x04feed\x18\x14 \x01(\v2\x18.kvasir.topology.v1.FeedR\x04feed\x12\x1c\n" +
 	"\tpartition\x18\x15 \x01(\tR\tpartition\x12\x18\n" +
 	"\aregions\x18\x16 \x01(\tR\aregions\x12\x16\n" +
-	"\x06places\x18\x17 \x03(\tR\x06places\"w\n" +
+	"\x06places\x18\x17 \x03(\tR\x06places\x12\x1b\n" +
+	"\tread_only\x18\x18 \x01(\bR\breadOnly\"w\n" +
 	"\x04Feed\x12\x17\n" +
 	"\akeep_ms\x18\x01 \x01(\x04R\x06keepMs\x12\x1b\n" +
 	"\tkeys_only\x18\x02 \x01(\bR\bkeysOnly\x12\x14\n" +

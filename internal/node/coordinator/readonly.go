@@ -1,0 +1,81 @@
+package coordinator
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// errReadOnly has the code PermissionDenied for the sake of released clients, which do not know the reason. With FailedPrecondition they
+// would report an unknown outcome.
+func errReadOnly() error {
+	return kverror.Errorf(codes.PermissionDenied, kverror.ReasonReadOnly,
+		"the namespace is read-only: try again later, or allow writes with kvctl namespace set NAME --read-only=false")
+}
+
+// checkNothingNew refuses records of a link that would change a read-only namespace. To refuse all would stall a link whose other side
+// has written nothing: its first copy also brings this cluster's own records back.
+func (c *Coordinator) checkNothingNew(r *run, ns *topology.Namespace, entries []*replicav1.Entry) error {
+	errs := make([]error, len(entries))
+	r.each(len(entries), func(r *run, i int) {
+		rec, damaged := record.Decode(entries[i].GetRecord())
+		res, err := c.read(r, readJob{namespace: ns.Name, key: entries[i].GetKey(), quorum: quorum.Majority, repair: topology.RepairOff})
+		if errs[i] = cmp.Or(damaged, err); errs[i] == nil && rec.Version.Compare(res.winner.Version) > 0 {
+			errs[i] = errReadOnly()
+		}
+	})
+	return cmp.Or(errs...)
+}
+
+// SettleNamespace compares a page of keys on all replicas, and settles those that differ. It returns the resume token of the next page, or
+// nil. See DESIGN.md, "A read-only namespace".
+func (c *Coordinator) SettleNamespace(ctx context.Context, ns *topology.Namespace, resumeToken []byte) ([]byte, error) {
+	s, err := c.newScan(c.ownGoroutine(ctx), &kvv1.ScanRequest{KeysOnly: true, ResumeToken: resumeToken}, ns, quorum.All)
+	if err != nil {
+		return nil, err
+	}
+	if ns.HasHeads() { // stored rows are decided, so only heads matter
+		var first []byte
+		if first, s.end = ns.Partition.HeadRange(nil, nil); len(resumeToken) == 0 {
+			s.start = first
+		}
+	}
+	s.room, s.done, s.settles, s.visit = usualPageRecords, false, true, func([]byte, record.Record) {}
+	if err := c.scans.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	defer c.scans.Release(1)
+	err = s.readPage()
+	return s.page.GetResumeToken(), err
+}
+
+// settle makes all later reads of a key return the same record.
+func (s *scan) settle(t *topology.Topology, key []byte) error {
+	if s.ns.Conditional {
+		_, err := s.c.settle(s.run, t, s.ns, bytes.Clone(key), nil)
+		return err
+	}
+	// Read repair would not wait for the stale replicas after a read of all.
+	res, err := s.c.read(s.run, readJob{namespace: s.ns.Name, key: key, quorum: quorum.All, repair: topology.RepairOff})
+	if err != nil || res.winner.Kind == 0 {
+		return err
+	}
+	w, err := s.c.newWrite(writeJob{
+		topology: res.topology, namespace: res.namespace, vnode: res.vnode, goals: res.namespace.Writes(quorum.All), run: s.run,
+		entries: []*replicav1.Entry{{Key: key, Record: res.raw}}, source: replicav1.Source_SOURCE_REPAIR, readAt: res.readAt,
+	})
+	if err != nil {
+		return err
+	}
+	w.send()
+	return w.wait()
+}
