@@ -423,7 +423,7 @@ components:
       description: The cluster does not know the client.
       content: *error
     NotAllowed:
-      description: The user lacks the right, or a web page has made the request.
+      description: The user lacks the right, the namespace is read-only (READ_ONLY), or a web page has made the request.
       content: *error
     NotFound:
       description: KEY_NOT_FOUND or NAMESPACE_NOT_FOUND.

@@ -22,6 +22,8 @@ func (c *Connection) refuseIgnored(ctx context.Context, request any) error {
 	}
 	var setting string
 	switch s := r.GetSettings(); {
+	case s.GetReadOnly():
+		return c.needLevel(ctx, topology.LevelReadOnly, "read-only namespaces")
 	case s.GetPartition() != "" && s.GetPartition() != "key":
 		return c.needLevel(ctx, topology.LevelPartitions, "partitions")
 	case s.GetFeedMs() > 0: // a leader that knows feeds knows the others, too

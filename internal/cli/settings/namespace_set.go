@@ -46,6 +46,10 @@ With --feed, the replicas keep a log of changes for so long, which kvctl watch r
 when it is turned on, and --feed off deletes it. With --feed-values=false it has only keys and
 versions, and takes less space. The setting max_feed_bytes limits the logs of each node.
 
+With --read-only, all writes are refused until --read-only=false. The command needs every node that
+has slots, and compares the keys of all replicas. Once it has succeeded, a backup or export has
+every acknowledged write. Records still expire. To move a namespace, see kvctl namespace swap.
+
 --if-changed-epoch protects against changes by others: the change is refused, with exit code 5,
 unless the namespace was last changed in that epoch (see kvctl namespace show).`,
 		Example: `  kvctl namespace set orders --w all --r one
@@ -53,6 +57,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
   kvctl namespace set orders --ttl 30d --if-changed-epoch 12
   kvctl namespace set orders --n 5 --wait
   kvctl namespace set orders --feed 24h
+  kvctl namespace set orders --read-only
   kvctl namespace set orders --reporting degrade --reporting-timeout 200ms`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r := &adminv1.UpdateNamespaceRequest{
@@ -60,7 +65,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 			}
 			if proto.Size(r.GetSettings()) == 0 {
 				return terminal.Usagef("no setting is given: want at least one of --n, --w, --r, --read-repair, --repair-chance, --hints, --ttl, " +
-					"--reporting, --reporting-copies, --reporting-timeout, --audit, --feed, --feed-values")
+					"--reporting, --reporting-copies, --reporting-timeout, --audit, --feed, --feed-values, --read-only")
 			}
 			resp, err := cluster.Leader().UpdateNamespace(cmd.Context(), r)
 			if err != nil {
@@ -69,6 +74,12 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 			if resp.GetNamespace().GetReporting().GetCopies() > 0 {
 				warnNoReporting(cmd.Context(), term, cluster)
 			}
+			if f.readOnly {
+				if err := settleReadOnly(cmd.Context(), term, cluster, args[0], resp.GetEpoch()); err != nil {
+					return terminal.Reworded(err, "namespace %s is set to read-only, but a copy of it may still miss writes: %s. "+
+						"Run the command again, or allow writes with --read-only=false", args[0], err)
+				}
+			}
 			if op := resp.GetOperation(); op != nil && wait {
 				return operation.Follow(cmd.Context(), term, cluster, op.GetId())
 			}
@@ -76,6 +87,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 		},
 	}
 	f.add(cmd)
+	cmd.Flags().BoolVar(&f.readOnly, "read-only", false, "refuse all writes; --read-only=false allows them again")
 	cmd.Flags().BoolVar(&allowEventual, "allow-eventual", false, "with --n: allow that strong reads become weaker")
 	cmd.Flags().BoolVar(&wait, "wait", false, "with --n, --w or --r: "+operation.WaitWords)
 	cmd.Flags().Uint64Var(&ifEpoch, "if-changed-epoch", 0, "refuse the change unless the namespace was last changed in this epoch; 0 for any")

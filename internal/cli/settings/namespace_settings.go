@@ -35,6 +35,8 @@ type namespaceFlags struct {
 
 	feed       time.Duration
 	feedValues bool
+
+	readOnly bool
 }
 
 func (f *namespaceFlags) add(cmd *cobra.Command) {
@@ -89,6 +91,7 @@ func (f *namespaceFlags) settings(cmd *cobra.Command) *adminv1.NamespaceSettings
 		"audit":             func() { s.Audit = new(topologyv1.AuditMode(f.audit)) },
 		"feed":              func() { s.FeedMs = new(uint64(f.feed.Milliseconds())) },
 		"feed-values":       func() { s.FeedValues = &f.feedValues },
+		"read-only":         func() { s.ReadOnly = &f.readOnly },
 	} {
 		if cmd.Flags().Changed(name) {
 			set()

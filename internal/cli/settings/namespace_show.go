@@ -77,6 +77,9 @@ func namespaceFields(ns *topology.Namespace) []string {
 	if ns.Partition.Groups() {
 		out = append(out, "partition", fmt.Sprintf("%s (%s)", ns.Partition, ns.Partition.Describe()))
 	}
+	if ns.ReadOnly {
+		out = append(out, "read-only", "yes: writes are refused")
+	}
 	if ns.Conditional {
 		out = append(out, "conditional", "yes: a write can depend on what is stored (kvctl put --if-absent, kvctl incr)")
 	}

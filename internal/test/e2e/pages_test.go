@@ -25,6 +25,7 @@ var pages = map[string]string{
 	"docs/use/http.md":               "kvctl dev --nodes 1 --detach; curl() { command curl --fail-with-body -sS \"$@\"; }",
 	"docs/use/import-export.md":      "kvctl dev --nodes 1 --detach; printf 'id,email,name\\n1,a@x,Ann\\n' > users.csv",
 	"docs/operate/monitoring.md":     "kvctl dev --nodes 1 --detach; kvctl namespace create payroll",
+	"docs/operate/moving.md":         "kvctl dev --nodes 1 --detach; kvctl namespace create orders; kvctl put o/1 x -n orders; mkdir mnt",
 	"docs/use/partitions.md":         "kvctl dev --nodes 1 --detach",
 	"docs/use/collections.md":        "kvctl dev --nodes 1 --detach",
 	"docs/use/redis.md":              "",

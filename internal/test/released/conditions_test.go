@@ -28,6 +28,7 @@ func TestConditionsOnTheRelease(t *testing.T) {
 		{"namespace create locks --conditional", "older version"},
 		{"namespace create audited --audit all", "older version"},
 		{"namespace set default --audit writes", "older version"},
+		{"namespace set default --read-only", "older version"},
 		{"namespace create watched --feed 1h", "older version"},
 	} {
 		if out, err := c.run(today, "", strings.Fields(tc.command)...); err == nil || !strings.Contains(err.Error(), tc.says) {
