@@ -149,7 +149,7 @@ func (r *restore) restoreOne(ctx context.Context, id string, at time.Time) (err 
 			sayMissingRights(ctx, r.term, r.cluster, r.point.Backup, r.namespace, name)
 		}
 	} else if err = r.checkFit(ctx); err == nil {
-		err = restoreToFile(r.term, r.records(ctx, nil), r.restoreFlags)
+		err = r.restoreToFile(ctx)
 	}
 	return cmp.Or(err, incomplete("the records were restored, but some writes may be missing", r.point.Shortfalls()))
 }
@@ -170,9 +170,14 @@ func RestoreCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra
 	return cmd
 }
 
-func restoreToFile(term *terminal.Terminal, records iter.Seq2[backup.Record, error], f *restoreFlags) error {
+func (r *restore) restoreToFile(ctx context.Context) error {
+	settings, _, err := restoredSettings(r.point.Namespace)
+	if err != nil {
+		return err
+	}
+	term, f, records, usuallyExpire := r.term, r.restoreFlags, r.records(ctx, nil), settings.GetTtlMs() > 0
 	if f.file == "-" {
-		n, err := writeRecords(term.Stdout, records)
+		n, err := writeRecords(term.Stdout, records, usuallyExpire)
 		if err != nil {
 			return fmt.Errorf("the output is not complete: %w", err)
 		}
@@ -188,7 +193,7 @@ func restoreToFile(term *terminal.Terminal, records iter.Seq2[backup.Record, err
 		return err
 	}
 	defer os.Remove(file.Name())
-	n, err := writeRecords(file, records)
+	n, err := writeRecords(file, records, usuallyExpire)
 	if err = errors.Join(err, file.Close()); err == nil {
 		err = os.Rename(file.Name(), f.file)
 	}
@@ -200,7 +205,8 @@ func restoreToFile(term *terminal.Terminal, records iter.Seq2[backup.Record, err
 }
 
 // writeRecords writes the records of a namespace as lines of JSON, without those that have expired.
-func writeRecords(out io.Writer, records iter.Seq2[backup.Record, error]) (n int, err error) {
+// usuallyExpire says that the namespace has a default time to live, which an import must not give to records without an expiry.
+func writeRecords(out io.Writer, records iter.Seq2[backup.Record, error], usuallyExpire bool) (n int, err error) {
 	w, now := bufio.NewWriterSize(out, 256<<10), time.Now()
 	for rec, failed := range records {
 		if err = failed; err != nil {
@@ -210,7 +216,9 @@ func writeRecords(out io.Writer, records iter.Seq2[backup.Record, error]) (n int
 			continue
 		}
 		c := rec.Client()
-		line, failed := rows.AppendJSON(nil, rows.Record{Key: c.Key, Value: c.Value, ExpiresAt: c.ExpiresAt})
+		line, failed := rows.AppendJSON(nil, rows.Record{
+			Key: c.Key, Value: c.Value, ExpiresAt: c.ExpiresAt, Never: usuallyExpire && c.ExpiresAt.IsZero(), Plain: partition.MayBeLabel(c.Value),
+		})
 		if failed == nil {
 			_, failed = w.Write(append(line, '\n'))
 		}
