@@ -13,6 +13,8 @@ import (
 // too: the namespace had been dropped by then, and its last backups would otherwise stay for ever.
 type tally struct {
 	complete int
+	// withUsers is how many of the complete ones could read the users.
+	withUsers int
 	// others is by how much the number of a namespace differs from complete.
 	others map[string]int
 }
@@ -27,15 +29,20 @@ func (t *tally) add(m *Manifest) {
 		return
 	}
 	t.complete++
+	if !m.lacksUsers() {
+		t.withUsers++
+	}
 	for _, name := range m.LeftOut() {
 		t.others[name]--
 	}
 }
 
+func (m *Manifest) lacksUsers() bool { return m.Cluster != nil && m.Cluster.NoAccess != "" }
+
 // replaces reports whether a backup can be deleted because all of its namespaces have enough later ones. The settings and users of
 // the cluster, which complete backups have, must not be lost either.
 func (t *tally) replaces(m *Manifest, keep int) bool {
-	if m.OfCluster() && t.complete < keep {
+	if m.OfCluster() && (t.complete < keep || t.withUsers < keep && !m.lacksUsers()) {
 		return false
 	}
 	for i := range m.Namespaces {

@@ -18,7 +18,7 @@ import (
 )
 
 // made describes a backup: its namespaces, "all" first if it is one of the cluster, -NAME for a namespace that is dropped meanwhile,
-// and !NAME for one that the schedule leaves out.
+// and !NAME for one that the schedule leaves out. With no-access, it lacks the users.
 func made(t *testing.T, r *backup.Repository, version int, what string) *backup.Manifest {
 	t.Helper()
 	r.Partial = true
@@ -29,6 +29,8 @@ func made(t *testing.T, r *backup.Repository, version int, what string) *backup.
 		switch name := word[1:]; {
 		case word == "all":
 			r.Partial = false
+		case word == "no-access":
+			state.NoAccess = "no leader"
 		case word[0] == '!':
 			state.Settings["backup.except"] = name
 		case word[0] == '-':
@@ -72,6 +74,7 @@ func TestEachNamespaceKeepsBackups(t *testing.T) {
 		{"a dropped namespace, too early", []string{"all users orders", "orders", "all users"}, 0, 2, []int{1, 2, 3}},
 		{"a namespace that is left out", []string{"all users logs", "all users !logs", "all users !logs"}, 0, 1, []int{1, 3}},
 		{"a namespace that was renamed meanwhile", []string{"all users orders", "all users -orders"}, 0, 1, []int{1, 2}},
+		{"later ones without the users", []string{"all orders", "all orders no-access", "all orders no-access"}, 0, 1, []int{1, 3}},
 		{"a damaged one", []string{"all users", "all users", "all users"}, 3, 1, []int{2, 3}},
 		{"a damaged one before whole ones", []string{"all users", "all users", "all users"}, 1, 1, []int{3}},
 	} {
