@@ -476,6 +476,24 @@ func TestADroppedNamespaceIsLeftOut(t *testing.T) {
 	}
 }
 
+func TestASwapFailsTheWholeBackup(t *testing.T) {
+	r, err := backup.OpenFor(t.Context(), open(t, t.TempDir()), nil, "c1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	read := func(_ context.Context, name string) iter.Seq2[backup.Record, error] {
+		return func(yield func(backup.Record, error) bool) {
+			if name == "shop-new" {
+				yield(backup.Record{}, backup.ErrSwapped)
+			}
+		}
+	}
+	m, err := r.Create(t.Context(), []backup.Namespace{{Name: "shop"}, {Name: "shop-new"}}, nil, read, &backup.Progress{})
+	if m != nil || !errors.Is(err, backup.ErrSwapped) {
+		t.Errorf("the backup is %+v: %v", m, err)
+	}
+}
+
 func open(t *testing.T, dir string) backup.Target {
 	t.Helper()
 	target, err := backup.OpenTarget(dir, os.Getenv)

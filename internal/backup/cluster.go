@@ -249,6 +249,9 @@ func readQuorum(ns *topology.Namespace) string {
 	return strconv.Itoa(max(ns.Need(ns.R), ns.N-ns.LeastWrites()+1))
 }
 
+// errSwapped fails the whole backup: the namespace that now has the other name may not have been read under either.
+var errSwapped = errors.New("another namespace has taken this name during the backup: run the backup again")
+
 // checkName returns an error unless the name of a namespace still belongs to it. Requests contain the name, so a scan that began
 // before a swap continues in the other namespace.
 func (c *Cluster) checkName(ctx context.Context, ns *topology.Namespace) error {
@@ -260,7 +263,7 @@ func (c *Cluster) checkName(ctx context.Context, ns *topology.Namespace) error {
 	case now == nil:
 		return client.ErrNamespaceNotFound
 	case now.ID != ns.ID:
-		return errors.New("another namespace has taken this name during the backup: run the backup again")
+		return errSwapped
 	}
 	return nil
 }

@@ -18,3 +18,6 @@ func (r *Repository) SortInMemory(bytes int) { r.sortBytes = bytes }
 
 // SortInStretches has a repository sort some bytes of records at a time.
 func (r *Repository) SortInStretches(bytes int64) { r.stretchBytes = bytes }
+
+// ErrSwapped is the error of a source after a swap.
+var ErrSwapped = errSwapped

@@ -72,7 +72,7 @@ func (ns *Namespace) whole() bool { return ns != nil && ns.Regions == nil && !ns
 const probesAtOnce = 64
 
 // readAll writes the parts of namespaces, and returns the error of each. A namespace that is not ready gets a second attempt after all
-// others, so that they do not wait for it. abort is called if the target fails, which would fail the others, too.
+// others, so that they do not wait for it. abort is called if the target fails, which would fail the others, too, and after a swap.
 func (c *creation) readAll(namespaces []Namespace, bases map[string]Namespace, read Source, abort func(error)) []error {
 	errs := make([]error, len(namespaces))
 	for attempt := range 2 {
@@ -96,7 +96,7 @@ func (c *creation) readAll(namespaces []Namespace, bases map[string]Namespace, r
 			}
 			ns, base := &namespaces[i], bases[namespaces[i].Name]
 			ended := func(err error) {
-				if errs[i] = err; errors.Is(err, errTarget) {
+				if errs[i] = err; errors.Is(err, errTarget) || errors.Is(err, errSwapped) {
 					abort(fmt.Errorf("namespace %s: %w", ns.Name, err))
 				} else if err != nil && c.ctx.Err() == nil && len(namespaces) > 1 && !errors.Is(err, ErrDropped) && !errors.Is(err, errNeedsFeed) {
 					ns.origin.sayf("namespace %s cannot be backed up, so the backup continues without it: %s", ns.Name, err)
