@@ -185,45 +185,14 @@ func (r *restore) restoreOneOfAll(ctx context.Context, ns *backup.Namespace) err
 		if err := r.restoreNamespace(ctx, name); err != nil || !founding {
 			return err
 		}
+	} else if err := r.checkRestored(ctx, name); err != nil {
+		return err
 	}
 	_, err = r.cluster.Leader().RenameNamespace(ctx, &adminv1.RenameNamespaceRequest{Name: ns.Name, To: name, Swap: true})
 	if err == nil {
 		r.term.Sayf("namespace %s now has the restored records", ns.Name)
 	}
 	return err
-}
-
-// checkRestored notes a shortfall unless a namespace has one of the first records of the point. A script that sets up the cluster may have
-// created the namespace, rather than an earlier run of the restore.
-func (r *restore) checkRestored(ctx context.Context, name string) error {
-	const sample = 100
-	c, err := r.cluster.OpenClient(ctx, r.timeout)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	missing := 0
-	for rec, err := range r.records(ctx, nil) {
-		if err != nil {
-			return err
-		}
-		if rec.Expired(time.Now()) || r.kind().Rule.Reserves(rec.Key) {
-			continue
-		}
-		for found, err := range c.Scan(ctx, client.Range{Prefix: rec.Key, Limit: 1, KeysOnly: true}, client.Namespace(name), client.Raw()) {
-			if err != nil || found.Version.Timestamp == uint64(rec.Version.Time) {
-				return err
-			}
-		}
-		if missing++; missing == sample {
-			break
-		}
-	}
-	if missing > 0 {
-		r.lacks(fmt.Sprintf("namespace %s exists, but does not have the records of the backup: "+
-			"restore it under another name with -n %[1]s --as NAME, and use kvctl namespace swap", name))
-	}
-	return nil
 }
 
 // dropReplaced drops a namespace that the new cluster had from the beginning under the name was, once it has changed places with

@@ -82,17 +82,22 @@ func TestClusterIsRestoredWithItsArchive(t *testing.T) {
 			wantKeys(t, c, "default", "a b c")
 			wantKeys(t, c, "redis", "b c")
 			wantKeys(t, c, "later", "c")
+			for _, in := range []string{" -n default", " -n redis"} {
+				run(t, c, "put b 2"+in, "del c"+in, "put d 1"+in, "restore --cluster "+dir)
+			}
 			c.Run("restore", dir, "-n", "redis", "--as", "x").Want(t, 0, "the archive reaches further", "--at latest")
 		},
 		"a moment": func(t *testing.T, c *clitest.Cluster) {
 			c.Run("restore", dir, "--cluster", "--at", lost.Format(time.RFC3339)).Want(t, 1, "cannot be restored to that moment")
 			c.Run("restore", dir, "--cluster", "--at", between.Format(time.RFC3339Nano)).Want(t, 0)
 			wantKeys(t, c, "default", "a b")
+			c.Run("restore", dir, filepath.Base(manifests[0]), "--cluster").Want(t, 1, "namespace default exists, but", `key "b" differs`)
 			wantKeys(t, c, "redis", "a b")
 		},
 		"a named backup": func(t *testing.T, c *clitest.Cluster) {
 			c.Run("restore", dir, filepath.Base(manifests[0]), "--cluster").Want(t, 0, "the archive reaches further")
 			wantKeys(t, c, "redis", "a")
+			c.Run("restore", dir, "--cluster", "--at", "latest").Want(t, 1, "namespace default exists, but", `key "b" differs`, `key "a" differs`)
 		},
 		"a gap": func(t *testing.T, c *clitest.Cluster) {
 			target := changed(t, os.Remove)
