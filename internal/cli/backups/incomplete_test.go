@@ -29,6 +29,9 @@ func TestAFailedNamespaceHoldsUpNoOther(t *testing.T) {
 		c.Run("backup", "ls", dir).Want(t, 0, "default, fragile (FAILED)")
 		c.Run("backup", "verify", dir).Want(t, 1, "lacks namespace fragile")
 		c.Run("backup", "delete", dir, "--keep", "1").Want(t, 0, "deleted 1 backup ")
+		run(t, c, "backup create -n default "+dir)
+		c.Run("restore", dir, "-n", "fragile", "--file", "-").Want(t, 1, "wrote 1 record", "could not read it")
+		c.Run("restore", dir, "-n", "fragile", "--file", "-", "--at", "latest").Want(t, 1, "wrote 1 record", "could not read it")
 		lost = time.Now()
 	})
 	inNewCluster(t, lost, func(t *testing.T, c *clitest.Cluster) {

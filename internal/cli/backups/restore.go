@@ -141,6 +141,10 @@ func (r *restore) restoreOne(ctx context.Context, id string, at time.Time) (err 
 	} else {
 		r.point, err = r.findBackup(ctx, id)
 	}
+	var missed []string
+	if err == nil && id == "" && at.IsZero() {
+		missed, err = r.missedLater(ctx)
+	}
 	if err != nil {
 		return err
 	}
@@ -151,7 +155,7 @@ func (r *restore) restoreOne(ctx context.Context, id string, at time.Time) (err 
 	} else if err = r.checkFit(ctx); err == nil {
 		err = r.restoreToFile(ctx)
 	}
-	return cmp.Or(err, incomplete("the records were restored, but some writes may be missing", r.point.Shortfalls()))
+	return cmp.Or(err, incomplete("the records were restored, but some writes may be missing", append(r.point.Shortfalls(), missed...)))
 }
 
 // incomplete returns an error with a line for each shortfall, or nil if there is none.

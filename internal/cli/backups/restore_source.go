@@ -56,9 +56,7 @@ func (r *restore) findBackup(ctx context.Context, id string) (*backup.Point, err
 		if err != nil {
 			return nil, err
 		}
-		if why := m.FailureOf(r.namespace); earlier != nil && why != "" {
-			r.term.Warn("using backup %s, because the newest one, %s, could not read namespace %s: %s", earlier.ID, m.ID, r.namespace, why)
-		} else if earlier != nil {
+		if earlier != nil {
 			r.term.Sayf("using backup %s, because the newest one, %s, has other namespaces only", earlier.ID, m.ID)
 		}
 		m = cmp.Or(earlier, m)
@@ -104,14 +102,25 @@ func (r *restore) findMoment(ctx context.Context, id string, at time.Time) (*bac
 	if !at.IsZero() && p.Gap != "" {
 		return nil, fmt.Errorf("nothing was restored: the changes after %s cannot be read, because %s", momentText(p.At), p.Gap)
 	}
-	if i := slices.IndexFunc(all, func(m *backup.Manifest) bool {
-		ns := m.Namespace(r.namespace)
-		return ns != nil && ns.Regions != nil && m.Began.After(p.At)
-	}); i >= 0 && at.IsZero() {
-		r.term.Warn("backup %s has later writes of some regions: to restore these, leave --at out", all[i].ID)
-	}
 	r.term.Sayf("restoring namespace %s as it was at %s", r.namespace, momentText(p.At))
 	return p, nil
+}
+
+// missedLater returns a sentence for each backup after the point that could not read its namespace, or only in some regions. Of each
+// kind, it names only the newest.
+func (r *restore) missedLater(ctx context.Context) ([]string, error) {
+	var failed, regional []string
+	_, err := r.from.NewestReadable(ctx, func(m *backup.Manifest) bool {
+		switch ns, why := m.Namespace(r.namespace), m.FailureOf(r.namespace); {
+		case !m.Began.After(r.point.At):
+		case why != "" && failed == nil:
+			failed = []string{fmt.Sprintf("namespace %s lacks the writes after %s, because backup %s could not read it: %s", r.namespace, momentText(r.point.At), m.ID, why)}
+		case ns != nil && ns.Regions != nil && regional == nil:
+			regional = []string{fmt.Sprintf("backup %s has later writes of some regions: to restore these, leave --at out", m.ID)}
+		}
+		return m.ID <= r.point.Backup.ID
+	})
+	return append(failed, regional...), err
 }
 
 // findAll finds what --cluster restores. If the command names a backup and no moment, that is exactly this backup.

@@ -23,6 +23,6 @@ func TestBackupOfTheReachableRegions(t *testing.T) {
 		c.do("backup ls "+target, "local (FAILED)", "local (only eu and us)")
 		c.refuses("restore -n local --file - "+target, `"eu"`, `"us"`, "wrote 2 records", marked)
 		c.do("backup delete --keep 1 "+target, "deleted 1 backup ")
-		c.do("restore -n local --at latest --file - "+target, `"before"`, "later writes of some regions")
+		c.refuses("restore -n local --at latest --file - "+target, `"before"`, "later writes of some regions")
 	})
 }
