@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
@@ -19,8 +20,9 @@ const refusedOffset = -1
 func (l *lane) storeMembers(ctx context.Context, it item) error {
 	a := dump.Addition{Key: it.Key, Type: it.Type, Replace: !it.Continued, ExpiresAt: it.ExpiresAt, Never: it.Never, MaxWordBytes: l.im.maxValue}
 	_, begun := l.offsets[it.hash]
-	offset, err := l.offsetOf(ctx, it)
-	if malformed := json.Unmarshal(it.Value, &a.Members); err == nil && malformed != nil {
+	malformed := json.Unmarshal(it.Value, &a.Members)
+	offset, err := l.offsetOf(ctx, it, a.Members)
+	if err == nil && malformed != nil {
 		err = dump.Refusal("members: " + malformed.Error())
 	}
 	if err == nil {
@@ -44,7 +46,7 @@ func (l *lane) storeMembers(ctx context.Context, it item) error {
 
 // offsetOf returns how many members stand before those of a row, or a dump.Refusal if the row does not fit there. A file may have been split,
 // so a row can also continue what an earlier import has stored.
-func (l *lane) offsetOf(ctx context.Context, it item) (int, error) {
+func (l *lane) offsetOf(ctx context.Context, it item, members []dump.Member) (int, error) {
 	const remedy = ": import all rows of the key in their order, beginning with the first"
 	have, begun := l.offsets[it.hash]
 	switch {
@@ -57,7 +59,7 @@ func (l *lane) offsetOf(ctx context.Context, it item) (int, error) {
 	case !begun:
 		key, err := dump.Open(ctx, l.im.client, l.im.namespace, it.Key)
 		if err == nil {
-			have, err = key.Len()
+			have, err = storedBefore(key, members)
 		}
 		if err != nil {
 			return 0, err
@@ -67,6 +69,21 @@ func (l *lane) offsetOf(ctx context.Context, it item) (int, error) {
 		return 0, dump.Refusal(fmt.Sprintf("the row continues after member %d, but the key has %d"+remedy, it.Offset, have))
 	}
 	return have, nil
+}
+
+// storedBefore returns how many members a key has before the next ones. The groups of a stream follow its entries and its history, but
+// only the entries count for its length.
+func storedBefore(key dump.Key, next []dump.Member) (n int, _ error) {
+	if key.Type != "stream" || len(next) == 0 || len(next[0]) == 0 || !slices.Contains([]string{"group", "consumer", "pending"}, next[0][0]) {
+		return key.Len()
+	}
+	for members, err := range key.Pieces(false) {
+		if err != nil {
+			return 0, err
+		}
+		n += len(members)
+	}
+	return n, nil
 }
 
 // unfinished describes the collections whose last rows were not in the input.

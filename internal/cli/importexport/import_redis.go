@@ -29,8 +29,10 @@ type redisSource struct {
 	conn          redis.Conn
 	next          func() (rows.Row, error, bool)
 	line          int
-	// lacksFieldExpiry is set once the present server has not known HPEXPIRETIME. expiring is set if the present key has fields that expire.
+	// lacksFieldExpiry is set once the present server has refused HPEXPIRETIME. expiring is set if the present key has fields that expire.
 	lacksFieldExpiry, expiring bool
+	// expiryDenied is set once a server has not permitted HPEXPIRETIME.
+	expiryDenied bool
 }
 
 func openRedis(ctx context.Context, address, password string, f redisFlags, timeout time.Duration) (*rowsInput, error) {
@@ -67,6 +69,10 @@ func openRedis(ctx context.Context, address, password string, f redisFlags, time
 				yield(rows.Row{}, err)
 				return
 			}
+		}
+		if s.expiryDenied {
+			in.omissions = append(in.omissions, "Redis does not permit HPEXPIRETIME, so fields of hashes may have lost an expiry: "+
+				"give the user +hpexpiretime, or pass --partial if no fields expire")
 		}
 	})
 	return in, nil
@@ -189,6 +195,8 @@ func (s *redisSource) noteFieldExpiry(key string, pairs []any) error {
 	times, err := redis.Int64s(s.conn.Do("hpexpiretime", args...))
 	if refusal, is := err.(redis.Error); is && strings.HasPrefix(string(refusal), "ERR") {
 		s.lacksFieldExpiry, err = true, nil
+	} else if is && strings.HasPrefix(string(refusal), "NOPERM") {
+		s.lacksFieldExpiry, s.expiryDenied, err = true, true, nil
 	}
 	s.expiring = slices.ContainsFunc(times, func(at int64) bool { return at >= 0 })
 	return err

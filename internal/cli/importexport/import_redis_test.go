@@ -136,6 +136,8 @@ func TestImportFromOtherVersionsOfRedis(t *testing.T) {
 		switch name := string(cmd.Args[0]); {
 		case name == "xrange" && cmd.Args[2][0] == '(':
 			c.WriteError("ERR Invalid stream ID specified as stream command argument")
+		case name == "hpexpiretime" && string(cmd.Args[1]) == "denied":
+			c.WriteError("NOPERM User ann has no permissions to run the 'hpexpiretime' command")
 		case name == "hpexpiretime":
 			c.WriteArray(1)
 			c.WriteInt64(map[string]int64{"brief": 4e12, "h": -1}[string(cmd.Args[1])])
@@ -158,6 +160,23 @@ func TestImportFromOtherVersionsOfRedis(t *testing.T) {
 	run(address, "--redis-ca", cert, "--redis-cert", cert, "--redis-key", key).Want(t, 1, `key "brief": fields of the hash expire`, "3 keys stored", "1 refused")
 	if got := f.Values("r")["s"]; got != "(stream of 10050)" {
 		t.Errorf("the stream is %s", got)
+	}
+	r.do("flushall")
+	r.do("hset denied f 1")
+	run(address, "--redis-ca", cert, "--redis-cert", cert, "--redis-key", key).Want(t, 1, "does not permit HPEXPIRETIME", "1 key stored")
+}
+
+func TestImportOfASplitStream(t *testing.T) {
+	_, run := redisTarget(t)
+	members := []string{`"1-0","n","1"`, `"history","1-0","1","0-0"`, `"group","g","1-0","1"`, `"consumer","g","c"`, `"pending","g","c","1-0","5","1"`}
+	part := func(i int) string {
+		return clitest.File(t, fmt.Sprintf(`{"key":"s","type":"stream","members":[[%s]],"continued":%t,"offset":%d,"more":%t}`+"\n", members[i], i > 0, i, i < 4))
+	}
+	for i := range members {
+		if i == 3 {
+			run(part(4), "--format", "jsonl").Want(t, 1, "continues after member 4")
+		}
+		run(part(i), "--format", "jsonl", "--partial").Want(t, 0)
 	}
 }
 
