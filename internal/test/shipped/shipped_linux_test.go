@@ -37,7 +37,9 @@ func TestUnits(t *testing.T) {
 	bin, units := root+"/usr/bin", root+"/usr/lib/systemd/system/"
 	unit := read(t, units+"kvnode.service")
 	orchestrator, node := underUnit(t, bin, read(t, units+"kvorch.service")), underUnit(t, bin, unit)
-	c := loseAndRestore(t, bin, [4]launcher{orchestrator, node, node, node})
+	index, launchers := packageIndex(t), [4]launcher{orchestrator, node, node, node}
+	c := startCluster(t, bin, fillAndLose(t, bin, index, launchers), launchers)
+	c.restore(index)
 
 	// People keep units that they have copied, and tighten them.
 	for i, unit := range []string{
@@ -52,7 +54,7 @@ func TestUnits(t *testing.T) {
 		c.start(p)
 	}
 	c.awaitHealth()
-	c.serve(packageIndex(t), "refused", func() {})
+	c.serve(index, "refused", func() {})
 	for _, p := range c.processes[1:] {
 		if n := strings.Count(read(t, p.dir+".log"), noDirectReads); n != 1 {
 			t.Errorf("%s says %d times that %s", p.dir, n, noDirectReads)
@@ -66,12 +68,12 @@ func TestImage(t *testing.T) {
 		t.Skip("it needs a Docker engine")
 	}
 	l := inImage(image)
-	loseAndRestore(t, bin, [4]launcher{l, l, l, l})
+	fillAndLose(t, bin, packageIndex(t), [4]launcher{l, l, l, l})
 }
 
-// loseAndRestore imports a large file, serves it while a node is killed, loses the cluster, and returns the one that it has restored.
-func loseAndRestore(t *testing.T, bin string, launchers [4]launcher) *cluster {
-	index, backups := packageIndex(t), openDir(t)
+// fillAndLose imports a large file, serves it while a node is killed, and kills all processes once the last write is archived.
+func fillAndLose(t *testing.T, bin string, index corpus, launchers [4]launcher) (backups string) {
+	backups = openDir(t)
 	must(t, os.Chown(backups, user, user))
 	c := startCluster(t, bin, backups, launchers)
 	c.kvctl("import", index.write(t))
@@ -90,9 +92,13 @@ func loseAndRestore(t *testing.T, bin string, launchers [4]launcher) *cluster {
 		p.kill()
 		checkPrivate(t, p.dir)
 	}
+	return backups
+}
 
-	c = startCluster(t, bin, backups, launchers)
-	c.kvctl("restore", backups, "--cluster")
+// restore restores what fillAndLose has written, and compares every record.
+func (c *cluster) restore(index corpus) {
+	t := c.t
+	c.kvctl("restore", c.processes[0].backups, "--cluster")
 	counts := map[string]int{}
 	for r, err := range c.client().Scan(c.ctx, client.Range{}) {
 		must(t, err)
@@ -105,7 +111,6 @@ func loseAndRestore(t *testing.T, bin string, launchers [4]launcher) *cluster {
 	if t.Logf("the new cluster has %v", counts); counts[imported] != index.records || counts["archived"] != requests {
 		t.Errorf("want %d imported records, and %d from the archive", index.records, requests)
 	}
-	return c
 }
 
 const (
