@@ -65,7 +65,7 @@ func TestIncompleteListIsRepeated(t *testing.T) {
 		c.must(c.send(3, firstHand, "far", value("1", 0)))
 		c.must(c.send(1, firstHand, "near", value("1", 0)))
 		time.Sleep(settle)
-		s := c.watch(&kvv1.WatchRequest{FromStart: true})
+		s := c.watch(&kvv1.WatchRequest{Labels: true, FromStart: true})
 		s.want(time.Second, "[ near=1 ]")
 		s.standsBefore(c.began)
 		s.want(settle, "near=1(late)") // the list has repaired it
@@ -100,8 +100,8 @@ func TestPreviewOfALongCut(t *testing.T) {
 func TestWatchesThatWaitSaySo(t *testing.T) {
 	run(t, writeOne, func(c *cluster) {
 		c.cut(3)
-		c.watch(&kvv1.WatchRequest{FromStart: true, InOrder: true}).fails(kverror.ReasonNotEnoughReplicas)
-		c.watch(&kvv1.WatchRequest{FromStart: true, NoList: true}).fails(kverror.ReasonNotEnoughReplicas)
+		c.watch(&kvv1.WatchRequest{Labels: true, FromStart: true, InOrder: true}).fails(kverror.ReasonNotEnoughReplicas)
+		c.watch(&kvv1.WatchRequest{Labels: true, FromStart: true, NoList: true}).fails(kverror.ReasonNotEnoughReplicas)
 		s, began := c.watch(&kvv1.WatchRequest{InOrder: true}), time.Now()
 		c.put("k", "1")
 		s.want(time.Second, "")
@@ -112,5 +112,19 @@ func TestWatchesThatWaitSaySo(t *testing.T) {
 		s.stop()
 		c.cut(2, 3) // the client had better try another node
 		c.watch(&kvv1.WatchRequest{}).fails(kverror.ReasonNotEnoughReplicas)
+	})
+}
+
+func TestAnIncompleteListReplacesNoCompleteCopy(t *testing.T) {
+	run(t, writeOne, func(c *cluster) {
+		s := c.watch(c.all())
+		c.put("a", "1")
+		s.want(settle, "a=1")
+		token := s.stop()
+		c.put("b", "1")
+		time.Sleep(2 * time.Minute)
+		c.cut(3)
+		c.watch(&kvv1.WatchRequest{Labels: true, Token: token}).fails(kverror.ReasonNotEnoughReplicas)
+		c.watch(&kvv1.WatchRequest{FromStart: true}).fails(kverror.ReasonNotEnoughReplicas) // an older client
 	})
 }

@@ -19,6 +19,9 @@ import (
 func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 	w.detach()
 	w.preview = nil
+	// A consumer deletes what a snapshot lacks, so an incomplete one must not replace a complete copy. And clients that are too old to ask
+	// for labels would not notice that it is incomplete.
+	mayBeIncomplete := (why == "asked" || why == "incomplete") && w.req.GetLabels() && !w.inOrder && !w.req.GetNoList()
 	t, ns, err := w.lookUp()
 	if err != nil {
 		return err
@@ -29,7 +32,7 @@ func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 	defer w.updateStatus(func(s *kvv1.WatchStatus) { s.Listing = false })
 	// The logs close first. Otherwise a write could come after its key was read, with a time before the position.
 	if !mutant.On("feed-order") {
-		err = w.closeLogs(ctx, ns)
+		err = w.closeLogs(ctx, ns, mayBeIncomplete)
 	}
 	if err == nil {
 		err = w.transmit(&kvv1.WatchResponse{Listing: true})
@@ -38,7 +41,7 @@ func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 		err = w.sendRecords(ctx, t, ns)
 	}
 	if err == nil && mutant.On("feed-order") {
-		err = w.closeLogs(ctx, ns)
+		err = w.closeLogs(ctx, ns, mayBeIncomplete)
 	}
 	if err != nil {
 		return err
@@ -48,7 +51,7 @@ func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 }
 
 // closeLogs makes enough logs close a recent timestamp, which becomes the position.
-func (w *watch) closeLogs(ctx context.Context, ns *topology.Namespace) error {
+func (w *watch) closeLogs(ctx context.Context, ns *topology.Namespace, mayBeIncomplete bool) error {
 	r := w.freshReader(w.origin, ns, w.keys)
 	r.keysOnly, r.preview, r.read = true, w.preview != nil, r.watermark
 	for start := r.position; ; {
@@ -60,10 +63,10 @@ func (w *watch) closeLogs(ctx context.Context, ns *topology.Namespace) error {
 			return nil
 		}
 		state := r.state()
-		if state.needsPreview && !w.inOrder && !w.req.GetNoList() {
+		if state.needsPreview && mayBeIncomplete {
 			// The snapshot may lack writes of any age. So its watermark is 0, and its token is of no log, which leads to another snapshot.
 			w.beginPreview(resumeToken{owner: w.owner}, state.stalled)
-			return w.closeLogs(ctx, ns)
+			return w.closeLogs(ctx, ns, mayBeIncomplete)
 		}
 		if err := cmp.Or(errCannotBegin(state.stalled), w.keepAlive("")); err != nil {
 			return err
