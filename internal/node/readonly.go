@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -24,6 +25,10 @@ func (s repairService) SettleNamespace(ctx context.Context, r *adminv1.SettleNam
 	ns := n.fence.Topology().Namespace(r.GetNamespace())
 	if ns == nil || !ns.ReadOnly {
 		return nil, kverror.Errorf(codes.Aborted, "NAMESPACE_CHANGED", "namespace %s was made writable, swapped or dropped meanwhile", r.GetNamespace())
+	}
+	// A newcomer takes writes before it is read, so the comparison would miss one that it alone has.
+	if ns.AlsoN != 0 || slices.ContainsFunc(n.fence.Topology().Ring, func(v topology.Vnode) bool { return v.Moving() >= 0 }) {
+		return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "replicas are moving (wait for the operation that kvctl operation ls shows)")
 	}
 	next, err := n.coordinator.SettleNamespace(ctx, ns, r.GetResumeToken())
 	if err != nil {

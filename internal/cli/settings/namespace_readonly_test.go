@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
@@ -170,4 +171,15 @@ func TestAMoveUnderLoadLosesNothing(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestReadOnlyWaitsForMoves(t *testing.T) {
+	slowMoves := func(c *node.Config) { c.MoveBytesPerSecond = 64 << 10 }
+	clitest.Simulate(t, sim.Config{Nodes: 4, Node: slowMoves}, func(t *testing.T, c *clitest.Cluster) {
+		for i := range 24 {
+			c.Run("put", fmt.Sprint(i), strings.Repeat("v", 1<<20)).Want(t, 0)
+		}
+		c.Run("ring", "apply", "--remove", "node4", "--yes").Want(t, 0)
+		c.Run("namespace", "set", "default", "--read-only").Want(t, 4, "replicas are moving")
+	})
 }

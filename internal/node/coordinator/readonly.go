@@ -29,7 +29,8 @@ func (c *Coordinator) checkNothingNew(r *run, ns *topology.Namespace, entries []
 	r.each(len(entries), func(r *run, i int) {
 		rec, damaged := record.Decode(entries[i].GetRecord())
 		res, err := c.read(r, readJob{namespace: ns.Name, key: entries[i].GetKey(), quorum: quorum.Majority, repair: topology.RepairOff})
-		if errs[i] = cmp.Or(damaged, err); errs[i] == nil && rec.Version.Compare(res.winner.Version) > 0 {
+		staysAbsent := err == nil && res.winner.Kind == 0 && !rec.IsLive(c.cfg.Clock.Now())
+		if errs[i] = cmp.Or(damaged, err); errs[i] == nil && !staysAbsent && rec.Version.Compare(res.winner.Version) > 0 {
 			errs[i] = errReadOnly()
 		}
 	})

@@ -16,6 +16,7 @@ func TestAReadOnlyNamespaceSendsButDoesNotReceive(t *testing.T) {
 		eu.do("namespace set default --read-only=false")
 		eu.eventually("link ls", "running")
 		eu.do("namespace set default --read-only")
+		us.do("del absent") // it changes nothing
 		eu.do("link rm us")
 		has("a=1 b=1", eu, us)
 	})
