@@ -101,7 +101,7 @@ var errRolledBack = errors.New("this cluster has gone back to an earlier state, 
 
 // errConfused says that the progress of a link may be about this cluster's own feed. Tombstones may be gone that the peer never got, so a
 // copy would not be enough (rule 11).
-var errConfused = errors.New("records may be missing, because both clusters advertise the same addresses, and an earlier version did not check which one answers")
+var errConfused = errors.New("records may be missing, because both clusters advertise the same addresses, and an earlier version did not check which one answers; upgrade all nodes before a reset")
 
 // sharedAddress returns an address by which a version that does not check who answers can take its own cluster for the peer, or "". With
 // TLS it cannot, since the link's token is valid only in the peer.
