@@ -56,8 +56,10 @@ says 'has a collection' kvctl backup restore /mnt/backups -n 2 --as plain --part
 
 rotate() { timeout 200 redis-benchmark -p 7404 --dbnum $1 -c 2 -P 8 -l rpoplpush list list >/dev/null 2>&1 & }
 rotate 2
-says 'namespace set 2 --feed' kvctl backup create /mnt/backups -n 2 --rate 200KiB
+kvctl backup create /mnt/backups -n 2 --rate 200KiB # it turns the feed on
 kill $!
+kvctl backup restore /mnt/backups -n 2 --as 6
+[ "$(kvctl get -n 6 list | sort -n)" = "$(seq 10050)" ]
 rotate 1
 kvctl backup create /mnt/backups -n 1
 kill $!
