@@ -63,6 +63,9 @@ func (c *keyChange) fail(err error) {
 		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
 			e.Message += " (last failure: " + kverror.AsError(err).Message + ")"
 		}
+		if reasonOf(err) == kverror.ReasonOverloaded {
+			e.RetryAfter = kverror.AsError(err).RetryAfter
+		}
 		err = e
 	}
 	c.answer(decision{}, err)

@@ -40,6 +40,9 @@ func (c *Coordinator) forward(ns *topology.Namespace, register []byte, change *k
 			}
 			switch d, err := c.proposeAt(r, node, ns, register, change); {
 			case reasonOf(err) == kverror.ReasonRequestForgotten && !change.named: // the clock has caught up now
+			case reasonOf(err) == kverror.ReasonOutcomeUnknown && kverror.AsError(err).RetryAfter > 0:
+				change.answer(d, err) // the proposer is overloaded, and a second one would only refuse its rounds
+				return
 			case transient(err) && time.Until(r.deadline) > answerTime:
 				failed = append(failed, node)
 			case transient(err):

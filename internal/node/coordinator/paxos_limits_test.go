@@ -197,6 +197,31 @@ func TestTheQueueOfAPartitionIsBounded(t *testing.T) {
 	})
 }
 
+// The rounds of a second proposer would refuse those of the first, just when that has most to do.
+func TestRepeatedRequestsDoNotBypassAFullQueue(t *testing.T) {
+	withLargeRows(t, func(t *testing.T, c *cluster) {
+		c.set(slowly, 2, 3)
+		var all sync.WaitGroup
+		value := make([]byte, 1<<20)
+		for range 48 {
+			all.Go(func() {
+				present := &kvv1.Condition{When: &kvv1.Condition_Present{Present: true}}
+				_, _ = c.nodes[1].coord.Put(t.Context(), &kvv1.PutRequest{Key: []byte("p/x"), Value: value, Condition: present})
+			})
+		}
+		time.Sleep(50 * time.Millisecond)
+		again := &kvv1.PutRequest{Key: []byte("p/y"), Attempt: &kvv1.Attempt{RequestId: []byte("once"), Since: uint64(ago(time.Millisecond)), Again: true}}
+		_, err := c.nodes[1].coord.Put(t.Context(), again)
+		all.Wait()
+		if e := wantError(t, err, codes.Unavailable, kverror.ReasonOutcomeUnknown); e.RetryAfter == 0 || !strings.Contains(e.Message, "overloaded") {
+			t.Errorf("%v, to be repeated after %s", e, e.RetryAfter)
+		}
+		if _, err := c.nodes[1].coord.Put(t.Context(), again); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func TestTheRefusalsOfABatchFitIntoAMessage(t *testing.T) {
 	slow.Test(t)
 	withLargeRows(t, func(t *testing.T, c *cluster) {
