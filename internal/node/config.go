@@ -121,6 +121,8 @@ type Seams struct {
 	Backups func(name string) (backup.Target, error)
 	// CPU returns the share of its CPU that the process uses, since simulated processes share a real one.
 	CPU func() float64
+	// Level is the one that the node's status reports, so that it passes for an earlier version.
+	Level topology.Level
 }
 
 // Defaults returns a configuration with every default filled in.

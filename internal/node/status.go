@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -110,7 +111,7 @@ func (n *Node) status() *adminv1.NodeStatus {
 		Queues: n.queues(), Corruptions: n.store.BitRot.Corruptions(),
 		SettingsHash: n.topologies.SettingsHash(), ProcessSettingsHash: n.processHash,
 		OldestSyncMs: uint64(n.store.Disk.OldestSync().Milliseconds()),
-		Access:       n.accessStatus(), SupportsConditional: true, Level: uint32(topology.Supported), Links: n.links.Supervised(),
+		Access:       n.accessStatus(), SupportsConditional: true, Level: uint32(cmp.Or(n.cfg.Seams.Level, topology.Supported)), Links: n.links.Supervised(),
 	}
 	for namespace, bytes := range n.partitions.Large() {
 		s.LargePartitions = append(s.LargePartitions, &adminv1.PartitionSize{NamespaceId: namespace, Bytes: bytes})
@@ -238,6 +239,16 @@ func (n *Node) clusterStatus(ctx context.Context) *adminv1.GetClusterStatusRespo
 	}
 	wg.Wait()
 	return resp
+}
+
+// nodesBelow returns the names of the running nodes whose software lacks a level.
+func (n *Node) nodesBelow(ctx context.Context, level topology.Level) (names []string) {
+	for _, o := range n.clusterStatus(ctx).GetNodes() {
+		if s := o.GetStatus(); s != nil && topology.Level(s.GetLevel()) < level {
+			names = append(names, s.GetName())
+		}
+	}
+	return names
 }
 
 // observeOrchestrator asks an orchestrator for its status. It may run and say why it has no leader.
