@@ -173,8 +173,8 @@ test-kubernetes: build ## Follow docs/operate/kubernetes.md on a real API server
 test-packages: ## Check packages and units, and install, upgrade and remove the deb in a fresh Debian (needs root)
 	@deploy/packages/test.sh installation
 
-test-shipped: ## Run the deb under its units' filter of system calls, and the image, with more data than memory (needs root)
-	@internal/test/shipped/test.sh
+test-shipped: ## Run the deb under its units' filter of system calls, and the image, with more data than memory (needs root; ONLY=Units or Image)
+	@internal/test/shipped/test.sh -run '^Test$(ONLY)'
 
 test-console: ## Test the console in Chromium (root fetches it from Debian), and draw docs/operate/pictures/console-*.png (PICTURES=dir: all pages in all sizes)
 	@command -v chromium >/dev/null || { apt-get update >/dev/null && apt-get install -y --no-install-recommends chromium fonts-dejavu-core >/dev/null; }
