@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
@@ -19,8 +20,14 @@ import (
 
 var update = flag.Bool("update", false, "write the replies of redis-server into testdata")
 
-// answer returns what a client would get for EVAL text 1 key argument.
-func answer(t testing.TB, e *script.Engine, text string, three bool) string {
+// answer returns what a client would get for EVAL text 1 key argument. Virtual time stands still while a script computes, so that it does
+// not reach MaxTime on a busy machine.
+func answer(t *testing.T, e *script.Engine, text string, three bool) (reply string) {
+	synctest.Test(t, func(t *testing.T) { reply = answerInRealTime(t, e, text, three) })
+	return reply
+}
+
+func answerInRealTime(t testing.TB, e *script.Engine, text string, three bool) string {
 	s, err := e.Compile([]byte(text))
 	if err != nil {
 		return "-" + strings.NewReplacer("\r", " ", "\n", " ").Replace(err.Error()) + "\r\n"

@@ -60,7 +60,7 @@ func TestScriptsThatTakeAllMemory(t *testing.T) {
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		reply := answer(t, newEngine(), text, false)
+		reply := answerInRealTime(t, newEngine(), text, false)
 		runtime.ReadMemStats(&after)
 		if !strings.HasPrefix(reply, "ended: ") || !strings.Contains(reply, "MiB") && !strings.Contains(reply, "not ended") { // on a slow machine
 			t.Errorf("%.100s: %.100q", text, reply)
@@ -145,7 +145,7 @@ func TestScriptsThatAreEnded(t *testing.T) {
 		cases["return pcall("+name+")"] = "the script calls " + name + ", which Kvasir does not have"
 	}
 	for text, want := range cases {
-		if reply := answer(t, newEngine(), text, false); !strings.HasPrefix(reply, "ended: ") || !strings.Contains(reply, want) {
+		if reply := answerInRealTime(t, newEngine(), text, false); !strings.HasPrefix(reply, "ended: ") || !strings.Contains(reply, want) {
 			t.Errorf("%s: %.200q", text, reply)
 		}
 	}
@@ -177,7 +177,7 @@ func TestScriptsLeaveNoTrace(t *testing.T) {
 	e, replies := newEngine(), make([]string, 8)
 	var all sync.WaitGroup
 	for i := range replies {
-		all.Go(func() { replies[i] = answer(t, e, text, false) })
+		all.Go(func() { replies[i] = answerInRealTime(t, e, text, false) })
 	}
 	all.Wait()
 	for i, reply := range replies {
@@ -223,7 +223,7 @@ func BenchmarkScripts(b *testing.B) {
 	} {
 		b.Run(name, func(b *testing.B) {
 			for e := newEngine(); b.Loop(); {
-				answer(b, e, text, false)
+				answerInRealTime(b, e, text, false)
 			}
 		})
 	}
