@@ -26,7 +26,7 @@ func TestADeadNodeInEachRegion(t *testing.T) {
 		}
 		c.do("repair pause")
 		holders := []string{"node3", "node6"}
-		c.Partition(holders)
+		c.cutOff(holders)
 		time.Sleep(10 * time.Second)
 		c.do("put b rare -n local" + c.in("ap"))
 		time.Sleep(20 * time.Second)
@@ -91,7 +91,7 @@ func TestWatchesWhileARegionIsAway(t *testing.T) {
 		defer stop()
 		cutOff, stop := c.mirror("local", "ap")
 		defer stop()
-		c.Partition(c.processesIn("ap"))
+		c.cutOff(c.processesIn("ap"))
 		cutAt := time.Now()
 		c.do("put far 1 -n local" + c.in("ap"))
 		time.Sleep(30 * time.Second)

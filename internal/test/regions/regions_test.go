@@ -61,6 +61,12 @@ func (c *cluster) processesIn(region string) []string {
 	return slices.DeleteFunc(append(c.nodes(), "orch1", "orch2", "orch3"), func(name string) bool { return regionOf(name) != region })
 }
 
+// cutOff cuts processes off from the others, once the last change of the topology has had time to reach all regions.
+func (c *cluster) cutOff(names []string) {
+	time.Sleep(time.Second)
+	c.Partition(names)
+}
+
 // in returns the flag with which kvctl is in a region.
 func (c *cluster) in(region string) string {
 	return " --endpoints " + c.Endpoints()[slices.Index(regionNames, region)]
@@ -80,9 +86,8 @@ func TestQuorumsWithPlaces(t *testing.T) {
 		c.refuses("config set regions -", "have places")
 		c.do("namespace create accounts --conditional")
 		c.refuses("get a -n accounts --r quorum@local", "is conditional")
-		time.Sleep(time.Second) // all regions apply the epoch
 
-		c.Partition(c.processesIn("ap"))
+		c.cutOff(c.processesIn("ap"))
 		c.eventually("health", "region ap is cut off")
 		if out := c.do("health"); strings.Contains(out, "is down") {
 			t.Errorf("health names the nodes of the region:\n%s", out)
@@ -202,7 +207,7 @@ func TestANewcomerIsFilledFromItsRegion(t *testing.T) {
 		c.do(createLocal + " --hints off")
 		c.do("repair pause")
 		holders := []string{"node1", "node4"}
-		c.Partition(holders)
+		c.cutOff(holders)
 		time.Sleep(5 * time.Second)
 		c.do("put a 1 -n local")
 		c.Crash("node1", sim.Kill)
@@ -230,7 +235,7 @@ func TestBarriersCountByRegion(t *testing.T) {
 		c.AddNode("node10", "z1")
 		c.Start("node10")
 		behind := []string{"node4", "node7"}
-		c.Partition(behind)
+		c.cutOff(behind)
 		time.Sleep(10 * time.Second)
 		c.do("node replace node1 node10 --yes")
 		c.eventually("operation show 1", "in region eu have applied")
@@ -258,7 +263,7 @@ func TestLocalReadsDoNotGoBack(t *testing.T) {
 		c.do("namespace create wide --w 3@eu --r 2@eu --hints off")
 		c.do("repair pause")
 		holders := []string{"node1", "node4"}
-		c.Partition(holders)
+		c.cutOff(holders)
 		time.Sleep(10 * time.Second)
 		c.do("put a 1 -n wide --w 2@eu")
 		c.refuses("get a -n wide", "in region eu, 2 of 4 replicas are live")
