@@ -93,7 +93,9 @@ func (f *faults) jumps() bool { return f.r.cfg.Seed%3 == 0 }
 // run runs all tracks until a time, or until an invariant is broken. When it returns, all faults have ended.
 func (f *faults) run(until time.Time) {
 	f.until = until
+	calm := time.Minute // for which the load may continue after the last fault has begun
 	if f.r.fleet != nil {
+		calm = time.Millisecond
 		f.r.fleet.err(until)
 		f.r.fleet.setLoad(loopsTarget * float64(f.r.report.Nodes))
 	}
@@ -104,10 +106,7 @@ func (f *faults) run(until time.Time) {
 		tracks.Go(func() {
 			for {
 				wait := time.Duration((0.2 + rng.ExpFloat64()) * float64(t.every) * 0.8)
-				if f.r.fleet != nil {
-					wait = min(wait, time.Until(f.until)+time.Millisecond)
-				}
-				time.Sleep(wait)
+				time.Sleep(min(wait, time.Until(f.until)+calm))
 				if time.Now().After(f.until) || len(f.r.history.Violations()) > 0 {
 					return
 				}
