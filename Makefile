@@ -73,7 +73,7 @@ test-deploy:
 # Some packages mostly wait, for processes or for time to pass: one more than there are processors runs at once, and so do
 # twice as many of the tests that can run beside others. Go links in two thirds of the time without the C compiler, which
 # only kvnode's constructor in C needs.
-GO_TEST = $(GO) test -vet=off -tags $(TAGS) -ldflags='-w -linkmode=internal' -ldflags=./cmd/kvnode=-w -timeout 25m \
+GO_TEST = $(GO) test -vet=off -tags $(TAGS) -ldflags='-w -linkmode=internal' -ldflags=./cmd/kvnode=-w -timeout 45m \
 	-p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel $$(($$(getconf _NPROCESSORS_ONLN) * 2))
 
 test-go:

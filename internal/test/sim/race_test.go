@@ -3,4 +3,4 @@
 package sim_test
 
 // Under the race detector, a seed that does not hang takes several times as long.
-func init() { seedTimeout *= 4 }
+func init() { seedTimeout *= 2 }
