@@ -73,8 +73,14 @@ func (w *watch) catchUpReader(ctx context.Context, ns *topology.Namespace) *read
 	if r := w.own.Load(); r != nil {
 		return r
 	}
+	if w.ticket == nil {
+		w.ticket = w.queueForSlot(ctx)
+	}
 	select {
-	case w.catchUpSlots <- struct{}{}:
+	case granted := <-w.ticket.granted:
+		if w.leaveQueue(); !granted {
+			return nil
+		}
 	case <-time.After(closeInterval):
 		w.moved = time.Now()
 		return nil
@@ -86,6 +92,48 @@ func (w *watch) catchUpReader(ctx context.Context, ns *topology.Namespace) *read
 	w.own.Store(r)
 	w.catchUpBegan = time.Now()
 	return r
+}
+
+// ticket is a place in the queue for Service.catchUpSlots. A watch has to interrupt its wait for heartbeats. If it lost its place each
+// time, the same watches could get the readers again and again.
+type ticket struct {
+	// granted yields true with a slot, or is closed if the watch has missed its turn: its consumer may block a heartbeat.
+	granted chan bool
+	cancel  context.CancelFunc
+}
+
+func (s *Service) queueForSlot(ctx context.Context) *ticket {
+	ctx, cancel := context.WithCancel(ctx)
+	t := &ticket{make(chan bool), cancel}
+	s.running.Go(func() {
+		defer close(t.granted)
+		select {
+		case s.catchUpSlots <- struct{}{}:
+		case <-ctx.Done():
+			return
+		}
+		select {
+		case t.granted <- true:
+			return
+		case <-time.After(closeInterval):
+		case <-ctx.Done():
+		}
+		<-s.catchUpSlots
+	})
+	return t
+}
+
+func (w *watch) leaveQueue() {
+	if w.ticket != nil {
+		w.ticket.cancel()
+		w.ticket = nil
+	}
+}
+
+// endCatchUp gives up the watch's reader, or its place in the queue for one.
+func (w *watch) endCatchUp() {
+	w.leaveQueue()
+	w.dropReader()
 }
 
 // dropReader lets another watch read. Any goroutine may call it.

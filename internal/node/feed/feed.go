@@ -46,7 +46,7 @@ type Service struct {
 	metrics metrics
 	// catchUpSlots is a semaphore with one slot for each catch-up reader.
 	catchUpSlots chan struct{}
-	running      sync.WaitGroup // shared readers
+	running      sync.WaitGroup // shared readers and tickets
 	mu           struct {
 		sync.Mutex
 		shared  map[sharedKey]*sharedReader

@@ -119,6 +119,24 @@ func TestReadersTakeTurns(t *testing.T) {
 	})
 }
 
+// Of four times as many watches as readers, none gets a second turn before all have had their first.
+func TestReadersAreGivenInOrder(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		c.reconfigure(func(cfg *feed.Config) { cfg.SharedReaderBytes = 36 << 10 })
+		c.keepWriting(1 << 10)
+		c.put("k", "1")
+		time.Sleep(2 * settle)
+		var all []*stream
+		for range 64 {
+			all = append(all, c.watch(&kvv1.WatchRequest{Prefix: []byte("k"), FromMs: uint64(c.began.UnixMilli())}))
+		}
+		time.Sleep(2 * settle)
+		for _, s := range all {
+			s.want(0, "k=1")
+		}
+	})
+}
+
 // inOneLog writes some keys of which the feed finds rows in node 2 only, and returns what a watch delivers of them.
 func (c *cluster) inOneLog(keys int) string {
 	var want []string

@@ -48,6 +48,8 @@ type watch struct {
 	// own is the catch-up reader, or nil. It holds one of Service.catchUpSlots. A timer may take it away: see transmit.
 	own          atomic.Pointer[reader]
 	catchUpBegan time.Time
+	// ticket is nil unless the watch waits for a catch-up reader.
+	ticket *ticket
 	sender
 	status struct {
 		sync.Mutex
@@ -278,14 +280,14 @@ func (w *watch) wait(ctx context.Context, changed <-chan struct{}) error {
 // follow delivers the changes after the position, from the shared reader if that has them and otherwise from a catch-up reader. It returns
 // nil at the end of the watch.
 func (w *watch) follow(ctx context.Context) error {
-	defer w.dropReader()
+	defer w.endCatchUp()
 	for w.watermark < w.until {
 		ns, err := w.current()
 		if err != nil {
 			return err
 		}
 		if s := w.attach(ns); s != (cursor{}) {
-			w.dropReader()
+			w.endCatchUp()
 			err = w.streamLive(ctx, s, func(*change) bool { return true })
 		} else {
 			err = w.catchUp(ctx, ns)
