@@ -303,6 +303,7 @@ func (u *user) putThrough(node string, s Space, p Place, quorum string) {
 			return
 		}
 		op.Receipt = u.through(node, resp.GetReceipt())
+		u.last[p] = op.Receipt.Version
 	})
 }
 
