@@ -259,8 +259,11 @@ func (n *Node) open(ctx, run context.Context) error {
 func (n *Node) serve(run context.Context, registered bool, objection string) error {
 	cfg := &n.cfg
 	n.clock = replica.NewClock(cfg.Seams.WallClock, n.store.Reserved(), n.store.ReserveClock, cfg.Logger)
-	n.process = procstat.NewSampler(cfg.CPULimit)
-	n.process.Simulated = cfg.Seams.CPU
+	if cfg.Seams.CPU == nil {
+		n.process = procstat.NewSampler(cfg.CPULimit)
+	} else {
+		n.process = procstat.NewSimulated(cfg.Seams.CPU)
+	}
 	n.topologies = n.topologyCache()
 	n.topologies.WrongEpoch.Store(n.wrongEpoch)
 	n.leader = leaderConn{dial: n.transport, addresses: n.topologies.Orchestrators}

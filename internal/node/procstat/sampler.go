@@ -36,8 +36,8 @@ const (
 type Sampler struct {
 	// cores is how many cores count as full use. 0 means all that the process may use.
 	cores float64
-	// Simulated replaces share in simulations.
-	Simulated func() float64
+	// simulated replaces share in simulations.
+	simulated func() float64
 	// Limits are what the process may use. They may change while it runs.
 	Limits atomic.Pointer[cgroup.Limits]
 	// MemoryBytes is the resident memory at the newest sample.
@@ -72,6 +72,17 @@ func NewSampler(cores float64) *Sampler {
 	return p
 }
 
+// NewSimulated returns the sampler of a simulated process, which uses some share of its CPU. It reads nothing of the real machine, or
+// a simulation could not be replayed.
+func NewSimulated(share func() float64) *Sampler {
+	p := &Sampler{simulated: share, cpuTime: func() time.Duration { return 0 }}
+	p.lastBusy.Store(&busySample{cpuSample: cpuSample{at: time.Now()}})
+	p.Limits.Store(&cgroup.Limits{Cores: 2, MemoryBytes: 4 << 30})
+	p.MemoryBytes.Store(256 << 20)
+	p.sample()
+	return p
+}
+
 func (p *Sampler) readLimits() {
 	l := cgroup.Read()
 	p.Limits.Store(&l)
@@ -84,7 +95,7 @@ func (p *Sampler) Run(ctx context.Context, every func()) {
 	tick := time.Tick(sampleInterval)
 	for samples := 1; chans.Await(ctx, tick); samples++ {
 		p.sample()
-		if p.Simulated == nil && samples%limitSamples == 0 {
+		if p.simulated == nil && samples%limitSamples == 0 {
 			p.readLimits()
 		}
 		every()
@@ -92,7 +103,9 @@ func (p *Sampler) Run(ctx context.Context, every func()) {
 }
 
 func (p *Sampler) sample() {
-	p.MemoryBytes.Store(memory())
+	if p.simulated == nil {
+		p.MemoryBytes.Store(memory())
+	}
 	s := cpuSample{time.Now(), p.cpuTime()}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -125,8 +138,8 @@ func (p *Sampler) Busy(now time.Time) bool {
 
 // share returns the share of its CPU that the process has used between two samples.
 func (p *Sampler) share(first, last cpuSample) float64 {
-	if p.Simulated != nil {
-		return p.Simulated()
+	if p.simulated != nil {
+		return p.simulated()
 	}
 	span := last.at.Sub(first.at)
 	if span <= 0 {
