@@ -105,6 +105,8 @@ func (v Violation) String() string {
 type History struct {
 	queues queuemodel.History
 	began  time.Time
+	// ended is the time of what Judge finds, which runs outside the bubble. It is zero during the run.
+	ended time.Time
 	// linear has the operations in the conditional namespace, by key.
 	linear map[string][]porcupine.Operation
 	// groups has the transactions there, by their group of keys.
@@ -145,9 +147,10 @@ func (h *History) add(op *Op) {
 func (h *History) violate(broken invariant.Name, format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	v := Violation{broken, time.Since(h.began), fmt.Sprintf(format, args...)}
+	now := cmp.Or(h.ended, time.Now())
+	v := Violation{broken, now.Sub(h.began), fmt.Sprintf(format, args...)}
 	h.mu.violations = append(h.mu.violations, v)
-	h.mu.events = append(h.mu.events, event{time.Now(), "VIOLATION of " + v.String()})
+	h.mu.events = append(h.mu.events, event{now, "VIOLATION of " + v.String()})
 }
 
 // Violations returns the broken invariants so far.

@@ -152,6 +152,7 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 	watching.Wait()
 	r.endLoops()
 	r.w.Close()
+	r.history.ended = time.Now()
 	r.report.AllMinutes = time.Since(began).Minutes()
 	r.report.Outcomes, r.report.Completed = r.history.Outcomes()
 	r.report.Violations = r.history.Violations()
