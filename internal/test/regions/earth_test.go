@@ -23,6 +23,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -46,8 +47,9 @@ func bubble(t *testing.T, test func(t *testing.T, start func(name string, cfg si
 }
 
 func bubbleIn(t *testing.T, oneNetwork bool, test func(t *testing.T, start func(name string, cfg sim.Config) *cluster)) {
-	slow.Test(t)
-	t.Parallel()
+	if slow.Test(t); !replay.Inside() {
+		t.Parallel()
+	}
 	synctest.Test(t, func(t *testing.T) {
 		var all []*cluster
 		defer func() {
@@ -234,11 +236,32 @@ func heal(a, b *cluster) {
 	time.Sleep(30 * time.Second)
 }
 
-// seeds runs a test with as many seeds as make sim-regions asks for.
+// seeds runs a test with the seeds that make sim-regions asks for, each in a process of its own.
 func seeds(t *testing.T, usual int, test func(t *testing.T, seed uint64)) {
-	t.Parallel()
+	if slow.Test(t); !replay.Inside() {
+		t.Parallel()
+	}
 	count, _ := strconv.Atoi(os.Getenv("KVASIR_REGIONS_SEEDS"))
-	for seed := range uint64(cmp.Or(count, usual)) {
-		t.Run(fmt.Sprint(seed+1), func(t *testing.T) { test(t, seed+1) })
+	first, _ := strconv.Atoi(os.Getenv("KVASIR_REGIONS_FIRST"))
+	for i := range cmp.Or(count, usual) {
+		seed := uint64(max(first, 1) + i)
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			if replay.Inside() {
+				replay.SeedCrypto(t, seed)
+				test(t, seed)
+				return
+			}
+			t.Parallel()
+			run := func(env ...string) (digest string) {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+				defer cancel()
+				out, err := replay.Command(ctx, t.Name(), seed, env...).CombinedOutput()
+				if err != nil {
+					t.Fatalf("%v\n%sagain: make sim-regions FIRST=%d SEEDS=1", err, out, seed)
+				}
+				return replay.Digest(out)
+			}
+			replay.Verify(t, t.Name(), run(), run)
+		})
 	}
 }

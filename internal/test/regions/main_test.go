@@ -8,6 +8,8 @@ import (
 
 // TestMain collects garbage seldom, because simulated clusters make much of it.
 func TestMain(m *testing.M) {
-	debug.SetGCPercent(400)
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(400)
+	}
 	os.Exit(m.Run())
 }

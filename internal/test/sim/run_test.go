@@ -4,18 +4,17 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,6 +22,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 )
 
 // The environment of TestSim and its processes. Each seed has a process of its own, because pooled channels of a store
@@ -69,6 +69,9 @@ func TestSim(t *testing.T) {
 		if rep.failed() {
 			t.Errorf("%s", rep.explain())
 		}
+		replay.Verify(t, strings.TrimSpace(fmt.Sprint("seed ", rep.seed, " ", rep.faults)), rep.digest, func(env ...string) string {
+			return runSeed(rep.seed, minutes, rep.faults, env).digest
+		})
 	})
 	total.print(t, time.Since(began))
 }
@@ -87,11 +90,16 @@ func TestSimSeed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	replay.SeedCrypto(t, cfg.Seed)
 	synctest.Test(t, func(t *testing.T) {
 		report, history = sim.Run(t, cfg)
 	})
+	hash := sha256.New() // before Judge, whose patience is real time
+	if err := history.Write(hash); err != nil {
+		t.Fatal(err)
+	}
 	report.Judge(history)
-	out := outcome{Report: report}
+	out := outcome{Report: report, HistoryHash: hash.Sum(nil)}
 	if len(report.Violations) > 0 || os.Getenv(envResult) == "" {
 		out.History = writeHistory(t, report.Seed, history)
 	}
@@ -143,7 +151,10 @@ func writeHistory(t *testing.T, seed uint64, h *sim.History) string {
 // outcome is the result of a process that ran a seed.
 type outcome struct {
 	*sim.Report
-	History string
+	History     string
+	HistoryHash []byte
+	// digest identifies the run. It is empty with stock Go, which cannot replay.
+	digest string
 	// crashed is how the process ended if it left no report.
 	crashed string
 	// late is set if the process was ended after seedTimeout.
@@ -175,6 +186,9 @@ func (o *outcome) explain() string {
 	}
 	if o.History != "" {
 		fmt.Fprintf(&b, "  history: %s/%s\n", failures, filepath.Base(o.History))
+	}
+	if o.Report != nil {
+		fmt.Fprintf(&b, "  digest: %s\n", cmp.Or(o.digest, "none: stock Go cannot replay, so the next run has another order of events"))
 	}
 	fmt.Fprintf(&b, "  again: make sim FIRST=%d SEEDS=1 MINUTES=%d", o.seed, o.minutes)
 	if o.faults != "" {
@@ -210,13 +224,10 @@ func runSeed(seed uint64, minutes int, faults string, env []string) *outcome {
 	result := filepath.Join(dir, "report.json")
 	ctx, cancel := context.WithTimeout(context.Background(), seedTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestSimSeed$", "-test.timeout=0")
-	cmd.Env = append(os.Environ(), fmt.Sprint(envSeed, "=", seed), fmt.Sprint(envMinutes, "=", minutes), envResult+"="+result, envFaults+"="+faults)
+	cmd := replay.Command(ctx, "TestSimSeed", seed, fmt.Sprint(envSeed, "=", seed), fmt.Sprint(envMinutes, "=", minutes), envResult+"="+result, envFaults+"="+faults)
 	cmd.Env = append(cmd.Env, env...)
 	var said bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &said, &said
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) }
-	cmd.WaitDelay = 10 * time.Second
 	began := time.Now()
 	runErr := cmd.Run()
 	o := &outcome{}
@@ -225,6 +236,9 @@ func runSeed(seed uint64, minutes int, faults string, env []string) *outcome {
 		err = json.Unmarshal(b, o)
 	}
 	o.seed, o.minutes, o.faults, o.took = seed, minutes, faults, time.Since(began)
+	if switches := replay.Digest(said.Bytes()); switches != "" {
+		o.digest = fmt.Sprintf("%s, history %.8x", switches, o.HistoryHash)
+	}
 	if err != nil {
 		o.crashed = fmt.Sprintf("no report: %v, %v", runErr, err)
 		if o.late = ctx.Err() != nil; o.late {

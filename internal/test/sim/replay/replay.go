@@ -1,0 +1,62 @@
+// Package replay runs a test in a process whose synctest bubble is scheduled by a seed, so that each run is the same. That takes the runtime
+// of the command overlay, which the product never has. With stock Go the test runs as usual, and yields no digest.
+package replay
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/cryptotest"
+	"time"
+)
+
+const (
+	envSeed = "KVASIR_REPLAY"
+	// envTwice asks for two runs of each seed, which have to agree.
+	envTwice = "KVASIR_REPLAY_TWICE"
+)
+
+// Command returns the command that runs a test of this program with a seed. When ctx ends, the process shows its goroutines.
+func Command(ctx context.Context, test string, seed uint64, env ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+strings.ReplaceAll(test, "/", "$/^")+"$", "-test.timeout=0")
+	cmd.Env = append(append(os.Environ(), fmt.Sprint(envSeed, "=", seed), "GOMAXPROCS=1"), env...)
+	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGQUIT) }, 10*time.Second
+	return cmd
+}
+
+// Inside reports whether Command has started this process.
+func Inside() bool { return os.Getenv(envSeed) != "" }
+
+// SeedCrypto seeds the random numbers that do not come from the runtime. The test must not be parallel.
+func SeedCrypto(t *testing.T, seed uint64) { cryptotest.SetGlobalRandom(t, seed) }
+
+var digestLine = regexp.MustCompile(`(?m)^replay: (0x.* switches)$`)
+
+// Digest finds the hash of all goroutine switches in the output of a Command. It returns "" if there is none.
+func Digest(output []byte) string {
+	if m := digestLine.FindSubmatch(output); m != nil {
+		return string(m[1])
+	}
+	return ""
+}
+
+// Verify repeats a run if make sim-replay asks for that, and compares the digests. The second run collects garbage at other times, and so
+// has other addresses.
+func Verify(t *testing.T, run, digest string, again func(env ...string) (digest string)) {
+	t.Helper()
+	if os.Getenv(envTwice) == "" {
+		return
+	}
+	if digest == "" {
+		t.Errorf("%s cannot be replayed: it has crashed, or the overlay does not fit this Go", run)
+	} else if second := again("GOGC=170"); second != digest {
+		t.Errorf("%s does not replay: %s, then %s", run, digest, second)
+	} else {
+		t.Logf("%s replays: %s", run, digest)
+	}
+}
