@@ -28,7 +28,7 @@ func main() {
 		log.Fatal(err)
 	}
 	if misfit != nil {
-		log.Printf("the simulation runs, but cannot replay with this Go: %v\nAdapt internal/test/sim/replay/overlay/edits.go, or install the Go of go.mod.", misfit)
+		log.Printf("the simulation runs, but cannot replay with this Go: %v\nAdapt the edits in internal/test/sim/replay/overlay/edits.go, or install Go 1.26.8, for which they were written.", misfit)
 	}
 }
 
