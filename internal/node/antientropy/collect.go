@@ -117,17 +117,18 @@ func NewCollector(cfg CollectorConfig) *Collector {
 	return c
 }
 
-// Run certifies and removes dead records, in two goroutines, until ctx ends.
+// Run certifies and removes dead records, and frees the space of delivered hints, until ctx ends.
 func (c *Collector) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
-	wg.Go(func() { everyTick(ctx, c.removeAll) })
-	everyTick(ctx, c.lead)
+	wg.Go(func() { every(ctx, collectTick, c.removeAll) })
+	wg.Go(func() { every(ctx, collectInterval, c.compactHints) })
+	every(ctx, collectTick, c.lead)
 	wg.Wait()
 	return nil
 }
 
-func everyTick(ctx context.Context, work func(context.Context)) {
-	tick := time.NewTicker(collectTick)
+func every(ctx context.Context, interval time.Duration, work func(context.Context)) {
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
 		work(ctx)
@@ -383,6 +384,12 @@ func (c *Collector) compactSmall(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+func (c *Collector) compactHints(ctx context.Context) {
+	if err := c.cfg.Store.Hints.Compact(ctx); err != nil && ctx.Err() == nil {
+		c.cfg.Logger.Warn("cannot free the space of delivered hints", "err", err)
+	}
 }
 
 // rewrite compacts a vnode.

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -149,4 +150,47 @@ func freeTheDisk(t *testing.T, r removal) {
 	if left > full/5 {
 		t.Errorf("%d of %d bytes are left on disk", left, full)
 	}
+}
+
+// Hints that have reached a table leave the disk after their delivery, although nothing more is written.
+func TestDeliveredHintsFreeTheDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir, logger := t.TempDir(), slog.New(slog.DiscardHandler)
+		check := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		cfg := storage.Config{FS: vfs.Default, Dir: dir, MemTableBytes: 16 << 20, CacheBytes: 8 << 20, Logger: logger, Fatal: func(err error) { panic(err) }}
+		s, err := storage.Open(cfg)
+		check(err)
+		hints := make([]storage.Hint, 1000)
+		for i := range hints {
+			rec := record.Record{Version: record.Version{Time: hlc.At(10), Incarnation: 1}, Kind: record.Value, Payload: make([]byte, 3<<10)}
+			rand.Read(rec.Payload)
+			hints[i] = storage.Hint{Target: 2, Seq: s.Hints.NextSeq(), Write: storage.Write{Namespace: 1, Key: fmt.Append(nil, i), Record: record.Encode(rec)}}
+		}
+		commit, err := s.Apply(nil, hints)
+		check(err)
+		check(commit.Wait())
+		check(s.Close())
+		s, err = storage.Open(cfg) // writes a table
+		check(err)
+		defer s.Close()
+
+		fence := replica.NewFence(collectRing(t, 1, stableSlots(1)...))
+		c := NewCollector(CollectorConfig{Self: 1, Store: s, Fence: fence, Logger: logger, Metrics: prometheus.NewRegistry(), Paused: func() bool { return true }})
+		collect := func() int64 {
+			ctx, cancel := context.WithTimeout(t.Context(), 2*collectInterval)
+			defer cancel()
+			check(c.Run(ctx))
+			return tableBytes(t, dir)
+		}
+		full := collect()
+		check(s.Hints.Delete(hints))
+		if left := collect(); full < 3_000_000 || left > full/100 {
+			t.Errorf("%d of %d bytes are left on disk", left, full)
+		}
+	})
 }

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -26,6 +27,8 @@ type Hints struct {
 	seq     atomic.Uint64
 	dirty   *DirtyVnodes
 	deleted *deletedRanges
+	// examined is set while no hint was deleted since Compact last looked.
+	examined atomic.Bool
 }
 
 // NextSeq returns a number for a hint, above all earlier ones.
@@ -97,7 +100,7 @@ func (h *Hints) Delete(hints []Hint) error {
 	}
 	defer b.Close()
 	err = h.commit(func() error { return b.Commit(pebble.NoSync) })
-	h.deleted.note(allHints)
+	h.noteDeleted()
 	return err
 }
 
@@ -117,8 +120,38 @@ func (h *Hints) Drop(hints []Hint, nowMillis int64) error {
 	}
 	slices.SortFunc(places, Place.Compare)
 	err = h.dirty.mark(b, nowMillis, slices.Compact(places))
-	h.deleted.note(allHints)
+	h.noteDeleted()
 	return err
+}
+
+func (h *Hints) noteDeleted() {
+	h.deleted.note(allHints)
+	h.examined.Store(false)
+}
+
+// compactHintBytes is how much disk space deleted hints must take to be worth a compaction.
+const compactHintBytes = 1 << 20
+
+// Compact frees the disk space of deleted hints, once no other hints are left. Pebble alone may never do so: their tombstones are
+// small, and no later write falls between them.
+func (h *Hints) Compact(ctx context.Context) (err error) {
+	if h.examined.Swap(true) {
+		return nil
+	}
+	defer func() {
+		if err != nil {
+			h.examined.Store(false)
+		}
+	}()
+	lower, upper := []byte(allHints.lower), []byte(allHints.upper)
+	if size, err := h.db.EstimateDiskUsage(lower, upper); err != nil || size < compactHintBytes {
+		return readError(err)
+	}
+	pending := false
+	if err := h.All(func(Hint) bool { pending = true; return false }); err != nil || pending {
+		return err
+	}
+	return h.compact(ctx, lower, upper)
 }
 
 // deletions returns a batch that deletes hints.
