@@ -185,6 +185,8 @@ type State struct {
 	// changed is set if the key has to be written. writes are for the log of changes, if there is one.
 	changed bool
 	writes  []changelog.Write
+	// carried is what the note has to repeat, or nil.
+	carried *changelog.Note
 	// presentBytes is the size of the values in the outcomes of a register's round.
 	presentBytes int
 }

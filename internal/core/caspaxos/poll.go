@@ -95,6 +95,8 @@ type Found struct {
 	Clock hlc.Timestamp
 	// Logged says that the namespace has a log of changes, for which State.Note is made.
 	Logged bool
+	// Note is the encoded note of the round that proposed Record. It is needed if Logged is set and Decided is not.
+	Note []byte
 	// Resolved, unless it is nil, reports whether a transaction is known to lock no key, so that Propose may drop its commit record.
 	Resolved func(record.Transaction) bool
 	// Page is set for a row that does not count towards MaxKeys.

@@ -56,7 +56,7 @@ func (f Found) Propose(versions []record.Version, changes []Change) (next record
 		return s
 	}
 	outcomes = make([]Outcome, len(changes))
-	size := 0
+	size := s.CarriedBytes()
 	for i := range changes {
 		if s.Postpones(i, size) {
 			outcomes[i].Verdict = Postponed
@@ -93,7 +93,19 @@ func (f *Found) State(at int64) *State {
 	ledger.Requests = slices.Clip(ledger.Requests)
 	ledger.Forgotten = f.Forgotten // removing a dead record has removed its requests
 	s.rec.Ledger = &ledger
+	if f.Logged && !f.Decided {
+		s.carried = new(changelog.Carry(f.Record, f.Note))
+	}
 	return s
+}
+
+// CarriedBytes returns by how much the writes of undecided rounds enlarge the note. They count towards MaxRoundBytes, so that a note
+// stops growing while round after round fails.
+func (s *State) CarriedBytes() int {
+	if s.carried == nil {
+		return 0
+	}
+	return s.carried.OverwrittenBytes()
 }
 
 // Changed reports whether the key has to be written.
@@ -126,5 +138,8 @@ func (s *State) Record(ballot record.Version, repliesBytes int) record.Record {
 
 // Note returns what the log of changes has to know besides the result of Record.
 func (s *State) Note(next record.Record) changelog.Note {
-	return changelog.NewNote(s.found.Record, s.found.Decided, s.writes, next)
+	if s.carried != nil {
+		return s.carried.With(s.writes, next)
+	}
+	return changelog.NoteAfter(s.found.Record).With(s.writes, next)
 }

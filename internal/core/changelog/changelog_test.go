@@ -15,13 +15,21 @@ func written(ballot, write int64, value string) record.Record {
 	return record.Record{Kind: record.Value, Version: version(ballot), Ledger: &record.Ledger{Written: version(write)}, Payload: []byte(value)}
 }
 
+// newNote returns the note of a round that does not know the note of the record that it has found.
+func newNote(found record.Record, decided bool, writes []Write, next record.Record) Note {
+	if decided {
+		return NoteAfter(found).With(writes, next)
+	}
+	return Carry(found, nil).With(writes, next)
+}
+
 // round returns the row, on so many slots, of a round from one record to the next.
 func round(slots int, found record.Record, held bool, next record.Record) *Row {
 	var writes []Write
 	if next.Written() != found.Written() {
 		writes = append(writes, WriteOf(next))
 	}
-	r := NewRow(0, []byte("k"), next, NewNote(found, held, writes, next).Encode())
+	r := NewRow(0, []byte("k"), next, newNote(found, held, writes, next).Encode())
 	r.Slots, r.Need = 1<<slots-1, 2
 	return &r
 }
@@ -49,13 +57,14 @@ func TestDecided(t *testing.T) {
 		{"a chain of minorities", []*Row{round(1, a, true, b), round(1, b, true, c), round(1, c, true, d)}, &d, "b c"},
 		{"a row of the chain is missing", []*Row{round(1, a, true, b), round(2, remembering, false, d)}, nil, "b c"},
 		{"deleted and collected", []*Row{round(1, a, true, b), round(1, b, true, deleted)}, &record.Record{}, "b "},
-		{"collected, and written again", []*Row{round(1, a, true, b), round(1, b, true, deleted), round(2, record.Record{}, true, d)}, nil, "b "},
+		{"collected, and written again", []*Row{round(1, a, true, b), round(1, b, true, deleted), round(2, record.Record{}, true, written(60, 60, "e"))}, nil, "b "},
+		{"too soon to be collected", []*Row{round(1, record.Record{}, true, deleted), round(2, record.Record{}, true, d)}, nil, ""},
 		{"never written", []*Row{round(1, record.Record{}, true, b)}, &record.Record{}, ""},
 		{"locked", []*Row{round(2, a, true, locked)}, nil, "?"},
 		{"still locked", []*Row{round(2, a, true, locked)}, &locked, "?"},
 		{"carried out later", []*Row{round(1, a, true, locked), round(2, locked, true, carried)}, nil, "moved"},
 	} {
-		e := Evidence{Rows: test.rows, UpTo: hlc.At(5000), Current: test.current, Complete: test.current != nil}
+		e := Evidence{Rows: test.rows, UpTo: hlc.At(5000), Current: test.current, Complete: test.current != nil, NowMillis: 70_000}
 		effects, enough := e.Decided()
 		var got []string
 		for _, effect := range effects {

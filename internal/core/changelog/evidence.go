@@ -12,13 +12,28 @@ import (
 type Effect struct {
 	Write
 	Row *Row
+	// AfterLock says that the write may belong to a transaction with keys in other registers.
+	AfterLock bool
 }
+
+// WriteID identifies a write, which may appear in several rows.
+type WriteID struct {
+	Key       string
+	at        hlc.Timestamp
+	version   record.Version
+	expiresAt int64
+}
+
+// ID returns that of the write.
+func (e Effect) ID() WriteID { return WriteID{string(e.Row.Key), e.At, e.Version, e.ExpiresAt} }
 
 // Evidence is what a reader knows of one key.
 type Evidence struct {
 	// Rows are in order, and none is Late. Those up to UpTo are to be evaluated. Of the later ones, none is left out before the last.
 	Rows []*Row
 	UpTo hlc.Timestamp
+	// Through, unless it is 0, is the time of a later row from which Decided has to take the writes and the lock that it carries.
+	Through hlc.Timestamp
 	// Current is what a quorum holds, or nil if that was not read. Its kind is 0 if there is no record.
 	Current *record.Record
 	// Complete says that there are no more rows that could matter.
@@ -67,7 +82,7 @@ func (e *Evidence) Joined() (effects []Effect, enough bool) {
 		default:
 			continue
 		}
-		effects = append(effects, Effect{WriteOf(r.Record), r})
+		effects = append(effects, Effect{Write: WriteOf(r.Record), Row: r})
 	}
 	slices.Reverse(effects)
 	return effects, true
@@ -80,41 +95,37 @@ func (e *Evidence) Joined() (effects []Effect, enough bool) {
 // and the effects include such writes from beyond UpTo. Otherwise a watermark could pass a part of a transaction.
 func (e *Evidence) Decided() (effects []Effect, enough bool) {
 	count := e.countUpTo()
-	if count == 0 {
+	if count == 0 && e.Through == 0 {
 		return nil, true
 	}
-	free := func(lock hlc.Timestamp) bool { return lock == 0 || lock > e.UpTo || mutant.On("feed-passes-locks") }
-	proven, end, doubts := map[hlc.Timestamp]bool{}, 0, false
-	for i, r := range e.Rows {
-		if i >= count-1 && r.OnMajority() && free(r.Lock) && (r.Note != nil || !doubts) {
-			end = i + 1
-			break
-		}
-		doubts = doubts || !r.OnMajority()
-	}
-	// unwritten says that what took effect next has found the key unwritten. If it had a record, that was dead and was collected.
-	unwritten := false
+	// absentAt, unless it is 0, is when what took effect next has found no record. If there was one, it was dead and was collected.
+	proven, end, absentAt := map[hlc.Timestamp]bool{}, e.anchor(count)+1, hlc.Timestamp(0)
 	if end == 0 {
-		if e.Current == nil || !e.Complete || !free(NewRow(0, nil, *e.Current, nil).Lock) {
+		if e.Current == nil || !e.Complete || e.waitsFor(NewRow(0, nil, *e.Current, nil).Lock) {
 			return nil, false
 		}
 		for _, t := range timesOf(*e.Current) {
 			proven[t] = true
 		}
-		end, unwritten = len(e.Rows), e.Current.Written().IsZero()
+		if end = len(e.Rows); e.Current.Kind == 0 {
+			absentAt = hlc.At(e.NowMillis)
+		}
 	}
+	firstLock := slices.IndexFunc(e.Rows[:end], func(r *Row) bool { return r.Lock != 0 })
 	for i, r := range slices.Backward(e.Rows[:end]) {
 		writes, after := r.Writes()
-		took := r.OnMajority() || proven[r.Record.Version.Time] || unwritten && !r.Record.IsLive(e.NowMillis) || mutant.On("feed-agree")
+		took := r.OnMajority() || proven[r.Record.Version.Time] || r.collectableAt(absentAt) || mutant.On("feed-agree")
 		for _, w := range slices.Backward(writes) {
 			// A write that took effect proves those before it. The time of one that was found proves nothing of its expiry.
 			took = took || proven[w.At] && !w.Found && r.Note != nil
 			if (took || e.Current != nil && w.ShownBy(*e.Current)) && (i < count || w.At < Before(r.Time, MaxRound)) {
-				effects = append(effects, Effect{w, r})
+				effects = append(effects, Effect{w, r, firstLock >= 0 && firstLock < i})
 			}
 		}
 		if took && r.Note != nil {
-			unwritten = after[1] == 0
+			if absentAt = 0; after[len(after)-2] == 0 && after[len(after)-1] == 0 {
+				absentAt = r.Time
+			}
 			for _, t := range after {
 				proven[t] = true
 			}
@@ -122,4 +133,26 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 	}
 	slices.Reverse(effects)
 	return effects, true
+}
+
+// anchor returns the index of the first row that settles the fate of so many rows, or -1.
+func (e *Evidence) anchor(count int) int {
+	doubts := false
+	for i, r := range e.Rows {
+		if i >= count-1 && r.Time >= e.Through && r.OnMajority() && !e.waitsFor(r.Lock) && (r.Note != nil || !doubts) {
+			return i
+		}
+		doubts = doubts || !r.OnMajority()
+	}
+	return -1
+}
+
+func (e *Evidence) waitsFor(lock hlc.Timestamp) bool {
+	return lock != 0 && lock <= e.UpTo && !mutant.On("feed-passes-locks")
+}
+
+// collectableAt reports whether garbage collection may have removed the record of a row by some time.
+func (r *Row) collectableAt(t hlc.Timestamp) bool {
+	t = Before(t, MinDeadAge)
+	return r.Time <= t && !r.Record.IsLive(t.Millis())
 }

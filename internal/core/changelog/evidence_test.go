@@ -81,7 +81,7 @@ func TestDecidedEdges(t *testing.T) {
 		return written(at, 1, "a").WithLock(&record.Lock{Version: plain(at, "").Version, Kind: kind})
 	}
 	batch := func(slots int) *Row {
-		r := NewRow(0, []byte("k"), c, NewNote(a, true, []Write{WriteOf(b), WriteOf(c)}, c).Encode())
+		r := NewRow(0, []byte("k"), c, newNote(a, true, []Write{WriteOf(b), WriteOf(c)}, c).Encode())
 		r.Slots, r.Need = 1<<slots-1, 2
 		return &r
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/varint"
 )
@@ -34,8 +35,8 @@ func (w Write) ShownBy(rec record.Record) bool {
 
 // Note is what the record of a Paxos round does not show: a round may make several writes, or none.
 type Note struct {
-	// After are the ballot of the record that the round has found, the time of its write, and those of writes before. If the
-	// round is decided, they have all taken effect.
+	// After begins with the ballot of the record that the round has found, and the time of its write. It ends with those of the last
+	// record that was known to be decided. If the round is decided, all times in it have taken effect.
 	After  []hlc.Timestamp
 	Writes []Write
 	// inRecord says that the value of the last write is that of the record, and is not repeated.
@@ -44,31 +45,46 @@ type Note struct {
 	deltas bool
 }
 
-// NewNote returns the note of a round that has found a record and proposes the next one, by some writes. held says that a majority
-// holds what was found. If not, the rows of the rounds before may be in logs that a reader does not reach, so the note includes more.
-// REQUIRES: found has its value, or is held.
-func NewNote(found record.Record, held bool, writes []Write, next record.Record) Note {
-	n := Note{After: []hlc.Timestamp{found.Version.Time, found.Written().Time}, Writes: writes}
-	if !held && !found.Written().IsZero() {
-		again := WriteOf(found)
-		again.Found = true
-		n.After, n.Writes = timesOf(found), append([]Write{again}, writes...)
+// NoteAfter begins the note of a round that has found a decided record.
+func NoteAfter(found record.Record) Note {
+	return Note{After: []hlc.Timestamp{found.Version.Time, found.Written().Time}}
+}
+
+// Carry begins the note of a round that has found a record which may be undecided. The rows that led to it may all be in logs that a
+// reader lacks, so the note repeats that of the record (rule 13). If that is nil, because no log has it, only the last write is known.
+// REQUIRES: found has its value.
+func Carry(found record.Record, note []byte) Note {
+	writes, after := (&Row{Record: found, Note: note}).Writes()
+	for i := range writes {
+		writes[i].Found = true
 	}
+	if mutant.On("feed-carries-one-write") {
+		writes = writes[max(len(writes)-1, 0):]
+	}
+	if after == nil || mutant.On("feed-carries-no-proof") {
+		after = NoteAfter(found).After
+	}
+	return Note{After: append(timesOf(found), after[len(after)-2:]...), Writes: writes}
+}
+
+// With completes a note by the writes of its round, and the record that the round proposes.
+func (n Note) With(writes []Write, next record.Record) Note {
+	n.Writes = slices.Concat(n.Writes, writes)
 	if last := len(n.Writes) - 1; last >= 0 && n.Writes[last].ShownBy(next) {
 		n.Writes[last].Value, n.inRecord = nil, true
 	}
 	return n
 }
 
-// maxAfter bounds Note.After while round after round fails.
-const maxAfter = 256
+// writeBytes is about the size of an encoded write without its value.
+const writeBytes = 32
 
-// Inherit adds the times of the encoded note of the round that was found. The row of a partition needs that: it has no ledger of the
-// requests that have led to it.
-func (n *Note) Inherit(found []byte) {
-	if earlier, err := decodeNote(found); err == nil {
-		n.After = append(n.After, earlier.After[:min(len(earlier.After), maxAfter)]...)
+// OverwrittenBytes returns the size of all writes but the last, whose value is in the record.
+func (n Note) OverwrittenBytes() (size int) {
+	for _, w := range n.Writes[:max(len(n.Writes)-1, 0)] {
+		size += writeBytes + len(w.Value)
 	}
+	return size
 }
 
 // timesOf returns the ballot of a record, and the times of the requests that it knows to have led to it.

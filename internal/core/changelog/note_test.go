@@ -58,7 +58,7 @@ func TestNewNote(t *testing.T) {
 	brief := with(b, func(r *record.Record) { r.ExpiresAt = 9000 })
 	foundA := with(WriteOf(a), func(w *Write) { w.Found = true })
 	afterA := []hlc.Timestamp{second(3), second(2)}
-	withForgotten := []hlc.Timestamp{second(3), second(2), 0} // the ledger has forgotten no request
+	withForgotten := []hlc.Timestamp{second(3), second(2), 0, second(3), second(2)} // the ledger has forgotten no request
 	writes := func(recs ...record.Record) (out []Write) {
 		for _, rec := range recs {
 			out = append(out, WriteOf(rec))
@@ -79,13 +79,13 @@ func TestNewNote(t *testing.T) {
 		{"a put and a delete", a, true, writes(b, deleted), deleted, writes(b, deleted), afterA},
 		{"no write", a, true, nil, again, nil, afterA},
 		{"the record does not show the last write", a, true, writes(b), c, writes(b), afterA},
-		{"the first write of a key", record.Record{}, false, writes(b), b, writes(b), []hlc.Timestamp{0, 0}},
+		{"the first write of a key", record.Record{}, false, writes(b), b, writes(b), []hlc.Timestamp{0, 0, 0, 0}},
 		{"found on a minority", a, false, writes(b), b, append([]Write{foundA}, writes(b)...), withForgotten},
 		{"found on a minority, and proposed again", a, false, nil, again, []Write{foundA}, withForgotten},
 		{"requests found on a majority", remembering, true, nil, again, nil, afterA},
-		{"requests found on a minority", remembering, false, nil, again, []Write{foundA}, []hlc.Timestamp{second(3), second(2), 7, second(1)}},
+		{"requests found on a minority", remembering, false, nil, again, []Write{foundA}, []hlc.Timestamp{second(3), second(2), 7, second(1), second(3), second(2)}},
 	} {
-		row := NewRow(0, nil, test.next, NewNote(test.found, test.held, test.writes, test.next).Encode())
+		row := NewRow(0, nil, test.next, newNote(test.found, test.held, test.writes, test.next).Encode())
 		if got, after := row.Writes(); !reflect.DeepEqual(got, test.want) || !reflect.DeepEqual(after, test.after) {
 			t.Errorf("%s: %+v after %v, want %+v after %v", test.name, got, after, test.want, test.after)
 		}
@@ -103,7 +103,7 @@ func TestNoteEncode(t *testing.T) {
 		{"no write", Note{After: []hlc.Timestamp{300, 1}}, "\x00\x02\xac\x02\x01"},
 		{"a write", Note{After: []hlc.Timestamp{2, 1}, Writes: []Write{w}}, "\x00\x02\x02\x01\x05\x04\x03\x02\x09\x01v"},
 		{"a found tombstone", Note{After: []hlc.Timestamp{2, 1}, Writes: []Write{{Kind: record.Tombstone, Found: true}}}, "\x00\x02\x02\x01\x00\x00\x00\x05\x00\x00"},
-		{"the record's value is not repeated", NewNote(record.Record{}, true, []Write{w}, rec), "\x01\x02\x00\x00\x05\x04\x03\x02\x09\x00"},
+		{"the record's value is not repeated", newNote(record.Record{}, true, []Write{w}, rec), "\x01\x02\x00\x00\x05\x04\x03\x02\x09\x00"},
 	} {
 		if got := test.note.Encode(); string(got) != test.want {
 			t.Errorf("%s: %q, want %q", test.name, got, test.want)

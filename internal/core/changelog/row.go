@@ -22,6 +22,11 @@ const (
 	ClosedTimestampLag = 5 * time.Second
 	// MaxRound is how much older than its ballot the first change of a Paxos round may be. Rows stand at the ballot.
 	MaxRound = 100 * time.Millisecond
+	// LookBack is how much earlier than its position a reader of a conditional namespace begins, to learn of the locks that were held
+	// there. Each lock of a committed transaction has a row that is at most that much older than the transaction.
+	LookBack = 10 * time.Second
+	// MinDeadAge is for how long a record is dead at least before garbage collection removes it, by any clock.
+	MinDeadAge = 15 * time.Second
 )
 
 // Before returns the time that is some duration before another one, or 0.
@@ -70,6 +75,9 @@ func NewRow(vnode uint32, key []byte, rec record.Record, note []byte) Row {
 
 // OnMajority reports whether a majority has stored the record.
 func (r *Row) OnMajority() bool { return r.Holders() >= max(1, int(r.Need)) }
+
+// CarriesLock reports whether the row has a lock that is too old to be of its own round.
+func (r *Row) CarriesLock() bool { return r.Lock != 0 && r.Lock < Before(r.Time, MaxRound) }
 
 // Holders returns how many slots are known to have stored the record.
 func (r *Row) Holders() int { return bits.OnesCount16(r.Slots) }

@@ -61,7 +61,7 @@ func TestNewRow(t *testing.T) {
 	remembering := with(b, func(r *record.Record) {
 		r.Ledger = &record.Ledger{Written: b.Version, Forgotten: 1, Requests: record.Requests{}.With(record.Request{Version: a.Version})}
 	})
-	writes, writesNothing := NewNote(a, true, []Write{WriteOf(b)}, b).Encode(), NewNote(a, true, nil, again).Encode()
+	writes, writesNothing := newNote(a, true, []Write{WriteOf(b)}, b).Encode(), newNote(a, true, nil, again).Encode()
 	for _, test := range []struct {
 		name     string
 		rec      record.Record

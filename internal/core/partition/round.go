@@ -78,6 +78,7 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 	r.Index.continueAt(r.Found.Forgotten)
 	r.Found.Earlier = r.earlier
 	r.head = r.Found.State(r.ballot.Time.Millis())
+	r.loadUndecided()
 	p.Outcomes = make([]caspaxos.Outcome, len(changes))
 	for i := 0; i < len(changes) && r.err == nil; i++ {
 		if r.head.Postpones(i, r.sizeBytes) {
@@ -151,7 +152,7 @@ func (r *Round) load(key []byte) *roundRow {
 	if f.Record, f.Forgotten, row.carried = r.read(key, r.Speculate); f.Record.Ledger != nil {
 		f.Forgotten = f.Record.Ledger.Forgotten
 	}
-	f.Decided, row.carried.Key = !r.undecided(row.carried), key
+	f.Decided, f.Note, row.carried.Key = !r.undecided(row.carried), row.carried.Note, key
 	row.State = f.State(r.ballot.Time.Millis())
 	return row
 }
@@ -161,13 +162,20 @@ func (r *Round) undecided(row Row) bool {
 	return !r.Found.Decided && row.Record != nil && row.Time() == r.Found.Record.Version.Time && !isLedgerPage(row.Key) && !mutant.On("undecided-rows-not-rewritten")
 }
 
-// written returns the rows that get the ballot of this round, and whether one of them is a new value.
-func (r *Round) written() (rows Rows, values bool) {
+// loadUndecided loads the rows that have to be written again. Their notes count as if they had no deltas.
+func (r *Round) loadUndecided() {
 	for _, row := range r.carried {
-		if r.undecided(row) {
-			r.state(row.Key)
+		if !r.undecided(row) {
+			continue
+		}
+		if s := r.state(row.Key); s != nil {
+			r.sizeBytes += s.CarriedBytes()
 		}
 	}
+}
+
+// written returns the rows that get the ballot of this round, and whether one of them is a new value.
+func (r *Round) written() (rows Rows, values bool) {
 	for _, row := range r.rows {
 		if !row.Changed() && row.found.Decided {
 			continue
@@ -176,10 +184,6 @@ func (r *Round) written() (rows Rows, values bool) {
 		next := Row{Key: row.carried.Key, Record: record.Encode(rec)}
 		if r.Found.Logged {
 			note := row.Note(rec)
-			// Notes grow with each round that fails, but the head has to fit into a message.
-			if !row.found.Decided && len(r.Found.Record.Payload) <= caspaxos.MaxProposalBytes && !mutant.On("note-not-inherited") {
-				note.Inherit(row.carried.Note)
-			}
 			if IsPage(next.Key) || IsCompound(rec.Payload) {
 				note.Compress(rec.Payload)
 			}

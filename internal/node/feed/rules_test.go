@@ -205,7 +205,7 @@ func TestWritesThatAreDecidedLaterAreTold(t *testing.T) {
 			again := rec
 			again.Version = value("", 0).Version
 			for _, id := range []uint64{2, 3} {
-				c.must(c.sendRound(id, firstHand, "k", again, changelog.NewNote(rec, false, nil, again).Encode()))
+				c.must(c.sendRound(id, firstHand, "k", again, changelog.Carry(rec, nil).With(nil, again).Encode()))
 			}
 			if time.Sleep(time.Millisecond); overwritten {
 				c.put("k", "2")

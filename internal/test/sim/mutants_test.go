@@ -164,7 +164,6 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"flush-below-promise", "a flush is accepted below the promise of garbage collection", "coordinator", "TestAFlushBelowThePromiseGetsANewBallot"},
 	{"undecided-rows-not-rewritten", "a round carries undecided rows with their old ballot", "partition", "TestFeedModel"},
 	{"undecided-rows-read", "a read returns rows of a head that one replica has accepted", "coordinator", "TestUndecidedRowsAreSettledBeforeTheyAreRead"},
-	{"note-not-inherited", "a note does not name the undecided rounds before the last", "partition", "TestFeedModel"},
 	{"forwarded-as-new", "a change whose proposer did not answer counts as never sent", "coordinator", "TestAProposerThatDoesNotAnswer"},
 	// These break rules of internal/node/clusterlink/DESIGN.md.
 	{"link-renews-versions", "records get new versions where they arrive", "regions", "TestConflicts"},
