@@ -126,6 +126,8 @@ func (o *paxosRound) bindPrograms() {
 	for i, c := range o.changes {
 		switch {
 		case c.Verb != caspaxos.Run:
+		case c.program == nil && o.rows == nil: // see Preempt
+			o.asked[i].Program = func(*caspaxos.Tx) (caspaxos.Verdict, []byte) { return caspaxos.Applied, nil }
 		case c.program == nil:
 			o.asked[i].Program = o.rows.readQuery(c)
 		default:

@@ -40,6 +40,8 @@ type proposer struct {
 	wrote bool
 	// filledBy is the last request that the last round has executed, if it has postponed others.
 	filledBy record.Transaction
+	// accepted is the last ballot of a key by itself that a majority has accepted. The next round may hear other replicas.
+	accepted record.Version
 	// head is set if the key is the head of a partition.
 	head *headState
 }
@@ -322,12 +324,8 @@ func (o *paxosRound) onPromises() error {
 	if o.prepare.namespace.ReadOnly {
 		o.found.NoRoom = caspaxos.NotWritable
 	}
-	if !o.found.Full && (o.rows != nil || o.found.NeedsValue(o.asked) || o.found.Logged && !o.found.Decided) {
-		var err error
-		if o.found.Record, err = o.prepare.fetch(o.found); err != nil {
-			return err
-		}
-		o.found.Full = true
+	if err := o.completeFound(); err != nil {
+		return err
 	}
 	o.bindPrograms()
 	if o.rows != nil {
@@ -338,12 +336,30 @@ func (o *paxosRound) onPromises() error {
 		if err := o.accept(); err != nil {
 			return err
 		}
+		o.accepted = o.next.Version
 	}
 	if err := o.sendToLearners(); err != nil {
 		return err
 	}
 	o.answer()
 	return nil
+}
+
+// completeFound fetches what the round needs of the record that it has found, and the promises did not bring.
+func (o *paxosRound) completeFound() (err error) {
+	f := &o.found
+	f.Decided = f.Decided || f.Logged && f.Record.Kind != 0 && f.Record.Version == o.accepted
+	carries := f.Logged && !f.Decided
+	if !f.Full && (o.rows != nil || carries || f.NeedsValue(o.asked)) {
+		if f.Record, err = o.prepare.fetch(*f); err != nil {
+			return err
+		}
+		f.Full = true
+	}
+	if carries && o.rows == nil { // a head has the notes of its rows
+		f.Note, err = o.prepare.fetchNote(*f)
+	}
+	return err
 }
 
 // checkBallot examines what the replicas hold, and returns an error if the ballot is too low for it.

@@ -481,6 +481,11 @@ func (tx *txnAttempt) resolveLocks(r *run) error {
 		return nil
 	}
 	r.deadline = time.Now().Add(requestTimeout)
+	var locks seenLocks
+	locks.add(tx.keys, tx.votes)
+	if err := tx.c.logOldLocks(r, tx.namespace, locks, tx.version); err != nil {
+		return err
+	}
 	order := [][][]byte{tx.keys[:1], tx.keys[1:]}
 	if mutant.On("first-key-last") {
 		slices.Reverse(order)

@@ -123,13 +123,17 @@ func errBlocked(failure error) error {
 // pushTxn resolves the lock of a key if its transaction has committed or aborted, and reports whether the lock is gone. With abort set,
 // it first aborts a pending transaction. The other keys are left to the requests that need them.
 func (c *Coordinator) pushTxn(r *run, ns *topology.Namespace, key []byte, lock *record.Lock, abort bool) (gone bool, _ error) {
-	read := c.readVotes(r, ns, lock.Transaction)
+	locks := seenLocks{{key, lock.Version.Time}}
+	read := locks.by(c.readVotes(r, ns, lock.Transaction))
 	step := func(s caspaxos.Step) txn.Ask {
 		return c.applyStep(r, ns, caspaxos.Change{Transaction: lock.Transaction, Step: s}, nil)
 	}
 	status, err := txn.CheckStatus(key, lock, read)
 	if err == nil && status.State == txn.Pending && abort {
-		status, err = txn.Abort(key, lock, step(caspaxos.Abort), read)
+		status, err = txn.Abort(key, lock, locks.by(step(caspaxos.Abort)), read)
+	}
+	if err == nil && status.State == txn.Committed && !status.PrimaryResolved {
+		err = c.logOldLocks(r, ns, locks, status.Version)
 	}
 	switch {
 	case err != nil || status.State == txn.Pending:
@@ -279,11 +283,15 @@ func (c *Coordinator) readVotes(r *run, ns *topology.Namespace, t record.Transac
 	}
 }
 
-// readIn is readDecided for a namespace whose name may belong to another one by now.
+// readIn is readDecided for a namespace whose name may belong to another one by now. Later rounds of this node have greater ballots
+// than what it has read, so no lock is resolved at a ballot below one that decided another lock of its transaction.
 func (c *Coordinator) readIn(r *run, ns *topology.Namespace, key []byte) (decision, error) {
 	p, d, err := c.readDecided(r, ns.Name, key, 0, nil)
 	if err == nil && p.namespace.ID != ns.ID {
 		err = kverror.AsError(topology.ErrNamespaceNotFound(ns.Name))
+	}
+	if err == nil {
+		err = c.observeTimestamp(r, d.record.Version.Time)
 	}
 	return d, err
 }

@@ -32,8 +32,8 @@ func (f *frame) addRows(w *storage.Write, ns *topology.Namespace, op *replicav1.
 	if slot < 0 {
 		return nil // a copy for reports
 	}
-	// In a conditional namespace only decided records are repaired, of which a majority has rows. But the two nodes of a slot copy
-	// everything from each other, and that may decide it.
+	// In a conditional namespace only decided records are repaired, of which a majority has rows. But with earlier releases, the two
+	// nodes of a slot copy everything from each other, and that may decide it.
 	if ns.Conditional && op.GetSource() == replicav1.Source_SOURCE_REPAIR && slots[slot].Write[1] == 0 {
 		return nil
 	}
@@ -144,9 +144,11 @@ func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Re
 	if ns == nil || !ns.Feed.On() {
 		return nil, f.refuse(kverror.ReasonStaleEpoch, "the namespace has no feed in epoch %s", topology.EpochString(f.topology.Epoch))
 	}
-	log, err := f.Log(ns)
-	if err != nil {
-		return nil, err
+	log, err := f.cfg.Store.Logs.Open(ns.ID), error(nil)
+	if len(op.GetVnodes()) > 0 || op.GetClose() != 0 { // a Paxos round that asks for a note must not wait for the log to begin
+		if log, err = f.Log(ns); err != nil {
+			return nil, err
+		}
 	}
 	closed := min(hlc.Timestamp(op.GetClose()), changelog.Before(hlc.At(f.cfg.Clock.Now()), changelog.ClosedTimestampLag-closingSkew))
 	if err := log.Close(closed); err != nil {
@@ -183,6 +185,9 @@ func readRows(log *storage.Log, op *replicav1.Changes, res *replicav1.ChangesRes
 	q := storage.RowQuery{
 		Vnodes: op.GetVnodes(), Start: op.GetStart(), End: op.GetEnd(), After: hlc.Timestamp(op.GetAfter()), Until: hlc.Timestamp(op.GetUntil()),
 		KeysOnly: op.GetKeysOnly(), LimitBytes: atMost(int(op.GetLimitBytes()), maxScanBytes),
+	}
+	if others := op.GetOtherVnodes(); len(others) > 0 {
+		q.Vnodes = slices.Compact(slices.Sorted(slices.Values(slices.Concat(q.Vnodes, others))))
 	}
 	if q.Until == 0 {
 		q.Until = hlc.Max

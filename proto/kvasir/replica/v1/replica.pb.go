@@ -2148,7 +2148,9 @@ type Changes struct {
 	// Instead of the above: for each probe, the row of a key at a time, without values.
 	Probes []*Probe `protobuf:"bytes,13,rep,name=probes,proto3" json:"probes,omitempty"`
 	// Leave out the writes that were made in these linked clusters.
-	SkippedSites  []byte `protobuf:"bytes,14,opt,name=skipped_sites,json=skippedSites,proto3" json:"skipped_sites,omitempty"`
+	SkippedSites []byte `protobuf:"bytes,14,opt,name=skipped_sites,json=skippedSites,proto3" json:"skipped_sites,omitempty"`
+	// Also return what rows the receiver has of these vnodes, although it may answer no reads of them.
+	OtherVnodes   []uint32 `protobuf:"varint,15,rep,packed,name=other_vnodes,json=otherVnodes,proto3" json:"other_vnodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2277,6 +2279,13 @@ func (x *Changes) GetProbes() []*Probe {
 func (x *Changes) GetSkippedSites() []byte {
 	if x != nil {
 		return x.SkippedSites
+	}
+	return nil
+}
+
+func (x *Changes) GetOtherVnodes() []uint32 {
+	if x != nil {
+		return x.OtherVnodes
 	}
 	return nil
 }
@@ -3736,7 +3745,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"oldestDead\x12!\n" +
 	"\fdead_records\x18\x06 \x01(\x04R\vdeadRecords\x12\x10\n" +
 	"\x03run\x18\a \x01(\x04R\x03run\x12\x16\n" +
-	"\x06closed\x18\b \x01(\x06R\x06closed\"\x87\x03\n" +
+	"\x06closed\x18\b \x01(\x06R\x06closed\"\xaa\x03\n" +
 	"\aChanges\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x16\n" +
 	"\x06vnodes\x18\x02 \x03(\rR\x06vnodes\x12\x14\n" +
@@ -3753,7 +3762,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x06cursor\x18\v \x01(\x06R\x06cursor\x12\x17\n" +
 	"\await_ms\x18\f \x01(\rR\x06waitMs\x120\n" +
 	"\x06probes\x18\r \x03(\v2\x18.kvasir.replica.v1.ProbeR\x06probes\x12#\n" +
-	"\rskipped_sites\x18\x0e \x01(\fR\fskippedSites\"C\n" +
+	"\rskipped_sites\x18\x0e \x01(\fR\fskippedSites\x12!\n" +
+	"\fother_vnodes\x18\x0f \x03(\rR\votherVnodes\"C\n" +
 	"\x05Probe\x12\x14\n" +
 	"\x05vnode\x18\x01 \x01(\rR\x05vnode\x12\x12\n" +
 	"\x04time\x18\x02 \x01(\x06R\x04time\x12\x10\n" +
