@@ -317,10 +317,10 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.logKeeper = replica.NewLogKeeper(n.replica)
 	n.feed = feed.New(feed.Config{
-		Fence: n.fence, Clock: n.clock, Peers: n.peers, Current: n.coordinator.Current, Scan: n.coordinator.Scan, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
-		Refresh: n.refreshFrom, Refuse: n.refuseClients, Metrics: n.registry,
+		Fence: n.fence, Clock: n.clock, Peers: n.peers, Scan: n.coordinator.Scan, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
+		Current: n.coordinator.Current, Refresh: n.refreshFrom, Refuse: n.refuseClients, Metrics: n.registry,
 	})
-	n.replayer = handoff.New(handoff.Config{Self: n.id.Incarnation, Fence: n.fence, Hints: n.hints, Peers: n.peers, Logger: cfg.Logger})
+	n.replayer = handoff.New(handoff.Config{Self: n.id.Incarnation, Fence: n.fence, Hints: n.hints, Peers: n.peers, Settle: n.coordinator.Settle, Logger: cfg.Logger})
 	n.repairer = antientropy.New(antientropy.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
 		Clock: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Settle: n.coordinator.Settle, CleanupTxns: n.coordinator.CleanupTxns,

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -24,7 +25,7 @@ import (
 const (
 	// collectAge is how far a certificate stays behind the replicas' clocks. Younger records may not have
 	// reached all replicas yet.
-	collectAge = 30 * time.Second
+	collectAge = 2 * changelog.MinDeadAge
 	// collectGrace is how long a replica waits before it removes records under a new certificate: longer
 	// than a read and its repair take.
 	collectGrace = 15 * time.Second

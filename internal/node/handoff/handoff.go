@@ -13,6 +13,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
@@ -25,6 +26,8 @@ type Config struct {
 	Hints  *replica.Hints
 	Peers  replica.Peers
 	Logger *slog.Logger
+	// Settle is that of the coordinator.
+	Settle func(ctx context.Context, namespace uint32, keys [][]byte, greatest []record.Version, nodes ...uint64) error
 }
 
 const (
