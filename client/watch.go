@@ -64,7 +64,7 @@ type Change struct {
 	Timestamp uint64
 	// Late says that a watermark has passed the time of the change, or with InOrder a later change. The record was restored from a
 	// backup, or its client was told that the outcome is unknown, or a conditional write took effect only at a later attempt. Later
-	// writes of its key follow.
+	// writes of its key follow. With InOrder, such a conditional write has the Time and Timestamp of its place in the stream.
 	Late bool
 	// Token is where a watch continues after a watermark: see From. Store it once the changes before it are dealt with.
 	Token []byte
@@ -330,9 +330,7 @@ func (w *watch) deliverChange(c Change) bool {
 	if w.listing {
 		return w.yield(c, nil)
 	}
-	if !c.Late {
-		w.newest = max(w.newest, c.Timestamp)
-	}
+	w.newest = max(w.newest, c.Timestamp)
 	if !w.markDelivered(c) {
 		return true
 	}

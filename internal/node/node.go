@@ -318,7 +318,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.logKeeper = replica.NewLogKeeper(n.replica)
 	n.feed = feed.New(feed.Config{
 		Fence: n.fence, Clock: n.clock, Peers: n.peers, Scan: n.coordinator.Scan, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
-		Current: n.coordinator.Current, Refresh: n.refreshFrom, Refuse: n.refuseClients, Metrics: n.registry,
+		Current: n.coordinator.Current, Preempt: n.coordinator.Preempt, Refresh: n.refreshFrom, Refuse: n.refuseClients, Metrics: n.registry,
 	})
 	n.replayer = handoff.New(handoff.Config{Self: n.id.Incarnation, Fence: n.fence, Hints: n.hints, Peers: n.peers, Settle: n.coordinator.Settle, Logger: cfg.Logger})
 	n.repairer = antientropy.New(antientropy.Config{

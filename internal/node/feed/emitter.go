@@ -5,8 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -24,6 +22,8 @@ type change struct {
 	row hlc.Timestamp
 	// due is set once it is known to belong in the ordered stream.
 	due bool
+	// moved is set for a late change that has got a new time. repeated is set for one that was emitted before, when it was not late yet.
+	moved, repeated bool
 	// batch is the number of the shared batch that has it as an unordered change, or 0. It is set under the shared reader's lock.
 	batch uint64
 }
@@ -41,18 +41,10 @@ func compareChanges(a, b *change) int {
 	return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.row, b.row), a.version.Compare(b.version), cmp.Compare(a.ExpiresAtMs-1, b.ExpiresAtMs-1))
 }
 
-// writeID identifies a write, which may appear in several rows.
-type writeID struct {
-	key       string
-	at        hlc.Timestamp
-	version   record.Version
-	expiresAt int64
-}
-
 // emitter turns writes into changes. It remembers the last seconds, so that each write is emitted once and no key goes back.
 type emitter struct {
 	clock   *replica.Clock
-	emitted map[writeID]*change
+	emitted map[changelog.WriteID]*change
 	// latest has the last unordered change of each key.
 	latest map[string]*change
 	// due are the changes that wait for the watermark.
@@ -60,11 +52,7 @@ type emitter struct {
 }
 
 func newEmitter(clock *replica.Clock) emitter {
-	return emitter{clock: clock, emitted: map[writeID]*change{}, latest: map[string]*change{}}
-}
-
-func idOf(e changelog.Effect) writeID {
-	return writeID{string(e.Row.Key), e.At, e.Version, e.ExpiresAt}
+	return emitter{clock: clock, emitted: map[changelog.WriteID]*change{}, latest: map[string]*change{}}
 }
 
 func (t *emitter) newChange(e changelog.Effect) *change {
@@ -77,7 +65,7 @@ func (t *emitter) newChange(e changelog.Effect) *change {
 
 // emit returns the change of a write. A new one is added to the unordered stream, unless a later write of its key was emitted.
 func (t *emitter) emit(e changelog.Effect, b *batch) *change {
-	id := idOf(e)
+	id := e.ID()
 	c := t.emitted[id]
 	if c != nil {
 		c.row = max(c.row, e.Row.Time)
@@ -85,15 +73,15 @@ func (t *emitter) emit(e changelog.Effect, b *batch) *change {
 	}
 	c = t.newChange(e)
 	t.emitted[id] = c
-	if last := t.latest[id.key]; last == nil || cmp.Or(c.version.Compare(last.version), compareChanges(c, last)) > 0 {
-		t.latest[id.key], b.unordered = c, append(b.unordered, c)
+	if last := t.latest[id.Key]; last == nil || cmp.Or(c.version.Compare(last.version), compareChanges(c, last)) > 0 {
+		t.latest[id.Key], b.unordered = c, append(b.unordered, c)
 	}
 	return c
 }
 
 // emitLate emits the current record of a key in both streams, although a watermark has passed its time.
 func (t *emitter) emitLate(e changelog.Effect, b *batch) {
-	if t.emitted[idOf(e)] != nil {
+	if t.emitted[e.ID()] != nil {
 		return
 	}
 	delete(t.latest, string(e.Row.Key)) // a restored record may be older than a tombstone that is collected
@@ -103,22 +91,24 @@ func (t *emitter) emitLate(e changelog.Effect, b *batch) {
 
 // isDue reports whether a write has its place in the ordered stream. One that was only emitted unordered has none.
 func (t *emitter) isDue(e changelog.Effect) bool {
-	c := t.emitted[idOf(e)]
+	c := t.emitted[e.ID()]
 	return c != nil && c.due
 }
 
-// emitOverdue emits a write that the watermark has passed, at the place of the Paxos round that decided it. All later writes of its key are
-// still to come in the ordered stream, so it does not matter whether the write is still current.
-func (t *emitter) emitOverdue(e changelog.Effect, b *batch) {
-	if t.isDue(e) {
-		return
-	}
-	shared := t.emitted[idOf(e)] != nil
+// emitOverdue emits a conditional write that the watermark has passed, at a new place in the ordered stream. All later writes of its key
+// follow there, so it does not matter whether the write is still current.
+func (t *emitter) emitOverdue(e changelog.Effect, at hlc.Timestamp, b *batch) {
+	known := t.emitted[e.ID()] != nil
 	c := t.emit(e, b)
-	if c.due = true; shared { // watches may be sending it
-		c = &change{Change: proto.CloneOf(c.Change), vnode: c.vnode, at: c.at, version: c.version, row: c.row}
+	if !known {
+		c.Late = true
+	} else if !c.due && t.latest[string(c.Key)] == c {
+		again := t.newChange(e)
+		again.Late, again.repeated, b.unordered = true, true, append(b.unordered, again)
 	}
-	c.Late, b.ordered = true, append(b.ordered, c)
+	c.due, e.At = true, at
+	moved := t.newChange(e)
+	moved.Late, moved.moved, b.ordered = true, true, append(b.ordered, moved)
 }
 
 // releaseUpTo appends the changes up to a watermark to the ordered stream, and forgets the writes that no unread row can repeat.
@@ -130,6 +120,6 @@ func (t *emitter) releaseUpTo(watermark, read hlc.Timestamp, b *batch) {
 	}
 	b.ordered, t.due = append(b.ordered, t.due[:n]...), slices.Delete(t.due, 0, n)
 	old := changelog.Before(read, closeInterval)
-	maps.DeleteFunc(t.emitted, func(_ writeID, c *change) bool { return max(c.row, c.at) < old })
+	maps.DeleteFunc(t.emitted, func(_ changelog.WriteID, c *change) bool { return max(c.row, c.at) < old })
 	maps.DeleteFunc(t.latest, func(_ string, c *change) bool { return max(c.row, c.at) < old })
 }

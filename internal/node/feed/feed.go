@@ -26,8 +26,9 @@ type Config struct {
 	Peers replica.Peers
 	// UnaskedLabels is for clients that do not ask for labels.
 	UnaskedLabels labels.Policy
-	// Current and Scan are those of the coordinator.
+	// Current, Preempt and Scan are those of the coordinator.
 	Current func(ctx context.Context, ns *topology.Namespace, key []byte, fallback kvv1.Fallback) (record.Record, error)
+	Preempt func(ctx context.Context, ns *topology.Namespace, key []byte) error
 	Scan    func(context.Context, *kvv1.ScanRequest) (*kvv1.ScanResponse, error)
 	// Refresh fetches a topology of at least this epoch from a peer, or from any node if peer is 0.
 	Refresh func(ctx context.Context, epoch, peer uint64) error

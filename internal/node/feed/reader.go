@@ -19,8 +19,6 @@ import (
 const (
 	// closeInterval is the step by which closed timestamps advance. All readers close the same ones, so many cost no more than one.
 	closeInterval = 500 * time.Millisecond
-	// lookBack is how much earlier a reader of a conditional namespace begins, to learn of the locks that were held at its position.
-	lookBack = 10 * time.Second
 	// pageBytes is what one node is asked for. A reader that holds aheadBytes asks only those nodes that it waits for.
 	pageBytes  = 512 << 10
 	aheadBytes = 4 << 20
@@ -71,6 +69,10 @@ type reader struct {
 	drainedAt time.Time
 	rows      rowSet
 	emitter
+	// These are for conditional namespaces. carriedUntil is the greatest changelog.Step.CarriedUntil so far.
+	sequencer    changelog.Sequencer
+	carriedLocks carriedLocks
+	carriedUntil hlc.Timestamp
 	// failure is why rows could not be evaluated. It is tried again at retryAt.
 	failure error
 	retryAt time.Time
@@ -92,7 +94,8 @@ type batch struct {
 func (s *Service) newReader(o origin, ns *topology.Namespace, keys selection, from position) *reader {
 	r := &reader{Service: s, origin: o, keys: keys, position: from, read: from.watermark, began: from.watermark, gap: from.allRead < from.watermark}
 	if ns.Conditional {
-		r.read = changelog.Before(from.watermark, lookBack)
+		r.read = changelog.Before(from.watermark, changelog.LookBack)
+		r.sequencer.Began = from.watermark
 	}
 	r.emitter = newEmitter(s.cfg.Clock)
 	return r
@@ -189,7 +192,7 @@ func (r *reader) pollSources() {
 			continue
 		}
 		op := &replicav1.Changes{
-			Namespace: r.namespace.ID, Vnodes: s.vnodes, Start: r.keys.start, End: r.keys.end, KeysOnly: r.keysOnly,
+			Namespace: r.namespace.ID, Vnodes: s.vnodes, OtherVnodes: s.moving, Start: r.keys.start, End: r.keys.end, KeysOnly: r.keysOnly,
 			After: uint64(max(s.through, r.read)), Close: uint64(closing), LimitBytes: pageBytes, SkippedSites: r.keys.skippedSites,
 		}
 		if r.unordered {

@@ -114,6 +114,18 @@ func (s *rowSet) firstRegression(nowMillis int64) hlc.Timestamp {
 	return first
 }
 
+// lastCarriedLock returns the time of the last row with a carried lock up to some time, or 0.
+func (s *rowSet) lastCarriedLock(upTo hlc.Timestamp) (last hlc.Timestamp) {
+	for _, rows := range s.byKey {
+		for _, row := range rows {
+			if row.Time <= upTo && row.CarriesLock() {
+				last = max(last, row.Time)
+			}
+		}
+	}
+	return last
+}
+
 func inTime(rows []*changelog.Row) []*changelog.Row {
 	late := func(r *changelog.Row) bool { return r.Late }
 	if !slices.ContainsFunc(rows, late) {

@@ -17,8 +17,9 @@ import (
 )
 
 const (
-	// responseBytes bounds a response, but for its last change.
-	responseBytes = 256 << 10
+	// responseBytes bounds a response, but for its last change. It grows to transactionBytes rather than end within a transaction.
+	responseBytes    = 256 << 10
+	transactionBytes = 2 << 20
 	// heartbeat is the time after which a watch repeats its watermark. That is checked once per closeInterval.
 	heartbeat = closeInterval * 3 / 2
 	// maxStall is how long a watermark may stall before the stream ends. This node may be cut off, so the client tries another.
@@ -89,7 +90,7 @@ func (w *watch) send(last *kvv1.WatchResponse) error {
 	}
 	w.updateStatus(func(s *kvv1.WatchStatus) { s.Changes += uint64(len(changes)) })
 	for n, size := 0, 0; n < len(changes); n++ {
-		if size > responseBytes {
+		if size > transactionBytes || size > responseBytes && changes[n].Timestamp != changes[n-1].Timestamp {
 			if err := w.transmit(&kvv1.WatchResponse{Changes: changes[:n]}); err != nil {
 				return err
 			}

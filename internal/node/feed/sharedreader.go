@@ -2,6 +2,7 @@ package feed
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -30,6 +31,8 @@ type sharedReader struct {
 		bytes   int
 		// dropped is the latest time of an unordered change that is no longer kept.
 		dropped hlc.Timestamp
+		// carriedUntil is that of the last batch that is no longer kept.
+		carriedUntil hlc.Timestamp
 		readerState
 		// changed is closed and replaced when anything above has changed.
 		changed chan struct{}
@@ -40,6 +43,8 @@ type sharedBatch struct {
 	batch
 	made  time.Time
 	bytes int
+	// carriedUntil is that of the reader after the batch.
+	carriedUntil hlc.Timestamp
 }
 
 type sharedKey struct {
@@ -126,15 +131,15 @@ func (t *sharedReader) run(ctx context.Context, r *reader) {
 				t.mu.before = start
 			}
 			t.mu.ready, t.mu.readerState = ready, state
-			t.add(b, r.cfg.SharedReaderBytes)
+			t.add(sharedBatch{batch: b, made: time.Now(), carriedUntil: r.carriedUntil}, r.cfg.SharedReaderBytes)
 		})
 	}
 }
 
 // add adds a batch, and drops old ones.
 // REQUIRES: t.mu is held.
-func (t *sharedReader) add(b batch, room int) {
-	added, m := sharedBatch{batch: b, made: time.Now()}, &t.mu
+func (t *sharedReader) add(added sharedBatch, room int) {
+	b, m := added.batch, &t.mu
 	for _, c := range b.unordered {
 		c.batch = m.first + uint64(len(m.batches))
 		added.bytes += c.sizeBytes()
@@ -148,7 +153,7 @@ func (t *sharedReader) add(b batch, room int) {
 		for _, c := range old.unordered {
 			m.dropped = max(m.dropped, c.at)
 		}
-		m.batches[0] = sharedBatch{}
+		m.batches[0], m.carriedUntil = sharedBatch{}, old.carriedUntil
 		m.first, m.before, m.batches, m.bytes = m.first+1, old.position, m.batches[1:], m.bytes-old.bytes
 	}
 }
@@ -157,14 +162,43 @@ func (t *sharedReader) add(b batch, room int) {
 type cursor struct {
 	// next is the number of the next batch. Late changes of batches before lateFrom are not wanted.
 	next, lateFrom uint64
+	// asked is when a watch from now began. It is 0 for a watch that comes from a position.
+	asked hlc.Timestamp
+}
+
+// wanted returns the changes of the next batch, without those that were made before a watch from now. Of a transaction it returns all
+// that the batch has, or none.
+func (s cursor) wanted(changes []*change) []*change {
+	early := func(c *change) bool { return !c.Late && !c.follows(s.asked, s.lateFrom) }
+	if s.asked == 0 || !slices.ContainsFunc(changes, early) {
+		return changes
+	}
+	kept := map[[2]uint64]bool{}
+	transaction := func(c *change) [2]uint64 { return [2]uint64{uint64(c.at), c.version.Incarnation} }
+	for _, c := range changes {
+		kept[transaction(c)] = kept[transaction(c)] || !early(c)
+	}
+	return slices.DeleteFunc(slices.Clone(changes), func(c *change) bool { return !kept[transaction(c)] })
 }
 
 // delivers reports whether a change of the next batch is new to a watch that attached at a watermark.
-func (s cursor) delivers(c *change, attachedAt hlc.Timestamp, wanted func(*change) bool) bool {
-	if c.Late {
-		return s.next >= s.lateFrom
+func (s cursor) delivers(c *change, attachedAt hlc.Timestamp) bool {
+	if c.Late && !c.moved {
+		return s.next >= s.lateFrom && (!c.repeated || c.at <= attachedAt)
 	}
-	return c.at > attachedAt && wanted(c)
+	return c.at > attachedAt
+}
+
+// placedEarlier reports whether the shared reader has placed a carried write before a watermark, at which a reader of other logs may not
+// have known of it yet. A watch that comes from there would skip the write (rule 16).
+func (t *sharedReader) placedEarlier(than hlc.Timestamp) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	watermark, carriedUntil := t.mu.before.watermark, t.mu.carriedUntil
+	for i := 0; i < len(t.mu.batches) && watermark < than; i++ {
+		watermark, carriedUntil = t.mu.batches[i].watermark, t.mu.batches[i].carriedUntil
+	}
+	return changelog.Before(carriedUntil, changelog.MaxRound) > than
 }
 
 // REQUIRES: t.mu is held.
@@ -180,7 +214,7 @@ func (t *sharedReader) cursorAtEnd() (cursor, position) {
 	// The watch needs nothing of the logs that the shared reader skipped earlier.
 	at := t.mu.batches[len(t.mu.batches)-1].position
 	at.allRead = at.watermark
-	return cursor{t.mu.first, t.mu.first + uint64(len(t.mu.batches))}, at
+	return cursor{next: t.mu.first, lateFrom: t.mu.first + uint64(len(t.mu.batches))}, at
 }
 
 // cursorAt returns a cursor from which a watch gets everything after a position, or the zero cursor if there is none.
@@ -192,7 +226,7 @@ func (t *sharedReader) cursorAt(p position, inOrder bool) cursor {
 	if !t.attachable() || !m.before.covers(p) || lostUnordered {
 		return cursor{}
 	}
-	before, s := m.before, cursor{m.first, m.first}
+	before, s := m.before, cursor{next: m.first, lateFrom: m.first}
 	for _, b := range m.batches {
 		if b.watermark > p.watermark {
 			break

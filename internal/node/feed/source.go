@@ -17,8 +17,11 @@ import (
 // source is a node whose log is read.
 type source struct {
 	node uint64
-	// vnodes are those of which it answers reads. A node that slots only move to has none, and only closes.
+	// vnodes are those of which it answers reads. A node that slots only move to has none.
 	vnodes []uint32
+	// moving are the vnodes of a conditional namespace for which it is the other node of a slot. The end of the move may decide a round
+	// that only this node of the slot has accepted, so its rows are read, too.
+	moving []uint32
 	// through is up to when its log is closed, and all rows have come. begins has for each vnode after when it has all rows.
 	through hlc.Timestamp
 	begins  []uint64
@@ -77,7 +80,9 @@ func newSources(t *topology.Topology, ns *topology.Namespace, vnodes []uint32) *
 			slots[i], reader.vnodes = slotSource{reader: reader, index: len(reader.vnodes)}, append(reader.vnodes, v)
 			for _, n := range slot.Write {
 				if n != 0 && n != slot.Read && !mutant.On("feed-both") {
-					slots[i].other = of(n)
+					if slots[i].other = of(n); ns.Conditional {
+						of(n).moving = append(of(n).moving, v)
+					}
 				}
 			}
 		}

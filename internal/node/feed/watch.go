@@ -241,7 +241,8 @@ func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
 					return nil
 				}
 			}
-			return w.streamLive(ctx, s, func(c *change) bool { return c.follows(asked, s.lateFrom) })
+			s.asked = asked
+			return w.streamLive(ctx, s)
 		}
 		if !ok {
 			w.detach()
@@ -288,7 +289,7 @@ func (w *watch) follow(ctx context.Context) error {
 		}
 		if s := w.attach(ns); s != (cursor{}) {
 			w.endCatchUp()
-			err = w.streamLive(ctx, s, func(*change) bool { return true })
+			err = w.streamLive(ctx, s)
 		} else {
 			err = w.catchUp(ctx, ns)
 		}
@@ -314,18 +315,21 @@ func (w *watch) attach(ns *topology.Namespace) cursor {
 	if w.shared == nil {
 		w.shared = w.acquireShared(w.sharedKey(), ns)
 	}
-	return w.shared.cursorAt(w.position, w.inOrder)
+	if s := w.shared.cursorAt(w.position, w.inOrder); !w.shared.placedEarlier(w.watermark) {
+		return s
+	}
+	return cursor{}
 }
 
-// streamLive delivers the wanted changes of the shared reader. It returns nil when the watch needs another reader, or has reached its end.
-func (w *watch) streamLive(ctx context.Context, s cursor, wanted func(*change) bool) error {
+// streamLive delivers the changes of the shared reader. It returns nil when the watch needs another reader, or has reached its end.
+func (w *watch) streamLive(ctx context.Context, s cursor) error {
 	from, skipped := w.watermark, false
 	for w.watermark < w.until {
 		if _, err := w.current(); err != nil {
 			return err
 		}
 		batches, before, state, changed, ok := w.shared.batchesFrom(s.next)
-		if !ok {
+		if !ok || s.asked == 0 && before.watermark < from && w.shared.placedEarlier(from) {
 			return nil
 		}
 		for _, b := range batches {
@@ -333,8 +337,8 @@ func (w *watch) streamLive(ctx context.Context, s cursor, wanted func(*change) b
 			if w.inOrder {
 				changes = b.ordered
 			}
-			for _, c := range changes {
-				if w.keys.has(c.vnode, c.Key) && s.delivers(c, from, wanted) {
+			for _, c := range s.wanted(changes) {
+				if w.keys.has(c.vnode, c.Key) && s.delivers(c, from) {
 					w.add(c)
 				}
 			}

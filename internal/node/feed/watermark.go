@@ -1,6 +1,7 @@
 package feed
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -45,31 +46,28 @@ func (r *reader) advanceWatermark(ctx context.Context, to hlc.Timestamp, partial
 	if to <= r.read {
 		return nil
 	}
-	effects, late, err := r.effectsUpTo(ctx, to)
+	effects, late, err := r.effectsUpTo(ctx, to, partial)
+	if err == nil {
+		late, err = r.stillCurrent(ctx, late)
+	}
+	step := changelog.Step{InTime: effects}
+	if err == nil && r.namespace.Conditional {
+		step, err = r.sequencer.Advance(effects, r.watermark, to, lookahead{r, ctx, to})
+		r.carriedUntil = max(r.carriedUntil, step.CarriedUntil, r.rows.lastCarriedLock(to))
+	}
 	if err != nil {
-		return err
-	}
-	slices.SortStableFunc(effects, func(a, b changelog.Effect) int { return changelog.Compare(a.Row, b.Row) })
-	var overdue []changelog.Effect
-	effects = slices.DeleteFunc(effects, func(e changelog.Effect) bool {
-		if r.isOverdue(e) {
-			overdue = append(overdue, e)
-		}
-		return e.At <= r.watermark
-	})
-	if overdue, err = r.undelivered(ctx, overdue); err != nil {
-		return err
-	}
-	if late, err = r.stillCurrent(ctx, late); err != nil {
 		return err
 	}
 	if !r.gap && partial && to > r.began {
 		r.gap, r.allRead = true, r.watermark
 	}
-	for _, e := range overdue {
-		r.emitOverdue(e, b)
+	for _, e := range step.Overdue {
+		r.emitOverdue(e, r.watermark+1, b)
 	}
-	for _, e := range effects {
+	slices.SortStableFunc(step.InTime, func(a, b changelog.Effect) int {
+		return cmp.Or(cmp.Compare(a.At, b.At), changelog.Compare(a.Row, b.Row))
+	})
+	for _, e := range step.InTime {
 		if c := r.emit(e, b); !c.due {
 			c.due, r.due = true, append(r.due, c)
 		}
@@ -88,13 +86,8 @@ func (r *reader) advanceWatermark(ctx context.Context, to hlc.Timestamp, partial
 	return nil
 }
 
-// isOverdue reports whether a later Paxos round has decided a write that the watermark passed when no log that was read had its row.
-func (r *reader) isOverdue(e changelog.Effect) bool {
-	return e.At <= r.watermark && e.Row.Time > r.began && e.At < changelog.Before(e.Row.Time, changelog.MaxRound) && !r.isDue(e)
-}
-
 // effectsUpTo returns the writes of the rows up to a time that have taken effect, and the writes of the late rows.
-func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp) (effects, late []changelog.Effect, _ error) {
+func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp, partial bool) (effects, late []changelog.Effect, _ error) {
 	var doubtful []*changelog.Evidence
 	for _, rows := range r.rows.byKey {
 		if rows[0].Time > to {
@@ -112,15 +105,10 @@ func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp) (effects, la
 			doubtful = append(doubtful, new(e))
 		}
 	}
-	var mu sync.Mutex
-	err := each(ctx, doubtful, func(ctx context.Context, e *changelog.Evidence) error {
-		found, err := r.resolveByRead(ctx, e)
-		mu.Lock()
-		defer mu.Unlock()
-		effects = append(effects, found...)
-		return err
+	found, err := gather(ctx, doubtful, func(ctx context.Context, e *changelog.Evidence) ([]changelog.Effect, error) {
+		return r.resolveByRead(ctx, e.Rows[0], e, partial)
 	})
-	return effects, late, err
+	return append(effects, found...), late, err
 }
 
 func effectsOf(row *changelog.Row) (out []changelog.Effect) {
@@ -145,6 +133,19 @@ func each[T any](ctx context.Context, all []T, do func(context.Context, T) error
 	return group.Wait()
 }
 
+// gather returns the effects of several concurrent lookups.
+func gather[T any](ctx context.Context, all []T, lookUp func(context.Context, T) ([]changelog.Effect, error)) (effects []changelog.Effect, _ error) {
+	var mu sync.Mutex
+	err := each(ctx, all, func(ctx context.Context, one T) error {
+		found, err := lookUp(ctx, one)
+		mu.Lock()
+		defer mu.Unlock()
+		effects = append(effects, found...)
+		return err
+	})
+	return effects, err
+}
+
 func (r *reader) evaluate(e *changelog.Evidence) ([]changelog.Effect, bool) {
 	if r.namespace.Conditional {
 		return e.Decided()
@@ -152,14 +153,20 @@ func (r *reader) evaluate(e *changelog.Evidence) ([]changelog.Effect, bool) {
 	return e.Joined()
 }
 
-// resolveByRead evaluates the rows of a key with the help of a quorum read, and of as many later rows as that requires.
-func (r *reader) resolveByRead(ctx context.Context, e *changelog.Evidence) ([]changelog.Effect, error) {
-	first := e.Rows[0]
+// resolveByRead evaluates the key of a row with the help of a quorum read, and of as many later rows as that requires.
+func (r *reader) resolveByRead(ctx context.Context, first *changelog.Row, e *changelog.Evidence, partial bool) ([]changelog.Effect, error) {
+	e.Rows = slices.DeleteFunc(slices.Clone(e.Rows), func(row *changelog.Row) bool { return row.Time > e.UpTo })
 	current, err := r.current(ctx, first.Key)
+	// A replica whose log is not closed could still accept the last round, and decide it (rule 14).
+	if err == nil && partial && r.namespace.Conditional && e.Rows[len(e.Rows)-1].Record.Version.Compare(current.Version) > 0 {
+		if err = r.cfg.Preempt(ctx, r.namespace, first.Key); err == nil {
+			current, err = r.current(ctx, first.Key)
+		}
+	}
 	if err != nil {
 		return nil, err
 	}
-	e.Rows, e.Current = slices.DeleteFunc(slices.Clone(e.Rows), func(row *changelog.Row) bool { return row.Time > e.UpTo }), &current
+	e.Current, e.NowMillis = &current, r.cfg.Clock.Now()
 	until := current.Version.Latest()
 	if current.Kind == 0 {
 		until = r.now()
@@ -188,7 +195,7 @@ func (r *reader) current(ctx context.Context, key []byte) (record.Record, error)
 // stillCurrent filters writes that the watermark has passed. It keeps those that were not delivered in time and are still the current
 // records of their keys: a consumer whose key went back to an earlier record would stay wrong.
 func (r *reader) stillCurrent(ctx context.Context, late []changelog.Effect) ([]changelog.Effect, error) {
-	late, err := r.undelivered(ctx, slices.DeleteFunc(late, func(e changelog.Effect) bool { return r.emitted[idOf(e)] != nil }))
+	late, err := r.undelivered(ctx, slices.DeleteFunc(late, func(e changelog.Effect) bool { return r.emitted[e.ID()] != nil }))
 	if err != nil {
 		return nil, err
 	}
@@ -241,9 +248,7 @@ func (r *reader) undelivered(ctx context.Context, late []changelog.Effect) (out 
 			return nil, err
 		}
 		for _, e := range some {
-			// Readers see the Paxos round that resolves a transaction lock, but its write comes too late if they did not see the lock.
-			always := e.Row.Restored || !e.Row.Late && !e.Found && r.seenByEveryReader(e.Row)
-			if always || !slices.ContainsFunc(rows.byKey[string(e.Row.Key)], func(row *changelog.Row) bool {
+			if e.Row.Restored || !slices.ContainsFunc(rows.byKey[string(e.Row.Key)], func(row *changelog.Row) bool {
 				return row.Time == timeOf(e) && r.seenByEveryReader(row) && (e.Found || row.ID() == e.Row.ID())
 			}) {
 				out = append(out, e)
@@ -268,7 +273,7 @@ func (r *reader) rereadSkipped(ctx context.Context, b *batch) error {
 	var late []changelog.Effect
 	for _, rows := range page.byKey {
 		for _, row := range rows {
-			if row.Time <= to && !r.seenByEveryReader(row) {
+			if row.Time <= to && !r.seenByEveryReader(row) && (row.Late || row.Note == nil) { // for rows with notes, see rule 14
 				late = append(late, effectsOf(row)...)
 			}
 		}

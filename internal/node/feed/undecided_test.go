@@ -1,0 +1,144 @@
+package feed_test
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// These tests are about the ways in which a round that a minority has accepted can take effect later (rules 13 to 16).
+
+// firstRound has some replicas accept the first round of a key, and returns a function that sends it to another.
+func (c *cluster) firstRound(key string, change caspaxos.Change, replicas ...uint64) (sendTo func(uint64) error) {
+	c.Helper()
+	change.Key, change.Transaction = []byte(key), record.Transaction{ID: 1, Since: hlc.At(c.began.UnixMilli())}
+	rec, _, note := caspaxos.Found{Decided: true, Logged: true}.Propose([]record.Version{value("", 0).Version}, []caspaxos.Change{change})
+	sendTo = func(id uint64) error { return c.sendRound(id, firstHand, key, rec, note) }
+	for _, id := range replicas {
+		c.must(sendTo(id))
+	}
+	return sendTo
+}
+
+var putOne = caspaxos.Change{Verb: caspaxos.Put, Value: []byte("1")}
+
+// hideLog keeps watches from the log of a node that answers all other calls.
+func (c *cluster) hideLog(id uint64) {
+	c.losing(func(to uint64, call *replicav1.Call) bool { return to == id && len(call.GetChanges().GetVnodes()) > 0 })
+}
+
+// The watch passes a round that only node 3 has. The log of node 1 is not closed, and its accept is still on its way.
+func TestASlowAcceptDecidesNothingThatAWatchHasPassed(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		c.hideLog(1)
+		s := c.watch(c.all())
+		sendTo := c.firstRound("k", putOne, 3)
+		time.Sleep(settle)
+		err := sendTo(1)
+		if s.stop(); err == nil && len(s.told) == 0 {
+			c.Error("a majority has the write, and the watch has passed it")
+		}
+	})
+}
+
+// The new node of a slot and one other replica have a round, so the end of the move decides it.
+func TestTheEndOfAMoveDecidesNothingThatAWatchHasPassed(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		c.beginMove()
+		s := c.watch(c.all())
+		c.cut(2)
+		c.firstRound("k", putOne, 2, 4)
+		time.Sleep(settle)
+		c.place(stable(4), stable(2), stable(3))
+		c.cut(3)
+		c.put("k", "2")
+		s.want(settle, "k=1 k=1(late) k=2") // the put hears the stale node 2, and carries the write again
+	})
+}
+
+// The old node of a slot and one other replica have a round. The new node gets it by repair, after it has copied the log.
+func TestARepairWithinASlotLeavesTheNote(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		c.beginMove()
+		c.firstRound("k", putOne, 1, 2)
+		time.Sleep(settle)
+		top := c.state.Topology
+		_, err := c.nodes[4].repairer.Sync(c.Context(), top, storage.Place{Namespace: 1, Vnode: top.VnodeOf(nil, []byte("k"))}, 1)
+		c.must(err)
+		c.place(stable(4), stable(2), stable(3))
+		c.cut(3)
+		c.put("k", "2")
+		c.cut(2)
+		c.watch(c.all()).want(settle, "k=1(late) k=2")
+	})
+}
+
+// A second attempt of a transaction locks y long after x. A watch begins in between.
+func TestLocksThatAreFarApart(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		x, y := putOne, putOne
+		x.Step, x.Primary, y.Step, y.Secondaries = caspaxos.Lock, []byte("y"), caspaxos.Lock, [][]byte{[]byte("x")}
+		c.firstRound("x", x, 1, 2, 3)
+		time.Sleep(2 * changelog.LookBack)
+		s := c.watch(&kvv1.WatchRequest{FromMs: uint64(time.Now().UnixMilli()), InOrder: true, UntilMs: uint64(time.Now().Add(time.Second).UnixMilli())})
+		c.firstRound("y", y, 1, 2, 3)
+		time.Sleep(settle)
+		if s.stop(); len(s.told) != 2 {
+			c.Errorf("told %q, want x and y", s.told)
+		}
+	})
+}
+
+// A watch at another node passes a write that it cannot see. It resumes at a shared reader that has placed the write before its token.
+func TestResumingAfterAWriteThatWasPlacedEarlier(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		shared, until := c.watch(c.all()), c.all()
+		until.UntilMs = uint64(time.Now().Add(time.Second).UnixMilli())
+		c.firstRound("k", putOne, 1)
+		time.Sleep(3 * time.Second)
+		c.losing(func(to uint64, call *replicav1.Call) bool { return to == 3 && call.GetRead() != nil })
+		c.put("k", "2")
+		c.losing(nil)
+		shared.want(3600*time.Millisecond, "k=1")
+		c.cut(1)
+		other := c.watch(until)
+		other.want(0, "")
+		c.watch(&kvv1.WatchRequest{Token: other.stop(), InOrder: true}).want(settle, "k=1(late) k=2")
+	})
+}
+
+func TestNotesStopGrowingWhileRoundsFail(t *testing.T) {
+	bothRules(t, func(c *cluster) {
+		const size = 200 << 10
+		largest := 0
+		c.cut(3)
+		c.losing(func(to uint64, call *replicav1.Call) bool {
+			largest = max(largest, call.GetApply().SizeVT())
+			return to == 2 && call.GetApply() != nil
+		})
+		for i := range 12 {
+			_, err := serve(&kvv1.PutRequest{Key: []byte("{A}k"), Value: bytes.Repeat([]byte{'a' + byte(i)}, size)}, c.nodes[serving].coordinator.Put)
+			if err == nil {
+				c.Fatal("one replica has acknowledged a write")
+			}
+		}
+		if c.losing(nil); largest < 3*size || largest > caspaxos.MaxRoundBytes+3*size {
+			c.Errorf("the largest accept has %d bytes", largest)
+		}
+		c.put("{A}k", "last")
+		c.cut(1)
+		if told := strings.Fields(c.told(c.all())); len(told) < 4 || !slices.IsSorted(told) || !strings.HasPrefix(told[0], "{A}k=a") || told[len(told)-1] != "{A}k=last" {
+			c.Errorf("told %q", told)
+		}
+	})
+}
