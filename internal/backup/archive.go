@@ -33,7 +33,9 @@ type segmentHead struct {
 	Token []byte `json:"token"`
 	// Gap says why changes before the segment are missing, if they are.
 	Gap string `json:"gap,omitempty"`
-	// WholeBy is that of the last watermark: see Mark.
+	// ReadAt is that of the last watermark.
+	ReadAt hlc.Timestamp `json:"read_at,omitempty"`
+	// WholeBy is only in segments of format 4: see openTransactions.
 	WholeBy hlc.Timestamp `json:"whole_by,omitempty"`
 }
 

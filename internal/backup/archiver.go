@@ -129,7 +129,7 @@ func (a *archiver) write(ctx context.Context, from Mark) error {
 			return nil
 		}
 		s := segment{a.name, a.feed.ID(), a.stretch.To, mark.Time}
-		if err := a.putSegment(ctx, s, segmentHead{mark.Token, a.gap, mark.WholeBy}, changes[:complete]); err != nil {
+		if err := a.putSegment(ctx, s, segmentHead{Token: mark.Token, Gap: a.gap, ReadAt: mark.ReadAt}, changes[:complete]); err != nil {
 			return err
 		}
 		changes, size, complete, due = nil, 0, 0, time.Now().Add(a.every)

@@ -1,5 +1,21 @@
 package backup
 
+import (
+	"context"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+)
+
+// SegmentHead is that of PutSegment.
+type SegmentHead = segmentHead
+
+// PutSegment adds a segment to the archive of a namespace of a backup.
+func (r *Repository) PutSegment(ctx context.Context, ns *Namespace, from, to hlc.Timestamp, head SegmentHead, changes ...client.Change) error {
+	return r.putSegment(ctx, segment{r.hashedName(ns.Name), ns.Moment.ID, from, to}, head, topology.Convert(changes, changeOf))
+}
+
 // DivideManifests has a repository divide manifests of more than some bytes into lists of some parts.
 func (r *Repository) DivideManifests(above, parts int) { r.maxManifest, r.listParts = above, parts }
 

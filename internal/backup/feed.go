@@ -17,8 +17,6 @@ import (
 type Feed interface {
 	// ID identifies the namespace, whose name may pass to another one.
 	ID() uint32
-	// HasTransactions reports whether several changes may belong together.
-	HasTransactions() bool
 	// Now returns a time that is later than all writes so far, by a second or two.
 	Now(ctx context.Context) (hlc.Timestamp, error)
 	// Changes returns changes in the order of their times, and watermarks. It ends with an error only, which matches
@@ -32,9 +30,8 @@ type Feed interface {
 type Mark struct {
 	Time  hlc.Timestamp `json:"time"`
 	Token []byte        `json:"token,omitempty"`
-	// WholeBy is a later watermark by which the feed has delivered the rest of each transaction that it began before this one. It is 0
-	// if there are no transactions.
-	WholeBy hlc.Timestamp `json:"-"`
+	// ReadAt is a time by which the watermark had been sent.
+	ReadAt hlc.Timestamp `json:"-"`
 }
 
 const (
@@ -94,10 +91,7 @@ func follow(ctx context.Context, f Feed, from Mark, add func(change) error, reac
 			return fmt.Errorf("the watermark of the feed has not advanced for %s: %s", maxStall, why)
 		case err != nil:
 		case c.Kind == client.Watermark:
-			mark, more := Mark{Time: hlc.Timestamp(c.Timestamp), Token: c.Token}, false
-			if f.HasTransactions() { // a write is delivered only after all locks of its transaction were decided
-				mark.WholeBy = shifted(hlc.Timestamp(c.Now), clockSkew)
-			}
+			mark, more := Mark{Time: hlc.Timestamp(c.Timestamp), Token: c.Token, ReadAt: shifted(hlc.Timestamp(c.Now), clockSkew)}, false
 			if c.Stalled != "" {
 				why = c.Stalled
 			}
@@ -144,8 +138,6 @@ type clusterFeed struct {
 }
 
 func (f clusterFeed) ID() uint32 { return f.namespace.ID }
-
-func (f clusterFeed) HasTransactions() bool { return f.namespace.Conditional }
 
 // clockSkew is by how much versions may be ahead of the clock of a node that serves clients.
 const clockSkew = time.Second

@@ -115,23 +115,12 @@ func (r *Repository) capture(ctx context.Context, f Feed, failed func(error)) (*
 	return c, nil
 }
 
-// collect follows the feed to the moment, and beyond it until the transactions before it are whole.
+// collect follows the feed to the moment.
 func (c *capture) collect(ctx context.Context, from Mark) error {
-	var open openTransactions
-	beyond := false
-	return follow(ctx, c.feed, from, func(ch change) error {
-		if !beyond {
-			open.note(ch)
-		} else if !open.awaits(ch) {
-			return nil
-		}
-		return c.changes.add(ch)
-	}, func(m Mark) (more bool, _ error) {
-		if open.pass(m); !beyond {
-			until := c.until.Load()
-			c.reached, beyond = m, until != 0 && uint64(m.Time) >= until
-		}
-		return !beyond || open.any(), nil
+	return follow(ctx, c.feed, from, c.changes.add, func(m Mark) (more bool, _ error) {
+		until := c.until.Load()
+		c.reached = m
+		return until == 0 || uint64(m.Time) < until, nil
 	})
 }
 

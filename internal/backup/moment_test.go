@@ -97,8 +97,6 @@ func (l *logged) at(t time.Time) store {
 
 func (l *logged) ID() uint32 { return l.id }
 
-func (l *logged) HasTransactions() bool { return false }
-
 func (l *logged) Now(context.Context) (hlc.Timestamp, error) {
 	l.mu.Lock()
 	now := l.now

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
@@ -117,14 +118,37 @@ func (r *Repository) PointAt(ctx context.Context, backups []*Manifest, name stri
 	}
 }
 
+// replayFrom returns the time after which the archive may have changes that the backup lacks. A conditional write may be decided after the
+// backup, and yet stand before it in the archive, but only in a segment that was read from the feed after the backup.
+func (r *Repository) replayFrom(ctx context.Context, p *Point) (hlc.Timestamp, error) {
+	moment := p.Namespace.Moment
+	from := moment.Time
+	for _, s := range slices.Backward(p.segments) {
+		if s.id != moment.ID || s.from >= from || s.to < from || !p.Namespace.Kind.Conditional {
+			continue
+		}
+		switch head, _, err := r.getSegment(ctx, s); {
+		case isDamage(err):
+		case err != nil:
+			return 0, err
+		case head.ReadAt > moment.Time:
+			from = s.from
+		}
+	}
+	return from, nil
+}
+
 // changesUpTo yields the changes between the backup and the moment. It also yields those that the first segment has from before the
-// backup: versions decide, and without them a late record could come back although a deletion followed it. From the segments after
-// the moment it takes the late writes of transactions before it, as far as the archive has those segments.
+// backup: versions decide, and without them a late record could come back although a deletion followed it. Segments after the
+// moment are only for openTransactions.
 func (r *Repository) changesUpTo(ctx context.Context, p *Point, use func(change) error) (reached hlc.Timestamp, _ error) {
 	if !p.Replays() {
 		return 0, nil
 	}
-	reached = p.Namespace.Moment.Time
+	reached, err := r.replayFrom(ctx, p)
+	if err != nil {
+		return 0, err
+	}
 	var damage error
 	var open openTransactions
 	for _, s := range p.segments {
@@ -154,7 +178,7 @@ func (r *Repository) changesUpTo(ctx context.Context, p *Point, use func(change)
 				return 0, err
 			}
 		}
-		open.pass(Mark{Time: s.to, WholeBy: head.WholeBy})
+		open.pass(s.to, head.WholeBy)
 		reached, damage = s.to, nil
 	}
 	if reached < p.until {

@@ -9,8 +9,8 @@ import (
 // maxOpen is how many times openTransactions keeps, in 32 MiB. Only a feed that is read long after it was written has more.
 const maxOpen = 4 << 20
 
-// openTransactions has the times of the changes whose transactions may have further writes to come. A feed delivers a write late if only
-// a later Paxos round has decided its lock. All writes of a transaction have the same time.
+// openTransactions has the times of the changes whose transactions may have further writes to come. The feed of format 4 could
+// deliver part of a transaction late, with the same time as the rest. Its segments say by which watermark they are whole.
 type openTransactions struct {
 	// recent are the times since the last watermark.
 	recent []hlc.Timestamp
@@ -25,13 +25,13 @@ type openTimes struct {
 
 func (o *openTransactions) note(c change) { o.recent = append(o.recent, c.time) }
 
-// pass notes a watermark.
-func (o *openTransactions) pass(m Mark) {
+// pass notes the end of a segment.
+func (o *openTransactions) pass(watermark, wholeBy hlc.Timestamp) {
 	if len(o.recent) > 0 {
 		slices.Sort(o.recent)
-		o.earlier, o.recent = append(o.earlier, openTimes{o.recent, m.WholeBy}), nil
+		o.earlier, o.recent = append(o.earlier, openTimes{o.recent, wholeBy}), nil
 	}
-	o.earlier = slices.DeleteFunc(o.earlier, func(t openTimes) bool { return t.wholeBy <= m.Time })
+	o.earlier = slices.DeleteFunc(o.earlier, func(t openTimes) bool { return t.wholeBy <= watermark })
 	kept := 0
 	for i, t := range slices.Backward(o.earlier) {
 		if kept += len(t.sorted); kept > maxOpen {
