@@ -82,9 +82,9 @@ func StateFromProto(pb *topologyv1.ControlState) (*State, error) {
 
 // Proto converts a change to its wire form.
 func (c Change) Proto() *topologyv1.Change {
-	return &topologyv1.Change{Number: c.Number, Epoch: c.Epoch, AtMs: uint64(c.AtMillis), Subject: c.Subject, Name: c.Name, What: c.What, By: c.By}
+	return &topologyv1.Change{Number: c.Number, Epoch: c.Epoch, AtMs: uint64(c.AtMillis), Subject: c.Subject, Name: c.Name, What: c.What, By: c.By, Facts: c.Facts}
 }
 
 func changeFromProto(pb *topologyv1.Change) Change {
-	return Change{Number: pb.GetNumber(), Epoch: pb.GetEpoch(), AtMillis: int64(pb.GetAtMs()), Subject: pb.GetSubject(), Name: pb.GetName(), What: pb.GetWhat(), By: pb.GetBy()}
+	return Change{Number: pb.GetNumber(), Epoch: pb.GetEpoch(), AtMillis: int64(pb.GetAtMs()), Subject: pb.GetSubject(), Name: pb.GetName(), What: pb.GetWhat(), By: pb.GetBy(), Facts: pb.GetFacts()}
 }

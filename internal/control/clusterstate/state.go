@@ -26,6 +26,8 @@ type Change struct {
 	// By is the user who asked for the change. It is empty if the orchestrators decided on it, or if
 	// it is not known who asked.
 	By string
+	// Facts may be nil, and are never changed.
+	Facts *topologyv1.ChangeFacts
 }
 
 // boot is the last start of a node that has registered.
@@ -113,7 +115,7 @@ func (s *State) Apply(cmd *topologyv1.Command) (*State, Result, error) {
 		next.keepSettings(int64(cmd.GetChange().GetAtMs()), cmd.GetChange().GetWhat())
 	}
 	if d.changed || d.noted {
-		next.note(cmd.GetChange())
+		next.note(d.withFacts(cmd))
 	}
 	if err := next.Topology.Finish(); err != nil {
 		return s, Result{}, topology.Refuse(topology.Invalid, "INVALID_TOPOLOGY", err.Error())

@@ -111,7 +111,9 @@ func launchAll(s *clusterstate.State, d *capacity.Decision) *topologyv1.Command 
 	for _, zone := range d.Zones {
 		ms = append(ms, askProvision(clusterstate.Provision{Kind: clusterstate.Launch, Zone: zone, Why: d.Why}))
 	}
-	return command(s.Topology, "capacity", "", fmt.Sprintf("%s: %d to be launched, for %d nodes", d.Why, len(d.Zones), d.Desired), ms...)
+	cmd := command(s.Topology, "capacity", "", fmt.Sprintf("%s: %d to be launched, for %d nodes", d.Why, len(d.Zones), d.Desired), ms...)
+	cmd.Change.Facts = &topologyv1.ChangeFacts{DesiredNodes: uint32(d.Desired)}
+	return cmd
 }
 
 func noteScaling(up bool) *topologyv1.Mutation {

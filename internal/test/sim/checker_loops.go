@@ -5,10 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"regexp"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -42,19 +39,13 @@ type loops struct {
 		changes    map[uint64]*topologyv1.Change // by number
 		recent     []*topologyv1.Change          // too new for alone
 		last       uint64
-		verdicts   map[string]verdict // by how the history calls a node
+		unhealthy  map[uint64]bool // by incarnation
 		ops        map[uint64]*topologyv1.Operation
 		provisions map[uint64]*topologyv1.Provision
 		living     map[uint64]int // incarnations that may not be given up
 		// headless are the times without a majority. The last one may not have ended.
 		headless []headless
 	}
-}
-
-// verdict is what a change has said of a node's health.
-type verdict struct {
-	change    uint64
-	unhealthy bool
 }
 
 type headless struct {
@@ -76,7 +67,7 @@ const (
 
 func newLoops(r *run) *loops {
 	l := &loops{r: r, h: r.history}
-	l.mu.changes, l.mu.verdicts = map[uint64]*topologyv1.Change{}, map[string]verdict{}
+	l.mu.changes, l.mu.unhealthy = map[uint64]*topologyv1.Change{}, map[uint64]bool{}
 	l.mu.ops, l.mu.provisions = map[uint64]*topologyv1.Operation{}, map[uint64]*topologyv1.Provision{}
 	l.mu.living = map[uint64]int{}
 	return l
@@ -287,11 +278,6 @@ func (l *loops) provision(p *topologyv1.Provision) {
 	}
 }
 
-var (
-	healthWords = regexp.MustCompile(`(?:^|; )([\w-]+(?:, #\d+,)?) (is unhealthy|is healthy|is back|has a problem)`)
-	launchWords = regexp.MustCompile(`: (\d+) to be launched, for (\d+) nodes$`)
-)
-
 // change judges a change that was agreed on.
 // REQUIRES: l.mu is held, and operations and provisions are known.
 func (l *loops) change(c *topologyv1.Change) {
@@ -316,44 +302,29 @@ func (l *loops) change(c *topologyv1.Change) {
 	if t == nil || !t.Formed() {
 		return
 	}
-	var op *topologyv1.Operation // that it began
-	for _, o := range l.mu.ops {
-		if o.GetStartedMs() == c.GetAtMs() && strings.Contains(c.GetWhat(), o.GetTitle()) {
-			op = o
-		}
-	}
-	launches := launchWords.FindStringSubmatch(c.GetWhat())
-	switch s := c.GetSubject(); {
-	case op != nil && (s == "recovery" || s == "capacity" || s == "rebalance"):
+	switch s, facts := c.GetSubject(), c.GetFacts(); {
+	case facts.GetOperation() != 0 && (s == "recovery" || s == "capacity" || s == "rebalance"):
 		l.calm(t, c)
-		l.limits(t, op)
-	case s == "recovery" && strings.HasPrefix(c.GetWhat(), "a node is to be launched"):
+		l.limits(t, l.mu.ops[facts.GetOperation()])
+	case s == "recovery" && facts.GetLaunches() > 0:
 		l.calm(t, c)
-	case s == "capacity" && launches != nil:
-		l.launched(t, c, launches[2])
+	case s == "capacity" && facts.GetLaunches() > 0:
+		l.launched(t, c)
 	}
 }
 
-// noteVerdicts notes the health that was agreed on. If other words went unnoticed, all nodes would seem healthy, and calm would check nothing.
+// noteVerdicts notes the health that was agreed on. Without facts, all nodes would seem healthy, and calm would check nothing.
 // REQUIRES: l.mu is held.
 func (l *loops) noteVerdicts(c *topologyv1.Change) {
-	said := healthWords.FindAllStringSubmatch(c.GetWhat(), -1)
-	if len(said) == 0 {
-		l.broke("the checker does not understand %q: update healthWords", c.GetWhat())
+	if c.GetFacts() == nil {
+		l.broke("the change %q has no facts", c.GetWhat())
 	}
-	for _, m := range said {
-		l.mu.verdicts[m[1]] = verdict{c.GetNumber(), m[2] == "is unhealthy"}
+	for _, node := range c.GetFacts().GetHealthy() {
+		delete(l.mu.unhealthy, node)
 	}
-}
-
-// unhealthy reports the latest verdict on a node. The history adds the incarnation to a name only while two nodes have that name.
-// REQUIRES: l.mu is held.
-func (l *loops) unhealthy(n *topology.Node) bool {
-	byName, exact := l.mu.verdicts[n.Name], l.mu.verdicts[fmt.Sprintf("%s, #%d,", n.Name, n.Incarnation)]
-	if exact.change > byName.change {
-		return exact.unhealthy
+	for _, node := range c.GetFacts().GetUnhealthy() {
+		l.mu.unhealthy[node] = true
 	}
-	return byName.unhealthy
 }
 
 // calm checks that few enough members are unhealthy for something to begin.
@@ -361,7 +332,7 @@ func (l *loops) calm(t *topology.Topology, c *topologyv1.Change) {
 	var bad []string
 	members := t.Members()
 	for _, n := range members {
-		if l.unhealthy(n) {
+		if l.mu.unhealthy[n.Incarnation] {
 			bad = append(bad, n.Name)
 		}
 	}
@@ -393,10 +364,10 @@ func (l *loops) limits(t *topology.Topology, op *topologyv1.Operation) {
 }
 
 // launched checks that a decision to launch nodes stays within max_capacity.
-func (l *loops) launched(t *topology.Topology, c *topologyv1.Change, wanted string) {
+func (l *loops) launched(t *topology.Topology, c *topologyv1.Change) {
 	n := 0
 	for i := range t.Nodes {
-		if d := &t.Nodes[i]; d.Role == topology.Data && t.Resolve(d.Name) == d && !l.unhealthy(d) {
+		if d := &t.Nodes[i]; d.Role == topology.Data && t.Resolve(d.Name) == d && !l.mu.unhealthy[d.Incarnation] {
 			n++
 		}
 	}
@@ -406,7 +377,7 @@ func (l *loops) launched(t *topology.Topology, c *topologyv1.Change, wanted stri
 			n++
 		}
 	}
-	if want, err := strconv.Atoi(wanted); err != nil || want > loopsMax || n > loopsMax {
+	if c.GetFacts().GetDesiredNodes() > loopsMax || n > loopsMax {
 		l.broke("there come to be %d nodes, max_capacity is %d: %s", n, loopsMax, c.GetWhat())
 	}
 }

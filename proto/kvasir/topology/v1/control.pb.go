@@ -186,7 +186,7 @@ func (x Operation_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Operation_State.Descriptor instead.
 func (Operation_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{25, 0}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{26, 0}
 }
 
 // ControlState is what the orchestrators agree on: the topology, and what only they need to know.
@@ -988,7 +988,9 @@ type Change struct {
 	// The number of the change: one more than that of the change before.
 	Number uint64 `protobuf:"varint,6,opt,name=number,proto3" json:"number,omitempty"`
 	// The user who asked for it. Empty: the orchestrators decided it, or it is not known who asked.
-	By            string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
+	By string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
+	// For programs. Missing if there are none, or if an earlier release has applied the change.
+	Facts         *ChangeFacts `protobuf:"bytes,8,opt,name=facts,proto3" json:"facts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1072,6 +1074,93 @@ func (x *Change) GetBy() string {
 	return ""
 }
 
+func (x *Change) GetFacts() *ChangeFacts {
+	if x != nil {
+		return x.Facts
+	}
+	return nil
+}
+
+// ChangeFacts has what the words of a change say about the work of the control loops.
+type ChangeFacts struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The incarnations on whose health there is a new verdict.
+	Healthy   []uint64 `protobuf:"varint,1,rep,packed,name=healthy,proto3" json:"healthy,omitempty"`
+	Unhealthy []uint64 `protobuf:"varint,2,rep,packed,name=unhealthy,proto3" json:"unhealthy,omitempty"`
+	// The operation that has begun, or 0.
+	Operation uint64 `protobuf:"varint,3,opt,name=operation,proto3" json:"operation,omitempty"`
+	// How many nodes are to be launched, and for how many in all if the cluster grows.
+	Launches      uint32 `protobuf:"varint,4,opt,name=launches,proto3" json:"launches,omitempty"`
+	DesiredNodes  uint32 `protobuf:"varint,5,opt,name=desired_nodes,json=desiredNodes,proto3" json:"desired_nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeFacts) Reset() {
+	*x = ChangeFacts{}
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeFacts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeFacts) ProtoMessage() {}
+
+func (x *ChangeFacts) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeFacts.ProtoReflect.Descriptor instead.
+func (*ChangeFacts) Descriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ChangeFacts) GetHealthy() []uint64 {
+	if x != nil {
+		return x.Healthy
+	}
+	return nil
+}
+
+func (x *ChangeFacts) GetUnhealthy() []uint64 {
+	if x != nil {
+		return x.Unhealthy
+	}
+	return nil
+}
+
+func (x *ChangeFacts) GetOperation() uint64 {
+	if x != nil {
+		return x.Operation
+	}
+	return 0
+}
+
+func (x *ChangeFacts) GetLaunches() uint32 {
+	if x != nil {
+		return x.Launches
+	}
+	return 0
+}
+
+func (x *ChangeFacts) GetDesiredNodes() uint32 {
+	if x != nil {
+		return x.DesiredNodes
+	}
+	return 0
+}
+
 // Command is one entry of the Raft log. Its mutations are applied together, in one epoch, or not at
 // all.
 type Command struct {
@@ -1094,7 +1183,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[9]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1106,7 +1195,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[9]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1119,7 +1208,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{9}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Command) GetExpectEpoch() uint64 {
@@ -1190,7 +1279,7 @@ type Mutation struct {
 
 func (x *Mutation) Reset() {
 	*x = Mutation{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[10]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1202,7 +1291,7 @@ func (x *Mutation) String() string {
 func (*Mutation) ProtoMessage() {}
 
 func (x *Mutation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[10]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1215,7 +1304,7 @@ func (x *Mutation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mutation.ProtoReflect.Descriptor instead.
 func (*Mutation) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{10}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Mutation) GetKind() isMutation_Kind {
@@ -1572,7 +1661,7 @@ type Found struct {
 
 func (x *Found) Reset() {
 	*x = Found{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[11]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1584,7 +1673,7 @@ func (x *Found) String() string {
 func (*Found) ProtoMessage() {}
 
 func (x *Found) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[11]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1597,7 +1686,7 @@ func (x *Found) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Found.ProtoReflect.Descriptor instead.
 func (*Found) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{11}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Found) GetClusterId() string {
@@ -1638,7 +1727,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[12]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1650,7 +1739,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[12]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1663,7 +1752,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{12}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Recover) GetState() *ControlState {
@@ -1685,7 +1774,7 @@ type AcceptLoss struct {
 
 func (x *AcceptLoss) Reset() {
 	*x = AcceptLoss{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[13]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1697,7 +1786,7 @@ func (x *AcceptLoss) String() string {
 func (*AcceptLoss) ProtoMessage() {}
 
 func (x *AcceptLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[13]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1710,7 +1799,7 @@ func (x *AcceptLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptLoss.ProtoReflect.Descriptor instead.
 func (*AcceptLoss) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{13}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AcceptLoss) GetIncarnations() []uint64 {
@@ -1739,7 +1828,7 @@ type HoldBack struct {
 
 func (x *HoldBack) Reset() {
 	*x = HoldBack{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[14]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1751,7 +1840,7 @@ func (x *HoldBack) String() string {
 func (*HoldBack) ProtoMessage() {}
 
 func (x *HoldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[14]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1764,7 +1853,7 @@ func (x *HoldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldBack.ProtoReflect.Descriptor instead.
 func (*HoldBack) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{14}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *HoldBack) GetIncarnation() uint64 {
@@ -1793,7 +1882,7 @@ type Register struct {
 
 func (x *Register) Reset() {
 	*x = Register{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[15]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1805,7 +1894,7 @@ func (x *Register) String() string {
 func (*Register) ProtoMessage() {}
 
 func (x *Register) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[15]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1818,7 +1907,7 @@ func (x *Register) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Register.ProtoReflect.Descriptor instead.
 func (*Register) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{15}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Register) GetNode() *Node {
@@ -1852,7 +1941,7 @@ type SetRing struct {
 
 func (x *SetRing) Reset() {
 	*x = SetRing{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[16]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +1953,7 @@ func (x *SetRing) String() string {
 func (*SetRing) ProtoMessage() {}
 
 func (x *SetRing) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[16]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +1966,7 @@ func (x *SetRing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRing.ProtoReflect.Descriptor instead.
 func (*SetRing) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{16}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetRing) GetRing() []*Vnode {
@@ -1897,7 +1986,7 @@ type SetVnodes struct {
 
 func (x *SetVnodes) Reset() {
 	*x = SetVnodes{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[17]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1909,7 +1998,7 @@ func (x *SetVnodes) String() string {
 func (*SetVnodes) ProtoMessage() {}
 
 func (x *SetVnodes) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[17]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1922,7 +2011,7 @@ func (x *SetVnodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVnodes.ProtoReflect.Descriptor instead.
 func (*SetVnodes) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{17}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetVnodes) GetVnodes() []*VnodeSlots {
@@ -1945,7 +2034,7 @@ type VnodeSlots struct {
 
 func (x *VnodeSlots) Reset() {
 	*x = VnodeSlots{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[18]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1957,7 +2046,7 @@ func (x *VnodeSlots) String() string {
 func (*VnodeSlots) ProtoMessage() {}
 
 func (x *VnodeSlots) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[18]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1970,7 +2059,7 @@ func (x *VnodeSlots) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeSlots.ProtoReflect.Descriptor instead.
 func (*VnodeSlots) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{18}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *VnodeSlots) GetVnode() uint32 {
@@ -2011,7 +2100,7 @@ type SetCopies struct {
 
 func (x *SetCopies) Reset() {
 	*x = SetCopies{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[19]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +2112,7 @@ func (x *SetCopies) String() string {
 func (*SetCopies) ProtoMessage() {}
 
 func (x *SetCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[19]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +2125,7 @@ func (x *SetCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCopies.ProtoReflect.Descriptor instead.
 func (*SetCopies) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{19}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetCopies) GetChanges() []*CopyChange {
@@ -2057,7 +2146,7 @@ type CopyChange struct {
 
 func (x *CopyChange) Reset() {
 	*x = CopyChange{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[20]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2158,7 @@ func (x *CopyChange) String() string {
 func (*CopyChange) ProtoMessage() {}
 
 func (x *CopyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[20]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2171,7 @@ func (x *CopyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyChange.ProtoReflect.Descriptor instead.
 func (*CopyChange) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{20}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CopyChange) GetVnode() uint32 {
@@ -2109,7 +2198,7 @@ type RemoveNodes struct {
 
 func (x *RemoveNodes) Reset() {
 	*x = RemoveNodes{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2121,7 +2210,7 @@ func (x *RemoveNodes) String() string {
 func (*RemoveNodes) ProtoMessage() {}
 
 func (x *RemoveNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2134,7 +2223,7 @@ func (x *RemoveNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodes.ProtoReflect.Descriptor instead.
 func (*RemoveNodes) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveNodes) GetIncarnations() []uint64 {
@@ -2155,7 +2244,7 @@ type StartOperation struct {
 
 func (x *StartOperation) Reset() {
 	*x = StartOperation{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2167,7 +2256,7 @@ func (x *StartOperation) String() string {
 func (*StartOperation) ProtoMessage() {}
 
 func (x *StartOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2180,7 +2269,7 @@ func (x *StartOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartOperation.ProtoReflect.Descriptor instead.
 func (*StartOperation) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StartOperation) GetOperation() *Operation {
@@ -2201,7 +2290,7 @@ type SteerOperation struct {
 
 func (x *SteerOperation) Reset() {
 	*x = SteerOperation{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2213,7 +2302,7 @@ func (x *SteerOperation) String() string {
 func (*SteerOperation) ProtoMessage() {}
 
 func (x *SteerOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2226,7 +2315,7 @@ func (x *SteerOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerOperation.ProtoReflect.Descriptor instead.
 func (*SteerOperation) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SteerOperation) GetId() uint64 {
@@ -2257,7 +2346,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2269,7 +2358,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2282,7 +2371,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Move) GetVnode() uint32 {
@@ -2354,7 +2443,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2455,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2468,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Operation) GetId() uint64 {
@@ -2512,7 +2601,7 @@ type FindHealth struct {
 
 func (x *FindHealth) Reset() {
 	*x = FindHealth{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2524,7 +2613,7 @@ func (x *FindHealth) String() string {
 func (*FindHealth) ProtoMessage() {}
 
 func (x *FindHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2537,7 +2626,7 @@ func (x *FindHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindHealth.ProtoReflect.Descriptor instead.
 func (*FindHealth) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FindHealth) GetNodes() []*FoundHealth {
@@ -2558,7 +2647,7 @@ type AskProvision struct {
 
 func (x *AskProvision) Reset() {
 	*x = AskProvision{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2570,7 +2659,7 @@ func (x *AskProvision) String() string {
 func (*AskProvision) ProtoMessage() {}
 
 func (x *AskProvision) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2583,7 +2672,7 @@ func (x *AskProvision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AskProvision.ProtoReflect.Descriptor instead.
 func (*AskProvision) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AskProvision) GetProvision() *Provision {
@@ -2607,7 +2696,7 @@ type SteerProvision struct {
 
 func (x *SteerProvision) Reset() {
 	*x = SteerProvision{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[28]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2708,7 @@ func (x *SteerProvision) String() string {
 func (*SteerProvision) ProtoMessage() {}
 
 func (x *SteerProvision) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[28]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2721,7 @@ func (x *SteerProvision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerProvision.ProtoReflect.Descriptor instead.
 func (*SteerProvision) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SteerProvision) GetId() uint64 {
@@ -2681,7 +2770,7 @@ type NoteScaling struct {
 
 func (x *NoteScaling) Reset() {
 	*x = NoteScaling{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[29]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2693,7 +2782,7 @@ func (x *NoteScaling) String() string {
 func (*NoteScaling) ProtoMessage() {}
 
 func (x *NoteScaling) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[29]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2706,7 +2795,7 @@ func (x *NoteScaling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteScaling.ProtoReflect.Descriptor instead.
 func (*NoteScaling) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{29}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *NoteScaling) GetUp() bool {
@@ -2727,7 +2816,7 @@ type SetCondition struct {
 
 func (x *SetCondition) Reset() {
 	*x = SetCondition{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[30]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2739,7 +2828,7 @@ func (x *SetCondition) String() string {
 func (*SetCondition) ProtoMessage() {}
 
 func (x *SetCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[30]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2752,7 +2841,7 @@ func (x *SetCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCondition.ProtoReflect.Descriptor instead.
 func (*SetCondition) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{30}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetCondition) GetKind() string {
@@ -2780,7 +2869,7 @@ type SetSettings struct {
 
 func (x *SetSettings) Reset() {
 	*x = SetSettings{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[31]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2792,7 +2881,7 @@ func (x *SetSettings) String() string {
 func (*SetSettings) ProtoMessage() {}
 
 func (x *SetSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[31]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2805,7 +2894,7 @@ func (x *SetSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettings.ProtoReflect.Descriptor instead.
 func (*SetSettings) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{31}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SetSettings) GetSettings() *Settings {
@@ -2824,7 +2913,7 @@ type CreateNamespace struct {
 
 func (x *CreateNamespace) Reset() {
 	*x = CreateNamespace{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[32]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2836,7 +2925,7 @@ func (x *CreateNamespace) String() string {
 func (*CreateNamespace) ProtoMessage() {}
 
 func (x *CreateNamespace) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[32]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2849,7 +2938,7 @@ func (x *CreateNamespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespace.ProtoReflect.Descriptor instead.
 func (*CreateNamespace) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{32}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CreateNamespace) GetNamespace() *Namespace {
@@ -2868,7 +2957,7 @@ type UpdateNamespace struct {
 
 func (x *UpdateNamespace) Reset() {
 	*x = UpdateNamespace{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[33]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2880,7 +2969,7 @@ func (x *UpdateNamespace) String() string {
 func (*UpdateNamespace) ProtoMessage() {}
 
 func (x *UpdateNamespace) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[33]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2893,7 +2982,7 @@ func (x *UpdateNamespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNamespace.ProtoReflect.Descriptor instead.
 func (*UpdateNamespace) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{33}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *UpdateNamespace) GetNamespace() *Namespace {
@@ -2912,7 +3001,7 @@ type DropNamespace struct {
 
 func (x *DropNamespace) Reset() {
 	*x = DropNamespace{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[34]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2924,7 +3013,7 @@ func (x *DropNamespace) String() string {
 func (*DropNamespace) ProtoMessage() {}
 
 func (x *DropNamespace) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[34]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2937,7 +3026,7 @@ func (x *DropNamespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropNamespace.ProtoReflect.Descriptor instead.
 func (*DropNamespace) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{34}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DropNamespace) GetId() uint32 {
@@ -2956,7 +3045,7 @@ type SetOrchestrators struct {
 
 func (x *SetOrchestrators) Reset() {
 	*x = SetOrchestrators{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[35]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2968,7 +3057,7 @@ func (x *SetOrchestrators) String() string {
 func (*SetOrchestrators) ProtoMessage() {}
 
 func (x *SetOrchestrators) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[35]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2981,7 +3070,7 @@ func (x *SetOrchestrators) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetOrchestrators.ProtoReflect.Descriptor instead.
 func (*SetOrchestrators) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{35}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SetOrchestrators) GetOrchestrators() []*Orchestrator {
@@ -3001,7 +3090,7 @@ type SetLinks struct {
 
 func (x *SetLinks) Reset() {
 	*x = SetLinks{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[36]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3013,7 +3102,7 @@ func (x *SetLinks) String() string {
 func (*SetLinks) ProtoMessage() {}
 
 func (x *SetLinks) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[36]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3026,7 +3115,7 @@ func (x *SetLinks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLinks.ProtoReflect.Descriptor instead.
 func (*SetLinks) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{36}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SetLinks) GetLinks() []*Link {
@@ -3129,7 +3218,7 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"\x04Boot\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x17\n" +
-	"\aboot_id\x18\x03 \x01(\tR\x06bootId\"\x9d\x01\n" +
+	"\aboot_id\x18\x03 \x01(\tR\x06bootId\"\xd4\x01\n" +
 	"\x06Change\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12\x13\n" +
 	"\x05at_ms\x18\x02 \x01(\x04R\x04atMs\x12\x18\n" +
@@ -3137,7 +3226,14 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x12\n" +
 	"\x04what\x18\x05 \x01(\tR\x04what\x12\x16\n" +
 	"\x06number\x18\x06 \x01(\x04R\x06number\x12\x0e\n" +
-	"\x02by\x18\a \x01(\tR\x02by\"\xec\x01\n" +
+	"\x02by\x18\a \x01(\tR\x02by\x125\n" +
+	"\x05facts\x18\b \x01(\v2\x1f.kvasir.topology.v1.ChangeFactsR\x05facts\"\xa4\x01\n" +
+	"\vChangeFacts\x12\x18\n" +
+	"\ahealthy\x18\x01 \x03(\x04R\ahealthy\x12\x1c\n" +
+	"\tunhealthy\x18\x02 \x03(\x04R\tunhealthy\x12\x1c\n" +
+	"\toperation\x18\x03 \x01(\x04R\toperation\x12\x1a\n" +
+	"\blaunches\x18\x04 \x01(\rR\blaunches\x12#\n" +
+	"\rdesired_nodes\x18\x05 \x01(\rR\fdesiredNodes\"\xec\x01\n" +
 	"\aCommand\x12!\n" +
 	"\fexpect_epoch\x18\x01 \x01(\x06R\vexpectEpoch\x122\n" +
 	"\x06change\x18\x02 \x01(\v2\x1a.kvasir.topology.v1.ChangeR\x06change\x12:\n" +
@@ -3293,7 +3389,7 @@ func file_kvasir_topology_v1_control_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_topology_v1_control_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvasir_topology_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_kvasir_topology_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_kvasir_topology_v1_control_proto_goTypes = []any{
 	(Provision_Kind)(0),      // 0: kvasir.topology.v1.Provision.Kind
 	(Provision_State)(0),     // 1: kvasir.topology.v1.Provision.State
@@ -3307,112 +3403,114 @@ var file_kvasir_topology_v1_control_proto_goTypes = []any{
 	(*Provision)(nil),        // 9: kvasir.topology.v1.Provision
 	(*Boot)(nil),             // 10: kvasir.topology.v1.Boot
 	(*Change)(nil),           // 11: kvasir.topology.v1.Change
-	(*Command)(nil),          // 12: kvasir.topology.v1.Command
-	(*Mutation)(nil),         // 13: kvasir.topology.v1.Mutation
-	(*Found)(nil),            // 14: kvasir.topology.v1.Found
-	(*Recover)(nil),          // 15: kvasir.topology.v1.Recover
-	(*AcceptLoss)(nil),       // 16: kvasir.topology.v1.AcceptLoss
-	(*HoldBack)(nil),         // 17: kvasir.topology.v1.HoldBack
-	(*Register)(nil),         // 18: kvasir.topology.v1.Register
-	(*SetRing)(nil),          // 19: kvasir.topology.v1.SetRing
-	(*SetVnodes)(nil),        // 20: kvasir.topology.v1.SetVnodes
-	(*VnodeSlots)(nil),       // 21: kvasir.topology.v1.VnodeSlots
-	(*SetCopies)(nil),        // 22: kvasir.topology.v1.SetCopies
-	(*CopyChange)(nil),       // 23: kvasir.topology.v1.CopyChange
-	(*RemoveNodes)(nil),      // 24: kvasir.topology.v1.RemoveNodes
-	(*StartOperation)(nil),   // 25: kvasir.topology.v1.StartOperation
-	(*SteerOperation)(nil),   // 26: kvasir.topology.v1.SteerOperation
-	(*Move)(nil),             // 27: kvasir.topology.v1.Move
-	(*Operation)(nil),        // 28: kvasir.topology.v1.Operation
-	(*FindHealth)(nil),       // 29: kvasir.topology.v1.FindHealth
-	(*AskProvision)(nil),     // 30: kvasir.topology.v1.AskProvision
-	(*SteerProvision)(nil),   // 31: kvasir.topology.v1.SteerProvision
-	(*NoteScaling)(nil),      // 32: kvasir.topology.v1.NoteScaling
-	(*SetCondition)(nil),     // 33: kvasir.topology.v1.SetCondition
-	(*SetSettings)(nil),      // 34: kvasir.topology.v1.SetSettings
-	(*CreateNamespace)(nil),  // 35: kvasir.topology.v1.CreateNamespace
-	(*UpdateNamespace)(nil),  // 36: kvasir.topology.v1.UpdateNamespace
-	(*DropNamespace)(nil),    // 37: kvasir.topology.v1.DropNamespace
-	(*SetOrchestrators)(nil), // 38: kvasir.topology.v1.SetOrchestrators
-	(*SetLinks)(nil),         // 39: kvasir.topology.v1.SetLinks
-	(*Topology)(nil),         // 40: kvasir.topology.v1.Topology
-	(NodeHealth_State)(0),    // 41: kvasir.topology.v1.NodeHealth.State
-	(*Settings)(nil),         // 42: kvasir.topology.v1.Settings
-	(*AccessChange)(nil),     // 43: kvasir.topology.v1.AccessChange
-	(*Node)(nil),             // 44: kvasir.topology.v1.Node
-	(*Vnode)(nil),            // 45: kvasir.topology.v1.Vnode
-	(*Slot)(nil),             // 46: kvasir.topology.v1.Slot
-	(*Copy)(nil),             // 47: kvasir.topology.v1.Copy
-	(*Namespace)(nil),        // 48: kvasir.topology.v1.Namespace
-	(*Orchestrator)(nil),     // 49: kvasir.topology.v1.Orchestrator
-	(*Link)(nil),             // 50: kvasir.topology.v1.Link
+	(*ChangeFacts)(nil),      // 12: kvasir.topology.v1.ChangeFacts
+	(*Command)(nil),          // 13: kvasir.topology.v1.Command
+	(*Mutation)(nil),         // 14: kvasir.topology.v1.Mutation
+	(*Found)(nil),            // 15: kvasir.topology.v1.Found
+	(*Recover)(nil),          // 16: kvasir.topology.v1.Recover
+	(*AcceptLoss)(nil),       // 17: kvasir.topology.v1.AcceptLoss
+	(*HoldBack)(nil),         // 18: kvasir.topology.v1.HoldBack
+	(*Register)(nil),         // 19: kvasir.topology.v1.Register
+	(*SetRing)(nil),          // 20: kvasir.topology.v1.SetRing
+	(*SetVnodes)(nil),        // 21: kvasir.topology.v1.SetVnodes
+	(*VnodeSlots)(nil),       // 22: kvasir.topology.v1.VnodeSlots
+	(*SetCopies)(nil),        // 23: kvasir.topology.v1.SetCopies
+	(*CopyChange)(nil),       // 24: kvasir.topology.v1.CopyChange
+	(*RemoveNodes)(nil),      // 25: kvasir.topology.v1.RemoveNodes
+	(*StartOperation)(nil),   // 26: kvasir.topology.v1.StartOperation
+	(*SteerOperation)(nil),   // 27: kvasir.topology.v1.SteerOperation
+	(*Move)(nil),             // 28: kvasir.topology.v1.Move
+	(*Operation)(nil),        // 29: kvasir.topology.v1.Operation
+	(*FindHealth)(nil),       // 30: kvasir.topology.v1.FindHealth
+	(*AskProvision)(nil),     // 31: kvasir.topology.v1.AskProvision
+	(*SteerProvision)(nil),   // 32: kvasir.topology.v1.SteerProvision
+	(*NoteScaling)(nil),      // 33: kvasir.topology.v1.NoteScaling
+	(*SetCondition)(nil),     // 34: kvasir.topology.v1.SetCondition
+	(*SetSettings)(nil),      // 35: kvasir.topology.v1.SetSettings
+	(*CreateNamespace)(nil),  // 36: kvasir.topology.v1.CreateNamespace
+	(*UpdateNamespace)(nil),  // 37: kvasir.topology.v1.UpdateNamespace
+	(*DropNamespace)(nil),    // 38: kvasir.topology.v1.DropNamespace
+	(*SetOrchestrators)(nil), // 39: kvasir.topology.v1.SetOrchestrators
+	(*SetLinks)(nil),         // 40: kvasir.topology.v1.SetLinks
+	(*Topology)(nil),         // 41: kvasir.topology.v1.Topology
+	(NodeHealth_State)(0),    // 42: kvasir.topology.v1.NodeHealth.State
+	(*Settings)(nil),         // 43: kvasir.topology.v1.Settings
+	(*AccessChange)(nil),     // 44: kvasir.topology.v1.AccessChange
+	(*Node)(nil),             // 45: kvasir.topology.v1.Node
+	(*Vnode)(nil),            // 46: kvasir.topology.v1.Vnode
+	(*Slot)(nil),             // 47: kvasir.topology.v1.Slot
+	(*Copy)(nil),             // 48: kvasir.topology.v1.Copy
+	(*Namespace)(nil),        // 49: kvasir.topology.v1.Namespace
+	(*Orchestrator)(nil),     // 50: kvasir.topology.v1.Orchestrator
+	(*Link)(nil),             // 51: kvasir.topology.v1.Link
 }
 var file_kvasir_topology_v1_control_proto_depIdxs = []int32{
-	40, // 0: kvasir.topology.v1.ControlState.topology:type_name -> kvasir.topology.v1.Topology
+	41, // 0: kvasir.topology.v1.ControlState.topology:type_name -> kvasir.topology.v1.Topology
 	10, // 1: kvasir.topology.v1.ControlState.boots:type_name -> kvasir.topology.v1.Boot
 	11, // 2: kvasir.topology.v1.ControlState.history:type_name -> kvasir.topology.v1.Change
-	28, // 3: kvasir.topology.v1.ControlState.operations:type_name -> kvasir.topology.v1.Operation
+	29, // 3: kvasir.topology.v1.ControlState.operations:type_name -> kvasir.topology.v1.Operation
 	6,  // 4: kvasir.topology.v1.ControlState.health:type_name -> kvasir.topology.v1.FoundHealth
 	9,  // 5: kvasir.topology.v1.ControlState.provisions:type_name -> kvasir.topology.v1.Provision
 	7,  // 6: kvasir.topology.v1.ControlState.settings_versions:type_name -> kvasir.topology.v1.SettingsVersion
 	5,  // 7: kvasir.topology.v1.ControlState.conditions:type_name -> kvasir.topology.v1.Condition
 	8,  // 8: kvasir.topology.v1.ControlState.access_versions:type_name -> kvasir.topology.v1.AccessVersion
 	4,  // 9: kvasir.topology.v1.ControlState.losses:type_name -> kvasir.topology.v1.Loss
-	41, // 10: kvasir.topology.v1.FoundHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
-	42, // 11: kvasir.topology.v1.SettingsVersion.settings:type_name -> kvasir.topology.v1.Settings
-	43, // 12: kvasir.topology.v1.AccessVersion.undo:type_name -> kvasir.topology.v1.AccessChange
+	42, // 10: kvasir.topology.v1.FoundHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
+	43, // 11: kvasir.topology.v1.SettingsVersion.settings:type_name -> kvasir.topology.v1.Settings
+	44, // 12: kvasir.topology.v1.AccessVersion.undo:type_name -> kvasir.topology.v1.AccessChange
 	0,  // 13: kvasir.topology.v1.Provision.kind:type_name -> kvasir.topology.v1.Provision.Kind
 	1,  // 14: kvasir.topology.v1.Provision.state:type_name -> kvasir.topology.v1.Provision.State
-	11, // 15: kvasir.topology.v1.Command.change:type_name -> kvasir.topology.v1.Change
-	13, // 16: kvasir.topology.v1.Command.mutations:type_name -> kvasir.topology.v1.Mutation
-	43, // 17: kvasir.topology.v1.Command.access:type_name -> kvasir.topology.v1.AccessChange
-	14, // 18: kvasir.topology.v1.Mutation.found:type_name -> kvasir.topology.v1.Found
-	18, // 19: kvasir.topology.v1.Mutation.register:type_name -> kvasir.topology.v1.Register
-	19, // 20: kvasir.topology.v1.Mutation.set_ring:type_name -> kvasir.topology.v1.SetRing
-	35, // 21: kvasir.topology.v1.Mutation.create_namespace:type_name -> kvasir.topology.v1.CreateNamespace
-	36, // 22: kvasir.topology.v1.Mutation.update_namespace:type_name -> kvasir.topology.v1.UpdateNamespace
-	37, // 23: kvasir.topology.v1.Mutation.drop_namespace:type_name -> kvasir.topology.v1.DropNamespace
-	38, // 24: kvasir.topology.v1.Mutation.set_orchestrators:type_name -> kvasir.topology.v1.SetOrchestrators
-	20, // 25: kvasir.topology.v1.Mutation.set_vnodes:type_name -> kvasir.topology.v1.SetVnodes
-	24, // 26: kvasir.topology.v1.Mutation.remove_nodes:type_name -> kvasir.topology.v1.RemoveNodes
-	25, // 27: kvasir.topology.v1.Mutation.start_operation:type_name -> kvasir.topology.v1.StartOperation
-	26, // 28: kvasir.topology.v1.Mutation.steer_operation:type_name -> kvasir.topology.v1.SteerOperation
-	29, // 29: kvasir.topology.v1.Mutation.find_health:type_name -> kvasir.topology.v1.FindHealth
-	30, // 30: kvasir.topology.v1.Mutation.ask_provision:type_name -> kvasir.topology.v1.AskProvision
-	31, // 31: kvasir.topology.v1.Mutation.steer_provision:type_name -> kvasir.topology.v1.SteerProvision
-	34, // 32: kvasir.topology.v1.Mutation.set_settings:type_name -> kvasir.topology.v1.SetSettings
-	33, // 33: kvasir.topology.v1.Mutation.set_condition:type_name -> kvasir.topology.v1.SetCondition
-	32, // 34: kvasir.topology.v1.Mutation.note_scaling:type_name -> kvasir.topology.v1.NoteScaling
-	22, // 35: kvasir.topology.v1.Mutation.set_copies:type_name -> kvasir.topology.v1.SetCopies
-	17, // 36: kvasir.topology.v1.Mutation.hold_back:type_name -> kvasir.topology.v1.HoldBack
-	39, // 37: kvasir.topology.v1.Mutation.set_links:type_name -> kvasir.topology.v1.SetLinks
-	15, // 38: kvasir.topology.v1.Mutation.recover:type_name -> kvasir.topology.v1.Recover
-	16, // 39: kvasir.topology.v1.Mutation.accept_loss:type_name -> kvasir.topology.v1.AcceptLoss
-	42, // 40: kvasir.topology.v1.Found.settings:type_name -> kvasir.topology.v1.Settings
-	3,  // 41: kvasir.topology.v1.Recover.state:type_name -> kvasir.topology.v1.ControlState
-	44, // 42: kvasir.topology.v1.Register.node:type_name -> kvasir.topology.v1.Node
-	45, // 43: kvasir.topology.v1.SetRing.ring:type_name -> kvasir.topology.v1.Vnode
-	21, // 44: kvasir.topology.v1.SetVnodes.vnodes:type_name -> kvasir.topology.v1.VnodeSlots
-	46, // 45: kvasir.topology.v1.VnodeSlots.slots:type_name -> kvasir.topology.v1.Slot
-	23, // 46: kvasir.topology.v1.SetCopies.changes:type_name -> kvasir.topology.v1.CopyChange
-	47, // 47: kvasir.topology.v1.CopyChange.copy:type_name -> kvasir.topology.v1.Copy
-	28, // 48: kvasir.topology.v1.StartOperation.operation:type_name -> kvasir.topology.v1.Operation
-	2,  // 49: kvasir.topology.v1.SteerOperation.state:type_name -> kvasir.topology.v1.Operation.State
-	2,  // 50: kvasir.topology.v1.Operation.state:type_name -> kvasir.topology.v1.Operation.State
-	27, // 51: kvasir.topology.v1.Operation.moves:type_name -> kvasir.topology.v1.Move
-	6,  // 52: kvasir.topology.v1.FindHealth.nodes:type_name -> kvasir.topology.v1.FoundHealth
-	9,  // 53: kvasir.topology.v1.AskProvision.provision:type_name -> kvasir.topology.v1.Provision
-	1,  // 54: kvasir.topology.v1.SteerProvision.state:type_name -> kvasir.topology.v1.Provision.State
-	42, // 55: kvasir.topology.v1.SetSettings.settings:type_name -> kvasir.topology.v1.Settings
-	48, // 56: kvasir.topology.v1.CreateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
-	48, // 57: kvasir.topology.v1.UpdateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
-	49, // 58: kvasir.topology.v1.SetOrchestrators.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	50, // 59: kvasir.topology.v1.SetLinks.links:type_name -> kvasir.topology.v1.Link
-	60, // [60:60] is the sub-list for method output_type
-	60, // [60:60] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	12, // 15: kvasir.topology.v1.Change.facts:type_name -> kvasir.topology.v1.ChangeFacts
+	11, // 16: kvasir.topology.v1.Command.change:type_name -> kvasir.topology.v1.Change
+	14, // 17: kvasir.topology.v1.Command.mutations:type_name -> kvasir.topology.v1.Mutation
+	44, // 18: kvasir.topology.v1.Command.access:type_name -> kvasir.topology.v1.AccessChange
+	15, // 19: kvasir.topology.v1.Mutation.found:type_name -> kvasir.topology.v1.Found
+	19, // 20: kvasir.topology.v1.Mutation.register:type_name -> kvasir.topology.v1.Register
+	20, // 21: kvasir.topology.v1.Mutation.set_ring:type_name -> kvasir.topology.v1.SetRing
+	36, // 22: kvasir.topology.v1.Mutation.create_namespace:type_name -> kvasir.topology.v1.CreateNamespace
+	37, // 23: kvasir.topology.v1.Mutation.update_namespace:type_name -> kvasir.topology.v1.UpdateNamespace
+	38, // 24: kvasir.topology.v1.Mutation.drop_namespace:type_name -> kvasir.topology.v1.DropNamespace
+	39, // 25: kvasir.topology.v1.Mutation.set_orchestrators:type_name -> kvasir.topology.v1.SetOrchestrators
+	21, // 26: kvasir.topology.v1.Mutation.set_vnodes:type_name -> kvasir.topology.v1.SetVnodes
+	25, // 27: kvasir.topology.v1.Mutation.remove_nodes:type_name -> kvasir.topology.v1.RemoveNodes
+	26, // 28: kvasir.topology.v1.Mutation.start_operation:type_name -> kvasir.topology.v1.StartOperation
+	27, // 29: kvasir.topology.v1.Mutation.steer_operation:type_name -> kvasir.topology.v1.SteerOperation
+	30, // 30: kvasir.topology.v1.Mutation.find_health:type_name -> kvasir.topology.v1.FindHealth
+	31, // 31: kvasir.topology.v1.Mutation.ask_provision:type_name -> kvasir.topology.v1.AskProvision
+	32, // 32: kvasir.topology.v1.Mutation.steer_provision:type_name -> kvasir.topology.v1.SteerProvision
+	35, // 33: kvasir.topology.v1.Mutation.set_settings:type_name -> kvasir.topology.v1.SetSettings
+	34, // 34: kvasir.topology.v1.Mutation.set_condition:type_name -> kvasir.topology.v1.SetCondition
+	33, // 35: kvasir.topology.v1.Mutation.note_scaling:type_name -> kvasir.topology.v1.NoteScaling
+	23, // 36: kvasir.topology.v1.Mutation.set_copies:type_name -> kvasir.topology.v1.SetCopies
+	18, // 37: kvasir.topology.v1.Mutation.hold_back:type_name -> kvasir.topology.v1.HoldBack
+	40, // 38: kvasir.topology.v1.Mutation.set_links:type_name -> kvasir.topology.v1.SetLinks
+	16, // 39: kvasir.topology.v1.Mutation.recover:type_name -> kvasir.topology.v1.Recover
+	17, // 40: kvasir.topology.v1.Mutation.accept_loss:type_name -> kvasir.topology.v1.AcceptLoss
+	43, // 41: kvasir.topology.v1.Found.settings:type_name -> kvasir.topology.v1.Settings
+	3,  // 42: kvasir.topology.v1.Recover.state:type_name -> kvasir.topology.v1.ControlState
+	45, // 43: kvasir.topology.v1.Register.node:type_name -> kvasir.topology.v1.Node
+	46, // 44: kvasir.topology.v1.SetRing.ring:type_name -> kvasir.topology.v1.Vnode
+	22, // 45: kvasir.topology.v1.SetVnodes.vnodes:type_name -> kvasir.topology.v1.VnodeSlots
+	47, // 46: kvasir.topology.v1.VnodeSlots.slots:type_name -> kvasir.topology.v1.Slot
+	24, // 47: kvasir.topology.v1.SetCopies.changes:type_name -> kvasir.topology.v1.CopyChange
+	48, // 48: kvasir.topology.v1.CopyChange.copy:type_name -> kvasir.topology.v1.Copy
+	29, // 49: kvasir.topology.v1.StartOperation.operation:type_name -> kvasir.topology.v1.Operation
+	2,  // 50: kvasir.topology.v1.SteerOperation.state:type_name -> kvasir.topology.v1.Operation.State
+	2,  // 51: kvasir.topology.v1.Operation.state:type_name -> kvasir.topology.v1.Operation.State
+	28, // 52: kvasir.topology.v1.Operation.moves:type_name -> kvasir.topology.v1.Move
+	6,  // 53: kvasir.topology.v1.FindHealth.nodes:type_name -> kvasir.topology.v1.FoundHealth
+	9,  // 54: kvasir.topology.v1.AskProvision.provision:type_name -> kvasir.topology.v1.Provision
+	1,  // 55: kvasir.topology.v1.SteerProvision.state:type_name -> kvasir.topology.v1.Provision.State
+	43, // 56: kvasir.topology.v1.SetSettings.settings:type_name -> kvasir.topology.v1.Settings
+	49, // 57: kvasir.topology.v1.CreateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
+	49, // 58: kvasir.topology.v1.UpdateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
+	50, // 59: kvasir.topology.v1.SetOrchestrators.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	51, // 60: kvasir.topology.v1.SetLinks.links:type_name -> kvasir.topology.v1.Link
+	61, // [61:61] is the sub-list for method output_type
+	61, // [61:61] is the sub-list for method input_type
+	61, // [61:61] is the sub-list for extension type_name
+	61, // [61:61] is the sub-list for extension extendee
+	0,  // [0:61] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_topology_v1_control_proto_init() }
@@ -3421,7 +3519,7 @@ func file_kvasir_topology_v1_control_proto_init() {
 		return
 	}
 	file_kvasir_topology_v1_topology_proto_init()
-	file_kvasir_topology_v1_control_proto_msgTypes[10].OneofWrappers = []any{
+	file_kvasir_topology_v1_control_proto_msgTypes[11].OneofWrappers = []any{
 		(*Mutation_Found)(nil),
 		(*Mutation_Register)(nil),
 		(*Mutation_SetRing)(nil),
@@ -3451,7 +3549,7 @@ func file_kvasir_topology_v1_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_topology_v1_control_proto_rawDesc), len(file_kvasir_topology_v1_control_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   37,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
