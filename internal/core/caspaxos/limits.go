@@ -1,5 +1,7 @@
 package caspaxos
 
+import "github.com/kvasirdb/kvasir/internal/core/metamorphic"
+
 // A record that only the proposer's own replica can accept would stop its register: each later round finds it, and has to send it again.
 // So a round is bounded by what its changes make of the values, not by the size of their requests. It takes changes until it has
 // MaxRoundBytes. The last one adds at most MaxWriteBytes, or two values if it locks a key.
@@ -56,7 +58,10 @@ func (u *usage) exceeds(of Verb) bool {
 	return u.keys > MaxKeys || u.loadedBytes > MaxLoadBytes || of == Run && u.readBytes > MaxReadBytes || u.writtenBytes > MaxWriteBytes(u.maxValue)
 }
 
+// roundBytes lets the simulation fill rounds.
+var roundBytes = metamorphic.Limit("caspaxos.roundBytes", MaxRoundBytes, 64)
+
 // Postpones reports whether the round of a register makes no further change, after so many, with which it writes sizeBytes.
 func (s *State) Postpones(changes, sizeBytes int) bool {
-	return sizeBytes > MaxRoundBytes || s.presentBytes > maxPresentBytes || changes > 0 && s.found.Enough != nil && s.found.Enough()
+	return sizeBytes > MaxRoundBytes || changes > 0 && sizeBytes > roundBytes || s.presentBytes > maxPresentBytes || changes > 0 && s.found.Enough != nil && s.found.Enough()
 }

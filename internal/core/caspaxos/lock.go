@@ -3,6 +3,7 @@ package caspaxos
 import (
 	"slices"
 
+	"github.com/kvasirdb/kvasir/internal/core/assert"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -130,6 +131,9 @@ func (s *State) refuse(c *Change, why Verdict, version record.Version) Outcome {
 // resolve replaces the lock by the new value (rules 3 and 5).
 func (s *State) resolve(written record.Version, at int64) {
 	l := s.lock
+	if assert.On {
+		assert.That(written.Compare(l.Version) >= 0, "a transaction is no older than its locks", written, l.Version)
+	}
 	s.rec, s.lock = l.Resolved(s.rec, written), nil
 	s.live = s.rec.IsLive(at)
 	s.remember(l.Transaction, Applied, written, l.Number)

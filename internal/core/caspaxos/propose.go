@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/assert"
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
@@ -128,6 +129,13 @@ func (s *State) Record(ballot record.Version, repliesBytes int) record.Record {
 	next := s.rec.WithLock(s.lock).WithCommitRecords(s.commits)
 	if next.Kind == 0 {
 		next.Kind = record.Tombstone // nobody has written the key, and that has to be decided, too
+	}
+	if assert.On {
+		found := s.found.Record
+		assert.That(ballot.Time > found.Version.Time, "a ballot is above the record that its round has found", ballot, found.Version)
+		assert.That(next.Written().Compare(found.Written()) >= 0, "the version of a key never falls", next.Written(), found.Written())
+		assert.That(next.Written().Time <= ballot.Time, "no write is later than its round", next.Written(), ballot)
+		assert.That(s.lock == nil || s.lock.Version.Time > next.Written().Time, "a locked key is not written", next.Written())
 	}
 	next.Version = ballot
 	var forgotten hlc.Timestamp

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/kvasirdb/kvasir/internal/core/assert"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -70,6 +71,11 @@ func Carry(found record.Record, note []byte) Note {
 // With completes a note by the writes of its round, and the record that the round proposes.
 func (n Note) With(writes []Write, next record.Record) Note {
 	n.Writes = slices.Concat(n.Writes, writes)
+	if assert.On {
+		for i := 1; i < len(n.Writes); i++ {
+			assert.That(n.Writes[i-1].At < n.Writes[i].At, "a note has each write once, in order", n.Writes[i-1].At, n.Writes[i].At)
+		}
+	}
 	if last := len(n.Writes) - 1; last >= 0 && n.Writes[last].ShownBy(next) {
 		n.Writes[last].Value, n.inRecord = nil, true
 	}

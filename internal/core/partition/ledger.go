@@ -5,6 +5,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
@@ -14,13 +15,14 @@ import (
 // that of each page the one before. Where a page is missing, requests are forgotten (rule 10).
 const (
 	// A head keeps keptRequests once it has twice as many, and none once their replies exceed keptRepliesBytes.
-	keptRequests     = 16
-	keptRepliesBytes = 8 << 10
+	keptRequests = 16
 	// maxPagesRead bounds how many pages are read for one request.
 	maxPagesRead = 1024
 	// maxIndexed is how many requests a generation of a LedgerIndex has.
 	maxIndexed = 1 << 16
 )
+
+var keptRepliesBytes = metamorphic.Limit("partition.keptRepliesBytes", 8<<10, 64)
 
 // LedgerIndex knows the requests of the latest pages, so that a new request needs none of these. The zero value is empty.
 type LedgerIndex struct {

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/kvasirdb/kvasir/internal/core/assert"
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
@@ -98,6 +99,13 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 	}
 	slices.SortFunc(written, func(a, b Row) int { return bytes.Compare(a.Key, b.Key) })
 	p.Rows = merge(r.carried, written, always)
+	if assert.On {
+		for i, row := range p.Rows {
+			assert.That(row.Time() <= r.ballot.Time, "no row is later than its head", row.Time(), r.ballot)
+			assert.That(i == 0 || bytes.Compare(p.Rows[i-1].Key, row.Key) < 0, "a head has each key once, in order", string(row.Key))
+			assert.That(r.Found.Decided || row.Time() != r.Found.Record.Version.Time || isLedgerPage(row.Key), "a row that is older than its head is decided", string(row.Key))
+		}
+	}
 	p.Head = p.Head.WithRows(r.encode(p.Rows))
 	return p, nil
 }

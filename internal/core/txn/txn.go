@@ -8,6 +8,7 @@ import (
 	"bytes"
 	"slices"
 
+	"github.com/kvasirdb/kvasir/internal/core/assert"
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -61,6 +62,12 @@ type Status struct {
 
 // Count returns what the votes of all keys mean. The error is that of a missing vote, unless the others suffice.
 func Count(votes []Vote) (Status, error) {
+	if assert.On {
+		i := slices.IndexFunc(votes, func(v Vote) bool { return v.Err == nil && v.Verdict == caspaxos.Applied })
+		assert.That(i < 0 || !slices.ContainsFunc(votes, func(v Vote) bool {
+			return v.Err == nil && (v.Refuses() || v.Verdict == caspaxos.Applied && v.Version != votes[i].Version)
+		}), "a transaction has one outcome and one version", votes)
+	}
 	status, failure := Status{State: Committed}, error(nil)
 	for _, v := range votes {
 		switch {

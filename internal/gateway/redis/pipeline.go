@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -14,9 +15,9 @@ import (
 // be slow, so neighbours within a partition run as one program.
 
 // The bounds of such a program.
-const (
-	maxJoinedCommands = 256
+var (
 	maxJoinedBytes    = 256 << 10
+	maxJoinedCommands = metamorphic.Limit("redis.maxJoinedCommands", 256, 2)
 )
 
 // withinPartition reports whether keys share the rounds of a partition.

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -22,10 +23,11 @@ import (
 const (
 	// callTimeout bounds one call to a replica. The first comparison after a start reads a whole vnode.
 	callTimeout = 30 * time.Second
-	// batchKeys and batchBytes bound what is fetched and joined in one call.
-	batchKeys  = 1024
+	// batchBytes and batchKeys bound what is fetched and joined in one call.
 	batchBytes = 512 << 10
 )
+
+var batchKeys = metamorphic.Limit("antientropy.batchKeys", 1024, 3)
 
 // Outcome is the result of comparing two replicas.
 type Outcome struct {
@@ -206,7 +208,7 @@ func (c *comparison) repairHeaders(ctx context.Context, s span) (found int, err 
 func (c *comparison) exchangeAll(ctx context.Context, s span) error {
 	for _, way := range [][2]uint64{{c.peer, c.r.cfg.Self}, {c.r.cfg.Self, c.peer}} {
 		for start := s.start; ; {
-			entries, next, err := c.list(ctx, way[0], &replicav1.List{Start: start, End: s.end, Limit: batchKeys, LimitBytes: batchBytes})
+			entries, next, err := c.list(ctx, way[0], &replicav1.List{Start: start, End: s.end, Limit: uint32(batchKeys), LimitBytes: batchBytes})
 			if err != nil {
 				return err
 			}
@@ -224,7 +226,7 @@ func (c *comparison) exchangeAll(ctx context.Context, s span) error {
 
 // headers returns one page of a replica's record headers, and where the next begins.
 func (c *comparison) headers(ctx context.Context, node uint64, start, end []byte) ([]*replicav1.Entry, []byte, error) {
-	return c.list(ctx, node, &replicav1.List{Start: start, End: end, HeaderOnly: true, Limit: batchKeys})
+	return c.list(ctx, node, &replicav1.List{Start: start, End: end, HeaderOnly: true, Limit: uint32(batchKeys)})
 }
 
 // list asks a replica for records. next is where the rest of the span begins, nil if there is none.

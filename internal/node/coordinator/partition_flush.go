@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
@@ -21,13 +22,14 @@ import (
 // A head is flushed with the next accept once it has flushBytes of rows, or after flushInterval. It is flushed by itself after idleAfter
 // without a change, and above maxUnflushedBytes: the next head would have to carry all that once more.
 const (
-	flushBytes        = 1 << 10
-	maxUnflushedBytes = 64 << 10
-	flushInterval     = 100 * time.Millisecond
-	idleAfter         = 50 * time.Millisecond
+	flushBytes    = 1 << 10
+	flushInterval = 100 * time.Millisecond
+	idleAfter     = 50 * time.Millisecond
 	// maxPrunes allows for one round that only gets a new ballot. If other nodes keep the head open, it is theirs to prune.
 	maxPrunes = 2
 )
+
+var maxUnflushedBytes = metamorphic.Limit("coordinator.maxUnflushedBytes", 64<<10, 2<<10)
 
 // decidedHead has the rows of a decided head. A majority has stored those up to flushed.
 type decidedHead struct {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -18,7 +19,7 @@ import (
 // from this node's replica, and has a majority confirm all of them at once (rule 15 of internal/core/partition/DESIGN.md).
 
 // maxSpeculations is how often a round runs its changes on this node's rows. Each run gets further than the one before.
-const maxSpeculations = 8
+var maxSpeculations = metamorphic.Limit("coordinator.maxSpeculations", 8, 1)
 
 var errStaleRows = errors.New("the round has run on stale rows")
 

@@ -6,12 +6,13 @@ import (
 	"sync"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // maxBatched is how many changes one Paxos round applies.
-const maxBatched = 128
+var maxBatched = metamorphic.Limit("coordinator.maxBatched", 128, 2)
 
 // namespacedKey is a key of a namespace.
 type namespacedKey struct {

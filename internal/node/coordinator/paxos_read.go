@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -123,7 +124,7 @@ func (c *Coordinator) awaitRead(r *run, t *topology.Topology, ns *topology.Names
 }
 
 // settleLimit is how many keys Settle works on at a time.
-const settleLimit = 32
+var settleLimit = metamorphic.Limit("coordinator.settleLimit", 32, 1)
 
 // Settle brings keys of a conditional namespace, on which replicas differ, to the same record on some nodes. Copying the
 // greater record, as in other namespaces, could make one win that was never decided. Settle copies what a majority holds,

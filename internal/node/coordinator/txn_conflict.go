@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -219,7 +220,7 @@ func (c *Coordinator) cleanupAsync(ns *topology.Namespace, key []byte) {
 }
 
 // fewCommitRecordBytes is the size from which old commit records are worth a round at each of their keys to drop them.
-const fewCommitRecordBytes = 512
+var fewCommitRecordBytes = metamorphic.Limit("coordinator.fewCommitRecordBytes", 512, 1)
 
 // hasOldCommitRecords reports whether a record has commit records that their coordinators did not drop.
 func (c *Coordinator) hasOldCommitRecords(rec record.Record) bool {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -49,7 +50,7 @@ func (s keySnapshot) equal(o keySnapshot) bool {
 }
 
 // maxOptimisticReads is how often the keys are read before they are locked.
-const maxOptimisticReads = 4
+var maxOptimisticReads = metamorphic.Limit("coordinator.maxOptimisticReads", 4, 2)
 
 func (g *getAllRequest) execute(r *run) (err error) {
 	if _, g.ns, err = g.c.conditionalNamespace(r, g.GetNamespace()); err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -19,14 +20,16 @@ import (
 const (
 	// closeInterval is the step by which closed timestamps advance. All readers close the same ones, so many cost no more than one.
 	closeInterval = 500 * time.Millisecond
-	// pageBytes is what one node is asked for. A reader that holds aheadBytes asks only those nodes that it waits for.
-	pageBytes  = 512 << 10
+	// A reader that holds aheadBytes asks only those nodes that it waits for.
 	aheadBytes = 4 << 20
 	// closedOnlyFor is how long a reader reads only closed rows, once the open ones have exceeded Config.SharedReaderBytes.
 	closedOnlyFor  = 10 * time.Second
 	logCallTimeout = 5 * time.Second
 	retryBackoff   = 250 * time.Millisecond
 )
+
+// pageBytes is what one node is asked for.
+var pageBytes = uint32(metamorphic.Limit("feed.pageBytes", 512<<10, 16<<10))
 
 // errReplaced: the namespace has another log by now, or none.
 var errReplaced = errors.New("the log of the namespace was replaced")

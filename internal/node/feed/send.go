@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/node/labels"
@@ -17,8 +18,7 @@ import (
 )
 
 const (
-	// responseBytes bounds a response, but for its last change. It grows to transactionBytes rather than end within a transaction.
-	responseBytes    = 256 << 10
+	// A response grows to transactionBytes rather than end within a transaction.
 	transactionBytes = 2 << 20
 	// heartbeat is the time after which a watch repeats its watermark. That is checked once per closeInterval.
 	heartbeat = closeInterval * 3 / 2
@@ -27,6 +27,9 @@ const (
 	// slowConsumerTimeout is how long a send may block before the watch loses its catch-up reader.
 	slowConsumerTimeout = 2 * time.Second
 )
+
+// responseBytes bounds a response, but for its last change.
+var responseBytes = metamorphic.Limit("feed.responseBytes", 256<<10, 256)
 
 type sender struct {
 	stream  grpc.ServerStreamingServer[kvv1.WatchResponse]

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/kvasirdb/kvasir/internal/core/assert"
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
@@ -68,6 +69,9 @@ func (r *reader) advanceWatermark(ctx context.Context, to hlc.Timestamp, partial
 		return cmp.Or(cmp.Compare(a.At, b.At), changelog.Compare(a.Row, b.Row))
 	})
 	for _, e := range step.InTime {
+		if assert.On {
+			assert.That(e.At > r.watermark, "only late changes are behind the watermark", e.At, r.watermark)
+		}
 		if c := r.emit(e, b); !c.due {
 			c.due, r.due = true, append(r.due, c)
 		}

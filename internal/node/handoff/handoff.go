@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -39,11 +40,10 @@ const (
 	callTimeout = 5 * time.Second
 )
 
-// Limits of one replay to one target.
-const (
-	maxReplayHints = 256
-	maxReplayBytes = 512 << 10
-)
+// maxReplayBytes and maxReplayHints bound one replay to one target.
+const maxReplayBytes = 512 << 10
+
+var maxReplayHints = metamorphic.Limit("handoff.maxReplayHints", 256, 4)
 
 // errNoCredit ends a delivery until its target is asked again.
 var errNoCredit = errors.New("the target accepts no more hints at present")

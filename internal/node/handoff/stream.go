@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
@@ -17,12 +18,13 @@ import (
 )
 
 const (
-	// Limits of one page that is pulled.
-	pageRecords = 10_000
-	pageBytes   = 2 << 20
+	// pageBytes and pageRecords bound a page that is pulled.
+	pageBytes = 2 << 20
 	// fileBytes is how large a sorted file gets.
 	fileBytes = 16 << 20
 )
+
+var pageRecords = uint32(metamorphic.Limit("handoff.pageRecords", 10_000, 3))
 
 // vnodeStream streams one namespace of a vnode from a source to a new replica: as sorted files, or in batches if it
 // is small. It writes pages to a file while the next page is on its way, and the store ingests each file as a whole.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -32,10 +33,11 @@ const (
 	// long as that took.
 	restFactor = 19
 	// A batch has at most batchPages and about batchBytes, and is found among batchRecords, most of which may be tombstones.
-	batchPages   = 256
 	batchBytes   = 1 << 20
 	batchRecords = 10_000
 )
+
+var batchPages = metamorphic.Limit("sweeper.batchPages", 256, 2)
 
 // Config is what a sweeper works with. All fields are required.
 type Config struct {

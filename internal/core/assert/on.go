@@ -1,0 +1,6 @@
+//go:build simulation
+
+package assert
+
+// On says whether invariants are checked.
+const On = true
