@@ -25,7 +25,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages test-shipped portable packages lint lint-go lint-languages race overlay sim sim-replay sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench-peers bench-large bench-partitions bench-collections bench-regions bench-queues bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages test-shipped portable packages lint lint-go lint-languages race overlay sim sim-replay sim-disks sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench-peers bench-large bench-partitions bench-collections bench-regions bench-queues bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -56,6 +56,7 @@ quick-tests:
 check: ## Run all tests and linters, also with real processes, earlier releases, other languages, the chart and the packages
 	@$(MAKE) --no-print-directory -j 3 lint test-tools
 	@$(MAKE) --no-print-directory -j 2 test-go test-deploy
+	@$(MAKE) --no-print-directory sim-disks sim FIRST=2 SEEDS=4 MINUTES=2
 	@$(MAKE) --no-print-directory sim-replay ONLY=sim FIRST=4 SEEDS=1 MINUTES=1 FAULTS=autonomy
 
 release-check: ## Run the long tests, one after the other: hours (needs root and Docker)
@@ -105,33 +106,41 @@ compile:
 	@GOMAXPROCS=1 $(GO) list -p $$(getconf _NPROCESSORS_ONLN) -export -deps -test -tags $(TAGS) $(or $(COMPILE),./...) >/dev/null
 
 race: ## Run the tests under the race detector, the simulation with four seeds
-	KVASIR_SIM_SEEDS=4 $(GO) test -race -vet=off -tags $(TAGS) -ldflags=-w -timeout 90m $(PACKAGES)
+	KVASIR_SIM_SEEDS=4 KVASIR_SIM_FIRST=2 KVASIR_SIM_MINUTES=2 $(GO) test -race -vet=off -tags $(TAGS) -ldflags=-w -timeout 90m $(PACKAGES)
 
 # Simulations are built with a runtime that schedules goroutines by the seed. Nothing else is.
 SIM_TEST = $(GO) test -overlay $(BIN)/overlay/overlay.json -vet=off -count=1 -timeout 4h -v
+PROTOCOLS = ./internal/core/caspaxos,./internal/core/txn,./internal/core/partition,./internal/core/changelog,./internal/node/coordinator,./internal/node/replica,./internal/node/feed,./internal/node/handoff,./internal/node/antientropy
 
 overlay:
 	@$(GO) run ./internal/test/sim/replay/overlay $(BIN)/overlay
 
 sim: overlay ## Simulate whole clusters under faults: SEEDS seeds from FIRST on, MINUTES of load each (FAULTS=a,b for some)
 	KVASIR_SIM_SEEDS=$(SEEDS) KVASIR_SIM_FIRST=$(FIRST) KVASIR_SIM_MINUTES=$(MINUTES) KVASIR_SIM_FAULTS=$(FAULTS) \
-		$(SIM_TEST) -tags $(TAGS) -run '^TestSim$$' ./internal/test/sim
+		$(SIM_TEST) -tags $(TAGS),simulation $(SIM_FLAGS) -run '^TestSim$$' ./internal/test/sim
 
 sim-replay: ## Run each seed of sim and sim-regions twice, and compare the digests (ONLY=sim or sim-regions)
 	@KVASIR_REPLAY_TWICE=1 $(MAKE) --no-print-directory $(or $(ONLY),sim sim-regions)
+
+sim-disks: overlay ## Run the directed tests with slow or damaged disks, which need the runtime of the simulation
+	$(SIM_TEST) -tags $(TAGS),simulation -run '^TestReplayed' ./internal/test/sim ./internal/node/storage ./client
+
+sim-unreached: ## Run sim, and list the branches of the protocols that no seed has reached
+	@$(MAKE) --no-print-directory sim SIM_FLAGS='-coverpkg=$(PROTOCOLS) -coverprofile=$(BIN)/sim.cover'
+	@$(GO) run ./internal/test/sim/unreached $(BIN)/sim.cover
 
 sim-long: ## Simulate 12 cluster hours under faults
 	@$(MAKE) --no-print-directory sim SEEDS=180
 
 sim-regions: overlay ## Simulate linked clusters, and a cluster over three regions, under faults: SEEDS seeds of each
-	KVASIR_REGIONS_SEEDS=$(SEEDS) KVASIR_REGIONS_FIRST=$(FIRST) $(SIM_TEST) -tags $(TAGS) -run UnderFaults ./internal/test/regions
+	KVASIR_REGIONS_SEEDS=$(SEEDS) KVASIR_REGIONS_FIRST=$(FIRST) $(SIM_TEST) -tags $(TAGS),simulation -run UnderFaults ./internal/test/regions
 
 day: ## Simulate a day of the policy and the planner with NODES=1000 nodes, from SEED=1
 	KVASIR_DAY_NODES=$(or $(NODES),1000) KVASIR_DAY_SEED=$(or $(SEED),1) $(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestADay$$' ./internal/control/orchestrator
 
 sim-mutants: overlay ## Check the simulation's checker: it finds every planted bug (MUTANTS=a,b for some)
 	KVASIR_SIM_MINUTES=$(MINUTES) KVASIR_MUTANTS=$(MUTANTS) \
-		$(SIM_TEST) -tags $(TAGS),mutants -run '^TestMutants' ./internal/test/sim
+		$(SIM_TEST) -tags $(TAGS),simulation,mutants -run '^TestMutants' ./internal/test/sim
 
 e2e: build ## Kill, pause and restart real processes under load, in full length
 	KVASIR_E2E=full $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run 'TestE2E' ./internal/test/e2e

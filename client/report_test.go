@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -98,8 +99,9 @@ func TestReport(t *testing.T) {
 
 // On a busy machine even the copies of an empty namespace take longer than the patience of a client. A report waits while more and
 // more of them are in sync.
-func TestReportWaitsWhileCopiesJoin(t *testing.T) {
-	slow.Test(t)
+func TestReplayedReportWaitsWhileCopiesJoin(t *testing.T) { replay.Run(t, reportWaitsWhileCopiesJoin) }
+
+func reportWaitsWhileCopiesJoin(t *testing.T) {
 	slow := func(name string) time.Duration {
 		return map[string]time.Duration{"report1": 200 * time.Millisecond}[name]
 	}

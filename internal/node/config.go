@@ -115,8 +115,6 @@ type Seams struct {
 	BootClock func() time.Duration
 	// BatchBytes is the size from which a vnode moves in files instead of batches. Small stores never reach it.
 	BatchBytes int
-	// SyncDelay delays the sync of commits in simulations.
-	SyncDelay func() time.Duration
 	// Backups returns the target of a name.
 	Backups func(name string) (backup.Target, error)
 	// CPU returns the share of its CPU that the process uses, since simulated processes share a real one.

@@ -68,7 +68,7 @@ func (n *Node) readDirectory() error {
 	n.store, err = storage.Open(storage.Config{
 		FS: n.cfg.Seams.FS, Dir: n.cfg.DataDir, CacheBytes: n.cfg.blockCacheBytes(), RecordCacheBytes: n.cfg.RecordCacheBytes, MemTableBytes: uint64(n.cfg.MemTableBytes),
 		MinFreeBytes: uint64(n.cfg.MinFreeDiskBytes), Logger: n.cfg.Logger, Fatal: n.cfg.Fatal,
-		SyncDelay: n.cfg.Seams.SyncDelay, MinBlobBytes: n.cfg.MinBlobBytes, MemoryBytes: n.cfg.MemoryBytes, Background: n.cfg.Background,
+		MinBlobBytes: n.cfg.MinBlobBytes, MemoryBytes: n.cfg.MemoryBytes, Background: n.cfg.Background,
 		ProbeDirectReads: n.cfg.ProbeDirectReads, VersionCacheEntries: n.cfg.versionCacheEntries(),
 	})
 	if err != nil {

@@ -203,7 +203,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 	s.begin(c)
 	s.groupCommit.writes.Add(int64(len(writes)))
 	err := s.commit(func() error {
-		if s.cfg.SyncDelay != nil {
+		if mutant.On("ack-before-sync") {
 			return s.db.Apply(c.batch, pebble.NoSync)
 		}
 		return s.db.ApplyNoSyncWait(c.batch, pebble.Sync)
@@ -391,7 +391,7 @@ func (c *Commit) Wait() error {
 func (c *Commit) sync() error {
 	s := c.store
 	s.syncing(c)
-	err := s.syncWait(c.batch)
+	err := c.batch.SyncWait()
 	if failed := s.failure(); failed != nil {
 		err = failed
 	} else if err != nil {
@@ -417,18 +417,6 @@ func (c *Commit) sync() error {
 		return fmt.Errorf("sync batch: %w", err)
 	}
 	return nil
-}
-
-// syncWait returns when an applied batch is on disk.
-func (s *Store) syncWait(b *pebble.Batch) error {
-	if s.cfg.SyncDelay == nil {
-		return b.SyncWait()
-	}
-	if mutant.On("ack-before-sync") {
-		return nil
-	}
-	time.Sleep(s.cfg.SyncDelay())
-	return s.commit(func() error { return s.db.LogData(nil, pebble.Sync) })
 }
 
 // wait is Wait for readers of the records and for later commits.

@@ -39,7 +39,7 @@ func (s *Store) Prepare(p Place, key []byte, ballot record.Version) error {
 	var scratch [128]byte
 	k := newStoreKey(appendRecordKey(scratch[:0], p.Namespace, p.Vnode, key))
 	st := s.latches.at(k)
-	s.latches.hold(st)
+	st.mu.Lock()
 	defer st.mu.Unlock()
 	if highest := st.ballotOf(k); ballot.Compare(highest) <= 0 {
 		return &BallotError{highest}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -15,10 +16,20 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 )
 
+// slowLog returns a disk on which each sync of the write-ahead log takes some time. That must be 0 while the store opens or closes,
+// when Pebble holds a mutex.
+func slowLog(delay func() time.Duration) vfs.FS {
+	return errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".log") {
+			time.Sleep(delay())
+		}
+		return nil
+	}))
+}
+
 func TestCommitDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		delay := 10 * time.Millisecond
-		s, err := Open(Config{FS: vfs.NewMem(), Dir: "d", Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) }, SyncDelay: func() time.Duration { return delay }})
+		s, err := Open(Config{FS: vfs.NewMem(), Dir: "d", Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) }})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -26,9 +37,16 @@ func TestCommitDelay(t *testing.T) {
 		if got := s.Disk.CommitDelay(); got != 0 {
 			t.Errorf("%s before any commit", got)
 		}
+		delay := 10 * time.Millisecond
 		commits := func(n int) {
 			for i := range n {
-				put(t, s, write("k", value(uint64(i+1), "x")))
+				c, err := s.Apply([]Write{write("k", value(uint64(time.Now().UnixMilli()), fmt.Sprint(i)))}, nil)
+				if time.Sleep(delay); err == nil {
+					err = c.Wait()
+				}
+				if err != nil {
+					t.Fatal(err)
+				}
 			}
 		}
 		commits(3)
@@ -74,12 +92,11 @@ func TestOldestSync(t *testing.T) {
 		var delay atomic.Int64
 		var gate atomic.Pointer[chan struct{}]
 		s, err := Open(Config{
-			FS: gatedFS{vfs.NewMem(), func() {
+			FS: gatedFS{slowLog(func() time.Duration { return time.Duration(delay.Load()) }), func() {
 				if g := gate.Load(); g != nil {
 					<-*g
 				}
 			}}, Dir: "d", Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) },
-			SyncDelay: func() time.Duration { return time.Duration(delay.Load()) },
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -102,12 +119,14 @@ func TestOldestSync(t *testing.T) {
 		go func() { ended <- slow.Wait() }()
 		time.Sleep(time.Second)
 		delay.Store(0)
-		put(t, s, write("other", value(2, "x")))
+		var later sync.WaitGroup
+		later.Go(func() { put(t, s, write("other", value(2, "x"))) })
 		time.Sleep(11 * time.Second)
 		age("a commit that hangs", 12*time.Second)
 		if err := <-ended; err != nil {
 			t.Fatal(err)
 		}
+		later.Wait()
 		age("a commit that has ended", 0)
 
 		time.Sleep(time.Second)

@@ -37,9 +37,7 @@ type engine struct {
 	// readFailed is told the errors of reads of values.
 	readFailed func(error)
 	// failed is why the store has ended, or nil.
-	failed atomic.Pointer[error]
-	// committing is held during every commit in simulations.
-	committing  chanMutex
+	failed      atomic.Pointer[error]
 	groupCommit groupCommit
 	markerWriter
 
@@ -68,8 +66,8 @@ type engine struct {
 	heads sync.Map
 }
 
-// chanMutex is a mutex that may be held while the disk works. In simulations virtual time stands
-// still while a goroutine waits for a sync.Mutex, but not while it waits for a channel.
+// chanMutex is a mutex that may be held while the disk works. A wait for it can be part of a select, and does not stop the
+// virtual time of a test.
 type chanMutex chan struct{}
 
 func newChanMutex() chanMutex { return make(chanMutex, 1) }
@@ -112,24 +110,6 @@ func (e *engine) failure() error {
 
 // commit runs one of Pebble's commits, unless the store has ended, before or meanwhile.
 func (e *engine) commit(apply func() error) error {
-	if e.cfg.SyncDelay != nil {
-		// One at a time: a flush that backs off after a failure may hold Pebble's own lock.
-		e.committing.Lock()
-		defer e.committing.Unlock()
-	}
-	return e.unlessEnded(apply)
-}
-
-// restructure is commit for what waits for flushes, and needs Pebble's lock only to begin.
-func (e *engine) restructure(apply func() error) error {
-	if e.cfg.SyncDelay != nil {
-		e.committing <- struct{}{}
-		<-e.committing
-	}
-	return e.unlessEnded(apply)
-}
-
-func (e *engine) unlessEnded(apply func() error) error {
 	if err := e.failure(); err != nil {
 		return err
 	}
@@ -149,9 +129,8 @@ func (e *engine) commitSync(b *pebble.Batch) error {
 	return err
 }
 
-// setMeta stores a value under a name and returns when it is on disk, without the delay of simulations: callers may
-// hold a lock.
-func (e *engine) setMeta(name string, value []byte) error {
+// SetMeta stores a value under a name and returns when it is on disk.
+func (e *engine) SetMeta(name string, value []byte) error {
 	if err := e.commit(func() error { return e.db.Set(metaKey(name), value, pebble.Sync) }); err != nil {
 		return fmt.Errorf("write %s: %w", name, err)
 	}

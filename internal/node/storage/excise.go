@@ -26,7 +26,7 @@ func (r *BitRot) exciseQuarantined(ctx context.Context) error {
 		return err
 	}
 	for _, q := range union(r.quarantines.List()) {
-		if err := r.restructure(func() error { return r.flush(ctx) }); err != nil {
+		if err := r.commit(func() error { return r.flush(ctx) }); err != nil {
 			return err // what is cut out of the log would be cut out again by a flush
 		}
 		if err := r.checkAndExcise(ctx, &q); err != nil {
@@ -88,7 +88,7 @@ func (r *BitRot) excise(ctx context.Context, q *Quarantine) error {
 		return err
 	}
 	off := r.latches.suspend(keyRange{string(q.lower), string(q.upper)})
-	err := r.restructure(func() error { return r.db.Excise(ctx, pebble.KeyRange{Start: q.lower, End: q.upper}) })
+	err := r.commit(func() error { return r.db.Excise(ctx, pebble.KeyRange{Start: q.lower, End: q.upper}) })
 	off.resume()
 	r.trees.forget(q.Covers)
 	// This replica no longer has what it had when it promised: a certificate must not be issued as if

@@ -105,6 +105,7 @@ func (s *Store) pebbleOptions() *pebble.Options {
 		MemTableStopWritesThreshold: stopWritesMemTables,
 		L0CompactionThreshold:       2 * compactSublevels, // Pebble counts each sublevel twice
 		L0StopWritesThreshold:       stopWritesSublevels,
+		FlushDelayDeleteRange:       rangeDeleteDelay,
 		LBaseMaxBytes:               64 << 20,
 	}
 	o.TargetFileSizes[0] = 2 << 20
@@ -120,9 +121,6 @@ func (s *Store) pebbleOptions() *pebble.Options {
 		o.TargetFileSizes[0] = min(o.TargetFileSizes[0], max(128<<10, int64(min(total, 1<<40))/1024))
 	}
 	o.TargetFileSizes[1] = min(2*o.TargetFileSizes[0], blobFileBytes) // each further level has twice as much
-	if s.cfg.SyncDelay == nil {                                       // in simulations the flush would wait for a lock: see commit
-		o.FlushDelayDeleteRange = rangeDeleteDelay
-	}
 	o.Experimental.SpanPolicyFunc, o.Experimental.ValueSeparationPolicy = spanPolicy, s.separationPolicy
 	o.Experimental.CompactionScheduler = newScheduler(s.backoff)
 	// A cut that waits in the log would be made after a restart, too, without checkSeeks.

@@ -143,7 +143,7 @@ func (q *Quarantines) change(change func([]Quarantine) []Quarantine) error {
 	if len(next) > len(old) {
 		q.use(next)
 	}
-	if err := q.setMeta(metaQuarantine, encodeQuarantines(next)); err != nil {
+	if err := q.SetMeta(metaQuarantine, encodeQuarantines(next)); err != nil {
 		return err
 	}
 	q.use(next)

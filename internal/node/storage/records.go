@@ -114,7 +114,7 @@ func (s *Store) RecordCacheBytes() (bytes int64) {
 func (l *latches) eachCache(f func(*recordCache)) {
 	for i := range l.stripes {
 		st := &l.stripes[i]
-		l.hold(st)
+		st.mu.Lock()
 		f(&st.mu.records)
 		st.mu.Unlock()
 	}

@@ -7,8 +7,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -242,24 +240,6 @@ func TestClock(t *testing.T) {
 	if slices.Contains(evicted, 0) || evicted[0] != 1 || len(c.keys()) != 4 {
 		t.Errorf("evicted %v, left %v", evicted, c.keys())
 	}
-}
-
-// In simulations time goes on while somebody waits for a latch.
-func TestLatchesInVirtualTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		cfg := testConfig(t, vfs.NewMem())
-		cfg.SyncDelay = func() time.Duration { return time.Millisecond }
-		s, err := Open(cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer closeStore(t, s)
-		st := s.latches.of(appendRecordKey(nil, 1, 7, []byte("k")))
-		st.mu.Lock()
-		time.AfterFunc(time.Second, st.mu.Unlock)
-		put(t, s, write("k", value(5, "five")))
-		wantRecord(t, s, "k", value(5, "five"))
-	})
 }
 
 func TestAFullCacheAdmitsARecordAtItsSecondRead(t *testing.T) {

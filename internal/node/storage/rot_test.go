@@ -23,16 +23,17 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
-	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 )
 
-// envRotSeeds is how many seeds TestAnyRot tries.
+// envRotSeeds is how many seeds TestReplayedRot tries.
 const envRotSeeds = "KVASIR_ROT_SEEDS"
 
 // Whatever the shape of the tables, when and wherever bytes flip: nothing wrong is ever
 // read, and the store becomes whole by itself or is given up.
-func TestAnyRot(t *testing.T) {
-	slow.Test(t)
+func TestReplayedRot(t *testing.T) { replay.Run(t, anyRot) }
+
+func anyRot(t *testing.T) {
 	seeds := 40
 	if n, err := strconv.Atoi(os.Getenv(envRotSeeds)); err == nil {
 		seeds = n
@@ -78,7 +79,6 @@ func newRotten(t *testing.T, seed uint64) *rotten {
 func (r *rotten) open() {
 	cfg := testConfig(r.t, r.disk)
 	cfg.Logger = slog.New(failures{slog.DiscardHandler, new(atomic.Int64)})
-	cfg.SyncDelay = func() time.Duration { return 0 } // virtual time must go on
 	s, err := Open(cfg)
 	if err != nil {
 		r.t.Fatal(err)

@@ -80,10 +80,6 @@ type Config struct {
 	Logger     *slog.Logger
 	// Background counts flushes, compactions and long scans. May be nil.
 	Background *background.Tasks
-	// SyncDelay is set in simulations only. It is how long a commit's records are visible before their
-	// sync begins, and how long SetMeta waits before it stores a value. A slow file system would stop
-	// virtual time instead, since Pebble writes to it while it holds a lock.
-	SyncDelay func() time.Duration
 	// Fatal is called when the disk fails in a way the store cannot survive. It must
 	// not return in production.
 	Fatal func(error)
@@ -177,12 +173,12 @@ func newStore(cfg Config) *Store {
 		latches: newLatches(cfg.VersionCacheEntries, cfg.RecordCacheBytes),
 		scans:   semaphore.NewWeighted(cfg.scanLimit()),
 	}
-	s.latches.simulated, s.latches.background = cfg.SyncDelay != nil, cfg.Background
+	s.latches.background = cfg.Background
 	e := &s.engine
 	e.cfg, e.disk = cfg, cfg.FS
 	e.cfg.FS = tableFS{walFS{vfs.OnDiskFull(cfg.FS, s.Disk.onDiskFull), e}, s}
 	e.closing, e.stop = context.WithCancel(context.Background())
-	e.committing, e.compacting = newChanMutex(), newChanMutex()
+	e.compacting = newChanMutex()
 	e.inputBuffers = newInputBuffers()
 	e.toMark = make(chan struct{}, 1)
 	e.inflight.commits = map[*Commit]time.Time{}
@@ -274,14 +270,6 @@ func (s *Store) load() error {
 // Meta returns what SetMeta stored under a name. Errors are ErrNotFound,
 // ErrCorrupt or Pebble's.
 func (s *Store) Meta(name string) ([]byte, error) { return s.get(metaKey(name)) }
-
-// SetMeta stores a value under a name and returns when it is on disk.
-func (s *Store) SetMeta(name string, value []byte) error {
-	if s.cfg.SyncDelay != nil {
-		time.Sleep(s.cfg.SyncDelay())
-	}
-	return s.setMeta(name, value)
-}
 
 // Operations counts the reads and writes of single records.
 func (s *Store) Operations() uint64 {

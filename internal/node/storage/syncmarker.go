@@ -247,7 +247,7 @@ func (e *engine) checkTail(fresh bool, markErr error) error {
 	if err != nil {
 		return err
 	}
-	if err := e.setMeta(metaBoots, strconv.AppendUint(nil, boots+1, 10)); err != nil {
+	if err := e.SetMeta(metaBoots, strconv.AppendUint(nil, boots+1, 10)); err != nil {
 		return err
 	}
 	return e.writeMarker()

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -90,8 +89,6 @@ type latches struct {
 	doorkeeper doorkeeper
 	// background counts the passes over many keys, after a vnode has arrived or left.
 	background *background.Tasks
-	// simulated: see hold.
-	simulated bool
 	// off lists the key ranges whose entries must not be relied on, nor any be made.
 	off atomic.Pointer[[]keyRange]
 	// offMu serializes changes of off.
@@ -188,7 +185,7 @@ func (s *stripe) drop(key []byte) {
 func (l *latches) raise(t hlc.Timestamp) {
 	for i := range l.stripes {
 		st := &l.stripes[i]
-		l.hold(st)
+		st.mu.Lock()
 		st.mu.floor = max(st.mu.floor, t)
 		st.mu.Unlock()
 	}
@@ -223,20 +220,6 @@ func newLatches(entries int, recordBytes int64) *latches {
 
 func stripeOf(key []byte) int { return newStoreKey(key).stripe() }
 
-// hold takes a latch. In simulations it polls: virtual time stands still while a goroutine waits for a
-// mutex, and the one that holds the latch may be waiting for a flush that backs off after a failure.
-func (l *latches) hold(st *stripe) {
-	if !l.simulated {
-		st.mu.Lock()
-		return
-	}
-	for !st.mu.TryLock() {
-		time.Sleep(latchRetry)
-	}
-}
-
-const latchRetry = 100 * time.Microsecond
-
 func (l *latches) at(key storeKey) *stripe { return &l.stripes[key.stripe()] }
 
 func (l *latches) of(key []byte) *stripe { return l.at(newStoreKey(key)) }
@@ -270,7 +253,7 @@ func (l *latches) suspend(ranges ...keyRange) *suspension {
 	l.offMu.Unlock()
 	for i := range l.stripes { // a writer that has not noticed holds a latch
 		st := &l.stripes[i]
-		l.hold(st)
+		st.mu.Lock()
 		st.seq.Add(2) // reads that have begun may return what was there before
 		st.mu.Unlock()
 	}
@@ -292,7 +275,7 @@ func (s *suspension) resumeKeys(keys iter.Seq[[]byte]) {
 	for k := range keys {
 		task.Step(len(k))
 		st := s.latches.of(k)
-		s.latches.hold(st)
+		st.mu.Lock()
 		st.drop(k)
 		st.seq.Add(2)
 		st.mu.Unlock()
@@ -320,7 +303,7 @@ func (l *latches) purge(ranges ...keyRange) {
 	generations, all := generationsOf(ranges)
 	for i := range l.stripes {
 		s := &l.stripes[i]
-		l.hold(s)
+		s.mu.Lock()
 		s.mu.records.headers.forget(&generations, all)
 		keys := append(s.mu.versions.keys(), s.mu.records.keys()...)
 		for _, k := range keys {
@@ -345,7 +328,7 @@ func (s *stripeSet) has(i int) bool { return s[i/64]&(1<<(i%64)) != 0 }
 func (l *latches) lock(set *stripeSet) {
 	for i := range l.stripes {
 		if set.has(i) {
-			l.hold(&l.stripes[i])
+			l.stripes[i].mu.Lock()
 			l.stripes[i].seq.Add(1)
 		}
 	}

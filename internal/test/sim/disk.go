@@ -4,9 +4,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 )
 
 // DiskFault is a fault of a process's disk.
@@ -80,6 +83,20 @@ func takesSpace(k errorfs.OpKind) bool {
 		return true
 	}
 	return false
+}
+
+// slowed returns a disk on which syncs of the write-ahead log take the time of Config.SyncDelay. Pebble holds mutexes meanwhile.
+func (in *instance) slowed(fs vfs.FS) vfs.FS {
+	delay := in.p.w.cfg.SyncDelay
+	if delay == nil || !replay.Active() {
+		return fs
+	}
+	return errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".log") && !in.ended.Load() {
+			time.Sleep(delay(in.p.name))
+		}
+		return nil
+	}))
 }
 
 type faultyDisk struct {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 )
 
 // attempt puts with a short deadline, and reports whether that was acknowledged.
@@ -146,7 +147,9 @@ func TestOneWayCut(t *testing.T) {
 }
 
 // A flipped bit is in a table on disk, and nothing else changes.
-func TestFlipBit(t *testing.T) {
+func TestReplayedFlipBit(t *testing.T) { replay.Run(t, flipBit) }
+
+func flipBit(t *testing.T) {
 	world(t, sim.Config{Seed: 35, Nodes: 1, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		c := w.Client()
 		rng := rand.New(rand.NewPCG(35, 1))

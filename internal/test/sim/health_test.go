@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -201,7 +202,9 @@ func TestSlowNode(t *testing.T) {
 }
 
 // A node whose disk hangs notices that, serves nothing, and continues when the disk does.
-func TestHungDisk(t *testing.T) {
+func TestReplayedHungDisk(t *testing.T) { replay.Run(t, hungDisk) }
+
+func hungDisk(t *testing.T) {
 	var hung atomic.Bool
 	delay := func(name string) time.Duration {
 		if name == "node3" && hung.Load() {

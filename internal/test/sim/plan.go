@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/node"
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 )
 
 // track is one kind of fault, with random numbers of its own. Again and again it waits for about every, breaks something
@@ -21,6 +22,8 @@ type track struct {
 	loops bool
 	// reports is set for tracks that run beside reporting nodes.
 	reports bool
+	// stalls is set for tracks in which a node waits for its disk with a mutex held. With stock Go, time would stop.
+	stalls bool
 }
 
 var tracks = []track{
@@ -43,7 +46,7 @@ var tracks = []track{
 	{name: "last-deletes", every: time.Second, fault: (*faults).lastDeletes},
 	{name: "lonely-writes", every: 40 * time.Second, fault: (*faults).lonely},
 	{name: "broken-logs", every: 40 * time.Second, fault: onNode((*faults).brokenLog)},
-	{name: "full-disks", every: 50 * time.Second, fault: onNode((*faults).fullDisk)},
+	{name: "full-disks", every: 50 * time.Second, fault: onNode((*faults).fullDisk), stalls: true},
 	{name: "clocks", every: 25 * time.Second, fault: onNode((*faults).clock)},
 	{name: "orchestrators", every: 30 * time.Second, fault: (*faults).orchestrator},
 	{name: "leaders", every: 60 * time.Second, fault: (*faults).leader},
@@ -57,7 +60,7 @@ var tracks = []track{
 	{name: "lost-disks", every: 60 * time.Second, fault: onNode((*faults).lostDisk)},
 	{name: "old-copies", every: 60 * time.Second, fault: onNode((*faults).oldCopy)},
 	{name: revocations, every: 10 * time.Second, fault: (*faults).revoke},
-	{name: "flipped-bits", every: 60 * time.Second, fault: onNode((*faults).flipBit)},
+	{name: "flipped-bits", every: 60 * time.Second, fault: onNode((*faults).flipBit), stalls: true},
 	{name: "loads", every: 45 * time.Second, fault: (*faults).changeLoad, loops: true},
 	{name: "dead-nodes", every: 50 * time.Second, fault: onNode((*faults).deadNode), loops: true},
 	{name: "flapping-nodes", every: 30 * time.Second, fault: onNode((*faults).flap), loops: true},
@@ -69,6 +72,18 @@ var tracks = []track{
 	{name: "reporting-nodes", every: 8 * time.Second, fault: (*faults).reportingNode, reports: true},
 	{name: "lease-clocks", every: 15 * time.Second, fault: (*faults).leaseClock, reports: true},
 	{name: "reporting-rules", every: 30 * time.Second, fault: (*faults).reportingRules, reports: true},
+}
+
+// pace returns after about how long a track repeats its fault in a run, or 0 if it rests. Unless the tracks were chosen, each run leaves
+// some out and has more of others, since some faults hide the effects of others (Groce et al., "Swarm Testing", 2012).
+func (c RunConfig) pace(t track, rng *rand.Rand) time.Duration {
+	switch {
+	case t.stalls && !replay.Active():
+		return 0
+	case c.Faults != nil || t.name == ringChanges:
+		return t.every
+	}
+	return [...]time.Duration{0, t.every / 3, t.every, t.every}[rng.IntN(4)]
 }
 
 // onNode returns the fault of a track that claims a node, breaks it, and releases it. If no node is free, nothing happens.

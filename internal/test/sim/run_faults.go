@@ -103,9 +103,13 @@ func (f *faults) run(until time.Time) {
 	var tracks sync.WaitGroup
 	for _, t := range f.r.cfg.tracks() {
 		rng := f.r.w.stream("faults: " + t.name)
+		every := f.r.cfg.pace(t, rng)
+		if f.r.history.Note("track %s: every %s", t.name, every); every == 0 {
+			continue
+		}
 		tracks.Go(func() {
 			for {
-				wait := time.Duration((0.2 + rng.ExpFloat64()) * float64(t.every) * 0.8)
+				wait := time.Duration((0.2 + rng.ExpFloat64()) * float64(every) * 0.8)
 				time.Sleep(min(wait, time.Until(f.until)+calm))
 				if time.Now().After(f.until) || len(f.r.history.Violations()) > 0 {
 					return

@@ -41,11 +41,8 @@ const failures = "sim-failures"
 
 // TestSim runs several seeds, each for some minutes of cluster time.
 func TestSim(t *testing.T) {
-	// By default, there is every kind of run.
-	seeds, first, minutes := number(t, envSeeds, 4), number(t, envFirst, 2), number(t, envMinutes, 2)
-	if testing.Short() {
-		seeds = 2
-	}
+	// The default shows that stock Go can run it. make check has every kind of run with the overlay.
+	seeds, first, minutes := number(t, envSeeds, 1), number(t, envFirst, 3), number(t, envMinutes, 1)
 	total := newTotals()
 	began := time.Now()
 	type runOf struct {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -69,7 +70,11 @@ func rotMiddle(t *testing.T, disk vfs.FS) string {
 
 // A byte changes on one node's disk. The node finds that, never returns the damaged records, and gets them from the
 // others, while another node is in use (NoRegression).
-func TestBitRotIsFoundAndFilledAgain(t *testing.T) {
+func TestReplayedBitRotIsFoundAndFilledAgain(t *testing.T) {
+	replay.Run(t, bitRotIsFoundAndFilledAgain)
+}
+
+func bitRotIsFoundAndFilledAgain(t *testing.T) {
 	world(t, sim.Config{Seed: 31, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		ctx := context.Background()
 		c := w.Client()

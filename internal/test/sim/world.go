@@ -53,7 +53,7 @@ type Config struct {
 	Node func(*node.Config)
 	// Orchestrator, when set, changes the settings of each orchestrator.
 	Orchestrator func(*orchestrator.Config)
-	// SyncDelay draws how long the records of a commit are visible before their sync begins. Default 0.
+	// SyncDelay draws how long a sync of a node's write-ahead log takes. Default 0, and always unless replay.Active holds.
 	SyncDelay func(name string) time.Duration
 	// CPU returns the share of its CPU that each node uses. Without it, nodes are idle.
 	CPU func() float64
@@ -248,7 +248,7 @@ func (w *World) AddNode(name, zone string) {
 		cfg.Orchestrators = append(cfg.Orchestrators, w.orchestrators...)
 		cfg.Logger, cfg.Software, cfg.Fatal = w.logger(name), "sim", in.fatal
 		cfg.Seams = node.Seams{
-			FS: newFaultyDisk(p.disk, &p.trouble), Listen: in.listen, Dial: in.dial, Identify: w.identify, WallClock: p.wall, BootClock: p.boot.now, SyncDelay: func() time.Duration { return w.syncDelay(name) },
+			FS: newFaultyDisk(in.slowed(p.disk), &p.trouble), Listen: in.listen, Dial: in.dial, Identify: w.identify, WallClock: p.wall, BootClock: p.boot.now,
 			BatchBytes: 100, CPU: w.cpu(p), Backups: func(target string) (backup.Target, error) { return w.cfg.Backups(name, target) },
 			Gossip: func(bind string) (memberlist.Transport, error) { return newGossipTransport(in, bind) },
 		}
@@ -296,13 +296,6 @@ func (w *World) stream(purpose string) *rand.Rand {
 	h := fnv.New64a()
 	h.Write([]byte(purpose))
 	return rand.New(rand.NewPCG(w.cfg.Seed, h.Sum64()))
-}
-
-func (w *World) syncDelay(name string) time.Duration {
-	if w.cfg.SyncDelay == nil {
-		return 0
-	}
-	return w.cfg.SyncDelay(name)
 }
 
 func (w *World) cpu(p *process) func() float64 {

@@ -4,10 +4,12 @@ package replay
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
 	"regexp"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -24,6 +26,9 @@ const (
 // Command returns the command that runs a test of this program with a seed. When ctx ends, the process shows its goroutines.
 func Command(ctx context.Context, test string, seed uint64, env ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+strings.ReplaceAll(test, "/", "$/^")+"$", "-test.timeout=0")
+	if dir := flag.Lookup("test.gocoverdir").Value.String(); dir != "" { // this process adds up the counters that it finds there
+		cmd.Args = append(cmd.Args, "-test.gocoverdir="+dir)
+	}
 	cmd.Env = append(append(os.Environ(), fmt.Sprint(envSeed, "=", seed), "GOMAXPROCS=1"), env...)
 	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGQUIT) }, 10*time.Second
 	return cmd
@@ -31,6 +36,30 @@ func Command(ctx context.Context, test string, seed uint64, env ...string) *exec
 
 // Inside reports whether Command has started this process.
 func Inside() bool { return os.Getenv(envSeed) != "" }
+
+func hasOverlay() bool { return strings.HasSuffix(runtime.Version(), " replay") }
+
+// Active reports whether the bubble of this process is scheduled by a seed. Only then does virtual time pass while a goroutine waits for a
+// mutex, which it must if the holder waits for a disk.
+func Active() bool { return Inside() && hasOverlay() }
+
+// Run runs a test in a process in which Active holds. With stock Go it skips the test. make sim-disks runs those named TestReplayed….
+func Run(t *testing.T, test func(*testing.T)) {
+	switch {
+	case !hasOverlay():
+		t.Skip("needs the runtime of the simulation: make sim-disks")
+	case Inside():
+		SeedCrypto(t, 1)
+		test(t)
+	default:
+		t.Parallel()
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
+		defer cancel()
+		if out, err := Command(ctx, t.Name(), 1).CombinedOutput(); err != nil {
+			t.Errorf("%v\n%s", err, out)
+		}
+	}
+}
 
 // SeedCrypto seeds the random numbers that do not come from the runtime. The test must not be parallel.
 func SeedCrypto(t *testing.T, seed uint64) { cryptotest.SetGlobalRandom(t, seed) }
