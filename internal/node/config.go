@@ -21,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/peers"
 	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
@@ -115,6 +116,8 @@ type Seams struct {
 	BootClock func() time.Duration
 	// BatchBytes is the size from which a vnode moves in files instead of batches. Small stores never reach it.
 	BatchBytes int
+	// Intercept is peers.Config.Intercept.
+	Intercept func(peers.Send) peers.Send
 	// Backups returns the target of a name.
 	Backups func(name string) (backup.Target, error)
 	// CPU returns the share of its CPU that the process uses, since simulated processes share a real one.

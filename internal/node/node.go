@@ -285,7 +285,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.peers = peers.New(peers.Config{
 		Self: n.id.Incarnation, Cluster: n.id.ClusterID, Address: cfg.Advertise, Clock: n.clock, Pool: n.pool, Cached: n.replica.ReadCached, Health: n.topologies.Observed,
-		Link: rpc.LinkConfig{Transport: n.meteredTransport(), WallClock: cfg.Seams.WallClock},
+		Link: rpc.LinkConfig{Transport: n.meteredTransport(), WallClock: cfg.Seams.WallClock}, Intercept: cfg.Seams.Intercept,
 		Handle: func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 			return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
 		},

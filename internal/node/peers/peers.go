@@ -52,13 +52,19 @@ type Config struct {
 	// Cached answers a read of this node's own replica if it need not wait for anything. Otherwise it returns nil.
 	Cached func(*replicav1.Call) *replicav1.Reply
 	Health func(incarnation uint64) *topologyv1.NodeHealth // what an orchestrator reports, or nil
+	// Intercept, unless it is nil, wraps the sending of calls to other nodes.
+	Intercept func(Send) Send
 }
+
+// Send sends a call to a node; see rpc.Link.Go.
+type Send func(node uint64, call *replicav1.Call, deadline time.Time, done func(*replicav1.Reply, error)) error
 
 // Links holds the links to the other nodes, and knows which of them are alive. A node is alive if it answers
 // on its link and does not report that it serves nothing. An orchestrator's opinion counts only if gossip
 // does not contradict it.
 type Links struct {
 	cfg    Config
+	send   Send
 	Gossip atomic.Pointer[gossip.Gossip]
 	// ownReads carries the plain reads of this node's own replica, and ownCalls all its other calls. A loop handles only so many frames
 	// at once, and writes that are paced can occupy all of them.
@@ -103,6 +109,9 @@ const gossipPrefix = "n"
 func New(cfg Config) *Links {
 	p := &Links{cfg: cfg, ownReads: rpc.NewLoop(rpc.Replica, cfg.Pool, cfg.Handle), ownCalls: rpc.NewLoop(rpc.Replica, cfg.Pool, cfg.Handle)}
 	p.links.Store(&map[uint64]*replicaLink{})
+	if p.send = p.sendByLink; cfg.Intercept != nil {
+		p.send = cfg.Intercept(p.send)
+	}
 	return p
 }
 
@@ -301,6 +310,10 @@ func (p *Links) Go(node uint64, call *replicav1.Call, deadline time.Time, done f
 		}
 		return p.ownCalls.Go(call, deadline, done)
 	}
+	return p.send(node, call, deadline, done)
+}
+
+func (p *Links) sendByLink(node uint64, call *replicav1.Call, deadline time.Time, done func(*replicav1.Reply, error)) error {
 	l := p.Link(node)
 	if l == nil {
 		return errNoLink(node)

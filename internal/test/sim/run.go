@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -107,8 +108,12 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 	r.checker = NewChecker(r.history, f.clockError())
 	r.topologies = newTopologies(r.checker)
 	wc := Config{
-		Node: cfg.configure,
-		Seed: cfg.Seed, Nodes: r.report.Nodes, Orchestrators: r.report.Orchestrators,
+		Node: func(n *node.Config) {
+			cfg.configure(n)
+			n.Seams.Intercept = f.messages.intercept
+		},
+		Redis: true,
+		Seed:  cfg.Seed, Nodes: r.report.Nodes, Orchestrators: r.report.Orchestrators,
 		SyncDelay: f.syncDelay, Starting: r.starting, Logger: newErrorLog(r.history),
 	}
 	if cfg.reports() {

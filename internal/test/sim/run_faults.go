@@ -14,9 +14,10 @@ import (
 
 // faults breaks a cluster in many ways at once: see track.
 type faults struct {
-	r     *run
-	until time.Time
-	mu    struct {
+	r        *run
+	until    time.Time
+	messages messages
+	mu       struct {
 		sync.Mutex
 		busy   map[string]bool
 		down   int                         // nodes that are busy
@@ -40,6 +41,7 @@ func newFaults(r *run) *faults {
 	f := &faults{r: r}
 	f.mu.busy, f.mu.ended, f.mu.slow = map[string]bool{}, map[string]bool{}, map[string]time.Duration{}
 	f.mu.links, f.mu.held = map[[2]string]time.Duration{}, map[string]time.Time{}
+	f.messages.rng = rand.New(rand.NewPCG(r.cfg.Seed, 0x3e55))
 	f.mu.syncs = rand.New(rand.NewPCG(r.cfg.Seed, 0x5bc))
 	return f
 }
