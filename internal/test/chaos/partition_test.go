@@ -70,7 +70,6 @@ func (h *partitionHistory) run(ctx context.Context, seed uint64) {
 			}
 		})
 	}
-	h.queues.Blocking = true
 	for i := range queueClients {
 		wg.Go(func() {
 			h.useQueues(ctx, rand.New(rand.NewPCG(seed, uint64(6000+i))), &redisClient{world: h.world, namespace: partitions, next: i})
@@ -82,13 +81,13 @@ func (h *partitionHistory) run(ctx context.Context, seed uint64) {
 func (h *partitionHistory) useQueues(ctx context.Context, rng *rand.Rand, r *redisClient) {
 	defer r.close()
 	for ; ctx.Err() == nil; time.Sleep(time.Duration(rng.Int64N(int64(400 * time.Millisecond)))) {
-		h.queues.Step(rng, func(words []string) (string, bool) {
+		h.queues.Step(rng, queuemodel.Blocking(func(words []string) (string, bool) {
 			reply, uncertain, err := r.do(words...)
 			if err != nil && !strings.Contains(reply, collection.ErrDamaged.Error()) {
 				reply = ""
 			}
 			return reply, uncertain
-		})
+		}))
 	}
 }
 

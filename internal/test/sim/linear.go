@@ -51,9 +51,8 @@ type linear struct {
 		// token is the latest timestamp that a client was told. acknowledged has that of the writes of each key.
 		token        uint64
 		acknowledged map[string]uint64
-		// firstTries are the writes that were acknowledged at their first attempt. A repetition may tell of one that a watermark has
-		// passed: see client.Change.Late.
-		firstTries []acknowledged
+		// writes are those that were acknowledged.
+		writes []acknowledged
 		// reported has the values that reports have returned, by key.
 		reported map[string][]string
 	}
@@ -117,7 +116,13 @@ func (r *run) startLinear() *linear {
 	}
 	for i := 0; i < queueClients && r.cfg.partitioned(); i++ {
 		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0x90e0+uint64(i)))
-		l.running.Go(func() { l.useQueues(rng) })
+		l.running.Go(func() { l.useQueues(rng, i > 0) })
+	}
+	for i := 0; i < trails && r.cfg.feeds(); i++ {
+		l.running.Go(func() { l.leaveTrail(r.w.stream(fmt.Sprint("trail", i)), i) })
+	}
+	for i := range redisClients {
+		l.running.Go(func() { l.useRedis(r.w.stream(fmt.Sprint("Redis", i))) })
 	}
 	return l
 }
@@ -271,9 +276,7 @@ func (l *linear) ask(ctx context.Context, c kvv1.KVServiceClient, key string, w 
 		if w.verb != "get" && a.verdict == "done" {
 			l.mu.Lock()
 			l.mu.acknowledged[key] = max(l.mu.acknowledged[key], version.GetTimestamp())
-			if !at.GetAgain() {
-				l.mu.firstTries = append(l.mu.firstTries, acknowledged{Place{linearSpace, key}, told(version), uint64(time.Now().UnixMilli()+1) << 16})
-			}
+			l.mu.writes = append(l.mu.writes, acknowledged{Place{linearSpace, key}, told(version), at.GetAgain()})
 			l.mu.Unlock()
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/queuemodel"
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -16,8 +17,8 @@ import (
 
 const queueClients = 3
 
-// useQueues sends commands for lists and a sorted set to any node.
-func (l *linear) useQueues(rng *rand.Rand) {
+// useQueues sends commands for lists and a sorted set to any node, by gRPC or by RESP. Pops by RESP block.
+func (l *linear) useQueues(rng *rand.Rand, byRESP bool) {
 	nodes := l.r.linearNodes()
 	send := func(words []string) (reply string, uncertain bool) {
 		ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
@@ -30,6 +31,11 @@ func (l *linear) useQueues(rng *rand.Rand) {
 			l.r.history.violate(invariant.Linearizable, "%s %s: %v", words[0], words[1], err)
 		}
 		return string(r.GetReply()), err != nil && !kverror.AsError(err).NothingDone()
+	}
+	if byRESP {
+		c := l.newRedisClient(rng)
+		defer c.close()
+		send = queuemodel.Blocking(c.send)
 	}
 	for !l.stop.Load() {
 		if time.Sleep(time.Duration(rng.ExpFloat64() * float64(300*time.Millisecond))); !l.r.history.queues.Step(rng, send) {

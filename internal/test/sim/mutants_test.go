@@ -93,6 +93,11 @@ var mutants = []struct{ name, what, faults string }{
 	{"head-not-logged", "the writes of a partition leave no rows in the log of changes", ""},
 	{"scan-without-flush", "a scan over partitions misses the rows in open heads", ""},
 	{"copies-get-rows-later", "a write of a partition is acknowledged before copies for reports have its rows", sim.Reporting},
+
+	{"feed-carries-one-write", "a note repeats only the last write of an undecided round", ""},
+	{"feed-carries-no-proof", "a note does not name the last round that was known to be decided", ""},
+	{"feed-hint-decides", "a hint completes the majority of a round, without its note", ""},
+	{"feed-no-lookahead", "a watermark passes a transaction of which the reader has only a part", ""},
 }
 
 // testedMutants are planted bugs that a run rarely finds, with the tests that do. Most break rules of

@@ -307,6 +307,7 @@ func (r *run) settle(linear *linear, keeper *keeper) {
 	linear.last()
 	r.watchers.last(c, linear)
 	r.watchers.end()
+	linear.rereadTrails(c)
 	keeper.last()
 	for _, p := range r.checker.Places() {
 		if r.final(c, p) {

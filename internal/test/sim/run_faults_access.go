@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -11,12 +12,16 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // revocations is the track that takes rights from clients.
 const revocations = "revocations"
 
 const readers = "readers"
+
+// operatorToken is for clients of Redis.
+const operatorToken = "kvasir_operator"
 
 // accessTimeout bounds a change of the access rules, which waits for the nodes.
 const accessTimeout = 8 * time.Second
@@ -36,6 +41,8 @@ func (r *run) turnAccessOn() {
 			edits = append(edits, ofUser(name, grant(s.Name, topology.Write)))
 		}
 	}
+	hash := sha256.Sum256([]byte(operatorToken))
+	edits = append(edits, ofUser(Operator, &adminv1.AccessEdit{Edit: &adminv1.AccessEdit_AddToken{AddToken: &topologyv1.Token{Id: "redis", Hash: hash[:]}}}))
 	r.allowed = r.w.TurnAccessOn(edits...)
 }
 
@@ -46,7 +53,7 @@ func (w *World) TurnAccessOn(edits ...*adminv1.AccessEdit) uint64 {
 	ctx, cancel := context.WithTimeout(context.Background(), accessTimeout)
 	defer cancel()
 	control := w.Control("node1")
-	resp, err := control.ChangeAccess(ctx, &adminv1.ChangeAccessRequest{Edits: append(edits,
+	resp, err := control.ChangeAccess(ctx, &adminv1.ChangeAccessRequest{Edits: slices.Insert(edits, 0,
 		ofUser(Operator, &adminv1.AccessEdit{Edit: addEdit}), ofUser(Operator, grant(topology.AllNamespaces, topology.OfNamespace|topology.Operate)))})
 	if err == nil {
 		_, err = control.UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: map[string]string{"access": topology.AccessOn.String()}})

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -90,15 +89,17 @@ func (c *consumer) run(ctx context.Context, library *client.Client, rng *rand.Ra
 		if c.last, c.listed = 0, nil; c.inOrder {
 			opts = append(opts, client.InOrder())
 		}
-		end := time.Now().Add(time.Duration(rng.ExpFloat64() * float64(40*time.Second)))
+		end, previous := time.Now().Add(time.Duration(rng.ExpFloat64()*float64(40*time.Second))), uint64(0)
 		for change, err := range library.Watch(ctx, client.Range{}, opts...) {
 			if err != nil {
 				c.r.history.Note("%s: %v", c, err)
 				break
 			}
-			if c.apply(change); time.Now().After(end) && !isClosed(c.steady) {
+			if time.Now().After(end) && !isClosed(c.steady) && change.Timestamp != previous { // not within a transaction
 				break
 			}
+			c.apply(change)
+			previous = change.Timestamp
 		}
 		c.r.count(c.r.report.Linear, "watch resumed")
 		select {
@@ -140,6 +141,9 @@ func (c *consumer) apply(change client.Change) {
 	case c.listed != nil:
 		c.listed[key] = change
 	default:
+		if c.audit(change.Timestamp - 1); c.inOrder && skippedWrite(c.copy, change) != "" {
+			c.r.history.violate(invariant.WatchMissesNothing, "%s %s", c, skippedWrite(c.copy, change))
+		}
 		if c.inOrder && !change.Late {
 			if change.Timestamp < c.last && !c.wasTold(change) {
 				c.r.history.violate(invariant.WatchMissesNothing, "%s is told version %s of %s after a later change", c, change.Version, key)
@@ -161,19 +165,14 @@ func (c *consumer) wasTold(change client.Change) bool {
 	return slices.ContainsFunc(c.told[string(change.Key)], func(t toldVersion) bool { return t.Version == change.Version })
 }
 
-// audit checks that a watermark has all of each transfer, or nothing.
-func (c *consumer) audit(mark uint64) {
-	if c.namespace != linearSpace || !c.inOrder || c.newest > mark {
+// audit checks that the copy has all of each transaction or nothing, once all changes up to a time have come.
+func (c *consumer) audit(upTo uint64) {
+	if c.namespace != linearSpace || !c.inOrder || c.newest > upTo {
 		return
 	}
-	var amounts []string
-	sum := int64(0)
-	for _, key := range accounts() {
-		has := c.copy[string(key)]
-		amounts, sum = append(amounts, fmt.Sprintf("%q (%s)", has.Value, has.Version)), sum+amount(client.Value{Value: has.Value})
-	}
-	if c.r.count(c.r.report.Linear, "sum at a watermark"); sum != 0 {
-		c.r.history.violate(invariant.WatchMissesNothing, "at the watermark %s %s has the accounts %s, whose sum is not 0", client.Version{Timestamp: mark}, c, strings.Join(amounts, ", "))
+	c.r.count(c.r.report.Linear, "copy audited at a timestamp")
+	if torn := tornTransaction(c.copy); torn != "" {
+		c.r.history.violate(invariant.WatchMissesNothing, "at %s %s %s", client.Version{Timestamp: upTo}, c, torn)
 	}
 }
 
@@ -181,20 +180,20 @@ func (c *consumer) audit(mark uint64) {
 type acknowledged struct {
 	Place
 	version client.Version
-	// by is when a conditional write was acknowledged, or 0.
-	by uint64
+	// retried is set if a later attempt was acknowledged, perhaps long after the version was made.
+	retried bool
 }
 
 // last waits until the copies equal the store, and checks that no watermark has passed a write that was not told.
 func (ws *watchers) last(c *client.Client, l *linear) {
 	close(ws.steady)
 	l.mu.Lock()
-	writes := slices.Clone(l.mu.firstTries)
+	writes := slices.Clone(l.mu.writes)
 	l.mu.Unlock()
 	ws.r.history.mu.Lock()
 	for _, op := range ws.r.history.mu.ops {
 		if (op.Kind == OpPut || op.Kind == OpDelete || op.Kind == OpExpire) && op.Outcome == OK && 2*op.Receipt.Needed > op.Receipt.N {
-			writes = append(writes, acknowledged{op.Place, op.Receipt.Version, 0})
+			writes = append(writes, acknowledged{op.Place, op.Receipt.Version, false})
 		}
 	}
 	ws.r.history.mu.Unlock()
@@ -236,8 +235,7 @@ func (c *consumer) difference(library *client.Client, since uint64) string {
 	return ""
 }
 
-// check checks that each write was told before a watermark passed it. As it happens, a later one of its key will do. So it
-// does for a conditional write that was overwritten before it was acknowledged: a majority may never have had it (rule 10 of the feed).
+// check checks that each write was told before a watermark passed it. As it happens, a later one of its key will do.
 // A conditional write keeps its version if only a later round decides it, and may then be told late.
 func (c *consumer) check(writes []acknowledged) {
 	c.mu.Lock()
@@ -249,7 +247,8 @@ func (c *consumer) check(writes []acknowledged) {
 		}
 		c.r.count(c.r.report.Linear, "write watched")
 		if !slices.ContainsFunc(c.told[w.Key], func(t toldVersion) bool {
-			return t.late && w.by != 0 && t.Version == w.version || t.after < at && (t.Version == w.version || t.Compare(w.version) > 0 && (!c.inOrder || t.Timestamp <= w.by))
+			return (t.after < at || w.retried && !c.inOrder || t.late && c.namespace == linearSpace) && t.Version == w.version ||
+				!c.inOrder && (t.after < at || w.retried) && t.Compare(w.version) > 0
 		}) {
 			c.r.history.violate(invariant.WatchMissesNothing, "%s was not told version %s of %s before a watermark passed it (told at all: %t)",
 				c, w.version, w.Key, c.wasTold(client.Change{Key: []byte(w.Key), Version: w.version}))

@@ -27,13 +27,21 @@ var padding = strings.Repeat(" ", 1500)
 // Send runs a command that has a key as its first argument. It returns a reply in RESP2, or "" with whether the command may take effect.
 type Send func(words []string) (reply string, uncertain bool)
 
+// Blocking makes the pops of a client wait for a moment.
+func Blocking(send Send) Send {
+	return func(words []string) (string, bool) {
+		if slices.Contains([]string{"lmove", "lpop", "zpopmin"}, words[0]) {
+			words = slices.Concat([]string{"b" + words[0]}, words[1:], []string{"0.2"})
+		}
+		return send(words)
+	}
+}
+
 // History is safe for concurrent use. The zero value is empty.
 type History struct {
-	// Blocking makes pops wait for a moment.
-	Blocking bool
-	events   atomic.Int64
-	mu       sync.Mutex
-	groups   map[string][]porcupine.Operation
+	events atomic.Int64
+	mu     sync.Mutex
+	groups map[string][]porcupine.Operation
 }
 
 type command struct{ verb, job, score string }
@@ -49,7 +57,7 @@ func (h *History) Step(rng *rand.Rand, send Send) bool {
 	if c.verb == "add" || c.verb == "rank" {
 		c.job = fmt.Sprint(rng.IntN(10))
 	}
-	reply, uncertain := send(h.words(c, group))
+	reply, uncertain := send(c.words(group))
 	op := porcupine.Operation{Input: c, Call: call, Output: essence(reply), Return: h.events.Add(1)}
 	if reply == "" {
 		if op.Output, op.Return = unknown, math.MaxInt64; !uncertain || c.verb == "list" || c.verb == "rank" {
@@ -68,17 +76,12 @@ func (h *History) Step(rng *rand.Rand, send Send) bool {
 	return reply != ""
 }
 
-func (h *History) words(c command, group string) []string {
+func (c command) words(group string) []string {
 	ready, taken, due := group+"ready", group+"taken", group+"due"
-	words := map[string][]string{
+	return map[string][]string{
 		"push": {"rpush", ready, c.job + padding}, "move": {"lmove", ready, taken, "left", "right"}, "ack": {"lpop", taken}, "drop": {"del", taken},
 		"list": {"lrange", ready, "0", "-1"}, "add": {"zadd", due, c.score, c.job + padding}, "first": {"zpopmin", due}, "rank": {"zrank", due, c.job + padding},
 	}[c.verb]
-	if h.Blocking && (c.verb == "move" || c.verb == "ack" || c.verb == "first") {
-		words[0] = "b" + words[0]
-		return append(words, "0.2")
-	}
-	return words
 }
 
 // essence returns the numbers and members in a reply.
