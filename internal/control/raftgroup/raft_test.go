@@ -18,6 +18,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/faultfs"
 )
 
 func TestConfigIsChecked(t *testing.T) {
@@ -162,7 +164,7 @@ func TestFatal(t *testing.T) {
 	} {
 		t.Run(tc.op+" "+tc.suffix, func(t *testing.T) {
 			var broken atomic.Bool
-			fsys := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+			fsys := faultfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 				if broken.Load() && strings.HasSuffix(op.Path, tc.suffix) && slices.Contains(kinds[tc.op], op.Kind) {
 					return &os.PathError{Op: tc.op, Path: op.Path, Err: tc.err}
 				}

@@ -15,6 +15,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/faultfs"
 )
 
 func noError(t *testing.T, err error) {
@@ -180,7 +182,7 @@ func TestSpaceOfBlobFilesComesBack(t *testing.T) {
 func TestFailedBlobFilesAreDeleted(t *testing.T) {
 	var failures atomic.Int64
 	disk := vfs.NewMem()
-	s := openSeparating(t, errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
+	s := openSeparating(t, faultfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, blobSuffix) && failures.Add(1) <= 6 {
 			return syscall.ENOSPC
 		}
@@ -201,7 +203,7 @@ func TestFailedBlobFilesAreDeleted(t *testing.T) {
 
 // An error of a sync would end the store, whereas a failed write is only repeated.
 func TestPartialSyncsWriteNothing(t *testing.T) {
-	s := newStore(testConfig(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+	s := newStore(testConfig(t, faultfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileWrite {
 			return syscall.EIO
 		}
@@ -221,7 +223,7 @@ func TestPartialSyncsWriteNothing(t *testing.T) {
 
 func TestFailureAtTheEndOfABlobFile(t *testing.T) {
 	disk, ended := vfs.NewCrashableMem(), make(chan vfs.FS, 1)
-	cfg := testConfig(t, errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
+	cfg := testConfig(t, faultfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, blobSuffix) {
 			return syscall.ENOSPC
 		}

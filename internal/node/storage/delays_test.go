@@ -14,12 +14,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/await"
+	"github.com/kvasirdb/kvasir/internal/test/harness/faultfs"
 )
 
 // slowLog returns a disk on which each sync of the write-ahead log takes some time. That must be 0 while the store opens or closes,
 // when Pebble holds a mutex.
 func slowLog(delay func() time.Duration) vfs.FS {
-	return errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+	return faultfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".log") {
 			time.Sleep(delay())
 		}
@@ -146,7 +147,7 @@ func TestOldestSync(t *testing.T) {
 func TestStalled(t *testing.T) {
 	var opened atomic.Bool
 	release := make(chan struct{})
-	s := open(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+	s := open(t, faultfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if opened.Load() && op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
 			<-release
 		}

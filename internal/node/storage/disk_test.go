@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/faultfs"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
@@ -26,7 +27,7 @@ type smallDisk struct {
 func newSmallDisk(size int64) (*smallDisk, vfs.FS) {
 	d := &smallDisk{MemFS: vfs.NewMem()}
 	d.resize(size)
-	return d, errorfs.Wrap(d, errorfs.InjectorFunc(func(op errorfs.Op) error {
+	return d, faultfs.Wrap(d, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileWrite && d.free() == 0 {
 			return syscall.ENOSPC
 		}
@@ -161,7 +162,7 @@ func TestFailedLogEndsTheStore(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var broken atomic.Bool
-			cfg := testConfig(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+			cfg := testConfig(t, faultfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 				if broken.Load() {
 					return fails(op)
 				}

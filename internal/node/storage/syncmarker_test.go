@@ -18,6 +18,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/test/harness/faultfs"
 )
 
 func readFile(t *testing.T, fs vfs.FS, name string) []byte {
@@ -167,7 +168,7 @@ func TestInterruptedStartHidesNoLoss(t *testing.T) {
 	b := bytes.Clone(readFile(t, fs, log))
 	putFile(t, fs, log, b[:len(bytes.TrimRight(b, "\x00"))-90])
 	for start := range 5 {
-		disk := errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		disk := faultfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind == errorfs.OpFileSyncData && filepath.Base(op.Path) == markerName {
 				return errorfs.ErrInjected
 			}

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/faultfs"
 	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 )
 
@@ -91,7 +92,7 @@ func (in *instance) slowed(fs vfs.FS) vfs.FS {
 	if delay == nil || !replay.Active() {
 		return fs
 	}
-	return errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+	return faultfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".log") && !in.ended.Load() {
 			time.Sleep(delay(in.p.name))
 		}
@@ -105,7 +106,7 @@ type faultyDisk struct {
 }
 
 func newFaultyDisk(fs vfs.FS, t *trouble) vfs.FS {
-	return faultyDisk{errorfs.Wrap(fs, errorfs.InjectorFunc(t.fails)), t}
+	return faultyDisk{faultfs.Wrap(fs, errorfs.InjectorFunc(t.fails)), t}
 }
 
 func (d faultyDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
