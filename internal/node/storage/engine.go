@@ -62,6 +62,8 @@ type engine struct {
 	closing context.Context
 	stop    context.CancelFunc
 	workers sync.WaitGroup
+	// dbClosing is closed by closeDB.
+	dbClosing chan struct{}
 	// heads has an *openHeads for some places.
 	heads sync.Map
 }
@@ -223,14 +225,20 @@ func (e *engine) waitInflight() error {
 }
 
 // backoff keeps flushes and compactions that found damage or no space from being tried again at
-// once, as Pebble does. It returns early when the store is being closed.
+// once, as Pebble does. It returns early for closeDB.
 func (e *engine) backoff() {
 	at := e.retryAt.Load()
 	if at == nil {
 		return
 	}
 	select {
-	case <-e.closing.Done():
+	case <-e.dbClosing:
 	case <-time.After(time.Until(at.Add(e.cfg.RetryDelay))):
 	}
+}
+
+// closeDB closes Pebble, which then starts no further compaction.
+func (e *engine) closeDB() error {
+	close(e.dbClosing)
+	return e.db.Close()
 }

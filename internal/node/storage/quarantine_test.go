@@ -275,10 +275,11 @@ func (f failures) Handle(_ context.Context, r slog.Record) error {
 }
 
 // A compaction that meets damage in the first block it reads, before it has created
-// a table, is not tried again at once.
+// a table, is not tried again at once. Nor is it while the store waits for its last sync.
 func TestACompactionThatFailsRests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fs := vfs.NewMem()
+		var nextSync atomic.Int64
+		fs := slowLog(func() time.Duration { return time.Duration(nextSync.Swap(0)) })
 		s := open(t, fs)
 		flush := func(keys int) {
 			var writes []Write
@@ -310,7 +311,11 @@ func TestACompactionThatFailsRests(t *testing.T) {
 		if n := failed.count.Load(); n < 5 || n > 30 { // one a second, and some for the flushes
 			t.Errorf("%d attempts in 10 s", n)
 		}
-		closeStore(t, s)
+		began := time.Now()
+		nextSync.Store(int64(10 * time.Second)) // failures panics if the compaction spins meanwhile
+		if closeStore(t, s); time.Since(began) < 10*time.Second {
+			t.Error("the store has not waited for a sync: the test shows nothing")
+		}
 	})
 }
 

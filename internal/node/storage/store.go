@@ -148,7 +148,7 @@ func Open(cfg Config) (*Store, error) {
 	s.lock = lock
 	if err := s.load(); err != nil {
 		if s.stop(); s.db != nil {
-			err = errors.Join(err, s.db.Close())
+			err = errors.Join(err, s.closeDB())
 		}
 		if s.marker != nil {
 			err = errors.Join(err, s.marker.file.Close())
@@ -178,7 +178,7 @@ func newStore(cfg Config) *Store {
 	e.cfg, e.disk = cfg, cfg.FS
 	e.cfg.FS = tableFS{walFS{vfs.OnDiskFull(cfg.FS, s.Disk.onDiskFull), e}, s}
 	e.closing, e.stop = context.WithCancel(context.Background())
-	e.compacting = newChanMutex()
+	e.compacting, e.dbClosing = newChanMutex(), make(chan struct{})
 	e.inputBuffers = newInputBuffers()
 	e.toMark = make(chan struct{}, 1)
 	e.inflight.commits = map[*Commit]time.Time{}
@@ -292,5 +292,5 @@ func (s *Store) Close() error {
 	s.workers.Wait()
 	// Unsynced entries, such as deleted hints, become durable with this one.
 	err := s.commit(func() error { return s.db.LogData(nil, pebble.Sync) })
-	return errors.Join(err, s.writeMarker(), s.db.Close(), s.cold.close(), s.marker.file.Close(), s.lock.Close())
+	return errors.Join(err, s.writeMarker(), s.closeDB(), s.cold.close(), s.marker.file.Close(), s.lock.Close())
 }
