@@ -103,7 +103,7 @@ func TestReplayedReportWaitsWhileCopiesJoin(t *testing.T) { replay.Run(t, report
 
 func reportWaitsWhileCopiesJoin(t *testing.T) {
 	slow := func(name string) time.Duration {
-		return map[string]time.Duration{"report1": 200 * time.Millisecond}[name]
+		return map[string]time.Duration{"report1": 50 * time.Millisecond}[name]
 	}
 	world(t, sim.Config{Seed: 7, Nodes: 3, Reporting: 1, Orchestrators: 1, SyncDelay: slow}, func(t *testing.T, w *sim.World) {
 		policy := topologyv1.ReportingPolicy_REPORTING_POLICY_BLOCK
