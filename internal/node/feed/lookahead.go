@@ -28,7 +28,7 @@ type carriedLocks struct {
 func (l lookahead) scan(vnodes []uint32, after, until, closed hlc.Timestamp, visit func(page []*changelog.Row, to hlc.Timestamp)) error {
 	for after < until && !l.preview {
 		op := &replicav1.Changes{Start: l.keys.start, End: l.keys.end, After: uint64(after), Until: uint64(until), Close: uint64(closed), KeysOnly: true}
-		page, to, err := l.page(l.ctx, newSources(l.topology, l.namespace, vnodes), op, l.enough)
+		page, to, err := l.page(l.ctx, newSources(l.topology, l.namespace, vnodes), op, max(after, l.neededAfter()), l.enough)
 		if err != nil {
 			return err
 		}

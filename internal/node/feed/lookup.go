@@ -42,8 +42,9 @@ func (r *reader) queryLogs(ctx context.Context, from *sources, call func(*source
 	return rows
 }
 
-// page reads a page of enough logs of each vnode. It has all their rows up to the time that it returns.
-func (r *reader) page(ctx context.Context, from *sources, op *replicav1.Changes, enough func(quorum.Set) bool) (rowSet, hlc.Timestamp, error) {
+// page reads a page of enough logs of each vnode, among those that begin by some time. It has all their rows up to the time that it
+// returns.
+func (r *reader) page(ctx context.Context, from *sources, op *replicav1.Changes, beginBy hlc.Timestamp, enough func(quorum.Set) bool) (rowSet, hlc.Timestamp, error) {
 	rows := r.queryLogs(ctx, from, func(*source) *replicav1.Changes { return proto.CloneOf(op) })
 	to := hlc.Timestamp(op.GetUntil())
 	for _, slots := range from.slots {
@@ -51,7 +52,7 @@ func (r *reader) page(ctx context.Context, from *sources, op *replicav1.Changes,
 		var read quorum.Set
 		for i, slot := range slots {
 			switch s := slot.reader; {
-			case s == nil:
+			case s == nil || slot.begins() > beginBy:
 			case s.failure != nil:
 				failures = errors.Join(failures, fmt.Errorf("%s: %w", r.topology.NodeName(s.node), s.failure))
 			case s.closed < hlc.Timestamp(op.GetClose()):

@@ -117,6 +117,65 @@ func TestResumingAfterAWriteThatWasPlacedEarlier(t *testing.T) {
 	})
 }
 
+// putWithout writes a key while a node is down, and then lets a read repair that node, which leaves no row.
+func (c *cluster) putWithout(down uint64, key, value string) {
+	c.cut(down)
+	c.put(key, value)
+	c.cut()
+	c.must(c.nodes[serving].coordinator.Settle(c.Context(), 1, [][]byte{[]byte(key)}, make([]record.Version, 1), down))
+	time.Sleep(time.Second)
+}
+
+// threeWrites leaves k=1 in the logs of nodes 1 and 2. Its proof is k=2, in those of 1 and 3. All have k=3. It returns a time between the
+// first two.
+func (c *cluster) threeWrites() (between hlc.Timestamp) {
+	c.putWithout(3, "k", "1")
+	between = value("", 500*time.Millisecond).Version.Time
+	c.putWithout(2, "k", "2")
+	time.Sleep(caspaxos.KeepRequests) // or the current record would prove the first write
+	c.put("k", "3")
+	time.Sleep(settle)
+	return between
+}
+
+// firstPageOnly has node 3 send its log up to some time, and nothing more for a second.
+func (c *cluster) firstPageOnly(until hlc.Timestamp) {
+	began := time.Now()
+	c.losing(func(to uint64, call *replicav1.Call) bool {
+		op := call.GetChanges()
+		if to != 3 || op == nil || time.Since(began) > time.Second {
+			return false
+		}
+		op.Until = uint64(until)
+		return op.After >= op.Until || op.Follow
+	})
+}
+
+// After moves, one log alone may show that a majority has a round. The reader has not got the rounds before it from the other log yet.
+func TestACopiedRowProvesNothingAcrossAGap(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		between := c.threeWrites()
+		rows, _, err := c.nodes[1].store.Logs.Open(1).Read(storage.RowQuery{Vnodes: []uint32{0, 1, 2, 3}, Until: hlc.Max, LimitBytes: 1 << 20})
+		c.must(err)
+		last, err := changelog.Decode(rows[2].Vnode, rows[2].Time, rows[2].Key, rows[2].Content)
+		c.must(err)
+		c.must(c.nodes[2].store.Logs.Open(1).Add([]*changelog.Row{last}))
+		c.cut(1)
+		c.firstPageOnly(between)
+		c.watch(c.all()).want(settle, "k=1 k=2 k=3")
+	})
+}
+
+// Node 3 does not answer the lookup of later rows. The log of node 1 has been trimmed, and cannot stand in for it.
+func TestAShortLogDoesNotCountInALookup(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		between := c.threeWrites()
+		c.must(c.nodes[1].store.Logs.Open(1).Trim(value("", 0).Version.Time))
+		c.firstPageOnly(between)
+		c.watch(c.all()).want(settle, "k=1 k=2 k=3")
+	})
+}
+
 func TestNotesStopGrowingWhileRoundsFail(t *testing.T) {
 	bothRules(t, func(c *cluster) {
 		const size = 200 << 10

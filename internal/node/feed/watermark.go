@@ -93,6 +93,7 @@ func (r *reader) advanceWatermark(ctx context.Context, to hlc.Timestamp, partial
 // effectsUpTo returns the writes of the rows up to a time that have taken effect, and the writes of the late rows.
 func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp, partial bool) (effects, late []changelog.Effect, _ error) {
 	var doubtful []*changelog.Evidence
+	gapless := r.gaplessUntil(to)
 	for _, rows := range r.rows.byKey {
 		if rows[0].Time > to {
 			continue
@@ -102,7 +103,9 @@ func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp, partial bool
 				late = append(late, effectsOf(row)...)
 			}
 		}
-		// Rows beyond to are of use only if no log has left earlier ones out.
+		if gap := slices.IndexFunc(rows, func(row *changelog.Row) bool { return row.Time > gapless }); gap >= 0 && r.namespace.Conditional {
+			rows = rows[:gap]
+		}
 		e := changelog.Evidence{Rows: inTime(rows), UpTo: to, NowMillis: r.cfg.Clock.Now()}
 		found, enough := r.evaluate(&e)
 		if effects = append(effects, found...); !enough {
@@ -113,6 +116,16 @@ func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp, partial bool
 		return r.resolveByRead(ctx, e.Rows[0], e, partial)
 	})
 	return append(effects, found...), late, err
+}
+
+// gaplessUntil returns up to when the reader has each round that a majority has logged before a later one, given a closed timestamp.
+// Beyond that, a chain of rounds may lack a link although its end shows a majority: one log can have the rows of several slots.
+func (r *reader) gaplessUntil(closed hlc.Timestamp) hlc.Timestamp {
+	if !r.namespace.Conditional || !r.following() || !r.live() || r.stallReason(r.neededAfter(), r.answers, r.enough) != "" {
+		return closed
+	}
+	// Enough logs have sent all that they had when they closed, which was seconds after that timestamp.
+	return closed + hlc.At(changelog.ClosedTimestampLag.Milliseconds()/2)
 }
 
 func effectsOf(row *changelog.Row) (out []changelog.Effect) {
@@ -182,7 +195,7 @@ func (r *reader) resolveByRead(ctx context.Context, first *changelog.Row, e *cha
 		} else if e.Complete {
 			return nil, fmt.Errorf("key %q is locked by a transaction that cannot be ended yet", first.Key)
 		}
-		page, to, err := r.page(ctx, newSources(r.topology, r.namespace, []uint32{first.Vnode}), op, r.enough)
+		page, to, err := r.page(ctx, newSources(r.topology, r.namespace, []uint32{first.Vnode}), op, max(e.UpTo, r.neededAfter()), r.enough)
 		if err != nil {
 			return nil, err
 		}
@@ -267,7 +280,7 @@ func (r *reader) undelivered(ctx context.Context, late []changelog.Effect) (out 
 func (r *reader) rereadSkipped(ctx context.Context, b *batch) error {
 	all := newSources(r.topology, r.namespace, r.keys.vnodes(r.topology, r.namespace))
 	op := &replicav1.Changes{Start: r.keys.start, End: r.keys.end, After: uint64(r.allRead), Until: uint64(r.read), Close: uint64(r.read), KeysOnly: true}
-	page, to, err := r.page(ctx, all, op, func(logs quorum.Set) bool { return logs.Len() == r.namespace.N })
+	page, to, err := r.page(ctx, all, op, hlc.Max, func(logs quorum.Set) bool { return logs.Len() == r.namespace.N })
 	if err != nil {
 		return err
 	}
