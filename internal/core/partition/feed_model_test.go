@@ -22,7 +22,7 @@ var feedRounds = flag.Int("feed-rounds", 3, "how many rounds of TestFeedModel ma
 // appends its letter to x, to y, or to y and z, or takes a step of a transaction over x and y. It finds any record that Paxos allows,
 // and meets any fate. Further rounds then end the transaction, and decide each register in every possible way.
 //
-// A watch reads that with a watermark after each round, in one go, and anew from each watermark. It must get exactly the writes that
+// A watch reads that with a watermark after each round, in one go, and restarted at each watermark. It must get exactly the writes that
 // have taken effect, those of each key in order, and each transaction at one timestamp.
 func TestFeedModel(t *testing.T) {
 	for _, without := range []omission{nothing, rewriting, carrying, siblings, carriedLocks} {
