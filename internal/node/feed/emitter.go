@@ -87,6 +87,10 @@ func (t *emitter) emitLate(e changelog.Effect, b *batch) {
 	delete(t.latest, string(e.Row.Key)) // a restored record may be older than a tombstone that is collected
 	c := t.emit(e, b)
 	c.Late, c.due, b.ordered = true, true, append(b.ordered, c)
+	// The value is not remembered, or half a second of late rows would exceed lateBytes.
+	memo := *c
+	memo.Change = &kvv1.Change{Key: c.Key, ExpiresAtMs: c.ExpiresAtMs}
+	t.emitted[e.ID()], t.latest[string(c.Key)] = &memo, &memo
 }
 
 // isDue reports whether a write has its place in the ordered stream. One that was only emitted unordered has none.

@@ -2,6 +2,7 @@ package feed_test
 
 import (
 	"bytes"
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -14,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
 // Each test here is the schedule that loses a change without a rule of DESIGN.md.
@@ -127,6 +129,49 @@ func TestLateRowsLeaveValuesToRecords(t *testing.T) {
 		}
 		s.want(settle, "e=expiring(late)")
 	})
+}
+
+// The rows of a replica that catches up are small, however large their values are.
+func TestLateValuesAreReadInSteps(t *testing.T) {
+	const records, size = 200, 100_000
+	for _, skipped := range []bool{false, true} {
+		run(t, ordinary, func(c *cluster) {
+			from, rec := c.all(), value(strings.Repeat("v", size), 0)
+			read, delivered, held := map[string]bool{}, map[string]bool{}, 0
+			c.losing(func(_ uint64, call *replicav1.Call) bool {
+				if call.GetRead() != nil {
+					read[string(call.GetRead().GetKey())] = true
+				}
+				return false
+			})
+			count := func(r *kvv1.WatchResponse) {
+				c.mu.Lock()
+				defer c.mu.Unlock()
+				held = max(held, len(read)-len(delivered))
+				for _, change := range r.GetChanges() {
+					delivered[string(change.GetKey())] = true
+				}
+			}
+			time.Sleep(2 * settle)
+			if skipped {
+				c.cut(1)
+				c.watch(from, count)
+			}
+			for i := range records {
+				c.must(c.send(1, hint, fmt.Sprint("k", i), rec))
+			}
+			time.Sleep(settle)
+			if c.cut(); !skipped {
+				c.watch(from, count)
+			}
+			time.Sleep(settle)
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			if len(delivered) != records || held > records/2 {
+				t.Errorf("skipped %t: %d of %d records were delivered, and %d were in memory at once", skipped, len(delivered), records, held)
+			}
+		})
+	}
 }
 
 // A replica that returns gets what the others have acknowledged. That is no news, and neither is what changes nothing.

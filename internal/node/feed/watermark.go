@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"sync"
 
@@ -42,14 +43,17 @@ func (r *reader) emitQuorumAcked(b *batch) {
 }
 
 // advanceWatermark evaluates the rows up to a timestamp that enough logs have closed, and advances the watermark. partial says that some
-// logs have not closed it. After an error nothing has changed.
+// logs have not closed it. It stops earlier if the late rows have too many values. After an error nothing has changed.
 func (r *reader) advanceWatermark(ctx context.Context, to hlc.Timestamp, partial bool, b *batch) error {
 	if to <= r.read {
 		return nil
 	}
 	effects, late, err := r.effectsUpTo(ctx, to, partial)
 	if err == nil {
-		late, err = r.stillCurrent(ctx, late)
+		late, to, err = r.stillCurrent(ctx, late, to)
+	}
+	if !r.namespace.Conditional {
+		effects = slices.DeleteFunc(effects, func(e changelog.Effect) bool { return e.Row.Time > to })
 	}
 	step := changelog.Step{InTime: effects}
 	if err == nil && r.namespace.Conditional {
@@ -136,10 +140,10 @@ func effectsOf(row *changelog.Row) (out []changelog.Effect) {
 	return out
 }
 
-func each[T any](ctx context.Context, all []T, do func(context.Context, T) error) error {
+func each[T any](ctx context.Context, all iter.Seq[T], do func(context.Context, T) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxLookups)
-	for _, one := range all {
+	for one := range all {
 		group.Go(func() error {
 			if err := ctx.Err(); err != nil {
 				return err
@@ -153,7 +157,7 @@ func each[T any](ctx context.Context, all []T, do func(context.Context, T) error
 // gather returns the effects of several concurrent lookups.
 func gather[T any](ctx context.Context, all []T, lookUp func(context.Context, T) ([]changelog.Effect, error)) (effects []changelog.Effect, _ error) {
 	var mu sync.Mutex
-	err := each(ctx, all, func(ctx context.Context, one T) error {
+	err := each(ctx, slices.Values(all), func(ctx context.Context, one T) error {
 		found, err := lookUp(ctx, one)
 		mu.Lock()
 		defer mu.Unlock()
@@ -209,72 +213,6 @@ func (r *reader) current(ctx context.Context, key []byte) (record.Record, error)
 	return r.cfg.Current(ctx, r.namespace, key, fallbackOf(r.preview))
 }
 
-// stillCurrent filters writes that the watermark has passed. It keeps those that were not delivered in time and are still the current
-// records of their keys: a consumer whose key went back to an earlier record would stay wrong.
-func (r *reader) stillCurrent(ctx context.Context, late []changelog.Effect) ([]changelog.Effect, error) {
-	late, err := r.undelivered(ctx, slices.DeleteFunc(late, func(e changelog.Effect) bool { return r.emitted[e.ID()] != nil }))
-	if err != nil {
-		return nil, err
-	}
-	byKey := map[string]*record.Record{}
-	var keys [][]byte
-	for _, e := range late {
-		if byKey[string(e.Row.Key)] == nil {
-			byKey[string(e.Row.Key)], keys = &record.Record{}, append(keys, e.Row.Key)
-		}
-	}
-	err = each(ctx, keys, func(ctx context.Context, key []byte) (err error) {
-		*byKey[string(key)], err = r.current(ctx, key)
-		return err
-	})
-	kept := late[:0]
-	for _, e := range late {
-		switch current := byKey[string(e.Row.Key)]; {
-		case e.ShownBy(*current):
-			if !r.namespace.Feed.KeysOnly && !r.keysOnly {
-				row := *e.Row
-				row.WithoutValue = false
-				e.Value, e.Row = current.Payload, &row
-			}
-		case current.Kind != 0 || e.Kind != record.Tombstone && (e.ExpiresAt == 0 || e.ExpiresAt > r.cfg.Clock.Now()):
-			continue
-		} // else it is dead and has been collected
-		kept = append(kept, e)
-	}
-	slices.SortStableFunc(kept, func(a, b changelog.Effect) int { return a.Version.Compare(b.Version) })
-	return kept, err
-}
-
-// seenByEveryReader reports whether so many logs have a row that every cover includes one of them.
-func (r *reader) seenByEveryReader(row *changelog.Row) bool {
-	return !row.Late && !r.cover.MetBy(^quorum.Set(row.Slots)) && row.OnMajority()
-}
-
-// undelivered returns the writes whose rows did not reach enough logs in time. Without this, a replica that gets an hour of hints
-// would cause the whole hour to be emitted again.
-func (r *reader) undelivered(ctx context.Context, late []changelog.Effect) (out []changelog.Effect, _ error) {
-	timeOf := func(e changelog.Effect) hlc.Timestamp {
-		if _, after := e.Row.Writes(); e.Found {
-			return after[0]
-		}
-		return e.Row.Record.Version.Latest()
-	}
-	for some := range slices.Chunk(late, 1000) {
-		rows, err := r.probe(ctx, some, timeOf)
-		if err != nil {
-			return nil, err
-		}
-		for _, e := range some {
-			if e.Row.Restored || !slices.ContainsFunc(rows.byKey[string(e.Row.Key)], func(row *changelog.Row) bool {
-				return row.Time == timeOf(e) && r.seenByEveryReader(row) && (e.Found || row.ID() == e.Row.ID())
-			}) {
-				out = append(out, e)
-			}
-		}
-	}
-	return out, nil
-}
-
 // rereadSkipped reads a page of all logs, from the time at which some were skipped. An unacknowledged write may have reached each replica
 // just while the reader was skipping that replica, and then no later row mentions it (rule 4).
 func (r *reader) rereadSkipped(ctx context.Context, b *batch) error {
@@ -295,7 +233,7 @@ func (r *reader) rereadSkipped(ctx context.Context, b *batch) error {
 			}
 		}
 	}
-	if late, err = r.stillCurrent(ctx, late); err != nil {
+	if late, to, err = r.stillCurrent(ctx, late, to); err != nil {
 		return err
 	}
 	for _, e := range late {
