@@ -11,12 +11,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
-const (
-	// SegmentEvery is how often the schedule writes the changes of a namespace.
-	SegmentEvery = time.Minute
-	// segmentBytes is how many changes are written at the next watermark, however little time has passed.
-	segmentBytes = 8 << 20
-)
+// SegmentEvery is how often the schedule writes the changes of a namespace, unless they are as large as a part sooner.
+const SegmentEvery = time.Minute
 
 // Stretch is the newest time of which the archive has all changes of a namespace.
 type Stretch struct {
@@ -144,7 +140,7 @@ func (a *archiver) write(ctx context.Context, from Mark) error {
 		if err := a.feed.Check(ctx); err != nil {
 			return false, err
 		}
-		if mark, complete = m, len(changes); size >= segmentBytes || !time.Now().Before(due) {
+		if mark, complete = m, len(changes); size >= a.partBytes || !time.Now().Before(due) {
 			err = flush()
 		}
 		return err == nil, err

@@ -17,13 +17,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 )
 
-// How much a new part has. One of an earlier backup may grow to twice that before it is split.
 const (
+	// A new part has up to partRecords records and Repository.partBytes. One of an earlier backup may grow to twice that before it is split.
 	partRecords = 8192
-	partBytes   = 8 << 20
-)
-
-const (
 	// maxLayers is how many layers a part may have before it is written as a whole again.
 	maxLayers = 16
 	// uploads is how many parts are written at a time.
@@ -297,7 +293,7 @@ func (c *creation) namespace(name string, before *Namespace, read Source) (parts
 		if old.Part != nil && bytes.Equal(old.From, from) {
 			limit = 2
 		}
-		if int64(len(records)) >= limit*partRecords || size >= limit*partBytes {
+		if int64(len(records)) >= limit*partRecords || size >= limit*int64(c.partBytes) {
 			end(bytes.Clone(rec.Key))
 		}
 		records, size = append(records, rec), size+rec.size()

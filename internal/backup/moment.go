@@ -169,7 +169,7 @@ func (c *creation) amend(parts []Part, next cursor) (out []Part, _ error) {
 		}
 		for from := p.From; within(); {
 			var some []change
-			for size := 0; within() && len(some) < partRecords && size < partBytes; head, err = next() {
+			for size := 0; within() && len(some) < partRecords && size < c.partBytes; head, err = next() {
 				some, size = append(some, *head), size+len(head.key)+len(head.value)
 			}
 			to := end

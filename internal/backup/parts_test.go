@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
@@ -67,5 +68,26 @@ func TestReadBackFindsPartsThatDoNotFit(t *testing.T) {
 	parts[0].Layers, parts[1].Layers = parts[1].Layers, parts[0].Layers
 	if err := r.ReadBack(ctx, m); !errors.Is(err, backup.ErrDamaged) {
 		t.Errorf("parts with the records of others: %v", err)
+	}
+}
+
+// A node with little memory continues the backups of a larger one, and holds small parts only.
+func TestPartsFollowTheBuffers(t *testing.T) {
+	const records, size, buffer = 400, 10_000, 256 << 10
+	r, s := openEmpty(t, open(t, t.TempDir()), nil), store{}
+	for i := range records {
+		key := fmt.Sprintf("k%04d", i)
+		s[key] = backup.Record{Key: []byte(key), Value: make([]byte, size), Version: record.Version{Time: 1, Incarnation: 1}}
+	}
+	create(t, r, s)
+	r.LimitBuffers(buffer)
+	m, _ := create(t, r, s)
+	for _, p := range m.Namespace("shop").Parts {
+		if p.Bytes > buffer+size {
+			t.Errorf("a part has %d bytes, and a buffer %d", p.Bytes, buffer)
+		}
+	}
+	if err := r.ReadBack(t.Context(), m); err != nil || m.Namespace("shop").Records != records {
+		t.Errorf("the backup has %d of %d records: %v", m.Namespace("shop").Records, records, err)
 	}
 }

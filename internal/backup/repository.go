@@ -43,11 +43,12 @@ type Repository struct {
 	// Partial says that Create gets only the namespaces that somebody chose.
 	Partial bool
 	// TempDir is where changes and records are sorted that do not fit into memory. Empty: the system's directory for temporary files.
-	TempDir      string
-	sortBytes    int
-	stretchBytes int64
-	pack         *zstd.Encoder
-	unpack       *zstd.Decoder
+	TempDir string
+	// sortBytes is how many changes a sorter keeps in memory, partBytes the size of a new part and of a segment.
+	sortBytes, partBytes int
+	stretchBytes         int64
+	pack                 *zstd.Encoder
+	unpack               *zstd.Decoder
 	// A manifest of more than maxManifest bytes is divided into lists of listParts parts.
 	maxManifest, listParts int
 }
@@ -149,11 +150,22 @@ func (r *Repository) String() string { return r.target.String() }
 func (r *Repository) Cluster() string { return r.label.Cluster }
 
 func (r *Repository) init() (err error) {
-	r.maxManifest, r.listParts, r.sortBytes, r.stretchBytes = maxObject, listParts, sortBytes, stretchBytes
-	if r.pack, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1)); err == nil {
+	r.maxManifest, r.listParts, r.stretchBytes = maxObject, listParts, stretchBytes
+	r.LimitBuffers(maxBufferBytes)
+	// A smaller window would save more memory. But equal content would then get another size than earlier manifests have recorded for it.
+	if r.pack, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithLowerEncoderMem(true)); err == nil {
 		r.unpack, err = zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxObject))
 	}
 	return err
+}
+
+const maxBufferBytes = 16 << 20
+
+// LimitBuffers makes backups and archives fit a process with little memory. A backup takes about five times as many bytes, and the archive
+// of a namespace twice. The default, and the maximum, is 16 MiB.
+func (r *Repository) LimitBuffers(bytes int) {
+	r.sortBytes = min(bytes, maxBufferBytes)
+	r.partBytes = r.sortBytes / 2
 }
 
 // maxObject is how large the content of an object may be. A larger one is damaged.

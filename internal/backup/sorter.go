@@ -7,8 +7,6 @@ import (
 )
 
 const (
-	// sortBytes is how many changes a sorter keeps in memory.
-	sortBytes = 16 << 20
 	// blockBytes is how much of a run is in memory while it is read.
 	blockBytes = 256 << 10
 	// mergedRuns is how many runs of a level are merged into one of the next level.

@@ -60,7 +60,7 @@ func TestCachesFollowMemory(t *testing.T) {
 		cache, records, memtables int64
 	}{
 		{0, 128, 128, 32}, {64 << 30, 128, 128, 32}, {1 << 30, 128, 128, 32},
-		{512 * mib, 64, 64, 16}, {100 * mib, 12, 12, 3}, {mib, 1, 1, 1},
+		{512 * mib, 64, 64, 16}, {256 * mib, 16, 16, 8}, {100 * mib, 6, 6, 3}, {mib, 1, 1, 1},
 	} {
 		c := DefaultsFor(tc.memory)
 		c.Name, c.DataDir, c.Orchestrators, c.Advertise, c.AdminAdvertise, c.GossipAdvertise = "n1", "data", []string{"o:1"}, "h:1", "h:2", "h:3"

@@ -24,9 +24,12 @@ func DefaultsFor(memoryBytes uint64) Config {
 		return c
 	}
 	mib := int64(min(memoryBytes/cacheShare, 1<<40)) >> 20
+	c.MemTableBytes = min(c.MemTableBytes, max(mib/4, 1)<<20)
+	if memoryBytes < leastMemory {
+		mib /= 2 // pages, windows and the program itself do not shrink with the memory
+	}
 	c.CacheBytes = min(c.CacheBytes, max(mib, 1)<<20)
 	c.RecordCacheBytes = min(c.RecordCacheBytes, max(mib, 1)<<20)
-	c.MemTableBytes = min(c.MemTableBytes, max(mib/4, 1)<<20)
 	return c
 }
 
@@ -61,6 +64,16 @@ func (c *Config) versionCacheEntries() int {
 
 // maxStalledBytes returns how many bytes of writes may wait for a stalled store. With their frames and batches they take four times as much.
 func (c *Config) maxStalledBytes() int64 { return int64(c.MemoryBytes / (4 * cacheShare)) }
+
+// bufferBytes returns the unit in which backups and feeds size their buffers. One node may make a backup and also serve its watch, which
+// takes about ten of them while replicas catch up.
+func (c *Config) bufferBytes() int {
+	const usual = 16 << 20
+	if c.MemoryBytes == 0 {
+		return usual
+	}
+	return int(min(max(c.MemoryBytes/(8*cacheShare), 1<<20), usual))
+}
 
 // maxExtension returns by how many bytes the cache of records may exceed its size. On a small machine it may double: a header saves a disk
 // read with 20 bytes, and the page cache needs the whole record for that.

@@ -319,6 +319,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.feed = feed.New(feed.Config{
 		Fence: n.fence, Clock: n.clock, Peers: n.peers, Scan: n.coordinator.Scan, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
 		Current: n.coordinator.Current, Preempt: n.coordinator.Preempt, Refresh: n.refreshFrom, Refuse: n.refuseClients, Metrics: n.registry,
+		SharedReaderBytes: 2 * cfg.bufferBytes(),
 	})
 	n.replayer = handoff.New(handoff.Config{Self: n.id.Incarnation, Fence: n.fence, Hints: n.hints, Peers: n.peers, Settle: n.coordinator.Settle, Logger: cfg.Logger})
 	n.repairer = antientropy.New(antientropy.Config{
@@ -442,7 +443,7 @@ func (n *Node) startServer() {
 	adminv1.RegisterBackupServiceServer(n.server, &backupjob.Service{Config: backupjob.Config{
 		Name: n.cfg.Name, DataDir: n.cfg.DataDir, KeyFile: n.cfg.BackupKeyFile, BytesPerSecond: n.cfg.MoveBytesPerSecond, Store: n.store, Fence: n.fence,
 		Refresh: n.topologies.Refresh, OpenTarget: n.cfg.Seams.Backups, Connect: n.newClient, Logger: n.cfg.Logger,
-		Leader: adminv1.NewControlServiceClient(n.leader),
+		Leader: adminv1.NewControlServiceClient(n.leader), BufferBytes: n.cfg.bufferBytes(),
 	}})
 	adminv1.RegisterRecoveryServiceServer(n.server, recoveryService{node: n})
 	adminv1.RegisterPositionServiceServer(n.server, n.positions)

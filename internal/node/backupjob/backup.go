@@ -28,6 +28,7 @@ import (
 type Config struct {
 	Name, DataDir, KeyFile string
 	BytesPerSecond         int
+	BufferBytes            int // see backup.Repository.LimitBuffers
 	Store                  *storage.Store
 	Fence                  *replica.Fence
 	Refresh                func(ctx context.Context, epoch uint64, first ...string) error // waits for the topology of an epoch
@@ -207,6 +208,7 @@ func (s *Service) open(ctx context.Context, epoch uint64, known bool) (*schedule
 		return nil, nil, err
 	}
 	b.repository.TempDir = s.Config.DataDir // the system's may be in memory, or missing in a container
+	b.repository.LimitBuffers(s.Config.BufferBytes)
 	if notSeen != nil {
 		if err := s.Config.Store.SetMeta(seen, []byte(t.ClusterID)); err != nil {
 			return nil, nil, err

@@ -25,7 +25,7 @@ func TestAnEmptyTargetIsRefusedOnceBackupsExist(t *testing.T) {
 	defer store.Close()
 	dir := t.TempDir()
 	s := &Service{Config: Config{
-		Store: store, Fence: replica.NewFence(&topology.Topology{ClusterID: "c"}), Logger: logger,
+		Store: store, Fence: replica.NewFence(&topology.Topology{ClusterID: "c"}), Logger: logger, BufferBytes: 1 << 20,
 		Refresh:    func(context.Context, uint64, ...string) error { return nil },
 		OpenTarget: func(string) (backup.Target, error) { return backup.OpenTarget(dir, func(string) string { return "" }) },
 	}}
