@@ -76,7 +76,12 @@ func fillAndLose(t *testing.T, bin string, index corpus, launchers [4]launcher) 
 	backups = openDir(t)
 	must(t, os.Chown(backups, user, user))
 	c := startCluster(t, bin, backups, launchers)
-	c.kvctl("import", index.write(t))
+	c.kvctl("import", index.write(t, index.records))
+	// A replica that catches up fills the feed, so the first backup needs all its buffers.
+	behind := c.processes[3]
+	behind.kill()
+	c.kvctl("import", index.write(t, index.records/8))
+	c.start(behind)
 	c.kvctl("namespace", "set", "default", "--feed", "1h")
 	c.kvctl("backup", "schedule", backups, "--every", "24h", "--continuous")
 	c.awaitArchive(backups, time.Time{})
@@ -142,12 +147,12 @@ func packageIndex(t *testing.T) corpus {
 	return c
 }
 
-// write returns a file for kvctl import.
-func (c corpus) write(t *testing.T) string {
+// write returns a file with the first records, for kvctl import.
+func (c corpus) write(t *testing.T, records int) string {
 	f, err := os.Create(filepath.Join(openDir(t), "packages.jsonl"))
 	must(t, err)
 	w := bufio.NewWriter(f)
-	for e, i := json.NewEncoder(w), 0; i < c.records; i++ {
+	for e, i := json.NewEncoder(w), 0; i < records; i++ {
 		must(t, e.Encode(map[string]string{"key": string(key(imported, i)), "value": c.value(i)}))
 	}
 	must(t, w.Flush())
