@@ -195,19 +195,14 @@ func (r *Repository) Windows(ctx context.Context, backups []*Manifest) (out []Wi
 	return out, nil
 }
 
-// deleteChanges deletes the segments that end before the oldest of the remaining backups of their namespace. Those of a namespace without
-// backups remain for a while, because its first one may follow.
+// deleteChanges deletes the segments that no restore of the remaining backups would read. Those of a namespace without backups remain for
+// a while, because its first one may follow.
 //
 // REQUIRES: no backup is under way.
 func (r *Repository) deleteChanges(ctx context.Context, remaining []*Manifest, now time.Time) (freed int64, _ error) {
-	oldest := map[segment]hlc.Timestamp{} // by name and id
-	for _, m := range remaining {
-		for i := range m.Namespaces {
-			if ns := &m.Namespaces[i]; ns.Moment != nil {
-				of := segment{name: r.hashedName(ns.Name), id: ns.Moment.ID}
-				oldest[of] = min(cmp.Or(oldest[of], hlc.Max), ns.Moment.Time)
-			}
-		}
+	needed, err := r.neededFrom(ctx, remaining)
+	if err != nil {
+		return 0, err
 	}
 	files, err := r.target.List(ctx, changesDir)
 	if err != nil {
@@ -215,8 +210,8 @@ func (r *Repository) deleteChanges(ctx context.Context, remaining []*Manifest, n
 	}
 	for _, f := range files {
 		s, ok := parseSegment(f.Name)
-		moment, backedUp := oldest[segment{name: s.name, id: s.id}]
-		if !ok || backedUp && s.to >= moment || !backedUp && now.Sub(f.Modified.Add(-r.ahead)) < graceOfObjects {
+		from, backedUp := needed[segment{name: s.name, id: s.id}]
+		if !ok || backedUp && s.to >= from || !backedUp && now.Sub(f.Modified.Add(-r.ahead)) < graceOfObjects {
 			continue
 		}
 		if err := r.target.Delete(ctx, f.Name); err != nil {
@@ -225,4 +220,29 @@ func (r *Repository) deleteChanges(ctx context.Context, remaining []*Manifest, n
 		freed += f.Size
 	}
 	return freed, nil
+}
+
+// neededFrom returns, by the name and id of segments, the time from which the oldest of some backups is replayed.
+func (r *Repository) neededFrom(ctx context.Context, backups []*Manifest) (map[segment]hlc.Timestamp, error) {
+	oldest := map[segment]*Namespace{}
+	for _, m := range backups {
+		for i := range m.Namespaces {
+			if ns := &m.Namespaces[i]; ns.Moment != nil {
+				if of := (segment{name: r.hashedName(ns.Name), id: ns.Moment.ID}); oldest[of] == nil || ns.Moment.Time < oldest[of].Moment.Time {
+					oldest[of] = ns
+				}
+			}
+		}
+	}
+	needed := map[segment]hlc.Timestamp{}
+	for of, ns := range oldest {
+		segments, err := r.segments(ctx, ns.Name)
+		if err == nil {
+			needed[of], err = r.replayFrom(ctx, &Point{Namespace: ns, segments: segments})
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return needed, nil
 }

@@ -3,13 +3,14 @@ package backup_test
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
-// Times are seconds after the moment of an empty backup. The restore is to second 5.
+// Times are seconds after the moment of an empty backup. The restore is to second 5, after an older backup was deleted.
 func TestRestoresKeepTransactionsWhole(t *testing.T) {
 	type segment struct {
 		from, to, readAt, wholeBy int64
@@ -28,9 +29,21 @@ func TestRestoresKeepTransactionsWhole(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, r := t.Context(), openEmpty(t, &memory{files: map[string][]byte{}}, nil)
-			base := newLogged(5).mustBackUp(t, r)
+			feed := newLogged(5)
+			old := feed.mustBackUp(t, r)
+			var base *backup.Manifest
+			var err error
+			feed.ticking(func() {
+				shop := backup.Namespace{Name: "shop", Feed: feed, Settings: []byte(`{"conditional": true}`)}
+				base, err = r.Create(ctx, []backup.Namespace{shop}, nil, store{}.read, &backup.Progress{})
+			})
+			if err == nil {
+				base, err = r.Backup(ctx, base.ID)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
 			ns := base.Namespace("shop")
-			ns.Kind.Conditional = true
 			at := func(second int64) hlc.Timestamp { return hlc.At(ns.Moment.Time.Millis() + 1000*second) }
 			for _, s := range segments {
 				var changes []client.Change
@@ -40,6 +53,9 @@ func TestRestoresKeepTransactionsWhole(t *testing.T) {
 				if err := r.PutSegment(ctx, ns, at(s.from), at(s.to), backup.SegmentHead{ReadAt: at(s.readAt), WholeBy: at(s.wholeBy)}, changes...); err != nil {
 					t.Fatal(err)
 				}
+			}
+			if _, err := r.Delete(ctx, []string{old.ID}, time.Now()); err != nil {
+				t.Fatal(err)
 			}
 			p, err := r.PointAt(ctx, []*backup.Manifest{base}, "shop", at(5).Time())
 			if err != nil {
