@@ -342,7 +342,7 @@ func (c *call) inStepOfItsOwn(keys [][]byte) bool {
 	if e, inRound := err.(*kverror.Error); inRound && e.Code == codes.InvalidArgument {
 		return false
 	}
-	if e, ok := errors.AsType[*client.Error](err); err == errKeyByKey || ok && !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == kverror.ReasonDiskFull) {
+	if e, ok := errors.AsType[*client.Error](err); err == errKeyByKey || ok && !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == kverror.ReasonDiskFull && c.def.writes) {
 		return false
 	}
 	if err != nil {

@@ -108,12 +108,14 @@ func (g *getAllRequest) snapshot(r *run) ([]keySnapshot, error) {
 		}
 	}
 	var before []keySnapshot
+	var lockFailure error // locks are writes, so they may fail where reads work, as on a full disk
 	age := hlc.Timestamp(0)
 	for reads := 0; r.err() == nil; reads++ {
-		if reads >= maxOptimisticReads {
+		if reads >= maxOptimisticReads && lockFailure == nil {
 			if tx := g.c.readOnlyTxn(r, g.ns, g.keys, &age); tx != nil {
-				if snapshots, err := g.readByLocking(r, tx); snapshots != nil || err != nil {
-					return snapshots, err
+				var snapshots []keySnapshot
+				if snapshots, lockFailure = g.readByLocking(r, tx); snapshots != nil {
+					return snapshots, nil
 				}
 				continue
 			}
@@ -124,7 +126,7 @@ func (g *getAllRequest) snapshot(r *run) ([]keySnapshot, error) {
 		}
 		before = snapshots
 	}
-	return nil, r.err()
+	return nil, cmp.Or(lockFailure, r.err())
 }
 
 // readOnlyTxn returns a transaction that only checks the keys, or nil if they cannot be locked now. A read must neither fail like a

@@ -338,6 +338,29 @@ func TestGetAllSeesOneMoment(t *testing.T) {
 	})
 }
 
+// Keys that keep changing are read by locking them, which needs room on the disks.
+func TestGetAllOnFullDisks(t *testing.T) {
+	run(t, 3, conditional, func(t *testing.T, c *cluster) {
+		keys := strings.Split("abcdefgh", "")
+		for _, key := range keys {
+			c.nodes[0].mustCommit(putOf(key, "1"), putOf("z", "1"))
+		}
+		time.Sleep(time.Second)
+		for i, key := range keys {
+			time.AfterFunc(time.Duration(i)*90*time.Millisecond, func() { c.nodes[0].mustCommit(&operation{Key: []byte(key), Delete: true}) })
+		}
+		for _, n := range c.nodes {
+			n.fill(true)
+			if n.id != 2 {
+				c.ways[[2]uint64{2, n.id}] = slowly
+			}
+		}
+		if got, err := c.nodes[1].getAll(append(keys, "z")...); err != nil || strings.Join(got, "") != "1" {
+			t.Errorf("%q, %v", got, err)
+		}
+	})
+}
+
 // While an attempt waits for its second key, another one does all of the transaction, and both keys forget it.
 func TestForgottenMeanwhile(t *testing.T) {
 	onSixNodes(t, func(t *testing.T, c *cluster, here, there string) {
