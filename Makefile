@@ -125,15 +125,17 @@ sim-replay: ## Run each seed of sim and sim-regions twice, and compare the diges
 sim-disks: overlay ## Run the directed tests with slow or damaged disks, which need the runtime of the simulation
 	$(SIM_TEST) -tags $(TAGS),simulation -run '^TestReplayed' ./internal/test/sim ./internal/node/storage ./client
 
-sim-unreached: ## Run sim, and list the branches of the protocols that no seed has reached
+sim-unreached: ## Run sim and sim-regions, and list the branches of the protocols that no seed has reached
 	@$(MAKE) --no-print-directory sim SIM_FLAGS='-coverpkg=$(PROTOCOLS) -coverprofile=$(BIN)/sim.cover'
+	@$(MAKE) --no-print-directory sim-regions SEEDS=4 SIM_FLAGS='-coverpkg=$(PROTOCOLS) -coverprofile=$(BIN)/regions.cover'
+	@tail -n +2 $(BIN)/regions.cover >>$(BIN)/sim.cover
 	@$(GO) run ./internal/test/sim/unreached $(BIN)/sim.cover
 
 sim-long: ## Simulate 12 cluster hours under faults
 	@$(MAKE) --no-print-directory sim SEEDS=180
 
 sim-regions: overlay ## Simulate linked clusters, and a cluster over three regions, under faults: SEEDS seeds of each
-	KVASIR_REGIONS_SEEDS=$(SEEDS) KVASIR_REGIONS_FIRST=$(FIRST) $(SIM_TEST) -tags $(TAGS),simulation -run UnderFaults ./internal/test/regions
+	KVASIR_REGIONS_SEEDS=$(SEEDS) KVASIR_REGIONS_FIRST=$(FIRST) $(SIM_TEST) -tags $(TAGS),simulation $(SIM_FLAGS) -run UnderFaults ./internal/test/regions
 
 day: ## Simulate a day of the policy and the planner with NODES=1000 nodes, from SEED=1
 	KVASIR_DAY_NODES=$(or $(NODES),1000) KVASIR_DAY_SEED=$(or $(SEED),1) $(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestADay$$' ./internal/control/orchestrator

@@ -18,9 +18,10 @@ const (
 	keptRequests = 16
 	// maxPagesRead bounds how many pages are read for one request.
 	maxPagesRead = 1024
-	// maxIndexed is how many requests a generation of a LedgerIndex has.
-	maxIndexed = 1 << 16
 )
+
+// maxIndexed is how many requests a generation of a LedgerIndex has.
+var maxIndexed = metamorphic.Limit("partition.maxIndexed", 1<<16, 64)
 
 var keptRepliesBytes = metamorphic.Limit("partition.keptRepliesBytes", 8<<10, 64)
 

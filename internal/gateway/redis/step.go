@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/collection"
@@ -150,7 +151,7 @@ func (c *call) runStep(n needs, p *program) (_ *step, err error) {
 
 // triesWithoutHold is how often a step runs before it makes other writes wait. Those within a partition never lose a conflict, so a step
 // on a busy key would always do so.
-const triesWithoutHold = 2
+var triesWithoutHold = metamorphic.Limit("redis.triesWithoutHold", 2, 0)
 
 // optimistically runs a program as a transaction of the client library, and returns the step that has taken effect.
 func (c *call) optimistically(ctx context.Context, p *program, n needs) (s *step, _ client.Receipt, _ error) {

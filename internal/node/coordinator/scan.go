@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
@@ -28,13 +29,14 @@ import (
 // Programs rely on a usual page fitting into a batch. Only a few pages at a time may be large, since small records take several times
 // their size in memory.
 const (
-	firstPageRecords = 1000
 	usualPageRecords = maxBatchOperations
 	usualPageBytes   = 1 << 20
 	largePageRecords = 40_000
 	largePageBytes   = 2 << 20
 	maxLargePages    = 2
 )
+
+var firstPageRecords = metamorphic.Limit("coordinator.firstPageRecords", 1000, 8)
 
 // Scan returns one page of a namespace's records in key order. Each record is what a quorum read of its
 // key would have returned at some moment during the scan. In a conditional namespace, a page within a partition is one moment.
@@ -170,7 +172,7 @@ func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namesp
 		s.returned = returned
 		s.skipThrough(last)
 	}
-	s.room, s.roomBytes = int(min(max(s.returned, firstPageRecords), usualPageRecords)), usualPageBytes
+	s.room, s.roomBytes = int(min(max(s.returned, uint64(firstPageRecords)), usualPageRecords)), usualPageBytes
 	if ns.Conditional {
 		s.decided, s.mode = spec.Or(ns.R).Need(ns.N) >= quorum.Majority.Need(ns.N), topology.RepairOff
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/labels"
@@ -55,15 +56,14 @@ type Service struct {
 	}
 }
 
-const (
-	// maxWatches bounds the watches of a node, maxCatchUpReaders those among them that are catching up. Each of these holds some pages.
-	maxWatches        = 10_000
-	maxCatchUpReaders = 16
-)
+// maxWatches bounds the watches of a node, maxCatchUpReaders those among them that are catching up. Each of these holds some pages.
+const maxWatches = 10_000
+
+var maxCatchUpReaders = metamorphic.Limit("feed.maxCatchUpReaders", 16, 2)
 
 // New returns a service. Close must be called.
 func New(cfg Config) *Service {
-	cfg.SharedReaderBytes = cmp.Or(cfg.SharedReaderBytes, 32<<20)
+	cfg.SharedReaderBytes = metamorphic.Limit("feed.SharedReaderBytes", cmp.Or(cfg.SharedReaderBytes, 32<<20), 64<<10)
 	s := &Service{cfg: cfg, catchUpSlots: make(chan struct{}, maxCatchUpReaders)}
 	s.mu.shared, s.mu.watches = map[sharedKey]*sharedReader{}, map[*watch]struct{}{}
 	s.register(cfg.Metrics)

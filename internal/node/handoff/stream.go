@@ -17,14 +17,13 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-const (
-	// pageBytes and pageRecords bound a page that is pulled.
-	pageBytes = 2 << 20
-	// fileBytes is how large a sorted file gets.
-	fileBytes = 16 << 20
-)
+// pageBytes and pageRecords bound a page that is pulled.
+const pageBytes = 2 << 20
 
 var pageRecords = uint32(metamorphic.Limit("handoff.pageRecords", 10_000, 3))
+
+// fileBytes is how large a sorted file gets.
+var fileBytes = int64(metamorphic.Limit("handoff.fileBytes", 16<<20, 256))
 
 // vnodeStream streams one namespace of a vnode from a source to a new replica: as sorted files, or in batches if it
 // is small. It writes pages to a file while the next page is on its way, and the store ingests each file as a whole.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -19,11 +20,12 @@ import (
 
 // Limits of one reply to a comparison.
 const (
-	maxDigestNodes = 4096
 	maxListRecords = 4096
 	maxListBytes   = 1 << 20
 	maxHeldPlaces  = 1 << 14
 )
+
+var maxDigestNodes = metamorphic.Limit("replica.maxDigestNodes", 4096, 1)
 
 // checkCompared returns an error if damage may have hidden records of a comparison that began when
 // quarantines was read. This node may compare what is left, so that the vnode can be filled again.

@@ -464,7 +464,7 @@ func (c *Checker) copied(op *Op) {
 	if c.mu.rotten[op.Replica] || op.Invoked.Before(c.mu.mended[op.Replica]) {
 		return
 	}
-	if c.mu.topology != nil && c.mu.moves[copyAt{op.Replica, c.mu.topology.VnodeOf(nil, []byte(op.Key))}] {
+	if c.mu.topology != nil && c.mu.moves[copyAt{op.Replica, c.mu.topology.VnodeOf(c.mu.topology.Namespace(op.Namespace), []byte(op.Key))}] {
 		return
 	}
 	c.atLeast(invariant.NoRegression, op, op.floors.copied, "in this replica before")

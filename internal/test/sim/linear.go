@@ -118,6 +118,9 @@ func (r *run) startLinear() *linear {
 		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0x90e0+uint64(i)))
 		l.running.Go(func() { l.useQueues(rng, i > 0) })
 	}
+	if r.cfg.partitioned() {
+		l.running.Go(func() { l.useShelf(r.w.stream("shelf")) })
+	}
 	for i := 0; i < trails && r.cfg.feeds(); i++ {
 		l.running.Go(func() { l.leaveTrail(r.w.stream(fmt.Sprint("trail", i)), i) })
 	}

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,6 +18,14 @@ import (
 
 // partitioned reports whether the conditional namespace of a run has the partition rule tag. Its keys have their tags in all runs.
 func (c RunConfig) partitioned() bool { return c.Seed%2 == 1 }
+
+// partitionRule returns the rule of an ordinary namespace, or nil. In a fifth of the runs, the scans of one stay within partitions.
+func (c RunConfig) partitionRule(s Space) *string {
+	if c.Seed%5 != 4 || s.Name != "unhinted" || c.reports() {
+		return nil
+	}
+	return new("prefix:/:1")
+}
 
 var tagRule, _ = partition.Parse("tag")
 
@@ -126,4 +136,54 @@ func (l *linear) readTotal(ctx context.Context, rng *rand.Rand, c kvv1.KVService
 		l.r.history.violate(invariant.Serializable, "a page has counters with the sum %d, and the total %d", sum, total)
 	}
 	return total, err
+}
+
+// The shelf is a partition of several pages. Its even keys stay once they are written, and its odd keys come and go.
+const shelfKeys = 30
+
+func shelfKey(i int) []byte { return fmt.Appendf(nil, "{shelf}%02d", i) }
+
+// useShelf changes the shelf by batches, and scans it in both directions.
+func (l *linear) useShelf(rng *rand.Rand) {
+	c := l.r.w.Client(client.WithTimeout(opTimeout), client.WithNamespace(linearSpace))
+	defer c.Close()
+	stays := map[string]bool{}
+	for ctx := context.Background(); !l.stop.Load(); pause(rng, 3) {
+		var ops []client.Operation
+		for _, i := range rng.Perm(shelfKeys)[:6] {
+			ops = append(ops, client.Operation{Key: shelfKey(i), Delete: i%2 == 1 && rng.IntN(2) == 0})
+		}
+		results, _ := c.Batch(ctx, ops)
+		for i, r := range results {
+			if key := ops[i].Key; r.Err == nil && key[len(key)-1]%2 == 0 {
+				stays[string(key)] = true
+			}
+		}
+		keys, err := scanShelf(ctx, c, rng.IntN(2) == 0)
+		if err != nil {
+			continue
+		}
+		others := slices.DeleteFunc(slices.Compact(slices.Clone(keys)), func(key string) bool { return stays[key] })
+		if l.count("scan of several pages"); !slices.IsSorted(keys) || len(keys) != len(others)+len(stays) {
+			l.r.history.violate(invariant.Serializable, "a scan has the keys %q, and must have each of %q once", keys, slices.Sorted(maps.Keys(stays)))
+		}
+	}
+}
+
+// scanShelf returns the keys in the order in which a forward scan should find them.
+func scanShelf(ctx context.Context, c *client.Client, reverse bool) (keys []string, _ error) {
+	var options []client.CallOption
+	if reverse {
+		options = append(options, client.Reverse())
+	}
+	for rec, err := range c.Scan(ctx, client.Range{Prefix: []byte("{shelf}")}, options...) {
+		if err != nil {
+			return nil, err
+		}
+		keys = append(keys, string(rec.Key))
+	}
+	if reverse {
+		slices.Reverse(keys)
+	}
+	return keys, nil
 }

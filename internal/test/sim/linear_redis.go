@@ -100,7 +100,7 @@ func (l *linear) useRedis(rng *rand.Rand) {
 	defer c.close()
 	steps := []func(){c.transfer, c.transfer, c.auditAccounts, c.countInPipeline}
 	if l.r.cfg.partitioned() {
-		steps = append(steps, c.turnWheel)
+		steps = append(steps, c.turnWheel, c.shuttle)
 	}
 	for !l.stop.Load() {
 		time.Sleep(time.Duration(rng.ExpFloat64() * float64(time.Second)))
@@ -136,11 +136,11 @@ func (c *redisClient) auditAccounts() {
 func (c *redisClient) countInPipeline() {
 	key := fmt.Sprint("pipeline{a}", c.events.Add(1))
 	incr, get := []string{"incr", key}, []string{"get", key}
-	replies, _ := c.pipeline(incr, incr, get, incr, incr, get, []string{"del", key}, get)
+	replies, _ := c.pipeline(incr, incr, get, []string{"expire", key, "1000"}, incr, []string{"persist", key}, incr, get, []string{"del", key}, get)
 	if replies == nil {
 		return
 	}
-	if c.count("RESP pipeline"); !slices.Equal(numbers(replies...), []int{1, 2, 2, 3, 4, 4, 1}) {
+	if c.count("RESP pipeline"); !slices.Equal(numbers(replies...), []int{1, 2, 2, 1, 3, 1, 4, 4, 1}) {
 		c.r.history.violate(invariant.Linearizable, "a pipeline for %s has the replies %q", key, replies)
 	}
 }
@@ -167,5 +167,32 @@ func (c *redisClient) turnWheel() {
 	}
 	if c.count("RESP long list"); !whole {
 		c.r.history.violate(invariant.Serializable, "the wheel has %v", got)
+	}
+}
+
+// The shuttle is two lists in different partitions, each of several pages. Together they have each number below shuttleLength once.
+const (
+	shuttleLength = 60
+	shuttleScript = `
+if redis.call('exists', KEYS[1], KEYS[2]) == 0 then
+  for i = 0, ARGV[1] - 1 do redis.call('rpush', KEYS[1 + i % 2], i .. string.rep(' ', 200)) end
+end
+redis.call('lmove', KEYS[1], KEYS[2], 'left', 'right')`
+)
+
+func (c *redisClient) shuttle() {
+	lists := []string{"{here}", "{there}"}
+	if c.rng.IntN(2) == 0 {
+		slices.Reverse(lists)
+	}
+	replies, _ := c.pipeline([]string{"eval", shuttleScript, "2", lists[0], lists[1], fmt.Sprint(shuttleLength)}, []string{"lmove", lists[1], lists[1], "left", "right"},
+		[]string{"multi"}, []string{"lrange", lists[0], "0", "-1"}, []string{"lrange", lists[1], "0", "-1"}, []string{"exec"})
+	if replies == nil {
+		return
+	}
+	got := numbers(replies[len(replies)-1])
+	slices.Sort(got)
+	if c.count("RESP lists of two partitions"); len(got) != shuttleLength || len(slices.Compact(slices.Clone(got))) != shuttleLength {
+		c.r.history.violate(invariant.Serializable, "the lists of the shuttle have %v", got)
 	}
 }

@@ -220,7 +220,7 @@ func (r *run) prepare() {
 		n, ttl, hints := uint32(s.N), uint64(s.TTL.Milliseconds()), s.Hints
 		w, rq := fmt.Sprint(s.W), fmt.Sprint(s.R)
 		_, err := within(5*time.Second, r.controls["node1"].CreateNamespace, &adminv1.CreateNamespaceRequest{Name: s.Name, Settings: &adminv1.NamespaceSettings{
-			N: &n, WriteQuorum: &w, ReadQuorum: &rq, TtlMs: &ttl, Hints: &hints,
+			N: &n, WriteQuorum: &w, ReadQuorum: &rq, TtlMs: &ttl, Hints: &hints, Partition: r.cfg.partitionRule(s),
 		}})
 		if err != nil {
 			r.t.Fatalf("create namespace %s: %v", s.Name, err)

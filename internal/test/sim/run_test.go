@@ -53,10 +53,10 @@ func TestSim(t *testing.T) {
 	for i := range seeds {
 		seed := uint64(first + i)
 		runs = append(runs, runOf{seed, os.Getenv(envFaults)})
-		if seed%4 == 0 && os.Getenv(envFaults) == "" {
+		if (seed%8 == 4 || seed%8 == 7) && os.Getenv(envFaults) == "" {
 			runs = append(runs, runOf{seed, sim.Autonomy})
 		}
-		if seed%8 == 2 && os.Getenv(envFaults) == "" {
+		if (seed%16 == 2 || seed%16 == 9) && os.Getenv(envFaults) == "" {
 			runs = append(runs, runOf{seed, sim.Reporting})
 		}
 	}
