@@ -77,12 +77,21 @@ type stat struct {
 // keep the ports open.
 func (s stat) ended() bool { return (s.letter == 'Z' || s.letter == 'X') && s.threads <= 1 }
 
+const maxStatReads = 3
+
 func readStat(pid int) (stat, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return stat{}, err
+	for try := 1; ; try++ {
+		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+		if err != nil {
+			return stat{}, err
+		}
+		// A thread that calls exec takes over the PID of the first one. A read at that moment describes the dead first thread, which
+		// no longer belongs to the process.
+		st, err := parseStat(b)
+		if err != nil || st.letter != 'X' && st.threads > 0 || try == maxStatReads {
+			return st, err
+		}
 	}
-	return parseStat(b)
 }
 
 // Fields of /proc/PID/stat, counted from the one after the name of the command. In proc(5) they are fields 3, 20

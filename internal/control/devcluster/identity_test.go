@@ -1,13 +1,19 @@
 package devcluster
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 func TestParseStat(t *testing.T) {
@@ -202,6 +208,46 @@ func TestBusyPortsAreNamedWithTheirHolder(t *testing.T) {
 		err := checkPorts([]member{{Name: "node1", Role: RoleData, Port: test.base}})
 		if err == nil || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("got error %v, want %q", err, test.want)
+		}
+	}
+}
+
+// envExecs has how many more times the test program is to run itself again, before it waits for the end of its input.
+const envExecs = "KVASIR_TEST_EXECS"
+
+func init() {
+	left, err := strconv.Atoi(os.Getenv(envExecs))
+	if err != nil {
+		return
+	}
+	if left > 0 { // init occupies the first thread, so another one takes its place
+		go func() { panic(syscall.Exec(os.Args[0], os.Args, []string{fmt.Sprint(envExecs, "=", left-1)})) }()
+	} else {
+		os.Stdout.Close()
+	}
+	io.Copy(io.Discard, os.Stdin)
+	os.Exit(0)
+}
+
+// kvnode and kvorch run themselves again at their start, and in a roll.
+func TestAProcessThatRunsItselfAgainIsRunning(t *testing.T) {
+	slow.Test(t)
+	cmd := exec.CommandContext(t.Context(), os.Args[0])
+	cmd.Env = []string{envExecs + "=500"}
+	_, errIn := cmd.StdinPipe()
+	out, errOut := cmd.StdoutPipe()
+	if err := errors.Join(errIn, errOut, cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { cmd.Wait() })
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+	go func() {
+		defer cancel()
+		io.Copy(io.Discard, out)
+	}()
+	for ctx.Err() == nil {
+		if st, err := readStat(cmd.Process.Pid); err != nil || st.ended() {
+			t.Fatalf("the process counts as ended: %c with %d threads, %v", st.letter, st.threads, err)
 		}
 	}
 }
