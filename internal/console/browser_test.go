@@ -101,7 +101,12 @@ func TestBrowserRingChange(t *testing.T) {
 	b.do(chromedp.MouseClickXY(at[0], at[1]))
 	b.reads("without node4, every key could still be read and written")
 	b.do(chromedp.Focus("[value=node2]"))
-	b.until("document.querySelector('.pointing circle.pointed[data-node=node2]') && !document.querySelector('circle.pointed:not([data-node=node2])')")
+	const onlyNode2 = "document.querySelector('.pointing circle.pointed[data-node=node2]') && !document.querySelector('circle.pointed:not([data-node=node2])')"
+	b.until(onlyNode2)
+
+	// An update may shift the page under a mouse that rests. That takes nothing from the keyboard.
+	b.until("(document.addEventListener('pointerover', () => window.shifted = true), document.body.style.paddingLeft = '100vw')")
+	b.until("window.shifted && " + onlyNode2)
 }
 
 func TestBrowserRights(t *testing.T) {

@@ -174,8 +174,12 @@ document.addEventListener("change", (event) => {
   const select = targetOf(event, "select[data-submit]");
   if (select instanceof HTMLSelectElement && select.form) select.form.submit();
 });
-for (const type of ["pointerover", "focusin"]) {
-  document.addEventListener(type, (event) => point(nodeOf(targetOf(event, "[data-node]:not(.down)"))));
+// Not pointerover, which also fires when an update shifts the page under a mouse that rests.
+for (const type of ["pointermove", "pointerdown", "focusin"]) {
+  document.addEventListener(type, (event) => {
+    const node = nodeOf(targetOf(event, "[data-node]:not(.down)"));
+    if (node !== pointed) point(node);
+  });
 }
 document.addEventListener("click", (event) => {
   copy(event);
