@@ -223,6 +223,23 @@ func settings(pb *adminv1.NamespaceSettings) topology.NamespaceSettings {
 	return out
 }
 
+// changeNamespace makes a change, and gives the nodes a moment to learn of it. Clients of Redis and HTTP send no epoch, so a node would
+// otherwise refuse a namespace that their script has just created.
+func (o *Orchestrator) changeNamespace(ctx context.Context, decide func(*clusterstate.State) (*topologyv1.Command, error)) (applied, error) {
+	a, err := o.changeFor(ctx, decide)
+	if err != nil {
+		return a, err
+	}
+	patience := reachTimeout
+	if deadline, ok := ctx.Deadline(); ok { // the change was made, and the caller has to hear so
+		patience = min(patience, time.Until(deadline)/2)
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	o.awaitEpoch(ctx, a.state.Topology)
+	return a, nil
+}
+
 func (s controlService) CreateNamespace(ctx context.Context, r *adminv1.CreateNamespaceRequest) (*adminv1.CreateNamespaceResponse, error) {
 	if r.GetSettings().GetConditional() {
 		if err := s.o.allSupportConditional(ctx); err != nil {
@@ -230,7 +247,7 @@ func (s controlService) CreateNamespace(ctx context.Context, r *adminv1.CreateNa
 		}
 	}
 	var warnings []string
-	a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
+	a, err := s.o.changeNamespace(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
 		cmd, warnings, err = createNamespace(state, r.GetName(), settings(r.GetSettings()))
 		return cmd, err
 	})
@@ -242,7 +259,7 @@ func (s controlService) CreateNamespace(ctx context.Context, r *adminv1.CreateNa
 
 func (s controlService) UpdateNamespace(ctx context.Context, r *adminv1.UpdateNamespaceRequest) (*adminv1.UpdateNamespaceResponse, error) {
 	var warnings []string
-	a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
+	a, err := s.o.changeNamespace(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
 		t := state.Topology
 		if ns := t.Namespace(r.GetName()); ns != nil && r.GetIfChangedEpoch() != 0 && r.GetIfChangedEpoch() != ns.ChangedEpoch {
 			return nil, kverror.Errorf(codes.Aborted, "NAMESPACE_CHANGED", "namespace %s has changed since you read it, in epoch %s", ns.Name, topology.EpochString(ns.ChangedEpoch)).
@@ -262,7 +279,7 @@ func (s controlService) UpdateNamespace(ctx context.Context, r *adminv1.UpdateNa
 }
 
 func (s controlService) DropNamespace(ctx context.Context, r *adminv1.DropNamespaceRequest) (*adminv1.DropNamespaceResponse, error) {
-	a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
+	a, err := s.o.changeNamespace(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 		return dropNamespace(state.Topology, r.GetName())
 	})
 	if err != nil {
@@ -272,7 +289,7 @@ func (s controlService) DropNamespace(ctx context.Context, r *adminv1.DropNamesp
 }
 
 func (s controlService) RenameNamespace(ctx context.Context, r *adminv1.RenameNamespaceRequest) (*adminv1.RenameNamespaceResponse, error) {
-	a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
+	a, err := s.o.changeNamespace(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 		return renameNamespace(state.Topology, r.GetName(), r.GetTo(), r.GetSwap())
 	})
 	if err != nil {

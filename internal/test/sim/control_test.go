@@ -722,3 +722,34 @@ func TestTopologyTravelsAsADelta(t *testing.T) {
 		}
 	})
 }
+
+// Clients of Redis and HTTP send no epoch, so a node cannot tell that they know of a newer one.
+func TestEveryNodeKnowsOfAChangedNamespace(t *testing.T) {
+	world(t, sim.Config{Seed: 2, Nodes: 3, Orchestrators: 1, Redis: true}, func(t *testing.T, w *sim.World) {
+		far, client := w.Host("node3"), w.Redis("node3")
+		defer client.Close()
+		cluster := map[string]bool{w.Host("orch1"): true, w.Host("node1"): true, w.Host("node2"): true}
+		w.Net.SetLatency(func(from, to string) (base, jitter time.Duration) {
+			if to == far && cluster[from] {
+				return 100 * time.Millisecond, 0
+			}
+			return time.Millisecond, 0
+		})
+		check := func(changeErr error, command, want string) {
+			t.Helper()
+			sendErr := client.Send([]byte(command + "\r\n"))
+			if got, err := client.Receive(); changeErr != nil || !strings.Contains(got, want) {
+				t.Errorf("%s: got %q, want %q (%v, %v, %v)", command, got, want, changeErr, sendErr, err)
+			}
+		}
+		ctl := w.Control("node1")
+		_, err := create(ctl, "1", nil)
+		check(err, "select 1", "+OK")
+		_, err = ctl.RenameNamespace(t.Context(), &adminv1.RenameNamespaceRequest{Name: "1", To: "2"})
+		check(err, "select 2", "+OK")
+		_, err = ctl.UpdateNamespace(t.Context(), &adminv1.UpdateNamespaceRequest{Name: "2", Settings: &adminv1.NamespaceSettings{FeedMs: new(uint64(60_000))}})
+		check(err, "config get notify-keyspace-events", "K")
+		_, err = ctl.DropNamespace(t.Context(), &adminv1.DropNamespaceRequest{Name: "2"})
+		check(err, "select 2", "no namespace")
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -205,7 +206,9 @@ func (f *faults) changeUnheard(rng *rand.Rand, name string) {
 	d := time.Duration(500+rng.IntN(1500)) * time.Millisecond
 	f.note("held disk", "%s for %s, while a namespace changes", name, d)
 	f.hold(name, d)
-	f.change(rng, space.Name, by)
+	var changing sync.WaitGroup // the leader waits for the node
+	defer changing.Wait()
+	changing.Go(func() { f.change(rng, space.Name, by) })
 	f.writeThrough(name, space, "quorum")
 	defer f.stopThrough(name)
 	for until := time.Now().Add(d); time.Now().Before(until); time.Sleep(100 * time.Millisecond) {
