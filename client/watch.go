@@ -10,6 +10,7 @@ import (
 	"iter"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -260,12 +261,14 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 	defer silent.Stop()
 	request, whole := w.request(), false
 	stream, err := kvv1.NewFeedServiceClient(conn).Watch(ctx, request)
+	var held []*kvv1.Change
 	for err == nil {
 		var resp *kvv1.WatchResponse
 		if resp, err = stream.Recv(); err != nil {
 			break
 		}
 		silent.Stop() // the caller may take its time
+		held = w.holdBack(resp, held)
 		if heard = true; !w.deliver(resp) {
 			return true, errWatchEnded
 		}
@@ -282,6 +285,21 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 		return heard, kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "%s has sent nothing for %s", address, watchIdleTimeout)
 	}
 	return heard, err
+}
+
+// holdBack puts the held changes in front of those of a response, and takes out a last transaction that may continue in the next one. If
+// the stream breaks there, the next stream may have that transaction at a later timestamp, and the caller would have half of it until then.
+func (w *watch) holdBack(resp *kvv1.WatchResponse, held []*kvv1.Change) []*kvv1.Change {
+	if !w.ordered() || w.listing || resp.GetListing() {
+		return nil
+	}
+	changes := append(held, resp.GetChanges()...)
+	n := len(changes)
+	for resp.GetWatermark() == nil && n > 0 && changes[n-1].GetTimestamp() == changes[len(changes)-1].GetTimestamp() {
+		n--
+	}
+	resp.Changes = changes[:n]
+	return slices.Clone(changes[n:])
 }
 
 // deliver yields the contents of a response, and reports whether the caller wants more.
@@ -312,8 +330,8 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 		maps.DeleteFunc(w.delivered, func(_ string, d deliveredChange) bool { return d.timestamp <= watermark.GetTimestamp() })
 	}
 	w.token = bytes.Clone(watermark.GetToken())
-	// The last stream may have broken within a transaction. A caller that takes its copy for one moment at each watermark must get
-	// the rest first.
+	// The last stream may have got further than this one. A caller that takes its copy for one moment at each watermark must get the
+	// rest first.
 	if w.ordered() && watermark.GetTimestamp() < w.newest {
 		return true
 	}

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"net"
 	"strings"
 	"testing"
@@ -95,13 +96,14 @@ func (shortFeed) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[k
 	})
 }
 
-func TestWatchEndsOnlyAtItsTime(t *testing.T) {
+// keysUntil returns the keys that a watch gets from a feed, up to second 3.
+func keysUntil(t *testing.T, feed kvv1.FeedServiceServer) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := grpc.NewServer()
-	kvv1.RegisterFeedServiceServer(server, shortFeed{})
+	kvv1.RegisterFeedServiceServer(server, feed)
 	go server.Serve(l)
 	defer server.Stop()
 	c := &Client{endpoints: []string{l.Addr().String()}, transport: rpc.Transport{Dial: rpc.NetDialer}, run: t.Context()}
@@ -117,7 +119,34 @@ func TestWatchEndsOnlyAtItsTime(t *testing.T) {
 			keys = append(keys, string(change.Key))
 		}
 	}
-	if got := strings.Join(keys, " "); got != "x xx xxx" {
+	return strings.Join(keys, " ")
+}
+
+func TestWatchEndsOnlyAtItsTime(t *testing.T) {
+	if got := keysUntil(t, shortFeed{}); got != "x xx xxx" {
 		t.Errorf("the watch ends after %q", got)
+	}
+}
+
+// breakingFeed breaks its first stream within the transaction of x and y. The next one has that at a later place, in two responses.
+type breakingFeed struct {
+	kvv1.UnimplementedFeedServiceServer
+}
+
+func (breakingFeed) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[kvv1.WatchResponse]) error {
+	write := func(key string, version, at uint64) *kvv1.Change {
+		return &kvv1.Change{Key: []byte(key), Version: &kvv1.Version{Timestamp: version}, Timestamp: at, Late: at > version}
+	}
+	if len(r.GetToken()) == 0 {
+		return errors.Join(stream.Send(&kvv1.WatchResponse{Watermark: &kvv1.Watermark{Token: []byte("t")}}),
+			stream.Send(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("a", 1, 1), write("x", 2, 2)}}))
+	}
+	return errors.Join(stream.Send(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("a", 1, 1), write("b", 3, 3), write("x", 2, 4)}}),
+		stream.Send(&kvv1.WatchResponse{Changes: []*kvv1.Change{write("y", 2, 4)}, Watermark: &kvv1.Watermark{Timestamp: 4, TimeMs: 3000}}))
+}
+
+func TestABrokenStreamTearsNoTransaction(t *testing.T) {
+	if got := keysUntil(t, breakingFeed{}); got != "a b x y" {
+		t.Errorf("told %q", got)
 	}
 }

@@ -350,6 +350,7 @@ func (w *watch) streamLive(ctx context.Context, s cursor) error {
 			}
 			before, s.next = b.position, s.next+1
 		}
+		w.due = w.due || w.inOrder && len(w.changes) > 0 // shows the client that the last transaction is whole
 		if err := w.flush(state.stalled); err != nil || w.switchPreview(ctx, state) || skipped && state.allResponsive {
 			return err
 		}
