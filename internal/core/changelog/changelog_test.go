@@ -67,7 +67,7 @@ func TestDecided(t *testing.T) {
 		e := Evidence{Rows: test.rows, UpTo: hlc.At(5000), Current: test.current, Complete: test.current != nil, NowMillis: 70_000}
 		effects, enough := e.Decided()
 		var got []string
-		for _, effect := range effects {
+		for _, effect := range withoutFailed(effects) {
 			got = append(got, string(effect.Value))
 		}
 		if !enough {

@@ -14,7 +14,20 @@ type Effect struct {
 	Row *Row
 	// AfterLock says that the write may belong to a transaction with keys in other registers.
 	AfterLock bool
+	// verdict is for the Sequencer, which passes on only the writes that have taken effect.
+	verdict verdict
 }
+
+// verdict is what the evidence of one key says of a write in a row.
+type verdict uint8
+
+const (
+	proven verdict = iota
+	// presumed: the key has no record. Either the round has failed, or its record has died and was collected (rule 17).
+	presumed
+	// refuted: the write has not taken effect through this row.
+	refuted
+)
 
 // WriteID identifies a write, which may appear in several rows.
 type WriteID struct {
@@ -93,20 +106,20 @@ func (e *Evidence) Joined() (effects []Effect, enough bool) {
 //
 // A transaction writes its keys after it has locked them, with the time of its last lock. So the anchor must have no lock up to UpTo,
 // and the effects include such writes from beyond UpTo. Otherwise a watermark could pass a part of a transaction.
+//
+// The result is for a Sequencer. It includes the writes of failed rounds, which are evidence about the other keys of these rounds.
 func (e *Evidence) Decided() (effects []Effect, enough bool) {
 	count := e.countUpTo()
 	if count == 0 && e.Through == 0 {
 		return nil, true
 	}
 	// absentAt, unless it is 0, is when what took effect next has found no record. If there was one, it was dead and was collected.
-	proven, end, absentAt := map[hlc.Timestamp]bool{}, e.anchor(count)+1, hlc.Timestamp(0)
+	known, end, absentAt := verdicts{}, e.anchor(count)+1, hlc.Timestamp(0)
 	if end == 0 {
 		if e.Current == nil || !e.Complete || e.waitsFor(NewRow(0, nil, *e.Current, nil).Lock) {
 			return nil, false
 		}
-		for _, t := range timesOf(*e.Current) {
-			proven[t] = true
-		}
+		known.add(timesOf(*e.Current), proven)
 		if end = len(e.Rows); e.Current.Kind == 0 {
 			absentAt = hlc.At(e.NowMillis)
 		}
@@ -114,25 +127,50 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 	firstLock := slices.IndexFunc(e.Rows[:end], func(r *Row) bool { return r.Lock != 0 })
 	for i, r := range slices.Backward(e.Rows[:end]) {
 		writes, after := r.Writes()
-		took := r.OnMajority() || proven[r.Record.Version.Time] || r.collectableAt(absentAt) || mutant.On("feed-agree")
+		took := known.of(r.Record.Version.Time)
+		if r.OnMajority() || mutant.On("feed-agree") {
+			took = proven
+		} else if r.collectableAt(absentAt) {
+			took = min(took, presumed)
+		}
 		for _, w := range slices.Backward(writes) {
 			// A write that took effect proves those before it. The time of one that was found proves nothing of its expiry.
-			took = took || proven[w.At] && !w.Found && r.Note != nil
-			if (took || e.Current != nil && w.ShownBy(*e.Current)) && (i < count || w.At < Before(r.Time, MaxRound)) {
-				effects = append(effects, Effect{w, r, firstLock >= 0 && firstLock < i})
+			if !w.Found && r.Note != nil {
+				took = min(took, known.of(w.At))
+			}
+			effect := Effect{w, r, firstLock >= 0 && firstLock < i, took}
+			if e.Current != nil && w.ShownBy(*e.Current) {
+				effect.verdict = proven
+			}
+			if i < count || w.At < Before(r.Time, MaxRound) {
+				effects = append(effects, effect)
 			}
 		}
-		if took && r.Note != nil {
+		if took != refuted && r.Note != nil {
 			if absentAt = 0; after[len(after)-2] == 0 && after[len(after)-1] == 0 {
 				absentAt = r.Time
 			}
-			for _, t := range after {
-				proven[t] = true
-			}
+			known.add(after, took)
 		}
 	}
 	slices.Reverse(effects)
 	return effects, true
+}
+
+// verdicts has the best verdicts on the ballots and writes of a key, by their times.
+type verdicts map[hlc.Timestamp]verdict
+
+func (vs verdicts) of(t hlc.Timestamp) verdict {
+	if v, ok := vs[t]; ok {
+		return v
+	}
+	return refuted
+}
+
+func (vs verdicts) add(times []hlc.Timestamp, v verdict) {
+	for _, t := range times {
+		vs[t] = min(v, vs.of(t))
+	}
 }
 
 // anchor returns the index of the first row that settles the fate of so many rows, or -1.

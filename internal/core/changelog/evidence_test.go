@@ -20,7 +20,7 @@ func outcome(effects []Effect, enough bool) string {
 		return "?"
 	}
 	var values []string
-	for _, e := range effects {
+	for _, e := range withoutFailed(effects) {
 		if e.Kind == record.Tombstone {
 			e.Value = []byte("-")
 		}

@@ -22,7 +22,7 @@ type Lookahead interface {
 }
 
 // Sequencer gives the writes of a conditional namespace their places in an ordered stream, so that each transaction is whole at every
-// timestamp (rules 15 and 16).
+// timestamp (rules 15 to 17).
 type Sequencer struct {
 	// Began is the watermark at which the reader began.
 	Began hlc.Timestamp
@@ -44,7 +44,7 @@ type Step struct {
 // Advance takes the effects of the rows up to read. The watermark then moves to MaxRound before read, unless it is later already. After
 // an error nothing has changed.
 func (s *Sequencer) Advance(effects []Effect, watermark, read hlc.Timestamp, logs Lookahead) (step Step, err error) {
-	effects = append(slices.Clip(s.ahead), effects...)
+	effects = withoutFailed(append(slices.Clip(s.ahead), effects...))
 	next := Before(read, MaxRound)
 	if next > watermark {
 		if effects, step.CarriedUntil, err = complete(effects, read, logs); err != nil {
@@ -60,8 +60,27 @@ func (s *Sequencer) Advance(effects []Effect, watermark, read hlc.Timestamp, log
 			s.ahead = append(s.ahead, e)
 		}
 	}
-	step.InTime = slices.DeleteFunc(effects, func(e Effect) bool { return e.At <= watermark })
+	step.InTime = slices.DeleteFunc(effects, func(e Effect) bool {
+		return e.At <= watermark || e.verdict == presumed && e.Row.Time > read && e.At > next // the rest of its round is not known yet
+	})
 	return step, nil
+}
+
+// withoutFailed drops the refuted writes, and the presumed ones of the same transactions and rounds (rule 17).
+func withoutFailed(effects []Effect) []Effect {
+	type attempt struct {
+		ballot record.Version
+		at     hlc.Timestamp
+	}
+	failed := map[attempt]bool{}
+	for _, e := range effects {
+		if e.verdict == refuted && !mutant.On("feed-presumes-alone") {
+			failed[attempt{e.Row.Record.Version, e.At}] = true
+		}
+	}
+	return slices.DeleteFunc(effects, func(e Effect) bool {
+		return e.verdict == refuted || e.verdict == presumed && failed[attempt{e.Row.Record.Version, e.At}]
+	})
 }
 
 // complete adds the other writes of the transactions that the watermark is about to pass. A write from a row that was read has none
@@ -86,6 +105,7 @@ func complete(effects []Effect, read hlc.Timestamp, logs Lookahead) (_ []Effect,
 			return nil, 0, err
 		}
 	}
+	effects = withoutFailed(effects)
 	for _, e := range effects {
 		if e.Found && e.At <= next {
 			carriedUntil = max(carriedUntil, e.Row.Time)
@@ -104,7 +124,7 @@ type relatedRows struct {
 func (s *relatedRows) of(effects []Effect) (rows []*Row, _ error) {
 	until := s.locksUntil
 	for _, e := range effects {
-		if e.Row.Time <= s.read || e.At > Before(s.read, MaxRound) || mutant.On("feed-no-lookahead") {
+		if e.verdict == refuted || e.Row.Time <= s.read || e.At > Before(s.read, MaxRound) || mutant.On("feed-no-lookahead") {
 			continue
 		}
 		if e.AfterLock {

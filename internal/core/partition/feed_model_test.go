@@ -23,7 +23,8 @@ var feedRounds = flag.Int("feed-rounds", 3, "how many rounds of TestFeedModel ma
 // and meets any fate. Further rounds then end the transaction, and decide each register in every possible way.
 //
 // A watch reads that with a watermark after each round, in one go, and restarted at each watermark. It must get exactly the writes that
-// have taken effect, those of each key in order, and each transaction at one timestamp.
+// have taken effect, those of each key in order, and each transaction at one timestamp. It reads once more when z has expired and was
+// collected, so that no record shows which writes of z have taken effect.
 func TestFeedModel(t *testing.T) {
 	for _, without := range []omission{nothing, rewriting, carrying, siblings, carriedLocks} {
 		t.Run("without "+string(without), func(t *testing.T) {
@@ -221,8 +222,10 @@ func (m *feedModel) finish(h schedule) {
 	}
 	m.schedules++
 	w := newModelWatch(h, m.without)
-	if wrong := cmp.Or(w.run(1, false), w.run(len(h), false), w.run(1, true)); wrong != "" {
-		m.wrong = fmt.Sprint(wrong, " in ", h)
+	for _, w.collected = range []bool{false, true} {
+		if wrong := cmp.Or(w.run(1, false), w.run(len(h), false), w.run(1, true)); wrong != "" {
+			m.wrong = fmt.Sprint(wrong, " in ", h)
+		}
 	}
 }
 
@@ -233,14 +236,22 @@ type modelWatch struct {
 	rows    []*changelog.Row
 	current map[string]record.Record
 	read    hlc.Timestamp
+	// collected says that a read no longer finds z.
+	collected bool
 	// copy is what the consumer has.
 	copy map[string]string
 }
+
+// expiryOfZ is after all rounds, in milliseconds.
+const expiryOfZ = 100_000
 
 func newModelWatch(h schedule, without omission) *modelWatch {
 	w := &modelWatch{without: without, rounds: len(h), current: map[string]record.Record{"x": h.current("x"), "y": h.current("y"), "z": h.current("z")}}
 	for _, round := range h {
 		for _, row := range round.rows {
+			if string(row.Key) == "z" {
+				row.Record.ExpiresAt = expiryOfZ
+			}
 			if row.Slots, row.Need = 1<<round.logs-1, 2; round.logs > 0 {
 				w.rows = append(w.rows, &row)
 			}
@@ -258,6 +269,9 @@ func (w *modelWatch) effects(key string, after, through hlc.Timestamp) []changel
 	effects, enough := e.Decided()
 	if !enough {
 		e.Current, e.Complete = new(w.current[key]), true
+		if key == "z" && w.collected {
+			e.Current, e.NowMillis = &record.Record{}, 2*expiryOfZ
+		}
 		effects, _ = e.Decided()
 	}
 	return effects

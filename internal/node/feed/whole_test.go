@@ -209,3 +209,21 @@ func TestWholeAtEachWatermark(t *testing.T) {
 		}
 	})
 }
+
+// A transaction fails. Later, one of its keys has no record, just as if it had been written, had expired and had been collected.
+func TestNothingOfAFailedRoundIsTakenForCollected(t *testing.T) {
+	withRule(t, "tag", func(c *cluster) {
+		c.cut(3)
+		c.onlyNode1("A", 0, 1000)
+		_, err := serve(&kvv1.CommitRequest{Operations: []*kvv1.BatchOperation{
+			{Key: []byte("{A}lease"), Value: []byte("1"), TtlMs: 30_000}, {Key: []byte("{A}x"), Value: []byte("1")},
+		}}, c.nodes[serving].coordinator.Commit)
+		c.wantReason(err, kverror.ReasonOutcomeUnknown)
+		c.cut(1)
+		c.losing(func(_ uint64, call *replicav1.Call) bool { return call.GetApply().GetSource() == hint })
+		c.put("{A}x", "2")
+		c.cut(3)
+		time.Sleep(2 * time.Minute)
+		c.watch(c.all()).want(settle, "{A}x=2")
+	})
+}

@@ -161,6 +161,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"feed-begin", "a log that was trimmed is read like a whole one", "feed", "TestShortLogsAreListed"},
 	{"feed-order", "a list is read before the logs close its time", "feed", "TestWritesDuringAList"},
 	{"feed-passes-locks", "a watermark passes a transaction that has locked a key", "changelog", "TestDecided"},
+	{"feed-presumes-alone", "a write counts as collected although another key shows that its round has failed", "partition", "TestFeedModel"},
 	{"rows-before-head", "rows count that were read before the head was found", "coordinator", "TestRowsAreReadAfterTheHead"},
 	{"rows-above-head", "rows of a later round are mixed with those of the head", "coordinator", "TestRowsOfLaterRoundsAreNotMixedIn"},
 	{"rows-not-confirmed", "a round believes the rows of its own replica", "coordinator", "TestUndeclaredRowsOfAStaleProposer"},
