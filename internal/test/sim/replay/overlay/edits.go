@@ -41,6 +41,10 @@ var edits = []edit{
 	{"runtime/mgc.go", `poolcleanup != nil`, "$0 && !replay.active", 1},
 	{"runtime/synctest.go", `gopark\(synctestidle_c.*`, "$0; replayCollect()", 1},
 
+	// Thousands of goroutines in random order miss the TLB all the time, so the heap gets huge pages and keeps them.
+	{"runtime/mem.go", `sysMapOS\(v, n.*`, "$0; sysHugePage(v, n)", 1},
+	atEntry("runtime/mgcscavenge.go", "scavenge", "if replay.active { return 0 }"),
+
 	// A select visits its channels by address, and that order reaches the heap of timers.
 	{"runtime/chan.go", `(?m)^\tlock mutex$`, "$0; serial uintptr", 1},
 	{"runtime/chan.go", `c\.dataqsiz = .*`, "$0; c.serial = replay.channels.Add(1)", 1},
