@@ -113,6 +113,8 @@ type History struct {
 	groups map[string][]porcupine.Operation
 	// reported has the values that reports have returned from there, by key.
 	reported map[string][]string
+	// violated is closed at the first violation during the run.
+	violated chan struct{}
 	mu       struct {
 		sync.Mutex
 		ops        []*Op
@@ -127,7 +129,7 @@ type event struct {
 }
 
 // NewHistory returns an empty history.
-func NewHistory() *History { return &History{began: time.Now()} }
+func NewHistory() *History { return &History{violated: make(chan struct{}), began: time.Now()} }
 
 // Note records something that happened to the cluster.
 func (h *History) Note(format string, args ...any) {
@@ -149,7 +151,9 @@ func (h *History) violate(broken invariant.Name, format string, args ...any) {
 	defer h.mu.Unlock()
 	now := cmp.Or(h.ended, time.Now())
 	v := Violation{broken, now.Sub(h.began), fmt.Sprintf(format, args...)}
-	h.mu.violations = append(h.mu.violations, v)
+	if h.mu.violations = append(h.mu.violations, v); len(h.mu.violations) == 1 && h.ended.IsZero() {
+		close(h.violated)
+	}
 	h.mu.events = append(h.mu.events, event{now, "VIOLATION of " + v.String()})
 }
 

@@ -112,8 +112,12 @@ func (f *faults) run(until time.Time) {
 		tracks.Go(func() {
 			for {
 				wait := time.Duration((0.2 + rng.ExpFloat64()) * float64(every) * 0.8)
-				time.Sleep(min(wait, time.Until(f.until)+calm))
-				if time.Now().After(f.until) || len(f.r.history.Violations()) > 0 {
+				select {
+				case <-f.r.history.violated:
+					return
+				case <-time.After(min(wait, time.Until(f.until)+calm)):
+				}
+				if time.Now().After(f.until) {
 					return
 				}
 				t.fault(f, rng)

@@ -62,11 +62,14 @@ func TestSim(t *testing.T) {
 	}
 	forEach(len(runs), func(i int) {
 		rep := runSeed(runs[i].seed, minutes, runs[i].faults, nil)
+		name := strings.TrimSpace(fmt.Sprint("seed ", rep.seed, " ", rep.faults))
 		total.add(rep)
 		if rep.failed() {
 			t.Errorf("%s", rep.explain())
+		} else {
+			t.Logf("%s passes in %s", name, rep.took.Round(time.Second))
 		}
-		replay.Verify(t, strings.TrimSpace(fmt.Sprint("seed ", rep.seed, " ", rep.faults)), rep.digest, func(env ...string) string {
+		replay.Verify(t, name, rep.digest, func(env ...string) string {
 			return runSeed(rep.seed, minutes, rep.faults, env).digest
 		})
 	})
