@@ -261,3 +261,34 @@ func readOnly(t *testing.T, fs vfs.FS) *pebble.DB {
 	}
 	return db
 }
+
+// Pebble accepts a torn end only in its last log. Another goroutine may start the next one before the process has ended.
+func TestNoLogFollowsATornOne(t *testing.T) {
+	var broken atomic.Bool
+	var writes atomic.Int32
+	disk := vfs.NewCrashableMem()
+	cfg := testConfig(t, faultfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if broken.Load() && op.Kind == errorfs.OpFileWrite && (!strings.HasSuffix(op.Path, ".log") || writes.Add(1) > 1) {
+			return syscall.EIO
+		}
+		return nil
+	})))
+	cfg.MemTableBytes, cfg.Fatal = 4<<20, func(error) {}
+	s, err := Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	defer broken.Store(false)
+	put(t, s, write("acknowledged", value(1, "x")))
+	broken.Store(true)
+	if s.SetMeta("torn", make([]byte, 100<<10)) == nil {
+		t.Fatal("a write to a broken log is acknowledged")
+	}
+	if _, err := s.db.AsyncFlush(); err != nil {
+		t.Fatal(err)
+	}
+	again := open(t, disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))}))
+	defer closeStore(t, again)
+	wantRecord(t, again, "acknowledged", value(1, "x"))
+}

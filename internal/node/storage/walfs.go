@@ -13,17 +13,26 @@ import (
 // walFS ends the store where its write-ahead log fails. Pebble would panic, in part while it holds
 // locks that nobody could release. So where Config.Fatal returns, as in tests, Pebble is told that
 // all went well, and commit refuses everything after that.
+//
+// Nothing more is written to the logs of a store that has ended. Pebble accepts a torn end only in its last log, so a later record or
+// log would make the directory look corrupt.
 type walFS struct {
 	vfs.FS
 	*engine
 }
 
 func (l walFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if l.failure() != nil && isLog(name) {
+		return nowhere()
+	}
 	f, err := l.FS.Create(name, category)
 	return l.watch(name, f, err)
 }
 
 func (l walFS) ReuseForWrite(old, name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if l.failure() != nil && isLog(name) {
+		return nowhere()
+	}
 	f, err := l.FS.ReuseForWrite(old, name, category)
 	if err == nil {
 		if info, err := f.Stat(); err == nil { // without the size, it is only slower
@@ -34,17 +43,21 @@ func (l walFS) ReuseForWrite(old, name string, category vfs.DiskWriteCategory) (
 }
 
 func (l walFS) watch(name string, f vfs.File, err error) (vfs.File, error) {
-	if !strings.HasSuffix(name, ".log") {
+	if !isLog(name) {
 		return f, err
 	}
 	if err != nil {
 		if err = l.checkWAL(err); err != nil {
 			return nil, err
 		}
-		return vfs.NewMem().Create("nowhere", vfs.WriteCategoryUnspecified)
+		return nowhere()
 	}
 	return walFile{f, l.engine}, nil
 }
+
+func isLog(name string) bool { return strings.HasSuffix(name, ".log") }
+
+func nowhere() (vfs.File, error) { return vfs.NewMem().Create("nowhere", vfs.WriteCategoryUnspecified) }
 
 // checkWAL ends the process (Config.Fatal) if an operation on the log failed. It returns the error only while the
 // store is being opened.
@@ -63,6 +76,9 @@ type walFile struct {
 }
 
 func (f walFile) Write(b []byte) (int, error) {
+	if f.failure() != nil {
+		return len(b), nil
+	}
 	if n, err := f.File.Write(b); err != nil {
 		return n, f.checkWAL(err)
 	}
