@@ -119,9 +119,11 @@ type keeper struct {
 	moments *moments
 }
 
+func (c RunConfig) backups() bool { return c.Seed%4 == 2 || c.reports() }
+
 // startBackups returns nil in runs without backups.
 func (r *run) startBackups() *keeper {
-	if r.cfg.Seed%4 != 2 && !r.cfg.reports() {
+	if !r.cfg.backups() {
 		return nil
 	}
 	k := &keeper{r: r, vault: &vault{rng: rand.New(rand.NewPCG(r.cfg.Seed, 0xbacc))}, client: r.w.Client(client.WithTimeout(opTimeout)), ended: make(chan struct{})}

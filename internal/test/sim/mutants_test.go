@@ -18,9 +18,27 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
-// mutants are the planted bugs: their names, what they do wrong, and the faults with which they are found. "" stands for
+// A plantedBug has a name, what it does wrong, and the faults with which it is found. "" stands for
 // those of make sim. Some bugs need a situation that is rare among all faults.
-var mutants = []struct{ name, what, faults string }{
+type plantedBug struct{ name, what, faults string }
+
+var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs)
+
+// reachedBy reports whether a seed runs the code that has the bug.
+func (b plantedBug) reachedBy(seed uint64) bool {
+	cfg := sim.RunConfig{Seed: seed}
+	switch {
+	case slices.Contains(backupBugs, b):
+		return sim.HasBackups(cfg)
+	case slices.Contains(partitionBugs, b):
+		return sim.HasPartitions(cfg)
+	case slices.Contains(feedBugs, b):
+		return sim.HasFeeds(cfg)
+	}
+	return true
+}
+
+var generalBugs = []plantedBug{
 	{"ack-before-sync", "a write is acknowledged before it is synced", ""},
 	{"reply-before-sync", "a read answers with what is not synced yet", ""},
 	{"one-ack-too-few", "a write waits for W−1 acknowledgements", ""},
@@ -72,14 +90,19 @@ var mutants = []struct{ name, what, faults string }{
 	{"settled-by-its-ballot", "to settle a key changes its version", ""},
 	{"expiry-by-one-clock", "each coordinator judges expiry by its own clock", "clocks"},
 	{"emptied-orchestrator-votes", "an orchestrator that lost its directory votes", ""},
-	{"backup-asks-one", "a backup reads one replica of each key", ""},
-	{"backup-is-a-scan", "a backup of a namespace with a feed lacks the changes that were made during its scan", ""},
 
 	{"lock-ignored", "a write changes a key that a transaction has locked", ""},
 	{"lock-not-looked-at", "a get returns the old value of a locked key, whatever became of the transaction", ""},
 	{"given-up-unmarked", "a transaction is given up without a refusal at a key", ""},
 	{"leftovers-stay", "nobody ends locks and marks of keys that are not touched again", ""},
+}
 
+var backupBugs = []plantedBug{
+	{"backup-asks-one", "a backup reads one replica of each key", ""},
+	{"backup-is-a-scan", "a backup of a namespace with a feed lacks the changes that were made during its scan", ""},
+}
+
+var partitionBugs = []plantedBug{
 	{"head-not-overlaid", "a read of a partition ignores the rows in its head", ""},
 	{"rows-of-one-replica", "stored rows are read from one replica", ""},
 	{"rows-not-carried", "a new head drops rows that are not flushed", ""},
@@ -93,7 +116,9 @@ var mutants = []struct{ name, what, faults string }{
 	{"head-not-logged", "the writes of a partition leave no rows in the log of changes", ""},
 	{"scan-without-flush", "a scan over partitions misses the rows in open heads", ""},
 	{"copies-get-rows-later", "a write of a partition is acknowledged before copies for reports have its rows", sim.Reporting},
+}
 
+var feedBugs = []plantedBug{
 	{"feed-carries-one-write", "a note repeats only the last write of an undecided round", ""},
 	{"feed-carries-no-proof", "a note does not name the last round that was known to be decided", ""},
 	{"feed-hint-decides", "a hint completes the majority of a round, without its note", ""},
@@ -225,13 +250,16 @@ func TestMutants(t *testing.T) {
 			return
 		}
 		for seed := uint64(1); seed <= maxSeeds; seed++ {
+			if !m.reachedBy(seed) {
+				continue
+			}
 			o := runSeed(seed, minutes, m.faults, []string{envMutant + "=" + m.name})
-			mu.Lock()
-			needed[runOf{m.faults, seed}] = true
-			mu.Unlock()
 			if o.late {
 				t.Errorf("%s: %s", m.name, o.explain())
 			} else if o.failed() {
+				mu.Lock()
+				needed[runOf{m.faults, seed}] = true
+				mu.Unlock()
 				rows[i].seeds = int(seed)
 				rows[i].caught = "process ends"
 				if o.Report != nil && len(o.Violations) > 0 {
