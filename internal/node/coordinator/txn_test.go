@@ -352,7 +352,9 @@ func TestGetAllOnFullDisks(t *testing.T) {
 		for _, n := range c.nodes {
 			n.fill(true)
 			if n.id != 2 {
+				c.mu.Lock()
 				c.ways[[2]uint64{2, n.id}] = slowly
+				c.mu.Unlock()
 			}
 		}
 		if got, err := c.nodes[1].getAll(append(keys, "z")...); err != nil || strings.Join(got, "") != "1" {
