@@ -78,7 +78,9 @@ func ago(d time.Duration) hlc.Timestamp { return hlc.At(time.Now().Add(-d).UnixM
 
 // plantAll gives all replicas of a key a record with a value, as a round of a moment ago would have.
 func (c *cluster) plantAll(key, value string, ledger record.Ledger, lock *record.Lock) {
+	c.mu.Lock()
 	t := c.state.Topology
+	c.mu.Unlock()
 	ballot := record.Version{Time: ago(0) + 1000, Incarnation: 1}
 	ledger.Written = record.Version{Time: ago(time.Hour), Incarnation: 1}
 	for _, s := range t.Slots(t.VnodeOf(nil, []byte(key)), t.Namespaces[0].N) {
