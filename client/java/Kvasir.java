@@ -248,9 +248,13 @@ public final class Kvasir {
     /** The reply to one request of a watch. It does not use HttpClient, which cannot limit the silence within a reply. */
     private final class Events implements Closeable {
         private final HttpURLConnection conn;
+        private final boolean ordered;
+        private final Queue<Event> held = new ArrayDeque<>();
         private BufferedReader in;
+        private boolean listing;
 
         Events(int at, Map<String, String> query, int silence) throws IOException {
+            ordered = "true".equals(query.get("in_order"));
             conn = (HttpURLConnection) URI.create(endpoints.get(at) + target("watch", query)).toURL().openConnection();
             if (conn instanceof HttpsURLConnection secure) secure.setSSLSocketFactory(http.sslContext().getSocketFactory());
             if (authorization != null) conn.setRequestProperty("Authorization", authorization);
@@ -259,8 +263,19 @@ public final class Kvasir {
             conn.setReadTimeout(silence);
         }
 
-        /** Returns null at the end. A refusal is the cause of the exception, so that the failures of each are not taken for one. */
+        /** Returns null at the end. Ordered changes wait for their watermark, since the stream may break within a transaction. */
         Event next() throws IOException {
+            if (!held.isEmpty()) return held.remove();
+            for (Event event; (event = read()) != null; ) {
+                held.add(event);
+                if (event.change.kind.equals("listing") || event.change.kind.equals("listed")) listing = event.change.kind.equals("listing");
+                if (!ordered || listing || event.change.record == null) return held.remove();
+            }
+            return null;
+        }
+
+        /** A refusal is the cause of the exception, so that the failures of each are not taken for one. */
+        private Event read() throws IOException {
             try {
                 if (in == null) {
                     int status = conn.getResponseCode();

@@ -519,14 +519,22 @@ class Cluster {
       try {
         const { status, headers } = await reply.open(this.fetch, this.endpoints[at] + this.target("watch", query), { headers: this.headers });
         if (status !== 200 || !headers.has("Kvasir-Clock")) throw errorOf(status, headers, status === 200 ? "no events" : await reply.text());
+        /** @type {ReadChange[]} Ordered changes wait for their watermark, since the stream may break within a transaction. */
+        const held = [];
+        let listing = false;
         for await (const line of reply.lines()) {
           if (!line.startsWith("data: ")) continue;
           const doc = JSON.parse(line.slice(6));
           if (doc.kind === "error") break; // if it lasts, the next request gets it with its status
           if (doc.kind === "listing") query = { ...query, token: undefined, from_start: true }; // a list that breaks off has to begin again
           [query, begun] = [{ ...query, token: doc.token || query.token }, true];
-          if (signal) signal.throwIfAborted();
-          yield changeOf(doc);
+          held.push(changeOf(doc));
+          if (doc.kind === "listing" || doc.kind === "listed") listing = doc.kind === "listing";
+          if (query.in_order && !listing && "version" in doc) continue;
+          for (const change of held.splice(0)) {
+            if (signal) signal.throwIfAborted();
+            yield change;
+          }
         }
       } catch (e) {
         if (signal) signal.throwIfAborted();

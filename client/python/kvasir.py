@@ -744,13 +744,21 @@ class _Cluster:
                 status, headers = await conn.request("GET", self._target("watch", query), self._headers, None)
                 if status != 200 or "Kvasir-Clock" not in headers:
                     raise _error_of(status, headers, await (conn.read_some() if status == 200 else conn.read()))
-                rest = bytearray()
+                rest, listing = bytearray(), False
+                held: list[Change] = []  # ordered changes wait for their watermark, since the stream may break within a transaction
                 while os.getpid() == process and not ended() and (piece := await conn.read_some()):
                     for change in _changes(rest, piece):
                         if change.kind == "listing":  # a list that breaks off has to begin again
                             query = {**query, "token": None, "from_start": True}
                         query, begun = {**query, "token": change.token or query.get("token")}, True
-                        yield change
+                        held.append(change)
+                        if change.kind in ("listing", "listed"):
+                            listing = change.kind == "listing"
+                        if query.get("in_order") and not listing and change.record is not None:
+                            continue
+                        for due in held:
+                            yield due
+                        held.clear()
             except _BROKEN + _UNREADABLE as e:
                 silent = silent + 1 if isinstance(e, (TimeoutError, socket.timeout)) else 0
             except Error as e:

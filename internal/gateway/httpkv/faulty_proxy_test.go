@@ -114,7 +114,16 @@ var faults = map[string]func(p *faultyProxy, n int, w http.ResponseWriter, r *ht
 		}
 		return false
 	},
-	"hold events back": func(_ *faultyProxy, _ int, _ http.ResponseWriter, r *http.Request) bool {
+	breakWatch: func(_ *faultyProxy, n int, w http.ResponseWriter, _ *http.Request) bool {
+		if n == 0 {
+			w.Header().Set("Kvasir-Clock", "1")
+			for _, event := range []string{`"listing"`, `"listed"`, `"put","key":"buffered","value":"half","version":"1.0.1"`} {
+				fmt.Fprintf(w, "data: {\"kind\":%s}\n\n", event)
+			}
+		}
+		return n == 0
+	},
+	holdEvents: func(_ *faultyProxy, _ int, _ http.ResponseWriter, r *http.Request) bool {
 		<-r.Context().Done()
 		return true
 	},
@@ -122,6 +131,12 @@ var faults = map[string]func(p *faultyProxy, n int, w http.ResponseWriter, r *ht
 	"silence connections": nil,
 	resetAtNextUse:        nil,
 }
+
+// These faults meet only watches, and all others only other requests.
+const (
+	holdEvents = "hold events back"
+	breakWatch = "break a watch within a transaction"
+)
 
 // resetAtNextUse is what a firewall does that has forgotten its connections.
 const resetAtNextUse = "reset connections at their next use"
@@ -187,7 +202,7 @@ func (p *faultyProxy) end() (err error) {
 func (p *faultyProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.mu.Lock()
 	fault, n, silent := faults[p.mu.fault], p.mu.requests, p.mu.conns[r.Context().Value(connKey{}).(net.Conn)]
-	if r.URL.Path == "/v1/ready" || strings.HasPrefix(r.URL.Path, "/v1/watch/") != (p.mu.fault == "hold events back") {
+	if r.URL.Path == "/v1/ready" || strings.HasPrefix(r.URL.Path, "/v1/watch/") != (p.mu.fault == holdEvents || p.mu.fault == breakWatch) {
 		fault = nil
 	} else if fault == nil || !silent { // a fault does not get the requests of silent connections
 		p.mu.requests++
