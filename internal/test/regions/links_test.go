@@ -226,6 +226,8 @@ func TestThreeClusters(t *testing.T) {
 		ap.do("put b 1")
 		ap.do("del a")
 		time.Sleep(10 * time.Second)
+		has("b=1", eu)
+		has("a=1", us) // a stream that began before ap was linked would relay them
 		ap.StopAll()
 		us.refuses("link rm ap", "--force")
 		us.do("link rm ap --force")
