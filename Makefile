@@ -205,7 +205,7 @@ test-redis: ## Compare the port for clients of Redis with a redis-server, by SEE
 	@for p in redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis php-nrk-predis nodejs node-redis python3-django-redis python3-dogpile.cache python3-flask-limiter; do \
 		dpkg -s $$p >/dev/null 2>&1 || missing="$$missing $$p"; done; \
 		if [ -n "$$missing" ]; then apt-get update >/dev/null && RUNLEVEL=1 apt-get install -y --no-install-recommends $$missing >/dev/null; fi
-	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients|Test.*BesideRedis)$$' ./internal/gateway/redis ./internal/gateway/redis/script
+	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients|Test.*BesideRedis)$$' ./internal/gateway/redis ./internal/redis/script
 
 test-redis-suite: ## Run Redis' own tests of its types against Kvasir (fetches Debian's source; needs tcl)
 	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && sh internal/gateway/redis/testdata/redis-source.sh "$$dir" && \

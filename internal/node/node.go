@@ -26,7 +26,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/scriptshare"
 	"github.com/kvasirdb/kvasir/internal/node/antientropy"
 	"github.com/kvasirdb/kvasir/internal/node/backupjob"
 	"github.com/kvasirdb/kvasir/internal/node/clusterlink"
@@ -106,7 +106,7 @@ type Node struct {
 	peers   *peers.Links
 	pool    *rpc.Pool
 	hub     *pubsub.Hub
-	scripts *script.Engine
+	scripts *scriptshare.Service
 	// hasUserCertLinks is set while there may be connections to other nodes that were made with the certificate of a user.
 	hasUserCertLinks atomic.Bool
 	watched          struct {
@@ -291,7 +291,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		},
 	})
 	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.Reachable, Metrics: n.registry})
-	n.scripts = script.New(script.Config{Cluster: n.id.ClusterID, Peers: n.peers.Reachable})
+	n.scripts = scriptshare.New(scriptshare.Config{Cluster: n.id.ClusterID, Peers: n.peers.Reachable})
 	n.leases = reporting.NewLeases(reporting.Config{
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, Logger: cfg.Logger, Metrics: n.registry,

@@ -11,18 +11,18 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/varint"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/waiting"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
 // A blocking command is a series of tries, each of which either takes effect or writes nothing. Between them the connection waits for a
 // hint. Neither its timeout nor its client's leaving ends a try, so no job is popped after the client was told that there was none.
 
 // The reply of a try that has found nothing is blockedMark, with which no reply of Redis begins, then the timeout and the words of
-// datatype.Blocked.
+// engine.Blocked.
 const blockedMark = 0
 
-func appendBlocked(b []byte, blocked datatype.Blocked) []byte {
+func appendBlocked(b []byte, blocked engine.Blocked) []byte {
 	b = binary.AppendUvarint(append(b, blockedMark), uint64(blocked.TimeoutMillis))
 	for _, word := range blocked.Args {
 		b = varint.AppendBytes(b, word)

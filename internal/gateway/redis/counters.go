@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
 // incr serves INCR, DECR, INCRBY and DECRBY.
@@ -14,7 +14,7 @@ func incr(c *call) {
 	name, by := c.def.name, int64(1)
 	if strings.HasSuffix(name, "by") {
 		var ok bool
-		if by, ok = datatype.Integer(c.args[2]); !ok {
+		if by, ok = engine.Integer(c.args[2]); !ok {
 			c.refuse(errNotAnInteger)
 			return
 		}
@@ -38,7 +38,7 @@ func incrbyfloat(c *call) {
 	}
 	var sum []byte
 	err := c.edit(c.args[1], func(old *client.Record) (_ edit, err error) {
-		sum, err = datatype.AddFloats(cmp.Or(old, &client.Record{Value: []byte("0")}).Value, c.args[2])
+		sum, err = engine.AddFloats(cmp.Or(old, &client.Record{Value: []byte("0")}).Value, c.args[2])
 		return edit{puts, sum, client.KeepTTL}, err
 	})
 	if err != nil {

@@ -9,17 +9,17 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/collection"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/waiting"
+	"github.com/kvasirdb/kvasir/internal/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // This file serves the commands of package datatype. Each runs in a step.
 
-func datatypeCommand(cmd *datatype.Command) *command {
+func datatypeCommand(cmd *engine.Command) *command {
 	def := reads(cmd.Name, cmd.Arity, cmd.First, cmd.Last, min(cmd.First, 1), serveDatatype)
-	def.data, def.writes = cmd, cmd.Effect != datatype.Reads
+	def.data, def.writes = cmd, cmd.Effect != engine.Reads
 	return def
 }
 
@@ -59,7 +59,7 @@ func (c *conn) typeOf(value []byte) (t collection.Type) {
 	return t
 }
 
-const errWrongType = datatype.Error(datatype.ErrWrongType)
+const errWrongType = engine.Error(engine.ErrWrongType)
 
 func noCollections(namespace string) string {
 	return fmt.Sprintf("namespace %s has no lists, hashes, sets or streams: make one that has them with kvctl namespace create NAME --redis --database-0", namespace)
@@ -88,17 +88,17 @@ func (s *step) runDatatype(c *call) error {
 	case !cmd.Strings && !ns.HasHeads():
 		return refusal("%s; nothing was written", noCollections(ns.Name))
 	case s.round != nil:
-		s.round.reclaims = cmd.Effect == datatype.Removes
+		s.round.reclaims = cmd.Effect == engine.Removes
 		defer func() { s.round.reclaims = false }()
 	}
-	reply, err := cmd.Run(datatype.Env{
+	reply, err := cmd.Run(engine.Env{
 		Rows: datatypeRows{s}, Rule: ns.Partition, NowMillis: time.Now().UnixMilli(), MaxValueBytes: t.Settings.MaxValueBytes,
 		Steps: &s.work, Three: c.reply.three, Scripted: s.inScript, Woken: s.program.woken,
 	}, c.args)
 	if err == collection.ErrDamaged || err == collection.ErrTooMuchWork {
 		return refusal("%s; nothing was written", err)
 	}
-	if blocked, is := reply.(datatype.Blocked); is && s.program.awaits != nil {
+	if blocked, is := reply.(engine.Blocked); is && s.program.awaits != nil {
 		c.b = appendBlocked(c.b, blocked)
 	} else {
 		c.value(reply)
@@ -109,23 +109,23 @@ func (s *step) runDatatype(c *call) error {
 // datatypeRows are the rows of a step.
 type datatypeRows struct{ *step }
 
-// Get implements datatype.Rows.
-func (r datatypeRows) Get(key []byte) ([]byte, datatype.Expiry, error) {
+// Get implements engine.Rows.
+func (r datatypeRows) Get(key []byte) ([]byte, engine.Expiry, error) {
 	v, err := r.rows.get(key)
 	if errors.Is(err, client.ErrNotFound) {
 		err = nil
 	}
-	return v.Value, datatype.Expiry(millisOf(v.ExpiresAt)), err
+	return v.Value, engine.Expiry(millisOf(v.ExpiresAt)), err
 }
 
-// Put implements datatype.Rows.
-func (r datatypeRows) Put(key, value []byte, expiry datatype.Expiry) error {
+// Put implements engine.Rows.
+func (r datatypeRows) Put(key, value []byte, expiry engine.Expiry) error {
 	switch {
 	case value == nil:
 		r.rows.remove(key)
-	case expiry == datatype.Never:
+	case expiry == engine.Never:
 		r.rows.put(key, value, lifetime{ttl: client.Never})
-	case expiry == datatype.Keep:
+	case expiry == engine.Keep:
 		r.rows.put(key, value, lifetime{ttl: client.KeepTTL})
 	default:
 		r.rows.put(key, value, lifetime{at: timeOf(uint64(max(expiry, 0)))})
@@ -136,7 +136,7 @@ func (r datatypeRows) Put(key, value []byte, expiry datatype.Expiry) error {
 	return r.rows.failure()
 }
 
-// Ready implements datatype.Rows. Only the node that runs the rounds of a key knows whether somebody waits for it.
+// Ready implements engine.Rows. Only the node that runs the rounds of a key knows whether somebody waits for it.
 func (r datatypeRows) Ready(key []byte) {
 	if k := waiting.KeyOf(r.outer.namespace, key); r.round == nil || r.round.interest.Has(k) {
 		r.ready = binary.AppendUvarint(r.ready, uint64(k))
@@ -155,7 +155,7 @@ func (r *reply) value(v any) {
 	case int64:
 		r.number(v)
 	case float64:
-		r.double(datatype.FormatDouble(v))
+		r.double(engine.FormatDouble(v))
 	case string:
 		r.text(v)
 	case []byte:
@@ -163,23 +163,23 @@ func (r *reply) value(v any) {
 	case [][]byte:
 		r.array(len(v))
 		appendEach(r, v, r.bytes)
-	case datatype.Set:
+	case engine.Set:
 		r.set(len(v))
 		appendEach(r, v, r.bytes)
 	case []any:
 		r.array(len(v))
 		appendEach(r, v, r.value)
-	case datatype.Map:
+	case engine.Map:
 		r.pairs(len(v) / 2)
 		appendEach(r, v, r.value)
-	case datatype.Status:
+	case engine.Status:
 		r.status(string(v))
-	case datatype.Error:
+	case engine.Error:
 		r.refuse(string(v))
-	case datatype.NullArray:
+	case engine.NullArray:
 		r.nullArray()
 	default:
-		r.value(v.(datatype.Blocked).Instead)
+		r.value(v.(engine.Blocked).Instead)
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 )
 
@@ -121,7 +121,7 @@ func essence(command, reply string) string {
 
 func TestTheGrammarHasAllDatatypeCommands(t *testing.T) {
 	lines := newSentences(t, 0).lines
-	for _, cmd := range datatype.Commands() {
+	for _, cmd := range engine.Commands() {
 		if !slices.ContainsFunc(lines, func(l string) bool { return slices.Contains(strings.Split(strings.Fields(l)[0], "|"), cmd.Name) }) {
 			t.Errorf("%s is never compared with Redis", cmd.Name)
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/keyspace"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub/glob"
+	"github.com/kvasirdb/kvasir/internal/redis/glob"
 )
 
 // The channels for events begin with one of these, followed by the database, "__:", and the key or the event.

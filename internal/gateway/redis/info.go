@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
 // infoSection is a part of the reply to INFO: names of fields, each followed by its value.
@@ -117,7 +117,7 @@ func (m *metrics) served() int64 {
 // not a number.
 func (c *call) describeClient() string {
 	db := int64(-1) // a namespace whose name is no number
-	if n, ok := datatype.Integer([]byte(databaseOf(c.cfg.Topology(), c.chosen))); ok || c.chosen == "" {
+	if n, ok := engine.Integer([]byte(databaseOf(c.cfg.Topology(), c.chosen))); ok || c.chosen == "" {
 		db = n
 	}
 	resp, arguments := 2, 0

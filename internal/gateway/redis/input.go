@@ -11,7 +11,7 @@ import (
 
 	"github.com/tidwall/redcon"
 
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
@@ -103,7 +103,7 @@ func number(b []byte, at int, tooLong, invalid string) (n, next int, _ error) {
 		return 0, 0, nil
 	}
 	text := b[at : at+end]
-	value, ok := datatype.Integer(text)
+	value, ok := engine.Integer(text)
 	if !ok || value > 1<<40 || value < -1<<40 || b[at+end+1] != '\n' {
 		return 0, 0, protocolError(invalid)
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub/glob"
+	"github.com/kvasirdb/kvasir/internal/redis/glob"
 )
 
 func exists(c *call) {

@@ -19,7 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/scriptshare"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/waiting"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
@@ -44,7 +44,7 @@ type Config struct {
 	// Hub has the channels.
 	Hub *pubsub.Hub
 	// Scripts keeps and runs scripts.
-	Scripts *script.Engine
+	Scripts *scriptshare.Service
 	// Guard checks who may do what.
 	Guard *access.Guard
 	// Transport secures connections.

@@ -9,7 +9,7 @@ import (
 	"github.com/tidwall/redcon"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -112,10 +112,10 @@ func (r *reply) page(text string) {
 
 // Errors that Redis has, too. Clients know them by their first word, and some people by heart.
 const (
-	errSyntax       = datatype.ErrSyntax
-	errNotAnInteger = datatype.ErrNotAnInteger
-	errNotAFloat    = datatype.ErrNotAFloat
-	errOverflow     = datatype.ErrOverflow
+	errSyntax       = engine.ErrSyntax
+	errNotAnInteger = engine.ErrNotAnInteger
+	errNotAFloat    = engine.ErrNotAFloat
+	errOverflow     = engine.ErrOverflow
 	errNoAuth       = "NOAUTH Authentication required."
 	errWrongPass    = "WRONGPASS invalid username-password pair or user is disabled."
 )
@@ -143,7 +143,7 @@ func (r *reply) okOr(err error) {
 }
 
 func errorText(err error) string {
-	if text, is := err.(datatype.Error); is {
+	if text, is := err.(engine.Error); is {
 		return string(text)
 	}
 	reason, message := "", ""
@@ -169,7 +169,7 @@ func errorText(err error) string {
 	case kverror.ReasonReadOnly:
 		return "READONLY " + message
 	case kverror.ReasonWrongType:
-		return datatype.ErrWrongType
+		return engine.ErrWrongType
 	case kverror.ReasonNotANumber:
 		return errNotAnInteger
 	case kverror.ReasonNumberOverflow:

@@ -9,8 +9,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub/glob"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/redis/glob"
 )
 
 // scan returns some keys, and a cursor for the next ones. Kvasir scans in the order of keys, so a position is a key, and
@@ -34,7 +34,7 @@ func scan(c *call) {
 			like = rest[1]
 		case "count":
 			ok := false
-			if count, ok = datatype.Integer(rest[1]); !ok {
+			if count, ok = engine.Integer(rest[1]); !ok {
 				c.refuse(errNotAnInteger)
 				return
 			}

@@ -8,13 +8,13 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/script"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/redis/script"
 )
 
 // scriptKeys returns the keys that EVAL names, or why their number is wrong.
 func scriptKeys(args [][]byte) (keys [][]byte, refusal string) {
-	switch n, ok := datatype.Integer(args[2]); {
+	switch n, ok := engine.Integer(args[2]); {
 	case !ok:
 		return nil, errNotAnInteger
 	case n > int64(len(args)-3):

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub/glob"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/redis/glob"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
@@ -43,7 +43,7 @@ func auth(c *call) {
 func hello(c *call) {
 	three, name := c.conn.three, c.name
 	if len(c.args) > 1 {
-		n, ok := datatype.Integer(c.args[1])
+		n, ok := engine.Integer(c.args[1])
 		switch {
 		case !ok:
 			c.refuse("ERR Protocol version is not an integer or out of range")

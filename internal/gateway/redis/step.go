@@ -16,8 +16,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/collection"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
+	"github.com/kvasirdb/kvasir/internal/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -34,7 +34,7 @@ type step struct {
 	written [][]byte
 	// ready has a waiting.Key, as a uvarint, for each key that may now serve blocked clients.
 	ready []byte
-	// work is datatype.Env.Steps.
+	// work is engine.Env.Steps.
 	work int
 	// held are the messages of its commands, and inScript is set while a script runs these.
 	held      []heldMessage
@@ -281,7 +281,7 @@ func (s *step) add(key []byte, by int64) (int64, error) {
 	rec, err := s.readString(key)
 	n, ok := int64(0), true
 	if rec != nil {
-		n, ok = datatype.Integer(rec.Value)
+		n, ok = engine.Integer(rec.Value)
 	}
 	switch {
 	case err != nil:

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
 func get(c *call) { c.valueOr(c.read(c.args[1])) }
@@ -120,8 +120,8 @@ func strlen(c *call) {
 }
 
 func getrange(c *call) {
-	start, ok := datatype.Integer(c.args[2])
-	end, ok2 := datatype.Integer(c.args[3])
+	start, ok := engine.Integer(c.args[2])
+	end, ok2 := engine.Integer(c.args[3])
 	if !ok || !ok2 {
 		c.refuse(errNotAnInteger)
 		return
@@ -212,7 +212,7 @@ func duration(millis int64) time.Duration {
 // moment reads when something expires, in milliseconds since 1970, and keeps it in expiresAt if the command names the moment
 // itself. It answers if the time is impossible.
 func (c *call) moment(text []byte, seconds, fromNow, mayPass bool) (at int64, ok bool) {
-	n, ok := datatype.Integer(text)
+	n, ok := engine.Integer(text)
 	if !ok {
 		c.refuse(errNotAnInteger)
 		return 0, false

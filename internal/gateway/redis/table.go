@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
 // command is an entry of the table of commands.
@@ -22,7 +22,7 @@ type command struct {
 	channels bool
 	run      func(*call)
 	// data is set for the commands of package datatype.
-	data *datatype.Command
+	data *engine.Command
 }
 
 // The table is made from these.
@@ -132,7 +132,7 @@ func newTable() table {
 	} {
 		t[c.name] = c
 	}
-	for _, cmd := range datatype.Commands() {
+	for _, cmd := range engine.Commands() {
 		t[cmd.Name] = datatypeCommand(cmd)
 	}
 	return t

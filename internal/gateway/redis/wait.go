@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/datatype"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
 // written is a write that was acknowledged, with how many replicas had it then.
@@ -61,8 +61,8 @@ const (
 // wait answers how many replicas have all that this connection has written, besides one, since Redis does not count its
 // primary. It waits until there are as many as the client wants.
 func wait(c *call) {
-	want, ok := datatype.Integer(c.args[1])
-	limit, ok2 := datatype.Integer(c.args[2])
+	want, ok := engine.Integer(c.args[1])
+	limit, ok2 := engine.Integer(c.args[2])
 	switch {
 	case !ok:
 		c.refuse(errNotAnInteger)

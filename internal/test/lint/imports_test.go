@@ -21,10 +21,11 @@ var mayImport = map[string][]string{
 	"core":      {},
 	"sys":       {},
 	"bulk":      {},
+	"redis":     {"core"},
 	"transport": {"core", "sys"},
 	"client":    {"core", "transport"},
 	"backup":    {"core", "sys", "client"},
-	"gateway":   {"core", "transport", "client"},
+	"gateway":   {"core", "redis", "transport", "client"},
 	"control":   {"core", "sys", "transport"},
 	"node":      {"core", "sys", "transport", "client", "backup", "gateway"},
 	"console":   {"core", "transport", "client"},
@@ -55,8 +56,8 @@ var layers = map[string][][]string{
 }
 
 // pureOutsideCore are as pure as the packages of core: they do no I/O, start no goroutine and read no clock.
-var pureOutsideCore = []string{"control/clusterstate", "control/placement", "node/coordinator/request", "gateway/redis/pubsub/glob",
-	"gateway/redis/btree", "gateway/redis/collection", "gateway/redis/datatype"}
+var pureOutsideCore = []string{"control/clusterstate", "control/placement", "node/coordinator/request", "redis/glob",
+	"redis/btree", "redis/collection", "redis/engine"}
 
 // unreachable are packages that a package must not depend on, directly or indirectly.
 var unreachable = map[string][]string{

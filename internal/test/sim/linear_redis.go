@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/redis/collection"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 )

@@ -13,7 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/redis/collection"
 )
 
 // Cluster is what a notifier needs of a client.Client.

@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub/glob"
+	"github.com/kvasirdb/kvasir/internal/redis/glob"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 

@@ -1,0 +1,241 @@
+// Package collection stores Redis' hashes, sets, lists, sorted sets and streams as B+ trees in the rows of a partition. The value of the key
+// has the roots, and each page is a row. The package knows neither commands nor rounds: its caller reads and writes the rows at one moment.
+// See DESIGN.md.
+//
+// As in a recursive parser, a failure is a panic, which Catch turns into an error.
+package collection
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"iter"
+	"slices"
+	"strconv"
+
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/varint"
+	"github.com/kvasirdb/kvasir/internal/redis/btree"
+)
+
+// Type is the type of a value. The numbers are part of the format.
+type Type uint8
+
+// The types.
+const (
+	TypeString Type = iota
+	TypeList
+	TypeSet
+	TypeSortedSet
+	TypeHash
+	TypeStream
+)
+
+// String returns the name that the command TYPE has for a type.
+func (t Type) String() string {
+	return [...]string{"string", "list", "set", "zset", "hash", "stream"}[t]
+}
+
+// Store has the pages. It reports failures with Fail.
+type Store interface {
+	// Page returns nil if there is none.
+	Page(key []byte) []byte
+	// SetPage deletes the page if it is nil.
+	SetPage(key, page []byte)
+}
+
+type failure struct{ error }
+
+// Fail ends the function that has deferred Catch.
+func Fail(err error) { panic(failure{err}) }
+
+// ErrDamaged is the failure of a collection whose rows do not fit together.
+var ErrDamaged = errors.New("the collection is damaged: restore it from a backup, or delete its key")
+
+// Catch stores the error of Fail. It must be deferred.
+func Catch(err *error) {
+	switch cause := recover().(type) {
+	case nil:
+	case failure:
+		*err = cause.error
+	default:
+		if *err = ErrDamaged; cause != btree.ErrDamaged {
+			panic(cause)
+		}
+	}
+}
+
+// MaxSteps bounds the members and pages that a program visits, which takes a second or two. maxChangedBytes bounds the pages that
+// wait for Save.
+const (
+	MaxSteps        = 4_000_000
+	maxChangedBytes = 32 << 20
+)
+
+// ErrTooMuchWork is the failure at these limits.
+var ErrTooMuchWork = errors.New("a command, script or transaction can visit 4,000,000 members and pages, and write 8 MiB: use smaller ranges, or a scan")
+
+// Space is a namespace during one command.
+type Space struct {
+	Store Store
+	Rule  partition.Rule
+	// Steps counts the work, and is shared by the commands of a program.
+	Steps        *int
+	changedBytes int
+}
+
+// Step counts a unit of work.
+func (s *Space) Step() {
+	if *s.Steps++; *s.Steps > MaxSteps {
+		Fail(ErrTooMuchWork)
+	}
+}
+
+// Collection is a collection of any type. Changes stay in memory until Save.
+type Collection struct {
+	Type Type
+	// Event names the last change, as a keyspace event of Redis.
+	Event string
+
+	space *Space
+	key   []byte
+	// Each type says what it keeps in these.
+	trees   [3]btree.Tree
+	numbers [5]uint64
+	pages   pages
+}
+
+// New returns an empty collection for a key.
+func (s *Space) New(key []byte, t Type) *Collection {
+	c := &Collection{Type: t, space: s, key: key}
+	c.clear()
+	return c
+}
+
+// clear empties the collection in O(1). Its pages are left to the sweeper.
+func (c *Collection) clear() {
+	c.pages = pages{of: c}
+	for i := range c.trees {
+		c.trees[i] = btree.Tree{Pages: &c.pages}
+	}
+}
+
+// The body of the compound value consists of uvarints, and of bytes after their length:
+//
+//	type, event, last page number, five numbers, and for each of three trees its length and its root
+
+// Describe returns the type and the event of a value of a namespace with heads. The event of a string is empty.
+func Describe(value []byte) (_ Type, event string) {
+	in := varint.Reader{Rest: partition.CompoundOf(value).Body}
+	return Type(min(in.Number(), uint64(TypeStream))), string(in.Bytes())
+}
+
+// WithEvent returns a value with another event.
+// REQUIRES: it is compound.
+func WithEvent(value []byte, event string) []byte {
+	c := partition.CompoundOf(value)
+	in := varint.Reader{Rest: c.Body}
+	t, _ := in.Number(), in.Bytes()
+	c.Body = append(varint.AppendBytes([]byte{byte(t)}, []byte(event)), in.Rest...)
+	return c.Encode()
+}
+
+// maxLen is more than a partition can hold, and keeps sums of lengths from overflowing.
+const maxLen = 1 << 40
+
+// Open returns the collection that is the value of a key.
+func (s *Space) Open(key, value []byte) *Collection {
+	compound := partition.CompoundOf(value)
+	in := varint.Reader{Rest: compound.Body}
+	c := s.New(key, Type(in.Number()))
+	c.Event, c.pages.id, c.pages.last = string(in.Bytes()), compound.ID, in.Number()
+	c.pages.lastStored = c.pages.last
+	for i := range c.numbers {
+		c.numbers[i] = in.Number()
+	}
+	for i := range c.trees {
+		c.trees[i].Len, c.trees[i].Root = int(min(in.Number(), maxLen)), in.Bytes()
+	}
+	if in.Bad || c.Type == TypeString || c.Type > TypeStream || c.paged() != (compound.ID != nil) {
+		Fail(ErrDamaged)
+	}
+	return c
+}
+
+// Save writes the pages that have changed, and returns the value of the key. That is nil if the collection has ceased to exist.
+func (c *Collection) Save() []byte {
+	if c.pages.save(); c.Len() == 0 && c.Type != TypeStream {
+		return nil
+	}
+	label := append(append(append(make([]byte, 0, 32), '('), c.Type.String()...), " of "...)
+	b := binary.AppendUvarint(varint.AppendBytes(append(make([]byte, 0, 96), byte(c.Type)), []byte(c.Event)), c.pages.last)
+	for _, n := range c.numbers {
+		b = binary.AppendUvarint(b, n)
+	}
+	b = partition.Compound{Label: append(strconv.AppendInt(label, int64(c.Len()), 10), ')'), ID: c.pages.id, Body: b}.Encode()
+	b = slices.Grow(b, len(c.trees[0].Root)+len(c.trees[1].Root)+len(c.trees[2].Root)+32)
+	for _, t := range c.trees {
+		b = varint.AppendBytes(binary.AppendUvarint(b, uint64(t.Len)), t.Root)
+	}
+	return b
+}
+
+// Key returns the key of the collection.
+func (c *Collection) Key() []byte { return c.key }
+
+// Len returns the number of members.
+func (c *Collection) Len() int {
+	if c.Type == TypeList {
+		return c.trees[front].Len + c.trees[middle].Len + c.trees[back].Len
+	}
+	return c.trees[0].Len
+}
+
+func (c *Collection) paged() bool {
+	return c.trees[0].Paged() || c.trees[1].Paged() || c.trees[2].Paged()
+}
+
+// entries is Range of a tree, and counts steps.
+func (c *Collection) entries(tree, from, to int, reverse bool) iter.Seq2[[]byte, []byte] {
+	return func(yield func(key, value []byte) bool) {
+		for key, value := range c.trees[tree].Range(from, to, reverse) {
+			if c.space.Step(); !yield(key, value) {
+				return
+			}
+		}
+	}
+}
+
+// Copy returns a copy for another key, in O(n log n).
+func (c *Collection) Copy(key []byte) *Collection {
+	out := c.space.New(key, c.Type)
+	out.numbers = c.numbers
+	for i := range c.trees {
+		for key, value := range c.entries(i, 0, c.trees[i].Len, false) {
+			out.trees[i].InsertAt(out.trees[i].Len, key, value)
+		}
+	}
+	return out
+}
+
+// Move is Copy for a caller that deletes the old key. Within a partition, it takes O(1).
+func (c *Collection) Move(key []byte) *Collection {
+	if _, together := c.space.Rule.OfAll([][]byte{c.key, key}); !together {
+		return c.Copy(key)
+	}
+	if c.key = key; c.paged() {
+		c.pages.Write(partition.OwnerPage, bytes.Clone(key))
+	}
+	return c
+}
+
+// rebuildAbove is from how many removed members on it may be less work to keep the others.
+const rebuildAbove = 64
+
+// cut splits a key or value whose first part has a fixed length.
+func cut(b []byte, length int) (fixed, rest []byte) {
+	if len(b) < length {
+		Fail(ErrDamaged)
+	}
+	return b[:length], b[length:]
+}

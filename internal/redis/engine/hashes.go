@@ -1,0 +1,80 @@
+package engine
+
+import (
+	"math"
+	"slices"
+	"strconv"
+
+	"github.com/kvasirdb/kvasir/internal/redis/collection"
+)
+
+func hset(c *call) any {
+	c.requireArity(len(c.args)%2 == 0)
+	h := c.table(c.args[1])
+	before := h.Len()
+	for pair := range slices.Chunk(c.args[2:], 2) {
+		h.Put(collection.Member{Name: pair[0], Value: pair[1]})
+	}
+	if c.save(h.Collection, "hset"); c.name == "hmset" {
+		return ok
+	}
+	return h.Len() - before
+}
+
+func hsetnx(c *call) any {
+	if c.table(c.args[1]).Has(c.args[2]) {
+		return 0
+	}
+	return hset(c)
+}
+
+func hstrlen(c *call) any {
+	field, _ := c.table(c.args[1]).Get(c.args[2])
+	return len(field.Value)
+}
+
+func hgetall(c *call) any {
+	fields := sorted(c.table(c.args[1]))
+	switch c.name {
+	case "hkeys":
+		return names(fields)
+	case "hvals":
+		return each(fields, c.valueOf)
+	}
+	return Map(c.inTurn(fields))
+}
+
+// updateNumber replaces the value of the command's field, which is 0 if it is missing.
+func (c *call) updateNumber(update func(old []byte) []byte) []byte {
+	h := c.table(c.args[1])
+	field, found := h.Get(c.args[2])
+	if !found {
+		field = collection.Member{Name: c.args[2], Value: []byte("0")}
+	}
+	field.Value = update(field.Value)
+	h.Put(field)
+	c.save(h.Collection, c.name)
+	return field.Value
+}
+
+func hincrby(c *call) any {
+	by := integer(c.args[3])
+	return integer(c.updateNumber(func(old []byte) []byte {
+		n := atLeast(math.MinInt, old, "ERR hash value is not an integer")
+		require(n+by > n == (by > 0), ErrOverflow)
+		return strconv.AppendInt(nil, int64(n+by), 10)
+	}))
+}
+
+func hincrbyfloat(c *call) any {
+	by, err := longDouble(c.args[3])
+	require(err == nil, ErrNotAFloat)
+	require(!by.IsInf(), "ERR value is NaN or Infinity")
+	return c.updateNumber(func(old []byte) []byte {
+		sum, err := AddFloats(old, c.args[3])
+		if require(err != errFloat, "ERR hash value is not a float"); err != nil {
+			collection.Fail(err)
+		}
+		return sum
+	})
+}

@@ -1,0 +1,180 @@
+package script_test
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"net"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/kvasirdb/kvasir/internal/redis/script"
+	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+)
+
+var update = flag.Bool("update", false, "write the replies of redis-server into testdata")
+
+// answer returns what a client would get for EVAL text 1 key argument. Virtual time stands still while a script computes, so that it does
+// not reach MaxTime on a busy machine.
+func answer(t *testing.T, e *script.Cache, text string, three bool) (reply string) {
+	synctest.Test(t, func(t *testing.T) { reply = answerInRealTime(t, e, text, three) })
+	return reply
+}
+
+func answerInRealTime(t testing.TB, e *script.Cache, text string, three bool) string {
+	s, err := e.Compile([]byte(text))
+	if err != nil {
+		return "-" + strings.NewReplacer("\r", " ", "\n", " ").Replace(err.Error()) + "\r\n"
+	}
+	reply, err := e.Run(t.Context(), s, script.Call{Keys: [][]byte{[]byte("key")}, Args: [][]byte{[]byte("argument")}, Three: three, Do: noCommands})
+	if err != nil {
+		return "ended: " + err.Error()
+	}
+	return string(reply)
+}
+
+func answerOfRedis(t *testing.T, c *resp.Conn, text string) string {
+	t.Helper()
+	reply, err := c.Do("eval", text, "1", "key", "argument")
+	if err != nil {
+		t.Fatalf("redis-server fails at %q: %v", text, err)
+	}
+	return reply
+}
+
+// dialRedis returns a connection to a redis-server with a version of the protocol.
+func dialRedis(t *testing.T, address string, version int) *resp.Conn {
+	conn, err := net.Dial("tcp", address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	c := resp.New(conn)
+	if hello, err := c.Do("hello", strconv.Itoa(version)); err != nil || !strings.Contains(hello, "\n7.0.") {
+		t.Skipf("the redis-server is not of version 7.0: %q, %v", hello, err)
+	}
+	return c
+}
+
+// seeds returns KVASIR_REDIS seeds from KVASIR_SEED or a random one on, as make test-redis asks for. Without that, it is the seed 1.
+func seeds() (first, n uint64) {
+	if n, _ = strconv.ParseUint(os.Getenv("KVASIR_REDIS"), 10, 64); n == 0 {
+		return 1, 1
+	}
+	first, _ = strconv.ParseUint(os.Getenv("KVASIR_SEED"), 10, 64)
+	return cmp.Or(first, uint64(rand.Uint32())), n
+}
+
+const scriptsPerSeed = 2500
+
+// Generated scripts have the replies of Redis, byte for byte, their errors too.
+func TestGeneratedScriptsBesideRedis(t *testing.T) {
+	t.Parallel()
+	address := resp.StartRedis(t)
+	theirs, ours := []*resp.Conn{dialRedis(t, address, 2), dialRedis(t, address, 3)}, script.NewCache()
+	first, n := seeds()
+	distinct, ran, failed, wrong := map[string]bool{}, map[string]int{}, map[string]int{}, 0
+	for seed := first; seed < first+n; seed++ {
+		g := grammar{rand.New(rand.NewPCG(seed, 1))}
+		for i := range scriptsPerSeed {
+			kind, three := kinds[i%len(kinds)].name, g.IntN(2)
+			text := g.script(i % len(kinds))
+			want := answerOfRedis(t, theirs[three], text)
+			if got := answer(t, ours, text, three == 1); got != want {
+				t.Errorf("%s\nhas the reply\n%q, and in Redis\n%q\nto see it again: make test-redis SEEDS=1 SEED=%d", strings.TrimPrefix(text, prelude), got, want, seed)
+				if wrong++; wrong == 20 {
+					t.FailNow()
+				}
+			}
+			distinct[want] = true
+			if ran[kind]++; want[0] == '-' || strings.Contains(want, "\nfalse \"user_script") {
+				failed[kind]++
+			}
+		}
+		if _, err := theirs[0].Do("script", "flush"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Logf("%d scripts from seed %d on have %d different replies; by kind: %v; with an error: %v", n*scriptsPerSeed, first, len(distinct), ran, failed)
+	if uint64(len(distinct)) < n*scriptsPerSeed/2 {
+		t.Errorf("the grammar makes only %d different replies", len(distinct))
+	}
+}
+
+// The C library does not always have the nearest number, so the last digit of 17 may differ. The manual says how often.
+func TestElementaryFunctionsBesideRedis(t *testing.T) {
+	t.Parallel()
+	theirs, ours := dialRedis(t, resp.StartRedis(t), 2), script.NewCache()
+	first, n := seeds()
+	const each = 500
+	for _, call := range strings.Fields("exp(x) log(x) log10(x) sin(x) cos(x) tan(x) asin(x) acos(x) atan(x) sinh(x) cosh(x) tanh(x) atan2(x,y) pow(x,y) pow(x,math.floor(y))") {
+		different := 0
+		for seed := first; seed < first+n; seed++ {
+			text := fmt.Sprintf(`math.randomseed(%d) local out = {}
+				local function number() return math.ldexp(math.random() - 0.2, math.random(-6, math.random(0, 12))) end
+				for i = 1, %d do local x, y = number(), number() out[i] = string.format('%%.17g', math.%s) end
+				return {ok = table.concat(out, ' ')}`, seed, each, call)
+			want, got := strings.Fields(answerOfRedis(t, theirs, text)[1:]), strings.Fields(answer(t, ours, text, false)[1:])
+			if len(want) != each || len(got) != each {
+				t.Fatalf("%s: %.100q, and in Redis %.100q", call, got, want)
+			}
+			for i := range want {
+				if got[i] == want[i] {
+					continue
+				}
+				different++
+				a, _ := strconv.ParseFloat(got[i], 64)
+				if b, _ := strconv.ParseFloat(want[i], 64); !(math.Abs(a-b) <= max(1e-15*math.Abs(b), math.SmallestNonzeroFloat64)) || a == b {
+					t.Fatalf("seed %d: number %d of %s is %s, and in Redis %s", seed, i+1, call, got[i], want[i])
+				}
+			}
+		}
+		if t.Logf("%s: %d of %d differ", call, different, n*each); uint64(different) > 3+n*each/100 {
+			t.Errorf("%s: too many differ", call)
+		}
+	}
+}
+
+// recorded has scripts that were chosen, each on a line, with the reply of Redis on the next one. \N stands for a line break.
+const recorded = "testdata/redis-7.0.15.txt"
+
+var hash = regexp.MustCompile(`script: [0-9a-f]{40},`)
+
+func TestRecordedScripts(t *testing.T) {
+	t.Parallel()
+	content, err := os.ReadFile(recorded)
+	if err != nil {
+		t.Fatal(err)
+	}
+	brief := func(reply string) string {
+		return "\t" + strconv.Quote(hash.ReplaceAllString(reply, "script: HASH,")) + "\n"
+	}
+	var theirs *resp.Conn
+	if *update {
+		theirs = dialRedis(t, resp.StartRedis(t), 2)
+	}
+	var out, text string
+	for line := range strings.Lines(string(content)) {
+		if line[0] == '\t' {
+			if got := brief(answer(t, script.NewCache(), text, false)); got != line && !*update {
+				t.Errorf("%s\nhas the reply\n%sand in Redis\n%s", text, got, line)
+			}
+			continue
+		}
+		out, text = out+line, strings.ReplaceAll(strings.TrimSuffix(line, "\n"), `\N`, "\n")
+		if *update && text != "" && !strings.HasPrefix(text, "-- ") {
+			out += brief(answerOfRedis(t, theirs, text))
+		}
+	}
+	if *update {
+		if err := os.WriteFile(recorded, []byte(out), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
