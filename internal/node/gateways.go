@@ -11,6 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/httpkv"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -22,7 +23,7 @@ import (
 // a write when a node fails. This node coordinates most of its requests. The zero value is a node that has no such port.
 type gateways struct {
 	redisListener, httpListener net.Listener
-	redis                       atomic.Pointer[redis.Server]
+	cursors                     engine.Cursors
 	client                      atomic.Pointer[client.Client]
 	end                         context.CancelFunc
 	serving                     sync.WaitGroup
@@ -84,11 +85,10 @@ func (n *Node) startGateways() {
 		})
 	}
 	if g.redisListener != nil {
-		g.redis.Store(redis.New(redis.Config{
-			Client: g.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Run: n.coordinator.Run, Ask: n.lookupCursor, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
+		serve(redis.New(redis.Config{
+			Client: g.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Run: n.coordinator.Run, Cursors: &g.cursors, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
 			Hold: n.coordinator.Hold, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
-		}))
-		serve(g.redis.Load().Serve, g.redisListener)
+		}).Serve, g.redisListener)
 	}
 	if g.httpListener != nil {
 		serve(httpkv.New(httpkv.Config{
@@ -124,14 +124,6 @@ func (n *Node) connectGateways(ctx context.Context) {
 			return
 		}
 	}
-}
-
-// cursor returns the key for a cursor that this node has given to a client of Redis, or nil.
-func (g *gateways) cursor(cursor uint64) []byte {
-	if s := g.redis.Load(); s != nil {
-		return s.Cursor(cursor)
-	}
-	return nil
 }
 
 // cursorTimeout is how long the other nodes may take to say whose cursor it is.

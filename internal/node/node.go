@@ -276,7 +276,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		CatchUp: func(ctx context.Context, epoch uint64, address string) error {
 			return n.topologies.Refresh(ctx, epoch, address)
 		},
-		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.gateways.cursor, Applied: n.topologies.Applied,
+		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.gateways.cursors.Find, Applied: n.topologies.Applied,
 		PartitionFull: n.partitions.Full, Stalled: stalled, MaxStalledBytes: cfg.maxStalledBytes(),
 		Relay: func(call *replicav1.Call, done func(*replicav1.RelayResult)) { n.coordinator.Relay(call, done) },
 		Propose: func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult)) {
@@ -311,7 +311,8 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 			return n.interpreter.Run(ctx, namespace, program, tx)
 		},
 	})
-	n.interpreter = redis.NewInterpreter(redis.Config{Topology: n.fence.Topology, Run: n.coordinator.Run, Hub: n.hub, Scripts: n.scripts})
+	n.gateways.cursors.Ask = n.lookupCursor
+	n.interpreter = redis.NewInterpreter(redis.Config{Topology: n.fence.Topology, Run: n.coordinator.Run, Hub: n.hub, Scripts: n.scripts, Cursors: &n.gateways.cursors})
 	n.sweeper = sweeper.New(sweeper.Config{
 		Self: n.id.Incarnation, Store: n.store, Topology: n.fence.Topology, Coordinator: n.coordinator, NowMillis: n.clock.Now, Logger: cfg.Logger, Metrics: n.registry,
 	})

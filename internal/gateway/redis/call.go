@@ -1,86 +1,122 @@
 package redis
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
 // call is a command that is being served. The calls of a batch read their connection, and change only themselves, unless they
 // are alone.
 type call struct {
 	*conn
-	reply
-	// def is the command's entry in the table, or nil.
-	def  *command
+	// def is the command's row in the table, or nil.
+	def  *engine.Command
 	args [][]byte
-	// large is the size of a reply that was counted, and has to be ended: see counts.
+	// reply is encoded. large is its size if it was counted, and has to be ended: see counted.
+	reply []byte
 	large int
 	// late is set if there was no room for the reply, so that the command has to run again. waitForRoom makes it wait for room.
 	late, waitForRoom bool
 	wrote             []written
-	// ahead is what readAhead has found, if wasRead is set.
-	ahead   *client.Record
-	wasRead bool
-	// expiresAt is the moment at which the command lets a value expire, if it names one and no time to live.
-	expiresAt time.Time
-	// published counts the receivers of a PUBLISH, which has no reply until then.
-	published *pubsub.Receipt
-	// step is set if the command is one of a transaction or script. abort is why nothing of that may be written.
-	step  *step
-	abort error
+	// ahead is what readAhead has found.
+	ahead *readResult
+}
+
+// sessionCommands returns the functions of the commands with the trait engine.Connection.
+func sessionCommands() map[string]func(*call) any {
+	return map[string]func(*call) any{
+		"auth": auth, "hello": hello, "quit": quit, "reset": reset, "select": selectNamespace,
+		"multi": multi, "exec": exec, "discard": discard, "watch": watchKeys, "unwatch": unwatch,
+		"subscribe": subscribe, "psubscribe": subscribe, "unsubscribe": unsubscribe, "punsubscribe": unsubscribe, "pubsub": pubsubCommand,
+		"flushdb": flushdb, "flushall": flushdb, "wait": wait, "script": scriptCommand,
+		"client": clientCommand, "command": describe, "info": info, "config": config, "debug": debug,
+	}
+}
+
+// session is the engine.Session of a call.
+type session struct{ *call }
+
+// Serve implements engine.Session.
+func (s session) Serve(cmd *engine.Command, args [][]byte) any {
+	return s.functions[cmd.Name](&call{conn: s.conn, def: cmd, args: args})
+}
+
+// MayPublish implements engine.Session.
+func (s session) MayPublish(channel []byte) engine.Error {
+	_, refused := s.channelsOf(s.namespace, "Publish", channel, topology.Write)
+	return refused
 }
 
 func (c *call) run() {
-	def, name := c.def, "unknown"
-	if def != nil {
-		name = def.name
-	}
-	c.metrics.commands.WithLabelValues(name).Inc()
-	if name == "select" && def.fits(c.args) && c.queue == nil {
+	c.metrics.count(c.def)
+	def := c.def
+	if def != nil && def.Name == "select" && def.Fits(c.args) && c.queue == nil {
 		c.selectFailed = true // whatever refuses it
 	}
-	queued := c.queue != nil && (def == nil || !def.runsAtOnce() || !def.fits(c.args))
-	switch {
-	case c.caller == nil && (def == nil || !def.open):
-		c.fail(c.unauthenticated)
-	case def == nil:
-		c.refuse(unknownCommand(c.args))
-	case def.lacksSubcommand(c.args):
-		c.refuse(unknownSubcommand(c.args))
-	case !def.fits(c.args):
-		name, _ = def.form(c.args)
-		c.refuse(fmt.Sprintf("ERR wrong number of arguments for '%s' command", name))
-	case c.onlyListens() && !def.forListeners():
-		c.refuse(notWhileListening(def, c.args))
-	case c.selectFailed && (def.reaches || def.channels):
-		c.refuse(errSelectFailed)
-	case c.cfg.Client() == nil && (def.reaches || def.name == "exec" && c.queue != nil && !c.queue.broken):
-		c.refuse(errLoading)
+	queued := c.queue != nil && !def.TraitsOf(c.args).Has(engine.Immediate)
+	var reply any
+	switch refused := c.check(); {
+	case refused != "":
+		reply = refused
 	case queued:
-		c.enqueue()
-	case def.edits(c.args) && c.withinPartition(c.args[1:2]):
-		c.atomically(needs{read: c.args[1:2], writes: true}, "", c.asProgram())
+		reply = c.enqueue()
+	case def.Has(engine.Connection):
+		reply = c.functions[def.Name](c)
+	case c.onlyListens() && len(c.args) <= 2: // PING has the form of a message then
+		reply = []any{"pong", bytes.Join(c.args[1:], nil)}
 	default:
-		def.run(c)
+		reply = c.serveByEngine()
 	}
-	if queued && c.b[0] == '-' {
+	if _, failed := reply.(engine.Error); failed && queued {
 		c.queue.broken = true
 	}
+	c.reply = engine.AppendReply(c.reply, reply, c.resp3)
 }
 
-const errLoading = "LOADING the node connects to the cluster: try again in a moment"
+// check returns why the command cannot run on this connection now, or "".
+func (c *call) check() engine.Error {
+	switch def := c.def; {
+	case c.caller == nil && (def == nil || !def.Has(engine.NoAuth)):
+		return errorReply(c.unauthenticated)
+	case def == nil:
+		return unknownCommand(c.args)
+	case def.LacksSubcommand(c.args):
+		return unknownSubcommand(c.args)
+	case !def.Fits(c.args):
+		name, _ := def.Form(c.args)
+		return wrongArity(name)
+	case c.onlyListens() && !def.Has(engine.Listens):
+		return notWhileListening(def, c.args)
+	case c.selectFailed && (reaches(def) || def.Has(engine.Channels)):
+		return errSelectFailed
+	case c.db() == nil && (reaches(def) || def.Name == "exec" && c.queue != nil && !c.queue.broken):
+		return errLoading
+	}
+	return ""
+}
+
+// reaches reports whether a command needs the cluster.
+func reaches(def *engine.Command) bool {
+	return def.NamesKeys() || def.Has(engine.Cluster|engine.Script)
+}
+
+const errLoading = engine.Error("LOADING the node connects to the cluster: try again in a moment")
+
+func wrongArity(name string) engine.Error {
+	return engine.Errorf("ERR wrong number of arguments for '%s' command", name)
+}
 
 // unknownCommand is the error of Redis. Of commands that people know it says why they are missing.
-func unknownCommand(args [][]byte) string {
+func unknownCommand(args [][]byte) engine.Error {
 	name := string(args[0][:min(len(args[0]), 128)])
-	if why := missing[strings.ToLower(name)]; why != "" {
-		return fmt.Sprintf("ERR unknown command '%s': Kvasir has no %s", name, why)
+	if why := engine.Missing(args[0]); why != "" {
+		return engine.Errorf("ERR unknown command '%s': Kvasir has no %s", name, why)
 	}
 	var begin strings.Builder
 	for _, a := range args[1:] {
@@ -89,17 +125,38 @@ func unknownCommand(args [][]byte) string {
 		}
 		fmt.Fprintf(&begin, "'%s' ", a[:min(len(a), 128-begin.Len())])
 	}
-	return fmt.Sprintf("ERR unknown command '%s', with args beginning with: %s", name, begin.String())
+	return engine.Errorf("ERR unknown command '%s', with args beginning with: %s", name, begin.String())
 }
 
-// conditional refuses a command that reads before it writes, unless the namespace does both in one step.
-func (c *call) conditional() bool {
+// conditional reports whether the namespace can read and write in one step. The cluster refuses a missing namespace itself.
+func (c *conn) conditional() bool {
 	ns := c.cfg.Topology().Namespace(c.namespace)
-	if c.step != nil || ns == nil || ns.Conditional { // the cluster refuses a step or a missing namespace itself
-		return true
+	return ns == nil || ns.Conditional
+}
+
+// hasCollections reports whether the namespace can have collections.
+func (c *conn) hasCollections() bool {
+	ns := c.cfg.Topology().Namespace(c.namespace)
+	return ns != nil && ns.HasHeads()
+}
+
+// unfit returns why the namespace cannot serve a command with some traits, or "".
+func (c *call) unfit(traits engine.Traits) engine.Error {
+	switch t := c.cfg.Topology(); {
+	case traits.Has(engine.Collections) && !c.hasCollections() && t.Namespace(c.namespace) != nil:
+		text := "ERR " + engine.NoCollections(c.namespace)
+		if ns := c.playground(t); ns != nil && ns.HasHeads() {
+			text += ", or SELECT " + databaseOf(t, ns.Name)
+		}
+		return engine.Error(text)
+	case !traits.Has(engine.Plain) && !c.conditional():
+		return engine.Errorf("ERR %s reads before it writes, and namespace %s cannot do both in one step: %s", strings.ToUpper(c.def.Name), c.namespace, c.better())
 	}
-	c.refuse(fmt.Sprintf("ERR %s reads before it writes, and namespace %s cannot do both in one step: %s", strings.ToUpper(string(c.args[0])), c.namespace, c.better()))
-	return false
+	return ""
+}
+
+func (c *call) noTransactions() engine.Error {
+	return engine.Errorf("ERR the command was not executed, because namespace %s has no transactions or scripts: %s", c.namespace, c.better())
 }
 
 // playground returns the playground if the caller may use it, or nil.
@@ -139,37 +196,27 @@ func (c *call) replicas() int {
 	return topology.DefaultN
 }
 
-// show answers with a value, or refuses if too many replies wait for clients.
-func (c *call) show(value []byte) {
-	if !c.counts(len(value)) {
-		return
-	}
-	c.bytes(value)
-}
-
 // Replies that find no room wait for it, up to roomTimeout.
 const (
 	roomTimeout      = 5 * time.Second
 	roomPollInterval = 50 * time.Millisecond
 )
 
-// counts finds room for a reply of a size. If it returns false, the reply must not be made now: replies that are made before
-// may take up the room.
-func (c *call) counts(size int) bool {
-	if c.step != nil { // its reply is counted as a whole
-		return true
-	}
-	for began := time.Now(); !c.transport.Reply(size, !c.def.writes && c.def.name != "exec"); {
-		if !c.waitForRoom {
-			c.late = true
-			return false
+// counted returns a reply once there is room for it. Replies that were made before may take up the room. One that cannot be made again is
+// counted in any case.
+func (c *call) counted(reply []byte) any {
+	for began := time.Now(); !c.transport.Reply(len(reply), c.repeatable()); time.Sleep(roomPollInterval) {
+		if c.late = !c.waitForRoom; c.late {
+			return engine.Encoded(nil)
 		}
 		if time.Since(began) >= roomTimeout || c.ctx.Err() != nil {
-			c.refuse(fmt.Sprintf("TRYAGAIN too many replies wait for clients to read them: there is no room for one of %d KiB", size>>10))
-			return false
+			return engine.Errorf("TRYAGAIN too many replies wait for clients to read them: there is no room for one of %d KiB", len(reply)>>10)
 		}
-		time.Sleep(roomPollInterval)
 	}
-	c.large = size
-	return true
+	c.large = len(reply)
+	return engine.Encoded(reply)
+}
+
+func (c *call) repeatable() bool {
+	return !c.def.Has(engine.Writes|engine.Publishes) && c.def.Name != "exec"
 }

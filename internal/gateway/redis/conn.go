@@ -7,7 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -27,7 +29,7 @@ type conn struct {
 
 	id      int64
 	begun   time.Time
-	three   bool // RESP3
+	resp3   bool
 	name    string
 	library string
 	// caller is nil, and unauthenticated says why, until the client has logged in.
@@ -75,25 +77,26 @@ func (c *conn) serve() {
 		c.lockWrites()
 		var large errTooLarge
 		var broken protocolError
-		r := reply{three: c.three}
 		switch {
 		case errors.As(err, &large):
-			if r.fail(large.cause); c.queue != nil {
+			if c.send(errorReply(large.cause)); c.queue != nil {
 				c.queue.broken = true
 			}
 		case errors.As(err, &broken):
-			r.refuse("ERR " + broken.Error())
+			c.send(engine.Error("ERR " + broken.Error()))
 			c.done = true
 			defer port.Linger(c.transport)
 		case err != nil:
 			return
 		}
-		c.out = append(c.out, r.b...)
 		if c.runPipeline(commands, true) != nil || c.flush() != nil {
 			return
 		}
 	}
 }
+
+// send adds a reply to those that wait for flush.
+func (c *conn) send(reply any) { c.out = engine.AppendReply(c.out, reply, c.resp3) }
 
 // flushBytes is how many bytes of replies wait for the last command of a pipeline.
 const flushBytes = 32 << 10
@@ -132,53 +135,72 @@ const maxBatchGets = 128
 // nextBatch returns how many of the next commands run at once. Each of them behaves as if it ran after the others before it: no
 // two have a key in common that one of them writes. Near commands for collections, that holds for partitions.
 func (c *conn) nextBatch(commands [][][]byte) int {
-	if n := c.publishing(commands); n > 0 {
-		return c.transport.Begin(n)
-	}
-	if len(commands) == 1 || c.queue != nil || c.commands.find(commands[0]).alone(commands[0]) {
+	if len(commands) == 1 || c.queue != nil || alone(commands[0]) {
 		return c.transport.Begin(1)
 	}
 	touched := make(map[string]bool, len(commands)) // whether a key is written
 	n, gets, reads := 0, 0, 0
 	ns, byPartition := c.located.Namespace(c.namespace), c.hasDatatypes(commands)
 	for ; n < len(commands); n++ {
-		def := c.commands.find(commands[n])
-		if def.alone(commands[n]) || !def.fits(commands[n]) || n > 0 && def.showsOld(commands[n]) {
+		def := engine.Find(commands[n])
+		traits := def.TraitsOf(commands[n])
+		writes := traits.Has(engine.Writes)
+		if alone(commands[n]) || n > 0 && traits.Has(engine.ShowsOld) {
 			break
 		}
-		keys := def.keys(commands[n])
+		keys := def.Keys(commands[n])
 		if byPartition && ns != nil {
 			keys = topology.Convert(keys, ns.RegisterOf)
 		}
-		if def.name == "get" {
+		if def.Name == "get" {
 			gets++
-		} else if !def.writes {
+		} else if !writes {
 			reads += len(keys)
 		}
 		if gets > maxBatchGets || reads > keysAtOnce {
 			break
 		}
 		for _, key := range keys {
-			if written, found := touched[string(key)]; found && (written || def.writes) {
+			if written, found := touched[string(key)]; found && (written || writes) {
 				return c.transport.Begin(n)
 			}
 		}
 		for _, key := range keys {
-			touched[string(key)] = def.writes || touched[string(key)]
+			touched[string(key)] = writes || touched[string(key)]
 		}
-		if def.showsOld(commands[n]) {
+		if traits.Has(engine.ShowsOld) {
 			return c.transport.Begin(1)
 		}
 	}
 	return c.transport.Begin(max(n, 1))
 }
 
-// publishing returns how many of the next commands are PUBLISH. They are sent in order, and wait for the other nodes together.
-func (c *conn) publishing(commands [][][]byte) (n int) {
-	for n < len(commands) && c.commands.find(commands[n]).publishes() {
-		n++
+// alone reports whether a command must not run beside others.
+func alone(args [][]byte) bool {
+	def := engine.Find(args)
+	return def == nil || !def.NamesKeys() || !def.Fits(args) || def.Has(engine.Blocks)
+}
+
+// readResult is the result of a get.
+type readResult struct {
+	client.Value
+	err error
+}
+
+// readAhead reads the keys of GET commands all at once, so that these need no goroutines. It shows nothing: each call still checks
+// whether it may run, and the rights of the user. It returns the size of the values.
+func (c *conn) readAhead(gets []*call) (size int) {
+	db := c.db()
+	if len(gets) < 2 || db == nil || c.caller == nil || !c.caller.Uses(c.located, c.namespace) {
+		return 0
 	}
-	return n
+	results := make([]readResult, len(gets))
+	db.GetWithinNode(c.ctx, topology.Convert(gets, func(get *call) []byte { return get.args[1] }), func(i int, v client.Value, err error) {
+		if size += len(v.Value); err == nil || errors.Is(err, client.ErrNotFound) {
+			results[i], gets[i].ahead = readResult{v, err}, &results[i]
+		}
+	}, c.ns())
+	return size
 }
 
 // crowdedBytes is from how many bytes of values on the other gets of a batch are taken to have found no room. Side by side they would
@@ -194,10 +216,10 @@ func (c *conn) run(commands [][][]byte) error {
 	for i, args := range commands {
 		calls[i] = c.call(args)
 		switch next := &calls[i]; {
-		case len(commands) == 1, next.def.publishes():
+		case len(commands) == 1:
 			next.waitForRoom = true
 			next.run()
-		case next.def.name == "get":
+		case next.def.Name == "get":
 			gets = append(gets, next)
 		default:
 			c.cfg.Pool.GoFor(&others, next.run)
@@ -206,7 +228,7 @@ func (c *conn) run(commands [][][]byte) error {
 	crowded := c.readAhead(gets) >= crowdedBytes
 	for _, get := range gets {
 		switch {
-		case get.wasRead:
+		case get.ahead != nil:
 			get.run()
 		case crowded:
 			get.late = true
@@ -215,18 +237,12 @@ func (c *conn) run(commands [][][]byte) error {
 		}
 	}
 	others.Wait()
-	for i := range calls {
-		if r := calls[i].published; r != nil {
-			calls[i].number(int64(r.Receivers(c.ctx)))
-			c.push() // a client gets its own message before the reply
-		}
-	}
 	if i := slices.IndexFunc(calls, func(c call) bool { return c.late }); i >= 0 {
 		return c.inTurn(calls, i)
 	}
 	size := 0
 	for i := range calls {
-		size += len(calls[i].b)
+		size += len(calls[i].reply)
 	}
 	if len(calls) > 1 {
 		c.out = slices.Grow(c.out, size)
@@ -239,30 +255,30 @@ func (c *conn) run(commands [][][]byte) error {
 }
 
 func (c *conn) call(args [][]byte) call {
-	return call{conn: c, reply: reply{three: c.three}, def: c.commands.find(args), args: args}
+	return call{conn: c, def: engine.Find(args), args: args}
 }
 
 // take takes over the reply of a call.
 func (c *conn) take(done *call) {
-	if len(c.out) == 0 && len(done.b) > cap(c.out) {
-		c.out = done.b // large values are not copied
+	if len(c.out) == 0 && len(done.reply) > cap(c.out) {
+		c.out = done.reply // large values are not copied
 	} else {
-		c.out = append(c.out, done.b...)
+		c.out = append(c.out, done.reply...)
 	}
 	if done.large > 0 {
 		c.waiting = append(c.waiting, done.large)
 	}
 	c.writes.add(done.wrote)
-	done.b, done.ahead = nil, nil // the batch may last as long as the client does not read
+	done.reply, done.ahead = nil, nil // the batch may last as long as the client does not read
 }
 
 // inTurn completes a batch whose large replies found no room beside each other, of which late was the first. From there on,
 // it runs reads again, one by one, and sends each reply before it runs the next one.
 func (c *conn) inTurn(calls []call, late int) error {
 	for i := late; i < len(calls); i++ {
-		if again := &calls[i]; again.large > 0 && !again.def.writes {
+		if again := &calls[i]; again.large > 0 && again.repeatable() {
 			c.transport.Written(again.large)
-			again.b, again.ahead, again.large, again.late = nil, nil, 0, true
+			again.reply, again.ahead, again.large, again.late = nil, nil, 0, true
 		}
 	}
 	size := 0
@@ -279,7 +295,7 @@ func (c *conn) inTurn(calls []call, late int) error {
 			calls[i].waitForRoom = true
 			calls[i].run()
 		}
-		size += len(calls[i].b)
+		size += len(calls[i].reply)
 		c.take(&calls[i])
 	}
 	return nil

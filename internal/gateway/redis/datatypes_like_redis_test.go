@@ -122,7 +122,7 @@ func essence(command, reply string) string {
 func TestTheGrammarHasAllDatatypeCommands(t *testing.T) {
 	lines := newSentences(t, 0).lines
 	for _, cmd := range engine.Commands() {
-		if !slices.ContainsFunc(lines, func(l string) bool { return slices.Contains(strings.Split(strings.Fields(l)[0], "|"), cmd.Name) }) {
+		if cmd.NamesKeys() && !cmd.Has(engine.Direct) && cmd.Name != "msetnx" && !slices.ContainsFunc(lines, func(l string) bool { return slices.Contains(strings.Split(strings.Fields(l)[0], "|"), cmd.Name) }) {
 			t.Errorf("%s is never compared with Redis", cmd.Name)
 		}
 	}

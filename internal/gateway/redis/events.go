@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/keyspace"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/glob"
 )
 
@@ -55,8 +56,8 @@ func eventsFor(name []byte, pattern bool, selected string) (database string, exp
 	return database, mayBegin(byKey) || bytes.Equal(name, channel) || pattern && glob.Matches(name, channel)
 }
 
-// sourceOf returns the source for a channel or pattern, or false if it has refused. The caller must leave the source's feed.
-func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
+// sourceOf returns the source for a channel or pattern, or else the reply. The caller must leave the source's feed.
+func (c *call) sourceOf(name []byte, pattern bool) (source, engine.Error) {
 	database, expired := eventsFor(name, pattern, cmp.Or(c.chosen, "0"))
 	namespace, home := cmp.Or(database, c.chosen), cmp.Or(database, c.chosen, "0") == "0"
 	if home {
@@ -64,18 +65,16 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
 	} else if aliased := namespaceOf(c.cfg.Topology(), namespace); c.caller.Uses(c.cfg.Topology(), aliased) { // a refusal would name it
 		namespace = aliased
 	}
-	ns := c.channelsOf(namespace, "Subscribe", name, topology.Read)
+	ns, refused := c.channelsOf(namespace, "Subscribe", name, topology.Read)
 	switch {
 	case ns == nil:
-		return source{}, false
+		return source{}, refused
 	case database == "":
-		return source{namespace: ns.ID, name: ns.Name, home: home}, true
+		return source{namespace: ns.ID, name: ns.Name, home: home}, ""
 	case !ns.Feed.On():
-		c.refuse("ERR " + c.noFeedIn(ns.Name))
-		return source{}, false
+		return source{}, engine.Error("ERR " + c.noFeedIn(ns.Name))
 	case c.db() == nil:
-		c.refuse(errLoading)
-		return source{}, false
+		return source{}, errLoading
 	}
 	f := c.acquireFeed(ns)
 	if expired {
@@ -83,14 +82,14 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, bool) {
 	}
 	select {
 	case <-f.Begun():
-		return source{ns.ID, ns.Name, home, database, f}, true
+		return source{ns.ID, ns.Name, home, database, f}, ""
 	case <-f.ctx.Done():
-		c.fail(context.Cause(f.ctx))
+		refused = errorReply(context.Cause(f.ctx))
 	case <-time.After(feedStartTimeout):
-		c.refuse(fmt.Sprintf("TRYAGAIN the feed of namespace %s has not begun within %s: see kvctl health", ns.Name, feedStartTimeout))
+		refused = engine.Errorf("TRYAGAIN the feed of namespace %s has not begun within %s: see kvctl health", ns.Name, feedStartTimeout)
 	}
 	f.release()
-	return source{}, false
+	return source{}, refused
 }
 
 func noFeed(namespace string) string {
@@ -214,16 +213,16 @@ func (c *call) eventsValue() string {
 }
 
 // setEvents serves CONFIG SET of eventsSetting. It changes nothing, and refuses what asks for events that will not come.
-func (c *call) setEvents(flags string) {
+func (c *call) setEvents(flags string) any {
 	const classes, failed = "Ag$lshzxeKEtmdn", "ERR CONFIG SET failed (possibly related to argument '" + eventsSetting + "') - "
 	switch {
 	case strings.Trim(flags, classes) != "":
-		c.refuse(failed + "Invalid event class character. Use '" + classes + "'.")
+		return engine.Error(failed + "Invalid event class character. Use '" + classes + "'.")
 	case strings.ContainsAny(flags, "KE") && c.eventsValue() == "":
-		c.refuse(failed + c.noFeedIn(c.namespace))
+		return engine.Error(failed + c.noFeedIn(c.namespace))
 	case strings.ContainsAny(flags, "KE") && strings.ContainsAny(flags, "mn"):
-		c.refuse(failed + "Kvasir has no events for key misses and new keys: leave out m and n")
+		return engine.Error(failed + "Kvasir has no events for key misses and new keys: leave out m and n")
 	default:
-		c.ok()
+		return engine.OK
 	}
 }

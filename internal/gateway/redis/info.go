@@ -24,7 +24,7 @@ type infoSection struct {
 }
 
 // info serves INFO, for all sections or for those that the client names.
-func info(c *call) {
+func info(c *call) any {
 	wanted := map[string]bool{}
 	for _, name := range c.args[1:] {
 		wanted[strings.ToLower(string(name))] = true
@@ -43,7 +43,7 @@ func info(c *call) {
 			fmt.Fprintf(&page, "%s:%v\r\n", s.fields[i], s.fields[i+1])
 		}
 	}
-	c.page(page.String())
+	return engine.Verbatim(page.String())
 }
 
 // infoSections has the fields of Redis that programs read, as far as the node knows them. Others are left out, because programs
@@ -120,10 +120,7 @@ func (c *call) describeClient() string {
 	if n, ok := engine.Integer([]byte(databaseOf(c.cfg.Topology(), c.chosen))); ok || c.chosen == "" {
 		db = n
 	}
-	resp, arguments := 2, 0
-	if c.conn.three {
-		resp = 3
-	}
+	arguments := 0
 	for _, a := range c.args {
 		arguments += len(a)
 	}
@@ -139,7 +136,7 @@ func (c *call) describeClient() string {
 		"id", c.id, "addr", c.transport.RemoteAddr(), "laddr", c.transport.LocalAddr(), "name", c.name, "age", int(time.Since(c.begun).Seconds()), "idle", 0, "flags", "N",
 		"db", db, "sub", len(c.listener.of(false)), "psub", len(c.listener.of(true)), "ssub", 0, "multi", -1, "qbuf", unread, "qbuf-free", len(c.in.buf) - unread, "argv-mem", arguments, "multi-mem", 0,
 		"obl", len(c.out), "oll", 0, "omem", 0, "tot-mem", len(c.in.buf) + cap(c.out), "cmd", "client|" + strings.ToLower(string(c.args[1])),
-		"user", user, "redir", -1, "resp", resp, "lib-name", c.library,
+		"user", user, "redir", -1, "resp", c.protocol(), "lib-name", c.library,
 	} {
 		if i%2 == 0 {
 			fmt.Fprintf(&line, " %s=", field)

@@ -3,89 +3,122 @@ package redis
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
+	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/core/varint"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/waiting"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/redis/waiting"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // Interpreter runs programs within the rounds of a node, which needs no port for Redis. Rights were checked where they came from.
 type Interpreter struct {
-	server   Server
-	interest waiting.Interest
+	cfg Config
+	env engine.Env
 }
 
-// NewInterpreter returns an interpreter. It needs Topology, Run, Hub and Scripts.
+// NewInterpreter returns an interpreter. It needs Topology, Run, Hub, Scripts and Cursors.
 func NewInterpreter(cfg Config) *Interpreter {
-	return &Interpreter{server: Server{cfg: cfg, commands: newTable()}}
+	i := &Interpreter{cfg: cfg, env: newEnv(&cfg)}
+	i.env.Interest = &waiting.Interest{}
+	return i
+}
+
+// Tx has the keys of a Paxos round: see coordinator.Tx.
+type Tx interface {
+	Get(key []byte) (*kvv1.GetResponse, error)
+	Write(_ *kvv1.BatchOperation, reclaims bool) error
+	InPartition(key []byte) bool
 }
 
 // Run runs a program that was passed to Config.Run, and returns the result for that.
 func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte, tx Tx) (_ caspaxos.Verdict, result []byte) {
-	p, three, ok := decodeProgram(encoded)
+	p, ok := engine.DecodeProgram(encoded)
 	if !ok {
 		return caspaxos.Declined, nil
 	}
-	rows := &roundRows{tx: tx, interest: &i.interest}
-	s := &step{outer: &call{conn: &conn{Server: &i.server, ctx: ctx, namespace: namespace, three: three}}, rows: rows, round: rows, reply: reply{three: three}}
-	failure := p.run(s)
-	switch err := cmp.Or(rows.err, failure); {
-	case err == errNotInRound:
+	r, err := engine.Execute(ctx, p, roundRows{tx}, envIn(i.env, i.cfg.Topology(), namespace))
+	switch {
+	case err == engine.ErrDeclined:
 		return caspaxos.Declined, nil
 	case err != nil:
-		return caspaxos.Aborted, varint.AppendBytes([]byte{programFailed}, []byte(err.Error()))
+		return caspaxos.Aborted, engine.EncodeResult(r, err)
+	case len(r.Written) == 1 && !tx.InPartition(r.Written[0]):
+		r.Written[0] = nil // the caller knows it, and the record of a key by itself has little room for results
 	}
-	if len(s.b) == 0 || s.b[0] == blockedMark {
-		for _, k := range p.awaits {
-			i.interest.Note(k)
-		}
-	}
-	written := distinct(s.written)
-	result = binary.AppendUvarint(varint.AppendBytes([]byte{programRan}, s.b), uint64(len(written)))
-	for _, key := range written {
-		if !tx.InPartition(key) {
-			key = nil // it is the only one
-		}
-		result = varint.AppendBytes(result, key)
-	}
-	result = varint.AppendBytes(result, s.ready)
-	for _, m := range s.held {
-		result = binary.AppendUvarint(varint.AppendBytes(varint.AppendBytes(result, m.Channel), m.Payload), uint64(m.at+1))
-	}
-	return caspaxos.Applied, result
+	return caspaxos.Applied, engine.EncodeResult(r, nil)
 }
 
+// roundRows are the rows of a round.
+type roundRows struct{ tx Tx }
+
+// Get implements engine.Rows.
+func (r roundRows) Get(key []byte) (engine.Row, error) {
+	got, err := r.tx.Get(key)
+	v := got.GetReceipt().GetVersion()
+	row := engine.Row{Version: engine.Version{Timestamp: v.GetTimestamp(), Incarnation: v.GetIncarnation()}}
+	if got.GetFound() {
+		if row.Value, row.ExpiresAt = slices.Clip(got.GetValue()), int64(got.GetExpiresAtMs()); row.Value == nil {
+			row.Value = []byte{}
+		}
+	}
+	return row, err
+}
+
+// Put implements engine.Rows.
+func (r roundRows) Put(key, value []byte, expiry engine.Expiry, frees bool) error {
+	op := &kvv1.BatchOperation{Key: key, Value: value}
+	switch {
+	case value == nil:
+		op.Delete = true
+	case expiry == engine.Never:
+		op.TtlMs = record.NeverExpires
+	case expiry == engine.Keep:
+		op.TtlMs = record.KeepsExpiry
+	default:
+		op.TtlMs, op.ExpiresAtMs = uint64(expiry.After), uint64(expiry.At)
+	}
+	return r.tx.Write(op, frees || op.Delete)
+}
+
+// Scan implements engine.Rows.
+func (r roundRows) Scan(engine.Range, func(key, value []byte) bool) error { return engine.ErrDeclined }
+
+// Holds implements engine.Rows.
+func (r roundRows) Holds(key []byte) bool { return r.tx.InPartition(key) }
+
 // Serve serves KVService.Redis.
-func (i *Interpreter) Serve(ctx context.Context, r *kvv1.RedisRequest) (*kvv1.RedisResponse, error) {
-	c := &call{conn: &conn{Server: &i.server, ctx: ctx, namespace: cmp.Or(r.GetNamespace(), topology.DefaultNamespace)}}
-	ns := c.cfg.Topology().Namespace(c.namespace)
+func (i *Interpreter) Serve(ctx context.Context, req *kvv1.RedisRequest) (*kvv1.RedisResponse, error) {
+	name := cmp.Or(req.GetNamespace(), topology.DefaultNamespace)
+	ns := i.cfg.Topology().Namespace(name)
 	if ns == nil {
-		return nil, kverror.AsError(topology.ErrNamespaceNotFound(c.namespace))
+		return nil, kverror.AsError(topology.ErrNamespaceNotFound(name))
 	}
 	if !ns.HasHeads() {
-		return nil, refusal("%s", noCollections(ns.Name))
+		return nil, refusal("%s", engine.NoCollections(name))
 	}
-	p := &program{commands: topology.Convert(r.GetCommands(), (*kvv1.RedisCommand).GetWords), multi: true}
-	for n, args := range p.commands {
-		var def *command
+	p := &engine.Program{Commands: topology.Convert(req.GetCommands(), (*kvv1.RedisCommand).GetWords), Multi: true}
+	for n, args := range p.Commands {
+		var cmd *engine.Command
 		if len(args) > 0 {
-			def = c.commands.find(args)
+			cmd = engine.Find(args)
 		}
-		if def == nil || !def.namesKeys() || !def.fits(args) || def.writes && !r.GetWrites() {
+		if cmd == nil || !cmd.NamesKeys() || !cmd.Fits(args) || cmd.Has(engine.Writes) && !req.GetWrites() {
 			return nil, refusal("command %d is unknown, has the wrong number of words, names no keys, or writes without being allowed to", n+1)
 		}
 	}
-	s, _, err := c.inRound(ctx, p, ns, [][]byte{r.GetKey()}, r.GetWrites())
-	if err == errNotInRound {
+	r, _, err := runInRound(ctx, &i.cfg, ns, p, [][]byte{req.GetKey()}, req.GetWrites())
+	if err == engine.ErrDeclined {
 		err = refusal("the commands use another partition, or write and reply with more than 1 MiB: nothing was written")
 	}
 	if err != nil {
-		return nil, kverror.AsError(err)
+		return nil, asError(err)
 	}
-	s.signalReady()
-	return &kvv1.RedisResponse{Reply: s.b}, nil
+	if len(r.Ready) > 0 {
+		i.cfg.Hub.Signal(r.Ready)
+	}
+	return &kvv1.RedisResponse{Reply: r.Reply}, nil
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// keyLocks lets the steps of this node that read and write a key run one after the other. Side by side, all but one would be in vain.
+// keyLocks lets the transactions of this node that read and write a key run one after the other. Side by side, all but one would be in vain.
 type keyLocks struct {
 	mu sync.Mutex
 	of map[string]*keyLock
@@ -20,7 +20,7 @@ type keyLock struct {
 	users int
 }
 
-// acquire locks all keys. It locks them in key order, so no two steps wait for each other.
+// acquire locks different keys. It locks them in key order, so no two transactions wait for each other.
 func (t *keyLocks) acquire(ctx context.Context, namespace string, keys [][]byte) (leave func(), ok bool) {
 	var held []string
 	leave = func() {
@@ -28,9 +28,9 @@ func (t *keyLocks) acquire(ctx context.Context, namespace string, keys [][]byte)
 			<-t.use(name, -1)
 		}
 	}
-	keys = distinct(keys)
+	keys = slices.Clone(keys)
 	slices.SortFunc(keys, bytes.Compare)
-	// A step that waits for a key without replicas must not hold up those for its other keys any longer than their locks would.
+	// A transaction that waits for a key without replicas must not hold up those for its other keys any longer than their locks would.
 	timeout := time.NewTimer(keyLockTimeout)
 	defer timeout.Stop()
 	for _, key := range keys {
@@ -52,7 +52,7 @@ func (t *keyLocks) acquire(ctx context.Context, namespace string, keys [][]byte)
 	return leave, true
 }
 
-// keyLockTimeout is how long a step waits for its key locks before it runs beside the others.
+// keyLockTimeout is how long a transaction waits for its key locks before it runs beside the others.
 const keyLockTimeout = time.Second
 
 // use counts those who have or want a turn, and returns its channel.

@@ -271,11 +271,14 @@ func TestRecordedReplies(t *testing.T) {
 	}
 	c := startCluster(t, 1)
 	for _, rule := range []string{"key", "none"} {
-		t.Run("partition rule "+rule, func(t *testing.T) { replay(t, c.partitioned(t, rule)[0]) })
+		t.Run("partition rule "+rule, func(t *testing.T) {
+			ours := c.partitioned(t, rule)[0]
+			replay(t, func(args []string, _ string) string { return ours.do(args...) })
+		})
 	}
 }
 
-func replay(t *testing.T, ours *talk) {
+func replay(t *testing.T, ours func(args []string, want string) string) {
 	f, err := os.Open(recorded)
 	if err != nil {
 		t.Fatal(err)
@@ -308,7 +311,7 @@ func replay(t *testing.T, ours *talk) {
 				want = fmt.Sprintf(":%d\r\n", n+shift.Milliseconds())
 			}
 		}
-		if got := ours.do(args...); !same(args, want, got) && differs(args, got) == "" {
+		if got := ours(args, want); !same(args, want, got) && differs(args, got) == "" {
 			t.Errorf("%q is answered with %q, and by Redis with %q", args, got, want)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
-	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
 // Pipelines for collections mostly repeat a key, or rely on their order: a job is stored, and then queued. A round for each command would
@@ -32,24 +32,30 @@ func (c *conn) withinPartition(keys [][]byte) bool {
 
 func (c *conn) hasDatatypes(commands [][][]byte) bool {
 	return c.hasCollections() && slices.ContainsFunc(commands[:min(len(commands), maxJoinedCommands)], func(args [][]byte) bool {
-		def := c.commands.find(args)
-		return def != nil && def.data != nil
+		def := engine.Find(args)
+		return def != nil && def.NamesKeys() && !def.TraitsOf(args).Has(engine.Direct)
 	})
 }
 
 // joinable returns how many of the next commands can run as one program.
 func (c *conn) joinable(commands [][][]byte) (n int) {
-	if len(commands) < 2 || c.queue != nil || c.caller == nil || c.selectFailed || c.onlyListens() || c.cfg.Client() == nil || !c.hasDatatypes(commands) {
+	if len(commands) < 2 || c.queue != nil || c.caller == nil || c.selectFailed || c.onlyListens() || c.cfg.Client() == nil {
 		return 0
+	}
+	for n < len(commands) && engine.Find(commands[n]).TraitsOf(commands[n]).Has(engine.Publishes) {
+		n++ // they wait for the other nodes together
+	}
+	if n > 0 || !c.hasDatatypes(commands) {
+		return n
 	}
 	var keys [][]byte
 	for size := 0; n < min(len(commands), maxJoinedCommands) && size < maxJoinedBytes; n++ {
 		args := commands[n]
-		def := c.commands.find(args)
-		if def.alone(args) || !def.fits(args) {
+		def := engine.Find(args)
+		if alone(args) {
 			break
 		}
-		if keys = append(keys[:min(len(keys), 1)], def.keys(args)...); !c.withinPartition(keys) {
+		if keys = append(keys[:min(len(keys), 1)], def.Keys(args)...); !c.withinPartition(keys) {
 			break
 		}
 		for _, word := range args {
@@ -62,18 +68,24 @@ func (c *conn) joinable(commands [][][]byte) (n int) {
 // runJoined runs commands as one program, and reports whether it has answered them. It has not if only some of them may be at fault.
 func (c *conn) runJoined(commands [][][]byte) (answered bool) {
 	c.push()
-	n := c.needs(commands...)
-	n.onlyInRound = true
-	all := call{conn: c, reply: reply{three: c.three}, def: &command{writes: n.writes}}
+	p, paths := c.program(commands...), []path{round}
+	f := p.Footprint()
+	if f.All.Has(engine.Publishes) {
+		paths[0] = direct
+	}
+	all := call{conn: c, def: &engine.Command{Traits: f.Any}}
 	c.transport.Begin(1)
-	err := all.inOneStep(n, &program{commands: commands})
-	c.transport.End(1, len(all.b))
-	if all.late || err != nil && !errors.Is(err, client.ErrOutcomeUnknown) && kverror.AsError(err).Code != codes.Unavailable {
+	r, err := all.executeBy(paths, p, f)
+	if err == nil {
+		all.reply = engine.AppendReply(nil, all.counted(r.Reply), c.resp3)
+	}
+	c.transport.End(1, len(all.reply))
+	if all.late || err != nil && !errors.Is(err, client.ErrOutcomeUnknown) && asError(err).Code != codes.Unavailable {
 		return false
 	}
 	for _, args := range commands {
-		if c.metrics.commands.WithLabelValues(c.commands.find(args).name).Inc(); err != nil {
-			all.fail(err)
+		if c.metrics.count(engine.Find(args)); err != nil {
+			all.reply = engine.AppendReply(all.reply, errorReply(err), c.resp3)
 		}
 	}
 	c.take(&all)
@@ -83,7 +95,7 @@ func (c *conn) runJoined(commands [][][]byte) (answered bool) {
 // runPipeline runs commands, and sends their replies from time to time.
 func (c *conn) runPipeline(commands [][][]byte, join bool) (err error) {
 	for len(commands) > 0 && !c.done && err == nil {
-		if def := c.commands.find(commands[0]); def.blocks() || c.queue == nil && def.awaits(commands[0]) {
+		if traits := engine.Find(commands[0]).TraitsOf(commands[0]); traits.Has(engine.Sleeps) || c.queue == nil && traits.Has(engine.Blocks) {
 			if err := c.flush(); err != nil {
 				return err
 			}

@@ -1,98 +1,60 @@
 package redis
 
 import (
-	"bytes"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// channelsOf checks the right to a channel of a namespace, and returns that namespace. If it has refused, it returns nil.
-func (c *call) channelsOf(namespace, method string, channel []byte, right topology.Rights) *topology.Namespace {
-	if len(channel) > pubsub.MaxNameBytes {
-		c.refuse(fmt.Sprintf("ERR a channel or pattern can have at most %d KiB", pubsub.MaxNameBytes>>10))
-		return nil
+// channelsOf checks the right to a channel of a namespace, and returns that namespace, or else the reply.
+func (c *call) channelsOf(namespace, method string, channel []byte, right topology.Rights) (*topology.Namespace, engine.Error) {
+	if len(channel) > engine.MaxChannelBytes {
+		return nil, engine.ErrLongChannel
 	}
 	t := c.cfg.Topology()
-	if c.step != nil && c.step.round != nil { // the node of the client has checked only the right to write
-		if right != topology.Write {
-			c.step.round.err = errNotInRound
-			return nil
+	if err := c.caller.Use(t, method, namespace, channel, right); err != nil {
+		return nil, errorReply(err)
+	}
+	if ns := t.Namespace(namespace); ns != nil {
+		return ns, ""
+	}
+	return nil, engine.Errorf("ERR there is no namespace %q: channels belong to a namespace, so SELECT one that exists", namespace)
+}
+
+// publish publishes the messages of a program that has taken effect, and returns its reply with the numbers of their receivers.
+func (c *call) publish(r engine.Result) (reply []byte) {
+	if len(r.Messages) == 0 {
+		return r.Reply
+	}
+	ns, from := c.cfg.Topology().Namespace(c.namespace), 0
+	receipts := make([]*pubsub.Receipt, len(r.Messages))
+	for i := 0; i < len(receipts) && ns != nil; i++ {
+		m := r.Messages[i]
+		receipts[i] = c.cfg.Hub.Publish(&pubsub.Message{NamespaceId: ns.ID, Channel: m.Channel, Payload: m.Payload, CountOnly: m.Withheld})
+	}
+	for i, m := range r.Messages {
+		n := 0
+		if ns != nil {
+			n = receipts[i].Receivers(c.ctx)
 		}
-	} else if err := c.caller.Use(t, method, namespace, channel, right); err != nil {
-		c.fail(err)
-		return nil
-	}
-	ns := t.Namespace(namespace)
-	if ns == nil {
-		c.refuse(fmt.Sprintf("ERR there is no namespace %q: channels belong to a namespace, so SELECT one that exists", namespace))
-	}
-	return ns
-}
-
-// heldMessage is a message of a step. It is published once the step has taken effect, since a step may run several times.
-type heldMessage struct {
-	*pubsub.Message
-	// at is where the number of its receivers belongs in the reply of the step, or -1.
-	at int
-}
-
-func publish(c *call) {
-	ns := c.channelsOf(c.namespace, "Publish", c.args[1], topology.Write)
-	if ns == nil {
-		return
-	}
-	if limit := c.cfg.Topology().Settings.MaxValueBytes; len(c.args[2]) > limit {
-		c.refuse(fmt.Sprintf("ERR the message is longer than the limit of %d bytes (kvctl config show max_value_bytes)", limit))
-		return
-	}
-	m := &pubsub.Message{NamespaceId: ns.ID, Channel: bytes.Clone(c.args[1]), Payload: bytes.Clone(c.args[2])}
-	s := c.step
-	if s == nil {
-		c.published = c.cfg.Hub.Publish(m) // conn.run answers, once it has published the rest of the batch
-		return
-	}
-	if s.heldBytes += len(m.Channel) + len(m.Payload) + commandBytes; s.heldBytes > maxQueuedBytes {
-		c.abort = refusal("the messages have more than %d MiB together: nothing was written or published", maxQueuedBytes>>20)
-		return
-	}
-	if !s.inScript {
-		s.held = append(s.held, heldMessage{m, len(c.b)})
-		return
-	}
-	// A script needs the number now.
-	s.held = append(s.held, heldMessage{m, -1})
-	c.number(int64(c.cfg.Hub.Publish(&pubsub.Message{NamespaceId: ns.ID, Channel: m.Channel, CountOnly: true}).Receivers(c.ctx)))
-}
-
-// publishHeld publishes the messages of a step that has taken effect, and completes its reply.
-func (s *step) publishHeld() {
-	if len(s.held) == 0 {
-		return
-	}
-	receipts := topology.Convert(s.held, func(m heldMessage) *pubsub.Receipt { return s.outer.cfg.Hub.Publish(m.Message) })
-	var whole reply
-	from := 0
-	for i, m := range s.held {
-		if n := receipts[i].Receivers(s.outer.ctx); m.at >= 0 {
-			whole.b, from = append(whole.b, s.b[from:m.at]...), m.at
-			whole.number(int64(n))
+		if m.At >= 0 {
+			reply, from = engine.AppendReply(append(reply, r.Reply[from:m.At]...), n, c.resp3), m.At
 		}
 	}
-	s.b = append(whole.b, s.b[from:]...)
-	s.outer.push() // as after a PUBLISH of its own
+	c.push() // a client gets its own message before the reply
+	return append(reply, r.Reply[from:]...)
 }
 
 // notPubsub returns why the words are no subcommand of PUBSUB, or "".
-func notPubsub(args [][]byte) string {
+func notPubsub(args [][]byte) engine.Error {
 	switch what := strings.ToLower(string(args[1])); {
 	case what == "numpat" && len(args) > 2:
-		return "ERR wrong number of arguments for 'pubsub|numpat' command"
+		return wrongArity("pubsub|numpat")
 	case what != "numpat" && what != "numsub" && what != "channels":
 		return unknownSubcommand(args)
 	}
@@ -100,46 +62,37 @@ func notPubsub(args [][]byte) string {
 }
 
 // pubsubCommand serves PUBSUB, for the channels of the connection's namespace on all nodes.
-func pubsubCommand(c *call) {
+func pubsubCommand(c *call) any {
 	request := &adminv1.ListSubscriptionsRequest{}
 	what, rest := strings.ToLower(string(c.args[1])), c.args[2:]
 	switch {
 	case notPubsub(c.args) != "":
-		c.refuse(notPubsub(c.args))
-		return
+		return notPubsub(c.args)
 	case what == "channels" && len(rest) == 1:
 		request.Like = append([]byte{}, rest[0]...)
 	case what == "channels" && len(rest) > 1:
-		c.refuse(fmt.Sprintf("ERR unknown subcommand or wrong number of arguments for '%s'. Try PUBSUB HELP.", c.args[1]))
-		return
+		return engine.Errorf("ERR unknown subcommand or wrong number of arguments for '%s'. Try PUBSUB HELP.", c.args[1])
 	case what == "numsub":
 		request.Names = rest
 	case what == "numpat":
 		request.Patterns = true
 	}
-	ns := c.channelsOf(c.namespace, "ListSubscriptions", request.Like, topology.Read)
+	ns, refused := c.channelsOf(c.namespace, "ListSubscriptions", request.Like, topology.Read)
 	if ns == nil {
-		return
+		return refused
 	}
 	request.NamespaceId = ns.ID
 	counts := c.cfg.Hub.Subscribers(c.ctx, request)
-	r := reply{three: c.reply.three}
+	var reply []any
 	switch what {
 	case "numpat":
-		r.number(int64(len(counts)))
+		return len(counts)
 	case "numsub":
-		r.array(2 * len(rest))
 		for _, name := range rest {
-			r.bytes(name)
-			r.number(int64(counts[string(name)]))
+			reply = append(reply, name, counts[string(name)])
 		}
 	default:
-		r.array(len(counts))
-		for _, name := range slices.Sorted(maps.Keys(counts)) {
-			r.text(name)
-		}
+		reply = topology.Convert(slices.Sorted(maps.Keys(counts)), func(name string) any { return name })
 	}
-	if c.counts(len(r.b)) {
-		c.b = append(c.b, r.b...)
-	}
+	return reply
 }

@@ -1,6 +1,5 @@
-// Package redis is the Redis gateway: it serves strings, collections, expiries, transactions, scripts and channels over RESP,
-// the Redis serialization protocol. It accesses records through the client library, and runs scripts and transactions
-// within Paxos rounds where it can. It refuses a command that is atomic in Redis if the namespace cannot make it atomic.
+// Package redis is the Redis gateway: it serves connections over RESP, the Redis serialization protocol, and plans how the engine runs
+// their commands. It refuses a command that is atomic in Redis if the namespace cannot make it atomic. See DESIGN.md.
 package redis
 
 import (
@@ -20,7 +19,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/scriptshare"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/waiting"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/redis/waiting"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -39,8 +39,8 @@ type Config struct {
 	Run func(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, readOnly bool) ([]byte, *kvv1.Receipt, error)
 	// Hold makes other writes of some keys wait for a moment: see coordinator.Hold.
 	Hold func(ctx context.Context, namespace string, keys [][]byte, age *hlc.Timestamp) (release func())
-	// Ask asks the other nodes for the key of a cursor: see Server.Cursor. May be nil.
-	Ask func(ctx context.Context, cursor uint64) []byte
+	// Cursors has those of SCAN.
+	Cursors *engine.Cursors
 	// Hub has the channels.
 	Hub *pubsub.Hub
 	// Scripts keeps and runs scripts.
@@ -65,15 +65,16 @@ type Server struct {
 	gateway *rpc.Gateway
 	started time.Time
 	// most is how many clients there may be.
-	most     int
-	metrics  metrics
-	commands table
-	lastID   atomic.Int64
-	blocked  atomic.Int64 // clients that wait for replicas or keys
-	waiters  waiting.Queues
-	cursors  cursors
-	keyLocks keyLocks
-	feeds    feeds
+	most    int
+	metrics metrics
+	env     engine.Env
+	// functions is sessionCommands.
+	functions map[string]func(*call) any
+	lastID    atomic.Int64
+	blocked   atomic.Int64 // clients that wait for replicas or keys
+	waiters   waiting.Queues
+	keyLocks  keyLocks
+	feeds     feeds
 	// stopping ends when the server is told to stop, and work when the commands under way have to end.
 	stopping, work context.Context
 	conns          sync.WaitGroup
@@ -85,7 +86,7 @@ type Server struct {
 
 // New returns a server.
 func New(cfg Config) *Server {
-	s := &Server{cfg: cfg, gateway: cfg.Transport.NewGateway(), started: time.Now(), most: rpc.MaxGatewayConns(), metrics: newMetrics(cfg.Metrics), commands: newTable()}
+	s := &Server{cfg: cfg, gateway: cfg.Transport.NewGateway(), started: time.Now(), most: rpc.MaxGatewayConns(), metrics: newMetrics(cfg.Metrics), env: newEnv(&cfg), functions: sessionCommands()}
 	s.mu.open, s.keyLocks.of = map[net.Conn]struct{}{}, map[string]*keyLock{}
 	s.feeds.of = map[uint32]*feed{}
 	cfg.Hub.OnSignal(s.wake)
@@ -200,4 +201,13 @@ func newMetrics(reg prometheus.Registerer) metrics {
 	}
 	reg.MustRegister(m.clients, m.commands)
 	return m
+}
+
+// count counts a command, which is nil if it is unknown.
+func (m *metrics) count(def *engine.Command) {
+	name := "unknown"
+	if def != nil {
+		name = def.Name
+	}
+	m.commands.WithLabelValues(name).Inc()
 }

@@ -26,7 +26,7 @@ func (c *call) passwordOf(user, password []byte) secure.Login {
 	return secure.Login{User: string(user), Password: string(password)}
 }
 
-func auth(c *call) {
+func auth(c *call) any {
 	var login secure.Login
 	switch len(c.args) {
 	case 2:
@@ -34,95 +34,77 @@ func auth(c *call) {
 	case 3:
 		login = c.passwordOf(c.args[1], c.args[2])
 	default:
-		c.refuse(errSyntax)
-		return
+		return errSyntax
 	}
-	c.okOr(c.logIn(login))
+	return okOr(c.logIn(login))
 }
 
-func hello(c *call) {
-	three, name := c.conn.three, c.name
+func hello(c *call) any {
+	protocol, name := c.protocol(), c.name
 	if len(c.args) > 1 {
 		n, ok := engine.Integer(c.args[1])
 		switch {
 		case !ok:
-			c.refuse("ERR Protocol version is not an integer or out of range")
-			return
+			return engine.Error("ERR Protocol version is not an integer or out of range")
 		case n != 2 && n != 3:
-			c.refuse("NOPROTO unsupported protocol version")
-			return
+			return engine.Error("NOPROTO unsupported protocol version")
 		}
-		three = n == 3
+		protocol = n
 	}
 	for i := 2; i < len(c.args); {
 		switch option := strings.ToLower(string(c.args[i])); {
 		case option == "auth" && i+2 < len(c.args):
 			if err := c.logIn(c.passwordOf(c.args[i+1], c.args[i+2])); err != nil {
-				c.fail(err)
-				return
+				return errorReply(err)
 			}
 			i += 3
 		case option == "setname" && i+1 < len(c.args):
-			if !c.mayBeName(c.args[i+1]) {
-				return
+			if !isName(c.args[i+1]) {
+				return errBadName
 			}
 			name = string(c.args[i+1])
 			i += 2
 		default:
-			c.refuse(fmt.Sprintf("ERR Syntax error in HELLO option '%s'", c.args[i]))
-			return
+			return engine.Errorf("ERR Syntax error in HELLO option '%s'", c.args[i])
 		}
 	}
 	if c.caller == nil {
-		c.refuse("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time")
-		return
+		return engine.Error("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time")
 	}
-	c.conn.three, c.reply.three, c.name = three, three, name
-	c.pairs(7)
-	c.text("server")
-	c.text("redis")
-	c.text("version")
-	c.text(version)
-	c.text("proto")
-	if three {
-		c.number(3)
-	} else {
-		c.number(2)
-	}
-	c.text("id")
-	c.number(c.id)
-	c.text("mode")
-	c.text("standalone")
-	c.text("role")
-	c.text("master")
-	c.text("modules")
-	c.array(0)
+	c.resp3, c.name = protocol == 3, name
+	return engine.Map{"server", "redis", "version", version, "proto", protocol, "id", c.id, "mode", "standalone", "role", "master", "modules", []any{}}
 }
 
-// mayBeName refuses names that would break the lines of CLIENT LIST.
-func (c *call) mayBeName(name []byte) bool {
-	if slices.ContainsFunc(name, func(b byte) bool { return b < '!' || b > '~' }) {
-		c.refuse("ERR Client names cannot contain spaces, newlines or special characters.")
-		return false
+// protocol returns the version of RESP.
+func (c *conn) protocol() int64 {
+	if c.resp3 {
+		return 3
 	}
-	return true
+	return 2
 }
 
-func quit(c *call) {
+// isName reports whether a name does not break the lines of CLIENT LIST.
+func isName(name []byte) bool {
+	return !slices.ContainsFunc(name, func(b byte) bool { return b < '!' || b > '~' })
+}
+
+const errBadName = engine.Error("ERR Client names cannot contain spaces, newlines or special characters.")
+
+func quit(c *call) any {
 	c.done = true
-	c.ok()
+	return engine.OK
 }
 
-func reset(c *call) {
+func reset(c *call) any {
 	c.unsubscribeAll()
 	c.push()
-	c.conn.three, c.reply.three, c.name, c.library, c.chosen = false, false, "", "", ""
+	c.resp3, c.name, c.library, c.chosen = false, "", "", ""
 	c.queue, c.watches, c.selectFailed = nil, nil, false
 	c.forget()
-	c.status("RESET")
+	return engine.Status("RESET")
 }
 
-const errSelectFailed = "ERR the command was not executed, because the last SELECT was refused: SELECT a namespace that you may use"
+const errSelectFailed engine.Error = "ERR the command was not executed, because the last SELECT was refused: SELECT a namespace that you may use"
 
 // namespaceOf returns the name of the namespace that is a database other than 0.
 func namespaceOf(t *topology.Topology, database string) string {
@@ -141,12 +123,11 @@ func databaseOf(t *topology.Topology, namespace string) string {
 }
 
 // selectNamespace serves SELECT. Number 0 is the caller's home; for the others see namespaceOf.
-func selectNamespace(c *call) {
+func selectNamespace(c *call) any {
 	database := string(c.args[1])
 	if database == "0" {
 		c.chosen, c.located, c.selectFailed = "", nil, false
-		c.ok()
-		return
+		return engine.OK
 	}
 	t := c.cfg.Topology()
 	name := namespaceOf(t, database)
@@ -155,92 +136,63 @@ func selectNamespace(c *call) {
 		if ns := c.playground(t); ns != nil {
 			text += fmt.Sprintf(". To use namespace %s, SELECT %s", ns.Name, databaseOf(t, ns.Name))
 		}
-		c.refuse(text)
-		return
+		return engine.Error(text)
 	}
 	c.chosen, c.located, c.selectFailed = name, nil, false
-	c.ok()
+	return engine.OK
 }
 
-func ping(c *call) {
-	switch n := len(c.args); {
-	case n > 2:
-		c.refuse("ERR wrong number of arguments for 'ping' command")
-	case c.onlyListens():
-		c.array(2)
-		c.text("pong")
-		c.bytes(bytes.Join(c.args[1:], nil))
-	case n == 1:
-		c.status("PONG")
-	default:
-		c.bytes(c.args[1])
-	}
+func unknownSubcommand(args [][]byte) engine.Error {
+	return engine.Errorf("ERR unknown subcommand '%s'. Try %s HELP.", args[1][:min(len(args[1]), 128)], strings.ToUpper(string(args[0])))
 }
 
-func echo(c *call) { c.bytes(c.args[1]) }
-
-// now serves TIME.
-func now(c *call) {
-	t := time.Now()
-	c.array(2)
-	c.text(strconv.FormatInt(t.Unix(), 10))
-	c.text(strconv.Itoa(t.Nanosecond() / 1000))
-}
-
-func unknownSubcommand(args [][]byte) string {
-	return fmt.Sprintf("ERR unknown subcommand '%s'. Try %s HELP.", args[1][:min(len(args[1]), 128)], strings.ToUpper(string(args[0])))
-}
-
-func clientCommand(c *call) {
+func clientCommand(c *call) any {
 	n := len(c.args)
 	switch what := strings.ToLower(string(c.args[1])); {
 	case what == "id" && n == 2:
-		c.number(c.id)
+		return c.id
 	case what == "getname" && n == 2:
 		if c.name == "" {
-			c.null()
-		} else {
-			c.text(c.name)
+			return nil
 		}
+		return c.name
 	case what == "setname" && n == 3:
-		if c.mayBeName(c.args[2]) {
-			c.name = string(c.args[2])
-			c.ok()
+		if !isName(c.args[2]) {
+			return errBadName
 		}
+		c.name = string(c.args[2])
+		return engine.OK
 	case what == "setinfo" && n == 4:
-		if !c.mayBeName(c.args[3]) {
-			return
+		if !isName(c.args[3]) {
+			return errBadName
 		}
 		switch strings.ToLower(string(c.args[2])) {
 		case "lib-name":
 			c.library = string(c.args[3])
 		case "lib-ver":
 		default:
-			c.refuse(fmt.Sprintf("ERR Unrecognized option '%.128s'", c.args[2]))
-			return
+			return engine.Errorf("ERR Unrecognized option '%.128s'", c.args[2])
 		}
-		c.ok()
+		return engine.OK
 	case (what == "no-evict" || what == "no-touch") && n == 3 && !slices.Contains([]string{"on", "off"}, strings.ToLower(string(c.args[2]))):
-		c.refuse(errSyntax)
+		return errSyntax
 	case (what == "info" || what == "list") && n == 2: // others are shown to operators, not to clients
-		c.page(c.describeClient())
+		return engine.Verbatim(c.describeClient())
 	case (what == "no-evict" || what == "no-touch") && n == 3, what == "reply" && n == 3 && strings.EqualFold(string(c.args[2]), "on"),
 		what == "tracking" && n == 3 && strings.EqualFold(string(c.args[2]), "off"):
-		c.ok()
+		return engine.OK
 	default:
-		c.refuse(unknownSubcommand(c.args))
+		return unknownSubcommand(c.args)
 	}
 }
 
 // config answers CONFIG GET, which programs for monitoring and measuring ask, and CONFIG SET of the setting for events.
-func config(c *call) {
+func config(c *call) any {
 	if len(c.args) == 4 && strings.EqualFold(string(c.args[1]), "set") && strings.EqualFold(string(c.args[2]), eventsSetting) {
-		c.setEvents(string(c.args[3]))
-		return
+		return c.setEvents(string(c.args[3]))
 	}
 	if !strings.EqualFold(string(c.args[1]), "get") || len(c.args) < 3 {
-		c.refuse("ERR settings are changed with kvctl config set, not with CONFIG")
-		return
+		return engine.Error("ERR settings are changed with kvctl config set, not with CONFIG")
 	}
 	values := map[string]string{
 		"appendonly": "yes", "save": "", "maxmemory": "0", "maxmemory-policy": "noeviction", "timeout": "0",
@@ -249,32 +201,51 @@ func config(c *call) {
 	maps.DeleteFunc(values, func(name, _ string) bool {
 		return !slices.ContainsFunc(c.args[2:], func(like []byte) bool { return glob.Matches(bytes.ToLower(like), []byte(name)) })
 	})
-	names := slices.Sorted(maps.Keys(values))
-	c.pairs(len(names))
-	for _, name := range names {
-		c.text(name)
-		c.text(values[name])
+	var reply engine.Map
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		reply = append(reply, name, values[name])
 	}
+	return reply
+}
+
+// scriptCommand serves SCRIPT, for all nodes.
+func scriptCommand(c *call) any {
+	switch what, n := strings.ToLower(string(c.args[1])), len(c.args); {
+	case what == "load" && n == 3:
+		s, err := c.cfg.Scripts.Load(c.ctx, c.args[2])
+		if err != nil {
+			return engine.Error(err.Error())
+		}
+		return s.Hash
+	case what == "exists" && n > 2:
+		return topology.Convert(c.cfg.Scripts.Exist(c.ctx, c.args[2:]), func(exists bool) any { return exists })
+	case what == "load", what == "exists":
+		return wrongArity("script|" + what)
+	case what == "flush" && (n == 2 || n == 3 && isFlushMode(c.args[2])):
+		c.cfg.Scripts.Flush(c.ctx)
+		return engine.OK
+	case what == "flush":
+		return engine.Error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+	}
+	return unknownSubcommand(c.args)
 }
 
 // mostSleep bounds DEBUG SLEEP.
 const mostSleep = time.Minute
 
 // debug serves DEBUG SLEEP, with which people try what their program does when an answer is late. Others do not wait.
-func debug(c *call) {
+func debug(c *call) any {
 	if !strings.EqualFold(string(c.args[1]), "sleep") || len(c.args) != 3 {
-		c.refuse(unknownSubcommand(c.args))
-		return
+		return unknownSubcommand(c.args)
 	}
 	seconds, err := strconv.ParseFloat(string(c.args[2]), 64)
 	if err != nil || !(seconds >= 0) {
-		c.refuse(errNotAFloat)
-		return
+		return engine.Error(engine.ErrNotAFloat)
 	}
 	select {
 	case <-time.After(time.Duration(min(seconds, mostSleep.Seconds()) * float64(time.Second))):
 	case <-c.ctx.Done():
 	case <-c.stopping.Done():
 	}
-	c.ok()
+	return engine.OK
 }

@@ -4,14 +4,15 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
 // listener is what a connection has from its first subscription on. The connection's goroutine waits for commands, so a second
@@ -123,9 +124,7 @@ func (c *conn) push() {
 		err = l.Drain(c.writeMessages)
 	} else if !c.done {
 		l.Close() // before the client knows, so that publishers no longer count it
-		r := reply{b: c.out}
-		r.fail(err)
-		c.out = r.b
+		c.send(errorReply(err))
 		_ = c.flush() // the connection ends anyway
 	}
 	if err != nil {
@@ -162,18 +161,12 @@ func (c *conn) mayListen() error {
 
 func (c *conn) writeMessages(messages []pubsub.Delivery) error {
 	for _, m := range messages {
-		r := reply{b: c.out, three: c.three}
+		head := engine.Push{"message", m.Channel, engine.Encoded(nil)}
 		if m.Topic.Pattern {
-			r.pushed(4)
-			r.text("pmessage")
-			r.text(m.Topic.Name)
-		} else {
-			r.pushed(3)
-			r.text("message")
+			head = engine.Push{"pmessage", m.Topic.Name, m.Channel, engine.Encoded(nil)}
 		}
-		r.bytes(m.Channel)
-		r.prefix('$', len(m.Payload))
-		if c.out = r.b; len(c.out)+len(m.Payload) >= flushBytes {
+		c.send(head)
+		if c.out = append(strconv.AppendInt(append(c.out, '$'), int64(len(m.Payload)), 10), "\r\n"...); len(c.out)+len(m.Payload) >= flushBytes {
 			if err := c.flush(); err != nil {
 				return err
 			}
@@ -202,10 +195,10 @@ func (l *listener) of(patterns bool) map[string]subscription {
 func (l *listener) count() int { return len(l.of(false)) + len(l.of(true)) }
 
 // onlyListens reports whether the client takes all that it reads for messages, as it must in RESP2 while it has subscriptions.
-func (c *conn) onlyListens() bool { return !c.three && c.listener.count() > 0 }
+func (c *conn) onlyListens() bool { return !c.resp3 && c.listener.count() > 0 }
 
-func notWhileListening(def *command, args [][]byte) string {
-	name := def.name
+func notWhileListening(def *engine.Command, args [][]byte) engine.Error {
+	name := def.Name
 	if name == "pubsub" && notPubsub(args) != "" {
 		return notPubsub(args)
 	}
@@ -216,17 +209,17 @@ func notWhileListening(def *command, args [][]byte) string {
 	if name == "exec" {
 		prefix = "EXECABORT Transaction discarded because of:"
 	}
-	return fmt.Sprintf("%s Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context", prefix, name)
+	return engine.Errorf("%s Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context", prefix, name)
 }
 
 // subscribe serves SUBSCRIBE and PSUBSCRIBE.
-func subscribe(c *call) {
-	patterns, names := c.def.name == "psubscribe", c.args[1:]
+func subscribe(c *call) any {
+	patterns, names := c.def.Name == "psubscribe", c.args[1:]
 	sources := make([]source, len(names))
 	for i, name := range names { // if one is refused, so are all
-		from, ok := c.sourceOf(name, patterns)
-		if !ok {
-			return
+		from, refused := c.sourceOf(name, patterns)
+		if refused != "" {
+			return refused
 		}
 		defer from.feed.release()
 		sources[i] = from
@@ -236,11 +229,11 @@ func subscribe(c *call) {
 	}
 	for i, name := range names {
 		if err := c.listener.add(string(name), patterns, sources[i]); err != nil {
-			c.refuse("ERR " + err.Error())
-			return
+			return engine.Error("ERR " + err.Error())
 		}
 		c.confirm(name)
 	}
+	return engine.Encoded(nil)
 }
 
 // add adds a subscription. It replaces one of the same name that was made in another namespace.
@@ -273,24 +266,22 @@ func (l *listener) remove(name string, pattern bool) {
 }
 
 // unsubscribe serves UNSUBSCRIBE and PUNSUBSCRIBE.
-func unsubscribe(c *call) {
-	patterns, names := c.def.name == "punsubscribe", slices.Clip(c.args[1:])
+func unsubscribe(c *call) any {
+	patterns, names := c.def.Name == "punsubscribe", slices.Clip(c.args[1:])
 	if all := c.listener.of(patterns); len(names) == 0 {
 		for _, name := range slices.SortedFunc(maps.Keys(all), func(a, b string) int { return cmp.Compare(all[a].number, all[b].number) }) {
 			names = append(names, []byte(name))
 		}
 	}
 	if len(names) == 0 {
-		c.pushed(3)
-		c.text(c.def.name)
-		c.null()
-		c.number(int64(c.listener.count()))
+		c.confirm(nil)
 	}
 	for _, name := range names {
 		c.listener.remove(string(name), patterns)
 		c.confirm(name)
 	}
 	c.push() // after the reply, the client may take a message for the reply to its next command
+	return engine.Encoded(nil)
 }
 
 func (c *conn) unsubscribeAll() {
@@ -302,9 +293,6 @@ func (c *conn) unsubscribeAll() {
 }
 
 // confirm answers for one name of a command that subscribes or unsubscribes.
-func (c *call) confirm(name []byte) {
-	c.pushed(3)
-	c.text(c.def.name)
-	c.bytes(name)
-	c.number(int64(c.listener.count()))
+func (c *call) confirm(name any) {
+	c.reply = engine.AppendReply(c.reply, engine.Push{c.def.Name, name, c.listener.count()}, c.resp3)
 }

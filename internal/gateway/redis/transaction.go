@@ -2,11 +2,14 @@ package redis
 
 import (
 	"bytes"
-	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // queue has the commands between MULTI and EXEC.
@@ -21,14 +24,7 @@ type queue struct {
 // watch is a key as it was at WATCH.
 type watch struct {
 	namespace string
-	key       []byte
-	was       client.Value // only whether there is a value counts, not its bytes
-}
-
-// holds reports whether nobody has written the key. A deletion has a version as well, until it is removed from the disks.
-func (w watch) holds(now client.Value) bool {
-	return (w.was.Value == nil) == (now.Value == nil) && w.was.ExpiresAt.Equal(now.ExpiresAt) &&
-		(w.was.Receipt.Version == now.Receipt.Version || now.Value == nil && now.Receipt.Version.IsZero())
+	engine.Watch
 }
 
 // maxQueuedBytes bounds the commands of a transaction. Each counts commandBytes besides its words.
@@ -37,27 +33,27 @@ const (
 	commandBytes   = 64
 )
 
-func multi(c *call) {
+func multi(c *call) any {
 	if c.queue != nil {
-		c.refuse("ERR MULTI calls can not be nested")
-		return
+		return engine.Error("ERR MULTI calls can not be nested")
 	}
 	c.queue = &queue{keys: map[string]bool{}}
 	for _, w := range c.watches {
-		c.queue.keys[string(w.key)] = true
+		c.queue.keys[string(w.Key)] = true
 	}
-	c.ok()
+	return engine.OK
 }
 
 // enqueue keeps a command for EXEC, unless it cannot be part of a transaction.
-func (c *call) enqueue() {
+func (c *call) enqueue() any {
 	q := c.queue
-	if why := c.def.outsideOnly(); why != "" {
-		c.refuse(fmt.Sprintf("ERR %s cannot be part of a transaction: %s", strings.ToUpper(c.def.name), why))
-		return
+	if why := outsideOnly(c.def); why != "" {
+		return engine.Errorf("ERR %s cannot be part of a transaction: %s", strings.ToUpper(c.def.Name), why)
 	}
-	if c.def.data != nil && !c.hasDatatype() || c.def.reaches && !c.transactional() {
-		return
+	if refused := c.unfit(c.def.Traits | engine.Plain); refused != "" {
+		return refused
+	} else if reaches(c.def) && !c.conditional() {
+		return c.noTransactions()
 	}
 	if !q.broken { // else nobody needs it
 		q.bytes += commandBytes
@@ -65,97 +61,90 @@ func (c *call) enqueue() {
 		for i, a := range c.args {
 			args[i], q.bytes = bytes.Clone(a), q.bytes+len(a)+commandBytes/2
 		}
-		for _, key := range c.def.keys(args) {
+		for _, key := range c.def.Keys(args) {
 			q.keys[string(key)] = true
 		}
 		q.commands = append(q.commands, args)
 		if len(q.keys) > txn.MaxKeys && !c.hasCollections() || q.bytes > maxQueuedBytes {
-			c.refuse(errTooMuch)
-			return
+			return errTooMuch
 		}
 	}
-	c.status("QUEUED")
+	return engine.Status("QUEUED")
 }
 
-var errTooMuch = fmt.Sprintf("ERR a transaction can have at most %d keys and %d MiB: split it, or send the commands without MULTI", txn.MaxKeys, txn.MaxBytes>>20)
-
-// transactional refuses a command unless the namespace has transactions.
-func (c *call) transactional() bool {
-	if ns := c.cfg.Topology().Namespace(c.namespace); ns == nil || ns.Conditional { // as in conditional
-		return true
+// outsideOnly says why a command cannot be part of a transaction, or returns "".
+func outsideOnly(def *engine.Command) string {
+	switch {
+	case def.Name == "select":
+		return "all its keys must be in one namespace, so send SELECT before MULTI"
+	case def.Has(engine.NoMulti):
+		return "send it before MULTI or after EXEC"
+	case def.Has(engine.AllKeys):
+		return "it does not name its keys"
 	}
-	c.refuse(fmt.Sprintf("ERR the command was not executed, because namespace %s has no transactions or scripts: %s", c.namespace, c.better()))
-	return false
+	return ""
 }
 
-func discard(c *call) {
+var errTooMuch = engine.Errorf("ERR a transaction can have at most %d keys and %d MiB: split it, or send the commands without MULTI", txn.MaxKeys, txn.MaxBytes>>20)
+
+func discard(c *call) any {
 	if c.queue == nil {
-		c.refuse("ERR DISCARD without MULTI")
-		return
+		return engine.Error("ERR DISCARD without MULTI")
 	}
 	c.queue, c.watches = nil, nil
-	c.ok()
+	return engine.OK
 }
 
-func exec(c *call) {
+func exec(c *call) any {
 	q, watches := c.queue, c.watches
 	if q == nil {
-		c.refuse("ERR EXEC without MULTI")
-		return
+		return engine.Error("ERR EXEC without MULTI")
 	}
-	c.queue, c.watches = nil, nil
-	if q.broken {
-		c.refuse("EXECABORT Transaction discarded because of previous errors.")
-		return
+	if c.queue, c.watches = nil, nil; q.broken {
+		return engine.Error("EXECABORT Transaction discarded because of previous errors.")
 	}
-	var watched [][]byte
+	p := &engine.Program{Commands: q.commands, RESP3: c.resp3, Multi: true}
 	for _, w := range watches {
-		if w.namespace != c.namespace {
-			c.refuse(fmt.Sprintf("EXECABORT Transaction discarded because it watches a key of namespace %s: all its keys must be in one namespace", w.namespace))
-			return
+		if p.Watches = append(p.Watches, w.Watch); w.namespace != c.namespace {
+			return engine.Errorf("EXECABORT Transaction discarded because it watches a key of namespace %s: all its keys must be in one namespace", w.namespace)
 		}
-		watched = append(watched, w.key)
 	}
-	needs := needs{read: watched}
-	for _, args := range q.commands {
-		needs.add(c.commands.find(args), args)
+	r, err := c.execute(p, p.Footprint())
+	if err != nil && strings.HasPrefix(errorText(err), "ERR ") { // Redis would not try again after it
+		return "EXECABORT Transaction discarded because of: " + errorReply(err)[len("ERR "):]
 	}
-	c.atomically(needs, "EXECABORT Transaction discarded because of: ", &program{commands: q.commands, multi: true, watches: watches})
+	return c.replyOf(r, err)
 }
 
-func watchKeys(c *call) {
+func watchKeys(c *call) any {
 	if c.queue != nil {
-		c.refuse("ERR WATCH inside MULTI is not allowed")
-		return
+		return engine.Error("ERR WATCH inside MULTI is not allowed")
+	} else if !c.conditional() {
+		return c.noTransactions()
 	}
-	if !c.transactional() {
-		return
-	}
-	var keys [][]byte
-	known := map[string]bool{}
-	for _, w := range c.watches {
-		known[string(w.key)] = known[string(w.key)] || w.namespace == c.namespace
-	}
-	for _, key := range c.args[1:] {
-		if !known[string(key)] {
-			keys, known[string(key)] = append(keys, bytes.Clone(key)), true
-		}
-	}
+	keys := slices.DeleteFunc(topology.Convert(engine.Distinct(c.args[1:]), bytes.Clone), func(key []byte) bool {
+		return slices.ContainsFunc(c.watches, func(w watch) bool { return w.namespace == c.namespace && bytes.Equal(w.Key, key) })
+	})
 	if len(c.watches)+len(keys) > txn.MaxKeys {
-		c.refuse(errTooMuch)
-		return
+		return errTooMuch
 	}
-	values, err := c.readAll(keys)
+	done, err := c.allowed(func() *kvv1.SessionCall { return getAllRequest(c.namespace, keys) })
+	if err != nil {
+		return errorReply(err)
+	}
+	values, err := c.db().GetAll(c.ctx, keys, c.ns(), client.Raw())
+	done(err)
 	for i, v := range values {
-		if v.Value != nil {
-			v.Value = []byte{}
+		was, _ := rowOf(v, nil)
+		if was.Value = nil; v.Value != nil {
+			was.Value = []byte{}
 		}
-		c.watches = append(c.watches, watch{c.namespace, keys[i], v})
+		c.watches = append(c.watches, watch{c.namespace, engine.Watch{Key: keys[i], Was: was}})
 	}
-	c.okOr(err)
+	return okOr(err)
 }
 
-func unwatch(c *call) {
+func unwatch(c *call) any {
 	c.watches = nil
-	c.ok()
+	return engine.OK
 }

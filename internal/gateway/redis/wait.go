@@ -60,19 +60,16 @@ const (
 
 // wait answers how many replicas have all that this connection has written, besides one, since Redis does not count its
 // primary. It waits until there are as many as the client wants.
-func wait(c *call) {
+func wait(c *call) any {
 	want, ok := engine.Integer(c.args[1])
 	limit, ok2 := engine.Integer(c.args[2])
 	switch {
 	case !ok:
-		c.refuse(errNotAnInteger)
-		return
+		return errNotAnInteger
 	case !ok2:
-		c.refuse("ERR timeout is not an integer or out of range")
-		return
+		return engine.Error("ERR timeout is not an integer or out of range")
 	case limit < 0:
-		c.refuse("ERR timeout is negative")
-		return
+		return engine.Error("ERR timeout is negative")
 	}
 	timeout := min(time.Duration(min(limit, int64(waitMost/time.Millisecond)))*time.Millisecond, waitMost)
 	if limit == 0 {
@@ -85,9 +82,8 @@ func wait(c *call) {
 	for {
 		count := c.countReplicas(ctx, int(min(want, 1<<20))+1)
 		if int64(count-1) >= want || ctx.Err() != nil || c.stopping.Err() != nil {
-			c.number(int64(max(count-1, 0)))
 			c.writes.least = 0
-			return
+			return max(count-1, 0)
 		}
 		select {
 		case <-ctx.Done():

@@ -52,9 +52,9 @@ func (c *call) combinationOf(keys [][]byte) *combination {
 // combine returns the result of the operation that the command is named after.
 func (c *call) combine(k *combination) []collection.Member {
 	operation := k.difference
-	if !strings.Contains(c.name, "diff") {
+	if !strings.Contains(c.Name, "diff") {
 		slices.SortStableFunc(k.operands, func(a, b operand) int { return a.Len() - b.Len() })
-		if operation = k.union; strings.Contains(c.name, "inter") {
+		if operation = k.union; strings.Contains(c.Name, "inter") {
 			operation = k.intersection
 		}
 	}
@@ -107,7 +107,7 @@ func (k *combination) union() (members []collection.Member) {
 
 // sources returns the arguments without the key that the command stores its result under, and whether it has such a key.
 func (c *call) sources() (_ words, stores bool) {
-	if strings.HasSuffix(c.name, "store") {
+	if strings.HasSuffix(c.Name, "store") {
 		return c.args[2:], true
 	}
 	return c.args[1:], false
@@ -141,10 +141,10 @@ func sintercard(c *call) any {
 
 func combineSortedSets(c *call) any {
 	w, stores := c.sources()
-	n, counts, withScores := integer(w.next()), c.name == "zintercard", false
-	require(n > 0, "ERR at least 1 input key is needed for '"+c.name+"' command")
+	n, counts, withScores := integer(w.next()), c.Name == "zintercard", false
+	require(n > 0, "ERR at least 1 input key is needed for '"+c.Name+"' command")
 	require(n <= len(w), ErrSyntax)
-	k, weighs := c.combinationOf(w[:n]), !counts && !strings.Contains(c.name, "diff")
+	k, weighs := c.combinationOf(w[:n]), !counts && !strings.Contains(c.Name, "diff")
 	for w = w[n:]; len(w) > 0; {
 		switch {
 		case weighs && w.has("weights", n):

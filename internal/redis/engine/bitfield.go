@@ -58,7 +58,7 @@ func (c *call) applyFields(fields []field) []any {
 			size = max(size, (f.offset+f.width+7)/8)
 		}
 	}
-	require(size == 0 || c.name != "bitfield_ro", "ERR BITFIELD_RO only supports the GET subcommand")
+	require(size == 0 || c.Name != "bitfield_ro", "ERR BITFIELD_RO only supports the GET subcommand")
 	old := c.bitmap(c.args[1])
 	b := c.grown(old, size)
 	replies := each(fields, func(f field) any { return f.apply(b) })

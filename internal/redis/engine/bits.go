@@ -12,9 +12,8 @@ const bytesPerStep = 2 << 10
 
 // bitmap returns nil if the key has no value.
 func (c *call) bitmap(key []byte) bitmap {
-	value, _ := c.get(key)
-	require(!c.isCollection(value), ErrWrongType)
-	*c.Steps += len(value) / bytesPerStep
+	value := c.text(key).Value
+	c.steps += len(value) / bytesPerStep
 	c.space.Step()
 	return value
 }
@@ -163,7 +162,7 @@ func bitop(c *call) any {
 		}
 	}
 	if len(out) > 0 {
-		c.putBitmap(c.args[2], out, Default)
+		c.putBitmap(c.args[2], out, Expiry{})
 	} else if c.exists(c.args[2]) {
 		c.put(c.args[2], nil, Never)
 	}

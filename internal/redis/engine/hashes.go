@@ -15,8 +15,8 @@ func hset(c *call) any {
 	for pair := range slices.Chunk(c.args[2:], 2) {
 		h.Put(collection.Member{Name: pair[0], Value: pair[1]})
 	}
-	if c.save(h.Collection, "hset"); c.name == "hmset" {
-		return ok
+	if c.save(h.Collection, "hset"); c.Name == "hmset" {
+		return OK
 	}
 	return h.Len() - before
 }
@@ -35,7 +35,7 @@ func hstrlen(c *call) any {
 
 func hgetall(c *call) any {
 	fields := sorted(c.table(c.args[1]))
-	switch c.name {
+	switch c.Name {
 	case "hkeys":
 		return names(fields)
 	case "hvals":
@@ -53,7 +53,7 @@ func (c *call) updateNumber(update func(old []byte) []byte) []byte {
 	}
 	field.Value = update(field.Value)
 	h.Put(field)
-	c.save(h.Collection, c.name)
+	c.save(h.Collection, c.Name)
 	return field.Value
 }
 
@@ -71,10 +71,9 @@ func hincrbyfloat(c *call) any {
 	require(err == nil, ErrNotAFloat)
 	require(!by.IsInf(), "ERR value is NaN or Infinity")
 	return c.updateNumber(func(old []byte) []byte {
-		sum, err := AddFloats(old, c.args[3])
-		if require(err != errFloat, "ERR hash value is not a float"); err != nil {
-			collection.Fail(err)
-		}
+		sum, err := addFloats(old, c.args[3])
+		require(err != errFloat, "ERR hash value is not a float")
+		check(err)
 		return sum
 	})
 }

@@ -6,8 +6,21 @@ import (
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 )
 
+func exists(c *call) any { return countIf(c.operate(forEach(c.args[1:], Probe, Always)...), done) }
+
+func del(c *call) any {
+	return countIf(c.operate(forEach(Distinct(c.args[1:]), Delete, IfPresent)...), done)
+}
+
+func typeOf(c *call) any {
+	if value := c.get(c.args[1]).Value; value != nil {
+		return Status(c.typeOf(value).String())
+	}
+	return Status("none")
+}
+
 func rename(c *call) any {
-	from, to, ifAbsent := c.args[1], c.args[2], c.name == "renamenx"
+	from, to, ifAbsent := c.args[1], c.args[2], c.Name == "renamenx"
 	require(c.exists(from), errNoKey)
 	moves := !bytes.Equal(from, to) && !(ifAbsent && c.exists(to))
 	if moves {
@@ -17,7 +30,7 @@ func rename(c *call) any {
 	if ifAbsent {
 		return moves
 	}
-	return ok
+	return OK
 }
 
 func copyKey(c *call) any {
@@ -36,9 +49,9 @@ func copyKey(c *call) any {
 
 // transfer gives a key the value and the expiry of another.
 func (c *call) transfer(from, to []byte, how func(*collection.Collection, []byte) *collection.Collection, event string) {
-	if value, expiry := c.get(from); c.isCollection(value) {
-		c.saveUntil(how(c.space.Open(from, value), to), event, expiry)
+	if row := c.get(from); c.isCollection(row.Value) {
+		c.saveUntil(how(c.space.Open(from, row.Value), to), event, row.expiry())
 	} else {
-		c.put(to, value, expiry)
+		c.put(to, row.Value, row.expiry())
 	}
 }

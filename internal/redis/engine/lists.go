@@ -29,12 +29,12 @@ func letterOf(side []byte) string { return [...]string{"l", "r"}[choice(side, "l
 
 func push(c *call) any {
 	l := c.list(c.args[1])
-	event, ifExists := strings.CutSuffix(c.name, "x")
+	event, ifExists := strings.CutSuffix(c.Name, "x")
 	if ifExists && l.Len() == 0 {
 		return 0
 	}
 	for _, value := range c.args[2:] {
-		l.Push(sideOf(c.name[:1]), value)
+		l.Push(sideOf(c.Name[:1]), value)
 	}
 	c.save(l.Collection, event)
 	return l.Len()
@@ -56,25 +56,25 @@ func pop(c *call) any {
 	case l.Len() == 0:
 		return orNull(NullArray{}, given)
 	case given:
-		return c.popFromList(l, c.name[:1], count)
+		return c.popFromList(l, c.Name[:1], count)
 	default:
-		return c.popFromList(l, c.name[:1], 1)[0]
+		return c.popFromList(l, c.Name[:1], 1)[0]
 	}
 }
 
 // ifEmpty returns the reply of a pop that finds nothing. A blocking one has its timeout at a position.
 func (c *call) ifEmpty(reply any, timeoutAt int) any {
-	if c.name[0] != 'b' {
+	if c.Name[0] != 'b' {
 		return reply
 	}
-	return Blocked{TimeoutMillis: c.timeout(c.args[timeoutAt]), Instead: reply}
+	return Blocked{TimeoutMillis: c.timeout(c.args[timeoutAt]), instead: reply}
 }
 
 func blockingPop(c *call) any {
 	empty := c.ifEmpty(NullArray{}, len(c.args)-1)
 	for _, key := range c.args[1 : len(c.args)-1] {
 		if l := c.awaitedList(key); l.Len() > 0 {
-			return [][]byte{key, c.popFromList(l, c.name[1:2], 1)[0]}
+			return [][]byte{key, c.popFromList(l, c.Name[1:2], 1)[0]}
 		}
 	}
 	return empty
@@ -83,7 +83,7 @@ func blockingPop(c *call) any {
 // multiPop serves LMPOP and ZMPOP, blocking or not.
 func multiPop(c *call) any {
 	w, count, sides := words(c.args[1:]), 1, []string{"min", "max"}
-	name, blocks := strings.CutPrefix(c.name, "b")
+	name, blocks := strings.CutPrefix(c.Name, "b")
 	if blocks {
 		w.next()
 	}
@@ -112,7 +112,7 @@ func multiPop(c *call) any {
 
 func lmove(c *call) any {
 	out, in := "r", "l"
-	if strings.HasSuffix(c.name, "move") {
+	if strings.HasSuffix(c.Name, "move") {
 		out, in = letterOf(c.args[3]), letterOf(c.args[4])
 	}
 	empty, from := c.ifEmpty(nil, len(c.args)-1), c.awaitedList(c.args[1])
@@ -152,7 +152,7 @@ func lset(c *call) any {
 	l.Delete(index)
 	l.Insert(index, c.args[3])
 	c.save(l.Collection, "lset")
-	return ok
+	return OK
 }
 
 func lrange(c *call) any {
@@ -165,7 +165,7 @@ func ltrim(c *call) any {
 	first, last, l := integer(c.args[2]), integer(c.args[3]), c.list(c.args[1])
 	l.Trim(span(first, last, l.Len()))
 	c.save(l.Collection, "ltrim")
-	return ok
+	return OK
 }
 
 // search says which occurrences of a value in a list are wanted. A count or depth of 0 means all.

@@ -69,8 +69,8 @@ func double(text []byte, refusal string) float64 {
 	return f
 }
 
-// FormatDouble writes a score as Redis 7.0 does.
-func FormatDouble(f float64) string {
+// formatDouble writes a score as Redis 7.0 does.
+func formatDouble(f float64) string {
 	if math.IsInf(f, 0) {
 		return strings.ToLower(strings.TrimPrefix(fmt.Sprint(f), "+"))
 	}
@@ -81,7 +81,7 @@ func FormatDouble(f float64) string {
 func (c *call) timeout(text []byte) int64 {
 	millis := math.Ceil(1000 * double(text, "ERR timeout is not a float or out of range"))
 	require(millis >= 0, "ERR timeout is negative")
-	require(millis < float64(math.MaxInt64-c.NowMillis), "ERR timeout is out of range")
+	require(millis < float64(math.MaxInt64-c.now()), "ERR timeout is out of range")
 	return int64(millis)
 }
 
@@ -116,8 +116,8 @@ func longDouble(text []byte) (*big.Float, error) {
 	return f, nil
 }
 
-// AddFloats returns a sum with up to 17 places, and without zeros at the end. The error is an Error.
-func AddFloats(a, b []byte) ([]byte, error) {
+// addFloats returns a sum with up to 17 places, and without zeros at the end. The error is an Error.
+func addFloats(a, b []byte) ([]byte, error) {
 	x, errX := longDouble(a)
 	y, errY := longDouble(b)
 	if err := cmp.Or(errX, errY); err != nil {

@@ -21,7 +21,7 @@ type addition struct {
 }
 
 func (c *call) addition() (a addition) {
-	a.incr = c.name == "zincrby"
+	a.incr = c.Name == "zincrby"
 	w := words(c.args[2:])
 	flag := func(name string, set *bool) bool {
 		given := w.has(name, 0)
@@ -72,7 +72,7 @@ func zrank(c *call) any {
 	switch m, found := z.Get(c.args[2]); {
 	case !found:
 		return nil
-	case c.name == "zrevrank":
+	case c.Name == "zrevrank":
 		return z.Len() - 1 - z.Rank(m.Score, m.Name)
 	default:
 		return z.Rank(m.Score, m.Name)
@@ -127,9 +127,9 @@ const (
 
 func (c *call) measure() measure {
 	switch {
-	case strings.Contains(c.name, "lex"):
+	case strings.Contains(c.Name, "lex"):
 		return byName
-	case strings.HasSuffix(c.name, "score"), c.name == "zcount":
+	case strings.HasSuffix(c.Name, "score"), c.Name == "zcount":
 		return byScore
 	}
 	return byRank
@@ -165,12 +165,12 @@ func zcount(c *call) any {
 func zremrange(c *call) any {
 	z, from, to := c.ranks(c.args[1:], c.measure(), false)
 	z.DeleteRange(from, to)
-	return c.saveIf(to-from, z.Collection, c.name)
+	return c.saveIf(to-from, z.Collection, c.Name)
 }
 
 func zrange(c *call) any {
 	args, stores := c.sources()
-	by, reverse, general := c.measure(), strings.HasPrefix(c.name, "zrev"), stores || c.name == "zrange"
+	by, reverse, general := c.measure(), strings.HasPrefix(c.Name, "zrev"), stores || c.Name == "zrange"
 	offset, limit, withScores := 0, -1, false
 	for w := args[3:]; len(w) > 0; {
 		switch {
@@ -216,7 +216,7 @@ func (c *call) popFromSortedSet(key []byte, command string, count int) []collect
 
 func zpop(c *call) any {
 	count, given := c.optionalCount()
-	members := c.popFromSortedSet(c.args[1], c.name, count)
+	members := c.popFromSortedSet(c.args[1], c.Name, count)
 	if given {
 		return c.listing(members, true)
 	}
@@ -226,7 +226,7 @@ func zpop(c *call) any {
 func blockingZpop(c *call) any {
 	empty := c.ifEmpty(NullArray{}, len(c.args)-1)
 	for _, key := range c.args[1 : len(c.args)-1] {
-		if members := c.popFromSortedSet(key, c.name[1:], 1); members != nil {
+		if members := c.popFromSortedSet(key, c.Name[1:], 1); members != nil {
 			return []any{key, members[0].Name, members[0].Score}
 		}
 	}

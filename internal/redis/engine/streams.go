@@ -92,7 +92,7 @@ func (c *call) trimming(w *words) trimming {
 			t.limit = integer(w.next())
 			require(t.limit >= 0, "ERR The LIMIT argument must be >= 0.")
 		default:
-			more = c.name == "xadd" && w.has("nomkstream", 0)
+			more = c.Name == "xadd" && w.has("nomkstream", 0)
 			t.ifExists = t.ifExists || more
 		}
 	}
@@ -143,7 +143,7 @@ func xtrim(c *call) any {
 
 func xadd(c *call) any {
 	w := words(c.args[2:])
-	t, id, anyTime, anySequence := c.trimming(&w), collection.ID{Millis: uint64(c.NowMillis)}, w.has("*", 0), true
+	t, id, anyTime, anySequence := c.trimming(&w), collection.ID{Millis: uint64(c.now())}, w.has("*", 0), true
 	if !anyTime && len(w) > 0 {
 		text := w.next()
 		anySequence = bytes.HasSuffix(text, []byte("-*"))
@@ -168,7 +168,7 @@ func xadd(c *call) any {
 	s.Add(collection.Entry{ID: id, Words: w})
 	t.apply(s)
 	c.save(s.Collection, "xadd")
-	c.Rows.Ready(s.Key())
+	c.ready(s.Key())
 	return id.String()
 }
 
@@ -201,7 +201,7 @@ func xsetid(c *call) any {
 	require(h.Added >= s.Len(), "ERR The entries_added specified in XSETID is smaller than the target stream length")
 	s.SetHistory(h)
 	c.save(s.Collection, "xsetid")
-	return ok
+	return OK
 }
 
 func entriesAfter(s collection.Stream, id collection.ID, count int) []collection.Entry {
@@ -212,7 +212,7 @@ func entriesAfter(s collection.Stream, id collection.ID, count int) []collection
 }
 
 func xrange(c *call) any {
-	lower, upper, reverse := c.args[2], c.args[3], c.name == "xrevrange"
+	lower, upper, reverse := c.args[2], c.args[3], c.Name == "xrevrange"
 	if reverse {
 		lower, upper = upper, lower
 	}

@@ -13,7 +13,7 @@ func subcommand(args [][]byte) string { return strings.ToLower(string(args[1])) 
 
 func (c *call) requireSubcommandSyntax(fits bool) {
 	if !fits {
-		refuse("ERR unknown subcommand or wrong number of arguments for '%.128s'. Try %s HELP.", c.args[1], strings.ToUpper(c.name))
+		refuse("ERR unknown subcommand or wrong number of arguments for '%.128s'. Try %s HELP.", c.args[1], strings.ToUpper(c.Name))
 	}
 }
 
@@ -53,18 +53,18 @@ func xgroup(c *call) any {
 	switch {
 	case verb == "create" || verb == "setid":
 		c.positionGroup(s, verb == "create", read)
-		reply = ok
+		reply = OK
 	case verb == "destroy" && s.Group(c.args[3]) != nil:
 		c.namedGroup(s).Destroy()
 	case verb == "createconsumer" && !c.namedGroup(s).HasConsumer(c.args[4]):
-		c.namedGroup(s).PutConsumer(collection.Consumer{Name: c.args[4], SeenAt: c.NowMillis})
+		c.namedGroup(s).PutConsumer(collection.Consumer{Name: c.args[4], SeenAt: c.now()})
 	case verb == "delconsumer" && c.namedGroup(s).HasConsumer(c.args[4]):
 		reply = c.namedGroup(s).DeleteConsumer(c.args[4])
 	default:
 		return 0
 	}
 	c.save(s.Collection, "xgroup-"+verb)
-	c.Rows.Ready(s.Key())
+	c.ready(s.Key())
 	return reply
 }
 
@@ -94,7 +94,7 @@ func xack(c *call) any {
 	return c.saveIf(countIf(topology.Convert(c.args[3:], exactID), g.Acknowledge), g.Stream.Collection, "")
 }
 
-func (c *call) idle(since int64) int { return int(max(c.NowMillis-since, 0)) }
+func (c *call) idle(since int64) int { return int(max(c.now()-since, 0)) }
 
 func xpending(c *call) any {
 	w, minIdle := words(c.args[3:]), 0
@@ -154,7 +154,7 @@ type claim struct {
 }
 
 func (c *call) claimArgument(text []byte, what string) int {
-	return atLeast(math.MinInt, text, "ERR Invalid "+what+" argument for "+strings.ToUpper(c.name))
+	return atLeast(math.MinInt, text, "ERR Invalid "+what+" argument for "+strings.ToUpper(c.Name))
 }
 
 func (c *call) claim(k *claim, id collection.ID) {
@@ -179,11 +179,11 @@ func (c *call) claim(k *claim, id collection.ID) {
 		p.Deliveries = k.deliveries
 	}
 	k.group.Assign(p)
-	k.group.PutConsumer(collection.Consumer{Name: p.Consumer, SeenAt: c.NowMillis})
+	k.group.PutConsumer(collection.Consumer{Name: p.Consumer, SeenAt: c.now()})
 }
 
 func xclaim(c *call) any {
-	k, w := &claim{group: c.group(), minIdle: c.claimArgument(c.args[4], "min-idle-time"), at: c.NowMillis, deliveries: -1}, words(c.args[5:])
+	k, w := &claim{group: c.group(), minIdle: c.claimArgument(c.args[4], "min-idle-time"), at: c.now(), deliveries: -1}, words(c.args[5:])
 	var ids []collection.ID
 	for ; len(w) > 0; w.next() {
 		id, valid := parseID(w[0], 0)
@@ -215,7 +215,7 @@ func (c *call) claimOptions(k *claim, w words) (last collection.ID) {
 		case w.has("trimmed", 0):
 			k.trimmed = true
 		case w.has("idle", 1):
-			k.at = c.NowMillis - int64(c.claimArgument(w.next(), "IDLE option"))
+			k.at = c.now() - int64(c.claimArgument(w.next(), "IDLE option"))
 		case w.has("time", 1):
 			k.at = int64(c.claimArgument(w.next(), "TIME option"))
 		case w.has("retrycount", 1):
@@ -226,8 +226,8 @@ func (c *call) claimOptions(k *claim, w words) (last collection.ID) {
 			refuse("ERR Unrecognized XCLAIM option '%s'", w[0])
 		}
 	}
-	if k.at < 0 || k.at > c.NowMillis {
-		k.at = c.NowMillis
+	if k.at < 0 || k.at > c.now() {
+		k.at = c.now()
 	}
 	return last
 }
@@ -236,7 +236,7 @@ func (c *call) claimOptions(k *claim, w words) (last collection.ID) {
 const claimAttempts = 10
 
 func xautoclaim(c *call) any {
-	k := &claim{minIdle: c.claimArgument(c.args[4], "min-idle-time"), at: c.NowMillis, deliveries: -1}
+	k := &claim{minIdle: c.claimArgument(c.args[4], "min-idle-time"), at: c.now(), deliveries: -1}
 	first, count := firstID(c.args[5]), 100
 	for w := words(c.args[6:]); len(w) > 0; {
 		if choice(w.next(), "count", "justid") == 0 {

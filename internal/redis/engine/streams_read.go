@@ -22,22 +22,22 @@ func (c *call) reading() reading {
 	for !w.has("streams", 1) {
 		switch {
 		case w.has("block", 1):
-			require(!c.Scripted, "ERR "+string(c.args[0])+" command is not allowed with BLOCK option from scripts")
+			require(!c.scripted, "ERR "+string(c.args[0])+" command is not allowed with BLOCK option from scripts")
 			r.timeoutMillis = atLeast(math.MinInt, w.next(), "ERR timeout is not an integer or out of range")
 			require(r.timeoutMillis >= 0, "ERR timeout is negative")
 		case w.has("count", 1):
 			r.count = max(integer(w.next()), 0)
 		case w.has("group", 2):
-			require(c.name != "xread", "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.")
+			require(c.Name != "xread", "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.")
 			r.group, r.consumer, r.grouped = w.next(), w.next(), true
 		default:
 			require(w.has("noack", 0), ErrSyntax)
-			require(c.name != "xread", "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.")
+			require(c.Name != "xread", "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.")
 			r.noAck = true
 		}
 	}
 	require(len(w)%2 == 0, "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.")
-	require(r.grouped || c.name == "xread", "ERR Missing GROUP option for XREADGROUP")
+	require(r.grouped || c.Name == "xread", "ERR Missing GROUP option for XREADGROUP")
 	r.keys, r.ids = w[:len(w)/2], slices.Clone(w[len(w)/2:])
 	return r
 }
@@ -46,8 +46,8 @@ func (c *call) reading() reading {
 func (c *call) source(r *reading, i int) collection.Stream {
 	s := collection.Stream{Collection: c.awaited(r.keys[i], collection.TypeStream)}
 	if r.grouped && s.Group(r.group) == nil {
-		require(!c.Woken || c.existed(s.Collection), "UNBLOCKED the stream key no longer exists")
-		require(!c.Woken, "NOGROUP the consumer group this client was blocked on no longer exists")
+		require(!c.program.Woken || c.existed(s.Collection), "UNBLOCKED the stream key no longer exists")
+		require(!c.program.Woken, "NOGROUP the consumer group this client was blocked on no longer exists")
 		refuse("NOGROUP No such key '%s' or consumer group '%s' in XREADGROUP with GROUP option", r.keys[i], r.group)
 	}
 	switch string(r.ids[i]) {
@@ -84,7 +84,7 @@ func xread(c *call) any {
 		return Blocked{int64(r.timeoutMillis), slices.Concat(c.args[:len(c.args)-len(r.ids)], r.ids), NullArray{}}
 	case found == nil:
 		return NullArray{}
-	case c.Three:
+	case c.resp3:
 		return found
 	}
 	return each(slices.Collect(slices.Chunk(found, 2)), func(pair Map) any { return []any(pair) })
@@ -98,20 +98,20 @@ func (c *call) deliver(r *reading, g *collection.Group, after []byte) (replies [
 			if entries == nil {
 				return []any{p.ID.String(), NullArray{}}
 			}
-			p.DeliveredAt, p.Deliveries = c.NowMillis, p.Deliveries+1
+			p.DeliveredAt, p.Deliveries = c.now(), p.Deliveries+1
 			g.Assign(p)
 			return entryReply(entries[0])
 		})
 	} else {
 		for _, e := range entriesAfter(g.Stream, g.Last, r.count) {
 			if g.Advance(e.ID); !r.noAck {
-				g.Assign(collection.Pending{ID: e.ID, Consumer: r.consumer, DeliveredAt: c.NowMillis, Deliveries: 1})
+				g.Assign(collection.Pending{ID: e.ID, Consumer: r.consumer, DeliveredAt: c.now(), Deliveries: 1})
 			}
 			replies = append(replies, entryReply(e))
 		}
 	}
 	if replies != nil {
-		g.PutConsumer(collection.Consumer{Name: r.consumer, SeenAt: c.NowMillis})
+		g.PutConsumer(collection.Consumer{Name: r.consumer, SeenAt: c.now()})
 		g.Put()
 		c.save(g.Stream.Collection, "")
 	}

@@ -27,7 +27,7 @@ var mayImport = map[string][]string{
 	"backup":    {"core", "sys", "client"},
 	"gateway":   {"core", "redis", "transport", "client"},
 	"control":   {"core", "sys", "transport"},
-	"node":      {"core", "sys", "transport", "client", "backup", "gateway"},
+	"node":      {"core", "sys", "transport", "client", "backup", "redis", "gateway"},
 	"console":   {"core", "transport", "client"},
 	"cli":       {"core", "sys", "transport", "client", "backup", "bulk", "console"},
 }
@@ -57,15 +57,16 @@ var layers = map[string][][]string{
 
 // pureOutsideCore are as pure as the packages of core: they do no I/O, start no goroutine and read no clock.
 var pureOutsideCore = []string{"control/clusterstate", "control/placement", "node/coordinator/request", "redis/glob",
-	"redis/btree", "redis/collection", "redis/engine"}
+	"redis/btree", "redis/collection"}
 
 // unreachable are packages that a package must not depend on, directly or indirectly.
 var unreachable = map[string][]string{
 	// Programs that use the client library get no paths on their HTTP servers, metrics or profiles from it. gRPC links net/http itself.
-	module + "/client":     {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist", "github.com/prometheus/client_golang/prometheus", "net/http/pprof", "expvar", module + "/internal/transport/admin", module + "/internal/control/clusterstate"},
-	module + "/cmd/kvnode": {module + "/internal/cli/terminal", "github.com/hashicorp/raft"},
-	module + "/cmd/kvorch": {module + "/internal/cli/terminal", module + "/internal/node/storage"},
-	module + "/cmd/kvctl":  {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist"},
+	module + "/client":                {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist", "github.com/prometheus/client_golang/prometheus", "net/http/pprof", "expvar", module + "/internal/transport/admin", module + "/internal/control/clusterstate"},
+	module + "/internal/redis/engine": {module + "/client", module + "/internal/transport/kverror"},
+	module + "/cmd/kvnode":            {module + "/internal/cli/terminal", "github.com/hashicorp/raft"},
+	module + "/cmd/kvorch":            {module + "/internal/cli/terminal", module + "/internal/node/storage"},
+	module + "/cmd/kvctl":             {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist"},
 }
 
 type pkg struct {

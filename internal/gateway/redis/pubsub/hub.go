@@ -32,8 +32,6 @@ type Config struct {
 
 // Bounds of memory.
 const (
-	// MaxNameBytes bounds a channel or pattern. The channel for the events of the longest key fits.
-	MaxNameBytes = 8 << 10
 	// maxSubscribedBytes bounds the subscriptions of a node, of which each counts itemBytes besides its name.
 	maxSubscribedBytes = 32 << 20
 	// maxSubscriberBytes bounds the messages that wait for one subscriber, as Redis does. maxWaitingBytes bounds those for all

@@ -5,7 +5,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -16,7 +15,7 @@ import (
 // This file has the commands that several types share. The first letter of a name says the type.
 
 func (c *call) ownType() collection.Type {
-	return collection.Type(strings.IndexByte(" lszhx", c.name[0]))
+	return collection.Type(strings.IndexByte(" lszhx", c.Name[0]))
 }
 
 func (c *call) table(key []byte) collection.Table {
@@ -29,12 +28,12 @@ func contains(c *call) any { return c.table(c.args[1]).Has(c.args[2]) }
 
 func remove(c *call) any {
 	t := c.table(c.args[1])
-	return c.saveIf(countIf(c.args[2:], t.Delete), t.Collection, c.name)
+	return c.saveIf(countIf(c.args[2:], t.Delete), t.Collection, c.Name)
 }
 
 // valueOf returns the value of a field, or the score of a member.
 func (c *call) valueOf(m collection.Member) any {
-	if c.name[0] == 'h' {
+	if c.Name[0] == 'h' {
 		return m.Value
 	}
 	return m.Score
@@ -78,7 +77,7 @@ func (c *call) listing(members []collection.Member, withValues bool) any {
 	switch {
 	case !withValues:
 		return names(members)
-	case c.Three:
+	case c.resp3:
 		return c.pairs(members)
 	}
 	return c.inTurn(members)
@@ -87,10 +86,8 @@ func (c *call) listing(members []collection.Member, withValues bool) any {
 // smallTable is how many members a scan returns at once whatever its COUNT, as that of Redis does.
 const smallTable = 128
 
-func scan(c *call) any {
-	cursor, err := strconv.ParseUint(string(c.args[2]), 10, 64)
-	require(err == nil, "ERR invalid cursor")
-	t, pattern, count := c.table(c.args[1]), []byte("*"), 10
+func scanMembers(c *call) any {
+	cursor, t, pattern, count := cursorIn(c.args[2]), c.table(c.args[1]), []byte("*"), 10
 	for w := words(c.args[3:]); len(w) > 0 && t.Len() > 0; require(count > 0, ErrSyntax) {
 		if choice(w.next(), "match", "count") == 0 {
 			pattern = w.next()
@@ -112,7 +109,7 @@ func scan(c *call) any {
 		case t.Type == collection.TypeHash:
 			out = append(out, m.Name, m.Value)
 		default:
-			out = append(out, m.Name, FormatDouble(m.Score))
+			out = append(out, m.Name, formatDouble(m.Score))
 		}
 	}
 	return []any{fmt.Sprint(next), out}
@@ -125,9 +122,9 @@ func sample(c *call) any {
 	if len(c.args) == 2 {
 		return firstName(draw(c.table(c.args[1]), 1))
 	}
-	require(c.name[0] != 's' || len(c.args) == 3, ErrSyntax)
+	require(c.Name[0] != 's' || len(c.args) == 3, ErrSyntax)
 	count, w := negatable(c.args[2]), words(c.args[3:])
-	withValues := c.name[0] == 'h' && w.has("withvalues", 0) || c.name[0] == 'z' && w.has("withscores", 0)
+	withValues := c.Name[0] == 'h' && w.has("withvalues", 0) || c.Name[0] == 'z' && w.has("withscores", 0)
 	require(len(w) == 0, ErrSyntax)
 	require(count >= -maxSample && (!withValues || count <= math.MaxInt/2), "ERR value is out of range")
 	return c.listing(draw(c.table(c.args[1]), count), withValues)
@@ -162,6 +159,6 @@ func (c *call) store(members []collection.Member) int {
 	for _, m := range members {
 		t.Put(m)
 	}
-	c.saveUntil(t.Collection, c.name, Default)
+	c.saveUntil(t.Collection, c.Name, Expiry{})
 	return len(members)
 }

@@ -1,0 +1,224 @@
+package redis
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// newEnv returns what the programs of all namespaces have in common.
+func newEnv(cfg *Config) engine.Env {
+	return engine.Env{Scripts: cfg.Scripts, Cursors: cfg.Cursors, Receivers: func(ctx context.Context, namespace string, channel []byte) int {
+		ns := cfg.Topology().Namespace(namespace)
+		if ns == nil {
+			return 0
+		}
+		return cfg.Hub.Publish(&pubsub.Message{NamespaceId: ns.ID, Channel: channel, CountOnly: true}).Receivers(ctx)
+	}}
+}
+
+// envIn completes an env for a namespace.
+func envIn(env engine.Env, t *topology.Topology, namespace string) *engine.Env {
+	env.Namespace, env.MaxValueBytes = namespace, t.Settings.MaxValueBytes
+	if ns := t.Namespace(namespace); ns != nil && ns.HasHeads() {
+		env.Rule = ns.Partition
+	}
+	return &env
+}
+
+// executeHere runs a program at this node.
+func (c *call) executeHere(ctx context.Context, p *engine.Program, rows engine.Rows) (engine.Result, error) {
+	env := envIn(c.env, c.cfg.Topology(), c.namespace)
+	env.Session = session{c}
+	return engine.Execute(ctx, p, rows, env)
+}
+
+func (c *conn) program(commands ...[][]byte) *engine.Program {
+	return &engine.Program{Commands: commands, RESP3: c.resp3}
+}
+
+// serveByEngine returns the reply to a command that needs no connection.
+func (c *call) serveByEngine() any {
+	p := c.program(c.args)
+	f := p.Footprint()
+	if f.Any.Has(engine.Script) {
+		s, refused := engine.FindScript(c.ctx, c.cfg.Scripts, c.def, c.args)
+		switch {
+		case s == nil:
+			return refused
+		case len(f.Keys) > txn.MaxKeys && !c.withinPartition(f.Keys):
+			return engine.Errorf("ERR a script can have at most %d keys", txn.MaxKeys)
+		case len(f.Keys) > 0 && !c.conditional():
+			return c.noTransactions()
+		case s.NoWrites:
+			f.Any &^= engine.Writes
+		}
+	} else if refused := c.unfit(f.Any); refused != "" {
+		return refused
+	}
+	if f.Any.Has(engine.Blocks) {
+		return c.block()
+	}
+	return c.replyOf(c.execute(p, f))
+}
+
+// replyOf returns the reply of a program, or why nothing was done.
+func (c *call) replyOf(r engine.Result, err error) any {
+	if err != nil {
+		return errorReply(err)
+	}
+	return c.counted(r.Reply)
+}
+
+// outcomeTimeout is how long a node tries to learn the outcome of a program. A pop whose outcome stays unknown may lose its job.
+const outcomeTimeout = 15 * time.Second
+
+// execute runs a program by its plan.
+func (c *call) execute(p *engine.Program, f engine.Footprint) (engine.Result, error) {
+	t := c.cfg.Topology()
+	return c.executeBy(plan(p, f, t.Namespace(c.namespace), t.Level), p, f)
+}
+
+// executeBy returns the result of a program that has taken effect, and sends its messages and hints.
+func (c *call) executeBy(paths []path, p *engine.Program, f engine.Footprint) (r engine.Result, err error) {
+	atomic, keyByKey := paths, paths[len(paths)-1] == direct
+	if keyByKey {
+		atomic = paths[:len(paths)-1]
+	}
+	if err = engine.ErrDeclined; len(atomic) > 0 {
+		r, err = c.atomically(atomic, p, f, keyByKey)
+	}
+	if keyByKey && servesKeyByKey(err, f) {
+		r, err = c.directly(p)
+	}
+	if err != nil {
+		return engine.Result{}, err
+	}
+	if len(r.Ready) > 0 {
+		c.cfg.Hub.Signal(r.Ready)
+	}
+	r.Reply = c.publish(r)
+	return r, nil
+}
+
+// servesKeyByKey reports whether a command for several keys can still be served after an error: if the values are too large for one
+// transaction, or the disks too full for locks. Deletions must free them nevertheless.
+func servesKeyByKey(err error, f engine.Footprint) bool {
+	if err == engine.ErrDeclined || err == nil || f.All.Has(engine.Blind) {
+		return err == engine.ErrDeclined
+	}
+	if e, ok := errors.AsType[*client.Error](err); ok {
+		return !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == kverror.ReasonDiskFull && f.Any.Has(engine.Writes))
+	}
+	return asError(err).Code == codes.InvalidArgument
+}
+
+// atomically runs a program within a round or as a transaction. An optional one is declined by a cluster without transactions.
+func (c *call) atomically(paths []path, p *engine.Program, f engine.Footprint, optional bool) (r engine.Result, err error) {
+	if len(f.Keys) > 0 || c.withinPartition(nil) { // in a namespace of one partition, a script needs no KEYS
+		done, refused := c.allowed(func() *kvv1.SessionCall { return c.request(p, f) })
+		if refused != nil {
+			return r, refused
+		}
+		defer func() { done(err) }()
+	}
+	if optional && c.cfg.RaiseLevel(c.ctx, topology.LevelTransactions) != nil {
+		return r, engine.ErrDeclined
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, outcomeTimeout)
+	defer cancel()
+	var receipt client.Receipt
+	if err = engine.ErrDeclined; paths[0] == round {
+		r, receipt, err = c.inRound(ctx, p, f)
+	}
+	if err == engine.ErrDeclined && slices.Contains(paths, transaction) {
+		r, receipt, err = c.optimistically(ctx, p, f)
+	}
+	receipt.Acknowledged = receipt.Needed // that is known of all keys
+	for _, key := range r.Written {
+		c.note(key, receipt, err)
+	}
+	return r, err
+}
+
+// request describes a program to those who check rights.
+func (c *call) request(p *engine.Program, f engine.Footprint) *kvv1.SessionCall {
+	switch {
+	case !f.Any.Has(engine.Writes):
+		return getAllRequest(c.namespace, f.Keys)
+	case f.All.Has(engine.Blind) && len(p.Commands) == 1 && !p.Multi && !f.Any.Has(engine.Edits):
+		return batchRequest(c.namespace)
+	}
+	ops := topology.Convert(f.Keys, func(key []byte) *kvv1.BatchOperation { return &kvv1.BatchOperation{Key: key} })
+	return &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: &kvv1.CommitRequest{Namespace: c.namespace, Operations: ops}}}
+}
+
+func getAllRequest(namespace string, keys [][]byte) *kvv1.SessionCall {
+	return &kvv1.SessionCall{Request: &kvv1.SessionCall_GetAll{GetAll: &kvv1.GetAllRequest{Namespace: namespace, Keys: keys}}}
+}
+
+func batchRequest(namespace string, ops ...*kvv1.BatchOperation) *kvv1.SessionCall {
+	return &kvv1.SessionCall{Request: &kvv1.SessionCall_Batch{Batch: &kvv1.BatchRequest{Namespace: namespace, Operations: ops}}}
+}
+
+// allowed checks the right to a request. done must be called with the outcome. The client library then acts for the node, which may do
+// everything.
+func (c *conn) allowed(request func() *kvv1.SessionCall) (done func(error), _ error) {
+	t := c.cfg.Topology()
+	if c.caller.Free(t) {
+		return func(error) {}, nil
+	}
+	note, err := c.caller.Begin(t, request())
+	if note == nil {
+		return func(error) {}, err
+	}
+	return func(err error) {
+		if _, refused := err.(engine.Refusal); refused {
+			err = asError(err)
+		}
+		note(jsondoc.Fault(err))
+	}, nil
+}
+
+// inRound runs a program within a round. After engine.ErrDeclined, nothing was written.
+func (c *call) inRound(ctx context.Context, p *engine.Program, f engine.Footprint) (engine.Result, client.Receipt, error) {
+	ns := c.cfg.Topology().Namespace(c.namespace)
+	if ns == nil {
+		return engine.Result{}, client.Receipt{}, engine.ErrDeclined
+	}
+	r, receipt, err := runInRound(ctx, &c.cfg, ns, p, f.Keys, f.Any.Has(engine.Writes))
+	for i, m := range r.Messages { // the proposer has checked nothing; this is for the audit log, mostly
+		r.Messages[i].Withheld = c.caller.Use(c.cfg.Topology(), "Publish", c.namespace, m.Channel, topology.Write) != nil
+	}
+	return r, receipt, err
+}
+
+func runInRound(ctx context.Context, cfg *Config, ns *topology.Namespace, p *engine.Program, keys [][]byte, writes bool) (r engine.Result, _ client.Receipt, _ error) {
+	result, receipt, err := cfg.Run(ctx, ns, keys, p.Encode(), !writes)
+	_, shared := ns.Partition.OfAll(keys)
+	switch {
+	case err != nil && kverror.AsError(err).Reason == kverror.ReasonOutcomeUnknown:
+		return r, client.Receipt{}, errors.Join(err, client.ErrOutcomeUnknown)
+	case err != nil && (shared || ctx.Err() != nil):
+		return r, client.Receipt{}, err
+	case result == nil: // the client library may find a node that is better off
+		return r, client.Receipt{}, engine.ErrDeclined
+	}
+	if r, err = engine.DecodeResult(result); !shared && len(r.Written) > 0 {
+		r.Written = keys
+	}
+	v := receipt.GetVersion()
+	return r, client.Receipt{N: int(receipt.GetN()), Needed: int(receipt.GetNeeded()), Version: client.Version{Timestamp: v.GetTimestamp(), Incarnation: v.GetIncarnation()}}, err
+}

@@ -1,0 +1,148 @@
+package redis
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
+)
+
+// triesWithoutHold is how often a transaction runs before it makes other writes wait. Those within a partition never lose a conflict, so a
+// transaction on a busy key would always do so.
+var triesWithoutHold = metamorphic.Limit("redis.triesWithoutHold", 2, 0)
+
+// optimistically runs a program as a transaction of the client library. If somebody else was faster, it runs again.
+func (c *call) optimistically(ctx context.Context, p *engine.Program, f engine.Footprint) (r engine.Result, _ client.Receipt, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, conflictTimeout)
+	defer cancel()
+	if f.Any.Has(engine.Writes) {
+		leave, ok := c.keyLocks.acquire(ctx, c.namespace, f.Read)
+		if !ok {
+			return r, client.Receipt{}, errAlwaysAhead
+		}
+		defer leave()
+	}
+	last := &optimisticRows{}
+	tries, age, release := 0, hlc.Timestamp(0), func() {}
+	defer func() { release() }()
+	err := c.db().Transaction(ctx, func(tx *client.Transaction) (err error) {
+		if tries++; tries > triesWithoutHold {
+			release()
+			release = c.cfg.Hold(ctx, c.namespace, f.Read, &age) // the commit is older, so it goes before the writes that wait
+		}
+		if _, err := tx.GetAll(ctx, f.Read...); err != nil {
+			return err
+		}
+		rows := &optimisticRows{ctx: ctx, conn: c.conn, tx: tx}
+		rows.readAhead(last.pages)
+		last = rows
+		if r, err = c.executeHere(c.ctx, p, rows); rows.readBytes > 0 { // the pages may be later than their owners
+			err = cmp.Or(tx.Validate(ctx), err)
+		}
+		return err
+	}, c.ns(), client.Raw())
+	if errors.Is(err, client.ErrConflict) || tries > 1 && errors.Is(err, client.ErrTimeout) && !errors.Is(err, client.ErrOutcomeUnknown) {
+		err = errAlwaysAhead
+	}
+	if err != nil {
+		return engine.Result{}, client.Receipt{}, err
+	}
+	return r, last.tx.Receipt(), nil
+}
+
+// optimisticRows are those of a transaction. Pages are read outside of it, so that they do not count as its keys: no page changes unless its
+// owner does.
+type optimisticRows struct {
+	*conn
+	ctx context.Context
+	tx  *client.Transaction
+	// written has the pages that the transaction writes, and nil for those that it deletes.
+	written map[string][]byte
+	// pages are the keys of those that were read, and ahead has those of readAhead.
+	pages     [][]byte
+	ahead     sync.Map
+	readBytes int
+}
+
+// maxTransactionPages leaves room for the keys themselves.
+const maxTransactionPages = txn.MaxKeys * 9 / 10
+
+func (r *optimisticRows) isPage(key []byte) bool { return partition.IsPage(key) && r.hasCollections() }
+
+// Get implements engine.Rows.
+func (r *optimisticRows) Get(key []byte) (engine.Row, error) {
+	if !r.isPage(key) {
+		return rowOf(r.tx.Get(r.ctx, key))
+	}
+	if page, written := r.written[string(key)]; written {
+		return engine.Row{Value: page}, nil
+	}
+	row, err := rowOf(r.readPage(key))
+	r.pages, r.readBytes = append(r.pages, key), r.readBytes+len(key)+len(row.Value)
+	return row, cmp.Or(err, r.checkLimits())
+}
+
+func (r *optimisticRows) readPage(key []byte) (client.Value, error) {
+	if v, ok := r.ahead.Load(string(key)); ok {
+		return v.(client.Value), nil
+	}
+	return r.db().Get(r.ctx, key, r.ns(), client.Raw())
+}
+
+// readAhead reads the pages of the last try, many at once. One after the other, they would take longer than other writes wait.
+// REQUIRES: the transaction has read their owners.
+func (r *optimisticRows) readAhead(pages [][]byte) {
+	var reads errgroup.Group
+	reads.SetLimit(64)
+	for _, key := range engine.Distinct(pages) {
+		reads.Go(func() error {
+			v, err := r.readPage(key)
+			if err == nil {
+				r.ahead.Store(string(key), v)
+			}
+			return err
+		})
+	}
+	_ = reads.Wait() // a page that is needed is read again
+}
+
+// Put implements engine.Rows.
+func (r *optimisticRows) Put(key, value []byte, expiry engine.Expiry, _ bool) error {
+	if value == nil {
+		r.tx.Delete(key)
+	} else {
+		r.tx.Put(key, value, expiryOption(expiry))
+	}
+	if r.isPage(key) {
+		if r.written == nil {
+			r.written = map[string][]byte{}
+		}
+		r.written[string(key)] = value
+	}
+	return r.checkLimits()
+}
+
+func (r *optimisticRows) checkLimits() error {
+	if len(r.written) > maxTransactionPages || r.readBytes > engine.MaxReplyBytes {
+		return refusal("what spans partitions, or writes and replies with more than 1 MiB, can read %d MiB of collections and write %d pages of 1 to 4 KiB: "+
+			"nothing was written; give the keys one {tag}, or do it in smaller parts", engine.MaxReplyBytes>>20, maxTransactionPages)
+	}
+	return nil
+}
+
+// Scan implements engine.Rows.
+func (r *optimisticRows) Scan(engine.Range, func(key, value []byte) bool) error {
+	return engine.ErrDeclined
+}
+
+// Holds implements engine.Rows.
+func (r *optimisticRows) Holds([]byte) bool { return false }

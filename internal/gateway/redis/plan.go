@@ -1,0 +1,59 @@
+package redis
+
+import (
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
+)
+
+// path is a way to run a program.
+type path uint8
+
+const (
+	// direct runs it here, and sends a request for each use of a key. That is the fastest way for GET, SET, INCR and the like, and the only
+	// one in an ordinary namespace.
+	direct path = iota
+	// round runs it within a Paxos round, at the node that has the rounds of its key or partition.
+	round
+	// transaction runs it here, as an optimistic transaction.
+	transaction
+)
+
+// plan returns the paths to try, in order. The next one is taken if one cannot run the program, and has written nothing. ns is nil if this
+// node does not know the namespace; the cluster then decides.
+func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace, level topology.Level) []path {
+	conditional, lone, writes := ns != nil && ns.Conditional, !p.Multi && len(p.Commands) == 1, f.Any.Has(engine.Writes)
+	shared := false
+	if conditional {
+		_, shared = ns.Partition.OfAll(f.Keys)
+	}
+	keyByKey := lone && f.All.Has(engine.KeyByKey)
+	switch {
+	case lone && f.All.Has(engine.Direct) && len(f.Keys) <= 1 && !(shared && f.Any.Has(engine.Edits)):
+		return []path{direct}
+	case keyByKey && (!conditional || !fitsTransaction(f)):
+		return []path{direct}
+	case keyByKey && !writes && level < topology.LevelTransactions: // nothing has been written by a transaction yet
+		return []path{direct}
+	}
+	var paths []path
+	switch {
+	case !conditional || f.Any.Has(engine.Connection) || f.Any.Has(engine.Channels) && !writes: // it needs the connection, or other rights
+	case shared && (writes || !f.All.Has(engine.Direct) || len(f.Keys) > txn.MaxKeys): // reads of declared strings need no round
+		paths = append(paths, round)
+	case writes && len(f.Keys) == 1 && level >= topology.LevelFields:
+		paths = append(paths, round)
+	}
+	if paths = append(paths, transaction); keyByKey { // programs that worked before there were transactions must keep working
+		paths = append(paths, direct)
+	}
+	return paths
+}
+
+func fitsTransaction(f engine.Footprint) bool {
+	size := 0
+	for _, key := range f.Keys {
+		size += len(key)
+	}
+	return len(f.Keys) <= txn.MaxKeys && size <= txn.MaxKeyBytes && f.Bytes <= txn.MaxBytes
+}

@@ -1,0 +1,150 @@
+package engine
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+
+	"github.com/tidwall/redcon"
+)
+
+// A reply is nil, a bool for 0 or 1, an int, an int64, a float64, a string, []byte, [][]byte, []any, or one of these types.
+type (
+	// Status is a simple string.
+	Status string
+	// Error begins with a word such as ERR. The command has written nothing.
+	Error string
+	// Map has names and values in turn.
+	Map []any
+	// Set has members in any order.
+	Set [][]byte
+	// Flags is a Set of simple strings.
+	Flags []Status
+	// NullArray says that there is no list.
+	NullArray struct{}
+	// Push is a message of a subscription.
+	Push []any
+	// Verbatim is a text for people.
+	Verbatim string
+	// Encoded is any number of replies that are ready to be sent.
+	Encoded []byte
+)
+
+// Error implements error.
+func (e Error) Error() string { return string(e) }
+
+// Errorf returns an error reply.
+func Errorf(format string, args ...any) Error { return Error(fmt.Sprintf(format, args...)) }
+
+// OK is the reply of a command that has nothing else to say.
+const OK = Status("OK")
+
+// Errors that clients know by their first word, and some people by heart.
+const (
+	ErrWrongType    = "WRONGTYPE Operation against a key holding the wrong kind of value"
+	ErrSyntax       = "ERR syntax error"
+	ErrNotAnInteger = "ERR value is not an integer or out of range"
+	ErrNotAFloat    = "ERR value is not a valid float"
+	ErrOverflow     = "ERR increment or decrement would overflow"
+	errNoKey        = "ERR no such key"
+)
+
+// AppendReply appends the encoding of a reply in version 2 or 3 of the protocol.
+func AppendReply(b []byte, reply any, resp3 bool) []byte {
+	w := writer{b, resp3, math.MaxInt}
+	w.value(reply)
+	return w.b
+}
+
+// AppendArray appends the beginning of an array of n replies.
+func AppendArray(b []byte, n int) []byte { return redcon.AppendArray(b, n) }
+
+// writer encodes replies. It stops once it has more than limit bytes.
+type writer struct {
+	b     []byte
+	resp3 bool
+	limit int
+}
+
+func (w *writer) value(v any) {
+	switch v := v.(type) {
+	case nil:
+		w.null("$-1\r\n")
+	case NullArray:
+		w.null("*-1\r\n")
+	case bool:
+		w.b = redcon.AppendUint(w.b, flag(v, 1))
+	case int:
+		w.b = redcon.AppendInt(w.b, int64(v))
+	case int64:
+		w.b = redcon.AppendInt(w.b, v)
+	case float64:
+		if w.resp3 {
+			w.b = append(append(append(w.b, ','), formatDouble(v)...), "\r\n"...)
+		} else {
+			w.b = redcon.AppendBulkString(w.b, formatDouble(v))
+		}
+	case Verbatim:
+		if w.resp3 {
+			w.b = fmt.Appendf(w.b, "=%d\r\ntxt:%s\r\n", len(v)+4, v)
+		} else {
+			w.b = redcon.AppendBulkString(w.b, string(v))
+		}
+	case string:
+		w.b = redcon.AppendBulkString(w.b, v)
+	case []byte:
+		w.bytes(v)
+	case [][]byte:
+		aggregate(w, '*', v, w.bytes)
+	case Set:
+		aggregate(w, '~', v, w.bytes)
+	case Flags:
+		aggregate(w, '~', v, func(s Status) { w.value(s) })
+	case []any:
+		aggregate(w, '*', v, w.value)
+	case Map:
+		aggregate(w, '%', v, w.value)
+	case Push:
+		aggregate(w, '>', v, w.value)
+	case Status:
+		w.b = redcon.AppendString(w.b, string(v))
+	case Error:
+		w.b = redcon.AppendError(w.b, string(v))
+	default:
+		if encoded := v.(Encoded); w.b == nil {
+			w.b = encoded // large replies are not copied
+		} else {
+			w.b = append(w.b, encoded...)
+		}
+	}
+}
+
+func (w *writer) null(inRESP2 string) {
+	if w.resp3 {
+		inRESP2 = "_\r\n"
+	}
+	w.b = append(w.b, inRESP2...)
+}
+
+// bulkBytes is at most what surrounds a value in a reply.
+const bulkBytes = len("$536870912\r\n\r\n")
+
+// bytes makes room first, or a large value would be copied again for the end of its line.
+func (w *writer) bytes(value []byte) {
+	w.b = redcon.AppendBulk(slices.Grow(w.b, len(value)+bulkBytes), value)
+}
+
+// aggregate writes a kind of RESP3. RESP2 has only arrays.
+func aggregate[T any](w *writer, kind byte, all []T, write func(T)) {
+	n := len(all)
+	if !w.resp3 {
+		kind = '*'
+	} else if kind == '%' {
+		n /= 2
+	}
+	w.b = append(strconv.AppendInt(append(w.b, kind), int64(n), 10), "\r\n"...)
+	for i := 0; i < len(all) && len(w.b) <= w.limit; i++ {
+		write(all[i])
+	}
+}

@@ -1,0 +1,89 @@
+package engine
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/redis/script"
+)
+
+// FindScript returns the script of an EVAL, EVALSHA, EVAL_RO or EVALSHA_RO, or else the reply.
+func FindScript(ctx context.Context, scripts Scripts, cmd *Command, args [][]byte) (s *script.Script, _ Error) {
+	var err error
+	byHash := strings.HasPrefix(cmd.Name, "evalsha")
+	switch n, ok := Integer(args[2]); {
+	case byHash && len(args[1]) != script.HashLen:
+	case !ok:
+		return nil, ErrNotAnInteger
+	case n > int64(len(args)-3):
+		return nil, "ERR Number of keys can't be greater than number of args"
+	case n < 0:
+		return nil, "ERR Number of keys can't be negative"
+	case byHash:
+		s, err = scripts.Find(ctx, args[1])
+	default:
+		s, err = scripts.Compile(args[1])
+	}
+	switch {
+	case err != nil:
+		return nil, Error(err.Error())
+	case s == nil:
+		return nil, "NOSCRIPT No matching script. Please use EVAL."
+	case s.HasFlags && !s.NoWrites && !cmd.Has(Writes):
+		return nil, "ERR Can not execute a script with write flag using *_ro command."
+	}
+	return s, ""
+}
+
+func eval(c *call) any {
+	s, refused := FindScript(c.ctx, c.Scripts, c.Command, c.args)
+	require(s != nil, string(refused))
+	keys, writes := c.Keys(c.args), c.Has(Writes) && !s.NoWrites
+	reply, err := c.Scripts.Run(c.ctx, s, script.Call{Keys: keys, Args: c.args[3+len(keys):], Three: c.resp3, Do: func(args [][]byte, resp3 bool) ([]byte, error) {
+		cmd := Find(args)
+		if lacking := Missing(args[0]); cmd == nil && lacking != "" {
+			return nil, refusal("the script uses %s, and Kvasir has no %s: nothing was written", bytes.ToUpper(args[0]), lacking)
+		}
+		if refused := notFromScript(cmd, args, writes); refused != "" {
+			return AppendReply(nil, refused, resp3), nil
+		}
+		for _, key := range cmd.Keys(args) {
+			if !c.rows.Holds(key) && !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) {
+				return nil, refusal("the script uses the key %s, which is not among its KEYS: name it there; nothing was written", parse.Quote(string(key[:min(len(key), 128)])))
+			}
+		}
+		reply, err := c.do(&call{Command: cmd, args: args, resp3: resp3, scripted: true}, nil)
+		if err != nil {
+			err = commandFailure{err}
+		}
+		return reply, err
+	}})
+	if failure, is := err.(commandFailure); is {
+		collection.Fail(failure.error)
+	} else if err != nil {
+		collection.Fail(Refusal(err.Error()))
+	}
+	return Encoded(reply)
+}
+
+// commandFailure is the error of a command in a script, as opposed to one of the script itself.
+type commandFailure struct{ error }
+
+// notFromScript returns why a script cannot call a command, or "".
+func notFromScript(cmd *Command, args [][]byte, writes bool) Error {
+	switch {
+	case cmd == nil || cmd.LacksSubcommand(args):
+		return "ERR Unknown Redis command called from script"
+	case !cmd.Fits(args):
+		return "ERR Wrong number of args calling Redis command from script"
+	case cmd.Has(NoScript):
+		return "ERR This Redis command is not allowed from script"
+	case cmd.Has(Writes|Publishes) && !writes:
+		return "ERR Write commands are not allowed from read-only scripts."
+	}
+	return ""
+}

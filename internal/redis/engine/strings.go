@@ -1,0 +1,255 @@
+package engine
+
+import (
+	"bytes"
+	"math"
+	"slices"
+	"strings"
+)
+
+// text returns the row of a key that has a string, or no value.
+func (c *call) text(key []byte) Row {
+	row := c.get(key)
+	require(!c.isCollection(row.Value), ErrWrongType)
+	return row
+}
+
+func bulk(value []byte) any { return orNull(value, value != nil) }
+
+func get(c *call) any { return bulk(c.text(c.args[1]).Value) }
+
+func mget(c *call) any {
+	return each(c.operate(forEach(c.args[1:], Read, Always)...), func(op Operation) any { return orNull(op.Value, op.Done && !c.isCollection(op.Value)) })
+}
+
+func strlen(c *call) any { return len(c.text(c.args[1]).Value) }
+
+func getrange(c *call) any {
+	first, last, value := integer(c.args[2]), integer(c.args[3]), c.text(c.args[1]).Value
+	if first < 0 && last < first {
+		return ""
+	}
+	from, to := span(first, max(last, -len(value)), len(value))
+	return value[from:to]
+}
+
+// setting is what the options of SET and GETEX say.
+type setting struct {
+	// unit is the name of the option that says when the value expires, and amount its argument.
+	unit   string
+	amount []byte
+	when   When
+	// old asks for the value before. equal, unless it is nil, is what that must be.
+	old   bool
+	equal []byte
+}
+
+// expiryOption reads an option that says when the value expires. Of those without an argument, a command has only one.
+func (s *setting) expiryOption(w *words, withoutArgument string) {
+	units := []string{withoutArgument, "ex", "px", "exat", "pxat"}
+	unit := units[choice(w.next(), units...)]
+	if require(s.unit == "" || s.unit == unit, ErrSyntax); unit != withoutArgument {
+		s.amount = w.next()
+	}
+	s.unit = unit
+}
+
+// expiry returns what the option says, and whether that time has passed.
+func (c *call) expiry(s setting) (_ Expiry, past bool) {
+	switch s.unit {
+	case "":
+		return Expiry{}, false
+	case "keepttl":
+		return Keep, false
+	case "persist":
+		return Never, false
+	}
+	if integer(s.amount) <= 0 {
+		c.refuseExpiry()
+	}
+	e, at := c.moment(s.amount, s.unit[0] != 'p', !strings.HasSuffix(s.unit, "at"))
+	return e, at <= c.now()
+}
+
+func (c *call) refuseExpiry() { refuse("ERR invalid expire time in '%s' command", c.Name) }
+
+// moment reads when something expires, and also returns that in milliseconds since 1970.
+func (c *call) moment(text []byte, seconds, fromNow bool) (_ Expiry, at int64) {
+	n, now := int64(integer(text)), c.now()
+	if seconds && (n > math.MaxInt64/1000 || n < math.MinInt64/1000) {
+		c.refuseExpiry()
+	} else if seconds {
+		n *= 1000
+	}
+	if !fromNow {
+		return Expiry{At: n}, n
+	}
+	if n > math.MaxInt64-now {
+		c.refuseExpiry()
+	}
+	return Expiry{After: n}, now + n
+}
+
+func set(c *call) any {
+	var s setting
+	condition := func(when When) {
+		require(s.when == Always || s.when == when, ErrSyntax)
+		s.when = when
+	}
+	for w := words(c.args[3:]); len(w) > 0; {
+		switch {
+		case w.has("nx", 0):
+			condition(IfAbsent)
+		case w.has("xx", 0):
+			condition(IfPresent)
+		case w.has("get", 0):
+			s.old = true
+		case w.has("ifeq", 1):
+			require(s.equal == nil || bytes.Equal(s.equal, w[0]), ErrSyntax)
+			s.equal = present(w.next())
+		default:
+			s.expiryOption(&w, "keepttl")
+		}
+	}
+	require(s.equal == nil || s.when == Always, ErrSyntax)
+	return c.setString(c.args[2], s)
+}
+
+// traitsOfSet returns the traits of SET with its options.
+func traitsOfSet(traits Traits, args [][]byte) Traits {
+	for _, word := range args[3:] {
+		switch {
+		case is(word, "get"):
+			traits = traits&^Plain | Edits | ShowsOld
+		case is(word, "ifeq"):
+			traits = traits&^Plain | Edits
+		case is(word, "nx"), is(word, "xx"), is(word, "keepttl"):
+			traits &^= Plain
+		}
+	}
+	return traits
+}
+
+// setString stores a value under the command's key, and returns the reply of SET.
+func (c *call) setString(value []byte, s setting) any {
+	expiry, past := c.expiry(s)
+	op := Operation{Verb: Store, When: s.when, Key: c.args[1], Value: value, Expiry: expiry}
+	if past {
+		op.Verb = Delete
+	}
+	if !s.old && s.equal == nil {
+		return orNull(OK, c.operate(op)[0].Done)
+	}
+	before := c.text(op.Key).Value
+	stores := (s.when == Always || before != nil == (s.when == IfPresent)) && (s.equal == nil || before != nil && bytes.Equal(before, s.equal))
+	if op.When = Always; stores {
+		c.operate(op)
+	}
+	if s.old {
+		return bulk(before)
+	}
+	return orNull(OK, stores)
+}
+
+func setnx(c *call) any { return c.setString(c.args[2], setting{when: IfAbsent}) != nil }
+
+func setex(c *call) any {
+	return c.setString(c.args[3], setting{unit: map[string]string{"setex": "ex", "psetex": "px"}[c.Name], amount: c.args[2]})
+}
+
+func getset(c *call) any { return c.setString(c.args[2], setting{old: true}) }
+
+func getdel(c *call) any {
+	before := c.text(c.args[1]).Value
+	if before != nil {
+		c.put(c.args[1], nil, Never)
+	}
+	return bulk(before)
+}
+
+// delifeq deletes a key if it has a value. So a lock is released by its holder alone.
+func delifeq(c *call) any {
+	value := c.text(c.args[1]).Value
+	return value != nil && bytes.Equal(value, c.args[2]) && getdel(c) != nil
+}
+
+func getex(c *call) any {
+	var s setting
+	for w := words(c.args[2:]); len(w) > 0; {
+		s.expiryOption(&w, "persist")
+	}
+	row := c.text(c.args[1])
+	if row.Value != nil && s.unit != "" && (s.unit != "persist" || row.ExpiresAt != 0) {
+		c.setExpiry(c.expiry(s))
+	}
+	return bulk(row.Value)
+}
+
+func traitsOfGetex(traits Traits, args [][]byte) Traits {
+	if len(args) == 2 {
+		return traits | Plain
+	}
+	return traits
+}
+
+// pairsToStore returns the operations of MSET. If it names a key twice, the last value wins.
+func (c *call) pairsToStore() (ops []Operation) {
+	c.requireArity(len(c.args)%2 == 1)
+	places := map[string]int{}
+	for pair := range slices.Chunk(c.args[1:], 2) {
+		if at, twice := places[string(pair[0])]; twice {
+			ops[at].Value = pair[1]
+		} else {
+			places[string(pair[0])], ops = len(ops), append(ops, Operation{Verb: Store, Key: pair[0], Value: pair[1]})
+		}
+	}
+	return ops
+}
+
+func mset(c *call) any {
+	c.operate(c.pairsToStore()...)
+	return OK
+}
+
+func msetnx(c *call) any {
+	ops := c.pairsToStore()
+	if len(c.args) == 3 {
+		return setnx(c)
+	}
+	return !slices.ContainsFunc(ops, func(op Operation) bool { return c.exists(op.Key) }) && c.operate(ops...) != nil
+}
+
+func traitsOfMsetnx(traits Traits, args [][]byte) Traits {
+	if len(args) == 3 {
+		return traits | Direct
+	}
+	return traits
+}
+
+func appendTo(c *call) any {
+	return c.operate(Operation{Verb: Append, Key: c.args[1], Value: c.args[2]})[0].Number
+}
+
+// incr serves INCR, DECR, INCRBY and DECRBY.
+func incr(c *call) any {
+	by := 1
+	if len(c.args) == 3 {
+		by = integer(c.args[2])
+	}
+	if c.Name[0] == 'd' {
+		require(by != math.MinInt64, "ERR decrement would overflow")
+		by = -by
+	}
+	return c.operate(Operation{Verb: Add, Key: c.args[1], Number: int64(by)})[0].Number
+}
+
+func incrbyfloat(c *call) any {
+	old := c.text(c.args[1]).Value
+	if old == nil {
+		old = []byte("0")
+	}
+	sum, err := addFloats(old, c.args[2])
+	check(err)
+	c.put(c.args[1], sum, Keep)
+	return sum
+}
