@@ -9,7 +9,6 @@ PACKAGES := $(addprefix ./internal/,test/e2e test/sim test/regions test/released
 # The tests of these packages run whole clusters, releases or deployments, so make test leaves them to make check.
 NOT_QUICK := /deploy|/test/(bench|chaos|e2e|nameservers|regions|released|shipped|sim$$)|/cli/(access|backups|bench$$|connect|dev|habits|importexport|nodes|records|ring|settings|watch)
 QUICK    = $$($(GO) list -tags $(TAGS) $(addprefix ./internal/,gateway/httpkv gateway/redis node/storage console) ./... | grep -vE '$(NOT_QUICK)')
-PEERS    := internal/test/bench/peers
 BUF      := $(GO) tool -modfile=proto/buf.mod buf
 FUZZTIME ?= 20s
 FIRST    ?= 1
@@ -25,7 +24,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages test-shipped portable packages lint lint-go lint-languages race overlay sim sim-replay sim-disks sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench-peers bench-large bench-partitions bench-collections bench-regions bench-queues bench-feed bench-console bench-floors bench-redis bench-doors bench-size bench-scale bench-namespaces bench-quorum clean
+.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages test-shipped portable packages lint lint-go lint-languages race overlay sim sim-replay sim-disks sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -198,13 +197,12 @@ test-shipped: ## Run the deb under its units' filter of system calls, and the im
 	@internal/test/shipped/test.sh -run '^Test$(ONLY)'
 
 test-console: ## Test the console in Chromium (root fetches it from Debian), and draw docs/operate/pictures/console-*.png (PICTURES=dir: all pages in all sizes)
-	@command -v chromium >/dev/null || { apt-get update >/dev/null && apt-get install -y --no-install-recommends chromium fonts-dejavu-core >/dev/null; }
+	@command -v chromium >/dev/null || internal/test/install.sh chromium fonts-dejavu-core
 	KVASIR_CONSOLE_DOCS=$(CURDIR)/docs/operate/pictures KVASIR_CONSOLE_PICTURES=$(abspath $(PICTURES)) $(GO) test -tags $(TAGS) -count=1 -parallel 3 -v -run '^TestBrowser' ./internal/console
 
 test-redis: ## Compare the port for clients of Redis with a redis-server, by SEEDS sets of random commands and scripts from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
-	@for p in redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis php-nrk-predis nodejs node-redis python3-django-redis python3-dogpile.cache python3-flask-limiter; do \
-		dpkg -s $$p >/dev/null 2>&1 || missing="$$missing $$p"; done; \
-		if [ -n "$$missing" ]; then apt-get update >/dev/null && RUNLEVEL=1 apt-get install -y --no-install-recommends $$missing >/dev/null; fi
+	@internal/test/install.sh redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis php-nrk-predis nodejs node-redis \
+		python3-django-redis python3-dogpile.cache python3-flask-limiter
 	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients|Test.*BesideRedis)$$' ./internal/gateway/redis ./internal/redis/script
 
 test-redis-suite: ## Run Redis' own tests of its types against Kvasir (fetches Debian's source; needs tcl)
@@ -214,70 +212,12 @@ test-redis-suite: ## Run Redis' own tests of its types against Kvasir (fetches D
 test-prometheus: ## Test the alerts and the dashboard with Prometheus and a real cluster (from Debian's package where there is none)
 	@GO="$(GO)" TAGS="$(TAGS)" deploy/prometheus/test.sh
 
-bench-peers: build ## Measure Kvasir against etcd, NATS, Olric, Redis and a minimal system (SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file DIR=on-a-disk)
-	@echo "building the peers into $(BIN)/peers/ (the first time this takes a few minutes) ..."
-	@cd $(PEERS) && $(GO) vet ./... && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && \
-		$(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3 && \
-		$(GO) build -o $(CURDIR)/$(BIN)/peers/nats-server github.com/nats-io/nats-server/v2 && \
-		$(GO) build -o $(CURDIR)/$(BIN)/peers/olricd github.com/buraksezer/olric/cmd/olricd
-	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers $(foreach o,SYSTEMS WORKLOADS ROUNDS RECORDS THREADS VALUES DURATION JSON DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
+bench: $(if $(NAME),build) ## Run the measurement NAME; without it, list the measurements and their options
+	@GO="$(GO)" TAGS="$(TAGS)" BIN="$(abspath $(BIN))" internal/test/bench/run.sh $(NAME)
 
-bench-large: SIZE = $(or $(RECORDS),5000000)x$(or $(VALUES),1024)$(if $(BLOBS),-blobs)
-bench-large: build ## Measure data that is larger than memory, beside PostgreSQL and etcd; needs root (RECORDS=5000000 VALUES=1024 MEMORY=512 BLOBS=0 DURATION=10s SYSTEMS=a,b PARTS=a,b DIR=on-a-disk)
-	@ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || { apt-get update >/dev/null && RUNLEVEL=1 apt-get install -y --no-install-recommends postgresql >/dev/null; }
-	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && $(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3
-	@sh $(PEERS)/../measured.sh $@-$(SIZE) $(BIN)/peers/bench-peers large -pictures docs/reference/pictures/large-$(SIZE) $(foreach o,RECORDS VALUES MEMORY BLOBS DURATION SYSTEMS PARTS DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
-
-bench-partitions: build ## Measure scans, transactions and scripts within partitions beside etcd, and a large partition (PARTS=scans,transactions,scripts,before,large ROWS=10000000 ROUNDS=3 DURATION=3s BEFORE=other-bin DIR=on-a-disk)
-	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && $(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3
-	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers partitions -picture docs/reference/pictures/partitions.png $(foreach o,PARTS ROWS ROUNDS DURATION BEFORE DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
-
-bench-collections: build ## Measure small and large collections with redis-benchmark, beside a Redis that syncs (MEMBERS=1000000 JOBS=10000000 ROUNDS=3 DIR=on-a-disk)
-	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers .
-	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers collections -picture docs/reference/pictures/collections.png $(foreach o,MEMBERS JOBS ROUNDS DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
-
-bench-regions: build ## Measure quorums over three regions, and a link between two clusters (PARTS=quorums,link,before BEFORE=other-bin ROUNDS=9 DURATION=20s DIR=on-a-disk)
-	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers .
-	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers regions -picture docs/reference/pictures/regions.png $(foreach o,PARTS ROUNDS DURATION BEFORE DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
-
-bench-queues: build ## Count the jobs that six programs lose while servers fail, with Kvasir and with Sentinel (JOBS=10000 SYSTEMS=kvasir,redis; root fetches the programs from Debian)
-	@for p in redis-server python3-celery python3-rq python3-channels-redis ruby-sidekiq php-cli php-redis php-illuminate-queue php-illuminate-redis php-illuminate-events; do \
-		dpkg -s $$p >/dev/null 2>&1 || missing="$$missing $$p"; done; \
-		if [ -n "$$missing" ]; then apt-get update >/dev/null && RUNLEVEL=1 apt-get install -y --no-install-recommends $$missing >/dev/null; fi
-	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers .
-	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers queues $(foreach o,JOBS SYSTEMS DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
-
-bench-feed: build ## Measure what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back (PARTS=puts,watches,latency,return DURATION=4s ROUNDS=3 WATCHES=1000 CHANGES=1000000 AWAY=1h DIR=on-a-disk)
-	@echo "building etcd into $(BIN)/peers/ (the first time this takes a few minutes) ..."
-	@cd $(PEERS) && $(GO) build -o $(CURDIR)/$(BIN)/peers/bench-peers . && $(GO) build -o $(CURDIR)/$(BIN)/peers/etcd go.etcd.io/etcd/server/v3
-	@sh $(PEERS)/../measured.sh $@ $(BIN)/peers/bench-peers feed $(foreach o,PARTS DURATION ROUNDS WATCHES CHANGES AWAY DIR,$(if $($o),-$(shell echo $o | tr A-Z a-z) "$($o)"))
-
-bench-console: ## Measure what the console costs idle processes, while nobody looks and with all pages open (DURATION=30s for each)
-	KVASIR_CONSOLE_COST=$(or $(DURATION),30s) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestCost$$' ./internal/console
-
-bench-floors: build ## Measure what operations are made of, alone, and how far above that Kvasir is (DURATION=2s for each, three times)
-	KVASIR_FLOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestFloors$$' ./internal/test/bench
-	KVASIR_MOVE_MIB=128 $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestMoveRate$$' ./internal/node/handoff
-
-bench-redis: build ## Measure the port for clients of Redis with redis-benchmark, beside a Redis with two replicas (DURATION=3s of each load)
-	KVASIR_REDIS_BENCH=$(or $(DURATION),3s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestRedis$$' ./internal/test/bench
-
-bench-doors: build ## Measure gets and puts by gRPC, the protocol of Redis and HTTP (DURATION=2s of each load, three times)
-	KVASIR_DOORS=$(or $(DURATION),2s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestDoors$$' ./internal/test/bench
-
-bench-size: build ## Measure idle nodes, three nodes against nine, and many keys against few (DURATION=10s for each)
-	KVASIR_SIZE=$(or $(DURATION),10s) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 60m -v -run '^TestSize$$' ./internal/test/bench
-
-bench-scale: build ## Measure what grows with nodes: plans, topologies, links, the control plane with hundreds of simulated nodes
-	KVASIR_SCALE=1 KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestScale|TestControlPlane)$$' ./internal/test/bench
-
-bench-namespaces: build ## Measure what NAMESPACES=10000 empty namespaces cost three nodes and an orchestrator
-	KVASIR_NAMESPACES=$(or $(NAMESPACES),10000) KVASIR_BIN=$(CURDIR)/$(BIN) sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 60m -v -run '^TestNamespaces$$' ./internal/test/bench
-
-bench-quorum: build ## Measure what callers wait for by quorum, two of five replicas far, and by read repair; draw it (DURATION=4s of each load, ROUNDS=3 DELAY=20ms JSON=file)
-	KVASIR_QUORUM=$(or $(DURATION),4s) KVASIR_QUORUM_ROUNDS=$(ROUNDS) KVASIR_QUORUM_DELAY=$(DELAY) KVASIR_BIN=$(CURDIR)/$(BIN) \
-		KVASIR_QUORUM_PICTURES=$(CURDIR)/docs/reference/pictures KVASIR_QUORUM_JSON=$(abspath $(JSON)) \
-		sh $(PEERS)/../measured.sh $@ $(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestQuorum$$' ./internal/test/bench/quorum
+# The names under which earlier releases had the measurements.
+bench-%:
+	@$(MAKE) --no-print-directory bench NAME=$*
 
 clean: ## Delete what was built
 	rm -rf $(BIN)

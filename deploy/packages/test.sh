@@ -37,9 +37,7 @@ if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null; then
 	echo "test-packages: SKIPPED, it needs root on Debian"
 	exit 0
 fi
-for p in debootstrap lintian systemd; do dpkg -s $p >/dev/null 2>&1 || missing="$missing $p"; done
-# shellcheck disable=SC2086 # a list
-[ -z "$missing" ] || { apt-get update >/dev/null && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends $missing >/dev/null; }
+internal/test/install.sh debootstrap lintian systemd
 for version in 1 2; do VERSION=1.0.$version deploy/packages/build.sh "$work/$version" >/dev/null; done
 
 echo "test-packages: lintian"

@@ -161,11 +161,11 @@ func cpuOf(t *testing.T, pid int) (sum time.Duration) {
 	return sum
 }
 
-// TestCost measures idle clusters side by side: make bench-console.
+// TestCost measures idle clusters side by side: make bench NAME=console.
 func TestCost(t *testing.T) {
 	duration, err := time.ParseDuration(os.Getenv("KVASIR_CONSOLE_COST"))
 	if err != nil {
-		t.Skip("a measurement: make bench-console")
+		t.Skip("a measurement: make bench NAME=console")
 	}
 	off := startWithout(t)
 	unseen, _ := start(t)

@@ -33,7 +33,7 @@ type door func() func(put bool, key string) error
 func TestDoors(t *testing.T) {
 	length, err := time.ParseDuration(os.Getenv("KVASIR_DOORS"))
 	if err != nil {
-		t.Skip("make bench-doors runs it")
+		t.Skip("make bench NAME=doors runs it")
 	}
 	c, value := startCluster(t, t.TempDir(), 3), bytes.Repeat([]byte("x"), 1024)
 	pids := c.pids()

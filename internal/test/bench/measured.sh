@@ -10,7 +10,8 @@ trap 'rm -f "$log" "$log.code"' EXIT
 [ "$(tail -n 1 "$log")" = 0 ]
 grep -q '^[[:space:]]*|' "$log" || { echo "the measurement has printed no table, so docs/reference/measured/$name.md stays as it is"; exit 1; }
 {
-	echo "# make ${name%%-[0-9]*}" # a name may end with a size
+	measurement="${name#bench-}"
+	echo "# make bench NAME=${measurement%%-[0-9]*}" # a name may end with a size
 	echo
 	echo "Machine: $(getconf _NPROCESSORS_ONLN) processors ($(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n 1)), $(awk '/MemTotal/ {print int($2 / 1048576 + 0.5)}' /proc/meminfo) GiB of memory. Date: $(date +%F)."
 	awk '{ sub(/^[ \t]+/, ""); sub(/^[a-z_]+_test.go:[0-9]+: /, "") } /^\|/ { if (!inside) print (title == "" ? "" : "\n" title "\n"); inside = 1; title = ""; print; next } { inside = 0; if ($0 != "" && !/^(===|---) /) title = $0 }' "$log"

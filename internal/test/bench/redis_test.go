@@ -27,7 +27,7 @@ import (
 func TestRedis(t *testing.T) {
 	length, err := time.ParseDuration(os.Getenv("KVASIR_REDIS_BENCH"))
 	if err != nil {
-		t.Skip("make bench-redis runs it")
+		t.Skip("make bench NAME=redis runs it")
 	}
 	c := startCluster(t, t.TempDir(), 3)
 	bin := os.Getenv("KVASIR_BIN")

@@ -11,10 +11,8 @@ if [ -n "$missing" ]; then
 		echo "lint: SKIPPED JavaScript, Python and Java; install (Debian's names):$missing"
 		exit 0
 	fi
-	echo "installing$missing ..."
-	apt-get update >/dev/null
 	# shellcheck disable=SC2086 # a list
-	DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends $missing >/dev/null
+	internal/test/install.sh $missing
 fi
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT

@@ -148,7 +148,7 @@ func rest(ctx context.Context, d time.Duration) error {
 func moduleVersion(path string) (string, error) {
 	info, err := buildinfo.ReadFile(path)
 	if err != nil {
-		return "", fmt.Errorf("%s: %w (`make bench-peers` builds it)", path, err)
+		return "", fmt.Errorf("%s: %w (`make bench NAME=peers` builds it)", path, err)
 	}
 	for _, dep := range append(info.Deps, &info.Main) {
 		if info.Path == dep.Path || strings.HasPrefix(info.Path, dep.Path+"/") {

@@ -94,7 +94,7 @@ func readPlan() (p plan, err error) {
 	p.Delay, errs[1] = time.ParseDuration(value(delayEnv, "20ms"))
 	p.Rounds, errs[2] = strconv.Atoi(value(roundsEnv, "3"))
 	if p.bin = os.Getenv(binEnv); p.bin == "" {
-		return p, fmt.Errorf("%s says where kvnode and kvorch are: run `make bench-quorum`", binEnv)
+		return p, fmt.Errorf("%s says where kvnode and kvorch are: run `make bench NAME=quorum`", binEnv)
 	}
 	if err := errors.Join(errs[:]...); err != nil {
 		return p, err

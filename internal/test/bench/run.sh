@@ -1,0 +1,88 @@
+#!/bin/sh
+# Runs a measurement for make bench, which passes GO, TAGS, BIN and the options in the environment.
+# usage: internal/test/bench/run.sh NAME
+set -e
+name=$1 result="bench-$1" bench=internal/test/bench pictures=docs/reference/pictures
+export KVASIR_BIN="$BIN"
+
+list() {
+	cat <<'END'
+make bench NAME=...   measures, and writes the tables to docs/reference/measured/. DIR=on-a-disk is for the first seven.
+  peers        Kvasir against etcd, NATS, Olric, Redis and a minimal system
+               SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file
+  large        data that is larger than memory, beside PostgreSQL and etcd; needs root
+               RECORDS=5000000 VALUES=1024 MEMORY=512 BLOBS=0 DURATION=10s SYSTEMS=a,b PARTS=a,b
+  partitions   scans, transactions and scripts within partitions beside etcd, and a large partition
+               PARTS=scans,transactions,scripts,before,large ROWS=10000000 ROUNDS=3 DURATION=3s BEFORE=other-bin
+  collections  small and large collections with redis-benchmark, beside a Redis that syncs
+               MEMBERS=1000000 JOBS=10000000 ROUNDS=3
+  regions      quorums over three regions, and a link between two clusters
+               PARTS=quorums,link,before BEFORE=other-bin ROUNDS=9 DURATION=20s
+  queues       the jobs that six programs lose while servers fail, with Kvasir and with Sentinel; root fetches the programs
+               JOBS=10000 SYSTEMS=kvasir,redis
+  feed         what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back
+               PARTS=puts,watches,latency,return DURATION=4s ROUNDS=3 WATCHES=1000 CHANGES=1000000 AWAY=1h
+  console      what the console costs idle processes, while nobody looks and with all pages open; DURATION=30s
+  floors       what operations are made of, alone, and how far above that Kvasir is; DURATION=2s
+  redis        the port for clients of Redis with redis-benchmark, beside a Redis with two replicas; DURATION=3s
+  doors        gets and puts by gRPC, the protocol of Redis and HTTP; DURATION=2s
+  size         idle nodes, three nodes against nine, and many keys against few; DURATION=10s
+  scale        what grows with nodes: plans, topologies, links, the control plane with hundreds of simulated nodes
+  namespaces   what empty namespaces cost three nodes and an orchestrator; NAMESPACES=10000
+  quorum       what callers wait for by quorum, two of five replicas far, and by read repair
+               DURATION=4s ROUNDS=3 DELAY=20ms JSON=file
+END
+}
+
+# peers builds bench-peers and the servers in $servers, and runs it. The first argument lists the options that become flags.
+peers() {
+	options=$1
+	shift
+	for option in $options DIR; do
+		value=$(printenv "$option") || continue
+		[ -z "$value" ] || set -- "$@" "-$(echo "$option" | tr '[:upper:]' '[:lower:]')" "$value"
+	done
+	echo "building into $BIN/peers/ (the first time this takes a few minutes) ..."
+	for program in bench-peers=. $servers; do
+		"$GO" -C $bench/peers build -o "$BIN/peers/${program%%=*}" "${program#*=}"
+	done
+	sh $bench/measured.sh "$result" "$BIN/peers/bench-peers" "$@"
+}
+
+# tests runs the tests with a pattern in a package.
+tests() { sh $bench/measured.sh "$result" "$GO" test -tags "$TAGS" -count=1 -timeout 4h -v -run "^($1)\$" "./${2:-$bench}"; }
+
+servers=etcd=go.etcd.io/etcd/server/v3
+case $name in
+peers)
+	servers="$servers nats-server=github.com/nats-io/nats-server/v2 olricd=github.com/buraksezer/olric/cmd/olricd"
+	"$GO" -C $bench/peers vet ./...
+	peers "SYSTEMS WORKLOADS ROUNDS RECORDS THREADS VALUES DURATION JSON" ;;
+large)
+	size="${RECORDS:-5000000}x${VALUES:-1024}${BLOBS:+-blobs}"
+	result="$result-$size"
+	ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || internal/test/install.sh postgresql
+	peers "RECORDS VALUES MEMORY BLOBS DURATION SYSTEMS PARTS" large -pictures "$pictures/large-$size" ;;
+partitions) peers "PARTS ROWS ROUNDS DURATION BEFORE" partitions -picture $pictures/partitions.png ;;
+collections) servers='' peers "MEMBERS JOBS ROUNDS" collections -picture $pictures/collections.png ;;
+regions) servers='' peers "PARTS ROUNDS DURATION BEFORE" regions -picture $pictures/regions.png ;;
+queues)
+	internal/test/install.sh redis-server python3-celery python3-rq python3-channels-redis ruby-sidekiq php-cli php-redis \
+		php-illuminate-queue php-illuminate-redis php-illuminate-events
+	servers='' peers "JOBS SYSTEMS" queues ;;
+feed) peers "PARTS DURATION ROUNDS WATCHES CHANGES AWAY" feed ;;
+console) KVASIR_CONSOLE_COST=${DURATION:-30s} tests TestCost internal/console ;;
+floors)
+	KVASIR_FLOORS=${DURATION:-2s} tests TestFloors
+	KVASIR_MOVE_MIB=128 "$GO" test -tags "$TAGS" -count=1 -timeout 30m -v -run '^TestMoveRate$' ./internal/node/handoff ;;
+redis) KVASIR_REDIS_BENCH=${DURATION:-3s} tests TestRedis ;;
+doors) KVASIR_DOORS=${DURATION:-2s} tests TestDoors ;;
+size) KVASIR_SIZE=${DURATION:-10s} tests TestSize ;;
+scale) KVASIR_SCALE=1 tests 'TestScale|TestControlPlane' ;;
+namespaces) KVASIR_NAMESPACES=${NAMESPACES:-10000} tests TestNamespaces ;;
+quorum)
+	KVASIR_QUORUM=${DURATION:-4s} KVASIR_QUORUM_ROUNDS=$ROUNDS KVASIR_QUORUM_DELAY=$DELAY KVASIR_QUORUM_PICTURES=$PWD/$pictures \
+		KVASIR_QUORUM_JSON=${JSON:+$(realpath -m "$JSON")} tests TestQuorum $bench/quorum ;;
+'') list ;;
+*) list && echo "there is no measurement $name" >&2 && exit 2 ;;
+esac
