@@ -29,7 +29,11 @@ func (s controlService) RaiseLevel(ctx context.Context, r *adminv1.RaiseLevelReq
 		if epoch = t.Epoch; t.Level >= level {
 			return nil, errHasLevel
 		}
-		cmd := command(t, "cluster", t.ClusterID, "transactions are in use: older versions are no longer admitted")
+		what := "transactions"
+		if level == topology.LevelRedo {
+			what = "large commands"
+		}
+		cmd := command(t, "cluster", t.ClusterID, what+" are in use: older versions are no longer admitted")
 		cmd.Level = r.GetLevel()
 		return cmd, nil
 	})
@@ -65,6 +69,8 @@ func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, c
 		what = "partitions need"
 	case topology.LevelRegions:
 		what = "links and regions need"
+	case topology.LevelRedo:
+		what = "large commands need"
 	case topology.LevelReadOnly:
 		what = "read-only namespaces need"
 	}

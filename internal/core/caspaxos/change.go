@@ -86,6 +86,8 @@ const (
 	TooLarge
 	// NotWritable: the namespace is read-only.
 	NotWritable
+	// NeedsLock: a Run exceeds the limits of a round, and can run by itself while its partition is locked. No record has this verdict.
+	NeedsLock
 )
 
 // Change is what a client wants done to a key.

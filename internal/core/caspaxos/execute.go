@@ -37,7 +37,11 @@ func (s *State) Execute(c *Change, version record.Version, rows Rows, replyBytes
 	}
 	var wrote bool
 	if c.Verb == Commit || c.Verb == Run {
-		o, wrote = (&Tx{rows: rows, version: version, verb: c.Verb, readOnly: c.ReadOnly}).run(c, replyBytes)
+		tx := &Tx{rows: rows, version: version, verb: c.Verb, readOnly: c.ReadOnly}
+		o, wrote = tx.run(c, replyBytes)
+		if c.Verb == Run && (o.Verdict == TooLarge || tx.longReply) && s.found.MayLock != nil && s.found.MayLock() {
+			return Outcome{Verdict: NeedsLock}
+		}
 	} else {
 		o = row.change(c, version)
 		wrote = o.Verdict == Applied
@@ -45,21 +49,34 @@ func (s *State) Execute(c *Change, version record.Version, rows Rows, replyBytes
 	// A refused change that a replica may have accepted is noted as well. Otherwise that replica's record
 	// could win later, and the change would take effect after its client was told that it was refused.
 	if wrote || c.Sent && !c.ReadOnly && o.Verdict != Blocked && !mutant.On("refusal-unmarked") {
-		verdict := o.Verdict
 		if len(o.Reply) > replyBytes { // it has written nothing
-			verdict = Declined
-		} else if len(o.Reply) > 0 {
-			s.replies = s.replies.Append(version.Time, o.Reply)
+			s.Remember(c.Transaction, Outcome{Verdict: Declined}, version)
+		} else {
+			s.Remember(c.Transaction, o, version)
 		}
-		s.remember(c.Transaction, verdict, version, o.Number)
-		s.changed = true
 	}
 	return o
 }
 
-// recall returns the outcome of an earlier attempt, or RequestForgotten. It reports false if there was none.
+// Remember notes the verdict, the number and the reply of a request in the ledger of the register.
+func (s *State) Remember(request record.Transaction, o Outcome, version record.Version) {
+	if len(o.Reply) > 0 {
+		s.replies = s.replies.Append(version.Time, o.Reply)
+	}
+	s.remember(request, o.Verdict, version, o.Number)
+	s.changed = true
+}
+
+// Try applies a change of one key without noting its request, and returns the key as that leaves it.
+func (s *State) Try(c *Change, version record.Version) (Outcome, record.Record) {
+	o := s.change(c, version)
+	return o, s.rec
+}
+
+// recall returns the outcome of an earlier attempt, or RequestForgotten. It reports false if there was none. A program that only
+// reads is noted if it was large, and runs again if it is not found.
 func (s *State) recall(c *Change) (_ Outcome, known bool) {
-	if c.ReadOnly {
+	if c.ReadOnly && (c.ID == 0 || s.found.MayLock == nil) {
 		return Outcome{}, false
 	}
 	ledger, replies := s.rec.Ledger, s.replies
@@ -71,7 +88,7 @@ func (s *State) recall(c *Change) (_ Outcome, known bool) {
 	}
 	switch {
 	case !ok || mutant.On("requests-not-kept"):
-		return Outcome{Verdict: RequestForgotten}, ledger.Forgotten >= c.Since && !mutant.On("forgotten-without-trace")
+		return Outcome{Verdict: RequestForgotten}, ledger.Forgotten >= c.Since && !c.ReadOnly && !mutant.On("forgotten-without-trace")
 	case r.Contents != c.Contents:
 		return Outcome{Verdict: RequestReused, Repeated: true}, true
 	}

@@ -1,6 +1,10 @@
 package caspaxos
 
-import "github.com/kvasirdb/kvasir/internal/core/metamorphic"
+import (
+	"math"
+
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
+)
 
 // A record that only the proposer's own replica can accept would stop its register: each later round finds it, and has to send it again.
 // So a round is bounded by what its changes make of the values, not by the size of their requests. It takes changes until it has
@@ -55,8 +59,12 @@ func (u *usage) add(c *Change, original, row *State) {
 }
 
 func (u *usage) exceeds(of Verb) bool {
-	return u.keys > MaxKeys || u.loadedBytes > MaxLoadBytes || of == Run && u.readBytes > MaxReadBytes || u.writtenBytes > MaxWriteBytes(u.maxValue)
+	return u.keys > MaxKeys || u.loadedBytes > MaxLoadBytes || of == Run && u.readBytes > MaxReadBytes || u.writtenBytes > MaxWriteBytes(u.maxValue) ||
+		of == Run && len(u.sizes) > maxRunRows
 }
+
+// maxRunRows counts pages, too. It lets the simulation run large programs.
+var maxRunRows = metamorphic.Limit("caspaxos.maxRunRows", math.MaxInt, 8)
 
 // roundBytes lets the simulation fill rounds.
 var roundBytes = metamorphic.Limit("caspaxos.roundBytes", MaxRoundBytes, 64)

@@ -1,6 +1,7 @@
 package caspaxos
 
 import (
+	"cmp"
 	"encoding/binary"
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
@@ -22,7 +23,12 @@ type Tx struct {
 	copies map[*State]*State
 	// ended, unless its verdict is 0, is the outcome whatever the program returns.
 	ended Outcome
+	// longReply is set if the program was declined for its reply.
+	longReply bool
 }
+
+// End ends the program with a verdict, unless it has ended before.
+func (tx *Tx) End(v Verdict) { tx.ended.Verdict = cmp.Or(tx.ended.Verdict, v) }
 
 // Apply applies a change to one key. Check reads it. Apply reports false if the program has to end, because the key is locked, belongs
 // to another register, finds no room, or exceeds a limit.
@@ -74,6 +80,7 @@ func (tx *Tx) run(c *Change, replyBytes int) (o Outcome, wrote bool) {
 	case o.Verdict != Applied:
 		return o, false
 	case len(o.Reply) > replyBytes && len(tx.copies) > 0:
+		tx.longReply = true
 		return Outcome{Verdict: Declined}, false
 	}
 	for original, row := range tx.copies {

@@ -12,16 +12,42 @@ import (
 //
 //	reserved 'c' id(12) number(8) partition key    a page of a Compound
 //	reserved 'h' partition key                     the head
+//	reserved 'l' partition key                     the Lock of a large program
 //	reserved 'r' time(8) partition key             a page of the ledger
+//	reserved 's' log(8) number(4) partition key    a segment of a Log
 const (
-	reserved     = "\xff\xff\xff\xff\xff\xff\xff\xff"
-	pagePrefix   = reserved + "c"
-	headPrefix   = reserved + "h"
-	ledgerPrefix = reserved + "r"
+	reserved      = "\xff\xff\xff\xff\xff\xff\xff\xff"
+	pagePrefix    = reserved + "c"
+	headPrefix    = reserved + "h"
+	lockPrefix    = reserved + "l"
+	ledgerPrefix  = reserved + "r"
+	segmentPrefix = reserved + "s"
 )
 
 // HeadKey returns the key of a partition's head.
 func HeadKey(partition []byte) []byte { return append([]byte(headPrefix), partition...) }
+
+// OfHead is the inverse of HeadKey.
+func OfHead(head []byte) []byte { return ofReserved(head) }
+
+// LockKey returns the key of the Lock of the partition with a head.
+func LockKey(head []byte) []byte { return append([]byte(lockPrefix), OfHead(head)...) }
+
+// IsLock reports whether a key of a namespace with heads is that of a Lock.
+func IsLock(key []byte) bool { return bytes.HasPrefix(key, []byte(lockPrefix)) }
+
+// SegmentKey returns the key of a segment of a Log.
+func SegmentKey(head []byte, log uint64, number int) []byte {
+	return append(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64([]byte(segmentPrefix), log), uint32(number)), OfHead(head)...)
+}
+
+func isSegment(key []byte) bool { return bytes.HasPrefix(key, []byte(segmentPrefix)) }
+
+// ExpiringLogs is the least identifier of the logs whose segments expire. Somebody has to delete the others.
+const ExpiringLogs = 1 << 63
+
+// SegmentRange returns a range with the segments of all partitions that do not expire.
+func SegmentRange() (start, end []byte) { return []byte(segmentPrefix), []byte(segmentPrefix + "\x80") }
 
 func ledgerPageKey(partition []byte, latest hlc.Timestamp) []byte {
 	return append(binary.BigEndian.AppendUint64([]byte(ledgerPrefix), uint64(latest)), partition...)
@@ -33,6 +59,8 @@ func ofReserved(key []byte) []byte {
 	skip := len(headPrefix)
 	if isLedgerPage(key) {
 		skip += 8
+	} else if isSegment(key) {
+		skip += 12
 	} else if IsPage(key) {
 		skip = PageKeyBytes
 	}

@@ -81,6 +81,9 @@ func (r *Round) earlier(c *caspaxos.Change) record.Record {
 	}
 	x := r.Index
 	name := max(x.recent[c.ID], x.older[c.ID], x.oldest)
+	if c.ReadOnly && name == x.oldest { // it can run again
+		return record.Record{Ledger: &record.Ledger{}}
+	}
 	for range maxPagesRead {
 		if name < c.Since || name == x.oldest && (len(x.older) >= 2*maxIndexed || !c.Sent && len(x.recent)+len(x.older) >= caspaxos.MaxRequests) {
 			break

@@ -36,6 +36,8 @@ type Round struct {
 	Check func(record.Record) error
 	// Index is kept from round to round, and must be reset after one that is not decided.
 	Index *LedgerIndex
+	// Commit, unless it is nil, ends the large program that holds the lock.
+	Commit *Commit
 
 	ballot  record.Version
 	carried Rows
@@ -68,6 +70,8 @@ type Proposal struct {
 	Rows Rows
 	// Reclaims is set if the round writes no new value.
 	Reclaims bool
+	// Locker is the index of the change for which the round locks the partition, or -1.
+	Locker int
 }
 
 // Propose is caspaxos.Found.Propose for the rows of a partition. Errors are those of the round's functions, or record.ErrCorrupt.
@@ -80,12 +84,17 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 	r.Found.Earlier = r.earlier
 	r.head = r.Found.State(r.ballot.Time.Millis())
 	r.loadUndecided()
-	p.Outcomes = make([]caspaxos.Outcome, len(changes))
+	lock, locked := r.carried.Lock()
+	if locked && !r.head.Postpones(0, r.sizeBytes) {
+		r.advance(lock, versions[0])
+	}
+	p.Outcomes, p.Locker = make([]caspaxos.Outcome, len(changes)), -1
 	for i := 0; i < len(changes) && r.err == nil; i++ {
-		if r.head.Postpones(i, r.sizeBytes) {
+		if locked || p.Locker >= 0 || r.head.Postpones(i, r.sizeBytes) {
 			p.Outcomes[i].Verdict = caspaxos.Postponed
-		} else {
-			p.Outcomes[i] = r.execute(&changes[i], versions[i])
+		} else if p.Outcomes[i] = r.execute(&changes[i], versions[i]); p.Outcomes[i].Verdict == caspaxos.NeedsLock {
+			r.lock(&changes[i], versions[i])
+			p.Outcomes[i].Verdict, p.Locker = caspaxos.Postponed, i
 		}
 	}
 	written, values := r.written()
@@ -93,7 +102,7 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 	if p.Rows = r.carried; r.err != nil || len(written) == 0 && !r.head.Changed() && r.Found.Decided && !r.Rewrite {
 		return p, r.err
 	}
-	p.Head, p.Reclaims = r.head.Record(r.ballot, math.MaxInt), !values || r.Found.NoRoom == caspaxos.DiskFull
+	p.Head, p.Reclaims = r.head.Record(r.ballot, math.MaxInt), !values || locked || r.Found.NoRoom == caspaxos.DiskFull
 	if page, ok := r.spill(&p.Head); ok {
 		written = append(written, page)
 	}
@@ -202,12 +211,13 @@ func (r *Round) written() (rows Rows, values bool) {
 	return rows, values
 }
 
-// encode returns the payload of the new head: the rows that a majority may not have stored (rule 5).
+// encode returns the payload of the new head: the rows that a majority may not have stored (rule 5), and a lock that is held.
 func (r *Round) encode(rows Rows) []byte {
 	b := make([]byte, 0, rows.BytesAfter(r.Flushed))
+	_, locked := rows.Lock()
 	for _, row := range rows {
 		if row.Time() != r.ballot.Time {
-			if row.Note = nil; row.Time() <= r.Flushed || mutant.On("rows-not-carried") {
+			if row.Note = nil; row.Time() <= r.Flushed && !(locked && IsLock(row.Key)) || mutant.On("rows-not-carried") {
 				continue
 			}
 		}

@@ -141,6 +141,9 @@ func merge(a, b Rows, replaces func(a, b Row) bool) Rows {
 	return append(append(out, a...), b...)
 }
 
+// With returns the rows and another one.
+func (rows Rows) With(row Row) Rows { return merge(rows, Rows{row}, always) }
+
 func always(_, _ Row) bool { return true }
 
 // LogRows returns what a replica adds to its log of changes when it accepts a head: a row for each key that the head has written, as if
@@ -148,7 +151,7 @@ func always(_, _ Row) bool { return true }
 func LogRows(vnode uint32, head record.Record) (out []changelog.Row, _ error) {
 	rows, err := DecodeRows(head.Payload)
 	for _, r := range rows {
-		if r.Time() != head.Version.Time || isLedgerPage(r.Key) {
+		if r.Time() != head.Version.Time || isLedgerPage(r.Key) || isSegment(r.Key) {
 			continue
 		}
 		rec, err := r.Decode()

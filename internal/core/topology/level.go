@@ -23,10 +23,12 @@ const (
 	LevelRegions
 	// LevelReadOnly: namespaces may be read-only.
 	LevelReadOnly
+	// LevelRedo: a large program may lock its partition and write through a redo log, and sorted sets may have stale names.
+	LevelRedo
 )
 
 // Supported is the level of this version.
-const Supported = LevelReadOnly
+const Supported = LevelRedo
 
 // Level returns the least level that these settings need.
 func (s Settings) Level() Level {

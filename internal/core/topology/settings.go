@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"strconv"
@@ -51,10 +52,20 @@ type Settings struct {
 	Backup BackupSchedule
 	// Database0 is the namespace that clients of Redis use as database 0. Empty: DefaultNamespace.
 	Database0 string
+	// MaxCommandBytes is for CommandBytes. MaxCommandTime bounds a command, script or transaction of Redis in all, and MaxScriptTime a
+	// script between two of its commands.
+	MaxCommandBytes               int64
+	MaxCommandTime, MaxScriptTime time.Duration
 	// MaxTimeAhead is how far the cluster's time may stay ahead of clocks that were set back.
 	MaxTimeAhead time.Duration
 	// TimeAhead says how far it is. The orchestrators' leader sets it, and it has no name in SettingKeys.
 	TimeAhead hlc.Slew
+}
+
+// CommandBytes returns how much memory a command, script or transaction of Redis may take on a node that has memoryBytes, or 0 if that is not
+// known. The largest value always fits.
+func (s *Settings) CommandBytes(memoryBytes uint64) int {
+	return max(int(cmp.Or(s.MaxCommandBytes, int64(memoryBytes/4), 512<<20)), 4*s.MaxValueBytes)
 }
 
 // BackupSchedule says when the nodes make backups.

@@ -175,3 +175,11 @@ var effects = map[string]effect{
 	ReasonBadCredentials:    nothingDone,
 	ReasonInternal:          maybeDone,
 }
+
+// Details of errors.
+const (
+	// DetailBusy: the request has waited while its partition was locked for a large program.
+	DetailBusy = "busy"
+	// DetailRoundLimit: the request exceeds the limits of a Paxos round.
+	DetailRoundLimit = "round_limit"
+)

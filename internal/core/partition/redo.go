@@ -1,0 +1,152 @@
+package partition
+
+import (
+	"cmp"
+	"encoding/binary"
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/varint"
+)
+
+// A program that is too large for a round locks its partition, runs, stages its writes as a redo log, and commits by changing the lock.
+// Ordinary rounds then roll the log forward. This file has what those rounds do; workspace/DESIGN.md has the protocol and its rules.
+
+// Lock is the value of the row under LockKey.
+type Lock struct {
+	// Request is that of the program.
+	Request record.Transaction
+	// Verdict is 0 until the program has committed. The ledger notes it, with Reply, once the log is rolled forward.
+	Verdict caspaxos.Verdict
+	Reply   []byte
+	// Log has the writes. Its segments before Next are applied.
+	Log  Log
+	Next int
+}
+
+// Log names some staged rows, its segments.
+type Log struct {
+	ID       uint64
+	Segments int
+}
+
+// Commit is the end of the program that has taken the lock with a version.
+type Commit struct {
+	Of record.Version
+	Lock
+}
+
+// A lock consists of uvarints: the identifier, contents and time of the request; verdict, log, segments, next. The reply follows.
+func (l Lock) encode() (b []byte) {
+	for _, n := range [...]uint64{l.Request.ID, uint64(l.Request.Contents), uint64(l.Request.Since), uint64(l.Verdict), l.Log.ID, uint64(l.Log.Segments), uint64(l.Next)} {
+		b = binary.AppendUvarint(b, n)
+	}
+	return append(b, l.Reply...)
+}
+
+func decodeLock(b []byte) Lock {
+	in := varint.Reader{Rest: b}
+	l := Lock{Request: record.Transaction{ID: in.Number(), Contents: uint32(in.Number()), Since: hlc.Timestamp(in.Number())}, Verdict: caspaxos.Verdict(in.Number())}
+	l.Log, l.Next = Log{in.Number(), int(in.Number())}, int(in.Number())
+	l.Reply = in.Rest
+	return l
+}
+
+// Lock returns the row of the lock among those of a head, and whether the partition is locked. A head always carries a lock that is held.
+func (rows Rows) Lock() (_ Row, held bool) {
+	i, _ := slices.BinarySearchFunc(rows, lockPrefix, func(r Row, prefix string) int { return strings.Compare(string(r.Key), prefix) })
+	if i == len(rows) || !IsLock(rows[i].Key) {
+		return Row{}, false
+	}
+	return rows[i], record.Lasts(rows[i].Record)
+}
+
+// Write is an entry of a redo log. A nil value deletes the key.
+type Write struct {
+	Key, Value []byte
+	ExpiresAt  int64
+}
+
+// Append appends the encoding of a write to a segment: the key after its length; 0 for a deletion, or else 1 + expiry and the value after
+// its length.
+func (w Write) Append(segment []byte) []byte {
+	if segment = varint.AppendBytes(segment, w.Key); w.Value == nil {
+		return append(segment, 0)
+	}
+	return varint.AppendBytes(binary.AppendUvarint(segment, uint64(w.ExpiresAt)+1), w.Value)
+}
+
+// Writes yields those of a segment, which they alias.
+func Writes(segment []byte) iter.Seq[Write] {
+	return func(yield func(Write) bool) {
+		for in := (varint.Reader{Rest: segment}); len(in.Rest) > 0; {
+			w := Write{Key: in.Bytes()}
+			if expiry := in.Number(); expiry > 0 {
+				if w.ExpiresAt, w.Value = int64(expiry-1), in.Bytes(); w.Value == nil {
+					w.Value = []byte{}
+				}
+			}
+			if in.Bad || !yield(w) {
+				return
+			}
+		}
+	}
+}
+
+// force writes a row, whatever room there is.
+func (r *Round) force(w Write, version record.Version) {
+	if r.state(w.Key) == nil {
+		return
+	}
+	row, c := r.touched[len(r.touched)-1], caspaxos.Change{Key: w.Key, Verb: caspaxos.Put, Value: w.Value, Expiry: caspaxos.Expiry{At: w.ExpiresAt}}
+	if row.found.NoRoom = 0; w.Value == nil {
+		c.Verb = caspaxos.Delete
+	}
+	row.Try(&c, version)
+}
+
+// lock locks the partition for a change.
+func (r *Round) lock(c *caspaxos.Change, version record.Version) {
+	r.force(Write{Key: LockKey(r.HeadKey), Value: Lock{Request: c.Transaction}.encode()}, version)
+}
+
+// advance takes the next step for the lock that the round has found (rules 2 to 4).
+func (r *Round) advance(row Row, version record.Version) {
+	rec, err := row.Decode()
+	if r.err = cmp.Or(r.err, err); r.err != nil {
+		return
+	}
+	lock, next := decodeLock(rec.Payload), Write{Key: row.Key}
+	switch {
+	case lock.Verdict != 0:
+	case r.Commit != nil && (r.Commit.Of == rec.Written() || mutant.On("commit-without-lock")):
+		if lock = r.Commit.Lock; lock.Log.Segments > 0 && r.Found.NoRoom == caspaxos.NotWritable {
+			lock = Lock{Request: lock.Request, Verdict: caspaxos.NotWritable}
+		}
+	default: // its proposer has given up, or is taken for dead
+		r.force(next, version)
+		return
+	}
+	if lock.Next < lock.Log.Segments {
+		key := SegmentKey(r.HeadKey, lock.Log.ID, lock.Next)
+		if r.state(key) == nil {
+			return
+		}
+		for w := range Writes(r.rows[string(key)].found.Record.Payload) {
+			r.force(w, version)
+		}
+		r.force(Write{Key: key}, version)
+		lock.Next++
+	}
+	if lock.Next < lock.Log.Segments && !(mutant.On("redo-ends-early") && r.Commit == nil) {
+		next.Value = lock.encode()
+	} else if !mutant.On("redo-not-noted") {
+		r.head.Remember(lock.Request, caspaxos.Outcome{Verdict: lock.Verdict, Reply: lock.Reply}, version)
+	}
+	r.force(next, version)
+}

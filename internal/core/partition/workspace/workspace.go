@@ -1,0 +1,225 @@
+// Package workspace holds the writes of a program that is too large for a Paxos round, while its partition is locked, and turns them into
+// a redo log. It sends no message and reads no clock. DESIGN.md explains the protocol.
+package workspace
+
+import (
+	"bytes"
+	"cmp"
+	"iter"
+	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+)
+
+// Store has the stored rows of the partition.
+type Store interface {
+	// Own returns the encoded row that this node's replica has, or nil. It may be stale.
+	Own(key []byte) []byte
+	// Majority returns the greatest rows of a majority.
+	Majority(*partition.Query) (partition.Page, error)
+	// Stage returns when a majority has stored a new row.
+	Stage(key, value []byte) error
+}
+
+// Config is what a workspace needs. All fields are required.
+type Config struct {
+	Store   Store
+	Rule    partition.Rule
+	HeadKey []byte
+	// Head has the rows of the head that has taken the lock, and Version is that of the lock.
+	Head    partition.Rows
+	Version record.Version
+	// NowMillis is the time by which values have expired, and NoRoom is as in caspaxos.Found.
+	NowMillis int64
+	NoRoom    caspaxos.Verdict
+	// MaxBytes bounds the memory of the workspace.
+	MaxBytes int
+}
+
+// A segment is what one round applies. It has segmentWrites writes or segmentBytes, or one larger write.
+var (
+	segmentWrites = metamorphic.Limit("workspace.segmentWrites", 4096, 7)
+	segmentBytes  = metamorphic.Limit("workspace.segmentBytes", caspaxos.MaxRoundBytes*3/4, 4<<10)
+)
+
+const (
+	// MaxRowBytes keeps the head that applies a write within caspaxos.MaxProposalBytes. A larger one could never be rolled forward.
+	MaxRowBytes = caspaxos.MaxProposalBytes - 4*caspaxos.MaxRoundBytes
+	// writeBytes is about the memory of a write without its key and value.
+	writeBytes = 112
+)
+
+// Workspace is the rows as one run of a program sees them.
+type Workspace struct {
+	cfg Config
+	*reader
+	writes map[string]write
+	// added are the keys of users that had no row.
+	added []string
+	// bytes is the memory of the writes, and pageBytes that of the pages among them which are not staged.
+	bytes, pageBytes int
+	log              partition.Log
+	// segment is the staged one with a number that was last read.
+	segment []byte
+	number  int
+	// Ended, unless its verdict is 0, is the outcome whatever the program returns.
+	Ended caspaxos.Outcome
+}
+
+// write is the last one of a key. If it is in a segment, staged is 1 + the number of that, and the value is not in memory.
+type write struct {
+	value     []byte
+	expiresAt int64
+	staged    int32
+	// stored is set if the key has a row, or an earlier write in the log.
+	stored bool
+}
+
+// Run runs a program until it has seen no stale row, and stages its writes if it returns Applied. newID returns a random number. After an
+// error, the caller must give up the lock.
+func Run(cfg Config, newID func() uint64, program func(*Workspace) (caspaxos.Verdict, []byte)) (caspaxos.Outcome, partition.Log, error) {
+	for r := newReader(cfg); ; r.again() {
+		w := &Workspace{cfg: cfg, reader: r, writes: map[string]write{}, log: partition.Log{ID: newID()}, number: -1}
+		var o caspaxos.Outcome
+		if o.Verdict, o.Reply = program(w); w.Ended.Verdict != 0 {
+			o = w.Ended
+		}
+		switch r.confirm(); {
+		case r.err != nil:
+			return o, partition.Log{}, r.err
+		case r.stale:
+		case o.Verdict != caspaxos.Applied:
+			return o, partition.Log{}, nil
+		default:
+			w.stage(true) // pages first: a scan that sees a new owner must not see old pages (rule 6)
+			w.stage(false)
+			return o, w.log, r.err
+		}
+	}
+}
+
+// Apply is caspaxos.Tx.Apply.
+func (w *Workspace) Apply(c *caspaxos.Change) (o caspaxos.Outcome, ok bool) {
+	if p, shared := w.cfg.Rule.Of(c.Key); !shared || !bytes.Equal(p, partition.OfHead(w.cfg.HeadKey)) {
+		w.End(caspaxos.Declined)
+	}
+	if w.Ended.Verdict != 0 || w.err != nil {
+		return o, false
+	}
+	page, last := partition.IsPage(c.Key), w.writes[string(c.Key)]
+	found := caspaxos.Found{NoRoom: w.cfg.NoRoom}
+	if w.Changes(c.Key) {
+		found.Record = w.recordOf(c.Key, last, c.Verb == caspaxos.Check)
+	} else if found.Record = w.read(c.Key, page && c.Verb == caspaxos.Check); found.Record.Kind != 0 {
+		last.stored = true
+	}
+	o, next := found.State(w.cfg.NowMillis).Try(c, w.cfg.Version)
+	switch {
+	case o.Verdict != caspaxos.Applied:
+		w.Ended = caspaxos.Outcome{Verdict: o.Verdict, Lock: o.Lock, LockedKey: bytes.Clone(o.LockedKey)}
+	case c.Verb == caspaxos.Check:
+		o.Version = found.Record.Written()
+	default:
+		w.put(c.Key, page, last, next)
+	}
+	return o, w.Ended.Verdict == 0 && w.err == nil
+}
+
+// End ends the program with a verdict, unless it has ended before.
+func (w *Workspace) End(v caspaxos.Verdict) { w.Ended.Verdict = cmp.Or(w.Ended.Verdict, v) }
+
+func (w *Workspace) put(key []byte, page bool, last write, rec record.Record) {
+	next := write{expiresAt: rec.ExpiresAt, stored: last.stored}
+	if rec.Kind == record.Value {
+		if next.value = rec.Payload; next.value == nil {
+			next.value = []byte{}
+		}
+	}
+	if !w.Changes(key) {
+		if w.bytes += writeBytes + len(key); !page && !last.stored {
+			w.added = append(w.added, string(key))
+		}
+	}
+	grown := len(next.value) - len(last.value)
+	if w.writes[string(key)], w.bytes = next, w.bytes+grown; page {
+		if w.pageBytes += grown; next.value == nil && !next.stored { // nobody has seen it
+			delete(w.writes, string(key))
+			w.bytes -= writeBytes + len(key)
+		}
+	}
+	if w.pageBytes > w.cfg.MaxBytes/4 {
+		if w.confirm(); w.stale {
+			w.End(caspaxos.Aborted) // it runs again anyway
+		} else {
+			w.stage(true)
+		}
+	}
+	if w.bytes > w.cfg.MaxBytes || len(key)+len(next.value) > MaxRowBytes {
+		w.End(caspaxos.TooLarge)
+	}
+}
+
+// recordOf returns the record of a write. One that is staged has its value only if that is needed.
+func (w *Workspace) recordOf(key []byte, last write, needsValue bool) record.Record {
+	if number := int(last.staged) - 1; number >= 0 && needsValue {
+		if number != w.number {
+			w.segment, w.number = w.fromMajority(partition.SegmentKey(w.cfg.HeadKey, w.log.ID, number)).Payload, number
+		}
+		for staged := range partition.Writes(w.segment) {
+			if bytes.Equal(staged.Key, key) {
+				last.value = staged.Value
+			}
+		}
+	}
+	rec := record.Record{Kind: record.Value, Payload: last.value, ExpiresAt: last.expiresAt, Ledger: &record.Ledger{Written: w.cfg.Version}}
+	if last.value == nil {
+		rec.Kind = record.Tombstone
+	}
+	return rec
+}
+
+// stage adds the writes of pages or of other keys to the log, and forgets their values. A page that is written again appears twice in the
+// log, which only backups see. The keys of users stay in memory until the end.
+func (w *Workspace) stage(pages bool) {
+	var keys []string
+	for key, one := range w.writes {
+		if one.staged == 0 && partition.IsPage([]byte(key)) == pages {
+			keys = append(keys, key)
+		}
+	}
+	slices.Sort(keys)
+	for len(keys) > 0 && w.err == nil {
+		var segment []byte
+		for n := 0; len(keys) > 0 && n < segmentWrites && (n == 0 || len(segment)+len(w.writes[keys[0]].value) < segmentBytes); n, keys = n+1, keys[1:] {
+			one := w.writes[keys[0]]
+			segment = partition.Write{Key: []byte(keys[0]), Value: one.value, ExpiresAt: one.expiresAt}.Append(segment)
+			w.writes[keys[0]], w.bytes = write{staged: int32(w.log.Segments + 1), stored: true}, w.bytes-len(one.value)
+		}
+		if !mutant.On("segment-not-staged") || w.log.Segments != 1 {
+			w.err = w.cfg.Store.Stage(partition.SegmentKey(w.cfg.HeadKey, w.log.ID, w.log.Segments), segment)
+		}
+		w.log.Segments++
+	}
+	w.pageBytes = 0
+}
+
+// Changes implements partition.Changed.
+func (w *Workspace) Changes(key []byte) bool {
+	_, written := w.writes[string(key)]
+	return written
+}
+
+// Added implements partition.Changed.
+func (w *Workspace) Added() iter.Seq[string] { return slices.Values(w.added) }
+
+// ScanKeys is partition.ScanKeys for the program. It reports false if the program has to end.
+func (w *Workspace) ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) bool {
+	if err := partition.ScanKeys(q, w.cfg.Store.Majority, w.cfg.Head, w, yield); err != nil {
+		w.err = err
+	}
+	return w.err == nil
+}
