@@ -298,7 +298,9 @@ func (w *watch) holdBack(resp *kvv1.WatchResponse, held []*kvv1.Change) []*kvv1.
 	for resp.GetWatermark() == nil && n > 0 && changes[n-1].GetTimestamp() == changes[len(changes)-1].GetTimestamp() {
 		n--
 	}
-	resp.Changes = changes[:n]
+	if resp.Changes = changes[:n]; n == 0 {
+		return changes
+	}
 	return slices.Clone(changes[n:])
 }
 

@@ -22,8 +22,9 @@ func (w *watch) catchUp(ctx context.Context, ns *topology.Namespace) error {
 	if err != nil {
 		return err
 	}
-	for _, c := range b.ordered {
-		w.add(c)
+	if w.addAll(b.ordered) {
+		w.dropReader()
+		return w.flush("")
 	}
 	w.due = w.due || len(w.changes) > 0 && b.position != w.position
 	w.position = b.position

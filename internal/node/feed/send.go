@@ -43,7 +43,7 @@ type sender struct {
 
 func (w *watch) add(c *change) {
 	switch pb := c.Change; {
-	case c.at > w.until, w.labels && partition.IsPage(pb.Key):
+	case c.at > w.until, w.isLock(c), w.labels && partition.IsPage(pb.Key):
 	case w.req.GetKeysOnly() && !pb.Deleted && !pb.WithoutValue:
 		w.changes = append(w.changes, &kvv1.Change{
 			Key: pb.Key, WithoutValue: true, Version: pb.Version, ExpiresAtMs: pb.ExpiresAtMs, Timestamp: pb.Timestamp, TimeMs: pb.TimeMs, Late: pb.Late,
@@ -64,6 +64,9 @@ func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
 	if w.preview != nil && !mutant.On("feed-preview") {
 		t, why = w.preview.held, cmp.Or(stalled, w.preview.why)
 	}
+	if w.spans.open() { // a watermark would end the transaction
+		return w.flushOpen(stalled)
+	}
 	if w.due || w.last == 0 || time.Since(w.sent) > heartbeat {
 		t.watermark, t.allRead = min(t.watermark, w.until), min(t.allRead, w.until)
 		resp.Watermark = &kvv1.Watermark{Token: t.encode(), Timestamp: uint64(t.watermark), TimeMs: uint64(w.cfg.Clock.ForClients(max(0, (t.watermark+1).Millis()-1))), Stalled: why}
@@ -82,6 +85,19 @@ func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
 		s.WatermarkMs, s.Stalled, w.status.watermark = resp.Watermark.TimeMs, why, t.watermark
 	})
 	return w.failIfStalled(stalled)
+}
+
+// flushOpen is flush within a large program.
+func (w *watch) flushOpen(stalled string) error {
+	if stalled == "" {
+		w.moved = time.Now()
+	}
+	if len(w.changes) > 0 {
+		if err := w.send(&kvv1.WatchResponse{}); err != nil {
+			return err
+		}
+	}
+	return w.keepAlive(stalled)
 }
 
 // send sends the changes, the last of them in a response.

@@ -38,6 +38,9 @@ type watch struct {
 	inOrder   bool
 	// labels is set if the watch shows only the labels of compound values, and none of their pages.
 	labels bool
+	// heads is set if the namespace has them, and so may have large programs.
+	heads bool
+	spans spans
 	// until is the time of the last change to deliver.
 	until hlc.Timestamp
 	resumeToken
@@ -188,7 +191,7 @@ func (w *watch) current() (*topology.Namespace, error) {
 }
 
 func (w *watch) setOrigin(t *topology.Topology, ns *topology.Namespace) {
-	w.origin, w.labels = originOf(t, ns), ns.HasHeads() && !w.req.GetRaw()
+	w.origin, w.heads, w.labels, w.spans = originOf(t, ns), ns.HasHeads(), ns.HasHeads() && !w.req.GetRaw(), spans{}
 }
 
 // begin gives the watch its first position.
@@ -282,7 +285,7 @@ func (w *watch) wait(ctx context.Context, changed <-chan struct{}) error {
 // nil at the end of the watch.
 func (w *watch) follow(ctx context.Context) error {
 	defer w.endCatchUp()
-	for w.watermark < w.until {
+	for !w.ended() {
 		ns, err := w.current()
 		if err != nil {
 			return err
@@ -324,7 +327,7 @@ func (w *watch) attach(ns *topology.Namespace) cursor {
 // streamLive delivers the changes of the shared reader. It returns nil when the watch needs another reader, or has reached its end.
 func (w *watch) streamLive(ctx context.Context, s cursor) error {
 	from, skipped := w.watermark, false
-	for w.watermark < w.until {
+	for !w.ended() {
 		if _, err := w.current(); err != nil {
 			return err
 		}
@@ -337,10 +340,14 @@ func (w *watch) streamLive(ctx context.Context, s cursor) error {
 			if w.inOrder {
 				changes = b.ordered
 			}
+			var selected []*change
 			for _, c := range s.wanted(changes) {
-				if w.keys.has(c.vnode, c.Key) && s.delivers(c, from) {
-					w.add(c)
+				if (w.keys.has(c.vnode, c.Key) || w.isLock(c) && w.keys.hasVnode(c.vnode)) && s.delivers(c, from) {
+					selected = append(selected, c)
 				}
+			}
+			if w.addAll(selected) {
+				return w.flush(state.stalled)
 			}
 			if s.next >= s.lateFrom && b.watermark >= w.watermark {
 				skipped = skipped || w.skippedLogsReadBy(before)

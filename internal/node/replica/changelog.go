@@ -155,7 +155,7 @@ func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Re
 		return nil, err
 	}
 	res := &replicav1.ChangesResult{Closed: uint64(closed)}
-	rows, err := readRows(log, op, res)
+	rows, err := readRows(log, ns, op, res)
 	if err != nil {
 		return nil, err
 	}
@@ -172,7 +172,7 @@ func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Re
 }
 
 // readRows returns the rows that a call asks for, and sets the cut, the beginnings and the cursor of its result.
-func readRows(log *storage.Log, op *replicav1.Changes, res *replicav1.ChangesResult) (rows []storage.Row, err error) {
+func readRows(log *storage.Log, ns *topology.Namespace, op *replicav1.Changes, res *replicav1.ChangesResult) (rows []storage.Row, err error) {
 	if len(op.GetProbes()) > 0 {
 		for _, p := range op.GetProbes() {
 			found, err := log.Probe(p.GetVnode(), hlc.Timestamp(p.GetTime()), p.GetKey())
@@ -184,7 +184,7 @@ func readRows(log *storage.Log, op *replicav1.Changes, res *replicav1.ChangesRes
 	}
 	q := storage.RowQuery{
 		Vnodes: op.GetVnodes(), Start: op.GetStart(), End: op.GetEnd(), After: hlc.Timestamp(op.GetAfter()), Until: hlc.Timestamp(op.GetUntil()),
-		KeysOnly: op.GetKeysOnly(), LimitBytes: atMost(int(op.GetLimitBytes()), maxScanBytes),
+		Locks: ns.HasHeads(), KeysOnly: op.GetKeysOnly(), LimitBytes: atMost(int(op.GetLimitBytes()), maxScanBytes),
 	}
 	if others := op.GetOtherVnodes(); len(others) > 0 {
 		q.Vnodes = slices.Compact(slices.Sorted(slices.Values(slices.Concat(q.Vnodes, others))))

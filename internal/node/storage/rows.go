@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
@@ -120,6 +121,8 @@ type RowQuery struct {
 	Vnodes []uint32
 	// Only keys in [Start, End) are selected. An empty End means no end.
 	Start, End []byte
+	// Locks also selects those of partitions, which tell a watch where large programs begin and end.
+	Locks bool
 	// Only times in (After, Until] are selected.
 	After, Until hlc.Timestamp
 	KeysOnly     bool
@@ -128,7 +131,7 @@ type RowQuery struct {
 }
 
 func (q *RowQuery) selects(key []byte) bool {
-	return bytes.Compare(key, q.Start) >= 0 && (len(q.End) == 0 || bytes.Compare(key, q.End) < 0)
+	return bytes.Compare(key, q.Start) >= 0 && (len(q.End) == 0 || bytes.Compare(key, q.End) < 0) || q.Locks && partition.IsLock(key)
 }
 
 // shaped returns a row as the query wants it.
