@@ -86,7 +86,8 @@ func (t *Tree) seek(path []step, key []byte) (_ []step, value []byte, found bool
 }
 
 // seekRank appends the path to the entry of a rank. It selects up to n entries from there on, as far as their leaf reaches.
-func (t *Tree) seekRank(path []step, rank, n int) (_ []step, selected int) {
+// With subtrees, it ends at the first inner node in which it can select whole children instead.
+func (t *Tree) seekRank(path []step, rank, n int, subtrees bool) (_ []step, selected int) {
 	s := t.root()
 	for ; !s.node.isLeaf(); s = t.below(s.node, s.from) {
 		for ; ; s.from = s.to {
@@ -97,7 +98,17 @@ func (t *Tree) seekRank(path []step, rank, n int) (_ []step, selected int) {
 			}
 			rank -= count
 		}
-		path = append(path, s)
+		for at := s.from; subtrees && rank == 0 && at < len(s.node); {
+			_, value, next := s.node.entry(at)
+			if _, count := child(value); count <= n-selected {
+				selected, s.to, at = selected+count, next, next
+			} else {
+				break
+			}
+		}
+		if path = append(path, s); selected > 0 {
+			return path, selected
+		}
 	}
 	for range rank {
 		_, _, s.from = s.node.entry(s.from)
@@ -126,7 +137,7 @@ func (t *Tree) Rank(key []byte) (rank int) {
 // At returns the entry of a rank.
 // REQUIRES: 0 <= rank < Len.
 func (t *Tree) At(rank int) (key, value []byte) {
-	path, _ := t.seekRank(make([]step, 0, usualDepth), rank, 1)
+	path, _ := t.seekRank(make([]step, 0, usualDepth), rank, 1, false)
 	leaf := path[len(path)-1]
 	key, value, _ = leaf.node.entry(leaf.from)
 	return key, value
@@ -154,14 +165,14 @@ func (t *Tree) Delete(key []byte) bool {
 // InsertAt adds an entry at a rank.
 // REQUIRES: the tree is a sequence, or the rank is Len and the key is the greatest that the tree ever had.
 func (t *Tree) InsertAt(rank int, key, value []byte) {
-	path, _ := t.seekRank(make([]step, 0, usualDepth), rank, 0)
+	path, _ := t.seekRank(make([]step, 0, usualDepth), rank, 0, false)
 	t.replace(path, appendEntry(nil, key, value), 1)
 }
 
 // DeleteRange removes the entries with ranks in [from, to).
 func (t *Tree) DeleteRange(from, to int) {
 	for from < to {
-		path, n := t.seekRank(make([]step, 0, usualDepth), from, to-from)
+		path, n := t.seekRank(make([]step, 0, usualDepth), from, to-from, false)
 		t.replace(path, nil, -n)
 		to -= n
 	}

@@ -109,3 +109,47 @@ func FuzzDamagedPages(f *testing.F) {
 		tree.DeleteRange(tree.Len/2, tree.Len)
 	})
 }
+
+func TestLoadAndCut(t *testing.T) {
+	for seed := range uint64(40) {
+		tree, m := newTree()
+		rng, model := rand.New(rand.NewPCG(seed, 2)), []string{}
+		for i := range rng.IntN(1 << (seed % 14)) {
+			model = append(model, fmt.Sprintf("%06d", i)+strings.Repeat("x", rng.IntN(1+int(seed%3)*300)))
+		}
+		tree.Load(func(yield func(key, value []byte) bool) {
+			for i := 0; i < len(model) && yield([]byte(model[i]), nil); i++ {
+			}
+		})
+		for check(t, tree, m, model, rng); len(model) > 0; check(t, tree, m, model, rng) {
+			from := rng.IntN(len(model))
+			to := from + 1 + rng.IntN(len(model)-from)
+			var dropped [][]byte
+			var removed []string
+			m.reads = 0
+			tree.Cut(from, to, func(node []byte) { dropped = append(dropped, node) }, func(key []byte) { removed = append(removed, string(key)) })
+			if m.reads > 30 {
+				t.Fatalf("seed %d: cutting %d entries has read %d pages", seed, to-from, m.reads)
+			}
+			for ; len(dropped) > 0; dropped = dropped[1:] {
+				children, leaves := Children(dropped[0])
+				for _, n := range children {
+					if !leaves {
+						dropped = append(dropped, m.pages[n])
+					} else {
+						for key := range Keys(m.pages[n]) {
+							removed = append(removed, string(key))
+						}
+					}
+					delete(m.pages, n)
+				}
+			}
+			if slices.Sort(removed); !slices.Equal(removed, model[from:to]) {
+				t.Fatalf("seed %d: cutting [%d, %d) has removed %d entries", seed, from, to, len(removed))
+			}
+			if model = slices.Delete(model, from, to); from < len(model) && tree.Rank([]byte(model[from])) != from {
+				t.Fatalf("seed %d: the entry after a cut is not found", seed)
+			}
+		}
+	}
+}

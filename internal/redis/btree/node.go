@@ -2,6 +2,7 @@ package btree
 
 import (
 	"encoding/binary"
+	"math"
 	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/core/varint"
@@ -89,14 +90,27 @@ func (n node) offsets() (all []int) {
 	return all
 }
 
+// overfull counts the entries only if the bytes are too many.
 func (n node) overfull() bool {
-	switch {
-	case !n.isLeaf():
-		return len(n) > innerBytes && len(n.offsets()) >= minFanout
-	case len(n) > maxLeafBytes:
-		return n.count() > 1
+	return tooLarge(n.isLeaf(), len(n), math.MaxInt) && tooLarge(n.isLeaf(), len(n), n.entries())
+}
+
+func (n node) entries() (count int) {
+	for at := first; at < len(n); _, _, at = n.entry(at) {
+		count++
 	}
-	return len(n) > leafBytes && n.count() > leafEntries
+	return count
+}
+
+// tooLarge reports whether a node with so many bytes and entries has to be split.
+func tooLarge(leaf bool, bytes, entries int) bool {
+	switch {
+	case !leaf:
+		return bytes > innerBytes && entries >= minFanout
+	case bytes > maxLeafBytes:
+		return entries > 1
+	}
+	return bytes > leafBytes && entries > leafEntries
 }
 
 func (n node) underfull() bool {
@@ -112,19 +126,24 @@ const (
 	atBack
 )
 
-// split divides a node. The separator of leaves is as short as it can be, as in a prefix B-tree.
+// split divides a node.
 func (n node) split(g growth) (left node, separator []byte, right node) {
 	offsets := n.offsets()
 	cut := [...]int{within: len(offsets) / 2, atFront: 1, atBack: len(offsets) - 1}[g]
 	last, _, at := n.entry(offsets[cut-1])
 	if separator, _, _ = n.entry(at); n.isLeaf() {
-		common := 0
-		for common < min(len(last), len(separator)) && last[common] == separator[common] {
-			common++
-		}
-		separator = separator[:min(common+1, len(separator))]
+		separator = separatorOf(last, separator)
 	}
 	return n[:at:at], separator, slices.Concat(n[:first], n[at:])
+}
+
+// separatorOf returns the shortest key that is above last and not above next, as in a prefix B-tree.
+func separatorOf(last, next []byte) []byte {
+	common := 0
+	for common < min(len(last), len(next)) && last[common] == next[common] {
+		common++
+	}
+	return next[:min(common+1, len(next))]
 }
 
 // join is the inverse of split.
