@@ -63,7 +63,7 @@ func (c *call) tryKeys(keys [][]byte, woken bool) (r engine.Result, err error) {
 	case c.def.PopFrom(c.args, nil) == nil:
 		r, err = c.try(c.args, keys, woken)
 		for i := 0; i < len(keys) && r.Blocked() != nil; i++ { // a transaction has not told their rounds. If this fails, there are only no hints
-			_, _, _ = c.inRound(c.ctx, &engine.Program{Awaits: c.waitingKeys(keys[i])}, engine.Footprint{Keys: keys[i : i+1]})
+			_, _, _ = c.inRound(&engine.Program{Awaits: c.waitingKeys(keys[i])}, engine.Footprint{Keys: keys[i : i+1]})
 		}
 		return r, err
 	}

@@ -24,6 +24,8 @@ type call struct {
 	// late is set if there was no room for the reply, so that the command has to run again. waitForRoom makes it wait for room.
 	late, waitForRoom bool
 	wrote             []written
+	// script is the hash of the script that the command runs.
+	script string
 	// ahead is what readAhead has found.
 	ahead *readResult
 }
@@ -59,12 +61,12 @@ func (c *call) run() {
 	if def != nil && def.Name == "select" && def.Fits(c.args) && c.queue == nil {
 		c.selectFailed = true // whatever refuses it
 	}
-	queued := c.queue != nil && !def.TraitsOf(c.args).Has(engine.Immediate)
+	queues := c.queue != nil && !def.TraitsOf(c.args).Has(engine.Immediate)
 	var reply any
 	switch refused := c.check(); {
 	case refused != "":
 		reply = refused
-	case queued:
+	case queues:
 		reply = c.enqueue()
 	case def.Has(engine.Connection):
 		reply = c.functions[def.Name](c)
@@ -73,7 +75,7 @@ func (c *call) run() {
 	default:
 		reply = c.serveByEngine()
 	}
-	if _, failed := reply.(engine.Error); failed && queued {
+	if _, failed := reply.(engine.Error); failed && queues {
 		c.queue.broken = true
 	}
 	c.reply = engine.AppendReply(c.reply, reply, c.resp3)

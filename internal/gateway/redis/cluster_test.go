@@ -150,16 +150,24 @@ func (c *talk) want(reply string, args ...string) {
 	}
 }
 
-// becomes repeats a command until it has a reply, because the node gets new settings a moment later.
+// becomes repeats a command until it has a reply, or one with a text, because the node gets new settings a moment later.
 func (c *talk) becomes(reply string, args ...string) {
 	c.t.Helper()
 	for end := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		got := c.do(args...)
-		if got == reply {
+		if got == reply || !strings.HasSuffix(reply, "\r\n") && strings.Contains(got, reply) {
 			return
 		}
 		if time.Now().After(end) {
 			c.t.Fatalf("%.100q is answered with %.300q, want %.300q", args, got, reply)
 		}
+	}
+}
+
+// set changes settings, which the nodes get a moment later.
+func (c *cluster) set(t testing.TB, values map[string]string) {
+	t.Helper()
+	if _, err := c.control.UpdateSettings(t.Context(), &adminv1.UpdateSettingsRequest{Values: values}); err != nil {
+		t.Fatal(err)
 	}
 }

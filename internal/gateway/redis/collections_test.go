@@ -167,7 +167,9 @@ func TestLimitsOfCollections(t *testing.T) {
 	for range 34 {
 		r.do("rpush", "{q}", large)
 	}
-	r.says("read 32 MiB", "lrange", "{q}", "0", "-1")
+	r.says("*34\r\n", "lrange", "{q}", "0", "-1")
+	c.set(t, map[string]string{topology.KeyMaxCommandBytes: "33MiB", topology.KeyMaxCommandTime: "1s"})
+	r.becomes(topology.KeyMaxCommandBytes, "lrange", "{q}", "0", "-1")
 	r.says("$1048576", "lpop", "{q}")
 	r.fill("sadd", "{s}", 5000)
 	r.says("give the keys one {tag}", "rename", "{s}", "elsewhere")
@@ -178,13 +180,9 @@ func TestLimitsOfCollections(t *testing.T) {
 		t.Errorf("a pipeline of which one command is refused: %q", got)
 	}
 	r.do("eval", "for i = 1, 500 do redis.call('xadd', KEYS[1], i, 'f', 'v') end redis.call('xgroup', 'create', KEYS[1], 'g', 0)", "1", "x")
-	r.says("can visit", "xreadgroup", "group", "g", large[:100_000], "streams", "x", ">")
+	r.says(topology.KeyMaxCommandBytes, "xreadgroup", "group", "g", large[:100_000], "streams", "x", ">")
 	r.fill("rpush", "list", 10_000)
-	r.do("multi")
-	for range 400 {
-		r.do("lpos", "list", "missing")
-	}
-	r.says("can visit", "exec")
+	r.says(topology.KeyMaxCommandTime, "eval", "redis.call('del', '{list}') while true do redis.call('lpos', KEYS[1], 'missing') end", "1", "list")
 	r.do("multi")
 	for i := range 300 {
 		r.do("hset", fmt.Sprint("{q}", i), "f", "v")

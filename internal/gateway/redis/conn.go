@@ -52,14 +52,8 @@ type conn struct {
 
 func newConn(s *Server, transport *rpc.GatewayConn, accepted *port.Conn) *conn {
 	c := &conn{Server: s, transport: transport, id: s.lastID.Add(1), begun: time.Now()}
-	c.in = input{transport: transport, accepted: accepted, stopping: s.stopping, most: s.mostBytes}
+	c.in = input{transport: transport, accepted: accepted, stopping: s.stopping, most: c.mostBytes}
 	return c
-}
-
-// mostBytes is how many bytes a command may have. What a value or a batch may have is checked later.
-func (s *Server) mostBytes() int {
-	settings := &s.cfg.Topology().Settings
-	return 2*max(settings.MaxValueBytes, settings.MaxBatchBytes) + rpc.LargeBytes
 }
 
 // serve serves commands until the client ends the connection, or has to.
@@ -69,6 +63,7 @@ func (c *conn) serve() {
 	c.ctx = ctx
 	defer c.in.release()
 	defer c.stopListening()
+	defer c.endTransaction()
 	c.forget()
 	for !c.done && c.stopping.Err() == nil {
 		c.in.keep = c.queue != nil || len(c.watches) > 0 || c.listener.count() > 0
@@ -79,7 +74,7 @@ func (c *conn) serve() {
 		var broken protocolError
 		switch {
 		case errors.As(err, &large):
-			if c.send(errorReply(large.cause)); c.queue != nil {
+			if c.send((&call{conn: c}).reported(errorReply(large.cause))); c.queue != nil {
 				c.queue.broken = true
 			}
 		case errors.As(err, &broken):

@@ -130,7 +130,7 @@ func (r *directRows) Holds([]byte) bool { return false }
 // keysAtOnce is how many keys of one command are served at once.
 const keysAtOnce = 32
 
-var errManyValues = engine.Errorf("ERR the values have more than %d MiB together: ask for fewer keys at once", engine.MaxReplyBytes>>20)
+var errManyValues = refusal("the values have more than %d MiB together: ask for fewer keys at once", engine.SmallBytes>>20)
 
 // Operate implements engine.Operator.
 func (r *directRows) Operate(ops []engine.Operation) error {
@@ -145,7 +145,7 @@ func (r *directRows) Operate(ops []engine.Operation) error {
 	for p := range parts {
 		parts[p].conn = r.conn
 		r.cfg.Pool.GoFor(&all, func() {
-			for i := p; i < len(ops) && size.Load() <= engine.MaxReplyBytes; i += len(parts) {
+			for i := p; i < len(ops) && size.Load() <= engine.SmallBytes; i += len(parts) {
 				errs[i] = (&directRows{call: &parts[p]}).operate(&ops[i])
 				size.Add(int64(len(ops[i].Value)))
 			}
@@ -157,7 +157,7 @@ func (r *directRows) Operate(ops []engine.Operation) error {
 	}
 	if i := slices.IndexFunc(errs, func(err error) bool { return errors.Is(err, client.ErrOutcomeUnknown) }); i >= 0 {
 		return errs[i]
-	} else if size.Load() > engine.MaxReplyBytes {
+	} else if size.Load() > engine.SmallBytes {
 		return errManyValues
 	}
 	return cmp.Or(errs...)

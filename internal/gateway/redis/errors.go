@@ -24,13 +24,16 @@ func refusal(format string, args ...any) error {
 	return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, format, args...)
 }
 
-// asError is kverror.AsError for an error that may be the engine's.
-func asError(err error) *kverror.Error {
-	if text, is := err.(engine.Refusal); is {
-		err = refusal("%s", text)
+// fromEngine turns a refusal of the engine into one of the cluster, and returns other errors as they are.
+func fromEngine(err error) error {
+	switch err.(type) {
+	case engine.Refusal, engine.Exceeded:
+		return refusal("%s", err)
 	}
-	return kverror.AsError(err)
+	return err
 }
+
+func asError(err error) *kverror.Error { return kverror.AsError(fromEngine(err)) }
 
 // okOr returns OK, or the reply for err unless that is nil.
 func okOr(err error) any {

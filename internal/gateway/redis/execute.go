@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
@@ -31,7 +30,8 @@ func newEnv(cfg *Config) engine.Env {
 
 // envIn completes an env for a namespace.
 func envIn(env engine.Env, t *topology.Topology, namespace string) *engine.Env {
-	env.Namespace, env.MaxValueBytes = namespace, t.Settings.MaxValueBytes
+	env.Namespace, env.MaxValueBytes, env.Level = namespace, t.Settings.MaxValueBytes, t.Level
+	env.Limits = engine.Limits{Bytes: max(engine.SmallBytes, 3*env.MaxValueBytes), Time: t.Settings.MaxScriptTime, ScriptTime: t.Settings.MaxScriptTime}
 	if ns := t.Namespace(namespace); ns != nil && ns.HasHeads() {
 		env.Rule = ns.Partition
 	}
@@ -59,12 +59,13 @@ func (c *call) serveByEngine() any {
 		case s == nil:
 			return refused
 		case len(f.Keys) > txn.MaxKeys && !c.withinPartition(f.Keys):
-			return engine.Errorf("ERR a script can have at most %d keys", txn.MaxKeys)
+			return c.reported(engine.Errorf("ERR a script can have at most %d keys, unless they share a partition", txn.MaxKeys))
 		case len(f.Keys) > 0 && !c.conditional():
 			return c.noTransactions()
 		case s.NoWrites:
 			f.Any &^= engine.Writes
 		}
+		c.script = s.Hash
 	} else if refused := c.unfit(f.Any); refused != "" {
 		return refused
 	}
@@ -77,13 +78,10 @@ func (c *call) serveByEngine() any {
 // replyOf returns the reply of a program, or why nothing was done.
 func (c *call) replyOf(r engine.Result, err error) any {
 	if err != nil {
-		return errorReply(err)
+		return c.failure(err)
 	}
 	return c.counted(r.Reply)
 }
-
-// outcomeTimeout is how long a node tries to learn the outcome of a program. A pop whose outcome stays unknown may lose its job.
-const outcomeTimeout = 15 * time.Second
 
 // execute runs a program by its plan.
 func (c *call) execute(p *engine.Program, f engine.Footprint) (engine.Result, error) {
@@ -103,6 +101,9 @@ func (c *call) executeBy(paths []path, p *engine.Program, f engine.Footprint) (r
 	if keyByKey && servesKeyByKey(err, f) {
 		r, err = c.directly(p)
 	}
+	if waitsForPartition(err, f) && c.withinPartition(f.Keys) {
+		r, err = c.atomically([]path{round}, p, f, false)
+	}
 	if err != nil {
 		return engine.Result{}, err
 	}
@@ -113,11 +114,19 @@ func (c *call) executeBy(paths []path, p *engine.Program, f engine.Footprint) (r
 	return r, nil
 }
 
+// waitsForPartition reports whether a program has done nothing because a large one has locked its partition. The client library gives up
+// after seconds, and a round waits for as long as that takes, as Redis would.
+func waitsForPartition(err error, f engine.Footprint) bool {
+	e, ok := errors.AsType[*client.Error](err)
+	return ok && e.Details[kverror.DetailBusy] != "" && !e.Is(client.ErrOutcomeUnknown) && !f.Any.Has(engine.Connection|engine.Channels) &&
+		(len(f.Keys) <= 1 || !f.Any.Has(engine.Writes))
+}
+
 // servesKeyByKey reports whether a command for several keys can still be served after an error: if the values are too large for one
 // transaction, or the disks too full for locks. Deletions must free them nevertheless.
 func servesKeyByKey(err error, f engine.Footprint) bool {
 	if err == engine.ErrDeclined || err == nil || f.All.Has(engine.Blind) {
-		return err == engine.ErrDeclined
+		return err == engine.ErrDeclined || err != nil && asError(err).Details[kverror.DetailRoundLimit] != ""
 	}
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		return !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == kverror.ReasonDiskFull && f.Any.Has(engine.Writes))
@@ -137,14 +146,12 @@ func (c *call) atomically(paths []path, p *engine.Program, f engine.Footprint, o
 	if optional && c.cfg.RaiseLevel(c.ctx, topology.LevelTransactions) != nil {
 		return r, engine.ErrDeclined
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, outcomeTimeout)
-	defer cancel()
 	var receipt client.Receipt
 	if err = engine.ErrDeclined; paths[0] == round {
-		r, receipt, err = c.inRound(ctx, p, f)
+		r, receipt, err = c.inRound(p, f)
 	}
 	if err == engine.ErrDeclined && slices.Contains(paths, transaction) {
-		r, receipt, err = c.optimistically(ctx, p, f)
+		r, receipt, err = c.optimistically(p, f)
 	}
 	receipt.Acknowledged = receipt.Needed // that is known of all keys
 	for _, key := range r.Written {
@@ -185,20 +192,17 @@ func (c *conn) allowed(request func() *kvv1.SessionCall) (done func(error), _ er
 		return func(error) {}, err
 	}
 	return func(err error) {
-		if _, refused := err.(engine.Refusal); refused {
-			err = asError(err)
-		}
-		note(jsondoc.Fault(err))
+		note(jsondoc.Fault(fromEngine(err)))
 	}, nil
 }
 
 // inRound runs a program within a round. After engine.ErrDeclined, nothing was written.
-func (c *call) inRound(ctx context.Context, p *engine.Program, f engine.Footprint) (engine.Result, client.Receipt, error) {
+func (c *call) inRound(p *engine.Program, f engine.Footprint) (engine.Result, client.Receipt, error) {
 	ns := c.cfg.Topology().Namespace(c.namespace)
 	if ns == nil {
 		return engine.Result{}, client.Receipt{}, engine.ErrDeclined
 	}
-	r, receipt, err := runInRound(ctx, &c.cfg, ns, p, f.Keys, f.Any.Has(engine.Writes))
+	r, receipt, err := runInRound(c.ctx, &c.cfg, ns, p, f.Keys, f.Any.Has(engine.Writes))
 	for i, m := range r.Messages { // the proposer has checked nothing; this is for the audit log, mostly
 		r.Messages[i].Withheld = c.caller.Use(c.cfg.Topology(), "Publish", c.namespace, m.Channel, topology.Write) != nil
 	}

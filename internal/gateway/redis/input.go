@@ -16,10 +16,10 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
-// Bounds of commands. The first three are those of Redis.
+// Bounds of commands. Those of an argument and of a line are Redis' own.
 const (
 	maxArgumentBytes = 512 << 20
-	maxArguments     = 1 << 20
+	maxArguments     = 1 << 22
 	maxLineBytes     = 64 << 10
 	// baseBytes is the buffer of an idle connection.
 	baseBytes = 4 << 10

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -31,8 +32,13 @@ func NewInterpreter(cfg Config) *Interpreter {
 type Tx interface {
 	Get(key []byte) (*kvv1.GetResponse, error)
 	Write(_ *kvv1.BatchOperation, reclaims bool) error
+	Scan(start, end []byte, limit int, yield func(key []byte) bool) error
 	InPartition(key []byte) bool
+	LargeBytes() int
 }
+
+// maxTimeInRound is after how long a program of a partition is given up, and runs again as a large one.
+const maxTimeInRound = 500 * time.Millisecond
 
 // Run runs a program that was passed to Config.Run, and returns the result for that.
 func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte, tx Tx) (_ caspaxos.Verdict, result []byte) {
@@ -40,8 +46,17 @@ func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte,
 	if !ok {
 		return caspaxos.Declined, nil
 	}
-	r, err := engine.Execute(ctx, p, roundRows{tx}, envIn(i.env, i.cfg.Topology(), namespace))
-	switch {
+	t := i.cfg.Topology()
+	env := envIn(i.env, t, namespace)
+	if bytes := tx.LargeBytes(); bytes > 0 {
+		env.Limits.Large, env.Limits.Bytes, env.Limits.Time = true, bytes, t.Settings.MaxCommandTime
+	} else if env.Rule.Groups() && t.Level >= topology.LevelRedo {
+		env.Limits.Time = maxTimeInRound
+	}
+	r, err := engine.Execute(ctx, p, roundRows{tx}, env)
+	switch _, exceeded := err.(engine.Exceeded); {
+	case exceeded && env.Rule.Groups() && !env.Limits.Large:
+		return caspaxos.TooLarge, nil
 	case err == engine.ErrDeclined:
 		return caspaxos.Declined, nil
 	case err != nil:
@@ -100,7 +115,7 @@ func (i *Interpreter) Serve(ctx context.Context, req *kvv1.RedisRequest) (*kvv1.
 	if !ns.HasHeads() {
 		return nil, refusal("%s", engine.NoCollections(name))
 	}
-	p := &engine.Program{Commands: topology.Convert(req.GetCommands(), (*kvv1.RedisCommand).GetWords), Multi: true}
+	p := &engine.Program{Commands: topology.Convert(req.GetCommands(), (*kvv1.RedisCommand).GetWords), Multi: true, ShortReply: i.cfg.Topology().Level >= topology.LevelRedo}
 	for n, args := range p.Commands {
 		var cmd *engine.Command
 		if len(args) > 0 {
@@ -112,7 +127,7 @@ func (i *Interpreter) Serve(ctx context.Context, req *kvv1.RedisRequest) (*kvv1.
 	}
 	r, _, err := runInRound(ctx, &i.cfg, ns, p, [][]byte{req.GetKey()}, req.GetWrites())
 	if err == engine.ErrDeclined {
-		err = refusal("the commands use another partition, or write and reply with more than 1 MiB: nothing was written")
+		err = refusal("the commands use another partition, or a node runs an older version that cannot serve them: nothing was written")
 	}
 	if err != nil {
 		return nil, asError(err)

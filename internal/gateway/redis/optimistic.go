@@ -21,8 +21,11 @@ import (
 var triesWithoutHold = metamorphic.Limit("redis.triesWithoutHold", 2, 0)
 
 // optimistically runs a program as a transaction of the client library. If somebody else was faster, it runs again.
-func (c *call) optimistically(ctx context.Context, p *engine.Program, f engine.Footprint) (r engine.Result, _ client.Receipt, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, conflictTimeout)
+func (c *call) optimistically(p *engine.Program, f engine.Footprint) (r engine.Result, _ client.Receipt, _ error) {
+	if len(f.Keys) > txn.MaxKeys {
+		return r, client.Receipt{}, refusal("a transaction can have at most %d keys, unless they share a partition: nothing was written", txn.MaxKeys)
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, conflictTimeout)
 	defer cancel()
 	if f.Any.Has(engine.Writes) {
 		leave, ok := c.keyLocks.acquire(ctx, c.namespace, f.Read)
@@ -132,9 +135,9 @@ func (r *optimisticRows) Put(key, value []byte, expiry engine.Expiry, _ bool) er
 }
 
 func (r *optimisticRows) checkLimits() error {
-	if len(r.written) > maxTransactionPages || r.readBytes > engine.MaxReplyBytes {
-		return refusal("what spans partitions, or writes and replies with more than 1 MiB, can read %d MiB of collections and write %d pages of 1 to 4 KiB: "+
-			"nothing was written; give the keys one {tag}, or do it in smaller parts", engine.MaxReplyBytes>>20, maxTransactionPages)
+	if len(r.written) > maxTransactionPages || r.readBytes > engine.SmallBytes {
+		return refusal("what spans partitions can read %d MiB of collections and write %d pages of 1 to 4 KiB: "+
+			"nothing was written; give the keys one {tag}, or do it in smaller parts", engine.SmallBytes>>20, maxTransactionPages)
 	}
 	return nil
 }

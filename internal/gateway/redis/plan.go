@@ -31,6 +31,8 @@ func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace, level t
 	switch {
 	case lone && f.All.Has(engine.Direct) && len(f.Keys) <= 1 && !(shared && f.Any.Has(engine.Edits)):
 		return []path{direct}
+	case keyByKey && shared && !fitsTransaction(f):
+		return []path{round, direct}
 	case keyByKey && (!conditional || !fitsTransaction(f)):
 		return []path{direct}
 	case keyByKey && !writes && level < topology.LevelTransactions: // nothing has been written by a transaction yet

@@ -40,6 +40,7 @@ func TestPlan(t *testing.T) {
 		{"mget a b", byKey, first, []path{direct}},
 		{"del a b", whole, now, []path{round, transaction, direct}},
 		{"del" + many, byKey, now, []path{direct}},
+		{"del" + many, whole, now, []path{round, direct}},
 		{"msetnx a 1 b 2", byKey, now, []path{transaction}},
 		{"llen k", byTag, now, []path{round, transaction}},
 		{"lmove a b left left", byTag, now, []path{transaction}},

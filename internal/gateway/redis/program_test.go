@@ -42,9 +42,9 @@ func TestProgramsOfAPartition(t *testing.T) {
 		r.want("$1\r\n"+n+"\r\n", "eval_ro", "return redis.call('get', '{p}'..redis.call('get', KEYS[1]))", "1", "{p}")
 		for text, want := range map[string]string{
 			"redis.pcall('get', '{q}')": "not among its KEYS",
-			"for i = 1, 9 do redis.pcall('set', '{p}'..i, string.rep('x', 1000000)) end": "write 8 MiB",
-			"redis.pcall('set', '{p}1', string.rep('x', 2000000))":                       "the limit is 1048576",
-			"redis.pcall('del', string.rep('\\255', 8)..'hp')":                           "reserved",
+			"for i = 1, 9 do redis.call('set', '{p}'..i, string.rep('x', 1000000)) end redis.call('get', '{q}')": "not among its KEYS",
+			"redis.pcall('set', '{p}1', string.rep('x', 2000000))":                                               "the limit is 1048576",
+			"redis.pcall('del', string.rep('\\255', 8)..'hp')":                                                   "reserved",
 		} {
 			if got := r.do("eval", "redis.call('del', KEYS[1]) "+text, "1", "{p}"); !strings.Contains(got, want) {
 				t.Errorf("%s: %q, want %q", text, got, want)

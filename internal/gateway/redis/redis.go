@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
@@ -53,6 +54,8 @@ type Config struct {
 	Pool    *rpc.Pool
 	Logger  *slog.Logger
 	Metrics prometheus.Registerer
+	// MemoryBytes is how much memory the node may use, or 0 if that is not known.
+	MemoryBytes uint64
 	// Software is the version of Kvasir.
 	Software string
 	// Grace is how long a stop waits for commands.
@@ -72,9 +75,12 @@ type Server struct {
 	functions map[string]func(*call) any
 	lastID    atomic.Int64
 	blocked   atomic.Int64 // clients that wait for replicas or keys
-	waiters   waiting.Queues
-	keyLocks  keyLocks
-	feeds     feeds
+	// reserved is for reserve.
+	reserved   atomic.Int64
+	refusalLog *rate.Limiter
+	waiters    waiting.Queues
+	keyLocks   keyLocks
+	feeds      feeds
 	// stopping ends when the server is told to stop, and work when the commands under way have to end.
 	stopping, work context.Context
 	conns          sync.WaitGroup
@@ -88,6 +94,7 @@ type Server struct {
 func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, gateway: cfg.Transport.NewGateway(), started: time.Now(), most: rpc.MaxGatewayConns(), metrics: newMetrics(cfg.Metrics), env: newEnv(&cfg), functions: sessionCommands()}
 	s.mu.open, s.keyLocks.of = map[net.Conn]struct{}{}, map[string]*keyLock{}
+	s.refusalLog = rate.NewLimiter(1, 10)
 	s.feeds.of = map[uint32]*feed{}
 	cfg.Hub.OnSignal(s.wake)
 	return s
@@ -186,8 +193,8 @@ func (s *Server) eachConn(do func(net.Conn)) {
 
 // metrics are those of a server.
 type metrics struct {
-	clients  prometheus.Gauge
-	commands *prometheus.CounterVec
+	clients            prometheus.Gauge
+	commands, refusals *prometheus.CounterVec
 }
 
 func newMetrics(reg prometheus.Registerer) metrics {
@@ -198,8 +205,14 @@ func newMetrics(reg prometheus.Registerer) metrics {
 		commands: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "kvasir", Subsystem: "redis", Name: "commands_total", Help: "Commands of Redis clients, by name.",
 		}, []string{"command"}),
+		refusals: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Namespace: "kvasir", Subsystem: "redis", Name: "refusals_total", Help: "Commands that Redis would have served, by the setting that limits them, or other.",
+		}, []string{"limit"}),
 	}
-	reg.MustRegister(m.clients, m.commands)
+	for _, limit := range append(limitSettings, "other") { // so that the first refusal is an increase
+		m.refusals.WithLabelValues(limit)
+	}
+	reg.MustRegister(m.clients, m.commands, m.refusals)
 	return m
 }
 

@@ -99,7 +99,8 @@ func reset(c *call) any {
 	c.unsubscribeAll()
 	c.push()
 	c.resp3, c.name, c.library, c.chosen = false, "", "", ""
-	c.queue, c.watches, c.selectFailed = nil, nil, false
+	c.selectFailed = false
+	c.endTransaction()
 	c.forget()
 	return engine.Status("RESET")
 }

@@ -16,7 +16,8 @@ import (
 type queue struct {
 	commands [][][]byte
 	keys     map[string]bool
-	bytes    int
+	// bytes is the memory of the commands, and reserved the part of it that Server.reserve has counted.
+	bytes, reserved int
 	// broken is set once a command was refused. Client libraries send all of them at once, so EXEC is refused, too.
 	broken bool
 }
@@ -27,11 +28,20 @@ type watch struct {
 	engine.Watch
 }
 
-// maxQueuedBytes bounds the commands of a transaction. Each counts commandBytes besides its words.
+// A transaction may always have maxQueuedBytes. One for a partition may have more, as far as the node has room. Each word counts wordBytes
+// besides its length.
 const (
 	maxQueuedBytes = 2 * txn.MaxBytes
-	commandBytes   = 64
+	wordBytes      = 40
 )
+
+// endTransaction forgets the queued commands and the watches.
+func (c *conn) endTransaction() {
+	if c.queue != nil {
+		c.release(c.queue.reserved)
+	}
+	c.queue, c.watches = nil, nil
+}
 
 func multi(c *call) any {
 	if c.queue != nil {
@@ -55,22 +65,31 @@ func (c *call) enqueue() any {
 	} else if reaches(c.def) && !c.conditional() {
 		return c.noTransactions()
 	}
-	if !q.broken { // else nobody needs it
-		q.bytes += commandBytes
-		args := make([][]byte, len(c.args))
-		for i, a := range c.args {
-			args[i], q.bytes = bytes.Clone(a), q.bytes+len(a)+commandBytes/2
-		}
-		for _, key := range c.def.Keys(args) {
+	if q.broken { // nobody needs it
+		return queued
+	}
+	before := max(q.bytes, maxQueuedBytes)
+	for _, a := range c.args {
+		q.bytes += len(a) + wordBytes
+	}
+	if more := q.bytes - before; !c.hasCollections() {
+		for _, key := range c.def.Keys(c.args) {
 			q.keys[string(key)] = true
 		}
-		q.commands = append(q.commands, args)
-		if len(q.keys) > txn.MaxKeys && !c.hasCollections() || q.bytes > maxQueuedBytes {
-			return errTooMuch
+		if len(q.keys) > txn.MaxKeys || more > 0 {
+			return c.reported(errTooMuch)
 		}
+	} else if more > 0 {
+		if q.bytes > c.commandBytes()/2 || !c.reserve(more) {
+			return c.reported(engine.Errorf("ERR the node has no room for a transaction of more than %d MiB: split it, or raise the limit with kvctl config set %s", q.bytes>>20, topology.KeyMaxCommandBytes))
+		}
+		q.reserved += more
 	}
-	return engine.Status("QUEUED")
+	q.commands = append(q.commands, topology.Convert(c.args, bytes.Clone))
+	return queued
 }
+
+const queued = engine.Status("QUEUED")
 
 // outsideOnly says why a command cannot be part of a transaction, or returns "".
 func outsideOnly(def *engine.Command) string {
@@ -91,7 +110,7 @@ func discard(c *call) any {
 	if c.queue == nil {
 		return engine.Error("ERR DISCARD without MULTI")
 	}
-	c.queue, c.watches = nil, nil
+	c.endTransaction()
 	return engine.OK
 }
 
@@ -100,6 +119,7 @@ func exec(c *call) any {
 	if q == nil {
 		return engine.Error("ERR EXEC without MULTI")
 	}
+	defer c.release(q.reserved)
 	if c.queue, c.watches = nil, nil; q.broken {
 		return engine.Error("EXECABORT Transaction discarded because of previous errors.")
 	}
@@ -111,7 +131,7 @@ func exec(c *call) any {
 	}
 	r, err := c.execute(p, p.Footprint())
 	if err != nil && strings.HasPrefix(errorText(err), "ERR ") { // Redis would not try again after it
-		return "EXECABORT Transaction discarded because of: " + errorReply(err)[len("ERR "):]
+		return "EXECABORT Transaction discarded because of: " + c.failure(err)[len("ERR "):]
 	}
 	return c.replyOf(r, err)
 }

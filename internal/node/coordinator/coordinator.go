@@ -104,8 +104,10 @@ type Coordinator struct {
 	hot, hotPartitions hotKeys
 	vnodeLoads         vnodeLoads
 	traces             traces
-	stats              *Stats
-	metrics            *metrics
+	// large has a value while a large program runs.
+	large   chan struct{}
+	stats   *Stats
+	metrics *metrics
 }
 
 // New returns a coordinator. Close must be called.
@@ -119,6 +121,7 @@ func New(cfg Config) *Coordinator {
 		largePages:     semaphore.NewWeighted(maxLargePages),
 		checks:         semaphore.NewWeighted(256),
 		bulk:           newBulkWindow(max(int(math.Ceil(cfg.Cores)), 1), cfg.Reads),
+		large:          make(chan struct{}, 1),
 		stats:          newStats(),
 		metrics:        newMetrics(cfg.Metrics),
 	}

@@ -60,6 +60,10 @@ type headState struct {
 	prunes  int
 	// large is set after replica.LargeHead, until a round succeeds.
 	large bool
+	// locked is set while a large program has the partition. next is one that this proposer has to run, and commit its end.
+	locked bool
+	next   *largeProgram
+	commit *partition.Commit
 }
 
 type flushResult struct {
@@ -177,13 +181,18 @@ func (r *proposer) whileIdle() (prune *keyChange) {
 		switch r.pollFlush(); {
 		case h.prunes == maxPrunes:
 			return nil
+		case h.locked && r.c.cfg.Refuse() == nil: // each round takes a step
+			h.prunes++
+			return r.emptyChange(requestTimeout)
+		case h.locked:
+			return nil
 		case time.Now().Before(idleAt):
 			r.wait(idleAt)
 		case h.flushing != nil:
 			r.wait(time.Now().Add(requestTimeout))
 		case h.unflushedBytes() == 0 || h.rewrite:
 			h.prunes++
-			return &keyChange{Change: caspaxos.Change{Key: []byte(r.at.key)}, deadline: time.Now().Add(time.Second), answer: func(decision, error) {}}
+			return r.emptyChange(time.Second)
 		case h.failure != nil:
 			return nil
 		default:
@@ -192,6 +201,10 @@ func (r *proposer) whileIdle() (prune *keyChange) {
 	}
 	h.prunes = 0
 	return nil
+}
+
+func (r *proposer) emptyChange(timeout time.Duration) *keyChange {
+	return &keyChange{Change: caspaxos.Change{Key: []byte(r.at.key)}, deadline: time.Now().Add(timeout), answer: func(decision, error) {}}
 }
 
 // flushBeforeAnswer flushes the head if a change asks for that, or if copies for reports must have its writes (rule 14).

@@ -168,6 +168,10 @@ func (c *Coordinator) pollRows(r *run, ns *topology.Namespace, head []byte, q *p
 		return page, err
 	}
 	ballot := f.Record.Version.Time
+	if lock, held := carried.Lock(); (held || !f.Decided && lock.Time() == ballot && lock.Key != nil) && !mutant.On("partition-lock-ignored") {
+		return page, tooLow(ballot) // a large program may be under way, and only a round can wait for that
+	}
+	carried = q.Select(carried, nil)
 	reader := newRowReader(p, max(ballot, floor))
 	if len(q.Keys) == 0 || len(carried) < len(q.Keys) {
 		if page.Page, err = reader.firstPage(q, f); err != nil {

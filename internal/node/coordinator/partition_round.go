@@ -32,6 +32,9 @@ type roundRows struct {
 	// carried is partition.Proposal.Rows.
 	carried     partition.Rows
 	speculation speculation
+	// round is the one that runs the changes, and locker is partition.Proposal.Locker.
+	round  *partition.Round
+	locker int
 }
 
 // askForRows has the prepare phase read the rows that the changes name.
@@ -111,6 +114,7 @@ func (o *paxosRound) decideRows() error {
 	head := o.decided().record
 	h.ballot, h.rows, h.open, h.vnode = head.Version, o.rows.carried, head.Kind == record.Value, o.prepare.vnode
 	h.rewrite, h.large, h.failure = false, false, nil
+	o.noteLock()
 	if err := o.flushBeforeAnswer(); err != nil {
 		return err
 	}
@@ -124,7 +128,7 @@ func (o *paxosRound) proposeRows() (err error) {
 	if rows.first, err = rows.firstPage(rows.declared, o.found); err != nil {
 		return err
 	}
-	if len(rows.declared.Keys) > maxBatched {
+	if len(rows.declared.Keys) > maxBatched || h.locked {
 		o.moveToPool()
 	}
 	if slices.ContainsFunc(o.changes, func(c *keyChange) bool { return c.program != nil }) { // they read from goroutines of their own
@@ -135,19 +139,19 @@ func (o *paxosRound) proposeRows() (err error) {
 	o.pollFlush()
 	began, f := time.Now(), o.found
 	f.Decided = f.Decided || f.Record.Kind != 0 && f.Record.Version == h.ballot
-	f.Resolved, f.NoRoom = o.c.resolved.has, cmp.Or(f.NoRoom, o.noRoom())
+	f.Resolved, f.NoRoom, f.MayLock = o.c.resolved.has, cmp.Or(f.NoRoom, o.noRoom()), o.mayLock
 	f.Enough = func() bool { return rows.readBytes > maxRoundReadBytes || time.Since(began) > maxRoundWork }
 	var proposal partition.Proposal
 	for err = errStaleRows; err == errStaleRows; began = time.Now() {
-		round := partition.Round{
+		rows.round = &partition.Round{
 			Rule: p.namespace.Partition, HeadKey: p.key, Found: f, Flushed: h.flushed, Rewrite: h.rewrite,
-			Stored: rows.stored, Speculate: rows.speculate, Confirm: rows.confirm, Check: o.checkExpiry, Index: &h.index,
+			Stored: rows.stored, Speculate: rows.speculate, Confirm: rows.confirm, Check: o.checkExpiry, Index: &h.index, Commit: h.commit,
 		}
-		if proposal, err = round.Propose(o.versions, o.asked); err == errStaleRows {
+		if proposal, err = rows.round.Propose(o.versions, o.asked); err == errStaleRows {
 			o.c.rounds.refusals.WithLabelValues("stale_rows").Inc()
 		}
 	}
-	o.next, o.outcomes, o.reclaims, rows.carried = proposal.Head, proposal.Outcomes, proposal.Reclaims, proposal.Rows
+	o.next, o.outcomes, o.reclaims, rows.carried, rows.locker = proposal.Head, proposal.Outcomes, proposal.Reclaims, proposal.Rows, proposal.Locker
 	return cmp.Or(err, rows.failure)
 }
 

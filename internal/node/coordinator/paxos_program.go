@@ -3,7 +3,6 @@ package coordinator
 import (
 	"bytes"
 	"context"
-	"errors"
 	"math/rand/v2"
 	"sync/atomic"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/partition/workspace"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
@@ -70,6 +70,7 @@ func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitRespo
 // REQUIRES: the namespace is conditional, and the cluster has topology.LevelFields.
 func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, readOnly bool) (reply []byte, _ *kvv1.Receipt, err error) {
 	r, a := c.ownGoroutine(ctx), admission{c, opPut, time.Now()}
+	r.extend()
 	for err := c.admit(r.deadline, opPut, a.began); err != nil; err = c.admit(r.deadline, opPut, time.Now()) {
 		c.metrics.refused.Inc()
 		if r.sleep(rand.N(patience / 10)); time.Since(a.began) > patience || r.err() != nil {
@@ -77,6 +78,11 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 		}
 	}
 	defer func() { a.end(err) }()
+	register := partition.HeadKey(nil)
+	if len(keys) > 0 {
+		register = bytes.Clone(ns.RegisterOf(keys[0]))
+	}
+	keys = firstKeys(keys) // the program reads the others when it needs them
 	for _, key := range keys {
 		if err := checkRawKey(ns, key, true); err != nil {
 			return nil, nil, err
@@ -85,9 +91,13 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 			c.noteKey(ns, key, !readOnly)
 		}
 	}
-	register := partition.HeadKey(nil)
-	if len(keys) > 0 {
-		register = bytes.Clone(ns.RegisterOf(keys[0]))
+	if len(program) > maxProgramBytes && ns.Partition.IsHead(register) && c.cfg.RaiseLevel(ctx, topology.LevelRedo) == nil {
+		if program, err = c.newRowStore(ctx, ns, register).attach(program); err != nil {
+			return nil, nil, unavailable(err)
+		}
+		r.extend()
+	} else if len(program) > caspaxos.MaxReadBytes {
+		return nil, nil, errTooLarge(caspaxos.Run, c.cfg.Fence.Topology())
 	}
 	change := &keyChange{program: program, keys: topology.Convert(keys, bytes.Clone), Change: caspaxos.Change{Verb: caspaxos.Run, ReadOnly: readOnly, Transaction: record.Transaction{ID: rand.Uint64()}}}
 	d, err := c.awaitPatiently(r, ns, register, change)
@@ -95,6 +105,9 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 		err = c.refusal(d, "write")
 	}
 	c.rounds.requests.WithLabelValues(outcomeLabel(err)).Inc()
+	if err == nil && isAttachment(d.Reply) {
+		d.Reply, _ = c.newRowStore(ctx, ns, register).detached(d.Reply) // if that fails, the reply is not known
+	}
 	switch {
 	case err != nil || d.Verdict == caspaxos.Declined:
 		return nil, nil, err
@@ -107,11 +120,32 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 // patience is how long a program is repeated after refusals, as the client library would repeat it.
 const patience = time.Second
 
-// awaitPatiently is await with repetitions. A change that may have taken effect is repeated until the deadline.
+const (
+	// outcomeTimeout is how long a node tries to learn the outcome of a program. A pop whose outcome stays unknown may lose its job.
+	outcomeTimeout = 15 * time.Second
+	// maxBusyWait is how long it waits for a proposer that runs large programs.
+	maxBusyWait = 15 * time.Minute
+)
+
+// extend gives a run another outcomeTimeout, as far as its context lasts.
+func (r *run) extend() {
+	r.deadline = time.Now().Add(outcomeTimeout)
+	if last, ok := r.ctx.Deadline(); ok {
+		r.deadline = earlier(r.deadline, last)
+	}
+}
+
+// awaitPatiently is await with repetitions. A change that may have taken effect is repeated until the deadline, which moves while the
+// proposer says that it is busy.
 func (c *Coordinator) awaitPatiently(r *run, ns *topology.Namespace, key []byte, change *keyChange) (decision, error) {
-	for pause, began, deadline := 10*time.Millisecond, time.Now(), r.deadline; ; pause = min(2*pause, 250*time.Millisecond) {
+	first := time.Now()
+	for pause, began, deadline := 10*time.Millisecond, first, r.deadline; ; pause = min(2*pause, 250*time.Millisecond) {
 		r.deadline = time.Now().Add(min(time.Until(deadline), requestTimeout))
 		d, err := c.await(r, ns, key, change)
+		if busy(err) && time.Since(first) < maxBusyWait {
+			r.extend()
+			pause, began, deadline = 10*time.Millisecond, time.Now(), r.deadline
+		}
 		if r.deadline = deadline; !transient(err) && reasonOf(err) != kverror.ReasonOverloaded || !change.Sent && time.Since(began) > patience {
 			return d, err
 		}
@@ -139,60 +173,22 @@ func (o *paxosRound) bindPrograms() {
 			o.asked[i].Program = func(tx *caspaxos.Tx) (caspaxos.Verdict, []byte) {
 				ctx, cancel := context.WithDeadline(o.ctx, c.deadline)
 				defer cancel()
-				verdict, reply := o.c.cfg.Interpret(ctx, c.namespace, c.program, &Tx{tx: tx, round: o})
-				if now := o.c.cfg.Fence.Topology().Namespace(c.namespace); now == nil || now.ID != o.at.namespace {
-					return caspaxos.Declined, nil // it may have gone by the settings of the namespace that has the name now
-				}
-				return verdict, reply
+				return o.c.interpret(ctx, c.namespace, c.program, &Tx{c: o.c, rows: roundTx{tx, o.rows}, topology: o.prepare.topology, namespace: o.prepare.namespace, register: o.prepare.key})
 			}
 		}
 	}
 }
 
-// Tx is how a program reads and writes, also compound values and their pages. After an error, it should end without being applied.
-type Tx struct {
-	tx    *caspaxos.Tx
-	round *paxosRound
-}
-
-var errProgramEnded = errors.New("the program cannot continue in this round")
-
-// Get returns the value of a key, after the writes of the program so far. Its receipt has only the version. It must not be changed.
-func (tx *Tx) Get(key []byte) (*kvv1.GetResponse, error) {
-	if err := checkRawKey(tx.round.prepare.namespace, key, true); err != nil {
-		return nil, err
+// interpret runs a program on some rows.
+func (c *Coordinator) interpret(ctx context.Context, namespace string, program []byte, tx *Tx) (caspaxos.Verdict, []byte) {
+	if isAttachment(program) {
+		return caspaxos.TooLarge, nil
 	}
-	o, err := tx.apply(&caspaxos.Change{Key: key, Verb: caspaxos.Check})
-	return &kvv1.GetResponse{
-		Found: o.Present.Kind == record.Value, Value: o.Present.Payload, ExpiresAtMs: uint64(tx.round.c.cfg.Clock.ForClients(o.Present.ExpiresAt)),
-		Receipt: &kvv1.Receipt{Version: versionProto(o.Version)},
-	}, err
-}
-
-// Write puts or deletes a key. It keeps the value. reclaims is as in caspaxos.Change.
-func (tx *Tx) Write(op *kvv1.BatchOperation, reclaims bool) error {
-	c, p := tx.round.c, tx.round.prepare
-	of, err := c.mutationOf(op, true, p.topology, p.namespace)
-	if err != nil {
-		return withKey(err, op.GetKey())
+	verdict, reply := c.cfg.Interpret(ctx, namespace, program, tx)
+	if now := c.cfg.Fence.Topology().Namespace(namespace); now == nil || now.ID != tx.namespace.ID {
+		return caspaxos.Declined, nil // it may have gone by the settings of the namespace that has the name now
 	}
-	change := c.changeOf(of, p.topology, p.namespace)
-	change.Key, change.Reclaims = op.GetKey(), reclaims
-	_, err = tx.apply(&change)
-	return err
-}
-
-// InPartition reports whether the round is that of a partition, and a key belongs to it.
-func (tx *Tx) InPartition(key []byte) bool {
-	return tx.round.rows != nil && string(tx.round.prepare.namespace.RegisterOf(key)) == tx.round.at.key
-}
-
-func (tx *Tx) apply(c *caspaxos.Change) (caspaxos.Outcome, error) {
-	o, ok := tx.tx.Apply(c)
-	if !ok {
-		return o, errProgramEnded
-	}
-	return o, nil
+	return verdict, reply
 }
 
 // errTooLarge is the error of caspaxos.TooLarge. Clients that repeat a request know by VALUE_TOO_LONG that no attempt has taken effect.
@@ -203,5 +199,12 @@ func errTooLarge(verb caspaxos.Verb, t *topology.Topology) error {
 	}
 	return kverror.Errorf(code, reason,
 		"a command, script or transaction can use %d keys of a partition, read %d MiB and write %d MiB, counting whole values: nothing was written; do it in smaller parts",
-		caspaxos.MaxKeys, read>>20, caspaxos.MaxWriteBytes(t.Settings.MaxValueBytes)>>20)
+		caspaxos.MaxKeys, read>>20, caspaxos.MaxWriteBytes(t.Settings.MaxValueBytes)>>20).With(kverror.DetailRoundLimit, true)
+}
+
+// errManyWrites is errTooLarge for a large program.
+func errManyWrites(limitBytes int) error {
+	return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest,
+		"the writes need more than %d MiB of memory, or a member has more than %d MiB with its index: nothing was written; raise the former limit with kvctl config set %s",
+		limitBytes>>20, workspace.MaxRowBytes>>20, topology.KeyMaxCommandBytes)
 }

@@ -90,6 +90,20 @@ func (l *keyQueues) take(k namespacedKey, has []*keyChange) []*keyChange {
 	return queue[:n:n]
 }
 
+// takeIf returns the changes that wait for a key and meet a condition. The caller must serve the key.
+func (l *keyQueues) takeIf(k namespacedKey, which func(*keyChange) bool) (taken []*keyChange) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.waiting[k] = slices.DeleteFunc(l.waiting[k], func(c *keyChange) bool {
+		if !which(c) {
+			return false
+		}
+		taken = append(taken, c)
+		return true
+	})
+	return taken
+}
+
 // decided updates the changes that wait for a key with the record that a round has decided. Those that are blocked try again if it has no
 // lock.
 //

@@ -95,6 +95,9 @@ func (r *proposer) serve(*run) {
 			if err := retryOnStaleEpoch(&r.run, r.round); err != nil {
 				r.handleFailure(err)
 			}
+			if r.runLarge(); r.head != nil && r.head.locked {
+				r.refuseWaiting()
+			}
 			if len(r.changes) > 0 {
 				r.changes = append(r.changes, r.c.queues.take(r.at, r.changes)...)
 				r.rotate()
@@ -129,6 +132,9 @@ func (r *proposer) lastDeadline() (last time.Time) {
 		if c.deadline.After(last) {
 			last = c.deadline
 		}
+	}
+	if r.head != nil && r.head.locked { // the round is not for these changes
+		return time.Now().Add(requestTimeout)
 	}
 	return last
 }
@@ -499,13 +505,8 @@ func (o *paxosRound) answer() {
 		receipt = o.write.receipt
 	}
 	for i, change := range o.changes { // before anybody is answered, who may end the lock at once
-		if outcome := &o.outcomes[i]; outcome.Verdict == caspaxos.Blocked {
-			change.trace.waits(outcome.Lock)
-			c.resolveBatcher.flush(outcome.Lock.Transaction, true)
-			locked := namespacedKey{ns.ID, string(outcome.LockedKey)}
-			if roundTime := time.Since(o.began); c.queues.block(locked, change, outcome.Lock) {
-				c.detach(func(r *run) { c.waitAndResolveLock(r, ns, locked, roundTime) })
-			}
+		if o.outcomes[i].Verdict == caspaxos.Blocked {
+			o.blockOn(ns, change, o.outcomes[i])
 		}
 	}
 	if o.rows != nil {
@@ -522,6 +523,8 @@ func (o *paxosRound) answer() {
 				o.filledBy = o.asked[i-1].Transaction
 			}
 			remaining = append(remaining, change)
+		case d.Verdict == caspaxos.TooLarge && d.Repeated && len(d.Reply) > 0:
+			change.answer(decision{}, errManyWrites(o.prepare.topology.Settings.CommandBytes(c.cfg.MemoryBytes)))
 		case d.Verdict == caspaxos.TooLarge: // as an error, which older nodes understand, too
 			change.answer(decision{}, errTooLarge(change.Verb, o.prepare.topology))
 		case d.Verdict != caspaxos.RequestForgotten || change.Step != caspaxos.NoStep:
@@ -539,5 +542,15 @@ func (o *paxosRound) answer() {
 	}
 	if o.changes = remaining; o.write != nil && c.hasOldCommitRecords(o.next) {
 		c.cleanupAsync(ns, o.prepare.key)
+	}
+}
+
+// blockOn makes a change wait for the end of the lock that it has met.
+func (r *proposer) blockOn(ns *topology.Namespace, change *keyChange, o caspaxos.Outcome) {
+	c, locked := r.c, namespacedKey{ns.ID, string(o.LockedKey)}
+	change.trace.waits(o.Lock)
+	c.resolveBatcher.flush(o.Lock.Transaction, true)
+	if roundTime := time.Since(r.began); c.queues.block(locked, change, o.Lock) {
+		c.detach(func(r *run) { c.waitAndResolveLock(r, ns, locked, roundTime) })
 	}
 }

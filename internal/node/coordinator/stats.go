@@ -221,8 +221,8 @@ type roundMetrics struct {
 	refusals *prometheus.CounterVec
 	settled  *prometheus.CounterVec
 	// transactions counts them by what became of them, ended the locks that somebody else had to end.
-	transactions, ended *prometheus.CounterVec
-	failedFlushes       prometheus.Counter
+	transactions, ended  *prometheus.CounterVec
+	failedFlushes, large prometheus.Counter
 }
 
 func newRoundMetrics(reg prometheus.Registerer) *roundMetrics {
@@ -239,8 +239,9 @@ func newRoundMetrics(reg prometheus.Registerer) *roundMetrics {
 		settled:       prometheus.NewCounterVec(opts("settled_total", "Keys that were written again because no majority of the replicas had the same record, by who noticed: get or repair."), []string{"by"}),
 		transactions:  prometheus.NewCounterVec(opts("transactions_total", "Attempts of transactions, by outcome."), []string{"outcome"}),
 		ended:         prometheus.NewCounterVec(opts("locks_ended_total", "Locks of transactions that another request had to end, by how: carried_out or removed."), []string{"how"}),
+		large:         prometheus.NewCounter(opts("large_programs_total", "Commands, scripts and transactions that were too large for a round, and have run while their partition was locked.")),
 		failedFlushes: prometheus.NewCounter(opts("failed_flushes_total", "Attempts in the background to store the rows of a partition's head that have failed. The head keeps the rows.")),
 	}
-	reg.MustRegister(m.requests, m.count, m.refusals, m.settled, m.transactions, m.ended, m.failedFlushes)
+	reg.MustRegister(m.requests, m.count, m.refusals, m.settled, m.transactions, m.ended, m.failedFlushes, m.large)
 	return m
 }

@@ -1,19 +1,21 @@
-// Package sweeper deletes the pages of compound values that were deleted, replaced or have expired. So none of those has to know of pages,
-// whichever door it comes through. It finds suspects in this node's replica, and decides within a round of their partition. It does not
-// know what pages contain.
+// Package sweeper deletes what large values and programs leave behind: the pages of compound values that were deleted, replaced or have
+// expired, the trash pages of live ones, and the redo logs of programs that have not committed. So no request has to know of pages,
+// whichever door it comes through. It finds suspects in this node's replica, and decides within a round of their partition.
 package sweeper
 
 import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -22,22 +24,24 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/varint"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/redis/collection"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
-	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 const (
-	// interval is the pause between two passes over all places.
-	interval = 5 * time.Second
-	// restFactor says how long the sweeper rests after it has searched: this many times as long as that took. After a round it rests as
-	// long as that took.
+	// interval is the pause between two passes over all places, and shortInterval that after a pass which has deleted something.
+	interval, shortInterval = 5 * time.Second, 250 * time.Millisecond
+	// restFactor says how long the sweeper rests after a search that has found nothing: this many times as long as that took. The more
+	// garbage it finds, the less it rests, so it keeps up with any load.
 	restFactor = 19
 	// A batch has at most batchPages and about batchBytes, and is found among batchRecords, most of which may be tombstones.
-	batchBytes   = 1 << 20
-	batchRecords = 10_000
+	batchBytes   = 4 << 20
+	batchRecords = 20_000
+	// partitionsAtOnce is how many programs of a batch run at once.
+	partitionsAtOnce = 128
 )
 
-var batchPages = metamorphic.Limit("sweeper.batchPages", 256, 2)
+var batchPages = metamorphic.Limit("sweeper.batchPages", 4096, 2)
 
 // Config is what a sweeper works with. All fields are required.
 type Config struct {
@@ -54,11 +58,13 @@ type Config struct {
 type Sweeper struct {
 	cfg   Config
 	swept prometheus.Counter
+	// deleted is set if the pass has deleted pages.
+	deleted atomic.Bool
 }
 
 // New returns a sweeper. Run does the work.
 func New(cfg Config) *Sweeper {
-	s := &Sweeper{cfg, prometheus.NewCounter(prometheus.CounterOpts{
+	s := &Sweeper{cfg: cfg, swept: prometheus.NewCounter(prometheus.CounterOpts{
 		Namespace: "kvasir", Subsystem: "partition", Name: "swept_pages_total", Help: "Pages that were deleted after their collections.",
 	})}
 	cfg.Metrics.MustRegister(s.swept)
@@ -67,12 +73,14 @@ func New(cfg Config) *Sweeper {
 
 // Run sweeps until ctx ends.
 func (s *Sweeper) Run(ctx context.Context) {
-	for failing := false; chans.Await(ctx, time.After(interval)); {
+	for failing, pause := false, interval; chans.Await(ctx, time.After(pause)); {
 		err := s.pass(ctx)
 		if err != nil && !failing && ctx.Err() == nil {
 			s.cfg.Logger.Warn("cannot free the space of deleted collections for the moment", "err", err)
 		}
-		failing = err != nil
+		if failing, pause = err != nil, interval; s.deleted.Swap(false) {
+			pause = shortInterval
+		}
 	}
 }
 
@@ -83,111 +91,138 @@ func (s *Sweeper) pass(ctx context.Context) error {
 	}
 	places, err := s.cfg.Store.Held()
 	for _, p := range places {
-		// A restore may store pages before their owners.
-		if ns := t.NamespaceByID(p.Namespace); ns != nil && ns.HasHeads() && !ns.ReadOnly && !backup.Unfinished(ns.Name) && t.Holds(s.cfg.Self, p.Vnode, ns) {
-			err = cmp.Or(s.sweep(ctx, ns, p), err)
+		ns := t.NamespaceByID(p.Namespace)
+		if ns == nil || !ns.HasHeads() || !t.Holds(s.cfg.Self, p.Vnode, ns) {
+			continue
+		}
+		if err = cmp.Or(s.resumeLocks(ctx, ns, p), err); !ns.ReadOnly && !backup.Unfinished(ns.Name) { // a restore may store pages before their owners
+			err = cmp.Or(s.sweepPages(ctx, ns, p), s.sweepSegments(ctx, ns, p), err)
 		}
 	}
 	return err
 }
 
-func (s *Sweeper) sweep(ctx context.Context, ns *topology.Namespace, p storage.Place) error {
-	for start := partition.PagePrefix(nil); start != nil && ctx.Err() == nil; {
-		began := time.Now()
-		pages, next, err := s.suspects(ns, p, start)
-		rest := restFactor * time.Since(began)
-		if start = next; err == nil && len(pages) > 0 {
-			var orphans bool
-			if orphans, err = s.deleteOrphans(ctx, ns, pages); !orphans {
-				start = afterValueOf(pages[0])
+// resumeLocks starts a round of each partition that has been locked for a while without one. Its proposer may have died, and ordered watches
+// wait for the lock even if no request does.
+func (s *Sweeper) resumeLocks(ctx context.Context, ns *topology.Namespace, p storage.Place) error {
+	return s.cfg.Store.ScanOpenHeads(p.Namespace, []uint32{p.Vnode}, nil, nil, func(_ uint32, key, header []byte) bool {
+		if record.TimeOf(header).Millis() < s.cfg.NowMillis()-interval.Milliseconds() {
+			encoded, _ := s.cfg.Store.Get(p.Namespace, p.Vnode, key) // a damaged head is the business of repair
+			head, _ := record.Decode(encoded)
+			rows, _ := partition.DecodeRows(head.Payload)
+			if _, held := rows.Lock(); held {
+				_ = s.cfg.Coordinator.Preempt(ctx, ns, key) // it fails if the program still runs
 			}
-			rest = time.Since(began)
 		}
-		if err != nil {
-			return err
-		}
-		chans.Await(ctx, time.After(rest))
+		return ctx.Err() == nil
+	})
+}
+
+// batch is what a search has found.
+type batch struct {
+	// programs has one for each partition, by the key of an absent page that names it.
+	programs map[string][]byte
+	// suspects, live and dead count the rows that were visited. bytes is the size of the suspects.
+	suspects, live, dead, bytes int
+}
+
+func (b *batch) add(rule partition.Rule, key, encoded []byte) {
+	name := string(rule.PageKey(key, make([]byte, partition.IDBytes), partition.OwnerPage))
+	if b.programs == nil {
+		b.programs = map[string][]byte{}
 	}
-	return nil
+	if b.programs[name] == nil {
+		b.programs[name] = []byte{programMark}
+	}
+	b.programs[name], b.suspects, b.bytes = varint.AppendBytes(b.programs[name], key), b.suspects+1, b.bytes+len(encoded)
 }
 
-func afterValueOf(page []byte) []byte {
-	id, _ := partition.SplitPageKey(page)
-	return record.PrefixEnd(partition.PagePrefix(id))
+func (b *batch) full() bool {
+	return b.suspects >= batchPages || b.bytes > batchBytes || b.live+b.dead > batchRecords
 }
 
-// suspects looks at the first value with pages from a key on. It returns a batch of these unless this replica has their owner, and the key to
-// continue from, which is nil at the end.
-func (s *Sweeper) suspects(ns *topology.Namespace, p storage.Place, start []byte) (pages [][]byte, next []byte, err error) {
-	var owner []byte // the key of the owner page
-	visited, size := 0, 0
-	err = s.cfg.Store.ScanRange(storage.Range{Place: p, Start: start, End: ns.Partition.RawEnd(nil), Unsynced: true}, func(key, encoded []byte) bool {
-		if !partition.IsPage(key) || visited == 0 && !s.cfg.Coordinator.Proposes(ns, key) {
+// inVain returns the share of a search that has found nothing. A tombstone takes little of the time of a live value.
+func (b *batch) inVain() float64 {
+	others := float64(b.live) + float64(b.dead)/32
+	return others / (others + float64(b.suspects) + 1)
+}
+
+func (s *Sweeper) sweepPages(ctx context.Context, ns *topology.Namespace, p storage.Place) (err error) {
+	for start := partition.PagePrefix(nil); start != nil && err == nil && ctx.Err() == nil; {
+		var b batch
+		began := time.Now()
+		for start != nil && err == nil && !b.full() {
+			start, err = s.search(ns, p, start, &b)
+		}
+		rest := time.Duration(restFactor * b.inVain() * float64(time.Since(began)))
+		if err = cmp.Or(err, s.run(ctx, ns, &b)); start != nil {
+			chans.Await(ctx, time.After(rest))
+		}
+	}
+	return err
+}
+
+// search adds the suspects from a key on, up to the first value that is live. It returns the key to continue from, or nil at the end.
+func (s *Sweeper) search(ns *topology.Namespace, p storage.Place, start []byte, b *batch) (next []byte, _ error) {
+	first := true
+	err := s.cfg.Store.ScanRange(storage.Range{Place: p, Start: start, End: ns.Partition.RawEnd(nil), Unsynced: true}, func(key, encoded []byte) bool {
+		if !partition.IsPage(key) || first && !s.cfg.Coordinator.Proposes(ns, key) {
 			return false
 		}
 		id, number := partition.SplitPageKey(key)
-		own := ns.Partition.PageKey(key, id, partition.OwnerPage)
-		if visited++; visited > batchRecords || len(pages) == batchPages || size > batchBytes || len(pages) > 0 && !bytes.Equal(own, owner) {
+		switch first = false; {
+		case b.full():
 			next = bytes.Clone(key)
-			return false
-		}
-		switch rec, _ := record.Decode(encoded); {
-		case rec.Kind != record.Value:
-		case number == partition.OwnerPage && s.owns(p, rec.Payload, id):
-			next = afterValueOf(key)
-			return false
+		case !record.Lasts(encoded):
+			b.dead++
+		case number == partition.OwnerPage && s.owns(p, encoded, id):
+			b.live, next = b.live+1, binary.BigEndian.AppendUint64(partition.PagePrefix(id), collection.FirstTrashPage)
 		default:
-			pages, owner, size = append(pages, bytes.Clone(key)), own, size+len(encoded)
+			b.add(ns.Partition, key, encoded)
 		}
-		return true
+		return next == nil
 	})
-	return pages, next, err
+	return next, err
 }
 
-// owns reports whether a key has the value with an ID at this replica.
-func (s *Sweeper) owns(p storage.Place, key, id []byte) bool {
-	encoded, _ := s.cfg.Store.Get(p.Namespace, p.Vnode, key) // if it cannot be read, the round decides
+// owns reports whether the key in an encoded owner page has the value with an ID at this replica.
+func (s *Sweeper) owns(p storage.Place, ownerPage, id []byte) bool {
+	owner, _ := record.Decode(ownerPage)
+	encoded, _ := s.cfg.Store.Get(p.Namespace, p.Vnode, owner.Payload) // if it cannot be read, the round decides
 	rec, _ := record.Decode(encoded)
 	return rec.IsLive(s.cfg.NowMillis()) && bytes.Equal(partition.CompoundOf(rec.Payload).ID, id) && !mutant.On("live-pages-swept")
 }
 
-// A program is programMark, then the keys of an owner page and of the pages to delete, each after its length.
-const programMark = 0x7f
-
-// deleteOrphans deletes pages of one value, unless that is live.
-func (s *Sweeper) deleteOrphans(ctx context.Context, ns *topology.Namespace, pages [][]byte) (deleted bool, _ error) {
-	id, _ := partition.SplitPageKey(pages[0])
-	owner := ns.Partition.PageKey(pages[0], id, partition.OwnerPage)
-	program := varint.AppendBytes([]byte{programMark}, owner)
-	for _, key := range pages {
-		program = varint.AppendBytes(program, key)
+// sweepSegments deletes redo logs. Its programs run only while their partitions are not locked, and then no log can be of use.
+func (s *Sweeper) sweepSegments(ctx context.Context, ns *topology.Namespace, p storage.Place) error {
+	var b batch
+	start, end := partition.SegmentRange()
+	err := s.cfg.Store.ScanRange(storage.Range{Place: p, Start: start, End: end, Unsynced: true}, func(key, encoded []byte) bool {
+		// Most younger ones belong to a program that runs, for which this would only wait.
+		if record.Lasts(encoded) && record.TimeOf(encoded).Millis() < s.cfg.NowMillis()-6*interval.Milliseconds() && s.cfg.Coordinator.Proposes(ns, key) {
+			b.add(ns.Partition, key, encoded)
+		}
+		return !b.full()
+	})
+	if b.suspects > 0 {
+		s.deleted.Store(true)
 	}
-	reply, _, err := s.cfg.Coordinator.Run(ctx, ns, [][]byte{owner}, program, false)
-	if reply != nil {
-		s.swept.Add(float64(len(pages)))
-	}
-	return reply != nil, err
+	return cmp.Or(err, s.run(ctx, ns, &b))
 }
 
-// Owns reports whether a program is for Interpret.
-func Owns(program []byte) bool { return len(program) > 0 && program[0] == programMark }
-
-// Interpret runs a program of a sweeper within a round.
-func Interpret(program []byte, tx *coordinator.Tx) (_ caspaxos.Verdict, reply []byte) {
-	in := varint.Reader{Rest: program[1:]}
-	ownerPage := in.Bytes()
-	owner, err := tx.Get(ownerPage)
-	if err == nil && owner.GetFound() {
-		id, _ := partition.SplitPageKey(ownerPage)
-		if owner, err = tx.Get(owner.GetValue()); bytes.Equal(partition.CompoundOf(owner.GetValue()).ID, id) && !mutant.On("live-pages-swept") {
-			return caspaxos.Declined, nil
-		}
+// run runs the programs of a batch.
+func (s *Sweeper) run(ctx context.Context, ns *topology.Namespace, b *batch) error {
+	var programs errgroup.Group
+	programs.SetLimit(partitionsAtOnce)
+	for name, program := range b.programs {
+		programs.Go(func() error {
+			reply, _, err := s.cfg.Coordinator.Run(ctx, ns, [][]byte{[]byte(name)}, program, false)
+			if deleted, _ := binary.Uvarint(reply[min(len(reply), 1):]); deleted > 0 {
+				s.swept.Add(float64(deleted))
+				s.deleted.Store(true)
+			}
+			return err
+		})
 	}
-	for len(in.Rest) > 0 && err == nil {
-		err = tx.Write(&kvv1.BatchOperation{Key: in.Bytes(), Delete: true}, true)
-	}
-	if err != nil {
-		return caspaxos.Declined, nil
-	}
-	return caspaxos.Applied, []byte{programMark}
+	return programs.Wait()
 }

@@ -65,33 +65,18 @@ func Catch(err *error) {
 	}
 }
 
-// MaxSteps bounds the members and pages that a program visits, which takes a second or two. maxChangedBytes bounds the pages that
-// wait for Save.
-const (
-	MaxSteps        = 4_000_000
-	maxChangedBytes = 32 << 20
-)
-
-// ErrTooMuchWork is the failure at these limits.
-var ErrTooMuchWork = errors.New("a command, script or transaction can visit 4,000,000 members and pages, and write 8 MiB: use smaller ranges, or a scan")
-
 // Space is a namespace during one command.
 type Space struct {
 	Store Store
 	Rule  partition.Rule
-	// Steps counts the work, and is shared by the commands of a program.
-	Steps        *int
-	changedBytes int
+	*Budget
+	// StaleNames is set once all nodes can read sorted sets that have any: see SortedSet.DeleteRange.
+	StaleNames bool
+	// Flushed is set once pages have been written before Save.
+	Flushed bool
 }
 
-// Step counts a unit of work.
-func (s *Space) Step() {
-	if *s.Steps++; *s.Steps > MaxSteps {
-		Fail(ErrTooMuchWork)
-	}
-}
-
-// Collection is a collection of any type. Changes stay in memory until Save.
+// Collection is a collection of any type. Changes stay in memory until Save, or until they are many.
 type Collection struct {
 	Type Type
 	// Event names the last change, as a keyspace event of Redis.
@@ -103,6 +88,8 @@ type Collection struct {
 	trees   [3]btree.Tree
 	numbers [5]uint64
 	pages   pages
+	// namesDropped is set if Reclaim has changed a tree.
+	namesDropped bool
 }
 
 // New returns an empty collection for a key.
@@ -156,7 +143,7 @@ func (s *Space) Open(key, value []byte) *Collection {
 	for i := range c.trees {
 		c.trees[i].Len, c.trees[i].Root = int(min(in.Number(), maxLen)), in.Bytes()
 	}
-	if in.Bad || c.Type == TypeString || c.Type > TypeStream || c.paged() != (compound.ID != nil) {
+	if in.Bad || c.Type == TypeString || c.Type > TypeStream || c.Paged() != (compound.ID != nil) {
 		Fail(ErrDamaged)
 	}
 	return c
@@ -188,34 +175,57 @@ func (c *Collection) Len() int {
 	if c.Type == TypeList {
 		return c.trees[front].Len + c.trees[middle].Len + c.trees[back].Len
 	}
+	if c.Type == TypeSortedSet {
+		return c.trees[byScore].Len
+	}
 	return c.trees[0].Len
 }
 
-func (c *Collection) paged() bool {
+// Paged reports whether the collection is too large for the value of its key.
+func (c *Collection) Paged() bool {
 	return c.trees[0].Paged() || c.trees[1].Paged() || c.trees[2].Paged()
 }
 
-// entries is Range of a tree, and counts steps.
+// entries is Range of a tree, for a caller that keeps what it gets.
 func (c *Collection) entries(tree, from, to int, reverse bool) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
 		for key, value := range c.trees[tree].Range(from, to, reverse) {
-			if c.space.Step(); !yield(key, value) {
+			if c.space.Hold(len(key) + len(value)); !yield(key, value) {
 				return
 			}
 		}
 	}
 }
 
-// Copy returns a copy for another key, in O(n log n).
+// Copy returns a copy for another key, in O(n).
 func (c *Collection) Copy(key []byte) *Collection {
 	out := c.space.New(key, c.Type)
 	out.numbers = c.numbers
 	for i := range c.trees {
-		for key, value := range c.entries(i, 0, c.trees[i].Len, false) {
-			out.trees[i].InsertAt(out.trees[i].Len, key, value)
-		}
+		out.trees[i].Load(func(yield func(key, value []byte) bool) {
+			for key, value := range c.trees[i].Range(0, c.trees[i].Len, false) {
+				if !(i == byName && Table{c}.isStale(key, value)) && !yield(key, value) {
+					return
+				}
+			}
+		})
 	}
 	return out
+}
+
+// SizeBytes estimates the size of the collection from some of its entries.
+func (c *Collection) SizeBytes() (size int) {
+	const samples = 16
+	for i := range c.trees {
+		t, sum := &c.trees[i], 0
+		n := min(t.Len, samples)
+		for sample := range n {
+			key, value := t.At(sample * t.Len / n)
+			sum += len(key) + len(value) + 2
+		}
+		size += sum * t.Len / max(n, 1)
+	}
+	return size
 }
 
 // Move is Copy for a caller that deletes the old key. Within a partition, it takes O(1).
@@ -223,14 +233,11 @@ func (c *Collection) Move(key []byte) *Collection {
 	if _, together := c.space.Rule.OfAll([][]byte{c.key, key}); !together {
 		return c.Copy(key)
 	}
-	if c.key = key; c.paged() {
+	if c.key = key; c.Paged() {
 		c.pages.Write(partition.OwnerPage, bytes.Clone(key))
 	}
 	return c
 }
-
-// rebuildAbove is from how many removed members on it may be less work to keep the others.
-const rebuildAbove = 64
 
 // cut splits a key or value whose first part has a fixed length.
 func cut(b []byte, length int) (fixed, rest []byte) {

@@ -3,7 +3,6 @@ package collection
 import (
 	"encoding/binary"
 	"iter"
-	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/varint"
@@ -79,8 +78,13 @@ func (g *Group) Put() {
 func (g *Group) Destroy() {
 	g.tree().Delete(groupKey(g.Name))
 	for _, kind := range []byte("cpq") {
-		g.tree().DeleteRange(g.Stream.ranksOf(g.prefix(kind)))
+		g.deletePrefix(g.prefix(kind))
 	}
+}
+
+func (g *Group) deletePrefix(prefix []byte) {
+	from, to := g.Stream.ranksOf(prefix)
+	g.Stream.deleteRange(byGroup, from, to)
 }
 
 // Advance notes that the entry after Last is delivered.
@@ -131,12 +135,21 @@ func (g *Group) PutConsumer(c Consumer) {
 
 // DeleteConsumer removes a consumer with its pending entries, and returns how many these were.
 func (g *Group) DeleteConsumer(name []byte) int {
-	pending := slices.Collect(g.PendingOf(name).Range(ID{}, MaxID, false))
-	for _, p := range pending {
-		g.Acknowledge(p.ID)
+	own := g.PendingOf(name)
+	count := own.Len()
+	if count == g.Pending().Len() {
+		g.deletePrefix(g.prefix('p'))
+	} else {
+		from, _ := g.Stream.ranksOf(own.prefix)
+		for range count { // each deletion moves the next entry of the consumer to this rank
+			key, _ := g.tree().At(from)
+			_, id := cut(key, len(own.prefix))
+			g.tree().Delete(append(g.prefix('p'), id...))
+		}
 	}
+	g.deletePrefix(own.prefix)
 	g.tree().Delete(append(g.prefix('c'), name...))
-	return len(pending)
+	return count
 }
 
 // Consumers returns all consumers, in the order of their names.

@@ -2,7 +2,6 @@ package collection
 
 import (
 	"iter"
-	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/redis/btree"
 )
@@ -58,7 +57,7 @@ func (l List) Push(side Side, value []byte) {
 // drain moves an end into the middle.
 func (l List) drain(side Side) {
 	end := &l.trees[side]
-	for _, value := range l.entries(int(side), 0, end.Len, side == Left) {
+	for _, value := range end.Range(0, end.Len, side == Left) {
 		side.push(&l.trees[middle], value)
 	}
 	end.DeleteRange(0, end.Len)
@@ -79,6 +78,7 @@ func (l List) Pop(side Side) []byte {
 	}
 	at, _ := side.span(1, l.Len())
 	value := l.At(at)
+	l.space.Hold(len(value))
 	l.Delete(at)
 	return value
 }
@@ -117,19 +117,11 @@ func (l List) Delete(index int) {
 
 // Trim keeps only the elements in [from, to).
 func (l List) Trim(from, to int) {
-	if l.Len()-(to-from) > max(to-from, rebuildAbove) {
-		kept := slices.Collect(l.Range(from, to, false))
-		l.clear()
-		for _, value := range kept {
-			l.Push(Right, value)
-		}
-		return
-	}
 	for i := range l.trees {
 		t := &l.trees[i]
 		had := t.Len
-		t.DeleteRange(max(to, 0), had)
-		t.DeleteRange(0, min(from, t.Len))
+		l.deleteRange(i, max(to, 0), had)
+		l.deleteRange(i, 0, min(from, t.Len))
 		from, to = from-had, to-had
 	}
 }
@@ -142,8 +134,8 @@ func (l List) Range(from, to int, reverse bool) iter.Seq[[]byte] {
 			if reverse {
 				tree = back - tree
 			}
-			for _, value := range l.entries(tree, from-begins[tree], to-begins[tree], reverse) {
-				if !yield(value) {
+			for _, value := range l.trees[tree].Range(from-begins[tree], to-begins[tree], reverse) {
+				if l.space.Step(1); !yield(value) {
 					return
 				}
 			}

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"math/rand/v2"
 
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 )
@@ -16,6 +17,7 @@ type pages struct {
 	// last is the greatest number, and lastStored what that was when the collection was opened.
 	last, lastStored uint64
 	known            map[uint64]page
+	knownBytes       int
 }
 
 type page struct {
@@ -29,12 +31,18 @@ func (p *pages) keep(number uint64, content page) {
 	if p.known == nil {
 		p.known = map[uint64]page{}
 	}
-	p.known[number] = content
+	p.knownBytes += len(content.content) - len(p.known[number].content)
+	if p.known[number] = content; p.knownBytes > maxKnownBytes {
+		p.of.space.Flushed = p.flush() || p.of.space.Flushed
+	}
 }
+
+// maxKnownBytes is after how many bytes the pages are written and forgotten, so that a command can pass over more than fits into memory.
+var maxKnownBytes = metamorphic.Limit("collection.maxKnownBytes", 32<<20, 16<<10)
 
 // Read implements btree.Pages.
 func (p *pages) Read(number uint64) []byte {
-	p.of.space.Step()
+	p.of.space.Step(1)
 	known, ok := p.known[number]
 	if !ok {
 		known.content = p.of.space.Store.Page(p.key(number))
@@ -45,14 +53,7 @@ func (p *pages) Read(number uint64) []byte {
 
 // Write implements btree.Pages.
 func (p *pages) Write(number uint64, content []byte) {
-	space := p.of.space
-	if old := p.known[number]; old.changed {
-		space.changedBytes -= len(old.content)
-	}
-	if space.changedBytes += len(content); space.changedBytes > maxChangedBytes {
-		Fail(ErrTooMuchWork)
-	}
-	p.keep(number, page{content, content != nil || number <= p.lastStored})
+	p.keep(number, page{content, content != nil || number <= p.lastStored || number >= FirstTrashPage})
 }
 
 // Allocate implements btree.Pages.
@@ -63,20 +64,34 @@ func (p *pages) Allocate() uint64 {
 
 // save writes the changes. A collection has an ID and an owner page exactly while it has other pages.
 func (p *pages) save() {
-	paged := p.of.paged()
-	switch {
-	case paged && p.id == nil:
-		p.id = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, rand.Uint64()), rand.Uint32())
-		p.Write(partition.OwnerPage, bytes.Clone(p.of.key))
-	case !paged && p.id != nil:
+	paged := p.of.Paged()
+	if paged {
+		p.identify()
+	} else if p.id != nil {
 		p.Write(partition.OwnerPage, nil)
 	}
-	for number, page := range p.known {
-		if page.changed && (number > p.lastStored || !mutant.On("page-not-written-again")) {
-			p.of.space.Store.SetPage(p.key(number), page.content)
-		}
-	}
-	if p.known, p.lastStored = nil, p.last; !paged {
+	if p.flush(); !paged {
 		*p = pages{of: p.of}
 	}
+}
+
+// identify gives the collection an ID, unless it has one.
+func (p *pages) identify() {
+	if p.id == nil {
+		p.id = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, rand.Uint64()), rand.Uint32())
+		p.of.space.Store.SetPage(p.key(partition.OwnerPage), bytes.Clone(p.of.key))
+	}
+}
+
+// flush writes the pages that have changed, forgets all, and reports whether it has written one.
+func (p *pages) flush() (wrote bool) {
+	for number, page := range p.known {
+		if page.changed && (number > p.lastStored || !mutant.On("page-not-written-again")) {
+			p.identify()
+			p.of.space.Store.SetPage(p.key(number), page.content)
+			wrote = true
+		}
+	}
+	p.known, p.knownBytes, p.lastStored = nil, 0, p.last
+	return wrote
 }

@@ -115,7 +115,7 @@ func (s Stream) Delete(id ID) bool {
 func (s Stream) Rank(id ID) int { return s.trees[byID].Rank(id.after(nil)) }
 
 // Trim removes the first n entries.
-func (s Stream) Trim(n int) { s.trees[byID].DeleteRange(0, n) }
+func (s Stream) Trim(n int) { s.deleteRange(byID, 0, n) }
 
 // First returns the ID of the first entry, or zero.
 func (s Stream) First() (id ID) {
@@ -132,7 +132,7 @@ func (s Stream) Range(first, last ID, count int, reverse bool) (entries []Entry)
 	for key, value := range s.entries(byID, from, to, reverse) {
 		var e Entry
 		e.ID, _ = cutID(key)
-		for in := (varint.Reader{Rest: value}); len(in.Rest) > 0; s.space.Step() {
+		for in := (varint.Reader{Rest: value}); len(in.Rest) > 0; s.space.Hold(0) {
 			e.Words = append(e.Words, in.Bytes())
 		}
 		if entries = append(entries, e); len(entries) == count {

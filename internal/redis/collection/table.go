@@ -40,8 +40,10 @@ type Member struct {
 	sequence uint64
 }
 
+func hashOf(name []byte) uint32 { return uint32(xxhash.Sum64(name)) }
+
 func nameKey(name []byte) []byte {
-	return append(binary.BigEndian.AppendUint32(make([]byte, 0, hashBytes+len(name)), uint32(xxhash.Sum64(name))), name...)
+	return append(binary.BigEndian.AppendUint32(make([]byte, 0, hashBytes+len(name)), hashOf(name)), name...)
 }
 
 // scoreKey returns bytes that have the order of the scores, and then of the names.
@@ -75,11 +77,26 @@ func (t Table) decode(key, value []byte) Member {
 	return m
 }
 
+// complete returns the tree that has each member and nothing else.
+func (t Table) complete() int {
+	if t.Type == TypeSortedSet {
+		return byScore
+	}
+	return byName
+}
+
+func (t Table) decodeComplete(key, value []byte) Member {
+	if t.Type == TypeSortedSet {
+		return fromScoreKey(key)
+	}
+	return t.decode(key, value)
+}
+
 // Get returns the member with a name.
 func (t Table) Get(name []byte) (_ Member, found bool) {
-	t.space.Step()
+	t.space.Step(1)
 	key := nameKey(name)
-	if value, found := t.trees[byName].Get(key); found {
+	if value, found := t.trees[byName].Get(key); found && !t.isStale(key, value) {
 		return t.decode(key, value), true
 	}
 	return Member{}, false
@@ -114,11 +131,46 @@ func (t Table) Put(m Member) (added bool) {
 	return !found
 }
 
+// Load fills an empty set or sorted set with different members, in O(n log n) and with full pages. It reorders them.
+func (t Table) Load(members []Member) {
+	if t.Type == TypeSortedSet {
+		t.Type.Sort(members)
+		t.trees[byScore].Load(func(yield func(key, value []byte) bool) {
+			for i := 0; i < len(members) && yield(scoreKey(members[i].Score, members[i].Name), nil); i++ {
+				t.space.Step(1)
+			}
+		})
+	}
+	for i := range members {
+		members[i].sequence = uint64(hashOf(members[i].Name))
+	}
+	slices.SortFunc(members, func(a, b Member) int {
+		if a.sequence != b.sequence {
+			return cmp.Compare(a.sequence, b.sequence)
+		}
+		return bytes.Compare(a.Name, b.Name)
+	})
+	t.trees[byName].Load(func(yield func(key, value []byte) bool) {
+		for _, m := range members {
+			var value []byte
+			if t.space.Step(1); t.Type == TypeSortedSet {
+				value = scoreKey(m.Score, nil)
+			}
+			if !yield(nameKey(m.Name), value) {
+				return
+			}
+		}
+	})
+}
+
+// Clear removes all members.
+func (t Table) Clear() { t.clear() }
+
 // Delete removes the member with a name, and reports whether there was one.
 func (t Table) Delete(name []byte) bool {
 	if t.Type == TypeSortedSet {
-		if old, found := t.Get(name); found {
-			t.trees[byScore].Delete(scoreKey(old.Score, name))
+		if old, found := t.Get(name); !found || !t.trees[byScore].Delete(scoreKey(old.Score, name)) {
+			return false
 		}
 	}
 	return t.trees[byName].Delete(nameKey(name))
@@ -126,15 +178,16 @@ func (t Table) Delete(name []byte) bool {
 
 // At returns one member for each index below Len.
 func (t Table) At(index int) Member {
-	t.space.Step()
-	return t.decode(t.trees[byName].At(index))
+	key, value := t.trees[t.complete()].At(index)
+	t.space.Hold(len(key) + len(value))
+	return t.decodeComplete(key, value)
 }
 
 // All yields all members, in no useful order.
 func (t Table) All() iter.Seq[Member] {
 	return func(yield func(Member) bool) {
-		for key, value := range t.entries(byName, 0, t.Len(), false) {
-			if !yield(t.decode(key, value)) {
+		for key, value := range t.entries(t.complete(), 0, t.Len(), false) {
+			if !yield(t.decodeComplete(key, value)) {
 				return
 			}
 		}
@@ -147,12 +200,14 @@ const scanBytes = 1 << 20
 // Scan returns about count members from a cursor on, and the next cursor. The first one is 0, and so is the one after the last member.
 func (t Table) Scan(cursor uint32, count int) (members []Member, next uint32) {
 	size := 0
-	for key, value := range t.entries(byName, t.trees[byName].Rank(binary.BigEndian.AppendUint32(nil, cursor)), t.Len(), false) {
+	for key, value := range t.entries(byName, t.trees[byName].Rank(binary.BigEndian.AppendUint32(nil, cursor)), t.trees[byName].Len, false) {
 		m := t.decode(key, value)
 		if next = binary.BigEndian.Uint32(key); next != cursor && (len(members) >= count || size >= scanBytes) {
 			return members, next
 		}
-		members, cursor, size = append(members, m), next, size+len(key)+len(value)
+		if cursor, size = next, size+len(key)+len(value); !t.isStale(key, value) {
+			members = append(members, m)
+		}
 	}
 	return members, 0
 }
@@ -162,7 +217,10 @@ func (t Table) Scan(cursor uint32, count int) (members []Member, next uint32) {
 func (t Type) Sort(members []Member) {
 	slices.SortFunc(members, func(a, b Member) int {
 		if t != TypeSet {
-			return cmp.Or(cmp.Compare(a.sequence, b.sequence), cmp.Compare(a.Score, b.Score), bytes.Compare(a.Name, b.Name))
+			if order := cmp.Or(cmp.Compare(a.sequence, b.sequence), cmp.Compare(a.Score, b.Score)); order != 0 {
+				return order
+			}
+			return bytes.Compare(a.Name, b.Name)
 		}
 		return cmp.Or(cmp.Compare(signOf(a.Name)*len(a.Name), signOf(b.Name)*len(b.Name)), signOf(a.Name)*bytes.Compare(a.Name, b.Name))
 	})
@@ -173,36 +231,4 @@ func signOf(number []byte) int {
 		return -1
 	}
 	return 1
-}
-
-// SortedSet is a table whose members have ranks.
-type SortedSet struct{ Table }
-
-// Rank returns how many members come before one with a score and a name.
-func (z SortedSet) Rank(score float64, name []byte) int {
-	return z.trees[byScore].Rank(scoreKey(score, name))
-}
-
-// Range returns the members with ranks in [from, to).
-func (z SortedSet) Range(from, to int, reverse bool) (members []Member) {
-	for key := range z.entries(byScore, from, to, reverse) {
-		members = append(members, fromScoreKey(key))
-	}
-	return members
-}
-
-// DeleteRange removes the members with ranks in [from, to).
-func (z SortedSet) DeleteRange(from, to int) {
-	if to-from > max(z.Len()/2, rebuildAbove) {
-		kept := append(z.Range(0, from, false), z.Range(to, z.Len(), false)...)
-		z.clear()
-		for _, m := range kept {
-			z.Put(m)
-		}
-		return
-	}
-	for _, m := range z.Range(from, to, false) {
-		z.trees[byName].Delete(nameKey(m.Name))
-	}
-	z.trees[byScore].DeleteRange(from, to)
 }

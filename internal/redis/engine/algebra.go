@@ -59,7 +59,9 @@ func (c *call) combine(k *combination) []collection.Member {
 		}
 	}
 	members := operation()
-	c.ownType().Sort(members)
+	if _, stores := c.sources(); !stores {
+		c.ownType().Sort(members)
+	}
 	return members
 }
 

@@ -13,8 +13,7 @@ const bytesPerStep = 2 << 10
 // bitmap returns nil if the key has no value.
 func (c *call) bitmap(key []byte) bitmap {
 	value := c.text(key).Value
-	c.steps += len(value) / bytesPerStep
-	c.space.Step()
+	c.budget.Step(len(value) / bytesPerStep)
 	return value
 }
 
@@ -157,7 +156,7 @@ func bitop(c *call) any {
 				out[i] ^= x
 			}
 			if i%bytesPerStep == 0 {
-				c.space.Step()
+				c.budget.Step(1)
 			}
 		}
 	}

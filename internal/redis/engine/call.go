@@ -33,6 +33,7 @@ type opened struct {
 // serve returns the reply of the command. The error is an Error if only the command has failed, which has then written nothing.
 func (c *call) serve() (reply any, err error) {
 	defer collection.Catch(&err)
+	c.budget.Step(1)
 	if c.Has(Collections) && !c.Rule.Groups() {
 		return nil, refusal("%s; nothing was written", NoCollections(c.Namespace))
 	}
@@ -79,11 +80,12 @@ func (c *call) requireArity(fits bool) {
 
 func (c *call) checkSize(size int) {
 	if size > c.MaxValueBytes {
-		refuse("ERR string exceeds maximum allowed size of %d bytes (kvctl config show max_value_bytes)", c.MaxValueBytes)
+		collection.Fail(refusal("string exceeds maximum allowed size of %d bytes (kvctl config show max_value_bytes)", c.MaxValueBytes))
 	}
 }
 
 func (c *call) get(key []byte) Row {
+	c.budget.Step(1)
 	row, err := c.rows.Get(key)
 	check(err)
 	return row
@@ -91,7 +93,9 @@ func (c *call) get(key []byte) Row {
 
 func (c *call) put(key, value []byte, expiry Expiry) {
 	check(c.rows.Put(key, value, expiry, c.Has(Frees)))
-	c.result.Written = append(c.result.Written, key)
+	if len(c.result.Written) < maxWritten {
+		c.result.Written = append(c.result.Written, key)
+	}
 }
 
 func (c *call) exists(key []byte) bool { return c.get(key).Value != nil }

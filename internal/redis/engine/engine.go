@@ -7,8 +7,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 	"github.com/kvasirdb/kvasir/internal/redis/script"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
@@ -65,8 +67,11 @@ type Env struct {
 	// Rule is that of the namespace if it can have collections, and else zero.
 	Rule          partition.Rule
 	MaxValueBytes int
-	Scripts       Scripts
-	Cursors       *Cursors
+	Limits        Limits
+	// Level is that of the cluster.
+	Level   topology.Level
+	Scripts Scripts
+	Cursors *Cursors
 	// Receivers counts the subscribers of a channel.
 	Receivers func(ctx context.Context, namespace string, channel []byte) int
 	// Interest is set at the node that runs the rounds of the keys. Only that node knows whether somebody waits for them.
@@ -102,12 +107,6 @@ func refusal(format string, args ...any) error { return Refusal(fmt.Sprintf(form
 // ErrDeclined means that the program needs a Session, or a command of a later version.
 var ErrDeclined = errors.New("the program cannot run within a round")
 
-// MaxReplyBytes bounds the replies of a program, and maxMessageBytes its messages.
-const (
-	MaxReplyBytes   = 32 << 20
-	maxMessageBytes = 32 << 20
-)
-
 // execution is a program that runs.
 type execution struct {
 	*Env
@@ -115,19 +114,27 @@ type execution struct {
 	program *Program
 	rows    Rows
 	result  Result
-	// steps is collection.Space.Steps.
-	steps, messageBytes int
+	budget  collection.Budget
+	// began is about when the program did. scriptBytes is what the running script has allocated.
+	began                     time.Time
+	scriptBytes, messageBytes int
 }
 
 // Execute runs a program. After an error, nothing that it has written may count. The result has no effects yet: the caller publishes its
 // messages and hints once the writes have taken effect, since a program may run several times.
 func Execute(ctx context.Context, p *Program, rows Rows, env *Env) (Result, error) {
 	x := &execution{Env: env, ctx: ctx, program: p, rows: rows}
+	if x.budget.Check = x.checkWork; env.Limits.Large {
+		x.budget.MaxBytes = env.Limits.Bytes
+	}
 	err := x.runProgram()
 	if reply := x.result.Reply; err == nil && env.Interest != nil && (len(reply) == 0 || reply[0] == blockedMark) {
 		for _, k := range p.Awaits {
 			env.Interest.Note(k)
 		}
+	}
+	if err == nil && p.ShortReply && len(x.result.Reply) > SmallBytes {
+		err = refusal("the replies have more than %d MiB together: nothing was written; ask for less, or use a client of Redis", SmallBytes>>20)
 	}
 	x.result.Written = Distinct(x.result.Written)
 	return x.result, err
@@ -156,12 +163,15 @@ func (x *execution) runProgram() (err error) {
 
 // do runs a command, and appends its reply.
 func (x *execution) do(c *call, to []byte) ([]byte, error) {
-	c.execution, c.space = x, collection.Space{Store: c, Rule: x.Rule, Steps: &x.steps}
+	c.execution, c.space = x, collection.Space{Store: c, Rule: x.Rule, Budget: &x.budget, StaleNames: x.Level >= topology.LevelRedo}
+	x.budget.Bytes = len(x.result.Reply) + x.scriptBytes + x.messageBytes
 	reply, err := c.serve()
 	switch refused, is := err.(Error); {
-	case is:
+	case is && !c.space.Flushed:
 		reply = refused
-	case err == collection.ErrDamaged || err == collection.ErrTooMuchWork:
+	case err == collection.ErrTooManyBytes:
+		return nil, x.tooManyBytes()
+	case is || err == collection.ErrDamaged:
 		return nil, refusal("%s; nothing was written", err)
 	case err != nil:
 		return nil, err
@@ -176,9 +186,9 @@ func (x *execution) do(c *call, to []byte) ([]byte, error) {
 		x.result.Messages[len(x.result.Messages)-1].At = len(to)
 		return to, nil
 	}
-	w := writer{b: to, resp3: c.resp3, limit: MaxReplyBytes}
-	if w.value(reply); len(w.b) > MaxReplyBytes {
-		return nil, refusal("the replies have more than %d MiB together: nothing was written", MaxReplyBytes>>20)
+	w := writer{b: to, resp3: c.resp3, limit: x.Limits.Bytes}
+	if w.value(reply); len(w.b) > w.limit {
+		return nil, x.tooManyBytes()
 	}
 	return w.b, nil
 }

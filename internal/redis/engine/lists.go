@@ -42,7 +42,6 @@ func push(c *call) any {
 
 func (c *call) popFromList(l collection.List, side string, count int) (values [][]byte) {
 	for range min(count, l.Len()) {
-		c.space.Step()
 		values = append(values, l.Pop(sideOf(side)))
 	}
 	c.saveIf(len(values), l.Collection, side+"pop")
@@ -158,7 +157,12 @@ func lset(c *call) any {
 func lrange(c *call) any {
 	first, last, l := integer(c.args[2]), integer(c.args[3]), c.list(c.args[1])
 	from, to := span(first, last, l.Len())
-	return slices.Collect(l.Range(from, to, false))
+	var values [][]byte
+	for value := range l.Range(from, to, false) {
+		c.budget.Hold(len(value))
+		values = append(values, value)
+	}
+	return values
 }
 
 func ltrim(c *call) any {

@@ -156,9 +156,7 @@ func draw(t collection.Table, count int) (members []collection.Member) {
 // store replaces the value of the command's first key by a table, and returns its length.
 func (c *call) store(members []collection.Member) int {
 	t := collection.Table{Collection: c.space.New(c.args[1], c.ownType())}
-	for _, m := range members {
-		t.Put(m)
-	}
+	t.Load(members)
 	c.saveUntil(t.Collection, c.Name, Expiry{})
 	return len(members)
 }

@@ -80,6 +80,7 @@ func (c *call) apply(op *Operation) {
 	case Read:
 		op.Value = c.get(op.Key).Value
 		op.Done = op.Value != nil
+		c.budget.Hold(len(op.Value))
 	case Store:
 		c.put(op.Key, present(op.Value), op.Expiry)
 	case Delete:

@@ -18,6 +18,8 @@ type Program struct {
 	// Awaits is set for a command that may block, and Woken if it has. Without commands, a program only asks for hints.
 	Awaits []waiting.Key
 	Woken  bool
+	// ShortReply refuses the program if its reply has more than SmallBytes, whatever its Limits are.
+	ShortReply bool
 }
 
 // Watch is a key as it was at WATCH. Only whether there was a value counts, not its bytes.
@@ -73,12 +75,14 @@ func (p *Program) Footprint() Footprint {
 // Result is what a program has done.
 type Result struct {
 	Reply []byte
-	// Written are the keys, without pages.
+	// Written are the keys, without pages: at most maxWritten, which stand for the others.
 	Written [][]byte
 	// Ready has a waiting.Key, as a uvarint, for each key that may now serve blocked clients.
 	Ready    []byte
 	Messages []Message
 }
+
+const maxWritten = 10_000
 
 // Message is what PUBLISH was asked to send.
 type Message struct {
@@ -100,7 +104,7 @@ const (
 	programRan = iota
 	programFailed
 
-	flagRESP3, flagMulti, flagWoken = 1, 2, 4
+	flagRESP3, flagMulti, flagWoken, flagShortReply = 1, 2, 4, 8
 
 	blockedMark = 0
 )
@@ -114,7 +118,13 @@ func flag(set bool, bit uint64) uint64 {
 
 // Encode returns the encoding of the program.
 func (p *Program) Encode() []byte {
-	b := binary.AppendUvarint(make([]byte, 0, 128), flag(p.RESP3, flagRESP3)|flag(p.Multi, flagMulti)|flag(p.Woken, flagWoken))
+	size := 64
+	for _, args := range p.Commands {
+		for _, a := range args {
+			size += len(a) + 4
+		}
+	}
+	b := binary.AppendUvarint(make([]byte, 0, size), flag(p.RESP3, flagRESP3)|flag(p.Multi, flagMulti)|flag(p.Woken, flagWoken)|flag(p.ShortReply, flagShortReply))
 	b = binary.AppendUvarint(b, uint64(len(p.Watches)))
 	for _, w := range p.Watches {
 		b = varint.AppendBytes(b, w.Key)
@@ -139,7 +149,7 @@ func (p *Program) Encode() []byte {
 func DecodeProgram(b []byte) (_ *Program, ok bool) {
 	in := varint.Reader{Rest: b}
 	flags := in.Number()
-	p := &Program{RESP3: flags&flagRESP3 != 0, Multi: flags&flagMulti != 0, Woken: flags&flagWoken != 0}
+	p := &Program{RESP3: flags&flagRESP3 != 0, Multi: flags&flagMulti != 0, Woken: flags&flagWoken != 0, ShortReply: flags&flagShortReply != 0}
 	for n := in.Number(); n > 0 && !in.Bad; n-- {
 		w := Watch{Key: in.Bytes()}
 		if in.Number() != 0 {
@@ -158,7 +168,7 @@ func DecodeProgram(b []byte) (_ *Program, ok bool) {
 		}
 		p.Commands = append(p.Commands, args)
 	}
-	return p, !in.Bad && flags&^(flagRESP3|flagMulti|flagWoken) == 0
+	return p, !in.Bad && flags&^(flagRESP3|flagMulti|flagWoken|flagShortReply) == 0
 }
 
 // EncodeResult returns the encoding of what Execute has returned.
@@ -166,7 +176,7 @@ func EncodeResult(r Result, err error) []byte {
 	if err != nil {
 		return varint.AppendBytes([]byte{programFailed}, []byte(err.Error()))
 	}
-	b := binary.AppendUvarint(varint.AppendBytes(append(make([]byte, 0, len(r.Reply)+64), programRan), r.Reply), uint64(len(r.Written)))
+	b := binary.AppendUvarint(varint.AppendBytes(append(make([]byte, 0, len(r.Reply)+len(r.Reply)>>6+64), programRan), r.Reply), uint64(len(r.Written)))
 	for _, key := range r.Written {
 		b = varint.AppendBytes(b, key)
 	}

@@ -132,7 +132,10 @@ const bulkBytes = len("$536870912\r\n\r\n")
 
 // bytes makes room first, or a large value would be copied again for the end of its line.
 func (w *writer) bytes(value []byte) {
-	w.b = redcon.AppendBulk(slices.Grow(w.b, len(value)+bulkBytes), value)
+	if need := len(value) + bulkBytes; need > cap(w.b)-len(w.b) {
+		w.b = slices.Grow(w.b, max(need, len(w.b)/2)) // append would grow a long reply in smaller steps, each of which copies it
+	}
+	w.b = redcon.AppendBulk(w.b, value)
 }
 
 // aggregate writes a kind of RESP3. RESP2 has only arrays.

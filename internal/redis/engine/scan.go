@@ -3,6 +3,7 @@ package engine
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/kvasirdb/kvasir/internal/redis/collection"
 	"github.com/kvasirdb/kvasir/internal/redis/glob"
 )
 
@@ -22,12 +24,12 @@ func keys(c *call) any {
 	like, size := c.args[1], 0
 	c.scanKeys(Range{Prefix: glob.Literal(like)}, func(key, _ []byte) bool {
 		if glob.Matches(like, key) {
-			found, size = append(found, key), size+len(key)+16
+			found, size = append(found, bytes.Clone(key)), size+len(key)+16
 		}
-		return size <= MaxReplyBytes
+		return size <= c.Limits.Bytes
 	})
-	if size > MaxReplyBytes {
-		refuse("ERR the keys have more than %d MiB together: use SCAN", MaxReplyBytes>>20)
+	if size > c.Limits.Bytes {
+		collection.Fail(Exceeded{Refusal(fmt.Sprintf("the keys have more than %d MiB together: use SCAN", c.Limits.Bytes>>20))})
 	}
 	return found
 }

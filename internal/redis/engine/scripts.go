@@ -7,8 +7,9 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/core/parse"
-	"github.com/kvasirdb/kvasir/internal/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/script"
+	"github.com/kvasirdb/kvasir/internal/redis/script/lua"
 )
 
 // FindScript returns the script of an EVAL, EVALSHA, EVAL_RO or EVALSHA_RO, or else the reply.
@@ -43,7 +44,10 @@ func eval(c *call) any {
 	s, refused := FindScript(c.ctx, c.Scripts, c.Command, c.args)
 	require(s != nil, string(refused))
 	keys, writes := c.Keys(c.args), c.Has(Writes) && !s.NoWrites
-	reply, err := c.Scripts.Run(c.ctx, s, script.Call{Keys: keys, Args: c.args[3+len(keys):], Three: c.resp3, Do: func(args [][]byte, resp3 bool) ([]byte, error) {
+	reply, err := c.Scripts.Run(c.ctx, s, script.Call{Keys: keys, Args: c.args[3+len(keys):], Three: c.resp3, MaxBytes: c.Limits.Bytes, MaxTime: c.Limits.ScriptTime, Allocated: &c.scriptBytes, Do: func(args [][]byte, resp3 bool) ([]byte, error) {
+		if err := c.checkWork(); err != nil {
+			return nil, commandFailure{err}
+		}
 		cmd := Find(args)
 		if lacking := Missing(args[0]); cmd == nil && lacking != "" {
 			return nil, refusal("the script uses %s, and Kvasir has no %s: nothing was written", bytes.ToUpper(args[0]), lacking)
@@ -62,11 +66,20 @@ func eval(c *call) any {
 		}
 		return reply, err
 	}})
-	if failure, is := err.(commandFailure); is {
-		collection.Fail(failure.error)
-	} else if err != nil {
-		collection.Fail(Refusal(err.Error()))
+	c.scriptBytes = 0
+	switch failure, ofCommand := err.(commandFailure); {
+	case ofCommand:
+		err = failure.error
+	case err == lua.ErrMemory:
+		err = c.tooManyBytes()
+	case err == context.DeadlineExceeded:
+		err = c.tooLong()
+	case err == script.ErrTime:
+		err = refusal("the script has computed for %s without calling a command: nothing was written; raise the limit with kvctl config set %s", c.Limits.ScriptTime, topology.KeyMaxScriptTime)
+	case err != nil:
+		err = Refusal(err.Error())
 	}
+	check(err)
 	return Encoded(reply)
 }
 

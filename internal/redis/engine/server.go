@@ -42,8 +42,8 @@ func publish(c *call) any {
 	if len(m.Payload) > c.MaxValueBytes {
 		refuse("ERR the message is longer than the limit of %d bytes (kvctl config show max_value_bytes)", c.MaxValueBytes)
 	}
-	if c.messageBytes += len(m.Channel) + len(m.Payload) + 64; c.messageBytes > maxMessageBytes {
-		collection.Fail(refusal("the messages have more than %d MiB together: nothing was written or published", maxMessageBytes>>20))
+	if c.messageBytes += len(m.Channel) + len(m.Payload) + 64; c.messageBytes > c.Limits.Bytes {
+		collection.Fail(c.tooManyBytes())
 	}
 	if c.result.Messages = append(c.result.Messages, m); c.scripted { // a script needs the number now
 		return c.Receivers(c.ctx, c.Namespace, m.Channel)

@@ -28,7 +28,11 @@ func spop(c *call) any {
 	count, given := c.optionalCount()
 	s := c.table(c.args[1])
 	members := draw(s, count)
-	if c.saveIf(countIf(names(members), s.Delete), s.Collection, "spop"); given {
+	if len(members) == s.Len() && s.Paged() {
+		s.Clear()
+	}
+	countIf(names(members), s.Delete)
+	if c.saveIf(len(members), s.Collection, "spop"); given {
 		return Set(names(members))
 	}
 	return firstName(members)

@@ -21,7 +21,7 @@ import (
 var update = flag.Bool("update", false, "write the replies of redis-server into testdata")
 
 // answer returns what a client would get for EVAL text 1 key argument. Virtual time stands still while a script computes, so that it does
-// not reach MaxTime on a busy machine.
+// not reach maxTime on a busy machine.
 func answer(t *testing.T, e *script.Cache, text string, three bool) (reply string) {
 	synctest.Test(t, func(t *testing.T) { reply = answerInRealTime(t, e, text, three) })
 	return reply
@@ -32,7 +32,7 @@ func answerInRealTime(t testing.TB, e *script.Cache, text string, three bool) st
 	if err != nil {
 		return "-" + strings.NewReplacer("\r", " ", "\n", " ").Replace(err.Error()) + "\r\n"
 	}
-	reply, err := e.Run(t.Context(), s, script.Call{Keys: [][]byte{[]byte("key")}, Args: [][]byte{[]byte("argument")}, Three: three, Do: noCommands})
+	reply, err := e.Run(t.Context(), s, script.Call{MaxTime: maxTime, MaxBytes: maxMemory, Keys: [][]byte{[]byte("key")}, Args: [][]byte{[]byte("argument")}, Three: three, Do: noCommands})
 	if err != nil {
 		return "ended: " + err.Error()
 	}

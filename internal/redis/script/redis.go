@@ -142,7 +142,7 @@ func command(a lua.Args) lua.Value {
 	if len(a.Values) == 0 {
 		return field(a.Thread, "err", "ERR Please specify at least one argument for this redis lib call")
 	}
-	args := make([][]byte, len(a.Values))
+	args, size := make([][]byte, len(a.Values)), 0
 	for i, v := range a.Values {
 		if n, ok := v.(float64); ok {
 			v = lua.FormatNumber(n, 17)
@@ -152,12 +152,17 @@ func command(a lua.Args) lua.Value {
 			return field(a.Thread, "err", "ERR Lua redis lib command arguments must be strings or integers")
 		}
 		a.Charge(len(text))
-		args[i] = []byte(text)
+		args[i], size = []byte(text), size+len(text)
 	}
-	reply, err := runOf(a.Thread).Do(args, runOf(a.Thread).resp3)
-	if err != nil {
+	r := runOf(a.Thread)
+	if r.timer.Stop(); r.Allocated != nil {
+		*r.Allocated = r.MaxBytes - a.Left()
+	}
+	reply, err := r.Do(args, r.resp3)
+	if r.timer.Reset(r.MaxTime); err != nil {
 		a.Abort(err)
 	}
+	a.Refund(size) // what the command keeps of them counts for its rows
 	a.Charge(len(reply))
 	a.Step(commandSteps)
 	return fromReply(a.Thread, &reply)

@@ -22,9 +22,6 @@ import (
 const (
 	// MaxBytes is how long a script may be.
 	MaxBytes = 128 << 10
-	// MaxTime is how long it may run, and MaxMemory how much it may allocate in all.
-	MaxTime   = 2 * time.Second
-	MaxMemory = 32 << 20
 	// mostRunning is how many scripts run at once.
 	mostRunning = 4
 )
@@ -98,6 +95,11 @@ type Call struct {
 	Keys, Args [][]byte
 	// Three is set if the reply has version 3 of the protocol.
 	Three bool
+	// MaxTime is how long it may compute between two commands, and MaxBytes how much it may allocate in all.
+	MaxTime  time.Duration
+	MaxBytes int
+	// Allocated, unless it is nil, is set before each command to what the script has allocated.
+	Allocated *int
 	// Do executes a command, and returns its reply in version 2 or 3. An error ends the script, which cannot catch it.
 	Do func(args [][]byte, three bool) ([]byte, error)
 }
@@ -108,21 +110,21 @@ type run struct {
 	// resp3 is set after redis.setresp(3).
 	resp3 bool
 	json  jsonSettings
+	// timer ends the script after MaxTime.
+	timer *time.Timer
 }
 
 func runOf(t *lua.Thread) *run { return t.Host.(*run) }
 
-// Errors of scripts that were ended.
-var (
-	errTime   = fmt.Errorf("the script has not ended within %s: nothing was written", MaxTime)
-	errMemory = fmt.Errorf("the script has allocated more than %d MiB: nothing was written", MaxMemory>>20)
-)
+// ErrTime is the error at Call.MaxTime.
+var ErrTime = errors.New("the script has not ended in time")
 
-// argumentBytes is what the tables KEYS and ARGV are charged for an element, at most. It does not count for MaxMemory.
+// argumentBytes is what the tables KEYS and ARGV are charged for an element, at most. It does not count for Call.MaxBytes.
 const argumentBytes = 48
 
 // Run runs a script, and returns its reply. That is an error of Redis if the script has failed; as in Redis, what it has done until
-// then counts. Run returns an error if the script had to be ended, so that nothing of it may count.
+// then counts. Run returns an error if the script had to be ended, so that nothing of it may count: ErrTime, lua.ErrMemory, or that of
+// ctx or of a command.
 func (c *Cache) Run(ctx context.Context, s *Script, call Call) (reply []byte, err error) {
 	select {
 	case c.running <- struct{}{}:
@@ -130,11 +132,13 @@ func (c *Cache) Run(ctx context.Context, s *Script, call Call) (reply []byte, er
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, MaxTime, errTime)
-	defer cancel()
-	err = lua.Run(ctx, MaxMemory+argumentBytes*(len(call.Keys)+len(call.Args)), func(t *lua.Thread) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	timer := time.AfterFunc(call.MaxTime, func() { cancel(ErrTime) })
+	defer timer.Stop()
+	err = lua.Run(ctx, call.MaxBytes+argumentBytes*(len(call.Keys)+len(call.Args)), func(t *lua.Thread) {
 		t.Environment = environment()
-		t.Host, t.Globals = &run{Call: call, json: defaultJSONSettings}, t.Globals.Clone()
+		t.Host, t.Globals = &run{Call: call, json: defaultJSONSettings, timer: timer}, t.Globals.Clone()
 		t.Set(t.Globals, "_G", t.Globals)
 		t.Set(t.Globals, "KEYS", list(t, call.Keys))
 		t.Set(t.Globals, "ARGV", list(t, call.Args))
@@ -150,9 +154,6 @@ func (c *Cache) Run(ctx context.Context, s *Script, call Call) (reply []byte, er
 	})
 	if name, ok := errors.AsType[lua.MissingError](err); ok {
 		return nil, fmt.Errorf("the script calls %s, which Kvasir does not have: nothing was written", string(name))
-	}
-	if errors.Is(err, lua.ErrMemory) {
-		return nil, errMemory
 	}
 	return reply, err
 }

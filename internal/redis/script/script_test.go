@@ -20,6 +20,8 @@ import (
 
 // These tests are about what differs from Redis: the limits. like_redis_test.go has the rest.
 
+const maxTime, maxMemory = 2 * time.Second, 32 << 20
+
 func noCommands([][]byte, bool) ([]byte, error) { return nil, errors.New("no commands") }
 
 func TestScriptsThatTakeAllMemory(t *testing.T) {
@@ -62,10 +64,10 @@ func TestScriptsThatTakeAllMemory(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		reply := answerInRealTime(t, script.NewCache(), text, false)
 		runtime.ReadMemStats(&after)
-		if !strings.HasPrefix(reply, "ended: ") || !strings.Contains(reply, "MiB") && !strings.Contains(reply, "not ended") { // on a slow machine
+		if !strings.HasPrefix(reply, "ended: ") || !strings.Contains(reply, "out of memory") && !strings.Contains(reply, "not ended") { // on a slow machine
 			t.Errorf("%.100s: %.100q", text, reply)
 		}
-		if n := after.TotalAlloc - before.TotalAlloc; n > 16*script.MaxMemory { // most of it is garbage
+		if n := after.TotalAlloc - before.TotalAlloc; n > 16*maxMemory { // most of it is garbage
 			t.Errorf("%.100s has allocated %d MiB", text, n>>20)
 		}
 	}
@@ -84,14 +86,14 @@ func TestStacksAreCharged(t *testing.T) {
 			t.Fatal(err)
 		}
 		runtime.GC()
-		_, _ = e.Run(t.Context(), s, script.Call{Do: func([][]byte, bool) ([]byte, error) {
+		_, _ = e.Run(t.Context(), s, script.Call{MaxTime: maxTime, MaxBytes: maxMemory, Do: func([][]byte, bool) ([]byte, error) {
 			runtime.GC() // it frees the stacks that were outgrown
 			var m runtime.MemStats
 			runtime.ReadMemStats(&m)
 			deepest = max(deepest, m.StackInuse)
 			return []byte("+PONG\r\n"), nil
 		}})
-		if deepest == 0 || deepest > script.MaxMemory*3/2 {
+		if deepest == 0 || deepest > maxMemory*3/2 {
 			t.Errorf("%s takes %d MiB of stack", body, deepest>>20)
 		}
 	}
@@ -122,7 +124,7 @@ func TestEndlessScriptsAreInterrupted(t *testing.T) {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		_, err = e.Run(ctx, s, script.Call{Do: func([][]byte, bool) ([]byte, error) {
+		_, err = e.Run(ctx, s, script.Call{MaxTime: maxTime, MaxBytes: maxMemory, Do: func([][]byte, bool) ([]byte, error) {
 			time.AfterFunc(50*time.Millisecond, cancel)
 			return []byte("+PONG\r\n"), nil
 		}})
@@ -137,7 +139,7 @@ func TestScriptsThatAreEnded(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
 	cases := map[string]string{
-		"return string.find(string.rep('a', 1e4), '.-.-.-.-b')": "has not ended within 2s",
+		"return string.find(string.rep('a', 1e4), '.-.-.-.-b')": "has not ended in time",
 		"pcall(redis.call, 'get', 'k') return 1":                "no commands",
 		"local t = {} t[1], t[2] = t, t return t":               "more than 1000 tables within each other",
 	}
@@ -205,7 +207,7 @@ func FuzzScripts(f *testing.F) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		reply, err := e.Run(ctx, s, script.Call{Args: [][]byte{[]byte(argument)}, Do: func([][]byte, bool) ([]byte, error) { return resp.Encode("a", "b"), nil }})
+		reply, err := e.Run(ctx, s, script.Call{MaxTime: maxTime, MaxBytes: maxMemory, Args: [][]byte{[]byte(argument)}, Do: func([][]byte, bool) ([]byte, error) { return resp.Encode("a", "b"), nil }})
 		if strings.Contains(fmt.Sprint(err), "the interpreter has failed") {
 			t.Fatal(err)
 		}

@@ -1,5 +1,5 @@
 // Package lua interprets Lua 5.1 with the results, the order of tables and the error messages of the interpreter in Redis 7.0 on
-// x86-64. It ends a program that takes too much memory, and counts steps so that it notices the deadline (script.MaxTime) in any loop.
+// x86-64. It ends a program that takes too much memory, and counts steps so that it notices the deadline in any loop.
 // It does no I/O, has no coroutines, and knows no commands of Redis.
 //
 // The parser builds a tree whose nodes evaluate themselves. Errors are panics, which Protect and Run recover from. See ../DESIGN.md.
@@ -125,6 +125,12 @@ func (t *Thread) Charge(bytes int) {
 	}
 	t.Scan(bytes)
 }
+
+// Refund undoes Charge for bytes that are garbage now.
+func (t *Thread) Refund(bytes int) { t.memory += bytes }
+
+// Left returns how many bytes may still be allocated.
+func (t *Thread) Left() int { return t.memory }
 
 // Descend counts bytes of Go's stack until Ascend returns them. Only the greatest depth is charged.
 func (t *Thread) Descend(bytes int) {

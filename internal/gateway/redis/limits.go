@@ -1,0 +1,73 @@
+package redis
+
+import (
+	"errors"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+)
+
+// commandBytes is how much memory a command, script or transaction may take.
+func (s *Server) commandBytes() int { return s.cfg.Topology().Settings.CommandBytes(s.cfg.MemoryBytes) }
+
+// mostBytes is how many bytes a command may have. What a value or a batch may have is checked later.
+func (c *conn) mostBytes() int {
+	settings := &c.cfg.Topology().Settings
+	most := 2*max(settings.MaxValueBytes, settings.MaxBatchBytes) + rpc.LargeBytes
+	if c.locate(); c.caller != nil && c.hasCollections() {
+		return max(most, c.commandBytes()/4)
+	}
+	return most
+}
+
+// reserve counts bytes that a connection keeps of commands that cannot run yet, or reports that the node has no room for them. All
+// connections share as much as one command may take.
+func (s *Server) reserve(bytes int) bool {
+	if s.reserved.Add(int64(bytes)) > int64(s.commandBytes()) {
+		s.release(bytes)
+		return false
+	}
+	return true
+}
+
+func (s *Server) release(bytes int) { s.reserved.Add(-int64(bytes)) }
+
+// limitSettings are the limits that an operator can raise. Their refusals name them.
+var limitSettings = []string{topology.KeyMaxCommandBytes, topology.KeyMaxCommandTime, topology.KeyMaxScriptTime, "max_value_bytes", "max_partition_bytes"}
+
+// failure returns the reply for the error of a command, and reports the error if Redis would have served the command.
+func (c *call) failure(err error) engine.Error {
+	reply := errorReply(err)
+	e, ofClient := errors.AsType[*client.Error](err)
+	if ofClient && (e.Is(client.ErrInvalidArgument) || e.Reason == kverror.ReasonValueTooLong) || asError(err).Code == codes.InvalidArgument || strings.HasPrefix(string(reply), "OOM") {
+		return c.reported(reply)
+	}
+	return reply
+}
+
+// reported logs and counts a refusal, and returns it. Many libraries hide errors, or repeat the command for ever, so an operator may learn of
+// it in no other way.
+func (c *call) reported(refusal engine.Error) engine.Error {
+	limit := "other"
+	if i := slices.IndexFunc(limitSettings, func(name string) bool { return strings.Contains(string(refusal), name) }); i >= 0 {
+		limit = limitSettings[i]
+	}
+	if c.metrics.refusals.WithLabelValues(limit).Inc(); c.refusalLog.Allow() {
+		attrs := []any{"namespace", c.namespace, "address", c.transport.RemoteAddr(), "reason", string(refusal)}
+		if c.def != nil {
+			attrs = append(attrs, "command", c.def.Name)
+		}
+		if c.script != "" {
+			attrs = append(attrs, "script", c.script)
+		}
+		c.cfg.Logger.Warn("refused a command of a Redis client", attrs...)
+	}
+	return refusal
+}

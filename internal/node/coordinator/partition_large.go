@@ -1,0 +1,266 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/partition/workspace"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/core/varint"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+)
+
+// This file runs the programs that are too large for a round. The numbers of rules are those of internal/core/partition/workspace/DESIGN.md.
+
+// largeProgram is a program for which a round has locked its partition.
+type largeProgram struct {
+	// change is the attempt that waits, and the rest is copied from it: its caller may use it again once it is answered.
+	change    *keyChange
+	request   record.Transaction
+	namespace string
+	program   []byte
+	readOnly  bool
+	cfg       workspace.Config
+}
+
+// mayLock is caspaxos.Found.MayLock.
+func (o *paxosRound) mayLock() bool {
+	return o.prepare.topology.Level >= topology.LevelRedo || o.c.cfg.RaiseLevel != nil && o.c.cfg.RaiseLevel(o.ctx, topology.LevelRedo) == nil
+}
+
+// noteLock notes what a decided round has done to the lock of the partition.
+func (o *paxosRound) noteLock() {
+	h, p := o.head, o.prepare
+	lock, held := h.rows.Lock()
+	if h.locked = held; held {
+		h.prunes, o.failed = 0, 0
+	}
+	if rec, _ := lock.Decode(); !held || h.commit != nil && h.commit.Of != rec.Written() {
+		h.commit = nil
+	}
+	if i := o.rows.locker; i >= 0 {
+		c := o.changes[i]
+		c.Sent = c.Sent || !c.ReadOnly // it may take effect although this attempt is answered before
+		h.next = &largeProgram{c, c.Transaction, c.namespace, c.program, c.ReadOnly, workspace.Config{
+			Rule: p.namespace.Partition, HeadKey: p.key, Head: h.rows, Version: o.versions[i], NoRoom: cmp.Or(o.found.NoRoom, o.noRoom()),
+			NowMillis: max(o.c.cfg.Clock.Now(), o.ballot().Time.Millis(), o.found.Clock.Millis()), MaxBytes: p.topology.Settings.CommandBytes(o.c.cfg.MemoryBytes),
+		}}
+	}
+}
+
+// runLarge runs the program for which the last round has locked the partition, if there is one. The next round commits it, or gives up the
+// lock.
+func (r *proposer) runLarge() {
+	h := r.head
+	if h == nil || h.next == nil {
+		return
+	}
+	p, ended := h.next, make(chan struct{})
+	var o caspaxos.Outcome
+	var log partition.Log
+	var err error
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	go func() {
+		defer r.wake()
+		defer close(ended)
+		o, log, err = r.c.execute(ctx, h.ns, p)
+	}()
+	for h.next = nil; !isClosed(ended); r.wait(time.Now().Add(busyNotice / 4)) {
+		if r.refuseWaiting(); r.c.cfg.Refuse() != nil {
+			cancel()
+		}
+	}
+	r.began = time.Now() // pauses go by the time of a round
+	switch waits := slices.Index(r.changes, p.change); {
+	case err != nil:
+		r.failIf(func(c *keyChange) bool { return c == p.change }, unavailable(err))
+	case o.Verdict != caspaxos.Blocked:
+		h.commit = &partition.Commit{Of: p.cfg.Version, Lock: partition.Lock{Request: p.request, Verdict: o.Verdict, Reply: o.Reply, Log: log}}
+		r.c.rounds.large.Inc()
+	case waits >= 0:
+		r.changes = slices.Delete(r.changes, waits, waits+1)
+		r.blockOn(h.ns, p.change, o)
+	default: // its next attempt must not meet the same lock
+		r.c.cleanupAsync(h.ns, o.LockedKey)
+	}
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// busyNotice is how long before its deadline a change is told that its partition is locked.
+const busyNotice = 500 * time.Millisecond
+
+// refuseWaiting answers the changes that cannot wait for the lock any longer. Their senders must be able to tell that from a failure, or
+// they would give up, or turn to another proposer, which would end the program (rule 5).
+func (r *proposer) refuseWaiting() {
+	soon := time.Now().Add(busyNotice)
+	due := func(c *keyChange) bool { return c.deadline.Before(soon) }
+	r.changes = append(r.changes, r.c.queues.takeIf(r.at, due)...)
+	r.failIf(due, kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "the partition is running a large command, script or transaction: try again").
+		With(kverror.DetailBusy, true).RetryIn(50*time.Millisecond))
+}
+
+func busy(err error) bool {
+	return err != nil && kverror.AsError(err).Details[kverror.DetailBusy] != ""
+}
+
+// maxLockReplyBytes is the largest reply that travels in the lock, and so in each round that rolls the log forward.
+var maxLockReplyBytes = metamorphic.Limit("coordinator.maxLockReplyBytes", 4<<10, 32)
+
+// execute runs a large program, and stages its writes and its reply. A node runs one at a time, because each may take its share of the
+// memory.
+func (c *Coordinator) execute(ctx context.Context, ns *topology.Namespace, p *largeProgram) (o caspaxos.Outcome, log partition.Log, err error) {
+	select {
+	case c.large <- struct{}{}:
+		defer func() { <-c.large }()
+	case <-ctx.Done():
+		return o, log, ctx.Err()
+	}
+	store := c.newRowStore(ctx, ns, p.cfg.HeadKey)
+	program, err := store.detached(p.program)
+	if err != nil || program == nil {
+		return caspaxos.Outcome{Verdict: caspaxos.Declined}, log, err
+	}
+	p.cfg.Store = store
+	o, log, err = workspace.Run(p.cfg, func() uint64 { return rand.Uint64N(partition.ExpiringLogs) }, func(w *workspace.Workspace) (caspaxos.Verdict, []byte) {
+		return c.interpret(ctx, p.namespace, program, &Tx{c: c, rows: w, topology: c.cfg.Fence.Topology(), namespace: ns, register: p.cfg.HeadKey, readOnly: p.readOnly, largeBytes: p.cfg.MaxBytes})
+	})
+	if o.Verdict == caspaxos.TooLarge {
+		o.Reply = []byte{1} // that tells it from the verdict of a round
+	}
+	if err = cmp.Or(ctx.Err(), err); err == nil && len(o.Reply) > maxLockReplyBytes {
+		o.Reply, err = store.attach(o.Reply)
+	}
+	return o, log, err
+}
+
+// rowStore reads and stages the stored rows of a partition outside of rounds. It is the workspace.Store of a large program.
+type rowStore struct {
+	c     *Coordinator
+	ns    *topology.Namespace
+	head  []byte
+	vnode uint32
+	rows  rowReader
+}
+
+func (c *Coordinator) newRowStore(ctx context.Context, ns *topology.Namespace, head []byte) *rowStore {
+	// No row can be too late: if somebody has written one, the lock is lost, and nothing of the program counts.
+	return &rowStore{c, ns, head, c.cfg.Fence.Topology().VnodeOf(ns, head), rowReader{run: c.ownGoroutine(ctx), bound: hlc.Max}}
+}
+
+// persist repeats an attempt after failures, for the time of a request.
+func (s *rowStore) persist(attempt func(*run) error) error {
+	for r, began := s.rows.run, time.Now(); ; r.sleep(patience / 10) {
+		r.deadline = time.Now().Add(requestTimeout)
+		if err := retryOnStaleEpoch(r, func() error { return attempt(r) }); err == nil || r.ctx.Err() != nil || time.Since(began) > requestTimeout {
+			return err
+		}
+	}
+}
+
+// Own implements workspace.Store. A row that cannot be read is as stale as a missing one.
+func (s *rowStore) Own(key []byte) (encoded []byte) {
+	if s.c.cfg.Stored != nil {
+		encoded, _ = s.c.cfg.Stored(s.ns.ID, s.vnode, key)
+	}
+	return encoded
+}
+
+// Majority implements workspace.Store.
+func (s *rowStore) Majority(q *partition.Query) (page partition.Page, err error) {
+	err = s.persist(func(r *run) error {
+		t, ns, err := s.c.sameNamespace(s.ns)
+		if err == nil {
+			s.rows.prepare, err = s.c.newPreparePhase(r, t, ns, s.head, record.Version{}, hlc.At(s.c.cfg.Clock.Now()), nil)
+		}
+		if err == nil {
+			page, err = s.rows.askAgain(q)
+		}
+		return err
+	})
+	return page, err
+}
+
+// Stage implements workspace.Store.
+func (s *rowStore) Stage(key, value []byte) error { return s.stage(key, value, 0) }
+
+func (s *rowStore) stage(key, value []byte, expiresAt int64) error {
+	return s.persist(func(r *run) error {
+		v, err := s.c.newVersion(r, time.Time{})
+		if err != nil {
+			return err
+		}
+		rec := record.Record{Version: v, Kind: record.Value, Payload: value, ExpiresAt: expiresAt, Ledger: &record.Ledger{Written: v}}
+		return s.c.flushRows(r, s.ns, s.vnode, decidedHead{ballot: v, rows: partition.Rows{{Key: key, Record: record.Encode(rec)}}}, false)
+	})
+}
+
+// A program or a reply that is too long for a message or a ledger travels as an attachment: staged rows that expire. In its place stands
+// attachmentMark, with which no other begins, and then the log, its segments and their size as uvarints.
+const (
+	attachmentMark = 0x7e
+	attachmentTTL  = 5 * time.Minute
+)
+
+var (
+	maxProgramBytes = metamorphic.Limit("coordinator.maxProgramBytes", 24<<20, 16<<10)
+	attachmentBytes = metamorphic.Limit("coordinator.attachmentBytes", 1<<20, 4<<10)
+)
+
+func isAttachment(b []byte) bool { return len(b) > 0 && b[0] == attachmentMark }
+
+// attach stages some bytes, and returns what stands for them.
+func (s *rowStore) attach(b []byte) ([]byte, error) {
+	log, expiresAt := partition.Log{ID: rand.Uint64() | partition.ExpiringLogs}, s.c.cfg.Clock.Now()+attachmentTTL.Milliseconds()
+	for part := range slices.Chunk(b, attachmentBytes) {
+		if err := s.stage(partition.SegmentKey(s.head, log.ID, log.Segments), part, expiresAt); err != nil {
+			return nil, err
+		}
+		log.Segments++
+	}
+	return binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint([]byte{attachmentMark}, log.ID), uint64(log.Segments)), uint64(len(b))), nil
+}
+
+// detached returns what some bytes stand for: themselves, unless they are an attachment. That is nil once it has expired.
+func (s *rowStore) detached(b []byte) ([]byte, error) {
+	if !isAttachment(b) {
+		return b, nil
+	}
+	in := varint.Reader{Rest: b[1:]}
+	log := partition.Log{ID: in.Number(), Segments: int(in.Number())}
+	all := make([]byte, 0, in.Number())
+	for i := range log.Segments {
+		key := partition.SegmentKey(s.head, log.ID, i)
+		rec, err := partition.Row{Key: key, Record: s.Own(key)}.Decode() // it never changes, so any copy will do
+		if err != nil {
+			var page partition.Page
+			if page, err = s.Majority(&partition.Query{Keys: [][]byte{key}}); err == nil {
+				rec, err = page.Rows.Record(key)
+			}
+		}
+		if err != nil || rec.Kind != record.Value {
+			return nil, err
+		}
+		all = append(all, rec.Payload...)
+	}
+	return all, nil
+}

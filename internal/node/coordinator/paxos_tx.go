@@ -1,0 +1,126 @@
+package coordinator
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+)
+
+// Tx is how a program reads and writes, also compound values and their pages. After an error, it should end without being applied.
+type Tx struct {
+	c         *Coordinator
+	rows      txRows
+	topology  *topology.Topology
+	namespace *topology.Namespace
+	register  []byte
+	readOnly  bool
+	// largeBytes is for LargeBytes.
+	largeBytes int
+}
+
+// txRows are those of a round, or the workspace of a large program.
+type txRows interface {
+	Apply(*caspaxos.Change) (_ caspaxos.Outcome, ok bool)
+	End(caspaxos.Verdict)
+	ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) (ok bool)
+}
+
+// roundTx are the txRows of a round.
+type roundTx struct {
+	*caspaxos.Tx
+	rows *roundRows
+}
+
+// ScanKeys implements txRows.
+func (r roundTx) ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) bool {
+	large, before := false, r.rows.readBytes
+	err := partition.ScanKeys(q, r.rows.askAgain, r.rows.round.Carried(), r.rows.round, func(key []byte, sure bool) bool {
+		large = r.rows.readBytes-before > maxRoundReadBytes
+		return !large && yield(key, sure)
+	})
+	if r.rows.failure = cmp.Or(r.rows.failure, err); large {
+		r.End(caspaxos.TooLarge)
+	}
+	return !large && err == nil
+}
+
+var errProgramEnded = errors.New("the program cannot continue in this round")
+
+// LargeBytes is 0 within a round. A program that needs more than a round offers should end with caspaxos.TooLarge. In a partition it then
+// runs again by itself, and may take this much memory.
+func (tx *Tx) LargeBytes() int { return tx.largeBytes }
+
+// Get returns the value of a key, after the writes of the program so far. Its receipt has only the version. It must not be changed.
+func (tx *Tx) Get(key []byte) (*kvv1.GetResponse, error) {
+	if err := checkRawKey(tx.namespace, key, true); err != nil {
+		return nil, err
+	}
+	o, err := tx.apply(&caspaxos.Change{Key: key, Verb: caspaxos.Check})
+	return &kvv1.GetResponse{
+		Found: o.Present.Kind == record.Value, Value: o.Present.Payload, ExpiresAtMs: uint64(tx.c.cfg.Clock.ForClients(o.Present.ExpiresAt)),
+		Receipt: &kvv1.Receipt{Version: versionProto(o.Version)},
+	}, err
+}
+
+// Write puts or deletes a key. It keeps the value. reclaims is as in caspaxos.Change.
+func (tx *Tx) Write(op *kvv1.BatchOperation, reclaims bool) error {
+	of, err := tx.c.mutationOf(op, true, tx.topology, tx.namespace)
+	if err != nil {
+		return withKey(err, op.GetKey())
+	}
+	change := tx.c.changeOf(of, tx.topology, tx.namespace)
+	if change.Key, change.Reclaims = op.GetKey(), reclaims; tx.readOnly {
+		tx.rows.End(caspaxos.Declined)
+	}
+	_, err = tx.apply(&change)
+	return err
+}
+
+// DeleteSegment deletes a row of a redo log. No log is in use while a program runs, except its own.
+func (tx *Tx) DeleteSegment(key []byte) error {
+	_, err := tx.apply(&caspaxos.Change{Key: key, Verb: caspaxos.Delete})
+	return err
+}
+
+// Scan yields the keys of users in [start, end) that have values, until yield returns false. An empty end means no end. limit, unless it is
+// 0, is how many the caller expects to need. The range must be within the partition.
+func (tx *Tx) Scan(start, end []byte, limit int, yield func(key []byte) bool) (err error) {
+	if p, shared := tx.namespace.Partition.OfRange(start, end); !shared || !bytes.Equal(partition.HeadKey(p), tx.register) {
+		tx.rows.End(caspaxos.Declined)
+		return errProgramEnded
+	}
+	if !tx.rows.ScanKeys(partition.Query{Start: start, End: tx.namespace.Partition.UserEnd(end), Limit: limit}, func(key []byte, live bool) bool {
+		if !live {
+			var o caspaxos.Outcome
+			o, err = tx.apply(&caspaxos.Change{Key: key, Verb: caspaxos.Check})
+			live = o.Present.Kind == record.Value
+		}
+		return err == nil && (!live || yield(key))
+	}) {
+		return errProgramEnded
+	}
+	return err
+}
+
+// Rule returns the partition rule of the namespace.
+func (tx *Tx) Rule() partition.Rule { return tx.namespace.Partition }
+
+// InPartition reports whether the round is that of a partition, and a key belongs to it.
+func (tx *Tx) InPartition(key []byte) bool {
+	p, shared := tx.namespace.Partition.Of(key)
+	return shared && bytes.Equal(p, partition.OfHead(tx.register))
+}
+
+func (tx *Tx) apply(c *caspaxos.Change) (caspaxos.Outcome, error) {
+	o, ok := tx.rows.Apply(c)
+	if !ok {
+		return o, errProgramEnded
+	}
+	return o, nil
+}

@@ -1,0 +1,59 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+)
+
+// Limits bound a program.
+type Limits struct {
+	// Bytes is for the replies, the messages, and what a script allocates.
+	Bytes int
+	// Large makes Bytes bound the sum of these and of the members that a command holds. Otherwise MaxSteps bounds the members.
+	Large bool
+	// Time is for the whole program, unless that is one command which only removes. ScriptTime is for a script between two commands.
+	Time, ScriptTime time.Duration
+}
+
+// SmallBytes and MaxSteps are the limits of a program that shares its node with many others.
+const (
+	SmallBytes = 32 << 20
+	MaxSteps   = 4_000_000
+)
+
+// Exceeded is the error of a program that may succeed with greater Limits.
+type Exceeded struct{ Refusal }
+
+func (x *execution) exceeded(what, setting string) error {
+	advice := "; within a partition, the limits are higher"
+	if x.Limits.Large {
+		advice = "; raise the limit with kvctl config set " + setting
+	}
+	return Exceeded{Refusal(what + ": nothing was written" + advice)}
+}
+
+func (x *execution) tooManyBytes() error {
+	return x.exceeded(fmt.Sprintf("the command, script or transaction needs more than %d MiB of memory", x.Limits.Bytes>>20), topology.KeyMaxCommandBytes)
+}
+
+// checkWork is collection.Budget.Check.
+func (x *execution) checkWork() error {
+	if x.began.IsZero() { // most programs end before their first check
+		x.began = time.Now()
+	}
+	switch commands := x.program.Commands; {
+	case !x.Limits.Large && x.budget.Steps > MaxSteps:
+		return x.exceeded("a command, script or transaction can visit 4,000,000 members and pages", "")
+	case time.Since(x.began) > x.Limits.Time && !(x.Limits.Large && len(commands) == 1 && Find(commands[0]).Has(Frees)), errors.Is(x.ctx.Err(), context.DeadlineExceeded):
+		return x.tooLong()
+	}
+	return x.ctx.Err()
+}
+
+func (x *execution) tooLong() error {
+	return x.exceeded(fmt.Sprintf("the command, script or transaction has not ended within %s", x.Limits.Time), topology.KeyMaxCommandTime)
+}
