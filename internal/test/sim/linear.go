@@ -40,7 +40,9 @@ type linear struct {
 	events atomic.Int64
 	// counted has the greatest count of the bursts that a client was told.
 	counted atomic.Int64
-	mu      struct {
+	// hoardDone and hoardAsked count the turns of the hoard that have taken effect, and those that may have.
+	hoardDone, hoardAsked atomic.Int64
+	mu                    struct {
 		sync.Mutex
 		histories map[string][]porcupine.Operation // by key
 		groups    map[string][]porcupine.Operation
@@ -80,6 +82,7 @@ func (r *run) startLinear() *linear {
 		r.t.Fatalf("create namespace %s: %v", linearSpace, err)
 	}
 	l := &linear{r: r}
+	r.linear = l
 	l.mu.histories, l.mu.counts, l.mu.versions = map[string][]porcupine.Operation{}, map[string]int{}, map[Place]*kvv1.Version{}
 	l.mu.holders, l.mu.acknowledged, l.mu.reported = map[string]holder{}, map[string]uint64{}, map[string][]string{}
 	if r.cfg.reports() {

@@ -116,7 +116,7 @@ func (l *linear) lastAudit(c *client.Client) {
 	}
 }
 
-// leftByTransactions describes a record of the conditional namespace that is locked, cannot be removed, or differs between disks.
+// leftByTransactions describes a record of the conditional namespace that is locked, cannot be removed, is garbage, or differs between disks.
 func (r *run) leftByTransactions() string {
 	t, seen := r.topologies.latest(), map[string][]byte{}
 	holders, has := map[uint32]int{}, map[string]int{}
@@ -147,5 +147,5 @@ func (r *run) leftByTransactions() string {
 			return fmt.Sprintf("a replica lacks %s/%s", linearSpace, key)
 		}
 	}
-	return ""
+	return leftByPrograms(t.Namespace(linearSpace).Partition, seen)
 }

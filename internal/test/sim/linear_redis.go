@@ -100,7 +100,7 @@ func (l *linear) useRedis(rng *rand.Rand) {
 	defer c.close()
 	steps := []func(){c.transfer, c.transfer, c.auditAccounts, c.countInPipeline}
 	if l.r.cfg.partitioned() {
-		steps = append(steps, c.turnWheel, c.shuttle)
+		steps = append(steps, c.turnWheel, c.shuttle, func() { c.turnHoard(0) })
 	}
 	for !l.stop.Load() {
 		time.Sleep(time.Duration(rng.ExpFloat64() * float64(time.Second)))

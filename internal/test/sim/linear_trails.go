@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -48,7 +49,7 @@ func skippedWrite(copy map[string]client.Change, c client.Change) string {
 	return ""
 }
 
-// tornTransaction describes a transaction of the trails or the bank of which a copy has a part, or returns "".
+// tornTransaction describes a transaction of the trails, the bank or the hoard of which a copy has a part, or returns "".
 func tornTransaction(copy map[string]client.Change) string {
 	describe := func(keys []string) (text string) {
 		for _, key := range keys {
@@ -61,13 +62,14 @@ func tornTransaction(copy map[string]client.Change) string {
 			return describe(keys)
 		}
 	}
-	var keys []string
-	sum := int64(0)
-	for _, key := range accounts() {
-		keys, sum = append(keys, string(key)), sum+amount(client.Value{Value: copy[string(key)].Value})
-	}
-	if sum != 0 {
-		return describe(keys)
+	for _, keys := range [][]string{topology.Convert(accounts(), func(key []byte) string { return string(key) }), hoardKeys()} {
+		sum := int64(0)
+		for _, key := range keys {
+			sum += amount(client.Value{Value: copy[key].Value})
+		}
+		if sum != 0 {
+			return describe(keys)
+		}
 	}
 	return ""
 }

@@ -110,6 +110,9 @@ var partitionBugs = []plantedBug{
 	{"old-score-stays", "a member of a sorted set keeps its old rank, too", ""},
 	{"moved-element-stays", "LMOVE writes only the list that it pushes to", ""},
 	{"live-pages-swept", "pages are swept although their collection exists", ""},
+	{"trash-forgotten", "the pages of a range that was cut off are never deleted", "large-programs"},
+	{"partition-lock-ignored", "reads see a part of a large program", "large-programs"},
+	{"large-program-torn", "watches and backups see a part of a large program", "large-programs"},
 	{"heads-stay-open", "the head of a quiet partition is never pruned", ""},
 	{"ledger-pages-ignored", "a request runs again once it has left the ledger of the head", ""},
 	{"rows-not-repaired", "anti-entropy leaves the rows of partitions out", ""},
@@ -196,6 +199,13 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"undecided-rows-not-rewritten", "a round carries undecided rows with their old ballot", "partition", "TestFeedModel"},
 	{"undecided-rows-read", "a read returns rows of a head that one replica has accepted", "coordinator", "TestUndecidedRowsAreSettledBeforeTheyAreRead"},
 	{"forwarded-as-new", "a change whose proposer did not answer counts as never sent", "coordinator", "TestAProposerThatDoesNotAnswer"},
+	// These break rules of internal/core/partition/workspace/DESIGN.md and internal/redis/collection/DESIGN.md.
+	{"large-rows-not-confirmed", "a large program believes the rows of its own replica", "workspace", "TestLargeProgramModel"},
+	{"commit-without-lock", "a large program commits although it has lost its lock", "workspace", "TestLargeProgramModel"},
+	{"segment-not-staged", "a large program commits without one of its segments", "workspace", "TestLargeProgramModel"},
+	{"redo-ends-early", "a redo log is not rolled forward to its end", "workspace", "TestLargeProgramModel"},
+	{"redo-not-noted", "a large program runs again when it is repeated", "workspace", "TestLargeProgramModel"},
+	{"stale-name-counts", "a member of a sorted set keeps its score after its range was cut off", "collection", "TestCutRanges"},
 	// These break rules of internal/node/clusterlink/DESIGN.md.
 	{"link-renews-versions", "records get new versions where they arrive", "regions", "TestConflicts"},
 	{"link-without-sites", "versions do not say in which cluster they were made", "regions", "TestConflicts"},

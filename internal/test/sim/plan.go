@@ -30,6 +30,7 @@ var tracks = []track{
 	{name: "crashes", every: 12 * time.Second, fault: onNode((*faults).crash)},
 	{name: "more-crashes", every: 15 * time.Second, fault: onNode((*faults).crash)},
 	{name: "correlated-crashes", every: 50 * time.Second, fault: (*faults).correlated},
+	{name: "large-programs", every: 20 * time.Second, fault: (*faults).killLarge},
 	{name: "restarts", every: 40 * time.Second, fault: onNode((*faults).restart)},
 	{name: "cuts", every: 10 * time.Second, fault: onNode((*faults).cut)},
 	{name: "more-cuts", every: 20 * time.Second, fault: onNode((*faults).cut)},

@@ -83,6 +83,7 @@ type run struct {
 	report     *Report
 	damage     damage
 	faults     *faults
+	linear     *linear
 	watchers   *watchers
 	// fleet and loops are nil unless the control loops are at work.
 	fleet *fleet
