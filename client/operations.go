@@ -32,7 +32,7 @@ func (c *Client) config(method string, can optionSet, opts []CallOption) (*callC
 		if from.IsZero() {
 			from = time.Now()
 		}
-		cc.ttl = min(max(cc.expiresAt.Sub(from), time.Millisecond), Never/2) // a far time is refused, and never Never
+		cc.ttl = min(max(cc.expiresAt.Sub(from), time.Millisecond), record.MaxTTL)
 	}
 	if e := checkTTL(cc.ttl); e != nil {
 		cc.err = e

@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/retry"
 )
@@ -299,6 +300,8 @@ func (l *lane) send(ctx context.Context, batch []item) ([]client.Result, error) 
 		switch {
 		case it.Never && l.im.usuallyExpire: // nodes of the first release refuse Never
 			ops[i].TTL = client.Never
+		case time.Until(it.ExpiresAt) > record.MaxTTL:
+			ops[i].TTL, ops[i].ExpiresAt = record.MaxTTL, it.ExpiresAt
 		case !it.ExpiresAt.IsZero():
 			ops[i].TTL = max(time.Millisecond, time.Until(it.ExpiresAt))
 		}

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
@@ -360,6 +361,9 @@ func Join(a, b []byte) ([]byte, error) {
 	}
 	return b, nil
 }
+
+// MaxTTL is the longest time to live. A later expiry has to be given as a moment.
+const MaxTTL = 100 * 365 * 24 * time.Hour
 
 // NeverExpires is the ttl_ms of a value that is stored for ever, even if the namespace has a default. It is
 // no field of its own because nodes of older versions would ignore a field that they do not know, and use

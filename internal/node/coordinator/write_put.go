@@ -173,8 +173,11 @@ func checkTTL(ttlMillis uint64) error {
 	return nil
 }
 
-// maxTTL keeps expiries within the range of timestamps.
-const maxTTL = 100 * 365 * 24 * time.Hour
+// maxTTL and lastExpiry, the end of the year 9999, keep expiries within the ranges of timestamps and of dates.
+const (
+	maxTTL     = record.MaxTTL
+	lastExpiry = 253_402_300_799_999
+)
 
 // valueRecord returns the record of a value that is stored in a namespace.
 func valueRecord(v record.Version, value []byte, ttlMillis uint64, moment int64, ns *topology.Namespace) record.Record {
@@ -185,14 +188,14 @@ func valueRecord(v record.Version, value []byte, ttlMillis uint64, moment int64,
 // for never. If moment is not 0, the client has named that instead; it may have passed. All times are
 // in milliseconds since 1970.
 func expiresAt(at int64, ttlMillis uint64, moment int64, ns *topology.Namespace) int64 {
-	return expiryOf(at, ttlMillis, moment, ns).From(at)
+	return expiryOf(ttlMillis, moment, ns).From(at)
 }
 
-// expiryOf is expiresAt for a record that gets its time to live a moment after now.
-func expiryOf(now int64, ttlMillis uint64, moment int64, ns *topology.Namespace) caspaxos.Expiry {
+// expiryOf is expiresAt for a record that gets its time to live later.
+func expiryOf(ttlMillis uint64, moment int64, ns *topology.Namespace) caspaxos.Expiry {
 	switch {
 	case moment != 0:
-		return caspaxos.Expiry{At: min(moment, now+maxTTL.Milliseconds())}
+		return caspaxos.Expiry{At: min(moment, lastExpiry)}
 	case ttlMillis == record.NeverExpires || ttlMillis == 0 && ns.TTL <= 0:
 		return caspaxos.Expiry{}
 	case ttlMillis == 0:
