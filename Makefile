@@ -202,8 +202,8 @@ test-console: ## Test the console in Chromium (root fetches it from Debian), and
 
 test-redis: ## Compare the port for clients of Redis with a redis-server, by SEEDS sets of random commands and scripts from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
 	@internal/test/install.sh redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis php-nrk-predis nodejs node-redis \
-		python3-django-redis python3-dogpile.cache python3-flask-limiter
-	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients|Test.*BesideRedis)$$' ./internal/gateway/redis ./internal/redis/script
+		python3-django-redis python3-dogpile.cache python3-flask-limiter python3-django-cacheops prometheus-redis-exporter
+	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients.*|Test.*BesideRedis)$$' ./internal/gateway/redis ./internal/redis/script
 
 test-redis-suite: ## Run Redis' own tests of its types against Kvasir (fetches Debian's source; needs tcl)
 	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && sh internal/gateway/redis/testdata/redis-source.sh "$$dir" && \

@@ -11,6 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/httpkv"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/roster"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
@@ -24,6 +25,8 @@ import (
 type gateways struct {
 	redisListener, httpListener net.Listener
 	cursors                     engine.Cursors
+	lookups                     engine.Lookups
+	roster                      *roster.Roster
 	client                      atomic.Pointer[client.Client]
 	end                         context.CancelFunc
 	serving                     sync.WaitGroup
@@ -88,7 +91,7 @@ func (n *Node) startGateways() {
 		serve(redis.New(redis.Config{
 			Client: g.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Run: n.coordinator.Run, Cursors: &g.cursors, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
 			Hold: n.coordinator.Hold, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
-			MemoryBytes: n.cfg.MemoryBytes,
+			MemoryBytes: n.cfg.MemoryBytes, Lookups: &g.lookups, Roster: g.roster,
 		}).Serve, g.redisListener)
 	}
 	if g.httpListener != nil {

@@ -26,6 +26,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/roster"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/scriptshare"
 	"github.com/kvasirdb/kvasir/internal/node/antientropy"
 	"github.com/kvasirdb/kvasir/internal/node/backupjob"
@@ -291,6 +292,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		},
 	})
 	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.Reachable, Metrics: n.registry})
+	n.gateways.roster = roster.New(roster.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, Peers: n.peers.Reachable})
 	n.scripts = scriptshare.New(scriptshare.Config{Cluster: n.id.ClusterID, Peers: n.peers.Reachable})
 	n.leases = reporting.NewLeases(reporting.Config{
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
@@ -312,7 +314,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		},
 	})
 	n.gateways.cursors.Ask = n.lookupCursor
-	n.interpreter = redis.NewInterpreter(redis.Config{Topology: n.fence.Topology, Run: n.coordinator.Run, Hub: n.hub, Scripts: n.scripts, Cursors: &n.gateways.cursors})
+	n.interpreter = redis.NewInterpreter(redis.Config{Topology: n.fence.Topology, Run: n.coordinator.Run, Hub: n.hub, Scripts: n.scripts, Cursors: &n.gateways.cursors, Lookups: &n.gateways.lookups})
 	n.sweeper = sweeper.New(sweeper.Config{
 		Self: n.id.Incarnation, Store: n.store, Topology: n.fence.Topology, Coordinator: n.coordinator, NowMillis: n.clock.Now, Logger: cfg.Logger, Metrics: n.registry,
 	})
@@ -449,6 +451,7 @@ func (n *Node) startServer() {
 	adminv1.RegisterRecoveryServiceServer(n.server, recoveryService{node: n})
 	adminv1.RegisterPositionServiceServer(n.server, n.positions)
 	adminv1.RegisterChannelServiceServer(n.server, n.hub)
+	adminv1.RegisterRosterServiceServer(n.server, n.gateways.roster)
 	adminv1.RegisterScriptServiceServer(n.server, n.scripts)
 	adminv1.RegisterTunnelServiceServer(n.server, rpc.NewTunnel(n.transport.Dial, n.tunnelTarget))
 	adminv1.RegisterProcessServiceServer(n.server, rpc.Process{

@@ -2,18 +2,24 @@ package settings
 
 import (
 	"cmp"
+	"context"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-const redisFeed = 10 * time.Minute
+const (
+	redisFeed       = 10 * time.Minute
+	redisValueBytes = "16MiB"
+)
 
 func NamespaceCreate(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &namespaceFlags{}
@@ -47,6 +53,8 @@ the feed. For programs that use {tags}, add --partition tag, which spreads them 
 With --database-0 the namespace is conditional, too, and becomes database 0 for clients of Redis, so
 that they can use INCR, SET NX, EXPIRE and locks without a SELECT. What they have stored in the
 namespace that was database 0 stays there. Users who have a home keep it (kvctl user show).
+With both flags, it also has the databases 1 to 15, except where a namespace has that number as its
+name, and max_value_bytes rises from its default to 16MiB.
 
 A new namespace playground replaces the one of kvctl dev, as long as that has no records.`,
 		Example: `  kvctl namespace create orders
@@ -71,6 +79,9 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
 			if rule != "key" {
 				settings.Partition = &rule
 			}
+			if err := refuseToHide(cmd.Context(), cluster, args[0]); err != nil {
+				return err
+			}
 			var resp *adminv1.CreateNamespaceResponse
 			err := playground.Claim(cmd.Context(), cluster, args[0], func() (err error) {
 				resp, err = cluster.Leader().CreateNamespace(cmd.Context(), &adminv1.CreateNamespaceRequest{Name: args[0], Settings: settings})
@@ -81,6 +92,10 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
 			}
 			if database0 {
 				values := map[string]string{topology.KeyDatabase0: args[0]}
+				if t, err := cluster.Topology(cmd.Context()); err == nil && redis && t.Settings.MaxValueBytes == topology.DefaultSettings().MaxValueBytes {
+					values["max_value_bytes"] = redisValueBytes
+					resp.Warnings = append(resp.Warnings, "max_value_bytes is now "+redisValueBytes+", for all namespaces; nodes with less than 1 GiB of memory need a lower one")
+				}
 				if _, err := cluster.Leader().UpdateSettings(cmd.Context(), &adminv1.UpdateSettingsRequest{Values: values}); err != nil {
 					return terminal.Reworded(err, "namespace %s was created, but is not database 0: %s. Then run kvctl config set %s %[1]s",
 						args[0], err, topology.KeyDatabase0)
@@ -95,4 +110,27 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
 	cmd.Flags().BoolVar(&redis, "redis", false, "make it one Redis database, with collections")
 	cmd.Flags().BoolVar(&database0, "database-0", false, "make it database 0 for clients of Redis; includes --conditional")
 	return cmd
+}
+
+// refuseToHide returns an error if a new namespace would take the number of a database that has keys.
+func refuseToHide(ctx context.Context, cluster *connect.Connection, name string) error {
+	n, isNumber := database.Parse(name)
+	if !isNumber || n == 0 {
+		return nil
+	}
+	t, err := cluster.Topology(ctx)
+	if err != nil || t.Namespace(name) != nil || !database.In(t.Namespace(t.Database0())) {
+		return err
+	}
+	c, err := cluster.OpenClient(ctx, 5*time.Second)
+	if err != nil {
+		return nil // the orchestrators can create a namespace while the nodes are down
+	}
+	defer c.Close()
+	for _, err := range c.Scan(ctx, client.Range{Prefix: n.Prefix(), Limit: 1, KeysOnly: true}, client.Namespace(t.Database0())) {
+		if err == nil { // an operator may lack the right to read
+			return terminal.Usagef("clients of Redis have keys in database %s of namespace %s, which a namespace %[1]s would hide: choose another name, or empty that database with FLUSHDB", name, t.Database0())
+		}
+	}
+	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -52,6 +53,8 @@ type Settings struct {
 	Backup BackupSchedule
 	// Database0 is the namespace that clients of Redis use as database 0. Empty: DefaultNamespace.
 	Database0 string
+	// SentinelNames is for MasterNames.
+	SentinelNames string
 	// MaxCommandBytes is for CommandBytes. MaxCommandTime bounds a command, script or transaction of Redis in all, and MaxScriptTime a
 	// script between two of its commands.
 	MaxCommandBytes               int64
@@ -60,6 +63,11 @@ type Settings struct {
 	MaxTimeAhead time.Duration
 	// TimeAhead says how far it is. The orchestrators' leader sets it, and it has no name in SettingKeys.
 	TimeAhead hlc.Slew
+}
+
+// MasterNames returns the names that clients of Redis in Sentinel mode may ask for.
+func (s *Settings) MasterNames() []string {
+	return strings.Fields(strings.ReplaceAll(s.SentinelNames, ",", " "))
 }
 
 // CommandBytes returns how much memory a command, script or transaction of Redis may take on a node that has memoryBytes, or 0 if that is not

@@ -3,10 +3,11 @@ package redis
 import (
 	"cmp"
 	"context"
-	"io"
 	"math"
-	"sync"
+	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/varint"
@@ -17,14 +18,14 @@ import (
 // A blocking command is a series of tries, each of which either takes effect or writes nothing. Between them the connection waits for a
 // hint. Neither its timeout nor its client's leaving ends a try, so no job is popped after the client was told that there was none.
 
-func (c *conn) waitingKeys(keys ...[]byte) []waiting.Key {
-	return topology.Convert(keys, func(key []byte) waiting.Key { return waiting.KeyOf(c.namespace, key) })
+func waitingKeys(namespace string, stored ...[]byte) []waiting.Key {
+	return topology.Convert(stored, func(key []byte) waiting.Key { return waiting.KeyOf(namespace, key) })
 }
 
 func (c *call) block() any {
 	keys, shares := c.def.Awaited(c.args)
-	w, began := c.waiters.Join(c.waitingKeys(keys...), shares), time.Now()
-	defer w.Leave()
+	w, began, inVain := c.waiters.Join(c.namespace, c.database.StoredAll(keys), shares), time.Now(), false
+	defer func() { w.Leave(inVain) }()
 	r, err := c.tryKeys(keys, false)
 	blocked := r.Blocked()
 	if blocked == nil {
@@ -34,13 +35,13 @@ func (c *call) block() any {
 	ctx, cancel := context.WithDeadline(c.stopping, began.Add(duration(cmp.Or(blocked.TimeoutMillis, math.MaxInt64))))
 	defer cancel()
 	defer c.in.watch(cancel)()
-	c.blocked.Add(1)
-	defer c.blocked.Add(-1)
+	defer c.blocks()()
 	for c.waitUnlocked(ctx, w) {
 		if r, err = c.tryKeys(keys, true); r.Blocked() == nil {
 			return c.replyOf(r, err)
 		}
 	}
+	inVain = true
 	if c.done = ctx.Err() == context.Canceled; c.done { // if the node stops, the client connects to another
 		return engine.Encoded(nil)
 	}
@@ -58,12 +59,13 @@ func (c *call) waitUnlocked(ctx context.Context, w *waiting.Waiter) bool {
 // refuse each other.
 func (c *call) tryKeys(keys [][]byte, woken bool) (r engine.Result, err error) {
 	switch {
-	case !c.hasCollections() || c.withinPartition(c.def.Keys(c.args)):
+	case !c.hasCollections() || c.withinPartition(c.database.StoredAll(c.def.Keys(c.args))):
 		return c.try(c.args, keys, woken)
 	case c.def.PopFrom(c.args, nil) == nil:
 		r, err = c.try(c.args, keys, woken)
 		for i := 0; i < len(keys) && r.Blocked() != nil; i++ { // a transaction has not told their rounds. If this fails, there are only no hints
-			_, _, _ = c.inRound(&engine.Program{Awaits: c.waitingKeys(keys[i])}, engine.Footprint{Keys: keys[i : i+1]})
+			stored := c.database.Stored(keys[i])
+			_, _, _ = c.inRound(&engine.Program{Awaits: waitingKeys(c.namespace, stored)}, engine.Footprint{Keys: [][]byte{stored}})
 		}
 		return r, err
 	}
@@ -77,7 +79,7 @@ func (c *call) tryKeys(keys [][]byte, woken bool) (r engine.Result, err error) {
 
 func (c *call) try(args, awaited [][]byte, woken bool) (engine.Result, error) {
 	p := c.program(args)
-	p.Awaits, p.Woken = c.waitingKeys(awaited...), woken
+	p.Awaits, p.Woken = waitingKeys(c.namespace, c.database.StoredAll(awaited)...), woken
 	return c.execute(p, p.Footprint())
 }
 
@@ -88,29 +90,45 @@ func (s *Server) wake(ready []byte) {
 	}
 }
 
-// maxAheadBytes is how much a blocked client may send before the node no longer notices that it leaves.
-const maxAheadBytes = 64 << 10
+// maxProbedKeys is how many keys one program probes.
+const maxProbedKeys = 1000
 
-// watch calls gone if the connection ends before stop is called. It keeps what the client sends meanwhile.
-func (in *input) watch(gone func()) (stop func()) {
-	in.waits = true                               // so read sets the deadline again
-	_ = in.transport.SetReadDeadline(time.Time{}) // if it fails, so does the read
-	var reading sync.WaitGroup
-	reading.Go(func() {
-		if _, err := io.CopyN(&in.ahead, in.transport, int64(maxAheadBytes-in.ahead.Len())); err != nil {
-			gone()
+// probe finds the waiters whose hints were lost, with one program for each partition. That also keeps the hints coming.
+func (s *Server) probe(ctx context.Context) {
+	type place struct{ namespace, partition string }
+	t, due := s.cfg.Topology(), map[place][][]byte{}
+	for _, p := range s.waiters.Due() {
+		at := place{namespace: p.Namespace}
+		if ns := t.Namespace(p.Namespace); ns != nil {
+			at.partition = string(ns.RegisterOf(p.Key))
 		}
-	})
-	return func() {
-		_ = in.transport.SetReadDeadline(time.Now())
-		reading.Wait()
+		due[at] = append(due[at], p.Key)
 	}
+	var probes errgroup.Group
+	probes.SetLimit(keysAtOnce)
+	for at, all := range due {
+		for keys := range slices.Chunk(all, maxProbedKeys) {
+			probes.Go(func() error { return s.probeKeys(ctx, at.namespace, keys) })
+		}
+	}
+	_ = probes.Wait() // the waiters meet the error themselves
 }
 
-// Read reads from the connection, beginning with what watch has kept.
-func (in *input) Read(b []byte) (int, error) {
-	if in.ahead.Len() > 0 {
-		return in.ahead.Read(b)
+func (s *Server) probeKeys(ctx context.Context, namespace string, keys [][]byte) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*waiting.ProbeInterval)
+	defer cancel()
+	p := &engine.Program{Probes: true, Awaits: waitingKeys(namespace, keys...), Watches: topology.Convert(keys, func(key []byte) engine.Watch { return engine.Watch{Key: key} })}
+	var r engine.Result
+	if ns := s.cfg.Topology().Namespace(namespace); ns != nil && ns.HasHeads() {
+		r, _, err = runInRound(ctx, &s.cfg, ns, p, keys, false)
 	}
-	return in.transport.Read(b)
+	states := slices.Collect(r.States)
+	for i, k := range p.Awaits {
+		if i < len(states) {
+			s.waiters.Found(k, states[i])
+		} else { // an older node cannot probe, for example
+			s.waiters.Wake(k)
+		}
+	}
+	return err
 }

@@ -26,7 +26,7 @@ type call struct {
 	wrote             []written
 	// script is the hash of the script that the command runs.
 	script string
-	// ahead is what readAhead has found.
+	// ahead is what prefetch has found.
 	ahead *readResult
 }
 
@@ -35,9 +35,9 @@ func sessionCommands() map[string]func(*call) any {
 	return map[string]func(*call) any{
 		"auth": auth, "hello": hello, "quit": quit, "reset": reset, "select": selectNamespace,
 		"multi": multi, "exec": exec, "discard": discard, "watch": watchKeys, "unwatch": unwatch,
-		"subscribe": subscribe, "psubscribe": subscribe, "unsubscribe": unsubscribe, "punsubscribe": unsubscribe, "pubsub": pubsubCommand,
+		"subscribe": subscribe, "psubscribe": subscribe, "ssubscribe": subscribe, "sunsubscribe": unsubscribe, "unsubscribe": unsubscribe, "punsubscribe": unsubscribe, "pubsub": pubsubCommand,
 		"flushdb": flushdb, "flushall": flushdb, "wait": wait, "script": scriptCommand,
-		"client": clientCommand, "command": describe, "info": info, "config": config, "debug": debug,
+		"client": clientCommand, "command": describe, "info": info, "config": config, "debug": debug, "sentinel": sentinel, "role": role,
 	}
 }
 
@@ -56,8 +56,8 @@ func (s session) MayPublish(channel []byte) engine.Error {
 }
 
 func (c *call) run() {
-	c.metrics.count(c.def)
-	def := c.def
+	def, began := c.def, time.Now()
+	defer func() { c.metrics.count(def, time.Since(began)) }()
 	if def != nil && def.Name == "select" && def.Fits(c.args) && c.queue == nil {
 		c.selectFailed = true // whatever refuses it
 	}
@@ -70,6 +70,7 @@ func (c *call) run() {
 		reply = c.enqueue()
 	case def.Has(engine.Connection):
 		reply = c.functions[def.Name](c)
+		c.showState()
 	case c.onlyListens() && len(c.args) <= 2: // PING has the form of a message then
 		reply = []any{"pong", bytes.Join(c.args[1:], nil)}
 	default:

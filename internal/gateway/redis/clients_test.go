@@ -2,12 +2,17 @@ package redis_test
 
 import (
 	"bytes"
+	"io"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
+	"regexp"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
@@ -166,11 +171,74 @@ func TestClients(t *testing.T) {
 			t.Skip("make test-redis runs it")
 		}
 		run := exec.Command("go", "test", "-count=1", "-run", "^TestGoRedis", ".")
-		run.Dir, run.Env = "../../test/bench/peers", append(os.Environ(), "KVASIR_REDIS_ADDRESS="+c.gateways[0])
+		run.Dir, run.Env = "../../test/bench/peers", append(os.Environ(), "KVASIR_REDIS_ADDRESS="+c.gateways[0], "KVASIR_REDIS_DATABASE_0="+redisServer(t, 1).gateways[0])
 		if out, err := run.CombinedOutput(); err != nil {
 			t.Errorf("%v: %s", err, out)
 		}
 	})
+}
+
+// These need what kvctl namespace create --redis --database-0 gives.
+const frameworks = `
+import sys, django, limits, redis.sentinel
+from django.conf import settings
+url = "redis://127.0.0.1:%s/" % sys.argv[1]
+settings.configure(CACHEOPS_REDIS=url + "2", CACHEOPS={"auth.*": {"ops": "all", "timeout": 60}}, DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth", "cacheops"], DEBUG=True)
+django.setup()
+from django.core.management import call_command
+from django.contrib.auth.models import Group
+from django.db import connection
+call_command("migrate", verbosity=0)
+def queries(want):
+    before = len(connection.queries)
+    assert Group.objects.filter(name="staff").count() == want
+    return len(connection.queries) - before
+assert [queries(0), queries(0)] == [1, 0]
+Group.objects.create(name="staff")
+assert [queries(1), queries(1)] == [1, 0]
+
+storage = limits.storage.storage_from_string(url + "3")
+window, limit = limits.strategies.MovingWindowRateLimiter(storage), limits.parse("2/hour")
+assert [window.hit(limit, "ann") for _ in range(3)] == [True, True, False]
+assert storage.reset() == 1 and window.hit(limit, "ann")
+
+master = redis.sentinel.Sentinel([("127.0.0.1", int(sys.argv[1]))]).master_for("mymaster")
+assert master.set("k", 1, ex=1000) and master.get("k") and not master.get("absent")
+print("ok")`
+
+func TestClientsOfDatabases(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	if _, err := exec.LookPath("prometheus-redis-exporter"); err != nil || exec.Command("/usr/bin/python3", "-c", "import limits, funcy").Run() != nil {
+		t.Skip("make test-redis fetches the programs")
+	}
+	address := redisServer(t, 1).gateways[0]
+	_, port, _ := net.SplitHostPort(address)
+	if out, err := exec.Command("/usr/bin/python3", "-c", frameworks, port).CombinedOutput(); err != nil || string(out) != "ok\n" {
+		t.Fatalf("%v: %s", err, out)
+	}
+	listen := loopback.Addresses(t, 1)[0]
+	exporter := exec.CommandContext(t.Context(), "prometheus-redis-exporter", "-redis.addr", address, "-web.listen-address", listen)
+	if err := exporter.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = exporter.Wait() }) // the context has killed it
+	page := []byte{}
+	for end := time.Now().Add(20 * time.Second); !bytes.Contains(page, []byte("redis_db_keys")) && time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+		if reply, err := http.Get("http://" + listen + "/metrics"); err == nil {
+			page, _ = io.ReadAll(reply.Body)
+			reply.Body.Close()
+		}
+	}
+	for _, line := range []string{`redis_up 1`, `redis_db_keys{db="db0"} 1`, `redis_db_keys_expiring{db="db0"} 1`, `redis_db_keys{db="db3"} 1`, `redis_commands_total{cmd="sentinel"} 1`} {
+		if !bytes.Contains(page, []byte("\n"+line+"\n")) {
+			t.Errorf("the exporter lacks %s", line)
+		}
+	}
+	if !regexp.MustCompile(`(?s)\nredis_keyspace_hits_total [1-9].*\nredis_keyspace_misses_total [1-9]`).Match(page) {
+		t.Errorf("the exporter has no hits or no misses:\n%s", page)
+	}
 }
 
 // With the options that docs/use/redis.md names, libraries do not send a command again when its connection breaks.

@@ -27,6 +27,7 @@ type cluster struct {
 	gateways []string
 	nodes    []*node.Node
 	control  adminv1.ControlServiceClient
+	admins   []string
 	*client.Client
 }
 
@@ -63,6 +64,7 @@ func startCluster(t testing.TB, nodes int, change ...func(*orchestrator.Config))
 			t.Fatal(err)
 		}
 		t.Cleanup(n.Stop)
+		c.admins = append(c.admins, at[1])
 		c.nodes, c.gateways, endpoints = append(c.nodes, n), append(c.gateways, at[3]), append(endpoints, at[0])
 	}
 	conn, err := grpc.NewClient(endpoints[0], grpc.WithTransportCredentials(insecure.NewCredentials()))

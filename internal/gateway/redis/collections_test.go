@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -180,7 +181,7 @@ func TestLimitsOfCollections(t *testing.T) {
 		t.Errorf("a pipeline of which one command is refused: %q", got)
 	}
 	r.do("eval", "for i = 1, 500 do redis.call('xadd', KEYS[1], i, 'f', 'v') end redis.call('xgroup', 'create', KEYS[1], 'g', 0)", "1", "x")
-	r.says(topology.KeyMaxCommandBytes, "xreadgroup", "group", "g", large[:100_000], "streams", "x", ">")
+	r.says("*500\r\n", "xreadgroup", "group", "g", large[:100_000], "streams", "x", ">") // it writes more than it may keep in memory
 	r.fill("rpush", "list", 10_000)
 	r.says(topology.KeyMaxCommandTime, "eval", "redis.call('del', '{list}') while true do redis.call('lpos', KEYS[1], 'missing') end", "1", "list")
 	r.do("multi")
@@ -279,4 +280,17 @@ func TestAMirrorFollowsCollectionsInAFeedWithoutValues(t *testing.T) {
 		rec, _ := m.Get([]byte("s"))
 		return string(rec.Value) == "(set of 2)" && rec.Type == "set"
 	})
+}
+
+func TestSizesAndEncodings(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	r := c.partitioned(t, "none")[0]
+	r.fill("sadd", "large", 5000)
+	r.plays("sadd small a = 1", "object encoding small = inline", "object encoding large = btree", "object encoding absent = <nil>", "memory usage absent samples 0 = <nil>")
+	r.says("does not track", "object", "idletime", "small")
+	if size, _ := strconv.Atoi(strings.Trim(r.do("memory", "usage", "large"), ":\r\n")); size < 500_000 || size > 600_000 {
+		t.Errorf("5,000 members of 100 bytes are said to take %d", size)
+	}
+	dial(t, c.gateways[0]).plays("set k 12345 = OK", "memory usage k = 54", "object encoding k = raw", "object refcount k = 1")
 }

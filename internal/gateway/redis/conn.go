@@ -5,10 +5,13 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/tracking"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
@@ -37,7 +40,9 @@ type conn struct {
 	unauthenticated error
 	// chosen is the namespace of SELECT, or "" for the caller's home. namespace is the one in use by the topology located.
 	chosen, namespace string
-	located           *topology.Topology
+	// database is that within the home.
+	database database.Number
+	located  *topology.Topology
 	// selectFailed is set from a refused SELECT until one succeeds. Some programs ignore the refusal, and would use the records of
 	// the namespace that they were in before.
 	selectFailed bool
@@ -47,12 +52,19 @@ type conn struct {
 	watches []watch
 	// listener is set from the first subscription on.
 	listener *listener
+	// tracker is set while tracking is on. caching is set from CLIENT CACHING YES until after the next command or transaction.
+	tracker  *tracker
+	caching  bool
+	mailbox  *tracking.Mailbox
+	state    atomic.Pointer[clientState]
+	activity activity
 	done     bool // after QUIT
 }
 
 func newConn(s *Server, transport *rpc.GatewayConn, accepted *port.Conn) *conn {
-	c := &conn{Server: s, transport: transport, id: s.lastID.Add(1), begun: time.Now()}
-	c.in = input{transport: transport, accepted: accepted, stopping: s.stopping, most: c.mostBytes}
+	c := &conn{Server: s, transport: transport, begun: time.Now(), mailbox: tracking.NewMailbox()}
+	c.id = int64(s.cfg.Roster.Self()%(1<<20)<<32) + s.lastID.Add(1)%(1<<32) // programs keep it in a float
+	c.in = input{transport: transport, accepted: accepted, stopping: s.stopping, most: c.mostBytes, ahead: readAhead{transport: transport, server: s}}
 	return c
 }
 
@@ -62,11 +74,15 @@ func (c *conn) serve() {
 	defer cancel()
 	c.ctx = ctx
 	defer c.in.release()
+	defer c.in.ahead.close()
 	defer c.stopListening()
 	defer c.endTransaction()
 	c.forget()
+	c.showState()
+	c.showActivity(nil)
+	defer c.enroll(c)()
 	for !c.done && c.stopping.Err() == nil {
-		c.in.keep = c.queue != nil || len(c.watches) > 0 || c.listener.count() > 0
+		c.in.keep = c.queue != nil || len(c.watches) > 0 || c.listener.count() > 0 || c.tracker != nil
 		c.unlockWrites()
 		commands, err := c.in.next(ctx)
 		c.lockWrites()
@@ -84,7 +100,8 @@ func (c *conn) serve() {
 		case err != nil:
 			return
 		}
-		if c.runPipeline(commands, true) != nil || c.flush() != nil {
+		err = c.runPipeline(commands, maxJoinedCommands)
+		if c.showActivity(nil); err != nil || c.flushAndRead() != nil || c.pushInvalidations() != nil {
 			return
 		}
 	}
@@ -143,7 +160,7 @@ func (c *conn) nextBatch(commands [][][]byte) int {
 		if alone(commands[n]) || n > 0 && traits.Has(engine.ShowsOld) {
 			break
 		}
-		keys := def.Keys(commands[n])
+		keys := c.database.StoredAll(def.Keys(commands[n]))
 		if byPartition && ns != nil {
 			keys = topology.Convert(keys, ns.RegisterOf)
 		}
@@ -170,6 +187,13 @@ func (c *conn) nextBatch(commands [][][]byte) int {
 	return c.transport.Begin(max(n, 1))
 }
 
+func (c *conn) hasDatatypes(commands [][][]byte) bool {
+	return c.hasCollections() && slices.ContainsFunc(commands[:min(len(commands), maxJoinedCommands)], func(args [][]byte) bool {
+		def := engine.Find(args)
+		return def != nil && def.NamesKeys() && !def.TraitsOf(args).Has(engine.Direct)
+	})
+}
+
 // alone reports whether a command must not run beside others.
 func alone(args [][]byte) bool {
 	def := engine.Find(args)
@@ -182,15 +206,15 @@ type readResult struct {
 	err error
 }
 
-// readAhead reads the keys of GET commands all at once, so that these need no goroutines. It shows nothing: each call still checks
+// prefetch reads the keys of GET commands all at once, so that these need no goroutines. It shows nothing: each call still checks
 // whether it may run, and the rights of the user. It returns the size of the values.
-func (c *conn) readAhead(gets []*call) (size int) {
+func (c *conn) prefetch(gets []*call) (size int) {
 	db := c.db()
 	if len(gets) < 2 || db == nil || c.caller == nil || !c.caller.Uses(c.located, c.namespace) {
 		return 0
 	}
 	results := make([]readResult, len(gets))
-	db.GetWithinNode(c.ctx, topology.Convert(gets, func(get *call) []byte { return get.args[1] }), func(i int, v client.Value, err error) {
+	db.GetWithinNode(c.ctx, topology.Convert(gets, func(get *call) []byte { return c.database.Stored(get.args[1]) }), func(i int, v client.Value, err error) {
 		if size += len(v.Value); err == nil || errors.Is(err, client.ErrNotFound) {
 			results[i], gets[i].ahead = readResult{v, err}, &results[i]
 		}
@@ -202,9 +226,19 @@ func (c *conn) readAhead(gets []*call) (size int) {
 // refuse each other again and again, on a busy machine until their deadlines.
 const crowdedBytes = 1 << 20
 
+// begin precedes commands that run at once.
+func (c *conn) begin(commands [][][]byte) {
+	c.push()
+	c.showActivity(commands[len(commands)-1])
+	c.track(commands)
+}
+
 // run runs commands at once, and appends their replies in order.
 func (c *conn) run(commands [][][]byte) error {
-	c.push()
+	c.begin(commands)
+	if def := engine.Find(commands[0]); def == nil || def.Name != "client" {
+		defer func() { c.caching = c.caching && c.queue != nil }()
+	}
 	calls := make([]call, len(commands))
 	var others sync.WaitGroup
 	var gets []*call
@@ -220,7 +254,7 @@ func (c *conn) run(commands [][][]byte) error {
 			c.cfg.Pool.GoFor(&others, next.run)
 		}
 	}
-	crowded := c.readAhead(gets) >= crowdedBytes
+	crowded := c.prefetch(gets) >= crowdedBytes
 	for _, get := range gets {
 		switch {
 		case get.ahead != nil:
@@ -280,7 +314,7 @@ func (c *conn) inTurn(calls []call, late int) error {
 	defer func() { c.transport.End(len(calls), size) }()
 	for i := range calls {
 		if calls[i].late {
-			if err := c.flush(); err != nil {
+			if err := c.flushAndRead(); err != nil {
 				for _, left := range calls[i:] {
 					c.transport.Written(left.large)
 				}

@@ -55,6 +55,12 @@ func (s *sentences) argument(kind string) string {
 		return s.one("0 0 1 -1 -1 2 -2 5 -7 20 -33 100 -200 9223372036854775807 -9223372036854700000") // nearer to -2^63, Redis saturates bit fields upwards
 	case "SCORE":
 		return s.one("0 1 1 2 3 -1 0.1 -2.5 1e3 1e22 1700000000.123 inf -inf 5e-7") // how ZSCAN writes 1e17 depends on Redis' encoding
+	case "LONGITUDE": // Redis misses points across the 180th meridian and near the poles, and its order of equal distances is a matter of chance
+		return fmt.Sprintf("%.6f", 60*s.Float64()-30)
+	case "LATITUDE":
+		return fmt.Sprintf("%.6f", 60*s.Float64()-10)
+	case "RADIUS":
+		return s.one("0 100 500 1000 2000")
 	case "BOUND":
 		return s.one("( + +")[:s.IntN(3)/2] + s.argument("SCORE")
 	case "NAME":
@@ -119,10 +125,11 @@ func essence(command, reply string) string {
 	return reply
 }
 
+// MEMORY and OBJECT tell how a value is stored, which differs: see TestSizesAndEncodings.
 func TestTheGrammarHasAllDatatypeCommands(t *testing.T) {
 	lines := newSentences(t, 0).lines
 	for _, cmd := range engine.Commands() {
-		if cmd.NamesKeys() && !cmd.Has(engine.Direct) && cmd.Name != "msetnx" && !slices.ContainsFunc(lines, func(l string) bool { return slices.Contains(strings.Split(strings.Fields(l)[0], "|"), cmd.Name) }) {
+		if cmd.NamesKeys() && !cmd.Has(engine.Direct) && !slices.Contains([]string{"msetnx", "memory", "object"}, cmd.Name) && !slices.ContainsFunc(lines, func(l string) bool { return slices.Contains(strings.Split(strings.Fields(l)[0], "|"), cmd.Name) }) {
 			t.Errorf("%s is never compared with Redis", cmd.Name)
 		}
 	}
@@ -164,6 +171,9 @@ func (s *sentences) compare(ours, theirs *talk, scripts bool) (wrong string) {
 	var sent [][]string
 	for range 1 + s.IntN(2)*s.IntN(30) {
 		args := s.command()
+		if !scripts && strings.HasPrefix(args[0], "sort") && strings.Contains(strings.Join(args, " "), "*") {
+			continue // its patterns name more keys than a transaction can have
+		}
 		for _, command := range s.wrap(args, scripts) {
 			pipeline, sent = append(pipeline, resp.Encode(command...)...), append(sent, args)
 		}

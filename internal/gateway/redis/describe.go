@@ -22,10 +22,25 @@ func describe(c *call) any {
 		return len(all)
 	case what == "list" && len(c.args) == 2:
 		return topology.Convert(all, func(def *engine.Command) any { return def.Name })
+	case what == "getkeys" && len(c.args) > 2:
+		return keysOf(c.args[2:])
 	case what == "docs":
 		return engine.Map{}
 	}
 	return unknownSubcommand(c.args)
+}
+
+func keysOf(args [][]byte) any {
+	switch def := engine.Find(args); {
+	case def == nil:
+		return engine.Error("ERR Invalid command specified")
+	case !def.NamesKeys() && !def.Has(engine.Script):
+		return engine.Error("ERR The command has no key arguments")
+	case !def.Fits(args):
+		return engine.Error("ERR Invalid number of arguments specified for command")
+	default:
+		return def.Keys(args)
+	}
 }
 
 func describeCommand(def *engine.Command) any {
@@ -37,6 +52,9 @@ func describeCommand(def *engine.Command) any {
 		flags[0] = "write"
 	} else if def.Has(engine.Channels) || def.Has(engine.Listens) && def.Has(engine.NoMulti) {
 		flags[0] = "pubsub"
+	}
+	if def.Movable() {
+		flags = append(flags, "movablekeys")
 	}
 	if def.Has(engine.NoAuth) {
 		flags = append(flags, "no_auth")

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -282,10 +283,19 @@ func flushdb(c *call) any {
 	done, err := c.allowed(func() *kvv1.SessionCall {
 		return batchRequest(c.namespace, &kvv1.BatchOperation{Condition: &kvv1.Condition{}})
 	})
-	if err == nil {
-		_, err = c.db().DeleteRange(c.ctx, client.Deletion{All: true}, c.ns())
-		done(err)
+	if err != nil {
+		return errorReply(err)
 	}
+	ranges := []client.Deletion{{Prefix: c.database.Prefix()}}
+	if c.def.Name == "flushall" {
+		ranges = []client.Deletion{{All: true}}
+	} else if c.database == 0 {
+		ranges = []client.Deletion{{End: []byte(database.Begin + "\x00")}, {Start: []byte(database.End)}}
+	}
+	for i := 0; i < len(ranges) && err == nil; i++ {
+		_, err = c.db().DeleteRange(c.ctx, ranges[i], c.ns())
+	}
+	done(err)
 	return okOr(err)
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -15,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/keyspace"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/glob"
 )
@@ -32,12 +34,15 @@ const (
 	feedStartTimeout = 5 * time.Second
 )
 
+// anyDatabase is the label of a pattern for the events of all databases of the home.
+const anyDatabase = "*"
+
 // namedDatabase finds the database in a channel or pattern for events, unless it has a wildcard there.
 var namedDatabase = regexp.MustCompile(`^__key[^@:]*@([^*?\[\\:]+?)__([:*]|$)`)
 
-// eventsFor says which events a channel or pattern is for. database is the one that it names, or else selected, and "" if it is
+// eventsFor says which events a channel or pattern is for. named is the one that it names, or else selected, and "" if it is
 // not for events. A pattern such as * is not, or each subscriber to all messages would make its node follow the feed.
-func eventsFor(name []byte, pattern bool, selected string) (database string, expired bool) {
+func eventsFor(name []byte, pattern bool, selected string) (named string, expired bool) {
 	begin := string(name)
 	if pattern {
 		begin = string(glob.Literal(name))
@@ -48,19 +53,23 @@ func eventsFor(name []byte, pattern bool, selected string) (database string, exp
 	if !mayBegin(byKey) && !mayBegin(byEvent) {
 		return "", false
 	}
-	database = selected
+	named = selected
 	if found := namedDatabase.FindSubmatch(name); found != nil {
-		database = string(found[1])
+		named = string(found[1])
 	}
-	channel := []byte(byEvent + database + "__:expired")
-	return database, mayBegin(byKey) || bytes.Equal(name, channel) || pattern && glob.Matches(name, channel)
+	channel := []byte(byEvent + named + "__:expired")
+	return named, mayBegin(byKey) || bytes.Equal(name, channel) || pattern && glob.Matches(name, channel)
 }
 
 // sourceOf returns the source for a channel or pattern, or else the reply. The caller must leave the source's feed.
 func (c *call) sourceOf(name []byte, pattern bool) (source, engine.Error) {
-	database, expired := eventsFor(name, pattern, cmp.Or(c.chosen, "0"))
-	namespace, home := cmp.Or(database, c.chosen), cmp.Or(database, c.chosen, "0") == "0"
+	label, expired := eventsFor(name, pattern, cmp.Or(c.chosen, fmt.Sprint(c.database)))
+	namespace := cmp.Or(label, c.chosen, "0")
+	_, home := c.databaseNamed(namespace)
 	if home {
+		if label != "" && pattern && !namedDatabase.Match(name) {
+			label = anyDatabase
+		}
 		namespace, _ = c.caller.Home(c.cfg.Topology())
 	} else if aliased := namespaceOf(c.cfg.Topology(), namespace); c.caller.Uses(c.cfg.Topology(), aliased) { // a refusal would name it
 		namespace = aliased
@@ -69,7 +78,7 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, engine.Error) {
 	switch {
 	case ns == nil:
 		return source{}, refused
-	case database == "":
+	case label == "":
 		return source{namespace: ns.ID, name: ns.Name, home: home}, ""
 	case !ns.Feed.On():
 		return source{}, engine.Error("ERR " + c.noFeedIn(ns.Name))
@@ -82,7 +91,7 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, engine.Error) {
 	}
 	select {
 	case <-f.Begun():
-		return source{ns.ID, ns.Name, home, database, f}, ""
+		return source{ns.ID, ns.Name, home, label, f}, ""
 	case <-f.ctx.Done():
 		refused = errorReply(context.Cause(f.ctx))
 	case <-time.After(feedStartTimeout):
@@ -142,7 +151,10 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 	f.Notifier = keyspace.New(keyspace.Config{
 		Cluster: s.cfg.Client(), Namespace: ns.Name, Collections: ns.HasHeads(), Logger: s.cfg.Logger,
 		RoomBytes: func() int { return maxExpiryBytes / int(all.running.Load()) },
-		Emit:      func(event string, key []byte) { f.notify(s.cfg.Hub, event, key) },
+		Emit: func(event string, key []byte) {
+			s.tracked.Changed(ns.ID, key)
+			f.notify(s.cfg.Hub, event, key)
+		},
 	})
 	all.running.Add(1)
 	s.conns.Go(func() {
@@ -153,18 +165,24 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 }
 
 // notify delivers an event under all names that a namespace can have. Each subscription has one of them as its label.
-func (f *feed) notify(hub *pubsub.Hub, event string, key []byte) {
-	if f.ctx.Err() != nil {
+func (f *feed) notify(hub *pubsub.Hub, event string, stored []byte) {
+	n, key, ok := database.Split(bytes.Clone(stored)) // it is part of a large response
+	if f.ctx.Err() != nil || !ok {
 		return
 	}
-	key = bytes.Clone(key) // it is part of a large response
-	databases := []string{"0", f.namespace}
-	if f.namespace == topology.PlaygroundNamespace {
-		databases = append(databases, topology.PlaygroundDatabase)
+	send := func(name, label string) {
+		hub.Notify(&pubsub.Message{NamespaceId: f.id, Channel: append([]byte(byKey+name+"__:"), key...), Payload: []byte(event)}, label)
+		hub.Notify(&pubsub.Message{NamespaceId: f.id, Channel: []byte(byEvent + name + "__:" + event), Payload: key}, label)
 	}
-	for _, database := range slices.Compact(databases) {
-		hub.Notify(&pubsub.Message{NamespaceId: f.id, Channel: append([]byte(byKey+database+"__:"), key...), Payload: []byte(event)}, database)
-		hub.Notify(&pubsub.Message{NamespaceId: f.id, Channel: []byte(byEvent + database + "__:" + event), Payload: key}, database)
+	names := []string{strconv.Itoa(int(n))}
+	if send(names[0], anyDatabase); n == 0 {
+		names = append(names, f.namespace)
+	}
+	if f.namespace == topology.PlaygroundNamespace && n == 0 {
+		names = append(names, topology.PlaygroundDatabase)
+	}
+	for _, name := range slices.Compact(names) {
+		send(name, name)
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 
 // newEnv returns what the programs of all namespaces have in common.
 func newEnv(cfg *Config) engine.Env {
-	return engine.Env{Scripts: cfg.Scripts, Cursors: cfg.Cursors, Receivers: func(ctx context.Context, namespace string, channel []byte) int {
+	return engine.Env{Scripts: cfg.Scripts, Cursors: cfg.Cursors, Lookups: cfg.Lookups, Receivers: func(ctx context.Context, namespace string, channel []byte) int {
 		ns := cfg.Topology().Namespace(namespace)
 		if ns == nil {
 			return 0
@@ -33,7 +33,7 @@ func envIn(env engine.Env, t *topology.Topology, namespace string) *engine.Env {
 	env.Namespace, env.MaxValueBytes, env.Level = namespace, t.Settings.MaxValueBytes, t.Level
 	env.Limits = engine.Limits{Bytes: max(engine.SmallBytes, 3*env.MaxValueBytes), Time: t.Settings.MaxScriptTime, ScriptTime: t.Settings.MaxScriptTime}
 	if ns := t.Namespace(namespace); ns != nil && ns.HasHeads() {
-		env.Rule = ns.Partition
+		env.Rule, env.Events = ns.Partition, ns.Feed.On()
 	}
 	return &env
 }
@@ -46,7 +46,7 @@ func (c *call) executeHere(ctx context.Context, p *engine.Program, rows engine.R
 }
 
 func (c *conn) program(commands ...[][]byte) *engine.Program {
-	return &engine.Program{Commands: commands, RESP3: c.resp3}
+	return &engine.Program{Commands: commands, RESP3: c.resp3, Database: c.database}
 }
 
 // serveByEngine returns the reply to a command that needs no connection.
@@ -110,6 +110,10 @@ func (c *call) executeBy(paths []path, p *engine.Program, f engine.Footprint) (r
 	if len(r.Ready) > 0 {
 		c.cfg.Hub.Signal(r.Ready)
 	}
+	if r.Written == nil && keyByKey && f.Any.Has(engine.Writes) { // single requests do not tell
+		r.Written = f.Keys
+	}
+	c.invalidateWritten(r.Written)
 	r.Reply = c.publish(r)
 	return r, nil
 }
@@ -169,6 +173,9 @@ func (c *call) request(p *engine.Program, f engine.Footprint) *kvv1.SessionCall 
 		return batchRequest(c.namespace)
 	}
 	ops := topology.Convert(f.Keys, func(key []byte) *kvv1.BatchOperation { return &kvv1.BatchOperation{Key: key} })
+	if f.All.Has(engine.Blind) && f.All.Has(engine.Plain) && !p.Multi { // a pipeline of SET needs no right to read
+		return batchRequest(c.namespace, ops...)
+	}
 	return &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: &kvv1.CommitRequest{Namespace: c.namespace, Operations: ops}}}
 }
 

@@ -124,7 +124,7 @@ type input struct {
 	// buf[start:end] was read and not taken. Commands that were taken last are parts of buf.
 	buf        []byte
 	start, end int
-	ahead      bytes.Buffer // see watch
+	ahead      readAhead
 	extent     extent
 	slots      [][]byte // of the arguments that were taken last
 	// broken is why nothing more can be taken, once all commands before that were.
@@ -217,6 +217,9 @@ func (in *input) fill(ctx context.Context) error {
 		}
 		in.leave, in.admitted = leave, need
 	}
+	if in.end == len(in.buf) && in.end > 0 { // more is likely to wait, and the more commands are taken at once, the more share a round
+		need = max(need, chunkBytes)
+	}
 	switch {
 	case need > len(in.buf):
 		buf := make([]byte, max(need, baseBytes))
@@ -251,7 +254,7 @@ func (in *input) read(half bool, need int) error {
 	if !in.keep {
 		in.accepted.End()
 	}
-	n, err := in.Read(in.buf[in.end:])
+	n, err := in.ahead.Read(in.buf[in.end:])
 	if !in.keep && !in.accepted.Begin() {
 		return net.ErrClosed
 	}
@@ -287,7 +290,7 @@ func (in *input) drop(cause error) error {
 		in.waits = true
 		err := in.transport.SetReadDeadline(time.Now().Add(partialCommandTimeout + rpc.TransferTime(int64(missing))))
 		if err == nil {
-			_, err = io.CopyN(io.Discard, in, int64(missing))
+			_, err = io.CopyN(io.Discard, &in.ahead, int64(missing))
 		}
 		if err != nil {
 			return err

@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -21,7 +22,7 @@ type Interpreter struct {
 	env engine.Env
 }
 
-// NewInterpreter returns an interpreter. It needs Topology, Run, Hub, Scripts and Cursors.
+// NewInterpreter returns an interpreter. It needs Topology, Run, Hub, Scripts, Cursors and Lookups.
 func NewInterpreter(cfg Config) *Interpreter {
 	i := &Interpreter{cfg: cfg, env: newEnv(&cfg)}
 	i.env.Interest = &waiting.Interest{}
@@ -48,8 +49,8 @@ func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte,
 	}
 	t := i.cfg.Topology()
 	env := envIn(i.env, t, namespace)
-	if bytes := tx.LargeBytes(); bytes > 0 {
-		env.Limits.Large, env.Limits.Bytes, env.Limits.Time = true, bytes, t.Settings.MaxCommandTime
+	if size := tx.LargeBytes(); size > 0 {
+		env.Limits.Large, env.Limits.Bytes, env.Limits.Time = true, size, t.Settings.MaxCommandTime
 	} else if env.Rule.Groups() && t.Level >= topology.LevelRedo {
 		env.Limits.Time = maxTimeInRound
 	}
@@ -100,7 +101,20 @@ func (r roundRows) Put(key, value []byte, expiry engine.Expiry, frees bool) erro
 }
 
 // Scan implements engine.Rows.
-func (r roundRows) Scan(engine.Range, func(key, value []byte) bool) error { return engine.ErrDeclined }
+func (r roundRows) Scan(keys engine.Range, yield func(key, value []byte) bool) (err error) {
+	start := keys.Prefix
+	if bytes.Compare(keys.Start, start) > 0 {
+		start = keys.Start
+	}
+	failure := r.tx.Scan(start, record.PrefixEnd(keys.Prefix), keys.Limit, func(key []byte) bool {
+		var row engine.Row
+		if keys.Values {
+			row, err = r.Get(key)
+		}
+		return err == nil && yield(bytes.Clone(key), row.Value)
+	})
+	return cmp.Or(err, failure)
+}
 
 // Holds implements engine.Rows.
 func (r roundRows) Holds(key []byte) bool { return r.tx.InPartition(key) }

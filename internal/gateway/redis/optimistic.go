@@ -144,7 +144,7 @@ func (r *optimisticRows) checkLimits() error {
 
 // Scan implements engine.Rows.
 func (r *optimisticRows) Scan(engine.Range, func(key, value []byte) bool) error {
-	return engine.ErrDeclined
+	return refusal("KEYS, SCAN and DBSIZE cannot be in one transaction or script with INFO, PUBSUB and the like, nor while a node runs an older version: nothing was written")
 }
 
 // Holds implements engine.Rows.

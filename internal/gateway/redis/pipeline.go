@@ -3,116 +3,253 @@ package redis
 import (
 	"errors"
 	"slices"
+	"strings"
+	"sync"
+	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
-// Pipelines for collections mostly repeat a key, or rely on their order: a job is stored, and then queued. A round for each command would
-// be slow, so neighbours within a partition run as one program.
+// A round for each command of a pipeline would be slow, above all where commands repeat a key or rely on their order: a job is stored, and
+// then queued. So in a namespace with partitions, the commands for each partition are joined into one program.
 
-// The bounds of such a program.
+// The bounds of the commands that are joined at once.
 var (
 	maxJoinedBytes    = 256 << 10
 	maxJoinedCommands = metamorphic.Limit("redis.maxJoinedCommands", 256, 2)
 )
 
-// withinPartition reports whether keys share the rounds of a partition.
+// withinPartition reports whether stored keys share the rounds of a partition.
 func (c *conn) withinPartition(keys [][]byte) bool {
-	ns := c.cfg.Topology().Namespace(c.namespace)
-	if ns == nil || !ns.HasHeads() {
-		return false
-	}
-	_, shared := ns.Partition.OfAll(keys)
+	_, shared := c.rule().OfAll(keys)
 	return shared
 }
 
-func (c *conn) hasDatatypes(commands [][][]byte) bool {
-	return c.hasCollections() && slices.ContainsFunc(commands[:min(len(commands), maxJoinedCommands)], func(args [][]byte) bool {
-		def := engine.Find(args)
-		return def != nil && def.NamesKeys() && !def.TraitsOf(args).Has(engine.Direct)
-	})
+// rule returns that of the namespace if it has heads, and else zero.
+func (c *conn) rule() partition.Rule {
+	if ns := c.cfg.Topology().Namespace(c.namespace); ns != nil && ns.HasHeads() {
+		return ns.Partition
+	}
+	return partition.Rule{}
 }
 
-// joinable returns how many of the next commands can run as one program.
-func (c *conn) joinable(commands [][][]byte) (n int) {
-	if len(commands) < 2 || c.queue != nil || c.caller == nil || c.selectFailed || c.onlyListens() || c.cfg.Client() == nil {
-		return 0
-	}
-	for n < len(commands) && engine.Find(commands[n]).TraitsOf(commands[n]).Has(engine.Publishes) {
-		n++ // they wait for the other nodes together
-	}
-	if n > 0 || !c.hasDatatypes(commands) {
-		return n
-	}
-	var keys [][]byte
-	for size := 0; n < min(len(commands), maxJoinedCommands) && size < maxJoinedBytes; n++ {
-		args := commands[n]
-		def := engine.Find(args)
-		if alone(args) {
-			break
-		}
-		if keys = append(keys[:min(len(keys), 1)], def.Keys(args)...); !c.withinPartition(keys) {
-			break
-		}
-		for _, word := range args {
-			size += len(word)
-		}
-	}
-	return n
-}
-
-// runJoined runs commands as one program, and reports whether it has answered them. It has not if only some of them may be at fault.
-func (c *conn) runJoined(commands [][][]byte) (answered bool) {
-	c.push()
-	p, paths := c.program(commands...), []path{round}
-	f := p.Footprint()
-	if f.All.Has(engine.Publishes) {
-		paths[0] = direct
-	}
-	all := call{conn: c, def: &engine.Command{Traits: f.Any}}
-	c.transport.Begin(1)
-	r, err := all.executeBy(paths, p, f)
-	if err == nil {
-		all.reply = engine.AppendReply(nil, all.counted(r.Reply), c.resp3)
-	}
-	c.transport.End(1, len(all.reply))
-	if all.late || err != nil && !errors.Is(err, client.ErrOutcomeUnknown) && asError(err).Code != codes.Unavailable {
-		return false
-	}
-	for _, args := range commands {
-		if c.metrics.count(engine.Find(args)); err != nil {
-			all.reply = engine.AppendReply(all.reply, errorReply(err), c.resp3)
-		}
-	}
-	c.take(&all)
-	return true
-}
-
-// runPipeline runs commands, and sends their replies from time to time.
-func (c *conn) runPipeline(commands [][][]byte, join bool) (err error) {
+// runPipeline runs commands, and sends their replies from time to time. It joins at most so many.
+func (c *conn) runPipeline(commands [][][]byte, most int) (err error) {
 	for len(commands) > 0 && !c.done && err == nil {
-		if traits := engine.Find(commands[0]).TraitsOf(commands[0]); traits.Has(engine.Sleeps) || c.queue == nil && traits.Has(engine.Blocks) {
-			if err := c.flush(); err != nil {
-				return err
-			}
-		}
+		c.locate()
 		n := 0
-		if c.locate(); join {
-			n = c.joinable(commands)
-		}
-		if n < 2 {
+		if w := c.windowOf(commands[:min(len(commands), most)]); w != nil {
+			n, err = w.commands, c.runWindow(w)
+		} else if err = c.flushBeforeWait(commands[0]); err == nil {
 			n = c.nextBatch(commands)
 			err = c.run(commands[:n])
-		} else if !c.runJoined(commands[:n]) {
-			err = c.runPipeline(commands[:n], false)
 		}
 		if commands = commands[n:]; err == nil && len(c.out) >= flushBytes {
-			err = c.flush()
+			err = c.flushAndRead()
 		}
 	}
 	return err
+}
+
+func (c *conn) flushBeforeWait(args [][]byte) error {
+	if traits := engine.Find(args).TraitsOf(args); traits.Has(engine.Sleeps) || c.queue == nil && traits.Has(engine.Blocks) {
+		return c.flushAndRead()
+	}
+	return nil
+}
+
+// unit is a command, or those from MULTI to EXEC.
+type unit struct {
+	// sent is what the client has sent, and runs is that without MULTI and EXEC.
+	sent, runs [][][]byte
+	keys       [][]byte
+	traits     engine.Traits
+	group      *group
+}
+
+// ordered reports whether the unit must not run beside those of other partitions, because it may publish.
+func (u *unit) ordered() bool {
+	return len(u.keys) == 0 || u.traits.Has(engine.Script|engine.Publishes)
+}
+
+// unitOf returns the unit with which some commands begin, or false if that cannot be joined.
+func (c *conn) unitOf(commands [][][]byte) (u unit, ok bool) {
+	is := func(name string) func([][]byte) bool {
+		return func(args [][]byte) bool { return len(args) == 1 && strings.EqualFold(string(args[0]), name) }
+	}
+	if u.sent, u.runs = commands[:1], commands[:1]; is("multi")(commands[0]) {
+		end := slices.IndexFunc(commands, is("exec"))
+		if end < 2 || len(c.watches) > 0 {
+			return u, false
+		}
+		u.sent, u.runs = commands[:end+1], commands[1:end]
+	}
+	for _, args := range u.runs {
+		def := engine.Find(args)
+		if def == nil || !def.Fits(args) || def.Has(engine.Connection|engine.AllKeys) {
+			return u, false
+		}
+		if def.Has(engine.Script) {
+			if s, _ := engine.FindScript(c.ctx, c.cfg.Scripts, def, args); s == nil {
+				return u, false
+			}
+		}
+		u.keys, u.traits = append(u.keys, c.database.StoredAll(def.Keys(args))...), u.traits|def.TraitsOf(args)
+	}
+	return u, true
+}
+
+// window is the units that run at once.
+type window struct {
+	units    []unit
+	commands int
+	groups   []*group
+	path     path
+}
+
+// group is the program for one partition of a window.
+type group struct {
+	call
+	commands [][][]byte
+	// failed is the error of all commands if nobody knows whether they have taken effect, or if none would. Any other error leaves them
+	// unanswered, since only some of them may be at fault.
+	failed     engine.Error
+	unanswered error
+}
+
+// windowOf returns the window with which some commands begin, or nil if joining them gains nothing.
+func (c *conn) windowOf(commands [][][]byte) *window {
+	if len(commands) < 2 || c.queue != nil || c.caller == nil || c.selectFailed || c.onlyListens() || c.db() == nil {
+		return nil
+	}
+	publishes := func(args [][]byte) bool { return engine.Find(args).TraitsOf(args).Has(engine.Publishes) }
+	w, rule := &window{path: round}, c.rule()
+	if publishes(commands[0]) { // they wait for the other nodes together
+		w.path = direct
+	} else if !rule.Groups() {
+		return nil
+	}
+	most := c.transport.Begin(len(commands))
+	c.transport.End(0, 0)
+	groups, ordered, needsRound := map[string]*group{}, false, w.path == direct
+	for size := 0; w.commands < len(commands) && size < maxJoinedBytes; {
+		u, ok := c.unitOf(commands[w.commands:])
+		p, shared := rule.OfAll(u.keys)
+		switch u.group = groups[string(p)]; {
+		case w.path == direct:
+			ok = ok && publishes(u.sent[0])
+		case len(u.keys) == 0 && len(w.groups) == 1 && (shared || !u.traits.Has(engine.Script)):
+			u.group = w.groups[0]
+		default:
+			ok = ok && shared
+		}
+		n := len(w.groups)
+		if u.group == nil {
+			u.group, n = &group{call: call{conn: c}}, n+1
+		}
+		if ordered = ordered || u.ordered(); !ok || n > most || n > 1 && ordered {
+			break
+		}
+		if n > len(w.groups) {
+			w.groups, groups[string(p)] = append(w.groups, u.group), u.group
+		}
+		for _, args := range u.runs {
+			needsRound = needsRound || u.traits.Has(engine.Writes) || !engine.Find(args).Has(engine.Direct) || len(u.sent) > 1
+			for _, word := range args {
+				size += len(word)
+			}
+		}
+		w.units, w.commands, u.group.commands = append(w.units, u), w.commands+len(u.sent), append(u.group.commands, u.runs...)
+	}
+	if len(w.units) == len(w.groups) || !needsRound {
+		return nil
+	}
+	return w
+}
+
+// runWindow runs the groups side by side, and then the units that these have not answered.
+func (c *conn) runWindow(w *window) (err error) {
+	commands, began := w.units[0].sent[:w.commands], time.Now()
+	c.begin(commands)
+	c.transport.Begin(len(w.groups))
+	var others sync.WaitGroup
+	for _, g := range w.groups[1:] {
+		c.cfg.Pool.GoFor(&others, func() { g.run(w.path) })
+	}
+	w.groups[0].run(w.path)
+	others.Wait()
+	size, each := 0, time.Since(began)/time.Duration(w.commands)
+	for _, g := range w.groups {
+		size += len(g.reply)
+	}
+	c.transport.End(len(w.groups), size)
+	if g := w.groups[0]; len(w.groups) == 1 && g.unanswered != nil {
+		most := 0
+		if asError(g.unanswered).Code == codes.InvalidArgument {
+			most = w.commands / 2
+		}
+		return c.runPipeline(commands, most)
+	}
+	for _, u := range w.units {
+		if u.group.unanswered == nil {
+			c.answer(&u, each)
+		} else if err == nil {
+			err = c.runPipeline(u.sent, 0)
+		}
+	}
+	for _, g := range w.groups {
+		c.take(&g.call)
+	}
+	c.caching = false
+	return err
+}
+
+var errNoRoom = errors.New("there is no room for the replies")
+
+func (g *group) run(by path) {
+	p := g.program(g.commands...)
+	f := p.Footprint()
+	p.ShortReply, p.Impatient = g.cfg.Topology().Level >= topology.LevelRedo, f.Any.Has(engine.Blocks)
+	if g.def = (&engine.Command{Traits: f.Any}); by == round && f.Any.Has(engine.Channels) && !f.Any.Has(engine.Writes) {
+		g.unanswered = engine.ErrDeclined // it needs other rights than a round checks
+		return
+	}
+	switch r, err := g.executeBy([]path{by}, p, f); {
+	case err == nil:
+		if g.reply = engine.AppendReply(nil, g.counted(r.Reply), g.resp3); g.late {
+			g.unanswered = errNoRoom
+		}
+	case errors.Is(err, client.ErrOutcomeUnknown) || asError(err).Code == codes.Unavailable:
+		g.failed = errorReply(err)
+	default:
+		g.unanswered = err
+	}
+}
+
+// answer sends the replies to the next unit of a group.
+func (c *conn) answer(u *unit, each time.Duration) {
+	for _, args := range u.sent {
+		c.metrics.count(engine.Find(args), each)
+	}
+	if len(u.sent) > 1 {
+		c.send(engine.OK)
+		for range u.runs {
+			c.send(queued)
+		}
+	}
+	if u.group.failed != "" {
+		c.send(u.group.failed)
+		return
+	}
+	if len(u.sent) > 1 {
+		c.out = engine.AppendArray(c.out, len(u.runs))
+	}
+	end := engine.ReplyBytes(u.group.reply, len(u.runs))
+	c.out, u.group.reply = append(c.out, u.group.reply[:end]...), u.group.reply[end:]
 }

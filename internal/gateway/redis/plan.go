@@ -31,6 +31,8 @@ func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace, level t
 	switch {
 	case lone && f.All.Has(engine.Direct) && len(f.Keys) <= 1 && !(shared && f.Any.Has(engine.Edits)):
 		return []path{direct}
+	case lone && !conditional && f.All.Has(engine.Plain): // nothing but strings can be there
+		return []path{direct}
 	case keyByKey && shared && !fitsTransaction(f):
 		return []path{round, direct}
 	case keyByKey && (!conditional || !fitsTransaction(f)):
@@ -41,7 +43,7 @@ func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace, level t
 	var paths []path
 	switch {
 	case !conditional || f.Any.Has(engine.Connection) || f.Any.Has(engine.Channels) && !writes: // it needs the connection, or other rights
-	case shared && (writes || !f.All.Has(engine.Direct) || len(f.Keys) > txn.MaxKeys): // reads of declared strings need no round
+	case shared && (writes || !f.All.Has(engine.Direct) || f.Any.Has(engine.AllKeys) || len(f.Keys) > txn.MaxKeys): // reads of declared strings need no round
 		paths = append(paths, round)
 	case writes && len(f.Keys) == 1 && level >= topology.LevelFields:
 		paths = append(paths, round)

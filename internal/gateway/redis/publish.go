@@ -50,12 +50,20 @@ func (c *call) publish(r engine.Result) (reply []byte) {
 	return append(reply, r.Reply[from:]...)
 }
 
+// prefixOf returns what precedes the names of shard channels, or of others.
+func prefixOf(shards bool) string {
+	if shards {
+		return engine.ShardPrefix
+	}
+	return ""
+}
+
 // notPubsub returns why the words are no subcommand of PUBSUB, or "".
 func notPubsub(args [][]byte) engine.Error {
 	switch what := strings.ToLower(string(args[1])); {
 	case what == "numpat" && len(args) > 2:
 		return wrongArity("pubsub|numpat")
-	case what != "numpat" && what != "numsub" && what != "channels":
+	case !slices.Contains([]string{"numpat", "numsub", "channels", "shardnumsub", "shardchannels"}, what):
 		return unknownSubcommand(args)
 	}
 	return ""
@@ -64,16 +72,17 @@ func notPubsub(args [][]byte) engine.Error {
 // pubsubCommand serves PUBSUB, for the channels of the connection's namespace on all nodes.
 func pubsubCommand(c *call) any {
 	request := &adminv1.ListSubscriptionsRequest{}
-	what, rest := strings.ToLower(string(c.args[1])), c.args[2:]
+	what, shards := strings.CutPrefix(strings.ToLower(string(c.args[1])), "shard")
+	prefix, rest := prefixOf(shards), c.args[2:]
 	switch {
 	case notPubsub(c.args) != "":
 		return notPubsub(c.args)
 	case what == "channels" && len(rest) == 1:
-		request.Like = append([]byte{}, rest[0]...)
+		request.Like = append([]byte(prefix), rest[0]...)
 	case what == "channels" && len(rest) > 1:
 		return engine.Errorf("ERR unknown subcommand or wrong number of arguments for '%s'. Try PUBSUB HELP.", c.args[1])
 	case what == "numsub":
-		request.Names = rest
+		request.Names = topology.Convert(rest, func(name []byte) []byte { return append([]byte(prefix), name...) })
 	case what == "numpat":
 		request.Patterns = true
 	}
@@ -89,10 +98,14 @@ func pubsubCommand(c *call) any {
 		return len(counts)
 	case "numsub":
 		for _, name := range rest {
-			reply = append(reply, name, counts[string(name)])
+			reply = append(reply, name, counts[prefix+string(name)])
 		}
 	default:
-		reply = topology.Convert(slices.Sorted(maps.Keys(counts)), func(name string) any { return name })
+		for _, channel := range slices.Sorted(maps.Keys(counts)) {
+			if name, isShard := strings.CutPrefix(channel, engine.ShardPrefix); isShard == shards {
+				reply = append(reply, name)
+			}
+		}
 	}
 	return reply
 }

@@ -3,6 +3,7 @@
 package redis
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,9 +20,12 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/roster"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/scriptshare"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/tracking"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -42,6 +46,10 @@ type Config struct {
 	Hold func(ctx context.Context, namespace string, keys [][]byte, age *hlc.Timestamp) (release func())
 	// Cursors has those of SCAN.
 	Cursors *engine.Cursors
+	// Lookups counts the hits and misses of this node.
+	Lookups *engine.Lookups
+	// Roster has the clients of all nodes.
+	Roster *roster.Roster
 	// Hub has the channels.
 	Hub *pubsub.Hub
 	// Scripts keeps and runs scripts.
@@ -81,12 +89,17 @@ type Server struct {
 	waiters    waiting.Queues
 	keyLocks   keyLocks
 	feeds      feeds
+	tracked    tracking.Table
+	// views has a sentinelView, and censuses a *census, for the identifiers of the namespaces that clients have asked about.
+	views, censuses sync.Map
 	// stopping ends when the server is told to stop, and work when the commands under way have to end.
 	stopping, work context.Context
 	conns          sync.WaitGroup
 	mu             struct {
 		sync.Mutex
 		open map[net.Conn]struct{}
+		// clients are the open ones after their handshakes.
+		clients map[int64]*conn
 	}
 }
 
@@ -94,6 +107,7 @@ type Server struct {
 func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, gateway: cfg.Transport.NewGateway(), started: time.Now(), most: rpc.MaxGatewayConns(), metrics: newMetrics(cfg.Metrics), env: newEnv(&cfg), functions: sessionCommands()}
 	s.mu.open, s.keyLocks.of = map[net.Conn]struct{}{}, map[string]*keyLock{}
+	s.mu.clients = map[int64]*conn{}
 	s.refusalLog = rate.NewLimiter(1, 10)
 	s.feeds.of = map[uint32]*feed{}
 	cfg.Hub.OnSignal(s.wake)
@@ -111,6 +125,14 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		s.eachConn(func(conn net.Conn) { conn.Close() })
 	}
 	defer s.conns.Wait()
+	s.cfg.Roster.Serve(s.describePort)
+	for _, task := range []func(context.Context){s.probe, s.watchMasters} {
+		s.conns.Go(func() {
+			for tick := time.Tick(waiting.ProbeInterval); chans.Await(ctx, tick) && work.Err() == nil; {
+				task(ctx)
+			}
+		})
+	}
 	context.AfterFunc(ctx, func() {
 		l.Close()
 		s.eachConn(func(conn net.Conn) { _ = conn.SetReadDeadline(time.Now()) }) // so that it notices; it fails on a closed one
@@ -176,6 +198,18 @@ func (s *Server) untrack(conn net.Conn) {
 	s.metrics.clients.Dec()
 }
 
+// enroll lets others find a client until the function is called.
+func (s *Server) enroll(c *conn) (leave func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.clients[c.id] = c
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.mu.clients, c.id)
+	}
+}
+
 // clients returns how many clients there are.
 func (s *Server) clients() int {
 	s.mu.Lock()
@@ -195,6 +229,13 @@ func (s *Server) eachConn(do func(net.Conn)) {
 type metrics struct {
 	clients            prometheus.Gauge
 	commands, refusals *prometheus.CounterVec
+	// stats has an entry for each command, and one for nil.
+	stats map[*engine.Command]*commandStats
+}
+
+type commandStats struct {
+	calls, nanos atomic.Int64
+	counter      func() prometheus.Counter
 }
 
 func newMetrics(reg prometheus.Registerer) metrics {
@@ -212,15 +253,20 @@ func newMetrics(reg prometheus.Registerer) metrics {
 	for _, limit := range append(limitSettings, "other") { // so that the first refusal is an increase
 		m.refusals.WithLabelValues(limit)
 	}
+	m.stats = map[*engine.Command]*commandStats{}
+	for _, def := range append(engine.Commands(), nil) {
+		m.stats[def] = &commandStats{counter: sync.OnceValue(func() prometheus.Counter {
+			return m.commands.WithLabelValues(cmp.Or(def, &engine.Command{Name: "unknown"}).Name)
+		})}
+	}
 	reg.MustRegister(m.clients, m.commands, m.refusals)
 	return m
 }
 
 // count counts a command, which is nil if it is unknown.
-func (m *metrics) count(def *engine.Command) {
-	name := "unknown"
-	if def != nil {
-		name = def.Name
-	}
-	m.commands.WithLabelValues(name).Inc()
+func (m *metrics) count(def *engine.Command, took time.Duration) {
+	s := m.stats[def]
+	s.calls.Add(1)
+	s.nanos.Add(int64(took))
+	s.counter().Inc()
 }

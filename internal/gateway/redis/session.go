@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/glob"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -97,8 +98,9 @@ func quit(c *call) any {
 
 func reset(c *call) any {
 	c.unsubscribeAll()
+	c.stopTracking()
 	c.push()
-	c.resp3, c.name, c.library, c.chosen = false, "", "", ""
+	c.resp3, c.name, c.library, c.chosen, c.database = false, "", "", "", 0
 	c.selectFailed = false
 	c.endTransaction()
 	c.forget()
@@ -108,11 +110,11 @@ func reset(c *call) any {
 const errSelectFailed engine.Error = "ERR the command was not executed, because the last SELECT was refused: SELECT a namespace that you may use"
 
 // namespaceOf returns the name of the namespace that is a database other than 0.
-func namespaceOf(t *topology.Topology, database string) string {
-	if database == topology.PlaygroundDatabase && t.Namespace(database) == nil && t.Playground() != nil {
+func namespaceOf(t *topology.Topology, number string) string {
+	if number == topology.PlaygroundDatabase && t.Namespace(number) == nil && t.Playground() != nil {
 		return topology.PlaygroundNamespace
 	}
-	return database
+	return number
 }
 
 // databaseOf returns what to give to SELECT for a namespace: a number if it has one, because libraries accept nothing else.
@@ -123,68 +125,36 @@ func databaseOf(t *topology.Topology, namespace string) string {
 	return namespace
 }
 
-// selectNamespace serves SELECT. Number 0 is the caller's home; for the others see namespaceOf.
+// databaseNamed returns the database of the caller's home that has a name, or false if there is none. Namespaces keep their numbers.
+func (c *conn) databaseNamed(name string) (database.Number, bool) {
+	t := c.cfg.Topology()
+	home, _ := c.caller.Home(t)
+	n, ok := database.Parse(name)
+	return n, ok && (n == 0 || t.Namespace(namespaceOf(t, name)) == nil && database.In(t.Namespace(home)))
+}
+
+// selectNamespace serves SELECT.
 func selectNamespace(c *call) any {
-	database := string(c.args[1])
-	if database == "0" {
-		c.chosen, c.located, c.selectFailed = "", nil, false
+	wanted := string(c.args[1])
+	if n, ok := c.databaseNamed(wanted); ok {
+		c.chosen, c.database, c.located, c.selectFailed = "", n, nil, false
 		return engine.OK
 	}
 	t := c.cfg.Topology()
-	name := namespaceOf(t, database)
+	name := namespaceOf(t, wanted)
 	if t.Namespace(name) == nil || !c.caller.Uses(t, name) { // others do not learn whether it exists
-		text := fmt.Sprintf("ERR there is no namespace %q that you may use: an operator can make it with kvctl namespace create, and let you in with kvctl user grant", database)
+		text := fmt.Sprintf("ERR there is no namespace %q that you may use: an operator can make it with kvctl namespace create, and let you in with kvctl user grant", wanted)
 		if ns := c.playground(t); ns != nil {
 			text += fmt.Sprintf(". To use namespace %s, SELECT %s", ns.Name, databaseOf(t, ns.Name))
 		}
 		return engine.Error(text)
 	}
-	c.chosen, c.located, c.selectFailed = name, nil, false
+	c.chosen, c.database, c.located, c.selectFailed = name, 0, nil, false
 	return engine.OK
 }
 
 func unknownSubcommand(args [][]byte) engine.Error {
 	return engine.Errorf("ERR unknown subcommand '%s'. Try %s HELP.", args[1][:min(len(args[1]), 128)], strings.ToUpper(string(args[0])))
-}
-
-func clientCommand(c *call) any {
-	n := len(c.args)
-	switch what := strings.ToLower(string(c.args[1])); {
-	case what == "id" && n == 2:
-		return c.id
-	case what == "getname" && n == 2:
-		if c.name == "" {
-			return nil
-		}
-		return c.name
-	case what == "setname" && n == 3:
-		if !isName(c.args[2]) {
-			return errBadName
-		}
-		c.name = string(c.args[2])
-		return engine.OK
-	case what == "setinfo" && n == 4:
-		if !isName(c.args[3]) {
-			return errBadName
-		}
-		switch strings.ToLower(string(c.args[2])) {
-		case "lib-name":
-			c.library = string(c.args[3])
-		case "lib-ver":
-		default:
-			return engine.Errorf("ERR Unrecognized option '%.128s'", c.args[2])
-		}
-		return engine.OK
-	case (what == "no-evict" || what == "no-touch") && n == 3 && !slices.Contains([]string{"on", "off"}, strings.ToLower(string(c.args[2]))):
-		return errSyntax
-	case (what == "info" || what == "list") && n == 2: // others are shown to operators, not to clients
-		return engine.Verbatim(c.describeClient())
-	case (what == "no-evict" || what == "no-touch") && n == 3, what == "reply" && n == 3 && strings.EqualFold(string(c.args[2]), "on"),
-		what == "tracking" && n == 3 && strings.EqualFold(string(c.args[2]), "off"):
-		return engine.OK
-	default:
-		return unknownSubcommand(c.args)
-	}
 }
 
 // config answers CONFIG GET, which programs for monitoring and measuring ask, and CONFIG SET of the setting for events.
@@ -197,7 +167,7 @@ func config(c *call) any {
 	}
 	values := map[string]string{
 		"appendonly": "yes", "save": "", "maxmemory": "0", "maxmemory-policy": "noeviction", "timeout": "0",
-		"maxclients": strconv.Itoa(c.most), "proto-max-bulk-len": strconv.Itoa(maxArgumentBytes), eventsSetting: c.eventsValue(),
+		"databases": strconv.Itoa(database.Count), "maxclients": strconv.Itoa(c.most), "proto-max-bulk-len": strconv.Itoa(maxArgumentBytes), eventsSetting: c.eventsValue(),
 	}
 	maps.DeleteFunc(values, func(name, _ string) bool {
 		return !slices.ContainsFunc(c.args[2:], func(like []byte) bool { return glob.Matches(bytes.ToLower(like), []byte(name)) })

@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -29,7 +30,8 @@ type listener struct {
 	channels, patterns map[string]subscription
 	// sources counts the subscriptions by what they depend on.
 	sources map[source]int
-	made    int
+	// made counts all subscriptions so far, and shards the channels that are shard channels.
+	made, shards int
 }
 
 type subscription struct {
@@ -45,9 +47,9 @@ type source struct {
 	name string
 	// home is set if the subscription was made for database 0, which can become another namespace.
 	home bool
-	// feed is set if the subscription is for events, and database is how their channels name the namespace.
-	database string
-	feed     *feed
+	// feed is set if the subscription is for events, and label is how their channels name the namespace, or anyDatabase.
+	label string
+	feed  *feed
 }
 
 // recheckInterval is how soon a subscriber that gets no messages learns that its subscriptions have ended.
@@ -75,12 +77,15 @@ func (c *conn) listen() {
 		for ctx.Err() == nil {
 			select {
 			case <-l.Ready():
+			case <-c.mailbox.Ready():
 			case <-recheck.C:
 			case <-ctx.Done():
 			}
 			select {
 			case l.writeLock <- struct{}{}:
-				c.push()
+				if c.push(); ctx.Err() == nil && c.pushInvalidations() != nil {
+					end(nil)
+				}
 				<-l.writeLock
 			case <-ctx.Done():
 			}
@@ -107,6 +112,7 @@ func (c *conn) stopListening() {
 		l.end(nil)
 		<-l.ended
 		c.unsubscribeAll()
+		c.stopTracking()
 		l.Close()
 	}
 }
@@ -164,6 +170,8 @@ func (c *conn) writeMessages(messages []pubsub.Delivery) error {
 		head := engine.Push{"message", m.Channel, engine.Encoded(nil)}
 		if m.Topic.Pattern {
 			head = engine.Push{"pmessage", m.Topic.Name, m.Channel, engine.Encoded(nil)}
+		} else if name, isShard := bytes.CutPrefix(m.Channel, []byte(engine.ShardPrefix)); isShard {
+			head[0], head[1] = "smessage", name
 		}
 		c.send(head)
 		if c.out = append(strconv.AppendInt(append(c.out, '$'), int64(len(m.Payload)), 10), "\r\n"...); len(c.out)+len(m.Payload) >= flushBytes {
@@ -194,6 +202,13 @@ func (l *listener) of(patterns bool) map[string]subscription {
 
 func (l *listener) count() int { return len(l.of(false)) + len(l.of(true)) }
 
+func (l *listener) shardCount() int {
+	if l == nil {
+		return 0
+	}
+	return l.shards
+}
+
 // onlyListens reports whether the client takes all that it reads for messages, as it must in RESP2 while it has subscriptions.
 func (c *conn) onlyListens() bool { return !c.resp3 && c.listener.count() > 0 }
 
@@ -212,12 +227,13 @@ func notWhileListening(def *engine.Command, args [][]byte) engine.Error {
 	return engine.Errorf("%s Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context", prefix, name)
 }
 
-// subscribe serves SUBSCRIBE and PSUBSCRIBE.
+// subscribe serves SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE.
 func subscribe(c *call) any {
 	patterns, names := c.def.Name == "psubscribe", c.args[1:]
+	prefix := prefixOf(c.def.Name == "ssubscribe")
 	sources := make([]source, len(names))
 	for i, name := range names { // if one is refused, so are all
-		from, refused := c.sourceOf(name, patterns)
+		from, refused := c.sourceOf(append([]byte(prefix), name...), patterns)
 		if refused != "" {
 			return refused
 		}
@@ -228,7 +244,7 @@ func subscribe(c *call) any {
 		c.listen()
 	}
 	for i, name := range names {
-		if err := c.listener.add(string(name), patterns, sources[i]); err != nil {
+		if err := c.listener.add(prefix+string(name), patterns, sources[i]); err != nil {
 			return engine.Error("ERR " + err.Error())
 		}
 		c.confirm(name)
@@ -242,10 +258,12 @@ func (l *listener) add(name string, pattern bool, from source) error {
 		return nil
 	}
 	l.remove(name, pattern)
-	if err := l.Subscribe(pubsub.Topic{Namespace: from.namespace, Name: name, Pattern: pattern}, from.database); err != nil {
+	if err := l.Subscribe(pubsub.Topic{Namespace: from.namespace, Name: name, Pattern: pattern}, from.label); err != nil {
 		return err
 	}
-	l.made++
+	if l.made++; !pattern && strings.HasPrefix(name, engine.ShardPrefix) {
+		l.shards++
+	}
 	l.of(pattern)[name] = subscription{from, l.made}
 	l.sources[from]++
 	from.feed.hold()
@@ -258,26 +276,35 @@ func (l *listener) remove(name string, pattern bool) {
 		return
 	}
 	l.Unsubscribe(pubsub.Topic{Namespace: old.namespace, Name: name, Pattern: pattern})
-	delete(l.of(pattern), name)
-	old.feed.release()
-	if l.sources[old.source]--; l.sources[old.source] == 0 {
-		delete(l.sources, old.source)
+	if delete(l.of(pattern), name); !pattern && strings.HasPrefix(name, engine.ShardPrefix) {
+		l.shards--
+	}
+	l.dropSource(old.source)
+}
+
+func (l *listener) dropSource(from source) {
+	from.feed.release()
+	if l.sources[from]--; l.sources[from] == 0 {
+		delete(l.sources, from)
 	}
 }
 
-// unsubscribe serves UNSUBSCRIBE and PUNSUBSCRIBE.
+// unsubscribe serves UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE.
 func unsubscribe(c *call) any {
 	patterns, names := c.def.Name == "punsubscribe", slices.Clip(c.args[1:])
+	shards := c.def.Name == "sunsubscribe"
 	if all := c.listener.of(patterns); len(names) == 0 {
 		for _, name := range slices.SortedFunc(maps.Keys(all), func(a, b string) int { return cmp.Compare(all[a].number, all[b].number) }) {
-			names = append(names, []byte(name))
+			if short, isShard := strings.CutPrefix(name, engine.ShardPrefix); isShard == shards {
+				names = append(names, []byte(short))
+			}
 		}
 	}
 	if len(names) == 0 {
 		c.confirm(nil)
 	}
 	for _, name := range names {
-		c.listener.remove(string(name), patterns)
+		c.listener.remove(prefixOf(shards)+string(name), patterns)
 		c.confirm(name)
 	}
 	c.push() // after the reply, the client may take a message for the reply to its next command
@@ -294,5 +321,9 @@ func (c *conn) unsubscribeAll() {
 
 // confirm answers for one name of a command that subscribes or unsubscribes.
 func (c *call) confirm(name any) {
-	c.reply = engine.AppendReply(c.reply, engine.Push{c.def.Name, name, c.listener.count()}, c.resp3)
+	n := c.listener.shardCount()
+	if c.def.Name != "ssubscribe" && c.def.Name != "sunsubscribe" {
+		n = c.listener.count() - n
+	}
+	c.reply = engine.AppendReply(c.reply, engine.Push{c.def.Name, name, n}, c.resp3)
 }

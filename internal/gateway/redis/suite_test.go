@@ -33,7 +33,7 @@ func TestSuiteOfRedis(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for unit := range strings.FieldsSeq("type/hash type/set type/list type/list-2 type/list-3 type/zset type/stream type/stream-cgroups type/string type/incr bitops bitfield") {
+	for unit := range strings.FieldsSeq("type/hash type/set type/list type/list-2 type/list-3 type/zset type/stream type/stream-cgroups type/string type/incr bitops bitfield geo hyperloglog sort") {
 		t.Run(path.Base(unit), func(t *testing.T) {
 			t.Parallel()
 			c := startCluster(t, 1)

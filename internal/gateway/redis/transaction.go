@@ -57,7 +57,7 @@ func multi(c *call) any {
 // enqueue keeps a command for EXEC, unless it cannot be part of a transaction.
 func (c *call) enqueue() any {
 	q := c.queue
-	if why := outsideOnly(c.def); why != "" {
+	if why := c.outsideOnly(); why != "" {
 		return engine.Errorf("ERR %s cannot be part of a transaction: %s", strings.ToUpper(c.def.Name), why)
 	}
 	if refused := c.unfit(c.def.Traits | engine.Plain); refused != "" {
@@ -73,7 +73,7 @@ func (c *call) enqueue() any {
 		q.bytes += len(a) + wordBytes
 	}
 	if more := q.bytes - before; !c.hasCollections() {
-		for _, key := range c.def.Keys(c.args) {
+		for _, key := range c.database.StoredAll(c.def.Keys(c.args)) {
 			q.keys[string(key)] = true
 		}
 		if len(q.keys) > txn.MaxKeys || more > 0 {
@@ -91,14 +91,14 @@ func (c *call) enqueue() any {
 
 const queued = engine.Status("QUEUED")
 
-// outsideOnly says why a command cannot be part of a transaction, or returns "".
-func outsideOnly(def *engine.Command) string {
-	switch {
+// outsideOnly says why the command cannot be part of a transaction, or returns "".
+func (c *call) outsideOnly() string {
+	switch def := c.def; {
 	case def.Name == "select":
-		return "all its keys must be in one namespace, so send SELECT before MULTI"
+		return "all its keys must be in one namespace and database, so send SELECT before MULTI"
 	case def.Has(engine.NoMulti):
 		return "send it before MULTI or after EXEC"
-	case def.Has(engine.AllKeys):
+	case def.Has(engine.AllKeys) && (def.Has(engine.Connection) || !engine.OnePartition(c.rule())):
 		return "it does not name its keys"
 	}
 	return ""
@@ -123,7 +123,8 @@ func exec(c *call) any {
 	if c.queue, c.watches = nil, nil; q.broken {
 		return engine.Error("EXECABORT Transaction discarded because of previous errors.")
 	}
-	p := &engine.Program{Commands: q.commands, RESP3: c.resp3, Multi: true}
+	p := c.program(q.commands...)
+	p.Multi = true
 	for _, w := range watches {
 		if p.Watches = append(p.Watches, w.Watch); w.namespace != c.namespace {
 			return engine.Errorf("EXECABORT Transaction discarded because it watches a key of namespace %s: all its keys must be in one namespace", w.namespace)
@@ -142,7 +143,7 @@ func watchKeys(c *call) any {
 	} else if !c.conditional() {
 		return c.noTransactions()
 	}
-	keys := slices.DeleteFunc(topology.Convert(engine.Distinct(c.args[1:]), bytes.Clone), func(key []byte) bool {
+	keys := slices.DeleteFunc(topology.Convert(engine.Distinct(c.database.StoredAll(c.args[1:])), bytes.Clone), func(key []byte) bool {
 		return slices.ContainsFunc(c.watches, func(w watch) bool { return w.namespace == c.namespace && bytes.Equal(w.Key, key) })
 	})
 	if len(c.watches)+len(keys) > txn.MaxKeys {

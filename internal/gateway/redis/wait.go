@@ -77,8 +77,7 @@ func wait(c *call) any {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, timeout)
 	defer cancel()
-	c.blocked.Add(1)
-	defer c.blocked.Add(-1)
+	defer c.blocks()()
 	for {
 		count := c.countReplicas(ctx, int(min(want, 1<<20))+1)
 		if int64(count-1) >= want || ctx.Err() != nil || c.stopping.Err() != nil {

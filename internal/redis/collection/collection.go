@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/varint"
 	"github.com/kvasirdb/kvasir/internal/redis/btree"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 )
 
 // Type is the type of a value. The numbers are part of the format.
@@ -69,6 +70,8 @@ func Catch(err *error) {
 type Space struct {
 	Store Store
 	Rule  partition.Rule
+	// Database is that of the keys.
+	Database database.Number
 	*Budget
 	// StaleNames is set once all nodes can read sorted sets that have any: see SortedSet.DeleteRange.
 	StaleNames bool
@@ -170,6 +173,8 @@ func (c *Collection) Save() []byte {
 // Key returns the key of the collection.
 func (c *Collection) Key() []byte { return c.key }
 
+func (c *Collection) storedKey() []byte { return c.space.Database.Stored(c.key) }
+
 // Len returns the number of members.
 func (c *Collection) Len() int {
 	if c.Type == TypeList {
@@ -230,11 +235,11 @@ func (c *Collection) SizeBytes() (size int) {
 
 // Move is Copy for a caller that deletes the old key. Within a partition, it takes O(1).
 func (c *Collection) Move(key []byte) *Collection {
-	if _, together := c.space.Rule.OfAll([][]byte{c.key, key}); !together {
+	if _, together := c.space.Rule.OfAll(c.space.Database.StoredAll([][]byte{c.key, key})); !together {
 		return c.Copy(key)
 	}
 	if c.key = key; c.Paged() {
-		c.pages.Write(partition.OwnerPage, bytes.Clone(key))
+		c.pages.Write(partition.OwnerPage, bytes.Clone(c.storedKey()))
 	}
 	return c
 }

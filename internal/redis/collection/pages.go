@@ -25,7 +25,9 @@ type page struct {
 	changed bool
 }
 
-func (p *pages) key(number uint64) []byte { return p.of.space.Rule.PageKey(p.of.key, p.id, number) }
+func (p *pages) key(number uint64) []byte {
+	return p.of.space.Rule.PageKey(p.of.storedKey(), p.id, number)
+}
 
 func (p *pages) keep(number uint64, content page) {
 	if p.known == nil {
@@ -79,7 +81,7 @@ func (p *pages) save() {
 func (p *pages) identify() {
 	if p.id == nil {
 		p.id = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, rand.Uint64()), rand.Uint32())
-		p.of.space.Store.SetPage(p.key(partition.OwnerPage), bytes.Clone(p.of.key))
+		p.of.space.Store.SetPage(p.key(partition.OwnerPage), bytes.Clone(p.of.storedKey()))
 	}
 }
 

@@ -1,6 +1,10 @@
 package collection
 
-import "github.com/kvasirdb/kvasir/internal/core/mutant"
+import (
+	"iter"
+
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+)
 
 // SortedSet is a table whose members have ranks.
 type SortedSet struct{ Table }
@@ -16,6 +20,17 @@ func (z SortedSet) Range(from, to int, reverse bool) (members []Member) {
 		members = append(members, fromScoreKey(key))
 	}
 	return members
+}
+
+// Between yields the members with scores in [from, to).
+func (z SortedSet) Between(from, to float64) iter.Seq[Member] {
+	return func(yield func(Member) bool) {
+		for key := range z.entries(byScore, z.Rank(from, nil), z.Rank(to, nil), false) {
+			if !yield(fromScoreKey(key)) {
+				return
+			}
+		}
+	}
 }
 
 // DeleteRange removes the members with ranks in [from, to).

@@ -84,14 +84,34 @@ func (c *call) checkSize(size int) {
 	}
 }
 
+// stored returns the key of the namespace for one of the program's database.
+func (c *call) stored(key []byte) []byte { return c.program.Database.Stored(key) }
+
 func (c *call) get(key []byte) Row {
+	row := c.row(c.stored(key))
+	c.lookedUp(row.Value != nil)
+	return row
+}
+
+func (c *call) row(stored []byte) Row {
 	c.budget.Step(1)
-	row, err := c.rows.Get(key)
+	row, err := c.rows.Get(stored)
 	check(err)
 	return row
 }
 
+func (c *call) lookedUp(found bool) {
+	switch {
+	case c.Has(Writes) || c.Lookups == nil:
+	case found:
+		c.Lookups.Hits.Add(1)
+	default:
+		c.Lookups.Misses.Add(1)
+	}
+}
+
 func (c *call) put(key, value []byte, expiry Expiry) {
+	key = c.stored(key)
 	check(c.rows.Put(key, value, expiry, c.Has(Frees)))
 	if len(c.result.Written) < maxWritten {
 		c.result.Written = append(c.result.Written, key)
@@ -102,13 +122,13 @@ func (c *call) exists(key []byte) bool { return c.get(key).Value != nil }
 
 // ready says that commands which are blocked on a key may now succeed.
 func (c *call) ready(key []byte) {
-	if k := waiting.KeyOf(c.Namespace, key); c.Interest == nil || c.Interest.Has(k) {
+	if k := waiting.KeyOf(c.Namespace, c.stored(key)); c.Interest == nil || c.Interest.Has(k) {
 		c.result.Ready = binary.AppendUvarint(c.result.Ready, uint64(k))
 	}
 }
 
 // Page implements collection.Store.
-func (c *call) Page(key []byte) []byte { return c.get(key).Value }
+func (c *call) Page(key []byte) []byte { return c.row(key).Value }
 
 // SetPage implements collection.Store.
 func (c *call) SetPage(key, page []byte) { check(c.rows.Put(key, page, Never, c.Has(Frees))) }

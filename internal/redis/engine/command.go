@@ -108,10 +108,15 @@ type KeySpec struct {
 	countAt int
 	// streams is set if the keys follow the word STREAMS.
 	streams bool
+	// stores is set if the option STORE or STOREDIST may name one.
+	stores bool
 }
 
 // NamesKeys reports whether the command is about keys that it names, and is no script.
 func (cmd *Command) NamesKeys() bool { return cmd.KeySpec != KeySpec{} && !cmd.Has(Script) }
+
+// Movable reports whether First, Last and Step may miss keys.
+func (s KeySpec) Movable() bool { return s.countAt > 0 || s.streams || s.stores }
 
 // Keys returns the keys in a command. A command whose keys cannot be told refuses to run.
 // REQUIRES: the arguments fit.
@@ -129,6 +134,9 @@ func (s KeySpec) Keys(args [][]byte) (keys [][]byte) {
 			keys = append(keys, args[s.countAt+1:][:n]...)
 		}
 	}
+	if s.stores {
+		keys = append(keys, targets(args)...)
+	}
 	for w := words(args[1:]); s.streams && len(w) > 0; {
 		switch {
 		case w.has("streams", 0):
@@ -140,6 +148,24 @@ func (s KeySpec) Keys(args [][]byte) (keys [][]byte) {
 		}
 	}
 	return keys
+}
+
+// targets returns the word after the last STORE or STOREDIST, if there is one.
+func targets(args [][]byte) (keys [][]byte) {
+	for i := 2; i+1 < len(args); i++ {
+		if is(args[i], "store") || is(args[i], "storedist") {
+			keys, i = args[i+1:i+2], i+1
+		}
+	}
+	return keys
+}
+
+// traitsOfStore returns those of a command that writes only with the option STORE.
+func traitsOfStore(traits Traits, args [][]byte) Traits {
+	if targets(args) == nil {
+		return traits &^ Writes
+	}
+	return traits
 }
 
 // Awaited returns the keys that a command with the trait Blocks may wait for, and whether one change can serve all who wait.
@@ -175,6 +201,13 @@ func (w *words) has(option string, arguments int) bool {
 	}
 	*w = (*w)[1:]
 	return true
+}
+
+// flag is has for an option without arguments, which it notes.
+func (w *words) flag(option string, set *bool) bool {
+	given := w.has(option, 0)
+	*set = *set || given
+	return given
 }
 
 func (w *words) next() []byte {

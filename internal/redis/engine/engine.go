@@ -5,8 +5,10 @@ package engine
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -72,6 +74,9 @@ type Env struct {
 	Level   topology.Level
 	Scripts Scripts
 	Cursors *Cursors
+	Lookups *Lookups
+	// Events is set if the namespace has keyspace events.
+	Events bool
 	// Receivers counts the subscribers of a channel.
 	Receivers func(ctx context.Context, namespace string, channel []byte) int
 	// Interest is set at the node that runs the rounds of the keys. Only that node knows whether somebody waits for them.
@@ -79,6 +84,9 @@ type Env struct {
 	// Session is nil where the client is connected to another node.
 	Session Session
 }
+
+// Lookups counts the keys that commands which only read have found, and those that they have not.
+type Lookups struct{ Hits, Misses atomic.Int64 }
 
 // Scripts keeps and runs scripts, as script.Cache does.
 type Scripts interface {
@@ -133,17 +141,20 @@ func Execute(ctx context.Context, p *Program, rows Rows, env *Env) (Result, erro
 			env.Interest.Note(k)
 		}
 	}
-	if err == nil && p.ShortReply && len(x.result.Reply) > SmallBytes {
-		err = refusal("the replies have more than %d MiB together: nothing was written; ask for less, or use a client of Redis", SmallBytes>>20)
-	}
 	x.result.Written = Distinct(x.result.Written)
 	return x.result, err
 }
 
 func (x *execution) runProgram() (err error) {
 	p, reply := x.program, &x.result.Reply
+	if p.Probes {
+		*reply = []byte{blockedMark}
+	}
 	for _, w := range p.Watches {
-		if now, err := x.rows.Get(w.Key); err != nil || !w.holds(now) {
+		now, err := x.rows.Get(w.Key)
+		if err == nil && p.Probes {
+			*reply = binary.AppendUvarint(*reply, flag(now.Value != nil, now.Version.Timestamp))
+		} else if err != nil || !w.holds(now) {
 			*reply = AppendReply(nil, NullArray{}, p.RESP3)
 			return err
 		}
@@ -157,13 +168,16 @@ func (x *execution) runProgram() (err error) {
 			return ErrDeclined
 		}
 		*reply, err = x.do(&call{Command: cmd, args: p.Commands[i], resp3: p.RESP3}, *reply)
+		if p.ShortReply && len(*reply) > SmallBytes {
+			return refusal("the replies have more than %d MiB together: nothing was written; ask for less, or use a client of Redis", SmallBytes>>20)
+		}
 	}
 	return err
 }
 
 // do runs a command, and appends its reply.
 func (x *execution) do(c *call, to []byte) ([]byte, error) {
-	c.execution, c.space = x, collection.Space{Store: c, Rule: x.Rule, Budget: &x.budget, StaleNames: x.Level >= topology.LevelRedo}
+	c.execution, c.space = x, collection.Space{Store: c, Rule: x.Rule, Database: x.program.Database, Budget: &x.budget, StaleNames: x.Level >= topology.LevelRedo}
 	x.budget.Bytes = len(x.result.Reply) + x.scriptBytes + x.messageBytes
 	reply, err := c.serve()
 	switch refused, is := err.(Error); {
@@ -180,6 +194,8 @@ func (x *execution) do(c *call, to []byte) ([]byte, error) {
 	case Blocked:
 		if x.program.Awaits != nil {
 			return r.append(to), nil
+		} else if x.program.Impatient {
+			return nil, Refusal("a command would block")
 		}
 		reply = r.instead
 	case receivers:

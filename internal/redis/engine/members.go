@@ -153,10 +153,15 @@ func draw(t collection.Table, count int) (members []collection.Member) {
 	return members
 }
 
-// store replaces the value of the command's first key by a table, and returns its length.
+// store is storeUnder for the command's first key.
 func (c *call) store(members []collection.Member) int {
-	t := collection.Table{Collection: c.space.New(c.args[1], c.ownType())}
+	return c.storeUnder(c.args[1], c.ownType(), c.Name, members)
+}
+
+// storeUnder replaces the value of a key by a table, and returns its length.
+func (c *call) storeUnder(key []byte, kind collection.Type, event string, members []collection.Member) int {
+	t := collection.Table{Collection: c.space.New(key, kind)}
 	t.Load(members)
-	c.saveUntil(t.Collection, c.Name, Expiry{})
+	c.saveUntil(t.Collection, event, Expiry{})
 	return len(members)
 }

@@ -51,7 +51,7 @@ type Operator interface {
 	Operate([]Operation) error
 }
 
-// operate serves operations with one verb.
+// operate serves operations with one verb. It may change their keys.
 func (c *call) operate(ops ...Operation) []Operation {
 	for i := range ops {
 		if ops[i].Verb == Store && c.isCollection(ops[i].Value) {
@@ -59,7 +59,13 @@ func (c *call) operate(ops ...Operation) []Operation {
 		}
 	}
 	if rows, ok := c.rows.(Operator); ok {
+		for i := range ops {
+			ops[i].Key = c.stored(ops[i].Key)
+		}
 		check(rows.Operate(ops))
+		for _, op := range ops {
+			c.lookedUp(op.Done)
+		}
 		return ops
 	}
 	for i := range ops {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/core/varint"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
 )
 
@@ -12,6 +13,7 @@ import (
 type Program struct {
 	Commands [][][]byte
 	RESP3    bool
+	Database database.Number
 	// Multi is set for EXEC, which has watches, and replies with an array.
 	Multi   bool
 	Watches []Watch
@@ -20,9 +22,13 @@ type Program struct {
 	Woken  bool
 	// ShortReply refuses the program if its reply has more than SmallBytes, whatever its Limits are.
 	ShortReply bool
+	// Impatient refuses the program if one of its commands would block.
+	Impatient bool
+	// Probes makes a program without commands reply with the states of its watched keys: see Result.States.
+	Probes bool
 }
 
-// Watch is a key as it was at WATCH. Only whether there was a value counts, not its bytes.
+// Watch is a stored key as it was at WATCH. Only whether there was a value counts, not its bytes.
 type Watch struct {
 	Key []byte
 	Was Row
@@ -36,7 +42,7 @@ func (w Watch) holds(now Row) bool {
 
 // Footprint is what can be known of a program before it runs.
 type Footprint struct {
-	// Keys are those that it names, each once. Read are those whose values it needs.
+	// Keys are those that it names, as they are stored, each once. Read are those whose values it needs.
 	Keys, Read [][]byte
 	// Any has the traits that one of its commands has, and All those that each has.
 	Any, All Traits
@@ -56,9 +62,9 @@ func (p *Program) Footprint() Footprint {
 		cmd := Find(args)
 		traits := cmd.TraitsOf(args)
 		if f.Any, f.All = f.Any|traits, f.All&traits; traits.Has(Blind) {
-			blind = append(blind, cmd.Keys(args)...)
+			blind = append(blind, p.Database.StoredAll(cmd.Keys(args))...)
 		} else {
-			f.Read = append(f.Read, cmd.Keys(args)...)
+			f.Read = append(f.Read, p.Database.StoredAll(cmd.Keys(args))...)
 		}
 		for _, a := range args[1:] {
 			f.Bytes += len(a)
@@ -75,7 +81,7 @@ func (p *Program) Footprint() Footprint {
 // Result is what a program has done.
 type Result struct {
 	Reply []byte
-	// Written are the keys, without pages: at most maxWritten, which stand for the others.
+	// Written are the stored keys, without pages: at most maxWritten, which stand for the others.
 	Written [][]byte
 	// Ready has a waiting.Key, as a uvarint, for each key that may now serve blocked clients.
 	Ready    []byte
@@ -96,7 +102,7 @@ type Message struct {
 // Programs pass between nodes of different versions, and records keep results, so these encodings must not change. They consist of
 // uvarints, and of words, which are bytes after their length. A node declines a program with a flag that it does not know.
 //
-//	program  flags, count of watches, each: key, has value, timestamp, incarnation, expiry; count of awaited keys, each;
+//	program  flags with the database, count of watches, each: key, has value, timestamp, incarnation, expiry; count of awaited keys, each;
 //	         then each command: count, words
 //	result   outcome, reply or error; count of written keys, each as a word; ready; then each message: channel, payload, 1 + place in the reply
 //	blocked  blockedMark, with which no reply of Redis begins; the timeout; words
@@ -104,7 +110,9 @@ const (
 	programRan = iota
 	programFailed
 
-	flagRESP3, flagMulti, flagWoken, flagShortReply = 1, 2, 4, 8
+	flagRESP3, flagMulti, flagWoken, flagShortReply, flagImpatient, flagProbes = 1, 2, 4, 8, 16, 32
+	databaseShift                                                              = 8
+	knownFlags                                                                 = 2*flagProbes - 1 | (database.Count-1)<<databaseShift
 
 	blockedMark = 0
 )
@@ -124,7 +132,8 @@ func (p *Program) Encode() []byte {
 			size += len(a) + 4
 		}
 	}
-	b := binary.AppendUvarint(make([]byte, 0, size), flag(p.RESP3, flagRESP3)|flag(p.Multi, flagMulti)|flag(p.Woken, flagWoken)|flag(p.ShortReply, flagShortReply))
+	b := binary.AppendUvarint(make([]byte, 0, size), flag(p.RESP3, flagRESP3)|flag(p.Multi, flagMulti)|flag(p.Woken, flagWoken)|
+		flag(p.ShortReply, flagShortReply)|flag(p.Impatient, flagImpatient)|flag(p.Probes, flagProbes)|uint64(p.Database)<<databaseShift)
 	b = binary.AppendUvarint(b, uint64(len(p.Watches)))
 	for _, w := range p.Watches {
 		b = varint.AppendBytes(b, w.Key)
@@ -150,6 +159,7 @@ func DecodeProgram(b []byte) (_ *Program, ok bool) {
 	in := varint.Reader{Rest: b}
 	flags := in.Number()
 	p := &Program{RESP3: flags&flagRESP3 != 0, Multi: flags&flagMulti != 0, Woken: flags&flagWoken != 0, ShortReply: flags&flagShortReply != 0}
+	p.Impatient, p.Probes, p.Database = flags&flagImpatient != 0, flags&flagProbes != 0, database.Number(flags>>databaseShift)
 	for n := in.Number(); n > 0 && !in.Bad; n-- {
 		w := Watch{Key: in.Bytes()}
 		if in.Number() != 0 {
@@ -168,7 +178,7 @@ func DecodeProgram(b []byte) (_ *Program, ok bool) {
 		}
 		p.Commands = append(p.Commands, args)
 	}
-	return p, !in.Bad && flags&^(flagRESP3|flagMulti|flagWoken|flagShortReply) == 0
+	return p, !in.Bad && flags&^knownFlags == 0
 }
 
 // EncodeResult returns the encoding of what Execute has returned.
@@ -232,4 +242,10 @@ func (r *Result) Blocked() *Blocked {
 		b.Args = append(b.Args, in.Bytes())
 	}
 	return b
+}
+
+// States yields what a program that probes has found, for each key in turn.
+func (r *Result) States(yield func(waiting.State) bool) {
+	for in := (varint.Reader{Rest: r.Reply[min(len(r.Reply), 1):]}); len(in.Rest) > 0 && yield(waiting.State(in.Number())); {
+	}
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"bytes"
 	"fmt"
 	"math"
 	"slices"
@@ -29,6 +30,8 @@ type (
 	Verbatim string
 	// Encoded is any number of replies that are ready to be sent.
 	Encoded []byte
+	// decimal is a number with a fraction, in a form of its own.
+	decimal string
 )
 
 // Error implements error.
@@ -80,11 +83,9 @@ func (w *writer) value(v any) {
 	case int64:
 		w.b = redcon.AppendInt(w.b, v)
 	case float64:
-		if w.resp3 {
-			w.b = append(append(append(w.b, ','), formatDouble(v)...), "\r\n"...)
-		} else {
-			w.b = redcon.AppendBulkString(w.b, formatDouble(v))
-		}
+		w.decimal(formatDouble(v))
+	case decimal:
+		w.decimal(string(v))
 	case Verbatim:
 		if w.resp3 {
 			w.b = fmt.Appendf(w.b, "=%d\r\ntxt:%s\r\n", len(v)+4, v)
@@ -120,6 +121,14 @@ func (w *writer) value(v any) {
 	}
 }
 
+func (w *writer) decimal(text string) {
+	if w.resp3 {
+		w.b = append(append(append(w.b, ','), text...), "\r\n"...)
+	} else {
+		w.b = redcon.AppendBulkString(w.b, text)
+	}
+}
+
 func (w *writer) null(inRESP2 string) {
 	if w.resp3 {
 		inRESP2 = "_\r\n"
@@ -150,4 +159,24 @@ func aggregate[T any](w *writer, kind byte, all []T, write func(T)) {
 	for i := 0; i < len(all) && len(w.b) <= w.limit; i++ {
 		write(all[i])
 	}
+}
+
+// ReplyBytes returns the size of the first n replies among some that AppendReply has encoded.
+func ReplyBytes(replies []byte, n int) (size int) {
+	for ; n > 0 && size < len(replies); n-- {
+		line := replies[size : size+bytes.IndexByte(replies[size:], '\n')+1]
+		size += len(line)
+		switch line[0] {
+		case '$', '=', '*', '~', '>', '%':
+			count, _ := strconv.Atoi(string(line[1 : len(line)-2]))
+			if line[0] == '%' {
+				n += 2 * count
+			} else if line[0] != '$' && line[0] != '=' {
+				n += max(count, 0)
+			} else if count >= 0 {
+				size += count + len("\r\n")
+			}
+		}
+	}
+	return size
 }

@@ -11,13 +11,38 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/glob"
 )
 
 // This file has the commands that read all keys.
 
-func (c *call) scanKeys(r Range, yield func(key, value []byte) bool) { check(c.rows.Scan(r, yield)) }
+// OnePartition reports whether a rule puts all keys into one partition. Only then can a script or transaction scan them.
+func OnePartition(rule partition.Rule) bool {
+	_, one := rule.OfAll(nil)
+	return one
+}
+
+// scanKeys yields the keys of the program's database. The start of the range is a stored key.
+func (c *call) scanKeys(r Range, yield func(key, value []byte) bool) {
+	r.Prefix = append(c.program.Database.Prefix(), r.Prefix...)
+	for skips := true; skips; r.Start = []byte(database.End) {
+		skips = false
+		seen := 0
+		check(c.rows.Scan(r, func(stored, value []byte) bool {
+			n, key, ok := database.Split(stored)
+			if skips = !ok || n != c.program.Database; skips {
+				return false
+			}
+			seen++
+			c.budget.Step(1)
+			return yield(present(key), value) && seen != r.Limit
+		}))
+		r.Limit = max(r.Limit-seen, 0)
+	}
+}
 
 func keys(c *call) any {
 	var found [][]byte
@@ -79,7 +104,7 @@ func scan(c *call) any {
 		return true
 	})
 	if cursor = 0; count == 0 {
-		cursor = c.Cursors.add(bytes.Clone(last))
+		cursor = c.Cursors.add(bytes.Clone(c.stored(last)))
 	}
 	return []any{strconv.FormatUint(cursor, 10), found}
 }
@@ -101,8 +126,8 @@ func (c *call) position(cursor uint64) []byte {
 	}
 	if last == nil {
 		c.scanKeys(Range{}, func(key, _ []byte) bool {
-			if cursorOf(key) == cursor {
-				last = key
+			if cursorOf(c.stored(key)) == cursor {
+				last = c.stored(key)
 			}
 			return last == nil
 		})

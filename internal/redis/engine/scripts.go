@@ -52,11 +52,11 @@ func eval(c *call) any {
 		if lacking := Missing(args[0]); cmd == nil && lacking != "" {
 			return nil, refusal("the script uses %s, and Kvasir has no %s: nothing was written", bytes.ToUpper(args[0]), lacking)
 		}
-		if refused := notFromScript(cmd, args, writes); refused != "" {
+		if refused := c.notFromScript(cmd, args, writes); refused != "" {
 			return AppendReply(nil, refused, resp3), nil
 		}
 		for _, key := range cmd.Keys(args) {
-			if !c.rows.Holds(key) && !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) {
+			if !c.rows.Holds(c.stored(key)) && !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) {
 				return nil, refusal("the script uses the key %s, which is not among its KEYS: name it there; nothing was written", parse.Quote(string(key[:min(len(key), 128)])))
 			}
 		}
@@ -87,13 +87,13 @@ func eval(c *call) any {
 type commandFailure struct{ error }
 
 // notFromScript returns why a script cannot call a command, or "".
-func notFromScript(cmd *Command, args [][]byte, writes bool) Error {
+func (c *call) notFromScript(cmd *Command, args [][]byte, writes bool) Error {
 	switch {
 	case cmd == nil || cmd.LacksSubcommand(args):
 		return "ERR Unknown Redis command called from script"
 	case !cmd.Fits(args):
 		return "ERR Wrong number of args calling Redis command from script"
-	case cmd.Has(NoScript):
+	case cmd.Has(NoScript) || cmd.Has(AllKeys) && !OnePartition(c.Rule):
 		return "ERR This Redis command is not allowed from script"
 	case cmd.Has(Writes|Publishes) && !writes:
 		return "ERR Write commands are not allowed from read-only scripts."

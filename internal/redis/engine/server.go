@@ -27,6 +27,9 @@ func serverTime(*call) any {
 // MaxChannelBytes bounds a channel or pattern. The channel for the events of the longest key fits.
 const MaxChannelBytes = 8 << 10
 
+// ShardPrefix turns the name of a shard channel into that of a channel, which no pattern matches.
+const ShardPrefix = "\x00shard\x00"
+
 // ErrLongChannel is the reply to a longer one.
 const ErrLongChannel = "ERR a channel or pattern can have at most 8 KiB"
 
@@ -35,6 +38,9 @@ type receivers struct{}
 
 func publish(c *call) any {
 	m := Message{Channel: bytes.Clone(c.args[1]), Payload: bytes.Clone(c.args[2]), At: -1}
+	if c.Name == "spublish" {
+		m.Channel = append([]byte(ShardPrefix), m.Channel...)
+	}
 	if require(len(m.Channel) <= MaxChannelBytes, ErrLongChannel); c.Session != nil { // else the node of the client has checked the right to write
 		refused := c.Session.MayPublish(m.Channel)
 		require(refused == "", string(refused))

@@ -23,12 +23,7 @@ type addition struct {
 func (c *call) addition() (a addition) {
 	a.incr = c.Name == "zincrby"
 	w := words(c.args[2:])
-	flag := func(name string, set *bool) bool {
-		given := w.has(name, 0)
-		*set = *set || given
-		return given
-	}
-	for flag("nx", &a.nx) || flag("xx", &a.xx) || flag("gt", &a.gt) || flag("lt", &a.lt) || flag("ch", &a.ch) || flag("incr", &a.incr) {
+	for w.flag("nx", &a.nx) || w.flag("xx", &a.xx) || w.flag("gt", &a.gt) || w.flag("lt", &a.lt) || w.flag("ch", &a.ch) || w.flag("incr", &a.incr) {
 	}
 	require(len(w) > 0 && len(w)%2 == 0, ErrSyntax)
 	require(!a.nx || !a.xx, "ERR XX and NX options at the same time are not compatible")
@@ -40,8 +35,10 @@ func (c *call) addition() (a addition) {
 	return a
 }
 
-func zadd(c *call) any {
-	a, z := c.addition(), c.sortedSet(c.args[1])
+func zadd(c *call) any { return c.addScores(c.addition()) }
+
+func (c *call) addScores(a addition) any {
+	z := c.sortedSet(c.args[1])
 	before, changed, score := z.Len(), 0, any(nil)
 	for _, m := range a.members {
 		old, found := z.Get(m.Name)

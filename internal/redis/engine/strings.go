@@ -73,6 +73,9 @@ func (c *call) expiry(s setting) (_ Expiry, past bool) {
 
 func (c *call) refuseExpiry() { refuse("ERR invalid expire time in '%s' command", c.Name) }
 
+// farMillis is a time to live that the cluster accepts. Longer ones become moments.
+const farMillis = 50 * 365 * 24 * 3600_000
+
 // moment reads when something expires, and also returns that in milliseconds since 1970.
 func (c *call) moment(text []byte, seconds, fromNow bool) (_ Expiry, at int64) {
 	n, now := int64(integer(text)), c.now()
@@ -86,6 +89,9 @@ func (c *call) moment(text []byte, seconds, fromNow bool) (_ Expiry, at int64) {
 	}
 	if n > math.MaxInt64-now {
 		c.refuseExpiry()
+	}
+	if n > farMillis {
+		return Expiry{At: now + n}, now + n
 	}
 	return Expiry{After: n}, now + n
 }

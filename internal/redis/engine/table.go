@@ -32,15 +32,8 @@ func Find(args [][]byte) *Command {
 
 // Missing returns what Kvasir lacks for a command that people know, or "".
 func Missing(name []byte) string {
-	for what, names := range map[string]string{
-		"functions":      "fcall fcall_ro function",
-		"shard channels": "ssubscribe sunsubscribe spublish",
-		"HyperLogLogs":   "pfadd pfcount pfmerge",
-		"positions":      "geoadd geodist geohash geopos georadius geosearch",
-	} {
-		if slices.ContainsFunc(strings.Fields(names), func(known string) bool { return is(name, known) }) {
-			return what
-		}
+	if is(name, "fcall") || is(name, "fcall_ro") || is(name, "function") {
+		return "functions"
 	}
 	return ""
 }
@@ -59,6 +52,7 @@ var (
 	countedLater  = KeySpec{countAt: 2}
 	oneAndCounted = KeySpec{First: 1, Last: 1, Step: 1, countAt: 2}
 	streams       = KeySpec{streams: true}
+	oneAndStored  = KeySpec{First: 1, Last: 1, Step: 1, stores: true}
 )
 
 // add adds a row for each of some names, and returns the last one.
@@ -105,6 +99,12 @@ func addStrings() {
 	add("bitfield", -2, one, Writes, bitfield)
 	add("bitfield_ro", -2, one, 0, bitfield)
 
+	add("pfadd", -2, one, Writes, pfadd)
+	add("pfcount", -2, rest, 0, pfcount)
+	add("pfmerge", -2, rest, Writes, pfmerge)
+
+	add("memory", -2, second, Plain, memoryUsage).subcommands = map[string]int{"usage": -3}
+	add("object", -2, second, Plain, object).subcommands = map[string]int{"encoding": 3, "refcount": 3, "idletime": 3, "freq": 3}
 	add("exists touch", -2, rest, reads|KeyByKey, exists)
 	add("type", 2, one, reads, typeOf)
 	add("del unlink", -2, rest, changes|Plain|KeyByKey, del)
@@ -114,7 +114,7 @@ func addStrings() {
 	add("expire pexpire expireat pexpireat", -3, one, changes, expire)
 	add("persist", 2, one, changes, persist)
 
-	const scans = reads | Cluster | AllKeys | NoScript
+	const scans = reads | Cluster | AllKeys
 	add("scan", -2, none, scans, scan)
 	add("keys", 2, none, scans, keys)
 	add("dbsize", 1, none, scans, dbsize)
@@ -176,6 +176,19 @@ func addCollections() {
 	add("zinter zunion zdiff zintercard", -3, counted, reads, combineSortedSets)
 	add("zinterstore zunionstore zdiffstore", -4, oneAndCounted, adds, combineSortedSets)
 
+	add("sort", -2, oneAndStored, adds, sortElements).vary = traitsOfStore
+	add("sort_ro", -2, one, reads, sortElements)
+
+	add("geoadd", -5, one, adds, geoadd)
+	add("geopos geohash", -2, one, reads, geopos)
+	add("geodist", -4, one, reads, geodist)
+	add("geosearch", -7, one, reads, geosearch)
+	add("geosearchstore", -8, two, adds, geosearch)
+	add("georadius", -6, oneAndStored, adds, geosearch).vary = traitsOfStore
+	add("georadiusbymember", -5, oneAndStored, adds, geosearch).vary = traitsOfStore
+	add("georadius_ro", -6, one, reads, geosearch)
+	add("georadiusbymember_ro", -5, one, reads, geosearch)
+
 	add("xadd", -5, one, adds, xadd)
 	add("xtrim", -4, one, removes, xtrim)
 	add("xdel", -3, one, removes, xdel)
@@ -199,23 +212,23 @@ func addOthers() {
 	add("ping", -1, none, local|Listens, ping)
 	add("echo", 2, none, local, echo)
 	add("time", 1, none, local, serverTime)
-	add("publish", 3, none, local|Channels|Publishes, publish)
+	add("publish spublish", 3, none, local|Channels|Publishes, publish)
 
 	const session = Plain | Connection | NoScript
 	add("pubsub", -2, none, session&^NoScript|Channels, bySession)
-	add("subscribe psubscribe", -2, none, session|Channels|Listens|NoMulti, bySession)
-	add("unsubscribe punsubscribe", -1, none, session|Listens|NoMulti, bySession)
+	add("subscribe psubscribe ssubscribe", -2, none, session|Channels|Listens|NoMulti, bySession)
+	add("unsubscribe punsubscribe sunsubscribe", -1, none, session|Listens|NoMulti, bySession)
 	add("auth", -2, none, session|NoAuth|NoMulti, bySession)
 	add("hello", -1, none, session|NoAuth|NoMulti, bySession)
 	add("quit", -1, none, session|NoAuth|Listens|Immediate, bySession)
 	add("reset", 1, none, session|NoAuth|Listens|Immediate, bySession)
 	add("multi exec discard", 1, none, session|Immediate, bySession)
 	add("watch", -2, none, session|Cluster|Immediate, bySession)
-	add("unwatch", 1, none, session, bySession)
+	add("unwatch role", 1, none, session, bySession)
 	add("select", 2, none, session|NoMulti, bySession)
 	add("flushdb flushall", -1, none, session|Cluster|AllKeys|Writes, bySession)
 	add("wait", 3, none, session|Cluster|Sleeps|NoMulti, bySession)
 	add("debug", -2, none, session|Sleeps|NoMulti, bySession)
-	add("script client config", -2, none, session, bySession)
+	add("script client config sentinel", -2, none, session, bySession)
 	add("command info", -1, none, session, bySession)
 }

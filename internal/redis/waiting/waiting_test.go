@@ -1,32 +1,58 @@
 package waiting
 
 import (
+	"fmt"
 	"testing"
-	"testing/synctest"
-	"time"
 )
 
 func TestWhoIsWokenWhen(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var q Queues
-		waits := func(w *Waiter, want time.Duration) {
-			t.Helper()
-			began := time.Now()
-			if w.Wait(t.Context()); time.Since(began) != want {
-				t.Errorf("it waits for %s of virtual time, want %s", time.Since(began), want)
+	var q Queues
+	a, b, k := []byte("a"), []byte("b"), KeyOf("ns", []byte("a"))
+	reader, first, second, third := q.Join("ns", [][]byte{a}, true), q.Join("ns", [][]byte{a, b, a}, false), q.Join("ns", [][]byte{a}, false), q.Join("ns", [][]byte{a}, false)
+	woken := func(after, want string) {
+		t.Helper()
+		got := ""
+		for _, w := range []*Waiter{reader, first, second, third} {
+			if got += fmt.Sprint(len(w.woken)); len(w.woken) > 0 {
+				w.Wait(t.Context())
 			}
 		}
-		reader, first, second := q.Join([]Key{1}, true), q.Join([]Key{1, 2, 1}, false), q.Join([]Key{1}, false)
-		q.Wake(1)
-		waits(reader, 0)
-		waits(first, 0)
-		waits(second, idleInterval)
-		reader.Leave()
-		first.Leave()
-		waits(second, 0)
-		waits(second, pollInterval)
-		if second.Leave(); len(q.of) > 0 {
-			t.Error("queues are left")
+		if got != want {
+			t.Errorf("after %s, the waiters %s are woken, want %s", after, got, want)
 		}
-	})
+	}
+	q.Wake(k)
+	woken("a hint", "1100")
+	q.Found(k, 7)
+	woken("a probe that finds a change", "1111")
+	q.Found(k, 7)
+	q.Found(KeyOf("ns", b), Absent)
+	woken("probes that find none", "0000")
+	reader.Leave(true)
+	woken("a timeout", "0000")
+	first.Leave(false)
+	woken("a pop", "0010")
+	q.Wake(k)
+	second.Leave(true)
+	woken("a timeout beside a hint", "0011")
+	if third.Leave(true); len(q.of)+q.turns.Len() > 0 {
+		t.Error("queues are left")
+	}
+}
+
+func TestEachKeyIsProbedInTurn(t *testing.T) {
+	var q Queues
+	const keys = 5000
+	for i := range keys {
+		q.Join("ns", [][]byte{fmt.Append(nil, i)}, false)
+	}
+	probed, probes := map[string]bool{}, 0
+	for range maxIntervals {
+		for _, p := range q.Due() {
+			probed[string(p.Key)], probes = true, probes+1
+		}
+	}
+	if len(probed) != keys || probes > keys+maxIntervals {
+		t.Errorf("%d probes have reached %d keys", probes, len(probed))
+	}
 }

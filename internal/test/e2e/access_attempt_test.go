@@ -62,7 +62,7 @@ var requests = map[string]proto.Message{
 var servers = map[string][]string{
 	"ControlService/DropNamespace": {"node1"}, // it works once
 	"KVService":                    {"node1"}, "BackupService": {"node1"}, "RepairService": {"node1"}, "RecoveryService": {"node1"}, "ReplicaService": {"node1"}, "TunnelService": {"node1"},
-	"ReportService": {"report1"}, "FeedService": {"node1"}, "ChannelService": {"node1"}, "ScriptService": {"node1"}, "ClusterLinkService": {"node1"},
+	"ReportService": {"report1"}, "FeedService": {"node1"}, "ChannelService": {"node1"}, "RosterService": {"node1"}, "ScriptService": {"node1"}, "ClusterLinkService": {"node1"},
 }
 
 func serversOf(method string) []string {

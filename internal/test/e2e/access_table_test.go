@@ -92,7 +92,7 @@ var whoMay = []struct {
 	}},
 	{"node", []string{
 		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",
-		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
+		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "RosterService/DescribePort", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
 		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel",
 		"raft",
 	}},

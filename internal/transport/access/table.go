@@ -133,6 +133,7 @@ var needs = map[string]need{
 	// The node that a client of Redis is connected to has checked its rights.
 	adminv1.ChannelService_Deliver_FullMethodName:           {callers: onlyProcesses},
 	adminv1.ChannelService_ListSubscriptions_FullMethodName: {callers: onlyProcesses},
+	adminv1.RosterService_DescribePort_FullMethodName:       {callers: onlyProcesses},
 	adminv1.ScriptService_KeepScript_FullMethodName:         {callers: onlyProcesses},
 	adminv1.ScriptService_FindScripts_FullMethodName:        {callers: onlyProcesses},
 	adminv1.ScriptService_FlushScripts_FullMethodName:       {callers: onlyProcesses},

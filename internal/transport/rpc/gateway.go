@@ -145,3 +145,9 @@ func (g *GatewayConn) Write(p []byte) (written int, err error) {
 func (g *GatewayConn) Receive(ctx context.Context, bytes int) (leave func(), _ error) {
 	return g.caller.all.ofClients.admit(ctx, int64(min(bytes, gateBytes)))
 }
+
+// Sends notes that the client has sent something while a Write waits. That may then wait on: some clients read only once they have sent all.
+func (g *GatewayConn) Sends() {
+	g.caller.taken.Add(1)
+	_ = g.SetWriteDeadline(time.Now().Add(g.caller.readTimeout() + 2*callerInterval)) // if it fails, so does the write
+}

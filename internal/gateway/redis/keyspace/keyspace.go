@@ -7,6 +7,8 @@ import (
 	"errors"
 	"iter"
 	"log/slog"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -49,6 +51,9 @@ type Notifier struct {
 	mu     struct {
 		sync.Mutex
 		expiries *expiries // nil until they are wanted
+		// group has the latest changes, which share a timestamp, until timer ends it.
+		group []client.Change
+		timer *time.Timer
 	}
 }
 
@@ -79,7 +84,8 @@ func (f *Notifier) Run(ctx context.Context) error {
 	var since time.Time // zero until the watch has begun
 	keys := client.Range{KeysOnly: true}
 	if f.cfg.Collections {
-		keys = client.Range{End: partition.PagePrefix(nil)}
+		keys = client.Range{End: collection.NotesEnd()}
+		defer f.endGroup()
 	}
 	for change, err := range f.cfg.Cluster.Watch(ctx, keys, client.Namespace(f.cfg.Namespace), client.NoList(), client.Raw()) {
 		switch {
@@ -93,15 +99,66 @@ func (f *Notifier) Run(ctx context.Context) error {
 		case !change.Late && hlc.Timestamp(change.Timestamp).Time().Before(since):
 			// A young watch that loses a node receives the changes of some seconds before it began.
 		case change.Kind == client.Stored, change.Kind == client.Deleted:
-			f.emitChange(change)
+			f.add(change)
 		}
 	}
 	return errors.New("the watch has ended")
 }
 
-func (f *Notifier) emitChange(c client.Change) {
+// The changes of a transaction come together, but in no order. They wait for groupTime, or until there are maxGroup, because one of them may
+// be the note of a RENAME.
+const (
+	groupTime = 2 * time.Millisecond
+	maxGroup  = 1024
+)
+
+func (f *Notifier) add(c client.Change) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if n := len(f.mu.group); n > 0 && (f.mu.group[0].Timestamp != c.Timestamp || n == maxGroup) {
+		f.emitGroup()
+	}
+	switch f.mu.group = append(f.mu.group, c); {
+	case !f.cfg.Collections:
+		f.emitGroup()
+	case f.mu.timer == nil:
+		f.mu.timer = time.AfterFunc(groupTime, f.endGroup)
+	default:
+		f.mu.timer.Reset(groupTime)
+	}
+}
+
+func (f *Notifier) endGroup() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.emitGroup()
+}
+
+// REQUIRES: f.mu is held.
+func (f *Notifier) emitGroup() {
+	var renamed map[string]string
+	changes := slices.DeleteFunc(f.mu.group, func(c client.Change) bool {
+		isNote := f.cfg.Collections && partition.IsPage(c.Key)
+		if from, to := collection.Renamed(c.Value); isNote && len(to) > 0 {
+			if renamed == nil {
+				renamed = map[string]string{}
+			}
+			renamed[string(from)], renamed[string(to)] = "rename_from", "rename_to"
+		}
+		return isNote
+	})
+	if renamed != nil { // rename_from comes first
+		slices.SortStableFunc(changes, func(a, b client.Change) int { return strings.Compare(renamed[string(a.Key)], renamed[string(b.Key)]) })
+	}
+	for _, c := range changes {
+		f.emitChange(c, renamed[string(c.Key)])
+	}
+	f.mu.group = nil
+}
+
+// emitChange emits the events of a change. renamed is that of a RENAME of its key in the same transaction, or "".
+// REQUIRES: f.mu is held.
+func (f *Notifier) emitChange(c client.Change, renamed string) {
 	if x := f.mu.expiries; x != nil {
 		if old := x.of[string(c.Key)]; old != nil && old.version.Compare(c.Version) < 0 && old.at.Before(c.Time) {
 			f.cfg.Emit("expired", c.Key) // the key was written again before its turn to be read
@@ -109,6 +166,9 @@ func (f *Notifier) emitChange(c client.Change) {
 		x.note(c.Key, c.Version, c.ExpiresAt, f.cfg.RoomBytes())
 	}
 	switch {
+	case renamed != "" && c.Kind == client.Deleted == (renamed == "rename_from"):
+		f.cfg.Emit(renamed, c.Key)
+		return
 	case c.Kind == client.Deleted:
 		f.cfg.Emit("del", c.Key)
 		return

@@ -3,6 +3,7 @@
 package pubsub
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/glob"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -136,7 +138,7 @@ func (h *Hub) deliver(m *Message, label string) (receivers int) {
 	}
 	topics := []Topic{{m.GetNamespaceId(), string(m.GetChannel()), false}}
 	for _, pattern := range h.patterns(m.GetNamespaceId()) {
-		if matches(pattern, m.GetChannel()) {
+		if matches(pattern, m.GetChannel()) && !bytes.HasPrefix(m.GetChannel(), []byte(engine.ShardPrefix)) {
 			topics = append(topics, Topic{m.GetNamespaceId(), string(pattern), true})
 		}
 	}

@@ -1,0 +1,325 @@
+package redis
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/roster"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/transport/port"
+)
+
+// This file serves CLIENT.
+
+// clientState is what others may read of a connection. Only commands of the connection change it, and each replaces it.
+type clientState struct {
+	User, Namespace, Name, Library                        string
+	Database, Protocol, Channels, Patterns, ShardChannels int32
+	Redirect                                              int64
+}
+
+// activity is what changes with each command. Others may read it.
+type activity struct {
+	command                                atomic.Pointer[engine.Command]
+	blocked                                atomic.Bool
+	lastSeconds                            atomic.Int64
+	queued, queuedBytes                    atomic.Int32
+	input, inputBuffer, arguments, replies atomic.Int32
+}
+
+// showState has others see what the client has set.
+func (c *conn) showState() {
+	c.locate()
+	s := &clientState{Namespace: c.namespace, Name: c.name, Library: c.library, Database: int32(c.database), Protocol: int32(c.protocol()), Redirect: c.redirection()}
+	if c.caller != nil {
+		s.User = c.caller.Who().User
+	}
+	if c.chosen != "" {
+		n, err := strconv.ParseInt(databaseOf(c.located, c.chosen), 10, 32)
+		if s.Database = int32(n); err != nil {
+			s.Database = -1
+		}
+	}
+	s.ShardChannels = int32(c.listener.shardCount())
+	s.Channels, s.Patterns = int32(len(c.listener.of(false)))-s.ShardChannels, int32(len(c.listener.of(true)))
+	c.state.Store(s)
+}
+
+// showActivity has others see that a command begins, or that the client has got its replies.
+func (c *conn) showActivity(args [][]byte) {
+	a, size, queued, queuedBytes := &c.activity, 0, -1, 0
+	if args != nil {
+		a.command.Store(engine.Find(args))
+	}
+	for _, word := range args {
+		size += len(word)
+	}
+	if c.queue != nil {
+		queued, queuedBytes = len(c.queue.commands), c.queue.bytes
+	}
+	a.lastSeconds.Store(time.Now().Unix())
+	a.queued.Store(int32(queued))
+	a.queuedBytes.Store(int32(queuedBytes))
+	a.input.Store(int32(c.in.end - c.in.start))
+	a.inputBuffer.Store(int32(len(c.in.buf)))
+	a.arguments.Store(int32(size))
+	a.replies.Store(int32(cap(c.out)))
+}
+
+// blocks counts the client as blocked until the function is called.
+func (c *conn) blocks() (end func()) {
+	c.blocked.Add(1)
+	c.activity.blocked.Store(true)
+	return func() {
+		c.blocked.Add(-1)
+		c.activity.blocked.Store(false)
+	}
+}
+
+// describe may be called by any goroutine.
+func (c *conn) describe() *roster.Client {
+	s, a := c.state.Load(), &c.activity
+	return &roster.Client{
+		Id: c.id, Address: c.transport.RemoteAddr().String(), LocalAddress: c.transport.LocalAddr().String(), User: s.User, Namespace: s.Namespace, Database: s.Database,
+		Name: s.Name, Library: s.Library, Protocol: s.Protocol, Channels: s.Channels, Patterns: s.Patterns, ShardChannels: s.ShardChannels, Redirect: s.Redirect,
+		Queued: a.queued.Load(), Blocked: a.blocked.Load(), LastCommand: cmp.Or(a.command.Load(), &engine.Command{Name: "NULL"}).Name,
+		AgeSeconds: int64(time.Since(c.begun).Seconds()), IdleSeconds: time.Now().Unix() - a.lastSeconds.Load(),
+		InputBytes: int64(a.input.Load()), InputBufferBytes: int64(a.inputBuffer.Load()), ArgumentBytes: int64(a.arguments.Load()),
+		QueuedBytes: int64(a.queuedBytes.Load()), OutputBufferBytes: int64(a.replies.Load()),
+	}
+}
+
+func (s *Server) find(id int64) *conn {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.mu.clients[id]
+}
+
+// describePort answers the roster.
+func (s *Server) describePort(r *roster.Request) *roster.Port {
+	p := &roster.Port{}
+	if s.stopping.Err() == nil {
+		p.Address = s.cfg.Transport.Ports.Addresses[port.Redis]
+	}
+	if r.GetList() {
+		s.mu.Lock()
+		all := slices.Collect(maps.Values(s.mu.clients))
+		s.mu.Unlock()
+		p.Clients = topology.Convert(all, (*conn).describe)
+	}
+	for _, id := range r.GetKill() {
+		if c := s.find(id); c != nil {
+			p.Clients = append(p.Clients, c.describe())
+			c.in.accepted.Close()
+		}
+	}
+	return p
+}
+
+// rosterTimeout is how long the other nodes may take to list their clients.
+const rosterTimeout = 2 * time.Second
+
+// askAll returns the clients of all nodes that the caller may know of: those in the namespaces that it may use.
+func (c *call) askAll(r *roster.Request) (all []*roster.Client, _ engine.Error) {
+	ctx, cancel := context.WithTimeout(c.ctx, rosterTimeout)
+	defer cancel()
+	ports, late := c.cfg.Roster.Ask(ctx, r, func(uint64) bool { return true })
+	if late {
+		return nil, "TRYAGAIN a node has not answered for its clients: see kvctl health"
+	}
+	t := c.cfg.Topology()
+	for _, p := range ports {
+		all = append(all, p.GetClients()...)
+	}
+	all = slices.DeleteFunc(all, func(other *roster.Client) bool {
+		return other.GetId() != c.id && !c.caller.Uses(t, other.GetNamespace())
+	})
+	slices.SortFunc(all, func(a, b *roster.Client) int { return cmp.Compare(a.GetId(), b.GetId()) })
+	return all, ""
+}
+
+func typeOfClient(c *roster.Client) string {
+	if c.GetChannels()+c.GetPatterns()+c.GetShardChannels() > 0 {
+		return "pubsub"
+	}
+	return "normal"
+}
+
+// clientFilter returns the filter for an option of CLIENT LIST or KILL.
+func clientFilter(option, value string) (func(*roster.Client) bool, engine.Error) {
+	field := map[string]func(*roster.Client) string{
+		"id": func(c *roster.Client) string { return strconv.FormatInt(c.GetId(), 10) }, "type": typeOfClient,
+		"addr": (*roster.Client).GetAddress, "laddr": (*roster.Client).GetLocalAddress,
+		"user": func(c *roster.Client) string { return cmp.Or(c.GetUser(), "default") },
+	}[option]
+	switch id, _ := engine.Integer([]byte(value)); {
+	case field == nil:
+		return nil, errSyntax
+	case option == "id" && id < 1:
+		return nil, "ERR client-id should be greater than 0"
+	case option == "type":
+		if value = strings.ToLower(value); !slices.Contains([]string{"normal", "pubsub", "master", "replica", "slave"}, value) {
+			return nil, engine.Errorf("ERR Unknown client type '%.128s'", value)
+		}
+	}
+	return func(c *roster.Client) bool { return field(c) == value }, ""
+}
+
+func (c *call) listClients() any {
+	var filters []func(*roster.Client) bool
+	if n := len(c.args); n > 2 {
+		option := strings.ToLower(string(c.args[2]))
+		if !(option == "type" && n == 4 || option == "id" && n > 3) {
+			return errSyntax
+		}
+		for _, value := range c.args[3:] {
+			filter, refused := clientFilter(option, string(value))
+			if filters = append(filters, filter); refused != "" {
+				return refused
+			}
+		}
+	}
+	all, refused := c.askAll(&roster.Request{List: true})
+	if refused != "" {
+		return refused
+	}
+	var lines strings.Builder
+	for _, one := range all {
+		if filters == nil || slices.ContainsFunc(filters, func(wants func(*roster.Client) bool) bool { return wants(one) }) {
+			lines.WriteString(lineOf(one))
+		}
+	}
+	return c.counted(engine.AppendReply(nil, engine.Verbatim(lines.String()), c.resp3))
+}
+
+// killClients serves CLIENT KILL. That takes the right to write in the namespace of the other client, unless it has the same user.
+func (c *call) killClients() any {
+	options, byAddress, skipsMe := c.args[2:], len(c.args) == 3, len(c.args) > 3
+	if byAddress {
+		options = [][]byte{[]byte("addr"), c.args[2]}
+	} else if len(options)%2 == 1 {
+		return errSyntax
+	}
+	all, refused := c.askAll(&roster.Request{List: true})
+	for ; len(options) > 0 && refused == ""; options = options[2:] {
+		var wants func(*roster.Client) bool
+		if option, value := strings.ToLower(string(options[0])), strings.ToLower(string(options[1])); option == "skipme" && (value == "yes" || value == "no") {
+			skipsMe = value == "yes"
+		} else if wants, refused = clientFilter(option, string(options[1])); refused == "" {
+			all = slices.DeleteFunc(all, func(one *roster.Client) bool { return !wants(one) })
+		}
+	}
+	request, me := &roster.Request{}, 0
+	for i := 0; i < len(all) && refused == ""; i++ {
+		if all[i].GetUser() != c.caller.Who().User {
+			_, refused = c.channelsOf(all[i].GetNamespace(), "KillClient", []byte(all[i].GetAddress()), topology.Write)
+		}
+		if all[i].GetId() != c.id {
+			request.Kill = append(request.Kill, all[i].GetId())
+		} else if !skipsMe {
+			me = 1
+		}
+	}
+	if refused == "" {
+		all, refused = c.askAll(request)
+	}
+	switch {
+	case refused != "":
+		return refused
+	case byAddress && len(all)+me == 0:
+		return engine.Error("ERR No such client")
+	}
+	if c.done = me == 1; byAddress {
+		return engine.OK
+	}
+	return len(all) + me
+}
+
+// lineOf returns a line of CLIENT LIST. Some libraries fail if a field is missing, or is not a number. No reply waits in a list, since the
+// connection writes each before it goes on.
+func lineOf(c *roster.Client) string {
+	flags := ""
+	for i, set := range []bool{typeOfClient(c) == "pubsub", c.GetQueued() >= 0, c.GetBlocked(), c.GetRedirect() >= 0} {
+		if set {
+			flags += "Pxbt"[i : i+1]
+		}
+	}
+	user := strings.Map(func(r rune) rune {
+		if r <= ' ' || r == '=' {
+			return '_' // it would end the field
+		}
+		return r
+	}, c.GetUser())
+	var line strings.Builder
+	for field := range slices.Chunk([]any{
+		"id", c.GetId(), "addr", c.GetAddress(), "laddr", c.GetLocalAddress(), "name", c.GetName(), "age", c.GetAgeSeconds(), "idle", c.GetIdleSeconds(), "flags", cmp.Or(flags, "N"),
+		"db", c.GetDatabase(), "sub", c.GetChannels(), "psub", c.GetPatterns(), "ssub", c.GetShardChannels(), "multi", c.GetQueued(),
+		"qbuf", c.GetInputBytes(), "qbuf-free", c.GetInputBufferBytes() - c.GetInputBytes(), "argv-mem", c.GetArgumentBytes(), "multi-mem", c.GetQueuedBytes(),
+		"obl", 0, "oll", 0, "omem", c.GetOutputBufferBytes(), "tot-mem", c.GetInputBufferBytes() + c.GetOutputBufferBytes() + c.GetQueuedBytes(), "cmd", c.GetLastCommand(),
+		"user", user, "redir", c.GetRedirect(), "resp", c.GetProtocol(), "lib-name", c.GetLibrary(),
+	}, 2) {
+		fmt.Fprintf(&line, " %s=%v", field...)
+	}
+	return line.String()[1:] + "\n"
+}
+
+func clientCommand(c *call) any {
+	n := len(c.args)
+	switch what := strings.ToLower(string(c.args[1])); {
+	case what == "id" && n == 2:
+		return c.id
+	case what == "getname" && n == 2:
+		if c.name == "" {
+			return nil
+		}
+		return c.name
+	case what == "setname" && n == 3:
+		if !isName(c.args[2]) {
+			return errBadName
+		}
+		c.name = string(c.args[2])
+		return engine.OK
+	case what == "setinfo" && n == 4:
+		if !isName(c.args[3]) {
+			return errBadName
+		}
+		switch strings.ToLower(string(c.args[2])) {
+		case "lib-name":
+			c.library = string(c.args[3])
+		case "lib-ver":
+		default:
+			return engine.Errorf("ERR Unrecognized option '%.128s'", c.args[2])
+		}
+		return engine.OK
+	case (what == "no-evict" || what == "no-touch") && n == 3 && !slices.Contains([]string{"on", "off"}, strings.ToLower(string(c.args[2]))):
+		return errSyntax
+	case (what == "no-evict" || what == "no-touch") && n == 3, what == "reply" && n == 3 && strings.EqualFold(string(c.args[2]), "on"):
+		return engine.OK
+	case what == "info" && n == 2:
+		me := c.describe()
+		me.LastCommand = "client|info"
+		return engine.Verbatim(lineOf(me))
+	case what == "list":
+		return c.listClients()
+	case what == "kill" && n > 2:
+		return c.killClients()
+	case what == "tracking" && n > 2:
+		return c.setTracking()
+	case what == "caching" && n == 3:
+		return c.setCaching()
+	case what == "getredir" && n == 2:
+		return c.redirection()
+	case what == "trackinginfo" && n == 2:
+		return c.trackingInfo()
+	default:
+		return unknownSubcommand(c.args)
+	}
+}

@@ -1,0 +1,176 @@
+// Package tracking knows which clients may have which keys in their caches, for CLIENT TRACKING. Its caller tells it of changes, and sends
+// the invalidations. Where memory runs out, it invalidates more than has changed, and never less.
+package tracking
+
+import (
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/kvasirdb/kvasir/internal/redis/database"
+)
+
+const (
+	// maxBytes bounds the table, and maxMailboxBytes a mailbox. A key counts entryBytes besides its length.
+	maxBytes        = 64 << 20
+	maxMailboxBytes = 1 << 20
+	entryBytes      = 160
+)
+
+// Mailbox has the invalidations for a connection. It is safe for concurrent use.
+type Mailbox struct {
+	ready chan struct{}
+	mu    sync.Mutex
+	keys  [][]byte
+	bytes int
+}
+
+// NewMailbox returns an empty one.
+func NewMailbox() *Mailbox { return &Mailbox{ready: make(chan struct{}, 1)} }
+
+// Ready returns a channel that has a value when invalidations may wait.
+func (m *Mailbox) Ready() <-chan struct{} { return m.ready }
+
+// Add invalidates a stored key.
+func (m *Mailbox) Add(stored string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	_, key, _ := database.Split([]byte(stored))
+	if m.keys, m.bytes = append(m.keys, key), m.bytes+len(key)+entryBytes/4; m.bytes > maxMailboxBytes {
+		m.keys = nil
+	}
+	select {
+	case m.ready <- struct{}{}:
+	default:
+	}
+}
+
+// Take returns the keys to invalidate, or that all have to be.
+func (m *Mailbox) Take() (keys [][]byte, all bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	keys, all = m.keys, m.bytes > maxMailboxBytes
+	m.keys, m.bytes = nil, 0
+	return keys, all
+}
+
+// Table has the clients of a node. The zero value is ready to use.
+type Table struct {
+	mu      sync.Mutex
+	readers map[entry]map[*Client]struct{}
+	// broadcasts are the clients with prefixes.
+	broadcasts map[*Client]struct{}
+	bytes      int
+	clients    atomic.Int64
+}
+
+type entry struct {
+	namespace uint32
+	stored    string
+}
+
+// Client is a cache.
+type Client struct {
+	table *Table
+	to    *Mailbox
+	read  map[entry]struct{}
+	// prefixes are those of the keys in namespace of which it hears without having read them.
+	namespace uint32
+	prefixes  []string
+}
+
+// Join adds a client, which must Leave.
+func (t *Table) Join(to *Mailbox) *Client {
+	t.clients.Add(1)
+	return &Client{table: t, to: to, read: map[entry]struct{}{}}
+}
+
+// Clients returns how many there are.
+func (t *Table) Clients() int { return int(t.clients.Load()) }
+
+// Leave forgets the client.
+func (c *Client) Leave() {
+	t := c.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for e := range c.read {
+		c.forget(e)
+	}
+	delete(t.broadcasts, c)
+	t.clients.Add(-1)
+}
+
+func (c *Client) forget(e entry) {
+	t := c.table
+	delete(c.read, e)
+	if delete(t.readers[e], c); len(t.readers[e]) == 0 {
+		delete(t.readers, e)
+	}
+	t.bytes -= len(e.stored) + entryBytes
+}
+
+// Broadcast has the client hear of all keys with some prefixes, in any database of a namespace.
+func (c *Client) Broadcast(namespace uint32, prefixes []string) {
+	t := c.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.broadcasts == nil {
+		t.broadcasts = map[*Client]struct{}{}
+	}
+	c.namespace, c.prefixes, t.broadcasts[c] = namespace, prefixes, struct{}{}
+}
+
+// Reads has the client hear of the next change of a stored key. It must be called before the key is read.
+func (c *Client) Reads(namespace uint32, stored []byte) {
+	t, e := c.table, entry{namespace, string(stored)}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if _, known := c.read[e]; known {
+		return
+	}
+	for other := range t.readers { // one at random
+		if t.bytes < maxBytes {
+			break
+		}
+		t.invalidate(other, nil)
+	}
+	if t.readers == nil {
+		t.readers = map[entry]map[*Client]struct{}{}
+	}
+	if t.readers[e] == nil {
+		t.readers[e] = map[*Client]struct{}{}
+	}
+	t.readers[e][c], c.read[e], t.bytes = struct{}{}, struct{}{}, t.bytes+len(e.stored)+entryBytes
+}
+
+func (t *Table) invalidate(e entry, except *Client) {
+	for c := range t.readers[e] {
+		if c.forget(e); c != except {
+			c.to.Add(e.stored)
+		}
+	}
+}
+
+// Written tells the readers of a key of a write at this node, sooner than Changed will. One of them may have asked not to be told.
+func (t *Table) Written(namespace uint32, stored []byte, except *Client) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.invalidate(entry{namespace, string(stored)}, except)
+}
+
+// Changed tells all clients of a change.
+func (t *Table) Changed(namespace uint32, stored []byte) {
+	if t.Clients() == 0 {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.invalidate(entry{namespace, string(stored)}, nil)
+	_, key, _ := database.Split(stored)
+	for c := range t.broadcasts {
+		if c.namespace == namespace && slices.ContainsFunc(c.prefixes, func(prefix string) bool { return strings.HasPrefix(string(key), prefix) }) {
+			c.to.Add(string(stored))
+		}
+	}
+}
