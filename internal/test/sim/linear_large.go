@@ -81,8 +81,16 @@ func (f *faults) killLarge(rng *rand.Rand) {
 	}
 	ns := t.Namespace(linearSpace)
 	name := t.NodeName(t.Slots(t.VnodeOf(ns, []byte(hoardTurns)), ns.N)[0].Read)
-	if slices.Contains(slices.Collect(maps.Values(f.down())), true) || name == "" || !f.claimAll(name) {
-		return
+	for tries := 0; ; tries++ {
+		claimed := f.claim(rng)
+		if claimed == name && name != "" {
+			break
+		} else if claimed != "" {
+			f.release(claimed)
+		}
+		if time.Sleep(100 * time.Millisecond); tries == 200 {
+			return
+		}
 	}
 	defer f.release(name)
 	c := f.r.linear.newRedisClient(rand.New(rand.NewPCG(rng.Uint64(), 0)))
