@@ -7,7 +7,7 @@ export KVASIR_BIN="$BIN"
 
 list() {
 	cat <<'END'
-make bench NAME=...   measures, and writes the tables to docs/reference/measured/. DIR=on-a-disk is for the first seven.
+make bench NAME=...   measures, and writes the tables to docs/reference/measured/. DIR=on-a-disk is for the first eight.
   peers        Kvasir against etcd, NATS, Olric, Redis and a minimal system
                SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file
   large        data that is larger than memory, beside PostgreSQL and etcd; needs root
@@ -16,10 +16,12 @@ make bench NAME=...   measures, and writes the tables to docs/reference/measured
                PARTS=scans,transactions,scripts,before,large ROWS=10000000 ROUNDS=3 DURATION=3s BEFORE=other-bin
   collections  small and large collections with redis-benchmark, beside a Redis that syncs
                MEMBERS=1000000 JOBS=10000000 ROUNDS=3
+  backlog      each command on 1,000,000 members and on 200 MB, with its reply compared to that of Redis; needs root
+               MEMBERS=1000000 MEMORY=2048 PARTS=small,large
   regions      quorums over three regions, and a link between two clusters
                PARTS=quorums,link,before BEFORE=other-bin ROUNDS=9 DURATION=20s
-  queues       the jobs that six programs lose while servers fail, with Kvasir and with Sentinel; root fetches the programs
-               JOBS=10000 SYSTEMS=kvasir,redis
+  queues       the jobs that six programs lose while servers fail, with Kvasir and with Sentinel, and their backlogs; root fetches them
+               JOBS=10000 BACKLOG=100000 SYSTEMS=kvasir,redis
   feed         what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back
                PARTS=puts,watches,latency,return DURATION=4s ROUNDS=3 WATCHES=1000 CHANGES=1000000 AWAY=1h
   console      what the console costs idle processes, while nobody looks and with all pages open; DURATION=30s
@@ -65,11 +67,12 @@ large)
 	peers "RECORDS VALUES MEMORY BLOBS DURATION SYSTEMS PARTS" large -pictures "$pictures/large-$size" ;;
 partitions) peers "PARTS ROWS ROUNDS DURATION BEFORE" partitions -picture $pictures/partitions.png ;;
 collections) servers='' peers "MEMBERS JOBS ROUNDS" collections -picture $pictures/collections.png ;;
+backlog) internal/test/install.sh redis-server && servers='' peers "MEMBERS MEMORY PARTS" backlog ;;
 regions) servers='' peers "PARTS ROUNDS DURATION BEFORE" regions -picture $pictures/regions.png ;;
 queues)
 	internal/test/install.sh redis-server python3-celery python3-rq python3-channels-redis ruby-sidekiq php-cli php-redis \
 		php-illuminate-queue php-illuminate-redis php-illuminate-events
-	servers='' peers "JOBS SYSTEMS" queues ;;
+	servers='' peers "JOBS BACKLOG SYSTEMS" queues ;;
 feed) peers "PARTS DURATION ROUNDS WATCHES CHANGES AWAY" feed ;;
 console) KVASIR_CONSOLE_COST=${DURATION:-30s} tests TestCost internal/console ;;
 floors)

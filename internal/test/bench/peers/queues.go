@@ -21,7 +21,7 @@ import (
 // A program for job queues gets a role and a port. As a producer, it queues the number on each line of its input, and prints "job NUMBER" once
 // that is acknowledged. As a worker, it prints the same for each job that it runs. Either may end at an error, and is then started again.
 //
-//go:embed testdata/jobs.py testdata/jobs.rb testdata/jobs.php
+//go:embed testdata/jobs.py testdata/jobs.rb testdata/jobs.php testdata/backlog.py testdata/backlog.rb
 var jobPrograms embed.FS
 
 const (
@@ -45,12 +45,13 @@ type jobQueue struct {
 	lastRun time.Time
 }
 
-func jobQueues() []*jobQueue {
-	python := func(name string) []string { return []string{"/usr/bin/python3", "jobs.py", name} }
+// jobQueues returns the programs. Those in Python and Ruby are in the files with a name.
+func jobQueues(file string) []*jobQueue {
+	python := func(name string) []string { return []string{"/usr/bin/python3", file + ".py", name} }
 	self, _ := os.Executable() // without it, the program fails to start
 	return []*jobQueue{
 		{name: "Celery", command: python("celery")},
-		{name: "Sidekiq", command: []string{"ruby", "jobs.rb"}},
+		{name: "Sidekiq", command: []string{"ruby", file + ".rb"}},
 		{name: "RQ", command: python("rq")},
 		{name: "asynq", command: []string{self, asynqCommand}, recovers: true},
 		{name: "Django channels", command: python("channels")},
@@ -62,15 +63,18 @@ func measureQueues(ctx context.Context, args []string) (err error) {
 	h, results := &harness{}, table{rows: [][]string{{"program", "store", "acknowledged", "never ran", "ran twice", "workers' replies cut off"}}}
 	f := h.flags("queues")
 	jobs, systems := f.Int("jobs", 10_000, "jobs of each program"), f.String("systems", "kvasir,redis", "the stores, separated by commas")
+	backlog := f.Int("backlog", 100_000, "jobs in the backlog of each program, in whole thousands")
 	if f.Parse(args) != nil {
 		return flag.ErrHelp // Parse has printed the error
 	}
 	for _, k := range []kind{kvasirKind, redisKind} {
-		if !slices.Contains(split(*systems), k.name) {
+		if !slices.Contains(split(*systems), k.name) || *jobs == 0 {
 			continue
 		}
-		queues := jobQueues()
-		err = errors.Join(err, h.on(ctx, k, func(s system) error { return workOff(ctx, s.(failing), queues, *jobs) }))
+		queues := jobQueues("jobs")
+		err = errors.Join(err, h.on(ctx, k, func(s system) error {
+			return withPrograms(ctx, s.(failing), func(dir string) error { return workOff(ctx, s.(failing), dir, queues, *jobs) })
+		}))
 		for _, q := range queues {
 			lost, twice, cut := q.lost(), 0, int(q.workers.cutOff.Load())
 			for _, n := range q.runs {
@@ -83,19 +87,32 @@ func measureQueues(ctx context.Context, args []string) (err error) {
 		}
 	}
 	printTable(&results, "Jobs while the server that does the work is killed twice, paused, and replaced")
+	if *backlog > 0 {
+		err = errors.Join(err, os.Setenv("JOBS", strconv.Itoa(*backlog)), h.on(ctx, kvasirKind, func(s system) error {
+			return withPrograms(ctx, s.(failing), func(dir string) error { return workOffBacklogs(ctx, s.(*kvasir), dir, jobQueues("backlog"), *backlog) })
+		}))
+	}
 	return errors.Join(err, h.leftover)
 }
 
-// workOff runs all programs side by side, in one database.
-func workOff(ctx context.Context, s failing, queues []*jobQueue, jobs int) error {
+// withPrograms prepares a store, and a directory with the programs. That stays after an error.
+func withPrograms(ctx context.Context, s failing, use func(dir string) error) error {
 	dir, err := os.MkdirTemp("", "kvasir-jobs-")
 	if err = errors.Join(err, os.CopyFS(dir, jobPrograms), s.prepare(ctx)); err != nil {
 		return err
 	}
+	if err := use(filepath.Join(dir, "testdata")); err != nil {
+		return fmt.Errorf("%w\nthe logs of the programs are in %s", err, dir)
+	}
+	return os.RemoveAll(dir)
+}
+
+// workOff runs all programs side by side, in one database.
+func workOff(ctx context.Context, s failing, dir string, queues []*jobQueue, jobs int) error {
 	errs := make([]error, len(queues)+1)
 	var running sync.WaitGroup
 	for i, q := range queues {
-		running.Go(func() { errs[i] = q.run(ctx, filepath.Join(dir, "testdata"), s, jobs) })
+		running.Go(func() { errs[i] = q.run(ctx, dir, s, jobs) })
 	}
 	began := time.Now()
 	for i, f := range []fault{killed, killed, paused, replaced} {
@@ -103,10 +120,8 @@ func workOff(ctx context.Context, s failing, queues []*jobQueue, jobs int) error
 		errs[len(queues)] = errors.Join(errs[len(queues)], rest(ctx, time.Until(due)), s.suffer(ctx, f))
 		fmt.Fprintf(os.Stderr, "  after %.0f s, a server was %s\n", time.Since(began).Seconds(), f)
 	}
-	if running.Wait(); errors.Join(errs...) != nil {
-		return fmt.Errorf("%w\nthe logs of the programs are in %s", errors.Join(errs...), dir)
-	}
-	return os.RemoveAll(dir)
+	running.Wait()
+	return errors.Join(errs...)
 }
 
 func (q *jobQueue) run(ctx context.Context, dir string, s failing, jobs int) error {

@@ -16,6 +16,7 @@ import (
 	syncredigo "github.com/go-redsync/redsync/v4/redis/redigo"
 	redigo "github.com/gomodule/redigo/redis"
 	goredis "github.com/redis/go-redis/v9"
+	"github.com/redis/rueidis"
 	"github.com/throttled/throttled/v2"
 	"github.com/throttled/throttled/v2/store/redigostore"
 	"github.com/ulule/limiter/v3"
@@ -91,5 +92,33 @@ func TestGoRedisLibraries(t *testing.T) {
 	err = sessions.Commit("token", []byte("session"), time.Now().Add(time.Hour))
 	if found, _, _ := sessions.Find("token"); err != nil || string(found) != "session" || r.TTL(ctx, "scs:session:token").Val() <= 0 {
 		t.Errorf("scs finds %q: %v", found, err)
+	}
+}
+
+// TestGoRedisCache uses rueidis with its defaults, which keep values in a cache of the client.
+func TestGoRedisCache(t *testing.T) {
+	address, ctx := os.Getenv("KVASIR_REDIS_DATABASE_0"), t.Context()
+	if address == "" {
+		t.Skip("make test-redis runs it")
+	}
+	writer := goredis.NewFailoverClient(&goredis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: []string{address}})
+	defer writer.Close()
+	c, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	for _, value := range []string{"old", "new"} {
+		if err := writer.Set(ctx, "rueidis", value, 0).Err(); err != nil {
+			t.Fatal(err)
+		}
+		for end := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+			result := c.DoCache(ctx, c.B().Get().Key("rueidis").Cache(), time.Hour)
+			if got, err := result.ToString(); got == value && result.IsCacheHit() {
+				break
+			} else if time.Now().After(end) {
+				t.Fatalf("the cache has %q, want %q: %v", got, value, err)
+			}
+		}
 	}
 }

@@ -1,6 +1,6 @@
 <?php
 
-// A producer or worker of Laravel's queue: see queues.go.
+// A producer or worker of Laravel's queue: see queues.go, and queues_backlog.go for the other roles.
 
 declare(strict_types=1);
 
@@ -25,6 +25,21 @@ $app->instance('note', new class {
 $manager->addConnection(['driver' => 'redis', 'queue' => 'default', 'retry_after' => 15, 'block_for' => 2]);
 $queue = $manager->getConnection();
 
+if (!in_array($argv[1], ['work', 'produce'], true)) {
+    echo "job begins\n";
+    for ($i = 0; $argv[1] === 'fill' && $i < getenv('JOBS'); $i += 1000) {
+        $connection = $queue->getConnection();
+        $queue->later(-5, 'note', bin2hex(random_bytes(400)));
+        $job = $connection->zrange('queues:default:delayed', 0, 0)[0];
+        $connection->zadd('queues:default:delayed', array_fill_keys(array_map(fn (int $n): string => str_replace('"attempts"', "\"copy\":$n,\"attempts\"", $job), range($i + 1, $i + 999)), time() - 1));
+    }
+    if ($argv[1] === 'due') {
+        $queue->pop() ?? exit(1);
+    } elseif ($argv[1] === 'empty') {
+        $queue->clear('default');
+    }
+    exit("job {$queue->size()}\n");
+}
 while ($argv[1] === 'work') {
     $queue->pop()?->fire();
 }
