@@ -1,6 +1,8 @@
 package caspaxos
 
 import (
+	"sync"
+
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
@@ -38,8 +40,11 @@ func (s *State) Execute(c *Change, version record.Version, rows Rows, replyBytes
 	var wrote bool
 	if c.Verb == Commit || c.Verb == Run {
 		tx := &Tx{rows: rows, version: version, verb: c.Verb, readOnly: c.ReadOnly}
+		if c.Verb == Run && s.found.MayLock != nil {
+			tx.mayLock = sync.OnceValue(s.found.MayLock)
+		}
 		o, wrote = tx.run(c, replyBytes)
-		if c.Verb == Run && (o.Verdict == TooLarge || tx.longReply) && s.found.MayLock != nil && s.found.MayLock() {
+		if (o.Verdict == TooLarge || tx.longReply) && tx.mayLock != nil && tx.mayLock() {
 			return Outcome{Verdict: NeedsLock}
 		}
 	} else {

@@ -36,6 +36,8 @@ type usage struct {
 	// sizes has the rows that were used, with the bytes that were last written to each.
 	sizes                                                map[*State]int
 	keys, loadedBytes, readBytes, writtenBytes, maxValue int
+	// largest is the size of the largest write.
+	largest int
 }
 
 // add counts a change that has made row of original.
@@ -53,7 +55,7 @@ func (u *usage) add(c *Change, original, row *State) {
 	if c.Verb != Check {
 		u.writtenBytes -= size
 		size = len(c.Key) + len(row.rec.Payload)
-		u.writtenBytes += size
+		u.writtenBytes, u.largest = u.writtenBytes+size, max(u.largest, size)
 	}
 	u.sizes[original], u.maxValue = size, max(u.maxValue, c.MaxValue)
 }
@@ -62,6 +64,10 @@ func (u *usage) exceeds(of Verb) bool {
 	return u.keys > MaxKeys || u.loadedBytes > MaxLoadBytes || of == Run && u.readBytes > MaxReadBytes || u.writtenBytes > MaxWriteBytes(u.maxValue) ||
 		of == Run && len(u.sizes) > maxRunRows
 }
+
+// bloats reports whether small writes use the room that MaxWriteBytes has for a large value. Such a head exceeds what the block cache
+// keeps, so each read of an absent row beside it would decompress it.
+func (u *usage) bloats() bool { return u.writtenBytes > MaxWriteBytes(u.largest) }
 
 // maxRunRows counts pages, too. It lets the simulation run large programs.
 var maxRunRows = metamorphic.Limit("caspaxos.maxRunRows", math.MaxInt, 8)

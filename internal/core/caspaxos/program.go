@@ -25,6 +25,8 @@ type Tx struct {
 	ended Outcome
 	// longReply is set if the program was declined for its reply.
 	longReply bool
+	// mayLock, unless it is nil, reports whether the program may run again as a large one.
+	mayLock func() bool
 }
 
 // End ends the program with a verdict, unless it has ended before.
@@ -60,7 +62,7 @@ func (tx *Tx) Apply(c *Change) (o Outcome, ok bool) {
 	o.Present, o.Version = row.present(), row.rec.Written()
 	if o.Verdict, o.Number = row.apply(c, tx.version, row.at); o.Verdict == DiskFull || o.Verdict == PartitionFull || o.Verdict == NotWritable {
 		tx.ended.Verdict = o.Verdict
-	} else if tx.used.add(c, original, row); tx.used.exceeds(tx.verb) && o.Verdict == Applied {
+	} else if tx.used.add(c, original, row); tx.used.exceeds(tx.verb) || tx.used.bloats() && tx.mayLock != nil && tx.mayLock() && o.Verdict == Applied {
 		tx.ended.Verdict = TooLarge
 	}
 	return o, tx.ended.Verdict == 0

@@ -20,3 +20,20 @@ func TestAHeadStopsGrowingWhileRoundsFail(t *testing.T) {
 		t.Errorf("the heads have %v bytes", sizes)
 	}
 }
+
+// A high max_value_bytes is no room for many small values.
+func TestManySmallWritesTakeTheLock(t *testing.T) {
+	for size, locker := range map[int]int{12 << 20: -1, 1 << 20: 0} {
+		r := newRound(record.Record{}, true)
+		r.Found.MayLock = func() bool { return true }
+		run := caspaxos.Change{Verb: caspaxos.Run, Transaction: record.Transaction{ID: 1, Since: 1}, Program: func(tx *caspaxos.Tx) (caspaxos.Verdict, []byte) {
+			for i := range 12 << 20 / size {
+				tx.Apply(&caspaxos.Change{Key: []byte{byte(i)}, Verb: caspaxos.Put, Value: make([]byte, size), MaxValue: 16 << 20})
+			}
+			return caspaxos.Applied, nil
+		}}
+		if p := must(r.Propose([]record.Version{ballot(100)}, []caspaxos.Change{run})); p.Locker != locker {
+			t.Errorf("12 MiB in values of %d bytes: the locker is %d, want %d", size, p.Locker, locker)
+		}
+	}
+}
