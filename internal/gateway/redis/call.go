@@ -208,7 +208,7 @@ const (
 // counted returns a reply once there is room for it. Replies that were made before may take up the room. One that cannot be made again is
 // counted in any case.
 func (c *call) counted(reply []byte) any {
-	for began := time.Now(); !c.transport.Reply(len(reply), c.repeatable()); time.Sleep(roomPollInterval) {
+	for began := time.Now(); !c.admitReply(len(reply), c.repeatable()); time.Sleep(roomPollInterval) {
 		if c.late = !c.waitForRoom; c.late {
 			return engine.Encoded(nil)
 		}

@@ -9,7 +9,6 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
-	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // This file counts keys for INFO. That takes a scan, so a count is used for a while, and the next one is made in the background.
@@ -49,10 +48,12 @@ func (s *Server) countKeys(ctx context.Context, ns *topology.Namespace) *[databa
 	}
 	if done := k.done; done != nil && k.took < censusWait/censusRest {
 		k.mu.Unlock()
-		ctx, cancel := context.WithTimeout(ctx, censusWait)
-		defer cancel()
-		ended := chans.Await(ctx, done)
-		if k.mu.Lock(); !ended {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		case <-time.After(censusWait):
+		}
+		if k.mu.Lock(); k.done == done {
 			k.took = censusWait // the next one does not wait
 		}
 	}

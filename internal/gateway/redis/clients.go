@@ -197,7 +197,7 @@ func (c *call) listClients() any {
 			lines.WriteString(lineOf(one))
 		}
 	}
-	return c.counted(engine.AppendReply(nil, engine.Verbatim(lines.String()), c.resp3))
+	return engine.Verbatim(lines.String())
 }
 
 // killClients serves CLIENT KILL. That takes the right to write in the namespace of the other client, unless it has the same user.

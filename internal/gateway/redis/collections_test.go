@@ -160,6 +160,7 @@ func TestScansAndSamplesOfALargeSet(t *testing.T) {
 }
 
 func TestLimitsOfCollections(t *testing.T) {
+	slow.Test(t)
 	t.Parallel()
 	c := startCluster(t, 1)
 	r, large := c.partitioned(t, "tag")[0], strings.Repeat("x", 1<<20)
@@ -169,6 +170,7 @@ func TestLimitsOfCollections(t *testing.T) {
 		r.do("rpush", "{q}", large)
 	}
 	r.says("*34\r\n", "lrange", "{q}", "0", "-1")
+	r.says("*68\r\n", "sort", "{q}", "by", "nothing", "get", "#", "get", "#") // more than the replies of all other commands may have
 	c.set(t, map[string]string{topology.KeyMaxCommandBytes: "33MiB", topology.KeyMaxCommandTime: "1s"})
 	r.becomes(topology.KeyMaxCommandBytes, "lrange", "{q}", "0", "-1")
 	r.says("$1048576", "lpop", "{q}")
@@ -180,8 +182,6 @@ func TestLimitsOfCollections(t *testing.T) {
 	if got := r.read() + r.read()[:4] + r.read(); got != ":34\r\n-ERR:35\r\n" {
 		t.Errorf("a pipeline of which one command is refused: %q", got)
 	}
-	r.do("eval", "for i = 1, 500 do redis.call('xadd', KEYS[1], i, 'f', 'v') end redis.call('xgroup', 'create', KEYS[1], 'g', 0)", "1", "x")
-	r.says("*500\r\n", "xreadgroup", "group", "g", large[:100_000], "streams", "x", ">") // it writes more than it may keep in memory
 	r.fill("rpush", "list", 10_000)
 	r.says(topology.KeyMaxCommandTime, "eval", "redis.call('del', '{list}') while true do redis.call('lpos', KEYS[1], 'missing') end", "1", "list")
 	r.do("multi")

@@ -116,7 +116,7 @@ const flushBytes = 32 << 10
 func (c *conn) flush() error {
 	_, err := c.transport.Write(c.out)
 	for _, size := range c.waiting {
-		c.transport.Written(size)
+		c.endReply(size)
 	}
 	c.out, c.waiting = c.out[:0], c.waiting[:0]
 	if cap(c.out) > baseBytes {
@@ -306,7 +306,7 @@ func (c *conn) take(done *call) {
 func (c *conn) inTurn(calls []call, late int) error {
 	for i := late; i < len(calls); i++ {
 		if again := &calls[i]; again.large > 0 && again.repeatable() {
-			c.transport.Written(again.large)
+			c.endReply(again.large)
 			again.reply, again.ahead, again.large, again.late = nil, nil, 0, true
 		}
 	}
@@ -316,7 +316,7 @@ func (c *conn) inTurn(calls []call, late int) error {
 		if calls[i].late {
 			if err := c.flushAndRead(); err != nil {
 				for _, left := range calls[i:] {
-					c.transport.Written(left.large)
+					c.endReply(left.large)
 				}
 				return err
 			}

@@ -84,4 +84,12 @@ func TestEventsOfDatabasesAndRename(t *testing.T) {
 	two.hears(texts("message", "__keyspace@2__:b", "rename_from"))
 	all.hears(texts("pmessage", pattern, "__keyevent@2__:rename_from", "b"), texts("pmessage", pattern, "__keyevent@2__:rename_to", "a"))
 	two.hearsNothing()
+
+	// Between partitions, RENAME is a transaction.
+	apart := c.partitioned(t, "tag")[0]
+	c.setFeed(t, "tag", time.Hour)
+	apart.plays("rpush a x = 1")
+	two.do("subscribe", "__keyevent@tag__:rename_from")
+	apart.plays("rename a b = OK")
+	two.hears(texts("message", "__keyevent@tag__:rename_from", "a"))
 }

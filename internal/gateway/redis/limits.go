@@ -27,7 +27,7 @@ func (c *conn) mostBytes() int {
 	return most
 }
 
-// reserve counts bytes that a connection keeps of commands that cannot run yet, or reports that the node has no room for them. All
+// reserve counts bytes that a connection keeps of commands that cannot run yet, or of a long reply, or reports that the node has no room for them. All
 // connections share as much as one command may take.
 func (s *Server) reserve(bytes int) bool {
 	if s.reserved.Add(int64(bytes)) > int64(s.commandBytes()) {
@@ -38,6 +38,27 @@ func (s *Server) reserve(bytes int) bool {
 }
 
 func (s *Server) release(bytes int) { s.reserved.Add(-int64(bytes)) }
+
+// admitReply is rpc.GatewayConn.Reply, and endReply must follow it. The reply of a large command would never fit into what all others
+// share, so it counts with reserve.
+func (c *conn) admitReply(bytes int, repeatable bool) bool {
+	switch {
+	case bytes <= engine.SmallBytes:
+		return c.transport.Reply(bytes, repeatable)
+	case repeatable:
+		return c.reserve(bytes)
+	}
+	c.reserved.Add(int64(bytes))
+	return true
+}
+
+func (c *conn) endReply(bytes int) {
+	if bytes <= engine.SmallBytes {
+		c.transport.Written(bytes)
+	} else {
+		c.release(bytes)
+	}
+}
 
 // limitSettings are the limits that an operator can raise. Their refusals name them.
 var limitSettings = []string{topology.KeyMaxCommandBytes, topology.KeyMaxCommandTime, topology.KeyMaxScriptTime, "max_value_bytes", "max_partition_bytes"}

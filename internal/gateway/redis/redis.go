@@ -25,7 +25,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/tracking"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
-	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -128,8 +127,12 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	s.cfg.Roster.Serve(s.describePort)
 	for _, task := range []func(context.Context){s.probe, s.watchMasters} {
 		s.conns.Go(func() {
-			for tick := time.Tick(waiting.ProbeInterval); chans.Await(ctx, tick) && work.Err() == nil; {
-				task(ctx)
+			for tick := time.Tick(waiting.ProbeInterval); ctx.Err() == nil && work.Err() == nil; {
+				select {
+				case <-tick:
+					task(ctx)
+				case <-ctx.Done():
+				}
 			}
 		})
 	}

@@ -94,7 +94,7 @@ func (q *Queues) Join(namespace string, keys [][]byte, shares bool) *Waiter {
 			q.of[k] = &queue{Probe: Probe{namespace, append([]byte(nil), key...)}}
 			q.of[k].turn = q.turns.PushBack(q.of[k])
 		}
-		if shares {
+		if shares && q.of[k].state == Absent {
 			q.of[k].state = unknown
 		}
 		if w.places[k] == nil {

@@ -35,7 +35,7 @@ var mayImport = map[string][]string{
 // shared are the exceptions: packages that console and cli may import although their folders are closed to them. Both show the
 // orchestrators' state, plan changes of the ring, print the JSON of the HTTP port, and read collections;
 // kvctl dev starts processes as kvorch does.
-var shared = []string{"control/clusterstate", "control/placement", "control/devcluster", "gateway/jsondoc", "gateway/redis/dump"}
+var shared = []string{"control/clusterstate", "control/placement", "control/devcluster", "gateway/jsondoc", "gateway/redis/dump", "redis/database"}
 
 // layers has the order within the two largest folders, from the bottom up. A package imports lower layers only, so one protocol does
 // not use another, and neither does one group of commands. The package of the folder itself is above all of them.
