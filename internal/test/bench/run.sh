@@ -21,7 +21,7 @@ make bench NAME=...   measures, and writes the tables to docs/reference/measured
   regions      quorums over three regions, and a link between two clusters
                PARTS=quorums,link,before BEFORE=other-bin ROUNDS=9 DURATION=20s
   queues       the jobs that six programs lose while servers fail, with Kvasir and with Sentinel, and their backlogs; root fetches them
-               JOBS=10000 BACKLOG=100000 SYSTEMS=kvasir,redis
+               JOBS=10000 BACKLOG=100000 (0 leaves either out) SYSTEMS=kvasir,redis
   feed         what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back
                PARTS=puts,watches,latency,return DURATION=4s ROUNDS=3 WATCHES=1000 CHANGES=1000000 AWAY=1h
   console      what the console costs idle processes, while nobody looks and with all pages open; DURATION=30s
@@ -72,7 +72,10 @@ regions) servers='' peers "PARTS ROUNDS DURATION BEFORE" regions -picture $pictu
 queues)
 	internal/test/install.sh redis-server python3-celery python3-rq python3-channels-redis ruby-sidekiq php-cli php-redis \
 		php-illuminate-queue php-illuminate-redis php-illuminate-events
-	servers='' peers "JOBS BACKLOG SYSTEMS" queues ;;
+	servers=''
+	[ "$JOBS" = 0 ] || peers "JOBS SYSTEMS" queues -backlog 0
+	result="$result-${BACKLOG:-100000}"
+	[ "$BACKLOG" = 0 ] || peers BACKLOG queues -jobs 0 ;;
 feed) peers "PARTS DURATION ROUNDS WATCHES CHANGES AWAY" feed ;;
 console) KVASIR_CONSOLE_COST=${DURATION:-30s} tests TestCost internal/console ;;
 floors)

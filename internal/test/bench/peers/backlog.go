@@ -155,7 +155,9 @@ func (b *backlogBench) runMarked(size string, words []string) error {
 			b.results.add(size, name, fmt.Sprintf("%.1f", ours.took.Seconds()), "", ours.failure[strings.LastIndex(ours.failure, " ")+1:])
 			return nil
 		}
-		if err := theirs.ask(b.theirs, command); err != nil {
+		if ours.failure != "" {
+			break
+		} else if err := theirs.ask(b.theirs, command); err != nil {
 			return err
 		}
 	}

@@ -86,7 +86,9 @@ func measureQueues(ctx context.Context, args []string) (err error) {
 			}
 		}
 	}
-	printTable(&results, "Jobs while the server that does the work is killed twice, paused, and replaced")
+	if *jobs > 0 {
+		printTable(&results, "Jobs while the server that does the work is killed twice, paused, and replaced")
+	}
 	if *backlog > 0 {
 		err = errors.Join(err, os.Setenv("JOBS", strconv.Itoa(*backlog)), h.on(ctx, kvasirKind, func(s system) error {
 			return withPrograms(ctx, s.(failing), func(dir string) error { return workOffBacklogs(ctx, s.(*kvasir), dir, jobQueues("backlog"), *backlog) })

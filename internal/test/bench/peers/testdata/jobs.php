@@ -31,7 +31,9 @@ if (!in_array($argv[1], ['work', 'produce'], true)) {
         $connection = $queue->getConnection();
         $queue->later(-5, 'note', bin2hex(random_bytes(400)));
         $job = $connection->zrange('queues:default:delayed', 0, 0)[0];
-        $connection->zadd('queues:default:delayed', array_fill_keys(array_map(fn (int $n): string => str_replace('"attempts"', "\"copy\":$n,\"attempts\"", $job), range($i + 1, $i + 999)), time() - 1));
+        $copy = fn (int $n): string => str_replace('"attempts"', "\"copy\":$n,\"attempts\"", $job);
+        $copies = array_map($copy, range($i + 1, $i + 999));
+        $connection->zadd('queues:default:delayed', array_fill_keys($copies, time() - 1));
     }
     if ($argv[1] === 'due') {
         $queue->pop() ?? exit(1);
