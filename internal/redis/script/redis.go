@@ -158,8 +158,9 @@ func command(a lua.Args) lua.Value {
 	if r.timer.Stop(); r.Allocated != nil {
 		*r.Allocated = r.MaxBytes - a.Left()
 	}
+	defer r.timer.Reset(r.MaxTime) // taking a long reply apart belongs to the command
 	reply, err := r.Do(args, r.resp3)
-	if r.timer.Reset(r.MaxTime); err != nil {
+	if err != nil {
 		a.Abort(err)
 	}
 	a.Refund(size) // what the command keeps of them counts for its rows

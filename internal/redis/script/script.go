@@ -145,7 +145,8 @@ func (c *Cache) Run(ctx context.Context, s *Script, call Call) (reply []byte, er
 		t.Globals.Freeze()
 		var result lua.Value
 		w := replyWriter{Buffer: lua.Buffer{Thread: t}, run: runOf(t)}
-		if failure := t.Protect(func() { result = lua.Args{Values: t.Call(s.program.Function())}.At(1) }); failure != nil {
+		failure := t.Protect(func() { result = lua.Args{Values: t.Call(s.program.Function())}.At(1) })
+		if timer.Stop(); failure != nil { // MaxBytes bounds the rest
 			w.failure(failure, s.Hash)
 		} else {
 			w.value(result, 0)

@@ -1,0 +1,44 @@
+package tracking
+
+import (
+	"fmt"
+	"testing"
+)
+
+func TestAKeyIsInvalidatedOnce(t *testing.T) {
+	var table Table
+	box := NewMailbox()
+	c := table.Join(box)
+	c.Reads(1, []byte("__db@3__:a"))
+	c.Reads(1, []byte("b"))
+	table.Changed(2, []byte("b"))
+	table.Written(1, []byte("__db@3__:a"), nil)
+	table.Changed(1, []byte("__db@3__:a"))
+	if keys, all := box.Take(); fmt.Sprintf("%s", keys) != "[a]" || all {
+		t.Errorf("the client is told %q, or of all keys: %t", keys, all)
+	}
+	if c.Leave(); table.bytes+len(table.readers)+table.Clients() > 0 {
+		t.Error("something is left of the client")
+	}
+}
+
+func TestWhatDoesNotFitIsInvalidated(t *testing.T) {
+	var table Table
+	box := NewMailbox()
+	c, told := table.Join(box), 0
+	const keys, keyBytes = 20_000, 4000
+	for i := range keys {
+		c.Reads(1, fmt.Appendf(nil, "%*d", keyBytes, i))
+		taken, _ := box.Take()
+		told += len(taken)
+	}
+	if table.bytes > maxBytes+keyBytes+entryBytes || told+len(c.read) != keys {
+		t.Errorf("the table has %d bytes and %d keys, and %d were invalidated", table.bytes, len(c.read), told)
+	}
+	for e := range c.read {
+		table.Changed(1, []byte(e.stored))
+	}
+	if keys, all := box.Take(); keys != nil || !all {
+		t.Errorf("a full mailbox has %d keys, and invalidates all: %t", len(keys), all)
+	}
+}
