@@ -70,13 +70,13 @@ func (w *watch) addTogether(changes []*change) {
 	// rounds has the versions with which large programs have written, and whether these writes are still to be delivered.
 	var rounds map[record.Version]bool
 	for _, c := range changes {
-		if key := string(c.Key); w.isLock(c) && (!c.Late || c.moved) {
+		if w.isLock(c) && (!c.Late || c.moved) {
 			if rounds == nil {
 				rounds = map[record.Version]bool{}
 			}
-			if c.version.Compare(s.released[key]) <= 0 {
+			if c.version.Compare(s.released[string(c.Key)]) <= 0 {
 				rounds[c.version] = false
-			} else if s.held[key] || !open && c.at <= w.until {
+			} else if s.held[string(c.Key)] || !open && c.at <= w.until {
 				rounds[c.version] = true
 				s.note(c, w.position)
 			}
