@@ -27,6 +27,7 @@ redis.call('ltrim', 'list{hoard}', -30, -1)
 for i = 1, 40 do redis.call('zadd', 'zset{hoard}', turn, turn .. ' ' .. i .. filler) end
 redis.call('zremrangebyscore', 'zset{hoard}', '-inf', turn - 1)
 if turn % 5 == 0 then redis.call('del', 'list{hoard}') end
+redis.call('set', 'account11 between{hoard}', string.rep(' ', ARGV[1]), 'px', 5000)
 return turn .. string.rep(' ', ARGV[1])`
 	// hoardAudit returns the turn, and then numbers that equal it.
 	hoardAudit = `
@@ -52,7 +53,8 @@ func evalInHoard(script string, args ...string) []string {
 	return slices.Concat([]string{"eval", script, fmt.Sprint(hoardAccounts)}, hoardKeys(), args)
 }
 
-// turnHoard runs the script of the hoard, and checks that this has taken effect at most once. A long reply makes it large for any seed.
+// turnHoard runs the script of the hoard, and checks that this has taken effect at most once. A long reply makes it large for any seed, and a
+// value of that length parts its accounts into two segments.
 func (c *redisClient) turnHoard(replyBytes int) {
 	c.hoardAsked.Add(1)
 	if reply, uncertain := c.send(evalInHoard(hoardScript, fmt.Sprint(replyBytes))); reply != "" {
@@ -70,6 +72,18 @@ func (c *redisClient) auditHoard() {
 	found := slices.Compact(numbers(reply))
 	if most := int(c.hoardAsked.Load()); reply != "" && (len(found) != 1 || found[0] < least || found[0] > most) {
 		c.r.history.violate(invariant.Serializable, "after %d to %d turns, the hoard has %v", least, most, found)
+	}
+}
+
+// sumHoard reads the accounts without a round, if the partition allows that.
+func (c *redisClient) sumHoard() {
+	reply, _ := c.send(append([]string{"mget"}, hoardKeys()...))
+	sum := 0
+	for _, n := range numbers(reply) {
+		sum += n
+	}
+	if sum != 0 {
+		c.r.history.violate(invariant.Serializable, "MGET shows the hoard %v, whose sum is not 0", numbers(reply))
 	}
 }
 
@@ -94,18 +108,26 @@ func (f *faults) killLarge(rng *rand.Rand) {
 	}
 	defer f.release(name)
 	c := f.r.linear.newRedisClient(rand.New(rand.NewPCG(rng.Uint64(), 0)))
-	if !c.connect() {
+	reader := f.r.linear.newRedisClient(rand.New(rand.NewPCG(rng.Uint64(), 1)))
+	defer c.close()
+	defer reader.close()
+	if !c.connect() || !reader.connect() {
 		return
 	}
 	var turn sync.WaitGroup
 	turn.Go(func() { c.turnHoard(partition.MaxReplyBytes) })
-	time.Sleep(time.Duration(rng.Float64() * float64(40*time.Millisecond)))
+	turn.Go(func() {
+		for range 40 {
+			time.Sleep(time.Millisecond)
+			reader.sumHoard()
+		}
+	})
+	time.Sleep(time.Duration(rng.Float64() * float64(60*time.Millisecond)))
 	f.note("kill within a large program", "%s", name)
 	f.end(name, Crash(rng.IntN(2)))
 	pause(rng, 10)
 	f.start(name)
 	turn.Wait()
-	c.close()
 }
 
 // storedPages are the rows of a namespace as a collection.Store, which forgets each page that is read.
