@@ -80,9 +80,9 @@ func TestEventsOfDatabasesAndRename(t *testing.T) {
 	two.do("subscribe", "__keyspace@2__:b")
 	r.plays("set b 1 = OK", "select 2 = OK", "set b 1 = OK")
 	two.hears(texts("message", "__keyspace@2__:b", "set"))
-	r.plays("rename b a = OK")
+	r.plays("rename b c = OK")
 	two.hears(texts("message", "__keyspace@2__:b", "rename_from"))
-	all.hears(texts("pmessage", pattern, "__keyevent@2__:rename_from", "b"), texts("pmessage", pattern, "__keyevent@2__:rename_to", "a"))
+	all.hears(texts("pmessage", pattern, "__keyevent@2__:rename_from", "b"), texts("pmessage", pattern, "__keyevent@2__:rename_to", "c"))
 	two.hearsNothing()
 
 	// Between partitions, RENAME is a transaction.

@@ -52,8 +52,9 @@ type Notifier struct {
 		sync.Mutex
 		expiries *expiries // nil until they are wanted
 		// group has the latest changes, which share a timestamp, until timer ends it.
-		group []client.Change
-		timer *time.Timer
+		group   []client.Change
+		deletes bool
+		timer   *time.Timer
 	}
 }
 
@@ -106,10 +107,10 @@ func (f *Notifier) Run(ctx context.Context) error {
 }
 
 // The changes of a transaction come together, but in no order. They wait for groupTime, or until there are maxGroup, because one of them may
-// be the note of a RENAME.
+// be the note of a RENAME. That is likelier after a deletion, so they then wait for deletionTime.
 const (
-	groupTime = 2 * time.Millisecond
-	maxGroup  = 1024
+	groupTime, deletionTime = 10 * time.Millisecond, 100 * time.Millisecond
+	maxGroup                = 1024
 )
 
 func (f *Notifier) add(c client.Change) {
@@ -118,13 +119,18 @@ func (f *Notifier) add(c client.Change) {
 	if n := len(f.mu.group); n > 0 && (f.mu.group[0].Timestamp != c.Timestamp || n == maxGroup) {
 		f.emitGroup()
 	}
+	f.mu.deletes = f.mu.deletes || c.Kind == client.Deleted
+	wait := groupTime
+	if f.mu.deletes {
+		wait = deletionTime
+	}
 	switch f.mu.group = append(f.mu.group, c); {
 	case !f.cfg.Collections:
 		f.emitGroup()
 	case f.mu.timer == nil:
-		f.mu.timer = time.AfterFunc(groupTime, f.endGroup)
+		f.mu.timer = time.AfterFunc(wait, f.endGroup)
 	default:
-		f.mu.timer.Reset(groupTime)
+		f.mu.timer.Reset(wait)
 	}
 }
 
@@ -153,7 +159,7 @@ func (f *Notifier) emitGroup() {
 	for _, c := range changes {
 		f.emitChange(c, renamed[string(c.Key)])
 	}
-	f.mu.group = nil
+	f.mu.group, f.mu.deletes = nil, false
 }
 
 // emitChange emits the events of a change. renamed is that of a RENAME of its key in the same transaction, or "".
