@@ -44,7 +44,7 @@ func (s *Server) countKeys(ctx context.Context, ns *topology.Namespace) *[databa
 	defer k.mu.Unlock()
 	if k.done == nil && time.Since(k.made) > max(time.Second, censusRest*k.took) {
 		k.done = make(chan struct{})
-		go k.count(s.stopping, s.cfg.Client(), ns.Name)
+		s.conns.Go(func() { k.count(s.stopping, s.cfg.Client(), ns.Name) })
 	}
 	if done := k.done; done != nil && k.took < censusWait/censusRest {
 		k.mu.Unlock()
