@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -43,7 +44,7 @@ var errNotCached = errors.New("the row is not cached")
 // readCachedPartition is readPartition, with the promise of a ballot, for what does not have to wait. Otherwise it returns neither a reply
 // nor an error.
 func (f *frame) readCachedPartition(op *replicav1.Read, ballot record.Version) (_ *replicav1.Reply, err error) {
-	r, ok := f.newRowRead(op), len(op.GetRows().GetEnd()) == 0
+	r, ok := f.newRowRead(op), len(op.GetRows().GetEnd()) == 0 && !seeks(op.GetRows())
 	if ok && op.GetTrimHead() {
 		r.promise, ok = f.cfg.Store.GC.KeptPromise(r.place, false)
 	}
@@ -152,12 +153,19 @@ func decodeHead(encoded []byte) (head record.Record, rows partition.Rows, err er
 	return head, rows, err
 }
 
+// minSeekKeys is from how many keys on their headers are read with one iterator. Large programs ask for so many.
+var minSeekKeys = metamorphic.Limit("replica.minSeekKeys", 256, 3)
+
+func seeks(q *replicav1.RowQuery) bool { return q.GetKeysOnly() && len(q.GetKeys()) >= minSeekKeys }
+
 func (r *rowRead) readRows(get func(key []byte) ([]byte, error)) error {
 	q := r.query
+	visit := func(key, rec []byte) bool { return r.hidden(key) || r.add(key, rec) }
 	if len(q.End) > 0 {
-		err := r.cfg.Store.ScanRange(storage.Range{Place: r.place, Start: q.Start, End: q.End, Reverse: q.Reverse, Unsynced: true}, func(key, rec []byte) bool {
-			return r.hidden(key) || r.add(key, rec)
-		})
+		err := r.cfg.Store.ScanRange(storage.Range{Place: r.place, Start: q.Start, End: q.End, Reverse: q.Reverse, Unsynced: true}, visit)
+		return cmp.Or(err, r.err)
+	} else if seeks(r.op.GetRows()) {
+		err := r.cfg.Store.Seek(r.place, q.Keys, visit)
 		return cmp.Or(err, r.err)
 	}
 	for _, key := range q.Keys {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -206,6 +207,35 @@ func (s *Store) ScanRange(r Range, visit func(key, rec []byte) bool) error {
 		if value, err := it.ValueAndErr(); err != nil || !visit(it.Key()[placeKeyLen:], value) {
 			return s.valueError(err)
 		}
+	}
+	return s.valueError(it.Error())
+}
+
+// Seek visits the records of some keys, which are in order, until visit returns false. Its one iterator is several times as fast as a Get
+// of each key if they lie close together, and leaves the cache of records alone. Records may be visited before they are on this disk.
+func (s *Store) Seek(p Place, keys [][]byte, visit func(key, rec []byte) bool) error {
+	if len(keys) == 0 {
+		return nil
+	}
+	lower, upper := recordRange(p, keys[0], append(slices.Clip(keys[len(keys)-1]), 0))
+	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
+	if err != nil {
+		return readError(err)
+	}
+	defer it.Close()
+	var sought []byte
+	for valid := it.First(); valid && len(keys) > 0; {
+		switch order := bytes.Compare(it.Key()[placeKeyLen:], keys[0]); {
+		case order < 0:
+			sought = appendRecordKey(sought[:0], p.Namespace, p.Vnode, keys[0])
+			valid = it.SeekGE(sought)
+			continue
+		case order == 0:
+			if value, err := it.ValueAndErr(); err != nil || !visit(keys[0], value) {
+				return s.valueError(err)
+			}
+		}
+		keys = keys[1:]
 	}
 	return s.valueError(it.Error())
 }

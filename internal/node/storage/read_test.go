@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"strings"
@@ -81,5 +82,25 @@ func TestScanOfLargeValuesKeepsFewBlocks(t *testing.T) {
 	})
 	if err != nil || !slices.Equal(visited, keys) {
 		t.Errorf("visited %v, %v", visited, err)
+	}
+}
+
+func TestSeek(t *testing.T) {
+	s := open(t, vfs.NewMem())
+	defer closeStore(t, s)
+	for _, key := range []string{"", "b", "b\x00", "c", "e", "g"} {
+		put(t, s, write(key, value(1, key)), Write{Namespace: 1, Vnode: 8, Key: []byte(key + "d"), Record: value(1, "of another vnode")})
+	}
+	for asked, want := range map[string]string{"a": "", "b": "b", ",a,b,d,e,f": ",b,e", "b\x00,d,h": "b\x00", "c,e,g": "c,e"} {
+		var got []string
+		err := s.Seek(Place{1, 7}, bytes.Split([]byte(asked), []byte(",")), func(key, rec []byte) bool {
+			if got = append(got, string(key)); !bytes.Equal(rec, value(1, string(key))) {
+				t.Errorf("%q has the record %q", key, rec)
+			}
+			return string(key) != "e"
+		})
+		if err != nil || strings.Join(got, ",") != want {
+			t.Errorf("of %q, it finds %q, %v; want %q", asked, got, err, want)
+		}
 	}
 }
