@@ -110,6 +110,19 @@ func (r *Round) force(w Write, version record.Version) {
 	row.Try(&c, version)
 }
 
+// redo applies the writes of a segment. They replace whole values, so the round needs none of the old ones.
+func (r *Round) redo(writes []Write, version record.Version) {
+	keys := make([][]byte, len(writes))
+	for i, w := range writes {
+		keys[i] = w.Key
+	}
+	headers := r.Headers(keys)
+	for _, w := range writes {
+		r.stateFrom(headers, w.Key)
+		r.force(w, version)
+	}
+}
+
 // lock locks the partition for a change.
 func (r *Round) lock(c *caspaxos.Change, version record.Version) {
 	r.force(Write{Key: LockKey(r.HeadKey), Value: Lock{Request: c.Transaction}.encode()}, version)
@@ -137,9 +150,7 @@ func (r *Round) advance(row Row, version record.Version) {
 		if r.state(key) == nil {
 			return
 		}
-		for w := range Writes(r.rows[string(key)].found.Record.Payload) {
-			r.force(w, version)
-		}
+		r.redo(slices.Collect(Writes(r.rows[string(key)].found.Record.Payload)), version)
 		r.force(Write{Key: key}, version)
 		lock.Next++
 	}

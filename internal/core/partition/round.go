@@ -32,6 +32,8 @@ type Round struct {
 	// Speculate is Stored, but its rows may be stale. Confirm returns an error if one of them was (rule 15).
 	Speculate Source
 	Confirm   func() error
+	// Headers reads many rows at once, and returns Stored for them, but without their values.
+	Headers func(keys [][]byte) Source
 	// Check returns an error if the ballot is too low for a row.
 	Check func(record.Record) error
 	// Index is kept from round to round, and must be reset after one that is not decided.
@@ -132,7 +134,9 @@ func (r *Round) execute(c *caspaxos.Change, version record.Version) caspaxos.Out
 }
 
 // state is the caspaxos.Rows of the partition.
-func (r *Round) state(key []byte) *caspaxos.State {
+func (r *Round) state(key []byte) *caspaxos.State { return r.stateFrom(r.Speculate, key) }
+
+func (r *Round) stateFrom(from Source, key []byte) *caspaxos.State {
 	row := r.rows[string(key)]
 	if row == nil {
 		if bytes.Equal(key, r.HeadKey) {
@@ -141,7 +145,7 @@ func (r *Round) state(key []byte) *caspaxos.State {
 		if p, shared := r.Rule.Of(key); !shared || !bytes.Equal(p, ofReserved(r.HeadKey)) {
 			return nil
 		}
-		if row = r.load(bytes.Clone(key)); r.err != nil {
+		if row = r.load(from, bytes.Clone(key)); r.err != nil {
 			return nil
 		}
 		r.rows[string(key)], r.err = row, r.Check(row.found.Record)
@@ -163,10 +167,10 @@ func (r *Round) read(key []byte, from Source) (rec record.Record, forgotten hlc.
 	return rec, forgotten, carried
 }
 
-func (r *Round) load(key []byte) *roundRow {
+func (r *Round) load(from Source, key []byte) *roundRow {
 	row := &roundRow{found: caspaxos.Found{Logged: r.Found.Logged, Resolved: r.Found.Resolved, NoRoom: r.Found.NoRoom, Opaque: IsCompound, Page: IsPage(key)}}
 	f := &row.found
-	if f.Record, f.Forgotten, row.carried = r.read(key, r.Speculate); f.Record.Ledger != nil {
+	if f.Record, f.Forgotten, row.carried = r.read(key, from); f.Record.Ledger != nil {
 		f.Forgotten = f.Record.Ledger.Forgotten
 	}
 	f.Decided, f.Note, row.carried.Key = !r.undecided(row.carried), row.carried.Note, key

@@ -48,7 +48,7 @@ func (o *paxosRound) askForRows() {
 			keys = append(keys, c.Parts[i].Key)
 		}
 	}
-	if o.head.large {
+	if o.head.large || o.head.locked { // under a lock, no change runs
 		keys = nil
 	}
 	o.rows = &roundRows{declared: partition.KeysQuery(maxRoundReadBytes/2, firstKeys(keys)...)}
@@ -82,6 +82,20 @@ func (r *roundRows) stored(key []byte) (rec record.Record, promise hlc.Timestamp
 		rec, err = page.Rows.Record(key)
 	}
 	return rec, r.promise, err
+}
+
+// headers is partition.Round.Headers.
+func (r *roundRows) headers(keys [][]byte) partition.Source {
+	var found partition.Rows
+	err := r.readEach(keys, true, func(_ []byte, row partition.Row) {
+		if row.Record != nil {
+			found = append(found, row)
+		}
+	})
+	return func(key []byte) (record.Record, hlc.Timestamp, error) {
+		rec, decodeErr := found.Record(key)
+		return rec, r.promise, cmp.Or(err, decodeErr)
+	}
 }
 
 // readQuery returns the program of a change that reads rows or flushes them.
@@ -145,7 +159,8 @@ func (o *paxosRound) proposeRows() (err error) {
 	for err = errStaleRows; err == errStaleRows; began = time.Now() {
 		rows.round = &partition.Round{
 			Rule: p.namespace.Partition, HeadKey: p.key, Found: f, Flushed: h.flushed, Rewrite: h.rewrite,
-			Stored: rows.stored, Speculate: rows.speculate, Confirm: rows.confirm, Check: o.checkExpiry, Index: &h.index, Commit: h.commit,
+			Stored: rows.stored, Speculate: rows.speculate, Confirm: rows.confirm, Headers: rows.headers,
+			Check: o.checkExpiry, Index: &h.index, Commit: h.commit,
 		}
 		if proposal, err = rows.round.Propose(o.versions, o.asked); err == errStaleRows {
 			o.c.rounds.refusals.WithLabelValues("stale_rows").Inc()

@@ -97,6 +97,12 @@ func (w *world) round(proposer int, change caspaxos.Change) caspaxos.Outcome {
 		Rule: rule, HeadKey: headKey, Found: caspaxos.Found{Record: w.head, Decided: true, MayLock: func() bool { return true }},
 		Flushed: w.head.Version.Time, Index: &partition.LedgerIndex{}, Commit: p.commit,
 		Stored: source, Speculate: source, Confirm: func() error { return nil }, Check: func(record.Record) error { return nil },
+		Headers: func([][]byte) partition.Source {
+			return func(key []byte) (record.Record, hlc.Timestamp, error) {
+				rec, promise, err := source(key)
+				return rec.Header(), promise, err
+			}
+		},
 	}
 	proposal, err := round.Propose([]record.Version{version}, []caspaxos.Change{change})
 	if err != nil {

@@ -40,13 +40,15 @@ type Config struct {
 	MaxBytes int
 }
 
-// A segment is what one round applies. It has segmentWrites writes or segmentBytes, or one larger write.
+// A segment is what one round applies. It has segmentWrites writes or segmentBytes, or one larger write. It also ends once it replaces rows
+// of replacedBytes, because replicas read those in the time of the round.
 var (
 	segmentWrites = metamorphic.Limit("workspace.segmentWrites", 4096, 7)
 	segmentBytes  = metamorphic.Limit("workspace.segmentBytes", caspaxos.MaxRoundBytes*3/4, 4<<10)
 )
 
 const (
+	replacedBytes = 16 << 20
 	// MaxRowBytes keeps the head that applies a write within caspaxos.MaxProposalBytes. A larger one could never be rolled forward.
 	MaxRowBytes = caspaxos.MaxProposalBytes - 4*caspaxos.MaxRoundBytes
 	// writeBytes is about the memory of a write without its key and value.
@@ -75,8 +77,8 @@ type write struct {
 	value     []byte
 	expiresAt int64
 	staged    int32
-	// stored is set if the key has a row, or an earlier write in the log.
-	stored bool
+	// replaces is 1 + the size of the value in the key's row, or in its earlier write in the log. It is 0 if there is neither.
+	replaces int32
 }
 
 // Run runs a program until it has seen no stale row, and stages its writes if it returns Applied. newID returns a random number. After an
@@ -115,7 +117,7 @@ func (w *Workspace) Apply(c *caspaxos.Change) (o caspaxos.Outcome, ok bool) {
 	if w.Changes(c.Key) {
 		found.Record = w.recordOf(c.Key, last, c.Verb == caspaxos.Check)
 	} else if found.Record = w.read(c.Key, page && c.Verb == caspaxos.Check); found.Record.Kind != 0 {
-		last.stored = true
+		last.replaces = int32(1 + len(found.Record.Payload))
 	}
 	o, next := found.State(w.cfg.NowMillis).Try(c, w.cfg.Version)
 	switch {
@@ -133,20 +135,20 @@ func (w *Workspace) Apply(c *caspaxos.Change) (o caspaxos.Outcome, ok bool) {
 func (w *Workspace) End(v caspaxos.Verdict) { w.Ended.Verdict = cmp.Or(w.Ended.Verdict, v) }
 
 func (w *Workspace) put(key []byte, page bool, last write, rec record.Record) {
-	next := write{expiresAt: rec.ExpiresAt, stored: last.stored}
+	next := write{expiresAt: rec.ExpiresAt, replaces: last.replaces}
 	if rec.Kind == record.Value {
 		if next.value = rec.Payload; next.value == nil {
 			next.value = []byte{}
 		}
 	}
 	if !w.Changes(key) {
-		if w.bytes += writeBytes + len(key); !page && !last.stored {
+		if w.bytes += writeBytes + len(key); !page && last.replaces == 0 {
 			w.added = append(w.added, string(key))
 		}
 	}
 	grown := len(next.value) - len(last.value)
 	if w.writes[string(key)], w.bytes = next, w.bytes+grown; page {
-		if w.pageBytes += grown; next.value == nil && !next.stored { // nobody has seen it
+		if w.pageBytes += grown; next.value == nil && next.replaces == 0 { // nobody has seen it
 			delete(w.writes, string(key))
 			w.bytes -= writeBytes + len(key)
 		}
@@ -194,10 +196,13 @@ func (w *Workspace) stage(pages bool) {
 	slices.Sort(keys)
 	for len(keys) > 0 && w.err == nil {
 		var segment []byte
-		for n := 0; len(keys) > 0 && n < segmentWrites && (n == 0 || len(segment)+len(w.writes[keys[0]].value) < segmentBytes); n, keys = n+1, keys[1:] {
+		for n, replaced := 0, 0; len(keys) > 0 && n < segmentWrites && replaced < replacedBytes; n, keys = n+1, keys[1:] {
 			one := w.writes[keys[0]]
+			if replaced += int(one.replaces); n > 0 && len(segment)+len(one.value) >= segmentBytes {
+				break
+			}
 			segment = partition.Write{Key: []byte(keys[0]), Value: one.value, ExpiresAt: one.expiresAt}.Append(segment)
-			w.writes[keys[0]], w.bytes = write{staged: int32(w.log.Segments + 1), stored: true}, w.bytes-len(one.value)
+			w.writes[keys[0]], w.bytes = write{staged: int32(w.log.Segments + 1), replaces: int32(1 + len(one.value))}, w.bytes-len(one.value)
 		}
 		if !mutant.On("segment-not-staged") || w.log.Segments != 1 {
 			w.err = w.cfg.Store.Stage(partition.SegmentKey(w.cfg.HeadKey, w.log.ID, w.log.Segments), segment)
