@@ -282,7 +282,7 @@ func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 		Self: id, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n, Full: c.saidFull, Older: func() []uint64 { return c.older },
 		Refresh: func(ctx context.Context, epoch, _ uint64) error { return refresh(ctx, epoch) },
 		Reads:   func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
-		Stored:  n.store.Get, Interpret: followLinks,
+		Stored:  n.store.Get, Interpret: interpret,
 		Refuse: serve, Stalled: func() time.Duration { return time.Duration(n.stalled.Load()) },
 		Metrics: prometheus.NewRegistry(), Pool: c.pool, RaiseLevel: c.raiseLevel, Evict: func(l coordinator.Laggard) {
 			if c.evict != nil {

@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -383,8 +384,26 @@ func TestAnOpenHeadFollowsItsNamespace(t *testing.T) {
 	})
 }
 
+// interpret runs a program that is one key, or several with spaces between them.
+func interpret(_ context.Context, _ string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
+	if keys := bytes.Fields(program); len(keys) > 1 {
+		return putEach(keys, tx)
+	}
+	return followLinks(program, tx)
+}
+
+// putEach is a program that makes each key its own value.
+func putEach(keys [][]byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
+	for _, key := range keys {
+		if tx.Write(&kvv1.BatchOperation{Key: key, Value: key}, false) != nil {
+			break
+		}
+	}
+	return caspaxos.Applied, []byte("ok")
+}
+
 // followLinks is a program that takes each value for the next key, and replies with the last one.
-func followLinks(_ context.Context, _ string, key []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
+func followLinks(key []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
 	for {
 		got, _ := tx.Get(key)
 		if !got.GetFound() {
@@ -410,5 +429,27 @@ func TestUndeclaredRowsOfAStaleProposer(t *testing.T) {
 				t.Errorf("from %s, the links end at %q, %v", first, last, err)
 			}
 		}
+	})
+}
+
+// Many rounds roll a large program forward while its request waits. None of them may read the keys of that request again.
+func TestALargeProgramGetsEachRowFewTimes(t *testing.T) {
+	withPartitions(t, func(t *testing.T, c *cluster) {
+		keys := make([][]byte, 3*caspaxos.MaxKeys)
+		for i := range keys {
+			keys[i] = fmt.Append(nil, "p/", i)
+		}
+		if reply, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), keys, bytes.Join(keys, []byte(" ")), false); string(reply) != "ok" {
+			t.Fatalf("%q, %v", reply, err)
+		}
+		gets := 0
+		for _, n := range c.nodes {
+			cached, stored := n.store.Reads()
+			gets += int(cached + stored)
+		}
+		if gets > 3*len(keys) {
+			t.Errorf("the replicas have served %d gets for %d keys", gets, len(keys))
+		}
+		c.nodes[1].wantAll("p/0 p/29999", "p/0", "p/29999")
 	})
 }

@@ -82,7 +82,7 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	if len(keys) > 0 {
 		register = bytes.Clone(ns.RegisterOf(keys[0]))
 	}
-	keys = firstKeys(keys) // the program reads the others when it needs them
+	keys = firstKeys(keys[:min(len(keys), caspaxos.MaxKeys)]) // the program reads the others when it needs them
 	for _, key := range keys {
 		if err := checkRawKey(ns, key, true); err != nil {
 			return nil, nil, err
@@ -106,7 +106,9 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	}
 	c.rounds.requests.WithLabelValues(outcomeLabel(err)).Inc()
 	if err == nil && isAttachment(d.Reply) {
-		d.Reply, _ = c.newRowStore(ctx, ns, register).detached(d.Reply) // if that fails, the reply is not known
+		if d.Reply, err = c.newRowStore(ctx, ns, register).detached(d.Reply); err != nil {
+			err = kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "the command has run, but its reply cannot be fetched (%v): read the keys", err)
+		}
 	}
 	switch {
 	case err != nil || d.Verdict == caspaxos.Declined:
