@@ -113,6 +113,21 @@ func TestRedisAccess(t *testing.T) {
 	answers("-ERR there is no namespace", "select", "default")
 	answers("-ERR the command was not executed", "get", "k") // it is meant for another namespace
 	answers("+OK\r\n", "select", "orders")
+	// Users see the clients of the namespaces that they may use. To end those of others takes the right to write there.
+	for _, other := range []struct{ user, namespace, killed string }{{"reader", "orders", "-NOPERM"}, {"stranger", "default", ":0"}} {
+		change(ofUser(other.user, &adminv1.AccessEdit{Edit: &adminv1.AccessEdit_Add{Add: &adminv1.AddEdit{}}}),
+			ofUser(other.user, &adminv1.AccessEdit{Edit: &adminv1.AccessEdit_PasswordHash{PasswordHash: secure.HashPassword(password)}}),
+			granted(other.user, other.namespace, topologyv1.Right_RIGHT_READ))
+		conn, _ := begin([]string{other.user, password}, true)
+		shared := other.namespace == "orders"
+		if list, err := conn.Do("client", "list"); err != nil || strings.Contains(list, "user=alice") != shared || !strings.Contains(list, "user="+other.user) {
+			t.Errorf("%s sees the clients %q, %v", other.user, list, err)
+		}
+		if reply, err := conn.Do("client", "kill", "user", "alice"); err != nil || !strings.HasPrefix(reply, other.killed) {
+			t.Errorf("%s ends the clients of alice with %q, %v; want %q", other.user, reply, err, other.killed)
+		}
+		answers(map[bool]string{true: ":1", false: ":0"}[shared], "client", "kill", "user", other.user)
+	}
 	listener, _ := begin([]string{"alice", password}, true)
 	if reply, err := listener.Do("subscribe", "news"); err != nil || !strings.HasSuffix(reply, ":1\r\n") {
 		t.Errorf("subscribe is answered with %q, %v", reply, err)
