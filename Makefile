@@ -121,8 +121,8 @@ sim: overlay ## Simulate whole clusters under faults: SEEDS seeds from FIRST on,
 sim-replay: ## Run each seed of sim and sim-regions twice, and compare the digests (ONLY=sim or sim-regions)
 	@KVASIR_REPLAY_TWICE=1 $(MAKE) --no-print-directory $(or $(ONLY),sim sim-regions)
 
-sim-disks: overlay ## Run the directed tests with slow or damaged disks, which need the runtime of the simulation
-	$(SIM_TEST) -tags $(TAGS),simulation -run '^TestReplayed' ./internal/test/sim ./internal/node/storage ./client
+sim-disks: overlay ## Run the directed tests with slow or damaged disks or with assertions, which need the build of the simulation
+	$(SIM_TEST) -tags $(TAGS),simulation -run '^Test(Replayed|Asserted)' ./internal/test/sim ./internal/node/storage ./internal/core/partition ./client
 
 sim-unreached: ## Run sim and sim-regions, and list the branches of the protocols that no seed has reached
 	@$(MAKE) --no-print-directory sim SIM_FLAGS='-coverpkg=$(PROTOCOLS) -coverprofile=$(BIN)/sim.cover'

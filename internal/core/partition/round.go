@@ -99,10 +99,12 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 			p.Outcomes[i].Verdict, p.Locker = caspaxos.Postponed, i
 		}
 	}
+	if p.Rows, err = r.carried, cmp.Or(r.Confirm(), r.err); err != nil { // an unconfirmed row may even be later than the ballot
+		return p, err
+	}
 	written, values := r.written()
-	r.err = cmp.Or(r.Confirm(), r.err)
-	if p.Rows = r.carried; r.err != nil || len(written) == 0 && !r.head.Changed() && r.Found.Decided && !r.Rewrite {
-		return p, r.err
+	if len(written) == 0 && !r.head.Changed() && r.Found.Decided && !r.Rewrite {
+		return p, nil
 	}
 	p.Head, p.Reclaims = r.head.Record(r.ballot, math.MaxInt), !values || locked || r.Found.NoRoom == caspaxos.DiskFull
 	if page, ok := r.spill(&p.Head); ok {

@@ -1,9 +1,11 @@
 package partition_test
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
@@ -35,5 +37,19 @@ func TestManySmallWritesTakeTheLock(t *testing.T) {
 		if p := must(r.Propose([]record.Version{ballot(100)}, []caspaxos.Change{run})); p.Locker != locker {
 			t.Errorf("12 MiB in values of %d bytes: the locker is %d, want %d", size, p.Locker, locker)
 		}
+	}
+}
+
+// The replica of a proposer that was overtaken may have rows from after its ballot. Nothing is built on them. make sim-disks runs this
+// with assertions.
+func TestAssertedRoundOnALaterRow(t *testing.T) {
+	r, errStale := newRound(record.Record{}, true), errors.New("stale")
+	r.Speculate = func([]byte) (record.Record, hlc.Timestamp, error) {
+		return record.Record{Version: ballot(101), Kind: record.Value, Ledger: &record.Ledger{Written: ballot(101)}}, 0, nil
+	}
+	r.Confirm = func() error { return errStale }
+	put := caspaxos.Change{Key: []byte("x"), Verb: caspaxos.Put, Transaction: record.Transaction{ID: 1, Since: 1}}
+	if p, err := r.Propose([]record.Version{ballot(100)}, []caspaxos.Change{put}); err != errStale || p.Head.Kind != 0 {
+		t.Errorf("it proposes %v, %v", p.Head, err)
 	}
 }
