@@ -129,8 +129,10 @@ func waitsForPartition(err error, f engine.Footprint) bool {
 // servesKeyByKey reports whether a command for several keys can still be served after an error: if the values are too large for one
 // transaction, or the disks too full for locks. Deletions must free them nevertheless.
 func servesKeyByKey(err error, f engine.Footprint) bool {
-	if err == engine.ErrDeclined || err == nil || f.All.Has(engine.Blind) {
-		return err == engine.ErrDeclined || err != nil && asError(err).Details[kverror.DetailRoundLimit] != ""
+	if err == engine.ErrDeclined || err != nil && asError(err).Details[kverror.DetailRoundLimit] != "" {
+		return true
+	} else if err == nil || f.All.Has(engine.Blind) {
+		return false
 	}
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		return !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == kverror.ReasonDiskFull && f.Any.Has(engine.Writes))

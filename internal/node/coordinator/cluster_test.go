@@ -51,6 +51,8 @@ type cluster struct {
 	fullPartition atomic.Value
 	// older are the nodes that run software that ignores changed expiries.
 	older []uint64
+	// noOrchestrators keeps the level from rising.
+	noOrchestrators bool
 	// refreshing is how long it takes to fetch a newer topology.
 	refreshing time.Duration
 	// hangs is how long it takes to notice that a way is hanging.

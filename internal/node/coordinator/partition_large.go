@@ -36,7 +36,23 @@ type largeProgram struct {
 
 // mayLock is caspaxos.Found.MayLock.
 func (o *paxosRound) mayLock() bool {
-	return o.prepare.topology.Level >= topology.LevelRedo || o.c.cfg.RaiseLevel != nil && o.c.cfg.RaiseLevel(o.ctx, topology.LevelRedo) == nil
+	if o.prepare.topology.Level < topology.LevelRedo {
+		o.rows.levelRefusal = o.c.cfg.RaiseLevel(o.ctx, topology.LevelRedo)
+	}
+	return o.rows.levelRefusal == nil
+}
+
+// errNoLevel is the error of a large program after a refusal to raise the level, or nil if that was met by an earlier attempt. It is final,
+// because the ledger may have noted the verdict.
+func errNoLevel(refusal error, t *topology.Topology) error {
+	if reasonOf(refusal) == kverror.ReasonOlderSoftware {
+		e := kverror.AsError(errTooLarge(caspaxos.Run, t))
+		e.Message += ", or finish the upgrade: " + kverror.AsError(refusal).Message
+		return e
+	}
+	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady,
+		"the orchestrators have to agree before the first large command of a cluster: nothing was written; try again, and see kvctl health").
+		With(kverror.DetailRoundLimit, true).With("final", true)
 }
 
 // noteLock notes what a decided round has done to the lock of the partition.
@@ -227,6 +243,24 @@ var (
 )
 
 func isAttachment(b []byte) bool { return len(b) > 0 && b[0] == attachmentMark }
+
+// shortened returns a program as it can be sent.
+func (c *Coordinator) shortened(ctx context.Context, ns *topology.Namespace, register, program []byte) (_ []byte, err error) {
+	if len(program) <= maxProgramBytes {
+		return program, nil
+	}
+	if !ns.Partition.IsHead(register) {
+		err = errTooLarge(caspaxos.Run, c.cfg.Fence.Topology())
+	} else if err = c.cfg.RaiseLevel(ctx, topology.LevelRedo); err != nil {
+		err = errNoLevel(err, c.cfg.Fence.Topology())
+	} else if program, err = c.newRowStore(ctx, ns, register).attach(program); err != nil {
+		return nil, unavailable(err)
+	}
+	if len(program) > caspaxos.MaxReadBytes {
+		return nil, err
+	}
+	return program, nil
+}
 
 // attach stages some bytes, and returns what stands for them.
 func (s *rowStore) attach(b []byte) ([]byte, error) {

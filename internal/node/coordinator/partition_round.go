@@ -35,6 +35,8 @@ type roundRows struct {
 	// round is the one that runs the changes, and locker is partition.Proposal.Locker.
 	round  *partition.Round
 	locker int
+	// levelRefusal is why the round could not take the lock.
+	levelRefusal error
 }
 
 // askForRows has the prepare phase read the rows that the changes name.

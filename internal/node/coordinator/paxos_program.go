@@ -91,14 +91,10 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 			c.noteKey(ns, key, !readOnly)
 		}
 	}
-	if len(program) > maxProgramBytes && ns.Partition.IsHead(register) && c.cfg.RaiseLevel(ctx, topology.LevelRedo) == nil {
-		if program, err = c.newRowStore(ctx, ns, register).attach(program); err != nil {
-			return nil, nil, unavailable(err)
-		}
-		r.extend()
-	} else if len(program) > caspaxos.MaxReadBytes {
-		return nil, nil, errTooLarge(caspaxos.Run, c.cfg.Fence.Topology())
+	if program, err = c.shortened(ctx, ns, register, program); err != nil {
+		return nil, nil, err
 	}
+	r.extend()
 	change := &keyChange{program: program, keys: topology.Convert(keys, bytes.Clone), Change: caspaxos.Change{Verb: caspaxos.Run, ReadOnly: readOnly, Transaction: record.Transaction{ID: rand.Uint64()}}}
 	d, err := c.awaitPatiently(r, ns, register, change)
 	if err == nil {

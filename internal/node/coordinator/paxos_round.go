@@ -525,6 +525,8 @@ func (o *paxosRound) answer() {
 			remaining = append(remaining, change)
 		case d.Verdict == caspaxos.TooLarge && d.Repeated && len(d.Reply) > 0:
 			change.answer(decision{}, errManyWrites(o.prepare.topology.Settings.CommandBytes(c.cfg.MemoryBytes)))
+		case d.Verdict == caspaxos.TooLarge && change.Verb == caspaxos.Run && o.rows != nil:
+			change.answer(decision{}, errNoLevel(o.rows.levelRefusal, o.prepare.topology))
 		case d.Verdict == caspaxos.TooLarge: // as an error, which older nodes understand, too
 			change.answer(decision{}, errTooLarge(change.Verb, o.prepare.topology))
 		case d.Verdict != caspaxos.RequestForgotten || change.Step != caspaxos.NoStep:

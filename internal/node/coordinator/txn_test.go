@@ -66,6 +66,8 @@ func (c *cluster) raiseLevel(_ context.Context, level topology.Level) (err error
 	defer c.mu.Unlock()
 	if len(c.older) > 0 {
 		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "a node is older")
+	} else if c.noOrchestrators {
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "there is no leader")
 	}
 	if c.state.Topology.Level < level {
 		c.state, _, err = c.state.Apply(&topologyv1.Command{Level: uint32(level)})
