@@ -105,8 +105,15 @@ type faultyDisk struct {
 	trouble *trouble
 }
 
-func newFaultyDisk(fs vfs.FS, t *trouble) vfs.FS {
-	return faultyDisk{faultfs.Wrap(fs, errorfs.InjectorFunc(t.fails)), t}
+// faulty returns a disk with the faults of the process. They end for an instance that was killed: unlike a real process, that has to finish
+// its writes, which may wait for a flush.
+func (in *instance) faulty(fs vfs.FS) vfs.FS {
+	return faultyDisk{faultfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if in.ended.Load() {
+			return nil
+		}
+		return in.p.trouble.fails(op)
+	})), &in.p.trouble}
 }
 
 func (d faultyDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {

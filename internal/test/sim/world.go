@@ -201,7 +201,7 @@ func (w *World) addOrchestrator(name, host string, peers []orchestrator.Peer) {
 		}
 		cfg.Logger, cfg.Software, cfg.Fatal = w.logger(name), "sim", in.fatal
 		cfg.Seams = orchestrator.Seams{
-			FS: newFaultyDisk(p.disk, &p.trouble), Listen: in.listen, Dial: in.dial, Identify: w.identify, WallClock: p.wall, BootClock: p.boot.now,
+			FS: in.faulty(p.disk), Listen: in.listen, Dial: in.dial, Identify: w.identify, WallClock: p.wall, BootClock: p.boot.now,
 			Gossip: func(bind string) (memberlist.Transport, error) { return newGossipTransport(in, bind) },
 			Raft:   func(bind, _ string) (raft.StreamLayer, error) { return newRaftStreams(in, bind) },
 		}
@@ -248,7 +248,7 @@ func (w *World) AddNode(name, zone string) {
 		cfg.Orchestrators = append(cfg.Orchestrators, w.orchestrators...)
 		cfg.Logger, cfg.Software, cfg.Fatal = w.logger(name), "sim", in.fatal
 		cfg.Seams = node.Seams{
-			FS: newFaultyDisk(in.slowed(p.disk), &p.trouble), Listen: in.listen, Dial: in.dial, Identify: w.identify, WallClock: p.wall, BootClock: p.boot.now,
+			FS: in.faulty(in.slowed(p.disk)), Listen: in.listen, Dial: in.dial, Identify: w.identify, WallClock: p.wall, BootClock: p.boot.now,
 			BatchBytes: 100, CPU: w.cpu(p), Backups: func(target string) (backup.Target, error) { return w.cfg.Backups(name, target) },
 			Gossip: func(bind string) (memberlist.Transport, error) { return newGossipTransport(in, bind) },
 		}
