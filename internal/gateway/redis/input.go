@@ -12,6 +12,7 @@ import (
 	"github.com/tidwall/redcon"
 
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/redis/stepwise"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
@@ -222,9 +223,8 @@ func (in *input) fill(ctx context.Context) error {
 	}
 	switch {
 	case need > len(in.buf):
-		buf := make([]byte, max(need, baseBytes))
-		copy(buf, in.buf[in.start:in.end])
-		in.buf = buf
+		size := max(need, baseBytes)
+		in.buf = stepwise.Append(make([]byte, 0, size), in.buf[in.start:in.end])[:size]
 	case have <= baseBytes/2 && len(in.buf) > baseBytes && need <= baseBytes:
 		buf := make([]byte, baseBytes) // the large buffer is not needed now
 		copy(buf, in.buf[in.start:in.end])

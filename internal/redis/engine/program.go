@@ -6,6 +6,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/varint"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
+	"github.com/kvasirdb/kvasir/internal/redis/stepwise"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
 )
 
@@ -186,7 +187,8 @@ func EncodeResult(r Result, err error) []byte {
 	if err != nil {
 		return varint.AppendBytes([]byte{programFailed}, []byte(err.Error()))
 	}
-	b := binary.AppendUvarint(varint.AppendBytes(append(make([]byte, 0, len(r.Reply)+len(r.Reply)>>6+64), programRan), r.Reply), uint64(len(r.Written)))
+	b := binary.AppendUvarint(append(make([]byte, 0, len(r.Reply)+len(r.Reply)>>6+64), programRan), uint64(len(r.Reply)))
+	b = binary.AppendUvarint(stepwise.Append(b, r.Reply), uint64(len(r.Written)))
 	for _, key := range r.Written {
 		b = varint.AppendBytes(b, key)
 	}

@@ -4,10 +4,11 @@ import (
 	"bytes"
 	"fmt"
 	"math"
-	"slices"
 	"strconv"
 
 	"github.com/tidwall/redcon"
+
+	"github.com/kvasirdb/kvasir/internal/redis/stepwise"
 )
 
 // A reply is nil, a bool for 0 or 1, an int, an int64, a float64, a string, []byte, [][]byte, []any, or one of these types.
@@ -97,9 +98,9 @@ func (w *writer) value(v any) {
 	case []byte:
 		w.bytes(v)
 	case [][]byte:
-		aggregate(w, '*', v, w.bytes)
+		w.words('*', v)
 	case Set:
-		aggregate(w, '~', v, w.bytes)
+		w.words('~', v)
 	case Flags:
 		aggregate(w, '~', v, func(s Status) { w.value(s) })
 	case []any:
@@ -116,7 +117,7 @@ func (w *writer) value(v any) {
 		if encoded := v.(Encoded); w.b == nil {
 			w.b = encoded // large replies are not copied
 		} else {
-			w.b = append(w.b, encoded...)
+			w.b = stepwise.Append(w.b, encoded)
 		}
 	}
 }
@@ -141,10 +142,17 @@ const bulkBytes = len("$536870912\r\n\r\n")
 
 // bytes makes room first, or a large value would be copied again for the end of its line.
 func (w *writer) bytes(value []byte) {
-	if need := len(value) + bulkBytes; need > cap(w.b)-len(w.b) {
-		w.b = slices.Grow(w.b, max(need, len(w.b)/2)) // append would grow a long reply in smaller steps, each of which copies it
+	w.b = redcon.AppendBulk(stepwise.Grow(w.b, len(value)+bulkBytes), value)
+}
+
+// words makes room for all at once, since a long reply would leave twice its size as garbage while it grows.
+func (w *writer) words(kind byte, all [][]byte) {
+	need := bulkBytes
+	for _, word := range all {
+		need += len(word) + bulkBytes
 	}
-	w.b = redcon.AppendBulk(w.b, value)
+	w.b = stepwise.Grow(w.b, min(need, w.limit))
+	aggregate(w, kind, all, w.bytes)
 }
 
 // aggregate writes a kind of RESP3. RESP2 has only arrays.

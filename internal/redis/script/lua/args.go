@@ -1,6 +1,10 @@
 package lua
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/kvasirdb/kvasir/internal/redis/stepwise"
+)
 
 // Args are the arguments of a native function, from position 1 on. The methods raise Lua's errors for wrong ones.
 type Args struct {
@@ -102,7 +106,7 @@ type Buffer struct {
 func (b *Buffer) Write(parts ...string) {
 	for _, s := range parts {
 		b.Thread.Charge(len(s))
-		b.Bytes = append(b.Bytes, s...)
+		b.Bytes = stepwise.Append(b.Bytes, s)
 	}
 }
 
