@@ -42,8 +42,8 @@ func (o *paxosRound) mayLock() bool {
 	return o.rows.levelRefusal == nil
 }
 
-// errNoLevel is the error of a large program after a refusal to raise the level, or nil if that was met by an earlier attempt. It is final,
-// because the ledger may have noted the verdict.
+// errNoLevel is the error of a large program for which the level could not be raised. refusal is nil if an earlier attempt has met
+// it. The error is final, because the ledger may have noted the verdict.
 func errNoLevel(refusal error, t *topology.Topology) error {
 	if reasonOf(refusal) == kverror.ReasonOlderSoftware {
 		e := kverror.AsError(errTooLarge(caspaxos.Run, t))

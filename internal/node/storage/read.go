@@ -211,8 +211,8 @@ func (s *Store) ScanRange(r Range, visit func(key, rec []byte) bool) error {
 	return s.valueError(it.Error())
 }
 
-// Seek visits the records of some keys, which are in order, until visit returns false. Its one iterator is several times as fast as a Get
-// of each key if they lie close together, and leaves the cache of records alone. Records may be visited before they are on this disk.
+// Seek visits the records of some keys, which are in order, until visit returns false. It is for many keys that lie close
+// together: it has one iterator, and leaves the cache of records alone. Records may be visited before they are on this disk.
 func (s *Store) Seek(p Place, keys [][]byte, visit func(key, rec []byte) bool) error {
 	if len(keys) == 0 {
 		return nil
