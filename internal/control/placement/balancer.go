@@ -89,6 +89,11 @@ func (e *balancer) group(uses []int) {
 	}
 }
 
+// groupOf returns the index of a slot's group.
+func (e *balancer) groupOf(p place) int {
+	return slices.IndexFunc(e.groups, func(g *group) bool { return p.slot < g.n })
+}
+
 func (e *balancer) assignment() Assignment {
 	out := make(Assignment, len(e.slots))
 	for v, slots := range e.slots {

@@ -65,7 +65,7 @@ const (
 // Place assigns all slots of a ring to some nodes by a strategy. StrategyWeighted is
 // StrategyEven where held is nil.
 func Place(t *topology.Topology, strategy string, nodes []Node, held Holdings) (Assignment, error) {
-	return byRegion(t, Of(t), nodes, len(t.Ring[0].Slots), func(r region) (Assignment, error) {
+	return byRegion(t.Settings.Layout(), len(t.Ring), Of(t), nodes, len(t.Ring[0].Slots), func(r region) (Assignment, error) {
 		uses, held := r.uses(Uses(t), held)
 		switch {
 		case strategy == StrategySplit:

@@ -49,9 +49,9 @@ func (r region) uses(all []int, held Holdings) (uses []int, own Holdings) {
 }
 
 // byRegion places the slots of each region, and puts the results together.
-func byRegion(t *topology.Topology, current Assignment, nodes []Node, width int, place func(region) (Assignment, error)) (Assignment, error) {
-	out := make(Assignment, t.Vnodes)
-	for _, r := range regionsOf(t.Settings.Layout(), current, nodes, width) {
+func byRegion(l quorum.Layout, vnodes int, current Assignment, nodes []Node, width int, place func(region) (Assignment, error)) (Assignment, error) {
+	out := make(Assignment, vnodes)
+	for _, r := range regionsOf(l, current, nodes, width) {
 		part, err := place(r)
 		if few, ok := errors.AsType[*TooFewNodesError](err); ok {
 			few.Region = r.name
@@ -76,7 +76,11 @@ func WidenRing(t *topology.Topology, current Assignment, nodes []Node, width int
 	if misplaced := t.Misplaced(t.Settings.Layout()); misplaced > 0 {
 		return nil, errors.New(topology.MisplacedText(misplaced))
 	}
-	return byRegion(t, current, nodes, width, func(r region) (Assignment, error) { return Widen(r.current, int(t.Vnodes), r.nodes, r.slots.Len()) })
+	return widenRegions(t.Settings.Layout(), current, int(t.Vnodes), nodes, width)
+}
+
+func widenRegions(l quorum.Layout, current Assignment, vnodes int, nodes []Node, width int) (Assignment, error) {
+	return byRegion(l, vnodes, current, nodes, width, func(r region) (Assignment, error) { return Widen(r.current, vnodes, r.nodes, r.slots.Len()) })
 }
 
 // CrowdedIn is Crowded for the region of a layout in which that is most.

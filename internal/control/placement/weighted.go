@@ -34,7 +34,7 @@ const (
 // necessary. Each step reduces the sum of the squares of the nodes' differences from their shares,
 // so the algorithm ends.
 func Weighted(current Assignment, nodes []Node, uses []int, weights [][]uint64) (Assignment, error) {
-	if !slices.ContainsFunc(weights, func(w []uint64) bool { return len(slices.Compact(slices.Clone(w))) > 1 }) {
+	if !differ(weights) {
 		return Even(current, nodes, uses)
 	}
 	e, err := newBalancer(current, nodes, uses)
@@ -57,6 +57,11 @@ func Weighted(current Assignment, nodes []Node, uses []int, weights [][]uint64) 
 		e.balanceByWeight(func(place) bool { return true }, max(1, mean/fineParts))
 	}
 	return e.assignment(), nil
+}
+
+// differ reports whether any two vnodes have different weights.
+func differ(weights [][]uint64) bool {
+	return slices.ContainsFunc(weights, func(w []uint64) bool { return len(slices.Compact(slices.Clone(w))) > 1 })
 }
 
 // weighing has the weights of the slots of a balancer.
@@ -265,10 +270,7 @@ func (e *balancer) takes(p place, to int) bool {
 // home returns the slot that a node gets if it takes p: its former slot of the vnode, if that
 // belongs to the same group. The node that has this slot now then takes p.
 func (e *balancer) home(p place, to int) place {
-	of := func(slot int) int {
-		return slices.IndexFunc(e.groups, func(g *group) bool { return slot < g.n })
-	}
-	if at := slices.Index(e.was[p.vnode], to); at >= 0 && of(at) == of(p.slot) {
+	if at := slices.Index(e.was[p.vnode], to); at >= 0 && e.groupOf(place{p.vnode, at}) == e.groupOf(p) {
 		return place{p.vnode, at}
 	}
 	return p

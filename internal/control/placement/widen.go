@@ -61,15 +61,7 @@ func widen(current Assignment, vnodes int, nodes []Node, width, attempt int) (ou
 		}
 	}
 	e.level(set, added)
-	for e.last = ahead - 1; e.last > 0; e.last-- {
-		e.group([]int{e.last})
-		for v := range out {
-			if added(place{v, e.last}) {
-				e.chooseLast(v, len(out[v]))
-			}
-		}
-		e.level(e.groups[0], func(p place) bool { return p.slot < e.last && added(p) })
-	}
+	e.order(func(v int) int { return len(out[v]) })
 	var uses []int
 	for n := range ahead {
 		uses = append(uses, n+1)
@@ -86,6 +78,29 @@ func widen(current Assignment, vnodes int, nodes []Node, width, attempt int) (ou
 		even = even && e.even(e.groups[n])
 	}
 	return out, even, nil
+}
+
+// order exchanges the nodes within each vnode so that the first N slots are even for each N. It leaves a vnode's present slots alone.
+func (e *balancer) order(present func(vnode int) int) {
+	for e.last = len(e.slots[0]) - 1; e.last > 0; e.last-- {
+		e.group([]int{e.last})
+		for v := range e.slots {
+			if e.last >= present(v) {
+				e.chooseLast(v, present(v))
+			}
+		}
+		e.level(e.groups[0], func(p place) bool { return p.slot < e.last && p.slot >= present(p.vnode) })
+	}
+}
+
+// reorder returns a new ring with the same sets of nodes, in the order that Widen would give them.
+func reorder(sets Assignment, nodes []Node) (Assignment, error) {
+	e, err := newBalancer(sets, nodes, nil)
+	if err != nil {
+		return nil, err
+	}
+	e.order(func(int) int { return 0 })
+	return e.assignment(), nil
 }
 
 // chooseLast chooses the node for the slot behind a vnode's first slots, which are the only group.
