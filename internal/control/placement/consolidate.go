@@ -33,8 +33,8 @@ type consolidation struct {
 	manner      manner
 
 	// A set is identified by the sum of its nodes' salts (Zobrist hashing). A collision would only make a plan worse.
-	salts []uint64       // by node
-	setOf []uint64       // by vnode
+	salts []uint64 // by node
+	setOf []uint64 // by vnode
 	// sizes has the number of vnodes of each set, and sizesBefore that at the beginning.
 	sizes, sizesBefore map[uint64]int
 

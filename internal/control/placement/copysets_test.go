@@ -106,6 +106,16 @@ func TestEqualZonesFormDisjointSets(t *testing.T) {
 	}
 }
 
+// Even gives the slots of a dead node to all others of its zone. The next node of that zone takes exactly those.
+func TestANewNodeCompletesASet(t *testing.T) {
+	ns := inZones(13, 3)
+	without := even(t, must(t)(placement.Copysets{Nodes: ns[:12]}.Widen(nil, 256, 3)), ns[1:12], 3)
+	whole := must(t)(placement.Copysets{Nodes: ns[1:], Uses: []int{3}}.Place(without))
+	if s, m := sharing(whole, ns[1:], 3), moved(without, whole); s.Sets != 4 || m != 64 {
+		t.Errorf("%d slots move, and leave %+v", m, s)
+	}
+}
+
 // A new ring is as good for smaller N as one by Widen, and more slots leave the present ones alone.
 func TestCopysetsWiden(t *testing.T) {
 	for _, zones := range []int{1, 3, 5} {
