@@ -46,7 +46,7 @@ func flagCompletions(cluster *connect.Connection) map[string]connect.Completions
 		"--namespace": cluster.Completed(namespaceNames), "--context": cluster.Config.ContextNames,
 		"--output": connect.Words(terminal.OutputTable, terminal.OutputJSON, terminal.OutputYAML), "--format": connect.Words("tsv", "csv", "jsonl", "parquet"),
 		"--from": connect.Words("nodes", "reporting"), "--subject": connect.Words(subjects...),
-		"--replica": nodes, "--replace": nodes, "--remove": nodes, "--strategy": connect.Words("even", "weighted", "split"),
+		"--replica": nodes, "--replace": nodes, "--remove": nodes, "--strategy": connect.Words("copysets", "even", "weighted", "split"),
 		"--workload": connect.Words("a", "b", "c", "d", "e", "f"), "--distribution": connect.Words("uniform", "zipfian", "latest"),
 		"--curve": connect.Words(capacity.Names()...), "--audit": connect.Words("off", "writes", "all"),
 		"--feed": connect.Words("off", "1h", "24h", "7d"), "time|start": connect.Words("start", "now", "10m", "1h"),

@@ -235,7 +235,7 @@ after you have emptied it. A reporting node leaves once other reporting nodes ha
 sync; with the last reporting node, the copies are gone.`,
 		Example: "  kvctl node decommission node3 --wait",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return planAndStart(cmd.Context(), term, cluster, planRequest{kind: "decommission", remove: args, strategy: "even", leave: true}, wait)
+			return planAndStart(cmd.Context(), term, cluster, planRequest{kind: "decommission", remove: args, leave: true}, wait)
 		},
 	}
 	return addApplyFlags(term, cmd, &wait)
@@ -253,7 +253,7 @@ OLD NEW or as OLD=NEW. If the old node is dead, its replicas are rebuilt from th
 			if strings.Count(pair, "=") != 1 {
 				return terminal.Usagef("%q: want OLD NEW, or OLD=NEW", strings.Join(args, " "))
 			}
-			return planAndStart(cmd.Context(), term, cluster, planRequest{kind: "replace", replace: pair, strategy: "even", leave: true}, wait)
+			return planAndStart(cmd.Context(), term, cluster, planRequest{kind: "replace", replace: pair, leave: true}, wait)
 		},
 	}
 	return addApplyFlags(term, cmd, &wait)

@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
@@ -26,7 +27,10 @@ replica (including deleted records), and how many operations it coordinates per 
 report these figures themselves. A vnode that repair has not read yet counts with its compressed
 size on disk.
 
-max/mean compares the fullest node to the mean of all nodes with slots: 1.00 is perfectly even.`,
+max/mean compares the fullest node to the mean of all nodes with slots: 1.00 is perfectly even.
+
+The last lines count the pairs of nodes that share a vnode, of those that the zones allow. With N=3,
+such a pair takes the quorum of some keys away if both fail.`,
 		Example: "  kvctl ring distribution\n  kvctl ring distribution -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			t, err := cluster.FormedTopology(cmd.Context())
@@ -81,10 +85,12 @@ func describeDistribution(t *topology.Topology, uses ringUse) (doc display.Objec
 	})
 	mean := float64(sum) / float64(len(counts))
 	ratio, records, bytes, operations := float64(most)/mean, maxOverMean(ofRecords), maxOverMean(ofBytes), maxOverMean(ofOperations)
+	sharing := placement.SharingOf(placement.Of(t), placement.Members(t), placement.Uses(t)...)
 	doc = display.Object{
 		"nodes", docs, "slots", sum, "max", most, "mean", mean, "max_over_mean", ratio, "imbalance", display.Object{
 			"slots", maxOverMean(ofSlots), "records", records, "bytes", bytes, "operations_per_second", operations,
 		},
+		"sharing", sharing,
 	}
 	return doc, func(w io.Writer) {
 		tab.Write(w)
@@ -100,6 +106,12 @@ func describeDistribution(t *topology.Topology, uses ringUse) (doc display.Objec
 		}
 		if len(also) > 0 {
 			fmt.Fprintf(w, "max/mean %s\n", strings.Join(also, ", "))
+		}
+		for _, s := range sharing {
+			fmt.Fprintln(w, sharingText(s))
+		}
+		if slices.ContainsFunc(sharing, placement.Sharing.Scattered) {
+			fmt.Fprintln(w, "fewer sets would serve more requests and survive more failures: see kvctl ring plan --strategy copysets")
 		}
 	}
 }

@@ -51,7 +51,7 @@ A drained node is given no data by itself. --undo ends that.`,
 			case n.Role == topology.Reporting:
 				return drainCopies(ctx, term, cluster, n, wait)
 			}
-			return planAndStart(ctx, term, cluster, planRequest{kind: "drain", remove: args, strategy: "even"}, wait)
+			return planAndStart(ctx, term, cluster, planRequest{kind: "drain", remove: args}, wait)
 		},
 	}
 	addApplyFlags(term, cmd, &wait)

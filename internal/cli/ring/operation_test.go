@@ -42,7 +42,7 @@ func testRingApplyOfAPlan(t *testing.T, f *clitest.Cluster) {
 	f.Run("ring", "plan", "--add", "node5", "--out", again).Want(t, 0)
 	r := f.Run("ring", "apply", again, "--wait").Want(t, 0)
 	f.Golden("ring-apply-wait", took.ReplaceAllString(r.Stdout, "after 1 s"))
-	if !strings.Contains(r.Stderr, "0 of 4 moves") {
+	if !strings.Contains(r.Stderr, "0 of 5 moves") {
 		t.Errorf("no progress: %q", r.Stderr)
 	}
 

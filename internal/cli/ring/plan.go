@@ -28,7 +28,7 @@ type planRequest struct {
 	zone     string
 	remove   []string
 	replace  string
-	strategy string
+	strategy string // or "", for the default
 	steps    bool
 	// kind is that of the operation that the plan is for; leave says that the removed
 	// nodes leave the cluster.
@@ -58,15 +58,24 @@ The nodes say how many bytes they hold. The time is an estimate: 64 MiB/s for ea
 least 2 s for every 32 moves of a node. --steps shows the stages of the moves: how many run side by
 side is limited for each node, and the slots of a vnode move one after the other.
 
+The plan also shows how many pairs of nodes share a vnode. With N=3, such a pair takes the quorum
+of some keys away if both fail. With few pairs, nodes also serve more requests.
+
 Strategy even gives every node the same number of slots, as far as zones allow, and moves little
 more than the share of the new nodes. weighted gives every node the same number of bytes, and moves
 nothing while all nodes are within 5% of the mean. split gives each new node half of one node's
 slots: it moves least, but a fourth node leaves the shares at 33, 17, 33 and 17%.
 
-If a namespace has partitions, weighted counts the requests of the last minutes, too.`,
+Strategy copysets is even, or weighted if the setting placement says so, and keeps the pairs few.
+For that it moves up to 1.5 times the share of new nodes, and 2.5 times that of removed ones. It is
+the default with --add or --remove, unless the setting copysets is off. Otherwise the default is
+even. --strategy copysets alone converts the whole ring, which moves up to two thirds of the data.
+
+If a namespace has partitions, weighing counts the requests of the last minutes, too.`,
 		Example: `  kvctl ring plan --add 1
   kvctl ring plan --add 3 --strategy split
   kvctl ring plan --strategy weighted --steps
+  kvctl ring plan --strategy copysets
   kvctl ring plan --add node4,node5 --remove node1
   kvctl ring plan --replace node2=node6 --out plan.json
   kvctl ring plan --replicas orders=5`,
@@ -116,7 +125,7 @@ func (r *planRequest) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&r.zone, "zone", "", "zone of the added nodes that you still have to start")
 	cmd.Flags().StringSliceVar(&r.remove, "remove", nil, "nodes to take all slots from, by name")
 	cmd.Flags().StringVar(&r.replace, "replace", "", "OLD=NEW: give all slots of a node to a spare")
-	cmd.Flags().StringVar(&r.strategy, "strategy", "even", "even, weighted or split")
+	cmd.Flags().StringVar(&r.strategy, "strategy", "", "copysets, even, weighted or split; see above for the default")
 	terminal.Excludes(cmd, "replace", "add", "remove", "strategy")
 }
 
@@ -126,7 +135,9 @@ const planFormat = 1
 // planDoc is a plan as a document.
 type planDoc struct {
 	// verbose is set to write statistics, too.
-	verbose  bool
+	verbose bool
+	// weighs is set if the plan balances bytes.
+	weighs   bool
 	Format   int                     `json:"format"`
 	Cluster  string                  `json:"cluster_id"`
 	Kind     string                  `json:"kind"`
@@ -154,6 +165,9 @@ type planDoc struct {
 	Mended []string `json:"mended,omitempty"`
 	// Data says how evenly bytes are spread; null where there are none, or no node says.
 	Data *placement.DataEvenness `json:"data"`
+	// SharingBefore and SharingAfter say how many nodes hold the same vnodes.
+	SharingBefore []placement.Sharing `json:"sharing_before"`
+	SharingAfter  []placement.Sharing `json:"sharing_after"`
 	// Stages are how the moves would be made, if that was asked for.
 	Stages []placement.Stage `json:"stages,omitempty"`
 }
@@ -186,7 +200,7 @@ func newPlanDoc(t *topology.Topology, p *placement.Plan, holds ringUse, violatio
 	d := planDoc{
 		Format: planFormat, Cluster: t.ClusterID, Epoch: t.Epoch, Leave: []nodeRef{}, Nodes: p.Nodes, Before: p.Before, After: p.After,
 		Slots: p.Slots, Moves: []slotMoveDoc{}, Forced: append([]string{}, p.Forced...), Bytes: p.Bytes, Zones: []zoneDoc{},
-		Violations: append([]string{}, violations...), Data: p.Data,
+		Violations: append([]string{}, violations...), Data: p.Data, SharingBefore: p.SharingBefore, SharingAfter: p.SharingAfter,
 	}
 	if p.Bytes != nil {
 		d.EstimatedMs = new(p.Takes.Milliseconds())
@@ -291,6 +305,8 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 	if err != nil {
 		return nil, err
 	}
+	// A node that is down must not prevent its own removal, so copysets counts slots then, as the orchestrators do.
+	c.Weighs = c.Strategy == placement.StrategyCopysets && t.Settings.Placement == topology.PlaceWeighted && holds.weighable(t) == nil
 	for _, n := range holds {
 		c.Loads = append(c.Loads, n.loads...)
 	}
@@ -304,6 +320,7 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 	worse, better := crowded(t, p)
 	d := newPlanDoc(t, p, holds, worse)
 	d.Kind, d.Title, d.Strategy, d.Mended = r.kind, r.title(), c.Strategy, better
+	d.weighs = c.Weighs || c.Strategy == placement.StrategyWeighted
 	if r.leave {
 		for _, inc := range c.Remove {
 			d.Leave = append(d.Leave, nodeRef{t.NodeName(inc), inc})
@@ -317,8 +334,8 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 
 // change returns what the flags ask for.
 func (r *planRequest) change(t *topology.Topology) (*placement.Change, error) {
-	if !slices.Contains([]string{placement.StrategyEven, placement.StrategyWeighted, placement.StrategySplit}, r.strategy) {
-		return nil, terminal.Usagef("there is no strategy %q: use even, weighted or split", r.strategy)
+	if !slices.Contains([]string{"", placement.StrategyCopysets, placement.StrategyEven, placement.StrategyWeighted, placement.StrategySplit}, r.strategy) {
+		return nil, terminal.Usagef("there is no strategy %q: use copysets, even, weighted or split", r.strategy)
 	}
 	c := &placement.Change{Strategy: r.strategy, Zone: r.zone, Leave: r.leave}
 	remove, add := r.remove, r.add
@@ -336,11 +353,18 @@ func (r *planRequest) change(t *topology.Topology) (*placement.Change, error) {
 	}
 	if c.More, err = strconv.Atoi(add); add != "" && err != nil || r.replace != "" {
 		c.More = 0
-		c.Add, err = r.find(t, strings.Split(add, ","))
-		return c, err
+		if c.Add, err = r.find(t, strings.Split(add, ",")); err != nil {
+			return nil, err
+		}
 	}
 	if c.More < 0 || c.More > maxAdded {
 		return nil, terminal.Usagef("--add %d: want names, or a number up to %d", c.More, maxAdded)
+	}
+	if c.Strategy == "" {
+		// A conversion moves much of the data, so it is made only on request.
+		if c.Strategy = placement.StrategyEven; c.ChangesNodes() && t.Settings.Copysets == topology.On {
+			c.Strategy = placement.StrategyCopysets
+		}
 	}
 	return c, nil
 }
@@ -380,8 +404,11 @@ func (r planRequest) title() string {
 		}
 		parts = append(parts, verb+" "+strings.Join(r.remove, ", "))
 	}
-	if len(parts) == 0 {
-		return "even out the ring"
+	switch {
+	case len(parts) > 0:
+		return strings.Join(parts, ", ")
+	case r.strategy == placement.StrategyCopysets:
+		return "convert the ring to copysets"
 	}
-	return strings.Join(parts, ", ")
+	return "even out the ring"
 }

@@ -1,6 +1,7 @@
 package ring_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -67,4 +68,27 @@ func testRingPlanWeighted(t *testing.T, f *clitest.Cluster) {
 	if op := f.Begun(); len(op.GetMoves()) == 0 || op.GetMoves()[0].GetTo() != 5 {
 		t.Errorf("operation %v", op)
 	}
+}
+
+// A new ring has few replica sets. One that has many keeps them until a plan converts it.
+func TestRingCopysets(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 6}, testRingCopysets)
+}
+
+func testRingCopysets(t *testing.T, f *clitest.Cluster) {
+	f.Run("ring", "distribution").Want(t, 0, "with N=3, 6 of 12 pairs of nodes share a vnode, in 2 replica sets")
+	f.Run("config", "set", "copysets", "off").Want(t, 0)
+	for i := 1; i <= 3; i++ {
+		f.Spare(fmt.Sprint("node", 6+i), fmt.Sprint("z", i))
+	}
+	const few = "with N=3, 9 of 27 pairs of nodes share a vnode, in 3 replica sets"
+	f.Run("ring", "plan", "--add", "3", "--strategy", "copysets").Want(t, 0, "then: "+few)
+	f.Run("ring", "plan", "--add", "3").Want(t, 0, "strategy even")
+	f.Run("ring", "apply", "--add", "3", "--yes", "--wait").Want(t, 0)
+	f.Run("config", "set", "copysets", "on").Want(t, 0)
+	f.Run("ring", "plan").Want(t, 0, "nothing would move: strategy even")
+	f.Run("ring", "plan", "--strategy", "copysets").Want(t, 0, "then: "+few)
+	f.Run("ring", "apply", "--strategy", "copysets", "--yes", "--wait").Want(t, 0, "convert the ring to copysets")
+	f.Run("ring", "distribution").Want(t, 0, few)
+	f.Run("ring", "plan", "--strategy", "copysets").Want(t, 0, "nothing would move")
 }

@@ -18,7 +18,7 @@ func (d *planDoc) share(n int) string { return fmt.Sprintf("%.1f%%", 100*float64
 
 func (d *planDoc) write(w io.Writer) {
 	// Of the data, where that is what is placed by.
-	weighs := d.Strategy == "weighted" && d.Data != nil
+	weighs := d.weighs && d.Data != nil
 	before := func(n placement.PlannedNode) float64 { return float64(n.Before) / float64(d.Slots) }
 	after := func(n placement.PlannedNode) float64 { return float64(n.After) / float64(d.Slots) }
 	headers := []string{"NODE", "ZONE", ">BEFORE", "", ">AFTER", ""}
@@ -54,6 +54,7 @@ func (d *planDoc) write(w io.Writer) {
 	d.writeZones(w)
 	fmt.Fprintln(w)
 	d.writeStatistics(w)
+	d.writeSharing(w)
 	if len(d.Moves) == 0 {
 		fmt.Fprintf(w, "nothing would move: strategy %s, epoch %s\n", d.Strategy, topology.EpochString(d.Epoch))
 	} else {
@@ -87,6 +88,23 @@ func (d *planDoc) writeStatistics(w io.Writer) {
 		fmt.Fprintf(w, "of data max/mean %.2f, then %.2f; standard deviation %s, then %s\n", d.Data.Before.MaxOverMean, d.Data.After.MaxOverMean,
 			display.SizeText(uint64(d.Data.Before.Deviation)), display.SizeText(uint64(d.Data.After.Deviation)))
 	}
+}
+
+// writeSharing writes how many nodes share vnodes, before and after.
+func (d *planDoc) writeSharing(w io.Writer) {
+	for i, after := range d.SharingAfter {
+		if i < len(d.SharingBefore) && d.SharingBefore[i] != after {
+			fmt.Fprintln(w, "now: ", sharingText(d.SharingBefore[i]))
+			fmt.Fprintln(w, "then:", sharingText(after))
+		} else {
+			fmt.Fprintln(w, sharingText(after))
+		}
+	}
+}
+
+func sharingText(s placement.Sharing) string {
+	return fmt.Sprintf("with N=%d, %d of %s of nodes share a vnode, in %s",
+		s.N, s.Pairs, display.Plural(s.PossiblePairs, "pair"), display.Plural(s.Sets, "replica set"))
 }
 
 func (d *planDoc) writeViolations(w io.Writer) {

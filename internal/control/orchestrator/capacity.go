@@ -130,7 +130,7 @@ func shrink(s *clusterstate.State, d *capacity.Decision, v view) *topologyv1.Com
 		d.Waits = append(d.Waits, "nodes are being asked what their vnodes hold")
 		return nil
 	}
-	next, err := placement.Place(t, t.Settings.Placement, stay, held)
+	next, err := placement.Place(t, placement.StrategyOf(&t.Settings), stay, held)
 	if err != nil {
 		d.Waits = append(d.Waits, err.Error())
 		return nil

@@ -72,12 +72,15 @@ type dayCounts struct {
 	least, peak                                                     int
 	moved, needed                                                   int
 	imbalance                                                       float64
+	// pairs is the most pairs that have shared a vnode, for each node.
+	pairs float64
 }
 
-func newDay(t *testing.T, seed uint64, most, vnodes int) *day {
+func newDay(t *testing.T, seed uint64, most, vnodes int, copysets topology.Switch) *day {
 	cfg := testConfig(1)
 	cfg.Bootstrap.Vnodes, cfg.Bootstrap.FoundingNodes = vnodes, max(dayZones, most/15)
 	first := &cfg.Bootstrap.Settings
+	first.Copysets = copysets
 	first.AutoScalingGroup.MinCapacity, first.AutoScalingGroup.MaxCapacity = max(dayZones, most/30), most
 	first.Rebalance.Policy, first.Rebalance.QuietCPU, first.Rebalance.Cooldown = topology.RebalanceAuto, 1, 10*time.Minute
 	d := &day{t: t, cfg: &cfg, rng: rand.New(rand.NewPCG(seed, 0xda1)), most: most, began: 1000 * time.Hour, ill: map[uint64][2]time.Duration{}, due: map[uint64]time.Duration{}}
@@ -307,6 +310,7 @@ func (d *day) even(op *clusterstate.Operation) {
 		d.t.Fatalf("%s: after %s %d vnodes have two replicas in a zone", d.at(), op.Title, n)
 	}
 	counts := t.SlotCounts(t.Width())
+	d.pairs = max(d.pairs, float64(placement.SharingOf(placement.Of(t), placement.Members(t), t.Width())[0].Pairs)/float64(len(counts)))
 	least, most := map[string]int{}, map[string]int{}
 	for inc, n := range counts {
 		z := zone[inc]
@@ -454,6 +458,12 @@ func envNumber(t *testing.T, name string, otherwise int) int {
 // to. With 1000 nodes it is make day, with fewer it is as large in proportion.
 func TestADay(t *testing.T) {
 	slow.Test(t) // a day takes a while
+	for _, copysets := range []topology.Switch{topology.On, topology.Off} {
+		t.Run("copysets "+copysets.String(), func(t *testing.T) { testADay(t, copysets) })
+	}
+}
+
+func testADay(t *testing.T, copysets topology.Switch) {
 	most, seed := envNumber(t, envDayNodes, 100), uint64(envNumber(t, envDaySeed, 1))
 	vnodes := 1
 	for vnodes < 8*most {
@@ -461,7 +471,7 @@ func TestADay(t *testing.T) {
 	}
 	again := fmt.Sprintf("%s=%d %s=%d go test -run '^TestADay$' ./internal/control/orchestrator", envDayNodes, most, envDaySeed, seed)
 	began := time.Now()
-	d := newDay(t, seed, most, vnodes)
+	d := newDay(t, seed, most, vnodes, copysets)
 	d.run(24 * time.Hour)
 	c := d.dayCounts
 	t.Logf("%d vnodes, %d to %d nodes: %d joins and %d leaves, %d of them of %d that died, %d launches in vain; %d ups, %d downs, %d turns; "+
@@ -477,8 +487,11 @@ func TestADay(t *testing.T) {
 	if c.turns > 4 {
 		t.Errorf("%d turns: the load turns three times", c.turns)
 	}
-	if c.moved > c.needed*11/10 {
+	if c.moved > c.needed*11/10 && copysets == topology.Off || c.moved > c.needed*3/2 {
 		t.Errorf("%d slots moved, %d had to", c.moved, c.needed)
+	}
+	if copysets == topology.On && c.pairs > 3.3 { // with 99 nodes, that is a tenth of the pairs
+		t.Errorf("%.1f pairs for each node have shared a vnode", c.pairs)
 	}
 	if c.peak < most*9/10 || c.died == 0 || c.recovered < c.died-max(2, most/50) {
 		t.Errorf("%d nodes at most, %d of %d dead ones replaced", c.peak, c.recovered, c.died)
@@ -486,7 +499,7 @@ func TestADay(t *testing.T) {
 	// The same seed decides the same: as the load of an hour of the morning goes.
 	var digests [2]uint64
 	for i := range digests {
-		d := newDay(t, seed, 50, 512)
+		d := newDay(t, seed, 50, 512, copysets)
 		d.began -= 4 * time.Hour
 		d.run(5 * time.Hour)
 		if digests[i] = d.digest; d.commands < 10 {

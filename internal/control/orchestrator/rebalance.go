@@ -111,9 +111,9 @@ func rebalance(s *clusterstate.State, v view) *topologyv1.Command {
 		}
 	}
 	var held placement.Holdings
-	strategy := t.Settings.Placement
-	if strategy == topology.PlaceWeighted || t.WeighsPartitions() { // with partitions, the number of slots says little
-		if strategy, held = topology.PlaceWeighted, v.held(); held == nil {
+	settings := t.Settings
+	if settings.Placement == topology.PlaceWeighted || t.WeighsPartitions() { // with partitions, the number of slots says little
+		if settings.Placement, held = topology.PlaceWeighted, v.held(); held == nil {
 			return nil
 		}
 	}
@@ -131,7 +131,7 @@ func rebalance(s *clusterstate.State, v view) *topologyv1.Command {
 	if before < r.Threshold && crowded == 0 {
 		return nil
 	}
-	next, err := placement.Place(t, strategy, nodes, held)
+	next, err := placement.Place(t, placement.StrategyOf(&settings), nodes, held)
 	if err != nil {
 		return nil // there are enough nodes for the present slots
 	}

@@ -43,6 +43,7 @@ func recoverNodes(s *clusterstate.State, v view) *topologyv1.Command {
 			return cmd
 		}
 	}
+	// Vnodes lack a replica meanwhile, so no slot moves for the sake of copysets. The next node that joins completes the dead one's sets.
 	next, err := placement.Place(t, placement.StrategyEven, survivors(t, v), nil)
 	if err == nil {
 		return startRecovery(s, dead, fmt.Sprintf("the other nodes take over from %s, which is dead", nodeNames(dead)), next, v)
@@ -262,7 +263,7 @@ func joinSpares(s *clusterstate.State, v view) *topologyv1.Command {
 	if !known && degraded(t, v) == "" {
 		return nil // nodes are being asked; where one cannot answer, the numbers of slots count
 	}
-	next, err := placement.Place(t, t.Settings.Placement, nodes, held)
+	next, err := placement.Place(t, placement.StrategyOf(&t.Settings), nodes, held)
 	if err != nil {
 		return nil // there were enough before
 	}

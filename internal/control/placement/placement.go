@@ -58,13 +58,29 @@ func (e *TooFewNodesError) Error() string {
 const (
 	StrategyEven     = topology.PlaceEven
 	StrategyWeighted = topology.PlaceWeighted
+	StrategyCopysets = "copysets"
 	StrategySplit    = "split"
 	StrategyReplace  = "replace"
 )
 
-// Place assigns all slots of a ring to some nodes by a strategy. StrategyWeighted is
-// StrategyEven where held is nil.
+// StrategyOf returns the strategy by which the orchestrators place slots.
+func StrategyOf(s *topology.Settings) string {
+	if s.Copysets == topology.On {
+		return StrategyCopysets
+	}
+	return s.Placement
+}
+
+func copysetsOf(t *topology.Topology, nodes []Node, held Holdings) Copysets {
+	return Copysets{Layout: t.Settings.Layout(), Nodes: nodes, Uses: Uses(t), Weights: held}
+}
+
+// Place assigns all slots of a ring to some nodes by a strategy. StrategyWeighted and
+// StrategyCopysets balance bytes, or numbers of slots if held is nil.
 func Place(t *topology.Topology, strategy string, nodes []Node, held Holdings) (Assignment, error) {
+	if strategy == StrategyCopysets {
+		return copysetsOf(t, nodes, held).Place(Of(t))
+	}
 	return byRegion(t.Settings.Layout(), len(t.Ring), Of(t), nodes, len(t.Ring[0].Slots), func(r region) (Assignment, error) {
 		uses, held := r.uses(Uses(t), held)
 		switch {

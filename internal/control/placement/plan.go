@@ -15,8 +15,11 @@ import (
 // Change says which nodes are to have slots.
 type Change struct {
 	// Strategy is one of the constants. By StrategyReplace the one node that is added gets the
-	// slots of the one that is removed.
+	// slots of the one that is removed. StrategyCopysets converts the ring if no node is added or
+	// removed.
 	Strategy string
+	// Weighs is set if StrategyCopysets is to balance bytes, not numbers of slots.
+	Weighs bool
 	// Add are spares that get slots. More is how many other nodes get some, too: spares first, then
 	// nodes that are still to be started, in Zone or, without one, each in the zone with the
 	// fewest.
@@ -26,7 +29,7 @@ type Change struct {
 	// Remove are nodes whose slots go to others. If they Leave the cluster, they may be spares.
 	Remove []uint64
 	Leave  bool
-	// Loads are those of all nodes, for StrategyWeighted.
+	// Loads are those of all nodes. They count where bytes do.
 	Loads []*adminv1.VnodeLoad
 }
 
@@ -42,6 +45,8 @@ type Plan struct {
 	// Forced are the zones whose nodes cannot have the same as all others.
 	Forced  []string
 	Crowded []Crowding
+	// SharingBefore and SharingAfter have an entry for each N that the plan is about, except 1.
+	SharingBefore, SharingAfter []Sharing
 	// Bytes is about how much the moves copy, Takes about how long they take; nil and 0 where no
 	// node says what it holds.
 	Bytes *uint64
@@ -105,7 +110,7 @@ func (c *Change) Plan(t *topology.Topology, held Holdings) (*Plan, error) {
 	case c.Leave && !slices.ContainsFunc(Members(t), func(n Node) bool { return slices.Contains(c.Remove, n.ID) }):
 		// Spares leave: the others keep what they have.
 	default:
-		if next, err = Place(t, c.Strategy, members, held.Weights(t, c.Loads)); err != nil {
+		if next, err = c.place(t, members, held); err != nil {
 			return nil, err
 		}
 	}
@@ -124,8 +129,24 @@ func (c *Change) Plan(t *topology.Topology, held Holdings) (*Plan, error) {
 		p.crowding(current, next, n, n)
 	}
 	p.Forced = slices.Collect(maps.Keys(forced))
+	p.SharingBefore = SharingOf(current, p.nodes(PlannedNode.had), Uses(t)...)
+	p.SharingAfter = SharingOf(next, members, Uses(t)...)
 	return p, nil
 }
+
+func (c *Change) place(t *topology.Topology, members []Node, held Holdings) (Assignment, error) {
+	if c.Strategy == StrategyCopysets && !c.Weighs {
+		held = nil
+	}
+	held = held.Weights(t, c.Loads)
+	if c.Strategy == StrategyCopysets && !c.ChangesNodes() {
+		return copysetsOf(t, members, held).Convert(Of(t))
+	}
+	return Place(t, c.Strategy, members, held)
+}
+
+// ChangesNodes reports whether a node is added or removed.
+func (c *Change) ChangesNodes() bool { return len(c.Add)+c.More+len(c.Remove) > 0 }
 
 // PlanReplicas plans another N of a namespace as the orchestrators make it: N changes by one at a
 // time, and present slots stay.
@@ -163,6 +184,7 @@ func PlanReplicas(t *topology.Topology, ns *topology.Namespace, n int, held Hold
 	}
 	p.estimate(held != nil)
 	p.crowding(current, next, ns.N, n)
+	p.SharingBefore, p.SharingAfter = SharingOf(current, Members(t), ns.N), SharingOf(next, Members(t), n)
 	return p, nil
 }
 

@@ -71,10 +71,13 @@ func byRegion(l quorum.Layout, vnodes int, current Assignment, nodes []Node, wid
 	return out, nil
 }
 
-// WidenRing is Widen within the regions of a topology.
+// WidenRing is Widen within the regions of a topology, with few replica sets if its settings say so.
 func WidenRing(t *topology.Topology, current Assignment, nodes []Node, width int) (Assignment, error) {
 	if misplaced := t.Misplaced(t.Settings.Layout()); misplaced > 0 {
 		return nil, errors.New(topology.MisplacedText(misplaced))
+	}
+	if t.Settings.Copysets == topology.On {
+		return copysetsOf(t, nodes, nil).Widen(current, int(t.Vnodes), width)
 	}
 	return widenRegions(t.Settings.Layout(), current, int(t.Vnodes), nodes, width)
 }

@@ -17,7 +17,7 @@ type Sharing struct {
 	nodes         int
 }
 
-// Scattered reports whether there are so many sets that a conversion would leave fewer than half of them.
+// Scattered reports whether a conversion is worth its moves. That leaves about one set for each node, or fewer.
 func (s Sharing) Scattered() bool { return s.Sets > 2*s.nodes }
 
 // SharingOf measures an assignment for each number of replicas in use, except 1.

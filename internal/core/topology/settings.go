@@ -45,6 +45,8 @@ type Settings struct {
 	Join             JoinPolicy
 	// Placement is the strategy by which the orchestrators assign slots: even or weighted.
 	Placement string
+	// Copysets says whether slots are placed in few replica sets.
+	Copysets Switch
 	// Regions is a quorum.Layout, or empty.
 	Regions   string
 	Rebalance Rebalance

@@ -79,6 +79,7 @@ var settingKeys = []Setting{
 	{"auto_scaling_group.scale_down_cooldown", "5m", anySpan, func(s *Settings) any { return &s.AutoScalingGroup.ScaleDownCooldown }, "least time from any scaling to a scale-down", effectLeader},
 	{"join", "default", choice("manual or auto", 0, JoinManual, JoinAuto), func(s *Settings) any { return &s.Join }, "who gives slots to spares: manual, auto, or default, which is auto with an auto_scaling_group", effectLeader},
 	{"placement", PlaceEven, choice("even or weighted", PlaceEven, PlaceWeighted), func(s *Settings) any { return &s.Placement }, "strategy that nodes are given slots by: even or weighted", "for moves that are planned from now on"},
+	{"copysets", "on", choice("off or on", Off, On), func(s *Settings) any { return &s.Copysets }, "on: slots are placed so that each node shares vnodes with few others", "for moves that are planned from now on"},
 	{"regions", empty, layouts, func(s *Settings) any { return &s.Regions }, "regions with their replicas of each key, as eu=3,us=3; -: the cluster is in one place", "for moves that are planned from now on"},
 	{"rebalance.policy", "accept", choice("accept or auto", RebalanceAccept, RebalanceAuto), func(s *Settings) any { return &s.Rebalance.Policy }, "what is done when load is spread badly: accept or auto", effectLeader},
 	{"rebalance.threshold", "20%", share(0.05, 10, "5% to 1000%"), func(s *Settings) any { return &s.Rebalance.Threshold }, "how much above the mean the node with most may have, as 20%", effectLeader},

@@ -250,20 +250,23 @@ func (f *faults) planRing(rng *rand.Rand, t *topology.Topology, healthy map[uint
 	for i := range t.Namespaces {
 		uses = append(uses, t.Namespaces[i].N)
 	}
-	place := placement.Even
-	if rng.IntN(4) == 0 {
-		place = placement.Split
+	var after placement.Assignment
+	var err error
+	switch copysets := (placement.Copysets{Nodes: places, Uses: uses}); rng.IntN(4) {
+	case 0:
+		after, err = placement.Split(current, places, uses)
+	case 1:
+		after, err = placement.Even(current, places, uses)
+	case 2:
+		after, err = copysets.Place(current)
+	default:
+		after, err = copysets.Convert(current)
 	}
-	after, err := place(current, places, uses)
 	if err != nil {
 		return nil
 	}
-	for v := range after {
-		for s, n := range after[v] {
-			if from := current[v][s]; n != from {
-				op.Moves = append(op.Moves, &topologyv1.Move{Vnode: uint32(v), Slot: uint32(s), From: from, To: n})
-			}
-		}
+	for _, m := range placement.Moves(current, after) {
+		op.Moves = append(op.Moves, &topologyv1.Move{Vnode: m.Vnode, Slot: uint32(m.Slot), From: m.From, To: m.To})
 	}
 	if len(op.Moves) == 0 {
 		return nil
