@@ -40,8 +40,8 @@ type Client struct {
 	links sync.Map
 	// avoided holds addresses that are to be asked last, with the time until which this holds.
 	avoided sync.Map
-	// lastTurn is the turn of the node that was last chosen by its load.
-	lastTurn atomic.Uint32
+	// runs counts the runs of calls that have begun; see inRuns.
+	runs atomic.Uint64
 	// lastTimestamp is the greatest timestamp that any reply had. Each new write gets a greater one.
 	lastTimestamp atomic.Uint64
 	budget        retryBudget

@@ -20,6 +20,8 @@ type link struct {
 	valueBytes atomic.Int64
 	// busyAt is when the node last said that it is busy, in nanoseconds since 1970.
 	busyAt atomic.Int64
+	// run is the number of the last run of calls that went to this address.
+	run atomic.Uint64
 }
 
 // tried reports whether the first attempt to connect has succeeded or failed.

@@ -69,7 +69,7 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 		if l == nil || !l.Up() || v.unhealthy[n.Incarnation] || c.avoids(n.Address) {
 			return
 		}
-		cand := candidate{address: n.Address, turn: l.turn, load: float64(l.Pending()), busy: now.UnixNano()-l.busyAt.Load() < int64(spreadFor), tie: rand.Uint32()}
+		cand := candidate{address: n.Address, turn: l.turn, run: l.run.Load(), load: float64(l.Pending()), busy: now.UnixNano()-l.busyAt.Load() < int64(spreadFor), tie: rand.Uint32()}
 		cand.latency, cand.queueing = l.latencies[req.class].now(now)
 		all = append(all, cand)
 	})
@@ -83,21 +83,22 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 	if usual := slices.MinFunc(all, candidate.compareTurn); !usual.slow && !usual.busy && usual.load < spreadThreshold && !slices.ContainsFunc(all, candidate.unmeasured) {
 		return usual.address
 	}
-	next := inRuns(all, c.lastTurn.Load())
-	c.lastTurn.Store(next.turn)
+	next, begins := inRuns(all)
+	if l := c.known(next.address); begins && l != nil {
+		l.run.Store(c.runs.Add(1))
+	}
 	return next.address
 }
 
-// inRuns returns the candidate that got the last call, which has the turn last, until it has twice the load of another one. Always
-// taking the least load would split the calls of one moment into small frames, and busy nodes spend a third of their time on frames.
-func inRuns(all []candidate, last uint32) candidate {
+// inRuns returns the candidate whose run of calls began last, until it has twice the load of another one. Then a run begins at the least
+// loaded one. Always taking the least load would split the calls of one moment into small frames, and busy nodes spend a third of their
+// time on frames. Runs are kept by address, so that the calls for one replica set do not end the runs in the others.
+func inRuns(all []candidate) (_ candidate, begins bool) {
 	least := slices.MinFunc(all, candidate.compare)
-	for _, c := range all {
-		if c.turn == last && !c.slow && c.load < 2*least.load {
-			return c
-		}
+	if last := slices.MaxFunc(all, candidate.compareRun); !last.slow && last.load < 2*least.load {
+		return last, false
 	}
-	return least
+	return least, true
 }
 
 // spreadThreshold is how many calls may be under way at a client's usual coordinator before others get calls, too.
@@ -258,10 +259,12 @@ type candidate struct {
 	slow     bool    // more than twice as slow as the fastest one
 	busy     bool    // it has lately used nearly all its CPU
 	turn     uint32  // its place in the order of this client
+	run      uint64  // the number of its last run of calls
 	tie      uint32  // random
 }
 
 func (a candidate) compareTurn(b candidate) int { return cmp.Compare(a.turn, b.turn) }
+func (a candidate) compareRun(b candidate) int  { return cmp.Compare(a.run, b.run) }
 func (a candidate) unmeasured() bool            { return a.latency == 0 }
 
 func (a candidate) compare(b candidate) int {

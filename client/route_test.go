@@ -15,8 +15,8 @@ func TestCallsGoInRuns(t *testing.T) {
 		"the other is idle":  {candidate{load: 1}, candidate{load: 0}, false},
 		"slow":               {candidate{load: 15, slow: true}, candidate{load: 10}, false},
 	} {
-		test.last.turn, test.other.turn = 1, 2
-		if got := inRuns([]candidate{test.other, test.last}, 1); (got == test.last) != test.stays {
+		test.last.run, test.other.run = 7, 2 // the runs between these went to other replica sets
+		if got, begins := inRuns([]candidate{test.other, test.last}); (got == test.last) != test.stays || begins == test.stays {
 			t.Errorf("%s: the next call goes to %+v", name, got)
 		}
 	}
