@@ -16,7 +16,7 @@ import (
 // fleet is the processes of a system.
 type fleet struct {
 	procs []*proc
-	limit *memoryLimit
+	limit *resourceLimit
 }
 
 // proc is a process that this program started. ended is closed when it has ended, and why is set before.

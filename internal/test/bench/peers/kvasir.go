@@ -104,7 +104,7 @@ func (k *kvasir) kvctl(ctx context.Context, args ...string) error {
 }
 
 // kvctlWithin is kvctl for a command that starts a node within a limit.
-func (k *kvasir) kvctlWithin(ctx context.Context, limit *memoryLimit, node string, args ...string) error {
+func (k *kvasir) kvctlWithin(ctx context.Context, limit *resourceLimit, node string, args ...string) error {
 	command, err := limit.wrap(node, append([]string{filepath.Join(k.bin, "kvctl"), "dev", "--data", k.data()}, args...)...)
 	if err != nil {
 		return err

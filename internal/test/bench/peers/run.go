@@ -61,7 +61,7 @@ type harness struct {
 	kinds    []kind
 	versions map[string]string
 	disk     disk
-	limit    *memoryLimit
+	limit    *resourceLimit
 	// others is what the machine did before the first server started.
 	others  activity
 	results []result

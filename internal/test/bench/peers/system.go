@@ -55,7 +55,7 @@ type place struct {
 	// threads is the number of operations in progress at the same time.
 	threads int
 	// limit is nil unless the memory of the servers is limited.
-	limit *memoryLimit
+	limit *resourceLimit
 }
 
 // kind is a system that can be measured.
