@@ -69,7 +69,7 @@ slots: it moves least, but a fourth node leaves the shares at 33, 17, 33 and 17%
 Strategy copysets is even, or weighted if the setting placement says so, and keeps the pairs few.
 For that it moves up to 1.5 times the share of new nodes, and 2.5 times that of removed ones. It is
 the default with --add or --remove, unless the setting copysets is off. Otherwise the default is
-even. --strategy copysets alone converts the whole ring, which moves up to two thirds of the data.
+even. --strategy copysets alone converts the whole ring, which can move most of the data.
 
 If a namespace has partitions, weighing counts the requests of the last minutes, too.`,
 		Example: `  kvctl ring plan --add 1
