@@ -125,7 +125,7 @@ func (r *planRequest) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&r.zone, "zone", "", "zone of the added nodes that you still have to start")
 	cmd.Flags().StringSliceVar(&r.remove, "remove", nil, "nodes to take all slots from, by name")
 	cmd.Flags().StringVar(&r.replace, "replace", "", "OLD=NEW: give all slots of a node to a spare")
-	cmd.Flags().StringVar(&r.strategy, "strategy", "", "copysets, even, weighted or split; see above for the default")
+	cmd.Flags().StringVar(&r.strategy, "strategy", "", "copysets, even, weighted or split; kvctl ring plan --help explains them and the default")
 	terminal.Excludes(cmd, "replace", "add", "remove", "strategy")
 }
 
