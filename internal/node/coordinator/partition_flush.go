@@ -64,6 +64,8 @@ type headState struct {
 	locked bool
 	next   *largeProgram
 	commit *partition.Commit
+	// ran is the request of the last large program. Its verdict is known, so it needs no rows.
+	ran *record.Transaction
 }
 
 type flushResult struct {

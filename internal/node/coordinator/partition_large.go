@@ -104,6 +104,7 @@ func (r *proposer) runLarge() {
 		r.failIf(func(c *keyChange) bool { return c == p.change }, unavailable(err))
 	case o.Verdict != caspaxos.Blocked:
 		h.commit = &partition.Commit{Of: p.cfg.Version, Lock: partition.Lock{Request: p.request, Verdict: o.Verdict, Reply: o.Reply, Log: log}}
+		h.ran = new(p.request)
 		r.c.rounds.large.Inc()
 	case waits >= 0:
 		r.changes = slices.Delete(r.changes, waits, waits+1)

@@ -43,6 +43,9 @@ type roundRows struct {
 func (o *paxosRound) askForRows() {
 	var keys [][]byte
 	for _, c := range o.changes {
+		if o.head.ran != nil && *o.head.ran == c.Transaction {
+			continue
+		}
 		if keys = append(keys, c.keys...); string(c.Key) != o.at.key {
 			keys = append(keys, c.Key)
 		}

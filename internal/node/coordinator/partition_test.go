@@ -432,7 +432,8 @@ func TestUndeclaredRowsOfAStaleProposer(t *testing.T) {
 	})
 }
 
-// Many rounds roll a large program forward while its request waits. None of them may read the keys of that request again.
+// Many rounds roll a large program forward while its request waits. None of them may read the keys of that request again, nor
+// the one that answers it.
 func TestALargeProgramGetsEachRowFewTimes(t *testing.T) {
 	withPartitions(t, func(t *testing.T, c *cluster) {
 		keys := make([][]byte, 3*caspaxos.MaxKeys)
@@ -447,7 +448,7 @@ func TestALargeProgramGetsEachRowFewTimes(t *testing.T) {
 			cached, stored := n.store.Reads()
 			gets += int(cached + stored)
 		}
-		if gets > 3*len(keys) {
+		if gets > 2*len(keys) {
 			t.Errorf("the replicas have served %d gets for %d keys", gets, len(keys))
 		}
 		c.nodes[1].wantAll("p/0 p/29999", "p/0", "p/29999")
