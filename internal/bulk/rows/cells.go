@@ -3,7 +3,6 @@ package rows
 import (
 	"bufio"
 	"bytes"
-	"errors"
 	"fmt"
 	"io"
 )
@@ -104,8 +103,11 @@ func (r *cellReader) read() error {
 	c.line = r.line + 1
 	state, inQuotes := cellStart, false
 	for size := 0; ; size++ {
+		if (state == plain || state == quoted) && !r.afterReturn {
+			size += r.keepOrdinary(state, size)
+		}
 		b, err := r.in.ReadByte()
-		if errors.Is(err, io.EOF) {
+		if err == io.EOF {
 			if size == 0 {
 				return io.EOF
 			}
@@ -160,6 +162,25 @@ func (r *cellReader) read() error {
 			c.text = append(c.text, b)
 		}
 	}
+}
+
+// keepOrdinary adds the next bytes to the row as far as they leave the state as it is, and returns their number. size is that of the row
+// so far. Reading them one by one would take most of the time of an import.
+func (r *cellReader) keepOrdinary(state cellState, size int) int {
+	const window = 256 // bounds the search for a byte that does not come
+	ahead, _ := r.in.Peek(min(r.in.Buffered(), window))
+	ends := r.dialect.Separator
+	if state == quoted {
+		ends = '"'
+	}
+	for _, special := range [...]byte{ends, '\n', '\r'} {
+		if i := bytes.IndexByte(ahead, special); i >= 0 {
+			ahead = ahead[:i]
+		}
+	}
+	r.row.text = append(r.row.text, ahead[:min(len(ahead), max(0, r.max-size))]...)
+	_, _ = r.in.Discard(len(ahead)) // they are in the buffer
+	return len(ahead)
 }
 
 // end completes a row, and decides whether it is refused.
