@@ -93,7 +93,7 @@ type capture struct {
 	cancel context.CancelFunc
 	// done is closed when the other fields are complete.
 	done    chan struct{}
-	changes sorter
+	changes *sorter
 	reached Mark
 	err     error
 }
@@ -104,7 +104,7 @@ func (r *Repository) capture(ctx context.Context, f Feed, failed func(error)) (*
 	if err != nil {
 		return nil, noMoment(err)
 	}
-	c := &capture{feed: f, done: make(chan struct{}), changes: sorter{repository: r}}
+	c := &capture{feed: f, done: make(chan struct{}), changes: r.newSorter()}
 	ctx, c.cancel = context.WithCancel(ctx)
 	go func() {
 		defer close(c.done)

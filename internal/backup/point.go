@@ -224,7 +224,7 @@ func (r *Repository) RecordsAt(ctx context.Context, p *Point, prefix []byte) ite
 // RecordsAtFrom is RecordsAt without the records before a key at which a part begins.
 func (r *Repository) RecordsAtFrom(ctx context.Context, p *Point, prefix, start []byte) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		changes := sorter{repository: r}
+		changes := r.newSorter()
 		defer changes.close()
 		_, err := r.changesUpTo(ctx, p, func(c change) error {
 			if !bytes.HasPrefix(c.key, prefix) || bytes.Compare(c.key, start) < 0 {

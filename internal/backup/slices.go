@@ -7,8 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"os"
 	"sync"
+
+	"github.com/kvasirdb/kvasir/internal/sys/extsort"
 )
 
 const (
@@ -37,21 +38,8 @@ func (r *Repository) sortingSpace(ns *Namespace) int64 {
 
 // sortingDir returns a directory in which a namespace can be sorted, or "".
 func (r *Repository) sortingDir(ns *Namespace) string {
-	dirs := []string{r.TempDir}
-	if r.TempDir == "" {
-		if dirs[0] = os.TempDir(); os.Getenv("TMPDIR") == "" {
-			dirs = append(dirs, "/var/tmp") // /tmp is often in memory
-		}
-	}
-	for _, dir := range dirs {
-		if s, err := r.newSpool(dir); err == nil {
-			s.close()
-			if hasDiskSpace(dir, r.sortingSpace(ns)) {
-				return dir
-			}
-		}
-	}
-	return ""
+	dir, _ := extsort.TempDir(r.TempDir, r.sortingSpace(ns))
+	return dir
 }
 
 // Arrange returns records in the order of the plan, for Restore. source returns them in the order of their keys, from Start on. One
@@ -73,7 +61,7 @@ func (p *Plan) Arrange(ctx context.Context, source func(context.Context) iter.Se
 		})
 		for s := range sorted {
 			more := s.each(yield)
-			if s.close(); !more {
+			if s.Close(); !more {
 				return
 			}
 		}
@@ -116,7 +104,7 @@ func (p *Plan) sort(ctx context.Context, records iter.Seq2[Record, error], sorte
 	var s *sortedStretch
 	defer func() {
 		if s != nil {
-			s.close()
+			s.Close()
 		}
 	}()
 	pass := func() error {
@@ -146,11 +134,11 @@ func (p *Plan) sort(ctx context.Context, records iter.Seq2[Record, error], sorte
 			return err
 		}
 		if s == nil {
-			file, err := p.repository.newSpool(dir)
+			file, err := extsort.NewSpool(dir, p.repository.codec())
 			if err != nil {
 				return noFile(err)
 			}
-			s = &sortedStretch{stretch: &left[0], spool: file, buffers: make([]sliceBuffer, left[0].slices), blocks: make([][]sliceBlock, left[0].slices)}
+			s = &sortedStretch{stretch: &left[0], Spool: file, buffers: make([]sliceBuffer, left[0].slices), blocks: make([][]sliceBlock, left[0].slices)}
 		}
 		if slice := s.sliceOf(rec.Key); s.firstStep+slice >= p.first {
 			if err := s.add(slice, rec); err != nil {
@@ -164,7 +152,7 @@ func (p *Plan) sort(ctx context.Context, records iter.Seq2[Record, error], sorte
 // sortedStretch is a temporary file with the records of a stretch. Each block has records of one slice, in the order of their keys.
 type sortedStretch struct {
 	*stretch
-	*spool
+	*extsort.Spool
 	buffers []sliceBuffer
 	joined  []byte         // a buffer on its way to the file
 	blocks  [][]sliceBlock // by slice
@@ -175,7 +163,7 @@ type sliceBuffer struct{ keys, values []byte }
 
 // sliceBlock is a sliceBuffer in the file: the keys, then the values.
 type sliceBlock struct {
-	block
+	extsort.Block
 	keysBytes int
 }
 
@@ -194,7 +182,7 @@ func (s *sortedStretch) flush(slice int) error {
 		return nil
 	}
 	s.joined = append(append(s.joined[:0], b.keys...), b.values...)
-	at, err := s.write(s.joined)
+	at, err := s.Write(s.joined)
 	s.blocks[slice] = append(s.blocks[slice], sliceBlock{at, len(b.keys)})
 	if s.buffers[slice] = (sliceBuffer{b.keys[:0], b.values[:0]}); len(s.joined) > 2*sliceBuffersBytes/s.slices {
 		s.buffers[slice] = sliceBuffer{} // one that a large value has grown must not stay
@@ -222,7 +210,7 @@ func (s *sortedStretch) each(yield func(Record, error) bool) bool {
 }
 
 func (s *sortedStretch) entries(at sliceBlock) ([]entry, error) {
-	b, err := s.read(at.block)
+	b, err := s.Read(at.Block)
 	if err != nil {
 		return nil, err
 	}
@@ -231,7 +219,7 @@ func (s *sortedStretch) entries(at sliceBlock) ([]entry, error) {
 		err = addValues(entries, b[at.keysBytes:])
 	}
 	if err != nil {
-		return nil, errSpool(err)
+		return nil, extsort.Unreadable(err)
 	}
 	return entries, nil
 }
