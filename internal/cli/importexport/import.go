@@ -58,7 +58,11 @@ value, the value is a JSON object of all other columns. The column expires, or t
 If several rows have the same key, the last one is kept. Rows that cannot be stored are reported
 with their line number; the others are stored, and the exit code is 1. Rows that have already
 expired are not stored. After an interruption, run the import again. --timeout applies to each
-request (default 30s); a batch of values that times out is sent up to five times.`,
+request (default 30s); a batch of values that times out is sent up to five times.
+
+A file of 16 MiB or more is sorted first, which spares the nodes most of their compactions. That
+takes up to half of the free space of TMPDIR or /var/tmp; with too little, it is sorted in parts.
+Rows from a pipe are stored as they come.`,
 		Example: `  kvctl import packages.tsv
   kvctl import people.csv --header --key-column email --value-as json
   kvctl import users.jsonl.gz --key-field id -n users
@@ -120,6 +124,9 @@ func importFile(
 	}
 	ns := t.Namespace(cmp.Or(f.Namespace, topology.DefaultNamespace))
 	im.usuallyExpire = ns == nil || ns.TTL > 0
+	if ns != nil && t.Formed() {
+		im.sweep = t.Sweep(ns)
+	}
 	if ns != nil && ns.Conditional {
 		im.maxRows = conditionalBatchRows
 	}

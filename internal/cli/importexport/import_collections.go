@@ -41,7 +41,7 @@ func (l *lane) storeMembers(ctx context.Context, it item) error {
 	if err == nil && it.Continued && begun {
 		return nil
 	}
-	return l.note([]item{it}, []client.Result{{Err: err}})
+	return l.im.note([]item{it}, []client.Result{{Err: err}})
 }
 
 // offsetOf returns how many members stand before those of a row, or a dump.Refusal if the row does not fit there. A file may have been split,

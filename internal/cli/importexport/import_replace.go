@@ -45,8 +45,7 @@ func (im *importer) otherKeys(ctx context.Context, term *terminal.Terminal) erro
 }
 
 func (im *importer) hasStored(rec client.Record) bool {
-	hash := maphash.Bytes(im.seed, rec.Key)
-	_, has := im.lanes[hash%importLanes].keys[hash]
+	_, has := im.keys.hashes[maphash.Bytes(im.seed, rec.Key)]
 	return has
 }
 

@@ -26,7 +26,6 @@ import (
 // Limits of an import. The rows that were read and are not stored yet have at most importBytes; a single larger
 // row counts as that many.
 const (
-	importLanes = 8
 	importBytes = 64 << 20
 	batchBytes  = 1 << 20
 	// batchRows lets several rows of a batch share the write to their vnode. In a conditional namespace each row has rounds of its
@@ -42,7 +41,7 @@ const (
 
 // importer stores rows. One goroutine reads them. Each key belongs to one of several lanes, and a lane stores its
 // rows in the order of the file, one batch after the other. So rows with the same key are stored in order,
-// although several batches are in flight.
+// although several batches are in flight. The rows of a large file go through a rowSorter instead.
 type importer struct {
 	client    *client.Client
 	namespace string
@@ -59,12 +58,22 @@ type importer struct {
 	// usuallyExpire is set if the namespace has a default time to live.
 	usuallyExpire bool
 
-	lanes              [importLanes]*lane
+	// sweep is nil if the namespace is not known.
+	sweep *topology.Sweep
+
+	lanes              []*lane
 	room               *semaphore.Weighted
 	seed               maphash.Seed
 	stored, duplicates atomic.Int64
 	// expired counts the rows that had already expired when they were read.
 	expired atomic.Int64
+	// storedOfFile is how many bytes of the file are stored, about.
+	storedOfFile atomic.Int64
+	// keys has the hashes of the stored keys, to count duplicates, or nil if there can be none.
+	keys struct {
+		sync.Mutex
+		hashes map[uint64]struct{}
+	}
 	// last is the last row that was read.
 	last rows.Row
 }
@@ -82,11 +91,13 @@ func (im *importer) run(ctx context.Context, in *rowsInput) error {
 	im.seed = maphash.MakeSeed()
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	lanes := make([]chan item, importLanes)
+	im.keys.hashes, im.lanes = map[uint64]struct{}{}, make([]*lane, 1)
+	if im.sweep != nil {
+		im.lanes = make([]*lane, im.sweep.Batches())
+	}
 	var storing sync.WaitGroup
-	for i := range lanes {
-		lanes[i] = make(chan item, im.maxRows)
-		l := &lane{im: im, in: lanes[i], keys: map[uint64]struct{}{}, offsets: map[uint64]int{}, unfinished: map[uint64]rows.Row{}}
+	for i := range im.lanes {
+		l := &lane{im: im, in: make(chan item, im.maxRows), offsets: map[uint64]int{}, unfinished: map[uint64]rows.Row{}}
 		im.lanes[i] = l
 		storing.Go(func() {
 			if err := l.run(ctx); err != nil {
@@ -98,9 +109,9 @@ func (im *importer) run(ctx context.Context, in *rowsInput) error {
 	// ends with the process.
 	read := make(chan error, 1)
 	go func() {
-		err := im.read(ctx, in, lanes)
-		for _, l := range lanes {
-			close(l)
+		err := im.read(ctx, in)
+		for _, l := range im.lanes {
+			close(l.in)
 		}
 		read <- err
 	}()
@@ -120,9 +131,19 @@ func (im *importer) run(ctx context.Context, in *rowsInput) error {
 }
 
 // read passes rows to their lanes until the end of the input.
-func (im *importer) read(ctx context.Context, in *rowsInput, lanes []chan item) error {
+func (im *importer) read(ctx context.Context, in *rowsInput) error {
+	var sorter *rowSorter
+	if in.size >= sortLimits.fileBytes && im.sweep != nil {
+		sorter = newRowSorter(im, in, im.sweep)
+		defer sorter.close()
+	}
 	for ctx.Err() == nil {
 		row, err := in.Next()
+		if err != nil && sorter != nil { // what precedes damage is stored, as from a pipe
+			if err := sorter.store(ctx, true); err != nil {
+				return err
+			}
+		}
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -131,7 +152,10 @@ func (im *importer) read(ctx context.Context, in *rowsInput, lanes []chan item) 
 		}
 		im.last = row
 		im.progress.Rows.Add(1)
-		im.progress.Bytes.Store(in.read.Load())
+		if sorter == nil {
+			im.storedOfFile.Store(in.read.Load())
+		}
+		im.showProgress(in)
 		it, err := im.itemOf(row)
 		if err != nil {
 			if ctx.Err() != nil {
@@ -144,16 +168,33 @@ func (im *importer) read(ctx context.Context, in *rowsInput, lanes []chan item) 
 			im.expired.Add(1)
 			continue
 		}
+		if sorter != nil && row.Type == "" {
+			if err := sorter.add(ctx, it); err != nil {
+				return err
+			}
+			continue
+		}
+		if sorter != nil { // the rows of a collection depend on each other, and on the earlier rows of their key
+			if err := sorter.store(ctx, false); err != nil {
+				return err
+			}
+			sorter = nil
+		}
 		if im.room.Acquire(ctx, it.cost) != nil {
 			return nil
 		}
 		select {
-		case lanes[it.hash%importLanes] <- it:
+		case im.lanes[it.hash%uint64(len(im.lanes))].in <- it:
 		case <-ctx.Done():
 			return nil
 		}
 	}
 	return nil // the cause is in ctx
+}
+
+// showProgress counts storing a byte twice as much as reading it.
+func (im *importer) showProgress(in *rowsInput) {
+	im.progress.Bytes.Store((in.read.Load() + 2*im.storedOfFile.Load()) / 3)
 }
 
 // itemOf checks a row, and returns an error if it cannot be stored.
@@ -169,7 +210,11 @@ func (im *importer) itemOf(row rows.Row) (item, error) {
 		return item{}, fmt.Errorf("key %.100q has the label of a collection, %s, instead of its members: "+
 			"copy collections with kvctl export --format jsonl, or use --labels-as-text if this is a text", row.Key, row.Value)
 	}
-	return item{row, maphash.Bytes(im.seed, row.Key), min(int64(len(row.Key)+len(row.Value)+rowOverhead), importBytes)}, nil
+	return item{row, maphash.Bytes(im.seed, row.Key), costOf(row)}, nil
+}
+
+func costOf(row rows.Row) int64 {
+	return min(int64(len(row.Key)+len(row.Value)+rowOverhead), importBytes)
 }
 
 func (im *importer) refuse(row rows.Row, why error) {
@@ -193,8 +238,6 @@ func (im *importer) total() string {
 type lane struct {
 	im *importer
 	in chan item
-	// keys holds the hashes of the stored keys, to count duplicates.
-	keys map[uint64]struct{}
 	// next is a row that did not fit into the last batch.
 	next *item
 	// offsets has the number of members so far, by the hashes of the keys of collections. unfinished has their last rows, if more must follow.
@@ -209,7 +252,12 @@ func (l *lane) run(ctx context.Context) error {
 		if len(batch) == 0 {
 			return nil
 		}
-		err := l.store(ctx, batch)
+		var err error
+		if batch[0].Type != "" {
+			err = l.storeMembers(ctx, batch[0])
+		} else {
+			err = l.im.store(ctx, batch)
+		}
 		l.im.room.Release(cost)
 		if err != nil {
 			return err
@@ -269,36 +317,50 @@ func (l *lane) take(ctx context.Context, late <-chan time.Time) (it item, ok boo
 }
 
 // store writes a batch. Rows that the cluster refuses are reported and left out, one by one.
-func (l *lane) store(ctx context.Context, batch []item) error {
-	if batch[0].Type != "" {
-		return l.storeMembers(ctx, batch[0])
-	}
+func (im *importer) store(ctx context.Context, batch []item) error {
 	for len(batch) > 0 {
-		var results []client.Result
-		err := retry.On(ctx, func() (err error) {
-			results, err = l.send(ctx, batch)
-			return err
-		}, client.ErrTimeout, client.ErrOutcomeUnknown)
+		results, err := im.persist(ctx, batch)
 		if err == nil {
-			return l.note(batch, results)
+			return im.note(batch, results)
 		}
 		culprit, ok := culpritOf(err, len(batch))
 		if !ok {
 			return err
 		}
-		l.im.refuse(batch[culprit].Row, err)
+		im.refuse(batch[culprit].Row, err)
 		batch = append(batch[:culprit], batch[culprit+1:]...)
 	}
 	return nil
 }
 
+// persist sends a batch until its outcome is known.
+func (im *importer) persist(ctx context.Context, batch []item) (results []client.Result, _ error) {
+	err := retry.On(ctx, func() (err error) {
+		results, err = im.send(ctx, batch)
+		return err
+	}, client.ErrTimeout, client.ErrOutcomeUnknown)
+	return results, err
+}
+
+// probe writes a row without counting it, and returns an error that is not the fault of the row.
+func (im *importer) probe(ctx context.Context, it item) error {
+	results, err := im.persist(ctx, []item{it})
+	if err == nil {
+		err = results[0].Err
+	}
+	if errors.Is(err, client.ErrInvalidArgument) {
+		return nil
+	}
+	return err
+}
+
 // send makes one attempt to write a batch. It fails if the outcome of any row is unknown, as while a node waits for its compactions.
-func (l *lane) send(ctx context.Context, batch []item) ([]client.Result, error) {
+func (im *importer) send(ctx context.Context, batch []item) ([]client.Result, error) {
 	ops := make([]client.Operation, len(batch))
 	for i, it := range batch {
 		ops[i] = client.Operation{Key: it.Key, Value: it.Value}
 		switch {
-		case it.Never && l.im.usuallyExpire: // nodes of the first release refuse Never
+		case it.Never && im.usuallyExpire: // nodes of the first release refuse Never
 			ops[i].TTL = client.Never
 		case time.Until(it.ExpiresAt) > record.MaxTTL:
 			ops[i].TTL, ops[i].ExpiresAt = record.MaxTTL, it.ExpiresAt
@@ -306,9 +368,9 @@ func (l *lane) send(ctx context.Context, batch []item) ([]client.Result, error) 
 			ops[i].TTL = max(time.Millisecond, time.Until(it.ExpiresAt))
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, l.im.timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.timeout)
 	defer cancel()
-	results, err := l.im.client.Batch(ctx, ops, l.im.options...)
+	results, err := im.client.Batch(ctx, ops, im.options...)
 	for i, r := range results {
 		if errors.Is(r.Err, client.ErrTimeout) || errors.Is(r.Err, client.ErrOutcomeUnknown) {
 			return nil, fmt.Errorf("line %d: %w", batch[i].Line, r.Err)
@@ -330,21 +392,31 @@ func culpritOf(err error, operations int) (int, bool) {
 }
 
 // note counts the results of a batch.
-func (l *lane) note(batch []item, results []client.Result) error {
+func (im *importer) note(batch []item, results []client.Result) error {
 	for i, r := range results {
 		switch {
 		case errors.Is(r.Err, client.ErrInvalidArgument):
-			l.im.refuse(batch[i].Row, r.Err)
+			im.refuse(batch[i].Row, r.Err)
 			continue
 		case r.Err != nil:
 			return fmt.Errorf("line %d: %w", batch[i].Line, r.Err)
 		}
-		if _, twice := l.keys[batch[i].hash]; twice {
-			l.im.duplicates.Add(1)
-			continue
+		if im.isNew(batch[i].hash) {
+			im.stored.Add(1)
+		} else {
+			im.duplicates.Add(1)
 		}
-		l.keys[batch[i].hash] = struct{}{}
-		l.im.stored.Add(1)
 	}
 	return nil
+}
+
+// isNew notes the hash of a stored key, and reports whether it came for the first time.
+func (im *importer) isNew(hash uint64) bool {
+	im.keys.Lock()
+	defer im.keys.Unlock()
+	_, twice := im.keys.hashes[hash]
+	if im.keys.hashes != nil {
+		im.keys.hashes[hash] = struct{}{}
+	}
+	return !twice
 }
