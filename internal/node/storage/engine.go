@@ -30,6 +30,7 @@ type engine struct {
 	db   *pebble.DB
 	// options are those that db was opened with.
 	options *pebble.Options
+	blocks  *blockCache
 	opened  atomic.Bool // from here on a failure of the log is fatal
 	// cold and inputBuffers are for reads of tables and blob files: in any order, and in the order of the file.
 	cold         coldReads

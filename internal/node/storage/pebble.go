@@ -57,7 +57,6 @@ func (s *Store) pebbleOptions() *pebble.Options {
 		Lock:               s.lock,
 		FormatMajorVersion: pebbleFormat,
 		Merger:             joinMerger,
-		CacheSize:          s.cfg.CacheBytes + UsualMemTables*int64(s.cfg.MemTableBytes),
 		MemTableSize:       s.cfg.MemTableBytes,
 		WALMinSyncInterval: s.groupCommit.delay,
 		Logger:             pebbleLogger{&s.engine},
@@ -140,7 +139,9 @@ func (s *Store) pebbleOptions() *pebble.Options {
 
 // openPebble opens the database. Its error says which file keeps it from opening.
 func (s *Store) openPebble() (err error) {
-	s.options = s.pebbleOptions()
+	s.options, s.blocks = s.pebbleOptions(), newBlockCache(&s.cfg)
+	s.options.Cache = s.blocks.Cache
+	defer s.blocks.Unref() // the database has a reference of its own
 	s.options.EnsureDefaults()
 	s.db, err = pebble.Open(s.cfg.Dir, s.options)
 	switch {

@@ -163,6 +163,7 @@ func Open(cfg Config) (*Store, error) {
 	s.workers.Go(s.runMarkerWriter)
 	s.workers.Go(s.Disk.reclaim)
 	s.workers.Go(s.Disk.watchShape)
+	s.workers.Go(s.growBlockCache)
 	return s, nil
 }
 
