@@ -170,8 +170,10 @@ func (n *Node) tunnelTarget(address string) (string, error) {
 		if p.Incarnation == n.id.Incarnation {
 			return address, nil
 		}
-		if l := n.peers.Link(p.Incarnation); l != nil && l.Up() {
-			return l.Address(), nil
+		if l := n.peers.Link(p.Incarnation); l != nil {
+			if <-l.Ready(); l.Up() { // an attempt to connect ends within seconds
+				return l.Address(), nil
+			}
 		}
 		return "", kverror.Errorf(codes.Unavailable, kverror.ReasonNoWay, "node %s does not answer node %s", p.Name, n.cfg.Name).With("node", p.Name)
 	}

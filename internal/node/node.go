@@ -526,6 +526,7 @@ func (n *Node) everySecond() {
 	n.detectStall()
 	n.updateHealth()
 	n.detectHealthChanges()
+	n.peers.Trim()
 	n.announce()
 	if n.fence.Topology().Settings.Access == topology.AccessOn {
 		n.topologies.Contact.LogChanges(time.Now(), n.cfg.Logger)

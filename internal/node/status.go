@@ -188,7 +188,7 @@ func (n *Node) detectHealthChanges() {
 	n.watched.Lock()
 	defer n.watched.Unlock()
 	for _, p := range n.fence.Topology().Nodes {
-		alive[p.Incarnation] = n.peers.Alive(p.Incarnation)
+		alive[p.Incarnation] = n.peers.DownReason(p.Incarnation) == ""
 		changed = changed || alive[p.Incarnation] != n.watched.alive[p.Incarnation]
 	}
 	n.watched.alive = alive
@@ -220,14 +220,13 @@ func (n *Node) clusterStatus(ctx context.Context) *adminv1.GetClusterStatusRespo
 			o.Status = n.status()
 			continue
 		}
-		l := n.peers.Link(h.GetIncarnation())
-		if l == nil || !l.Up() || l.Conn() == nil {
+		if !n.peers.MayAnswer(h.GetIncarnation()) {
 			continue
 		}
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 			defer cancel()
-			if s, err := adminv1.NewStatusServiceClient(l.Conn()).GetNodeStatus(ctx, &adminv1.GetNodeStatusRequest{}); err == nil {
+			if s, err := adminv1.NewStatusServiceClient(n.peers.Conn(h.GetIncarnation())).GetNodeStatus(ctx, &adminv1.GetNodeStatusRequest{}); err == nil {
 				o.Status = s.GetStatus()
 			}
 		})

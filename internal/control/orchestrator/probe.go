@@ -240,16 +240,17 @@ func (h *probes) probeIndirectly(ctx context.Context, t *topology.Topology, abou
 	asking.Wait()
 }
 
-// witnesses returns some healthy nodes that can report about a node. They are the next ones in the
-// list, so that not the same nodes are asked about all others.
+// witnesses returns some healthy nodes that can report about a node. They are the next of its observers,
+// so that not the same nodes are asked about all others.
 func (h *probes) witnesses(t *topology.Topology, about uint64) []*topology.Node {
+	observers := t.Observers(about)
+	first, _ := slices.BinarySearch(observers, about)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	first := slices.IndexFunc(t.Nodes, func(n topology.Node) bool { return n.Incarnation == about })
 	var out []*topology.Node
-	for i := range t.Nodes {
-		n := &t.Nodes[(first+1+i)%len(t.Nodes)]
-		if obs := h.mu.nodes[n.Incarnation]; n.Incarnation != about && obs != nil && obs.passedLastChecks() && len(out) < maxWitnesses {
+	for i := range observers {
+		n := t.Node(observers[(first+i)%len(observers)])
+		if obs := h.mu.nodes[n.Incarnation]; obs != nil && obs.passedLastChecks() && len(out) < maxWitnesses {
 			out = append(out, n)
 		}
 	}
@@ -283,13 +284,13 @@ func (h *probes) gossipStateOf(incarnation uint64) gossipState {
 // reported since some time.
 func (h *probes) evidence(t *topology.Topology, incarnation uint64, r reply, since time.Time) evidence {
 	e := evidence{by: h.o.cfg.Name, answer: r.answer, detail: r.detail, gossip: h.gossipStateOf(incarnation)}
+	observers := t.Observers(incarnation)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	accounts := make([]peerReport, 0, len(t.Nodes))
-	for i := range t.Nodes {
-		n := &t.Nodes[i]
-		if obs := h.mu.nodes[n.Incarnation]; obs != nil && obs.status != nil {
-			accounts = append(accounts, peerReport{n.Incarnation, n.Name, obs.passedLastChecks(), obs.at, obs.status.GetUnreachable()})
+	var accounts []peerReport
+	for _, n := range append([]uint64{incarnation}, observers...) { // the others may have no link to it
+		if obs := h.mu.nodes[n]; obs != nil && obs.status != nil {
+			accounts = append(accounts, peerReport{n, t.NodeName(n), obs.passedLastChecks(), obs.at, obs.status.GetUnreachable()})
 		}
 	}
 	e.reachability = collectReachability(incarnation, accounts, since)

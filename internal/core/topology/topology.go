@@ -341,6 +341,9 @@ func (t *Topology) HasDataOn(incarnation uint64) bool {
 type holders struct {
 	once      sync.Once
 	has, gets map[uint64]bool
+	// sharers are the results of Sharers.
+	sharersOnce sync.Once
+	sharers     map[uint64][]uint64
 }
 
 func (h *holders) find(ring []Vnode) {

@@ -1,7 +1,6 @@
 package topology
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
@@ -19,37 +18,17 @@ func (t *Topology) Lost(incarnation uint64) bool {
 	return n != nil && n.LostEpoch != 0
 }
 
-// Witnesses returns the nodes that note how far the data directory of a node has got, sorted. They are the nodes that hold
-// a vnode which it holds, too. If there are none, they are all other nodes: a node without vnodes may get some after its
-// directory was copied, and the topology in the copy does not name the other replicas of those.
+// spareWitnesses is how many witnesses a node has in each direction, if it shares no vnode.
+const spareWitnesses = 4
+
+// Witnesses returns the nodes that note how far the data directory of a node has got, sorted. They are its Sharers. If there are none, they
+// are some others: a node without vnodes may get some after its directory was copied, and the topology in the copy does not name the other
+// replicas of those.
 func (t *Topology) Witnesses(incarnation uint64) []uint64 {
-	found, width := map[uint64]bool{}, t.Width()
-	var holders []uint64
-	for i := range t.Ring {
-		v := &t.Ring[i]
-		holders = holders[:0]
-		for _, s := range v.Slots[:min(width, len(v.Slots))] {
-			holders = append(holders, s.Node, s.Incoming)
-		}
-		for _, c := range v.Copies {
-			holders = append(holders, c.Node)
-		}
-		if slices.Contains(holders, incarnation) {
-			for _, h := range holders {
-				found[h] = true
-			}
-		}
+	if sharers := t.Sharers(incarnation); len(sharers) > 0 {
+		return sharers
 	}
-	delete(found, 0)
-	delete(found, incarnation)
-	if len(found) == 0 {
-		for i := range t.Nodes {
-			if n := &t.Nodes[i]; n.Incarnation != incarnation && n.LostEpoch == 0 {
-				found[n.Incarnation] = true
-			}
-		}
-	}
-	return slices.Sorted(maps.Keys(found))
+	return t.withAdjacent(incarnation, nil, spareWitnesses)
 }
 
 // Witnessed reports whether every write that a node has helped to acknowledge is known to some other node for which

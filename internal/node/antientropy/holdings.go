@@ -50,7 +50,7 @@ func (q placeFinder) others(ctx context.Context, t *topology.Topology) map[uint6
 	var mu sync.Mutex
 	var asked sync.WaitGroup
 	out := map[uint64]*replica.Holdings{}
-	for _, peer := range neighbours(t, q.self) {
+	for _, peer := range t.Sharers(q.self) {
 		if !q.peers.Alive(peer) {
 			continue
 		}
@@ -66,30 +66,6 @@ func (q placeFinder) others(ctx context.Context, t *topology.Topology) map[uint6
 		})
 	}
 	asked.Wait()
-	return out
-}
-
-// neighbours returns the nodes that share a vnode with a node.
-func neighbours(t *topology.Topology, self uint64) (out []uint64) {
-	seen := map[uint64]bool{0: true, self: true}
-	for i := range t.Ring {
-		var nodes []uint64
-		for _, s := range t.Ring[i].Slots {
-			nodes = append(nodes, s.Node, s.Incoming)
-		}
-		for _, c := range t.Ring[i].Copies {
-			nodes = append(nodes, c.Node)
-		}
-		if !slices.Contains(nodes, self) {
-			continue
-		}
-		for _, n := range nodes {
-			if !seen[n] {
-				seen[n] = true
-				out = append(out, n)
-			}
-		}
-	}
 	return out
 }
 

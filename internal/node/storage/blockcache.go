@@ -13,7 +13,7 @@ const (
 	growthSteps    = 300
 	growthInterval = time.Second
 	// leastBlockCacheBytes is what it may always take, besides the part of the tables that their indexes and filters may be.
-	leastBlockCacheBytes = 64 << 20
+	leastBlockCacheBytes = 128 << 20
 	indexShare           = 64
 )
 

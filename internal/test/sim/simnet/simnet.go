@@ -158,6 +158,19 @@ func (n *Network) Reset(a, b string) {
 	}
 }
 
+// Connected returns how many connections a host has to each address.
+func (n *Network) Connected(host string) map[string]int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	to := map[string]int{}
+	for c := range n.mu.conns {
+		if c.host == host {
+			to[string(c.remote)]++
+		}
+	}
+	return to
+}
+
 // Crash closes all listeners and resets all connections of a host, as the end of
 // its process would.
 func (n *Network) Crash(host string) {
