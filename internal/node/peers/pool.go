@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // This file opens and closes links. A node always has those to its neighbours (topology.Neighbours). Any other one opens at its first use,
@@ -24,6 +25,8 @@ type peer struct {
 	// used is set if the link was used since Trim last looked, and unary counts the calls of a conn that are under way.
 	used  atomic.Bool
 	unary atomic.Int32
+	// disputed is set if gossip and the orchestrators disagreed about the node when Trim last looked.
+	disputed atomic.Bool
 	// These are set for nodes of older versions: see mdOnDemand and mdKnowsChanges.
 	expectsLink, ignoresChanges atomic.Bool
 
@@ -125,8 +128,10 @@ func (p *Links) Link(node uint64) *replicaLink {
 // idleAfter is for how long a link stays at least after its last use.
 const idleAfter = time.Minute
 
-// Trim closes the links that are idle. It is to be called often. A link that is down stays as long as nothing else says that its node is:
-// requests would otherwise try that again.
+// Trim closes the links that are idle. It is to be called often. A link that is down stays, or requests would try its node again.
+//
+// It also opens a link to a node that the orchestrators keep calling healthy although gossip has lost it. Those of earlier releases
+// believe in a node's death only if most nodes say that they cannot reach it.
 func (p *Links) Trim() {
 	p.mu.Lock()
 	due := p.mu.topology != nil && time.Since(p.mu.trimmed) >= idleAfter
@@ -137,13 +142,13 @@ func (p *Links) Trim() {
 	if !due {
 		return
 	}
-	for node, l := range p.open {
-		e := p.peer(node)
-		if e == nil || !l.Up() && p.reportedDown(node) == "" {
-			continue
+	for node, e := range *p.peers.Load() {
+		disputed := p.GossipState(node) == "dead" && p.cfg.Health(node).GetState() == topologyv1.NodeHealth_STATE_HEALTHY
+		if e.disputed.Swap(disputed) && disputed {
+			p.Link(node)
 		}
 		p.mu.Lock()
-		if !e.used.Swap(false) && e.unary.Load() == 0 && !e.neighbour && !e.expectsLink.Load() {
+		if l := e.link.Load(); l != nil && l.Up() && !e.used.Swap(false) && e.unary.Load() == 0 && !e.neighbour && !e.expectsLink.Load() {
 			p.replace(node, l, nil)
 		}
 		p.mu.Unlock()

@@ -27,7 +27,7 @@ func TestScale(t *testing.T) {
 		t.Skip("KVASIR_SCALE=1 measures what grows with nodes; it asserts nothing")
 	}
 	w := &tables{}
-	fmt.Fprintf(w, "\nnodes\tvnodes\tplan the ring\tplan a tenth more\tslots moved, of the least\ttopology, bytes\ta move's delta, bytes\ttaken in\tin memory, bytes\t\n")
+	fmt.Fprintf(w, "\nnodes\tvnodes\tplan the ring\tplan a tenth more\tslots moved, of the least\ttopology, bytes\ta move's delta, bytes\ttaken in\tin memory, bytes\tfinding neighbours\tneighbours, mean\tmost\t\n")
 	for _, size := range []struct{ nodes, vnodes int }{{10, 256}, {100, 4096}, {1000, 1 << 16}, {10_000, 1 << 16}} {
 		scaleRing(t, w, size.nodes, size.vnodes)
 	}
@@ -49,13 +49,13 @@ func scaleRing(t *testing.T, w *tables, nodes, vnodes int) {
 		empty[i] = make([]uint64, n)
 	}
 	began := time.Now()
-	ring, err := placement.Even(empty, all[:nodes], []int{n})
+	ring, err := placement.Copysets{Nodes: all[:nodes], Uses: []int{n}}.Place(empty)
 	if err != nil {
 		t.Fatal(err)
 	}
 	founded := time.Since(began)
 	began = time.Now()
-	more, err := placement.Even(ring, all, []int{n})
+	more, err := placement.Copysets{Nodes: all, Uses: []int{n}}.Place(ring)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,8 +102,16 @@ func scaleRing(t *testing.T, w *tables, nodes, vnodes int) {
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	delta := proto.Size(topology.Diff(old, following))
-	fmt.Fprintf(w, "%d\t%d\t%s\t%s\t%.3f\t%d\t%d\t%s\t%d\t\n", nodes, vnodes, founded.Round(time.Millisecond), grown.Round(time.Millisecond), float64(moved)/least,
-		len(encoded), delta, taken.Round(100*time.Microsecond), after.HeapAlloc-min(before.HeapAlloc, after.HeapAlloc))
+	began = time.Now()
+	old.Neighbours(1)
+	found, sum, most := time.Since(began), 0, 0
+	for _, n := range old.Nodes {
+		links := len(old.Neighbours(n.Incarnation))
+		sum, most = sum+links, max(most, links)
+	}
+	fmt.Fprintf(w, "%d\t%d\t%s\t%s\t%.3f\t%d\t%d\t%s\t%d\t%s\t%.1f\t%d\t\n", nodes, vnodes, founded.Round(time.Millisecond), grown.Round(time.Millisecond), float64(moved)/least,
+		len(encoded), delta, taken.Round(100*time.Microsecond), after.HeapAlloc-min(before.HeapAlloc, after.HeapAlloc),
+		found.Round(100*time.Microsecond), float64(sum)/float64(nodes), most)
 	runtime.KeepAlive(old)
 }
 
