@@ -7,7 +7,7 @@ export KVASIR_BIN="$BIN"
 
 list() {
 	cat <<'END'
-make bench NAME=...   measures, and writes the tables to docs/reference/measured/. DIR=on-a-disk is for the first nine.
+make bench NAME=...   measures, and writes the tables to docs/reference/measured/. DIR=on-a-disk is for the first ten.
   peers        Kvasir against etcd, NATS, Olric, Redis and a minimal system
                SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file
   large        data that is larger than memory, beside PostgreSQL and etcd; needs root
@@ -21,7 +21,9 @@ make bench NAME=...   measures, and writes the tables to docs/reference/measured
   regions      quorums over three regions, and a link between two clusters
                PARTS=quorums,link,before BEFORE=other-bin ROUNDS=9 DURATION=20s
   nodes        throughput against the number of nodes, each with a tenth of a core; needs root
-               NODES=3,4,5,7,10,12 PARTS=new,grown,separate,before BEFORE=other-bin DURATION=10s MANY=1 (a client for each node)
+               NODES=3,4,5,7,10,12 PARTS=new,grown,separate,before BEFORE=other-bin DURATION=10s CLIENTS=one,many,redis,http
+  loads        an import beyond memory, the first gets after a load and a restart, and loads of twelve nodes; needs root
+               PARTS=import,cold,twelve BEFORE=other-bin RECORDS=5000000 VALUES=1024 MEMORY=512 CACHED=1000000 LATER=2m
   queues       the jobs that six programs lose while servers fail, with Kvasir and with Sentinel, and their backlogs; root fetches them
                JOBS=10000 BACKLOG=100000 (0 leaves either out) SYSTEMS=kvasir,redis
   feed         what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back
@@ -71,7 +73,8 @@ partitions) peers "PARTS ROWS ROUNDS DURATION BEFORE" partitions -picture $pictu
 collections) servers='' peers "MEMBERS JOBS ROUNDS" collections -picture $pictures/collections.png ;;
 backlog) internal/test/install.sh redis-server && servers='' peers "MEMBERS MEMORY PARTS" backlog ;;
 regions) servers='' peers "PARTS ROUNDS DURATION BEFORE" regions -picture $pictures/regions.png ;;
-nodes) servers='' peers "NODES PARTS BEFORE DURATION" nodes -picture $pictures/nodes.png ${MANY:+-many} ;;
+nodes) servers='' peers "NODES PARTS CLIENTS BEFORE DURATION" nodes -picture $pictures/nodes.png ;;
+loads) servers='' peers "PARTS BEFORE RECORDS VALUES MEMORY CACHED LATER" loads ;;
 queues)
 	internal/test/install.sh redis-server python3-celery python3-rq python3-channels-redis ruby-sidekiq php-cli php-redis \
 		php-illuminate-queue php-illuminate-redis php-illuminate-events

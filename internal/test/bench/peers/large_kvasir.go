@@ -175,9 +175,9 @@ func (r *largeKvasir) reload(ctx context.Context) error {
 
 // awaitCompactions returns once the disk is hardly written to, or after two minutes. The work that an earlier part has left would make a
 // baseline slow, and all else look good beside it.
-func (r *largeKvasir) awaitCompactions(ctx context.Context) error {
+func (h *harness) awaitCompactions(ctx context.Context) error {
 	for range 120 {
-		if io, err := r.disk.during(func() error { return rest(ctx, time.Second) }); err != nil || io.writtenBytes < 1<<20 {
+		if io, err := h.disk.during(func() error { return rest(ctx, time.Second) }); err != nil || io.writtenBytes < 1<<20 {
 			return err
 		}
 	}

@@ -32,24 +32,45 @@ type nodeLoad struct {
 	name        string
 	reads       float64
 	conditional bool
+	// clients is one of clientKinds.
+	clients string
 }
 
-var nodeLoads = []nodeLoad{{"A", 0.5, false}, {"C", 1, false}, {"conditional puts", 0, true}}
+// clientKinds say how the callers reach a cluster: by one client, by a client for each node, or at the ports of all nodes.
+var clientKinds = []string{"one", "many", "redis", "http"}
+
+// nodeLoads returns the loads of some kinds of clients.
+func nodeLoads(kinds []string) (loads []nodeLoad, _ error) {
+	for _, kind := range kinds {
+		if !slices.Contains(clientKinds, kind) {
+			return nil, fmt.Errorf("clients %q: want one or more of %s", kind, strings.Join(clientKinds, ", "))
+		}
+		if loads = append(loads, nodeLoad{"A", 0.5, false, kind}, nodeLoad{"C", 1, false, kind}); kind == "one" || kind == "many" {
+			loads = append(loads, nodeLoad{"conditional puts", 0, true, kind})
+		}
+	}
+	return loads, nil
+}
 
 // nodeBench measures throughput against the number of nodes, each of which has the same share of CPU.
 type nodeBench struct {
 	partitionBench
-	cpu *resourceLimit
-	// perNode is set if there is a client for each node. Otherwise each cluster has one.
-	perNode bool
-	points  []nodePoint
+	cpu    *resourceLimit
+	loads  []nodeLoad
+	points []nodePoint
 }
 
-// nodePoint has the costs of nodeLoads.
+// nodeCost also has how often threads of the nodes were woken for an operation.
+type nodeCost struct {
+	cost
+	switches float64
+}
+
+// nodePoint has the costs of the loads.
 type nodePoint struct {
 	series string
 	nodes  int
-	costs  []cost
+	costs  []nodeCost
 }
 
 func measureNodes(ctx context.Context, args []string) (err error) {
@@ -58,7 +79,7 @@ func measureNodes(ctx context.Context, args []string) (err error) {
 	f := b.flags("nodes")
 	list := f.String("nodes", "3,4,5,7,10,12", "numbers of nodes, separated by commas; the others are compared with the first")
 	parts := f.String("parts", "new,grown,separate,before", "rings to measure, separated by commas")
-	f.BoolVar(&b.perNode, "many", false, "use a client for each node, not one for each cluster")
+	clients := f.String("clients", strings.Join(clientKinds, ","), "kinds of clients, separated by commas")
 	f.StringVar(&b.before, "before", "", "directory with the programs of another version")
 	f.StringVar(&b.picture, "picture", "nodes.png", "path of the pictures, to which the names of the loads are added")
 	f.DurationVar(&b.duration, "duration", 10*time.Second, "length of a run")
@@ -67,6 +88,9 @@ func measureNodes(ctx context.Context, args []string) (err error) {
 	}
 	sizes, err := numbers("nodes", *list)
 	if err != nil {
+		return err
+	}
+	if b.loads, err = nodeLoads(split(*clients)); err != nil {
 		return err
 	}
 	if slices.Min(sizes) < replicas || slices.Max(sizes) > 24 {
@@ -86,7 +110,7 @@ func measureNodes(ctx context.Context, args []string) (err error) {
 			}
 		}
 	}
-	if len(b.points) == 0 {
+	if len(b.points) == 0 || len(b.loads) == 0 {
 		return errors.New("these parts have nothing to measure with these numbers of nodes")
 	}
 	b.print()
@@ -153,62 +177,83 @@ func (b *nodeBench) with(ctx context.Context, bin string, clusters, nodes, zones
 // point fills the clusters, limits their nodes, and runs each load on all of them at once.
 func (b *nodeBench) point(ctx context.Context, series string, clusters []*kvasir) error {
 	var nodes []server
-	clients := make([][]*client.Client, len(clusters))
-	for i, k := range clusters {
-		for _, name := range []string{"ordinary", "conditional"} {
-			if _, err := b.filled(ctx, k, name, b.records, smallValue, fmt.Sprint("--conditional=", name == "conditional")); err != nil {
-				return err
-			}
+	for _, k := range clusters {
+		_, err := b.filled(ctx, k, "conditional", b.records, smallValue, "--conditional")
+		if err = errors.Join(err, fill(ctx, k.stores()[0], b.records, smallValue)); err != nil {
+			return err
 		}
-		nodes, clients[i] = append(nodes, k.nodes()...), []*client.Client{k.client}
-		for b.perNode && len(clients[i]) < len(k.nodes()) {
-			c, err := client.New(ctx, []string{k.endpoint})
-			if err != nil {
-				return err
-			}
-			defer c.Close()
-			clients[i] = append(clients[i], c)
-		}
+		nodes = append(nodes, k.nodes()...)
 	}
 	for _, n := range nodes {
 		if err := b.cpu.confine(n.pid); err != nil {
 			return err
 		}
 	}
-	p, threads := nodePoint{series: series, nodes: len(nodes)}, threadsPerNode*len(nodes)/len(clusters)
-	// Meanwhile the nodes notice their limits, and the clients that the nodes are busy.
-	if _, err := nodeLoads[0].run(ctx, clients, threads, b.records, 3*time.Second); err != nil {
-		return err
-	}
-	for _, l := range nodeLoads {
-		var done int64
-		began := time.Now()
-		cpu, err := cpuDuring(nodes, func() (err error) {
-			done, err = l.run(ctx, clients, threads, b.records, b.duration)
-			return err
-		})
+	p := nodePoint{series: series, nodes: len(nodes)}
+	for _, l := range b.loads {
+		c, err := b.costOf(ctx, l, clusters, nodes)
 		if err != nil {
-			return fmt.Errorf("%s, %d nodes, %s: %w", series, len(nodes), l.name, err)
+			return fmt.Errorf("%s, %d nodes, %s with clients %q: %w", series, len(nodes), l.name, l.clients, err)
 		}
-		p.costs = append(p.costs, cost{float64(done) / time.Since(began).Seconds(), float64(cpu.Microseconds()) / float64(done)})
+		p.costs = append(p.costs, c)
 	}
 	b.points = append(b.points, p)
-	fmt.Printf("%s, %d nodes: %.0f\n", series, p.nodes, p.costs)
+	fmt.Printf("%s, %d nodes: %.1f\n", series, p.nodes, p.costs)
 	return nil
 }
 
-// run runs a load on each cluster with its clients, and returns the number of all operations.
-func (l nodeLoad) run(ctx context.Context, clients [][]*client.Client, threads, records int, duration time.Duration) (done int64, _ error) {
-	results, errs := make([]ycsb.Result, len(clients)), make([]error, len(clients))
-	var running sync.WaitGroup
-	for i := range clients {
-		cfg := ycsb.Config{Threads: threads, Duration: duration, Workload: ycsb.Mix(l.reads, ycsb.Uniform), Records: records, ValueBytes: smallValue, Timeout: opTimeout}
-		for _, c := range clients[i] {
-			store := ycsb.Kvasir(c, client.Namespace("ordinary"))
-			if l.conditional {
-				store = ycsb.Conditional(c, client.Namespace("conditional"))
+func (b *nodeBench) costOf(ctx context.Context, l nodeLoad, clusters []*kvasir, nodes []server) (nodeCost, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stores := make([][]ycsb.Store, len(clusters))
+	for i, k := range clusters {
+		for node := 0; node == 0 || node < len(k.nodes()) && l.clients != "one"; node++ {
+			store, err := l.connect(ctx, k, node)
+			if err != nil {
+				return nodeCost{}, err
 			}
-			cfg.Stores = append(cfg.Stores, store)
+			stores[i] = append(stores[i], store)
+		}
+	}
+	threads := threadsPerNode * len(nodes) / len(clusters)
+	// Meanwhile clients connect, and notice that the nodes are busy.
+	if _, err := l.run(ctx, stores, threads, b.records, time.Second+b.duration/10); err != nil {
+		return nodeCost{}, err
+	}
+	var done int64
+	began, switches := time.Now(), contextSwitches(nodes)
+	cpu, err := cpuDuring(nodes, func() (err error) {
+		done, err = l.run(ctx, stores, threads, b.records, b.duration)
+		return err
+	})
+	n := float64(done)
+	return nodeCost{cost{n / time.Since(began).Seconds(), float64(cpu.Microseconds()) / n}, float64(contextSwitches(nodes)-switches) / n}, err
+}
+
+// connect returns a client of a cluster, which ends with ctx.
+func (l nodeLoad) connect(ctx context.Context, k *kvasir, node int) (ycsb.Store, error) {
+	if connect := map[string]func(*kvasir, int) portStore{"redis": redisPortStore, "http": httpPortStore}[l.clients]; connect != nil {
+		store := connect(k, node)
+		context.AfterFunc(ctx, store.close)
+		return store, nil
+	}
+	c, err := client.New(ctx, []string{k.endpoint})
+	if err != nil {
+		return nil, err
+	}
+	if context.AfterFunc(ctx, func() { c.Close() }); l.conditional {
+		return ycsb.Conditional(c, client.Namespace("conditional")), nil
+	}
+	return ycsb.Kvasir(c), nil
+}
+
+// run runs a load on each cluster with its clients, and returns the number of all operations.
+func (l nodeLoad) run(ctx context.Context, stores [][]ycsb.Store, threads, records int, duration time.Duration) (done int64, _ error) {
+	results, errs := make([]ycsb.Result, len(stores)), make([]error, len(stores))
+	var running sync.WaitGroup
+	for i := range stores {
+		cfg := ycsb.Config{
+			Stores: stores[i], Threads: threads, Duration: duration, Workload: ycsb.Mix(l.reads, ycsb.Uniform), Records: records, ValueBytes: smallValue, Timeout: opTimeout,
 		}
 		running.Go(func() { results[i], errs[i] = ycsb.Run(ctx, cfg, nil) })
 	}
@@ -221,29 +266,37 @@ func (l nodeLoad) run(ctx context.Context, clients [][]*client.Client, threads, 
 	return done, errors.Join(append(errs, ctx.Err())...)
 }
 
+// print prints a table for each kind of clients.
 func (b *nodeBench) print() {
-	first := b.points[0]
-	t := table{rows: [][]string{{"ring", "nodes"}}}
-	for _, l := range nodeLoads {
-		t.rows[0] = append(t.rows[0], l.name+" per second", "ratio", "µs of CPU")
-	}
-	for _, p := range b.points {
-		row := []string{p.series, strconv.Itoa(p.nodes)}
-		for i, c := range p.costs {
-			row = append(row, number(c.perSecond), fmt.Sprintf("%.2f", c.perSecond/first.costs[i].perSecond), number(c.cpuMicros))
+	titles := []string{"One client for each cluster", "One client for each node", "The ports for clients of Redis", "The ports for HTTP"}
+	for k, kind := range clientKinds {
+		t := table{rows: [][]string{{"ring", "nodes"}}}
+		for _, p := range b.points {
+			t.rows = append(t.rows, []string{p.series, strconv.Itoa(p.nodes)})
 		}
-		t.add(row...)
+		for i, l := range b.loads {
+			if l.clients != kind {
+				continue
+			}
+			t.rows[0] = append(t.rows[0], l.name+" per second", "ratio", "µs of CPU", "context switches")
+			for row, p := range b.points {
+				c := p.costs[i]
+				t.rows[row+1] = append(t.rows[row+1],
+					number(c.perSecond), fmt.Sprintf("%.2f", c.perSecond/b.points[0].costs[i].perSecond), number(c.cpuMicros), fmt.Sprintf("%.2f", c.switches))
+			}
+		}
+		if len(t.rows[0]) > 2 {
+			printTable(&t, "%s. Each node has %s of CPU in %s and %d callers; single runs of %s; ratios to the first row", titles[k], nodeQuota, nodePeriod, threadsPerNode, b.duration)
+		}
 	}
-	clients := "one client for each cluster"
-	if b.perNode {
-		clients = "one client for each node"
-	}
-	printTable(&t, "Each node has %s of CPU in %s and %d callers; %s; single runs of %s; ratios to the first row", nodeQuota, nodePeriod, threadsPerNode, clients, b.duration)
 }
 
-// draw writes a picture for each load.
+// draw writes a picture for each load of one client.
 func (b *nodeBench) draw() error {
-	for i, l := range nodeLoads {
+	for i, l := range b.loads {
+		if l.clients != "one" {
+			continue
+		}
 		var lines []any
 		var drawn []string
 		for _, p := range b.points {

@@ -228,3 +228,17 @@ func (d disk) during(run func() error) (diskWork, error) {
 	after, err := d.work()
 	return diskWork{after.reads - before.reads, after.readBytes - before.readBytes, after.writtenBytes - before.writtenBytes}, err
 }
+
+// contextSwitches returns how often the threads of servers were given a processor. It leaves out threads that have ended.
+func contextSwitches(servers []server) (n int64) {
+	for _, s := range servers {
+		files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", s.pid))
+		for _, file := range files {
+			var ran, waited, turns int64
+			text, _ := os.ReadFile(file)
+			_, _ = fmt.Sscan(string(text), &ran, &waited, &turns)
+			n += turns
+		}
+	}
+	return n
+}
