@@ -1,13 +1,16 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"iter"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/retry"
 )
 
@@ -34,10 +37,17 @@ type sentBatch struct {
 
 // Restore stores records in a namespace, which should be new, with the versions that they had. It leaves out those that have
 // expired. A record is sent once the records of all steps are stored that are more than stepsAtOnce before its own.
-func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], into string, p *Progress) error {
+//
+// With the namespace's load order, which may be nil, it keeps all nodes busy: it gathers the records of several batches, and divides them by their
+// replicas.
+func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], into string, p *Progress, order *topology.LoadOrder) error {
 	jobs, ctx := errgroup.WithContext(ctx)
-	jobs.SetLimit(batchesAtOnce)
-	var batch []client.Record
+	atOnce, gathered := batchesAtOnce, 1
+	if order != nil && order.Sets() > 1 {
+		atOnce, gathered = order.Batches(), order.Batches()/2
+	}
+	jobs.SetLimit(atOnce)
+	var batch []Record
 	var sent []sentBatch
 	size, firstStep, lastStep, now := 0, 0, 0, time.Now()
 	send := func() error {
@@ -47,18 +57,20 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 			}
 			sent = sent[1:]
 		}
-		some, bytes, stored := batch, size, make(chan error, 1)
-		sent = append(sent, sentBatch{firstStep, stored})
+		for _, b := range divide(batch, order) {
+			stored := make(chan error, 1)
+			sent = append(sent, sentBatch{firstStep, stored})
+			jobs.Go(func() error {
+				err := retry.On(ctx, func() error { return c.Restore(ctx, b.records, client.Namespace(into)) }, client.ErrTimeout, client.ErrOutcomeUnknown)
+				if stored <- err; err != nil {
+					return err
+				}
+				p.Records.Add(int64(len(b.records)))
+				p.Bytes.Add(int64(b.bytes))
+				return nil
+			})
+		}
 		batch, size = nil, 0
-		jobs.Go(func() error {
-			err := retry.On(ctx, func() error { return c.Restore(ctx, some, client.Namespace(into)) }, client.ErrTimeout, client.ErrOutcomeUnknown)
-			if stored <- err; err != nil {
-				return err
-			}
-			p.Records.Add(int64(len(some)))
-			p.Bytes.Add(int64(bytes))
-			return nil
-		})
 		return nil
 	}
 	for rec, err := range records {
@@ -69,7 +81,7 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 			continue
 		}
 		// A batch may be stored in part, so Plan.Continue must not find a record of it too far behind its first one.
-		if n := int(rec.size()); err == nil && len(batch) > 0 && (size+n > batchBytes || len(batch) == batchRecords || rec.step > firstStep+stepsAtOnce) {
+		if n := int(rec.size()); err == nil && len(batch) > 0 && (size+n > gathered*batchBytes || len(batch) == gathered*batchRecords || rec.step > firstStep+stepsAtOnce) {
 			err = send()
 		}
 		if err != nil {
@@ -81,9 +93,36 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 		if len(batch) == 0 {
 			firstStep = rec.step
 		}
-		batch, size, lastStep = append(batch, rec.Client()), size+int(rec.size()), rec.step
+		batch, size, lastStep = append(batch, rec), size+int(rec.size()), rec.step
 	}
 	// If send fails, a batch has failed. That batch may only have been cancelled because of another one, whose error Wait returns.
 	_ = send()
 	return jobs.Wait()
+}
+
+// restoreBatch is what one call stores. turn is how many of its replica set come before it.
+type restoreBatch struct {
+	records     []client.Record
+	bytes, turn int
+}
+
+// divide returns batches whose records have the same replicas. The sets take turns.
+func divide(records []Record, order *topology.LoadOrder) (all []*restoreBatch) {
+	open := map[int]*restoreBatch{}
+	for _, rec := range records {
+		set, size := 0, int(rec.size())
+		if order != nil {
+			set = order.Set(rec.Key)
+		}
+		b := open[set]
+		if full := b; b == nil || b.bytes+size > batchBytes || len(b.records) == batchRecords {
+			if b = (&restoreBatch{}); full != nil {
+				b.turn = full.turn + 1
+			}
+			open[set], all = b, append(all, b)
+		}
+		b.records, b.bytes = append(b.records, rec.Client()), b.bytes+size
+	}
+	slices.SortStableFunc(all, func(a, b *restoreBatch) int { return cmp.Compare(a.turn, b.turn) })
+	return all
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,7 +19,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // memory is a target that is none of a disk or a network, so that virtual time passes meanwhile.
@@ -170,7 +173,7 @@ func TestARestoreContinues(t *testing.T) {
 				for err = context.DeadlineExceeded; errors.Is(err, context.DeadlineExceeded); runs++ {
 					plan := rest(t, r, c, ns, tc.prefix, tc.order)
 					run, cancel := context.WithTimeout(ctx, time.Duration(3+c.rng.IntN(10))*time.Second)
-					err = backup.Restore(run, c, planned(run, r, ns, tc.prefix, plan), "restored", &backup.Progress{})
+					err = backup.Restore(run, c, planned(run, r, ns, tc.prefix, plan), "restored", &backup.Progress{}, []*topology.LoadOrder{nil, twoSets(t)}[tc.order])
 					cancel()
 				}
 				if err != nil || len(c.records) != want {
@@ -243,10 +246,10 @@ func TestRestoreOfFewRecordsContinues(t *testing.T) {
 	m, _ := create(t, r, s)
 	for _, order := range []backup.Order{backup.ByKeys, backup.ByRing} {
 		ns, c := m.Namespace("shop"), &cluster{records: map[string]client.Record{}, rng: rand.New(rand.NewPCG(1, 2))}
-		if err := backup.Restore(ctx, partly{c}, planned(ctx, r, ns, "", rest(t, r, c, ns, "", order)), "restored", &backup.Progress{}); err == nil {
+		if err := backup.Restore(ctx, partly{c}, planned(ctx, r, ns, "", rest(t, r, c, ns, "", order)), "restored", &backup.Progress{}, nil); err == nil {
 			t.Fatal("a restore succeeds although nothing was stored as a whole")
 		}
-		err := backup.Restore(ctx, c, planned(ctx, r, ns, "", rest(t, r, c, ns, "", order)), "restored", &backup.Progress{})
+		err := backup.Restore(ctx, c, planned(ctx, r, ns, "", rest(t, r, c, ns, "", order)), "restored", &backup.Progress{}, nil)
 		if err != nil || len(c.records) != want {
 			t.Errorf("order %d: %d of %d records are there: %v", order, len(c.records), want, err)
 		}
@@ -288,7 +291,7 @@ func TestRestoreReportsTheCause(t *testing.T) {
 		m, _ := create(t, r, s)
 		c, failed := failsBehind{fail: make(chan struct{})}, make(chan error)
 		go func() {
-			failed <- backup.Restore(t.Context(), c, r.Records(t.Context(), m.Namespace("shop"), nil), "restored", &backup.Progress{})
+			failed <- backup.Restore(t.Context(), c, r.Records(t.Context(), m.Namespace("shop"), nil), "restored", &backup.Progress{}, nil)
 		}()
 		synctest.Wait()
 		close(c.fail)
@@ -334,7 +337,7 @@ func TestARestoreToAMomentContinues(t *testing.T) {
 						}
 						return yield(rec, err)
 					})
-				}, "restored", &backup.Progress{})
+				}, "restored", &backup.Progress{}, twoSets(t))
 				if kill(); (err == nil) != (run > 0) {
 					t.Fatalf("order %d, run %d: %v", order, run, err)
 				}
@@ -344,4 +347,54 @@ func TestARestoreToAMomentContinues(t *testing.T) {
 			}
 		}
 	})
+}
+
+// twoSets returns the load order of six nodes, in which odd and even vnodes have different replicas.
+func twoSets(t *testing.T) *topology.LoadOrder {
+	ns := topology.FoundingNamespace(3)
+	ns.ID = 1
+	pb := &topologyv1.Topology{ClusterId: "c", Epoch: 1, Vnodes: 8, Settings: topology.DefaultSettings().Proto(), Namespaces: []*topologyv1.Namespace{ns.Proto()}}
+	for n := range uint64(6) {
+		pb.Nodes = append(pb.Nodes, &topologyv1.Node{Incarnation: n + 1, Name: fmt.Sprint("n", n), Role: topologyv1.Role_ROLE_DATA, Address: fmt.Sprint("n:", n+1)})
+	}
+	for v := range uint64(pb.Vnodes) {
+		pb.Ring = append(pb.Ring, &topologyv1.Vnode{Slots: topology.Convert([]uint64{1, 2, 3}, func(n uint64) *topologyv1.Slot {
+			return &topologyv1.Slot{Node: n + v%2*3, Phase: topologyv1.Phase_PHASE_STABLE}
+		})})
+	}
+	top, err := topology.FromProto(pb)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return top.LoadOrder(ns)
+}
+
+// bySets notes the sets of each batch.
+type bySets struct {
+	*cluster
+	order *topology.LoadOrder
+	mixed *atomic.Bool
+}
+
+func (s bySets) Restore(ctx context.Context, records []client.Record, opts ...client.CallOption) error {
+	if slices.ContainsFunc(records, func(r client.Record) bool { return s.order.Set(r.Key) != s.order.Set(records[0].Key) }) {
+		s.mixed.Store(true)
+	}
+	return s.cluster.Restore(ctx, records, opts...)
+}
+
+func TestABatchHasOneReplicaSet(t *testing.T) {
+	synctest.Test(t, testABatchHasOneReplicaSet)
+}
+
+func testABatchHasOneReplicaSet(t *testing.T) {
+	const n = 30_000
+	s, p := bySets{&cluster{rng: rand.New(rand.NewPCG(1, 2)), records: map[string]client.Record{}}, twoSets(t), &atomic.Bool{}}, &backup.Progress{}
+	err := backup.Restore(t.Context(), s, func(yield func(backup.Record, error) bool) {
+		for i := 0; i < n && yield(backup.Record{Key: fmt.Append(nil, i)}, nil); i++ {
+		}
+	}, "restored", p, s.order)
+	if err != nil || s.mixed.Load() || len(s.records) != n || p.Records.Load() != n {
+		t.Errorf("%d records are stored, and %d counted; a batch has several sets: %t; %v", len(s.records), p.Records.Load(), s.mixed.Load(), err)
+	}
 }

@@ -362,7 +362,7 @@ func (r *restore) restoreNamespace(ctx context.Context, name string) error {
 	records := own.records(func(ctx context.Context, _ string) iter.Seq2[backup.Record, error] {
 		return plan.Arrange(ctx, func(ctx context.Context) iter.Seq2[backup.Record, error] { return r.records(ctx, plan.Start()) })
 	})
-	err = own.end(backup.Restore(own.ctx, c, records(own.ctx, ns.Name), partial, &p))
+	err = own.end(backup.Restore(own.ctx, c, records(own.ctx, ns.Name), partial, &p, r.loadOrderOf(ctx, partial)))
 	bar.End()
 	if overtaken := restoreOvertaken(ctx, r.cluster, err, name, partial); overtaken != nil {
 		return overtaken
@@ -439,3 +439,12 @@ const (
 	restoredByAnother = "another restore from the same backup ran at the same time, and has completed namespace %s: " +
 		"there is nothing left to do"
 )
+
+// loadOrderOf returns the load order of a namespace, or nil if that is not known. A restore is then only slower.
+func (r *restore) loadOrderOf(ctx context.Context, namespace string) *topology.LoadOrder {
+	t, err := r.cluster.Topology(ctx)
+	if err != nil || !t.Formed() || t.Namespace(namespace) == nil {
+		return nil
+	}
+	return t.LoadOrder(t.Namespace(namespace))
+}

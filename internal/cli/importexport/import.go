@@ -125,7 +125,7 @@ func importFile(
 	ns := t.Namespace(cmp.Or(f.Namespace, topology.DefaultNamespace))
 	im.usuallyExpire = ns == nil || ns.TTL > 0
 	if ns != nil && t.Formed() {
-		im.sweep = t.Sweep(ns)
+		im.order = t.LoadOrder(ns)
 	}
 	if ns != nil && ns.Conditional {
 		im.maxRows = conditionalBatchRows

@@ -16,7 +16,7 @@ import (
 )
 
 // This file sorts a large file into the order in which nodes store records. Their tables then do not overlap, and compactions hardly
-// write them again. In the order of the file, each byte is written about ten times.
+// write them again. In the order of the file, each byte is written about ten times. See ADR 74.
 
 // sortLimits say when and how a file is sorted.
 var sortLimits = struct {
@@ -32,7 +32,7 @@ var sortLimits = struct {
 type rowSorter struct {
 	im    *importer
 	in    *rowsInput
-	sweep *topology.Sweep
+	order *topology.LoadOrder
 	// dir has room for some bytes, or is "".
 	dir  string
 	room int64
@@ -45,9 +45,9 @@ type rowSorter struct {
 	probed                  bool
 }
 
-func newRowSorter(im *importer, in *rowsInput, sweep *topology.Sweep) *rowSorter {
+func newRowSorter(im *importer, in *rowsInput, order *topology.LoadOrder) *rowSorter {
 	dir, free := extsort.TempDir("", sortLimits.diskShare*int64(sortLimits.memoryBytes))
-	return &rowSorter{im: im, in: in, sweep: sweep, dir: dir, room: free / sortLimits.diskShare}
+	return &rowSorter{im: im, in: in, order: order, dir: dir, room: free / sortLimits.diskShare}
 }
 
 // add adds a row that is no collection to the pass, and stores the pass if it is full.
@@ -55,7 +55,7 @@ func (s *rowSorter) add(ctx context.Context, it item) error {
 	if s.pass == nil {
 		s.pass = extsort.New(extsort.Config{MemoryBytes: sortLimits.memoryBytes, Dir: s.dir, Replaces: func(_, _ []byte) bool { return true }})
 	}
-	s.key = append(binary.BigEndian.AppendUint16(s.key[:0], uint16(s.sweep.Wave(it.Key))), it.Key...)
+	s.key = append(binary.BigEndian.AppendUint16(s.key[:0], uint16(s.order.Wave(it.Key))), it.Key...)
 	s.value = it.appendTo(s.value[:0])
 	if s.bytes += it.cost; !s.probed && s.bytes > int64(sortLimits.memoryBytes) {
 		// Whoever lacks a right should not learn that only after the whole file. The row is stored again in its turn.
@@ -97,7 +97,7 @@ func (s *rowSorter) store(ctx context.Context, last bool) error {
 			break
 		}
 		it := im.decodeItem(key[2:], value)
-		out.add(ctx, it, int(binary.BigEndian.Uint16(key)), s.sweep.Set(it.Key))
+		out.add(ctx, it, int(binary.BigEndian.Uint16(key)), s.order.Set(it.Key))
 		im.storedOfFile.Store(s.readBefore + int64(float64(read-s.readBefore)*float64(unique)/float64(s.rows)))
 		im.showProgress(s.in)
 	}

@@ -58,8 +58,8 @@ type importer struct {
 	// usuallyExpire is set if the namespace has a default time to live.
 	usuallyExpire bool
 
-	// sweep is nil if the namespace is not known.
-	sweep *topology.Sweep
+	// order is nil if the namespace is not known.
+	order *topology.LoadOrder
 
 	lanes              []*lane
 	room               *semaphore.Weighted
@@ -92,8 +92,8 @@ func (im *importer) run(ctx context.Context, in *rowsInput) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	im.keys.hashes, im.lanes = map[uint64]struct{}{}, make([]*lane, 1)
-	if im.sweep != nil {
-		im.lanes = make([]*lane, im.sweep.Batches())
+	if im.order != nil {
+		im.lanes = make([]*lane, im.order.Batches())
 	}
 	var storing sync.WaitGroup
 	for i := range im.lanes {
@@ -133,8 +133,8 @@ func (im *importer) run(ctx context.Context, in *rowsInput) error {
 // read passes rows to their lanes until the end of the input.
 func (im *importer) read(ctx context.Context, in *rowsInput) error {
 	var sorter *rowSorter
-	if in.size >= sortLimits.fileBytes && im.sweep != nil {
-		sorter = newRowSorter(im, in, im.sweep)
+	if in.size >= sortLimits.fileBytes && im.order != nil {
+		sorter = newRowSorter(im, in, im.order)
 		defer sorter.close()
 	}
 	for ctx.Err() == nil {

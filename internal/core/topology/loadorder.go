@@ -5,21 +5,21 @@ import (
 	"slices"
 )
 
-// Sweep is an order of a namespace's vnodes for large loads. It consists of waves, which are groups of vnodes that share no node. If the
+// LoadOrder is an order of a namespace's vnodes for large loads. It consists of waves, which are groups of vnodes that share no node. If the
 // vnodes of a wave are written side by side, all nodes are busy, and each gets its records in the order in which it stores them.
-type Sweep struct {
+type LoadOrder struct {
 	topology  *Topology
 	namespace *Namespace
 	// waves and sets are by vnode.
 	waves, sets []int
-	// Nodes is how many nodes have replicas.
-	Nodes int
+	// nodes is how many have replicas.
+	nodes int
 }
 
-// Sweep returns the sweep of a namespace.
+// LoadOrder returns the load order of a namespace.
 // REQUIRES: t.Formed().
-func (t *Topology) Sweep(ns *Namespace) *Sweep {
-	s := &Sweep{topology: t, namespace: ns, waves: make([]int, len(t.Ring)), sets: make([]int, len(t.Ring))}
+func (t *Topology) LoadOrder(ns *Namespace) *LoadOrder {
+	s := &LoadOrder{topology: t, namespace: ns, waves: make([]int, len(t.Ring)), sets: make([]int, len(t.Ring))}
 	free, sets := map[uint64]int{}, map[string]int{}
 	var nodes []uint64
 	for v := range t.Ring {
@@ -39,15 +39,18 @@ func (t *Topology) Sweep(ns *Namespace) *Sweep {
 		}
 		s.sets[v] = sets[name]
 	}
-	s.Nodes = len(free)
+	s.nodes = len(free)
 	return s
 }
 
 // Wave returns the number of a key's wave, which is below the number of vnodes.
-func (s *Sweep) Wave(key []byte) int { return s.waves[s.topology.VnodeOf(s.namespace, key)] }
+func (s *LoadOrder) Wave(key []byte) int { return s.waves[s.topology.VnodeOf(s.namespace, key)] }
 
 // Set returns a number that keys share if they have the same replicas.
-func (s *Sweep) Set(key []byte) int { return s.sets[s.topology.VnodeOf(s.namespace, key)] }
+func (s *LoadOrder) Set(key []byte) int { return s.sets[s.topology.VnodeOf(s.namespace, key)] }
+
+// Sets returns the number of replica sets.
+func (s *LoadOrder) Sets() int { return slices.Max(s.sets) + 1 }
 
 // Batches returns how many batches of a load should be under way to keep the nodes busy.
-func (s *Sweep) Batches() int { return min(max(8, 2*s.Nodes), 64) }
+func (s *LoadOrder) Batches() int { return min(max(8, 2*s.nodes), 64) }

@@ -40,9 +40,9 @@ func TestNeighbours(t *testing.T) {
 	}
 }
 
-func TestSweep(t *testing.T) {
+func TestLoadOrder(t *testing.T) {
 	top := withSets(6, []uint64{1, 2, 3}, []uint64{3, 2, 1}, []uint64{4, 5, 6}, []uint64{1, 5, 6}, []uint64{4, 5, 6})
-	if s := top.Sweep(&top.Namespaces[0]); !slices.Equal(s.waves, []int{0, 1, 0, 2, 3}) || !slices.Equal(s.sets, []int{0, 0, 1, 2, 1}) || s.Nodes != 6 {
-		t.Errorf("waves %v, sets %v, %d nodes", s.waves, s.sets, s.Nodes)
+	if s := top.LoadOrder(&top.Namespaces[0]); !slices.Equal(s.waves, []int{0, 1, 0, 2, 3}) || !slices.Equal(s.sets, []int{0, 0, 1, 2, 1}) || s.nodes != 6 || s.Sets() != 3 {
+		t.Errorf("waves %v, sets %v, %d nodes", s.waves, s.sets, s.nodes)
 	}
 }

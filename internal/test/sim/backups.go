@@ -243,7 +243,7 @@ func (k *keeper) restore(ctx context.Context) error {
 	if _, err := k.r.control().CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: restored, Settings: &adminv1.NamespaceSettings{N: &n}}); err != nil {
 		return err
 	}
-	if err := backup.Restore(ctx, k.client, repository.Records(ctx, m.Namespace(backedUp), nil), restored, &backup.Progress{}); err != nil {
+	if err := backup.Restore(ctx, k.client, repository.Records(ctx, m.Namespace(backedUp), nil), restored, &backup.Progress{}, nil); err != nil {
 		return err
 	}
 	want, err := k.records(repository, m)

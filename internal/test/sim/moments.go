@@ -146,7 +146,7 @@ func (m *moments) last(ctx context.Context) error {
 	if _, err := m.r.control().CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: restoredMoment, Settings: settings}); err != nil {
 		return err
 	}
-	if err := backup.Restore(ctx, m.client, repository.RecordsAt(ctx, point, prefix), restoredMoment, &backup.Progress{}); err != nil {
+	if err := backup.Restore(ctx, m.client, repository.RecordsAt(ctx, point, prefix), restoredMoment, &backup.Progress{}, nil); err != nil {
 		return err
 	}
 	return m.audit("after a restore", point.At, func(yield func(backup.Record, error) bool) {
