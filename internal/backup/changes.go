@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -29,12 +28,6 @@ func (c *change) size() int { return len(c.key) + len(c.value) + 128 }
 
 // replaces reports whether a change counts rather than what came before it. Versions are equal if only the expiry has changed.
 func (c *change) replaces(earlier *entry) bool { return c.version.Compare(earlier.version) >= 0 }
-
-// detached returns a change that does not keep the memory of its neighbors in use.
-func (c change) detached() change {
-	c.key, c.value = bytes.Clone(c.key), bytes.Clone(c.value)
-	return c
-}
 
 // appendChanges writes the length of the keys; the keys as in a layer, with the versions of deletions; and then for each change
 // its time, whether it is a deletion, and its value.

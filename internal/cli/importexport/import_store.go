@@ -91,10 +91,7 @@ func (im *importer) run(ctx context.Context, in *rowsInput) error {
 	im.seed = maphash.MakeSeed()
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	im.keys.hashes, im.lanes = map[uint64]struct{}{}, make([]*lane, 1)
-	if im.order != nil {
-		im.lanes = make([]*lane, im.order.Batches())
-	}
+	im.keys.hashes, im.lanes = map[uint64]struct{}{}, make([]*lane, im.order.Batches())
 	var storing sync.WaitGroup
 	for i := range im.lanes {
 		l := &lane{im: im, in: make(chan item, im.maxRows), offsets: map[uint64]int{}, unfinished: map[uint64]rows.Row{}}

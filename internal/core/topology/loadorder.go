@@ -52,5 +52,11 @@ func (s *LoadOrder) Set(key []byte) int { return s.sets[s.topology.VnodeOf(s.nam
 // Sets returns the number of replica sets.
 func (s *LoadOrder) Sets() int { return slices.Max(s.sets) + 1 }
 
-// Batches returns how many batches of a load should be under way to keep the nodes busy.
-func (s *LoadOrder) Batches() int { return min(max(8, 2*s.nodes), 64) }
+// Batches returns how many batches of a load should be under way to keep the nodes busy. s is nil if they are not known.
+func (s *LoadOrder) Batches() int {
+	const least, most = 8, 64
+	if s == nil {
+		return least
+	}
+	return min(max(least, 2*s.nodes), most)
+}
