@@ -21,6 +21,7 @@ func BenchmarkLastLevelFilters(b *testing.B) {
 	const keys = 400_000
 	for name, cache := range map[string]int64{"cached": 512 << 20, "page cache": 1 << 20} {
 		options := newStore(Config{FS: vfs.Default, CacheBytes: cache, MemTableBytes: 32 << 20, Logger: slog.New(slog.DiscardHandler)}).pebbleOptions()
+		options.CacheSize = cache + UsualMemTables*int64(options.MemTableSize)
 		options.Levels[lastLevel].FilterPolicy = bloom.FilterPolicy(10)
 		db, err := pebble.Open(b.TempDir(), options)
 		if err != nil {
