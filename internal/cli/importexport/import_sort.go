@@ -58,7 +58,7 @@ func (s *rowSorter) add(ctx context.Context, it item) error {
 	s.key = append(binary.BigEndian.AppendUint16(s.key[:0], uint16(s.order.Wave(it.Key))), it.Key...)
 	s.value = it.appendTo(s.value[:0])
 	if s.bytes += it.cost; !s.probed && s.bytes > int64(sortLimits.memoryBytes) {
-		// Whoever lacks a right should not learn that only after the whole file. The row is stored again in its turn.
+		// A user who lacks a right should learn that before the whole file is read. The row is stored again later.
 		s.probed = true
 		if err := s.im.probe(ctx, it); err != nil {
 			return err

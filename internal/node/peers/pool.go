@@ -155,7 +155,7 @@ func (p *Links) Trim() {
 	}
 }
 
-// Reconnect makes each link anew, and closes the present one once its calls have ended, so that none of them fails. It
+// Reconnect replaces each link with a new one, and closes the present one once its calls have ended, so that none of them fails. It
 // reports whether all links that are up have been replaced.
 func (p *Links) Reconnect(ctx context.Context) bool {
 	all := true

@@ -17,7 +17,7 @@ const (
 	indexShare           = 64
 )
 
-// blockCache is Pebble's, but takes new memory only slowly. A miss that reuses the memory of an evicted block costs a third of one that
+// blockCache is Pebble's, but takes new memory only slowly. A miss that reuses the memory of an evicted block costs less than one that
 // touches new pages. So a large cache that filled at once would slow down the first gets after a load or a start the most, although
 // the page cache has their blocks.
 type blockCache struct {
