@@ -143,7 +143,11 @@ func importFile(
 			return errors.Join(err, perr)
 		}
 	}
-	term.Sayf("imported %s in %s (%s rows/s): %s stored, %s, %s refused", display.Plural(n, "row"), display.DurationText(elapsed),
+	did := "imported"
+	if err != nil {
+		did = "read" // rows that were being sorted are not stored
+	}
+	term.Sayf("%s %s in %s (%s rows/s): %s stored, %s, %s refused", did, display.Plural(n, "row"), display.DurationText(elapsed),
 		display.RateText(terminal.PerSecond(n, elapsed)), display.Plural(im.stored.Load(), "key"), display.Plural(im.duplicates.Load(), "duplicate"), display.CountText(refused))
 	if expired := im.expired.Load(); expired > 0 {
 		term.Sayf("not stored: %s that had already expired", display.Plural(expired, "row"))

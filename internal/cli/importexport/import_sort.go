@@ -71,6 +71,10 @@ func (s *rowSorter) add(ctx context.Context, it item) error {
 	if s.room > 0 && s.pass.FileBytes() < s.room || s.room == 0 && s.bytes < int64(sortLimits.memoryBytes)*3/4 {
 		return nil
 	}
+	if s.passes == 0 {
+		s.im.progress.Say("there is too little room for temporary files, so the file is sorted in parts, which is slower: " +
+			"TMPDIR should name a directory with four times the file's size free")
+	}
 	return s.store(ctx, false)
 }
 

@@ -43,7 +43,11 @@ func TestTheLastRowOfASortedFileWins(t *testing.T) {
 			t.Setenv("TMPDIR", dir)
 			clitest.Simulate(t, sim.Config{Nodes: 6, Zones: 3}, func(t *testing.T, f *clitest.Cluster) {
 				sent := clitest.Requests[*kvv1.BatchRequest](f)
-				f.Run("import", file).Want(t, 0, fmt.Sprintf("%d keys stored, %s", len(want), display.Plural(rows-len(want), "duplicate")))
+				ran := f.Run("import", file)
+				ran.Want(t, 0, fmt.Sprintf("%d keys stored, %s", len(want), display.Plural(rows-len(want), "duplicate")))
+				if hinted := strings.Count(ran.Stderr, "sorted in parts"); hinted != min(len(dir), 1) {
+					t.Errorf("TMPDIR is %q: %s", dir, ran.Stderr)
+				}
 				if got := f.Values("default"); !maps.Equal(got, want) {
 					t.Errorf("%d keys are stored, and not the last rows of %d", len(got), len(want))
 				}
@@ -95,6 +99,8 @@ func TestARefusalComesBeforeTheFileIsSorted(t *testing.T) {
 		clitest.Intercept(f, func(*kvv1.BatchRequest) error { return kverror.Errorf(codes.PermissionDenied, "", "may not write") })
 		if ran := f.Run("import", clitest.File(t, text)); ran.Code == 0 || !strings.Contains(ran.Stderr, "may not write") || strings.Contains(ran.Stderr, "2,000 rows") {
 			t.Errorf("exit code %d: %s", ran.Code, ran.Stderr)
+		} else if strings.Contains(ran.Stderr, "imported") {
+			t.Errorf("nothing is stored: %s", ran.Stderr)
 		}
 	})
 }
