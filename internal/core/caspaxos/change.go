@@ -6,6 +6,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
@@ -96,7 +97,7 @@ type Change struct {
 	Verb Verb
 	When When
 	// Version is for IfVersion and IfUnchanged, ExpiresAt for the latter. For Restore and Resolve, Version is the one that the
-	// value gets, and for Restore ExpiresAt, too.
+	// value gets, and for Restore ExpiresAt, too. For Settle, it is the greatest one that a replica is known to have.
 	Version   record.Version
 	ExpiresAt int64
 	// Value is for Put and Append, By for Add.
@@ -148,6 +149,8 @@ func (c *Change) Floor() hlc.Timestamp {
 		return c.Version.Time
 	case c.Step != NoStep:
 		return c.Since // or the key would not refuse the transaction once it has dropped the refusal
+	case c.Verb == Settle && !mutant.On("settled-below-an-orphan"):
+		return c.Version.Time // or that replica would keep its record (rule 17)
 	}
 	return 0
 }

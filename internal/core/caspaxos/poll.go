@@ -80,7 +80,7 @@ func (p *Poll) Reached() bool { return p.Replied().Len() >= p.need }
 
 // Found is what the slots of a poll that have replied hold together.
 type Found struct {
-	// Record is the greatest one. Its kind is 0 if there is none, or if it is dead and may have been
+	// Record is the greatest one, by rule 16. Its kind is 0 if there is none, or if it is dead and may have been
 	// removed. Its payload is missing unless Full is set.
 	Record record.Record
 	Full   bool
@@ -91,6 +91,8 @@ type Found struct {
 	// Forgotten is the latest version of a request that may have written the key without a trace in
 	// Record.
 	Forgotten hlc.Timestamp
+	// Base is set for a chained round, which has not asked the nodes: it is the time of the ballot that they have promised before.
+	Base hlc.Timestamp
 	// Clock is the latest clock of the nodes.
 	Clock hlc.Timestamp
 	// Logged says that the namespace has a log of changes, for which State.Note is made.
@@ -143,7 +145,7 @@ func (p *Poll) Found() Found {
 			if r == nil {
 				continue
 			}
-			if rec := uncollected(r.Record, certificate); record.CompareHeaders(rec, top) > 0 {
+			if rec := uncollected(r.Record, certificate); compareBallots(rec, top) > 0 {
 				top = rec
 			}
 		}

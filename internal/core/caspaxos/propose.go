@@ -45,7 +45,7 @@ func (f Found) requests() record.Requests {
 // to be written, and the outcomes are final. Otherwise they are final once a majority has accepted the record.
 //
 // versions has the version of each change, in ascending order. All are greater than that of the record that was found. The last one is
-// the ballot that a majority has promised. note is the encoded note for the log of changes, if there is such a log.
+// the ballot, which a majority has promised unless f.Base is set. note is the encoded note for the log of changes, if there is such a log.
 // REQUIRES: f.Full, or not f.NeedsValue(changes).
 func (f Found) Propose(versions []record.Version, changes []Change) (next record.Record, outcomes []Outcome, note []byte) {
 	ballot := versions[len(versions)-1]
@@ -82,7 +82,7 @@ func (f Found) Propose(versions []record.Version, changes []Change) (next record
 func (f *Found) State(at int64) *State {
 	s := &State{found: f, at: at, rec: f.Record, live: f.Record.IsLive(at)}
 	if rec := f.Record; len(rec.Fields) > 0 {
-		s.rec, s.lock, s.commits, s.replies = rec.WithReplies(nil).WithLock(nil).WithCommitRecords(nil), rec.Lock(), rec.CommitRecords(), rec.Replies()
+		s.rec, s.lock, s.commits, s.replies = rec.WithReplies(nil).WithLock(nil).WithCommitRecords(nil).WithBase(0), rec.Lock(), rec.CommitRecords(), rec.Replies()
 	}
 	if f.Resolved != nil {
 		s.commits = slices.DeleteFunc(s.commits, func(m record.CommitRecord) bool { return f.Resolved(m.Transaction) })
@@ -141,7 +141,7 @@ func (s *State) Record(ballot record.Version, repliesBytes int) record.Record {
 	var forgotten hlc.Timestamp
 	next.Ledger.Requests, forgotten = next.Ledger.Requests.Since(hlc.At(s.at-KeepRequests.Milliseconds()), MaxRequests)
 	next.Ledger.Forgotten = max(next.Ledger.Forgotten, forgotten)
-	return next.WithReplies(s.replies.After(next.Ledger.Forgotten, repliesBytes))
+	return next.WithBase(s.found.Base).WithReplies(s.replies.After(next.Ledger.Forgotten, repliesBytes))
 }
 
 // Note returns what the log of changes has to know besides the result of Record.

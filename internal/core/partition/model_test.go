@@ -2,6 +2,7 @@ package partition_test
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"testing"
 )
@@ -27,7 +28,7 @@ func TestModelNeedsEveryRule(t *testing.T) {
 	for rule, name := range map[string]string{
 		"1 promise": "retry", "2 overlay": "retry", "2 majority": "retry", "3 after": "pruned", "4 above": "repair", "4 above the ballot": "queued",
 		"4 certificate": "collect", "4 risen": "collect", "5 carry": "retry", "6 decided": "scan", "6 promise": "revive", "6 epoch": "replace",
-		"7 open": "collect", "8 rewrite": "scan", "9 held": "scan", "10 ledger": "retry", "11 fill": "replace",
+		"7 open": "collect", "8 rewrite": "scan", "9 held": "scan", "10 ledger": "retry", "11 fill": "replace", "4 base": "orphan",
 	} {
 		t.Run(rule, func(t *testing.T) {
 			if testing.Short() && !scenarios[name].quick {
@@ -55,6 +56,8 @@ type modelRequest struct {
 	writes values
 	// round is set for a request that takes a ballot although it writes no row: a prune, or a read that has joined the queue.
 	round bool
+	// chained is set if its first round is chained to the head that the scenario then begins with.
+	chained bool
 }
 
 type scenario struct {
@@ -81,6 +84,8 @@ var (
 		"queued":  {requests: []modelRequest{setBoth, {calls: []byte{x, y}, round: true}}, rounds: 2, quick: true},
 		"replace": {requests: []modelRequest{setBoth, prune, readX}, rounds: 2, fault: "replace"},
 		"collect": {requests: []modelRequest{deleteBoth, prune, readInTurn}, rounds: 2, fault: "collect"},
+		"orphan":  {requests: []modelRequest{setBoth, {calls: []byte{0}, round: true, chained: true}, readInTurn}, rounds: 3},
+		"chained": {requests: []modelRequest{setBoth, {calls: []byte{0, x}, writes: values{0, 'b'}, chained: true}, {calls: []byte{x | y}}}, rounds: 3},
 		"revive":  {requests: []modelRequest{{calls: []byte{0}, writes: values{'a', 0}}, {calls: []byte{0}, writes: values{deleted, 0}}}, rounds: 3, fault: "collect"},
 	}
 )
@@ -119,9 +124,9 @@ const (
 )
 
 type modelHead struct {
-	stage   byte
-	rows    modelRows
-	history history
+	stage, base byte
+	rows        modelRows
+	history     history
 	// misread is set if a request of the history has run twice, or has read something else than was written before it.
 	misread bool
 }
@@ -134,9 +139,9 @@ const (
 )
 
 type actor struct {
-	phase, ballot, found, call byte
-	held, collected            bool
-	rows                       modelRows
+	phase, ballot, base, found, call byte
+	held, collected                  bool
+	rows                             modelRows
 	// floor is the least promise of the garbage collection, certificate the greatest that it knows.
 	floor, certificate byte
 	// began is how many requests were decided when it began.
@@ -175,7 +180,12 @@ type model struct {
 func (s scenario) explore(without string) (states int, wrong string) {
 	m := &model{scenario: s, without: without, seen: map[world]struct{}{}}
 	old := modelReplica{rows: modelRows{{1, 'o'}, {1, 'o'}}} // their head was collected long ago
-	m.add(world{replicas: [3]modelReplica{old, old, old}, lastBallot: 1, promise: 1, certificate: 1})
+	first := world{replicas: [3]modelReplica{old, old, old}, lastBallot: 1, promise: 1, certificate: 1}
+	if a := slices.IndexFunc(s.requests, func(r modelRequest) bool { return r.chained }); a >= 0 {
+		old.head, old.promised = 2, 2
+		first.replicas, first.heads[2], first.lastBallot, first.actors[a].base = [3]modelReplica{old, old, old}, modelHead{stage: stored, base: 2}, 2, 2
+	}
+	m.add(first)
 	for len(m.next) > 0 && m.wrong == "" {
 		w := m.next[0]
 		m.next = m.next[1:]
@@ -249,8 +259,12 @@ func (m *model) ask(w world, a byte) {
 	if w.actors[a].phase == idle && (request.round || request.writes != values{}) {
 		if w.lastBallot <= m.rounds {
 			w.lastBallot++
-			w.actors[a] = actor{phase: begun, ballot: w.lastBallot, began: w.decided.n}
-			m.add(w)
+			base := w.actors[a].base
+			w.actors[a] = actor{phase: begun, ballot: w.lastBallot, base: w.lastBallot, began: w.decided.n}
+			if m.add(w); base != 0 {
+				w.actors[a] = actor{phase: readsRows, ballot: w.lastBallot, base: base, found: base, held: true, certificate: w.certificate}
+				m.hasRead(w, a)
+			}
 		}
 		return
 	}
@@ -298,7 +312,10 @@ func (m *model) reply(w world, a byte, i int) {
 	again := w.certificate > act.certificate && m.has("4 risen")
 	if act.phase == hasOneHead {
 		act.held = head == act.found || collected && act.found <= w.certificate && w.heads[act.found].rows == modelRows{}
-		act.phase, act.found, act.collected = readsRows, max(act.found, head), collected && act.held
+		if cmp.Or(cmp.Compare(w.heads[head].base, w.heads[act.found].base), cmp.Compare(head, act.found)) > 0 {
+			act.found = head
+		}
+		act.phase, act.collected = readsRows, collected && act.held
 		again = wanted != 0 && (!act.held && m.has("3 after") || got != before)
 	}
 	if act.certificate = w.certificate; !again {
@@ -317,6 +334,9 @@ func (m *model) reply(w world, a byte, i int) {
 func (m *model) hasRead(w world, a byte) {
 	request, act := m.requests[a], w.actors[a]
 	head, bound, rule := w.heads[act.found], max(act.found, act.floor), "4 above"
+	if !act.held && m.has("4 base") {
+		bound = max(head.base, act.floor)
+	}
 	if act.collected {
 		head.rows, bound = modelRows{}, act.floor
 	}
@@ -341,7 +361,7 @@ func (m *model) hasRead(w world, a byte) {
 		}
 	}
 	fits := func(v values) bool { return (read[0] == 0 || read[0] == v[0]) && (read[1] == 0 || read[1] == v[1]) }
-	if act.ballot == 0 && (!unsure || !m.has("9 held")) || act.ballot != 0 && act.held { // a round that changes nothing writes nothing
+	if act.ballot == 0 && (!unsure || !m.has("9 held")) || act.ballot != 0 && act.held && act.base == act.ballot { // a round that changes nothing writes nothing
 		ok := false
 		for n := act.began; n <= w.decided.n; n++ {
 			ok = ok || fits(m.after(w.decided, n))
@@ -373,7 +393,7 @@ func (m *model) propose(w world, a byte, head modelHead) {
 			row.version = act.ballot
 		}
 	}
-	head.stage, w.actors[a] = proposed, actor{}
+	head.stage, head.base, w.actors[a] = proposed, act.base, actor{}
 	for known := range act.ballot { // the proposer may know of any flush, or of none
 		if known == 0 || w.heads[known].stage == stored || !m.has("5 carry") {
 			for k, row := range head.rows {
@@ -392,7 +412,7 @@ func (m *model) deliver(w world) {
 	for ballot := range byte(len(w.heads)) {
 		head := w.heads[ballot]
 		for i := 0; i < len(w.replicas) && head.stage != 0; i++ {
-			if r := w.replicas[i]; ballot > max(w.fence, w.promise, r.head) && (ballot >= r.promised || !m.has("1 promise")) {
+			if r := w.replicas[i]; ballot > r.head && head.base > max(w.fence, w.promise) && (head.base >= r.promised || !m.has("1 promise")) {
 				m.accept(w, ballot, i)
 			}
 			if head.rows != (modelRows{}) && (head.stage >= decided || !m.has("6 decided")) && (ballot > w.promise || !m.has("6 promise")) {

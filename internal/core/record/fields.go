@@ -23,6 +23,8 @@ const (
 	// The fields of partitions: see partition.go.
 	fieldOpenHead = 4
 	fieldOrigin   = 5
+	// fieldBase is for Record.Base.
+	fieldBase = 6
 )
 
 // checkField returns an error if the content of a known field cannot be decoded.
@@ -39,6 +41,9 @@ func checkField(number uint64, content []byte) error {
 		ok = len(content) > 0 && !in.bad
 	case fieldOrigin:
 		_, ok = originOf(content, 0)
+	case fieldBase:
+		in := reader{b: content}
+		ok = in.uvarint() > 0 && len(in.b) == 0
 	}
 	if !ok {
 		return fmt.Errorf("%w: bad field %d", ErrCorrupt, number)
@@ -72,7 +77,10 @@ func (f Fields) Get(number uint64) []byte {
 // With returns the fields with another content of one, or without that if the content is nil. The fields themselves do not
 // change.
 func (f Fields) With(number uint64, content []byte) Fields {
-	var out Fields
+	if content == nil && f.Get(number) == nil {
+		return f
+	}
+	out := make(Fields, 0, len(f)+len(content)+binary.MaxVarintLen64)
 	put := func(n uint64, c []byte) {
 		out = append(binary.AppendUvarint(binary.AppendUvarint(out, n), uint64(len(c))), c...)
 	}
@@ -87,6 +95,9 @@ func (f Fields) With(number uint64, content []byte) Fields {
 	}
 	if content != nil {
 		put(number, content)
+	}
+	if len(out) == 0 {
+		return nil
 	}
 	return out
 }

@@ -109,6 +109,28 @@ func (r Record) Written() Version {
 	return r.Version
 }
 
+// Base returns the ballot that a majority had promised when the record was proposed. That is its version, unless its round was chained to
+// an earlier one of the same proposer: see package caspaxos. A field then has the difference of the times, as a uvarint.
+func (r Record) Base() Version {
+	base := r.Version
+	if len(r.Fields) > 0 {
+		earlier, _ := binary.Uvarint(r.Fields.Get(fieldBase))
+		base.Time -= min(hlc.Timestamp(earlier), base.Time)
+	}
+	return base
+}
+
+// WithBase returns the record with another time of Base. 0 stands for that of its version.
+// REQUIRES: the time is not after the version.
+func (r Record) WithBase(t hlc.Timestamp) Record {
+	var content []byte
+	if t != 0 && t != r.Version.Time {
+		content = binary.AppendUvarint(make([]byte, 0, binary.MaxVarintLen64), uint64(r.Version.Time-t))
+	}
+	r.Fields = r.Fields.With(fieldBase, content)
+	return r
+}
+
 // The ledger is encoded after the expiry, where the kind has the flag 0x20:
 //
 //	byte       0x01 set when the version that clients see is another one than the record's

@@ -185,7 +185,10 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ 
 		if w.FirstHand && rec.Kind == record.Value && f.partitionFull(ns, w.Vnode, e.GetKey()) {
 			return writes, 0, ErrPartitionFull()
 		}
-		written := rec.Version.Time
+		written := rec.Base().Time
+		if mutant.On("collected-by-version") {
+			written = rec.Version.Time
+		}
 		if rec.Version.Changed != 0 && !repair {
 			// This is a client's change of an expiry. The value may be older than the promise, but the change must
 			// not be. It joins like a repair whose record was read when the change was made: the key may have been

@@ -3,12 +3,14 @@ package storage
 import (
 	"fmt"
 
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // In conditional namespaces a write is stored in two steps. Prepare promises a round that no lower ballot is
-// accepted from then on, and Apply then accepts the record that has the ballot as its version.
+// accepted from then on, and Apply then accepts the record that has the ballot as its version. That is
+// a promise, too, so the next round of the same proposer needs no Prepare.
 //
 // Promises are kept in memory, for groups of keys: the greatest ballot that was promised or stored of each
 // group. Keys that share a group may refuse each other a ballot, which costs a round, and nothing has to be
@@ -101,12 +103,11 @@ func (s *stripe) accept(k storeKey, w *Write) (highest record.Version, ok bool) 
 	if w.Decoded.Ledger == nil || w.NoBallot {
 		return record.Version{}, true
 	}
-	ballot := w.Decoded.Version
 	if !w.Repair {
-		if highest = s.ballotOf(k); ballot.Compare(highest) < 0 && !mutant.On("accept-below-promise") {
+		if highest = s.ballotOf(k); !caspaxos.Accepts(w.Decoded, highest) && !mutant.On("accept-below-promise") {
 			return highest, false
 		}
 	}
-	s.raiseBallot(k, ballot)
+	s.raiseBallot(k, w.Decoded.Version)
 	return record.Version{}, true
 }

@@ -95,8 +95,8 @@ func (c *recordCache) remove(key []byte) {
 	}
 }
 
-// ExtendRecordCache lets the cache of records exceed Config.RecordCacheBytes by some bytes, and evicts what no longer fits. Only reads
-// and headers fill that space, so a node that is mostly written to takes little of it.
+// ExtendRecordCache lets the cache of records exceed Config.RecordCacheBytes by some bytes, and evicts what no longer fits. If they are
+// negative, it stays below that. Only reads and headers fill that space, so a node that is mostly written to takes little of it.
 func (s *Store) ExtendRecordCache(bytes int64) {
 	s.latches.eachCache(func(c *recordCache) {
 		c.extra = bytes / stripes
