@@ -33,9 +33,10 @@ quorum; read repair blocking, with chance 0; hints on; no TTL; reporting off; au
 feed off.
 
 With --conditional, a write can depend on what is stored: kvctl put --if-absent, kvctl incr, and
-locks in the client library. Each write then is a round of consensus among the key's replicas, which
-takes one more round trip, and all reads are linearizable. W and R are always quorum. This cannot be
-changed later.
+locks in the client library. Each write then is a round of consensus among the key's replicas, and
+all reads are linearizable. W and R are always quorum. This cannot be changed later. A round takes
+two round trips, or one while the key is busy. The latter is on once all processes support it, and
+older versions can then no longer join the cluster; --one-round-trip off prevents that.
 
 With --partition, keys that belong together share a vnode, so a scan of them asks only that one. In
 a conditional namespace, a transaction or script within a partition takes one round. The rule cannot

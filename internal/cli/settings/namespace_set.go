@@ -50,6 +50,11 @@ With --read-only, all writes are refused until --read-only=false. The command ne
 has slots, and compares the keys of all replicas. Once it has succeeded, a backup or export has
 every acknowledged write. Records still expire. To move a namespace, see kvctl namespace swap.
 
+With --one-round-trip on, a node that keeps writing a key or partition of a conditional namespace
+needs one round trip to the replicas instead of two. Older versions of Kvasir can then no longer
+join the cluster. With --proposer-region, the nodes of that region run all rounds while one of them
+is alive: choose the one where most writes come from.
+
 --if-changed-epoch protects against changes by others: the change is refused, with exit code 5,
 unless the namespace was last changed in that epoch (see kvctl namespace show).`,
 		Example: `  kvctl namespace set orders --w all --r one
@@ -65,7 +70,8 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 			}
 			if proto.Size(r.GetSettings()) == 0 {
 				return terminal.Usagef("no setting is given: want at least one of --n, --w, --r, --read-repair, --repair-chance, --hints, --ttl, " +
-					"--reporting, --reporting-copies, --reporting-timeout, --audit, --feed, --feed-values, --read-only")
+					"--reporting, --reporting-copies, --reporting-timeout, --audit, --feed, --feed-values, --read-only, " +
+					"--one-round-trip, --proposer-region")
 			}
 			resp, err := cluster.Leader().UpdateNamespace(cmd.Context(), r)
 			if err != nil {

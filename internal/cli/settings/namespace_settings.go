@@ -37,6 +37,9 @@ type namespaceFlags struct {
 	feedValues bool
 
 	readOnly bool
+
+	oneRoundTrip   bool
+	proposerRegion string
 }
 
 func (f *namespaceFlags) add(cmd *cobra.Command) {
@@ -60,6 +63,16 @@ func (f *namespaceFlags) add(cmd *cobra.Command) {
 		"requests for records that the audit logs of the nodes contain: off, writes or all")
 	l.Var(terminal.Parsed(&f.feed, "duration|off", parseFeed), "feed", "how long changes are kept for kvctl watch: 30m, 24h, 7d, or off")
 	l.BoolVar(&f.feedValues, "feed-values", true, "keep the values of changes; with --feed-values=false only their keys")
+	l.Var(terminal.OnOffFlag(&f.oneRoundTrip), "one-round-trip", "if conditional: on saves busy keys and partitions a round trip for each write")
+	l.Var(terminal.Parsed(&f.proposerRegion, "region|any", parseRegion), "proposer-region", "if conditional: the region whose nodes run the rounds")
+}
+
+// parseRegion reads the name of a region. The cluster checks it.
+func parseRegion(s string) (string, error) {
+	if s == "any" {
+		return "", nil
+	}
+	return s, nil
 }
 
 // parseFeed reads how long changes are kept. The cluster checks the limits.
@@ -92,6 +105,8 @@ func (f *namespaceFlags) settings(cmd *cobra.Command) *adminv1.NamespaceSettings
 		"feed":              func() { s.FeedMs = new(uint64(f.feed.Milliseconds())) },
 		"feed-values":       func() { s.FeedValues = &f.feedValues },
 		"read-only":         func() { s.ReadOnly = &f.readOnly },
+		"one-round-trip":    func() { s.OneRoundTrip = &f.oneRoundTrip },
+		"proposer-region":   func() { s.ProposerRegion = &f.proposerRegion },
 	} {
 		if cmd.Flags().Changed(name) {
 			set()

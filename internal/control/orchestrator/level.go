@@ -71,6 +71,8 @@ func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, c
 		what = "links and regions need"
 	case topology.LevelRedo:
 		what = "large commands need"
+	case topology.LevelChains:
+		what = "--one-round-trip and --proposer-region need"
 	case topology.LevelReadOnly:
 		what = "read-only namespaces need"
 	}

@@ -220,6 +220,7 @@ func settings(pb *adminv1.NamespaceSettings) topology.NamespaceSettings {
 		out.Feed = new(time.Duration(min(pb.GetFeedMs(), uint64(2*topology.MaxFeed.Milliseconds()))) * time.Millisecond)
 	}
 	out.Conditional, out.Partition, out.FeedValues, out.ReadOnly = pb.Conditional, pb.Partition, pb.FeedValues, pb.ReadOnly
+	out.OneRoundTrip, out.ProposerRegion = pb.OneRoundTrip, pb.ProposerRegion
 	return out
 }
 
@@ -248,7 +249,11 @@ func (s controlService) CreateNamespace(ctx context.Context, r *adminv1.CreateNa
 	}
 	var warnings []string
 	a, err := s.o.changeNamespace(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
-		cmd, warnings, err = createNamespace(state, r.GetName(), settings(r.GetSettings()))
+		set := settings(r.GetSettings())
+		if r.GetSettings().GetConditional() && set.OneRoundTrip == nil {
+			set.OneRoundTrip = new(s.o.allHaveLevel(ctx, state.Topology, &topologyv1.Command{Level: uint32(topology.LevelChains)}) == nil)
+		}
+		cmd, warnings, err = createNamespace(state, r.GetName(), set)
 		return cmd, err
 	})
 	if err != nil {

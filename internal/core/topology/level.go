@@ -25,10 +25,12 @@ const (
 	LevelReadOnly
 	// LevelRedo: a large program may lock its partition and write through a redo log, and sorted sets may have stale names.
 	LevelRedo
+	// LevelChains: rounds may be chained, so that records have a base, and namespaces may name the region that proposes.
+	LevelChains
 )
 
 // Supported is the level of this version.
-const Supported = LevelRedo
+const Supported = LevelChains
 
 // Level returns the least level that these settings need.
 func (s Settings) Level() Level {

@@ -72,6 +72,9 @@ type Namespace struct {
 	Layout quorum.Layout
 	// ReadOnly: writes of clients and links are refused. Repair and expiry continue.
 	ReadOnly bool
+	// OneRoundTrip: the rounds of a conditional namespace may be chained. ProposerRegion is for Topology.Proposers.
+	OneRoundTrip   bool
+	ProposerRegion string
 }
 
 // NChange says whether N grows or shrinks, or that W and R change.
@@ -193,6 +196,9 @@ type NamespaceSettings struct {
 	Feed       *time.Duration
 	FeedValues *bool
 	ReadOnly   *bool
+	// OneRoundTrip and ProposerRegion are only for conditional namespaces.
+	OneRoundTrip   *bool
+	ProposerRegion *string
 }
 
 // DefaultN is the default N, if there are enough nodes and no regions.
@@ -425,6 +431,8 @@ func (set NamespaceSettings) applyTo(ns *Namespace) error {
 	assign(&ns.TTL, set.TTL)
 	assign(&ns.Audit, set.Audit)
 	assign(&ns.ReadOnly, set.ReadOnly)
+	assign(&ns.OneRoundTrip, set.OneRoundTrip)
+	assign(&ns.ProposerRegion, set.ProposerRegion)
 	if err := set.applyToFeed(&ns.Feed); err != nil {
 		return err
 	}
@@ -463,6 +471,9 @@ func (t *Topology) checkNamespace(ns *Namespace) error {
 	}
 	if ns.Conditional && (ns.W != quorum.Majority || ns.R != quorum.Majority) {
 		return Refuse(Invalid, "BAD_QUORUM", fmt.Sprintf("W is %s and R is %s: namespace %s is conditional, where both are always quorum", ns.W, ns.R, ns.Name), "field", "write_quorum")
+	}
+	if err := ns.checkProposers(); err != nil {
+		return err
 	}
 	if ns.ReadOnly && ns.Name == LinksNamespace {
 		return Refuse(Precondition, "NAMESPACE_IN_USE", "namespace "+ns.Name+" has the progress of links, and cannot be read-only: use kvctl link pause", "namespace", ns.Name)

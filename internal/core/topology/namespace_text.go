@@ -16,6 +16,7 @@ func (ns *Namespace) Describe() string {
 // Unusual returns a phrase for each setting, apart from N, that differs from its default.
 func (ns *Namespace) Unusual() []string {
 	usual := defaultsOf(ns.Name, ns.N)
+	usual.OneRoundTrip = ns.OneRoundTrip // its default depends on the cluster
 	return ns.ChangesFrom(&usual)
 }
 
@@ -42,6 +43,8 @@ func (ns *Namespace) phrases() []string {
 		either(ns.Conditional, "conditional", "not conditional"),
 		"partition rule " + ns.Partition.String(),
 		either(ns.ReadOnly, "read-only", "writable"),
+		either(ns.OneRoundTrip, "writes in one round trip", "writes in two round trips"),
+		either(ns.ProposerRegion != "", "region "+ns.ProposerRegion+" proposes", "any region proposes"),
 		"writes wait for " + quorumText(ns.W, ns.N),
 		"reads ask " + quorumText(ns.R, ns.N),
 		"read repair " + ns.ReadRepair.String(),

@@ -181,6 +181,8 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 		Layout:         layout,
 		Partition:      rule,
 		ReadOnly:       pb.GetReadOnly(),
+		OneRoundTrip:   pb.GetOneRoundTrip(),
+		ProposerRegion: pb.GetProposerRegion(),
 	}, nil
 }
 
@@ -220,6 +222,8 @@ func (ns Namespace) Proto() *topologyv1.Namespace {
 		Places:          places,
 		Partition:       rule,
 		ReadOnly:        ns.ReadOnly,
+		OneRoundTrip:    ns.OneRoundTrip,
+		ProposerRegion:  ns.ProposerRegion,
 	}
 }
 

@@ -1728,9 +1728,14 @@ type NamespaceSettings struct {
 	// Only for new namespaces: key, tag, none or prefix:SEPARATOR:COUNT.
 	Partition *string `protobuf:"bytes,15,opt,name=partition,proto3,oneof" json:"partition,omitempty"`
 	// Writes may still be acknowledged until RepairService.SettleNamespace has succeeded.
-	ReadOnly      *bool `protobuf:"varint,16,opt,name=read_only,json=readOnly,proto3,oneof" json:"read_only,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ReadOnly *bool `protobuf:"varint,16,opt,name=read_only,json=readOnly,proto3,oneof" json:"read_only,omitempty"`
+	// Only for conditional namespaces. A new one has it by default if all processes support it. Older
+	// versions are then no longer admitted.
+	OneRoundTrip *bool `protobuf:"varint,17,opt,name=one_round_trip,json=oneRoundTrip,proto3,oneof" json:"one_round_trip,omitempty"`
+	// Only for conditional namespaces. Empty: any.
+	ProposerRegion *string `protobuf:"bytes,18,opt,name=proposer_region,json=proposerRegion,proto3,oneof" json:"proposer_region,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *NamespaceSettings) Reset() {
@@ -1873,6 +1878,20 @@ func (x *NamespaceSettings) GetReadOnly() bool {
 		return *x.ReadOnly
 	}
 	return false
+}
+
+func (x *NamespaceSettings) GetOneRoundTrip() bool {
+	if x != nil && x.OneRoundTrip != nil {
+		return *x.OneRoundTrip
+	}
+	return false
+}
+
+func (x *NamespaceSettings) GetProposerRegion() string {
+	if x != nil && x.ProposerRegion != nil {
+		return *x.ProposerRegion
+	}
+	return ""
 }
 
 type CreateNamespaceRequest struct {
@@ -7678,7 +7697,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06region\x18\x10 \x01(\tR\x06region\"r\n" +
 	"\x14RegisterNodeResponse\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x128\n" +
-	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xb8\a\n" +
+	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xb8\b\n" +
 	"\x11NamespaceSettings\x12\x11\n" +
 	"\x01n\x18\x01 \x01(\rH\x00R\x01n\x88\x01\x01\x12&\n" +
 	"\fwrite_quorum\x18\x02 \x01(\tH\x01R\vwriteQuorum\x88\x01\x01\x12$\n" +
@@ -7700,7 +7719,9 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\vfeed_values\x18\x0e \x01(\bH\rR\n" +
 	"feedValues\x88\x01\x01\x12!\n" +
 	"\tpartition\x18\x0f \x01(\tH\x0eR\tpartition\x88\x01\x01\x12 \n" +
-	"\tread_only\x18\x10 \x01(\bH\x0fR\breadOnly\x88\x01\x01B\x04\n" +
+	"\tread_only\x18\x10 \x01(\bH\x0fR\breadOnly\x88\x01\x01\x12)\n" +
+	"\x0eone_round_trip\x18\x11 \x01(\bH\x10R\foneRoundTrip\x88\x01\x01\x12,\n" +
+	"\x0fproposer_region\x18\x12 \x01(\tH\x11R\x0eproposerRegion\x88\x01\x01B\x04\n" +
 	"\x02_nB\x0f\n" +
 	"\r_write_quorumB\x0e\n" +
 	"\f_read_quorumB\x0e\n" +
@@ -7719,7 +7740,9 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"_partitionB\f\n" +
 	"\n" +
-	"_read_only\"l\n" +
+	"_read_onlyB\x11\n" +
+	"\x0f_one_round_tripB\x12\n" +
+	"\x10_proposer_region\"l\n" +
 	"\x16CreateNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\bsettings\x18\x02 \x01(\v2\".kvasir.admin.v1.NamespaceSettingsR\bsettings\"\x88\x01\n" +

@@ -1038,9 +1038,13 @@ type Namespace struct {
 	// has a place. Released clients could not read them as a part of those.
 	Places []string `protobuf:"bytes,23,rep,name=places,proto3" json:"places,omitempty"`
 	// Writes are refused.
-	ReadOnly      bool `protobuf:"varint,24,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ReadOnly bool `protobuf:"varint,24,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// A proposer may leave out the first phase of a round that follows its own last one.
+	OneRoundTrip bool `protobuf:"varint,25,opt,name=one_round_trip,json=oneRoundTrip,proto3" json:"one_round_trip,omitempty"`
+	// The region whose replicas run the rounds while one of them is alive. Empty: any.
+	ProposerRegion string `protobuf:"bytes,26,opt,name=proposer_region,json=proposerRegion,proto3" json:"proposer_region,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Namespace) Reset() {
@@ -1239,6 +1243,20 @@ func (x *Namespace) GetReadOnly() bool {
 		return x.ReadOnly
 	}
 	return false
+}
+
+func (x *Namespace) GetOneRoundTrip() bool {
+	if x != nil {
+		return x.OneRoundTrip
+	}
+	return false
+}
+
+func (x *Namespace) GetProposerRegion() string {
+	if x != nil {
+		return x.ProposerRegion
+	}
+	return ""
 }
 
 // Feed says which changes of a namespace its replicas keep, for watches.
@@ -3390,7 +3408,7 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x123\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x1d.kvasir.topology.v1.CopyStateR\x05state\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x06R\x05since\"\xce\x06\n" +
+	"\x05since\x18\x04 \x01(\x06R\x05since\"\x9d\a\n" +
 	"\tNamespace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\f\n" +
@@ -3418,7 +3436,9 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tpartition\x18\x15 \x01(\tR\tpartition\x12\x18\n" +
 	"\aregions\x18\x16 \x01(\tR\aregions\x12\x16\n" +
 	"\x06places\x18\x17 \x03(\tR\x06places\x12\x1b\n" +
-	"\tread_only\x18\x18 \x01(\bR\breadOnly\"w\n" +
+	"\tread_only\x18\x18 \x01(\bR\breadOnly\x12$\n" +
+	"\x0eone_round_trip\x18\x19 \x01(\bR\foneRoundTrip\x12'\n" +
+	"\x0fproposer_region\x18\x1a \x01(\tR\x0eproposerRegion\"w\n" +
 	"\x04Feed\x12\x17\n" +
 	"\akeep_ms\x18\x01 \x01(\x04R\x06keepMs\x12\x1b\n" +
 	"\tkeys_only\x18\x02 \x01(\bR\bkeysOnly\x12\x14\n" +
