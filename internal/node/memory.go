@@ -92,16 +92,19 @@ func extension(used, limit int64, total, available uint64) int64 {
 	return min(max(used+(int64(available)-int64(total/3))/4, 0), limit)
 }
 
-// extendCache lets the cache of records grow into memory that nobody needs, until ctx ends.
-func (n *Node) extendCache(ctx context.Context) {
+// sizeCaches lets the cache of records grow into memory that nobody needs, until ctx ends. What proposers cache comes out of it, and may
+// take half.
+func (n *Node) sizeCaches(ctx context.Context) {
 	limit := n.cfg.maxExtension()
-	if limit == 0 {
-		return
-	}
 	for tick := time.Tick(extendInterval); ; {
-		total, available := cgroup.MachineMemory()
-		used := max(n.store.RecordCacheBytes()-n.cfg.RecordCacheBytes, 0)
-		n.store.ExtendRecordCache(extension(used, limit, total, available))
+		extra, proposers := int64(0), n.coordinator.CachedBytes()
+		if limit > 0 {
+			total, available := cgroup.MachineMemory()
+			extra = extension(max(n.store.RecordCacheBytes()+proposers-n.cfg.RecordCacheBytes, 0), limit, total, available)
+		}
+		half := (n.cfg.RecordCacheBytes + extra) / 2
+		n.coordinator.LimitCache(half)
+		n.store.ExtendRecordCache(extra - min(proposers, half))
 		if !chans.Await(ctx, tick) {
 			return
 		}

@@ -305,7 +305,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Refuse:  n.refuseClients, Stalled: stalled, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
 		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
-		Stored: n.store.Get, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
+		Stored: n.store.Get, PartitionFull: n.partitions.Full, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
 		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
 			if sweeper.Owns(program) {
 				return sweeper.Interpret(program, tx)
@@ -511,7 +511,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.topologies.Persist(run) })
 	n.workers.Go(func() { n.process.Run(run, n.everySecond) })
 	n.workers.Go(func() { n.watchDisk(run) })
-	n.workers.Go(func() { n.extendCache(run) })
+	n.workers.Go(func() { n.sizeCaches(run) })
 	n.workers.Go(func() { n.keepRegistered(run) })
 	if n.cfg.ReadyWhen == readyWhenCaughtUp {
 		n.workers.Go(func() { n.catchUp(run) })

@@ -156,7 +156,7 @@ func newRound(head record.Record, decided bool) *partition.Round {
 	}
 	none := func([]byte) (record.Record, hlc.Timestamp, error) { return record.Record{}, 0, nil }
 	return &partition.Round{
-		Rule: must(partition.Parse("none")), HeadKey: partition.HeadKey(nil), Found: f, Index: &partition.LedgerIndex{},
+		Rule: must(partition.Parse("none")), HeadKey: partition.HeadKey(nil), Found: f, Index: &partition.LedgerIndex{}, Cache: &partition.Cache{},
 		Stored: none, Speculate: none, Confirm: func() error { return nil }, Check: func(record.Record) error { return nil },
 	}
 }

@@ -38,6 +38,8 @@ type Round struct {
 	Check func(record.Record) error
 	// Index is kept from round to round, and must be reset after one that is not decided.
 	Index *LedgerIndex
+	// Cache has rows that need not be read. It must be empty unless Found is the head that the last call of Keep was for.
+	Cache *Cache
 	// Commit, unless it is nil, ends the large program that holds the lock.
 	Commit *Commit
 
@@ -48,7 +50,9 @@ type Round struct {
 	// touched are the rows of the current change, and sizeBytes is about the size of the new head and the replies.
 	touched   []*roundRow
 	sizeBytes int
-	err       error
+	// redone is set if the round is a step of a large program.
+	redone bool
+	err    error
 }
 
 // Source reads stored rows.
@@ -61,6 +65,9 @@ type roundRow struct {
 	carried   Row
 	found     caspaxos.Found
 	sizeBytes int
+	// cached and created say that no replica was asked for it. written is its new record, or nil.
+	cached, created bool
+	written         []byte
 }
 
 // Proposal is the result of a round.
@@ -87,7 +94,7 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 	r.head = r.Found.State(r.ballot.Time.Millis())
 	r.loadUndecided()
 	lock, locked := r.carried.Lock()
-	if locked && !r.head.Postpones(0, r.sizeBytes) {
+	if r.redone = locked; locked && !r.head.Postpones(0, r.sizeBytes) {
 		r.advance(lock, versions[0])
 	}
 	p.Outcomes, p.Locker = make([]caspaxos.Outcome, len(changes)), -1
@@ -129,6 +136,8 @@ func (r *Round) execute(c *caspaxos.Change, version record.Version) caspaxos.Out
 		if row.Changed() {
 			size := len(row.carried.Key) + record.MaxHeaderLen + row.SizeBytes()
 			r.sizeBytes, row.sizeBytes = r.sizeBytes+size-row.sizeBytes, size
+		} else if row.created && !mutant.On("unwritten-page-absent") { // the program was given up, and a transaction may have locked the page
+			delete(r.rows, string(row.carried.Key))
 		}
 	}
 	r.touched, r.sizeBytes = r.touched[:0], r.sizeBytes+len(o.Reply)
@@ -159,10 +168,14 @@ func (r *Round) stateFrom(from Source, key []byte) *caspaxos.State {
 // read returns the record of a row as it was found (rule 2).
 func (r *Round) read(key []byte, from Source) (rec record.Record, forgotten hlc.Timestamp, carried Row) {
 	carried, ok := r.carried.Find(key)
-	switch {
+	switch encoded, cached := r.Cache.rows[string(key)]; {
 	case r.err != nil:
 	case ok:
 		rec, r.err = carried.Decode()
+	case cached && encoded == nil:
+		forgotten = r.Cache.promise
+	case cached:
+		rec, r.err = Row{Key: key, Record: encoded}.Decode()
 	default:
 		rec, forgotten, r.err = from(key)
 	}
@@ -170,7 +183,7 @@ func (r *Round) read(key []byte, from Source) (rec record.Record, forgotten hlc.
 }
 
 func (r *Round) load(from Source, key []byte) *roundRow {
-	row := &roundRow{found: caspaxos.Found{Logged: r.Found.Logged, Resolved: r.Found.Resolved, NoRoom: r.Found.NoRoom, Opaque: IsCompound, Page: IsPage(key)}}
+	row := &roundRow{cached: r.Cache.Has(key), found: caspaxos.Found{Logged: r.Found.Logged, Resolved: r.Found.Resolved, NoRoom: r.Found.NoRoom, Opaque: IsCompound, Page: IsPage(key)}}
 	f := &row.found
 	if f.Record, f.Forgotten, row.carried = r.read(key, from); f.Record.Ledger != nil {
 		f.Forgotten = f.Record.Ledger.Forgotten
@@ -205,7 +218,7 @@ func (r *Round) written() (rows Rows, values bool) {
 		}
 		rec := row.Record(r.ballot, 0)
 		next := Row{Key: row.carried.Key, Record: record.Encode(rec)}
-		if r.Found.Logged {
+		if row.written = next.Record; r.Found.Logged {
 			note := row.Note(rec)
 			if IsPage(next.Key) || IsCompound(rec.Payload) {
 				note.Compress(rec.Payload)

@@ -34,6 +34,7 @@ type Tx interface {
 	Get(key []byte) (*kvv1.GetResponse, error)
 	Write(_ *kvv1.BatchOperation, reclaims bool) error
 	Scan(start, end []byte, limit int, yield func(key []byte) bool) error
+	Create(page []byte)
 	InPartition(key []byte) bool
 	LargeBytes() int
 }
@@ -115,6 +116,9 @@ func (r roundRows) Scan(keys engine.Range, yield func(key, value []byte) bool) (
 	})
 	return cmp.Or(err, failure)
 }
+
+// Create implements collection.Creator.
+func (r roundRows) Create(page []byte) { r.tx.Create(page) }
 
 // Holds implements engine.Rows.
 func (r roundRows) Holds(key []byte) bool { return r.tx.InPartition(key) }

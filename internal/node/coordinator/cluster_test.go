@@ -84,24 +84,25 @@ const (
 )
 
 type node struct {
-	c      *cluster
-	id     uint64
-	store  *storage.Store
-	clock  *replica.Clock
-	closed atomic.Bool // it takes no records of vnodes that it is incoming on
-	fence  *replica.Fence
-	hints  *replica.Hints
-	rep    *replica.Replica
-	coord  waiting
-	loop   *rpc.Loop[*replicav1.Call, *replicav1.Reply]
-	disk   *disk
-	offset atomic.Int64 // of its wall clock, in milliseconds
+	c       *cluster
+	id      uint64
+	store   *storage.Store
+	clock   *replica.Clock
+	closed  atomic.Bool // it takes no records of vnodes that it is incoming on
+	fence   *replica.Fence
+	hints   *replica.Hints
+	rep     *replica.Replica
+	coord   waiting
+	loop    *rpc.Loop[*replicav1.Call, *replicav1.Reply]
+	disk    *disk
+	metrics *prometheus.Registry
+	offset  atomic.Int64 // of its wall clock, in milliseconds
 	// stalled is for how long commits wait for flushes, as the store says.
 	stalled atomic.Int64
 	// scanned counts the records that replicas have sent for its scans, scans the replies.
 	scanned, scans atomic.Int64
-	// accepts counts the heads of partitions that it has sent to itself.
-	accepts atomic.Int64
+	// accepts counts the heads of partitions that it has sent to itself, prepares the promises that it has asked itself for.
+	accepts, prepares atomic.Int64
 	// receivedBytes counts the replies of other nodes.
 	receivedBytes atomic.Int64
 }
@@ -241,7 +242,7 @@ func (c *cluster) publish(ids ...uint64) {
 
 func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 	logger := slog.New(slog.DiscardHandler)
-	n := &node{c: c, id: id, disk: &disk{FS: vfs.NewMem()}}
+	n := &node{c: c, id: id, disk: &disk{FS: vfs.NewMem()}, metrics: prometheus.NewRegistry()}
 	var err error
 	n.store, err = storage.Open(storage.Config{
 		FS: n.disk, Dir: "data", MemTableBytes: max(c.memTableBytes, 256<<10), CacheBytes: 1 << 20, RecordCacheBytes: 1 << 20,
@@ -268,6 +269,7 @@ func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 		return nil
 	}
 	serve := func() error { return nil }
+	partitionFull := func(_ storage.Place, key []byte) bool { return c.fullPartition.Load() == string(key) }
 	n.rep = replica.New(replica.Config{
 		Self: id, Store: n.store, Clock: n.clock, Fence: n.fence, Hints: n.hints, Logger: logger,
 		CatchUp: func(ctx context.Context, epoch uint64, _ string) error { return refresh(ctx, epoch) },
@@ -275,7 +277,7 @@ func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 		Propose: func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult)) {
 			n.coord.Propose(epoch, op, done)
 		},
-		PartitionFull: func(_ storage.Place, key []byte) bool { return c.fullPartition.Load() == string(key) },
+		PartitionFull: partitionFull,
 	})
 	n.loop = rpc.NewLoop(rpc.Replica, nil, func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 		return n.rep.Handle(ctx, "", calls, reply)
@@ -284,9 +286,9 @@ func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 		Self: id, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n, Full: c.saidFull, Older: func() []uint64 { return c.older },
 		Refresh: func(ctx context.Context, epoch, _ uint64) error { return refresh(ctx, epoch) },
 		Reads:   func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
-		Stored:  n.store.Get, Interpret: interpret,
+		Stored:  n.store.Get, Interpret: interpret, PartitionFull: partitionFull,
 		Refuse: serve, Stalled: func() time.Duration { return time.Duration(n.stalled.Load()) },
-		Metrics: prometheus.NewRegistry(), Pool: c.pool, RaiseLevel: c.raiseLevel, Evict: func(l coordinator.Laggard) {
+		Metrics: n.metrics, Pool: c.pool, RaiseLevel: c.raiseLevel, Evict: func(l coordinator.Laggard) {
 			if c.evict != nil {
 				c.evict(l)
 			}
@@ -346,6 +348,8 @@ func (n *node) Go(id uint64, call *replicav1.Call, deadline time.Time, done func
 	if id == n.id { // as in a node
 		if e := call.GetApply().GetEntries(); len(e) > 0 && bytes.HasPrefix(e[0].GetKey(), partition.HeadKey(nil)) {
 			n.accepts.Add(1)
+		} else if call.GetRead().GetBallotTime() != 0 {
+			n.prepares.Add(1)
 		}
 		if reply := n.rep.ReadCached(call); reply != nil {
 			done(reply, nil)

@@ -20,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -54,6 +55,8 @@ type Config struct {
 	Reads func() uint64
 	// Stored returns the encoded record that this node's replica has of a key. May be nil.
 	Stored func(namespace, vnode uint32, key []byte) ([]byte, error)
+	// PartitionFull is as in replica.Config.
+	PartitionFull func(p storage.Place, partition []byte) bool
 	// Interpret runs the programs of Run, also those that other nodes pass on. May be nil.
 	Interpret func(ctx context.Context, namespace string, program []byte, tx *Tx) (_ caspaxos.Verdict, reply []byte)
 	// Pool runs the requests that have to wait. May be nil.
@@ -97,6 +100,7 @@ type Coordinator struct {
 	// spare takes from the budget for asking another replica.
 	spare              func() bool
 	queues             keyQueues
+	known              knownRegisters
 	backlog            backlog
 	resolved           resolvedTxns
 	resolveBatcher     resolveBatcher
@@ -129,8 +133,11 @@ func New(cfg Config) *Coordinator {
 	c.traces.byID = map[uint64]*trace{}
 	c.queues.waiting, c.queues.blocked, c.resolved.cleaning = map[namespacedKey][]*keyChange{}, map[namespacedKey]*lockWaiters{}, map[namespacedKey]bool{}
 	c.queues.idle, c.backlog.bytes = map[namespacedKey]*run{}, map[namespacedKey]int64{}
+	c.known.byKey, c.known.limit = map[namespacedKey]*knownRegister{}, usualKnownBytes
 	c.rounds = newRoundMetrics(cfg.Metrics)
 	cfg.Metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Namespace: "kvasir", Subsystem: "conditional", Name: "cache_bytes", Help: "Memory of the records and rows that this node knows from its own rounds.",
+	}, func() float64 { return float64(c.CachedBytes()) }), prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "kvasir", Subsystem: "coordinator", Name: "hottest_key_ratio", Help: "Share of the keys asked for that is one and the same key, over the last ten seconds or so.",
 	}, c.hot.hottest), prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "kvasir", Subsystem: "partition", Name: "busiest_keys_per_second", Help: "Keys a second that this node is asked for in its busiest partition.",

@@ -24,7 +24,9 @@ import (
 const (
 	flushBytes    = 1 << 10
 	flushInterval = 100 * time.Millisecond
-	idleAfter     = 50 * time.Millisecond
+	// Where rounds take long, it waits for four of them, because the next change would have to wait for the prune.
+	idleAfter    = 50 * time.Millisecond
+	maxIdleAfter = time.Second
 	// maxPrunes allows for one round that only gets a new ballot. If other nodes keep the head open, it is theirs to prune.
 	maxPrunes = 2
 )
@@ -44,38 +46,14 @@ func (h decidedHead) entries() ([]*replicav1.Entry, error) {
 	return topology.Convert(rows, func(row partition.Row) *replicav1.Entry { return &replicav1.Entry{Key: row.Key, Record: row.Record} }), err
 }
 
-// headState is what a proposer knows of its partition. Losing it costs only time.
-type headState struct {
-	decidedHead
-	ns    *topology.Namespace
-	vnode uint32
-	open  bool
-	index partition.LedgerIndex
-	// flushing gets the result of the flush that is under way by itself.
-	flushing  chan flushResult
-	flushedAt time.Time
-	// failure is that of the last flush. rewrite is set if it needs a newer ballot.
-	failure error
-	rewrite bool
-	prunes  int
-	// large is set after replica.LargeHead, until a round succeeds.
-	large bool
-	// locked is set while a large program has the partition. next is one that this proposer has to run, and commit its end.
-	locked bool
-	next   *largeProgram
-	commit *partition.Commit
-	// ran is the request of the last large program. Its verdict is known, so it needs no rows.
-	ran *record.Transaction
-}
-
 type flushResult struct {
 	ballot hlc.Timestamp
 	err    error
 }
 
-func (h *headState) unflushedBytes() int { return h.rows.BytesAfter(h.flushed) }
+func (h *partitionRegister) unflushedBytes() int { return h.rows.BytesAfter(h.flushed) }
 
-func (h *headState) note(f flushResult) {
+func (h *partitionRegister) note(f flushResult) {
 	if h.failure, h.rewrite = f.err, reasonOf(f.err) == kverror.ReasonBelowPromise; f.err == nil || mutant.On("failed-flush-counts") {
 		h.flushed = max(h.flushed, f.ballot)
 	}
@@ -106,8 +84,8 @@ func (c *Coordinator) flushRows(r *run, ns *topology.Namespace, vnode uint32, he
 	})
 }
 
-func (r *proposer) startFlush() {
-	h, done := r.head, make(chan flushResult, 1)
+func (h *partitionRegister) startFlush() {
+	r, done := h.proposer, make(chan flushResult, 1)
 	h.flushing, h.flushedAt = done, time.Now()
 	head, vnode := h.decidedHead, h.vnode
 	r.c.detach(func(own *run) {
@@ -121,26 +99,29 @@ func (r *proposer) startFlush() {
 }
 
 // pollFlush notes the result of the flush in the background, if that has ended.
-func (r *proposer) pollFlush() {
-	if h := r.head; len(h.flushing) > 0 {
+func (h *partitionRegister) pollFlush() {
+	if len(h.flushing) > 0 {
 		h.note(<-h.flushing)
 		h.flushing = nil
 	}
 }
 
-// acceptAndFlush is accept. If a flush of the last head is due, its rows go with the new one, and share its message and its sync. Rows that
-// the new head writes again are not needed once that is decided. They are stored only once in a flushInterval, for reads below a majority.
-func (o *paxosRound) acceptAndFlush() error {
+// accept sends the new head. If a flush of the last one is due, its rows share the message and the sync. Rows that the new head writes
+// again are not needed once that is decided. They are stored only once in a flushInterval, for reads below a majority.
+func (o partitionRound) accept() error {
 	h, p := o.head, o.prepare
+	if mutant.On("undecided-head-flushed") {
+		_ = o.c.flushRows(&o.run, h.ns, p.vnode, decidedHead{o.next.Version, o.rows.carried, 0}, false)
+	}
 	all := time.Since(h.flushedAt) >= flushInterval
 	due := all || h.unflushedBytes() >= flushBytes
 	// Rows below the promise of garbage collection would have each further round refused, too. Copies for reports get no accepts.
 	if !due || o.refused > 0 || h.rewrite || h.flushing != nil || len(p.topology.Copies(p.vnode, p.namespace.ID)) > 0 {
-		return o.accept()
+		return o.sendAccept()
 	}
 	rows, err := h.entries()
 	if err == nil {
-		err = o.accept(slices.DeleteFunc(rows, func(e *replicav1.Entry) bool {
+		err = o.sendAccept(slices.DeleteFunc(rows, func(e *replicav1.Entry) bool {
 			row, _ := o.rows.carried.Find(e.GetKey())
 			return !all && row.Time() == o.ballot().Time
 		})...)
@@ -153,10 +134,10 @@ func (o *paxosRound) acceptAndFlush() error {
 	return err
 }
 
-// awaitRoom returns when the head, if there is one, is small enough for another round.
-func (r *proposer) awaitRoom() error {
-	for h := r.head; h != nil; r.wait(r.deadline) {
-		switch r.pollFlush(); {
+// awaitRoom returns when the head is small enough for another round.
+func (h *partitionRegister) awaitRoom() error {
+	for r := h.proposer; ; r.wait(r.deadline) {
+		switch h.pollFlush(); {
 		case h.unflushedBytes() <= maxUnflushedBytes || h.rewrite:
 			return nil
 		case r.err() != nil:
@@ -166,21 +147,20 @@ func (r *proposer) awaitRoom() error {
 			h.failure = nil
 			return err
 		case h.flushing == nil:
-			r.startFlush()
+			h.startFlush()
 		}
 	}
-	return nil
 }
 
-// whileIdle waits for changes while the head, if there is one, is open. If none comes, it flushes the head, and returns the change that
+// whileIdle waits for changes while the head is open. If none comes, it flushes the head, and returns the change that
 // prunes it (rule 7). After a failure the head stays open, until the next change, a scan or anti-entropy finds it.
-func (r *proposer) whileIdle() (prune *keyChange) {
-	h := r.head
-	if h == nil || !h.open || mutant.On("heads-stay-open") {
+func (h *partitionRegister) whileIdle() (prune *keyChange) {
+	r := h.proposer
+	if !h.open || mutant.On("heads-stay-open") {
 		return nil
 	}
-	for idleAt := time.Now().Add(idleAfter); r.c.queues.empty(r.at, &r.run); {
-		switch r.pollFlush(); {
+	for idleAt := time.Now().Add(min(max(idleAfter, 4*r.took), maxIdleAfter)); r.c.queues.empty(r.at, &r.run); {
+		switch h.pollFlush(); {
 		case h.prunes == maxPrunes:
 			return nil
 		case h.locked && r.c.cfg.Refuse() == nil: // each round takes a step
@@ -198,7 +178,7 @@ func (r *proposer) whileIdle() (prune *keyChange) {
 		case h.failure != nil:
 			return nil
 		default:
-			r.startFlush()
+			h.startFlush()
 		}
 	}
 	h.prunes = 0
@@ -210,7 +190,7 @@ func (r *proposer) emptyChange(timeout time.Duration) *keyChange {
 }
 
 // flushBeforeAnswer flushes the head if a change asks for that, or if copies for reports must have its writes (rule 14).
-func (o *paxosRound) flushBeforeAnswer() error {
+func (o partitionRound) flushBeforeAnswer() error {
 	h, p, applied, asked := o.head, o.prepare, false, false
 	for i, c := range o.changes {
 		applied, asked = applied || !c.ReadOnly && o.outcomes[i].Verdict == caspaxos.Applied, asked || c.flush

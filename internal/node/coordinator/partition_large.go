@@ -35,7 +35,7 @@ type largeProgram struct {
 }
 
 // mayLock is caspaxos.Found.MayLock.
-func (o *paxosRound) mayLock() bool {
+func (o partitionRound) mayLock() bool {
 	if o.prepare.topology.Level < topology.LevelRedo {
 		o.rows.levelRefusal = o.c.cfg.RaiseLevel(o.ctx, topology.LevelRedo)
 	}
@@ -56,7 +56,7 @@ func errNoLevel(refusal error, t *topology.Topology) error {
 }
 
 // noteLock notes what a decided round has done to the lock of the partition.
-func (o *paxosRound) noteLock() {
+func (o partitionRound) noteLock() {
 	h, p := o.head, o.prepare
 	lock, held := h.rows.Lock()
 	if h.locked = held; held {
@@ -77,9 +77,9 @@ func (o *paxosRound) noteLock() {
 
 // runLarge runs the program for which the last round has locked the partition, if there is one. The next round commits it, or gives up the
 // lock.
-func (r *proposer) runLarge() {
-	h := r.head
-	if h == nil || h.next == nil {
+func (h *partitionRegister) runLarge() {
+	r := h.proposer
+	if h.next == nil {
 		return
 	}
 	p, ended := h.next, make(chan struct{})
@@ -159,7 +159,7 @@ func (c *Coordinator) execute(ctx context.Context, ns *topology.Namespace, p *la
 	}
 	p.cfg.Store = store
 	o, log, err = workspace.Run(p.cfg, func() uint64 { return rand.Uint64N(partition.ExpiringLogs) }, func(w *workspace.Workspace) (caspaxos.Verdict, []byte) {
-		return c.interpret(ctx, p.namespace, program, &Tx{c: c, rows: w, topology: c.cfg.Fence.Topology(), namespace: ns, register: p.cfg.HeadKey, readOnly: p.readOnly, largeBytes: p.cfg.MaxBytes})
+		return c.interpret(ctx, p.namespace, program, &Tx{c: c, rows: largeTx{w}, topology: c.cfg.Fence.Topology(), namespace: ns, register: p.cfg.HeadKey, readOnly: p.readOnly, largeBytes: p.cfg.MaxBytes})
 	})
 	if o.Verdict == caspaxos.TooLarge {
 		o.Reply = []byte{1} // that tells it from the verdict of a round

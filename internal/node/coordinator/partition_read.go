@@ -172,7 +172,11 @@ func (c *Coordinator) pollRows(r *run, ns *topology.Namespace, head []byte, q *p
 		return page, tooLow(ballot) // a large program may be under way, and only a round can wait for that
 	}
 	carried = q.Select(carried, nil)
-	reader := newRowReader(p, max(ballot, floor))
+	bound := ballot
+	if !f.Decided && !mutant.On("rows-above-base") { // a round with a lower version may have been decided instead
+		bound = f.Record.Base().Time
+	}
+	reader := newRowReader(p, max(bound, floor))
 	if len(q.Keys) == 0 || len(carried) < len(q.Keys) {
 		if page.Page, err = reader.firstPage(q, f); err != nil {
 			return page, err

@@ -8,9 +8,9 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
-	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -39,25 +39,48 @@ type roundRows struct {
 	levelRefusal error
 }
 
-// askForRows has the prepare phase read the rows that the changes name.
-func (o *paxosRound) askForRows() {
+// partitionRound is the round of a partition.
+type partitionRound struct {
+	*paxosRound
+	head *partitionRegister
+	rows *roundRows
+}
+
+// newRound has the prepare phase read the rows that the changes name, unless they are cached.
+func (h *partitionRegister) newRound(o *paxosRound) registerRound {
 	var keys [][]byte
 	for _, c := range o.changes {
-		if o.head.ran != nil && *o.head.ran == c.Transaction {
+		if h.ran != nil && *h.ran == c.Transaction {
 			continue
 		}
-		if keys = append(keys, c.keys...); string(c.Key) != o.at.key {
-			keys = append(keys, c.Key)
+		declare := func(key []byte) {
+			if c.query != nil || !o.known.rows.Has(key) && string(key) != o.at.key {
+				keys = append(keys, key)
+			}
+		}
+		for _, key := range c.keys {
+			declare(key)
+		}
+		if string(c.Key) != o.at.key {
+			declare(c.Key)
 		}
 		for i := range c.Parts {
-			keys = append(keys, c.Parts[i].Key)
+			declare(c.Parts[i].Key)
 		}
 	}
-	if o.head.large || o.head.locked { // under a lock, no change runs
+	if h.large || h.locked { // under a lock, no change runs
 		keys = nil
 	}
-	o.rows = &roundRows{declared: partition.KeysQuery(maxRoundReadBytes/2, firstKeys(keys)...)}
-	o.prepare.rows = o.rows.declared.Proto()
+	rows := &roundRows{declared: partition.KeysQuery(maxRoundReadBytes/2, firstKeys(keys)...)}
+	o.prepare.rows = rows.declared.Proto()
+	return partitionRound{o, h, rows}
+}
+
+// needsPrepare is true if the round needs rows, the clocks of the replicas for a query, or their word on whether the partition is full.
+func (o partitionRound) needsPrepare() bool {
+	p, c := o.prepare, o.c
+	return len(o.rows.declared.Keys) > 0 || o.head.large || o.head.locked || slices.ContainsFunc(o.changes, func(c *keyChange) bool { return c.query != nil }) ||
+		!p.topology.Owns(c.cfg.Self, p.vnode, p.namespace.N) || c.cfg.PartitionFull(storage.Place{Namespace: p.namespace.ID, Vnode: p.vnode}, partition.OfHead(p.key))
 }
 
 // firstKeys returns as many keys as one query names.
@@ -103,8 +126,12 @@ func (r *roundRows) headers(keys [][]byte) partition.Source {
 	}
 }
 
-// readQuery returns the program of a change that reads rows or flushes them.
-func (r *roundRows) readQuery(c *keyChange) caspaxos.Program {
+// rowsOf implements programHost.
+func (o partitionRound) rowsOf(tx *caspaxos.Tx) txRows { return partitionTx{tx, o.rows} }
+
+// builtIn implements programHost, for a change that reads rows or flushes them.
+func (o partitionRound) builtIn(c *keyChange) caspaxos.Program {
+	r := o.rows
 	if r.pages == nil {
 		r.pages = map[*keyChange]partition.Page{}
 	}
@@ -116,34 +143,16 @@ func (r *roundRows) readQuery(c *keyChange) caspaxos.Program {
 	}
 }
 
-// decideRows is the rest of onPromises.
-func (o *paxosRound) decideRows() error {
-	h := o.head
-	err := o.proposeRows()
-	if o.wrote = err == nil && o.next.Kind != 0; o.wrote {
-		if mutant.On("undecided-head-flushed") {
-			_ = o.c.flushRows(&o.run, h.ns, o.prepare.vnode, decidedHead{o.next.Version, o.rows.carried, 0}, false)
-		}
-		err = o.acceptAndFlush()
-	}
-	if err != nil {
-		h.index = partition.LedgerIndex{}
-		return err
-	}
-	head := o.decided().record
-	h.ballot, h.rows, h.open, h.vnode = head.Version, o.rows.carried, head.Kind == record.Value, o.prepare.vnode
-	h.rewrite, h.large, h.failure = false, false, nil
-	o.noteLock()
-	if err := o.flushBeforeAnswer(); err != nil {
-		return err
-	}
-	o.answer()
-	return nil
-}
-
-func (o *paxosRound) proposeRows() (err error) {
+func (o partitionRound) propose() (err error) {
 	p, h, rows := o.prepare, o.head, o.rows
+	if err := o.fetchValue(); err != nil {
+		return err
+	}
+	o.bindPrograms(o)
 	rows.rowReader = newRowReader(p, o.versions[0].Time-1)
+	if o.found.Base != 0 {
+		rows.certificate, rows.promise = o.known.certificate, o.known.promise
+	}
 	if rows.first, err = rows.firstPage(rows.declared, o.found); err != nil {
 		return err
 	}
@@ -155,17 +164,21 @@ func (o *paxosRound) proposeRows() (err error) {
 		rows.run = o.c.ownGoroutine(context.Background())
 		rows.run.deadline = o.deadline
 	}
-	o.pollFlush()
+	h.pollFlush()
 	began, f := time.Now(), o.found
 	f.Decided = f.Decided || f.Record.Kind != 0 && f.Record.Version == h.ballot
 	f.Resolved, f.NoRoom, f.MayLock = o.c.resolved.has, cmp.Or(f.NoRoom, o.noRoom()), o.mayLock
 	f.Enough = func() bool { return rows.readBytes > maxRoundReadBytes || time.Since(began) > maxRoundWork }
+	if !h.indexed {
+		h.index = partition.LedgerIndex{}
+	}
+	h.indexed = false
 	var proposal partition.Proposal
 	for err = errStaleRows; err == errStaleRows; began = time.Now() {
 		rows.round = &partition.Round{
 			Rule: p.namespace.Partition, HeadKey: p.key, Found: f, Flushed: h.flushed, Rewrite: h.rewrite,
 			Stored: rows.stored, Speculate: rows.speculate, Confirm: rows.confirm, Headers: rows.headers,
-			Check: o.checkExpiry, Index: &h.index, Commit: h.commit,
+			Check: o.checkExpiry, Index: &h.index, Cache: &o.known.rows, Commit: h.commit,
 		}
 		if proposal, err = rows.round.Propose(o.versions, o.asked); err == errStaleRows {
 			o.c.rounds.refusals.WithLabelValues("stale_rows").Inc()
@@ -175,8 +188,22 @@ func (o *paxosRound) proposeRows() (err error) {
 	return cmp.Or(err, rows.failure)
 }
 
+func (o partitionRound) cache() bool {
+	o.rows.round.Keep()
+	o.known.certificate, o.known.promise = o.rows.certificate, o.rows.promise
+	return true
+}
+
+func (o partitionRound) learn() error {
+	h, head := o.head, o.decidedRecord()
+	h.ballot, h.rows, h.open, h.vnode = head.Version, o.rows.carried, head.Kind == record.Value, o.prepare.vnode
+	h.indexed, h.rewrite, h.large, h.failure = true, false, false, nil
+	o.noteLock()
+	return o.flushBeforeAnswer()
+}
+
 // noRoom returns caspaxos.Found.NoRoom. Refusing the whole head instead would refuse the deletions that share its round.
-func (o *paxosRound) noRoom() caspaxos.Verdict {
+func (o partitionRound) noRoom() caspaxos.Verdict {
 	p := o.prepare
 	switch {
 	case len(o.c.cfg.Full()) > 0 && reasonOf(o.c.checkValue(p.topology, p.namespace.ID, p.vnode)) == kverror.ReasonDiskFull:
@@ -187,8 +214,8 @@ func (o *paxosRound) noRoom() caspaxos.Verdict {
 	return 0
 }
 
-// afterSteps does for the rows at which transactions have taken steps what answer does for a key by itself.
-func (o *paxosRound) afterSteps() {
+// updateWaiting is for the rows at which transactions have taken steps.
+func (o partitionRound) updateWaiting() {
 	for _, c := range o.changes {
 		if c.Step == caspaxos.NoStep {
 			continue
@@ -202,14 +229,24 @@ func (o *paxosRound) afterSteps() {
 	}
 }
 
-// withRows completes the decision of a change that reads or settles rows. It sees them as the round leaves them.
-func (o *paxosRound) withRows(c *keyChange, d decision) (_ decision, err error) {
+// complete adds the rows to the decision of a change that reads or settles some. It sees them as the round leaves them.
+func (o partitionRound) complete(c *keyChange, d decision) (_ decision, err error) {
 	switch {
 	case c.query != nil:
 		page := c.query.Truncate(c.query.Overlay(o.rows.pages[c], o.rows.carried), maxRoundReadBytes) // it may be sent to another node
 		d.rows = &partitionPage{Page: page, now: o.ballot().Time, clock: o.found.Clock, forgotten: o.rows.promise}
-	case o.rows != nil && c.settles() && string(c.Key) != o.at.key:
+	case c.settles() && string(c.Key) != o.at.key:
 		d.record, err = o.rows.carried.Record(c.Key)
 	}
 	return d, err
+}
+
+func (o partitionRound) errTooLarge(c *keyChange, out caspaxos.Outcome) error {
+	switch t := o.prepare.topology; {
+	case out.Repeated && len(out.Reply) > 0:
+		return errManyWrites(t.Settings.CommandBytes(o.c.cfg.MemoryBytes))
+	case c.Verb == caspaxos.Run:
+		return errNoLevel(o.rows.levelRefusal, t)
+	}
+	return errTooLarge(c.Verb, o.prepare.topology)
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -69,6 +70,7 @@ func TestAQuietPartitionHasOnlyRows(t *testing.T) {
 			t.Fatalf("%v after %d rounds, want one round of the first replica", r, c.nodes[0].accepts.Load())
 		}
 		c.nodes[2].wantAll("a 7 ", "p/x", "p/y", "p/z")
+		synctest.Wait() // the other two may have made the majority
 		if own, err := c.nodes[0].get("p/x", func(r *kvv1.GetRequest) { r.ReadQuorum = "one" }); err != nil || string(own.GetValue()) != "a" {
 			t.Errorf("one replica has %v, %v", own, err)
 		}

@@ -18,13 +18,14 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// The rounds of two nodes refuse each other. So the changes of a partition, and programs, are passed to the first live replica. That is no
-// leader: nothing depends on the nodes agreeing on it, and if it fails, the change goes to the next one, as a repeated request.
+// The rounds of two nodes refuse each other. So the changes of a partition, programs, and all changes of a namespace that names a region are
+// passed to the first live replica. That is no leader: nothing depends on the nodes agreeing on it, and if it fails, the change goes to the
+// next one, as a repeated request.
 
 // forward passes a change to another node if that is the better proposer, and reports whether it has. It does not block.
 func (c *Coordinator) forward(ns *topology.Namespace, register []byte, change *keyChange) bool {
 	// Only this node can trace a change, or keep one from starting late that has no identifier.
-	if !ns.Partition.IsHead(register) && change.program == nil || change.trace != nil || !change.named && !change.startBy.IsZero() {
+	if !ns.Partition.IsHead(register) && change.program == nil && ns.ProposerRegion == "" || change.trace != nil || !change.named && !change.startBy.IsZero() {
 		return false
 	}
 	if c.Proposes(ns, register) {
@@ -70,7 +71,7 @@ func (c *Coordinator) Proposes(ns *topology.Namespace, key []byte) bool {
 // proposerOf returns the first live replica of a key that has not failed, or else this node.
 func (c *Coordinator) proposerOf(ns *topology.Namespace, key []byte, failed []uint64) uint64 {
 	t := c.cfg.Fence.Topology()
-	for _, s := range t.Slots(t.VnodeOf(ns, key), ns.N) {
+	for _, s := range t.Proposers(ns, key) {
 		if s.Read != 0 && c.cfg.Peers.Alive(s.Read) && !slices.Contains(failed, s.Read) {
 			return s.Read
 		}

@@ -70,8 +70,10 @@ func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitRespo
 // REQUIRES: the namespace is conditional, and the cluster has topology.LevelFields.
 func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, readOnly bool) (reply []byte, _ *kvv1.Receipt, err error) {
 	r, a := c.ownGoroutine(ctx), admission{c, opPut, time.Now()}
-	r.extend()
-	for err := c.admit(r.deadline, opPut, a.began); err != nil; err = c.admit(r.deadline, opPut, time.Now()) {
+	if r.extend(); readOnly {
+		a.op = opGet
+	}
+	for err := c.admit(r.deadline, a.op, a.began); err != nil; err = c.admit(r.deadline, a.op, time.Now()) {
 		c.metrics.refused.Inc()
 		if r.sleep(rand.N(patience / 10)); time.Since(a.began) > patience || r.err() != nil {
 			return nil, nil, err
@@ -153,15 +155,21 @@ func (c *Coordinator) awaitPatiently(r *run, ns *topology.Namespace, key []byte,
 	}
 }
 
+// programHost is the round in which programs run.
+type programHost interface {
+	// rowsOf returns what a program of Config.Interpret works on.
+	rowsOf(*caspaxos.Tx) txRows
+	// builtIn returns the program of a change that has none for Config.Interpret.
+	builtIn(*keyChange) caspaxos.Program
+}
+
 // bindPrograms gives the changes with the verb Run their programs.
-func (o *paxosRound) bindPrograms() {
+func (o *paxosRound) bindPrograms(host programHost) {
 	for i, c := range o.changes {
 		switch {
 		case c.Verb != caspaxos.Run:
-		case c.program == nil && o.rows == nil: // see Preempt
-			o.asked[i].Program = func(*caspaxos.Tx) (caspaxos.Verdict, []byte) { return caspaxos.Applied, nil }
 		case c.program == nil:
-			o.asked[i].Program = o.rows.readQuery(c)
+			o.asked[i].Program = host.builtIn(c)
 		default:
 			if o.found.Enough == nil {
 				o.moveToPool()
@@ -171,7 +179,7 @@ func (o *paxosRound) bindPrograms() {
 			o.asked[i].Program = func(tx *caspaxos.Tx) (caspaxos.Verdict, []byte) {
 				ctx, cancel := context.WithDeadline(o.ctx, c.deadline)
 				defer cancel()
-				return o.c.interpret(ctx, c.namespace, c.program, &Tx{c: o.c, rows: roundTx{tx, o.rows}, topology: o.prepare.topology, namespace: o.prepare.namespace, register: o.prepare.key})
+				return o.c.interpret(ctx, c.namespace, c.program, &Tx{c: o.c, rows: host.rowsOf(tx), topology: o.prepare.topology, namespace: o.prepare.namespace, register: o.prepare.key})
 			}
 		}
 	}

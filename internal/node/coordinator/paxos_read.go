@@ -49,7 +49,7 @@ func (c *Coordinator) readDecided(r *run, namespace string, key []byte, now hlc.
 			continue
 		}
 		c.rounds.settled.WithLabelValues("get").Inc()
-		d, err = c.settle(r, p.topology, p.namespace, key, tr)
+		d, err = c.settle(r, p.topology, p.namespace, key, record.Version{}, tr)
 		return p, d, err
 	}
 }
@@ -99,9 +99,9 @@ func (c *Coordinator) readAgreed(r *run, namespace string, key []byte, now hlc.T
 	return p, d, nil
 }
 
-// settle writes a key again as a round finds it, and returns what was decided.
-func (c *Coordinator) settle(r *run, t *topology.Topology, ns *topology.Namespace, key []byte, tr *trace) (decision, error) {
-	return c.awaitRead(r, t, ns, key, &keyChange{Change: caspaxos.Change{Verb: caspaxos.Settle}, trace: tr})
+// settle writes a key again as a round finds it, above some version, and returns what was decided.
+func (c *Coordinator) settle(r *run, t *topology.Topology, ns *topology.Namespace, key []byte, above record.Version, tr *trace) (decision, error) {
+	return c.awaitRead(r, t, ns, key, &keyChange{Change: caspaxos.Change{Verb: caspaxos.Settle, Version: above}, trace: tr})
 }
 
 // awaitRead submits a change that no client has asked to write, and waits for its round.
@@ -167,7 +167,7 @@ func (c *Coordinator) settleOn(ctx context.Context, namespace uint32, key []byte
 	d := decision{record: f.Record, full: f.Full, holders: f.Holders}
 	if !ok || greatest.Compare(f.Record.Version) > 0 || record.CompareHeaders(p.Found().Record, f.Record) > 0 {
 		c.rounds.settled.WithLabelValues("repair").Inc()
-		if d, err = c.settle(r, t, ns, key, nil); err != nil {
+		if d, err = c.settle(r, t, ns, key, greatest, nil); err != nil {
 			return err
 		}
 	}

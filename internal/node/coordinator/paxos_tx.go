@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/partition/workspace"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -29,16 +30,30 @@ type txRows interface {
 	Apply(*caspaxos.Change) (_ caspaxos.Outcome, ok bool)
 	End(caspaxos.Verdict)
 	ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) (ok bool)
+	// Create is partition.Round.Create.
+	Create(page []byte)
 }
 
-// roundTx are the txRows of a round.
-type roundTx struct {
+// keyTx are the txRows of a key by itself, which has neither neighbours nor pages.
+type keyTx struct{ *caspaxos.Tx }
+
+func (keyTx) ScanKeys(partition.Query, func([]byte, bool) bool) bool { return false }
+func (keyTx) Create([]byte)                                          {}
+
+// largeTx are the txRows of a large program, which confirms its reads in batches.
+type largeTx struct{ *workspace.Workspace }
+
+func (largeTx) Create([]byte) {}
+
+// partitionTx are the txRows of a round of a partition.
+type partitionTx struct {
 	*caspaxos.Tx
 	rows *roundRows
 }
 
-// ScanKeys implements txRows.
-func (r roundTx) ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) bool {
+func (r partitionTx) Create(page []byte) { r.rows.round.Create(page) }
+
+func (r partitionTx) ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) bool {
 	large, before := false, r.rows.readBytes
 	err := partition.ScanKeys(q, r.rows.askAgain, r.rows.round.Carried(), r.rows.round, func(key []byte, sure bool) bool {
 		large = r.rows.readBytes-before > maxRoundReadBytes
@@ -81,6 +96,9 @@ func (tx *Tx) Write(op *kvv1.BatchOperation, reclaims bool) error {
 	_, err = tx.apply(&change)
 	return err
 }
+
+// Create announces the write of a page whose number was never used. That saves a round trip.
+func (tx *Tx) Create(page []byte) { tx.rows.Create(page) }
 
 // DeleteSegment deletes a row of a redo log. No log is in use while a program runs, except its own.
 func (tx *Tx) DeleteSegment(key []byte) error {

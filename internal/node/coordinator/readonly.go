@@ -62,7 +62,7 @@ func (c *Coordinator) SettleNamespace(ctx context.Context, ns *topology.Namespac
 // settle makes all later reads of a key return the same record.
 func (s *scan) settle(t *topology.Topology, key []byte) error {
 	if s.ns.Conditional {
-		_, err := s.c.settle(s.run, t, s.ns, bytes.Clone(key), nil)
+		_, err := s.c.settle(s.run, t, s.ns, bytes.Clone(key), record.Version{}, nil)
 		return err
 	}
 	// Read repair would not wait for the stale replicas after a read of all.

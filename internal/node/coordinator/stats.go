@@ -221,8 +221,8 @@ type roundMetrics struct {
 	refusals *prometheus.CounterVec
 	settled  *prometheus.CounterVec
 	// transactions counts them by what became of them, ended the locks that somebody else had to end.
-	transactions, ended  *prometheus.CounterVec
-	failedFlushes, large prometheus.Counter
+	transactions, ended           *prometheus.CounterVec
+	failedFlushes, large, chained prometheus.Counter
 }
 
 func newRoundMetrics(reg prometheus.Registerer) *roundMetrics {
@@ -235,13 +235,14 @@ func newRoundMetrics(reg prometheus.Registerer) *roundMetrics {
 			Namespace: "kvasir", Subsystem: "conditional", Name: "rounds", Help: "Rounds that writes of a key needed. More than 1 means that other nodes wrote the key at the same time.",
 			Buckets: []float64{1, 2, 3, 5, 10, 20, 50},
 		}),
-		refusals:      prometheus.NewCounterVec(opts("refusals_total", "Rounds that had to begin again, by reason: promise (another round was ahead), epoch (the topology changed) or stale_rows (this node lacked rows of a partition)."), []string{"why"}),
+		refusals:      prometheus.NewCounterVec(opts("refusals_total", "Rounds that had to begin again, by reason: promise (another round was ahead), epoch (the topology changed), chain (a round without a prepare was in vain) or stale_rows (this node lacked rows of a partition)."), []string{"why"}),
 		settled:       prometheus.NewCounterVec(opts("settled_total", "Keys that were written again because no majority of the replicas had the same record, by who noticed: get or repair."), []string{"by"}),
 		transactions:  prometheus.NewCounterVec(opts("transactions_total", "Attempts of transactions, by outcome."), []string{"outcome"}),
 		ended:         prometheus.NewCounterVec(opts("locks_ended_total", "Locks of transactions that another request had to end, by how: carried_out or removed."), []string{"how"}),
 		large:         prometheus.NewCounter(opts("large_programs_total", "Commands, scripts and transactions that were too large for a round, and have run while their partition was locked.")),
+		chained:       prometheus.NewCounter(opts("chained_rounds_total", "Rounds that have needed no prepare before their accept, because they followed one of the same node.")),
 		failedFlushes: prometheus.NewCounter(opts("failed_flushes_total", "Attempts in the background to store the rows of a partition's head that have failed. The head keeps the rows.")),
 	}
-	reg.MustRegister(m.requests, m.count, m.refusals, m.settled, m.transactions, m.ended, m.failedFlushes, m.large)
+	reg.MustRegister(m.requests, m.count, m.refusals, m.settled, m.transactions, m.ended, m.failedFlushes, m.large, m.chained)
 	return m
 }

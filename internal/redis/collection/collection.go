@@ -45,6 +45,12 @@ type Store interface {
 	SetPage(key, page []byte)
 }
 
+// Creator is a Store that is quicker if it knows that a page is new.
+type Creator interface {
+	// Create precedes SetPage for a page that has never existed.
+	Create(key []byte)
+}
+
 type failure struct{ error }
 
 // Fail ends the function that has deferred Catch.

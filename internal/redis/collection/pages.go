@@ -81,8 +81,16 @@ func (p *pages) save() {
 func (p *pages) identify() {
 	if p.id == nil {
 		p.id = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, rand.Uint64()), rand.Uint32())
-		p.of.space.Store.SetPage(p.key(partition.OwnerPage), bytes.Clone(p.of.storedKey()))
+		p.store(partition.OwnerPage, bytes.Clone(p.of.storedKey()), true)
 	}
+}
+
+func (p *pages) store(number uint64, content []byte, isNew bool) {
+	key, store := p.key(number), p.of.space.Store
+	if creator, ok := store.(Creator); ok && isNew {
+		creator.Create(key)
+	}
+	store.SetPage(key, content)
 }
 
 // flush writes the pages that have changed, forgets all, and reports whether it has written one.
@@ -90,7 +98,7 @@ func (p *pages) flush() (wrote bool) {
 	for number, page := range p.known {
 		if page.changed && (number > p.lastStored || !mutant.On("page-not-written-again")) {
 			p.identify()
-			p.of.space.Store.SetPage(p.key(number), page.content)
+			p.store(number, page.content, p.lastStored < number && number <= p.last)
 			wrote = true
 		}
 	}

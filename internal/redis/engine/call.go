@@ -133,6 +133,13 @@ func (c *call) Page(key []byte) []byte { return c.row(key).Value }
 // SetPage implements collection.Store.
 func (c *call) SetPage(key, page []byte) { check(c.rows.Put(key, page, Never, c.Has(Frees))) }
 
+// Create implements collection.Creator.
+func (c *call) Create(key []byte) {
+	if creator, ok := c.rows.(collection.Creator); ok {
+		creator.Create(key)
+	}
+}
+
 func (c *call) isCollection(value []byte) bool { return c.Rule.Groups() && partition.IsCompound(value) }
 
 func (c *call) typeOf(value []byte) (t collection.Type) {
