@@ -47,6 +47,8 @@ type request struct {
 	replica string
 	// attempt identifies a write of a conditional namespace, and is nil for all others.
 	attempt *attempt
+	// program is set for commands of Redis, which run in a round although they have no attempt.
+	program bool
 	// transaction says that keys refuse the identifier for ever after CONTENDED, so that the request has to begin again.
 	transaction bool
 	// startBy is that of BeginWithinNode, or zero.
@@ -54,6 +56,9 @@ type request struct {
 	// unsure, unless it is nil, is called after each failure once an attempt may have written something.
 	unsure func()
 }
+
+// inRound reports whether a Paxos round serves the request. It then goes to the replica that runs those of its key.
+func (req *request) inRound() bool { return req.attempt != nil || req.program }
 
 // answered is a reply, with the address that it came from.
 type answered struct {

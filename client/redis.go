@@ -54,7 +54,7 @@ func (c *Client) Redis(ctx context.Context, call RedisCall, opts ...CallOption) 
 		})}
 	})
 	a, err := c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: !call.Writes, writes: call.Writes, bytes: size,
+		key: key, namespace: cc.namespace, retry: !call.Writes, writes: call.Writes, bytes: size, program: true,
 		make: func(epoch, _ uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Redis{Redis: &kvv1.RedisRequest{Namespace: cc.namespace, Key: key, Commands: commands, Writes: call.Writes, Epoch: epoch}}}
 		},

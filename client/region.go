@@ -11,7 +11,8 @@ import (
 )
 
 // WithRegion names the region of the program, in a cluster over several regions. The client asks only nodes of that region while any of
-// them answers, so that is what @local means in its quorums. Default: the region of the first endpoint.
+// them answers, so that is what @local means in its quorums. Only the writes of a conditional namespace that names a region to propose
+// go to that one. Default: the region of the first endpoint.
 func WithRegion(name string) Option { return func(c *config) { c.region = name } }
 
 // regionTimeout is how long an endpoint may take to name its region.

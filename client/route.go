@@ -56,7 +56,7 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 	if req.only != "" || req.key == nil || !v.topology.Formed() {
 		return req.only
 	}
-	if req.attempt == nil && c.prefersOwn(v, &req) {
+	if !req.inRound() && c.prefersOwn(v, &req) {
 		return c.cfg.own.Address // even if it is no replica of the key
 	}
 	var few [8]candidate
@@ -76,7 +76,7 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 	if len(all) == 0 {
 		return ""
 	}
-	if req.attempt != nil {
+	if req.inRound() {
 		return all[0].address // see attempt
 	}
 	weigh(all)
@@ -118,7 +118,8 @@ func (c *Client) spread(address string) {
 	}
 }
 
-// replicas calls visit for each node of the client's region that is read for a key.
+// replicas calls visit for each node of the client's region that is read for a key. For a round, those of the region that proposes come
+// first, wherever that is.
 func (c *Client) replicas(v *view, req request, visit func(*topology.Node)) {
 	t := v.topology
 	n := t.Width()
@@ -126,8 +127,12 @@ func (c *Client) replicas(v *view, req request, visit func(*topology.Node)) {
 	if ns != nil {
 		n = ns.N
 	}
-	for _, s := range t.Slots(t.VnodeOf(ns, req.key), n) {
-		if node := t.Node(s.Read); node != nil && !c.isFar(t, node.Region) {
+	slots, proposing := t.Slots(t.VnodeOf(ns, req.key), n), ""
+	if ns != nil && req.inRound() {
+		slots, proposing = t.Proposers(ns, req.key), ns.ProposerRegion
+	}
+	for _, s := range slots {
+		if node := t.Node(s.Read); node != nil && (node.Region == proposing || !c.isFar(t, node.Region)) {
 			visit(node)
 		}
 	}

@@ -167,10 +167,17 @@ func (c *conn) windowOf(commands [][][]byte) *window {
 		}
 		w.units, w.commands, u.group.commands = append(w.units, u), w.commands+len(u.sent), append(u.group.commands, u.runs...)
 	}
-	if len(w.units) == len(w.groups) || !needsRound {
+	if len(w.units) == len(w.groups) || !needsRound && !(len(w.groups) == 1 && c.proposes(w.units[0].keys)) {
 		return nil
 	}
 	return w
+}
+
+// proposes reports whether this node usually runs the rounds of some keys' partition. Gets of strings then share one check of the head, and
+// the rows that it has cached. At other nodes a round would cost them a second round trip.
+func (c *conn) proposes(keys [][]byte) bool {
+	ns := c.located.Namespace(c.namespace)
+	return ns != nil && len(keys) > 0 && c.located.Proposers(ns, keys[0])[0].Read == c.cfg.Roster.Self()
 }
 
 // runWindow runs the groups side by side, and then the units that these have not answered.

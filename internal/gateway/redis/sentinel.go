@@ -37,7 +37,7 @@ type sentinelView struct {
 func (s *Server) look(ctx context.Context, t *topology.Topology, ns *topology.Namespace) (v sentinelView) {
 	ctx, cancel := context.WithTimeout(ctx, sentinelTimeout)
 	defer cancel()
-	replicas := topology.Convert(t.Slots(t.VnodeOf(ns, partition.HeadKey(nil)), ns.N), func(s quorum.Slot) uint64 { return s.Read })
+	replicas := topology.Convert(t.Proposers(ns, partition.HeadKey(nil)), func(s quorum.Slot) uint64 { return s.Read })
 	ports, _ := s.cfg.Roster.Ask(ctx, &roster.Request{}, func(node uint64) bool { return slices.Contains(replicas, node) })
 	answered := 0
 	for i, node := range append(replicas, s.cfg.Roster.Self()) {
