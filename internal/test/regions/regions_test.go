@@ -28,7 +28,7 @@ func regionOf(process string) string {
 func spread(t *testing.T, seed uint64, nodes int, layout string, test func(t *testing.T, c *cluster)) {
 	bubble(t, func(t *testing.T, start func(string, sim.Config) *cluster) {
 		c := start("world", sim.Config{
-			Seed: seed, Nodes: nodes, Orchestrators: 3,
+			Seed: seed, Nodes: nodes, Orchestrators: 3, Redis: true,
 			Node: func(cfg *node.Config) {
 				cfg.Region, cfg.HTTPListen = regionOf(cfg.Name), strings.Replace(cfg.Listen, ":7400", ":7405", 1)
 			},

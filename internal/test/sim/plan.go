@@ -40,6 +40,7 @@ var tracks = []track{
 	{name: "resets", every: 20 * time.Second, fault: (*faults).resets},
 	{name: "messages", every: 15 * time.Second, fault: (*faults).disturbMessages},
 	{name: "undecided-rounds", every: 25 * time.Second, fault: (*faults).undecidedRounds},
+	{name: "broken-chains", every: 20 * time.Second, fault: (*faults).breakChain},
 	{name: "latencies", every: 25 * time.Second, fault: onNode((*faults).slow)},
 	{name: "links", every: 30 * time.Second, fault: (*faults).slowLinks},
 	{name: "slow-disks", every: 25 * time.Second, fault: onNode((*faults).slowDisk)},

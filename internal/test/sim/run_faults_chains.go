@@ -1,0 +1,55 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+)
+
+// chains reports whether the conditional namespace of a run has chained rounds. The others raise the level step by step.
+func (c RunConfig) chains() bool { return c.Seed%16 != 7 && c.Seed%16 != 12 }
+
+// breakChain lets one node write a key until its rounds are chained, and then has another node write it while the first one hears nothing.
+// Random faults rarely do that, because a node that is cut off gets no requests.
+func (f *faults) breakChain(rng *rand.Rand) {
+	l, t := f.r.linear, f.r.topologies.latest()
+	ns := t.Namespace(linearSpace)
+	if ns == nil {
+		return
+	}
+	name := fmt.Sprintf("chain%d", rng.Uint32())
+	key := oneOf(rng, name, "{"+name+"}")
+	first := t.Proposers(ns, []byte(key))[0].Read
+	own := []string{t.NodeName(first)}
+	others := slices.DeleteFunc(f.r.linearNodes(), func(node string) bool { return node == own[0] })
+	if len(others) == len(f.r.linearNodes()) {
+		return // the clients have no connection to it
+	}
+	f.note("broken chain", "of %s at %s", key, own[0])
+	writes := 0
+	appendAt := func(nodes []string) {
+		writes++
+		l.do(rng, nodes, key, linearWrite{verb: "append", name: fmt.Sprint(writes, ",")})
+	}
+	for range 3 {
+		appendAt(own)
+	}
+	time.Sleep(500 * time.Millisecond) // until a head is pruned
+	var ends []func()
+	for _, kind := range []messageKind{prepares, accepts, proposals, hintedCalls, repairCalls} {
+		ends = append(ends, f.messages.add(messageFault{kind: kind, mishap: lostCall, percent: 100, to: first}))
+	}
+	appendAt(others)
+	seen := l.do(rng, others, key, linearWrite{verb: "get"})
+	time.Sleep(500 * time.Millisecond)
+	for _, end := range ends {
+		end()
+	}
+	if seen.found && rng.IntN(2) == 0 {
+		l.do(rng, own, key, linearWrite{verb: "put", name: "new,", when: "value", seen: seen.value})
+	} else {
+		appendAt(own)
+	}
+	l.do(rng, others, key, linearWrite{verb: "get"})
+}
