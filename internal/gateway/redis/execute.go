@@ -86,7 +86,14 @@ func (c *call) replyOf(r engine.Result, err error) any {
 // execute runs a program by its plan.
 func (c *call) execute(p *engine.Program, f engine.Footprint) (engine.Result, error) {
 	t := c.cfg.Topology()
-	return c.executeBy(plan(p, f, t.Namespace(c.namespace), t.Level), p, f)
+	ns := t.Namespace(c.namespace)
+	paths := plan(p, f, ns, t.Level)
+	if paths[0] == direct && len(f.Keys) == 1 && !f.Any.Has(engine.Writes) && c.ahead == nil && ns != nil && ns.IsRow(f.Keys[0]) && c.cfg.SharesReads(ns, f.Keys[0]) {
+		if r, err := c.executeBy([]path{round}, p, f); err == nil { // otherwise another node may be able to read
+			return r, nil
+		}
+	}
+	return c.executeBy(paths, p, f)
 }
 
 // executeBy returns the result of a program that has taken effect, and sends its messages and hints.

@@ -31,8 +31,8 @@ func NewInterpreter(cfg Config) *Interpreter {
 
 // Tx has the keys of a Paxos round: see coordinator.Tx.
 type Tx interface {
-	Get(key []byte) (*kvv1.GetResponse, error)
-	Write(_ *kvv1.BatchOperation, reclaims bool) error
+	Get(key []byte) (record.Record, error)
+	Put(key, value []byte, ttlMillis, expiresAtMillis uint64, reclaims bool) error
 	Scan(start, end []byte, limit int, yield func(key []byte) bool) error
 	Create(page []byte)
 	InPartition(key []byte) bool
@@ -75,10 +75,9 @@ type roundRows struct{ tx Tx }
 // Get implements engine.Rows.
 func (r roundRows) Get(key []byte) (engine.Row, error) {
 	got, err := r.tx.Get(key)
-	v := got.GetReceipt().GetVersion()
-	row := engine.Row{Version: engine.Version{Timestamp: v.GetTimestamp(), Incarnation: v.GetIncarnation()}}
-	if got.GetFound() {
-		if row.Value, row.ExpiresAt = slices.Clip(got.GetValue()), int64(got.GetExpiresAtMs()); row.Value == nil {
+	row := engine.Row{Version: engine.Version{Timestamp: uint64(got.Version.Time), Incarnation: got.Version.Incarnation}}
+	if got.Kind == record.Value {
+		if row.Value, row.ExpiresAt = slices.Clip(got.Payload), got.ExpiresAt; row.Value == nil {
 			row.Value = []byte{}
 		}
 	}
@@ -87,18 +86,14 @@ func (r roundRows) Get(key []byte) (engine.Row, error) {
 
 // Put implements engine.Rows.
 func (r roundRows) Put(key, value []byte, expiry engine.Expiry, frees bool) error {
-	op := &kvv1.BatchOperation{Key: key, Value: value}
-	switch {
-	case value == nil:
-		op.Delete = true
-	case expiry == engine.Never:
-		op.TtlMs = record.NeverExpires
-	case expiry == engine.Keep:
-		op.TtlMs = record.KeepsExpiry
-	default:
-		op.TtlMs, op.ExpiresAtMs = uint64(expiry.After), uint64(expiry.At)
+	ttl := uint64(expiry.After)
+	switch expiry {
+	case engine.Never:
+		ttl = record.NeverExpires
+	case engine.Keep:
+		ttl = record.KeepsExpiry
 	}
-	return r.tx.Write(op, frees || op.Delete)
+	return r.tx.Put(key, value, ttl, uint64(expiry.At), frees)
 }
 
 // Scan implements engine.Rows.

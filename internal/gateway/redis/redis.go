@@ -37,6 +37,8 @@ type Config struct {
 	Client func() *client.Client
 	// Topology returns the topology in use.
 	Topology func() *topology.Topology
+	// SharesReads is coordinator.Coordinator.SharesReads.
+	SharesReads func(_ *topology.Namespace, key []byte) bool
 	// RaiseLevel returns once the topology has a level, or why it cannot have that now.
 	RaiseLevel func(context.Context, topology.Level) error
 	// Run has an Interpreter run a program within a Paxos round: see coordinator.Run.

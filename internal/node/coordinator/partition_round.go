@@ -148,7 +148,7 @@ func (o partitionRound) propose() (err error) {
 	if err := o.fetchValue(); err != nil {
 		return err
 	}
-	o.bindPrograms(o)
+	defer o.bindPrograms(o)()
 	rows.rowReader = newRowReader(p, o.versions[0].Time-1)
 	if o.found.Base != 0 {
 		rows.certificate, rows.promise = o.known.certificate, o.known.promise

@@ -397,7 +397,7 @@ func interpret(_ context.Context, _ string, program []byte, tx *coordinator.Tx) 
 // putEach is a program that makes each key its own value.
 func putEach(keys [][]byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
 	for _, key := range keys {
-		if tx.Write(&kvv1.BatchOperation{Key: key, Value: key}, false) != nil {
+		if tx.Put(key, key, 0, 0, false) != nil {
 			break
 		}
 	}
@@ -408,10 +408,10 @@ func putEach(keys [][]byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
 func followLinks(key []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
 	for {
 		got, _ := tx.Get(key)
-		if !got.GetFound() {
+		if got.Kind != record.Value {
 			return caspaxos.Applied, key
 		}
-		key = got.GetValue()
+		key = got.Payload
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // knownRegister is what this node knows of a register from its own last round. Losing it costs only time. It belongs to the proposer that
@@ -29,6 +30,7 @@ type knownRegister struct {
 	at        namespacedKey
 	element   *list.Element
 	usedAt    time.Time
+	quiet     bool
 	sizeBytes int64
 }
 
@@ -91,7 +93,7 @@ func (all *knownRegisters) keep(k *knownRegister, worthIt bool) {
 	room := min(all.limit, maxKnownBytes) - all.sizeBytes - fixed
 	if k.rows.Shrink(int(room)); room >= 0 {
 		k.sizeBytes, k.usedAt, k.element = fixed+int64(k.rows.SizeBytes()), now, all.byUse.PushFront(k)
-		all.byKey[k.at], all.sizeBytes = k, all.sizeBytes+k.sizeBytes
+		all.byKey[k.at], all.sizeBytes, k.quiet = k, all.sizeBytes+k.sizeBytes, !k.Record.IsOpenHead()
 	}
 }
 
@@ -114,6 +116,18 @@ func (all *knownRegisters) remove(k *knownRegister) {
 		delete(all.byKey, k.at)
 		all.sizeBytes, k.element = all.sizeBytes-k.sizeBytes, nil
 	}
+}
+
+// SharesReads reports whether a get of a row is better off in a round than by asking the replicas itself: this node runs the rounds of its
+// partition, which write nothing at present. All reads that wait then share one check of the head. Between regions, it would take too long to
+// wait for the check that is under way.
+func (c *Coordinator) SharesReads(ns *topology.Namespace, key []byte) bool {
+	head := ns.RegisterOf(key)
+	c.known.mu.Lock()
+	k := c.known.byKey[namespacedKey{ns.ID, string(head)}]
+	quiet := k != nil && k.quiet
+	c.known.mu.Unlock()
+	return quiet && ns.Layout.IsZero() && c.Proposes(ns, head)
 }
 
 // LimitCache sets how much memory proposers may take for records and rows that they know. Busy ones follow with their next round.

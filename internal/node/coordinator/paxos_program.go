@@ -163,26 +163,31 @@ type programHost interface {
 	builtIn(*keyChange) caspaxos.Program
 }
 
-// bindPrograms gives the changes with the verb Run their programs.
-func (o *paxosRound) bindPrograms(host programHost) {
+// bindPrograms gives the changes with the verb Run their programs, which can run until cancel is called.
+func (o *paxosRound) bindPrograms(host programHost) (cancel context.CancelFunc) {
+	var ctx context.Context
+	var shared *Tx // they run one after the other
+	cancel = func() {}
 	for i, c := range o.changes {
 		switch {
 		case c.Verb != caspaxos.Run:
 		case c.program == nil:
 			o.asked[i].Program = host.builtIn(c)
 		default:
-			if o.found.Enough == nil {
+			if shared == nil {
 				o.moveToPool()
+				ctx, cancel = context.WithDeadline(o.ctx, o.deadline)
+				shared = &Tx{}
 				began := time.Now()
 				o.found.Enough = func() bool { return time.Since(began) > maxRoundWork }
 			}
 			o.asked[i].Program = func(tx *caspaxos.Tx) (caspaxos.Verdict, []byte) {
-				ctx, cancel := context.WithDeadline(o.ctx, c.deadline)
-				defer cancel()
-				return o.c.interpret(ctx, c.namespace, c.program, &Tx{c: o.c, rows: host.rowsOf(tx), topology: o.prepare.topology, namespace: o.prepare.namespace, register: o.prepare.key})
+				*shared = Tx{c: o.c, rows: host.rowsOf(tx), topology: o.prepare.topology, namespace: o.prepare.namespace, register: o.prepare.key}
+				return o.c.interpret(ctx, c.namespace, c.program, shared)
 			}
 		}
 	}
+	return cancel
 }
 
 // interpret runs a program on some rows.

@@ -69,7 +69,7 @@ func (o keyRound) propose() (err error) {
 	if f.Record.CommitRecordBytes() > 0 {
 		f.Resolved = o.c.resolved.has
 	}
-	o.bindPrograms(o)
+	defer o.bindPrograms(o)()
 	o.next, o.outcomes, o.note = f.Propose(o.versions, o.asked)
 	if o.next.Kind != 0 && !f.Decided && f.Record.Kind != 0 {
 		o.prepare.trace.add(kvv1.TraceEvent_KIND_SETTLED, "", "only some replicas had version %s", f.Record.Version)

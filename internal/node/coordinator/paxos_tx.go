@@ -23,6 +23,8 @@ type Tx struct {
 	readOnly  bool
 	// largeBytes is for LargeBytes.
 	largeBytes int
+	// change is the one that is being applied. It would otherwise be the largest allocation of a command.
+	change caspaxos.Change
 }
 
 // txRows are those of a round, or the workspace of a large program.
@@ -71,29 +73,31 @@ var errProgramEnded = errors.New("the program cannot continue in this round")
 // runs again by itself, and may take this much memory.
 func (tx *Tx) LargeBytes() int { return tx.largeBytes }
 
-// Get returns the value of a key, after the writes of the program so far. Its receipt has only the version. It must not be changed.
-func (tx *Tx) Get(key []byte) (*kvv1.GetResponse, error) {
+// Get returns a key after the writes of the program so far, with the version and the expiry that clients see. Its kind is record.Value if
+// it has a value, which must not be changed.
+func (tx *Tx) Get(key []byte) (record.Record, error) {
 	if err := checkRawKey(tx.namespace, key, true); err != nil {
-		return nil, err
+		return record.Record{}, err
 	}
-	o, err := tx.apply(&caspaxos.Change{Key: key, Verb: caspaxos.Check})
-	return &kvv1.GetResponse{
-		Found: o.Present.Kind == record.Value, Value: o.Present.Payload, ExpiresAtMs: uint64(tx.c.cfg.Clock.ForClients(o.Present.ExpiresAt)),
-		Receipt: &kvv1.Receipt{Version: versionProto(o.Version)},
-	}, err
+	o, err := tx.apply(caspaxos.Change{Key: key, Verb: caspaxos.Check})
+	return record.Record{Kind: o.Present.Kind, Version: o.Version, ExpiresAt: tx.c.cfg.Clock.ForClients(o.Present.ExpiresAt), Payload: o.Present.Payload}, err
 }
 
-// Write puts or deletes a key. It keeps the value. reclaims is as in caspaxos.Change.
-func (tx *Tx) Write(op *kvv1.BatchOperation, reclaims bool) error {
-	of, err := tx.c.mutationOf(op, true, tx.topology, tx.namespace)
+// Put keeps the value, and deletes the key if that is nil. The expiry is as in kvv1.BatchOperation, and reclaims as in caspaxos.Change.
+func (tx *Tx) Put(key, value []byte, ttlMillis, expiresAtMillis uint64, reclaims bool) error {
+	op := kvv1.BatchOperation{Key: key, Delete: true}
+	if value != nil {
+		op.Value, op.Delete, op.TtlMs, op.ExpiresAtMs = value, false, ttlMillis, expiresAtMillis
+	}
+	of, err := tx.c.mutationOf(&op, true, tx.topology, tx.namespace)
 	if err != nil {
-		return withKey(err, op.GetKey())
+		return withKey(err, key)
 	}
 	change := tx.c.changeOf(of, tx.topology, tx.namespace)
-	if change.Key, change.Reclaims = op.GetKey(), reclaims; tx.readOnly {
+	if change.Key, change.Reclaims = key, reclaims || op.Delete; tx.readOnly {
 		tx.rows.End(caspaxos.Declined)
 	}
-	_, err = tx.apply(&change)
+	_, err = tx.apply(change)
 	return err
 }
 
@@ -102,7 +106,7 @@ func (tx *Tx) Create(page []byte) { tx.rows.Create(page) }
 
 // DeleteSegment deletes a row of a redo log. No log is in use while a program runs, except its own.
 func (tx *Tx) DeleteSegment(key []byte) error {
-	_, err := tx.apply(&caspaxos.Change{Key: key, Verb: caspaxos.Delete})
+	_, err := tx.apply(caspaxos.Change{Key: key, Verb: caspaxos.Delete})
 	return err
 }
 
@@ -116,7 +120,7 @@ func (tx *Tx) Scan(start, end []byte, limit int, yield func(key []byte) bool) (e
 	if !tx.rows.ScanKeys(partition.Query{Start: start, End: tx.namespace.Partition.UserEnd(end), Limit: limit}, func(key []byte, live bool) bool {
 		if !live {
 			var o caspaxos.Outcome
-			o, err = tx.apply(&caspaxos.Change{Key: key, Verb: caspaxos.Check})
+			o, err = tx.apply(caspaxos.Change{Key: key, Verb: caspaxos.Check})
 			live = o.Present.Kind == record.Value
 		}
 		return err == nil && (!live || yield(key))
@@ -135,8 +139,9 @@ func (tx *Tx) InPartition(key []byte) bool {
 	return shared && bytes.Equal(p, partition.OfHead(tx.register))
 }
 
-func (tx *Tx) apply(c *caspaxos.Change) (caspaxos.Outcome, error) {
-	o, ok := tx.rows.Apply(c)
+func (tx *Tx) apply(c caspaxos.Change) (caspaxos.Outcome, error) {
+	tx.change = c
+	o, ok := tx.rows.Apply(&tx.change)
 	if !ok {
 		return o, errProgramEnded
 	}

@@ -8,7 +8,9 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -149,6 +151,11 @@ const bulkRecords = 3
 // bulkRows is the same for the flush of a partition, which has the rows of many requests.
 const bulkRows = 128
 
+// uncached returns storage.Write.Bulk. Each get of a row reads its head. Pages are read by rounds, and their proposer caches them.
+func uncached(ns *topology.Namespace, key []byte, bulk bool) bool {
+	return bulk && !ns.Partition.IsHead(key) || ns.HasHeads() && partition.IsPage(key)
+}
+
 // accept checks the records of a call and adds them to writes. latest is the time of the latest operation
 // that they record.
 func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ []storage.Write, latest hlc.Timestamp, _ error) {
@@ -179,7 +186,7 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ 
 		w := storage.Write{
 			Namespace: op.GetNamespace(), Vnode: op.GetVnode(), Key: e.GetKey(), Record: e.GetRecord(), Decoded: rec,
 			Repair: repair, FirstHand: op.GetSource() == replicav1.Source_SOURCE_FIRST_HAND && rec.Ledger == nil && rec.Version.Changed == 0,
-			ReadAt: hlc.Timestamp(op.GetReadAt()), Certificate: hlc.Timestamp(op.GetCertificate()), Bulk: bulk && !ns.Partition.IsHead(e.GetKey()),
+			ReadAt: hlc.Timestamp(op.GetReadAt()), Certificate: hlc.Timestamp(op.GetCertificate()), Bulk: uncached(ns, e.GetKey(), bulk),
 			NoBallot: ns.IsRow(e.GetKey()), Reclaims: op.GetReclaims(),
 		}
 		if w.FirstHand && rec.Kind == record.Value && f.partitionFull(ns, w.Vnode, e.GetKey()) {

@@ -201,7 +201,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 		return nil
 	}
 	s.begin(c)
-	s.groupCommit.writes.Add(int64(len(writes)))
+	s.groupCommit.add(writes)
 	err := s.commit(func() error {
 		if mutant.On("ack-before-sync") {
 			return s.db.Apply(c.batch, pebble.NoSync)

@@ -27,3 +27,14 @@ func (p *groupCommit) delay() time.Duration {
 	}
 	return min(time.Duration(p.synced.Load()), maxGroupCommitDelay)
 }
+
+// add counts the writes of a commit. The rows of a partition travel with its head, whose proposer sends nothing more until that is on disk.
+func (p *groupCommit) add(writes []Write) {
+	n := int64(0)
+	for i := range writes {
+		if !writes[i].NoBallot {
+			n++
+		}
+	}
+	p.writes.Add(n)
+}

@@ -11,7 +11,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/varint"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
-	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // A program is programMark, and then keys of pages and segments, each after its length. Its reply is the mark, and the number of pages that it
@@ -96,7 +95,7 @@ func (s *sweep) reclaim(owner, value []byte, pages [][]byte) (err error) {
 		}
 	}
 	if value = c.SaveReclaimed(); value != nil {
-		check(s.tx.Write(&kvv1.BatchOperation{Key: owner, Value: value, TtlMs: record.KeepsExpiry}, true))
+		check(s.tx.Put(owner, value, record.KeepsExpiry, 0, true))
 	}
 	s.deleted += deleted
 	s.budget.Step(deleted)
@@ -112,13 +111,13 @@ func check(err error) {
 // Page implements collection.Store.
 func (s *sweep) Page(key []byte) []byte {
 	row, err := s.tx.Get(key)
-	if check(err); row.GetFound() && row.GetValue() == nil {
+	if check(err); row.Kind == record.Value && row.Payload == nil {
 		return []byte{}
 	}
-	return row.GetValue()
+	return row.Payload
 }
 
 // SetPage implements collection.Store.
 func (s *sweep) SetPage(key, page []byte) {
-	check(s.tx.Write(&kvv1.BatchOperation{Key: key, Value: page, Delete: page == nil, TtlMs: record.NeverExpires}, true))
+	check(s.tx.Put(key, page, record.NeverExpires, 0, true))
 }

@@ -83,7 +83,12 @@ func (n node) count() (count int) {
 	return count
 }
 
-func (n node) offsets() (all []int) {
+// usualEntries is enough for most nodes, so that their offsets stay on the stack.
+const usualEntries = 64
+
+func (n node) offsets() []int { return n.appendOffsets(make([]int, 0, usualEntries)) }
+
+func (n node) appendOffsets(all []int) []int {
 	for at := first; at < len(n); _, _, at = n.entry(at) {
 		all = append(all, at)
 	}

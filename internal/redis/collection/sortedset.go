@@ -16,6 +16,9 @@ func (z SortedSet) Rank(score float64, name []byte) int {
 
 // Range returns the members with ranks in [from, to).
 func (z SortedSet) Range(from, to int, reverse bool) (members []Member) {
+	if n := min(to, z.Len()) - max(from, 0); n > 0 {
+		members = make([]Member, 0, min(n, 1024)) // the budget bounds what is really read
+	}
 	for key := range z.entries(byScore, from, to, reverse) {
 		members = append(members, fromScoreKey(key))
 	}
