@@ -226,7 +226,11 @@ func (t *Tree) store(entries, key []byte, page uint64, n node, g growth) []byte 
 		return appendChild(entries, key, page, n.count())
 	}
 	left, separator, right := n.split(g)
-	return t.store(t.store(entries, key, page, left, within), separator, t.Pages.Allocate(), right, within)
+	other := t.Pages.Allocate()
+	if g == atFront { // the page keeps what it had
+		page, other = other, page
+	}
+	return t.store(t.store(entries, key, page, left, within), separator, other, right, within)
 }
 
 // merge stores a small node, together with a sibling if they fit into a page. The parent then selects both.

@@ -19,6 +19,8 @@ const (
 const (
 	endElements = 64
 	endBytes    = 1 << 10
+	// A longer element is pushed to the middle at once. It would save few writes of pages, and the feed would get it twice.
+	endElementBytes = endBytes / 4
 )
 
 // Side is an end of a list.
@@ -46,7 +48,7 @@ func (s Side) push(t *btree.Tree, value []byte) {
 // Push adds an element at an end.
 func (l List) Push(side Side, value []byte) {
 	end, inner := &l.trees[side], &l.trees[middle]
-	if end.Len < endElements && len(end.Root)+len(value) <= endBytes {
+	if end.Len < endElements && len(value) <= endElementBytes && len(end.Root)+len(value) <= endBytes {
 		side.push(end, value)
 		return
 	}

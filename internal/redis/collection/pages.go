@@ -55,6 +55,9 @@ func (p *pages) Read(number uint64) []byte {
 
 // Write implements btree.Pages.
 func (p *pages) Write(number uint64, content []byte) {
+	if content != nil && bytes.Equal(content, p.known[number].content) { // as after a split at an end
+		return
+	}
 	p.keep(number, page{content, content != nil || number <= p.lastStored || number >= FirstTrashPage})
 }
 
