@@ -1,8 +1,6 @@
 package caspaxos
 
 import (
-	"sync"
-
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
@@ -40,11 +38,11 @@ func (s *State) Execute(c *Change, version record.Version, rows Rows, replyBytes
 	var wrote bool
 	if c.Verb == Commit || c.Verb == Run {
 		tx := &Tx{rows: rows, version: version, verb: c.Verb, readOnly: c.ReadOnly}
-		if c.Verb == Run && s.found.MayLock != nil {
-			tx.mayLock = sync.OnceValue(s.found.MayLock)
+		if c.Verb == Run {
+			tx.askLock = s.found.MayLock
 		}
 		o, wrote = tx.run(c, replyBytes)
-		if (o.Verdict == TooLarge || tx.longReply) && tx.mayLock != nil && tx.mayLock() {
+		if (o.Verdict == TooLarge || tx.longReply) && tx.mayLock() {
 			return Outcome{Verdict: NeedsLock}
 		}
 	} else {

@@ -18,7 +18,10 @@ func delta(value, base []byte) (b []byte) {
 	literal := 0
 	for i := 0; i < len(value); i++ {
 		for _, from := range [...]int{i, i + len(base) - len(value)} {
-			if n := commonPrefix(value[i:], base[min(uint(from), uint(len(base))):]); n >= minCopy {
+			if uint(from) >= uint(len(base)) || value[i] != base[from] {
+				continue
+			}
+			if n := commonPrefix(value[i:], base[from:]); n >= minCopy {
 				b = binary.AppendUvarint(binary.AppendUvarint(varint.AppendBytes(b, value[literal:i]), uint64(from)), uint64(n))
 				literal, i = i+n, i+n-1
 				break

@@ -1,11 +1,11 @@
 package partition
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"iter"
 	"slices"
-	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
@@ -59,7 +59,7 @@ func decodeLock(b []byte) Lock {
 
 // Lock returns the row of the lock among those of a head, and whether the partition is locked. A head always carries a lock that is held.
 func (rows Rows) Lock() (_ Row, held bool) {
-	i, _ := slices.BinarySearchFunc(rows, lockPrefix, func(r Row, prefix string) int { return strings.Compare(string(r.Key), prefix) })
+	i, _ := slices.BinarySearchFunc(rows, []byte(lockPrefix), func(r Row, prefix []byte) int { return bytes.Compare(r.Key, prefix) })
 	if i == len(rows) || !IsLock(rows[i].Key) {
 		return Row{}, false
 	}

@@ -182,12 +182,13 @@ func FromProto(pb *kvv1.Error) *Error {
 // AsError converts any error to an Error. It knows Errors, refused changes, failed connections, gRPC statuses
 // and the errors of contexts, and calls all others internal. The result for nil is nil.
 func AsError(err error) *Error {
+	if err == nil { // before the variables below, which escape
+		return nil
+	}
 	var e *Error
 	var refusal *topology.Refusal
 	var unconnected *ConnectError
 	switch {
-	case err == nil:
-		return nil
 	case errors.As(err, &e):
 		return e
 	case errors.As(err, &refusal):
