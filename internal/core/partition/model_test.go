@@ -29,6 +29,7 @@ func TestModelNeedsEveryRule(t *testing.T) {
 		"1 promise": "retry", "2 overlay": "retry", "2 majority": "retry", "3 after": "pruned", "4 above": "repair", "4 above the ballot": "queued",
 		"4 certificate": "collect", "4 risen": "collect", "5 carry": "retry", "6 decided": "scan", "6 promise": "revive", "6 epoch": "replace",
 		"7 open": "collect", "8 rewrite": "scan", "9 held": "scan", "10 ledger": "retry", "11 fill": "replace", "4 base": "orphan",
+		"17 recover": "along", "17 read": "along",
 	} {
 		t.Run(rule, func(t *testing.T) {
 			if testing.Short() && !scenarios[name].quick {
@@ -64,7 +65,8 @@ type scenario struct {
 	requests []modelRequest
 	rounds   byte
 	fault    string
-	quick    bool
+	// along lets a head leave out the rows that are flushed with it.
+	along, quick bool
 }
 
 var (
@@ -86,6 +88,7 @@ var (
 		"collect": {requests: []modelRequest{deleteBoth, prune, readInTurn}, rounds: 2, fault: "collect"},
 		"orphan":  {requests: []modelRequest{setBoth, {calls: []byte{0}, round: true, chained: true}, readInTurn}, rounds: 3},
 		"chained": {requests: []modelRequest{setBoth, {calls: []byte{0, x}, writes: values{0, 'b'}, chained: true}, {calls: []byte{x | y}}}, rounds: 3},
+		"along":   {requests: []modelRequest{setBoth, {calls: []byte{0}, writes: values{0, 'b'}}, readX}, rounds: 3, along: true},
 		"revive":  {requests: []modelRequest{{calls: []byte{0}, writes: values{'a', 0}}, {calls: []byte{0}, writes: values{deleted, 0}}}, rounds: 3, fault: "collect"},
 	}
 )
@@ -127,6 +130,8 @@ type modelHead struct {
 	stage, base byte
 	rows        modelRows
 	history     history
+	// leftOut are the rows that each replica stores when it accepts the head, with the ballot of the head that they are from.
+	leftOut modelRows
 	// misread is set if a request of the history has run twice, or has read something else than was written before it.
 	misread bool
 }
@@ -337,6 +342,10 @@ func (m *model) hasRead(w world, a byte) {
 	if !act.held && m.has("4 base") {
 		bound = max(head.base, act.floor)
 	}
+	doubtful := head.leftOut
+	if head.leftOut = (modelRows{}); act.held {
+		doubtful = modelRows{}
+	}
 	if act.collected {
 		head.rows, bound = modelRows{}, act.floor
 	}
@@ -357,7 +366,10 @@ func (m *model) hasRead(w world, a byte) {
 			if head.rows[k].version != 0 && m.has("2 overlay") {
 				row, unsure = head.rows[k], unsure || !act.held && head.rows[k].version == act.found
 			}
-			read[k] = max(row.value, deleted)
+			if doubtful[k].version != 0 && act.ballot != 0 && m.has("17 recover") {
+				row = doubtful[k]
+			}
+			read[k], unsure = max(row.value, deleted), unsure || doubtful[k].version != 0 && m.has("17 read")
 		}
 	}
 	fits := func(v values) bool { return (read[0] == 0 || read[0] == v[0]) && (read[1] == 0 || read[1] == v[1]) }
@@ -371,6 +383,11 @@ func (m *model) hasRead(w world, a byte) {
 		}
 	}
 	if act.ballot != 0 {
+		for k, row := range doubtful {
+			if row.version != 0 && m.has("17 recover") {
+				head.rows[k] = row
+			}
+		}
 		head.misread = head.misread || !fits(m.after(head.history, head.history.n))
 		m.propose(w, a, head)
 	}
@@ -394,6 +411,15 @@ func (m *model) propose(w world, a byte, head modelHead) {
 		}
 	}
 	head.stage, head.base, w.actors[a] = proposed, act.base, actor{}
+	if next, along := w, head; m.along && act.held && writes != (values{}) {
+		for k, row := range head.rows {
+			if row.version != 0 && row.version != act.ballot {
+				along.rows[k], along.leftOut[k] = modelRow{}, modelRow{act.found, row.value}
+			}
+		}
+		next.heads[act.ballot] = along
+		m.add(next)
+	}
 	for known := range act.ballot { // the proposer may know of any flush, or of none
 		if known == 0 || w.heads[known].stage == stored || !m.has("5 carry") {
 			for k, row := range head.rows {
@@ -426,6 +452,9 @@ func (m *model) accept(w world, ballot byte, i int) {
 	r, head := &w.replicas[i], &w.heads[ballot]
 	if r.promised, r.head = max(r.promised, ballot), ballot; head.stage == proposed {
 		r.accepted |= 1 << ballot
+	}
+	for k, row := range head.leftOut {
+		r.rows[k] = newer(r.rows[k], row)
 	}
 	if w.majority(ballot, func(r *modelReplica) *byte { return &r.accepted }) {
 		n := min(head.history.n, w.decided.n)

@@ -24,6 +24,10 @@ type Round struct {
 	Found caspaxos.Found
 	// Flushed is the ballot of a decided head whose rows a majority has stored, or 0.
 	Flushed hlc.Timestamp
+	// FlushesAlong is set if Found is decided, and its rows are flushed with the accept of the new head. That can then leave them out.
+	FlushesAlong bool
+	// LeftOut returns some stored rows of the replicas that hold Found, if that is not decided (rule 17).
+	LeftOut func(keys [][]byte) (Rows, error)
 	// Rewrite asks for a new head even if nothing changes.
 	Rewrite bool
 	// Stored returns the greatest stored row of a majority, by rules 3 and 4. Its kind is 0 if there is none. It may then have been
@@ -88,7 +92,12 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 	if r.carried, err = DecodeRows(r.Found.Record.Payload); err != nil {
 		return p, err
 	}
-	r.ballot, r.rows, r.sizeBytes = versions[len(versions)-1], map[string]*roundRow{}, r.carried.BytesAfter(r.Flushed)
+	if err := r.carryLeftOut(); err != nil {
+		return p, err
+	}
+	if r.ballot, r.rows = versions[len(versions)-1], make(map[string]*roundRow, len(changes)); !r.FlushesAlong {
+		r.sizeBytes = r.carried.BytesAfter(r.Flushed)
+	}
 	r.Index.continueAt(r.Found.Forgotten)
 	r.Found.Earlier = r.earlier
 	r.head = r.Found.State(r.ballot.Time.Millis())
@@ -126,8 +135,29 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 			assert.That(r.Found.Decided || row.Time() != r.Found.Record.Version.Time || isLedgerPage(row.Key), "a row that is older than its head is decided", string(row.Key))
 		}
 	}
-	p.Head = p.Head.WithRows(r.encode(p.Rows))
+	// An open head has scans wait for a flush, so only such a one may leave rows out.
+	payload, leftOut := r.encode(p.Rows, r.FlushesAlong && len(written) > 0)
+	p.Head = p.Head.WithRows(payload).WithLeftOut(leftOut)
 	return p, nil
+}
+
+// carryLeftOut takes the rows back that an undecided head has left out. Only the replicas that have accepted it may have stored them.
+func (r *Round) carryLeftOut() error {
+	if r.Found.Decided || mutant.On("left-out-rows-lost") {
+		return nil
+	}
+	keys := r.Found.Record.LeftOut()
+	if len(keys) == 0 {
+		return nil
+	}
+	rows, err := r.LeftOut(keys)
+	for i := 0; i < len(rows) && err == nil; i++ {
+		var rec record.Record
+		rec, err = rows[i].Decode()
+		rows[i].Record = record.Encode(rec) // with the ballot that wrote it
+	}
+	r.carried = merge(rows, r.carried, always)
+	return err
 }
 
 func (r *Round) execute(c *caspaxos.Change, version record.Version) caspaxos.Outcome {
@@ -230,17 +260,28 @@ func (r *Round) written() (rows Rows, values bool) {
 	return rows, values
 }
 
-// encode returns the payload of the new head: the rows that a majority may not have stored (rule 5), and a lock that is held.
-func (r *Round) encode(rows Rows) []byte {
-	b := make([]byte, 0, rows.BytesAfter(r.Flushed))
+// encode returns the payload of the new head: the rows that a majority may not have stored (rule 5), and a lock that is held. With along,
+// it has only the keys of older rows instead (rule 17).
+func (r *Round) encode(rows Rows, along bool) (payload []byte, leftOut [][]byte) {
+	after := r.Flushed
+	if along {
+		after = r.Found.Record.Version.Time
+	}
+	payload = make([]byte, 0, rows.BytesAfter(after))
 	_, locked := rows.Lock()
 	for _, row := range rows {
 		if row.Time() != r.ballot.Time {
-			if row.Note = nil; row.Time() <= r.Flushed && !(locked && IsLock(row.Key)) || mutant.On("rows-not-carried") {
-				continue
-			}
+			row.Note = nil
 		}
-		b = row.Append(b)
+		switch {
+		case row.Time() == r.ballot.Time || locked && IsLock(row.Key):
+			payload = row.Append(payload)
+		case row.Time() <= r.Flushed || mutant.On("rows-not-carried"):
+		case along:
+			leftOut = append(leftOut, row.Key)
+		default:
+			payload = row.Append(payload)
+		}
 	}
-	return b
+	return payload, leftOut
 }

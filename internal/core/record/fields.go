@@ -25,6 +25,8 @@ const (
 	fieldOrigin   = 5
 	// fieldBase is for Record.Base.
 	fieldBase = 6
+	// fieldLeftOut is for Record.LeftOut.
+	fieldLeftOut = 7
 )
 
 // checkField returns an error if the content of a known field cannot be decoded.
@@ -41,6 +43,12 @@ func checkField(number uint64, content []byte) error {
 		ok = len(content) > 0 && !in.bad
 	case fieldOrigin:
 		_, ok = originOf(content, 0)
+	case fieldLeftOut:
+		in := reader{b: content}
+		for len(in.b) > 0 {
+			in.key()
+		}
+		ok = len(content) > 0 && !in.bad
 	case fieldBase:
 		in := reader{b: content}
 		ok = in.uvarint() > 0 && len(in.b) == 0

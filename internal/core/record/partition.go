@@ -21,6 +21,25 @@ func (r Record) WithRows(rows []byte) Record {
 // IsOpenHead reports whether the record is a head with rows.
 func (r Record) IsOpenHead() bool { return r.Fields.Get(fieldOpenHead) != nil }
 
+// LeftOut returns the keys of the rows that a head does not carry although they were not flushed, because they are stored in the commit that
+// accepts it. They are in order, and alias the record. The field has each after its length as a uvarint.
+func (r Record) LeftOut() (keys [][]byte) {
+	for in := (reader{b: r.Fields.Get(fieldLeftOut)}); len(in.b) > 0; {
+		keys = append(keys, in.key())
+	}
+	return keys
+}
+
+// WithLeftOut returns a head with another result of LeftOut.
+func (r Record) WithLeftOut(keys [][]byte) Record {
+	var content []byte
+	for _, key := range keys {
+		content = appendKey(content, key)
+	}
+	r.Fields = r.Fields.With(fieldLeftOut, content)
+	return r
+}
+
 // Stamped returns a row as it is stored, with the ballot of the head that it is taken from as its version. A field keeps its origin, the
 // ballot that wrote it, as two uvarints: the difference of the times, and the incarnation.
 func (r Record) Stamped(head Version) Record {

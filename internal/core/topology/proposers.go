@@ -41,3 +41,9 @@ func (ns *Namespace) checkProposers() error {
 	}
 	return nil
 }
+
+// OnlyAcceptsDecide reports whether the accepts of a namespace bring more than their record: a note for the feed, or rows that a head leaves
+// out. A hint or a copy of an undecided record lacks that, so the register is settled instead. Such heads may outlast OneRoundTrip.
+func (t *Topology) OnlyAcceptsDecide(ns *Namespace) bool {
+	return ns.Conditional && ns.Feed.On() || ns.HasHeads() && t.Level >= LevelChains
+}

@@ -55,13 +55,13 @@ type comparison struct {
 
 // needsPaxos reports whether two nodes are replicas of a conditional namespace that vote by themselves. There, a record may
 // have been accepted by one replica and never be decided. Only the two nodes of a slot that moves may copy whatever one of
-// them has, since they vote as one, and only without a feed: a copy lacks the note of its round.
+// them has, since they vote as one, and only unless Topology.OnlyAcceptsDecide.
 func needsPaxos(t *topology.Topology, p storage.Place, a, b uint64) bool {
 	ns := t.NamespaceByID(p.Namespace)
 	if ns == nil || !ns.Conditional || mutant.On("undecided-copied") {
 		return false
 	}
-	return ns.Feed.On() || !slices.ContainsFunc(t.Slots(p.Vnode, ns.Wide()), func(s quorum.Slot) bool {
+	return t.OnlyAcceptsDecide(ns) || !slices.ContainsFunc(t.Slots(p.Vnode, ns.Wide()), func(s quorum.Slot) bool {
 		return s.Write == [2]uint64{a, b} || s.Write == [2]uint64{b, a}
 	})
 }

@@ -106,17 +106,21 @@ func (h *partitionRegister) pollFlush() {
 	}
 }
 
-// accept sends the new head. If a flush of the last one is due, its rows share the message and the sync. Rows that the new head writes
-// again are not needed once that is decided. They are stored only once in a flushInterval, for reads below a majority.
-func (o partitionRound) accept() error {
+// isFlushDue reports whether the rows of the last head go with the accept, and share its message and its sync. Rows that the new head writes
+// again are not needed once that is decided. All rows are stored only once in a flushInterval, for reads below a majority.
+func (o partitionRound) isFlushDue() (due, all bool) {
 	h, p := o.head, o.prepare
-	if mutant.On("undecided-head-flushed") {
-		_ = o.c.flushRows(&o.run, h.ns, p.vnode, decidedHead{o.next.Version, o.rows.carried, 0}, false)
-	}
-	all := time.Since(h.flushedAt) >= flushInterval
-	due := all || h.unflushedBytes() >= flushBytes
+	all = time.Since(h.flushedAt) >= flushInterval
 	// Rows below the promise of garbage collection would have each further round refused, too. Copies for reports get no accepts.
-	if !due || o.refused > 0 || h.rewrite || h.flushing != nil || len(p.topology.Copies(p.vnode, p.namespace.ID)) > 0 {
+	return (all || h.unflushedBytes() >= flushBytes) && o.refused == 0 && !h.rewrite && h.flushing == nil && len(p.topology.Copies(p.vnode, p.namespace.ID)) == 0, all
+}
+
+func (o partitionRound) accept() error {
+	h, all := o.head, o.rows.flushAll
+	if mutant.On("undecided-head-flushed") {
+		_ = o.c.flushRows(&o.run, h.ns, o.prepare.vnode, decidedHead{o.next.Version, o.rows.carried, 0}, false)
+	}
+	if !o.rows.flushDue {
 		return o.sendAccept()
 	}
 	rows, err := h.entries()
@@ -136,9 +140,13 @@ func (o partitionRound) accept() error {
 
 // awaitRoom returns when the head is small enough for another round.
 func (h *partitionRegister) awaitRoom() error {
+	limit := maxUnflushedBytes
+	if h.ns.OneRoundTrip { // the next head leaves them out
+		limit *= 8
+	}
 	for r := h.proposer; ; r.wait(r.deadline) {
 		switch h.pollFlush(); {
-		case h.unflushedBytes() <= maxUnflushedBytes || h.rewrite:
+		case h.unflushedBytes() <= limit || h.rewrite:
 			return nil
 		case r.err() != nil:
 			return r.err()
@@ -152,26 +160,35 @@ func (h *partitionRegister) awaitRoom() error {
 	}
 }
 
-// whileIdle waits for changes while the head is open. If none comes, it flushes the head, and returns the change that
-// prunes it (rule 7). After a failure the head stays open, until the next change, a scan or anti-entropy finds it.
+// whileIdle waits for changes while the head is open. If none writes for a while, it flushes the head, and returns the change that prunes it
+// (rule 7). Reads do not put that off, since each would have to decode the head. The prune then shares a round with one of them, which
+// would otherwise wait for it. After a failure the head stays open, until the next write, a scan or anti-entropy finds it.
 func (h *partitionRegister) whileIdle() (prune *keyChange) {
 	r := h.proposer
 	if !h.open || mutant.On("heads-stay-open") {
 		return nil
 	}
-	for idleAt := time.Now().Add(min(max(idleAfter, 4*r.took), maxIdleAfter)); r.c.queues.empty(r.at, &r.run); {
-		switch h.pollFlush(); {
-		case h.prunes == maxPrunes:
+	pause := min(max(idleAfter, 4*r.took), maxIdleAfter)
+	for idleAt := time.Now().Add(pause); ; {
+		h.pollFlush()
+		waits, early := !r.c.queues.empty(r.at, &r.run), time.Now().Before(idleAt)
+		if waits {
+			early = time.Since(h.changedAt) < pause
+		}
+		switch {
+		case waits && (early || h.locked || h.flushing != nil), h.prunes == maxPrunes:
 			return nil
 		case h.locked && r.c.cfg.Refuse() == nil: // each round takes a step
 			h.prunes++
 			return r.emptyChange(requestTimeout)
 		case h.locked:
 			return nil
-		case time.Now().Before(idleAt):
+		case early:
 			r.wait(idleAt)
 		case h.flushing != nil:
 			r.wait(time.Now().Add(requestTimeout))
+		case waits && r.c.queues.anyWrites(r.at):
+			return nil
 		case h.unflushedBytes() == 0 || h.rewrite:
 			h.prunes++
 			return r.emptyChange(time.Second)
@@ -181,9 +198,9 @@ func (h *partitionRegister) whileIdle() (prune *keyChange) {
 			h.startFlush()
 		}
 	}
-	h.prunes = 0
-	return nil
 }
+
+func (c *keyChange) isPrune() bool { return c.namespace == "" && c.settles() }
 
 func (r *proposer) emptyChange(timeout time.Duration) *keyChange {
 	return &keyChange{Change: caspaxos.Change{Key: []byte(r.at.key)}, deadline: time.Now().Add(timeout), answer: func(decision, error) {}}

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -71,6 +72,32 @@ func (r *rowReader) askAgain(q *partition.Query) (partition.Page, error) {
 			return r.join(q, p.pages)
 		}
 	}
+}
+
+// askHolders reads stored rows from all nodes that have replied with a head. One of them has accepted it, and others may have got it by repair.
+func (r *rowReader) askHolders(f caspaxos.Found, keys [][]byte) (partition.Rows, error) {
+	q, asker := &partition.Query{Keys: keys}, r.prepare.replicaQuery
+	asker.run, asker.ballot, asker.rows, asker.skipHead = r.run, record.Version{}, q.Proto(), true
+	answers, replies := make(chan *reply, len(f.Holders)), make([]*reply, len(f.Holders))
+	for _, node := range f.Holders {
+		asker.ask(reply{node: node, Reply: caspaxos.Reply{Full: true}}, time.Now(), answers)
+	}
+	for i := range replies {
+		var err error
+		if replies[i], err = receive(r.run, answers); err == nil {
+			err = replies[i].err
+		}
+		if epoch := kverror.NewerEpoch(err); epoch > 0 {
+			return nil, &staleError{err, epoch, replies[i].node}
+		} else if err != nil {
+			return nil, readFailed(i, len(replies), len(asker.slots), err)
+		}
+	}
+	page, err := r.join(q, replies)
+	if err == nil && len(page.Last) > 0 {
+		err = fmt.Errorf("%w: a head has left out more rows than fit into a reply", record.ErrCorrupt)
+	}
+	return page.Rows, err
 }
 
 // join returns the greatest rows of replies. The error is that of a refused ballot if a later round has changed them.
@@ -170,6 +197,9 @@ func (c *Coordinator) pollRows(r *run, ns *topology.Namespace, head []byte, q *p
 	ballot := f.Record.Version.Time
 	if lock, held := carried.Lock(); (held || !f.Decided && lock.Time() == ballot && lock.Key != nil) && !mutant.On("partition-lock-ignored") {
 		return page, tooLow(ballot) // a large program may be under way, and only a round can wait for that
+	}
+	if !f.Decided && len(f.Record.LeftOut()) > 0 && !mutant.On("left-out-rows-read") {
+		return page, tooLow(ballot) // a majority may lack them
 	}
 	carried = q.Select(carried, nil)
 	bound := ballot

@@ -24,6 +24,8 @@ type partitionRegister struct {
 	// flushing gets the result of the flush that is under way by itself.
 	flushing  chan flushResult
 	flushedAt time.Time
+	// changedAt is when a round last wrote or found another head, apart from prunes.
+	changedAt time.Time
 	// failure is that of the last flush. rewrite is set if it needs a newer ballot.
 	failure error
 	rewrite bool

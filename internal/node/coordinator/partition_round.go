@@ -35,6 +35,8 @@ type roundRows struct {
 	// round is the one that runs the changes, and locker is partition.Proposal.Locker.
 	round  *partition.Round
 	locker int
+	// flushDue and flushAll are the results of isFlushDue.
+	flushDue, flushAll bool
 	// levelRefusal is why the round could not take the lock.
 	levelRefusal error
 }
@@ -169,6 +171,9 @@ func (o partitionRound) propose() (err error) {
 	f.Decided = f.Decided || f.Record.Kind != 0 && f.Record.Version == h.ballot
 	f.Resolved, f.NoRoom, f.MayLock = o.c.resolved.has, cmp.Or(f.NoRoom, o.noRoom()), o.mayLock
 	f.Enough = func() bool { return rows.readBytes > maxRoundReadBytes || time.Since(began) > maxRoundWork }
+	rows.flushDue, rows.flushAll = o.isFlushDue()
+	along := rows.flushDue && p.namespace.OneRoundTrip && f.Record.Kind != 0 && f.Record.Version == h.ballot
+	leftOut := func(keys [][]byte) (partition.Rows, error) { return rows.askHolders(f, keys) }
 	if !h.indexed {
 		h.index = partition.LedgerIndex{}
 	}
@@ -176,7 +181,7 @@ func (o partitionRound) propose() (err error) {
 	var proposal partition.Proposal
 	for err = errStaleRows; err == errStaleRows; began = time.Now() {
 		rows.round = &partition.Round{
-			Rule: p.namespace.Partition, HeadKey: p.key, Found: f, Flushed: h.flushed, Rewrite: h.rewrite,
+			Rule: p.namespace.Partition, HeadKey: p.key, Found: f, Flushed: h.flushed, FlushesAlong: along, LeftOut: leftOut, Rewrite: h.rewrite,
 			Stored: rows.stored, Speculate: rows.speculate, Confirm: rows.confirm, Headers: rows.headers,
 			Check: o.checkExpiry, Index: &h.index, Cache: &o.known.rows, Commit: h.commit,
 		}
@@ -196,6 +201,10 @@ func (o partitionRound) cache() bool {
 
 func (o partitionRound) learn() error {
 	h, head := o.head, o.decidedRecord()
+	h.ns = o.prepare.namespace
+	if head.Version != h.ballot && !o.changes[0].isPrune() {
+		h.changedAt, h.prunes = time.Now(), 0
+	}
 	h.ballot, h.rows, h.open, h.vnode = head.Version, o.rows.carried, head.Kind == record.Value, o.prepare.vnode
 	h.indexed, h.rewrite, h.large, h.failure = true, false, false, nil
 	o.noteLock()

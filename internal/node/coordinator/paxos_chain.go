@@ -21,6 +21,8 @@ const (
 	// unchainedRounds is how many rounds have both phases after a chained one was in vain. Its cause tends to last: another proposer, a key
 	// that shares its promise, or values that expire soon.
 	unchainedRounds = 8
+	// busyRounds is the age of a base, in round trips, up to which the proposer has been writing without a pause.
+	busyRounds = 8
 	// maxClockLead is by how many milliseconds the clock of a replica may be ahead of a proposer's while both are in order (rule 11).
 	maxClockLead = replica.MaxFirstHandAhead + 2*replica.MaxOffset
 	// maxReadRecordBytes bounds the record that is copied after a round which has not written it.
@@ -37,7 +39,7 @@ func (o *paxosRound) mayChain() bool {
 		k.unchained--
 		return false
 	}
-	return o.prepare.namespace.OneRoundTrip && (k.chainable || k.Ballot != 0 && mutant.On("chained-after-failure")) && o.contendedRounds == 0 &&
+	return o.prepare.namespace.OneRoundTrip && (k.chainable || k.Ballot != 0 && mutant.On("chained-after-failure")) && k.contendedRounds == 0 &&
 		c.since(k.Ballot) < maxBaseAge && slices.ContainsFunc(o.changes, (*keyChange).mayWrite) && c.cfg.Clock.Problem() == ""
 }
 
@@ -58,12 +60,16 @@ func (o *paxosRound) confirm() error {
 	return nil
 }
 
-// chainError returns what the error of a round means if that was chained. A refusal then only says that the round needs a prepare.
+// chainError returns what the error of a round means if that was chained. After a pause, a refusal only says that the round needs a
+// prepare.
 func (o *paxosRound) chainError(err error) error {
 	if o.found.Base == 0 || err != errChainBroken && reasonOf(err) != kverror.ReasonBelowPromise {
 		return err
 	}
 	o.known.unchained = unchainedRounds
+	if o.write != nil && o.c.since(o.found.Base) < busyRounds*max(time.Since(o.began), minBackoff) {
+		return err // a rival needs a pause, or its requests are forgotten while this node takes the register back again and again
+	}
 	o.c.rounds.refusals.WithLabelValues("chain").Inc()
 	return errChainBroken
 }
@@ -74,7 +80,7 @@ func (o *paxosRound) remember(own registerRound) {
 	if f.Base != 0 {
 		o.c.rounds.chained.Inc()
 	}
-	worthIt := own.cache()
+	worthIt := own.cache() || k.contendedRounds > 0 && o.refused > 0
 	// The records of the round alias the messages of clients and replicas.
 	switch k.Forgotten = f.Forgotten; {
 	case o.wrote:

@@ -240,3 +240,63 @@ func (c *cluster) metric(node int, name string) (sum float64) {
 	}
 	return sum
 }
+
+// leaveOut has node 1 alone accept a head that leaves out the row p/x, which the decided head before it carries.
+func (c *cluster) leaveOut() {
+	first := ago(2 * time.Second)
+	for _, n := range c.nodes {
+		n.plant(headOfP, headAt(first, "x", "p/x"))
+	}
+	c.nodes[0].plant("p/x", rowAt(first, "x"))
+	c.nodes[0].plant(headOfP, headAt(ago(time.Second), "y", "p/y").WithBase(first).WithLeftOut([][]byte{[]byte("p/x")}))
+}
+
+func TestRowsThatAnUndecidedHeadHasLeftOut(t *testing.T) {
+	withPartitions(t, func(t *testing.T, c *cluster) {
+		c.leaveOut()
+		c.nodes[0].mustAppend("p/z", "z")
+		time.Sleep(time.Second)
+		c.set(down, 1)
+		c.nodes[1].wantAll("x y z", "p/x", "p/y", "p/z")
+	})
+}
+
+// The read finds the head at node 1, and then asks the others for the row.
+func TestAReadOfRowsThatWereLeftOut(t *testing.T) {
+	withPartitions(t, func(t *testing.T, c *cluster) {
+		c.leaveOut()
+		c.set(slowly, 1)
+		c.set(down, 3)
+		time.AfterFunc(50*time.Millisecond, func() {
+			c.set(down, 1)
+			c.set(open, 3)
+		})
+		c.nodes[1].wantValue("p/x", "x")
+	})
+}
+
+func TestAHeadLeavesOutWhatIsFlushedWithIt(t *testing.T) {
+	withPartitions(t, func(t *testing.T, c *cluster) {
+		value := string(make([]byte, 100<<10))
+		c.nodes[0].mustAppend("p/x", value)
+		c.nodes[0].mustAppend("p/y", "y")
+		if head := c.nodes[1].own(headOfP); len(head.Payload) > 1000 || len(head.LeftOut()) != 1 || c.holders("p/x", value) != 3 {
+			t.Errorf("the head has %d bytes, and has left out %q", len(head.Payload), head.LeftOut())
+		}
+	})
+}
+
+func TestReadsDoNotKeepAHeadOpen(t *testing.T) {
+	withPartitions(t, func(t *testing.T, c *cluster) {
+		c.nodes[0].mustAppend("p/x", "p/y")
+		for range 20 {
+			if last, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte("p/x")}, []byte("p/x"), true); string(last) != "p/y" {
+				t.Fatal(last, err)
+			}
+			time.Sleep(10 * time.Millisecond)
+		}
+		if head := c.nodes[0].own(headOfP); head.Kind != record.Tombstone {
+			t.Error("the head is open")
+		}
+	})
+}

@@ -20,8 +20,8 @@ type knownRegister struct {
 	// epoch is that of the round. chainable is set unless a later one has failed: that may have left a record with the same base.
 	epoch     uint64
 	chainable bool
-	// unchained is how many more rounds are to have both phases.
-	unchained int
+	// unchained is how many more rounds are to have both phases, and contendedRounds how many let other nodes go first.
+	unchained, contendedRounds int
 	// rows are those of a partition. certificate and promise are as in rowReader.
 	rows                 partition.Cache
 	certificate, promise hlc.Timestamp
@@ -73,6 +73,9 @@ func (all *knownRegisters) get(at namespacedKey) *knownRegister {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if k := all.byKey[at]; k != nil {
+		if time.Since(k.usedAt) > contentionTime {
+			k.contendedRounds = 0
+		}
 		return k
 	}
 	return &knownRegister{at: at}
@@ -119,15 +122,18 @@ func (all *knownRegisters) remove(k *knownRegister) {
 }
 
 // SharesReads reports whether a get of a row is better off in a round than by asking the replicas itself: this node runs the rounds of its
-// partition, which write nothing at present. All reads that wait then share one check of the head. Between regions, it would take too long to
-// wait for the check that is under way.
+// partition, which write nothing at present, and serves other requests. All reads that wait then share one check of the head. Between regions,
+// it would take too long to wait for the check that is under way.
 func (c *Coordinator) SharesReads(ns *topology.Namespace, key []byte) bool {
+	if c.load.busy.Load() == 0 || !ns.Layout.IsZero() {
+		return false
+	}
 	head := ns.RegisterOf(key)
 	c.known.mu.Lock()
 	k := c.known.byKey[namespacedKey{ns.ID, string(head)}]
-	quiet := k != nil && k.quiet
+	quiet := k != nil && k.quiet || k == nil && len(partition.OfHead(head)) == 0 // one of many partitions may not be read again
 	c.known.mu.Unlock()
-	return quiet && ns.Layout.IsZero() && c.Proposes(ns, head)
+	return quiet && c.Proposes(ns, head)
 }
 
 // LimitCache sets how much memory proposers may take for records and rows that they know. Busy ones follow with their next round.

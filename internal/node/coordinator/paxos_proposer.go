@@ -23,8 +23,6 @@ type proposer struct {
 	// rounds counts those since changes were taken from an empty queue. refused counts the ones among them that lost against
 	// others, failed those that failed in another way.
 	rounds, refused, failed int
-	// contendedRounds is for how many more rounds other nodes are expected to write the key as well.
-	contendedRounds int
 	// began is when the last round did, and took how long the last one lasted that has succeeded.
 	began time.Time
 	took  time.Duration
@@ -70,6 +68,9 @@ func (r *proposer) serve(*run) {
 	for {
 		if prune := r.register.whileIdle(); prune != nil {
 			r.changes = []*keyChange{prune}
+			if !r.register.isLocked() {
+				r.changes = append(r.changes, r.c.queues.take(r.at, r.changes)...)
+			}
 		} else if r.changes = r.c.queues.take(r.at, nil); len(r.changes) == 0 {
 			return
 		}
@@ -77,8 +78,8 @@ func (r *proposer) serve(*run) {
 			r.moveToPool() // where this node has the only replica, all could have happened while its caller waits
 		}
 		r.rounds, r.refused, r.failed, r.began = 0, 0, 0, time.Time{}
-		if r.contendedRounds > 0 { // they have a turn first
-			r.contendedRounds--
+		if r.known.contendedRounds > 0 { // they have a turn first
+			r.known.contendedRounds--
 			r.deadline = r.lastDeadline()
 			r.backoff(yieldShift)
 		}
@@ -166,7 +167,7 @@ func (r *proposer) handleFailure(err error) {
 	case e.Reason == kverror.ReasonBelowPromise:
 		c.rounds.refusals.WithLabelValues("promise").Inc()
 		r.refused++
-		r.contendedRounds = contentionRounds
+		r.known.contendedRounds = contentionRounds
 		promise := hlc.Timestamp(e.Promise)
 		if jerr := c.cfg.Clock.CheckAhead(promise); jerr != nil {
 			err = jerr
@@ -212,6 +213,8 @@ const (
 	// contentionRounds is for how many rounds a node lets others have their turn after it met one. They have to get it
 	// before their requests are forgotten (caspaxos.MaxRequests).
 	contentionRounds = 8
+	// contentionTime is the pause after which they have had it.
+	contentionTime = 20 * time.Millisecond
 )
 
 // How long pauses are, as powers of 2 of the time of a round. A node that has just written lets others go first, so that

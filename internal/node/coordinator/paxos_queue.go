@@ -62,6 +62,13 @@ func (l *keyQueues) empty(k namespacedKey, r *run) bool {
 	return true
 }
 
+// anyWrites reports whether a change that waits for a key may write.
+func (l *keyQueues) anyWrites(k namespacedKey) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.ContainsFunc(l.waiting[k], (*keyChange).mayWrite)
+}
+
 // take returns changes that wait for a key, to add to those that the caller has, at most maxBatched with these. If none waits
 // and the caller has none, it no longer serves the key. All changes of a round ask for the same quorum: a round succeeds or
 // fails as a whole, and a put to all replicas must not make others fail while one is down.

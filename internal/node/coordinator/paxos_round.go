@@ -138,7 +138,7 @@ func (o *paxosRound) fetchValue() (err error) {
 // checkBallot examines what the replicas hold, and returns an error if the ballot is too low for it.
 func (o *paxosRound) checkBallot() error {
 	if o.found.Record.Kind != 0 && o.found.Record.Version.Incarnation != o.c.cfg.Self {
-		o.contendedRounds = contentionRounds
+		o.known.contendedRounds = contentionRounds
 	}
 	rec := o.found.Record
 	if rec.Version.Time >= o.versions[0].Time { // timestamps alone order the writes of a key, too

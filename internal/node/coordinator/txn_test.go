@@ -257,7 +257,7 @@ func TestAbandonedTransactions(t *testing.T) {
 					if err = n.coord.CleanupTxns(context.Background(), &c.state.Topology.Namespaces[0], [][]byte{[]byte("b"), []byte("c"), []byte("a")}); err == nil {
 						err = n.coord.CleanupTxns(context.Background(), &c.state.Topology.Namespaces[0], [][]byte{[]byte("a")})
 					}
-					if synctest.Wait(); err != nil || n.own("a").Fields != nil || n.own("b").Fields != nil || c.holders("c", want) != 3 {
+					if synctest.Wait(); err != nil || n.own("a").WithBase(0).Fields != nil || n.own("b").WithBase(0).Fields != nil || c.holders("c", want) != 3 {
 						t.Errorf("with %s locked, %+v and %+v are left: %v", locked, n.own("a"), n.own("b"), err)
 					}
 					return

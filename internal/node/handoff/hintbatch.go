@@ -32,10 +32,10 @@ type hintBatch struct {
 }
 
 // mustSettle reports whether a hint has the record of a Paxos round that a feed has to learn of. The hint could decide the round without
-// leaving its note in a log (rule 14 of the feed).
+// leaving its note in a log (rule 14 of the feed), or without the rows that its head has left out (rule 17 of partitions).
 func mustSettle(t *topology.Topology, h storage.Hint) bool {
 	ns := t.NamespaceByID(h.Namespace)
-	return ns.Conditional && ns.Feed.On() && !ns.IsRow(h.Key) && !mutant.On("feed-hint-decides")
+	return t.OnlyAcceptsDecide(ns) && !ns.IsRow(h.Key) && !mutant.On("feed-hint-decides")
 }
 
 // settleCredit stands in for the credit of a target whose keys are settled.

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cespare/xxhash/v2"
 	"google.golang.org/grpc/codes"
@@ -129,7 +130,8 @@ func (r *rowRead) answer(encoded []byte, get func(key []byte) ([]byte, error)) (
 		if lock, _ := carried.Lock(); lock.Key != nil && !r.query.Covers(nil, lock.Key) {
 			rows = rows.With(partition.Row{Key: lock.Key, Record: lock.Record})
 		}
-		res.Record = record.Encode(record.Record{Version: head.Version, Kind: head.Kind, Payload: rows.Encode()}.WithBase(head.Base().Time))
+		leftOut := slices.DeleteFunc(head.LeftOut(), func(key []byte) bool { return !r.query.Covers(nil, key) })
+		res.Record = record.Encode(record.Record{Version: head.Version, Kind: head.Kind, Payload: rows.Encode()}.WithBase(head.Base().Time).WithLeftOut(leftOut))
 	}
 	if len(res.Record) > 0 && len(r.page.Rows) > 0 && len(res.Record)+len(r.page.Rows) > caspaxos.MaxProposalBytes {
 		return nil, kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "the head of the partition and the rows do not fit into one reply").With(LargeHead, true)
