@@ -244,7 +244,14 @@ func restoredSettings(ns *backup.Namespace) (settings, feed *adminv1.NamespaceSe
 	if f := was.GetFeed(); f != nil {
 		feed, was.Feed = &adminv1.NamespaceSettings{FeedMs: &f.KeepMs, FeedValues: new(!f.KeysOnly)}, nil
 	}
-	return view.SettingsLike(&was), feed, nil
+	settings = view.SettingsLike(&was)
+	if was.GetConditional() && !was.GetOneRoundTrip() { // a restore must not keep the cluster from going back to an older version
+		settings.OneRoundTrip = new(false)
+	}
+	if was.GetProposerRegion() != "" {
+		settings.ProposerRegion = &was.ProposerRegion
+	}
+	return settings, feed, nil
 }
 
 // partialName returns the name that a namespace has until it is complete. Only the same restore continues with it: another
@@ -326,6 +333,10 @@ func (r *restore) restoreNamespace(ctx context.Context, name string) error {
 		if q != nil && t.Settings.Regions == "" {
 			*q, _, _ = strings.Cut(*q, "@")
 		}
+	}
+	if region := settings.GetProposerRegion(); region != "" && t.LayoutInUse().Slots(region, int(settings.GetN())) == 0 {
+		r.term.Warn("region %s has run the rounds of the namespace, but has none of its replicas here: any region will", region)
+		settings.ProposerRegion = nil
 	}
 	kind := r.kind()
 	if r.partition != "" || kind.Rule.Groups() {

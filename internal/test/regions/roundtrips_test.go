@@ -64,8 +64,8 @@ func TestRoundTripsOfRedis(t *testing.T) {
 		job := strings.Repeat("j", 500)
 		for _, lines := range [][]string{
 			{"incr n"}, {"set s #"}, {"set brief # ex 60"}, {"get s"}, {"mget s n"}, {"incr n", "get n"},
-			{"lpush list " + job}, {"lmove list other right left"}, {"rpop empty"}, {"lrange other 0 -1"}, {"xadd stream * job " + job}, {"hset hash field# " + job},
-			{"zadd zset # member#"}, {"zrank zset member#"}, {"zincrby zset 1 member#", "zrange zset 0 9"},
+			{"lpush list " + job}, {"lmove list other right left"}, {"rpop empty"}, {"xadd stream * job " + job}, {"hset hash field# " + job}, {"lrange other 0 -1"},
+			{"zadd zset #.5 member#"}, {"zrank zset member#"}, {"zincrby zset 1 member#", "zrange zset 0 9"},
 			{"eval return(redis.call('incr',redis.call('get',KEYS[1])or'undeclared')) 1 absent"},
 		} {
 			wantTrips(t, 1, fmt.Sprintf("%.30s", lines), commands(here, lines...))
@@ -121,6 +121,10 @@ func TestRoundTripsOfTheClient(t *testing.T) {
 			_, err := db.Redis(ctx, client.RedisCall{Key: []byte("p/list"), Commands: [][]string{{"rpush", "p/list", "job"}}, Writes: true}, in)
 			return err
 		})
+		dir := t.TempDir()
+		c.do("backup create " + dir)
+		c.do("restore " + dir + " -n a --as b")
+		c.do("namespace show b -o json", `"proposer_region": "us"`)
 		c.cutOff(c.processesIn("us"))
 		c.eventually("incr p/n -n a", "1")
 	})
