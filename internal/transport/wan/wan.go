@@ -93,6 +93,21 @@ type conn struct {
 func (c conn) LocalAddr() net.Addr  { return c.far.LocalAddr() }
 func (c conn) RemoteAddr() net.Addr { return c.far.RemoteAddr() }
 
+// Proxy passes the connections of a listener on to an address, with a delay, until the listener is closed. It is for other systems that
+// Kvasir is compared with.
+func Proxy(l net.Listener, address string, roundTrip time.Duration) {
+	never := func() bool { return false }
+	for near, err := l.Accept(); err == nil; near, err = l.Accept() {
+		far, err := net.Dial("tcp", address)
+		if err != nil {
+			near.Close()
+			continue
+		}
+		go carry(far, near, roundTrip/2, never)
+		go carry(near, far, roundTrip/2, never)
+	}
+}
+
 // carry copies with a delay. A cut swallows the bytes without a word, and the connection breaks when it is over.
 func carry(to, from net.Conn, delay time.Duration, cut func() bool) {
 	type packet struct {
@@ -111,9 +126,11 @@ func carry(to, from net.Conn, delay time.Duration, cut func() bool) {
 		}
 	}()
 	defer to.Close()
+	timer := newTimer()
+	defer timer.close()
 	broken := false
 	for p := range packets {
-		time.Sleep(time.Until(p.due))
+		timer.sleep(time.Until(p.due))
 		if cut() {
 			broken = true
 			continue

@@ -28,7 +28,9 @@ const (
 type collectionBench struct {
 	partitionBench
 	members, jobs int
-	ours          *goredis.Client
+	// port is that of the node that proposes.
+	port int
+	ours *goredis.Client
 }
 
 // flags returns the flags that measurements with a cluster share.
@@ -53,11 +55,13 @@ func measureCollections(ctx context.Context, args []string) error {
 	}
 	err := b.on(ctx, kvasirKind, func(k system) error {
 		b.kvasir = k.(*kvasir)
-		b.ours = goredis.NewClient(&goredis.Options{Addr: address(b.kvasir.redisPort(0)), MaxRetries: -1, ReadTimeout: time.Minute})
-		defer b.ours.Close()
-		if err := errors.Join(b.kvasir.command(ctx, "namespace", "create", "redis", "--redis", "--database-0"), rest(ctx, time.Second)); err != nil {
+		node, err := b.kvasir.createRedis(ctx)
+		if err != nil {
 			return err
 		}
+		b.port = b.kvasir.redisPort(node)
+		b.ours = goredis.NewClient(&goredis.Options{Addr: address(b.port), MaxRetries: -1, ReadTimeout: time.Minute})
+		defer b.ours.Close()
 		return errors.Join(b.on(ctx, redisKind, func(r system) error { return b.besideRedis(ctx, r.(*redisPrimary)) }), b.bySize(ctx))
 	})
 	printTable(&b.figures, "Medians of %d runs of %s requests by %d clients", b.settings.rounds, number(benchmarkRequests), benchmarkClients)
@@ -68,12 +72,16 @@ const random = "__rand_int__"
 
 // redisBenchmark returns a job that sends a command, with numbers below a limit for each random.
 func (b *collectionBench) redisBenchmark(limit int, command string) job {
+	return benchmarkAt(b.port, benchmarkRequests, fmt.Sprintf("-c %d -r %d %s", benchmarkClients, limit, command))
+}
+
+// benchmarkAt returns a job that runs redis-benchmark with some further arguments.
+func benchmarkAt(port int, requests int64, args string) job {
 	return func(ctx context.Context) (int64, error) {
-		args := strings.Fields(fmt.Sprintf("-p %d -c %d -n %d -r %d -q %s", b.kvasir.redisPort(0), benchmarkClients, benchmarkRequests, limit, command))
-		if out, err := exec.CommandContext(ctx, "redis-benchmark", args...).CombinedOutput(); err != nil {
-			return 0, fmt.Errorf("redis-benchmark %s: %w\n%s", command, err, lastLines(string(out)))
+		if out, err := exec.CommandContext(ctx, "redis-benchmark", strings.Fields(fmt.Sprintf("-p %d -n %d -q %s", port, requests, args))...).CombinedOutput(); err != nil {
+			return 0, fmt.Errorf("redis-benchmark %.60s: %w\n%s", args, err, lastLines(string(out)))
 		}
-		return benchmarkRequests, nil
+		return requests, nil
 	}
 }
 
@@ -94,13 +102,7 @@ func (b *collectionBench) withWait(r *redisPrimary, command string) job {
 
 // besideRedis runs the tests of redis-benchmark, but with random values: otherwise ZADD would have nothing to write.
 func (b *collectionBench) besideRedis(ctx context.Context, r *redisPrimary) error {
-	for i := range replicas {
-		c := goredis.NewClient(&goredis.Options{Addr: address(r.port + i)})
-		if err := errors.Join(c.ConfigSet(ctx, "appendfsync", "always").Err(), c.Close()); err != nil {
-			return err
-		}
-	}
-	if err := r.client.RPush(ctx, "list", make([]string, 10*benchmarkRequests)).Err(); err != nil { // its pops may outnumber its pushes
+	if err := errors.Join(r.syncEachWrite(ctx), r.client.RPush(ctx, "list", make([]string, 10*benchmarkRequests)).Err()); err != nil { // its pops may outnumber its pushes
 		return err
 	}
 	commands := []string{"INCR counter", "LPUSH list xxx", "RPOP list", "HSET hash element " + random, "ZADD zset " + random + " element"}

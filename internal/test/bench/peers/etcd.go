@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -29,6 +30,7 @@ var etcdKind = kind{
 type etcd struct {
 	place
 	fleet
+	distance  distance
 	client    *clientv3.Client
 	endpoints []string
 }
@@ -37,8 +39,14 @@ func (e *etcd) start(ctx context.Context) error {
 	port := loopback.Base(nil, 3*replicas)
 	var members []string
 	url := func(i int) string { return "http://" + address(port+i) } // first for clients, then for peers, then for HTTP
+	var advertised [replicas]string
 	for i := range replicas {
-		members = append(members, fmt.Sprintf("etcd%d=%s", i+1, url(replicas+i)))
+		far, err := e.distance.reach(port + replicas + i)
+		if err != nil {
+			return err
+		}
+		advertised[i] = "http://" + address(far)
+		members = append(members, fmt.Sprintf("etcd%d=%s", i+1, advertised[i]))
 		e.endpoints = append(e.endpoints, address(port+i))
 	}
 	for i := range replicas {
@@ -46,7 +54,7 @@ func (e *etcd) start(ctx context.Context) error {
 		err := e.launch(e.dir, name, filepath.Join(e.peers, "etcd"),
 			"--name", name, "--data-dir", filepath.Join(e.dir, name),
 			"--listen-client-urls", url(i), "--advertise-client-urls", url(i), "--listen-client-http-urls", url(2*replicas+i),
-			"--listen-peer-urls", url(replicas+i), "--initial-advertise-peer-urls", url(replicas+i),
+			"--listen-peer-urls", url(replicas+i), "--initial-advertise-peer-urls", advertised[i],
 			"--initial-cluster", strings.Join(members, ","), "--initial-cluster-token", filepath.Base(e.dir),
 			"--quota-backend-bytes", fmt.Sprint(8<<30), "--log-level", "warn")
 		if err != nil {
@@ -77,7 +85,23 @@ func (e *etcd) stop() error {
 	if e.client != nil {
 		e.client.Close()
 	}
+	e.distance.close()
 	return e.fleet.stop()
+}
+
+// useLeader has the client ask only the leader, which saves a round trip.
+func (e *etcd) useLeader(ctx context.Context) error {
+	for _, endpoint := range e.endpoints {
+		status, err := e.client.Status(ctx, endpoint)
+		if err != nil {
+			return err
+		} else if status.Leader == status.Header.MemberId {
+			e.client.Close()
+			e.client, err = clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, DialTimeout: 5 * time.Second, Logger: zap.NewNop()})
+			return err
+		}
+	}
+	return errors.New("no member of etcd is the leader")
 }
 
 type etcdStore struct{ client *clientv3.Client }

@@ -195,7 +195,11 @@ func (k *kvasir) conditional(ctx context.Context) (transactions, error) {
 	if err := k.command(ctx, "namespace", "create", name, "--conditional"); err != nil {
 		return nil, err
 	}
-	return kvasirTransactions{ycsb.Conditional(k.client, client.Namespace(name)), k.client, client.Namespace(name)}, nil
+	return k.transactionsIn(name), nil
+}
+
+func (k *kvasir) transactionsIn(namespace string) transactions {
+	return kvasirTransactions{ycsb.Conditional(k.client, client.Namespace(namespace)), k.client, client.Namespace(namespace)}
 }
 
 func (k *kvasir) servers() []server { return k.procs }
@@ -259,3 +263,16 @@ func (k *kvasir) repair(ctx context.Context) error {
 
 // redisPort returns that of a node, counted from 0.
 func (k *kvasir) redisPort(node int) int { return k.port + 10*node + 4 }
+
+// createRedis creates a namespace for clients of Redis, and returns the node that runs its rounds, counted from 0. Clients in Sentinel mode
+// get that one.
+func (k *kvasir) createRedis(ctx context.Context) (node int, _ error) {
+	if err := errors.Join(k.command(ctx, "namespace", "create", "redis", "--redis", "--database-0", "--n", "3"), rest(ctx, time.Second)); err != nil {
+		return 0, err
+	}
+	receipt, err := k.client.Delete(ctx, []byte("probe"), client.Namespace("redis"))
+	if err == nil {
+		_, err = fmt.Sscanf(receipt.Coordinator, "node%d", &node)
+	}
+	return node - 1, err
+}

@@ -232,9 +232,7 @@ func (b *partitionBench) tenKeys(ctx context.Context) error {
 	if err := errors.Join(err1, err2, fill(ctx, b.etcd.stores()[0], b.records, smallValue)); err != nil {
 		return err
 	}
-	in := func(name string) transactions {
-		return kvasirTransactions{ycsb.Conditional(b.kvasir.client, client.Namespace(name)), b.kvasir.client, client.Namespace(name)}
-	}
+	in := b.kvasir.transactionsIn
 	alone := func(workload string, t transactions) job {
 		return b.puts(storeFor(workload, t, b.records), 1, b.records)
 	}

@@ -58,6 +58,13 @@ func parseStat(text string) (time.Duration, error) {
 	return time.Duration(ticks) * clockTick, nil
 }
 
+// parseWritten returns write_bytes of /proc/PID/io: what the process has caused to be written to disks.
+func parseWritten(text string) (n int64, err error) {
+	_, rest, _ := strings.Cut(text, "\nwrite_bytes:")
+	_, err = fmt.Sscan(rest, &n)
+	return n, err
+}
+
 // memory is the resident memory of the processes of a system, in bytes.
 type memory struct {
 	Total int64 `json:"total"`

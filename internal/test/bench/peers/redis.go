@@ -52,6 +52,7 @@ var redisKind = kind{
 type redisPrimary struct {
 	place
 	fleet
+	distance     distance
 	port         int // of the primary, which those of the replicas follow
 	sentinelPort int
 	client       *redis.Client
@@ -60,6 +61,10 @@ type redisPrimary struct {
 func (r *redisPrimary) start(ctx context.Context) error {
 	port := loopback.Base(nil, replicas)
 	r.port = port
+	primary, err := r.distance.reach(port)
+	if err != nil {
+		return err
+	}
 	for i := range replicas {
 		name := fmt.Sprintf("redis%d", i+1)
 		dir := filepath.Join(r.dir, name)
@@ -71,7 +76,7 @@ func (r *redisPrimary) start(ctx context.Context) error {
 			"--save", "", "--appendonly", "yes", "--appendfsync", "everysec", "--repl-diskless-sync-delay", "0",
 		}
 		if i > 0 {
-			args = append(args, "--replicaof", "127.0.0.1", strconv.Itoa(port))
+			args = append(args, "--replicaof", "127.0.0.1", strconv.Itoa(primary))
 		}
 		if err := r.launch(r.dir, name, redisServer, args...); err != nil {
 			return err
@@ -99,7 +104,17 @@ func (r *redisPrimary) stop() error {
 	if r.client != nil {
 		r.client.Close()
 	}
+	r.distance.close()
 	return r.fleet.stop()
+}
+
+// syncEachWrite has all servers sync their logs before they reply.
+func (r *redisPrimary) syncEachWrite(ctx context.Context) (err error) {
+	for i := range replicas {
+		c := redis.NewClient(&redis.Options{Addr: address(r.port + i)})
+		err = errors.Join(err, c.ConfigSet(ctx, "appendfsync", "always").Err(), c.Close())
+	}
+	return err
 }
 
 type redisStore struct {
