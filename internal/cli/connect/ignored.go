@@ -22,6 +22,8 @@ func (c *Connection) refuseIgnored(ctx context.Context, request any) error {
 	}
 	var setting string
 	switch s := r.GetSettings(); {
+	case s.GetOneRoundTrip() || s.GetProposerRegion() != "":
+		return c.needLevel(ctx, topology.LevelChains, "--one-round-trip and --proposer-region")
 	case s.GetReadOnly():
 		return c.needLevel(ctx, topology.LevelReadOnly, "read-only namespaces")
 	case s.GetPartition() != "" && s.GetPartition() != "key":
