@@ -282,7 +282,7 @@ func (l *linear) ask(ctx context.Context, c kvv1.KVServiceClient, key string, w 
 		if w.verb != "get" && a.verdict == "done" {
 			l.mu.Lock()
 			l.mu.acknowledged[key] = max(l.mu.acknowledged[key], version.GetTimestamp())
-			l.mu.writes = append(l.mu.writes, acknowledged{Place{linearSpace, key}, told(version), at.GetAgain()})
+			l.mu.writes = append(l.mu.writes, acknowledged{Place{linearSpace, key}, told(version), at.GetAgain(), uint64(time.Now().UnixMilli()) << 16})
 			l.mu.Unlock()
 		}
 	}

@@ -110,7 +110,7 @@ var partitionBugs = []plantedBug{
 	{"rows-of-one-replica", "stored rows are read from one replica", ""},
 	{"rows-not-carried", "a new head drops rows that are not flushed", ""},
 	{"cache-outlives-its-head", "a proposer keeps its rows after another one has written the head", "broken-chains"},
-	{"left-out-rows-lost", "a round does not take back the rows that an undecided head has left out", "undecided-rounds"},
+	{"left-out-rows-lost", "a round does not take back the rows that an undecided head has left out", "broken-chains"},
 	{"written-row-not-cached", "a proposer keeps the old value of a row that it has written", ""},
 	{"page-not-written-again", "changes of a collection's older pages are dropped", ""},
 	{"old-score-stays", "a member of a sorted set keeps its old rank, too", ""},

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -25,6 +26,10 @@ func (f *faults) breakChain(rng *rand.Rand) {
 	others := slices.DeleteFunc(f.r.linearNodes(), func(node string) bool { return node == own[0] })
 	if len(others) == len(f.r.linearNodes()) {
 		return // the clients have no connection to it
+	}
+	if key != name && rng.IntN(2) == 0 {
+		f.loseFlush(rng, key, first, own, others)
+		return
 	}
 	f.note("broken chain", "of %s at %s", key, own[0])
 	writes := 0
@@ -52,4 +57,18 @@ func (f *faults) breakChain(rng *rand.Rand) {
 		appendAt(own)
 	}
 	l.do(rng, others, key, linearWrite{verb: "get"})
+}
+
+// loseFlush lets only the proposer accept a head that leaves out a row, and then reads that row from the other replicas.
+func (f *faults) loseFlush(rng *rand.Rand, partition string, proposer uint64, own, others []string) {
+	l, row := f.r.linear, partition+"row"
+	f.note("lost flush", "of %s at %s", row, own[0])
+	for _, kind := range []messageKind{hintedCalls, repairCalls} {
+		defer f.messages.add(messageFault{kind: kind, mishap: lostCall, percent: 100})()
+	}
+	l.do(rng, own, row, linearWrite{verb: "append", name: strings.Repeat("1", 2<<10) + ","}) // large enough to be flushed with the next accept
+	time.AfterFunc(5*time.Millisecond, f.messages.add(messageFault{kind: accepts, mishap: lostCall, percent: 100, spared: proposer, delay: 20 * time.Millisecond}))
+	l.do(rng, own, partition, linearWrite{verb: "append", name: "1,"})
+	defer f.messages.add(messageFault{kind: plainReads, mishap: lostCall, percent: 100, to: proposer})()
+	l.do(rng, others, row, linearWrite{verb: "get"})
 }

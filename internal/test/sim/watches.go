@@ -182,6 +182,8 @@ type acknowledged struct {
 	version client.Version
 	// retried is set if a later attempt was acknowledged, perhaps long after the version was made.
 	retried bool
+	// decidedBy is the time of the acknowledgement of a conditional write. The round that has decided it may be that late.
+	decidedBy uint64
 }
 
 // last waits until the copies equal the store, and checks that no watermark has passed a write that was not told.
@@ -193,7 +195,7 @@ func (ws *watchers) last(c *client.Client, l *linear) {
 	ws.r.history.mu.Lock()
 	for _, op := range ws.r.history.mu.ops {
 		if (op.Kind == OpPut || op.Kind == OpDelete || op.Kind == OpExpire) && op.Outcome == OK && 2*op.Receipt.Needed > op.Receipt.N {
-			writes = append(writes, acknowledged{op.Place, op.Receipt.Version, false})
+			writes = append(writes, acknowledged{Place: op.Place, version: op.Receipt.Version})
 		}
 	}
 	ws.r.history.mu.Unlock()
@@ -236,7 +238,8 @@ func (c *consumer) difference(library *client.Client, since uint64) string {
 }
 
 // check checks that each write was told before a watermark passed it. As it happens, a later one of its key will do.
-// A conditional write keeps its version if only a later round decides it, and may then be told late.
+// A conditional write keeps its version if only a later round decides it, and may then be told late. A later one that is told in
+// its place has to precede the watermark of that round.
 func (c *consumer) check(writes []acknowledged) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -248,7 +251,7 @@ func (c *consumer) check(writes []acknowledged) {
 		c.r.count(c.r.report.Linear, "write watched")
 		if !slices.ContainsFunc(c.told[w.Key], func(t toldVersion) bool {
 			return (t.after < at || w.retried && !c.inOrder || t.late && c.namespace == linearSpace) && t.Version == w.version ||
-				!c.inOrder && (t.after < at || w.retried) && t.Compare(w.version) > 0
+				!c.inOrder && (t.after < max(at, w.decidedBy) || w.retried) && t.Compare(w.version) > 0
 		}) {
 			c.r.history.violate(invariant.WatchMissesNothing, "%s was not told version %s of %s before a watermark passed it (told at all: %t)",
 				c, w.version, w.Key, c.wasTold(client.Change{Key: []byte(w.Key), Version: w.version}))
