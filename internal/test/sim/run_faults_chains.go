@@ -27,9 +27,8 @@ func (f *faults) breakChain(rng *rand.Rand) {
 	if len(others) == len(f.r.linearNodes()) {
 		return // the clients have no connection to it
 	}
-	if key != name && rng.IntN(2) == 0 {
+	if key != name && f.r.cfg.partitioned() {
 		f.loseFlush(rng, key, first, own, others)
-		return
 	}
 	f.note("broken chain", "of %s at %s", key, own[0])
 	writes := 0
@@ -67,8 +66,11 @@ func (f *faults) loseFlush(rng *rand.Rand, partition string, proposer uint64, ow
 		defer f.messages.add(messageFault{kind: kind, mishap: lostCall, percent: 100})()
 	}
 	l.do(rng, own, row, linearWrite{verb: "append", name: strings.Repeat("1", 2<<10) + ","}) // large enough to be flushed with the next accept
-	time.AfterFunc(5*time.Millisecond, f.messages.add(messageFault{kind: accepts, mishap: lostCall, percent: 100, spared: proposer, delay: 20 * time.Millisecond}))
-	l.do(rng, own, partition, linearWrite{verb: "append", name: "1,"})
+	sendAccepts := f.messages.add(messageFault{kind: accepts, mishap: lostCall, percent: 100, spared: proposer})
+	l.do(rng, own, partition+"failed", linearWrite{verb: "append", name: "1,"})
+	time.Sleep(300 * time.Millisecond) // until the proposer has given up the flush
+	sendAccepts()
+	l.do(rng, own, partition+"later", linearWrite{verb: "append", name: "1,"})
 	defer f.messages.add(messageFault{kind: plainReads, mishap: lostCall, percent: 100, to: proposer})()
 	l.do(rng, others, row, linearWrite{verb: "get"})
 }
