@@ -79,10 +79,17 @@ func (o keyRound) propose() (err error) {
 
 func (o keyRound) accept() error { return o.sendAccept() }
 
-// cache is true from the second write of a key on. Most keys are not written again soon.
+// A node is crowded if it serves more than crowdedRequests. A key then has to be written again within crowdedRounds times the duration of a round.
+const crowdedRequests, crowdedRounds = 8, 32
+
+// cache is true from the second write of a key on. Most keys are not written again soon. In a crowded node, another key would soon have
+// raised the promise that it shares, and the chained round would be in vain.
 func (o keyRound) cache() bool {
-	v := o.found.Record.Version
-	return o.prepare.namespace.OneRoundTrip && v.Incarnation == o.c.cfg.Self && o.c.since(v.Time) < maxBaseAge
+	v, soon := o.found.Record.Version, maxBaseAge
+	if o.c.load.busy.Load() > crowdedRequests {
+		soon = min(soon, crowdedRounds*o.took)
+	}
+	return o.prepare.namespace.OneRoundTrip && v.Incarnation == o.c.cfg.Self && o.c.since(v.Time) <= soon
 }
 
 func (o keyRound) learn() error   { return o.sendToLearners() }
