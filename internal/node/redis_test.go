@@ -28,7 +28,7 @@ func TestRedisAccess(t *testing.T) {
 	defer cancel()
 	n := uint32(1)
 	eventually(ctx, t, "a namespace", func() error {
-		_, err := control.CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: "orders", Settings: &adminv1.NamespaceSettings{N: &n, Conditional: new(true)}})
+		_, err := control.CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: "orders", Settings: &adminv1.NamespaceSettings{N: &n, Conditional: new(true), OneRoundTrip: new(false)}})
 		return err
 	})
 	const password = "correct horse"
