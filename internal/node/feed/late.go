@@ -101,18 +101,19 @@ func (r *reader) seenByEveryReader(row *changelog.Row) bool {
 // would cause the whole hour to be emitted again.
 func (r *reader) undelivered(ctx context.Context, late []changelog.Effect) (out []changelog.Effect, _ error) {
 	timeOf := func(e changelog.Effect) hlc.Timestamp {
-		if _, after := e.Row.Writes(); e.Found {
-			return after[0]
+		if !e.Found { // most writes; after many failed rounds, each row has a long note
+			return e.Row.Record.Version.Latest()
 		}
-		return e.Row.Record.Version.Latest()
+		_, after := e.Row.Writes()
+		return after[0]
 	}
 	rows, err := r.probe(ctx, late, timeOf)
 	if err != nil {
 		return nil, err
 	}
 	for _, e := range late {
-		if e.Row.Restored || !slices.ContainsFunc(rows.byKey[string(e.Row.Key)], func(row *changelog.Row) bool {
-			return row.Time == timeOf(e) && r.seenByEveryReader(row) && (e.Found || row.ID() == e.Row.ID())
+		if at := timeOf(e); e.Row.Restored || !slices.ContainsFunc(rows.byKey[string(e.Row.Key)], func(row *changelog.Row) bool {
+			return row.Time == at && r.seenByEveryReader(row) && (e.Found || row.ID() == e.Row.ID())
 		}) {
 			out = append(out, e)
 		}
