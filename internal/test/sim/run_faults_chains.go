@@ -66,7 +66,7 @@ func (f *faults) loseFlush(rng *rand.Rand, partition string, proposer uint64, ow
 		defer f.messages.add(messageFault{kind: kind, mishap: lostCall, percent: 100})()
 	}
 	l.do(rng, own, row, linearWrite{verb: "append", name: strings.Repeat("1", 2<<10) + ","}) // large enough to be flushed with the next accept
-	sendAccepts := f.messages.add(messageFault{kind: accepts, mishap: lostCall, percent: 100, spared: proposer})
+	sendAccepts := f.messages.add(messageFault{kind: accepts, mishap: lostCall, percent: 100, spared: proposer, keys: strings.Trim(partition, "{}")})
 	l.do(rng, own, partition+"failed", linearWrite{verb: "append", name: "1,"})
 	time.Sleep(300 * time.Millisecond) // until the proposer has given up the flush
 	sendAccepts()

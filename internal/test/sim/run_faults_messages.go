@@ -3,6 +3,7 @@ package sim
 import (
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -84,8 +85,14 @@ type messageFault struct {
 	percent int
 	// to is the only incarnation whose calls are hit, spared one whose calls are not. Each may be 0.
 	to, spared uint64
+	// keys, unless it is empty, is a part of the keys whose writes are hit.
+	keys string
 	// delay is the greatest one.
 	delay time.Duration
+}
+
+func (f *messageFault) hitsKeysOf(call *replicav1.Call) bool {
+	return f.keys == "" || slices.ContainsFunc(call.GetApply().GetEntries(), func(e *replicav1.Entry) bool { return strings.Contains(string(e.GetKey()), f.keys) })
 }
 
 // messages has the faults that are in force.
@@ -110,7 +117,7 @@ func (m *messages) draw(to uint64, call *replicav1.Call) (_ mishap, delay time.D
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, f := range m.faults {
-		if f.kind == kindOf(call) && (f.to == 0 || f.to == to) && f.spared != to && m.rng.IntN(100) < f.percent {
+		if f.kind == kindOf(call) && (f.to == 0 || f.to == to) && f.spared != to && f.hitsKeysOf(call) && m.rng.IntN(100) < f.percent {
 			return f.mishap, time.Millisecond + time.Duration(m.rng.Float64()*float64(f.delay))
 		}
 	}
