@@ -24,8 +24,9 @@ import (
 // compare-and-swap: it fails with errRaced if the key has changed in between.
 type directRows struct {
 	*call
-	// seen is what Get has returned, if it was called.
-	seen *client.Value
+	// seen is what Get has returned for seenKey, if it was called.
+	seen    *client.Value
+	seenKey []byte
 }
 
 var errRaced = errors.New("the key has changed since it was read")
@@ -89,11 +90,20 @@ func expiryOption(e engine.Expiry) client.CallOption {
 	return client.TTL(ttl)
 }
 
-// Get implements engine.Rows.
+// Get implements engine.Rows. Reads are repeatable. Otherwise a command could decide by its first read, and the compare-and-swap would
+// check the second: DELIFEQ would delete the lock of another holder.
 func (r *directRows) Get(key []byte) (engine.Row, error) {
-	v, err := r.read(key)
-	r.seen = &v
-	return rowOf(v, err)
+	if r.seen == nil || !bytes.Equal(key, r.seenKey) {
+		v, err := r.read(key)
+		if err != nil && !errors.Is(err, client.ErrNotFound) {
+			return engine.Row{}, err
+		}
+		r.seen, r.seenKey = &v, key
+	}
+	if r.seen.Value == nil {
+		return rowOf(*r.seen, client.ErrNotFound)
+	}
+	return rowOf(*r.seen, nil)
 }
 
 func (c *call) read(key []byte) (v client.Value, _ error) {

@@ -2,6 +2,7 @@ package redis_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -406,6 +407,33 @@ func TestCountersAndLocks(t *testing.T) {
 	r := dial(t, c.gateways[0])
 	r.want("+OK\r\n", "select", "1")
 	r.want(fmt.Sprintf("$3\r\n%d\r\n", workers*rounds), "get", "count")
+}
+
+// A program whose lock has passed to another one cannot release it, at whatever moment of DELIFEQ that happens.
+func TestReleaseOfALostLock(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	ctx, stop := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer stop()
+	for range 4 {
+		wg.Go(func() {
+			r := dial(t, c.gateways[0])
+			for r.want("+OK\r\n", "select", "1"); ctx.Err() == nil; {
+				r.do("delifeq", "lock", "old")
+			}
+		})
+	}
+	r := dial(t, c.gateways[0])
+	r.want("+OK\r\n", "select", "1")
+	for range 1000 {
+		r.want("+OK\r\n", "set", "lock", "new")
+		if had := r.do("getset", "lock", "old"); had != "$3\r\nnew\r\n" {
+			t.Fatalf("the lock of its new holder has become %q", had)
+		}
+	}
 }
 
 // A client that is no client of Redis gets an error, and the node goes on.

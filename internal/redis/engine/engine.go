@@ -20,6 +20,7 @@ import (
 
 // Rows are the keys and pages of a namespace. An error ends the program, and nothing that it has written may count.
 type Rows interface {
+	// Get returns the same row for a key until the program writes that.
 	Get(key []byte) (Row, error)
 	// Put keeps the value, and deletes the key if that is nil. frees says that the write is a part of freeing space.
 	Put(key, value []byte, expiry Expiry, frees bool) error
