@@ -1734,6 +1734,10 @@ type NamespaceSettings struct {
 	OneRoundTrip *bool `protobuf:"varint,17,opt,name=one_round_trip,json=oneRoundTrip,proto3,oneof" json:"one_round_trip,omitempty"`
 	// Only for conditional namespaces. Empty: any.
 	ProposerRegion *string `protobuf:"bytes,18,opt,name=proposer_region,json=proposerRegion,proto3,oneof" json:"proposer_region,omitempty"`
+	// See kvasir.topology.v1.NamespaceLimits. 0 removes a limit.
+	MaxBytes       *uint64 `protobuf:"varint,19,opt,name=max_bytes,json=maxBytes,proto3,oneof" json:"max_bytes,omitempty"`
+	Evict          *bool   `protobuf:"varint,20,opt,name=evict,proto3,oneof" json:"evict,omitempty"`
+	MaxRatePerNode *uint64 `protobuf:"varint,21,opt,name=max_rate_per_node,json=maxRatePerNode,proto3,oneof" json:"max_rate_per_node,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1892,6 +1896,27 @@ func (x *NamespaceSettings) GetProposerRegion() string {
 		return *x.ProposerRegion
 	}
 	return ""
+}
+
+func (x *NamespaceSettings) GetMaxBytes() uint64 {
+	if x != nil && x.MaxBytes != nil {
+		return *x.MaxBytes
+	}
+	return 0
+}
+
+func (x *NamespaceSettings) GetEvict() bool {
+	if x != nil && x.Evict != nil {
+		return *x.Evict
+	}
+	return false
+}
+
+func (x *NamespaceSettings) GetMaxRatePerNode() uint64 {
+	if x != nil && x.MaxRatePerNode != nil {
+		return *x.MaxRatePerNode
+	}
+	return 0
 }
 
 type CreateNamespaceRequest struct {
@@ -4374,8 +4399,10 @@ type VnodeUse struct {
 	Vnode       uint32                 `protobuf:"varint,2,opt,name=vnode,proto3" json:"vnode,omitempty"`
 	// The size of keys and records.
 	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// Including tombstones.
-	Records       uint64 `protobuf:"varint,4,opt,name=records,proto3" json:"records,omitempty"`
+	// Including tombstones, and the pages of collections.
+	Records uint64 `protobuf:"varint,4,opt,name=records,proto3" json:"records,omitempty"`
+	// Those of the records that are values of users' keys.
+	Keys          uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4434,6 +4461,13 @@ func (x *VnodeUse) GetBytes() uint64 {
 func (x *VnodeUse) GetRecords() uint64 {
 	if x != nil {
 		return x.Records
+	}
+	return 0
+}
+
+func (x *VnodeUse) GetKeys() uint64 {
+	if x != nil {
+		return x.Keys
 	}
 	return 0
 }
@@ -4690,7 +4724,10 @@ type NodeStatus struct {
 	// key is left out.
 	LargePartitions []*PartitionSize `protobuf:"bytes,57,rep,name=large_partitions,json=largePartitions,proto3" json:"large_partitions,omitempty"`
 	// The links with other clusters that this node supervises.
-	Links         []*LinkStatus `protobuf:"bytes,58,rep,name=links,proto3" json:"links,omitempty"`
+	Links []*LinkStatus `protobuf:"bytes,58,rep,name=links,proto3" json:"links,omitempty"`
+	// The namespaces that have had slow, aborted or limited requests at this node in the last minute,
+	// or are near their size: at most 32.
+	Troubled      []*NamespaceUse `protobuf:"bytes,59,rep,name=troubled,proto3" json:"troubled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5008,6 +5045,13 @@ func (x *NodeStatus) GetLargePartitions() []*PartitionSize {
 func (x *NodeStatus) GetLinks() []*LinkStatus {
 	if x != nil {
 		return x.Links
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetTroubled() []*NamespaceUse {
+	if x != nil {
+		return x.Troubled
 	}
 	return nil
 }
@@ -7594,7 +7638,7 @@ var File_kvasir_admin_v1_admin_proto protoreflect.FileDescriptor
 
 const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x1bkvasir/admin/v1/admin.proto\x12\x0fkvasir.admin.v1\x1a\x1ckvasir/admin/v1/backup.proto\x1a\x1ekvasir/admin/v1/position.proto\x1a kvasir/topology/v1/control.proto\x1a!kvasir/topology/v1/topology.proto\"\x12\n" +
+	"\x1bkvasir/admin/v1/admin.proto\x12\x0fkvasir.admin.v1\x1a\x1bkvasir/admin/v1/usage.proto\x1a\x1ckvasir/admin/v1/backup.proto\x1a\x1ekvasir/admin/v1/position.proto\x1a kvasir/topology/v1/control.proto\x1a!kvasir/topology/v1/topology.proto\"\x12\n" +
 	"\x10GetLoginsRequest\"C\n" +
 	"\x11GetLoginsResponse\x12.\n" +
 	"\x05users\x18\x01 \x03(\v2\x18.kvasir.topology.v1.UserR\x05users\"T\n" +
@@ -7697,7 +7741,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06region\x18\x10 \x01(\tR\x06region\"r\n" +
 	"\x14RegisterNodeResponse\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x128\n" +
-	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xb8\b\n" +
+	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xd3\t\n" +
 	"\x11NamespaceSettings\x12\x11\n" +
 	"\x01n\x18\x01 \x01(\rH\x00R\x01n\x88\x01\x01\x12&\n" +
 	"\fwrite_quorum\x18\x02 \x01(\tH\x01R\vwriteQuorum\x88\x01\x01\x12$\n" +
@@ -7721,7 +7765,10 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\tpartition\x18\x0f \x01(\tH\x0eR\tpartition\x88\x01\x01\x12 \n" +
 	"\tread_only\x18\x10 \x01(\bH\x0fR\breadOnly\x88\x01\x01\x12)\n" +
 	"\x0eone_round_trip\x18\x11 \x01(\bH\x10R\foneRoundTrip\x88\x01\x01\x12,\n" +
-	"\x0fproposer_region\x18\x12 \x01(\tH\x11R\x0eproposerRegion\x88\x01\x01B\x04\n" +
+	"\x0fproposer_region\x18\x12 \x01(\tH\x11R\x0eproposerRegion\x88\x01\x01\x12 \n" +
+	"\tmax_bytes\x18\x13 \x01(\x04H\x12R\bmaxBytes\x88\x01\x01\x12\x19\n" +
+	"\x05evict\x18\x14 \x01(\bH\x13R\x05evict\x88\x01\x01\x12.\n" +
+	"\x11max_rate_per_node\x18\x15 \x01(\x04H\x14R\x0emaxRatePerNode\x88\x01\x01B\x04\n" +
 	"\x02_nB\x0f\n" +
 	"\r_write_quorumB\x0e\n" +
 	"\f_read_quorumB\x0e\n" +
@@ -7742,7 +7789,11 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"_read_onlyB\x11\n" +
 	"\x0f_one_round_tripB\x12\n" +
-	"\x10_proposer_region\"l\n" +
+	"\x10_proposer_regionB\f\n" +
+	"\n" +
+	"_max_bytesB\b\n" +
+	"\x06_evictB\x14\n" +
+	"\x12_max_rate_per_node\"l\n" +
 	"\x16CreateNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\bsettings\x18\x02 \x01(\v2\".kvasir.admin.v1.NamespaceSettingsR\bsettings\"\x88\x01\n" +
@@ -7922,12 +7973,13 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12\x1d\n" +
 	"\n" +
-	"per_second\x18\x03 \x01(\x01R\tperSecond\"s\n" +
+	"per_second\x18\x03 \x01(\x01R\tperSecond\"\x87\x01\n" +
 	"\bVnodeUse\x12!\n" +
 	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x18\n" +
-	"\arecords\x18\x04 \x01(\x04R\arecords\"\x16\n" +
+	"\arecords\x18\x04 \x01(\x04R\arecords\x12\x12\n" +
+	"\x04keys\x18\x05 \x01(\x04R\x04keys\"\x16\n" +
 	"\x14GetNodeStatusRequest\"\x8b\x01\n" +
 	"\x0eOperationStats\x12\x1d\n" +
 	"\n" +
@@ -7940,7 +7992,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06target\x18\x01 \x01(\x04R\x06target\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1b\n" +
-	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\x84\x0f\n" +
+	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\xbf\x0f\n" +
 	"\n" +
 	"NodeStatus\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -7986,7 +8038,8 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x05level\x187 \x01(\rR\x05level\x12:\n" +
 	"\bexpiring\x188 \x03(\v2\x1e.kvasir.admin.v1.ExpiringLoginR\bexpiring\x12I\n" +
 	"\x10large_partitions\x189 \x03(\v2\x1e.kvasir.admin.v1.PartitionSizeR\x0flargePartitions\x121\n" +
-	"\x05links\x18: \x03(\v2\x1b.kvasir.admin.v1.LinkStatusR\x05links\"\xa8\x01\n" +
+	"\x05links\x18: \x03(\v2\x1b.kvasir.admin.v1.LinkStatusR\x05links\x129\n" +
+	"\btroubled\x18; \x03(\v2\x1d.kvasir.admin.v1.NamespaceUseR\btroubled\"\xa8\x01\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eSTATE_STARTING\x10\x01\x12\x11\n" +
@@ -8419,10 +8472,11 @@ var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(*BackupStatus)(nil),                  // 131: kvasir.admin.v1.BackupStatus
 	(*v1.Move)(nil),                       // 132: kvasir.topology.v1.Move
 	(v1.Phase)(0),                         // 133: kvasir.topology.v1.Phase
-	(*v1.NodeHealth)(nil),                 // 134: kvasir.topology.v1.NodeHealth
-	(*v1.Condition)(nil),                  // 135: kvasir.topology.v1.Condition
-	(*v1.FoundHealth)(nil),                // 136: kvasir.topology.v1.FoundHealth
-	(*v1.Link)(nil),                       // 137: kvasir.topology.v1.Link
+	(*NamespaceUse)(nil),                  // 134: kvasir.admin.v1.NamespaceUse
+	(*v1.NodeHealth)(nil),                 // 135: kvasir.topology.v1.NodeHealth
+	(*v1.Condition)(nil),                  // 136: kvasir.topology.v1.Condition
+	(*v1.FoundHealth)(nil),                // 137: kvasir.topology.v1.FoundHealth
+	(*v1.Link)(nil),                       // 138: kvasir.topology.v1.Link
 }
 var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
 	110, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
@@ -8495,104 +8549,105 @@ var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
 	72,  // 67: kvasir.admin.v1.NodeStatus.expiring:type_name -> kvasir.admin.v1.ExpiringLogin
 	62,  // 68: kvasir.admin.v1.NodeStatus.large_partitions:type_name -> kvasir.admin.v1.PartitionSize
 	107, // 69: kvasir.admin.v1.NodeStatus.links:type_name -> kvasir.admin.v1.LinkStatus
-	1,   // 70: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
-	71,  // 71: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
-	73,  // 72: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
-	81,  // 73: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	134, // 74: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
-	71,  // 75: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
-	85,  // 76: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
-	81,  // 77: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	119, // 78: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
-	84,  // 79: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
-	86,  // 80: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
-	135, // 81: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
-	136, // 82: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
-	128, // 83: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
-	90,  // 84: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
-	2,   // 85: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
-	99,  // 86: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
-	102, // 87: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
-	137, // 88: kvasir.admin.v1.ChangeLinksRequest.add:type_name -> kvasir.topology.v1.Link
-	109, // 89: kvasir.admin.v1.ChangeLinksRequest.give_up:type_name -> kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
-	107, // 90: kvasir.admin.v1.ListLinksResponse.links:type_name -> kvasir.admin.v1.LinkStatus
-	23,  // 91: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
-	26,  // 92: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
-	28,  // 93: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
-	30,  // 94: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
-	103, // 95: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
-	32,  // 96: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
-	48,  // 97: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
-	83,  // 98: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
-	50,  // 99: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
-	52,  // 100: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
-	54,  // 101: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
-	56,  // 102: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
-	34,  // 103: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
-	36,  // 104: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
-	38,  // 105: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
-	44,  // 106: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
-	46,  // 107: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
-	5,   // 108: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
-	7,   // 109: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
-	9,   // 110: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
-	11,  // 111: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
-	16,  // 112: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
-	18,  // 113: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
-	3,   // 114: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
-	68,  // 115: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
-	80,  // 116: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
-	64,  // 117: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
-	60,  // 118: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
-	105, // 119: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
-	88,  // 120: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
-	91,  // 121: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
-	95,  // 122: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
-	97,  // 123: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
-	100, // 124: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
-	93,  // 125: kvasir.admin.v1.RepairService.SettleNamespace:input_type -> kvasir.admin.v1.SettleNamespaceRequest
-	13,  // 126: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
-	24,  // 127: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
-	27,  // 128: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
-	29,  // 129: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
-	31,  // 130: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
-	104, // 131: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
-	33,  // 132: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
-	49,  // 133: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
-	87,  // 134: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
-	51,  // 135: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
-	53,  // 136: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
-	55,  // 137: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
-	57,  // 138: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
-	35,  // 139: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
-	37,  // 140: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
-	39,  // 141: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
-	45,  // 142: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
-	47,  // 143: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
-	6,   // 144: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
-	8,   // 145: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
-	10,  // 146: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
-	12,  // 147: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
-	17,  // 148: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
-	22,  // 149: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
-	4,   // 150: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
-	79,  // 151: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
-	82,  // 152: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
-	65,  // 153: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
-	61,  // 154: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
-	106, // 155: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
-	89,  // 156: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
-	92,  // 157: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
-	96,  // 158: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
-	98,  // 159: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
-	101, // 160: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
-	94,  // 161: kvasir.admin.v1.RepairService.SettleNamespace:output_type -> kvasir.admin.v1.SettleNamespaceResponse
-	14,  // 162: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
-	127, // [127:163] is the sub-list for method output_type
-	91,  // [91:127] is the sub-list for method input_type
-	91,  // [91:91] is the sub-list for extension type_name
-	91,  // [91:91] is the sub-list for extension extendee
-	0,   // [0:91] is the sub-list for field type_name
+	134, // 70: kvasir.admin.v1.NodeStatus.troubled:type_name -> kvasir.admin.v1.NamespaceUse
+	1,   // 71: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
+	71,  // 72: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
+	73,  // 73: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
+	81,  // 74: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	135, // 75: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
+	71,  // 76: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
+	85,  // 77: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
+	81,  // 78: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	119, // 79: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
+	84,  // 80: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
+	86,  // 81: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
+	136, // 82: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
+	137, // 83: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
+	128, // 84: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
+	90,  // 85: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
+	2,   // 86: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
+	99,  // 87: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
+	102, // 88: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
+	138, // 89: kvasir.admin.v1.ChangeLinksRequest.add:type_name -> kvasir.topology.v1.Link
+	109, // 90: kvasir.admin.v1.ChangeLinksRequest.give_up:type_name -> kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
+	107, // 91: kvasir.admin.v1.ListLinksResponse.links:type_name -> kvasir.admin.v1.LinkStatus
+	23,  // 92: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
+	26,  // 93: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
+	28,  // 94: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
+	30,  // 95: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
+	103, // 96: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
+	32,  // 97: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
+	48,  // 98: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
+	83,  // 99: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
+	50,  // 100: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
+	52,  // 101: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
+	54,  // 102: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
+	56,  // 103: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
+	34,  // 104: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
+	36,  // 105: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
+	38,  // 106: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
+	44,  // 107: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
+	46,  // 108: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
+	5,   // 109: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
+	7,   // 110: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
+	9,   // 111: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
+	11,  // 112: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
+	16,  // 113: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
+	18,  // 114: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
+	3,   // 115: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
+	68,  // 116: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
+	80,  // 117: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
+	64,  // 118: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
+	60,  // 119: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
+	105, // 120: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
+	88,  // 121: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
+	91,  // 122: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
+	95,  // 123: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
+	97,  // 124: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
+	100, // 125: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
+	93,  // 126: kvasir.admin.v1.RepairService.SettleNamespace:input_type -> kvasir.admin.v1.SettleNamespaceRequest
+	13,  // 127: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
+	24,  // 128: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
+	27,  // 129: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
+	29,  // 130: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
+	31,  // 131: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
+	104, // 132: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
+	33,  // 133: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
+	49,  // 134: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
+	87,  // 135: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
+	51,  // 136: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
+	53,  // 137: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
+	55,  // 138: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
+	57,  // 139: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
+	35,  // 140: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
+	37,  // 141: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
+	39,  // 142: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
+	45,  // 143: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
+	47,  // 144: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
+	6,   // 145: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
+	8,   // 146: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
+	10,  // 147: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
+	12,  // 148: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
+	17,  // 149: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
+	22,  // 150: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
+	4,   // 151: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
+	79,  // 152: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
+	82,  // 153: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
+	65,  // 154: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
+	61,  // 155: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
+	106, // 156: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
+	89,  // 157: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
+	92,  // 158: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
+	96,  // 159: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
+	98,  // 160: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
+	101, // 161: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
+	94,  // 162: kvasir.admin.v1.RepairService.SettleNamespace:output_type -> kvasir.admin.v1.SettleNamespaceResponse
+	14,  // 163: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
+	128, // [128:164] is the sub-list for method output_type
+	92,  // [92:128] is the sub-list for method input_type
+	92,  // [92:92] is the sub-list for extension type_name
+	92,  // [92:92] is the sub-list for extension extendee
+	0,   // [0:92] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_admin_v1_admin_proto_init() }
@@ -8600,6 +8655,7 @@ func file_kvasir_admin_v1_admin_proto_init() {
 	if File_kvasir_admin_v1_admin_proto != nil {
 		return
 	}
+	file_kvasir_admin_v1_usage_proto_init()
 	file_kvasir_admin_v1_backup_proto_init()
 	file_kvasir_admin_v1_position_proto_init()
 	file_kvasir_admin_v1_admin_proto_msgTypes[16].OneofWrappers = []any{

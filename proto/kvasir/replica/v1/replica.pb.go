@@ -337,8 +337,10 @@ type ApplyResult struct {
 	// For clients' writes: the indexes of the entries whose key had a later record on the receiver's
 	// disk when they arrived, and the greatest time of those records. See Coordinator. For linked
 	// records: those that have lost against a write of this cluster.
-	Overtaken     []uint32 `protobuf:"varint,2,rep,packed,name=overtaken,proto3" json:"overtaken,omitempty"`
-	OvertakenBy   uint64   `protobuf:"fixed64,3,opt,name=overtaken_by,json=overtakenBy,proto3" json:"overtaken_by,omitempty"`
+	Overtaken   []uint32 `protobuf:"varint,2,rep,packed,name=overtaken,proto3" json:"overtaken,omitempty"`
+	OvertakenBy uint64   `protobuf:"fixed64,3,opt,name=overtaken_by,json=overtakenBy,proto3" json:"overtaken_by,omitempty"`
+	// How long the receiver has needed to store the records, with the wait for compactions.
+	DiskUs        uint64 `protobuf:"varint,4,opt,name=disk_us,json=diskUs,proto3" json:"disk_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -390,6 +392,13 @@ func (x *ApplyResult) GetOvertaken() []uint32 {
 func (x *ApplyResult) GetOvertakenBy() uint64 {
 	if x != nil {
 		return x.OvertakenBy
+	}
+	return 0
+}
+
+func (x *ApplyResult) GetDiskUs() uint64 {
+	if x != nil {
+		return x.DiskUs
 	}
 	return 0
 }
@@ -1190,10 +1199,14 @@ type ProposeResult struct {
 	Record  []byte   `protobuf:"bytes,12,opt,name=record,proto3" json:"record,omitempty"`
 	Holders []uint64 `protobuf:"varint,13,rep,packed,name=holders,proto3" json:"holders,omitempty"`
 	// Of a query: the rows, the ballot, the latest clock of the replicas, and their greatest promise.
-	Rows          *RowPage `protobuf:"bytes,14,opt,name=rows,proto3" json:"rows,omitempty"`
-	Ballot        uint64   `protobuf:"fixed64,15,opt,name=ballot,proto3" json:"ballot,omitempty"`
-	Clock         uint64   `protobuf:"fixed64,16,opt,name=clock,proto3" json:"clock,omitempty"`
-	Forgotten     uint64   `protobuf:"fixed64,17,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	Rows      *RowPage `protobuf:"bytes,14,opt,name=rows,proto3" json:"rows,omitempty"`
+	Ballot    uint64   `protobuf:"fixed64,15,opt,name=ballot,proto3" json:"ballot,omitempty"`
+	Clock     uint64   `protobuf:"fixed64,16,opt,name=clock,proto3" json:"clock,omitempty"`
+	Forgotten uint64   `protobuf:"fixed64,17,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	// Where the time went at the receiver, in the order of slowlog.Cause, and the replica that it has
+	// waited for longest. Absent for a quick change.
+	SpentUs       []uint64 `protobuf:"varint,18,rep,packed,name=spent_us,json=spentUs,proto3" json:"spent_us,omitempty"`
+	Slowest       uint64   `protobuf:"varint,19,opt,name=slowest,proto3" json:"slowest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1343,6 +1356,20 @@ func (x *ProposeResult) GetClock() uint64 {
 func (x *ProposeResult) GetForgotten() uint64 {
 	if x != nil {
 		return x.Forgotten
+	}
+	return 0
+}
+
+func (x *ProposeResult) GetSpentUs() []uint64 {
+	if x != nil {
+		return x.SpentUs
+	}
+	return nil
+}
+
+func (x *ProposeResult) GetSlowest() uint64 {
+	if x != nil {
+		return x.Slowest
 	}
 	return 0
 }
@@ -3118,7 +3145,9 @@ type Reply struct {
 	//	*Reply_Changes
 	//	*Reply_Propose
 	//	*Reply_Relay
-	Result        isReply_Result `protobuf_oneof:"result"`
+	Result isReply_Result `protobuf_oneof:"result"`
+	// The receiver has served several namespaces of late.
+	Shared        bool `protobuf:"varint,15,opt,name=shared,proto3" json:"shared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3280,6 +3309,13 @@ func (x *Reply) GetRelay() *RelayResult {
 		}
 	}
 	return nil
+}
+
+func (x *Reply) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
 }
 
 type isReply_Result interface {
@@ -3565,11 +3601,12 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\afilling\x18\n" +
 	" \x01(\bR\afilling\x12\x1a\n" +
 	"\breclaims\x18\v \x01(\bR\breclaims\x12\x16\n" +
-	"\x06linked\x18\f \x01(\bR\x06linked\"q\n" +
+	"\x06linked\x18\f \x01(\bR\x06linked\"\x8a\x01\n" +
 	"\vApplyResult\x12!\n" +
 	"\fcredit_bytes\x18\x01 \x01(\x04R\vcreditBytes\x12\x1c\n" +
 	"\tovertaken\x18\x02 \x03(\rR\tovertaken\x12!\n" +
-	"\fovertaken_by\x18\x03 \x01(\x06R\vovertakenBy\"\xba\x02\n" +
+	"\fovertaken_by\x18\x03 \x01(\x06R\vovertakenBy\x12\x17\n" +
+	"\adisk_us\x18\x04 \x01(\x04R\x06diskUs\"\xba\x02\n" +
 	"\x04Read\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12\x10\n" +
@@ -3648,7 +3685,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x04step\x18\x10 \x01(\rR\x04step\x12\x10\n" +
 	"\x03age\x18\x11 \x01(\x06R\x03age\x12\x18\n" +
 	"\aprimary\x18\x12 \x01(\fR\aprimary\x12 \n" +
-	"\vsecondaries\x18\x13 \x03(\fR\vsecondaries\"\x94\x04\n" +
+	"\vsecondaries\x18\x13 \x03(\fR\vsecondaries\"\xc9\x04\n" +
 	"\rProposeResult\x12-\n" +
 	"\afailure\x18\x01 \x01(\v2\x13.kvasir.kv.v1.ErrorR\afailure\x12\x12\n" +
 	"\x04sent\x18\x02 \x01(\bR\x04sent\x12\x10\n" +
@@ -3667,7 +3704,9 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x04rows\x18\x0e \x01(\v2\x1a.kvasir.replica.v1.RowPageR\x04rows\x12\x16\n" +
 	"\x06ballot\x18\x0f \x01(\x06R\x06ballot\x12\x14\n" +
 	"\x05clock\x18\x10 \x01(\x06R\x05clock\x12\x1c\n" +
-	"\tforgotten\x18\x11 \x01(\x06R\tforgotten\"\xd3\x02\n" +
+	"\tforgotten\x18\x11 \x01(\x06R\tforgotten\x12\x19\n" +
+	"\bspent_us\x18\x12 \x03(\x04R\aspentUs\x12\x18\n" +
+	"\aslowest\x18\x13 \x01(\x04R\aslowest\"\xd3\x02\n" +
 	"\x04Scan\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
@@ -3820,7 +3859,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\achanges\x18\r \x01(\v2\x1a.kvasir.replica.v1.ChangesH\x00R\achanges\x126\n" +
 	"\apropose\x18\x0e \x01(\v2\x1a.kvasir.replica.v1.ProposeH\x00R\apropose\x120\n" +
 	"\x05relay\x18\x0f \x01(\v2\x18.kvasir.replica.v1.RelayH\x00R\x05relayB\v\n" +
-	"\toperation\"\xf5\x05\n" +
+	"\toperation\"\x8d\x06\n" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12)\n" +
 	"\x05error\x18\x02 \x01(\v2\x13.kvasir.kv.v1.ErrorR\x05error\x126\n" +
@@ -3836,7 +3875,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x06cursor\x18\v \x01(\v2\x1f.kvasir.replica.v1.CursorResultH\x00R\x06cursor\x12<\n" +
 	"\achanges\x18\f \x01(\v2 .kvasir.replica.v1.ChangesResultH\x00R\achanges\x12<\n" +
 	"\apropose\x18\r \x01(\v2 .kvasir.replica.v1.ProposeResultH\x00R\apropose\x126\n" +
-	"\x05relay\x18\x0e \x01(\v2\x1e.kvasir.replica.v1.RelayResultH\x00R\x05relayB\b\n" +
+	"\x05relay\x18\x0e \x01(\v2\x1e.kvasir.replica.v1.RelayResultH\x00R\x05relay\x12\x16\n" +
+	"\x06shared\x18\x0f \x01(\bR\x06sharedB\b\n" +
 	"\x06result\"<\n" +
 	"\vLinkRequest\x12-\n" +
 	"\x05calls\x18\x01 \x03(\v2\x17.kvasir.replica.v1.CallR\x05calls\"B\n" +

@@ -626,7 +626,7 @@ func (x Rebalance_Policy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Rebalance_Policy.Descriptor instead.
 func (Rebalance_Policy) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{19, 0}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{20, 0}
 }
 
 type NodeHealth_State int32
@@ -675,7 +675,7 @@ func (x NodeHealth_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeHealth_State.Descriptor instead.
 func (NodeHealth_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{25, 0}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{26, 0}
 }
 
 type Node struct {
@@ -1043,8 +1043,10 @@ type Namespace struct {
 	OneRoundTrip bool `protobuf:"varint,25,opt,name=one_round_trip,json=oneRoundTrip,proto3" json:"one_round_trip,omitempty"`
 	// The region whose replicas run the rounds while one of them is alive. Empty: any.
 	ProposerRegion string `protobuf:"bytes,26,opt,name=proposer_region,json=proposerRegion,proto3" json:"proposer_region,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Absent if the namespace has no limits.
+	Limits        *NamespaceLimits `protobuf:"bytes,27,opt,name=limits,proto3" json:"limits,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Namespace) Reset() {
@@ -1259,6 +1261,77 @@ func (x *Namespace) GetProposerRegion() string {
 	return ""
 }
 
+func (x *Namespace) GetLimits() *NamespaceLimits {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+// NamespaceLimits bound what a namespace may take of a cluster. 0 stands for no limit.
+type NamespaceLimits struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The size of the keys and values of one replica.
+	MaxBytes uint64 `protobuf:"varint,1,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
+	// At max_bytes, the records that were written longest ago are deleted, and no write is refused.
+	Evict bool `protobuf:"varint,2,opt,name=evict,proto3" json:"evict,omitempty"`
+	// What each node serves in a second: a request counts 1 for each key, and 1 for each 4 KiB.
+	MaxRatePerNode uint64 `protobuf:"varint,3,opt,name=max_rate_per_node,json=maxRatePerNode,proto3" json:"max_rate_per_node,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *NamespaceLimits) Reset() {
+	*x = NamespaceLimits{}
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NamespaceLimits) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NamespaceLimits) ProtoMessage() {}
+
+func (x *NamespaceLimits) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NamespaceLimits.ProtoReflect.Descriptor instead.
+func (*NamespaceLimits) Descriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *NamespaceLimits) GetMaxBytes() uint64 {
+	if x != nil {
+		return x.MaxBytes
+	}
+	return 0
+}
+
+func (x *NamespaceLimits) GetEvict() bool {
+	if x != nil {
+		return x.Evict
+	}
+	return false
+}
+
+func (x *NamespaceLimits) GetMaxRatePerNode() uint64 {
+	if x != nil {
+		return x.MaxRatePerNode
+	}
+	return 0
+}
+
 // Feed says which changes of a namespace its replicas keep, for watches.
 type Feed struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1274,7 +1347,7 @@ type Feed struct {
 
 func (x *Feed) Reset() {
 	*x = Feed{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1359,7 @@ func (x *Feed) String() string {
 func (*Feed) ProtoMessage() {}
 
 func (x *Feed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1372,7 @@ func (x *Feed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Feed.ProtoReflect.Descriptor instead.
 func (*Feed) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{5}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Feed) GetKeepMs() uint64 {
@@ -1344,7 +1417,7 @@ type Reporting struct {
 
 func (x *Reporting) Reset() {
 	*x = Reporting{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1429,7 @@ func (x *Reporting) String() string {
 func (*Reporting) ProtoMessage() {}
 
 func (x *Reporting) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1442,7 @@ func (x *Reporting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reporting.ProtoReflect.Descriptor instead.
 func (*Reporting) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{6}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Reporting) GetPolicy() ReportingPolicy {
@@ -1405,7 +1478,7 @@ type HealthChecks struct {
 
 func (x *HealthChecks) Reset() {
 	*x = HealthChecks{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1417,7 +1490,7 @@ func (x *HealthChecks) String() string {
 func (*HealthChecks) ProtoMessage() {}
 
 func (x *HealthChecks) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1430,7 +1503,7 @@ func (x *HealthChecks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthChecks.ProtoReflect.Descriptor instead.
 func (*HealthChecks) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{7}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *HealthChecks) GetIntervalMs() uint64 {
@@ -1500,7 +1573,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1512,7 +1585,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1525,7 +1598,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{8}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Settings) GetHealthChecks() *HealthChecks {
@@ -1681,7 +1754,7 @@ type Backups struct {
 
 func (x *Backups) Reset() {
 	*x = Backups{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1693,7 +1766,7 @@ func (x *Backups) String() string {
 func (*Backups) ProtoMessage() {}
 
 func (x *Backups) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1706,7 +1779,7 @@ func (x *Backups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backups.ProtoReflect.Descriptor instead.
 func (*Backups) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{9}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Backups) GetTarget() string {
@@ -1763,7 +1836,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1775,7 +1848,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1788,7 +1861,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{10}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Grant) GetNamespace() uint32 {
@@ -1824,7 +1897,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1836,7 +1909,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1849,7 +1922,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{11}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *User) GetName() string {
@@ -1905,7 +1978,7 @@ type AccessRole struct {
 
 func (x *AccessRole) Reset() {
 	*x = AccessRole{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1917,7 +1990,7 @@ func (x *AccessRole) String() string {
 func (*AccessRole) ProtoMessage() {}
 
 func (x *AccessRole) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1930,7 +2003,7 @@ func (x *AccessRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRole.ProtoReflect.Descriptor instead.
 func (*AccessRole) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{12}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AccessRole) GetName() string {
@@ -1963,7 +2036,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1975,7 +2048,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1988,7 +2061,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{13}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Token) GetId() string {
@@ -2033,7 +2106,7 @@ type RevokedCertificate struct {
 
 func (x *RevokedCertificate) Reset() {
 	*x = RevokedCertificate{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2045,7 +2118,7 @@ func (x *RevokedCertificate) String() string {
 func (*RevokedCertificate) ProtoMessage() {}
 
 func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2058,7 +2131,7 @@ func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokedCertificate.ProtoReflect.Descriptor instead.
 func (*RevokedCertificate) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{14}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RevokedCertificate) GetFingerprint() []byte {
@@ -2098,7 +2171,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2110,7 +2183,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2123,7 +2196,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{15}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Access) GetVersion() uint64 {
@@ -2174,7 +2247,7 @@ type AccessChange struct {
 
 func (x *AccessChange) Reset() {
 	*x = AccessChange{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2186,7 +2259,7 @@ func (x *AccessChange) String() string {
 func (*AccessChange) ProtoMessage() {}
 
 func (x *AccessChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2199,7 +2272,7 @@ func (x *AccessChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessChange.ProtoReflect.Descriptor instead.
 func (*AccessChange) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{16}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AccessChange) GetUsers() []*User {
@@ -2260,7 +2333,7 @@ type RevokedCertificates struct {
 
 func (x *RevokedCertificates) Reset() {
 	*x = RevokedCertificates{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2272,7 +2345,7 @@ func (x *RevokedCertificates) String() string {
 func (*RevokedCertificates) ProtoMessage() {}
 
 func (x *RevokedCertificates) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2285,7 +2358,7 @@ func (x *RevokedCertificates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokedCertificates.ProtoReflect.Descriptor instead.
 func (*RevokedCertificates) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{17}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RevokedCertificates) GetCertificates() []*RevokedCertificate {
@@ -2314,7 +2387,7 @@ type AutoScalingGroup struct {
 
 func (x *AutoScalingGroup) Reset() {
 	*x = AutoScalingGroup{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2326,7 +2399,7 @@ func (x *AutoScalingGroup) String() string {
 func (*AutoScalingGroup) ProtoMessage() {}
 
 func (x *AutoScalingGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2339,7 +2412,7 @@ func (x *AutoScalingGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AutoScalingGroup.ProtoReflect.Descriptor instead.
 func (*AutoScalingGroup) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{18}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AutoScalingGroup) GetMinCapacity() uint32 {
@@ -2407,7 +2480,7 @@ type Rebalance struct {
 
 func (x *Rebalance) Reset() {
 	*x = Rebalance{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2419,7 +2492,7 @@ func (x *Rebalance) String() string {
 func (*Rebalance) ProtoMessage() {}
 
 func (x *Rebalance) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2432,7 +2505,7 @@ func (x *Rebalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
 func (*Rebalance) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{19}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Rebalance) GetPolicy() Rebalance_Policy {
@@ -2475,7 +2548,7 @@ type Orchestrator struct {
 
 func (x *Orchestrator) Reset() {
 	*x = Orchestrator{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2487,7 +2560,7 @@ func (x *Orchestrator) String() string {
 func (*Orchestrator) ProtoMessage() {}
 
 func (x *Orchestrator) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2500,7 +2573,7 @@ func (x *Orchestrator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orchestrator.ProtoReflect.Descriptor instead.
 func (*Orchestrator) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{20}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Orchestrator) GetName() string {
@@ -2565,7 +2638,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2577,7 +2650,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2590,7 +2663,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Link) GetId() uint64 {
@@ -2744,7 +2817,7 @@ type Topology struct {
 
 func (x *Topology) Reset() {
 	*x = Topology{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2756,7 +2829,7 @@ func (x *Topology) String() string {
 func (*Topology) ProtoMessage() {}
 
 func (x *Topology) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2769,7 +2842,7 @@ func (x *Topology) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Topology.ProtoReflect.Descriptor instead.
 func (*Topology) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Topology) GetClusterId() string {
@@ -2899,7 +2972,7 @@ type TopologyDelta struct {
 
 func (x *TopologyDelta) Reset() {
 	*x = TopologyDelta{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2911,7 +2984,7 @@ func (x *TopologyDelta) String() string {
 func (*TopologyDelta) ProtoMessage() {}
 
 func (x *TopologyDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2924,7 +2997,7 @@ func (x *TopologyDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopologyDelta.ProtoReflect.Descriptor instead.
 func (*TopologyDelta) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TopologyDelta) GetClusterId() string {
@@ -3021,7 +3094,7 @@ type VnodeChange struct {
 
 func (x *VnodeChange) Reset() {
 	*x = VnodeChange{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3033,7 +3106,7 @@ func (x *VnodeChange) String() string {
 func (*VnodeChange) ProtoMessage() {}
 
 func (x *VnodeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3046,7 +3119,7 @@ func (x *VnodeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeChange.ProtoReflect.Descriptor instead.
 func (*VnodeChange) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *VnodeChange) GetIndex() uint32 {
@@ -3078,7 +3151,7 @@ type NodeHealth struct {
 
 func (x *NodeHealth) Reset() {
 	*x = NodeHealth{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3090,7 +3163,7 @@ func (x *NodeHealth) String() string {
 func (*NodeHealth) ProtoMessage() {}
 
 func (x *NodeHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3103,7 +3176,7 @@ func (x *NodeHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHealth.ProtoReflect.Descriptor instead.
 func (*NodeHealth) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *NodeHealth) GetIncarnation() uint64 {
@@ -3146,7 +3219,7 @@ type GetTopologyRequest struct {
 
 func (x *GetTopologyRequest) Reset() {
 	*x = GetTopologyRequest{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3158,7 +3231,7 @@ func (x *GetTopologyRequest) String() string {
 func (*GetTopologyRequest) ProtoMessage() {}
 
 func (x *GetTopologyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3171,7 +3244,7 @@ func (x *GetTopologyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTopologyRequest.ProtoReflect.Descriptor instead.
 func (*GetTopologyRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetTopologyRequest) GetClusterId() string {
@@ -3202,7 +3275,7 @@ type GetTopologyResponse struct {
 
 func (x *GetTopologyResponse) Reset() {
 	*x = GetTopologyResponse{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3214,7 +3287,7 @@ func (x *GetTopologyResponse) String() string {
 func (*GetTopologyResponse) ProtoMessage() {}
 
 func (x *GetTopologyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3227,7 +3300,7 @@ func (x *GetTopologyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTopologyResponse.ProtoReflect.Descriptor instead.
 func (*GetTopologyResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetTopologyResponse) GetTopology() *Topology {
@@ -3262,7 +3335,7 @@ type WatchTopologyRequest struct {
 
 func (x *WatchTopologyRequest) Reset() {
 	*x = WatchTopologyRequest{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3274,7 +3347,7 @@ func (x *WatchTopologyRequest) String() string {
 func (*WatchTopologyRequest) ProtoMessage() {}
 
 func (x *WatchTopologyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3287,7 +3360,7 @@ func (x *WatchTopologyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchTopologyRequest.ProtoReflect.Descriptor instead.
 func (*WatchTopologyRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WatchTopologyRequest) GetClusterId() string {
@@ -3322,7 +3395,7 @@ type WatchTopologyResponse struct {
 
 func (x *WatchTopologyResponse) Reset() {
 	*x = WatchTopologyResponse{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[29]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3334,7 +3407,7 @@ func (x *WatchTopologyResponse) String() string {
 func (*WatchTopologyResponse) ProtoMessage() {}
 
 func (x *WatchTopologyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[29]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3347,7 +3420,7 @@ func (x *WatchTopologyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchTopologyResponse.ProtoReflect.Descriptor instead.
 func (*WatchTopologyResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{29}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WatchTopologyResponse) GetTopology() *Topology {
@@ -3408,7 +3481,7 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x123\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x1d.kvasir.topology.v1.CopyStateR\x05state\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x06R\x05since\"\x9d\a\n" +
+	"\x05since\x18\x04 \x01(\x06R\x05since\"\xda\a\n" +
 	"\tNamespace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\f\n" +
@@ -3438,7 +3511,12 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\x06places\x18\x17 \x03(\tR\x06places\x12\x1b\n" +
 	"\tread_only\x18\x18 \x01(\bR\breadOnly\x12$\n" +
 	"\x0eone_round_trip\x18\x19 \x01(\bR\foneRoundTrip\x12'\n" +
-	"\x0fproposer_region\x18\x1a \x01(\tR\x0eproposerRegion\"w\n" +
+	"\x0fproposer_region\x18\x1a \x01(\tR\x0eproposerRegion\x12;\n" +
+	"\x06limits\x18\x1b \x01(\v2#.kvasir.topology.v1.NamespaceLimitsR\x06limits\"o\n" +
+	"\x0fNamespaceLimits\x12\x1b\n" +
+	"\tmax_bytes\x18\x01 \x01(\x04R\bmaxBytes\x12\x14\n" +
+	"\x05evict\x18\x02 \x01(\bR\x05evict\x12)\n" +
+	"\x11max_rate_per_node\x18\x03 \x01(\x04R\x0emaxRatePerNode\"w\n" +
 	"\x04Feed\x12\x17\n" +
 	"\akeep_ms\x18\x01 \x01(\x04R\x06keepMs\x12\x1b\n" +
 	"\tkeys_only\x18\x02 \x01(\bR\bkeysOnly\x12\x14\n" +
@@ -3712,7 +3790,7 @@ func file_kvasir_topology_v1_topology_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_topology_v1_topology_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_kvasir_topology_v1_topology_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_kvasir_topology_v1_topology_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_kvasir_topology_v1_topology_proto_goTypes = []any{
 	(Role)(0),                     // 0: kvasir.topology.v1.Role
 	(Phase)(0),                    // 1: kvasir.topology.v1.Phase
@@ -3731,32 +3809,33 @@ var file_kvasir_topology_v1_topology_proto_goTypes = []any{
 	(*Vnode)(nil),                 // 14: kvasir.topology.v1.Vnode
 	(*Copy)(nil),                  // 15: kvasir.topology.v1.Copy
 	(*Namespace)(nil),             // 16: kvasir.topology.v1.Namespace
-	(*Feed)(nil),                  // 17: kvasir.topology.v1.Feed
-	(*Reporting)(nil),             // 18: kvasir.topology.v1.Reporting
-	(*HealthChecks)(nil),          // 19: kvasir.topology.v1.HealthChecks
-	(*Settings)(nil),              // 20: kvasir.topology.v1.Settings
-	(*Backups)(nil),               // 21: kvasir.topology.v1.Backups
-	(*Grant)(nil),                 // 22: kvasir.topology.v1.Grant
-	(*User)(nil),                  // 23: kvasir.topology.v1.User
-	(*AccessRole)(nil),            // 24: kvasir.topology.v1.AccessRole
-	(*Token)(nil),                 // 25: kvasir.topology.v1.Token
-	(*RevokedCertificate)(nil),    // 26: kvasir.topology.v1.RevokedCertificate
-	(*Access)(nil),                // 27: kvasir.topology.v1.Access
-	(*AccessChange)(nil),          // 28: kvasir.topology.v1.AccessChange
-	(*RevokedCertificates)(nil),   // 29: kvasir.topology.v1.RevokedCertificates
-	(*AutoScalingGroup)(nil),      // 30: kvasir.topology.v1.AutoScalingGroup
-	(*Rebalance)(nil),             // 31: kvasir.topology.v1.Rebalance
-	(*Orchestrator)(nil),          // 32: kvasir.topology.v1.Orchestrator
-	(*Link)(nil),                  // 33: kvasir.topology.v1.Link
-	(*Topology)(nil),              // 34: kvasir.topology.v1.Topology
-	(*TopologyDelta)(nil),         // 35: kvasir.topology.v1.TopologyDelta
-	(*VnodeChange)(nil),           // 36: kvasir.topology.v1.VnodeChange
-	(*NodeHealth)(nil),            // 37: kvasir.topology.v1.NodeHealth
-	(*GetTopologyRequest)(nil),    // 38: kvasir.topology.v1.GetTopologyRequest
-	(*GetTopologyResponse)(nil),   // 39: kvasir.topology.v1.GetTopologyResponse
-	(*WatchTopologyRequest)(nil),  // 40: kvasir.topology.v1.WatchTopologyRequest
-	(*WatchTopologyResponse)(nil), // 41: kvasir.topology.v1.WatchTopologyResponse
-	nil,                           // 42: kvasir.topology.v1.Settings.ValuesEntry
+	(*NamespaceLimits)(nil),       // 17: kvasir.topology.v1.NamespaceLimits
+	(*Feed)(nil),                  // 18: kvasir.topology.v1.Feed
+	(*Reporting)(nil),             // 19: kvasir.topology.v1.Reporting
+	(*HealthChecks)(nil),          // 20: kvasir.topology.v1.HealthChecks
+	(*Settings)(nil),              // 21: kvasir.topology.v1.Settings
+	(*Backups)(nil),               // 22: kvasir.topology.v1.Backups
+	(*Grant)(nil),                 // 23: kvasir.topology.v1.Grant
+	(*User)(nil),                  // 24: kvasir.topology.v1.User
+	(*AccessRole)(nil),            // 25: kvasir.topology.v1.AccessRole
+	(*Token)(nil),                 // 26: kvasir.topology.v1.Token
+	(*RevokedCertificate)(nil),    // 27: kvasir.topology.v1.RevokedCertificate
+	(*Access)(nil),                // 28: kvasir.topology.v1.Access
+	(*AccessChange)(nil),          // 29: kvasir.topology.v1.AccessChange
+	(*RevokedCertificates)(nil),   // 30: kvasir.topology.v1.RevokedCertificates
+	(*AutoScalingGroup)(nil),      // 31: kvasir.topology.v1.AutoScalingGroup
+	(*Rebalance)(nil),             // 32: kvasir.topology.v1.Rebalance
+	(*Orchestrator)(nil),          // 33: kvasir.topology.v1.Orchestrator
+	(*Link)(nil),                  // 34: kvasir.topology.v1.Link
+	(*Topology)(nil),              // 35: kvasir.topology.v1.Topology
+	(*TopologyDelta)(nil),         // 36: kvasir.topology.v1.TopologyDelta
+	(*VnodeChange)(nil),           // 37: kvasir.topology.v1.VnodeChange
+	(*NodeHealth)(nil),            // 38: kvasir.topology.v1.NodeHealth
+	(*GetTopologyRequest)(nil),    // 39: kvasir.topology.v1.GetTopologyRequest
+	(*GetTopologyResponse)(nil),   // 40: kvasir.topology.v1.GetTopologyResponse
+	(*WatchTopologyRequest)(nil),  // 41: kvasir.topology.v1.WatchTopologyRequest
+	(*WatchTopologyResponse)(nil), // 42: kvasir.topology.v1.WatchTopologyResponse
+	nil,                           // 43: kvasir.topology.v1.Settings.ValuesEntry
 }
 var file_kvasir_topology_v1_topology_proto_depIdxs = []int32{
 	0,  // 0: kvasir.topology.v1.Node.role:type_name -> kvasir.topology.v1.Role
@@ -3766,58 +3845,59 @@ var file_kvasir_topology_v1_topology_proto_depIdxs = []int32{
 	2,  // 4: kvasir.topology.v1.Copy.state:type_name -> kvasir.topology.v1.CopyState
 	3,  // 5: kvasir.topology.v1.Namespace.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
 	6,  // 6: kvasir.topology.v1.Namespace.change:type_name -> kvasir.topology.v1.NChange
-	18, // 7: kvasir.topology.v1.Namespace.reporting:type_name -> kvasir.topology.v1.Reporting
+	19, // 7: kvasir.topology.v1.Namespace.reporting:type_name -> kvasir.topology.v1.Reporting
 	4,  // 8: kvasir.topology.v1.Namespace.audit:type_name -> kvasir.topology.v1.AuditMode
-	17, // 9: kvasir.topology.v1.Namespace.feed:type_name -> kvasir.topology.v1.Feed
-	5,  // 10: kvasir.topology.v1.Reporting.policy:type_name -> kvasir.topology.v1.ReportingPolicy
-	19, // 11: kvasir.topology.v1.Settings.health_checks:type_name -> kvasir.topology.v1.HealthChecks
-	30, // 12: kvasir.topology.v1.Settings.auto_scaling_group:type_name -> kvasir.topology.v1.AutoScalingGroup
-	9,  // 13: kvasir.topology.v1.Settings.join:type_name -> kvasir.topology.v1.JoinPolicy
-	31, // 14: kvasir.topology.v1.Settings.rebalance:type_name -> kvasir.topology.v1.Rebalance
-	7,  // 15: kvasir.topology.v1.Settings.access:type_name -> kvasir.topology.v1.AccessMode
-	21, // 16: kvasir.topology.v1.Settings.backups:type_name -> kvasir.topology.v1.Backups
-	42, // 17: kvasir.topology.v1.Settings.values:type_name -> kvasir.topology.v1.Settings.ValuesEntry
-	8,  // 18: kvasir.topology.v1.Grant.rights:type_name -> kvasir.topology.v1.Right
-	22, // 19: kvasir.topology.v1.User.grants:type_name -> kvasir.topology.v1.Grant
-	25, // 20: kvasir.topology.v1.User.tokens:type_name -> kvasir.topology.v1.Token
-	22, // 21: kvasir.topology.v1.AccessRole.grants:type_name -> kvasir.topology.v1.Grant
-	23, // 22: kvasir.topology.v1.Access.users:type_name -> kvasir.topology.v1.User
-	24, // 23: kvasir.topology.v1.Access.roles:type_name -> kvasir.topology.v1.AccessRole
-	26, // 24: kvasir.topology.v1.Access.revoked:type_name -> kvasir.topology.v1.RevokedCertificate
-	23, // 25: kvasir.topology.v1.AccessChange.users:type_name -> kvasir.topology.v1.User
-	24, // 26: kvasir.topology.v1.AccessChange.roles:type_name -> kvasir.topology.v1.AccessRole
-	29, // 27: kvasir.topology.v1.AccessChange.revoked:type_name -> kvasir.topology.v1.RevokedCertificates
-	26, // 28: kvasir.topology.v1.RevokedCertificates.certificates:type_name -> kvasir.topology.v1.RevokedCertificate
-	10, // 29: kvasir.topology.v1.Rebalance.policy:type_name -> kvasir.topology.v1.Rebalance.Policy
-	12, // 30: kvasir.topology.v1.Topology.nodes:type_name -> kvasir.topology.v1.Node
-	14, // 31: kvasir.topology.v1.Topology.ring:type_name -> kvasir.topology.v1.Vnode
-	16, // 32: kvasir.topology.v1.Topology.namespaces:type_name -> kvasir.topology.v1.Namespace
-	20, // 33: kvasir.topology.v1.Topology.settings:type_name -> kvasir.topology.v1.Settings
-	32, // 34: kvasir.topology.v1.Topology.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	27, // 35: kvasir.topology.v1.Topology.access:type_name -> kvasir.topology.v1.Access
-	33, // 36: kvasir.topology.v1.Topology.links:type_name -> kvasir.topology.v1.Link
-	12, // 37: kvasir.topology.v1.TopologyDelta.nodes:type_name -> kvasir.topology.v1.Node
-	36, // 38: kvasir.topology.v1.TopologyDelta.vnodes:type_name -> kvasir.topology.v1.VnodeChange
-	16, // 39: kvasir.topology.v1.TopologyDelta.namespaces:type_name -> kvasir.topology.v1.Namespace
-	20, // 40: kvasir.topology.v1.TopologyDelta.settings:type_name -> kvasir.topology.v1.Settings
-	32, // 41: kvasir.topology.v1.TopologyDelta.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	28, // 42: kvasir.topology.v1.TopologyDelta.access:type_name -> kvasir.topology.v1.AccessChange
-	14, // 43: kvasir.topology.v1.VnodeChange.vnode:type_name -> kvasir.topology.v1.Vnode
-	11, // 44: kvasir.topology.v1.NodeHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
-	34, // 45: kvasir.topology.v1.GetTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
-	35, // 46: kvasir.topology.v1.GetTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
-	34, // 47: kvasir.topology.v1.WatchTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
-	37, // 48: kvasir.topology.v1.WatchTopologyResponse.health:type_name -> kvasir.topology.v1.NodeHealth
-	35, // 49: kvasir.topology.v1.WatchTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
-	38, // 50: kvasir.topology.v1.TopologyService.GetTopology:input_type -> kvasir.topology.v1.GetTopologyRequest
-	40, // 51: kvasir.topology.v1.TopologyService.WatchTopology:input_type -> kvasir.topology.v1.WatchTopologyRequest
-	39, // 52: kvasir.topology.v1.TopologyService.GetTopology:output_type -> kvasir.topology.v1.GetTopologyResponse
-	41, // 53: kvasir.topology.v1.TopologyService.WatchTopology:output_type -> kvasir.topology.v1.WatchTopologyResponse
-	52, // [52:54] is the sub-list for method output_type
-	50, // [50:52] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	18, // 9: kvasir.topology.v1.Namespace.feed:type_name -> kvasir.topology.v1.Feed
+	17, // 10: kvasir.topology.v1.Namespace.limits:type_name -> kvasir.topology.v1.NamespaceLimits
+	5,  // 11: kvasir.topology.v1.Reporting.policy:type_name -> kvasir.topology.v1.ReportingPolicy
+	20, // 12: kvasir.topology.v1.Settings.health_checks:type_name -> kvasir.topology.v1.HealthChecks
+	31, // 13: kvasir.topology.v1.Settings.auto_scaling_group:type_name -> kvasir.topology.v1.AutoScalingGroup
+	9,  // 14: kvasir.topology.v1.Settings.join:type_name -> kvasir.topology.v1.JoinPolicy
+	32, // 15: kvasir.topology.v1.Settings.rebalance:type_name -> kvasir.topology.v1.Rebalance
+	7,  // 16: kvasir.topology.v1.Settings.access:type_name -> kvasir.topology.v1.AccessMode
+	22, // 17: kvasir.topology.v1.Settings.backups:type_name -> kvasir.topology.v1.Backups
+	43, // 18: kvasir.topology.v1.Settings.values:type_name -> kvasir.topology.v1.Settings.ValuesEntry
+	8,  // 19: kvasir.topology.v1.Grant.rights:type_name -> kvasir.topology.v1.Right
+	23, // 20: kvasir.topology.v1.User.grants:type_name -> kvasir.topology.v1.Grant
+	26, // 21: kvasir.topology.v1.User.tokens:type_name -> kvasir.topology.v1.Token
+	23, // 22: kvasir.topology.v1.AccessRole.grants:type_name -> kvasir.topology.v1.Grant
+	24, // 23: kvasir.topology.v1.Access.users:type_name -> kvasir.topology.v1.User
+	25, // 24: kvasir.topology.v1.Access.roles:type_name -> kvasir.topology.v1.AccessRole
+	27, // 25: kvasir.topology.v1.Access.revoked:type_name -> kvasir.topology.v1.RevokedCertificate
+	24, // 26: kvasir.topology.v1.AccessChange.users:type_name -> kvasir.topology.v1.User
+	25, // 27: kvasir.topology.v1.AccessChange.roles:type_name -> kvasir.topology.v1.AccessRole
+	30, // 28: kvasir.topology.v1.AccessChange.revoked:type_name -> kvasir.topology.v1.RevokedCertificates
+	27, // 29: kvasir.topology.v1.RevokedCertificates.certificates:type_name -> kvasir.topology.v1.RevokedCertificate
+	10, // 30: kvasir.topology.v1.Rebalance.policy:type_name -> kvasir.topology.v1.Rebalance.Policy
+	12, // 31: kvasir.topology.v1.Topology.nodes:type_name -> kvasir.topology.v1.Node
+	14, // 32: kvasir.topology.v1.Topology.ring:type_name -> kvasir.topology.v1.Vnode
+	16, // 33: kvasir.topology.v1.Topology.namespaces:type_name -> kvasir.topology.v1.Namespace
+	21, // 34: kvasir.topology.v1.Topology.settings:type_name -> kvasir.topology.v1.Settings
+	33, // 35: kvasir.topology.v1.Topology.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	28, // 36: kvasir.topology.v1.Topology.access:type_name -> kvasir.topology.v1.Access
+	34, // 37: kvasir.topology.v1.Topology.links:type_name -> kvasir.topology.v1.Link
+	12, // 38: kvasir.topology.v1.TopologyDelta.nodes:type_name -> kvasir.topology.v1.Node
+	37, // 39: kvasir.topology.v1.TopologyDelta.vnodes:type_name -> kvasir.topology.v1.VnodeChange
+	16, // 40: kvasir.topology.v1.TopologyDelta.namespaces:type_name -> kvasir.topology.v1.Namespace
+	21, // 41: kvasir.topology.v1.TopologyDelta.settings:type_name -> kvasir.topology.v1.Settings
+	33, // 42: kvasir.topology.v1.TopologyDelta.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	29, // 43: kvasir.topology.v1.TopologyDelta.access:type_name -> kvasir.topology.v1.AccessChange
+	14, // 44: kvasir.topology.v1.VnodeChange.vnode:type_name -> kvasir.topology.v1.Vnode
+	11, // 45: kvasir.topology.v1.NodeHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
+	35, // 46: kvasir.topology.v1.GetTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
+	36, // 47: kvasir.topology.v1.GetTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
+	35, // 48: kvasir.topology.v1.WatchTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
+	38, // 49: kvasir.topology.v1.WatchTopologyResponse.health:type_name -> kvasir.topology.v1.NodeHealth
+	36, // 50: kvasir.topology.v1.WatchTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
+	39, // 51: kvasir.topology.v1.TopologyService.GetTopology:input_type -> kvasir.topology.v1.GetTopologyRequest
+	41, // 52: kvasir.topology.v1.TopologyService.WatchTopology:input_type -> kvasir.topology.v1.WatchTopologyRequest
+	40, // 53: kvasir.topology.v1.TopologyService.GetTopology:output_type -> kvasir.topology.v1.GetTopologyResponse
+	42, // 54: kvasir.topology.v1.TopologyService.WatchTopology:output_type -> kvasir.topology.v1.WatchTopologyResponse
+	53, // [53:55] is the sub-list for method output_type
+	51, // [51:53] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_topology_v1_topology_proto_init() }
@@ -3831,7 +3911,7 @@ func file_kvasir_topology_v1_topology_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_topology_v1_topology_proto_rawDesc), len(file_kvasir_topology_v1_topology_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
