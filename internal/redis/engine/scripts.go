@@ -44,7 +44,7 @@ func eval(c *call) any {
 	s, refused := FindScript(c.ctx, c.Scripts, c.Command, c.args)
 	require(s != nil, string(refused))
 	keys, writes := c.Keys(c.args), c.Has(Writes) && !s.NoWrites
-	reply, err := c.Scripts.Run(c.ctx, s, script.Call{Keys: keys, Args: c.args[3+len(keys):], Three: c.resp3, MaxBytes: c.Limits.Bytes, MaxTime: c.Limits.ScriptTime, Allocated: &c.scriptBytes, Do: func(args [][]byte, resp3 bool) ([]byte, error) {
+	reply, err := c.Scripts.Run(c.ctx, s, script.Call{Namespace: c.Namespace, Keys: keys, Args: c.args[3+len(keys):], Three: c.resp3, MaxBytes: c.Limits.Bytes, MaxTime: c.Limits.ScriptTime, Allocated: &c.scriptBytes, Do: func(args [][]byte, resp3 bool) ([]byte, error) {
 		if err := c.checkWork(); err != nil {
 			return nil, commandFailure{err}
 		}

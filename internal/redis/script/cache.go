@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"sync"
+
+	"github.com/kvasirdb/kvasir/internal/core/fairqueue"
 )
 
 const (
@@ -17,7 +19,9 @@ const (
 
 // Cache keeps the scripts of a node by their hashes, and runs them. It is safe for concurrent use.
 type Cache struct {
-	running chan struct{}
+	// BeginTask, unless it is nil, lets a script that computes for long give way to requests. It must be set before the first Run.
+	BeginTask func() Task
+	running   *fairqueue.Queue[string]
 	// compiling lets one script be compiled at a time, since its tree can take many times its length.
 	compiling sync.Mutex
 	mu        struct {
@@ -68,7 +72,15 @@ func (m *sizedMap[V]) shrink(bytes int) {
 }
 
 // NewCache returns a cache without scripts.
-func NewCache() *Cache { return &Cache{running: make(chan struct{}, mostRunning)} }
+func NewCache() *Cache {
+	return &Cache{running: fairqueue.New[string](fairqueue.Config{Capacity: mostRunning, Floor: 1, Reserve: mostRunning})}
+}
+
+// Task is a computation that may turn out to be long, as background.Task is.
+type Task interface {
+	Step(bytes int)
+	End()
+}
 
 // Compile compiles a script and keeps it on this node, as EVAL does. The text of the error is a reply of Redis.
 func (c *Cache) Compile(text []byte) (*Script, error) {

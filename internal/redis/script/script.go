@@ -15,6 +15,7 @@ import (
 
 	"github.com/google/shlex"
 
+	"github.com/kvasirdb/kvasir/internal/core/fairqueue"
 	"github.com/kvasirdb/kvasir/internal/redis/script/lua"
 )
 
@@ -22,8 +23,10 @@ import (
 const (
 	// MaxBytes is how long a script may be.
 	MaxBytes = 128 << 10
-	// mostRunning is how many scripts run at once.
+	// mostRunning is how many scripts run at once. As many again may, if each is the only one of its namespace.
 	mostRunning = 4
+	// checkBytes is the work between two checks of a thread, for a Task.
+	checkBytes = 1 << 10
 )
 
 // HashLen is the length of a hash in hexadecimal digits.
@@ -92,6 +95,7 @@ func (s *Script) readFlags(line string) error {
 
 // Call is what a script is run with.
 type Call struct {
+	Namespace  string
 	Keys, Args [][]byte
 	// Three is set if the reply has version 3 of the protocol.
 	Three bool
@@ -126,18 +130,21 @@ const argumentBytes = 48
 // then counts. Run returns an error if the script had to be ended, so that nothing of it may count: ErrTime, lua.ErrMemory, or that of
 // ctx or of a command.
 func (c *Cache) Run(ctx context.Context, s *Script, call Call) (reply []byte, err error) {
-	select {
-	case c.running <- struct{}{}:
-		defer func() { <-c.running }()
-	case <-ctx.Done():
+	var place fairqueue.Ticket[string]
+	if !c.running.Acquire(&place, call.Namespace, 1, ctx.Done()) {
 		return nil, ctx.Err()
 	}
+	defer c.running.Leave(&place)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	timer := time.AfterFunc(call.MaxTime, func() { cancel(ErrTime) })
 	defer timer.Stop()
 	err = lua.Run(ctx, call.MaxBytes+argumentBytes*(len(call.Keys)+len(call.Args)), func(t *lua.Thread) {
-		t.Environment = environment()
+		if t.Environment = environment(); c.BeginTask != nil {
+			task := c.BeginTask()
+			defer task.End()
+			t.Yield = func() { task.Step(checkBytes) }
+		}
 		t.Host, t.Globals = &run{Call: call, json: defaultJSONSettings, timer: timer}, t.Globals.Clone()
 		t.Set(t.Globals, "_G", t.Globals)
 		t.Set(t.Globals, "KEYS", list(t, call.Keys))

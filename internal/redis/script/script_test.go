@@ -230,3 +230,34 @@ func BenchmarkScripts(b *testing.B) {
 		})
 	}
 }
+
+// A script does not wait for the places that those of another namespace have taken.
+func TestPlacesAreShared(t *testing.T) {
+	t.Parallel()
+	e, began, end := script.NewCache(), make(chan struct{}, 8), make(chan struct{})
+	s, err := e.Compile([]byte("return redis.call('ping')"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	run := func(namespace string, do func()) {
+		if _, err := e.Run(t.Context(), s, script.Call{Namespace: namespace, MaxTime: time.Hour, MaxBytes: 1 << 20, Do: func([][]byte, bool) ([]byte, error) {
+			do()
+			return []byte("+PONG\r\n"), nil
+		}}); err != nil {
+			t.Error(err)
+		}
+	}
+	var slow sync.WaitGroup
+	for range cap(began) {
+		slow.Go(func() { run("slow", func() { began <- struct{}{}; <-end }) })
+	}
+	for range 4 {
+		<-began
+	}
+	run("other", func() {})
+	if len(began) > 0 {
+		t.Errorf("%d more scripts of one namespace run at once", len(began))
+	}
+	close(end)
+	slow.Wait()
+}

@@ -55,7 +55,9 @@ type Environment struct {
 // Thread is a run of a program. It is not safe for concurrent use, but threads can share programs and frozen tables.
 type Thread struct {
 	Environment
-	ctx context.Context
+	// Yield, unless it is nil, is called every few microseconds.
+	Yield func()
+	ctx   context.Context
 	// steps is how many steps are left until the next check, and memory how many bytes may still be allocated.
 	steps, memory int
 	// stack has the local variables of all calls, and above those of each call the values that it is collecting.
@@ -112,6 +114,9 @@ func (t *Thread) Step(n int) {
 func (t *Thread) check() {
 	if t.steps = stepsPerCheck; t.ctx.Err() != nil {
 		t.Abort(context.Cause(t.ctx))
+	}
+	if t.Yield != nil {
+		t.Yield()
 	}
 }
 
