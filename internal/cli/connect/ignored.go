@@ -22,6 +22,8 @@ func (c *Connection) refuseIgnored(ctx context.Context, request any) error {
 	}
 	var setting string
 	switch s := r.GetSettings(); {
+	case s.GetMaxBytes() > 0 || s.GetMaxRatePerNode() > 0 || s.GetEvict():
+		return c.needLevel(ctx, topology.LevelLimits, "limits of namespaces")
 	case s.GetOneRoundTrip() || s.GetProposerRegion() != "":
 		return c.needLevel(ctx, topology.LevelChains, "--one-round-trip and --proposer-region")
 	case s.GetReadOnly():

@@ -149,6 +149,8 @@ func createNamespace(s *clusterstate.State, name string, set topology.NamespaceS
 // levelOf returns the level that the settings of a namespace need.
 func levelOf(ns *topology.Namespace) uint32 {
 	switch {
+	case ns.Limits != topology.Limits{}:
+		return uint32(topology.LevelLimits)
 	case ns.OneRoundTrip || ns.ProposerRegion != "":
 		return uint32(topology.LevelChains)
 	case ns.ReadOnly:

@@ -73,6 +73,8 @@ func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, c
 		what = "large commands need"
 	case topology.LevelChains:
 		what = "--one-round-trip and --proposer-region need"
+	case topology.LevelLimits:
+		what = "limits of namespaces need"
 	case topology.LevelReadOnly:
 		what = "read-only namespaces need"
 	}

@@ -221,6 +221,7 @@ func settings(pb *adminv1.NamespaceSettings) topology.NamespaceSettings {
 	}
 	out.Conditional, out.Partition, out.FeedValues, out.ReadOnly = pb.Conditional, pb.Partition, pb.FeedValues, pb.ReadOnly
 	out.OneRoundTrip, out.ProposerRegion = pb.OneRoundTrip, pb.ProposerRegion
+	out.MaxBytes, out.Evict, out.MaxRatePerNode = pb.MaxBytes, pb.Evict, pb.MaxRatePerNode
 	return out
 }
 

@@ -27,10 +27,12 @@ const (
 	LevelRedo
 	// LevelChains: rounds may be chained, so that records have a base, and namespaces may name the region that proposes.
 	LevelChains
+	// LevelLimits: namespaces may have limits, and records the verdict of a full one.
+	LevelLimits
 )
 
 // Supported is the level of this version.
-const Supported = LevelChains
+const Supported = LevelLimits
 
 // Level returns the least level that these settings need.
 func (s Settings) Level() Level {

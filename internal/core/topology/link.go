@@ -115,6 +115,8 @@ func (ns *Namespace) CheckLinkable(receives bool) error {
 	switch {
 	case ns.Name == LinksNamespace:
 		why = "has the progress of this cluster's links"
+	case ns.Limits.Evict:
+		return errEvictsLinked(ns)
 	case ns.HasHeads():
 		why = "is conditional and has partitions or collections, of which a link would show half-made changes: use one cluster over three regions, or backups"
 	case ns.Conditional && receives:

@@ -75,6 +75,7 @@ type Namespace struct {
 	// OneRoundTrip: the rounds of a conditional namespace may be chained. ProposerRegion is for Topology.Proposers.
 	OneRoundTrip   bool
 	ProposerRegion string
+	Limits         Limits
 }
 
 // NChange says whether N grows or shrinks, or that W and R change.
@@ -199,6 +200,9 @@ type NamespaceSettings struct {
 	// OneRoundTrip and ProposerRegion are only for conditional namespaces.
 	OneRoundTrip   *bool
 	ProposerRegion *string
+	// These are the fields of Limits.
+	MaxBytes, MaxRatePerNode *uint64
+	Evict                    *bool
 }
 
 // DefaultN is the default N, if there are enough nodes and no regions.
@@ -433,6 +437,7 @@ func (set NamespaceSettings) applyTo(ns *Namespace) error {
 	assign(&ns.ReadOnly, set.ReadOnly)
 	assign(&ns.OneRoundTrip, set.OneRoundTrip)
 	assign(&ns.ProposerRegion, set.ProposerRegion)
+	set.applyToLimits(&ns.Limits)
 	if err := set.applyToFeed(&ns.Feed); err != nil {
 		return err
 	}
@@ -472,7 +477,7 @@ func (t *Topology) checkNamespace(ns *Namespace) error {
 	if ns.Conditional && (ns.W != quorum.Majority || ns.R != quorum.Majority) {
 		return Refuse(Invalid, "BAD_QUORUM", fmt.Sprintf("W is %s and R is %s: namespace %s is conditional, where both are always quorum", ns.W, ns.R, ns.Name), "field", "write_quorum")
 	}
-	if err := ns.checkProposers(); err != nil {
+	if err := cmp.Or(ns.checkProposers(), t.checkLimits(ns)); err != nil {
 		return err
 	}
 	if ns.ReadOnly && ns.Name == LinksNamespace {

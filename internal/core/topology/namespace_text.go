@@ -45,6 +45,8 @@ func (ns *Namespace) phrases() []string {
 		either(ns.ReadOnly, "read-only", "writable"),
 		either(ns.OneRoundTrip, "writes in one round trip", "writes in two round trips"),
 		either(ns.ProposerRegion != "", "region "+ns.ProposerRegion+" proposes", "any region proposes"),
+		ns.Limits.SizeText(),
+		ns.Limits.RateText(),
 		"writes wait for " + quorumText(ns.W, ns.N),
 		"reads ask " + quorumText(ns.R, ns.N),
 		"read repair " + ns.ReadRepair.String(),

@@ -183,6 +183,7 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 		ReadOnly:       pb.GetReadOnly(),
 		OneRoundTrip:   pb.GetOneRoundTrip(),
 		ProposerRegion: pb.GetProposerRegion(),
+		Limits:         limitsFromProto(pb.GetLimits()),
 	}, nil
 }
 
@@ -224,6 +225,7 @@ func (ns Namespace) Proto() *topologyv1.Namespace {
 		ReadOnly:        ns.ReadOnly,
 		OneRoundTrip:    ns.OneRoundTrip,
 		ProposerRegion:  ns.ProposerRegion,
+		Limits:          ns.Limits.proto(),
 	}
 }
 

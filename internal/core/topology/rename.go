@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -8,8 +9,8 @@ import (
 )
 
 // RenamedNamespace returns a namespace with another name. With swap, there must be one with that name, which gets the name of
-// the first. The rights and homes of users are for names: access is the change by which they stay with them, or nil. Errors are
-// *Refusal.
+// the first. Limits are for names, and so are the rights and homes of users: access is the change by which they stay with them, or
+// nil. Errors are *Refusal.
 func (t *Topology) RenamedNamespace(name, to string, swap bool) (ns, other *Namespace, access *topologyv1.AccessChange, _ error) {
 	if err := t.checkLinksKeepState(name, to); err != nil {
 		return nil, nil, nil, err
@@ -46,6 +47,10 @@ func (t *Topology) RenamedNamespace(name, to string, swap bool) (ns, other *Name
 	}
 	second := *at
 	second.Name = name
+	first.Limits, second.Limits = at.Limits, from.Limits
+	if err := cmp.Or(t.checkLimits(&first), t.checkLimits(&second)); err != nil {
+		return nil, nil, nil, err
+	}
 	return &first, &second, t.Access.exchanged(first.ID, second.ID), nil
 }
 

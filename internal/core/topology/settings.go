@@ -61,6 +61,8 @@ type Settings struct {
 	// script between two of its commands.
 	MaxCommandBytes               int64
 	MaxCommandTime, MaxScriptTime time.Duration
+	// SlowRequest is from when on a request enters the slow log.
+	SlowRequest time.Duration
 	// MaxTimeAhead is how far the cluster's time may stay ahead of clocks that were set back.
 	MaxTimeAhead time.Duration
 	// TimeAhead says how far it is. The orchestrators' leader sets it, and it has no name in SettingKeys.

@@ -202,7 +202,7 @@ func TestSettingsOnTheWire(t *testing.T) {
 	// What an older release did not send has its default, or is 0.
 	d := topology.DefaultSettings()
 	want := topology.Settings{MaxHints: d.MaxHints, Placement: d.Placement, Copysets: d.Copysets, Rebalance: d.Rebalance, Backup: d.Backup, MaxTimeAhead: d.MaxTimeAhead, MaxPartitionBytes: d.MaxPartitionBytes, MaxLinkAge: 7 * 24 * time.Hour,
-		SentinelNames: d.SentinelNames, MaxCommandTime: d.MaxCommandTime, MaxScriptTime: d.MaxScriptTime}
+		SentinelNames: d.SentinelNames, MaxCommandTime: d.MaxCommandTime, MaxScriptTime: d.MaxScriptTime, SlowRequest: d.SlowRequest}
 	if got := topology.SettingsFromProto(nil); got != want {
 		t.Errorf("nothing is %+v", got)
 	}

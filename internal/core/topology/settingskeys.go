@@ -97,6 +97,7 @@ var settingKeys = []Setting{
 	{KeyMaxCommandBytes, "0", size(0, math.MaxInt64, "0 or more"), func(s *Settings) any { return &s.MaxCommandBytes }, "memory for a command, script or transaction within a partition; 0: a quarter of the node's", effectAtOnce},
 	{KeyMaxCommandTime, "1m", span(time.Second, "at least 1s"), func(s *Settings) any { return &s.MaxCommandTime }, "how long that may compute while its partition waits", effectAtOnce},
 	{KeyMaxScriptTime, "2s", span(10*time.Millisecond, "at least 10ms"), func(s *Settings) any { return &s.MaxScriptTime }, "how long a script may compute without calling a command", effectAtOnce},
+	{"slow_request", "100ms", span(time.Millisecond, "at least 1ms"), func(s *Settings) any { return &s.SlowRequest }, "requests that take longer are kept for kvctl slow", effectAtOnce},
 	{"access", "off", choice("off, warn or on", AccessOff, AccessWarn, AccessOn), func(s *Settings) any { return &s.Access }, "whether users need rights: off, on, or warn, which only logs what would be refused", effectAtOnce},
 	{"max_time_ahead", "24h", span(time.Second, "at least 1s"), func(s *Settings) any { return &s.MaxTimeAhead }, "how far the cluster's time may stay ahead of clocks that were set back", effectLeader},
 }
